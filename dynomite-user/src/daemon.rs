@@ -38,6 +38,8 @@ use anyhow::{Context as _, anyhow};
 use socket2::{Domain, Socket, Type};
 use tokio::sync::{Notify, oneshot};
 
+pub use workers::in_memory_settings;
+
 use crate::admin::{self, Access, Admin, Service};
 use crate::cluster::inbox::Inbox;
 use crate::cluster::resolver::Resolver;
@@ -47,8 +49,8 @@ use crate::control::{Control, Lack, NodeState};
 use crate::healing::absence::others_serve;
 use crate::log::Log;
 use crate::moment::Clock;
-use crate::net::descriptors;
 use crate::net::listener::Port;
+use crate::net::open_files;
 use crate::net::peer_registry::PeerRegistry;
 use crate::protocol::Protocol;
 use crate::ring::topology::Topology;
@@ -484,7 +486,7 @@ fn spawn_exporter(_: &tokio::runtime::Runtime, parts: &Parts, _: &Admin) -> anyh
 /// Returns advice about the number of descriptors that this configuration needs. Returns an error if the node cannot
 /// start.
 pub fn descriptors_advice(config: &Config) -> Result<Option<String>, String> {
-    workers::needs(config, workers_of(config)).advice(descriptors::limit_max())
+    workers::needs(config, workers_of(config)).advice(open_files::limit_max())
 }
 
 fn identity(config: &Config) -> Identity {

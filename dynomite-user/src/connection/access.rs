@@ -19,3 +19,22 @@ pub fn access(state: NodeState, is_write: bool) -> Access {
         _ => Access::Serves,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_state_decides_which_requests_a_peer_gets() {
+        use Access::{Refuses, Serves, Stores};
+        for (state, read, write) in [
+            (NodeState::Normal, Serves, Serves),
+            (NodeState::Joining, Refuses, Stores),
+            (NodeState::Standby, Refuses, Refuses),
+            (NodeState::WritesOnly, Refuses, Stores),
+            (NodeState::Resuming, Refuses, Serves),
+        ] {
+            assert_eq!((access(state, false), access(state, true)), (read, write), "{state}");
+        }
+    }
+}

@@ -1,10 +1,36 @@
-//! Rules for connections that need no socket. Input: bytes and time; output: decisions. `net` owns the sockets and
-//! applies these rules; the simulation uses the same code.
+//! The connections of a worker, without sockets and without a clock. `net` runs this code on sockets; unit tests and the simulation run
+//! it on `memory`. `transport` is the interface to both.
+//!
+//! - `worker`: the steps of a wake-up. Start here. `perform` queues what the coordinator sends.
+//! - Accepted connections: `client`, `peer_server`, `backpressure`, `unproven`.
+//! - To the datastore: `shared_datastores` chooses a connection, `datastore` sends, `datastore_events` receives.
+//! - To peers: `peers` chooses a link, `peer` greets and sends, `peer_client` receives.
+//! - Below both: `link` (buffers), `lifecycle` (backoff and ejection), `silence`, `throttle`.
 
 pub mod access;
 pub mod backpressure;
+pub mod buffer;
+pub mod client;
 pub mod conversation;
+pub mod datastore;
+mod datastore_events;
+pub mod descriptors;
 pub mod lifecycle;
+pub mod link;
+pub mod memory;
+pub mod peer;
+mod peer_client;
+pub mod peer_server;
+pub mod peer_status;
+pub mod peers;
+pub mod perform;
+pub mod rate_limited_log;
+pub mod shared_datastores;
 pub mod silence;
+#[cfg(test)]
+mod tests;
 pub mod throttle;
+mod tracking;
+pub mod transport;
 pub mod unproven;
+pub mod worker;

@@ -12,7 +12,7 @@ use super::conversation::Conversation;
 use super::peer_call::Callee;
 use crate::admin::Ring;
 use crate::cluster::environment::{Environment, PeerView, Settings};
-use crate::control::{Control, NodeState};
+use crate::control::Control;
 use crate::moment::{Moment, epoch_millis};
 use crate::ring::topology::Node;
 use crate::ring::{PeerId, Topology};
@@ -49,12 +49,7 @@ impl Environment for Cluster {
 
     fn peer(&self, node: &Node) -> PeerView {
         let peer = self.peer_registry.find(&node.host, node.port);
-        peer.map_or_else(PeerView::default, |peer| PeerView {
-            is_up: peer.is_up(),
-            has_links: peer.has_links(),
-            is_normal: peer.state() == NodeState::Normal && !peer.is_behind(),
-            is_c: peer.is_c(),
-        })
+        peer.map_or_else(PeerView::default, |peer| peer.view())
     }
 
     fn datastore(&self) -> io::Result<Conversation> {

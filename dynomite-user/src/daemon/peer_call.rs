@@ -9,7 +9,7 @@ use rustls::StreamOwned;
 
 use super::cluster::Cluster;
 pub use crate::connection::conversation::Duplex;
-use crate::net::peers::member;
+use crate::connection::peers::member;
 use crate::net::stream::Address;
 use crate::protocol::Protocol;
 use crate::ring::topology::Node;

@@ -13,17 +13,18 @@ use super::{Parts, certificates, datastore_name};
 use crate::admin;
 use crate::cluster::inbox::Inbox;
 use crate::config::{Address, Config, HostPort, KernelMode, PeerAllow, ReadFailover, Seed};
-use crate::connection::lifecycle;
+use crate::connection::descriptors::{Descriptors, Needs};
+use crate::connection::rate_limited_log::RateLimitedLog;
+use crate::connection::{lifecycle, peer, perform};
 use crate::control::Change;
 use crate::coordinator;
 use crate::coordinator::plan::route::RouteSettings;
 use crate::moment::Clock;
-use crate::net::descriptors::{self, Descriptors, Needs};
 use crate::net::embedded;
 use crate::net::listener::{Listener, Port, SocketFile};
+use crate::net::open_files;
 use crate::net::peer_registry::PeerRegistry;
-use crate::net::rate_limited_log::RateLimitedLog;
-use crate::net::{peer, perform, stream, worker};
+use crate::net::{stream, worker};
 use crate::protocol::Protocol;
 use crate::protocol::peer::encryption;
 use crate::protocol::request::Limits;
@@ -129,7 +130,7 @@ impl Workers {
             peer_registry,
             inbox,
             limited_log: limited_log.clone(),
-            descriptors: Descriptors::new(descriptors::limit(), &needs(config, parts.workers)),
+            descriptors: Descriptors::new(open_files::limit(), &needs(config, parts.workers)),
             workers: parts.workers,
             kernel: parts.kernel.as_ref().and_then(|kernel| kernel.path()),
         };
@@ -252,7 +253,7 @@ impl Workers {
 }
 
 /// Certificates from the files of the configuration; `None`: no TLS there.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 struct Certificates {
     peers: Option<Arc<PeerTls>>,
     clients: Option<Arc<ClientTls>>,
@@ -289,6 +290,16 @@ impl SettingsSource {
     pub fn settings(&self, config: &Config) -> worker::Settings {
         settings(config, self)
     }
+}
+
+/// Returns the settings for a worker of `connection::memory`: the daemon's defaults, changed by these lines of a pool's configuration.
+pub fn in_memory_settings(options: &[&str]) -> worker::Settings {
+    let pool =
+        ["pool:", "listen: 127.0.0.1:8102", "dyn_listen: 127.0.0.1:8101", "tokens: 0", "servers: 127.0.0.1:6379:1"];
+    let config = crate::config::check(&[&pool, options].concat().join("\n  ")).expect("valid options").config;
+    let datastore = stream::Address::Unix("datastore".into());
+    SettingsSource { workers: 1, admin_operation: 0, datastore, certificates: Certificates::default() }
+        .settings(&config)
 }
 
 fn settings(config: &Config, source: &SettingsSource) -> worker::Settings {

@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind, Read, Write};
 
 use mio::net::TcpStream;
 
-use super::buffer::read_once;
+use crate::connection::buffer::read_once;
 use crate::protocol::peer::encryption::{Encryption, SessionKey, Settings};
 
 pub struct EncryptedStream {

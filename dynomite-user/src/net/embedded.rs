@@ -9,8 +9,8 @@ use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Token};
 use slab::Slab;
 
-use super::buffer::{Inbox, Outbox, Pool};
 use super::stream::Stream;
+use crate::connection::buffer::{Inbox, Outbox, Pool};
 use crate::embedded::memcache;
 use crate::embedded::redis::{Executed, SessionId, Sessions, Store, scripts};
 use crate::moment::epoch_millis;

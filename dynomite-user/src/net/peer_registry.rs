@@ -1,268 +1,21 @@
-//! State of the peers that all workers share: their addresses, and the number of working links.
+//! The `PeerStatus` of every peer: finds their addresses, and shows their counters.
 //! Owns: the address to dial for each of them. Knows nothing of: links, requests.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
 
-use super::rate_limited_log::{Condition, Fault};
-use super::stream::Address;
 use crate::cluster::resolver::{Found, Resolver};
-pub use crate::connection::access::Access;
-use crate::connection::access::access;
-use crate::control::NodeState;
-use crate::moment::{Clock, Moment};
+use crate::connection::peer_status::{PeerDirectory, PeerStatus, is_same_machine, lock};
+use crate::connection::rate_limited_log::Fault;
+use crate::moment::Clock;
 use crate::ring::Topology;
 use crate::ring::topology::Node;
 use crate::stats::render::{Section, Sections};
 use crate::stats::{MissedWrite, PeerStat, PeerStats, Stat, Stats, peers};
-
-/// One other node.
-pub struct PeerStatus {
-    /// The name that operators use.
-    name: String,
-    pub host: String,
-    pub port: u16,
-    datacenter: String,
-    rack: String,
-    /// Links between it and this node are to be encrypted.
-    is_secured: bool,
-    /// The last known address.
-    address: Mutex<Option<SocketAddr>>,
-    /// The peer was not reached at `address`, or has none: the next lookup gives it another one.
-    is_wanted: AtomicBool,
-    /// Problems that were logged, with its name and with the peer itself.
-    lookups: Condition,
-    condition: Condition,
-    links_up: AtomicU32,
-    /// It has closed its connections on purpose, because another process answers at its address. True until one is made, or cannot be.
-    is_expected: AtomicBool,
-    /// Number of connections on which the peer has identified itself as one of our nodes.
-    links_ours: AtomicU32,
-    /// The newest link is in plaintext.
-    is_plain: AtomicBool,
-    /// When it was first unreachable, in the units of `Moment`; 0: never.
-    missed_at: AtomicU64,
-    /// The result of the first attempt to connect: `NO_TRY` and so on.
-    first_try: AtomicU8,
-    settled: Arc<Notify>,
-    /// Disabled by an operator.
-    is_disabled: AtomicBool,
-    /// How often a connection to the peer stopped answering.
-    stalls: AtomicU32,
-    /// The state that the peer reports.
-    state: AtomicU8,
-    /// The peer has said so in its last reply.
-    is_datastore_away: AtomicBool,
-    /// It was away, and copies what it has missed. It says so in its greeting, so this is known without gossip.
-    is_behind: AtomicBool,
-    /// The counters of each worker.
-    counts: Mutex<Vec<Arc<PeerStats>>>,
-}
-
-/// Nodes that are started together are not available at once: failures are not logged for this time.
-const START_PATIENCE: Duration = Duration::from_secs(1);
-
-const NO_TRY: u8 = 0;
-const AWAITED: u8 = 1;
-const TRIED: u8 = 2;
-
-impl PeerStatus {
-    fn new(node: &Node, settled: Arc<Notify>) -> PeerStatus {
-        let (host, port) = (&node.host, node.port);
-        let known = host.parse::<IpAddr>().ok().map(|ip| SocketAddr::new(ip, port));
-        PeerStatus {
-            name: node.name.clone(),
-            host: host.clone(),
-            port,
-            datacenter: node.datacenter.clone(),
-            rack: node.rack.clone(),
-            is_secured: node.secured,
-            address: Mutex::new(known),
-            is_wanted: AtomicBool::new(known.is_none()),
-            lookups: Condition::default(),
-            condition: Condition::default(),
-            links_up: AtomicU32::new(0),
-            is_expected: AtomicBool::new(false),
-            links_ours: AtomicU32::new(0),
-            is_plain: AtomicBool::new(false),
-            missed_at: AtomicU64::new(0),
-            first_try: AtomicU8::new(NO_TRY),
-            settled,
-            is_disabled: AtomicBool::new(false),
-            stalls: AtomicU32::new(0),
-            state: AtomicU8::new(NodeState::Normal as u8),
-            is_datastore_away: AtomicBool::new(false),
-            is_behind: AtomicBool::new(false),
-            counts: Mutex::default(),
-        }
-    }
-
-    /// Creates a set of counters for another worker.
-    pub fn open_counts(&self, stats: &Stats) -> Arc<PeerStats> {
-        let counts = stats.for_peer();
-        lock(&self.counts).push(counts.clone());
-        counts
-    }
-
-    pub fn address(&self) -> Option<Address> {
-        lock(&self.address).map(Address::Tcp)
-    }
-
-    fn may_connect_from(&self, ip: IpAddr) -> bool {
-        lock(&self.address).is_some_and(|address| is_same_machine(address.ip(), ip))
-    }
-
-    pub fn came_up(&self, is_ours: bool) {
-        // Other workers use the peer as soon as they see the first link, and must know its version by then.
-        self.links_ours.fetch_add(u32::from(is_ours), Ordering::Relaxed);
-        let is_first = self.links_up.fetch_add(1, Ordering::Release) == 0 && self.condition.is_unknown();
-        // Later than the link is counted: another worker must see one of the two.
-        self.is_expected.store(false, Ordering::Release);
-        if self.condition.recovers() || is_first {
-            tracing::info!("the peer at {} is there", self.id());
-        }
-        self.tried();
-    }
-
-    /// Records whether a new link is in plaintext. Call it before `came_up`.
-    pub fn set_plain(&self, is_plain: bool) {
-        self.is_plain.store(is_plain, Ordering::Relaxed);
-    }
-
-    pub fn is_plain(&self) -> bool {
-        self.is_plain.load(Ordering::Relaxed)
-    }
-
-    /// An established connection was lost.
-    pub fn went_down(&self, was_ours: bool) {
-        self.links_up.fetch_sub(1, Ordering::Relaxed);
-        self.links_ours.fetch_sub(u32::from(was_ours), Ordering::Relaxed);
-    }
-
-    /// A link to it failed, or could not be established.
-    pub fn missed(&self, why: &dyn Display, now: Moment) {
-        self.is_expected.store(false, Ordering::Relaxed);
-        let _ = self.missed_at.compare_exchange(0, now.0, Ordering::Relaxed, Ordering::Relaxed);
-        let is_starting =
-            self.condition.is_unknown() && now < Moment(self.missed_at.load(Ordering::Relaxed)) + START_PATIENCE;
-        if self.links_up.load(Ordering::Relaxed) == 0 && !is_starting && self.condition.is_due(Fault::Away, now) {
-            tracing::warn!("the peer at {} is away: {why}; it is dialled again and again", self.id());
-        }
-        self.tried();
-    }
-
-    pub fn disable(&self, disabled: bool) {
-        self.is_disabled.store(disabled, Ordering::Relaxed);
-    }
-
-    /// The peer accepts connections but does not answer on one of them. The other workers should check theirs.
-    pub fn report_stall(&self) {
-        self.stalls.fetch_add(1, Ordering::Relaxed);
-    }
-
-    pub fn stalls(&self) -> u32 {
-        self.stalls.load(Ordering::Relaxed)
-    }
-
-    /// Its last connection is about to be closed, and the next one will probably work.
-    pub fn expect(&self) {
-        self.is_expected.store(true, Ordering::Relaxed);
-    }
-
-    /// Returns true if at least one link to it works, or is about to.
-    pub fn has_links(&self) -> bool {
-        self.links_up.load(Ordering::Acquire) > 0 || self.is_expected.load(Ordering::Relaxed)
-    }
-
-    /// Returns true if a link to it has shown that it is no C Dynomite.
-    pub fn is_ours(&self) -> bool {
-        self.has_links() && !self.is_c()
-    }
-
-    /// Returns true if it is C Dynomite, as far as its links know.
-    pub fn is_c(&self) -> bool {
-        self.links_up.load(Ordering::Acquire) > 0 && self.links_ours.load(Ordering::Relaxed) == 0
-    }
-
-    /// The first attempt to connect is about to start: see `PeerRegistry::settled`.
-    pub fn await_first_try(&self) {
-        let _ = self.first_try.compare_exchange(NO_TRY, AWAITED, Ordering::Relaxed, Ordering::Relaxed);
-    }
-
-    /// An attempt to connect has succeeded or failed.
-    fn tried(&self) {
-        if self.first_try.load(Ordering::Relaxed) != TRIED {
-            self.first_try.store(TRIED, Ordering::Relaxed);
-            self.settled.notify_one();
-        }
-    }
-
-    pub fn is_up(&self) -> bool {
-        self.has_links() && !self.is_disabled.load(Ordering::Relaxed)
-    }
-
-    pub fn state(&self) -> NodeState {
-        NodeState::from_number(self.state.load(Ordering::Relaxed))
-    }
-
-    pub fn set_state(&self, state: NodeState) {
-        let before = NodeState::from_number(self.state.swap(state as u8, Ordering::Relaxed));
-        if before != state {
-            tracing::info!("the peer at {} is in the state {state}, before: {before}", self.id());
-        }
-    }
-
-    /// Records whether the peer could ask its datastore.
-    pub fn set_datastore_away(&self, is_away: bool) {
-        // All workers read it for every reply, so it is written only when it changes.
-        if self.is_datastore_away.load(Ordering::Relaxed) != is_away {
-            self.is_datastore_away.store(is_away, Ordering::Relaxed);
-        }
-    }
-
-    pub fn is_datastore_away(&self) -> bool {
-        self.is_datastore_away.load(Ordering::Relaxed)
-    }
-
-    pub fn access(&self, is_write: bool) -> Access {
-        if self.is_behind() && !is_write {
-            return Access::Refuses;
-        }
-        access(self.state(), is_write)
-    }
-
-    pub fn is_behind(&self) -> bool {
-        self.is_behind.load(Ordering::Relaxed)
-    }
-
-    pub fn set_behind(&self, is_behind: bool) {
-        if self.is_behind.swap(is_behind, Ordering::Relaxed) != is_behind {
-            let what =
-                if is_behind { "copies what it has missed, and is not read until then" } else { "has all writes" };
-            tracing::debug!("the peer at {} {what}", self.id());
-        }
-    }
-
-    /// The configured address.
-    fn id(&self) -> String {
-        format!("{}:{}", self.host, self.port)
-    }
-
-    fn has_a_name(&self) -> bool {
-        self.host.parse::<IpAddr>().is_err()
-    }
-}
-
-/// On loopback all nodes of a machine have the same address.
-fn is_same_machine(known: IpAddr, ip: IpAddr) -> bool {
-    known == ip || known.is_loopback() && ip.is_loopback()
-}
 
 /// All other nodes. There is one registry in a process.
 pub struct PeerRegistry {
@@ -299,13 +52,6 @@ impl PeerRegistry {
         peer_registry
     }
 
-    /// A set of counts of this node's own datastore, for one more worker.
-    pub fn open_own_counts(&self, stats: &Stats) -> Arc<PeerStats> {
-        let counts = stats.for_peer();
-        lock(&self.own_counts).push(counts.clone());
-        counts
-    }
-
     /// A series for every reason that occurred: most never do.
     fn show_missed_writes(&self, members: &[Arc<PeerStatus>], section: &mut Section) {
         let mut show = |counts: &Mutex<Vec<Arc<PeerStats>>>, labels: &[(&'static str, &str)]| {
@@ -327,18 +73,6 @@ impl PeerRegistry {
         }
     }
 
-    pub fn status_of(&self, node: &Node) -> Arc<PeerStatus> {
-        self.resolver.follow(&node.host);
-        let mut peers = lock(&self.peers);
-        let create = || Arc::new(PeerStatus::new(node, self.settled.clone()));
-        let peer_status = peers.entry((node.host.clone(), node.port)).or_insert_with(create);
-        // The node at this address may have another place than before.
-        if (&peer_status.datacenter, &peer_status.rack) != (&node.datacenter, &node.rack) {
-            *peer_status = create();
-        }
-        peer_status.clone()
-    }
-
     /// Forgets the nodes that have left.
     pub fn set_topology(&self, topology: &Topology) {
         lock(&self.peers).retain(|(host, port), _| topology.find(host, *port).is_some());
@@ -355,7 +89,7 @@ impl PeerRegistry {
 
     /// Returns true if the first attempt to connect to every peer has succeeded or failed.
     pub fn is_settled(&self) -> bool {
-        !lock(&self.peers).values().any(|peer| peer.first_try.load(Ordering::Relaxed) == AWAITED)
+        !lock(&self.peers).values().any(|peer| peer.awaits_first_try())
     }
 
     /// Returns true if it is the address of a peer.
@@ -374,11 +108,6 @@ impl PeerRegistry {
     pub fn set_expected(&self, hosts: Vec<String>) {
         hosts.iter().for_each(|host| self.resolver.follow(host));
         *lock(&self.expected) = hosts;
-    }
-
-    /// Returns true if a node at this address may connect in plaintext.
-    pub fn is_exempt_from_tls(&self, ip: IpAddr) -> bool {
-        lock(&self.peers).values().any(|peer| !peer.is_secured && peer.may_connect_from(ip))
     }
 
     /// Returns true if not all peers are connected.
@@ -403,13 +132,6 @@ impl PeerRegistry {
 
     pub fn addresses(&self) -> Vec<String> {
         lock(&self.peers).values().map(|peer| peer.id()).collect()
-    }
-
-    /// Requests a new lookup, because the peer was not reached at the known address.
-    pub fn request_lookup(&self, peer_status: &PeerStatus) {
-        if peer_status.has_a_name() && !peer_status.is_wanted.swap(true, Ordering::Relaxed) {
-            self.resolver.request(&peer_status.host);
-        }
     }
 
     /// The name of a host was looked up.
@@ -440,6 +162,39 @@ impl PeerRegistry {
             *address = Some(SocketAddr::new(found.addresses[next], peer_status.port));
             peer_status.is_wanted.store(false, Ordering::Relaxed);
         }
+    }
+}
+
+impl PeerDirectory for PeerRegistry {
+    fn status_of(&self, node: &Node) -> Arc<PeerStatus> {
+        self.resolver.follow(&node.host);
+        let mut peers = lock(&self.peers);
+        let create = || {
+            let settled = self.settled.clone();
+            Arc::new(PeerStatus::new(node, move || settled.notify_one()))
+        };
+        let peer_status = peers.entry((node.host.clone(), node.port)).or_insert_with(create);
+        // The node at this address may have another place than before.
+        if (&peer_status.datacenter, &peer_status.rack) != (&node.datacenter, &node.rack) {
+            *peer_status = create();
+        }
+        peer_status.clone()
+    }
+
+    fn open_own_counts(&self, stats: &Stats) -> Arc<PeerStats> {
+        let counts = stats.for_peer();
+        lock(&self.own_counts).push(counts.clone());
+        counts
+    }
+
+    fn request_lookup(&self, peer_status: &PeerStatus) {
+        if peer_status.has_a_name() && !peer_status.is_wanted.swap(true, Ordering::Relaxed) {
+            self.resolver.request(&peer_status.host);
+        }
+    }
+
+    fn is_exempt_from_tls(&self, ip: IpAddr) -> bool {
+        lock(&self.peers).values().any(|peer| !peer.is_secured && peer.may_connect_from(ip))
     }
 }
 
@@ -485,13 +240,12 @@ impl Sections for PeerRegistry {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 #[cfg(test)]
 pub(super) mod tests {
+    use std::time::Duration;
+
     use super::*;
+    use crate::connection::transport::Address;
 
     pub fn node(host: &str) -> Node {
         Node {
@@ -544,20 +298,6 @@ pub(super) mod tests {
         check(&[], "10.0.0.1");
         check(&["10.0.0.1", "10.0.0.2"], "10.0.0.2");
         check(&["10.0.0.3"], "10.0.0.3");
-    }
-
-    #[test]
-    fn the_state_decides_which_requests_a_peer_gets() {
-        use Access::{Refuses, Serves, Stores};
-        for (state, read, write) in [
-            (NodeState::Normal, Serves, Serves),
-            (NodeState::Joining, Refuses, Stores),
-            (NodeState::Standby, Refuses, Refuses),
-            (NodeState::WritesOnly, Refuses, Stores),
-            (NodeState::Resuming, Refuses, Serves),
-        ] {
-            assert_eq!((access(state, false), access(state, true)), (read, write), "{state}");
-        }
     }
 
     #[test]

@@ -8,7 +8,6 @@
 //! their length, so one whose end is missing is never taken for complete.
 
 use std::cell::RefCell;
-use std::error::Error;
 use std::fmt;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::Shutdown;
@@ -17,7 +16,8 @@ use std::sync::Arc;
 use mio::net::TcpStream;
 use rustls::{ClientConnection, Connection, ServerConfig, ServerConnection};
 
-use super::buffer::read_once;
+use crate::connection::buffer::read_once;
+use crate::connection::transport::NotEncrypted;
 use crate::tls::reason;
 
 pub struct TlsStream {
@@ -50,18 +50,6 @@ thread_local! {
     /// Received bytes before they are decrypted.
     static CIPHERTEXT: RefCell<Vec<u8>> = RefCell::new(vec![0; CIPHERTEXT_BYTES]);
 }
-
-/// The other end has sent plaintext where only TLS is allowed.
-#[derive(Debug)]
-pub struct NotEncrypted;
-
-impl fmt::Display for NotEncrypted {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("it does not use TLS")
-    }
-}
-
-impl Error for NotEncrypted {}
 
 fn invalid(error: rustls::Error) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, reason(&error))

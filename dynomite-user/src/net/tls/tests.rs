@@ -8,8 +8,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 
 use super::*;
+use crate::connection::buffer::{Outbox, Pool};
 use crate::moment::Clock;
-use crate::net::buffer::{Outbox, Pool};
 use crate::tls::testing::Authority;
 
 struct Configs {

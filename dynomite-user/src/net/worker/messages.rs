@@ -11,13 +11,9 @@ use mio::Waker;
 
 use super::{Settings, Worker};
 use crate::control::PeerVerb;
-use crate::coordinator::ClientId;
 use crate::kernel::{FastPath, FastPathHandle};
-use crate::moment::epoch_millis;
 use crate::net::listener::Port;
-use crate::net::perform;
 use crate::ring::Topology;
-use crate::stats::Stat;
 
 /// A message from the control thread to a worker.
 #[derive(Debug)]
@@ -108,27 +104,14 @@ impl Handle {
 }
 
 impl Worker {
-    /// To be called before clients get their replies.
-    pub(super) fn keep_hints(&mut self) {
-        if !self.io.missed.is_empty() {
-            let missed = self.io.missed.take(self.coordinator.topology());
-            self.control.hints().add(missed, epoch_millis());
-        }
-    }
-
     pub(super) fn handle_control_messages(&mut self) {
         loop {
-            match self.messages.try_recv() {
+            match self.host.messages.try_recv() {
                 Ok(ControlMessage::Drain(patience)) => {
                     self.accept_waiting();
                     self.stop_accepting();
-                    self.drain_until = Some(self.io.now + patience);
-                    // Peers finish what they have sent.
-                    for (_, client) in self.io.clients.iter_mut().filter(|(_, client)| !client.role.knows_farewell()) {
-                        client.ignores_input = true;
-                    }
+                    self.start_draining(patience);
                     self.ask_peers_to_leave(None);
-                    (0..self.io.clients.capacity()).for_each(|index| self.end_blocked(index));
                 }
                 Ok(ControlMessage::Sockets(to)) => self.send_sockets(&to),
                 Ok(ControlMessage::StopAccepting(unconfirmed)) => {
@@ -137,10 +120,7 @@ impl Worker {
                 }
                 Ok(ControlMessage::Answer(unconfirmed)) => drop(unconfirmed),
                 Ok(ControlMessage::Accept) => self.open_to_clients(),
-                Ok(ControlMessage::State) => {
-                    self.coordinator.on_state(self.io.now, &mut self.io);
-                    self.follow_leaders();
-                }
+                Ok(ControlMessage::State) => self.on_state(),
                 Ok(ControlMessage::Close(ids)) => self.close_clients(&ids),
                 Ok(ControlMessage::Peer { verb, name }) => {
                     let reset = self.io.peers.command(verb, name.as_deref(), self.io.now);
@@ -165,26 +145,6 @@ impl Worker {
         }
     }
 
-    /// Closes them after the replies that they take at once: some do not read any more.
-    fn close_clients(&mut self, ids: &[u64]) {
-        for ClientId(number) in self.coordinator.close_clients(ids, &mut self.io) {
-            let index = number as usize;
-            self.flush_client(index);
-            if self.io.clients.get(index).is_some_and(|client| client.receipt_until.is_none()) {
-                self.drop_client(index, Stat::client_eof);
-            }
-        }
-    }
-
-    pub(super) fn set_settings(&mut self, settings: Settings) {
-        // The datastore may be at another address than at the start.
-        let datastore = self.io.settings.datastore.clone();
-        self.io.settings = perform::Settings { datastore, ..settings.io.clone() };
-        self.io.peers.settings = settings.io.peers.clone();
-        self.coordinator.set_settings(settings.coordinator.clone());
-        self.settings = settings;
-    }
-
     pub(super) fn send_sockets(&self, to: &tokio::sync::mpsc::UnboundedSender<(Port, OwnedFd)>) {
         let clients = self.listeners.clients.iter();
         let clients =
@@ -195,17 +155,6 @@ impl Worker {
                 Ok(socket) => _ = to.send((port, socket)),
                 Err(error) => tracing::error!("a listening socket cannot be handed over: {error}"),
             }
-        }
-    }
-
-    /// For a pause of writes.
-    pub(super) fn report_writes(&self) {
-        if let Some(place) = self.control.write_pause().place() {
-            // Other writes go on if only those of some keys are paused. Then requests are counted by their keys.
-            let is_all = self.control.write_pause().scope().1.is_all();
-            let counts = |leg| is_all || !self.coordinator.awaits(leg);
-            let queued = self.io.queued_writes(self.coordinator.topology(), &place, counts);
-            self.coordinator.report_writes(&self.reported_writes, queued);
         }
     }
 }

@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use mio::Events;
 
-use super::{Unconfirmed, Worker};
+use super::{Client, Unconfirmed, Worker};
+use crate::connection::peer_server::Role;
 use crate::coordinator::ClientId;
 use crate::moment::Moment;
-use crate::net::client::Client;
-use crate::net::peer_server::Role;
 
 /// How long peers may take to finish what they have asked. They need a round trip.
 const PEERS_PATIENCE: Duration = Duration::from_secs(1);
@@ -39,17 +38,17 @@ impl Worker {
                 }
             }
         }
-        self.farewell = Some(Farewell { until: self.io.now + PEERS_PATIENCE, _unconfirmed: unconfirmed });
+        self.host.farewell = Some(Farewell { until: self.io.now + PEERS_PATIENCE, _unconfirmed: unconfirmed });
     }
 
     /// Returns true if no peer will send anything more, or it was asked too long ago.
     pub(super) fn peers_have_left(&mut self, now: Moment) -> bool {
-        let Some(farewell) = &self.farewell else { return true };
+        let Some(farewell) = &self.host.farewell else { return true };
         let is_asked = |client: &Client| matches!(&client.role, Role::Peer(peer) if peer.farewell().is_some());
         if now < farewell.until && self.io.clients.iter().any(|(_, client)| is_asked(client)) {
             return false;
         }
-        self.farewell = None;
+        self.host.farewell = None;
         true
     }
 
@@ -74,7 +73,7 @@ impl Worker {
     pub(super) fn close_connections(&mut self) {
         let mut open: Vec<Client> = self.io.clients.drain().collect();
         open.retain_mut(|client| client.is_half_closed || client.stream.shutdown_write().is_ok());
-        let until = self.clock.now() + CLIENTS_PATIENCE;
+        let until = self.host.clock.now() + CLIENTS_PATIENCE;
         let mut events = Events::with_capacity(64);
         loop {
             open.retain_mut(|client| {
@@ -87,11 +86,11 @@ impl Worker {
                     }
                 }
             });
-            if open.is_empty() || until <= self.clock.now() {
+            if open.is_empty() || until <= self.host.clock.now() {
                 return;
             }
             // Only to wait: the sockets are read above whatever happens.
-            let _ = self.poll.poll(&mut events, Some(LOOK_AGAIN));
+            let _ = self.host.poll.poll(&mut events, Some(LOOK_AGAIN));
         }
     }
 }

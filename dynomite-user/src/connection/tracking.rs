@@ -2,10 +2,11 @@
 //! It is connected when there is a hot key.
 
 use super::perform::Io;
-use super::worker::Worker;
+use super::transport::Transport;
+use super::worker::{Host, Worker};
 use crate::protocol::reply::{Expect, Reply};
 
-impl Io {
+impl<T: Transport> Io<T> {
     /// The index of the connection among the datastore's.
     pub(super) fn tracking(&self) -> usize {
         self.all_shared()
@@ -28,7 +29,7 @@ impl Io {
     }
 }
 
-impl Worker {
+impl<H: Host> Worker<H> {
     /// Handles a reply on this connection, except those to the login.
     pub(super) fn on_tracking_reply(&mut self, reply: Reply<'_>) {
         if !self.coordinator.on_tracking_reply(reply, self.io.now) {

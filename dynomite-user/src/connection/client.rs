@@ -1,23 +1,20 @@
 //! The connection of one client: received data, replies, and whether it may be read.
 //! A connection of a peer that sends requests is handled like a client; its replies have headers (`Role::Peer`).
 
-use mio::{Interest, Registry, Token};
-use rustix::event::epoll::{self, EventData, EventFlags};
 use smallvec::SmallVec;
 
+use super::backpressure::Backpressure;
 use super::buffer::{Inbox, Outbox, Pool, read_once};
 use super::descriptors::Lease;
-use super::stream::Stream;
-use super::worker::ClientAdoption;
-use crate::connection::backpressure::Backpressure;
-use crate::kernel::{More, push};
+use super::peer_server::Role;
+use super::transport::{Interest, PollToken, Socket, Transport};
 use crate::moment::Moment;
 use crate::protocol::codec::Decoder;
 use crate::ring::PeerId;
 
-pub struct Client {
-    pub stream: Stream,
-    pub token: Token,
+pub struct Client<T: Transport> {
+    pub stream: T::Stream,
+    pub token: PollToken,
     pub inbox: Inbox,
     pub outbox: Outbox,
     /// `None` while requests are being processed, and for a peer, which has another decoder.
@@ -64,7 +61,7 @@ pub struct Client {
     pub private: Option<usize>,
     /// The replica to which the client has a connection of its own (`Effects::to_replica`), and the index of the connection.
     pub replica: Option<(PeerId, usize)>,
-    pub role: super::peer_server::Role,
+    pub role: Role,
     /// Number of bytes read so far.
     pub received: u64,
     /// Its last frame on each shared connection to the datastore that it used (index, `Datastore::frames`).
@@ -74,7 +71,7 @@ pub struct Client {
     /// It had all replies when its next request came.
     pub is_quiet: bool,
     /// The state of the client in the fast path.
-    pub adoption: ClientAdoption,
+    pub adoption: T::Adoption,
 }
 
 /// Result of one read.
@@ -87,18 +84,18 @@ pub struct Read {
     pub in_scratch: Option<usize>,
 }
 
-impl Client {
+impl<T: Transport> Client<T> {
     pub fn new(
-        stream: Stream,
-        token: Token,
+        stream: T::Stream,
+        token: impl Into<PollToken>,
         decoder: Option<Decoder>,
-        role: super::peer_server::Role,
+        role: Role,
         lease: Lease,
         now: Moment,
-    ) -> Client {
+    ) -> Client<T> {
         Client {
             stream,
-            token,
+            token: token.into(),
             inbox: Inbox::default(),
             outbox: Outbox::default(),
             decoder,
@@ -129,7 +126,7 @@ impl Client {
             last_frames: SmallVec::new(),
             last_datastore: 0,
             is_quiet: false,
-            adoption: ClientAdoption::default(),
+            adoption: T::Adoption::default(),
         }
     }
 
@@ -152,28 +149,18 @@ impl Client {
 
     /// Queues data; see `Outbox::write_or_push`.
     pub fn push(&mut self, bytes: &[u8], pool: &mut Pool) {
-        let may_write = !self.waits_to_write && !self.adoption.has_flow();
+        let may_write = !self.waits_to_write && !T::has_flow(&self.adoption);
         self.outbox.write_or_push(bytes, may_write.then_some(&mut self.stream), pool);
     }
 
     /// Returns `Ok(true)` if everything was sent.
-    pub fn flush(&mut self, registry: &Registry, pool: &mut Pool) -> std::io::Result<bool> {
+    pub fn flush(&mut self, registry: &T::Registry, pool: &mut Pool) -> std::io::Result<bool> {
         let all = self.outbox.flush(&mut self.stream, pool)? && self.stream.flush_encrypted()?;
         self.wait_to_write(!all, registry)?;
         Ok(all)
     }
 
-    /// The same, but the last bytes stay in the socket until `kernel::push`.
-    pub fn flush_held(&mut self, registry: &Registry, pool: &mut Pool) -> std::io::Result<bool> {
-        let all = self.outbox.flush(&mut More(&self.stream), pool)?;
-        if !all {
-            push(&self.stream)?;
-        }
-        self.wait_to_write(!all, registry)?;
-        Ok(all)
-    }
-
-    fn wait_to_write(&mut self, wait: bool, registry: &Registry) -> std::io::Result<()> {
+    pub fn wait_to_write(&mut self, wait: bool, registry: &T::Registry) -> std::io::Result<()> {
         if wait != self.waits_to_write {
             self.waits_to_write = wait;
             self.listen(registry)?;
@@ -182,9 +169,9 @@ impl Client {
     }
 
     /// After this call there may be data for which no event will come.
-    pub fn watch_by_kernel(&mut self, minds: bool, registry: &Registry) -> std::io::Result<()> {
-        if minds != self.is_watched_by_kernel {
-            self.is_watched_by_kernel = minds;
+    pub fn watch_by_kernel(&mut self, is_watched: bool, registry: &T::Registry) -> std::io::Result<()> {
+        if is_watched != self.is_watched_by_kernel {
+            self.is_watched_by_kernel = is_watched;
             self.listen(registry)?;
         }
         Ok(())
@@ -194,14 +181,13 @@ impl Client {
         self.is_watched_by_kernel
     }
 
-    fn listen(&mut self, registry: &Registry) -> std::io::Result<()> {
-        if self.is_watched_by_kernel && !self.waits_to_write {
-            // The kernel wakes a poll for readable data even if its program sends the data elsewhere. So the poll must
-            // not ask for it, which mio does not support.
-            let events = EventFlags::RDHUP | EventFlags::ET;
-            return Ok(epoll::modify(registry, &self.stream, EventData::new_u64(self.token.0 as u64), events)?);
-        }
-        let interest = if self.waits_to_write { Interest::READABLE | Interest::WRITABLE } else { Interest::READABLE };
-        registry.reregister(&mut self.stream, self.token, interest)
+    fn listen(&mut self, registry: &T::Registry) -> std::io::Result<()> {
+        let interest = match (self.waits_to_write, self.is_watched_by_kernel) {
+            (true, _) => Interest::ReadWrite,
+            // The kernel reports readable data even if its program sends the data elsewhere.
+            (false, true) => Interest::End,
+            (false, false) => Interest::Read,
+        };
+        T::watch(registry, &mut self.stream, self.token, interest)
     }
 }

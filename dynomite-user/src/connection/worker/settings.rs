@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use crate::connection::perform;
 use crate::coordinator;
-use crate::net::perform;
 use crate::protocol::Protocol;
 use crate::protocol::request::Limits;
 

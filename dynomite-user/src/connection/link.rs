@@ -1,4 +1,4 @@
-//! An outgoing connection: its socket and its buffers. `connection::lifecycle` decides when to connect; the owner
+//! An outgoing connection: its socket and its buffers. `lifecycle` decides when to connect; the owner
 //! (`datastore`, `peer`) interprets the data.
 //! Owns: the socket and its buffers.
 
@@ -6,21 +6,19 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mio::{Interest, Registry, Token};
-
 use super::buffer::{Inbox, Outbox, Pool};
-use super::stream::{Address, Stream};
-use crate::connection::lifecycle::{End, Lifecycle, Settings};
+use super::lifecycle::{End, Lifecycle, Settings};
+use super::transport::{Address, Dial, Interest, PollToken, Socket, Transport};
 use crate::moment::Moment;
 use crate::protocol::peer::encryption;
-use crate::tls::{Connector, reason};
+use crate::tls::Connector;
 
-pub struct Link {
+pub struct Link<T: Transport> {
     /// `None`: not known yet. `point_at` sets it.
     address: Option<Address>,
-    token: Token,
+    token: PollToken,
     life: Lifecycle,
-    /// See `Stream::tune`.
+    /// See `Dial::user_timeout`.
     user_timeout: Option<Duration>,
     /// `None`: plaintext.
     tls: Option<Arc<dyn Connector>>,
@@ -29,7 +27,7 @@ pub struct Link {
     /// The other end has ignored TLS, and plaintext is allowed.
     is_plain_next: bool,
     /// Set unless the link is down.
-    stream: Option<Stream>,
+    stream: Option<T::Stream>,
     /// Why the last attempt failed.
     failure: Option<io::Error>,
     /// The poll reports when the socket is writable. Only while the socket is full.
@@ -51,8 +49,8 @@ pub enum Progress {
 const INBOX_BYTES: usize = 128 << 10;
 const OUTBOX_BYTES: usize = 256 << 10;
 
-impl Link {
-    pub fn new(address: Option<Address>, settings: Settings, token: Token) -> Link {
+impl<T: Transport> Link<T> {
+    pub fn new(address: Option<Address>, settings: Settings, token: PollToken) -> Link<T> {
         Link {
             address,
             token,
@@ -71,7 +69,7 @@ impl Link {
 
     /// A link to another node. It always ends with a reset, so the kernel must not end it: a frozen node would later execute what it has
     /// received, after others took over its part. The owner notices that the node does not answer.
-    pub fn to_node(address: Option<Address>, settings: Settings, token: Token) -> Link {
+    pub fn to_node(address: Option<Address>, settings: Settings, token: PollToken) -> Link<T> {
         Link { user_timeout: None, ..Link::new(address, settings, token) }
     }
 
@@ -105,33 +103,24 @@ impl Link {
         self.life.retry_now(now);
     }
 
-    pub fn token(&self) -> Token {
-        self.token
-    }
-
-    pub fn stream(&self) -> Option<&Stream> {
+    pub fn stream(&self) -> Option<&T::Stream> {
         self.stream.as_ref()
     }
 
     /// Returns the socket once bytes may be written to it.
-    fn connected(&mut self) -> Option<&mut Stream> {
+    fn connected(&mut self) -> Option<&mut T::Stream> {
         self.stream.as_mut().filter(|_| self.life.is_connected())
     }
 
     /// Returns true if data may be queued. Connects if it is time for an attempt.
-    pub fn ready(&mut self, registry: &Registry, now: Moment) -> bool {
-        self.ready_by(registry, now, Stream::dial)
+    pub fn ready(&mut self, registry: &T::Registry, now: Moment) -> bool {
+        self.ready_by(now, |dial| Ok(T::dial(registry, dial, None)?.0))
     }
 
     /// The same, with another function to connect.
-    pub fn ready_by(
-        &mut self,
-        registry: &Registry,
-        now: Moment,
-        dial: impl FnOnce(&Address, Option<Duration>) -> io::Result<Stream>,
-    ) -> bool {
+    pub fn ready_by(&mut self, now: Moment, dial: impl FnOnce(&Dial<'_>) -> io::Result<T::Stream>) -> bool {
         if self.life.dials(now)
-            && let Err(error) = self.dial(registry, dial)
+            && let Err(error) = self.dial(dial)
         {
             tracing::debug!(address = ?self.address, %error, "dial failed");
             self.failure = Some(error);
@@ -140,29 +129,24 @@ impl Link {
         !self.life.is_down()
     }
 
-    fn dial(
-        &mut self,
-        registry: &Registry,
-        dial: impl FnOnce(&Address, Option<Duration>) -> io::Result<Stream>,
-    ) -> io::Result<()> {
+    fn dial(&mut self, dial: impl FnOnce(&Dial<'_>) -> io::Result<T::Stream>) -> io::Result<()> {
         let Some(address) = &self.address else { return Err(io::Error::other("its address is not known")) };
-        let mut stream = dial(address, self.user_timeout)?;
-        if let Some(tls) = self.tls.as_ref().filter(|_| !self.is_plain_next) {
-            stream = stream.connect_tls(tls.connect().map_err(|error| io::Error::other(reason(&error)))?);
-        }
-        if let Some(settings) = &self.c_encryption {
-            stream = stream.connect_c_encryption(settings.clone())?;
-        }
-        registry.register(&mut stream, self.token, Interest::READABLE | Interest::WRITABLE)?;
+        let stream = dial(&Dial {
+            address,
+            token: self.token,
+            user_timeout: self.user_timeout,
+            tls: self.tls.as_deref().filter(|_| !self.is_plain_next),
+            c_encryption: self.c_encryption.as_ref(),
+        })?;
         (self.stream, self.waits_to_write) = (Some(stream), true);
         Ok(())
     }
 
     /// Ends an attempt that takes too long. Returns true if there was one.
-    pub fn give_up(&mut self, registry: &Registry, now: Moment) -> bool {
+    pub fn give_up(&mut self, registry: &T::Registry, now: Moment) -> bool {
         let is_late = self.life.is_late(now);
         if is_late {
-            let why = match self.stream.as_ref().is_some_and(Stream::ignores_tls) {
+            let why = match self.stream.as_ref().is_some_and(Socket::ignores_tls) {
                 true => "it accepts the connection and does not answer in TLS",
                 false => "it cannot be connected in time",
             };
@@ -173,7 +157,7 @@ impl Link {
     }
 
     /// Handles an event while connecting.
-    pub fn on_event(&mut self, registry: &Registry, now: Moment) -> Progress {
+    pub fn on_event(&mut self, registry: &T::Registry, now: Moment) -> Progress {
         let Some(stream) = self.stream.as_mut().filter(|_| !self.life.is_connected()) else { return Progress::Same };
         match stream.establish() {
             Ok(true) => {
@@ -229,12 +213,12 @@ impl Link {
     }
 
     /// Writes at most the first `limit` bytes of the queued data.
-    pub fn flush_part(&mut self, limit: usize, registry: &Registry, pool: &mut Pool) -> io::Result<()> {
+    pub fn flush_part(&mut self, limit: usize, registry: &T::Registry, pool: &mut Pool) -> io::Result<()> {
         let Some(stream) = self.stream.as_mut().filter(|_| self.life.is_connected()) else { return Ok(()) };
         let all = self.outbox.flush_part(limit, stream, pool)? && stream.flush_encrypted()?;
         if all == self.waits_to_write {
-            let interest = if all { Interest::READABLE } else { Interest::READABLE | Interest::WRITABLE };
-            registry.reregister(stream, self.token, interest)?;
+            let interest = if all { Interest::Read } else { Interest::ReadWrite };
+            T::watch(registry, stream, self.token, interest)?;
             self.waits_to_write = !all;
         }
         Ok(())
@@ -258,18 +242,18 @@ impl Link {
     }
 
     /// Closes the connection and drops everything queued.
-    pub fn lose(&mut self, end: End, registry: &Registry, now: Moment) {
+    pub fn lose(&mut self, end: End, registry: &T::Registry, now: Moment) {
         self.inbox = Inbox::default();
         self.outbox = Outbox::keeping(OUTBOX_BYTES);
         if let Some(mut stream) = self.stream.take() {
             self.set_plain(stream.ignores_tls());
-            let _ = registry.deregister(&mut stream);
+            T::deregister(registry, &mut stream);
         }
         self.life.end(end, now);
     }
 
     /// The same for a connection that is replaced. Unsent data must not arrive after data of the next connection.
-    pub fn break_off(&mut self, end: End, registry: &Registry, now: Moment) {
+    pub fn break_off(&mut self, end: End, registry: &T::Registry, now: Moment) {
         self.forget_unsent();
         self.lose(end, registry, now);
     }

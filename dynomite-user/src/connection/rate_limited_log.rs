@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::datastore::words_of;
-use super::stream::Address;
+use super::transport::Address;
 use crate::moment::Moment;
 
 #[derive(Debug, Default)]

@@ -2,6 +2,7 @@
 //! Owns: which of them a request takes, and in which version of RESP it is answered there.
 
 use super::perform::{HELLO_3, Io, question};
+use super::transport::Transport;
 use crate::coordinator::{Outgoing, SendError};
 use crate::protocol::Protocol;
 use crate::protocol::reply::Expect;
@@ -12,7 +13,7 @@ use crate::stats::Stat;
 const DISCARD: &[u8] = b"*1\r\n$7\r\nDISCARD\r\n";
 const HELLO_2: &[u8] = b"*2\r\n$5\r\nHELLO\r\n$1\r\n2\r\n";
 
-impl Io {
+impl<T: Transport> Io<T> {
     /// Returns the number of shared connections for ordinary requests. The slab contains as many again for clients that speak
     /// RESP3, one for urgent requests (SCRIPT KILL), and one for scripts. Those are dialled when they are first needed.
     pub fn shared_datastores(&self) -> usize {

@@ -7,28 +7,26 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mio::{Registry, Token};
 use slab::Slab;
 
 use super::buffer::Pool;
 use super::client::Client;
+pub use super::conversation::{PING, question};
 use super::datastore::{Datastore, Sent};
 use super::descriptors::{Descriptors, Purpose};
+use super::lifecycle::{self, End};
 use super::link::Link;
 use super::peer::{self, SendContext};
-use super::peer_registry::PeerRegistry;
 use super::peer_server::Role;
 use super::peers::{Peers, delegation_frame};
 use super::rate_limited_log::RateLimitedLog;
-use super::stream::Address;
-pub use crate::connection::conversation::{PING, question};
-use crate::connection::lifecycle::{self, End};
+pub use super::transport::PollToken;
+use super::transport::{Address, Socket, Transport};
 use crate::control::Control;
 use crate::control::write_pause::Place;
 use crate::coordinator::{Ask, ClientId, Dialect, Effects, Leg, Outgoing, SendError};
 use crate::healing::missed::MissedWrites;
 use crate::hot_cache::Writes;
-use crate::kernel::FastPath;
 use crate::moment::Moment;
 use crate::protocol::Protocol;
 use crate::protocol::codec::ReplyScanner;
@@ -39,49 +37,8 @@ use crate::stats::spans::Traced;
 use crate::stats::{MissedWrite, PeerStat, Stat, Stats};
 use crate::tls::Connector;
 
-/// The content of a mio token: the kind of a connection and its index.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PollToken {
-    Waker,
-    Listener(usize),
-    PeerListener(usize),
-    Client(usize),
-    Datastore(usize),
-    Peer(usize),
-    Kernel(usize),
-}
-
-const KIND_SHIFT: u32 = 56;
 const CLIENT_ID: &[u8] = b"*2\r\n$6\r\nCLIENT\r\n$2\r\nID\r\n";
 pub const HELLO_3: &[u8] = b"*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n";
-
-impl PollToken {
-    pub fn token(self) -> Token {
-        let (kind, index) = match self {
-            PollToken::Waker => (0, 0),
-            PollToken::Listener(index) => (1, index),
-            PollToken::PeerListener(index) => (2, index),
-            PollToken::Client(index) => (3, index),
-            PollToken::Datastore(index) => (4, index),
-            PollToken::Peer(index) => (5, index),
-            PollToken::Kernel(index) => (6, index),
-        };
-        Token((kind << KIND_SHIFT) | index)
-    }
-
-    pub fn of(token: Token) -> PollToken {
-        let index = token.0 & ((1 << KIND_SHIFT) - 1);
-        match token.0 >> KIND_SHIFT {
-            0 => PollToken::Waker,
-            1 => PollToken::Listener(index),
-            2 => PollToken::PeerListener(index),
-            3 => PollToken::Client(index),
-            4 => PollToken::Datastore(index),
-            5 => PollToken::Peer(index),
-            _ => PollToken::Kernel(index),
-        }
-    }
-}
 
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -107,20 +64,20 @@ pub struct Settings {
     pub peers: peer::Settings,
 }
 
-pub struct Io {
+pub struct Io<T: Transport> {
     pub settings: Settings,
-    pub registry: Registry,
+    pub registry: T::Registry,
     pub stats: Arc<Stats>,
     pub limited_log: Arc<RateLimitedLog>,
     pub descriptors: Arc<Descriptors>,
     pub pool: Pool,
     pub now: Moment,
-    pub clients: Slab<Client>,
+    pub clients: Slab<Client<T>>,
     /// Shared connections first (see `shared_datastores`), then clients' own.
-    pub datastores: Slab<Datastore>,
-    pub peers: Peers,
+    pub datastores: Slab<Datastore<T>>,
+    pub peers: Peers<T>,
     /// The fast path, for shared datastore connections; `None`: not available.
-    pub kernel: Option<Arc<FastPath>>,
+    pub kernel: Option<T::Kernel>,
     pub dirty_clients: Vec<usize>,
     pub dirty_datastores: Vec<usize>,
     /// Clients to check again without an event.
@@ -144,7 +101,7 @@ pub struct Io {
     pub trace: Option<Traced>,
 }
 
-impl Io {
+impl<T: Transport> Io<T> {
     /// Returns how many writes may still be executed although no request waits for them: by the datastore, and by the node at this place,
     /// for which writes are paused. In another datacenter every node may pass them on to it. `counts`: whether a request of this leg is to be
     /// counted.
@@ -164,13 +121,13 @@ impl Io {
 
     pub fn new(
         settings: Settings,
-        peer_registry: Arc<PeerRegistry>,
+        peer_registry: Arc<T::Directory>,
         limited_log: Arc<RateLimitedLog>,
         descriptors: Arc<Descriptors>,
-        registry: Registry,
+        registry: T::Registry,
         stats: Arc<Stats>,
         worker: (usize, usize),
-    ) -> Io {
+    ) -> Io<T> {
         let mut io = Io {
             peers: Peers::new(settings.peers.clone(), settings.protocol, peer_registry, worker, &stats),
             settings,
@@ -209,19 +166,19 @@ impl Io {
     }
 
     /// The links to peers, and the parts of the worker that they use.
-    pub fn peers(&mut self) -> (&mut Peers, SendContext<'_>) {
+    pub fn peers(&mut self) -> (&mut Peers<T>, SendContext<'_, T>) {
         let Io { peers, registry, descriptors, now, pool, head, stats, trace, .. } = self;
         let trace = trace.map(|traced| traced.context);
         (peers, SendContext { registry, descriptors, now: *now, pool, head, stats, trace })
     }
 
     /// `link`: to the datastore of another node.
-    fn add_datastore(&mut self, owner: Option<ClientId>, link: Option<Link>) -> usize {
+    fn add_datastore(&mut self, owner: Option<ClientId>, link: Option<Link<T>>) -> usize {
         let scanner = self.scanner();
         let entry = self.datastores.vacant_entry();
         let index = entry.key();
         let Settings { datastore, datastore_life, .. } = &self.settings;
-        let token = PollToken::Datastore(index).token();
+        let token = PollToken::Datastore(index);
         let link = link.unwrap_or_else(|| {
             let mut link = Link::new(Some(datastore.clone()), datastore_life.clone(), token);
             if let Some(tls) = &self.settings.datastore_tls {
@@ -278,7 +235,7 @@ impl Io {
     }
 
     /// Returns the connection if it is shared. Private connections say little about the state of the datastore.
-    fn shared(&self, index: usize) -> Option<(&Address, &Datastore)> {
+    fn shared(&self, index: usize) -> Option<(&Address, &Datastore<T>)> {
         let datastore = self.datastores.get(index).filter(|datastore| datastore.owner.is_none())?;
         Some((&self.settings.datastore, datastore))
     }
@@ -321,7 +278,7 @@ impl Io {
     }
 
     /// Creates a connection for a single client.
-    fn open_own(&mut self, client: ClientId, link: Option<Link>) -> Result<usize, SendError> {
+    fn open_own(&mut self, client: ClientId, link: Option<Link<T>>) -> Result<usize, SendError> {
         if self.privates >= self.settings.private_max {
             return Err(SendError::Full);
         }
@@ -342,7 +299,7 @@ impl Io {
             Some(_) => _ = self.close_replica(number),
             None => {}
         }
-        let token = PollToken::Datastore(self.datastores.vacant_key()).token();
+        let token = PollToken::Datastore(self.datastores.vacant_key());
         let link = match at {
             PeerId::SELF => None,
             peer => Some(self.peers.link_for_client(peer, token).ok_or(SendError::Down)?),
@@ -445,7 +402,7 @@ impl Io {
     }
 }
 
-impl Effects for Io {
+impl<T: Transport> Effects for Io<T> {
     fn to_datastore(&mut self, lane: u32, outgoing: Outgoing<'_>) -> Result<(), SendError> {
         let index = self.datastore_of(lane, &outgoing);
         self.send_to_datastore(index, outgoing)?;
@@ -565,7 +522,7 @@ impl Effects for Io {
     }
 
     fn epoch_micros(&self) -> u64 {
-        crate::moment::epoch_micros()
+        T::epoch_micros(&self.registry)
     }
 
     fn trace(&self) -> u32 {

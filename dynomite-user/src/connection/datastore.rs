@@ -3,21 +3,18 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::os::fd::AsFd;
-use std::sync::Arc;
 use std::time::Duration;
 
-use mio::Registry;
+use dynomite_common::limits::SHORTCUT_FRAME_BYTES_MAX;
 
 use super::buffer::Pool;
 use super::descriptors::Lease;
+use super::lifecycle::End;
 use super::link::Link;
 use super::shared_datastores::runs_script;
-use super::stream::{Address, Stream};
-use crate::connection::lifecycle::End;
+use super::transport::{Dial, Shortcut, Transport};
 use crate::coordinator::{ClientId, Leg, Outgoing, SendError};
 use crate::hot_cache::Writes;
-use crate::kernel::{FastPath, SHORTCUT_FRAME_BYTES_MAX, Shortcut};
 use crate::moment::Moment;
 use crate::protocol::codec::ReplyScanner;
 use crate::protocol::reply::{Expect, Scanned};
@@ -48,8 +45,8 @@ pub enum ReplyOf {
     Nothing,
 }
 
-pub struct Datastore {
-    pub link: Link,
+pub struct Datastore<T: Transport> {
+    pub link: Link<T>,
     pub sent: VecDeque<Sent>,
     /// The number of frames queued since the start.
     pub frames: u64,
@@ -59,7 +56,7 @@ pub struct Datastore {
     /// Only for a connection that belongs to one client.
     pub lease: Option<Lease>,
     /// Set if data may bypass TCP.
-    shortcut: Option<Shortcut>,
+    shortcut: Option<T::Shortcut>,
     /// The last connection was lost with requests on the shortcut. If memory for TCP is short, a write fails there, and
     /// the program at that end closes the connection.
     pub broke_on_shortcut: bool,
@@ -134,8 +131,8 @@ const END_PATIENCE: Duration = Duration::from_secs(1);
 /// Maximum number of outstanding requests on one connection.
 pub const SENT_MAX: usize = 1 << 20;
 
-impl Datastore {
-    pub fn new(link: Link, scanner: ReplyScanner, owner: Option<ClientId>) -> Datastore {
+impl<T: Transport> Datastore<T> {
+    pub fn new(link: Link<T>, scanner: ReplyScanner, owner: Option<ClientId>) -> Datastore<T> {
         Datastore {
             link,
             sent: VecDeque::new(),
@@ -162,15 +159,21 @@ impl Datastore {
     /// Prepares the connection for frames: connects if necessary, and sends `greeting` first on a new connection.
     pub fn ready(
         &mut self,
-        registry: &Registry,
+        registry: &T::Registry,
         greeting: &[Vec<u8>],
-        kernel: Option<&Arc<FastPath>>,
+        kernel: Option<&T::Kernel>,
         now: Moment,
         pool: &mut Pool,
     ) -> bool {
         let was_down = self.link.life().is_down();
         let kernel = kernel.filter(|_| self.owner.is_none());
-        if !self.link.ready_by(registry, now, |to, patience| dial(to, patience, kernel, &mut self.shortcut)) {
+        let dial = |dial: &Dial<'_>| {
+            self.shortcut = None;
+            let (stream, shortcut) = T::dial(registry, dial, kernel)?;
+            self.shortcut = shortcut;
+            Ok(stream)
+        };
+        if !self.link.ready_by(now, dial) {
             return false;
         }
         if was_down {
@@ -278,7 +281,7 @@ impl Datastore {
     pub fn connected(&mut self) -> bool {
         let broke = std::mem::take(&mut self.broke_on_shortcut) && !self.link.life().has_failed();
         if let (Some(shortcut), Some(stream)) = (&mut self.shortcut, self.link.stream()) {
-            shortcut.join(stream.as_fd());
+            shortcut.join(stream);
             shortcut.settle(self.large > 0);
         }
         !broke
@@ -344,7 +347,7 @@ impl Datastore {
     }
 
     /// Writes what may be written now. The rest waits for replies.
-    pub fn flush(&mut self, registry: &Registry, now: Moment, pool: &mut Pool, stats: &Stats) -> io::Result<()> {
+    pub fn flush(&mut self, registry: &T::Registry, now: Moment, pool: &mut Pool, stats: &Stats) -> io::Result<()> {
         let limit = self.allowance();
         let waiting = self.queue.waiting;
         let oldest = self.sent.len().checked_sub(waiting).and_then(|index| self.sent.get(index)).map(|sent| sent.at);
@@ -503,21 +506,6 @@ impl Datastore {
     }
 }
 
-/// Connects, with the shortcut if it is available.
-fn dial(
-    to: &Address,
-    patience: Option<Duration>,
-    kernel: Option<&Arc<FastPath>>,
-    shortcut: &mut Option<Shortcut>,
-) -> io::Result<Stream> {
-    *shortcut = None;
-    let (Some(kernel), Address::Tcp(address)) = (kernel, to) else { return Stream::dial(to, patience) };
-    let Ok((socket, announced)) = Shortcut::announce(kernel, *address) else { return Stream::dial(to, patience) };
-    let stream = Stream::dial_from(socket, *address, patience)?;
-    *shortcut = Some(announced);
-    Ok(stream)
-}
-
 /// Returns the text of an error in a form suitable for a log.
 pub fn words_of(error: &[u8]) -> String {
     String::from_utf8_lossy(&error[..error.len().min(WORDS_MAX)]).trim_end().to_owned()
@@ -531,9 +519,11 @@ pub fn micros(duration: Duration) -> u64 {
 mod tests {
     use super::*;
     use crate::connection::lifecycle;
+    use crate::connection::memory::InMemory;
+    use crate::connection::transport::PollToken;
     use crate::protocol::Protocol;
 
-    fn down() -> Datastore {
+    fn down() -> Datastore<InMemory> {
         let settings = lifecycle::Settings {
             retry_first: Duration::ZERO,
             retry_max: Duration::ZERO,
@@ -541,7 +531,7 @@ mod tests {
             retry_ejected: Duration::ZERO,
             connect_timeout: Duration::ZERO,
         };
-        let link = Link::new(None, settings, mio::Token(0));
+        let link = Link::new(None, settings, PollToken::Datastore(0));
         Datastore::new(link, ReplyScanner::new(Protocol::Resp), None)
     }
 

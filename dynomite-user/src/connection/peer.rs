@@ -11,19 +11,17 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mio::Registry;
-
 use super::buffer::Pool;
 use super::datastore::micros;
 use super::descriptors::{Descriptors, Lease, Purpose};
 use super::link::Link;
-use super::peer_registry::{PeerRegistry, PeerStatus};
+use super::peer_status::{PeerDirectory, PeerStatus};
 use super::perform::PING;
-use super::stream::Stream;
+use super::transport::{Socket, Transport};
 
-use crate::connection::lifecycle::{self, End};
-use crate::connection::silence::peer_patience;
-use crate::connection::throttle::Throttle;
+use super::lifecycle::{self, End};
+use super::silence::peer_patience;
+use super::throttle::Throttle;
 use crate::coordinator::clients::peer_requests::{PONG, PONG_BEHIND};
 use crate::coordinator::{Ask, Dialect, Leg, Outgoing, SendError};
 use crate::moment::Moment;
@@ -59,7 +57,7 @@ pub struct Settings {
 pub struct Sent {
     /// `None`: our greeting, or a request whose reply does not matter.
     pub leg: Option<Leg>,
-    /// The how-manieth on this connection.
+    /// Sequence number on this connection.
     number: u64,
     bytes: u32,
     at: Moment,
@@ -81,8 +79,8 @@ enum Stage {
     Up(Dialect),
 }
 
-pub struct PeerLink {
-    pub link: Link,
+pub struct PeerLink<T: Transport> {
+    pub link: Link<T>,
     /// True if this worker always keeps the link; otherwise it depends on traffic.
     is_kept: bool,
     /// Only for a link that is not permanent.
@@ -186,16 +184,16 @@ const PROOF_PATIENCE: Duration = Duration::from_millis(1500);
 const UNUSED_MAX: Duration = Duration::from_secs(300);
 const UNUSED_MAX_OF_FEW: Duration = Duration::from_secs(5);
 
-impl PeerLink {
+impl<T: Transport> PeerLink<T> {
     pub fn new(
-        link: Link,
+        link: Link<T>,
         is_near: bool,
         is_kept: bool,
         protocol: Protocol,
         settings: &Settings,
         peer_status: Arc<PeerStatus>,
         counts: Arc<PeerStats>,
-    ) -> PeerLink {
+    ) -> PeerLink<T> {
         PeerLink {
             link,
             is_kept,
@@ -248,7 +246,7 @@ impl PeerLink {
     }
 
     /// Sends what waited for this connection. Returns what cannot be sent.
-    pub fn send_held(&mut self, held: Vec<Held>, out: &mut SendContext<'_>) -> Vec<(Leg, Fault)> {
+    pub fn send_held(&mut self, held: Vec<Held>, out: &mut SendContext<'_, T>) -> Vec<(Leg, Fault)> {
         let failed = held.into_iter().filter_map(|held| {
             let Held { ask, leg, frame, expect, is_write, is_awaited } = &held;
             let outgoing = Outgoing { leg: *leg, frame, expect: *expect, is_write: *is_write };
@@ -268,7 +266,7 @@ impl PeerLink {
         ask: Ask,
         outgoing: Outgoing<'_>,
         is_awaited: bool,
-        out: &mut SendContext<'_>,
+        out: &mut SendContext<'_, T>,
     ) -> Result<(), SendError> {
         if self.is_closing {
             if self.held_bytes + outgoing.frame.len() > self.queue_max || self.held.len() >= OUTSTANDING_MAX {
@@ -301,7 +299,7 @@ impl PeerLink {
         Ok(())
     }
 
-    fn push(&mut self, message: Message, leg: Option<Leg>, frame: &[u8], expect: Expect, out: &mut SendContext<'_>) {
+    fn push(&mut self, message: Message, leg: Option<Leg>, frame: &[u8], expect: Expect, out: &mut SendContext<'_, T>) {
         if self.codec.outstanding() == 0 {
             self.heard_at = out.now;
         }
@@ -333,7 +331,7 @@ impl PeerLink {
     }
 
     /// Makes sure that bytes may be queued. Connects if an attempt is due.
-    fn dial(&mut self, out: &mut SendContext<'_>) -> bool {
+    fn dial(&mut self, out: &mut SendContext<'_, T>) -> bool {
         if !self.link.life().is_down() {
             return true;
         }
@@ -361,7 +359,7 @@ impl PeerLink {
     }
 
     /// Sends a harmless request whose reply identifies the version of the other end.
-    pub fn greet(&mut self, out: &mut SendContext<'_>) {
+    pub fn greet(&mut self, out: &mut SendContext<'_, T>) {
         // A harmless command: the key does not exist, and appending nothing would not change it.
         let (frame, expect): (&[u8], _) = match self.protocol {
             Protocol::Resp => (PING, Expect::Resp),
@@ -374,7 +372,7 @@ impl PeerLink {
     }
 
     /// Writes what may be written. Returns when to write the rest.
-    pub fn flush(&mut self, out: &mut SendContext<'_>) -> io::Result<Option<Moment>> {
+    pub fn flush(&mut self, out: &mut SendContext<'_, T>) -> io::Result<Option<Moment>> {
         let mut again_at = None;
         match &mut self.throttle {
             _ if self.stage == Stage::Greeting => self.released = self.greeting_end,
@@ -450,7 +448,7 @@ impl PeerLink {
         let dialect = if is_ours { Dialect::Native } else { Dialect::CDynomite };
         if self.stage == Stage::Greeting {
             self.stage = Stage::Up(dialect);
-            self.peer_status.set_plain(!self.link.stream().is_some_and(Stream::is_encrypted));
+            self.peer_status.set_plain(!self.link.stream().is_some_and(Socket::is_encrypted));
             self.peer_status.came_up(is_ours);
         }
         self.presumed.take().is_none_or(|presumed| presumed == dialect)
@@ -519,8 +517,8 @@ impl PeerLink {
     pub fn lose(
         &mut self,
         end: End,
-        peer_registry: &PeerRegistry,
-        registry: &Registry,
+        peer_registry: &T::Directory,
+        registry: &T::Registry,
         now: Moment,
         stats: &Stats,
     ) -> Vec<(Leg, Fault)> {
@@ -532,7 +530,7 @@ impl PeerLink {
         }
         if self.link.life().is_connected() {
             stats.sub(Stat::peer_connections, 1);
-            let is_encrypted = self.link.stream().is_some_and(Stream::is_encrypted);
+            let is_encrypted = self.link.stream().is_some_and(Socket::is_encrypted);
             stats.sub(Stat::peer_connections_encrypted, is_encrypted.into());
         }
         self.link.break_off(end, registry, now);
@@ -599,7 +597,7 @@ impl PeerLink {
     }
 
     /// Connects if an attempt is due and this worker keeps the link.
-    pub fn keep_connected(&mut self, out: &mut SendContext<'_>) {
+    pub fn keep_connected(&mut self, out: &mut SendContext<'_, T>) {
         if self.is_kept {
             self.dial(out);
         }
@@ -623,8 +621,8 @@ impl PeerLink {
 }
 
 /// The parts of a worker that links use.
-pub struct SendContext<'a> {
-    pub registry: &'a Registry,
+pub struct SendContext<'a, T: Transport> {
+    pub registry: &'a T::Registry,
     pub descriptors: &'a Arc<Descriptors>,
     pub now: Moment,
     pub pool: &'a mut Pool,

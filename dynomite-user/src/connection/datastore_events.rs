@@ -1,19 +1,17 @@
 //! Events of datastore connections: passes replies to the coordinator, and fails the outstanding requests of a lost
 //! connection. `peer_client` does the same for peers.
 
+use core::net::SocketAddr;
 use std::io;
-use std::net::SocketAddr;
 use std::time::Duration;
-
-use mio::event::Event;
 
 use super::buffer::Inbox;
 use super::datastore::{Datastore, ReplyOf, Sent};
+use super::lifecycle::End;
 use super::link::Progress;
-use super::stream::Address;
-use super::worker::Worker;
-use crate::connection::lifecycle::End;
-use crate::connection::silence::datastore_patience;
+use super::silence::datastore_patience;
+use super::transport::{Address, Readiness, Shortcut};
+use super::worker::{Host, Worker};
 use crate::coordinator::Effects as _;
 use crate::protocol::codec::ReplyScanner;
 use crate::protocol::reply::{Expect, Fault, Reply, Scanned, reply_too_large};
@@ -22,8 +20,8 @@ use crate::stats::Stat;
 /// After so long without an answer the node is not ready for more clients.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
-impl Worker {
-    pub(super) fn on_datastore(&mut self, index: usize, event: &Event) {
+impl<H: Host> Worker<H> {
+    pub(super) fn on_datastore(&mut self, index: usize, event: Readiness) {
         let Some(datastore) = self.io.datastores.get_mut(index) else { return };
         match datastore.link.on_event(&self.io.registry, self.io.now) {
             Progress::Lost => {
@@ -36,17 +34,17 @@ impl Worker {
                 if !datastore.connected()
                     && let Some(path) = &self.io.kernel
                 {
-                    path.distrust_shortcut(self.io.now);
+                    H::Shortcut::distrust_closed(path, self.io.now);
                 }
                 self.io.mark_datastore(index);
             }
             Progress::Same => {}
         }
-        if event.is_writable() {
+        if event.is_writable {
             self.io.mark_datastore(index);
         }
-        if event.is_readable() || event.is_read_closed() || event.is_error() {
-            self.read_datastore(index, event.is_read_closed() || event.is_error());
+        if event.is_readable || event.is_read_closed || event.is_error {
+            self.read_datastore(index, event.is_read_closed || event.is_error);
         }
     }
 
@@ -99,7 +97,7 @@ impl Worker {
         let is_tracking = index == self.io.tracking();
         while done < bytes.len() {
             let datastore = &mut self.io.datastores[index];
-            match Datastore::scan(&mut scanner, &datastore.sent, &bytes[done..]) {
+            match Datastore::<H>::scan(&mut scanner, &datastore.sent, &bytes[done..]) {
                 Scanned::Reply { len, is_error } => {
                     let frame = &bytes[done..done + len];
                     done += len;
@@ -269,7 +267,7 @@ impl Worker {
         self.stats.bump(why);
         if end == End::Failed {
             self.stats.bump(Stat::server_ejects);
-            self.stats.set(Stat::server_ejected_at, crate::moment::epoch_millis());
+            self.stats.set(Stat::server_ejected_at, self.io.epoch_micros() / 1000);
         }
         if !unsent.is_empty() && self.io.ready_datastore(index) {
             self.io.datastores[index].ask_again(sent, &unsent, &mut self.io.pool);
@@ -285,7 +283,7 @@ impl Worker {
 
     /// Connects to the datastore's new address. The old one may still answer, as a replica that refuses writes, so connections
     /// to it are given up, those of single clients included.
-    pub(super) fn move_datastore(&mut self, address: SocketAddr) {
+    pub fn move_datastore(&mut self, address: SocketAddr) {
         self.io.settings.datastore = Address::Tcp(address);
         for index in 0..self.io.datastores.capacity() {
             let Some(datastore) = self.io.datastores.get_mut(index) else { continue };

@@ -6,8 +6,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use nix::sys::resource::{Resource, getrlimit};
-
 /// The descriptors that a node needs regardless of its clients.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Needs {
@@ -117,21 +115,6 @@ impl Descriptors {
     pub fn are_few(&self) -> bool {
         self.taken.load(Ordering::Relaxed) >= self.free_max / 4 * 3
     }
-}
-
-/// Returns the number of descriptors that this process may open.
-pub fn limit() -> usize {
-    limits().0
-}
-
-/// Returns the number of descriptors that it may open after raising its limit.
-pub fn limit_max() -> usize {
-    limits().1
-}
-
-fn limits() -> (usize, usize) {
-    let number = |limit| usize::try_from(limit).unwrap_or(usize::MAX);
-    getrlimit(Resource::RLIMIT_NOFILE).map_or((usize::MAX, usize::MAX), |(soft, hard)| (number(soft), number(hard)))
 }
 
 #[cfg(test)]

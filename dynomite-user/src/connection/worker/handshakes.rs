@@ -7,15 +7,15 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use super::Worker;
+use super::{Host, Worker};
+use crate::connection::peer_server::Role;
+use crate::connection::perform::Io;
+use crate::connection::transport::{NotEncrypted, Socket, Transport};
 use crate::connection::unproven::{Entry, Unproven};
-use crate::net::peer_server::Role;
-use crate::net::perform::Io;
-use crate::net::tls::NotEncrypted;
 use crate::stats::Stat;
 
 #[derive(Debug, Default)]
-pub(super) struct Handshakes {
+pub(crate) struct Handshakes {
     /// Connections that have begun one.
     begun: Unproven,
     /// How many may be continued in this wake-up.
@@ -35,17 +35,17 @@ impl Handshakes {
         self.left = PER_WAKEUP;
     }
 
-    pub(super) fn are_pending(&self) -> bool {
+    pub(crate) fn are_pending(&self) -> bool {
         !self.begun.is_empty()
     }
 }
 
-fn is_begun(io: &Io, entry: &Entry) -> bool {
+fn is_begun(io: &Io<impl Transport>, entry: &Entry) -> bool {
     let client = io.clients.get(entry.index).filter(|client| client.accepted_at == entry.accepted_at);
     client.is_some_and(|client| client.stream.is_encrypted() && client.stream.is_handshaking())
 }
 
-impl Worker {
+impl<H: Host> Worker<H> {
     /// Continues the handshake. Returns true when requests can be read.
     pub(super) fn shake_hands(&mut self, index: usize) -> bool {
         let Some(client) = self.io.clients.get_mut(index) else { return false };
@@ -105,7 +105,7 @@ impl Worker {
         }
     }
 
-    pub(super) fn drop_slow_handshakes(&mut self) {
+    pub(crate) fn drop_slow_handshakes(&mut self) {
         let now = self.io.now;
         while let Some(slow) = self.handshakes.begun.expired(PATIENCE, now, |entry| is_begun(&self.io, entry)) {
             self.give_up_handshake(slow.index);

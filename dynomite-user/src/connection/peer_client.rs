@@ -4,14 +4,13 @@
 use std::fmt::Display;
 use std::io;
 
-use mio::event::Event;
-
 use super::buffer::Inbox;
+use super::lifecycle::End;
 use super::link::Progress;
 use super::peer::PeerLink;
-use super::stream::Stream;
-use super::worker::Worker;
-use crate::connection::lifecycle::End;
+use super::transport::{Readiness, Socket};
+use super::worker::{Host, Worker};
+use crate::coordinator::Effects as _;
 use crate::protocol::peer::DecodedReply;
 use crate::protocol::reply::{Fault, reply_too_large};
 use crate::stats::Stat;
@@ -20,26 +19,26 @@ use crate::stats::Stat;
 const OTHER_PROTOCOL: &str =
     "it does not speak this node's protocol (data_store is another there, or it is no Dynomite)";
 
-impl Worker {
-    pub(super) fn on_peer(&mut self, index: usize, event: &Event) {
+impl<H: Host> Worker<H> {
+    pub(super) fn on_peer(&mut self, index: usize, event: Readiness) {
         let Some(link) = self.io.peers.links.get_mut(index) else { return };
         match link.link.on_event(&self.io.registry, self.io.now) {
             Progress::Lost => return self.peer_unreachable(index),
             Progress::Connected => {
                 self.stats.bump(Stat::peer_connects);
                 self.stats.bump(Stat::peer_connections);
-                let is_encrypted = link.link.stream().is_some_and(Stream::is_encrypted);
+                let is_encrypted = link.link.stream().is_some_and(Socket::is_encrypted);
                 self.stats.add(Stat::peer_connections_encrypted, is_encrypted.into());
                 link.connected(self.io.now);
                 self.io.peers.mark(index);
             }
             Progress::Same => {}
         }
-        if event.is_writable() {
+        if event.is_writable {
             self.io.peers.mark(index);
         }
-        if event.is_readable() || event.is_read_closed() || event.is_error() {
-            self.read_peer(index, event.is_read_closed() || event.is_error());
+        if event.is_readable || event.is_read_closed || event.is_error {
+            self.read_peer(index, event.is_read_closed || event.is_error);
         }
     }
 
@@ -183,7 +182,7 @@ impl Worker {
             (End::Failed, None) => {}
         }
         self.stats.bump(why);
-        self.stats.set(Stat::peer_ejected_at, crate::moment::epoch_millis());
+        self.stats.set(Stat::peer_ejected_at, self.io.epoch_micros() / 1000);
         for (leg, fault) in lost {
             self.coordinator.on_lost(leg, fault, self.io.now, &mut self.io);
         }
@@ -231,7 +230,7 @@ impl Worker {
     }
 
     /// Replaces connections by new ones. Requests wait for these, and what was asked before is answered on the old ones.
-    pub(super) fn renew_peer_links(&mut self, links: Vec<usize>) {
+    pub fn renew_peer_links(&mut self, links: Vec<usize>) {
         for index in links {
             let Some(link) = self.io.peers.links.get_mut(index) else { continue };
             // One that is being opened is new already, and requests may wait for it.
@@ -250,7 +249,7 @@ impl Worker {
     }
 
     /// Closes connections that are no longer needed or must be reopened.
-    pub(super) fn drop_peer_links(&mut self, links: Vec<usize>, for_good: bool) {
+    pub fn drop_peer_links(&mut self, links: Vec<usize>, for_good: bool) {
         for index in links {
             if let Some(link) = self.io.peers.links.get_mut(index) {
                 link.link.retry_now(self.io.now);

@@ -7,7 +7,8 @@
 
 use std::time::Duration;
 
-use super::Worker;
+use super::{Host, Worker};
+use crate::connection::transport::Socket;
 use crate::coordinator::ClientId;
 use crate::stats::Stat;
 
@@ -16,7 +17,7 @@ const UNBLOCKING: Duration = Duration::from_millis(100);
 /// The answer to what was sent comes within a round trip.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-impl Worker {
+impl<H: Host> Worker<H> {
     /// A client that disconnects while it is blocked (BLPOP) must not consume an element later, and one that only stops
     /// sending must get an element that already exists. The datastore handles both cases if it learns of the end of the
     /// connection. This is checked after every read, because the request and the end often arrive in one event.

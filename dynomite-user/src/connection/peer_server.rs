@@ -3,14 +3,12 @@
 
 use std::collections::VecDeque;
 
-use super::descriptors::Purpose;
-use super::relay;
-use super::stream::Stream;
-use super::worker::Worker;
+use super::peer_status::PeerDirectory;
+use super::transport::Socket;
+use super::worker::{Host, Worker};
 use crate::cluster::inbox::{Kind, Received};
 use crate::coordinator::plan::route::Origin;
-use crate::coordinator::{ClientId, Requester};
-use crate::moment::epoch_micros;
+use crate::coordinator::{ClientId, Effects as _};
 use crate::protocol::codec::{Decoder, is_of_a_limit};
 use crate::protocol::peer::matching::Responder;
 use crate::protocol::peer::{DecodedRequest, Message, PeerServerCodec};
@@ -71,7 +69,7 @@ impl PeerServer {
         Some(codec.farewell())
     }
 
-    fn new(codec: PeerServerCodec) -> PeerServer {
+    pub fn new(codec: PeerServerCodec) -> PeerServer {
         PeerServer {
             codec: Some(codec),
             responder: Responder::default(),
@@ -113,48 +111,7 @@ impl PeerServer {
     }
 }
 
-impl Worker {
-    pub(super) fn accept_peer(&mut self, stream: Stream) {
-        if !self.has_room_for_peer() {
-            self.stats.bump(Stat::peer_connections_refused);
-            return;
-        }
-        let Some(lease) = self.lease(Purpose::Other) else {
-            self.stats.bump(Stat::peer_connections_refused);
-            return self.io.limited_log.no_descriptor(self.io.now);
-        };
-        let Some(stream) = self.secure_peer(stream) else { return };
-        let role = Role::Peer(Box::new(PeerServer::new(PeerServerCodec::new(self.settings.protocol))));
-        if self.enter(stream, None, role, Requester::Peer, lease).is_none() {
-            return;
-        }
-        self.peers_in += 1;
-        self.stats.bump(Stat::dnode_client_connections);
-    }
-
-    /// Starts TLS if this node has a certificate. Plaintext is only accepted from nodes whose links are not to be encrypted,
-    /// and from any host until the cluster is switched to TLS.
-    fn secure_peer(&self, stream: Stream) -> Option<Stream> {
-        let registry = &self.io.peers.peer_registry;
-        let is_allowed = !self.settings.only_members || stream.peer_ip().is_some_and(|ip| registry.may_be_member(ip));
-        let Some(tls) = &self.io.peers.settings.tls else {
-            if !is_allowed {
-                self.stats.bump(Stat::peer_strangers_refused);
-                let why = "it is at the address of no member (peer_allow)";
-                self.io.limited_log.handshake_failed("node", &stream.peer_name(), &why, self.io.now);
-            }
-            let stream = match &self.io.peers.settings.c_encryption {
-                Some(settings) => stream.accept_c_encryption(settings.clone()),
-                None => stream,
-            };
-            return Some(stream).filter(|_| is_allowed);
-        };
-        let is_exempt = || stream.peer_ip().is_some_and(|address| registry.is_exempt_from_tls(address));
-        let may_be_plain = is_allowed && (tls.accepts_plaintext() || is_exempt());
-        let started = stream.accept_tls(tls.server(), may_be_plain);
-        started.inspect_err(|error| tracing::error!("a peer's connection cannot be encrypted: {error}")).ok()
-    }
-
+impl<H: Host> Worker<H> {
     /// Counts a connection that will be refused when the cluster is switched to TLS.
     pub(super) fn count_plaintext(&mut self, index: usize) {
         let Some(client) = self.io.clients.get_mut(index).filter(|client| !client.stream.is_encrypted()) else {
@@ -203,7 +160,7 @@ impl Worker {
                     self.register_request(index, request_id, request.frame.len());
                     self.coordinator.set_peer_version(id, wants_resp3);
                     let origin = if message == Message::Forward { Origin::Forward } else { Origin::Execute };
-                    self.io.trace = trace.and_then(|trace| self.stats.trace_peer(trace, epoch_micros()));
+                    self.io.trace = trace.and_then(|trace| self.stats.trace_peer(trace, self.io.epoch_micros()));
                     self.coordinator.on_peer_request(id, &request, origin, self.io.now, &mut self.io);
                     self.io.trace = None;
                     done += consumed;
@@ -279,14 +236,14 @@ impl Worker {
     pub(super) fn hand_over_replicating(&mut self) {
         for index in std::mem::take(&mut self.io.replicating) {
             let Some(mut client) = self.io.clients.try_remove(index) else { continue };
-            let _ = self.io.registry.deregister(&mut client.stream);
+            H::deregister(&self.io.registry, &mut client.stream);
             client.outbox.clear(&mut self.io.pool);
             self.coordinator.disconnect(ClientId(index as u32));
             if let Role::Peer(peer) = client.role {
                 self.on_peer_gone(*peer, Stat::client_eof);
             }
             match self.io.settings.datastore_tls {
-                None => relay::serve(client.stream, self.io.settings.datastore.clone()),
+                None => H::serve_replication(client.stream, self.io.settings.datastore.clone()),
                 Some(_) => tracing::warn!(
                     "a datastore cannot replicate this one through its node, because datastore_tls is set"
                 ),

@@ -9,14 +9,15 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mio::Token;
 use slab::Slab;
 
+use super::access::Access;
+use super::lifecycle::End;
 use super::link::Link;
 use super::peer::{PeerLink, SendContext, Settings};
-use super::peer_registry::{Access, PeerRegistry, PeerStatus};
-use super::perform::{PING, PollToken};
-use crate::connection::lifecycle::End;
+use super::peer_status::{PeerDirectory, PeerStatus};
+use super::perform::PING;
+use super::transport::{PollToken, Transport};
 use crate::control::PeerVerb;
 use crate::coordinator::{Ask, Dialect, Leg, Outgoing, SendError};
 use crate::moment::Moment;
@@ -49,13 +50,13 @@ pub fn member(node: &Node) -> Member {
 }
 
 /// All other nodes and our connections to them.
-pub struct Peers {
+pub struct Peers<T: Transport> {
     pub settings: Settings,
-    pub links: Slab<PeerLink>,
+    pub links: Slab<PeerLink<T>>,
     pub dirty: Vec<usize>,
     /// When connections that had to wait may be written again.
     pub release_at: Option<Moment>,
-    pub peer_registry: Arc<PeerRegistry>,
+    pub peer_registry: Arc<T::Directory>,
     protocol: Protocol,
     /// The number of this worker, and how many there are.
     worker: usize,
@@ -65,14 +66,14 @@ pub struct Peers {
     own_counts: Arc<PeerStats>,
 }
 
-impl Peers {
+impl<T: Transport> Peers<T> {
     pub fn new(
         settings: Settings,
         protocol: Protocol,
-        peer_registry: Arc<PeerRegistry>,
+        peer_registry: Arc<T::Directory>,
         (worker, workers): (usize, usize),
         stats: &Stats,
-    ) -> Peers {
+    ) -> Peers<T> {
         let (links, dirty, by_id) = (Slab::new(), Vec::new(), Vec::new());
         let own_counts = peer_registry.open_own_counts(stats);
         Peers { settings, links, dirty, release_at: None, peer_registry, protocol, worker, workers, by_id, own_counts }
@@ -109,8 +110,7 @@ impl Peers {
                         // The first link, for one of the workers.
                         let is_kept = place == 0 && number % self.workers == self.worker;
                         let entry = self.links.vacant_entry();
-                        let mut link =
-                            Link::to_node(None, self.settings.life.clone(), PollToken::Peer(entry.key()).token());
+                        let mut link = Link::to_node(None, self.settings.life.clone(), PollToken::Peer(entry.key()));
                         if let Some(tls) = &peer.tls {
                             link.set_tls(tls.clone());
                         }
@@ -141,7 +141,7 @@ impl Peers {
     }
 
     /// Creates a connection to a peer for a single client. It is not connected yet.
-    pub fn link_for_client(&self, peer: PeerId, token: Token) -> Option<Link> {
+    pub fn link_for_client(&self, peer: PeerId, token: PollToken) -> Option<Link<T>> {
         let peer = self.peer(peer).filter(|peer| !peer.is_disabled)?;
         let mut link = Link::to_node(Some(peer.peer_status.address()?), self.settings.life.clone(), token);
         if let Some(tls) = &peer.tls {
@@ -155,7 +155,7 @@ impl Peers {
         &mut self,
         (peer, ask, lane): (PeerId, Ask, u32),
         outgoing: Outgoing<'_>,
-        out: &mut SendContext<'_>,
+        out: &mut SendContext<'_, T>,
     ) -> Result<(), SendError> {
         // A node in any state forwards requests in its datacenter.
         let access = match (ask, self.peer(peer)) {
@@ -182,7 +182,7 @@ impl Peers {
     }
 
     /// Closes the link that has been idle for the longest time, for another one that needs its descriptor.
-    fn close_idlest(&mut self, out: &mut SendContext<'_>) {
+    fn close_idlest(&mut self, out: &mut SendContext<'_, T>) {
         let idle = self.links.iter().filter_map(|(index, link)| link.idle_since().map(|since| (since, index)));
         if let Some((_, index)) = idle.min() {
             // Nothing is outstanding on it.
@@ -212,7 +212,7 @@ impl Peers {
 
     /// Resets the link of this lane, so that the peer does not get what it has not received yet. The link is dialled again
     /// at once, since other requests need it. Returns the requests that will not be answered.
-    pub fn withdraw(&mut self, peer: PeerId, lane: u32, out: &mut SendContext<'_>) -> Vec<(Leg, Fault)> {
+    pub fn withdraw(&mut self, peer: PeerId, lane: u32, out: &mut SendContext<'_, T>) -> Vec<(Leg, Fault)> {
         let links = self.peer(peer).map_or(&[][..], |peer| &peer.links);
         let Some(index) = (lane as usize).checked_rem(links.len()).map(|at| links[at]) else { return Vec::new() };
         let Some(link) = self.links.get_mut(index).filter(|link| link.codec.outstanding() > 0) else {
@@ -225,7 +225,7 @@ impl Peers {
     }
 
     /// Connects permanent links, and repeats the greeting if the state of a link is uncertain.
-    pub fn keep_connected(&mut self, index: usize, out: &mut SendContext<'_>) {
+    pub fn keep_connected(&mut self, index: usize, out: &mut SendContext<'_, T>) {
         let link = &mut self.links[index];
         link.keep_connected(out);
         if link.wants_proof(out.now) || link.awaits_peer() {
@@ -235,7 +235,7 @@ impl Peers {
     }
 
     /// Writes the queued data of one connection.
-    pub fn flush(&mut self, index: usize, out: &mut SendContext<'_>) -> io::Result<()> {
+    pub fn flush(&mut self, index: usize, out: &mut SendContext<'_, T>) -> io::Result<()> {
         let Some(link) = self.links.get_mut(index) else { return Ok(()) };
         link.dirty = false;
         if let Some(at) = link.flush(out)? {

@@ -1,0 +1,224 @@
+//! Implements `connection::transport` with sockets and epoll.
+
+use std::io;
+use std::net::IpAddr;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+
+use mio::event::Event;
+use mio::{Registry, Token};
+use rustix::event::epoll::{self, EventData, EventFlags};
+
+use super::peer_registry::PeerRegistry;
+use super::stream::Stream;
+use super::worker::{ClientAdoption, EventLoop};
+use crate::connection::transport::{self, Address, Dial, Interest, PollToken, Readiness, Socket, Transport};
+use crate::kernel::{FastPath, Shortcut};
+use crate::moment::{Moment, epoch_micros};
+use crate::tls::reason;
+
+const READ_WRITE: mio::Interest = mio::Interest::READABLE.add(mio::Interest::WRITABLE);
+/// The position of the kind in a token. The index is below it.
+const KIND_SHIFT: u32 = 56;
+
+impl Transport for EventLoop {
+    type Registry = Registry;
+    type Stream = Stream;
+    type Directory = PeerRegistry;
+    type Kernel = Arc<FastPath>;
+    type Shortcut = Shortcut;
+    type Adoption = ClientAdoption;
+
+    fn dial(
+        registry: &Registry,
+        dial: &Dial<'_>,
+        kernel: Option<&Arc<FastPath>>,
+    ) -> io::Result<(Stream, Option<Shortcut>)> {
+        let (mut stream, shortcut) = if let (Some(kernel), Address::Tcp(address)) = (kernel, dial.address)
+            && let Ok((socket, shortcut)) = Shortcut::announce(kernel, *address)
+        {
+            (Stream::dial_from(socket, *address, dial.user_timeout)?, Some(shortcut))
+        } else {
+            (Stream::dial(dial.address, dial.user_timeout)?, None)
+        };
+        if let Some(tls) = dial.tls {
+            stream = stream.connect_tls(tls.connect().map_err(|error| io::Error::other(reason(&error)))?);
+        }
+        if let Some(settings) = dial.c_encryption {
+            stream = stream.connect_c_encryption(settings.clone())?;
+        }
+        registry.register(&mut stream, dial.token.token(), READ_WRITE)?;
+        Ok((stream, shortcut))
+    }
+
+    fn watch(registry: &Registry, stream: &mut Stream, token: PollToken, interest: Interest) -> io::Result<()> {
+        let token = token.token();
+        match interest {
+            Interest::Read => registry.reregister(stream, token, mio::Interest::READABLE),
+            Interest::ReadWrite => registry.reregister(stream, token, READ_WRITE),
+            // mio does not support this.
+            Interest::End => {
+                let events = EventFlags::RDHUP | EventFlags::ET;
+                Ok(epoll::modify(registry, &*stream, EventData::new_u64(token.0 as u64), events)?)
+            }
+        }
+    }
+
+    fn deregister(registry: &Registry, stream: &mut Stream) {
+        let _ = registry.deregister(stream);
+    }
+
+    fn epoch_micros(_: &Registry) -> u64 {
+        epoch_micros()
+    }
+
+    fn has_flow(adoption: &ClientAdoption) -> bool {
+        adoption.has_flow()
+    }
+}
+
+impl PollToken {
+    pub fn token(self) -> Token {
+        let (kind, index) = match self {
+            PollToken::Waker => (0, 0),
+            PollToken::Listener(index) => (1, index),
+            PollToken::PeerListener(index) => (2, index),
+            PollToken::Client(index) => (3, index),
+            PollToken::Datastore(index) => (4, index),
+            PollToken::Peer(index) => (5, index),
+            PollToken::Kernel(index) => (6, index),
+        };
+        Token((kind << KIND_SHIFT) | index)
+    }
+}
+
+impl From<Token> for PollToken {
+    fn from(token: Token) -> PollToken {
+        let index = token.0 & ((1 << KIND_SHIFT) - 1);
+        match token.0 >> KIND_SHIFT {
+            0 => PollToken::Waker,
+            1 => PollToken::Listener(index),
+            2 => PollToken::PeerListener(index),
+            3 => PollToken::Client(index),
+            4 => PollToken::Datastore(index),
+            5 => PollToken::Peer(index),
+            _ => PollToken::Kernel(index),
+        }
+    }
+}
+
+impl From<&Event> for Readiness {
+    fn from(event: &Event) -> Readiness {
+        Readiness {
+            is_readable: event.is_readable(),
+            is_writable: event.is_writable(),
+            is_read_closed: event.is_read_closed(),
+            is_write_closed: event.is_write_closed(),
+            is_error: event.is_error(),
+        }
+    }
+}
+
+impl Socket for Stream {
+    fn establish(&mut self) -> io::Result<bool> {
+        Stream::establish(self)
+    }
+
+    fn shutdown_write(&mut self) -> io::Result<()> {
+        Stream::shutdown_write(self)
+    }
+
+    fn forget_unsent(&self) {
+        Stream::forget_unsent(self);
+    }
+
+    fn take_error(&self) -> io::Result<Option<io::Error>> {
+        Stream::take_error(self)
+    }
+
+    fn peer_ip(&self) -> Option<IpAddr> {
+        Stream::peer_ip(self)
+    }
+
+    fn peer_name(&self) -> String {
+        Stream::peer_name(self)
+    }
+
+    fn local_name(&self) -> String {
+        Stream::local_name(self)
+    }
+
+    fn is_encrypted(&self) -> bool {
+        Stream::is_encrypted(self)
+    }
+
+    fn is_handshaking(&self) -> bool {
+        Stream::is_handshaking(self)
+    }
+
+    fn ignores_tls(&self) -> bool {
+        Stream::ignores_tls(self)
+    }
+
+    fn has_received(&self) -> bool {
+        Stream::has_received(self)
+    }
+
+    fn has_more(&self) -> bool {
+        Stream::has_more(self)
+    }
+
+    fn has_unsent(&self) -> bool {
+        Stream::has_unsent(self)
+    }
+
+    fn flush_encrypted(&mut self) -> io::Result<bool> {
+        Stream::flush_encrypted(self)
+    }
+}
+
+impl transport::Shortcut<EventLoop> for Shortcut {
+    fn join(&mut self, stream: &Stream) {
+        Shortcut::join(self, stream.as_fd());
+    }
+
+    fn settle(&mut self, has_large: bool) {
+        Shortcut::settle(self, has_large);
+    }
+
+    fn turn(&mut self) {
+        Shortcut::turn(self);
+    }
+
+    fn is_turning(&self) -> bool {
+        Shortcut::is_turning(self)
+    }
+
+    fn refresh(&mut self) {
+        Shortcut::refresh(self);
+    }
+
+    fn allowance(&self, unanswered: u64) -> usize {
+        Shortcut::allowance(self, unanswered)
+    }
+
+    fn on_read(&mut self, bytes: usize) -> bool {
+        Shortcut::on_read(self, bytes)
+    }
+
+    fn on_answered(&mut self, bytes: u64) {
+        Shortcut::on_answered(self, bytes);
+    }
+
+    fn is_used(&self) -> bool {
+        Shortcut::is_used(self)
+    }
+
+    fn distrust(&self, now: Moment) {
+        Shortcut::distrust(self, now);
+    }
+
+    fn distrust_closed(kernel: &Arc<FastPath>, now: Moment) {
+        kernel.distrust_shortcut(now);
+    }
+}

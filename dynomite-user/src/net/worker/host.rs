@@ -1,0 +1,76 @@
+//! Connects the steps of `connection::worker` to the fast path and the listeners.
+
+use mio::Registry;
+
+use super::{Client, ClientAdoption, EventLoop, Listeners, Unconfirmed, Worker, WorkerFastPath};
+use crate::connection::buffer::Pool;
+use crate::connection::worker::Host;
+use crate::kernel::{More, push};
+use crate::net::relay;
+use crate::net::stream::{Address, Stream};
+use crate::protocol::commands::Command;
+
+impl Host for EventLoop {
+    type Listeners = Listeners;
+    type FastPath = WorkerFastPath;
+    type Unconfirmed = Unconfirmed;
+
+    fn on_housekeeping(worker: &mut Worker) {
+        worker.drop_unproven();
+        worker.watch_flows();
+        worker.confirm_topology();
+    }
+
+    fn serve_replication(stream: Stream, datastore: Address) {
+        relay::serve(stream, datastore);
+    }
+
+    fn is_adopted(adoption: &ClientAdoption) -> bool {
+        adoption.is_adopted()
+    }
+
+    fn serve_adopted(worker: &mut Worker, index: usize) {
+        worker.serve_adopted(index);
+    }
+
+    fn note_read(
+        worker: &mut Worker,
+        index: usize,
+        requests: usize,
+        last: Option<&'static Command>,
+        is_whole: bool,
+        bytes: usize,
+    ) {
+        worker.note_read(index, requests, last, is_whole, bytes);
+    }
+
+    fn before_flush(worker: &mut Worker, index: usize) -> bool {
+        worker.before_flush(index)
+    }
+
+    fn note_written(worker: &mut Worker, index: usize, bytes: usize) {
+        worker.note_written(index, bytes);
+        worker.note_answered(index);
+    }
+
+    fn confirm_replies(worker: &mut Worker, index: usize) {
+        worker.confirm_replies(index);
+    }
+
+    fn after_flush(worker: &mut Worker, index: usize) {
+        worker.after_flush(index);
+    }
+
+    fn forget_adoption(worker: &mut Worker, index: usize) {
+        worker.forget_adoption(index);
+    }
+
+    fn flush_held(client: &mut Client, registry: &Registry, pool: &mut Pool) -> std::io::Result<bool> {
+        let all = client.outbox.flush(&mut More(&client.stream), pool)?;
+        if !all {
+            push(&client.stream)?;
+        }
+        client.wait_to_write(!all, registry)?;
+        Ok(all)
+    }
+}

@@ -1,0 +1,53 @@
+//! Accepts connections of peers, and starts their encryption.
+
+use super::Worker;
+use crate::connection::descriptors::Purpose;
+use crate::connection::peer_server::{PeerServer, Role};
+use crate::connection::peer_status::PeerDirectory;
+use crate::coordinator::Requester;
+use crate::net::stream::Stream;
+use crate::protocol::peer::PeerServerCodec;
+use crate::stats::Stat;
+
+impl Worker {
+    pub(super) fn accept_peer(&mut self, stream: Stream) {
+        if !self.has_room_for_peer() {
+            self.stats.bump(Stat::peer_connections_refused);
+            return;
+        }
+        let Some(lease) = self.lease(Purpose::Other) else {
+            self.stats.bump(Stat::peer_connections_refused);
+            return self.io.limited_log.no_descriptor(self.io.now);
+        };
+        let Some(stream) = self.secure_peer(stream) else { return };
+        let role = Role::Peer(Box::new(PeerServer::new(PeerServerCodec::new(self.settings.protocol))));
+        if self.enter(stream, None, role, Requester::Peer, lease).is_none() {
+            return;
+        }
+        self.peers_in += 1;
+        self.stats.bump(Stat::dnode_client_connections);
+    }
+
+    /// Starts TLS if this node has a certificate. Plaintext is only accepted from nodes whose links are not to be encrypted,
+    /// and from any host until the cluster is switched to TLS.
+    fn secure_peer(&self, stream: Stream) -> Option<Stream> {
+        let registry = &self.io.peers.peer_registry;
+        let is_allowed = !self.settings.only_members || stream.peer_ip().is_some_and(|ip| registry.may_be_member(ip));
+        let Some(tls) = &self.io.peers.settings.tls else {
+            if !is_allowed {
+                self.stats.bump(Stat::peer_strangers_refused);
+                let why = "it is at the address of no member (peer_allow)";
+                self.io.limited_log.handshake_failed("node", &stream.peer_name(), &why, self.io.now);
+            }
+            let stream = match &self.io.peers.settings.c_encryption {
+                Some(settings) => stream.accept_c_encryption(settings.clone()),
+                None => stream,
+            };
+            return Some(stream).filter(|_| is_allowed);
+        };
+        let is_exempt = || stream.peer_ip().is_some_and(|address| registry.is_exempt_from_tls(address));
+        let may_be_plain = is_allowed && (tls.accepts_plaintext() || is_exempt());
+        let started = stream.accept_tls(tls.server(), may_be_plain);
+        started.inspect_err(|error| tracing::error!("a peer's connection cannot be encrypted: {error}")).ok()
+    }
+}
