@@ -62,6 +62,8 @@ struct Activity(Mutex<(Phase, Instant)>);
 enum Phase {
     /// There was no request yet.
     New,
+    /// The body of a request has not arrived yet. The connection makes room like an idle one.
+    Receiving,
     /// A request is being answered.
     Answering,
     /// Every request was answered.
@@ -83,7 +85,7 @@ impl Activity {
         let (phase, elapsed) = self.now();
         let patience = match phase {
             Phase::New => REQUEST_PATIENCE,
-            Phase::Answering => ANSWER_PATIENCE,
+            Phase::Receiving | Phase::Answering => ANSWER_PATIENCE,
             Phase::Idle => IDLE_PATIENCE,
         };
         patience.saturating_sub(elapsed)
@@ -176,8 +178,8 @@ async fn talk(
     let service = service_fn(|request| {
         let (admin, activity) = (admin.clone(), activity.clone());
         Box::pin(async move {
-            activity.enter(Phase::Answering);
-            let answer = respond(request, &admin, from).await;
+            activity.enter(Phase::Receiving);
+            let answer = respond(request, &admin, from, &activity).await;
             activity.enter(Phase::Idle);
             Ok::<_, Infallible>(answer)
         })
@@ -217,13 +219,20 @@ async fn close(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()
     Ok(())
 }
 
-async fn respond(request: hyper::Request<Incoming>, admin: &Arc<Admin>, from: Connection) -> Response<Full<Bytes>> {
+async fn respond(
+    request: hyper::Request<Incoming>,
+    admin: &Arc<Admin>,
+    from: Connection,
+    activity: &Activity,
+) -> Response<Full<Bytes>> {
     admin.stats.bump(Stat::admin_requests);
     admin.stats.bump(Stat::stats_count);
     let (head, body) = request.into_parts();
     // Every HTTP/1.1 client sends a Host. What comes without one is written by hand, and read until the end, as with C Dynomite.
     let is_by_hand = !head.headers.contains_key(HOST);
-    let answer = match timeout(REQUEST_PATIENCE, Limited::new(body, BODY_BYTES_MAX).collect()).await {
+    let body = timeout(REQUEST_PATIENCE, Limited::new(body, BODY_BYTES_MAX).collect()).await;
+    activity.enter(Phase::Answering);
+    let answer = match body {
         Ok(Ok(body)) => match Request::new(head, &body.to_bytes()) {
             Ok(request) => routes::answer(admin, request, from).await,
             Err(why) => Answer::refused(StatusCode::BAD_REQUEST, &why),

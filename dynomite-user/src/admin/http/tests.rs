@@ -168,3 +168,19 @@ fn idle_connections_make_room_for_those_that_ask() {
         assert!(admin.registry.total(Stat::admin_refused) > 100);
     });
 }
+
+#[test]
+fn requests_whose_bodies_do_not_come_make_room() {
+    with_port(|address, _| async move {
+        let mut held = Vec::new();
+        for _ in 0..200 {
+            let mut stream = TcpStream::connect(address).await.expect("connected");
+            stream
+                .write_all(b"POST /v1/state HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n")
+                .await
+                .expect("written");
+            held.push(stream);
+        }
+        assert!(ask(address, &["GET /healthz HTTP/1.1\r\n\r\n"]).await.ends_with("OK\r\n"));
+    });
+}
