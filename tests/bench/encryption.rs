@@ -52,7 +52,10 @@ impl Certificate {
         roots.add(CertificateDer::from_pem_slice(self.authority.certificate.as_bytes())?)?;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-        Ok(Arc::new(config.with_root_certificates(roots).with_no_client_auth()))
+        let mut config = config.with_root_certificates(roots).with_no_client_auth();
+        // Every handshake is a full one.
+        config.resumption = rustls::client::Resumption::disabled();
+        Ok(Arc::new(config))
     }
 }
 
@@ -77,11 +80,14 @@ fn clients(args: &Args) -> Result<()> {
         .line(&format!("tls_listen: {}:{TLS_PORT}", ours.0))
         .line(&format!("client_tls: {{certificate: {crt}, key: {key}}}"));
     let config = certificate.client()?;
+    let of_redis = vec![datastore.process().pid()];
+    let plaintext = Place::node("plaintext", settings).with_help_of(of_redis.clone());
+    let of_node = plaintext.processes();
     let mut places = vec![
-        Place::node("plaintext", settings),
-        Place::with_tls("TLS", ours.port(TLS_PORT), config.clone()),
+        plaintext,
+        Place::with_tls("TLS", ours.port(TLS_PORT), config.clone()).with_help_of(of_node.clone()),
         Place::direct(&datastore),
-        Place::with_tls("direct, TLS", redis.port(TLS_PORT), config.clone()),
+        Place::with_tls("direct, TLS", redis.port(TLS_PORT), config.clone()).with_help_of(of_redis),
     ];
     let _stunnel = match find("stunnel") {
         None => {
@@ -100,7 +106,8 @@ fn clients(args: &Args) -> Result<()> {
             let mut command = Command::new(program);
             let process = Process::start(command.arg(&path), &certificate.directory.path().join("stunnel.log"))?;
             until("stunnel listens", || Client::try_connect(at).is_ok());
-            places.push(Place::with_tls("stunnel before it", at, config));
+            let processes = [of_node, vec![process.pid()]].concat();
+            places.push(Place::with_tls("stunnel before it", at, config).with_help_of(processes));
             Some(process)
         }
     };

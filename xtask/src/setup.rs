@@ -31,7 +31,8 @@ pub const TESTS: &[Need] = &[
 ];
 
 /// Programs that the benchmarks need.
-pub const BENCH: &[Need] = &[need("redis-server", "redis-server"), need("nutcracker", "nutcracker")];
+pub const BENCH: &[Need] =
+    &[need("redis-server", "redis-server"), need("nutcracker", "nutcracker"), need("stunnel", "stunnel4")];
 
 /// Programs that check packages.
 pub const PACKAGES: &[Need] = &[need("lintian", "lintian"), need("redis-server", "redis-server")];
