@@ -42,7 +42,8 @@ dyn_o_mite:
   # Live
   # admin_token: ${ADMIN_TOKEN}
 
-  # The same, in the only line of a file.
+  # The same, in the only line of a file. stats_token_file is another name for it.
+  # Live
   # admin_token_file: /etc/dynomite/admin_token
 
   # stats_listen takes HTTPS, too. Changes then need it, and a certificate or admin_token. Files that change are read again.
@@ -344,7 +345,7 @@ dyn_o_mite:
   # 100000 to 1000000. Live
   max_msgs: 200000
 
-  # Used by C Dynomite for its buffers and its encryption. It has no effect here.
+  # Only for C Dynomite's encryption: the same as on the C nodes.
   # Bytes, 512 to 512000
   mbuf_size: 16384
 

@@ -110,7 +110,7 @@ pub enum Command {
     Admin {
         /// A command and its arguments
         words: Vec<String>,
-        /// For `status`: as JSON
+        /// Print the answer as JSON
         #[arg(long)]
         json: bool,
     },

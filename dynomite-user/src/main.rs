@@ -50,7 +50,8 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    if arguments.help || arguments.version || arguments.describe_stats {
+    let has_own_help = matches!(arguments.command, Some(Command::Admin { .. }));
+    if arguments.help && !has_own_help || arguments.version || arguments.describe_stats {
         return print(&arguments);
     }
     match &arguments.command {

@@ -16,6 +16,10 @@ use crate::arguments::Arguments;
 /// The environment variable with the token, if it is not in the configuration.
 const ADMIN_TOKEN: &str = "DYNOMITE_ADMIN_TOKEN";
 
+/// Follows the list of commands, in the help and in the manual.
+pub const NOTES: &str = "--json prints the answer as JSON. drain --wait returns when the node has ended.\n\
+                         Exit codes: 0 done, 1 refused by the node, 2 wrong command, argument or configuration, 3 no answer.";
+
 /// The node has refused the request, or could not obey.
 const REFUSED: u8 = 1;
 /// There is no such command, argument or configuration.
@@ -40,7 +44,7 @@ fn operator_of(mut config: Config) -> anyhow::Result<(HostPort, Operator)> {
 fn node_of(arguments: &Arguments) -> anyhow::Result<(String, u16, Operator)> {
     let path = arguments.conf_file();
     let (configured, mut operator) = match arguments.conf_file.is_some() || path.exists() {
-        true => operator_of(config::load(&path).map_err(anyhow::Error::from)?.config)?,
+        true => operator_of(config::load_for_operator(&path).map_err(anyhow::Error::from)?.config)?,
         false => (HostPort { host: "127.0.0.1".to_owned(), port: 22222 }, Operator::default()),
     };
     // Not an option: other users of the machine see the command line.
@@ -59,9 +63,14 @@ fn node_of(arguments: &Arguments) -> anyhow::Result<(String, u16, Operator)> {
 /// Asks a running node.
 pub fn admin(arguments: &Arguments, words: &[String], as_json: bool) -> anyhow::Result<ExitCode> {
     let mut out = io::stdout().lock();
-    if words.is_empty() {
+    if words.is_empty() || words == ["help"] || arguments.help {
+        writeln!(out, "Usage: dynomite admin [-c FILE] [-a ADDRESS] [-s PORT] COMMAND [--json]\n")?;
         out.write_all(client::help().as_bytes())?;
+        writeln!(out, "\n{NOTES}")?;
         return Ok(ExitCode::SUCCESS);
+    }
+    if arguments.wait && words != ["drain"] {
+        return Ok(fail(MISUSED, "--wait is for 'drain'"));
     }
     let is_status = words == ["status"];
     let mut words = words.to_vec();
@@ -102,9 +111,9 @@ pub fn admin(arguments: &Arguments, words: &[String], as_json: bool) -> anyhow::
     if !client::is_understood(&question, &answer) {
         return Ok(fail(REFUSED, &format!("{host}:{port} has no such command: is it C Dynomite?")));
     }
-    let text = if as_json { answer.text() } else { text::readable(&answer.text()) };
+    let text = if as_json { text::as_json(answer.text()) } else { text::readable(&answer.text()) };
     out.write_all(text.as_bytes())?;
-    if arguments.wait && words == ["drain"] {
+    if arguments.wait {
         runtime.block_on(client::until_ended(&host, port));
     }
     Ok(ExitCode::SUCCESS)
@@ -115,7 +124,7 @@ pub fn top(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let (host, port, operator) = node_of(arguments)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let question = client::question(&["overview".to_owned()]).map_err(anyhow::Error::msg)?;
-    dynomite_user::top::run(|| {
+    dynomite_user::top::run(move || {
         let answer = runtime.block_on(client::send(&host, port, &question, &operator))?;
         if answer.is_good() { Ok(answer.text()) } else { Err(client::refusal(&answer)) }
     })?;

@@ -36,7 +36,8 @@ pub fn ping(_: &Admin, _: &str) -> Result<Answer, Refused> {
 
 /// For load balancers: a node that is not ready still answers, but others answer better.
 pub fn ready(admin: &Admin, _: &str) -> Result<Answer, Refused> {
-    admin.not_ready().first().map_or_else(|| text(OK), |why| Err(Refused::NotReady(why)))
+    let reasons = admin.not_ready();
+    if reasons.is_empty() { text(OK) } else { Err(Refused::NotReady(reasons.join(", "))) }
 }
 
 pub fn consistency(admin: &Admin, _: &str) -> Result<Answer, Refused> {
@@ -306,6 +307,8 @@ mod tests {
         worker.set(Stat::datastore_silent, 0);
         admin.control.announce_stop();
         check("/readyz", 503, "not ready: the node is about to stop\r\n");
+        get(&admin, "/state/standby");
+        check("/readyz", 503, "not ready: the node is about to stop, the node's state is not NORMAL\r\n");
     }
 
     fn peer(host: &str, port: u16) -> Node {

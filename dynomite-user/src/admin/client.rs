@@ -80,7 +80,7 @@ pub struct Question {
 pub fn question(words: &[String]) -> Result<Question, String> {
     let (name, words) = words.split_first().ok_or("a command is missing")?;
     let routes: Vec<&Route> = ROUTES.iter().filter(|route| name_of(route) == Some(name)).collect();
-    if routes.is_empty() {
+    if commands().iter().all(|command| command.name != name) {
         let names: Vec<&str> = commands().iter().map(|command| command.name).collect();
         return Err(format!("there is no command '{name}'; there are {}", names.join(", ")));
     }
@@ -158,7 +158,9 @@ pub fn is_understood(question: &Question, answer: &Answer) -> bool {
 pub async fn until_ended(host: &str, port: u16) {
     const PERIOD: Duration = Duration::from_millis(100);
     let pid = async || {
-        let answer = ask(host, port, "/v1/server").await.ok()?;
+        // A node that is slow to answer has not ended.
+        let question = Question { method: "GET", path: "/v1/server".to_owned() };
+        let answer = ask_as(host, port, &question, &Operator::default()).await.ok()?;
         serde_json::from_str::<serde_json::Value>(&answer.text()).ok()?["pid"].as_u64()
     };
     let first = pid().await;

@@ -50,6 +50,10 @@ impl Console for Admin {
         self.registry.slow_log(Kind::Slow, most)
     }
 
+    fn clear_slow_requests(&self) {
+        self.registry.clear_slow_log(Kind::Slow);
+    }
+
     fn latencies(&self) -> Vec<(&'static str, Vec<(u64, u64)>)> {
         let classes = [
             ("read", Histogram::latency_read),

@@ -108,11 +108,14 @@ pub const SEEDS_PATH: &str = "/REST/v1/admin/get_seeds";
 
 pub static ROUTES: &[Route] = &[
     read("/v1/server", "this node: version, process, place, and whether clients should come", v1::server),
-    read(
-        "/v1/config",
-        "every option with its value, where that comes from, and whether it can be changed now",
-        v1::config,
-    ),
+    Route {
+        parameters: &[optional("option", "OPTION")],
+        ..read(
+            "/v1/config",
+            "every option, or one, with its value, where that comes from, and whether it can be changed now",
+            v1::config,
+        )
+    },
     change(
         "/v1/config",
         &[required("option", "OPTION"), required("value", "VALUE")],
@@ -205,7 +208,7 @@ pub static ROUTES: &[Route] = &[
     legacy_read("/help", "this list", actions::help),
     legacy_read("/ping", "OK while the process lives", actions::ping),
     legacy_read("/healthz", "the same, by the name that probes expect", actions::ping),
-    legacy_read("/readyz", "OK while clients should be sent here, else 503 and the reason", actions::ready),
+    legacy_read("/readyz", "OK while clients should be sent here, else 503 and the reasons", actions::ready),
     legacy_read("/cluster_describe", "every known node with its place, token and state, as JSON", actions::cluster),
     legacy_read(
         SEEDS_PATH,
@@ -336,7 +339,7 @@ pub enum Refused {
     /// It cannot be done now.
     Impossible(String),
     /// Clients should go to other nodes for now.
-    NotReady(&'static str),
+    NotReady(String),
 }
 
 /// A refusal before it has a format.
@@ -429,8 +432,8 @@ fn check_legacy(rules: &Rules, request: &Request, from: Connection) -> Result<()
 }
 
 fn check_parameters(route: &Route, request: &Request) -> Result<(), String> {
-    // Older tools append whatever they like.
-    if route.is_legacy() {
+    // Older tools, scrapers and browsers append whatever they like.
+    if !route.path.starts_with("/v1") {
         return Ok(());
     }
     for (name, value) in &request.parameters {

@@ -17,6 +17,15 @@ pub fn readable(document: &str) -> String {
     }
 }
 
+/// Returns a document as JSON. Plain text becomes the field `text`.
+pub fn as_json(document: String) -> String {
+    if document.starts_with(['{', '[']) {
+        document
+    } else {
+        format!("{}\n", serde_json::json!({ "text": document.trim_end() }))
+    }
+}
+
 /// A line for each field; tables follow.
 fn object(fields: &Map<String, Value>) -> String {
     let (mut lines, mut tables) = (Vec::new(), String::new());

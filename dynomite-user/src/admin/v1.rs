@@ -50,9 +50,10 @@ pub fn server(admin: &Admin, _: &Request) -> Handled {
     }))
 }
 
-pub fn config(admin: &Admin, _: &Request) -> Handled {
+pub fn config(admin: &Admin, request: &Request) -> Handled {
     let settings = admin.control.settings();
-    let settings = settings.iter().map(|setting| {
+    let is_asked = |name: &str| request.parameter("option").is_none_or(|option| option == name);
+    let settings = settings.iter().filter(|setting| is_asked(&setting.name)).map(|setting| {
         json!({
             "option": setting.name,
             "value": setting.shown(),

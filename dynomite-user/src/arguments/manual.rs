@@ -39,23 +39,22 @@ fn program() -> String {
     for one in command.get_subcommands() {
         term(&mut out, one.get_name(), &one.get_about().map(ToString::to_string).unwrap_or_default());
     }
-    out.push_str(".SH OPTIONS\n");
-    for option in command.get_arguments() {
-        let short = option.get_short().map(|letter| format!("-{letter}, ")).unwrap_or_default();
-        let value = option.get_value_names().filter(|_| option.get_action().takes_values());
-        let value = value.and_then(|names| names.first()).map(|name| format!(" {name}")).unwrap_or_default();
-        let name = format!("{short}--{}{value}", option.get_long().unwrap_or_default());
-        term(&mut out, &name, &option.get_help().map(ToString::to_string).unwrap_or_default());
-    }
+    let mut options = Vec::new();
+    // Writing to a Vec cannot fail.
+    let _ = clap_mangen::Man::new(command).render_options_section(&mut options);
+    out.push_str(&String::from_utf8_lossy(&options));
     out.push_str(".SH ADMIN COMMANDS\nEach follows \\fBdynomite admin\\fR.\n");
     let commands = client::help();
     let mut lines = commands.lines();
     while let (Some(words), Some(help)) = (lines.next(), lines.next()) {
         term(&mut out, words, help.trim());
     }
+    let _ = writeln!(out, ".PP\n{}", plain(crate::operator::NOTES));
     out.push_str(".SH SIGNALS\n");
     term(&mut out, "SIGTERM, SIGINT, SIGQUIT", "Stop: serve on for drain_seconds, answer what was asked, end.");
-    term(&mut out, "SIGHUP", "Open the log file again.");
+    term(&mut out, "SIGHUP", "Open the log file again, and reload the configuration.");
+    term(&mut out, "SIGUSR2", "Restart: a new process takes over the listening sockets.");
+    term(&mut out, "SIGTTIN, SIGTTOU", "One log level more, one less.");
     out.push_str(".SH ENVIRONMENT\n");
     term(&mut out, "DYNOMITE_ADMIN_TOKEN", "The token for dynomite admin, if it is not in the configuration.");
     out.push_str(".SH FILES\n");
@@ -85,7 +84,8 @@ fn option(out: &mut String, row: &Row) {
         (_, Unset::Is(value)) => format!(" Default: {value}"),
         (_, Unset::Required(_)) => " Required.".to_owned(),
     };
-    term(out, row.name, &format!("{}{default}", row.help));
+    let live = if row.live.is_some() { " A reload takes it over." } else { "" };
+    term(out, row.name, &format!("{}{live}{default}", row.help));
     if let Kind::Map(rows) = row.kind {
         out.push_str(".RS\n");
         rows.iter().for_each(|row| option(out, row));
@@ -118,7 +118,7 @@ mod tests {
         // A line that begins with a dot or a quote would be a command of troff.
         for line in [program, configuration].iter().flat_map(|page| page.lines()) {
             let command = line.split(' ').next().unwrap_or_default();
-            let is_ours = [".TH", ".SH", ".TP", ".RS", ".RE", ".BR"].contains(&command);
+            let is_ours = [".TH", ".SH", ".TP", ".RS", ".RE", ".BR", ".PP", ".ie", ".el"].contains(&command);
             assert!(is_ours || !line.starts_with(['.', '\'']) && !line.is_empty(), "{line}");
         }
     }

@@ -316,7 +316,7 @@ impl Table {
     }
 
     fn row(self, name: &str) -> Option<&'static Row> {
-        self.rows().into_iter().find(|row| row.name == name)
+        self.rows().into_iter().find(|row| row.name == options::main_name(name))
     }
 
     /// Suggests the option that an unknown name may stand for.

@@ -337,6 +337,16 @@ pub fn load(path: &Path) -> Result<Loaded, Invalid> {
     check(&text).map_err(invalid)
 }
 
+/// Reads a file to find its running node. Errors elsewhere than in `stats_listen` do not matter: the node has not taken them over.
+pub fn load_for_operator(path: &Path) -> Result<Loaded, Invalid> {
+    load(path).or_else(|invalid| {
+        let (loaded, problems) = check::examine(&read(path).unwrap_or_default());
+        let line = loaded.line("stats_listen");
+        let is_doubtful = problems.iter().any(|problem| problem.line == line || problem.text.contains("stats_listen"));
+        if line.is_none() || is_doubtful { Err(invalid) } else { Ok(loaded) }
+    })
+}
+
 fn read(path: &Path) -> Result<String, String> {
     let cannot = |error: std::io::Error| format!("cannot be read: {error}");
     if fs::metadata(path).map_err(cannot)?.len() > FILE_BYTES_MAX {

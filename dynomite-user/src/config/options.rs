@@ -155,8 +155,8 @@ pub const GROUPS: &[(&str, &[Row])] = &[
             "admin_token" Secret, Absent("${ADMIN_TOKEN}"), live admin_token,
                 "Whatever changes something at stats_listen needs this token. ${NAME}: the value of an environment variable.",
                 |config, value| config.admin_token = Some(value.text().to_owned());
-            "admin_token_file" Path, Absent("/etc/dynomite/admin_token"),
-                "The same, in the only line of a file.",
+            "admin_token_file" Path, Absent("/etc/dynomite/admin_token"), live admin_token_file,
+                "The same, in the only line of a file. stats_token_file is another name for it.",
                 |config, value| config.admin_token_file = Some(value.text().into());
             "stats_tls" Map(STATS_TLS), Absent(""),
                 "stats_listen takes HTTPS, too. Changes then need it, and a certificate or admin_token. Files that change are read again.";
@@ -390,7 +390,7 @@ pub const GROUPS: &[(&str, &[Row])] = &[
                 "Requests in the whole node that are not yet answered; more are refused.",
                 |config, value| config.max_msgs = value.number();
             "mbuf_size" Bytes(512, 512_000), Is("16384"),
-                "Used by C Dynomite for its buffers and its encryption. It has no effect here.",
+                "Only for C Dynomite's encryption: the same as on the C nodes.",
                 |config, value| config.mbuf_size = mbuf_size(value.number())?;
         },
     ),
@@ -560,6 +560,11 @@ fn cgroup(text: &str) -> Result<PathBuf, Reason> {
 
 pub fn rows() -> impl Iterator<Item = &'static Row> {
     GROUPS.iter().flat_map(|(_, rows)| rows.iter())
+}
+
+/// Returns the name that the table has for a key of a file.
+pub fn main_name(key: &str) -> &str {
+    if key == "stats_token_file" { "admin_token_file" } else { key }
 }
 
 const HASHES: &[&str] = &{

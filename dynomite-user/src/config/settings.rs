@@ -8,11 +8,14 @@ use super::parse::{Entry, Node};
 use super::{Config, Loaded};
 use crate::control::settings::{Origin, Setting};
 
+/// Options that only the file sets. Otherwise a client could become an operator, and a visitor could lock the operators out.
+const PROTECTING: [&str; 4] = ["admin_token", "admin_token_file", "stats_legacy", "stats_names"];
+
 /// Returns the texts below a pool. Lists become one text.
 pub fn texts(pool: &Node) -> BTreeMap<String, String> {
     fn collect(entries: &[Entry], prefix: &str, texts: &mut BTreeMap<String, String>) {
         for Entry { key, node, .. } in entries {
-            let name = format!("{prefix}{key}");
+            let name = format!("{prefix}{}", options::main_name(key));
             match node {
                 Node::Empty => {}
                 Node::Scalar(scalar) => _ = texts.insert(name, scalar.text.clone()),
@@ -91,7 +94,13 @@ impl Config {
             }
         });
         let row = found.ok_or_else(|| format!("there is no option '{}'", crate::log::shown(name)))?;
-        if row.live.is_none() || row.kind.is_list() {
+        if PROTECTING.contains(&name) {
+            return Err(format!("{name} protects the stats port: change the file and reload it"));
+        }
+        if row.live.is_some() && row.kind.is_list() {
+            return Err(format!("{name} is a list: change the file and reload it"));
+        }
+        if row.live.is_none() {
             return Err(format!("{name} cannot be set while the node runs: change the file and restart the node"));
         }
         let refused = |reason| match reason {
@@ -117,6 +126,14 @@ mod tests {
             "p:\n  listen: 127.0.0.1:1\n  dyn_listen: 127.0.0.1:2\n  tokens: 7\n  servers: 127.0.0.1:3:1\n{keys}"
         );
         crate::config::check(&text).expect("valid")
+    }
+
+    #[test]
+    fn the_token_file_has_two_names_and_only_the_file_sets_it() {
+        let mut loaded = load("  stats_token_file: token\n");
+        assert_eq!(loaded.config.admin_token_file, Some("token".into()));
+        assert!(loaded.settings().iter().any(|one| one.name == "admin_token_file" && one.shown() == "token"));
+        assert!(loaded.config.set_live("admin_token", "mine").is_err());
     }
 
     #[test]

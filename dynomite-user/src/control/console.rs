@@ -11,6 +11,7 @@ pub trait Console: Send + Sync {
     fn info(&self) -> Info;
     /// Returns the newest slow requests, the newest first.
     fn slow_requests(&self, most: usize) -> Vec<Entry>;
+    fn clear_slow_requests(&self);
     /// Returns how long requests of each class took: upper limits in microseconds, with how many took no longer.
     fn latencies(&self) -> Vec<(&'static str, Vec<(u64, u64)>)>;
     /// Sets options until the next restart, each with its name. The error says why all stay as they were.
@@ -39,6 +40,12 @@ impl ConsoleSlot {
 
     pub fn slow_requests(&self, most: usize) -> Vec<Entry> {
         self.0.get().map(|console| console.slow_requests(most)).unwrap_or_default()
+    }
+
+    pub fn clear_slow_requests(&self) {
+        if let Some(console) = self.0.get() {
+            console.clear_slow_requests();
+        }
     }
 
     pub fn latencies(&self) -> Vec<(&'static str, Vec<(u64, u64)>)> {

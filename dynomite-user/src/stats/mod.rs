@@ -248,6 +248,10 @@ impl Registry {
         all
     }
 
+    pub fn clear_slow_log(&self, kind: slow_log::Kind) {
+        self.sets.iter().for_each(|stats| lock(&stats.slow_log).clear(kind));
+    }
+
     /// Returns how often the histograms of `/info` were emptied.
     pub fn resets(&self) -> u32 {
         self.histogram_epoch.load(Ordering::Relaxed)

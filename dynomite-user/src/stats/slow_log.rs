@@ -100,6 +100,10 @@ impl SlowLog {
         }
     }
 
+    pub fn clear(&mut self, kind: Kind) {
+        self.kinds[kind as usize].clear();
+    }
+
     pub fn entries(&self, kind: Kind) -> impl Iterator<Item = &Entry> {
         self.kinds[kind as usize].iter()
     }

@@ -172,7 +172,7 @@ fn ready(loaded: Loaded, members: Option<Arc<Members>>) -> Result<Ready, String>
     let (Some(identity), Some(roots)) = (loaded.identity, loaded.roots) else {
         return Err("certificate, key and ca are needed".to_owned());
     };
-    let text = |error: rustls::Error| format!("certificate and key cannot be used: {error}");
+    let text = |error: rustls::Error| format!("certificate and key cannot be used: {}", reason(&error));
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider())
         .build()
         .map_err(|error| format!("ca cannot be used: {error}"))?;

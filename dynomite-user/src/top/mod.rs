@@ -5,6 +5,7 @@ mod sample;
 mod view;
 
 use std::io::IsTerminal as _;
+use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, Instant};
 
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
@@ -15,12 +16,17 @@ use self::view::History;
 /// The shortest and the longest time between two looks.
 const INTERVALS: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(60)];
 
+/// Between two checks for an outstanding answer.
+const ANSWER_PERIOD: Duration = Duration::from_millis(50);
+/// After so long without an answer the title says so.
+const ANSWER_LATE: Duration = Duration::from_secs(2);
+
 /// Lines by which the page keys move a list.
 const PAGE: isize = 5;
 
 /// Shows what `ask` returns, the JSON of `/v1/overview`, until a key ends it.
-pub fn run(ask: impl Fn() -> Result<String, String>) -> anyhow::Result<()> {
-    let look = || {
+pub fn run(ask: impl Fn() -> Result<String, String> + Send + 'static) -> anyhow::Result<()> {
+    let look = move || {
         let document = serde_json::from_str(&ask()?).map_err(|error| error.to_string())?;
         Sample::of(document).ok_or_else(|| "the node is older than this program: it has no overview".to_owned())
     };
@@ -29,21 +35,19 @@ pub fn run(ask: impl Fn() -> Result<String, String>) -> anyhow::Result<()> {
     anyhow::ensure!(std::io::stdout().is_terminal(), "the output is no terminal: try dynomite admin overview");
     let mut history = History::default();
     history.add(first);
+    let mut asker = Asker::start(look)?;
     let mut terminal = ratatui::try_init()?;
-    let result = follow(&mut terminal, &mut history, look);
+    let result = follow(&mut terminal, &mut history, &mut asker);
     ratatui::restore();
     result
 }
 
-fn follow(
-    terminal: &mut ratatui::DefaultTerminal,
-    history: &mut History,
-    look: impl Fn() -> Result<Sample, String>,
-) -> anyhow::Result<()> {
+fn follow(terminal: &mut ratatui::DefaultTerminal, history: &mut History, asker: &mut Asker) -> anyhow::Result<()> {
     let (mut interval, mut looked_at) = (Duration::from_secs(1), Instant::now());
     loop {
         terminal.draw(|frame| view::draw(frame, history))?;
-        if event::poll(interval.saturating_sub(looked_at.elapsed()))? {
+        let wait = if asker.asked_at.is_some() { ANSWER_PERIOD } else { interval.saturating_sub(looked_at.elapsed()) };
+        if event::poll(wait)? {
             let Event::Key(key) = event::read()? else { continue };
             match key.code {
                 _ if key.kind != KeyEventKind::Press => {}
@@ -62,19 +66,67 @@ fn follow(
                 _ => {}
             }
         }
-        if looked_at.elapsed() < interval {
-            continue;
+        if looked_at.elapsed() >= interval {
+            looked_at = Instant::now();
+            if !history.is_paused {
+                asker.ask(looked_at);
+            }
         }
-        looked_at = Instant::now();
-        if history.is_paused {
-            continue;
-        }
-        match look() {
-            Ok(sample) => {
+        match asker.answer(Instant::now()) {
+            Some(Ok(sample)) => {
                 history.add(sample);
                 history.fault = None;
             }
-            Err(why) => history.fault = Some(why),
+            Some(Err(why)) => history.fault = Some(why),
+            None => {}
         }
+    }
+}
+
+/// Asks the node on a thread of its own, so that the keys work while the node hangs.
+struct Asker {
+    questions: Sender<()>,
+    answers: Receiver<Result<Sample, String>>,
+    /// `None`: no answer is outstanding.
+    asked_at: Option<Instant>,
+}
+
+impl Asker {
+    fn start(look: impl Fn() -> Result<Sample, String> + Send + 'static) -> std::io::Result<Asker> {
+        let ((questions, asked), (answered, answers)) = (mpsc::channel(), mpsc::channel());
+        std::thread::Builder::new().spawn(move || while asked.recv().is_ok() && answered.send(look()).is_ok() {})?;
+        Ok(Asker { questions, answers, asked_at: None })
+    }
+
+    fn ask(&mut self, now: Instant) {
+        if self.asked_at.is_none() && self.questions.send(()).is_ok() {
+            self.asked_at = Some(now);
+        }
+    }
+
+    /// Returns the answer if it has come, and an error while it is late.
+    fn answer(&mut self, now: Instant) -> Option<Result<Sample, String>> {
+        let waited = now - self.asked_at?;
+        if let Ok(answer) = self.answers.try_recv() {
+            self.asked_at = None;
+            return Some(answer);
+        }
+        (waited >= ANSWER_LATE).then(|| Err(format!("waiting for {} s", waited.as_secs())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_hangs_is_reported_and_not_waited_for() {
+        let (_held, never) = mpsc::channel();
+        let mut asker = Asker::start(move || never.recv().map_err(|error| error.to_string())).expect("a thread");
+        let now = Instant::now();
+        asker.ask(now);
+        assert!(asker.answer(now).is_none());
+        asker.ask(now + ANSWER_LATE);
+        assert_eq!(asker.answer(now + ANSWER_LATE).and_then(Result::err).as_deref(), Some("waiting for 2 s"));
     }
 }

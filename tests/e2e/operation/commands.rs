@@ -103,4 +103,7 @@ fn slow_requests_and_latencies_are_the_nodes() {
     assert!(matches!(entry[2], Value::Integer(micros) if micros >= 100_000), "{entry:?}");
     let latencies = client.ask("LATENCY HISTOGRAM write");
     assert_eq!((latencies.elements().len(), latencies.elements()[0].text().as_str()), (2, "write"));
+    assert_eq!(client.ask("LATENCY HISTOGRAM set").elements()[0].text(), "write");
+    assert_eq!(client.ask("SLOWLOG RESET"), Value::ok());
+    assert!(!node.get("/v1/slow-log").contains("eval"));
 }

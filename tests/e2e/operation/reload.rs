@@ -100,7 +100,7 @@ fn live_options_act_after_a_reload() {
     let options: Json = serde_json::from_str(&node.get("/v1/config")).expect("JSON");
     let live = options.as_array().into_iter().flatten().filter(|option| option["live"] == true);
     let live: BTreeSet<&str> = live.filter_map(|option| option["option"].as_str()).collect();
-    let tested = CASES.iter().map(|(option, ..)| *option).chain(OTHERS).collect();
+    let tested = CASES.iter().map(|(option, ..)| *option).chain(OTHERS).chain(["admin_token_file"]).collect();
     assert_eq!(live, tested, "every live option is tested");
     assert!(!node.get("/v1/config").contains("hush-hush"));
 }
@@ -161,4 +161,40 @@ fn what_cannot_be_taken_over_changes_nothing() {
     let options = node.get("/v1/config");
     assert!(options.contains(r#"{"option":"timeout","value":"700","origin":"run time","live":true}"#), "{options}");
     assert!(node.post("/v1/config?option=listen&value=1").contains("cannot be set while the node runs"));
+}
+
+#[test]
+fn the_token_file_is_read_by_a_reload() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let mut node = Node::start(Settings::embedded(Kind::Redis));
+    node.settings.lines.push(format!("stats_token_file: {}", file.path().display()));
+    node.write_configuration();
+    let reload = |token: &str| {
+        node.http("POST", "/v1/reload", &format!("Content-Length: 0\r\nAuthorization: Bearer {token}\r\n"))
+    };
+    for (old, new) in [("none", "first"), ("first", "second")] {
+        fs::write(file.path(), new).expect("written");
+        assert!(reload(old).1.contains(r#""needs_restart":[]"#));
+        assert_eq!((reload(old).0, reload(new).0), (401, 200));
+    }
+}
+
+#[test]
+fn a_node_is_operated_while_its_file_is_invalid() {
+    let mut node = Node::start(Settings::embedded(Kind::Redis));
+    node.settings.lines.push("timeout: soon".to_owned());
+    let path = node.write_configuration();
+    for (words, code, text) in [
+        ("healthz --json", 0, r#"{"text":"OK"}"#),
+        ("config timeout", 0, "5000"),
+        ("reload", 1, "is not a number"),
+        ("status now", 2, "use dynomite admin status"),
+        ("state --wait", 2, "--wait is for 'drain'"),
+        ("--help", 0, "owners <KEY>"),
+    ] {
+        let mut command = std::process::Command::new(dynomite_tests::node::dynomite());
+        let output = command.args(["admin", "-c"]).arg(&path).args(words.split(' ')).output().expect("it runs");
+        let said = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
+        assert!(output.status.code() == Some(code) && said.contains(text), "{words}: {said}");
+    }
 }

@@ -155,3 +155,10 @@ fn changes_by_get_need_more_than_a_way_to_the_port() {
     check(LegacyChanges::Off, "GET", true, 403);
     check(LegacyChanges::Off, "POST", true, 403);
 }
+
+#[test]
+fn unknown_parameters_are_refused_only_below_v1() {
+    for (path, status) in [("/metrics?x=1", 200), ("/ui?x=1", 200), ("/v1/state?x=1", 400)] {
+        assert_eq!(ask(&admin(), "GET", path).status, status, "{path}");
+    }
+}

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::control::console::{ConsoleSlot, PREFIX, selected};
 use crate::coordinator::clients::client_mut;
 use crate::coordinator::clients::operator_commands::is_of_this_machine;
+use crate::coordinator::clients::request_info::Class;
 use crate::coordinator::effects::{ClientId, Effects};
 use crate::coordinator::run::ReplyTransform;
 use crate::coordinator::{Coordinator, Requester};
@@ -13,7 +14,7 @@ use crate::moment::Moment;
 use crate::protocol::request::Request;
 use crate::protocol::resp::encode::Version;
 use crate::protocol::resp::head::canonical;
-use crate::protocol::resp::{encode, glob, info};
+use crate::protocol::resp::{commands, encode, glob, info};
 
 const SYNTAX: &str = "ERR syntax error";
 
@@ -43,10 +44,14 @@ fn slow_requests(console: &ConsoleSlot, request: &Request<'_>, reply: &mut Vec<u
     }
 }
 
-/// The node measures classes of commands: read, write, blocking.
+/// The node measures classes of commands: read, write, blocking. The name of a command selects its class.
 fn latencies(console: &ConsoleSlot, request: &Request<'_>, version: Version, reply: &mut Vec<u8>) {
     let is_asked = |class: &str| {
-        request.args == 2 || request.arguments().skip(2).any(|name| name.eq_ignore_ascii_case(class.as_bytes()))
+        let selects = |name: &[u8]| {
+            name.eq_ignore_ascii_case(class.as_bytes())
+                || commands::find(name).is_some_and(|command| Class::of(command).name() == class)
+        };
+        request.args == 2 || request.arguments().skip(2).any(selects)
     };
     let calls = |counts: &[(u64, u64)]| counts.last().map_or(0, |(_, calls)| *calls);
     let mut classes = console.latencies();
@@ -65,9 +70,6 @@ fn latencies(console: &ConsoleSlot, request: &Request<'_>, version: Version, rep
         }
     }
 }
-
-/// Clients of the datastore must not become operators.
-const OPERATORS: [&str; 4] = ["admin_token", "admin_token_file", "stats_legacy", "stats_names"];
 
 impl Coordinator {
     /// Answers a request that is about this node and not about its datastore. Returns false for all others.
@@ -139,7 +141,7 @@ impl Coordinator {
         })
     }
 
-    /// Answers CONFIG SET, CLIENT PAUSE and CLIENT UNPAUSE, which are for operators.
+    /// Answers CONFIG SET, SLOWLOG RESET, CLIENT PAUSE and CLIENT UNPAUSE, which are for operators.
     pub(in crate::coordinator) fn on_console_command(
         &mut self,
         client: ClientId,
@@ -155,6 +157,10 @@ impl Coordinator {
                 Err("ERR Dynomite: this is for clients of the node's machine, or for users with a password".to_owned())
             }
             "config set" => self.set_options(request),
+            "slowlog reset" => {
+                self.control.console().clear_slow_requests();
+                Ok(())
+            }
             "client pause" => self.pause_clients(request, now),
             _ => {
                 self.control.unpause_clients();
@@ -179,9 +185,6 @@ impl Coordinator {
                 ));
             }
             let name = String::from_utf8_lossy(&name[PREFIX.len()..]).to_ascii_lowercase();
-            if OPERATORS.contains(&name.as_str()) {
-                return Err(format!("ERR Dynomite: {name} protects the stats port: change the file and reload it"));
-            }
             if options.iter().any(|(known, _)| *known == name) {
                 return Err(format!("ERR Dynomite: {name} is given twice"));
             }

@@ -106,7 +106,7 @@ impl Coordinator {
             state.resume_when_quiet = true;
             return Admission::RetryLater;
         }
-        if matches!(name, "config set" | "client pause" | "client unpause") {
+        if matches!(name, "config set" | "slowlog reset" | "client pause" | "client unpause") {
             self.on_console_command(client, request, now, effects);
             return Admission::Accepted;
         }

@@ -26,10 +26,28 @@ pub struct RequestInfo {
 
 /// Latencies of different kinds of commands are not compared with each other.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Class {
+pub(super) enum Class {
     Read,
     Write,
     Blocking,
+}
+
+impl Class {
+    pub(super) fn of(command: &Command) -> Class {
+        match command.kind {
+            _ if command.routing == Routing::Stateful(Stateful::Blocking) => Class::Blocking,
+            Kind::Write => Class::Write,
+            Kind::Read => Class::Read,
+        }
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Class::Read => "read",
+            Class::Write => "write",
+            Class::Blocking => "blocking",
+        }
+    }
 }
 
 impl Default for RequestInfo {
@@ -48,11 +66,7 @@ impl RequestInfo {
     }
 
     fn class(&self) -> Class {
-        match self.command {
-            Some(command) if command.routing == Routing::Stateful(Stateful::Blocking) => Class::Blocking,
-            Some(command) if command.kind == Kind::Write => Class::Write,
-            _ => Class::Read,
-        }
+        self.command.map_or(Class::Read, Class::of)
     }
 }
 

@@ -402,7 +402,7 @@ pub(super) const ROWS: &[Command] = &[
     local("slowlog get", -2),
     local("slowlog help", 2),
     local("slowlog len", 2),
-    refused("slowlog reset", 2, OPERATOR),
+    node("slowlog reset", 2),
     node("time", 1),
     write("replicaof", 3, NONE).routing(Routing::Operator),
     write("slaveof", 3, NONE).routing(Routing::Operator),
