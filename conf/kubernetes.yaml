@@ -84,8 +84,7 @@ spec:
       labels: {app: dynomite}
       annotations: {prometheus.io/scrape: "true", prometheus.io/port: "22222"}
     spec:
-      # SIGTERM drains a node, so it needs no preStop hook: the pod leaves the service, the node serves on for drain_seconds, answers
-      # what was asked, and ends.
+      # Longer than drain_seconds.
       terminationGracePeriodSeconds: 60
       # A machine that fails takes one copy of the data with it, not two.
       topologySpreadConstraints:
@@ -115,6 +114,11 @@ spec:
           httpGet: {path: /readyz, port: stats}
         livenessProbe:
           httpGet: {path: /healthz, port: stats}
+        # The node is not ready any more, serves on for drain_seconds, answers what was asked, and ends. The SIGTERM that follows
+        # the hook does not shorten that. (With --wait the hook would be killed when the container ends, and count as failed.)
+        lifecycle:
+          preStop:
+            exec: {command: [dynomite, admin, drain]}
         # The fast path would need the capabilities BPF, NET_ADMIN and PERFMON, and the host's cgroups.
         securityContext:
           runAsNonRoot: true
