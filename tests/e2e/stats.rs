@@ -88,6 +88,7 @@ fn what_waits_for_the_datastore_is_shown() {
     let settings = Settings { server: fake.server(), embedded: false, ..Settings::embedded(Kind::Redis) };
     let node = Node::start(settings.line("workers: 1"));
     let queues = || ["in_queue", "in_queue_bytes", "out_queue", "out_queue_bytes"].map(|name| node.stat(name));
+    until("the reply to the probe of the start is counted", || node.stat("client_connections") == 0);
     let before = node.stat("client_bytes_out");
     let get = request(["GET", "k"]);
     let mut client = node.client();
