@@ -130,6 +130,17 @@ fn a_datastore_that_refuses_the_password_is_left_alone() {
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(node.stat("datastore_connects"), 3);
     assert_eq!(count(&node.log(), "refuses us: -WRONGPASS"), 1, "{}", node.log());
+    assert_eq!(node.get("/readyz"), "not ready: the datastore is away\r\n");
+}
+
+#[test]
+fn a_node_without_preconnect_gets_ready_again_without_a_client() {
+    let Some(mut datastore) = Datastore::redis() else { return };
+    let node = Node::start(Settings::before(&datastore).line("preconnect: false"));
+    datastore.kill();
+    until("it is not ready", || node.client().ask("GET k").is_error() && node.http("GET", "/readyz", "").0 == 503);
+    datastore.restart();
+    until("it is ready", || node.http("GET", "/readyz", "").0 == 200);
 }
 
 #[test]

@@ -42,9 +42,11 @@ fn a_datastore_whose_password_is_not_configured() {
     }
     check(&node, "refuses us: -NOAUTH Authentication required. (requirepass is the password to say)", 1);
     check(&node, "the datastore at ", 1);
+    until("it is not ready", || node.http("GET", "/readyz", "").0 == 503);
     let mut own = datastore.client();
     own.ask("AUTH secret");
     assert_eq!(own.call(["CONFIG", "SET", "requirepass", ""]), Value::ok());
+    until("it is ready", || node.http("GET", "/readyz", "").0 == 200);
     until("it serves", || node.log().contains("is back"));
 }
 

@@ -151,12 +151,17 @@ impl Admin {
     fn is_datastore_away(&self) -> bool {
         let count = |stat| self.registry.total(stat);
         // Without `preconnect` there is no connection until a client asks.
-        count(Stat::datastore_connections) == 0 && count(Stat::datastore_connects_failed) > 0
+        let has_failed = count(Stat::datastore_connects_failed) + count(Stat::server_ejects) > 0;
+        count(Stat::datastore_connections) == 0 && has_failed || count(Stat::datastore_refuses) > 0
     }
 
     fn sections(&self) -> Vec<Section> {
         let mut datastore = Section::new("datastore");
-        datastore.gauge("up", "0 while this node cannot connect to its datastore", (!self.is_datastore_away()).into());
+        datastore.gauge(
+            "up",
+            "0 while this node cannot connect to its datastore, or is refused",
+            (!self.is_datastore_away()).into(),
+        );
         self.sections.iter().flat_map(|part| part.sections()).chain([datastore]).collect()
     }
 

@@ -467,6 +467,12 @@ impl<T: Transport> Datastore<T> {
         self.owner.is_none() && self.link.life().is_connected() && !self.link.life().is_up()
     }
 
+    /// Returns true if the datastore has refused the greeting as it would refuse any request. Other errors may concern only this command.
+    pub fn is_refused(&self) -> bool {
+        self.is_unproven()
+            && self.refusal.as_ref().is_some_and(|words| words.starts_with("-NOAUTH") || words.starts_with("-LOADING"))
+    }
+
     /// Returns true if it may need attention even without an event.
     pub fn needs_housekeeping(&self) -> bool {
         self.link.life().wakes_at().is_some() || !self.sent.is_empty() || self.is_unproven()

@@ -213,6 +213,7 @@ impl<H: Host> Worker<H> {
             return true;
         }
         if is_news {
+            self.count_refusals();
             self.io.log_datastore_recovered(index);
         }
         sound
@@ -313,12 +314,18 @@ impl<H: Host> Worker<H> {
         }
     }
 
+    fn count_refusals(&self) {
+        let refuses = (0..self.io.shared_datastores()).any(|index| self.io.datastores[index].is_refused());
+        self.stats.set(Stat::datastore_refuses, refuses.into());
+    }
+
     /// Ends connection attempts that take too long, and connections that do not answer.
     pub(super) fn check_datastores(&mut self) {
         self.follow_leaders();
         let (patience, now) = (datastore_patience(self.settings.timeout), self.io.now);
         let is_silent = self.io.datastores.iter().any(|(_, datastore)| datastore.is_stuck(SILENCE_MAX, now));
         self.stats.set(Stat::datastore_silent, is_silent.into());
+        self.count_refusals();
         for index in 0..self.io.datastores.capacity() {
             let Some(datastore) = self.io.datastores.get_mut(index) else { continue };
             let is_stuck = datastore.is_stuck(patience, self.io.now) || datastore.ignores_end(self.io.now);

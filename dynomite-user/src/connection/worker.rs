@@ -184,7 +184,9 @@ impl<H: Host> Worker<H> {
 
     /// Dials connections that are due, and closes those that do not answer.
     pub fn housekeeping(&mut self) {
-        if self.settings.preconnect {
+        // After a failure the node is not ready without a connection, so no client may come that would cause one.
+        let has_failed = self.stats.get(Stat::datastore_connects_failed) + self.stats.get(Stat::server_ejects) > 0;
+        if self.settings.preconnect || has_failed {
             self.io.dial_datastores();
         }
         if self.coordinator.is_parking() {

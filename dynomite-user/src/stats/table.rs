@@ -160,6 +160,7 @@ stats! {
         datastore_connections, Gauge, "connections to the datastore that are up";
         datastore_connects, Counter, "connections to the datastore that came up";
         datastore_connects_failed, Counter, "failed attempts to connect to the datastore";
+        datastore_refuses, Gauge, "workers whose connections the datastore does not serve: it wants a password, or loads its data";
         datastore_silent, Gauge, "workers whose requests the datastore has not answered for two seconds";
         datastore_own_connections, Gauge, "datastore connections of a single client (transactions, subscriptions, blocking commands)";
         datastore_timeouts, Counter, "requests the datastore did not answer within timeout";

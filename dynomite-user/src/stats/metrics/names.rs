@@ -156,6 +156,7 @@ pub const GAUGES_LATER: &[(Stat, &[Stat])] = &[
 /// Not in `/metrics`: always 0, the sum of what `dynomite_peers_…` tells of each peer, nearly the same as another one, or
 /// of use to developers alone.
 pub const HIDDEN: &[Stat] = &[
+    Stat::datastore_refuses,
     Stat::free_msgs,
     Stat::alloc_mbufs,
     Stat::free_mbufs,
