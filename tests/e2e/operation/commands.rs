@@ -107,3 +107,14 @@ fn slow_requests_and_latencies_are_the_nodes() {
     assert_eq!(client.ask("SLOWLOG RESET"), Value::ok());
     assert!(!node.get("/v1/slow-log").contains("eval"));
 }
+
+#[test]
+fn clients_have_totals() {
+    let node = Node::start(Settings::embedded(dynomite_tests::Kind::Redis));
+    let mut client = node.client();
+    for _ in 0..3 {
+        client.call(["PING"]);
+    }
+    let line = client.ask("CLIENT INFO").text();
+    assert!(line.ends_with(" tot-net-in=42 tot-net-out=21 tot-cmds=3\n"), "{line}");
+}

@@ -9,6 +9,7 @@ use crate::connection::peer_server::Role;
 use crate::connection::transport::{Readiness, Socket};
 use crate::coordinator::{Admission, ClientId, Effects as _};
 use crate::protocol::request::{Decoded, Limits};
+use crate::protocol::resp::session::Totals;
 use crate::stats::{Histogram, Stat};
 
 /// Maximum number of outstanding requests of a peer's connection, which serves all clients of a worker there.
@@ -175,6 +176,7 @@ impl<H: Host> Worker<H> {
         client.is_quiet = outstanding == 0;
         let (mut requests, mut command) = (0, None);
         let mut done = 0;
+        let requests_before = self.stats.get(Stat::client_requests);
         let mut need = 0;
         while done < bytes.len() {
             match decoder.decode(&bytes[done..], self.limits_of(id)) {
@@ -233,6 +235,8 @@ impl<H: Host> Worker<H> {
             client.is_proven |= requests > 0;
         }
         self.stats.record(Histogram::client_out_queue, self.coordinator.outstanding(id) as u64);
+        let taken = self.stats.get(Stat::client_requests) - requests_before;
+        self.coordinator.note_traffic(id, Totals { bytes_in: done as u64, bytes_out: 0, requests: taken });
         H::note_read(self, index, outstanding + requests, command, done == bytes.len(), bytes.len());
         done
     }
@@ -305,7 +309,9 @@ impl<H: Host> Worker<H> {
         if written > 0 {
             client.backpressure.on_written(self.io.now);
         }
-        self.stats.add(client.role.bytes_out(), client.outbox.take_written());
+        let bytes_out = client.outbox.take_written();
+        self.stats.add(client.role.bytes_out(), bytes_out);
+        self.coordinator.note_traffic(ClientId(index as u32), Totals { bytes_out, ..Totals::default() });
         H::note_written(self, index, written);
         self.note_sizes(index);
         let Some(client) = self.io.clients.get_mut(index) else { return };

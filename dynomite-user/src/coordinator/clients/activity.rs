@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use crate::moment::Moment;
 use crate::protocol::commands::{Command, Verb};
 use crate::protocol::resp::commands::COMMANDS;
-use crate::protocol::resp::session::Sizes;
+use crate::protocol::resp::session::{Sizes, Totals};
 
 #[derive(Debug, Default)]
 pub struct Activity {
@@ -15,6 +15,9 @@ pub struct Activity {
     verb: AtomicUsize,
     unread: AtomicUsize,
     unsent: AtomicUsize,
+    bytes_in: AtomicU64,
+    bytes_out: AtomicU64,
+    requests: AtomicU64,
 }
 
 impl Activity {
@@ -31,6 +34,22 @@ impl Activity {
     pub fn set_sizes(&self, unread: usize, unsent: usize) {
         self.unread.store(unread, Ordering::Relaxed);
         self.unsent.store(unsent, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub fn add(&self, more: Totals) {
+        for (total, more) in
+            [(&self.bytes_in, more.bytes_in), (&self.bytes_out, more.bytes_out), (&self.requests, more.requests)]
+        {
+            // There is one writer, so this needs no locked instruction.
+            total.store(total.load(Ordering::Relaxed) + more, Ordering::Relaxed);
+        }
+    }
+
+    pub fn totals(&self) -> Totals {
+        let [bytes_in, bytes_out, requests] =
+            [&self.bytes_in, &self.bytes_out, &self.requests].map(|total| total.load(Ordering::Relaxed));
+        Totals { bytes_in, bytes_out, requests }
     }
 
     pub fn last_request_at(&self) -> Moment {

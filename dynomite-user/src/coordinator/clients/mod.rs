@@ -32,7 +32,7 @@ use crate::protocol::reply::write_error;
 use crate::protocol::request::Request;
 use crate::protocol::resp::encode::Version;
 use crate::protocol::resp::resp3;
-use crate::protocol::resp::session::{Mute, Session};
+use crate::protocol::resp::session::{Mute, Session, Totals};
 use crate::protocol::resp::state::State;
 use crate::protocol::{Protocol, kernel_commands};
 use crate::ring::PeerId;
@@ -151,6 +151,13 @@ impl Coordinator {
     pub fn note_sizes(&self, client: ClientId, unread: usize, unsent: usize) {
         if let Some(Some(state)) = self.clients.get(client.0 as usize) {
             state.activity.set_sizes(unread, unsent);
+        }
+    }
+
+    /// Adds to the totals of a client in CLIENT LIST.
+    pub fn note_traffic(&self, client: ClientId, more: Totals) {
+        if let Some(Some(state)) = self.clients.get(client.0 as usize) {
+            state.activity.add(more);
         }
     }
 

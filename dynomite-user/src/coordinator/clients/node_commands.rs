@@ -65,6 +65,7 @@ impl ClientInfo {
             idle_seconds: now.since(self.activity.last_request_at()).as_secs(),
             begun: self.begun,
             sizes: self.activity.sizes(self.begun.queued_bytes),
+            totals: self.activity.totals(),
             command: self.activity.command(),
         };
         self.session.describe(&facts, text);

@@ -23,6 +23,7 @@ use crate::net::perform::{self, PollToken};
 use crate::net::stream::Stream;
 use crate::protocol::commands::{Command, Routing};
 use crate::protocol::resp::encode;
+use crate::protocol::resp::session::Totals;
 use crate::stats::Stat;
 
 /// A worker's part of the fast path.
@@ -355,6 +356,8 @@ impl Worker {
             waited += state.waited(&view);
             let answered = state.answered(&view);
             (replies, bytes) = (replies + answered.0, bytes + answered.1);
+            let traffic = Totals { bytes_in: 0, bytes_out: answered.1, requests: answered.0 };
+            self.coordinator.note_traffic(ClientId(index as u32), traffic);
             self.coordinator.note_answered_by_kernel(
                 ClientId(index as u32),
                 (flow.last_command(), answered.0),

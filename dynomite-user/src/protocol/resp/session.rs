@@ -58,6 +58,14 @@ pub struct Sizes {
     pub queued: usize,
 }
 
+/// The traffic of a client.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Totals {
+    pub bytes_in: u64,
+    pub bytes_out: u64,
+    pub requests: u64,
+}
+
 /// Values that the caller provides about one client, for `Session::describe`.
 pub struct ClientFacts<'a> {
     pub address: &'a dyn Display,
@@ -66,6 +74,7 @@ pub struct ClientFacts<'a> {
     pub idle_seconds: u64,
     pub begun: Summary,
     pub sizes: Sizes,
+    pub totals: Totals,
     /// The last command of the client.
     pub command: Option<&'static Command>,
 }
@@ -425,7 +434,8 @@ impl Session {
         text.extend_from_slice(self.library.as_ref().map_or(&[], |library| &library.name));
         text.extend_from_slice(b" lib-ver=");
         text.extend_from_slice(self.library.as_ref().map_or(&[], |library| &library.version));
-        text.push(b'\n');
+        let Totals { bytes_in, bytes_out, requests } = facts.totals;
+        let _ = writeln!(text, " tot-net-in={bytes_in} tot-net-out={bytes_out} tot-cmds={requests}");
     }
 
     /// Writes text for humans: the lines of CLIENT LIST and CLIENT INFO.
@@ -621,6 +631,7 @@ mod tests {
             command: crate::protocol::resp::commands::find(b"client list"),
             begun: Summary { channels: 2, queued: Some(3), ..Summary::default() },
             sizes: Sizes { unread: 7, unsent: 10, queued: 30 },
+            totals: Totals { bytes_in: 28, bytes_out: 14, requests: 2 },
         };
         let mut text = Vec::new();
         client.session.describe(&facts, &mut text);
@@ -630,7 +641,7 @@ mod tests {
             "{text}"
         );
         assert!(
-            text.ends_with(" qbuf=7 qbuf-free=0 argv-mem=0 multi-mem=30 rbs=0 rbp=0 obl=0 oll=1 omem=10 tot-mem=47 events=rw cmd=client|list user=default redir=-1 resp=2 lib-name=redis-py lib-ver=8.1.0\n"),
+            text.ends_with(" qbuf=7 qbuf-free=0 argv-mem=0 multi-mem=30 rbs=0 rbp=0 obl=0 oll=1 omem=10 tot-mem=47 events=rw cmd=client|list user=default redir=-1 resp=2 lib-name=redis-py lib-ver=8.1.0 tot-net-in=28 tot-net-out=14 tot-cmds=2\n"),
             "{text}"
         );
         let mut out = Vec::new();
