@@ -158,17 +158,17 @@ mod tests {
 
     #[test]
     fn a_vote_that_counts_twice_is_found() {
-        check_canary(Canary::DoubleVote, 1);
+        check_canary(Canary::DoubleVote, 91);
     }
 
     #[test]
     fn a_reply_that_is_matched_wrongly_is_found() {
-        check_canary(Canary::LateReply, 8);
+        check_canary(Canary::LateReply, 33);
     }
 
     #[test]
     fn a_failed_write_that_comes_behind_the_next_one_is_found() {
-        check_canary(Canary::LateWrite, 315);
+        check_canary(Canary::LateWrite, 116);
     }
 
     #[test]

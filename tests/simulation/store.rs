@@ -106,6 +106,10 @@ impl Store {
                 self.begun.insert(conn, Vec::new());
                 b"+OK\r\n".to_vec()
             }
+            (b"DISCARD", Some(_)) => {
+                self.begun.remove(&conn);
+                b"+OK\r\n".to_vec()
+            }
             (b"EXEC", Some(_)) => {
                 let commands = self.begun.remove(&conn).unwrap_or_default();
                 let mut reply = format!("*{}\r\n", commands.len()).into_bytes();

@@ -113,7 +113,7 @@ enum Phase {
 
 const START_MAX: Moment = Moment(20_000_000_000);
 const LOAD: Duration = Duration::from_secs(12);
-/// All links work again by then: see the pauses in `node::io`, and what a silent connection may take.
+/// All links work again by then: see the pauses in `daemon::workers`, and what a silent connection may take.
 const REST: Duration = Duration::from_secs(12);
 const LOOK: Duration = Duration::from_secs(15);
 const TIMEOUT: Duration = Duration::from_millis(400);
@@ -126,6 +126,9 @@ const EVENTS_MAX: u64 = 5_000_000;
 
 pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
     let mut world = World::build(seed, options);
+    if options.canary.is_some_and(|canary| !world.suits(canary)) {
+        return Ok(Summary::default());
+    }
     match world.play() {
         Ok(()) => Ok(Summary {
             answers: world.oracle.answers,
@@ -141,6 +144,12 @@ pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
 }
 
 impl World {
+    /// Returns true if a planted bug is worth looking for in this run: the cluster is small, and has the faults that the bug needs.
+    fn suits(&self, canary: Canary) -> bool {
+        let has_cut = self.faults.iter().any(|(_, fault)| matches!(fault, Fault::Cut { .. } | Fault::Partition { .. }));
+        (2..=5).contains(&self.members.len()) && has_cut && (canary != Canary::LateWrite || self.habits.asks_elsewhere)
+    }
+
     fn play(&mut self) -> Result<(), String> {
         self.tell(|world| {
             let nodes = world.members.iter().map(|member| {
@@ -310,7 +319,7 @@ impl World {
             Port::Clients(number) | Port::Peers(number) => {
                 let life = self.members[number].life;
                 self.members[number].node.as_mut().map(|node| {
-                    node.accept(conn, port);
+                    node.accept(conn, port, self.now);
                     Holder::Node(number, life)
                 })
             }
@@ -368,7 +377,7 @@ impl World {
                     let conn = self.network.dial(place(number), holder, place(to), port, self.now);
                     match (&mut self.members[number], holder) {
                         (Member { healer: Some(healer), .. }, Holder::Healer(..)) => healer.dialled(conn),
-                        (Member { node: Some(node), .. }, _) => node.dialled(target, conn),
+                        (Member { node: Some(node), .. }, _) => node.dialled(conn),
                         _ => {}
                     }
                 }
