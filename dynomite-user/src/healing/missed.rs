@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::protocol::resp::repair::holds_times;
 use super::hints::Missed;
 use super::written::{Written, written};
 use crate::control::write_pause::Place;
@@ -28,7 +29,9 @@ impl MissedWrites {
     fn add_keys(&mut self, peer: PeerId, is_certain: bool, frame: &[u8], protocol: Protocol) {
         match written(frame, protocol) {
             Written::Keys(keys) => {
-                let missed = keys.iter().map(|key| Missed::Key { key: (*key).into(), is_certain });
+                // The times of a key are copied with that key.
+let keys = keys.iter().filter(|key| !holds_times(key));
+let missed = keys.map(|key| Missed::Key { key: (*key).into(), is_certain });
                 self.0.extend(missed.map(|missed| (peer, missed)));
             }
             Written::Everything => self.0.push((peer, Missed::Everything)),

@@ -31,6 +31,11 @@ pub use scripts::{REMEMBERED_MILLIS, Script, Sha, sha};
 
 const ADDED: &[u8] = b"._add-set";
 const REMOVED: &[u8] = b"._rem-set";
+
+/// Returns true for the sorted sets in which read repair keeps times. Each datastore has its own, so they have no replicas.
+pub fn holds_times(key: &[u8]) -> bool {
+    [ADDED, REMOVED, b"._run-set"].iter().any(|prefix| key.starts_with(prefix))
+}
 const RUN: &[u8] = b"._run-set";
 
 /// How a request is sent as a script.
