@@ -168,6 +168,10 @@ impl Conversation {
     /// Returns the elements of an array of strings.
     pub fn ask_list(&mut self, words: &[&[u8]]) -> io::Result<Vec<Vec<u8>>> {
         self.send_bytes(words)?;
+        self.receive_list()
+    }
+
+    pub fn receive_list(&mut self) -> io::Result<Vec<Vec<u8>>> {
         self.receive_as(|frame| match frame.first() {
             Some(b'*') => Ok(Arguments::of(frame).map(<[u8]>::to_vec).collect()),
             _ => Err(refusal(frame)),

@@ -123,9 +123,13 @@ impl Around for Batch<'_> {
         let token = target.token.0.to_string();
         let mut words = hints_question(target, &token, "behind");
         words.extend(keys.iter().map(|key| &**key));
+        // All members at once: writes are paused meanwhile.
+        for member in &mut *self.members {
+            member.node.send_bytes(&words).map_err(|error| format!("{}: {error}", member.name))?;
+        }
         let mut answers = Vec::new();
         for member in &mut *self.members {
-            let answer = member.node.ask_list(&words).map_err(|error| format!("{}: {error}", member.name))?;
+            let answer = member.node.receive_list().map_err(|error| format!("{}: {error}", member.name))?;
             answers.extend(answer);
         }
         for words in answers.chunks_exact(BEHIND_WORDS) {

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use crate::protocol::resp::repair::holds_times;
 use super::hints::Missed;
 use super::written::{Written, written};
 use crate::control::write_pause::Place;
 use crate::protocol::Protocol;
+use crate::protocol::resp::repair::holds_times;
 use crate::ring::{PeerId, Topology};
 use crate::stats::MissedWrite;
 
@@ -30,8 +30,8 @@ impl MissedWrites {
         match written(frame, protocol) {
             Written::Keys(keys) => {
                 // The times of a key are copied with that key.
-let keys = keys.iter().filter(|key| !holds_times(key));
-let missed = keys.map(|key| Missed::Key { key: (*key).into(), is_certain });
+                let keys = keys.iter().filter(|key| !holds_times(key));
+                let missed = keys.map(|key| Missed::Key { key: (*key).into(), is_certain });
                 self.0.extend(missed.map(|missed| (peer, missed)));
             }
             Written::Everything => self.0.push((peer, Missed::Everything)),

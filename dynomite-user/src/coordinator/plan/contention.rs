@@ -23,13 +23,13 @@ use std::time::Duration;
 use dynomite_common::token::Token;
 use smallvec::SmallVec;
 
-use crate::protocol::resp::repair::{Script, holds_times};
 use crate::coordinator::Coordinator;
 use crate::coordinator::clients::Requester;
 use crate::coordinator::effects::{ClientId, Effects};
 use crate::coordinator::plan::route::Target;
 use crate::moment::Moment;
 use crate::protocol::request::Request;
+use crate::protocol::resp::repair::{Script, holds_times};
 use crate::protocol::resp::replay;
 use crate::ring::{PeerId, snitch};
 use crate::stats::Stat;
@@ -72,7 +72,8 @@ impl Coordinator {
         if self.topology.is_alone() || !replay::depends_on_order(request) || self.only_reads(request) {
             return;
         }
-        let of_repair = request.argument(1).and_then(|script| Script::of_sha(script).or_else(|| Script::of_text(script)));
+        let of_repair =
+            request.argument(1).and_then(|script| Script::of_sha(script).or_else(|| Script::of_text(script)));
         if of_repair.is_some_and(|script| script.is_read() || script == Script::Clean) {
             return;
         }
@@ -89,7 +90,8 @@ impl Coordinator {
             _ => Arc::as_ptr(&self.stats) as u64,
         };
         let window = self.datastore_timeout() * 2;
-        let tokens: SmallVec<[Token; 4]> = request.keys().filter(|key| !holds_times(key)).map(|key| self.token(key)).collect();
+        let tokens: SmallVec<[Token; 4]> =
+            request.keys().filter(|key| !holds_times(key)).map(|key| self.token(key)).collect();
         let contention = self.control.contention();
         let is_contended = tokens.iter().fold(false, |any, token| contention.note(*token, sender, window, now) | any);
         if is_contended {
@@ -138,7 +140,10 @@ mod tests {
         let call = |script: Script, key: &str| format!("evalsha {} 2 {key} ._add-set", script.sha().escape_ascii());
         assert_eq!(check(leader, &[(1, &call(Script::Get, "foo")), (2, &call(Script::Get, "foo"))]), "");
         for other in 0..10 {
-            assert_eq!(check(leader, &[(1, &call(Script::Set, "foo")), (2, &call(Script::Set, &other.to_string()))]), "");
+            assert_eq!(
+                check(leader, &[(1, &call(Script::Set, "foo")), (2, &call(Script::Set, &other.to_string()))]),
+                ""
+            );
         }
         let words = compare::command(&[b"foo"], "1", false).into_iter().map(String::from_utf8_lossy);
         let words: String = words.map(|word| format!("\r\n${}\r\n{word}", word.len())).collect();
