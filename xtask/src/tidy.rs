@@ -120,13 +120,9 @@ const VAGUE: &[&str] = &["Who", "Whoever", "Whom", "Whose", "What", "Whatever", 
 /// Parts in which `VAGUE` is not checked yet.
 const VAGUE_ALLOWED: &[&str] = &["dynomite-common", "dynomite-ebpf"];
 
-/// Number of files in a directory that may still import everything from their parent outside of tests. These numbers may
-/// only go down: the imports of a file should show what it depends on.
-const STAR_IMPORTS: &[(&str, usize)] = &[("dynomite-user/src/net/worker", 2)];
-
 pub fn run(_: Args) -> Result<()> {
     let mut problems = Vec::new();
-    let (mut count, mut star_imports, mut documents) = (0, Vec::new(), BTreeMap::new());
+    let (mut count, mut documents) = (0, BTreeMap::new());
     for path in files()? {
         let Ok(text) = fs::read_to_string(shell::root().join(&path)) else { continue };
         count += 1;
@@ -134,14 +130,13 @@ pub fn run(_: Args) -> Result<()> {
         if path.extension().is_some_and(|extension| extension == "rs") {
             source(&path, &text, &mut problems);
             if has_star_import(&path, &text) {
-                star_imports.push(path);
+                problems.push(format!("{}: imports super::*: name what the file needs", path.display()));
             }
         } else if path.extension().is_some_and(|extension| extension == "md") {
             documents.insert(path, text);
         }
     }
     links::check(&documents, |path| shell::root().join(path).exists(), &mut problems);
-    check_star_imports(&star_imports, STAR_IMPORTS, &mut problems);
     for problem in &problems {
         eprintln!("{problem}");
     }
@@ -215,18 +210,6 @@ fn has_star_import(path: &Path, text: &str) -> bool {
     !is_test && text.lines().any(|line| line.starts_with("use super::*;"))
 }
 
-fn check_star_imports(files: &[PathBuf], allowed: &[(&str, usize)], problems: &mut Vec<String>) {
-    for path in files.iter().filter(|path| !allowed.iter().any(|(part, _)| path.starts_with(part))) {
-        problems.push(format!("{}: imports super::*: name what the file needs", path.display()));
-    }
-    for (part, max) in allowed {
-        let count = files.iter().filter(|path| path.starts_with(part)).count();
-        if count > *max {
-            problems.push(format!("{part}: {count} files import super::*, at most {max} may: name what a file needs"));
-        }
-    }
-}
-
 /// Returns true if this line opens unsafe code. Lint names and `forbid(unsafe_code)` do not count.
 fn has_unsafe(code: &str) -> bool {
     code.split_once(concat!("uns", "afe ")).is_some_and(|(_, rest)| {
@@ -264,20 +247,10 @@ mod tests {
     }
 
     #[test]
-    fn star_imports_may_only_become_fewer() {
+    fn star_imports_are_found_outside_of_tests() {
         let is_found = |path: &str, text: &str| has_star_import(Path::new(path), text);
         assert!(is_found("a/b.rs", "//! Head.\nuse super::*;\n"));
         assert!(!is_found("a/b.rs", "//! Head.\nmod tests {\n    use super::*;\n}\n"));
         assert!(!is_found("a/b/tests.rs", "use super::*;\n"));
-        let check = |files: &[&str], expected: &[&str]| {
-            let mut problems = Vec::new();
-            let files: Vec<PathBuf> = files.iter().map(PathBuf::from).collect();
-            check_star_imports(&files, &[("a", 1)], &mut problems);
-            assert_eq!(problems.len(), expected.len(), "{problems:?}");
-            assert!(problems.iter().zip(expected).all(|(problem, part)| problem.contains(part)), "{problems:?}");
-        };
-        check(&["a/x.rs"], &[]);
-        check(&["a/x.rs", "a/y.rs"], &["2 files"]);
-        check(&["b/x.rs"], &["b/x.rs"]);
     }
 }

@@ -42,6 +42,17 @@ pub(in crate::coordinator) enum Private {
 
 pub(in crate::coordinator) const UNWATCH: &[u8] = b"*1\r\n$7\r\nUNWATCH\r\n";
 
+/// A request for a client's private datastore connection.
+struct PrivateRequest<'a> {
+    frame: &'a [u8],
+    expect: Expect,
+    /// Of its deadline.
+    class: u8,
+    kind: Kind,
+    work: Private,
+    transform: ReplyTransform,
+}
+
 impl Coordinator {
     /// Handles a request that depends on the connection state. Returns `None` if it is served as for any client.
     pub(in crate::coordinator) fn on_stateful(
@@ -137,8 +148,8 @@ impl Coordinator {
             Stateful::Blocking => (NO_DEADLINE, Kind::Read),
             _ => (CLASS_DATASTORE, request.command.kind),
         };
-        let outgoing = (frame.as_slice(), expect, class);
-        self.send_private(client, kind, work, transform, outgoing, now, effects);
+        let outgoing = PrivateRequest { frame: &frame, expect, class, kind, work, transform };
+        self.send_private(client, outgoing, now, effects);
         self.buffers.keep(frame);
         if is_subscribing {
             return Admission::Accepted;
@@ -178,17 +189,8 @@ impl Coordinator {
     }
 
     /// Opens a ticket for a frame and sends it. The client is not read until the reply, except after subscriptions.
-    #[expect(clippy::too_many_arguments, reason = "what an entry is made of")]
-    fn send_private(
-        &mut self,
-        client: ClientId,
-        kind: Kind,
-        work: Private,
-        transform: ReplyTransform,
-        (frame, expect, class): (&[u8], Expect, u8),
-        now: Moment,
-        effects: &mut impl Effects,
-    ) {
+    fn send_private(&mut self, client: ClientId, request: PrivateRequest<'_>, now: Moment, effects: &mut impl Effects) {
+        let PrivateRequest { frame, expect, class, kind, work, transform } = request;
         let deadline = now + self.datastore_timeout();
         let Some(state) = client_mut(&mut self.clients, client) else { return };
         let place = state.reply_queue.take(client);
@@ -229,9 +231,15 @@ impl Coordinator {
             Version::Resp2 => b"*2\r\n$5\r\nHELLO\r\n$1\r\n2\r\n",
             Version::Resp3 => b"*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n",
         };
-        let outgoing = (frame, Expect::Hello, CLASS_DATASTORE);
-        let work = Private::Hello(reply.to_vec());
-        self.send_private(client, Kind::Read, work, ReplyTransform::AsIs, outgoing, now, effects);
+        let hello = PrivateRequest {
+            frame,
+            expect: Expect::Hello,
+            class: CLASS_DATASTORE,
+            kind: Kind::Read,
+            work: Private::Hello(reply.to_vec()),
+            transform: ReplyTransform::AsIs,
+        };
+        self.send_private(client, hello, now, effects);
         Admission::Hold
     }
 

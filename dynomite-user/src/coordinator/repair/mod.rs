@@ -26,7 +26,7 @@ use crate::coordinator::Coordinator;
 use crate::coordinator::effects::{Ask, Dialect, Effects, Outgoing};
 use crate::coordinator::plan::consistency::ConsistencyLevel;
 use crate::coordinator::plan::route::{self, TargetRole};
-use crate::coordinator::run::fan_out::FanOut;
+use crate::coordinator::run::fan_out::{Delivery, FanOut};
 use crate::coordinator::run::gather::{Gather, Outcome};
 use crate::coordinator::run::in_flight::Ticket;
 use crate::coordinator::run::{self, dialect_of};
@@ -399,7 +399,7 @@ impl Coordinator {
         };
         let fan = fan.again(again, self.buffers.empty());
         self.stats.bump(Stat::write_retries);
-        self.open_fan(fan, reply_to, transform, kind, started, now, effects);
+        self.open_fan(fan, Delivery { reply_to, transform, started }, kind, now, effects);
         true
     }
 
@@ -468,7 +468,9 @@ impl Coordinator {
                     if let Some(token) = recheck.repair.as_ref().and_then(|repair| repair.tokens.first()) {
                         self.repair_state.rechecks.remove(token);
                     }
-                    self.open_fan(*recheck, ReplyTo::Nobody, ReplyTransform::AsIs, Kind::Read, now, now, effects);
+                    let delivery =
+                        Delivery { reply_to: ReplyTo::Nobody, transform: ReplyTransform::AsIs, started: now };
+                    self.open_fan(*recheck, delivery, Kind::Read, now, effects);
                 }
                 None => return,
             }

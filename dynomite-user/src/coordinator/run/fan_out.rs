@@ -238,6 +238,14 @@ pub(in crate::coordinator) struct RequestContext<'a> {
     pub executed: Option<Executed<'a>>,
 }
 
+/// The receiver of a fan-out's reply, its conversion, and since when the receiver has been waiting.
+#[derive(Clone, Copy)]
+pub(in crate::coordinator) struct Delivery {
+    pub reply_to: ReplyTo,
+    pub transform: ReplyTransform,
+    pub started: Moment,
+}
+
 impl Coordinator {
     /// Sends a request to the owners of its keys. It comes from a client, or from a peer for our whole datacenter.
     pub(in crate::coordinator) fn on_routed(
@@ -388,26 +396,24 @@ impl Coordinator {
             repeats: Repeats::default(),
             answered: None,
         };
-        self.open_fan(fan, reply_to, transform, kind, now, now, effects);
+        self.open_fan(fan, Delivery { reply_to, transform, started: now }, kind, now, effects);
         if let Some((repair, plan)) = note {
             self.record_times(*repair, &plan, context.lane, now, effects);
         }
     }
 
-    #[expect(clippy::too_many_arguments, reason = "what an entry is made of")]
     pub(in crate::coordinator) fn open_fan(
         &mut self,
         mut fan: FanOut,
-        reply_to: ReplyTo,
-        transform: ReplyTransform,
+        delivery: Delivery,
         kind: Kind,
-        started: Moment,
         now: Moment,
         effects: &mut impl Effects,
     ) {
         fan.schedule = self.schedule(kind, &fan, now);
         let (class, due) = fan.schedule.due(now);
         self.begin_rewritten(&fan);
+        let Delivery { reply_to, transform, started } = delivery;
         let entry = RequestState { reply_to, transform, kind, started, work: Work::FanOut(Box::new(fan)) };
         let ticket = self.open(entry, class, due);
         self.ask_all(ticket, now, effects);

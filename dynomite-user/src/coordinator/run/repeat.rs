@@ -7,7 +7,7 @@ use crate::coordinator::clients::client_mut;
 use crate::coordinator::clients::reply_queue::ReplyPlace;
 use crate::coordinator::effects::Effects;
 use crate::coordinator::plan::route::Need;
-use crate::coordinator::run::fan_out::FanOut;
+use crate::coordinator::run::fan_out::{Delivery, FanOut};
 use crate::coordinator::run::in_flight::Ticket;
 use crate::coordinator::run::{ReplyTo, RequestState, Work};
 use crate::moment::Moment;
@@ -57,7 +57,7 @@ impl Coordinator {
         entry.reply_to = ReplyTo::Nobody;
         let (transform, started) = (entry.transform, entry.started);
         self.stats.bump(Stat::reads_repeated);
-        self.open_fan(again, reply_to, transform, Kind::Read, started, now, effects);
+        self.open_fan(again, Delivery { reply_to, transform, started }, Kind::Read, now, effects);
         true
     }
 
