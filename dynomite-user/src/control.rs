@@ -606,7 +606,7 @@ mod tests {
     }
 
     #[test]
-    fn listeners_hear_of_changes_once() {
+    fn listeners_are_notified_of_changes_once() {
         let control = control();
         let heard = Arc::new(Mutex::new(Vec::new()));
         let log = heard.clone();

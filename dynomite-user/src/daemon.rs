@@ -133,7 +133,7 @@ pub fn run(loaded: Loaded, mut options: RunOptions) -> anyhow::Result<Ended> {
     }
     let topology = members::topology(&config).map_err(|problems| {
         let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
-        anyhow!("no ring can be made of these nodes: {}", problems.join("; "))
+        anyhow!("these nodes do not form a valid ring: {}", problems.join("; "))
     })?;
     let workers = workers_of(&config);
     // Without gossip nothing else would end the state JOINING. `Filler::begin` ends STANDBY.

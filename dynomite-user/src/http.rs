@@ -41,7 +41,7 @@ impl Answer {
 /// Returns the answer, or why there is none.
 pub async fn ask(host: &str, port: u16, request: &[u8], body_max: usize, patience: Duration) -> Result<Answer, String> {
     let exchange = async { exchange(connect(host, port).await?, request, body_max).await };
-    let late = |_| format!("no whole answer within {} s", patience.as_secs());
+    let late = |_| format!("no complete answer within {} s", patience.as_secs());
     tokio::time::timeout(patience, exchange).await.map_err(late)?
 }
 

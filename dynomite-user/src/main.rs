@@ -408,6 +408,6 @@ fn raise_descriptor_limit() {
         .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard).map(|()| hard));
     match raised {
         Ok(limit) => tracing::debug!("{limit} descriptors"),
-        Err(error) => tracing::warn!("the limit of descriptors stays: {error}"),
+        Err(error) => tracing::warn!("the limit on open files cannot be raised: {error}"),
     }
 }

@@ -110,8 +110,8 @@ pub fn reason(error: &Error) -> String {
                 .to_owned()
         }
         Error::AlertReceived(alert) => format!("it ended the handshake ({alert:?}); its log may say why"),
-        Error::InvalidMessage(_) => "what it sends is not TLS".to_owned(),
-        Error::DecryptError => "what it sends was damaged or changed on the way".to_owned(),
+        Error::InvalidMessage(_) => "its data is not TLS".to_owned(),
+        Error::DecryptError => "its data was damaged or changed in transit".to_owned(),
         Error::InconsistentKeys(_) => "the key is not that of the certificate".to_owned(),
         error => format!("TLS failed: {error}"),
     }

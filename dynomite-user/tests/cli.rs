@@ -205,7 +205,7 @@ fn both_refuse(more: &str, problems: &[&str]) {
 }
 
 #[test]
-fn what_keeps_a_node_from_starting_is_said_by_a_test_all_at_once() {
+fn the_configuration_test_reports_all_obstacles_to_a_start() {
     both_refuse(
         "  colour: blue\n  stats_lisen: 127.0.0.1:1\n  secure_server_option: all\n  dyn_seeds:\n  - 127.0.0.2:8101:localrack:localdc:1\n",
         &[
@@ -336,7 +336,7 @@ fn places_where_no_socket_can_be_are_refused() {
     fs::write(&file, "data").expect("written");
     for (socket, problem) in [
         (directory.path().join("missing/s"), "missing: No such file or directory"),
-        (file.join("s"), "dump.rdb is no directory"),
+        (file.join("s"), "dump.rdb is not a directory"),
         (file.clone(), "dump.rdb exists and is not a socket"),
     ] {
         let node = at_socket(&socket);

@@ -45,7 +45,7 @@ fn clients_do_not_keep_a_node_from_its_datastore() {
     assert_eq!(served[0].ask("MULTI"), Value::ok());
     assert!(node.stat("client_connections_refused") >= 200);
     let log = node.log();
-    assert!(log.contains("descriptors run out: "), "{log}");
+    assert!(log.contains("out of file descriptors: "), "{log}");
     assert!(!log.contains("cannot accept") && log.lines().count() < 20, "{log}");
 }
 

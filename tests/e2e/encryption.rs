@@ -304,7 +304,7 @@ fn the_datastore_uses_tls() {
         node.settings.lines.pop();
         node.settings.lines.push(format!("datastore_tls: {{{files}, server_name: other.example}}"));
         node.launch();
-        until("the name is wrong", || node.log().contains("is away: ") && node.log().contains("other.example"));
+        until("the name is wrong", || node.log().contains("is unreachable: ") && node.log().contains("other.example"));
     }
 }
 

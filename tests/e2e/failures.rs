@@ -80,7 +80,7 @@ fn count(log: &str, words: &str) -> usize {
 }
 
 #[test]
-fn a_datastore_lost_and_found_is_said_once_each() {
+fn loss_and_recovery_of_the_datastore_are_logged_once_each() {
     let Some(mut datastore) = Datastore::redis() else { return };
     let node =
         Node::start(Settings::before(&datastore).line("server_retry_timeout: 200").line("datastore_connections: 1"));
@@ -91,8 +91,8 @@ fn a_datastore_lost_and_found_is_said_once_each() {
         datastore.kill();
         until("every worker has dialled in vain", || node.stat("server_ejects") >= 10 * turn as u64);
         // A fault that comes and goes is logged once in ten seconds.
-        until("it is said", || count(&node.log(), "is away: ") == turn);
-        assert!(node.log().contains(&format!("the datastore at {} is away: ", datastore.address())));
+        until("it is said", || count(&node.log(), "is unreachable: ") == turn);
+        assert!(node.log().contains(&format!("the datastore at {} is unreachable: ", datastore.address())));
         datastore.restart();
         until("it is found", || count(&node.log(), "is back") == turn);
         // No request was sent.
@@ -101,7 +101,7 @@ fn a_datastore_lost_and_found_is_said_once_each() {
         // again. These clients reach both workers.
         (0..16).for_each(|_| until("it is served", || node.client().ask("GET k") == Value::Null));
     }
-    assert_eq!((count(&node.log(), "is away: "), count(&node.log(), "is back")), (2, 2), "{}", node.log());
+    assert_eq!((count(&node.log(), "is unreachable: "), count(&node.log(), "is back")), (2, 2), "{}", node.log());
 }
 
 /// Redis does that with its option `timeout`.
@@ -116,7 +116,7 @@ fn a_datastore_that_closes_idle_connections_costs_no_request() {
         until("it has noticed", || node.stat("server_eof") == turn);
     }
     assert_eq!(client.ask("GET k").text(), "30");
-    assert!(!node.log().contains("is away"), "{}", node.log());
+    assert!(!node.log().contains("is unreachable"), "{}", node.log());
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn a_datastore_that_refuses_the_password_is_left_alone() {
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(node.stat("datastore_connects"), 3);
     assert_eq!(count(&node.log(), "refuses us: -WRONGPASS"), 1, "{}", node.log());
-    assert_eq!(node.get("/readyz"), "not ready: the datastore is away\r\n");
+    assert_eq!(node.get("/readyz"), "not ready: the datastore is unreachable\r\n");
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn a_node_may_be_started_before_its_datastore() {
     let start = Instant::now();
     assert_eq!(client.ask("GET k").text(), GONE);
     assert!(start.elapsed() < Duration::from_secs(2), "refused after {:?}", start.elapsed());
-    assert_eq!(count(&node.log(), "is away: Connection refused"), 1, "{}", node.log());
+    assert_eq!(count(&node.log(), "is unreachable: Connection refused"), 1, "{}", node.log());
     until("it is looked for again and again", || {
         assert_eq!(client.ask("GET k").text(), GONE);
         node.stat("datastore_connects_failed") > 3

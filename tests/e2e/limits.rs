@@ -33,7 +33,7 @@ fn a_client_too_many_is_told_or_closed_and_the_others_stay() {
 }
 
 #[test]
-fn who_does_not_read_is_dropped_and_nobody_else_notices() {
+fn a_client_that_does_not_read_is_dropped_without_affecting_others() {
     let Some(datastore) = Datastore::redis() else { return };
     let node = Node::start(Settings::before(&datastore).line("client_output_bytes_max: 1000000"));
     let mut neighbour = node.client();

@@ -26,7 +26,7 @@ fn a_datastore_that_has_no_connection_left() {
     let node =
         Node::start(Settings::before(&datastore).line("server_retry_timeout: 100").line("auto_eject_hosts: false"));
     until("it has been tried again and again", || node.stat("server_ejects") > 10);
-    check(&node, "is away: it said '-ERR max number of clients reached' and closed the connection", 1);
+    check(&node, "is unreachable: it replied '-ERR max number of clients reached' and closed the connection", 1);
     check(&node, "the datastore at ", 1);
     drop(own);
     until("it is found", || node.log().contains("is back"));
@@ -40,7 +40,7 @@ fn a_datastore_whose_password_is_not_configured() {
     for _ in 0..20 {
         assert!(node.client().ask("GET k").text().starts_with("NOAUTH"));
     }
-    check(&node, "refuses us: -NOAUTH Authentication required. (requirepass is the password to say)", 1);
+    check(&node, "refuses us: -NOAUTH Authentication required. (set requirepass to its password)", 1);
     check(&node, "the datastore at ", 1);
     until("it is not ready", || node.http("GET", "/readyz", "").0 == 503);
     let mut own = datastore.client();
@@ -59,7 +59,7 @@ fn beside(peer: Host) -> Settings {
 #[test]
 fn a_peer_that_was_never_there() {
     let node = Node::start(beside(Host::fresh()));
-    until("it has been said", || node.log().contains("is away: Connection refused"));
+    until("it has been said", || node.log().contains("is unreachable: Connection refused"));
     // Several more attempts.
     std::thread::sleep(Duration::from_secs(2));
     check(&node, "the peer at ", 1);

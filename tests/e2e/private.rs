@@ -79,7 +79,7 @@ fn discarded_broken_and_watched_transactions() {
 }
 
 #[test]
-fn who_is_blocked_blocks_nobody_else() {
+fn a_blocked_client_does_not_block_others() {
     let Some(datastore) = Datastore::redis() else { return };
     let node = Node::before(&datastore);
     let mut blocked: Vec<Client> = (0..20).map(|_| node.client()).collect();
@@ -303,7 +303,7 @@ fn a_transaction_may_publish_to_its_own_client() {
 }
 
 #[test]
-fn whoever_is_blocked_can_be_unblocked_from_every_worker() {
+fn a_blocked_client_can_be_unblocked_from_every_worker() {
     let Some(datastore) = Datastore::redis() else { return };
     let node = Node::before(&datastore);
     let mut blocked: Vec<Client> = (0..6).map(|_| node.client()).collect();

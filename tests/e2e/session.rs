@@ -108,7 +108,7 @@ fn quit_ends_the_connection_when_everything_before_it_is_answered() {
 }
 
 #[test]
-fn consistency_may_be_said_for_one_connection() {
+fn consistency_may_be_set_for_one_connection() {
     let node = Node::start(Settings::embedded(Kind::Redis));
     let mut client = node.client();
     client.send(

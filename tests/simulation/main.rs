@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_is_a_story() {
+    fn a_seed_always_gives_the_same_run() {
         let tell = || {
             let run = world::run(23, Options::default()).unwrap();
             (run.events, run.answers, run.errors, run.acknowledged)

@@ -299,7 +299,7 @@ mod tests {
         get(&admin, "/state/normal");
         let worker = admin.registry.worker(0);
         worker.bump(Stat::datastore_connects_failed);
-        check("/readyz", 503, "not ready: the datastore is away\r\n");
+        check("/readyz", 503, "not ready: the datastore is unreachable\r\n");
         worker.bump(Stat::datastore_connections);
         check("/readyz", 200, OK);
         worker.set(Stat::datastore_silent, 1);

@@ -173,7 +173,7 @@ pub async fn ask(host: &str, port: u16, path: &str) -> Result<Answer, String> {
     let question = Question { method: "GET", path: path.to_owned() };
     tokio::time::timeout(CONNECT_PATIENCE, ask_as(host, port, &question, &Operator::default()))
         .await
-        .map_err(|_| "no whole answer in time".to_owned())?
+        .map_err(|_| "no complete answer in time".to_owned())?
 }
 
 async fn ask_as(host: &str, port: u16, question: &Question, operator: &Operator) -> Result<Answer, String> {
@@ -183,7 +183,7 @@ async fn ask_as(host: &str, port: u16, question: &Question, operator: &Operator)
     let authorization = authorization.unwrap_or_default();
     let length = if *method == "POST" { "Content-Length: 0\r\n" } else { "" };
     let request = format!("{method} {path} HTTP/1.0\r\nHost: localhost\r\n{length}{authorization}\r\n");
-    let late = |_| "no whole answer in time".to_owned();
+    let late = |_| "no complete answer in time".to_owned();
     let stream = tokio::time::timeout(CONNECT_PATIENCE, http::connect(host, port)).await.map_err(late)??;
     let exchange = async {
         let Some(tls) = &operator.tls else {

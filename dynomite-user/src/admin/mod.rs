@@ -142,7 +142,7 @@ impl Admin {
             (is_new && lacks_links(), "the node was just started, and not all peers are connected"),
             (self.control.is_stopping(), "the node is about to stop"),
             (self.control.state() != NodeState::Normal, "the node's state is not NORMAL"),
-            (self.is_datastore_away(), "the datastore is away"),
+            (self.is_datastore_away(), "the datastore is unreachable"),
             (self.registry.total(Stat::datastore_silent) > 0, "the datastore does not answer"),
         ];
         reasons.into_iter().filter_map(|(is_so, why)| is_so.then_some(why)).collect()

@@ -30,7 +30,7 @@ impl Request {
             headers.insert("host", host);
         }
         let mut parameters = form(head.uri.query().unwrap_or_default());
-        let text = std::str::from_utf8(body).map_err(|_| "the body is no text".to_owned())?;
+        let text = std::str::from_utf8(body).map_err(|_| "the body is not text".to_owned())?;
         match text.trim_start().starts_with('{') {
             true => parameters.extend(json(text)?),
             false => parameters.extend(form(text.trim_end())),
@@ -79,7 +79,7 @@ fn decoded(text: &str) -> String {
 /// An object of texts, numbers and flags.
 fn json(text: &str) -> Result<BTreeMap<String, String>, String> {
     let object: BTreeMap<String, Value> =
-        serde_json::from_str(text).map_err(|error| format!("the body is no valid JSON: {error}"))?;
+        serde_json::from_str(text).map_err(|error| format!("the body is not valid JSON: {error}"))?;
     let pairs = object.into_iter().map(|(name, value)| match value {
         Value::String(text) => Ok((name, text)),
         Value::Number(_) | Value::Bool(_) => Ok((name, value.to_string())),
@@ -119,7 +119,7 @@ mod tests {
         );
         check("?key=a%26b%C3%A9%+c&x&&", "", Ok(&[("key", "a&bé% c"), ("x", "")]));
         check("", "{\"a\": []}", Err("'a' must be a text, a number or a flag"));
-        check("", "{\"a\"", Err("the body is no valid JSON: EOF while parsing an object at line 1 column 4"));
+        check("", "{\"a\"", Err("the body is not valid JSON: EOF while parsing an object at line 1 column 4"));
         for text in ["a b", "é%&=+", "node1:8101"] {
             assert_eq!(decoded(&encoded(text)), text);
         }

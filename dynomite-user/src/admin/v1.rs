@@ -44,7 +44,7 @@ pub fn server(admin: &Admin, _: &Request) -> Handled {
         "ready": not_ready.is_empty(),
         "not_ready": not_ready,
         "clients": admin.control.clients(),
-        // They leave by and by after a restart.
+        // They disconnect gradually after a restart.
         "clients_of_replaced": admin.control.predecessors().clients(),
         "log_level": admin.log.level(),
     }))
@@ -346,7 +346,7 @@ fn begin_repair(admin: &Admin, name: &'static str, repair: Repair) -> Handled {
     let heal = admin.heal.as_ref().ok_or_else(|| Refused::Impossible("this node has no cluster".to_owned()))?;
     let state = admin.control.state();
     if !matches!(state, NodeState::Normal | NodeState::Resuming) {
-        return Err(Refused::Impossible(format!("its state is {state}: it has not the keys of its replicas")));
+        return Err(Refused::Impossible(format!("its state is {state}: it lacks keys that its replicas have")));
     }
     let job = admin.control.jobs().begin(name, epoch_millis(), progress(admin), || heal.repair(repair));
     done(json!({ "started": true, "job": job.map_err(Refused::Impossible)? }))

@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_says_of_its_replication() {
+    fn the_replication_info_of_redis_is_parsed() {
         let replica = "# Replication\r\nrole:slave\r\nmaster_host:10.0.0.1\r\nmaster_port:6379\r\nmaster_link_status:down\r\n\
                        master_sync_in_progress:1\r\nslave_read_repl_offset:90\r\nslave_repl_offset:80\r\n\
                        master_sync_total_bytes:1000\r\nmaster_sync_read_bytes:250\r\nmaster_repl_offset:0\r\n";

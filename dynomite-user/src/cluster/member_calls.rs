@@ -43,7 +43,7 @@ pub fn call_members(environment: &dyn Environment, leaves_out_c: bool) -> Result
 /// Returns the connection to one of the members.
 pub fn node_of(members: &mut [Member], peer: PeerId) -> Result<&mut Conversation, String> {
     let member = members.iter_mut().find(|member| member.peer == peer);
-    member.map(|member| &mut member.node).ok_or_else(|| "a replica is away".to_owned())
+    member.map(|member| &mut member.node).ok_or_else(|| "a replica is unreachable".to_owned())
 }
 
 /// Returns the first words of a question about the hints for the node at this place. `token`: that of the place, as text.
@@ -106,7 +106,7 @@ fn ask_member(pause: &Pause, step: Step, member: &mut Member) -> Result<(), Stri
 
 fn answer_of(member: &mut Member) -> Result<Status, String> {
     let answer = member.node.receive().map_err(|error| format!("{}: {error}", member.name))?;
-    Status::parse(&answer).ok_or_else(|| format!("{} replies nonsense about a pause of writes", member.name))
+    Status::parse(&answer).ok_or_else(|| format!("{} sent an invalid reply about a pause of writes", member.name))
 }
 
 /// Returns the answers of all members, that of this node last.

@@ -63,7 +63,7 @@ fn links(config: &Config, line: LineOf<'_>, warnings: &mut Vec<Problem>) -> Vec<
             Some(links) => warn(
                 "secure_server_option",
                 format!(
-                    "'{option}' gives {links} C Dynomite's encryption, with which anybody can still connect, and who has the key can \
+                    "'{option}' gives {links} C Dynomite's encryption, with which anybody can still connect, and anybody with the key can \
                  read and change everything; write \"peer_tls\" when there are no C nodes"
                 ),
             ),

@@ -140,7 +140,7 @@ fn no_place(path: &Path) -> Option<String> {
     let directory = path.parent().unwrap_or(path);
     match fs::metadata(directory) {
         Ok(found) if found.is_dir() => {}
-        Ok(_) => return Some(format!("{} is no directory", directory.display())),
+        Ok(_) => return Some(format!("{} is not a directory", directory.display())),
         Err(error) => return Some(format!("{}: {error}", directory.display())),
     }
     let is_taken = fs::metadata(path).is_ok_and(|found| !found.file_type().is_socket());

@@ -80,7 +80,7 @@ pub fn places(config: &Config, line: LineOf<'_>, warnings: &mut Vec<Problem>) {
         && let Some(seed) = config.seeds.iter().find(|seed| is_cut_short(&config.datacenter, &seed.datacenter))
     {
         let text = format!(
-            "directive \"dyn_seeds\" has the datacenter '{}', and this node is in '{}': these are two",
+            "directive \"dyn_seeds\" has the datacenter '{}', and this node is in '{}': the names differ, so they are treated as separate",
             seed.datacenter, config.datacenter
         );
         warnings.push(Problem::at(seed.line, text));
@@ -102,11 +102,13 @@ pub fn places(config: &Config, line: LineOf<'_>, warnings: &mut Vec<Problem>) {
         }
         let known = *datacenters.entry(plain(datacenter)).or_insert(datacenter);
         if known != datacenter {
-            warnings.push(said(format!("has the datacenters '{known}' and '{datacenter}': these are two")));
+            warnings.push(said(format!(
+                "has the datacenters '{known}' and '{datacenter}': the names differ, so they are treated as separate"
+            )));
         }
         let known = *racks.entry((datacenter, plain(rack))).or_insert(rack);
         if known != rack {
-            warnings.push(said(format!("has the racks '{known}' and '{rack}' in '{datacenter}': these are two")));
+            warnings.push(said(format!("has the racks '{known}' and '{rack}' in '{datacenter}': the names differ, so they are treated as separate")));
         }
     }
 }
@@ -155,7 +157,7 @@ pub fn seeds(config: &mut Config, problems: &mut Vec<Problem>, warnings: &mut Ve
             let same = Seed { line: seed.line, ..other.clone() } == seed;
             match same {
                 true => warnings.push(said(format!("has {address} twice"))),
-                false => problems.push(said(format!("has {address} twice, in different words"))),
+                false => problems.push(said(format!("has {address} twice, with different values"))),
             }
             continue;
         }

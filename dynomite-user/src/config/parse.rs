@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_before_a_syntax_error_is_read() {
+    fn keys_before_a_syntax_error_are_read() {
         check(
             "p:\n  a: 1\n  b: \"open\n",
             r#"p@1={a@2="1" b@3=-}"#,

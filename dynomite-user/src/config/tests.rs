@@ -117,7 +117,7 @@ fn lists_and_scalars_stand_for_each_other() {
 fn c_encryption(option: &str, links: &str) -> String {
     format!(
         "directive \"secure_server_option\" '{option}' gives {links} C Dynomite's encryption, with which anybody can still \
-         connect, and who has the key can read and change everything; write \"peer_tls\" when there are no C nodes"
+         connect, and anybody with the key can read and change everything; write \"peer_tls\" when there are no C nodes"
     )
 }
 
@@ -143,7 +143,7 @@ fn forms_of_older_files() {
 }
 
 #[test]
-fn every_problem_is_said_with_its_line() {
+fn every_problem_is_reported_with_its_line() {
     refused(
         "timout: 5\nlisten: 1.2.3.4:5\ntimeout: soon\npreconnect: yes\nhash: sha1\nhash_tag: x\nrack:\ndata_store: 2\n\
          secure_server_option: datacentre\nread_consistency: dc_onefoo\nmbuf_size: 1000\nmax_msgs: 5\n\
@@ -168,7 +168,7 @@ fn every_problem_is_said_with_its_line() {
 }
 
 #[test]
-fn what_is_missing_is_said_by_name() {
+fn missing_keys_are_reported_by_name() {
     let problems = check("p:\n  rack: r\n  servers:\n").expect_err("nothing in it");
     let texts: Vec<_> = problems.iter().map(ToString::to_string).collect();
     let wanted = [
@@ -181,7 +181,7 @@ fn what_is_missing_is_said_by_name() {
 }
 
 #[test]
-fn what_stands_behind_a_syntax_error_is_not_missing() {
+fn keys_after_a_syntax_error_are_not_reported_as_missing() {
     let problems = check("p:\n  timout: 1\n  rack: \"r\n").expect_err("a quote is open");
     let texts: Vec<_> = problems.iter().map(ToString::to_string).collect();
     assert_eq!(texts[0], "line 2: directive \"timout\" is unknown; the nearest known key is \"timeout\"");
@@ -231,7 +231,7 @@ fn seeds_are_the_other_nodes() {
              than its own",
             "line 10: directive \"dyn_seeds\" has the token 7 of this node again for 127.0.0.2:8101, in rack 'r' of \
              datacenter 'd'",
-            "line 12: directive \"dyn_seeds\" has 127.0.0.3:8101 twice, in different words",
+            "line 12: directive \"dyn_seeds\" has 127.0.0.3:8101 twice, with different values",
             "line 13: directive \"dyn_seeds\" has the token 7 of 127.0.0.3:8101 again for 127.0.0.4:8101, in rack 'r2' of \
              datacenter 'd'",
             "line 14: directive \"dyn_seeds\" has an invalid format must match \"hostname:port:rack:dc:tokens [name]\"",
@@ -356,11 +356,19 @@ fn places_that_look_like_mistakes_are_warned_of() {
         let text = format!("\"dyn_seeds\" has 127.0.0.2:8101 in rack '{rack}' of datacenter '{datacenter}': {order}");
         seed(own, &format!("{rack}:{datacenter}"), &[&text]);
     }
-    let cut_short = "\"dyn_seeds\" has the datacenter 'us-east-1', and this node is in 'us-east': these are two";
+    let cut_short = "\"dyn_seeds\" has the datacenter 'us-east-1', and this node is in 'us-east': the names differ, so they are treated as separate";
     seed("datacenter: us-east\nrack: r1", "r1:us-east-1", &[cut_short]);
     seed("datacenter: us-east-1\nrack: r1", "r1:us-east-2", &[]);
-    seed(own, "r1:DC-1", &["\"dyn_seeds\" has the datacenters 'dc1' and 'DC-1': these are two"]);
-    seed(own, "R1:dc1", &["\"dyn_seeds\" has the racks 'r1' and 'R1' in 'dc1': these are two"]);
+    seed(
+        own,
+        "r1:DC-1",
+        &["\"dyn_seeds\" has the datacenters 'dc1' and 'DC-1': the names differ, so they are treated as separate"],
+    );
+    seed(
+        own,
+        "R1:dc1",
+        &["\"dyn_seeds\" has the racks 'r1' and 'R1' in 'dc1': the names differ, so they are treated as separate"],
+    );
     warned(
         "rack: r1\ndyn_seeds:\n- 127.0.0.2:8101:r1:dc1:9",
         &["line 7: directive \"datacenter\" is missing: this node is in 'localdc', and no seed is"],

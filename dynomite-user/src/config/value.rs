@@ -371,7 +371,7 @@ impl std::str::FromStr for HttpUrl {
 
     /// Without a path it is the one at which collectors take traces.
     fn from_str(text: &str) -> Result<HttpUrl, Reason> {
-        let rest = text.strip_prefix("http://").ok_or_else(|| Reason::of("is no URL that begins with http://"))?;
+        let rest = text.strip_prefix("http://").ok_or_else(|| Reason::of("is not a URL that begins with http://"))?;
         let (address, path) = rest.split_once('/').map_or((rest, ""), |(address, path)| (address, path));
         let HostPort { host, port } = host_port(address)?;
         let path = if path.is_empty() { "/v1/traces".to_owned() } else { format!("/{path}") };

@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_pushed_leaves_in_order_however_little_the_sink_takes() {
+    fn partial_writes_keep_the_order_of_bytes() {
         let mut pool = Pool::default();
         for keeps in [0, 64 << 10] {
             let (mut outbox, mut pushed, mut sink) = (Outbox::keeping(keeps), Vec::new(), Narrow(Vec::new(), 0));

@@ -572,7 +572,7 @@ mod tests {
     }
 
     #[test]
-    fn gauges_tell_what_waits_and_what_is_asked() {
+    fn gauges_count_queued_and_outstanding_requests() {
         check_gauges(0, [4, 40, 0, 0]);
         check_gauges(9, [4, 31, 0, 9]);
         check_gauges(10, [3, 30, 1, 10]);
@@ -581,7 +581,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_written_is_asked_again() {
+    fn unwritten_requests_are_sent_again() {
         let (mut pool, stats) = (Pool::default(), Stats::alone());
         let mut datastore = down();
         datastore.greet(b"greeting", Moment(0), &mut pool);

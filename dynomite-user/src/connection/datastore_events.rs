@@ -166,7 +166,7 @@ impl<H: Host> Worker<H> {
                     datastore.passed_over += passed;
                     // A line without an end cannot be skipped.
                     if datastore.sent.is_empty() || bytes.len() - done > bytes_max {
-                        self.io.log_datastore_lost(index, &"it said a line without end");
+                        self.io.log_datastore_lost(index, &"it sent a line longer than reply_bytes_max");
                         self.stats.bump(Stat::reply_too_large);
                         sound = false;
                     }
@@ -179,7 +179,7 @@ impl<H: Host> Worker<H> {
                 Scanned::Broken => {
                     self.stats.bump(Stat::datastore_protocol_errors);
                     self.io.datastores[index].distrust(self.io.now);
-                    self.io.log_datastore_lost(index, &"what it says is no reply");
+                    self.io.log_datastore_lost(index, &"it sent an invalid reply");
                     sound = false;
                     break;
                 }

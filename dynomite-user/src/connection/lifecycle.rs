@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_closed_while_idle_is_dialled_at_once_and_is_no_failure() {
+    fn a_link_closed_while_idle_is_dialled_at_once() {
         check("iiixix", &[0, 0, 0, 50, 0, 50]);
     }
 

@@ -148,7 +148,7 @@ impl<T: Transport> Link<T> {
         if is_late {
             let why = match self.stream.as_ref().is_some_and(Socket::ignores_tls) {
                 true => "it accepts the connection and does not answer in TLS",
-                false => "it cannot be connected in time",
+                false => "connecting timed out",
             };
             self.failure = Some(io::Error::new(io::ErrorKind::TimedOut, why));
             self.lose(End::Failed, registry, now);

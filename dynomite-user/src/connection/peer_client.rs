@@ -16,8 +16,7 @@ use crate::protocol::reply::{Fault, reply_too_large};
 use crate::stats::Stat;
 
 /// The reply to the greeting is invalid in this node's protocol.
-const OTHER_PROTOCOL: &str =
-    "it does not speak this node's protocol (data_store is another there, or it is no Dynomite)";
+const OTHER_PROTOCOL: &str = "it does not speak this node's protocol (its data_store differs, or it is not Dynomite)";
 
 impl<H: Host> Worker<H> {
     pub(super) fn on_peer(&mut self, index: usize, event: Readiness) {
@@ -94,7 +93,7 @@ impl<H: Host> Worker<H> {
                     // Other workers use the peer as soon as it is up.
                     link.read_greeting(&sent, reply);
                     if !link.set_dialect(is_ours) {
-                        sound = Err("it is another version than before");
+                        sound = Err("it has changed between C Dynomite and this program");
                         break;
                     }
                     link.link.proved();
@@ -124,7 +123,7 @@ impl<H: Host> Worker<H> {
                     }
                     break;
                 }
-                DecodedReply::Broken if is_greeted => sound = Err("what it says is no reply"),
+                DecodedReply::Broken if is_greeted => sound = Err("it sent an invalid reply"),
                 DecodedReply::Broken => sound = Err(OTHER_PROTOCOL),
             }
             let link = &mut self.io.peers.links[index];

@@ -131,7 +131,7 @@ impl PeerStatus {
         // Later than the link is counted: another worker must see one of the two.
         self.is_expected.store(false, Ordering::Release);
         if self.condition.recovers() || is_first {
-            tracing::info!("the peer at {} is there", self.id());
+            tracing::info!("the peer at {} is connected", self.id());
         }
         self.tried();
     }
@@ -158,7 +158,7 @@ impl PeerStatus {
         let is_starting =
             self.condition.is_unknown() && now < Moment(self.missed_at.load(Ordering::Relaxed)) + START_PATIENCE;
         if self.links_up.load(Ordering::Relaxed) == 0 && !is_starting && self.condition.is_due(Fault::Away, now) {
-            tracing::warn!("the peer at {} is away: {why}; it is dialled again and again", self.id());
+            tracing::warn!("the peer at {} is unreachable: {why}; reconnecting", self.id());
         }
         self.tried();
     }

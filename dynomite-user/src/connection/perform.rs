@@ -219,7 +219,7 @@ impl<T: Transport> Io<T> {
             let was_good = datastore.link.life().is_up();
             match &datastore.refusal {
                 Some(words) => {
-                    let why = format_args!("it said '{words}' and closed the connection");
+                    let why = format_args!("it replied '{words}' and closed the connection");
                     self.limited_log.lost(address, was_good, &why, self.now);
                 }
                 None => self.limited_log.lost(address, was_good, why, self.now),

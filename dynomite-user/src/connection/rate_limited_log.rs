@@ -28,19 +28,19 @@ impl RateLimitedLog {
     /// others work, unless `is_sure` is set.
     pub fn lost(&self, address: &Address, is_sure: bool, why: &dyn Display, now: Moment) {
         if (is_sure || !self.datastore.is_good()) && self.datastore.is_due(Fault::Away, now) {
-            tracing::warn!("the datastore at {address} is away: {why}");
+            tracing::warn!("the datastore at {address} is unreachable: {why}");
         }
     }
 
     /// The datastore rejects the greeting, or requires a password.
     pub fn refuses(&self, address: &Address, reply: &[u8], now: Moment) {
         if self.datastore.is_due(Fault::Refuses, now) {
-            let hint = if reply.starts_with(b"-NOAUTH") { " (requirepass is the password to say)" } else { "" };
+            let hint = if reply.starts_with(b"-NOAUTH") { " (set requirepass to its password)" } else { "" };
             tracing::error!("the datastore at {address} refuses us: {}{hint}", words_of(reply));
         }
     }
 
-    /// Said once: it will not change before the datastore is restarted.
+    /// Logged once: it will not change before the datastore is restarted.
     pub fn refuses_tracking(&self, reply: &[u8]) {
         if !self.refuses_tracking.swap(true, Ordering::Relaxed) {
             tracing::warn!(
@@ -57,14 +57,14 @@ impl RateLimitedLog {
         }
     }
 
-    /// Was it said to be away or to refuse us, and not yet to be back?
+    /// Returns true if a fault of the datastore was logged, and its end was not.
     pub fn datastore_is_away(&self) -> bool {
         !self.datastore.is_unknown() && !self.datastore.is_good()
     }
 
     pub fn client_refused(&self, now: Moment) {
         if let Some(count) = self.refused.again(now) {
-            tracing::warn!("client_connections is reached: {count} refused since this was last said");
+            tracing::warn!("client_connections is reached: {count} refused since the last such message");
         }
     }
 
@@ -73,7 +73,7 @@ impl RateLimitedLog {
     pub fn no_descriptor(&self, now: Moment) {
         if let Some(count) = self.without_descriptor.again(now) {
             tracing::warn!(
-                "descriptors run out: {count} connections refused, or closed before their first request, since this was last said; \
+                "out of file descriptors: {count} connections refused, or closed before their first request, since the last such message; \
                  raise the limit on open files (LimitNOFILE= of systemd, ulimit -n)"
             );
         }
@@ -81,14 +81,14 @@ impl RateLimitedLog {
 
     pub fn client_overflowed(&self, now: Moment) {
         if let Some(count) = self.overflowed.again(now) {
-            tracing::warn!("too many replies are left unread: {count} connections dropped since this was last said");
+            tracing::warn!("too many replies are left unread: {count} connections dropped since the last such message");
         }
     }
 
     /// `who` is a node or a client.
     pub fn handshake_failed(&self, who: &str, from: &str, why: &dyn Display, now: Moment) {
         if let Some(count) = self.handshakes.again(now) {
-            tracing::warn!("a {who} at {from} is refused: {why}; {count} since this was last said");
+            tracing::warn!("a {who} at {from} is refused: {why}; {count} since the last such message");
         }
     }
 
@@ -97,7 +97,7 @@ impl RateLimitedLog {
         if let Some(count) = self.flows.again(now) {
             tracing::warn!(
                 "fast path: a client's own datastore connection is given up: {why}; the daemon serves the client; {count} \
-                 since this was last said"
+                 since the last such message"
             );
         }
     }
@@ -105,14 +105,14 @@ impl RateLimitedLog {
     /// A client's connection is reset, because it could not be served correctly any more.
     pub fn client_reset(&self, why: &dyn Display, now: Moment) {
         if let Some(count) = self.resets.again(now) {
-            tracing::warn!("fast path: a client's connection is reset: {why}; {count} since this was last said");
+            tracing::warn!("fast path: a client's connection is reset: {why}; {count} since the last such message");
         }
     }
 
     /// A connection could not be accepted, usually because of too many open files.
     pub fn cannot_accept(&self, why: &dyn Display, now: Moment) {
         if let Some(count) = self.unaccepted.again(now) {
-            tracing::error!("cannot accept a connection: {why}; {count} tries since this was last said");
+            tracing::error!("cannot accept a connection: {why}; {count} tries since the last such message");
         }
     }
 }
@@ -181,7 +181,7 @@ pub(super) struct RateLimit {
 const INTERVAL: Duration = Duration::from_secs(10);
 
 impl RateLimit {
-    /// It happened once more. `Some`: so many times since it was last said, and it is time to say so.
+    /// Counts an event. If a message is due, returns the number of events since the last one.
     pub fn again(&self, now: Moment) -> Option<u64> {
         self.unsaid.fetch_add(1, Ordering::Relaxed);
         is_due(&self.due_at, now).then(|| self.unsaid.swap(0, Ordering::Relaxed))
@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_one_is_said_at_once_and_then_how_many_there_were() {
+    fn the_first_event_is_logged_at_once_and_later_ones_as_a_count() {
         let (limit, start) = (RateLimit::default(), Moment(5));
         assert_eq!(limit.again(start), Some(1));
         assert!((0..100).all(|_| limit.again(start + INTERVAL / 2).is_none()));
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_is_said_once_and_one_that_comes_and_goes_once_in_a_while() {
+    fn a_lasting_fault_is_logged_once_and_a_flapping_one_at_intervals() {
         let (condition, start) = (Condition::default(), Moment(5));
         assert!(!condition.is_good() && !condition.recovers(), "that all is well is no news at first");
         assert!(condition.is_good());

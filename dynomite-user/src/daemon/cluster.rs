@@ -38,7 +38,7 @@ use crate::tls::peers::PeerTls;
 const WORKERS_PATIENCE: Duration = Duration::from_secs(5);
 /// Interval for looking again at claims that had to wait, and for stamping the own entry.
 const TICK: Duration = Duration::from_secs(1);
-/// Other nodes hear of something within this time, if they hear of it at all.
+/// Gossip delivers a change to all reachable nodes within this time.
 const HEARD: Duration = Duration::from_millis(100);
 /// After a start all members are known by then.
 pub const SETTLED: Duration = Duration::from_secs(5);
@@ -111,7 +111,7 @@ impl Cluster {
                     let nodes = |seeds: &[Seed]| seeds.iter().map(|seed| members::node(&self.config, seed)).collect::<Vec<_>>();
                     let unlisted = std::mem::take(&mut *self.unlisted.lock().unwrap_or_else(PoisonError::into_inner));
                     for node in membership.unlist(&nodes(&unlisted)) {
-                        tracing::info!("{}:{} is no member any more: it is not in dyn_seeds", node.host, node.port);
+                        tracing::info!("{}:{} is no longer a member: it is not in dyn_seeds", node.host, node.port);
                     }
                     let seeds = nodes(&seeds);
                     // To know whether two names lead to one host.

@@ -92,7 +92,7 @@ impl Gossip {
         }
     }
 
-    /// The state of this node has changed, so all others hear of it at once.
+    /// The state of this node has changed, so it is sent to all others at once.
     pub fn tell_everybody(&mut self, membership: &Membership) {
         if self.cluster.inbox.is_none() {
             return;

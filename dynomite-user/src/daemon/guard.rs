@@ -130,7 +130,7 @@ impl GuardMonitor {
             // Attaching to a network card may take long.
             let guard_monitor = self.clone();
             if let Err(error) = tokio::task::spawn_blocking(move || guard_monitor.reattach()).await {
-                tracing::error!("the guard's interfaces are not looked after: {error}");
+                tracing::error!("the guard's interfaces cannot be monitored: {error}");
             }
         }
     }
@@ -181,7 +181,7 @@ impl GuardMonitor {
         members.find(|host| self.resolver.addresses(host));
         let Ok(guard) = &self.guard else { return };
         if let Err(error) = guard.set_members(&members.addresses, members.are_known) {
-            tracing::error!("strangers cannot be told from members: {error}");
+            tracing::error!("the guard cannot distinguish members from other hosts: {error}");
         }
     }
 
@@ -209,7 +209,7 @@ impl GuardMonitor {
     pub fn show(&self, section: &mut Section) {
         let interfaces = self.interfaces();
         for Interface { name, attached } in &*interfaces {
-            section.gauge("guard_on", "1 when packets of this interface are looked at", attached.is_ok().into());
+            section.gauge("guard_on", "1 when packets of this interface are inspected", attached.is_ok().into());
             section.labelled("interface", name);
         }
         for Interface { name, attached } in &*interfaces {

@@ -139,7 +139,7 @@ impl Starting {
     /// to the new one by it.
     /// `switched`: see `switches`.
     pub fn begin(is_watched: bool, switched: &str) -> Result<Starting, String> {
-        let program = program().map_err(|error| format!("where this program is cannot be found: {error}"))?;
+        let program = program().map_err(|error| format!("the path of this program cannot be determined: {error}"))?;
         let failed = |error: io::Error| format!("{}: {error}", program.display());
         let (link, other) = UnixStream::pair().map_err(failed)?;
         let mut command = Command::new(if is_watched { program.as_path() } else { Path::new("/proc/self/exe") });
@@ -199,7 +199,7 @@ impl Starting {
                     io::ErrorKind::UnexpectedEof => "its log says why".to_owned(),
                     _ => error.to_string(),
                 };
-                Err(format!("the new process did not come to serve{ended}: {why}"))
+                Err(format!("the new process did not start serving{ended}: {why}"))
             }
         }
     }

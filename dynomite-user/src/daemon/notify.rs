@@ -87,7 +87,7 @@ impl Notifier {
     }
 }
 
-/// Twice as often as the manager wants to hear of this process.
+/// Twice as often as the service manager's watchdog requires.
 fn watchdog_period(variable: impl Fn(&str) -> Option<String>) -> Option<Duration> {
     let is_meant = variable("WATCHDOG_PID").is_none_or(|pid| pid.parse() == Ok(std::process::id()));
     let micros: u64 = variable("WATCHDOG_USEC").filter(|_| is_meant)?.parse().ok()?;

@@ -100,7 +100,7 @@ impl Process {
                     let (replaced, is_stopped) = self.restart(running).await;
                     if let Err(why) = &replaced {
                         versions.iter().for_each(|versions| versions.end_rest());
-                        tracing::error!("the node cannot be restarted and serves on: {why}");
+                        tracing::error!("the node cannot be restarted and keeps serving: {why}");
                     }
                     // The operator may have left meanwhile.
                     let said = replaced.as_ref().map(|successor| successor.pid.cast_unsigned()).map_err(String::clone);

@@ -430,7 +430,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_datastore_is_told_who_asks() {
+    fn the_greeting_has_user_and_password() {
         let check = |keys: &str, frame: Option<&str>| {
             let text = format!(
                 "p:\n  listen: 127.0.0.1:1\n  dyn_listen: 127.0.0.1:2\n  tokens: 7\n  servers: 127.0.0.1:3:1\n{keys}"

@@ -134,7 +134,7 @@ impl Around for Batch<'_> {
         }
         for words in answers.chunks_exact(BEHIND_WORDS) {
             let text = |at: usize| String::from_utf8_lossy(&words[at]).into_owned();
-            let number = |at: usize| text(at).parse::<u64>().map_err(|_| "a member replies nonsense".to_owned());
+            let number = |at: usize| text(at).parse::<u64>().map_err(|_| "a member sent an invalid reply".to_owned());
             let place = Place { datacenter: text(1), rack: text(2), token: Token(number(3)? as u32) };
             if let Some(replica) = peer_at(&place) {
                 behind.push(Behind {

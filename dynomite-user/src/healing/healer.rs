@@ -107,7 +107,7 @@ impl Healer {
         let behind = control.hints().places(environment.wall_millis());
         for (place, _) in &behind {
             if let Err(why) = help(environment, place, &own) {
-                tracing::debug!("{}:{} does not get what it has missed yet: {why}", place.datacenter, place.rack);
+                tracing::debug!("{}:{} has not received its missed writes yet: {why}", place.datacenter, place.rack);
             }
         }
         if !has_redis {
@@ -268,7 +268,7 @@ fn compare_if_unknown(
         None if !is_told => {
             tracing::warn!("no replica is known to have all writes: this node goes on with what its datastore has");
         }
-        None => return Err("no replica is known to have all writes, and some are away".to_owned()),
+        None => return Err("no replica is known to have all writes, and some are unreachable".to_owned()),
     }
     *lacks_sources = None;
     hints.remove_unknown(&place, own);

@@ -144,7 +144,7 @@ impl<'a> Session<'a> {
             let numbers: Vec<u64> =
                 listed.iter().filter_map(|number| std::str::from_utf8(number).ok()?.parse().ok()).collect();
             let [count, bytes, since, unknown_at] = numbers[..] else {
-                return Err(format!("{} replies nonsense about hints", member.name));
+                return Err(format!("{} sent an invalid reply about hints", member.name));
             };
             let backlog = Backlog { keys: count as usize, bytes: bytes as usize, since, unknown_at };
             Ok((backlog, keys.into_iter().map(Vec::into_boxed_slice).collect()))

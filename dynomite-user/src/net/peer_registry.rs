@@ -144,9 +144,7 @@ impl PeerRegistry {
                 peer_status.tried();
                 if is_wanted && peer_status.lookups.is_due(Fault::Away, self.clock.now()) {
                     let PeerStatus { host, port, .. } = &*peer_status;
-                    tracing::warn!(
-                        "peer {host}:{port} cannot be found: its name has no address; it is looked up again and again"
-                    );
+                    tracing::warn!("peer {host}:{port} cannot be found: its name has no address; retrying");
                 }
                 continue;
             }
@@ -310,7 +308,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn who_may_come_back_may_connect() {
+    fn an_expected_node_may_connect() {
         let peer_registry = PeerRegistry::new(&Arc::default(), Stats::alone());
         let _ = peer_registry.status_of(&node("10.0.0.1"));
         let may = |host: &str| peer_registry.may_be_member(host.parse().expect("an address"));
@@ -322,7 +320,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn up_means_a_link_and_no_bar() {
+    fn a_peer_is_up_if_it_has_a_link_and_is_not_disabled() {
         let stats = Stats::alone();
         let peer_registry = PeerRegistry::new(&Arc::default(), stats.clone());
         let (one, two) = (peer_registry.status_of(&node("127.0.0.1")), peer_registry.status_of(&node("127.0.0.2")));

@@ -194,7 +194,10 @@ impl Commands {
                 Scanned::Reply { len, .. } => {
                     let name = Arguments::of(&self.inbox[..len]).next().unwrap_or_default().to_ascii_lowercase();
                     if self.inbox[0] != b'*' || !COMMANDS.contains(&name.as_slice()) {
-                        return Err(io::Error::other(format!("'{}' is no command of a replica", name.escape_ascii())));
+                        return Err(io::Error::other(format!(
+                            "'{}' is not a replication command",
+                            name.escape_ascii()
+                        )));
                     }
                     out.extend(self.inbox.drain(..len));
                 }

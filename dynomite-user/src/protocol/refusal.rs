@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_of_a_datastore_are_told_from_answers() {
+    fn errors_of_a_datastore_are_distinguished_from_answers() {
         let check =
             |error: &str, refusal: Option<Refusal>| assert_eq!(Refusal::of(error.as_bytes()), refusal, "{error}");
         check("-LOADING Redis is loading the dataset in memory\r\n", Some(Refusal::Loading));

@@ -497,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn every_problem_is_said() {
+    fn every_problem_is_reported() {
         assert_eq!(
             problems("a/r1: a/r2:7 a/r2:7 /r:1 a/r3:8,8"),
             [

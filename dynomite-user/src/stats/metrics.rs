@@ -148,7 +148,12 @@ impl Exposition {
         for (name, kind, help, value) in [
             ("cpu_seconds_total", Type::Counter, "time on processors", cpu_seconds),
             ("resident_memory_bytes", Type::Gauge, "memory in use", resident_bytes as f64),
-            ("resident_memory_max_bytes", Type::Gauge, "the most it ever was", process.memory_max_kb as f64 * 1024.0),
+            (
+                "resident_memory_max_bytes",
+                Type::Gauge,
+                "the highest value so far",
+                process.memory_max_kb as f64 * 1024.0,
+            ),
             ("virtual_memory_bytes", Type::Gauge, "address space", virtual_bytes as f64),
             ("open_fds", Type::Gauge, "open files and sockets", open_files as f64),
             ("max_fds", Type::Gauge, "limit of these", files_max as f64),
@@ -205,7 +210,7 @@ impl Exposition {
             }
             let mut labels: Vec<(&str, &str)> =
                 entry.labels.iter().map(|(label, value)| (*label, value.as_str())).collect();
-            // A peer's place is told once.
+            // A peer's datacenter and rack are shown once.
             if Some(entry.name) != first {
                 let subject = labels.first().map_or("", |(label, _)| label);
                 labels.retain(|(label, _)| *label == subject || !super::render::tells_more(subject, label));
@@ -349,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peers_place_is_told_once() {
+    fn a_peers_place_is_shown_once() {
         let mut peers = Section::new("peers");
         for name in ["reachable", "links"] {
             peers.gauge(name, "of a peer", 1);

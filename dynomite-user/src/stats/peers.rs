@@ -82,7 +82,7 @@ macro_rules! reasons {
 reasons! {
     // Nothing was sent: no link to the peer, or its queue was full, or the node's state forbids it.
     peer_down, shed, state,
-    // It may have the write: its datastore or the link failed, or nothing was heard in time.
+    // It may have the write: its datastore or the link failed, or no reply came in time.
     datastore_down, link_lost, timeout,
     // Its datastore said that it takes no writes now.
     loading, busy, primary_down, read_only, out_of_memory, disk_failed, too_few_replicas, not_authenticated, cluster_down,

@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_overview_is_refused() {
+    fn an_invalid_overview_is_refused() {
         assert!(Sample::of(json!({ "service": "dynomite" })).is_none());
     }
 }

@@ -83,7 +83,7 @@ fn ids_grow_and_heads_are_exact() {
 }
 
 #[test]
-fn what_a_c_node_cannot_digest_is_never_sent_to_it() {
+fn a_c_node_never_gets_an_unsupported_command() {
     let Some(mixed) = start(one_worker(Shape::redis(1, 2, 1)), like_c) else { return };
     let mut client = mixed.node.client();
     let c_node = &mixed.c_nodes[0];

@@ -75,7 +75,7 @@ fn a_node_that_stalls_holds_up_nobody_at_quorum() {
         load.until_answered(2000);
         let stalled = || cluster.members[0].node.stat("peers_down") == 1;
         until("the node is found to be down", stalled);
-        until("the log says so", || cluster.members[0].node.log().contains(" is away: it does not answer"));
+        until("the log says so", || cluster.members[0].node.log().contains(" is unreachable: it does not answer"));
         load.until_answered(500);
         cluster.members[2].node.process().resume();
         cluster.until_connected();

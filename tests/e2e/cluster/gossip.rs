@@ -155,7 +155,7 @@ fn forged_gossip_changes_nothing_and_is_counted() {
 }
 
 #[test]
-fn c_nodes_are_told_and_believed() {
+fn gossip_is_exchanged_with_c_nodes() {
     let places = places(&Shape::embedded(1, 3, 1));
     let answer = |_: &_| PeerAnswer::Reply(b"+PONG\r\n".to_vec());
     let c_node = FakePeer::start(places[1].host, answer);

@@ -28,7 +28,7 @@ fn a_link_to_another_datacenter_is_not_used_faster_than_it_may() {
 }
 
 #[test]
-fn links_that_are_reset_again_and_again_mend() {
+fn links_recover_from_repeated_resets() {
     let level = |kind: &str| format!("{kind}_consistency: dc_quorum");
     let shape = Shape::redis(1, 3, 1).line(&level("read")).line(&level("write")).line("timeout: 1000");
     let Some(cluster) = Cluster::start(shape) else { return };

@@ -48,7 +48,7 @@ fn a_rack_that_is_cut_off_is_not_missed_at_quorum_and_knows_that_it_is_alone() {
 }
 
 #[test]
-fn clients_of_a_part_without_a_majority_hear_so_in_time() {
+fn clients_in_a_minority_partition_get_errors_in_time() {
     let Some((lan, mut cluster)) = start(quorum(Shape::redis(1, 3, 1))) else { return };
     let load = under_load(&mut cluster, &[2], |cluster, load| {
         lan.split(&[2]);

@@ -80,7 +80,7 @@ fn a_node_that_florida_names_becomes_a_member() {
         })
         .collect();
     assert_eq!(nodes[0].stat("peers_up") + nodes[0].stat("peers_down"), 0, "it starts all the same");
-    until("the failure is said", || count_in_log(&nodes[0], "503 Service Unavailable'; it is asked again") == 1);
+    until("the failure is said", || count_in_log(&nodes[0], "503 Service Unavailable'; retrying") == 1);
     web.set(&format!("HTTP/1.0 200 OK\r\nServer: test\r\n\r\n{list}"));
     nodes.iter().for_each(|node| until_peers(node, 1));
     until_replicated(&nodes[0], &nodes[1], "florida");

@@ -106,8 +106,8 @@ fn a_restart_that_fails_changes_nothing() {
     node.settings.lines.push("timeout: soon".to_owned());
     node.write_configuration();
     let why = node.replace().expect_err("the configuration is invalid");
-    assert!(why.contains("did not come to serve"), "{why}");
-    assert!(node.log().contains("is not a number") && node.log().contains("serves on"), "{}", node.log());
+    assert!(why.contains("did not start serving"), "{why}");
+    assert!(node.log().contains("is not a number") && node.log().contains("keeps serving"), "{}", node.log());
     assert_eq!((node.client().ask("PING").text(), node.processes().len()), ("PONG".to_owned(), 1));
     node.post("/v1/state?state=standby");
     assert!(node.replace().expect_err("refused").contains("its state is STANDBY"));

@@ -106,7 +106,7 @@ fn a_silent_connection_blocks_no_other() {
 }
 
 #[test]
-fn what_is_no_whole_request_is_not_executed() {
+fn an_incomplete_request_is_not_executed() {
     with_port(|address, admin| async move {
         let whole = "GET /state/standby HTTP/1.1\r\nOrigin: http://evil.com\r\n";
         for end in 0..whole.len() {

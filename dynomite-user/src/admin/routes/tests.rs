@@ -72,7 +72,7 @@ fn every_route_answers_in_its_format() {
 }
 
 #[test]
-fn what_fits_no_route_is_answered_with_what_would() {
+fn an_unknown_route_is_answered_with_the_valid_ones() {
     let admin = admin();
     let refused = |method: &str, path: &str, status: u16, wanted: &str| {
         let answer = ask(&admin, method, path);

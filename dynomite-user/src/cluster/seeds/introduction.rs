@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_node_at_our_place_is_said() {
+    fn another_node_at_our_place_is_reported() {
         let seed = |entry: &str| crate::config::value::seed(entry).expect("a seed");
         let own = seed("n1:8101:r:d:7");
         let check = |entry: &str, is_here, is_rival| {

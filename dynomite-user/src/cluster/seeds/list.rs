@@ -63,7 +63,7 @@ fn leave_out_repeated(list: &mut List) {
             return true;
         };
         if *first != plain {
-            refused.push(format!("'{}' is there twice, in different words", seed.address()));
+            refused.push(format!("'{}' is there twice, with different values", seed.address()));
         }
         false
     });
@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn of_two_entries_with_one_address_the_first_counts() {
         check("a:1:r:d:7|a:1:r:d:7", &["a:1 d/r 7"], &[]);
-        check("a:1:r:d:7|a:1:r:d:8", &["a:1 d/r 7"], &["'a:1' is there twice, in different words"]);
+        check("a:1:r:d:7|a:1:r:d:8", &["a:1 d/r 7"], &["'a:1' is there twice, with different values"]);
         check("a:1:r:d:7|b:1:r:d:7", &["a:1 d/r 7", "b:1 d/r 7"], &[]);
     }
 

@@ -184,7 +184,7 @@ impl Provider {
             let (pause, news) = pace.after(outcome);
             match news {
                 Some(News::Fails) => tracing::warn!(
-                    "{}: {}; it is asked again and again, and known members stay",
+                    "{}: {}; retrying, and keeping the known members",
                     self.name,
                     why.unwrap_or_default()
                 ),

@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_are_followed_by_growing_pauses_and_said_once() {
+    fn failures_back_off_and_are_logged_once() {
         let fails = Some(News::Fails);
         check(
             5000,

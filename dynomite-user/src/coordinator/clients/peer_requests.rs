@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_to_be_executed_is_executed_here_whoever_owns_it() {
+    fn an_execute_request_runs_locally_regardless_of_the_owner() {
         check(Origin::Execute, "set foo 1", "set foo 1");
         check(Origin::Execute, "get bar", "get bar");
         check(Origin::Execute, "mset foo 1 bar 2", "mset foo 1 bar 2");
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_for_our_datacenter_goes_to_its_owners() {
+    fn a_forwarded_request_goes_to_the_owners_in_our_datacenter() {
         check(Origin::Forward, "set foo 1", "1:set foo 1 | 2:set foo 1");
         check(Origin::Forward, "set bar 1", "set bar 1 | 2:set bar 1");
         check(Origin::Forward, "get foo", "1:get foo");

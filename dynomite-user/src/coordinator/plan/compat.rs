@@ -163,13 +163,13 @@ mod tests {
     }
 
     #[test]
-    fn what_c_nodes_know_goes_to_all_alike() {
+    fn commands_that_c_nodes_know_are_sent_unchanged() {
         check(&[1, 3], "dc_one", "set k v", "set k v | 1:set k v | 2:set k v | 3>set k v");
         check(&[1, 2], "dc_quorum", "hget h f", "hget h f | 1:hget h f");
     }
 
     #[test]
-    fn what_they_do_not_know_goes_in_other_words() {
+    fn commands_that_c_nodes_lack_are_translated() {
         let script = "eval return redis.pcall(unpack(ARGV)) 1 h hset h a 1 b 2";
         check(
             &[1, 3],
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn what_they_cannot_digest_is_refused_whole() {
+    fn untranslatable_commands_are_sent_to_no_replica() {
         let why = "was not sent: 127.0.0.2:8101 in rack r2 of a runs C Dynomite, which has no such command, or not with these arguments";
         check(&[1], "dc_one", "lpop l 2", &format!("=-ERR Dynomite: 'lpop' {why}"));
         check(&[1, 3], "dc_quorum", "zpopmin z", &format!("=-ERR Dynomite: 'zpopmin' {why}"));

@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_in_an_envelope_is_told_without_it() {
+    fn an_enveloped_reply_is_unwrapped() {
         // `bar` is stored on node 1 only.
         let mut coordinator = coordinator("a/r1:4294967295 a/r1:2147483648", RouteSettings::default());
         let mut told = |reply: &str| {

@@ -330,7 +330,7 @@ fn requests_of_one_batch_have_times_of_their_own() {
 }
 
 #[test]
-fn the_newest_is_told_and_the_others_get_it() {
+fn the_newest_value_is_returned_and_sent_to_the_other_replicas() {
     let mut world = World::quorum();
     let get = "Get 3 k +- GET 0 1000";
     assert_eq!(world.ask("get k"), format!("{get} | 1:{get} | 2:{get}"));
@@ -362,7 +362,7 @@ fn a_late_answer_that_is_newer_repairs_the_majority() {
 /// A replica without the key gets it if most replicas have it. If only one has it, that one may have missed the
 /// removal.
 #[test]
-fn who_knows_nothing_gets_what_most_hold() {
+fn a_replica_without_the_key_gets_the_value_of_the_majority() {
     let mut world = World::quorum();
     world.ask("get k");
     world.reply(0, &answer("E5v"));
@@ -474,7 +474,7 @@ fn a_repair_that_cannot_be_made() {
 }
 
 #[test]
-fn what_builds_on_what_it_finds_is_repaired_when_it_has_settled() {
+fn a_read_modify_write_is_repaired_when_it_has_settled() {
     let mut world = World::quorum();
     world.ask("get k");
     world.reply(0, &answer("E900six"));
@@ -559,7 +559,7 @@ fn not_for_ever() {
 }
 
 #[test]
-fn who_does_not_know_the_script_gets_its_text() {
+fn a_replica_without_the_script_gets_its_text() {
     let mut world = World::quorum();
     world.ask("set k v");
     let noscript = b"-NOSCRIPT No matching script. Please use EVAL.\r\n";
@@ -664,7 +664,7 @@ fn a_connection_with_another_level() {
 }
 
 #[test]
-fn what_no_script_can_run_is_noted_behind() {
+fn the_time_of_a_command_that_no_script_can_run_is_recorded_afterwards() {
     let mut world = World::new("a/r1:0 a/r2:0 b/x:0", ConsistencyLevel::DcQuorum);
     let (eval, stamp) = ("eval x 1 k", "Stamp 3 k +- STAMP 0 1000");
     assert_eq!(world.ask("eval x 1 k"), format!("{eval} | 1:{eval} | 2>{eval} | {stamp} | 1:{stamp} | 2>EVAL {stamp}"));

@@ -332,7 +332,7 @@ mod tests {
 
     /// It would take as long there.
     #[test]
-    fn what_may_take_long_is_asked_elsewhere_after_half_of_the_timeout() {
+    fn a_slow_command_fails_over_after_half_of_the_timeout() {
         let mut client = Dialogue::new(FAR, DcOne);
         assert_eq!(client.ask("smembers k"), "smembers k");
         assert_eq!(client.at(599), "");
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_is_said_to_have_failed_when_nothing_of_it_is_under_way() {
+    fn a_write_is_reported_as_failed_only_when_no_leg_is_in_transit() {
         let missing = "missing: r2 127.0.0.2:8101, r3 127.0.0.3:8101)";
         let mut client = Dialogue::new(NEAR, DcSafeQuorum);
         client.recorder.down = vec![1, 2];

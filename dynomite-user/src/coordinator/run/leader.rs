@@ -468,7 +468,7 @@ mod tests {
         [ConsistencyLevel::DcOne, ConsistencyLevel::DcQuorum, ConsistencyLevel::DcSafeQuorum];
 
     #[test]
-    fn what_is_taken_away_is_taken_by_the_leader_at_every_level() {
+    fn pops_are_executed_by_the_leader_at_every_level() {
         for level in LEVELS {
             for line in ["lpop foo", "lmove foo foo left right", "zpopmin foo", "getdel foo", "set foo v nx"] {
                 assert_eq!(World::new(THREE, level).ask(line).1, format!("2:{line}"));
@@ -484,7 +484,7 @@ mod tests {
 
     /// All replicas execute it, and the client gets the leader's reply, though the others agree on another one.
     #[test]
-    fn what_only_counts_is_answered_by_the_leader() {
+    fn counting_commands_are_answered_by_the_leader() {
         for level in &LEVELS[1..] {
             for line in ["incr foo", "eval x 1 foo"] {
                 let mut world = World::new(THREE, *level);
@@ -578,7 +578,7 @@ mod tests {
 
     /// `SADD foo a` after an SPOP that removes `a`: another replica would add it first, and then remove it.
     #[test]
-    fn what_follows_on_the_same_key_waits() {
+    fn later_requests_on_the_same_key_wait() {
         let mut world = World::new(THREE, ConsistencyLevel::DcOne);
         world.ask("spop foo");
         for line in ["sadd foo a", "smembers foo", "del x foo", "flushall"] {

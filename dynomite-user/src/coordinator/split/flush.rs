@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn who_cannot_be_asked_is_missing() {
+    fn an_unreachable_node_counts_as_missing() {
         check(THREE_RACKS, "dc_one", &[1, 3], "0 5", "+OK");
         check(
             THREE_RACKS,

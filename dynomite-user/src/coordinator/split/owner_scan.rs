@@ -70,7 +70,7 @@ enum Next {
     Unavailable,
 }
 
-const WANDERING: &str = "Dynomite: SCAN has begun anew in one rack after the other, and cannot be finished now";
+const WANDERING: &str = "Dynomite: SCAN was restarted in one rack after the other, and cannot be finished now";
 
 impl OwnerScan {
     /// `racks` must not be empty.

@@ -320,7 +320,7 @@ impl Filler {
                         return;
                     }
                     if why != reported {
-                        tracing::warn!("the datastore is not filled yet: {why}; it is tried again and again");
+                        tracing::warn!("the datastore is not filled yet: {why}; retrying");
                         reported = why;
                     }
                     if self.cluster.control.is_draining() {
@@ -411,7 +411,7 @@ impl Filler {
         Ok(source.has_more)
     }
 
-    /// Waits until the members are known, and fails if the source has not the whole range of this node. A node that has just started
+    /// Waits until the members are known, and fails if the source does not have the whole range of this node. A node that has just started
     /// knows only its seeds, which seem to own all of their racks.
     fn confirm(&self, source: &mut Source) -> Result<(), String> {
         let (mut epoch, mut since) = (0, Instant::now());
@@ -420,7 +420,7 @@ impl Filler {
             let is_source = |node: &Node| format!("{}:{}", node.host, node.port) == source.name;
             let found = sources(&topology).into_iter().find(|found| topology.node(found.peer).is_some_and(is_source));
             let Some(found) = found else {
-                return Err(format!("{} has not the whole range of this node", source.name));
+                return Err(format!("{} does not have the whole range of this node", source.name));
             };
             source.has_more = found.has_more;
             if topology.epoch() != epoch {
@@ -546,7 +546,7 @@ impl Filler {
             // Everybody may write again at once.
             let _ = self.ask_all(id, Step::Cancel, &mut members);
             control.set_state(NodeState::Standby);
-            tracing::debug!("writes were paused in vain for {:?}: {why}", started.elapsed());
+            tracing::debug!("writes were paused without success for {:?}: {why}", started.elapsed());
         } else if self.cluster.shown().epoch() != topology.epoch() {
             control.set_state(NodeState::Standby);
             return Err("a member was added or removed in the meantime".to_owned());
@@ -609,7 +609,7 @@ impl Filler {
                 Verdict::Done => break,
                 Verdict::Failed(number) => return Err(ended(members, number)),
                 Verdict::Wait if started.elapsed() > LIMIT * 2 => {
-                    return Err("not all members have heard of it".to_owned());
+                    return Err("not all members have received the new state".to_owned());
                 }
                 Verdict::Wait => std::thread::sleep(ROUND_PAUSE),
             }

@@ -40,14 +40,14 @@ pub enum ControlMessage {
     Settings(Box<Settings>),
     /// Another topology. The worker drops `Unconfirmed` when the kernel may answer clients by it.
     Topology(Arc<Topology>, Unconfirmed),
-    /// A fast path that was not to be had at the start.
+    /// A fast path that was unavailable at the start.
     Kernel(FastPathHandle),
 }
 
 /// Held by a worker until it has confirmed a message. The sender sees when all copies are dropped.
 pub type Unconfirmed = tokio::sync::mpsc::Sender<()>;
 
-/// Where a worker is told things, from any thread.
+/// Sends messages to a worker, from any thread.
 #[derive(Clone)]
 pub struct Mailbox {
     messages: Sender<ControlMessage>,
@@ -65,7 +65,7 @@ impl Mailbox {
         }
     }
 
-    /// From now on this worker has a hand on the fast path.
+    /// Gives this worker access to the fast path.
     pub fn join(&self, path: &Arc<FastPath>) {
         self.send(ControlMessage::Kernel(fast_path_handle(path, &self.waker)));
     }

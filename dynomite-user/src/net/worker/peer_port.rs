@@ -36,7 +36,7 @@ impl Worker {
         let Some(tls) = &self.io.peers.settings.tls else {
             if !is_allowed {
                 self.stats.bump(Stat::peer_strangers_refused);
-                let why = "it is at the address of no member (peer_allow)";
+                let why = "its address does not belong to a member (peer_allow)";
                 self.io.limited_log.handshake_failed("node", &stream.peer_name(), &why, self.io.now);
             }
             let stream = match &self.io.peers.settings.c_encryption {

@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_request_is_answered_too() {
+    fn an_invalid_request_is_answered_too() {
         check(
             b"   $2014$ 9 3 0 1 1 *1 d *16\r\n*1\r\n$6\r\nfrobni\r\n",
             &["-ERR unknown command \\'frobni\\', with args beginning with: \\r\\n", "0 garbage"],
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn behind_a_broken_request_nothing_is_heard() {
+    fn input_after_a_broken_request_is_ignored() {
         check(
             b"   $2014$ 5 3 0 1 1 *1 d *9\r\n*1\r\n:1\r\n   $2014$ 9 3 0 1 1 *1 d *16\r\n*1\r\n$4\r\nping\r\n",
             &["broken -ERR Protocol error: expected \\'$\\', got \\':\\'\\r\\n", "0 garbage"],

@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_cursor() {
+    fn invalid_cursors() {
         for word in ["x", "-1", "+1", "99999999999999999999", "\"\""] {
             let line = format!("scan {word}\r\n");
             let mut decoder = Decoder::default();

@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_told() {
+    fn errors_name_the_limit() {
         let limits = Limits { request_bytes_max: 64, arguments_max: 4, ..Limits::default() };
         let check =
             |input: &str, expected: &str| assert_eq!(told(input.as_bytes(), &[], &limits), expected, "{input:?}");

@@ -80,7 +80,7 @@ const OF_CLUSTERS: &[Metric] = metrics! {
 
 /// Rare events. Stats that need no label and no other name are not here.
 const EVENTS: &[Metric] = metrics! {
-    "hot_keys_total" "reads answered from memory, and what keeps that true", "event":
+    "hot_keys_total" "reads answered from memory, and loads and invalidations of their values", "event":
         "hit" hot_key_hits, "fill" hot_key_fills, "invalidation" hot_key_invalidations;
     "hot_keys_bytes" "memory for them", "": "" hot_key_bytes;
     "protocol_errors_total" "connections closed because of what the other end sent", "from":
@@ -89,7 +89,7 @@ const EVENTS: &[Metric] = metrics! {
         "client" client_dropped_requests, "datastore" server_dropped_requests;
     "logins_refused_total" "AUTH and HELLO AUTH refused", "reason":
         "wrong_password" client_wrong_passwords, "too_many" client_logins_refused;
-    "late_replies_total" "replies that came when nobody waited for them any more", "from":
+    "late_replies_total" "replies that came after their request had ended", "from":
         "datastore" late_replies, "peer" peer_late_replies;
     "admin_refused_total" "requests and connections refused on the stats port", "reason":
         "not_authorized" admin_denied, "other" admin_refused;
@@ -105,12 +105,12 @@ const EVENTS: &[Metric] = metrics! {
         "done" fills, "failed" fill_failures;
     "peer_disconnects_total" "connections to peers that ended", "reason":
         "closed" peer_eof, "error" peer_err, "timeout" peer_timedout, "timeout_other_datacenter" remote_peer_timedout;
-    "peer_stream_faults_total" "what was wrong with the data of peers", "kind":
+    "peer_stream_faults_total" "protocol errors in data from peers", "kind":
         "resync" peer_resyncs, "unknown_reply" peer_unknown_replies, "mismatch" peer_mismatch_requests;
     "inbound_peer_disconnects_total" "connections from peers that ended", "reason":
         "closed" dnode_client_eof, "error" dnode_client_err;
     "inbound_peer_errors_total" "requests of peers answered with an error", "": "" peer_forward_error;
-    "replication_events_total" "what was done so that replicas stay alike", "event":
+    "replication_events_total" "actions that keep replicas consistent", "event":
         "read_repeated" reads_repeated, "read_widened" quorum_reads_widened, "write_repeated" write_retries,
         "replay_repeated" replays_repeated, "late_reply" stragglers, "relative_expiry" relative_expiries,
         "link_reset" links_reset;

@@ -126,7 +126,7 @@ fn check(script: &str, expected: &str) {
 
 /// A later write arrived first.
 #[test]
-fn who_was_overtaken_goes_with_the_others() {
+fn an_overtaken_replica_votes_with_the_others() {
     for level in ["dc_quorum", "dc_safe_quorum"] {
         let check =
             |script: &str, comparison, expected: &str| check_by(comparison, &format!("{level} {script}"), expected);
@@ -276,7 +276,7 @@ fn more_than_three_racks() {
 }
 
 #[test]
-fn who_is_held_back_is_asked_when_a_quorum_is_short() {
+fn a_standby_is_asked_when_a_quorum_is_short() {
     for level in ["dc_quorum", "dc_safe_quorum"] {
         let check = |script: &str, expected: &str| check(&format!("{level} {script}"), expected);
         check("r1 r2 (r3) : r1=A r2=A", "won A");
@@ -326,7 +326,7 @@ fn a_replica_that_did_not_execute_has_no_vote() {
 
 /// Checks when a write fails, and with which error.
 #[test]
-fn a_write_fails_when_nobody_may_yet_take_it() {
+fn a_write_fails_when_no_replica_can_still_apply_it() {
     let check = |script: &str, expected: &str| {
         let words: Vec<_> = script.split_whitespace().collect();
         let need = if words[0] == "dc_one" { Need::One } else { Need::SafeQuorum };
@@ -409,7 +409,7 @@ fn arrays_may_be_decided_by_element() {
 }
 
 #[test]
-fn answers_are_kept_for_whoever_mends() {
+fn replies_are_kept_for_read_repair() {
     let (_, scene) = run("dc_quorum r1=A r2=B r3=A", Comparison::Whole);
     let answers: Vec<_> = scene.gather.answers().map(|(index, reply)| (index, reply.frame)).collect();
     assert_eq!(answers, [(0, &b"A"[..]), (1, b"B"), (2, b"A")]);
