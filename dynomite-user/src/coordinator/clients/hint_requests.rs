@@ -3,7 +3,7 @@
 //! `dyno_hints <datacenter> <rack> <token> <what> …`, where the place is that of the replica which has missed writes:
 //!
 //! - `list <count>`: how many keys there are, their bytes, since when, when writes of unknown keys were missed (0: never), and some of the keys
-//! - `behind <key> …`: which other replicas have missed writes of these keys: the key's number, the place, when
+//! - `behind <key> …`: which replicas have missed writes of these keys, this one included: the key's number, the place, when
 //!   it certainly did, when it perhaps did
 //! - `remove <pause> <key> …`: the replica has these keys now. Only while this pause of writes is on
 //! - `remove_all <pause>`: the same for all keys
@@ -57,8 +57,7 @@ impl Coordinator {
             }
             "behind" => {
                 let behind = arguments.enumerate().flat_map(|(number, key)| {
-                    let others = hints.behind(key).into_iter().filter(|(other, _)| *other != place);
-                    others.map(move |(other, at)| (number, other, at))
+                    hints.behind(key).into_iter().map(move |(replica, at)| (number, replica, at))
                 });
                 let behind: Vec<_> = behind.collect();
                 encode::array_head(behind.len() * BEHIND_WORDS, out);
@@ -133,7 +132,8 @@ mod tests {
         };
         check("dyno_hints a r2 0 list 10", "=1 65 5 0 k");
         check("dyno_hints a r9 0 list 10", "=0 0 0 0");
-        check("dyno_hints a r2 0 behind x k", "=1 a r3 0 5 0");
+        // Without its own hints the replica would take itself for the most complete one, and keep its old values.
+        check("dyno_hints a r2 0 behind x k", "=1 a r2 0 5 0 1 a r3 0 5 0");
         check("dyno_hints a r2 0 remove 7 k", "=:0");
         control.pause_writes(7, &place("r2"), &Scope::default(), Duration::from_secs(1), Step::Wait, Moment(0));
         check("dyno_hints a r2 0 remove 7 k", "=:1");
