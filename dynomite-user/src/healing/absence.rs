@@ -37,10 +37,9 @@
 //! none, because all of them were started together and wait as well, or because they cannot be reached. C nodes do not know that a node is not to be
 //! read, so it does not wait if there are any.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::copy::string;
+use super::functions;
 use super::hints::Backlog;
 use super::session::Session;
 use crate::cluster::environment::Environment;
@@ -91,7 +90,7 @@ pub fn notice(environment: &dyn Environment) -> Result<(), String> {
     let mut session = Session::open(environment)?;
     let place = session.place.clone();
     if session.ask_for_hints(&place, 0)?.iter().all(|(backlog, _)| backlog.is_empty()) {
-        return copy_functions(environment, &mut session.members);
+        return functions::copy(environment, &mut session.members, true);
     }
     tracing::warn!("this node was cut off from most others and has missed writes: it is not read until it has them");
     environment.control().lack(Lack::Writes);
@@ -199,7 +198,7 @@ fn be_read_under_pause(
             return Ok(false);
         }
     }
-    if let Err(why) = copy_functions(environment, members) {
+    if let Err(why) = functions::copy(environment, members, true) {
         tracing::warn!("this node may lack functions (FUNCTION LOAD) that others have: {why}");
     }
     // With gossip the members learn it from the state.
@@ -233,36 +232,6 @@ fn teach(environment: &dyn Environment, paused: &Pause, members: &mut [Member]) 
             Verdict::Wait => environment.sleep(ROUND_PAUSE),
         }
     }
-}
-
-/// Gives the datastore the functions that most other nodes have. FUNCTION LOAD and its like name no key, so nobody keeps hints for them.
-fn copy_functions(environment: &dyn Environment, members: &mut [Member]) -> Result<(), String> {
-    let dump: [Vec<&[u8]>; 1] = [vec![b"FUNCTION", b"DUMP"]];
-    let mut held: BTreeMap<Vec<u8>, usize> = BTreeMap::new();
-    let topology = environment.topology();
-    for member in members {
-        let view = topology.node(member.peer).map(|node| environment.peer(node)).unwrap_or_default();
-        if view.is_up && view.is_normal {
-            let frames = member.node.ask_many(&dump).map_err(|error| format!("{}: {error}", member.name))?;
-            // Older versions of Redis have no functions.
-            for frame in frames.into_iter().filter(|frame| frame.starts_with(b"$")) {
-                *held.entry(frame).or_default() += 1;
-            }
-        }
-    }
-    // Equal libraries may be in another order. Then the longest dump lacks none.
-    let most = held.into_iter().max_by_key(|(dump, count)| (*count, dump.len()));
-    let Some((most, _)) = most else { return Ok(()) };
-    let text = |error: std::io::Error| error.to_string();
-    let mut own = environment.datastore().map_err(text)?;
-    let frames = own.ask_many(&dump).map_err(text)?;
-    if frames.first().is_none_or(|own| *own == most || !own.starts_with(b"$")) {
-        return Ok(());
-    }
-    let Some(payload) = string(&most).map_err(text)? else { return Ok(()) };
-    own.ask_bytes(&[b"FUNCTION", b"RESTORE", &payload, b"FLUSH"]).map_err(text)?;
-    tracing::info!("the functions of other nodes were copied, because this node had other ones");
-    Ok(())
 }
 
 /// Tells all members something about the node at this place, or asks them. Returns their names and answers.

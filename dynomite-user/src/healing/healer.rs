@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::absence;
+use super::functions;
 use super::hints::Missed;
 use super::memcached;
 use super::pass::{Pass, RackName, URGENT_PERCENT};
@@ -231,6 +232,7 @@ fn compare_if_unknown(
         return Ok(());
     }
     let is_told = others.iter().any(|at| *at != 0);
+    functions::copy(environment, &mut session.members, is_told)?;
     if is_asked && !session.has_enough_sources()? {
         return Err("other replicas have far fewer keys than this one: nothing is replaced".to_owned());
     }

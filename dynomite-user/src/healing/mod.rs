@@ -46,6 +46,7 @@ pub mod absence;
 pub mod catch_up;
 pub mod compare;
 mod copy;
+mod functions;
 pub mod healer;
 pub mod hint_log;
 pub mod hints;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::catch_up::{Failure, Healed, Key, catch_up};
 use super::copy::{Batch, Target};
+use super::functions;
 use super::hints::Backlog;
 use crate::cluster::environment::Environment;
 use crate::cluster::member_calls::{Member, call_members, hints_question};
@@ -62,6 +63,9 @@ impl<'a> Session<'a> {
             let keys = self.listed()?;
             if keys.is_empty() || !self.may_go_on() {
                 return Ok(copied);
+            }
+            if self.c_node.is_none() && keys.iter().any(|key| **key == *functions::HINT) {
+                functions::copy(self.environment, &mut self.members, true)?;
             }
             copied += self.copy(&keys)?;
         }

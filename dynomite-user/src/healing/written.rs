@@ -25,6 +25,9 @@ pub fn written(frame: &[u8], protocol: Protocol) -> Written<'_> {
     if matches!(request.command.name, "flushall" | "flushdb" | "flush_all") {
         return Written::Everything;
     }
+    if matches!(request.command.name, "function load" | "function delete" | "function flush" | "function restore") {
+        return Written::Keys(SmallVec::from_slice(&[super::functions::HINT]));
+    }
     // A key that memcached's decoder has converted is not part of the frame.
     let range = frame.as_ptr_range();
     let keys: SmallVec<[&[u8]; 2]> = request
@@ -70,6 +73,7 @@ mod tests {
         resp("lmove a b left right", "a b");
         resp("evalsha 00 2 x y 5", "x y");
         resp("flushall", "Everything");
+        resp("function delete l", "dyn_o_mite:functions");
         resp("publish c m", "Nothing");
         check("set k 0 0 1|v|", Protocol::Memcache, "k");
         check("flush_all|", Protocol::Memcache, "Everything");

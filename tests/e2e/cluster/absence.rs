@@ -94,6 +94,11 @@ fn functions_that_were_loaded_meanwhile_are_there() {
     cluster.members[3].node.restart();
     let mut datastores = cluster.datastores();
     until("the node has the function", || datastores[3].ask("FCALL f 0") == Value::Integer(7));
+    cluster.until_connected();
+    let datastore = cluster.members[3].datastore.as_mut().expect("a datastore");
+    datastore.restart();
+    let mut restarted = datastore.client();
+    until("a restarted datastore has it", || restarted.ask("FCALL f 0") == Value::Integer(7));
 }
 
 /// Nothing is killed: the clients of two nodes only meet.
