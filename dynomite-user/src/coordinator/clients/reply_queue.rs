@@ -167,18 +167,24 @@ impl ReplyQueue {
     }
 }
 
-/// Reusable buffers for replies that arrive out of order.
+/// Reusable buffers for requests to several replicas, their replies, and replies that arrive out of order.
 #[derive(Debug, Default)]
 pub struct BufferPool {
     buffers: Vec<Vec<u8>>,
+    /// Their capacity.
+    bytes: usize,
 }
 
-const POOLED_BUFFERS_MAX: usize = 128;
+/// A quorum read holds two buffers, and clients with pipelines have a thousand reads in progress.
+const POOLED_BUFFERS_MAX: usize = 4096;
+const POOL_BYTES_MAX: usize = 2 << 20;
 const POOLED_BYTES_MAX: usize = 16 << 10;
 
 impl BufferPool {
     pub fn empty(&mut self) -> Vec<u8> {
-        self.buffers.pop().unwrap_or_default()
+        let buffer = self.buffers.pop().unwrap_or_default();
+        self.bytes -= buffer.capacity();
+        buffer
     }
 
     pub fn copy_of(&mut self, bytes: &[u8]) -> Vec<u8> {
@@ -188,7 +194,9 @@ impl BufferPool {
     }
 
     pub fn keep(&mut self, mut buffer: Vec<u8>) {
-        if buffer.capacity() <= POOLED_BYTES_MAX && self.buffers.len() < POOLED_BUFFERS_MAX {
+        let fits = buffer.capacity() <= POOLED_BYTES_MAX.min(POOL_BYTES_MAX - self.bytes);
+        if fits && self.buffers.len() < POOLED_BUFFERS_MAX {
+            self.bytes += buffer.capacity();
             buffer.clear();
             self.buffers.push(buffer);
         }

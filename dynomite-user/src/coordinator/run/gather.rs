@@ -18,6 +18,7 @@
 //! - Replicas that have executed a write may answer differently, and need not agree: see `by_leader`.
 
 mod by_leader;
+mod count;
 
 use std::hash::{DefaultHasher, Hasher as _};
 
@@ -30,6 +31,7 @@ use crate::protocol::Protocol;
 use crate::protocol::reply::{Fault, Reply};
 use crate::ring::{PeerId, Topology};
 pub use by_leader::Leaders;
+use count::Count;
 
 /// The effect of an event on the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -141,31 +143,6 @@ enum Verdict {
     Lost,
 }
 
-/// The counted votes of one datacenter.
-#[derive(Clone, Copy, Debug, Default)]
-struct Count {
-    racks: usize,
-    /// Replies without an error.
-    good: usize,
-    /// Replicas that may still answer, and how many of them were not asked yet.
-    pending: usize,
-    unasked: usize,
-    /// Number of votes for the most common reply, and its index in `Gather::kept`.
-    most: usize,
-    most_kept: u8,
-    /// The same among errors.
-    most_errors: usize,
-    /// Number of replies that are integers, and the most common one.
-    numbers: usize,
-    most_numbers_kept: Option<u8>,
-}
-
-impl Count {
-    fn quorum(&self) -> usize {
-        self.racks / 2 + 1
-    }
-}
-
 impl Gather {
     /// Creates the state for a request that will be sent to the plan's targets. `bytes` is a buffer to reuse; see
     /// `into_buffer`.
@@ -270,7 +247,7 @@ impl Gather {
         let kept = self.keep(datacenter, reply);
         self.votes[at] = vote(kept);
         if is_open {
-            return self.decide(Some(kept));
+            return self.decide_unanimous().unwrap_or_else(|| self.decide(Some(kept)));
         }
         let differs = self.votes[at] == Vote::Answered(kept)
             && (reply.is_error || !self.leaders.is_awaited)
@@ -618,61 +595,6 @@ impl Gather {
             Some((kept, _)) => Verdict::Won { kept, agreed: false },
             None => Verdict::Lost,
         }
-    }
-
-    fn count(&self, datacenter: u8) -> Count {
-        let mut count = Count::default();
-        let mut votes: SmallVec<[usize; 8]> = smallvec::smallvec![0; self.kept.len()];
-        let (mut overtaken, mut overtaken_kept) = (0, 0);
-        for (at, target) in self.plan.targets.iter().enumerate() {
-            let counts = if self.plan.need == Need::One { true } else { target.datacenter == datacenter };
-            if !counts || self.plan.role_of(at) == TargetRole::Copy {
-                continue;
-            }
-            count.racks += 1;
-            match self.votes[at] {
-                Vote::Waiting => count.pending += 1,
-                Vote::Unasked if self.plan.need != Need::One => {
-                    count.pending += 1;
-                    count.unasked += 1;
-                }
-                Vote::Answered(kept) => votes[usize::from(kept)] += 1,
-                Vote::Overtaken(kept) => (overtaken, overtaken_kept) = (overtaken + 1, kept),
-                Vote::Unasked | Vote::Dropped | Vote::Failed(_) => {}
-            }
-        }
-        let is_number = |kept: &Kept| self.bytes[kept.start..kept.end].starts_with(b":");
-        for (kept, &given) in votes.iter().enumerate().filter(|(kept, _)| is_number(&self.kept[*kept])) {
-            count.numbers += given;
-            if count.most_numbers_kept.is_none_or(|most| votes[usize::from(most)] < given) {
-                count.most_numbers_kept = Some(kept as u8);
-            }
-        }
-        for (kept, &given) in votes.iter().enumerate() {
-            let is_error = self.kept[kept].is_error;
-            if given > count.most {
-                (count.most, count.most_kept) = (given, kept as u8);
-            }
-            if is_error {
-                count.most_errors = count.most_errors.max(given);
-            } else {
-                count.good += given;
-            }
-        }
-        match count {
-            _ if overtaken == 0 => {}
-            // Another replica may still send the reply with which these agree.
-            Count { most: 0, pending: 1.., .. } => count.pending += overtaken,
-            Count { most: 0, .. } => {
-                (count.good, count.most, count.most_kept) = (overtaken, overtaken, overtaken_kept);
-            }
-            Count { numbers, .. } => {
-                count.good += overtaken;
-                count.most += overtaken;
-                count.numbers += if numbers > 0 { overtaken } else { 0 };
-            }
-        }
-        count
     }
 
     /// Returns the datacenters that vote, ours first.

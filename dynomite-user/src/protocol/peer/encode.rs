@@ -46,7 +46,12 @@ pub fn write_head_with(
     out.extend_from_slice(b"\r\n");
 }
 
+#[inline]
 fn write_number(mut number: u64, out: &mut Vec<u8>) {
+    // Most fields have one digit.
+    if number < 10 {
+        return out.push(b'0' + number as u8);
+    }
     let mut digits = [0; 20];
     let mut at = digits.len();
     loop {
