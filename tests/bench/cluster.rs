@@ -4,7 +4,7 @@
 use anyhow::{Result, bail};
 use dynomite_tests::cluster::{self, Shape};
 use dynomite_tests::node::serves;
-use dynomite_tests::{Client, Datastore, Kind, Node, until};
+use dynomite_tests::{Client, Datastore, Kind, Node, Settings, until};
 use dynomite_user::ring::hash::HashKind;
 
 use crate::load::{KeyFilter, Load, Verb, any_key};
@@ -16,7 +16,9 @@ pub fn run(args: &Args) -> Result<()> {
     machine::raise_open_files()?;
     forwarded(args)?;
     cluster_clients(args)?;
-    replicated(args)
+    replicated(args, "Three racks", &Shape::redis(1, 3, 1))?;
+    levels(args)?;
+    replicated(args, "Twelve nodes in three racks", &Shape::redis(1, 3, 4))
 }
 
 /// One rack of two nodes. A plain client asks the first one for all keys, and a client of Redis Cluster the owner of each.
@@ -26,7 +28,7 @@ fn cluster_clients(args: &Args) -> Result<()> {
     let hosts = cluster::places(&shape);
     let settings = |(place, datastore)| cluster::settings(&shape, place, &hosts, Some(datastore));
     let settings = hosts.iter().zip(&datastores).map(settings);
-    let nodes: Vec<Node> = settings.map(|settings| Node::start_unchecked(node::configured(args, settings))).collect();
+    let nodes: Vec<Node> = settings.map(|settings| Node::start_unchecked(ours(args, settings))).collect();
     until_connected(&nodes);
     let filters: [KeyFilter; 3] = [
         any_key,
@@ -60,7 +62,7 @@ fn forwarded(args: &Args) -> Result<()> {
     load(1, 1).fill(datastores[1].address())?;
     let mut places = vec![Place::direct(&datastores[1])];
     let mut rest = Vec::new();
-    start(args, &shape, &datastores, &mut places, &mut rest)?;
+    start(args, &shape, &datastores, &mut places, &mut rest);
     let slow = suite::pace(load(1, 1), &places[0])?;
     let mut tasks =
         vec![Task::throughput(load(50, 16)), Task::throughput(load(50, 1)), Task::latency(load(1, 1), slow)];
@@ -70,11 +72,36 @@ fn forwarded(args: &Args) -> Result<()> {
     suite::run(args, "Forwarded by one node to the datastore of another", &places, tasks)
 }
 
-/// Three racks of one node: every node has all keys.
-fn replicated(args: &Args) -> Result<()> {
-    let shape = Shape::redis(1, 3, 1);
+/// Reads of three racks at two levels, and with unix sockets to the same datastores.
+fn levels(args: &Args) -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let sockets = [0, 1, 2].map(|number| format!("{}/{number}", directory.path().display()));
+    let datastores = sockets.iter().map(|socket| Datastore::start_with(Kind::Redis, &["--unixsocket", socket]));
+    let Some(datastores) = datastores.collect::<Option<Vec<_>>>() else { bail!("redis-server is needed") };
+    let load = |pipeline| Load::new(Verb::Get, 100, 50, pipeline);
+    for datastore in &datastores {
+        load(1).fill(datastore.address())?;
+    }
+    let (mut places, mut rest) = (Vec::new(), Vec::new());
+    for (name, level, is_unix) in
+        [("dc_one", "dc_one", false), ("dc_quorum", "dc_quorum", false), ("dc_quorum, unix sockets", "dc_quorum", true)]
+    {
+        let shape = Shape::redis(1, 3, 1).line(&format!("read_consistency: {level}"));
+        places.push(start_cluster(name, &shape, &datastores, &mut rest, |number, mut settings| {
+            if is_unix {
+                settings.server = format!("{}:1", sockets[number]);
+            }
+            ours(args, settings)
+        }));
+    }
+    let tasks = vec![Task::throughput(load(16)), Task::throughput(load(1))];
+    suite::run(args, "Three racks, reads at two levels", &places, tasks)
+}
+
+/// Several racks. The first node is asked for all keys.
+fn replicated(args: &Args, title: &str, shape: &Shape) -> Result<()> {
     for level in ["dc_one", "dc_quorum"] {
-        let Some(datastores) = datastores(3) else { bail!("redis-server is needed") };
+        let Some(datastores) = datastores(shape.racks * shape.nodes) else { bail!("redis-server is needed") };
         for datastore in &datastores {
             Load::new(Verb::Get, 100, 1, 1).fill(datastore.address())?;
         }
@@ -82,7 +109,7 @@ fn replicated(args: &Args) -> Result<()> {
         let mut rest = Vec::new();
         let shape =
             shape.clone().line(&format!("read_consistency: {level}")).line(&format!("write_consistency: {level}"));
-        start(args, &shape, &datastores, &mut places, &mut rest)?;
+        start(args, &shape, &datastores, &mut places, &mut rest);
         let load = |verb, pipeline| Load::new(verb, 100, 50, pipeline);
         let tasks = vec![
             Task::throughput(load(Verb::Set, 16)),
@@ -90,7 +117,7 @@ fn replicated(args: &Args) -> Result<()> {
             Task::throughput(load(Verb::Set, 1)),
             Task::throughput(load(Verb::Get, 1)),
         ];
-        suite::run(args, &format!("Three racks, {level}"), &places, tasks)?;
+        suite::run(args, &format!("{title}, {level}"), &places, tasks)?;
     }
     Ok(())
 }
@@ -101,45 +128,47 @@ fn datastores(count: usize) -> Option<Vec<Datastore>> {
 
 /// Starts a cluster of our nodes and one of C nodes, in front of the same datastores. The first node of each is
 /// measured; `rest` keeps the others running.
-fn start(
-    args: &Args,
+fn start(args: &Args, shape: &Shape, datastores: &[Datastore], places: &mut Vec<Place>, rest: &mut Vec<Node>) {
+    places.push(start_cluster("this node", shape, datastores, rest, |_, settings| ours(args, settings)));
+    if let Some(program) = &args.c_dynomite {
+        places
+            .push(start_cluster("C Dynomite", shape, datastores, rest, |_, settings| settings.of_c(absolute(program))));
+    }
+}
+
+/// Returns the settings of one of our nodes, with the program and the lines that the command line names.
+fn ours(args: &Args, mut settings: Settings) -> Settings {
+    if let Some(program) = &args.dynomite {
+        settings.program = absolute(program);
+    }
+    node::configured(args, settings)
+}
+
+/// Starts one cluster and returns its first node. `adjust` gets the number and the settings of each node.
+fn start_cluster(
+    name: &'static str,
     shape: &Shape,
     datastores: &[Datastore],
-    places: &mut Vec<Place>,
     rest: &mut Vec<Node>,
-) -> Result<()> {
-    for (name, program) in [("this node", args.dynomite.as_ref()), ("C Dynomite", args.c_dynomite.as_ref())] {
-        let of_c = name == "C Dynomite";
-        if of_c && program.is_none() {
-            continue;
-        }
-        let hosts = cluster::places(shape);
-        let mut nodes: Vec<Node> = Vec::new();
-        for (place, datastore) in hosts.iter().zip(datastores) {
-            let mut settings = cluster::settings(shape, place, &hosts, Some(datastore));
-            if let Some(program) = program {
-                settings.program = absolute(program);
-            }
-            settings.of_c = of_c;
-            if !of_c {
-                settings = node::configured(args, settings);
-            }
-            nodes.push(Node::start_unchecked(settings));
-        }
-        until_connected(&nodes);
-        let first = nodes.remove(0);
-        let pids = datastores.iter().map(|datastore| datastore.process().pid());
-        let pids = pids.chain(nodes.iter().map(|node| node.process().pid())).collect();
-        rest.extend(nodes);
-        places.push(Place::of(name, first).with_help_of(pids));
-    }
-    Ok(())
+    adjust: impl Fn(usize, Settings) -> Settings,
+) -> Place {
+    let hosts = cluster::places(shape);
+    let settings = |number: usize| cluster::settings(shape, &hosts[number], &hosts, Some(&datastores[number]));
+    let mut nodes: Vec<Node> =
+        (0..hosts.len()).map(|number| Node::start_unchecked(adjust(number, settings(number)))).collect();
+    until_connected(&nodes);
+    let first = nodes.remove(0);
+    let pids = datastores.iter().map(|datastore| datastore.process().pid());
+    let pids = pids.chain(nodes.iter().map(|node| node.process().pid())).collect();
+    rest.extend(nodes);
+    Place::of(name, first).with_help_of(pids)
 }
 
 /// Waits until the nodes of a cluster have found each other.
 pub fn until_connected(nodes: &[Node]) {
     for node in nodes {
         until("a node serves", || serves(node.address(), Kind::Redis));
+        until("a node is read", || !node.get("/state/get_state").contains("RESUMING"));
     }
     // The nodes are connected when writes to every owner succeed at any level.
     until("the nodes have found each other", || {
