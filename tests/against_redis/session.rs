@@ -37,7 +37,7 @@ impl Both {
     fn ask(&mut self, words: &[&str]) -> (String, String) {
         let frame = resp::request(words);
         let mut ours = Vec::new();
-        let facts = NodeFacts { users: &self.users, epoch_micros: 0 };
+        let facts = NodeFacts { users: &self.users, epoch_micros: 0, is_cluster: false };
         let refused = super::decode(&frame, |request| {
             let answer = self.session.answer(&request, &facts, &mut ours);
             assert!(!matches!(answer, Answer::Clients(_) | Answer::Level(_)), "{words:?}");
@@ -106,7 +106,7 @@ fn commands_are_described_as_redis_does() {
         let mut ask = |words: &[&str]| {
             let frame = resp::request(words);
             let mut ours = Vec::new();
-            let facts = NodeFacts { users: &both.users, epoch_micros: 0 };
+            let facts = NodeFacts { users: &both.users, epoch_micros: 0, is_cluster: false };
             super::decode(&frame, |request| _ = both.session.answer(&request, &facts, &mut ours)).expect("a request");
             (Value::parse(&ours).expect("a whole reply").0, both.client.call(words))
         };
@@ -152,7 +152,7 @@ fn keys_are_told_with_what_is_done_to_them() {
                 continue;
             }
             let mut ours = Vec::new();
-            let facts = NodeFacts { users: &both.users, epoch_micros: 0 };
+            let facts = NodeFacts { users: &both.users, epoch_micros: 0, is_cluster: false };
             let frame = resp::request(&words);
             super::decode(&frame, |request| _ = both.session.answer(&request, &facts, &mut ours)).expect("a request");
             let ours = Value::parse(&ours).expect("a whole reply").0;

@@ -74,7 +74,7 @@ fn ioredis_command() -> Option<Command> {
 /// Clients of Redis Cluster find the owners of their keys themselves, so no node asks another one for a read.
 #[test]
 fn clients_of_redis_cluster() {
-    let shape = Shape::redis(1, 2, 3).line("hash: redis_cluster").line("cluster_redirects: true");
+    let shape = Shape::redis(1, 2, 3).line("hash: redis_cluster").line("cluster_redirects: on");
     let Some(cluster) = Cluster::start(shape) else { return };
     let node = &cluster.members[0].node;
     let asked = || cluster.members.iter().map(|member| member.node.stat("peer_requests")).sum::<u64>();
@@ -88,6 +88,24 @@ fn clients_of_redis_cluster() {
     }
     if let Some(command) = ioredis_command() {
         check(command, "ioredis_cluster.js", node);
+    }
+}
+
+#[test]
+fn a_cluster_serves_the_libraries_as_one_redis() {
+    for shape in [Shape::redis(1, 3, 1), Shape::redis(1, 2, 3).line("hash_tag: '{}'")] {
+        let shape = shape.line("read_consistency: dc_quorum").line("write_consistency: dc_quorum");
+        let Some(cluster) = Cluster::start(shape) else { return };
+        let node = &cluster.members[0].node;
+        if let Some(python) = python("python3", "redis", false) {
+            check(python, "redis_py.py", node);
+        }
+        if let Some(command) = ioredis_command() {
+            check(command, "ioredis.js", node);
+        }
+        for protocol in ["resp2", "resp3"] {
+            check_redis_rs(&format!("redis://{}/?protocol={protocol}", node.address()));
+        }
     }
 }
 
@@ -127,8 +145,13 @@ fn check_redis_rs(url: &str) {
     assert_eq!(connection.smembers("e").expect("SMEMBERS").len(), 2);
     assert_eq!(connection.zadd("z", "m", 1.5).expect("ZADD"), 1);
     assert_eq!(connection.zscore("z", "m").expect("ZSCORE"), Some(1.5));
-    let all: (i64, i64, Vec<Option<String>>) =
-        redis::pipe().atomic().incr("n", 1).incr("n", 2).mget(&["s", "none"]).query(&mut connection).expect("MULTI");
+    let all: (i64, i64, Vec<Option<String>>) = redis::pipe()
+        .atomic()
+        .incr("{s}n", 1)
+        .incr("{s}n", 2)
+        .mget(&["s", "{s}none"])
+        .query(&mut connection)
+        .expect("MULTI");
     assert_eq!(all, (1, 3, vec![Some("hello".into()), None]));
     let mut other = client.get_connection().expect("connects");
     let mut pubsub = other.as_pubsub();

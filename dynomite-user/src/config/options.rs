@@ -629,8 +629,8 @@ impl Kind {
     pub fn read<'a>(self, name: &str, text: &'a str) -> Result<Option<Value<'a>>, Reason> {
         match self {
             Flag => match text {
-                "true" => Ok(Some(Value::Flag(true))),
-                "false" => Ok(Some(Value::Flag(false))),
+                "true" | "on" => Ok(Some(Value::Flag(true))),
+                "false" | "off" => Ok(Some(Value::Flag(false))),
                 _ => Err(Reason::of("is not \"true\" or \"false\"")),
             },
             Count(from, to) | Millis(from, to) | Bytes(from, to) => {

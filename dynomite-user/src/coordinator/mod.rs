@@ -51,6 +51,8 @@ pub struct Settings {
     pub hash_tag: Option<HashTag>,
     /// Clients of Redis Cluster are sent to the owner of their keys.
     pub redirects: bool,
+    /// The database of the datastore that clients know as number 0.
+    pub database: u32,
     /// The port of `listen`. Clients at another one use TLS.
     pub client_port: u16,
     /// `advertise_clients` says where clients reach this node. Otherwise it is the address at which they asked.
@@ -255,6 +257,9 @@ impl Coordinator {
     /// Handles the reply of one target. A late reply, whose ticket is closed, is dropped.
     pub fn on_reply(&mut self, leg: Leg, reply: Reply<'_>, now: Moment, effects: &mut impl Effects) {
         let (ticket, replica) = Ticket::of_leg(leg);
+        if reply.is_error {
+            self.note_timeout_at_peer(leg, reply, now);
+        }
         let entry = self.in_flight.get_mut(ticket).map(|entry| (&mut entry.work, entry.kind));
         match entry {
             None | Some((Work::Fragments(_) | Work::Early(_), _)) => self.stats.bump(Stat::late_replies),

@@ -354,6 +354,7 @@ fn settings(config: &Config, source: &SettingsSource) -> worker::Settings {
             hash_tag: config.hash_tag,
             redirects: config.cluster_redirects,
             client_port: if let Address::Tcp(listen) = &config.listen { listen.port } else { 0 },
+            database: config.database,
             names_clients: config.advertise_clients.is_some(),
             timeout: config.timeout,
             outstanding_max: config.max_msgs.div_ceil(workers),

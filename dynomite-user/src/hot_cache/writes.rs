@@ -63,7 +63,7 @@ impl Touched {
     fn add(&mut self, request: &Request<'_>, versions: &Versions) {
         let command = request.command;
         // PUBLISH, FUNCTION and SCRIPT, which are for all nodes, have no keys.
-        if command.kind == Kind::Read || command.routing == Routing::AllNodes {
+        if command.kind == Kind::Read || matches!(command.routing, Routing::AllNodes | Routing::EveryNode) {
             return;
         }
         let mut keys = request.keys().take(KEYS_MAX + 1).peekable();
@@ -200,8 +200,9 @@ mod tests {
     /// New commands must be looked at when they are added.
     #[test]
     fn commands_without_keys_that_change_none() {
-        let silent =
-            COMMANDS.iter().filter(|command| command.kind == Kind::Write && command.routing == Routing::AllNodes);
+        let silent = COMMANDS.iter().filter(|command| {
+            command.kind == Kind::Write && matches!(command.routing, Routing::AllNodes | Routing::EveryNode)
+        });
         let names: Vec<&str> = silent.map(|command| command.name.split(' ').next().unwrap_or_default()).collect();
         assert!(names.iter().all(|name| ["function", "script", "publish", "spublish"].contains(name)), "{names:?}");
     }

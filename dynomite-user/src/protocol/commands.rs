@@ -278,6 +278,10 @@ pub enum Across {
     Union,
     /// Arrays of names, each with a number: the numbers are added (`pubsub numsub`).
     Counts,
+    /// Arrays of 0 and 1: an element is 1 if it is in all of them (`script exists`).
+    Flags,
+    /// The reply of a node at which a script was running, if there is one (`script kill`).
+    Killed,
     /// A cursor that visits all owners (`scan`).
     Cursor,
     /// memcached `get`: VALUE blocks in the order of the keys, then one END.

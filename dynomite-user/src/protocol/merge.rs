@@ -47,6 +47,11 @@ impl Merge {
             let keys = memcache::Words::of(&self.request).skip(self.words_before_keys);
             return memcache::merge::merge(keys, &self.places, replies, out);
         }
+        if self.across == Across::Killed {
+            // A script that cannot be killed matters most.
+            let reply = replies.iter().min_by_key(|reply| (reply.starts_with(b"-NOTBUSY"), reply.starts_with(b"+")));
+            return out.extend_from_slice(reply.copied().unwrap_or_default());
+        }
         if let Some(error) = replies.iter().find(|reply| reply.starts_with(b"-") || memcache::reply::is_error(reply)) {
             return out.extend_from_slice(error);
         }
@@ -57,6 +62,7 @@ impl Merge {
             Across::Concat => concat(replies, out),
             Across::Union => union(replies, out),
             Across::Counts => counts(replies, out),
+            Across::Flags => flags(replies, out),
             _ => replies.first().map(|reply| out.extend_from_slice(reply)),
         };
         if merged.is_none() {
@@ -118,6 +124,16 @@ fn counts(replies: &[&[u8]], out: &mut Vec<u8>) -> Option<()> {
         out.extend_from_slice(names[0]);
         let numbers: Vec<&[u8]> = replies.iter_mut().map(Elements::next).collect::<Option<_>>()?;
         sum(&numbers, out)?;
+    }
+    Some(())
+}
+
+fn flags(replies: &[&[u8]], out: &mut Vec<u8>) -> Option<()> {
+    let mut replies: Vec<Elements<'_>> = replies.iter().map(|reply| Elements::of(reply)).collect::<Option<_>>()?;
+    let count = replies.first()?.count;
+    encode::array_head(count, out);
+    for _ in 0..count {
+        out.extend_from_slice(replies.iter_mut().map(Elements::next).min()??);
     }
     Some(())
 }

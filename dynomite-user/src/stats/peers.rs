@@ -45,7 +45,7 @@ impl PeerStat {
         match self {
             PeerStat::in_queue => section.grouped(stage("waiting")),
             PeerStat::out_queue => section.grouped(stage("sent")),
-            PeerStat::late_writes | PeerStat::replication_lag_micros => section.rare(),
+            PeerStat::skipped_messages | PeerStat::late_writes | PeerStat::replication_lag_micros => section.rare(),
             _ => {}
         }
     }
@@ -58,6 +58,7 @@ stats! {
     errors, Counter, "requests without a reply: no link, queue full, link lost, or it could not answer";
     timeouts, Counter, "requests without a reply at their deadline; it may come yet";
     missed_writes, Counter, "writes that this peer did not apply or confirm, unlike others";
+    skipped_messages, Counter, "messages (PUBLISH) that were not sent to it, because it runs C Dynomite";
     late_writes, Counter, "writes that it confirmed after their client had been answered";
     replication_lag_micros, Counter, "how long after: the sum for all of these writes, in microseconds";
     in_queue, Gauge, "requests waiting to be sent to this peer";

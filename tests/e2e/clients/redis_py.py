@@ -72,7 +72,7 @@ with client.pipeline(transaction=True) as pipeline:
 # WATCH: a write of somebody else makes the transaction fail.
 with client.pipeline() as pipeline:
     pipeline.watch("tx")
-    client.set("tx", 10)
+    client.incr("tx", 8)
     pipeline.multi()
     pipeline.set("tx", 11)
     try:

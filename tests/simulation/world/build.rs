@@ -86,6 +86,7 @@ impl World {
             redirects: false,
             client_port: 0,
             names_clients: false,
+            database: 0,
             timeout: TIMEOUT,
             outstanding_max: 10_000,
             compares_clocks: true,

@@ -145,7 +145,9 @@ impl Coordinator {
     fn cluster_slots(&self, client: ClientId, effects: &impl Effects, reply: &mut Vec<u8>) {
         let ranges = self.slots_by_state(effects);
         encode::array_head(ranges.len(), reply);
-        for range in ranges {
+        for mut range in ranges {
+            // Clients connect to every replica that is named here.
+            range.owners.truncate(range.owners.iter().filter(|owner| effects.is_up(**owner)).count().max(1));
             encode::array_head(2 + range.owners.len(), reply);
             encode::integer(range.first.into(), reply);
             encode::integer(range.last.into(), reply);
@@ -296,7 +298,7 @@ mod tests {
         client.recorder.told.clear();
         client.ask("cluster slots");
         let told = String::from_utf8_lossy(&client.recorder.told).replace("\r\n", " ");
-        assert!(told.contains("*4 :8192 :16383 *4 $9 127.0.0.3 :0 "), "{told}");
+        assert!(told.contains("*3 :8192 :16383 *4 $9 127.0.0.3 :0 "), "{told}");
         assert!(client.ask("cluster info").contains("cluster_state:ok"));
     }
 

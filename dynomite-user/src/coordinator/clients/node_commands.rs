@@ -23,7 +23,7 @@ use crate::protocol::resp::selection::{Candidate, Selection};
 use crate::protocol::resp::session::{Answer, ClientFacts, Mute, NodeFacts, Refused, Session};
 use crate::protocol::resp::state::{State, Summary};
 use crate::protocol::resp::{acl, encode};
-use crate::ring::PeerId;
+use crate::ring::{HashKind, PeerId};
 use crate::stats::Stat;
 
 /// Information about a client for the other workers.
@@ -127,7 +127,8 @@ impl Coordinator {
             let text = "Dynomite: too many wrong passwords from this address, try again in a minute";
             return self.refuse(client, request, text, effects);
         }
-        let facts = NodeFacts { users: &self.control.users(), epoch_micros: effects.epoch_micros() };
+        let is_cluster = self.settings.hash == HashKind::RedisCluster;
+        let facts = NodeFacts { users: &self.control.users(), epoch_micros: effects.epoch_micros(), is_cluster };
         let mut reply = self.buffers.empty();
         let version = state.session.version();
         let answer = state.session.answer(request, &facts, &mut reply);

@@ -18,6 +18,7 @@ use crate::protocol::request::Request;
 use crate::protocol::resp::encode::Version;
 use crate::protocol::resp::resp3::{self, Shape};
 use crate::protocol::resp::state::{EXEC, MULTI, Push, Step};
+use crate::protocol::resp::transaction;
 use crate::ring::PeerId;
 use crate::stats::Stat;
 
@@ -108,9 +109,11 @@ impl Coordinator {
             }
             _ => {}
         }
-        // Subscriptions can always be ended.
-        let is_ending = matches!(stateful, Stateful::Unsubscribe(_));
-        let serves = is_ending || self.local_datastore.serves(Kind::Read) && self.local_datastore.serves(Kind::Write);
+        let serves = match stateful {
+            Stateful::Unsubscribe(_) => true,
+            Stateful::Subscribe(_) => self.local_datastore.serves_without_keys(),
+            _ => self.local_datastore.serves(Kind::Read) && self.local_datastore.serves(Kind::Write),
+        };
         let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
         if !serves {
             if stateful == Stateful::Watch {
@@ -276,7 +279,7 @@ impl Coordinator {
                 let said = std::mem::take(said);
                 self.close(ticket, Reply { frame: &said, is_error: false }, now, effects);
             }
-            Work::Private(Private::Guarded { .. }) if reply.frame.starts_with(b"*") && reply.frame != b"*-1\r\n" => {
+            Work::Private(Private::Guarded { .. }) if transaction::is_executed(reply.frame) => {
                 self.continue_elsewhere(ticket, reply, now, effects);
             }
             Work::Private(Private::Guarded { .. }) if reply.frame == b"*-1\r\n" => {

@@ -46,6 +46,10 @@ impl Coordinator {
             }
             _ => state.begun.unfit_for_transaction(request),
         };
+        // SELECT 0 would take a shared connection away from `database`. UNWATCH has the same reply, and no effect in a transaction.
+        let selects_served = request.command.name == "select" && request.argument(1) == Some(b"0");
+        let substitute = if selects_served { request_of(UNWATCH) } else { None };
+        let request = substitute.as_ref().unwrap_or(request);
         let why =
             why.or_else(|| if self.is_served_alone(client) { None } else { self.unfit_for_cluster(client, request) });
         let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
@@ -68,10 +72,6 @@ impl Coordinator {
     fn unfit_for_cluster(&mut self, client: ClientId, request: &Request<'_>) -> Option<String> {
         if let Some(why) = transaction::unfit(request).or_else(|| self.unsupported_reason(request)) {
             return Some(why);
-        }
-        if transaction::is_message(request) && !self.topology.has_single_node_racks() {
-            let name = request.command.name;
-            return Some(format!("Dynomite: '{name}' between MULTI and EXEC needs racks of one node each"));
         }
         let keys: SmallVec<[Token; 4]> = request.keys().map(|key| self.token(key)).collect();
         let state = client_mut(&mut self.clients, client)?;
@@ -99,9 +99,17 @@ impl Coordinator {
         let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
         let (version, level) = (state.session.version(), state.level_of(Kind::Write));
         let shapes = if version == Version::Resp3 { shapes } else { Vec::new() };
+        let Some(request) = request_of(&frame) else { return Admission::Accepted };
+        let (at, token) = (state.watched_at, request.key.map(|key| self.token(key)));
+        let mut plan = self.plan(&request, token, level, Origin::Client, effects);
+        if let Err(why) = self.adapt(&request, &mut plan, client.0, effects) {
+            let mut error = Vec::new();
+            encode::error(&format!("EXECABORT {}", why.replace(transaction::NAME, "multi")), &mut error);
+            self.answer(client, &error, effects);
+            return Admission::Accepted;
+        }
         if is_watched {
-            let at = state.watched_at;
-            if let Some(request) = request_of(&frame).filter(|_| at == PeerId::SELF) {
+            if at == PeerId::SELF {
                 self.note_order(client, &request, true, now, effects);
             }
             let work = Private::Guarded { by: at, frame, shapes };
@@ -109,40 +117,21 @@ impl Coordinator {
             self.ask_watching(client, work, &frames, expect, now, effects);
             return Admission::Hold;
         }
+        let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
         let place = state.reply_queue.take(client);
         let (reply_to, work) = (ReplyTo::Client(place), Work::Transaction(shapes));
         let entry = RequestState { reply_to, transform: ReplyTransform::AsIs, kind: Kind::Write, started: now, work };
         // The requests to the replicas have deadlines.
         let ticket = self.open(entry, NO_DEADLINE, now);
-        self.lead_transaction(ticket, client, frame, level, now, effects);
-        Admission::Accepted
-    }
-
-    /// Sends a transaction to the replica that executes it before the others.
-    fn lead_transaction(
-        &mut self,
-        ticket: Ticket,
-        client: ClientId,
-        frame: Vec<u8>,
-        level: ConsistencyLevel,
-        now: Moment,
-        effects: &mut impl Effects,
-    ) {
-        let Some(request) = request_of(&frame) else { return };
-        let token = request.key.map(|key| self.token(key));
-        let mut plan = self.plan(&request, token, level, Origin::Client, effects);
-        if let Err(why) = self.adapt(&request, &mut plan, client.0, effects) {
-            let mut error = Vec::new();
-            encode::error(&format!("EXECABORT {why}"), &mut error);
-            return self.close(ticket, Reply { frame: &error, is_error: true }, now, effects);
-        }
-        let (Some(token), 2..) = (token, plan.targets.len()) else {
+        if plan.targets.len() < 2 && transaction::messages(&frame).is_empty() {
             let context = self.fragment_context(Some(ticket), 0, client, level);
-            return self.dispatch(&request, plan, None, context, now, effects);
-        };
-        let candidates = self.begin_led(client, &request, &plan, token, effects);
+            self.dispatch(&request, plan, None, context, now, effects);
+            return Admission::Accepted;
+        }
+        let candidates = self.begin_led(client, &request, &plan, token.unwrap_or(Token(0)), effects);
         let led = self.open_led(ticket, Led::new(frame, client, level, candidates), now);
         self.ask_leader(led, now, effects);
+        Admission::Accepted
     }
 
     fn open_led(&mut self, transaction: Ticket, led: Led, now: Moment) -> Ticket {
@@ -411,5 +400,28 @@ mod tests {
         client.answer(2, "+OK");
         client.coordinator.on_replica_lost(Dialogue::CLIENT);
         assert_eq!(["MULTI", "EXEC"].map(|line| client.ask(line)), ["=+OK", lost]);
+    }
+
+    #[test]
+    fn a_transaction_that_a_c_node_would_miss_is_executed_nowhere() {
+        for is_watched in [false, true] {
+            let mut client = Dialogue::new("a/r1:0 a/r2:0", ConsistencyLevel::DcOne);
+            client.recorder.c_nodes = vec![1];
+            if is_watched {
+                client.ask("WATCH a");
+                client.answer(0, "+OK");
+            }
+            let [.., reply] = ["MULTI", "INCR a", "EXEC"].map(|line| client.ask(line));
+            assert!(reply.starts_with("=-EXECABORT Dynomite: 'multi' was not sent"), "{reply}");
+        }
+    }
+
+    #[test]
+    fn select_does_not_reach_the_datastore() {
+        for topology in ["a/r1:0", "a/r1:0 a/r2:0"] {
+            let mut client = Dialogue::new(topology, ConsistencyLevel::DcOne);
+            let [.., asked] = ["MULTI", "SELECT 0", "INCR a", "EXEC"].map(|line| client.ask(line));
+            assert_eq!(asked, "MULTI UNWATCH INCR a EXEC");
+        }
     }
 }

@@ -101,11 +101,6 @@ impl Coordinator {
         if !plan.targets.iter().any(is_c) || c_peer::translation(request) != Translation::Unsupported {
             return Ok(());
         }
-        if matches!(request.command.name, "publish" | "spublish") {
-            // C nodes have no subscribers.
-            plan.targets.retain(|target| !is_c(target));
-            return Ok(());
-        }
         let culprit = plan.targets.iter().copied().find(is_c);
         if request.command.kind == Kind::Read && plan.need == Need::One {
             plan.targets.retain(|target| !is_c(target));

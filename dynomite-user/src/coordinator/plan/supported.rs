@@ -28,9 +28,13 @@ impl Coordinator {
             Needs::OneDatabase => {
                 let mut options = request.arguments().skip(3).skip_while(|word| !word.eq_ignore_ascii_case(b"db"));
                 // The datastore refuses what is no number.
-                let names_other = options.nth(1).and_then(canonical).is_some_and(|database| database != 0);
-                names_other
-                    .then(|| format!("Dynomite: '{name}' to another database: one is served, which has the number 0"))
+                match (options.nth(1).and_then(canonical)?, self.settings.database) {
+                    (0, 0) => None,
+                    (0, _) => {
+                        Some(format!("Dynomite: '{name}' with DB would leave the database that is served; omit DB"))
+                    }
+                    _ => Some(format!("Dynomite: '{name}' to another database: one is served, which has the number 0")),
+                }
             }
             Needs::AnotherNode => Some(format!("Dynomite: '{name}' is for requests between nodes")),
         }
@@ -51,10 +55,10 @@ impl Coordinator {
 
 #[cfg(test)]
 mod tests {
-    use crate::coordinator::Requester;
     use crate::coordinator::effects::ClientId;
     use crate::coordinator::plan::route::RouteSettings;
-    use crate::coordinator::testing::{Recorder, coordinator};
+    use crate::coordinator::testing::{Dialogue, Recorder, coordinator};
+    use crate::coordinator::{ConsistencyLevel, Requester};
     use crate::moment::Moment;
     use crate::protocol::Protocol;
     use crate::protocol::codec::Decoder;
@@ -102,6 +106,9 @@ mod tests {
         check("a/r1:0", "copy a b DB 0 replace", "copy a b DB 0 replace");
         let why = "=-ERR Dynomite: 'copy' to another database: one is served, which has the number 0";
         check("a/r1:0", "copy a b replace db 1", why);
+        let mut client = Dialogue::new("a/r1:0", ConsistencyLevel::DcOne);
+        client.coordinator.settings.database = 3;
+        assert!(client.ask("copy a b db 0").ends_with("omit DB"));
     }
 
     #[test]

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use crate::coordinator::Coordinator;
-use crate::coordinator::effects::{Ask, Effects, Outgoing};
+use crate::coordinator::effects::{Ask, Effects, Leg, Outgoing};
 use crate::coordinator::run::deadlines::{CLASS_PROBE, HEDGE_AFTER, STALLED_AFTER};
 use crate::coordinator::run::in_flight::Ticket;
 use crate::coordinator::run::{ReplyTo, ReplyTransform, RequestState, Work};
@@ -164,6 +164,22 @@ impl Coordinator {
         self.in_flight.open(entry, CLASS_PROBE, now + PROBE_EVERY);
     }
 
+    /// Lowers the standing of a peer that replies that its datastore has not answered in time. That reply comes shortly before this node's
+    /// own deadline, and means the same.
+    pub(in crate::coordinator) fn note_timeout_at_peer(&mut self, leg: Leg, reply: Reply<'_>, now: Moment) {
+        let (ticket, number) = Ticket::of_leg(leg);
+        let Some(entry) = self.in_flight.get(ticket) else { return };
+        let peer = match &entry.work {
+            Work::Single { peer, .. } => Some(*peer),
+            Work::FanOut(fan) => fan.unanswering(number, reply),
+            _ => None,
+        };
+        let is_late = now.since(entry.started) >= self.datastore_timeout() / 2;
+        if let Some(peer) = peer.filter(|_| is_late && Fault::of_node(&reply) == Some(Fault::DatastoreUnavailable)) {
+            self.suspect(peer, Standing::Hung, now);
+        }
+    }
+
     /// It is time for a replica's next probe: a read of a key that does not exist. Peers would answer a PING without asking
     /// their datastore.
     pub(in crate::coordinator) fn on_probe_due(
@@ -308,5 +324,16 @@ mod tests {
         client.at(40);
         assert_eq!(client.coordinator.suspects.len(), 3);
         assert_eq!(client.ask("get k"), "get k | 1:get k");
+    }
+
+    #[test]
+    fn a_leader_whose_datastore_hangs_is_waited_for_once() {
+        for line in ["lpop k", "incr k"] {
+            let mut client = Dialogue::new("a/r1:2 a/r2:2 a/r3:2", DcQuorum);
+            assert!(client.ask(line).ends_with(&format!("2:{line}")));
+            client.now = client.now + client.coordinator.datastore_timeout();
+            client.answer_last("-ERR Storage: Datastore refused connection");
+            assert_eq!(client.ask("lpop other"), "lpop other", "{line}");
+        }
     }
 }

@@ -278,6 +278,9 @@ impl Coordinator {
         if let Some(replica) = self.watching_replica(client, request, effects) {
             plan = route::Plan::of(Target::vote(replica, 0));
         }
+        if token.is_none() && transaction::is_message(request) {
+            self.skip_c_nodes(client, &mut plan, effects);
+        }
         if scripts::concerns(request) && self.on_script(client, request, &plan, origin, now, effects) {
             return;
         }

@@ -302,9 +302,16 @@ impl Coordinator {
         let has_effect = !reply.is_error || replay::is_script(&request);
         let vote = if has_effect { replay::replay(&request, reply.frame, &mut frame) } else { None };
         let answered = AtLeader::of(&request, &self.settings);
+        let is_executed = request.command.name == transaction::NAME && transaction::is_executed(reply.frame);
+        let messages = if is_executed { transaction::messages(&led.frame) } else { Vec::new() };
+        let leader = led.candidates[led.tried - 1].peer;
         if let Some(vote) = &vote {
             led.reply.extend_from_slice(reply.frame);
             self.replay(parent, &frame, vote, now, effects);
+        }
+        let written = answered.tokens.first().filter(|_| vote.is_some()).map(|token| Token(*token));
+        for message in messages {
+            self.publish_elsewhere(client, &message, (leader, written), now, effects);
         }
         self.buffers.keep(frame);
         if let Some(state) = client_mut(&mut self.clients, client)
@@ -612,5 +619,12 @@ mod tests {
         assert_eq!(world.reply(1, ":0\r\n"), "");
         assert_eq!(world.reply(2, ":1\r\n"), "");
         assert_eq!(world.reply(3, ":1\r\n"), "=$1\r\na");
+    }
+
+    #[test]
+    fn a_script_that_was_killed_is_not_started_at_the_others() {
+        let mut world = World::new(THREE, ConsistencyLevel::DcOne);
+        assert_eq!(world.ask("fcall f 1 foo").1, "2:fcall f 1 foo");
+        assert!(world.reply(0, "-ERR Script killed by user with SCRIPT KILL...\r\n").starts_with("=-ERR"));
     }
 }

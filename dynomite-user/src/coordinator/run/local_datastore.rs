@@ -53,6 +53,12 @@ impl LocalDatastore {
         access(self.control.state(), kind == Kind::Write) == Access::Serve
     }
 
+    /// Returns true if the datastore may answer what does not depend on its keys, such as INFO and subscriptions. A node that copies what
+    /// it has missed has clients all the while.
+    pub fn serves_without_keys(&self) -> bool {
+        self.serves(Kind::Read) || self.serves(Kind::Write) && self.control.catches_up()
+    }
+
     pub fn is_parking(&self) -> bool {
         !self.parked.is_empty()
     }

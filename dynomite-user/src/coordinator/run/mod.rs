@@ -9,6 +9,7 @@ pub mod gather;
 pub mod in_flight;
 pub mod leader;
 pub mod local_datastore;
+pub mod messages;
 pub mod missed;
 pub mod per_element;
 pub mod repeat;
@@ -182,15 +183,12 @@ impl Coordinator {
             }
             ReplyTransform::Quiet(_) => client.reply_queue.settle(place, reply.frame, &mut self.buffers, effects),
             ReplyTransform::Info { is_cluster, with_node } => {
-                const DISABLED: &[u8] = b"cluster_enabled:0";
                 let mut converted = self.buffers.empty();
                 match info::text_of(reply.frame) {
                     Some(text) => {
                         let node = self.control.console().info();
-                        let mut text = info::merge(text, &node.clients, with_node.then_some(&node.node));
-                        if let Some(at) = memchr::memmem::find(&text, DISABLED).filter(|_| is_cluster) {
-                            text[at + DISABLED.len() - 1] = b'1';
-                        }
+                        let text = info::as_served(text, is_cluster, self.settings.database);
+                        let text = info::merge(&text, &node.clients, with_node.then_some(&node.node));
                         client.session.write_text(&text, &mut converted);
                     }
                     None => converted.extend_from_slice(reply.frame),

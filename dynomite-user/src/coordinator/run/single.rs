@@ -77,8 +77,12 @@ impl Coordinator {
         let token = request.key.filter(|_| has_one_key).map(|key| self.token(key));
         let work = Work::Single { peer: target.peer, lane, token };
         let ticket = self.open(RequestState { reply_to, transform, kind, started: now, work }, class, now + timeout);
+        let needs_no_keys = matches!(request.command.routing, Routing::Local | Routing::EveryNode)
+            && (target.peer, kind) == (PeerId::SELF, Kind::Read)
+            && self.local_datastore.serves_without_keys();
         // The write will wait for another state of this node. A peer has other replicas and must not wait for this one.
         let is_stored = target.peer == PeerId::SELF
+            && !needs_no_keys
             && !self.local_datastore.serves(kind)
             && matches!(reply_to, ReplyTo::Client(place)
                 if client_mut(&mut self.clients, place.client).is_some_and(|state| state.requester == Requester::Peer));
@@ -92,6 +96,7 @@ impl Coordinator {
             match request.command.routing {
                 // Also sent in states in which no other command reaches the datastore.
                 Routing::Operator => effects.to_datastore(lane, outgoing),
+                _ if needs_no_keys => effects.to_datastore(lane, outgoing),
                 _ => send(&mut self.local_datastore, (target.peer, target.ask), lane, outgoing, effects),
             }
         });

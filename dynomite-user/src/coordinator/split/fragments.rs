@@ -19,7 +19,7 @@ use crate::protocol::commands::{Keys, Kind};
 use crate::protocol::merge::Merge;
 use crate::protocol::reply::{Fault, Reply};
 use crate::protocol::request::Request;
-use crate::protocol::split;
+use crate::protocol::{c_peer, split};
 use crate::ring::hash::HashTag;
 use crate::ring::together::{Reach, together};
 use crate::stats::Stat;
@@ -33,6 +33,8 @@ pub(in crate::coordinator) struct Fragments {
 
 pub(in crate::coordinator) enum Join {
     Merge(Merge),
+    /// The same for a request to every node. Nodes that cannot answer are left out.
+    Nodes(Merge),
     OwnerScan(Box<OwnerScan>),
     Flush(Box<Flush>),
     /// Executed by one replica first, then by the others.
@@ -111,7 +113,7 @@ impl Coordinator {
         true
     }
 
-    /// Sends a read to every node that can be asked, and combines the replies.
+    /// Sends a request to every node that can be asked, and combines the replies.
     pub(in crate::coordinator) fn ask_every_node(
         &mut self,
         client: ClientId,
@@ -120,12 +122,13 @@ impl Coordinator {
         effects: &mut impl Effects,
     ) {
         let mut targets = route::every_node(&self.topology).targets;
-        targets.retain(|target| effects.is_up(target.peer) && !self.is_c(target.peer, client.0, effects));
+        targets.retain(|target| effects.is_up(target.peer) || effects.reaches(target.peer));
+        targets.retain(|target| !self.is_c(target.peer, client.0, effects) || c_peer::takes(request));
         if targets.is_empty() {
             self.refuse(client, request, Fault::DatastoreUnavailable.text(), effects);
             return;
         }
-        let join = Join::Merge(Merge::whole(request.command.across));
+        let join = Join::Nodes(Merge::whole(request.command.across));
         let parent = self.open_fragments(client, request, join, targets.len(), now);
         for (number, target) in targets.into_iter().enumerate() {
             let context = self.fragment_context(parent, number, client, ConsistencyLevel::DcOne);
@@ -186,7 +189,7 @@ impl Coordinator {
             Join::Flush(_) => return self.on_flush_reply(parent, number, reply, now, effects),
             Join::Led(_) => return self.on_led_part(parent, number, reply, now, effects),
             Join::Slot(_) => return self.on_slot_part(parent, reply, now, effects),
-            Join::Merge(_) | Join::OwnerScan(_) => {}
+            Join::Merge(_) | Join::Nodes(_) | Join::OwnerScan(_) => {}
         }
         let first = if let Join::OwnerScan(scan) = &fragments.join { scan.first } else { 0 };
         let Some(place) = number.checked_sub(first) else { return };
@@ -205,6 +208,12 @@ impl Coordinator {
         let replies: Vec<&[u8]> = fragments.replies.iter().map(Vec::as_slice).collect();
         match fragments.join {
             Join::Merge(merge) => merge.merge(&replies, &mut whole),
+            Join::Nodes(merge) => {
+                let is_answer =
+                    |frame: &&[u8]| Fault::of_reply(&Reply { frame, is_error: frame.starts_with(b"-") }).is_none();
+                let answers: Vec<&[u8]> = replies.iter().copied().filter(is_answer).collect();
+                merge.merge(if answers.is_empty() { &replies } else { &answers }, &mut whole);
+            }
             Join::OwnerScan(scan) => scan.join(&replies, &mut whole),
             Join::Flush(_) | Join::Led(_) | Join::Slot(_) => return,
         }
@@ -212,5 +221,31 @@ impl Coordinator {
         self.deliver(entry.reply_to, entry.transform, entry.started, Reply { frame: &whole, is_error }, now, effects);
         self.buffers.keep(whole);
         fragments.replies.into_iter().for_each(|reply| self.buffers.keep(reply));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::coordinator::testing::Dialogue;
+
+    #[test]
+    fn the_replies_of_every_node_count() {
+        const AWAY: &str = "-ERR Storage: Datastore refused connection";
+        for (line, replies, expected) in [
+            ("pubsub numpat", [":1", AWAY, ":2"], ":3"),
+            ("pubsub numpat", [AWAY; 3], AWAY),
+            ("script kill", ["-NOTBUSY", AWAY, "+OK"], "+OK"),
+            ("script kill", ["-NOTBUSY"; 3], "-NOTBUSY"),
+            ("function kill", ["+OK", "-NOTBUSY", "-UNKILLABLE"], "-UNKILLABLE"),
+            ("script exists a b", ["*2\r\n:1\r\n:1", "*2\r\n:0\r\n:1", AWAY], "*2\r\n:0\r\n:1"),
+        ] {
+            let mut client = Dialogue::new("a/r1:0 a/r2:0 b/x:0", ConsistencyLevel::DcOne);
+            client.ask(line);
+            for (leg, reply) in replies.iter().enumerate() {
+                client.answer(leg, reply);
+            }
+            assert_eq!(String::from_utf8_lossy(&client.recorder.told).trim_end(), expected, "{line}");
+        }
     }
 }

@@ -1,5 +1,5 @@
 //! The text of INFO: the datastore's, with the sections of the node.
-//! Owns: where sections begin and end. Knows nothing of: what is in them.
+//! Owns: where sections begin and end, and which lines are different behind a node.
 
 /// A line of a section.
 pub type Line = (&'static str, String);
@@ -26,6 +26,24 @@ pub fn section(title: &str, lines: &[Line], out: &mut Vec<u8>) {
     for (name, value) in lines {
         out.extend_from_slice(format!("{name}:{value}\r\n").as_bytes());
     }
+}
+
+/// Returns the datastore's text with what clients get from the node: Redis Cluster's commands or not, and `database` as the only one.
+pub fn as_served(info: &[u8], is_cluster: bool, database: u32) -> Vec<u8> {
+    let (served, mut out) = (format!("db{database}:"), Vec::with_capacity(info.len()));
+    for line in info.split_inclusive(|byte| *byte == b'\n') {
+        match line {
+            b"cluster_enabled:0\r\n" if is_cluster => out.extend_from_slice(b"cluster_enabled:1\r\n"),
+            b"redis_mode:standalone\r\n" if is_cluster => out.extend_from_slice(b"redis_mode:cluster\r\n"),
+            [b'd', b'b', b'0'..=b'9', ..] => {
+                if let Some(counts) = line.strip_prefix(served.as_bytes()) {
+                    out.extend(b"db0:".iter().chain(counts));
+                }
+            }
+            _ => out.extend_from_slice(line),
+        }
+    }
+    out
 }
 
 const CLIENTS: &[u8] = b"# Clients\r\n";
@@ -88,5 +106,12 @@ mod tests {
         {
             assert_eq!(wants_node(words.split_whitespace().map(str::as_bytes)), wanted, "{words}");
         }
+    }
+
+    #[test]
+    fn clients_see_what_is_served() {
+        let info = b"redis_mode:standalone\r\ndb0:keys=1\r\ndb3:keys=2\r\n";
+        assert_eq!(as_served(info, false, 0), b"redis_mode:standalone\r\ndb0:keys=1\r\n");
+        assert_eq!(as_served(info, true, 3), b"redis_mode:cluster\r\ndb0:keys=2\r\n");
     }
 }

@@ -116,8 +116,8 @@ pub fn replay(request: &Request<'_>, reply_frame: &[u8], out: &mut Vec<u8>) -> O
         return None;
     }
     if is_script(request) {
-        // A script that fails may have written before. One that is not known has not run.
-        let has_run = !reply_frame.starts_with(b"-NOSCRIPT");
+        // A script that fails may have written before. One that is not known has not run, and one that has written cannot be killed.
+        let has_run = !reply_frame.starts_with(b"-NOSCRIPT") && !reply_frame.starts_with(b"-ERR Script killed by user");
         out.extend_from_slice(if has_run { request.frame } else { b"" });
         return has_run.then(|| b"+OK\r\n".to_vec());
     }

@@ -45,6 +45,8 @@ pub struct NodeFacts<'a> {
     pub users: &'a Users,
     /// Microseconds since 1970.
     pub epoch_micros: u64,
+    /// Clients are to take the node for one of Redis Cluster.
+    pub is_cluster: bool,
 }
 
 /// Bytes that are kept for a client.
@@ -347,7 +349,7 @@ impl Session {
         encode::integer(if version == Version::Resp3 { 3 } else { 2 }, out);
         encode::bulk(b"id", out);
         encode::integer(self.id as i64, out);
-        for (key, value) in [("mode", "standalone"), ("role", "master")] {
+        for (key, value) in [("mode", if facts.is_cluster { "cluster" } else { "standalone" }), ("role", "master")] {
             encode::bulk(key.as_bytes(), out);
             encode::bulk(value.as_bytes(), out);
         }
@@ -500,7 +502,7 @@ mod tests {
                 other => panic!("{line}: {other:?}"),
             };
             let mut out = Vec::new();
-            let facts = NodeFacts { users: &self.users, epoch_micros: 1_700_000_000_000_123 };
+            let facts = NodeFacts { users: &self.users, epoch_micros: 1_700_000_000_000_123, is_cluster: false };
             let more = match self.session.answer(&request, &facts, &mut out) {
                 Answer::Said | Answer::WrongPassword => String::new(),
                 Answer::LoadUsers => "(load users)".into(),

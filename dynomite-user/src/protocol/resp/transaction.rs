@@ -35,17 +35,34 @@ pub fn unfit(request: &Request<'_>) -> Option<String> {
     }
 }
 
-/// Returns true for PUBLISH. In a transaction it reaches the nodes that execute the transaction.
+/// Returns true for PUBLISH.
 pub fn is_message(request: &Request<'_>) -> bool {
     matches!(request.command.name, "publish" | "spublish")
 }
 
+/// Returns the PUBLISH commands of a transaction. `frame` is what `pack` has made.
+pub fn messages(frame: &[u8]) -> Vec<Vec<u8>> {
+    let mut messages = Vec::new();
+    each(unpack(frame).unwrap_or_default().0, |request| {
+        if is_message(request) {
+            messages.push(request.frame.to_vec());
+        }
+    });
+    messages
+}
+
+/// Returns true if the reply to EXEC says that the commands were executed.
+pub fn is_executed(reply: &[u8]) -> bool {
+    Elements::of(reply).is_some()
+}
+
 /// Appends the transaction that has the same effect on another replica, and returns the reply as its vote. `frame` is what `pack` has
-/// made, and `reply` that of the replica that has executed it. Returns `None` if there was no effect.
+/// made, and `reply` that of the replica that has executed it. Returns `None` if no key was written.
 pub fn replay(frame: &[u8], reply: &[u8], out: &mut Vec<u8>) -> Option<Vec<u8>> {
     let (frames, _) = unpack(frame)?;
     let mut replies = Elements::of(reply)?;
     let (mut replayed, mut count, mut is_first) = (MULTI.to_vec(), 2, true);
+    let mut has_written = false;
     each(frames, |request| {
         if std::mem::take(&mut is_first) || request.command.name == "exec" {
             return;
@@ -58,8 +75,9 @@ pub fn replay(frame: &[u8], reply: &[u8], out: &mut Vec<u8>) -> Option<Vec<u8>> 
             replayed.extend_from_slice(request.frame);
         }
         count += u32::from(replayed.len() > before);
+        has_written |= replayed.len() > before && request.key.is_some();
     })?;
-    if count == 2 {
+    if !has_written {
         return None;
     }
     replayed.extend_from_slice(EXEC);
