@@ -106,10 +106,6 @@ tests:
     values: '0x10 0+1x50'
   - series: 'dynomite_quorum_requests_total{instance="a",result="agreed"}'
     values: '0+100x60'
-  - series: 'dynomite_build_info{instance="a",version="0.1.0"}'
-    values: '1x6000'
-  - series: 'dynomite_build_info{instance="b",version="0.2.0"}'
-    values: '1x6000'
   alert_rule_test:
   - {eval_time: 3m, alertname: DynomitePeerUnreachable, exp_alerts: []}
   - eval_time: 5m
@@ -141,14 +137,6 @@ tests:
       exp_annotations:
         summary: Requests at a fail because too few replicas answer or agree
         runbook_url: docs/monitoring.md#dynomitequorumfailing
-  - {eval_time: 20h, alertname: DynomiteVersionsDiffer, exp_alerts: []}
-  - eval_time: 25h
-    alertname: DynomiteVersionsDiffer
-    exp_alerts:
-    - exp_labels: {severity: info}
-      exp_annotations:
-        summary: The nodes run 2 versions
-        runbook_url: docs/monitoring.md#dynomiteversionsdiffer
 
 # Latencies come from histograms.
 - interval: 15s

@@ -33,7 +33,7 @@ fn promtool(program: &Path, words: &[&str], input: &str) -> String {
 fn metrics_and_rules_are_in_order() {
     let Some(program) = need("promtool") else { return };
     promtool(&program, &["check", "rules", "rules.yml"], "");
-    promtool(&program, &["test", "rules", "rules_test.yml"], "");
+    promtool(&program, &["test", "rules", "rules_test.yml", "rules_long_test.yml"], "");
     let alone = Node::start(Settings::embedded(Kind::Redis)).get("/metrics");
     assert!(alone.len() < 20_000, "{} bytes\n{alone}", alone.len());
     let Some(cluster) = Cluster::start(Shape::embedded(2, 2, 1)) else { return };
