@@ -78,7 +78,7 @@ fuzz_target!(|data: &[u8]| {
     let Some((mode, data)) = data.split_first() else { return };
     let Setup { listener, server, client } = setup();
     let address = Address::Tcp(listener.local_addr().expect("bound"));
-    let ours = Stream::dial(&address, Duration::from_secs(1)).expect("connected");
+    let ours = Stream::dial(&address, Some(Duration::from_secs(1))).expect("connected");
     let (mut other, _) = listener.accept().expect("accepted");
     other.set_nodelay(true).expect("set");
     let mut ours = ours.accept_tls(server.server(), mode & 1 == 1).expect("valid");
