@@ -19,6 +19,7 @@
 
 mod by_leader;
 mod count;
+mod hedge;
 
 use std::hash::{DefaultHasher, Hasher as _};
 
@@ -77,6 +78,8 @@ pub struct Gather {
     waits_for_all: bool,
     /// `Need::One`: any answer will do, not only the first target's.
     takes_any: bool,
+    /// Targets that count as failed only because they are slow.
+    slow: SmallVec<[u8; 8]>,
     leaders: Leaders,
 }
 
@@ -151,7 +154,8 @@ impl Gather {
         let vote = |role| if role == TargetRole::Standby { Vote::Unasked } else { Vote::Waiting };
         let votes = plan.targets.iter().map(|target| vote(target.role)).collect();
         let (kept, decision, leaders) = (SmallVec::new(), Decision::Open, Leaders::default());
-        Gather { plan, votes, kept, bytes, comparison, decision, waits_for_all: false, takes_any: false, leaders }
+        let slow = SmallVec::new();
+        Gather { plan, votes, kept, bytes, comparison, decision, waits_for_all: false, takes_any: false, slow, leaders }
     }
 
     /// For a write: when it is said to have failed, nothing of it may be under way (see `deadlines`).
@@ -258,6 +262,7 @@ impl Gather {
     /// Handles a target that failed or could not be asked.
     pub fn on_fault(&mut self, index: u8, fault: Fault) -> Outcome {
         let at = usize::from(index);
+        self.slow.retain(|slow| *slow != index);
         if self.votes.get(at) != Some(&Vote::Waiting) {
             return self.pending_or_settled();
         }
@@ -290,51 +295,6 @@ impl Gather {
         }
     }
 
-    /// The replicas are slow: returns a standby to ask. A single replica counts as failed then, unless it still
-    /// answers.
-    pub fn hedge(&mut self) -> Outcome {
-        if self.decision != Decision::Open {
-            return Outcome::Pending;
-        }
-        if self.plan.need == Need::One {
-            let slow = self.votes.iter().position(|vote| *vote == Vote::Waiting);
-            let slow =
-                slow.filter(|at| self.plan.standby_of(*at).is_some_and(|standby| self.votes[standby] == Vote::Unasked));
-            return slow.map_or(Outcome::Pending, |at| self.on_fault(at as u8, self.silence_of(at)));
-        }
-        match self.votes.iter().position(|vote| *vote == Vote::Unasked) {
-            Some(standby) => {
-                self.votes[standby] = Vote::Waiting;
-                Outcome::Ask(standby as u8)
-            }
-            None => Outcome::Pending,
-        }
-    }
-
-    /// `Need::One`: the first target is slow. From now on the reply of any target is taken.
-    pub fn take_any(&mut self) -> Outcome {
-        self.takes_any = true;
-        if self.decision == Decision::Open { self.decide(None) } else { Outcome::Pending }
-    }
-
-    /// Returns the standby of the first target that has not answered.
-    pub fn next_standby(&self) -> Option<PeerId> {
-        let waiting = self.votes.iter().position(|vote| *vote == Vote::Waiting)?;
-        self.plan.standby_of(waiting).map(|standby| self.plan.targets[standby].peer)
-    }
-
-    /// Returns true if a standby whose reply would count was not asked yet.
-    pub fn has_deferred(&self) -> bool {
-        let unasked = self.votes.iter().enumerate().filter(|(_, vote)| **vote == Vote::Unasked);
-        unasked.into_iter().any(|(at, _)| self.plan.role_of(at) == TargetRole::Vote)
-    }
-
-    /// Returns the fault for a target that has not answered.
-    fn silence_of(&self, at: usize) -> Fault {
-        let is_own = self.plan.targets[at].peer == PeerId::SELF;
-        if is_own { Fault::DatastoreUnavailable } else { Fault::PeerLost }
-    }
-
     /// Returns a standby to ask if the replicas asked so far cannot form a quorum any more.
     pub fn continue_asking(&mut self) -> Outcome {
         let is_at_odds = self.kept.len() > 1 || self.votes.iter().any(|vote| matches!(vote, Vote::Failed(_)));
@@ -349,6 +309,7 @@ impl Gather {
 
     /// Ends the waiting for replies. Never returns `Pending` or `Ask`.
     pub fn on_deadline(&mut self) -> Outcome {
+        self.slow.clear();
         let is_quorum = self.plan.need != Need::One;
         for at in 0..self.votes.len() {
             if matches!(self.votes[at], Vote::Waiting) || is_quorum && matches!(self.votes[at], Vote::Unasked) {
@@ -490,7 +451,7 @@ impl Gather {
     }
 
     fn end_without(&mut self, verdict: Verdict) -> Outcome {
-        if verdict != Verdict::Lost || self.waits_for_all && self.is_waiting() {
+        if verdict != Verdict::Lost || self.waits_for_all && self.is_waiting() || self.await_slow() {
             return Outcome::Pending;
         }
         self.decision = Decision::Lost;

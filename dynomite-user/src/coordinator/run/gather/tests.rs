@@ -295,6 +295,12 @@ fn a_standby_is_asked_when_a_quorum_is_short() {
     check("dc_one r1 (r2) (r3) : slow r2=A r1=B", "ask r2, won A");
     check("dc_one r1 (r2) (r3) : slow r1=B r2=A", "ask r2, won B");
     check("dc_one r1 (r2) (r3) : slow r2=- r3=C", "ask r2, ask r3, won C");
+    // A slow replica is better than none.
+    check("dc_one r1 (r2) : slow r2=~ r1=A", "ask r2, won A");
+    check("dc_one r1 (r2) (r3) : slow slow r3=- r2=A", "ask r2, ask r3, won A");
+    check("dc_one r1 (r2) : slow r2=~ slow deadline", "ask r2, lost");
+    check("dc_one r1 (r2) : slow r1=- r2=-", "ask r2, lost");
+    check("dc_one r1 (r2) : slow r2=- r1=-", "ask r2, lost");
     check("dc_one r1 (r2) : slow slow deadline", "ask r2, lost");
     check("dc_one r1 r2 +x1 (x2) : slow r2=A r1=B", "won B");
     check_by(Comparison::PerElement, "dc_quorum r1 r2 (r3) : r1=*1_A r2=*1_B r3=*1_B", "ask r3, won *1_B");
