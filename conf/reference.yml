@@ -143,6 +143,10 @@ dyn_o_mite:
   # Bytes, 0 to 1099511627776
   fill_bytes_per_second: 0
 
+  # How long a memcached that joins gets the items that clients read, before it is read itself.
+  # 1 to 86400
+  warm_seconds: 300
+
   # Where the node saves which replicas have missed writes of which keys. If unset, systemd's StateDirectory=, else they are in memory only.
   # hints_directory: /var/lib/dynomite
 

@@ -26,6 +26,7 @@ use crate::coordinator::plan::clocks::SharedClocks;
 use crate::coordinator::plan::contention::Contention;
 use crate::coordinator::plan::scripts::Texts;
 use crate::healing::hints::Hints;
+use crate::healing::warming::Reads;
 use crate::hot_cache::{self, Versions};
 use crate::moment::Moment;
 use crate::protocol::resp::acl::Users;
@@ -127,6 +128,7 @@ pub struct Control {
     peer_switches: Mutex<PeerSwitches>,
     write_pause: WritePause,
     hints: Hints,
+    reads: Reads,
     /// See `lack`.
     lacks: AtomicU8,
     /// How often the datastore's data were replaced by those of a replica.
@@ -166,6 +168,7 @@ impl Control {
             peer_switches: Mutex::default(),
             write_pause: WritePause::default(),
             hints: Hints::default(),
+            reads: Reads::default(),
             lacks: AtomicU8::new(0),
             fills: AtomicU64::new(0),
             listeners: Mutex::default(),
@@ -328,6 +331,10 @@ impl Control {
     /// The hints of this node: keys of which other replicas have missed writes.
     pub fn hints(&self) -> &Hints {
         &self.hints
+    }
+
+    pub fn reads(&self) -> &Reads {
+        &self.reads
     }
 
     /// Another node has hints for this one.

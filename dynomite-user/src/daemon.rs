@@ -36,7 +36,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow};
 use socket2::{Domain, Socket, Type};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 
 pub use workers::in_memory_settings;
 
@@ -217,8 +217,7 @@ pub fn run(loaded: Loaded, mut options: RunOptions) -> anyhow::Result<Ended> {
         tls: running.peer_tls(),
         inbox,
         has_redis: parts.config.protocol == Protocol::Resp && !parts.options.embedded_datastore,
-        given: Mutex::default(),
-        is_given: Notify::new(),
+        news: Default::default(),
         unlisted: Mutex::default(),
         clock,
     });
@@ -316,7 +315,7 @@ pub fn run(loaded: Loaded, mut options: RunOptions) -> anyhow::Result<Ended> {
         peer_registry: Some(peer_registry.clone()),
         kernel: Some(kernel.clone()),
         join: Some(filler),
-        ring: Some(cluster),
+        ring: Some(cluster.clone()),
         heal: Some(healer),
         service: service.clone().map(|service| service as Arc<dyn Service>),
     });
@@ -344,8 +343,16 @@ pub fn run(loaded: Loaded, mut options: RunOptions) -> anyhow::Result<Ended> {
         kernel,
         is_stopping: false,
     };
+    let mut is_refused = false;
     let replaced = runtime.block_on(async {
-        match process.until_end(&running).await {
+        let end = tokio::select! {
+            end = process.until_end(&running) => end,
+            () = cluster.refused() => {
+                is_refused = true;
+                return None;
+            }
+        };
+        match end {
             End::Stopped => {
                 process.linger().await;
                 None
@@ -387,7 +394,7 @@ pub fn run(loaded: Loaded, mut options: RunOptions) -> anyhow::Result<Ended> {
         }
     }
     always!("stopped");
-    Ok(Ended::Exit(if drained { ExitCode::SUCCESS } else { ExitCode::FAILURE }))
+    Ok(Ended::Exit(if drained && !is_refused { ExitCode::SUCCESS } else { ExitCode::FAILURE }))
 }
 
 /// How long a service manager and a replaced process wait for the datastore. After that the node serves without it.

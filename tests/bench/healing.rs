@@ -23,8 +23,10 @@ use crate::{Args, machine, node, report};
 const KEYS: usize = 100_000;
 const CHANGED: usize = 1000;
 const WRITERS: usize = 16;
-/// Of all clients together. The machine has something left for the copying, as it should have.
-const WRITES_PER_SECOND: u32 = 6000;
+/// Of all clients together.
+const WRITES_PER_SECOND: u32 = 20_000;
+/// Writes that a client sends at once, so that two processors have time left for the copying.
+const PIPELINE: u32 = 8;
 const PHASES: [&str; 3] = ["all are there", "one is away", "it gets what it has missed"];
 /// Until two datastores are equal.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -119,7 +121,7 @@ pub fn run(args: &Args) -> Result<()> {
     let (busy, compared) = (now.0 - before.0, now.1 - before.1);
 
     let mut table =
-        "| SET, INCR, LPUSH, HSET and EXPIRE of 16 clients, while | per second | p50 | p99 | p99.9 |\n|---|---|---|---|---|\n".to_owned();
+        "| SET, INCR, LPUSH, HSET and EXPIRE of 16 clients × 8 deep, while | per second | p50 | p99 | p99.9 |\n|---|---|---|---|---|\n".to_owned();
     let seconds = [away.min(Duration::from_secs(5)), away, healed_in.after].map(|time| time.as_secs_f64());
     let mut rows = Vec::new();
     for ((name, mut micros), seconds) in PHASES.iter().zip(latencies).zip(seconds) {
@@ -173,24 +175,31 @@ struct Healed {
 /// Each writer has its own keys, except for counters: two writes at the same time may arrive in different orders at the replicas.
 fn write(mut client: Client, seed: u64, phase: &AtomicU8, is_over: &AtomicBool) -> Latencies {
     let (mut random, mut latencies) = (Random::from_seed(seed), Latencies::default());
-    let interval = Duration::from_secs(1) * WRITERS as u32 / WRITES_PER_SECOND;
+    let interval = Duration::from_secs(1) * WRITERS as u32 * PIPELINE / WRITES_PER_SECOND;
     let mut next = Instant::now();
     while !is_over.load(Ordering::Relaxed) {
         std::thread::sleep(next.saturating_duration_since(Instant::now()));
         next = Instant::now().max(next + interval);
         let at = usize::from(phase.load(Ordering::Relaxed));
-        let (shared, own) = (random.below(KEYS), random.below(KEYS / WRITERS));
-        let line = match random.below(5) {
-            0 => format!("SET s{seed}:{own} {shared}"),
-            1 => format!("INCR n{shared}"),
-            2 => format!("LPUSH l{seed}:{} {shared}", own % 100),
-            3 => format!("HSET h{seed}:{} f{} {shared}", own % 1000, own % 10),
-            _ => format!("EXPIRE n{shared} 100000"),
-        };
+        let mut bytes = Vec::new();
+        for _ in 0..PIPELINE {
+            let (shared, own) = (random.below(KEYS), random.below(KEYS / WRITERS));
+            let line = match random.below(5) {
+                0 => format!("SET s{seed}:{own} {shared}"),
+                1 => format!("INCR n{shared}"),
+                2 => format!("LPUSH l{seed}:{} {shared}", own % 100),
+                3 => format!("HSET h{seed}:{} f{} {shared}", own % 1000, own % 10),
+                _ => format!("EXPIRE n{shared} 100000"),
+            };
+            bytes.extend(dynomite_tests::resp::words(&line));
+        }
         let started = Instant::now();
-        let reply = client.ask(&line);
-        assert!(!reply.is_error(), "{reply:?}");
-        latencies[at].push(started.elapsed().as_micros() as u32);
+        client.send(&bytes);
+        for _ in 0..PIPELINE {
+            let reply = client.reply();
+            assert!(!reply.is_error(), "{reply:?}");
+            latencies[at].push(started.elapsed().as_micros() as u32);
+        }
     }
     latencies
 }
@@ -236,10 +245,17 @@ fn differing(datastores: &[Datastore]) -> usize {
     let keys: BTreeSet<String> = keys(&mut one).into_iter().chain(keys(&mut other)).collect();
     let keys: Vec<&[u8]> = keys.iter().map(String::as_bytes).collect();
     let differs = |keys: &[&[u8]]| {
-        let count = keys.len().to_string();
-        let words = command(keys, &count, false);
-        let (one, other) = (one.call(&words), other.call(&words));
-        one.elements().iter().zip(other.elements()).filter(|(one, other)| one != other).count()
+        digests(&mut one, keys).into_iter().zip(digests(&mut other, keys)).filter(|(one, other)| one != other).count()
     };
     keys.chunks(1000).map(differs).sum()
+}
+
+fn digests(datastore: &mut Client, keys: &[&[u8]]) -> Vec<String> {
+    let mut all = Vec::new();
+    while let rest @ [_, ..] = &keys[all.len()..] {
+        let reply = datastore.call(command(rest, &rest.len().to_string(), false));
+        assert!(!reply.elements().is_empty(), "{reply:?}");
+        all.extend(reply.elements().iter().map(Value::text));
+    }
+    all
 }

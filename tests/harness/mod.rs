@@ -11,6 +11,7 @@ pub mod cluster;
 pub mod datastore;
 pub mod exposition;
 pub mod fake;
+pub mod gossip;
 pub mod memcache;
 pub mod need;
 pub mod netns;

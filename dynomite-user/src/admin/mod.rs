@@ -28,13 +28,14 @@ pub use visitor::Names;
 use dynomite_common::token::Token;
 use tokio::sync::oneshot;
 
+use crate::cluster::gossip::release::Release;
 use crate::control::settings::Difference;
 use crate::control::{Control, NodeState};
 pub use crate::healing::healer::Repair;
 pub use crate::healing::pass::RackName;
 use crate::log::Log;
 use crate::net::peer_registry::PeerRegistry;
-use crate::ring::Topology;
+use crate::ring::{PeerId, Topology};
 use crate::stats::render::{Identity, Process, Section, Sections};
 use crate::stats::{Registry, Stat, Stats};
 
@@ -54,6 +55,10 @@ pub trait Join: Send + Sync {
     fn clean_up(self: Arc<Self>) -> Result<(), String>;
     /// Gives this node these tokens, and the keys that belong to them.
     fn relocate(&self, tokens: &str) -> Result<(), String>;
+    /// Gives this node the tokens and the keys of the member at this address, which is away.
+    fn replace(self: Arc<Self>, name: &str) -> Result<(), String>;
+    /// Tells all others that the member at this address, which is away, is none any more.
+    fn remove(&self, name: &str) -> Result<(), String>;
     /// Tells all others that this node is no member any more. `is_forced`: also if its neighbours would miss data.
     fn leave(&self, is_forced: bool) -> Result<(), String>;
 }
@@ -62,6 +67,8 @@ pub trait Join: Send + Sync {
 pub trait Ring: Send + Sync {
     fn topology(&self) -> Arc<Topology>;
     fn token(&self, key: &[u8]) -> Token;
+    /// Returns the version and features of a node, if gossip has told them.
+    fn release(&self, peer: PeerId) -> Option<Release>;
 }
 
 /// Keeps replicas equal, which the daemon implements.

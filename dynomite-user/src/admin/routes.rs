@@ -195,6 +195,18 @@ pub static ROUTES: &[Route] = &[
         "give this node other tokens; it and its neighbours copy the keys that they lack from other racks",
         v1::relocate,
     ),
+    change(
+        "/v1/replace",
+        &[required("node", "ADDRESS")],
+        "this node takes the tokens of a member of its rack that is away, and gets its keys from another rack",
+        v1::replace,
+    ),
+    change(
+        "/v1/remove",
+        &[required("node", "ADDRESS")],
+        "a member that is away is none any more; its neighbours get its range",
+        v1::remove,
+    ),
     change("/v1/cleanup", &[], "delete the keys that other nodes of this rack own and have", v1::clean_up),
     change(
         "/v1/leave",

@@ -10,7 +10,8 @@ use serde_json::{Map, Value, json};
 use super::actions::{find_peers, number};
 use super::request::Request;
 use super::routes::{Answer, Awaited, Handled, Refused};
-use super::{Admin, RackName, Repair, Service, actions};
+use super::{Admin, Join, RackName, Repair, Service, actions};
+use crate::cluster::gossip::release::Release;
 use crate::control::jobs::{Job, Phase, Progress};
 use crate::control::settings::Difference;
 use crate::control::{Control, NodeState, PeerVerb};
@@ -139,6 +140,9 @@ pub fn ring(admin: &Admin, _: &Request) -> Handled {
     let nodes = topology.nodes().map(|(id, node)| {
         let mut fields = describe(admin, id, node);
         fields.insert("tokens".to_owned(), node.tokens.iter().map(|token| token.0).collect());
+        let release = admin.ring.as_ref().and_then(|ring| ring.release(id));
+        fields.insert("version".to_owned(), release.map(Release::version).into());
+        fields.insert("features".to_owned(), release.into_iter().flat_map(Release::features).collect());
         Value::Object(fields)
     });
     done(Value::Array(nodes.collect()))
@@ -352,9 +356,22 @@ fn begin_repair(admin: &Admin, name: &'static str, repair: Repair) -> Handled {
     done(json!({ "started": true, "job": job.map_err(Refused::Impossible)? }))
 }
 
+fn members(admin: &Admin) -> Result<Arc<dyn Join>, Refused> {
+    admin.join.clone().ok_or_else(|| Refused::Impossible("this node has no cluster".to_owned()))
+}
+
+pub fn replace(admin: &Admin, request: &Request) -> Handled {
+    members(admin)?.replace(required(request, "node")?).map_err(Refused::Impossible)?;
+    done(json!({ "started": true, "next": "the configuration of this node must have that member's tokens" }))
+}
+
+pub fn remove(admin: &Admin, request: &Request) -> Handled {
+    members(admin)?.remove(required(request, "node")?).map_err(Refused::Impossible)?;
+    done(json!({ "removed": true, "next": "remove it from dyn_seeds and from the list of seeds" }))
+}
+
 pub fn relocate(admin: &Admin, request: &Request) -> Handled {
-    let join = admin.join.as_ref().ok_or_else(|| Refused::Impossible("this node has no cluster".to_owned()))?;
-    join.relocate(required(request, "tokens")?).map_err(Refused::Impossible)?;
+    members(admin)?.relocate(required(request, "tokens")?).map_err(Refused::Impossible)?;
     done(json!({ "started": true, "next": "write these tokens into the configuration of this node" }))
 }
 

@@ -45,6 +45,10 @@ pub trait Environment: Sync {
     fn topology(&self) -> Arc<Topology>;
     fn token(&self, key: &[u8]) -> Token;
     fn peer(&self, node: &Node) -> PeerView;
+    /// Returns true if the peer takes writes, and is not read yet.
+    fn is_resuming(&self, _: &Node) -> bool {
+        false
+    }
     /// Connects to this node's datastore.
     fn datastore(&self) -> io::Result<Conversation>;
     /// Connects to the peer ports of these nodes, to all at the same time.

@@ -6,6 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::mpsc;
 
+use crate::protocol::peer::{Message, Scan, scan};
+
 /// Messages that wait for the control thread. Further ones are dropped, and sent again by others in the next round.
 const WAITING_MAX: usize = 256;
 
@@ -23,6 +25,11 @@ pub struct Received {
     pub payload: Vec<u8>,
     pub kind: Kind,
     pub sender: Option<IpAddr>,
+}
+
+/// Returns true if the bytes are the head of a C node's gossip without its payload. A C node that starts often sends no more than that.
+pub fn is_empty_announcement(bytes: &[u8]) -> bool {
+    matches!(scan(bytes), Scan::Head { header, len } if header.message == Message::Gossip && !header.is_ours() && len == bytes.len())
 }
 
 pub struct Inbox {

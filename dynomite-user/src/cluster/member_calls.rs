@@ -51,8 +51,24 @@ pub fn hints_question<'w>(place: &'w Place, token: &'w str, what: &'w str) -> Ve
     ["DYNO_HINTS", &place.datacenter, &place.rack, token, what].map(str::as_bytes).to_vec()
 }
 
-/// The datastore of the node for which writes are paused has everything now.
-pub fn remove_hints(environment: &dyn Environment, pause: &Pause, members: &mut [Member]) -> Result<(), String> {
+/// The datastore of the node for which writes are paused has everything now that the one at `source` has. If that one has missed writes
+/// itself, the hints stay.
+pub fn remove_hints(
+    environment: &dyn Environment,
+    pause: &Pause,
+    source: &Place,
+    members: &mut [Member],
+) -> Result<(), String> {
+    let token = source.token.0.to_string();
+    let words = [hints_question(source, &token, "list"), vec![b"0"]].concat();
+    let mut is_complete = environment.control().hints().backlog(source).is_empty();
+    for member in &mut *members {
+        let numbers = member.node.ask_list(&words).map_err(|error| format!("{}: {error}", member.name))?;
+        is_complete &= matches!(&numbers[..], [keys, _, _, unknown_at] if keys == b"0" && unknown_at == b"0");
+    }
+    if !is_complete {
+        return Ok(());
+    }
     let Pause { id, place, .. } = pause;
     environment.control().hints().remove_all(place);
     let (token, id) = (place.token.0.to_string(), id.to_string());

@@ -5,14 +5,21 @@
 //! is configured wrongly. So a node that works keeps its place: the claim waits until it is gone, and both names are logged.
 //!
 //! Each node says from time to time what its state is, and stamps this with its own clock. Others pass it on. The highest stamp
-//! counts, so old news that is still on its way cannot undo newer ones.
+//! counts, so old news that is still on its way cannot undo newer ones. The node's own answer counts more than any stamp: see `hearsay`.
 
+mod decisions;
+mod hearsay;
+mod own_place;
 mod unlisted;
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 use std::sync::Arc;
 
+pub use decisions::Decision;
+use own_place::OwnPlace;
+
+use super::gossip::release::Release;
 use super::gossip::text::Entry;
 use crate::control::NodeState;
 use crate::ring::topology::{Node, Problem};
@@ -37,6 +44,7 @@ pub struct Record {
     pub state: NodeState,
     /// When it said so, in seconds since 1970 by its own clock; 0: never.
     pub stamp: u64,
+    pub release: Option<Release>,
 }
 
 /// A clock may be ahead by so many seconds. A stamp further in the future would make the state of that moment valid for long.
@@ -45,7 +53,7 @@ const SKEW_MAX: u64 = 60;
 /// So many nodes that have left are remembered.
 const LEFT_MAX: usize = 100;
 
-const CONFIGURED: Record = Record { source: Source::Configuration, state: NodeState::Normal, stamp: 0 };
+const CONFIGURED: Record = Record { source: Source::Configuration, state: NodeState::Normal, stamp: 0, release: None };
 
 /// A node as gossip describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,12 +65,15 @@ pub struct Announcement {
     pub stamp: u64,
     /// The node was asked itself.
     pub is_own: bool,
+    pub release: Option<Release>,
 }
 
 /// This node's own observations of its peers.
 pub trait Observed {
     /// Returns true if a link to the peer works.
     fn is_up(&self, peer: &Node) -> bool;
+    /// Returns true if the peer works and is no C node, which does not reply to gossip.
+    fn can_be_asked(&self, peer: &Node) -> bool;
     /// Returns true if the host has an address. Until then it may be another name of a known one.
     fn is_found(&self, host: &str) -> bool;
     /// Returns true if both names lead to the same host.
@@ -124,6 +135,9 @@ pub struct Membership {
     /// The last list of seeds, and those of them that could not be followed yet.
     seeds: Vec<Node>,
     waiting: Vec<Node>,
+    /// Nodes that are to be asked about what others say of them.
+    to_ask: Vec<Node>,
+    own_place: OwnPlace,
 }
 
 impl Membership {
@@ -137,6 +151,8 @@ impl Membership {
             left: Vec::new(),
             seeds: Vec::new(),
             waiting: Vec::new(),
+            to_ask: Vec::new(),
+            own_place: OwnPlace::default(),
         }
     }
 
@@ -172,21 +188,6 @@ impl Membership {
         self.follow_all(claims, now, observed)
     }
 
-    /// This node has other tokens from now on. What others said of it before does not count any more.
-    pub fn move_own(&mut self, tokens: Vec<Token>, now: u64) -> Result<(), Refusal> {
-        let next = self.topology.with_tokens(PeerId::SELF, tokens);
-        let next = next.map_err(|problems| problems.into_iter().next().map(Refusal::Invalid));
-        match next {
-            Ok(next) => {
-                self.topology = Arc::new(next);
-                self.records.insert(PeerId::SELF, Record { stamp: now, ..CONFIGURED });
-            }
-            Err(Some(refusal)) => return Err(refusal),
-            Err(None) => {}
-        }
-        Ok(())
-    }
-
     /// Looks again at claims that had to wait. To be called now and then.
     pub fn retry(&mut self, now: u64, observed: &impl Observed) -> Vec<Refusal> {
         let claims = std::mem::take(&mut self.waiting);
@@ -199,8 +200,9 @@ impl Membership {
         for node in claims {
             let followed = match self.rival(&node, observed) {
                 Some(refusal) => Err(refusal),
+                None if self.speaks_for_itself(&node, observed) => Ok(Followed::Yes),
                 None => {
-                    let record = Record { source: Source::Seeds, state: NodeState::Normal, stamp: now };
+                    let record = Record { source: Source::Seeds, stamp: now, ..CONFIGURED };
                     self.follow(&node, record, observed)
                 }
             };
@@ -232,16 +234,23 @@ impl Membership {
     /// Returns what this node says of the members: of itself first.
     pub fn entries(&self, own: Entry, observed: &impl Observed) -> Vec<Entry> {
         let others = self.topology.nodes().skip(1).map(|(id, node)| {
-            let Record { state, stamp, .. } = self.record(id);
+            let Record { state, stamp, release, .. } = self.record(id);
             let state = if observed.is_up(node) { state } else { NodeState::Down };
-            Entry { stamp, state, ..entry(node) }
+            Entry { stamp, state, release, ..entry(node) }
         });
         let left = self.left.iter().map(|(node, stamp)| Entry { stamp: *stamp, state: NodeState::Left, ..entry(node) });
         std::iter::once(own).chain(others).chain(left).collect()
     }
 
     /// Takes what another node says of the members. `now`: seconds since 1970. Who may say something is decided by the caller.
-    pub fn on_gossip(&mut self, announcements: Vec<Announcement>, now: u64, observed: &impl Observed) -> Vec<Refusal> {
+    pub fn on_gossip(
+        &mut self,
+        mut announcements: Vec<Announcement>,
+        now: u64,
+        observed: &impl Observed,
+    ) -> Vec<Refusal> {
+        self.count_vote(&announcements, observed);
+        announcements.retain(|heard| !self.is_hearsay(heard, observed));
         let (gone, mut heard): (Vec<_>, Vec<_>) =
             announcements.into_iter().partition(|heard| heard.state == NodeState::Left);
         gone.into_iter().for_each(|heard| self.hear_of_leaving(heard, now, observed));
@@ -291,8 +300,10 @@ impl Membership {
                     && !addresses.contains(&(node.host.as_str(), node.port))
             });
         let first = self.topology.ids();
+        if unknown.is_empty() {
+            return known;
+        }
         match self.topology.with_all(unknown.iter().map(|heard| heard.node.clone()).collect()) {
-            _ if unknown.is_empty() => {}
             Ok(next) => {
                 for (number, heard) in unknown.into_iter().enumerate() {
                     self.records.insert(PeerId((first + number) as u32), record_of(&heard, now));
@@ -307,23 +318,23 @@ impl Membership {
 
     fn hear(&mut self, heard: Announcement, now: u64, observed: &impl Observed) -> Result<(), Refusal> {
         let record = record_of(&heard, now);
-        let (stamp, Announcement { mut node, is_complete, state, .. }) = (record.stamp, heard);
-        if shares_place(self.topology.own(), &node) {
-            return self.hear_of_own_place(&node, is_complete, state, observed);
+        if shares_place(self.topology.own(), &heard.node) {
+            return self.hear_of_own_place(heard, observed);
         }
+        let (stamp, Announcement { mut node, is_complete, state, is_own, .. }) = (record.stamp, heard);
         let holder = self.holder(&node).and_then(|id| Some((id, self.topology.node(id)?, self.record(id))));
         let Some((id, known, before)) = holder else {
             let moved = self.topology.find(&node.host, node.port).map(|id| self.record(id).stamp);
             // A node that has moved to another place is still remembered at the old one by others.
             return match moved {
-                Some(before) if stamp <= before => Ok(()),
+                Some(before) if stamp <= before && !is_own => Ok(()),
                 _ => self.follow(&node, record, observed).map(drop),
             };
         };
         if !is_complete {
             node.port = known.port;
         }
-        let is_news = stamp > before.stamp;
+        let is_news = is_own || stamp > before.stamp;
         if is_same_address(known, &node, observed) {
             if is_news && is_complete && known.tokens != node.tokens {
                 return self.follow(&node, record, observed).map(drop);
@@ -341,27 +352,6 @@ impl Membership {
             return Ok(());
         }
         self.follow(&node, record, observed).map(drop)
-    }
-
-    /// Only this node describes itself. Another node with its token is a mistake that an operator should know of.
-    fn hear_of_own_place(
-        &self,
-        node: &Node,
-        is_complete: bool,
-        state: NodeState,
-        observed: &impl Observed,
-    ) -> Result<(), Refusal> {
-        let (host, port) = self.advertised.clone();
-        let own = Node { host, port, ..self.topology.own().clone() };
-        let is_other = is_complete
-            && state != NodeState::Down
-            && observed.is_found(&own.host)
-            && observed.is_found(&node.host)
-            && !is_same_address(&own, node, observed);
-        match is_other {
-            true => Err(Refusal::Taken { place: place(node), holder: address(&own), claimant: address(node) }),
-            false => Ok(()),
-        }
     }
 
     /// Adds a node, or lets it replace the one at its place. Does nothing if it is known as it is.
@@ -436,6 +426,7 @@ pub fn entry(node: &Node) -> Entry {
         host: node.host.clone(),
         port: Some(node.port),
         clients: node.clients.clone(),
+        release: None,
     }
 }
 
@@ -444,6 +435,7 @@ fn record_of(heard: &Announcement, now: u64) -> Record {
         source: Source::Gossip,
         state: if heard.state == NodeState::Down { NodeState::Normal } else { heard.state },
         stamp: heard.stamp.min(now + SKEW_MAX),
+        release: heard.release,
     }
 }
 
@@ -477,222 +469,4 @@ fn place(node: &Node) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::ring::topology::{sketch, sketch_node};
-
-    /// The hosts of the nodes that work. Names that differ only in case lead to the same host.
-    struct Up(&'static [&'static str]);
-
-    impl Observed for Up {
-        fn is_up(&self, peer: &Node) -> bool {
-            self.0.contains(&peer.host.as_str())
-        }
-        fn is_found(&self, host: &str) -> bool {
-            host != "unknown"
-        }
-        fn is_same_host(&self, one: &str, other: &str) -> bool {
-            one.eq_ignore_ascii_case(other)
-        }
-    }
-
-    /// `host=datacenter/rack:tokens`
-    fn seeds(text: &str) -> Vec<Node> {
-        let node = |word: &str| {
-            let (host, place) = word.split_once('=').unwrap();
-            Node { host: host.to_owned(), name: host.to_owned(), ..sketch_node(0, place) }
-        };
-        text.split_whitespace().map(node).collect()
-    }
-
-    /// The hosts of the peers.
-    fn hosts(membership: &Membership) -> String {
-        let hosts: Vec<&str> = membership.topology().nodes().skip(1).map(|(_, node)| node.host.as_str()).collect();
-        hosts.join(" ")
-    }
-
-    const PEER: &str = "127.0.0.2";
-
-    /// Starts with this node and `PEER`.
-    fn check(steps: &[(&str, &'static [&'static str], &str, usize)]) -> Membership {
-        let mut membership = Membership::new(Arc::new(sketch("a/r:1 a/s:1")), ("127.0.0.1".to_owned(), 8101));
-        for (list, up, expected, refused) in steps {
-            let refusals = match *list {
-                "retry" => membership.retry(1, &Up(up)),
-                list => membership.on_seeds(seeds(list), 1, &Up(up)),
-            };
-            assert_eq!((hosts(&membership).as_str(), refusals.len()), (*expected, *refused), "{list}: {refusals:?}");
-        }
-        membership
-    }
-
-    #[test]
-    fn new_nodes_are_added_and_missing_ones_stay() {
-        let membership = check(&[
-            ("x=a/r:5 y=b/r:1", &[PEER], "127.0.0.2 x y", 0),
-            ("y=b/r:1", &[PEER], "127.0.0.2 x y", 0),
-            ("127.0.0.2=a/s:1 other-name-of-this-node=a/r:1", &[PEER], "127.0.0.2 x y", 0),
-        ]);
-        assert_eq!(membership.topology().epoch(), 3);
-        assert_eq!([1, 2].map(|id| membership.record(PeerId(id)).source), [Source::Configuration, Source::Seeds]);
-    }
-
-    #[test]
-    fn a_node_is_replaced_once_it_is_gone() {
-        check(&[
-            ("x=a/s:1", &[PEER], "127.0.0.2", 1),
-            ("retry", &[PEER], "127.0.0.2", 1),
-            ("retry", &[], "x", 0),
-            // The list has not changed, so it does not undo what was learned since.
-            ("x=a/s:1", &[], "x", 0),
-        ]);
-    }
-
-    #[test]
-    fn another_name_of_the_same_host_is_no_replacement() {
-        check(&[("x=a/s:1", &[], "x", 0), ("X=a/s:1", &[], "x", 0)]);
-    }
-
-    #[test]
-    fn two_nodes_with_one_token_are_refused_with_both_names() {
-        let mut membership = check(&[("x=a/r:5 y=a/r:5", &[], "127.0.0.2", 2), ("x=a/r:5", &[], "127.0.0.2 x", 0)]);
-        let refusals = membership.on_seeds(seeds("x=a/r:5 y=a/r:5"), 1, &Up(&["x"]));
-        assert_eq!(refusals.len(), 1);
-        let text = refusals[0].to_string();
-        assert!(text.contains("x:8101") && text.contains("y:8101") && text.contains("token 5"), "{text}");
-        assert_eq!(hosts(&membership), "127.0.0.2 x");
-    }
-
-    #[test]
-    fn a_node_may_move_to_another_place() {
-        check(&[
-            ("127.0.0.2=a/s:9", &[PEER], "127.0.0.2", 0),
-            ("x=a/r:5", &[], "127.0.0.2 x", 0),
-            // It takes the place of the other one, which is gone.
-            ("x=a/s:9", &[], "x", 0),
-        ]);
-        check(&[("127.0.0.1=a/s:1", &[], "127.0.0.2", 1)]);
-    }
-
-    /// Each step: `host=datacenter/rack:tokens@stamp,state`, with `!` after the stamp if the node says so itself; the hosts that work, the expected hosts and refusals.
-    fn check_gossip(steps: &[(&str, &'static [&'static str], &str, usize)]) -> Membership {
-        let mut membership = Membership::new(Arc::new(sketch("a/r:1 a/s:1")), ("127.0.0.1".to_owned(), 8101));
-        for (text, up, expected, refused) in steps {
-            let (node, said) = text.split_once('@').unwrap();
-            let (stamp, state) = said.split_once(',').unwrap();
-            let state = NodeState::ALL.into_iter().find(|known| known.name() == state).unwrap();
-            let node = seeds(node).remove(0);
-            let (stamp, is_own) = (stamp.trim_end_matches('!'), stamp.ends_with('!'));
-            let heard = Announcement { node, is_complete: true, state, stamp: stamp.parse().unwrap(), is_own };
-            let refusals = membership.on_gossip(vec![heard], 100, &Up(up));
-            assert_eq!((hosts(&membership).as_str(), refusals.len()), (*expected, *refused), "{text}: {refusals:?}");
-        }
-        membership
-    }
-
-    #[test]
-    fn the_newest_state_counts() {
-        let peer = |steps: &[&str]| {
-            let steps: Vec<_> = steps.iter().map(|said| format!("{PEER}=a/s:1@{said}")).collect();
-            let steps: Vec<_> = steps.iter().map(|step| (step.as_str(), &[][..], PEER, 0)).collect();
-            let record = check_gossip(&steps).record(PeerId(1));
-            (record.state, record.stamp)
-        };
-        assert_eq!(peer(&[]), (NodeState::Normal, 0));
-        assert_eq!(peer(&["5,STANDBY"]), (NodeState::Standby, 5));
-        assert_eq!(peer(&["5,STANDBY", "4,NORMAL"]), (NodeState::Standby, 5));
-        assert_eq!(peer(&["5,STANDBY", "6,NORMAL"]), (NodeState::Normal, 6));
-        // Others may not reach it, but this node may.
-        assert_eq!(peer(&["5,STANDBY", "6,DOWN"]), (NodeState::Standby, 5));
-        // A clock that is ahead.
-        assert_eq!(peer(&["999,STANDBY"]), (NodeState::Standby, 100 + SKEW_MAX));
-    }
-
-    #[test]
-    fn a_node_says_where_its_clients_reach_it() {
-        let mut membership = Membership::new(Arc::new(sketch("a/r:1 a/s:1")), ("127.0.0.1".to_owned(), 8101));
-        let mut say = |port: Option<u16>, stamp| {
-            let clients = port.map(|port| ("x".to_owned(), port));
-            let node = Node { clients, ..seeds(&format!("{PEER}=a/s:1")).remove(0) };
-            let heard = Announcement { node, is_complete: true, state: NodeState::Normal, stamp, is_own: false };
-            assert!(membership.on_gossip(vec![heard], 100, &Up(&[PEER])).is_empty());
-            let topology = membership.topology();
-            (topology.epoch(), topology.node(PeerId(1)).and_then(|node| node.clients.clone()).map(|(_, port)| port))
-        };
-        let (first, port) = say(None, 5);
-        assert_eq!(port, None);
-        assert_eq!(say(Some(7), 6), (first + 1, Some(7)));
-        // Nothing new, old news, and a node that does not know it.
-        assert_eq!([say(Some(7), 7), say(Some(8), 6), say(None, 9)], [(first + 1, Some(7)); 3]);
-    }
-
-    #[test]
-    fn a_node_replaced_at_another_address_is_followed() {
-        let membership = check_gossip(&[
-            (&format!("{PEER}=a/s:1@5,NORMAL"), &[PEER], PEER, 0),
-            // Two nodes with one token: the one that works stays.
-            ("x=a/s:1@6,NORMAL", &[PEER], PEER, 1),
-            ("unknown=a/s:1@6,NORMAL", &[], PEER, 0),
-            ("x=a/s:1@6,NORMAL", &[], "x", 0),
-            // Another node has not heard of it yet.
-            (&format!("{PEER}=a/s:1@5,NORMAL"), &[], "x", 0),
-            (&format!("{PEER}=a/s:1@9,DOWN"), &[], "x", 0),
-        ]);
-        assert_eq!(membership.record(membership.topology().find("x", 8101).unwrap()).stamp, 6);
-    }
-
-    #[test]
-    fn a_node_that_leaves_is_forgotten() {
-        let peer = |said: &str| format!("{PEER}=a/s:1@{said}");
-        let membership = check_gossip(&[
-            (&peer("5,NORMAL"), &[PEER], PEER, 0),
-            // Another one says so, and an old message arrives late.
-            (&peer("6,LEFT"), &[PEER], PEER, 0),
-            (&peer("4!,LEFT"), &[PEER], PEER, 0),
-            (&peer("6!,LEFT"), &[PEER], "", 0),
-            // Others remember it, with and without a link.
-            (&peer("5,NORMAL"), &[PEER], "", 0),
-            (&peer("6,DOWN"), &[], "", 0),
-            ("x=a/s:1@3,NORMAL", &[], "x", 0),
-            ("x=a/s:1@4,LEFT", &[], "", 0),
-        ]);
-        let own = entry(membership.topology().own());
-        let told: Vec<_> =
-            membership.entries(own, &Up(&[])).into_iter().map(|entry| (entry.host, entry.state)).collect();
-        assert_eq!(told[1..], [(PEER.to_owned(), NodeState::Left), ("x".to_owned(), NodeState::Left)]);
-        // The other one was never configured.
-        let expected: Vec<String> = membership.expected().into_iter().map(|node| node.host).collect();
-        assert_eq!(expected, [PEER]);
-        // It comes back.
-        check_gossip(&[(&peer("6!,LEFT"), &[], "", 0), (&peer("7,NORMAL"), &[], PEER, 0)]);
-    }
-
-    #[test]
-    fn members_that_are_down_are_members_too() {
-        check_gossip(&[("x=a/r:9@0,DOWN", &[], "127.0.0.2 x", 0), ("y=b/r:9@5,NORMAL", &[], "127.0.0.2 x y", 0)]);
-    }
-
-    #[test]
-    fn nobody_changes_this_node() {
-        let own = "127.0.0.1=a/r:1";
-        check_gossip(&[
-            (&format!("{own}@50,STANDBY"), &[], PEER, 0),
-            ("x=a/r:1@50,DOWN", &[], PEER, 0),
-            ("x=a/r:1@50,NORMAL", &[], PEER, 1),
-            ("127.0.0.1=a/r:7@50,NORMAL", &[], PEER, 1),
-        ]);
-    }
-
-    #[test]
-    fn c_nodes_send_no_port() {
-        let mut membership = Membership::new(Arc::new(sketch("a/r:1 a/s:1")), ("127.0.0.1".to_owned(), 8101));
-        let mut say = |host: &str, stamp| {
-            let node = Node { port: 9, ..seeds(&format!("{host}=a/s:1")).remove(0) };
-            let heard = Announcement { node, is_complete: false, state: NodeState::Joining, stamp, is_own: false };
-            assert!(membership.on_gossip(vec![heard], 100, &Up(&[])).is_empty());
-            (hosts(&membership), membership.topology().nodes().nth(1).map(|(_, node)| node.port))
-        };
-        assert_eq!(say(PEER, 5), (PEER.to_owned(), Some(8101)));
-        assert_eq!(say("x", 6), ("x".to_owned(), Some(8101)));
-    }
-}
+mod tests;

@@ -77,6 +77,7 @@ pub struct Config {
     pub fill_empty_datastore: bool,
     /// 0: no limit.
     pub fill_bytes_per_second: u64,
+    pub warm_time: Duration,
     /// `None`: hints are only in memory, unless systemd names a directory.
     pub hints_directory: Option<PathBuf>,
     pub hints_bytes_max: usize,
@@ -237,6 +238,7 @@ impl Config {
             preconnect: false,
             fill_empty_datastore: false,
             fill_bytes_per_second: 0,
+            warm_time: Duration::ZERO,
             hints_directory: None,
             hints_bytes_max: 64 << 20,
             hints_age_max: Duration::from_secs(3 * 3600),

@@ -222,6 +222,9 @@ pub const GROUPS: &[(&str, &[Row])] = &[
             "fill_bytes_per_second" Bytes(0, 1 << 40), Is("0"),
                 "How fast a datastore is filled from a replica; 0: as fast as it goes. No effect with datastore_tls.",
                 |config, value| config.fill_bytes_per_second = value.number();
+            "warm_seconds" Count(1, 86_400), Is("300"),
+                "How long a memcached that joins gets the items that clients read, before it is read itself.",
+                |config, value| config.warm_time = Duration::from_secs(value.number());
             "hints_directory" Path, Absent("/var/lib/dynomite"),
                 "Where the node saves which replicas have missed writes of which keys. If unset, systemd's StateDirectory=, else they are in memory only.",
                 |config, value| config.hints_directory = Some(value.text().into());

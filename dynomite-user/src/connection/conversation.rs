@@ -203,7 +203,11 @@ impl Conversation {
 pub fn greet_node(stream: &mut dyn Duplex, protocol: Protocol, is_near: bool) -> io::Result<NodeCodec> {
     let mut codec = NodeCodec { codec: PeerClientCodec::new(protocol), is_near, is_c: false };
     let (mut inbox, mut bytes) = (Vec::new(), Vec::new());
-    let (question, expect) = question(protocol);
+    let (question, expect): (&[u8], _) = match protocol {
+        Protocol::Resp => question(protocol),
+        // C nodes do not know `version`, and a node that is being warmed takes only writes.
+        Protocol::Memcache => (b"incr dyn_o_mite:greeting 0\r\n", Expect::Line),
+    };
     codec.write(question, expect, &mut bytes);
     stream.write_all(&bytes)?;
     stream.flush()?;

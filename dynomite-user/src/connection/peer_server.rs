@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use super::peer_status::PeerDirectory;
 use super::transport::Socket;
 use super::worker::{Host, Worker};
-use crate::cluster::inbox::{Kind, Received};
+use crate::cluster::inbox::{Kind, Received, is_empty_announcement};
 use crate::coordinator::plan::route::Origin;
 use crate::coordinator::{ClientId, Effects as _};
 use crate::protocol::codec::{Decoder, is_of_a_limit};
@@ -202,6 +202,9 @@ impl<H: Host> Worker<H> {
                     done += consumed;
                 }
                 DecodedRequest::Incomplete { need: bytes_needed } => {
+                    if is_empty_announcement(&bytes[done..]) {
+                        self.on_gossip(index, (Message::Gossip, 0), false, b"");
+                    }
                     need = bytes_needed;
                     break;
                 }

@@ -10,10 +10,12 @@ use super::{Change, Control, NodeState};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Lack {
-    /// The node owns more keys than before, or its datastore has lost some.
+    /// The node owns more keys than before.
     Keys = 1,
     /// The node was away, and may have missed writes: see `healing::absence`.
     Writes = 2,
+    /// The datastore was restarted, and may have lost keys.
+    Lost = 4,
 }
 
 impl Control {

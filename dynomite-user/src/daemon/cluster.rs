@@ -2,7 +2,8 @@
 //! Owns: the task of the control thread that does both, one after the other. `cluster::membership` decides, `cluster::publish`
 //! has the order.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -14,8 +15,9 @@ use super::kernel::Kernel;
 use super::members;
 use crate::admin::Ring;
 use crate::cluster::advertise;
+use crate::cluster::gossip::release::Release;
 use crate::cluster::inbox::{Inbox, Received};
-use crate::cluster::membership::{Membership, Observed, Refusal};
+use crate::cluster::membership::{Decision, Membership, Observed, Refusal};
 use crate::cluster::publish::{Consumers, publish};
 use crate::cluster::resolver::Resolver;
 use crate::cluster::seeds::environment;
@@ -28,9 +30,9 @@ use crate::control::{Change, Control, Lack, NodeState};
 use crate::moment::{Clock, epoch_millis};
 use crate::net::peer_registry::PeerRegistry;
 use crate::net::worker::{ControlMessage, Mailbox};
-use crate::ring::Topology;
 use crate::ring::hash::HashTag;
 use crate::ring::topology::Node;
+use crate::ring::{PeerId, Topology};
 use crate::stats::{Stat, Stats};
 use crate::tls::peers::PeerTls;
 
@@ -63,12 +65,25 @@ pub struct Cluster {
     pub inbox: Option<Arc<Inbox>>,
     /// Its keys can be compared and copied.
     pub has_redis: bool,
-    /// The tokens that an operator gives this node: see `move_to`.
-    pub given: Mutex<Option<Vec<Token>>>,
-    pub is_given: Notify,
+    pub news: News,
     /// Seeds that an operator has removed from the configuration. The next list of seeds takes them out of the ring.
     pub unlisted: Mutex<Vec<Seed>>,
     pub clock: Clock,
+}
+
+/// Messages between the task that follows the members and other threads.
+#[derive(Default)]
+pub struct News {
+    decisions: Mutex<Vec<Decision>>,
+    is_decided: Notify,
+    has_place: AtomicBool,
+    is_refused: Notify,
+    replaced: Mutex<Option<Node>>,
+    releases: Mutex<BTreeMap<PeerId, Option<Release>>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Takes complete lists of seeds from a seed provider, from any thread.
@@ -109,7 +124,7 @@ impl Cluster {
             let refusals = tokio::select! {
                 Some(seeds) = seed_lists.recv() => {
                     let nodes = |seeds: &[Seed]| seeds.iter().map(|seed| members::node(&self.config, seed)).collect::<Vec<_>>();
-                    let unlisted = std::mem::take(&mut *self.unlisted.lock().unwrap_or_else(PoisonError::into_inner));
+                    let unlisted = std::mem::take(&mut *lock(&self.unlisted));
                     for node in membership.unlist(&nodes(&unlisted)) {
                         tracing::info!("{}:{} is no longer a member: it is not in dyn_seeds", node.host, node.port);
                     }
@@ -128,13 +143,12 @@ impl Cluster {
                     gossip.tell_everybody(&membership);
                     None
                 }
-                () = self.is_given.notified() => {
-                    let tokens = self.given.lock().unwrap_or_else(PoisonError::into_inner).take();
-                    let moved = tokens.map(|tokens| membership.move_own(tokens, epoch_seconds()));
+                () = self.news.is_decided.notified() => {
+                    let refusals = self.follow_decisions(&mut membership);
                     // This node goes on as before until the others know: its neighbours must not be read before they have its keys.
                     gossip.tell_everybody(&membership);
                     tokio::time::sleep(HEARD).await;
-                    moved.and_then(Result::err).map(|refusal| vec![refusal])
+                    Some(refusals)
                 }
                 () = taking_writes.notified() => {
                     gossip.ask_awaited(&membership);
@@ -148,7 +162,14 @@ impl Cluster {
             if let Some(refusals) = refusals {
                 self.report(refusals, &mut reported);
             }
+            if let Some(refusal) = membership.own_refusal() {
+                tracing::error!("this node is a duplicate and stops: {refusal}");
+                return self.news.is_refused.notify_one();
+            }
+            gossip.go_on(&mut membership);
+            *lock(&self.news.replaced) = membership.replaced().cloned();
             let topology = membership.topology().clone();
+            *lock(&self.news.releases) = topology.nodes().map(|(id, _)| (id, membership.record(id).release)).collect();
             // At the start a node knows few others, and owns too much.
             let is_changed = topology.epoch() != in_use;
             let gains = is_changed
@@ -177,6 +198,7 @@ impl Cluster {
                     self.learn(node, &peer);
                 }
             }
+            self.news.has_place.fetch_or(gossip.has_place(&membership), Ordering::Relaxed);
         }
     }
 
@@ -191,10 +213,43 @@ impl Cluster {
         self.has_redis && self.inbox.is_some() && racks > 1
     }
 
-    /// Gives this node other tokens. The others hear of it.
-    pub fn move_to(&self, tokens: Vec<Token>) {
-        *self.given.lock().unwrap_or_else(PoisonError::into_inner) = Some(tokens);
-        self.is_given.notify_one();
+    /// Lets an operator's decision take effect. The others hear of it.
+    pub fn decide(&self, decision: Decision) {
+        lock(&self.news.decisions).push(decision);
+        self.news.is_decided.notify_one();
+    }
+
+    fn follow_decisions(&self, membership: &mut Membership) -> Vec<Refusal> {
+        let (decisions, before) = (std::mem::take(&mut *lock(&self.news.decisions)), membership.topology().clone());
+        let refusals =
+            decisions.into_iter().filter_map(|one| membership.decide(one, epoch_seconds(), self).err()).collect();
+        let tokens = &membership.topology().own().tokens;
+        if *tokens != before.own().tokens {
+            let text = tokens.iter().rev().map(|token| token.0.to_string()).collect::<Vec<_>>().join(",");
+            tracing::warn!("this node has the tokens {text} now: write `tokens: '{text}'` into its configuration");
+        }
+        refusals
+    }
+
+    /// Returns the node that had this node's place before.
+    pub fn replaced(&self) -> Option<Node> {
+        lock(&self.news.replaced).clone()
+    }
+
+    /// Returns true while gossip may still show that another node has this node's place. The hints for the place would be that node's.
+    pub fn may_be_duplicate(&self) -> bool {
+        let topology = self.shown().clone();
+        !self.news.has_place.load(Ordering::Relaxed)
+            && topology.nodes().skip(1).any(|(_, node)| self.can_be_asked(node))
+    }
+
+    /// Returns when this node has turned out to be a duplicate.
+    pub async fn refused(&self) {
+        self.news.is_refused.notified().await;
+    }
+
+    pub fn own_release(&self) -> Release {
+        Release::own([self.has_redis, self.control.read_repairs(), self.tls.is_some()])
     }
 
     /// Lets nodes connect that are no members now, but may come back.
@@ -257,7 +312,7 @@ impl Cluster {
     }
 
     pub fn shown(&self) -> MutexGuard<'_, Arc<Topology>> {
-        self.shown.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.shown)
     }
 
     fn show(&self) {
@@ -274,6 +329,10 @@ pub fn epoch_seconds() -> u64 {
 }
 
 impl Ring for Cluster {
+    fn release(&self, peer: PeerId) -> Option<Release> {
+        if peer == PeerId::SELF { Some(self.own_release()) } else { *lock(&self.news.releases).get(&peer)? }
+    }
+
     fn topology(&self) -> Arc<Topology> {
         self.shown().clone()
     }
@@ -326,6 +385,10 @@ impl Consumers for Cluster {
 impl Observed for Cluster {
     fn is_up(&self, peer: &Node) -> bool {
         self.peer_registry.find(&peer.host, peer.port).is_some_and(|peer| peer.has_links())
+    }
+
+    fn can_be_asked(&self, peer: &Node) -> bool {
+        self.inbox.is_some() && self.peer_registry.find(&peer.host, peer.port).is_some_and(|peer| peer.is_ours())
     }
 
     fn is_found(&self, host: &str) -> bool {

@@ -12,7 +12,7 @@ use super::conversation::Conversation;
 use super::peer_call::Callee;
 use crate::admin::Ring;
 use crate::cluster::environment::{Environment, PeerView, Settings};
-use crate::control::Control;
+use crate::control::{Control, NodeState};
 use crate::moment::{Moment, epoch_millis};
 use crate::ring::topology::Node;
 use crate::ring::{PeerId, Topology};
@@ -50,6 +50,11 @@ impl Environment for Cluster {
     fn peer(&self, node: &Node) -> PeerView {
         let peer = self.peer_registry.find(&node.host, node.port);
         peer.map_or_else(PeerView::default, |peer| peer.view())
+    }
+
+    fn is_resuming(&self, node: &Node) -> bool {
+        let peer = self.peer_registry.find(&node.host, node.port);
+        peer.is_some_and(|peer| peer.is_up() && peer.is_ours() && peer.state() == NodeState::Resuming)
     }
 
     fn datastore(&self) -> io::Result<Conversation> {

@@ -1,7 +1,7 @@
 //! Exchanges gossip with other nodes, over connections of its own to their peer ports.
 //! Owns: which exchanges are in progress. `cluster::gossip` says how an exchange goes and what is believed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io;
 use std::net::IpAddr;
@@ -39,6 +39,10 @@ pub struct Gossip {
     /// The addresses of the nodes that are being asked, and how many of them are no members.
     asked: BTreeSet<(String, u16)>,
     introduced: usize,
+    /// Members that are asked as soon as an exchange has ended, and whether there is news for them.
+    waiting: BTreeMap<(String, u16), (Node, bool)>,
+    /// A member has replied with its table.
+    has_table: bool,
     /// The stamp and state of this node's last entry.
     said: (u64, NodeState),
 }
@@ -51,6 +55,8 @@ enum Contact {
     Member(Node),
     /// It has introduced itself with this entry, from this address.
     Introduced(Entry, Option<IpAddr>),
+    /// A C node may be starting at this address, and has garbled its entry. It says nothing more until it has received gossip.
+    Unnamed(IpAddr),
 }
 
 pub struct Exchanged {
@@ -69,6 +75,8 @@ impl Gossip {
             exchanges: JoinSet::new(),
             asked: BTreeSet::new(),
             introduced: 0,
+            waiting: BTreeMap::new(),
+            has_table: false,
             said: (0, NodeState::Unknown),
         }
     }
@@ -114,6 +122,20 @@ impl Gossip {
         }
     }
 
+    /// Begins the exchanges that had to wait, and those that `membership` wants.
+    pub fn go_on(&mut self, membership: &mut Membership) {
+        let wanted = membership.take_to_ask().into_iter().map(|node| (node, false));
+        for (node, has_news) in std::mem::take(&mut self.waiting).into_values().chain(wanted) {
+            self.ask(Contact::Member(node), has_news, membership);
+        }
+    }
+
+    /// Returns true if this node has asked whether another one has its place, and none has.
+    pub fn has_place(&self, membership: &Membership) -> bool {
+        let has_asked = self.cluster.stats.get(Stat::gossip_exchanges) > 0 && self.exchanges.is_empty();
+        has_asked || self.has_table && !membership.is_outvoted()
+    }
+
     /// The members have changed.
     pub fn has_news(&mut self, membership: &Membership) {
         self.update_reply(membership);
@@ -138,15 +160,23 @@ impl Gossip {
         let next = self.said.0 + u64::from(self.said.1 != state);
         self.said = (epoch_seconds().max(next), state);
         let (host, port) = membership.advertised().clone();
-        let own = Entry { stamp: self.said.0, state, host, port: Some(port), ..entry(membership.topology().own()) };
+        let own = Entry {
+            stamp: self.said.0,
+            state,
+            host,
+            port: Some(port),
+            release: Some(self.cluster.own_release()),
+            ..entry(membership.topology().own())
+        };
         membership.entries(own, &*self.cluster)
     }
 
-    /// Begins an exchange, unless there are too many or one with this node. `has_news`: it should ask this node, too.
+    /// Begins an exchange, or lets it wait if there are too many or one with this node. `has_news`: it should ask this node, too.
     fn ask(&mut self, contact: Contact, has_news: bool, membership: &Membership) {
         let node = match &contact {
             Contact::Member(node) => node.clone(),
             Contact::Introduced(entry, _) => members::announcement(&self.cluster.config, entry.clone()).node,
+            Contact::Unnamed(address) => Node { host: address.to_string(), ..members::own(&self.cluster.config) },
         };
         let address = (node.host.clone(), node.port);
         let is_member = matches!(contact, Contact::Member(_));
@@ -154,6 +184,10 @@ impl Gossip {
             || !is_member && self.introduced >= INTRODUCED_MAX
             || !self.asked.insert(address.clone())
         {
+            // The exchange under way may have missed the news.
+            if is_member {
+                self.waiting.entry(address).or_insert((node, false)).1 |= has_news;
+            }
             return;
         }
         self.introduced += usize::from(!is_member);
@@ -161,7 +195,8 @@ impl Gossip {
         let entries = self.entries(membership);
         // Our nodes ask for what they want to know, so the table is only for C nodes.
         let peer = self.cluster.peer_registry.find(&node.host, node.port);
-        let told = if peer.is_some_and(|peer| peer.is_ours()) { &entries[..1] } else { &entries[..] };
+        let is_unnamed = matches!(contact, Contact::Unnamed(_));
+        let told = if is_unnamed || peer.is_some_and(|peer| peer.is_ours()) { &entries[..1] } else { &entries[..] };
         let request = Request {
             is_near: node.datacenter == self.cluster.config.datacenter,
             table: write(&self.for_c(told), Spelling::CDynomite),
@@ -193,22 +228,23 @@ impl Gossip {
     pub fn on_exchanged(&mut self, exchanged: Exchanged, membership: &mut Membership) -> Option<Vec<Refusal>> {
         let Exchanged { address, contact, answer } = exchanged;
         self.asked.remove(&address);
+        self.introduced -= usize::from(!matches!(contact, Contact::Member(_)));
         let answer = match answer {
             Ok(answer) => answer,
             Err(error) => {
-                self.introduced -= usize::from(matches!(contact, Contact::Introduced(..)));
                 tracing::debug!("gossip with {}:{}: {error}", address.0, address.1);
                 self.cluster.stats.bump(Stat::gossip_failures);
                 return None;
             }
         };
         match (contact, answer) {
+            (Contact::Unnamed(_), _) => None,
             (Contact::Member(_), answer) => {
                 self.rounds.answered();
+                self.has_table |= answer.is_some();
                 answer.map(|entries| self.believe(entries, true, membership))
             }
             (Contact::Introduced(introduced, sender), answer) => {
-                self.introduced -= 1;
                 let is_same = |entry: &Entry| {
                     let place = |entry: &Entry| (entry.datacenter.clone(), entry.rack.clone(), entry.tokens.clone());
                     place(entry) == place(&introduced)
@@ -265,6 +301,9 @@ impl Gossip {
             return Some(refusals);
         }
         let all = entries.len();
+        if let (0, Some(sender)) = (all, sender) {
+            self.ask(Contact::Unnamed(sender), false, membership);
+        }
         match entries.into_iter().find(|entry| is_at(entry, sender)) {
             Some(own) => self.on_introduction(own, false, sender, membership),
             None => self.cluster.stats.add(Stat::gossip_refused, all as u64),

@@ -57,6 +57,7 @@ pub fn announcement(config: &Config, entry: Entry) -> Announcement {
         state: entry.state,
         stamp: entry.stamp,
         is_own: false,
+        release: entry.release,
         node: Node {
             name: entry.host.clone(),
             host: entry.host,

@@ -141,7 +141,7 @@ pub fn end(environment: &dyn Environment, mut heal: impl FnMut() -> Result<(), S
 }
 
 /// Returns true if other replicas can be read meanwhile.
-fn can_wait(environment: &dyn Environment) -> bool {
+pub fn can_wait(environment: &dyn Environment) -> bool {
     let topology = environment.topology();
     let view = |peer: PeerId| topology.node(peer).map(|node| environment.peer(node)).unwrap_or_default();
     let has_c = topology.nodes().skip(1).any(|(id, _)| view(id).is_c);

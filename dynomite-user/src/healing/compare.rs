@@ -13,7 +13,17 @@ pub fn is_compared(key: &[u8]) -> bool {
     !OWN_KEYS.iter().any(|prefix| key.starts_with(prefix))
 }
 
-/// Returns the words of the command whose reply has a digest for each key.
+/// Returns true if equal digests do not prove equal content.
+pub fn is_partial(digest: &[u8]) -> bool {
+    digest.starts_with(b"~")
+}
+
+/// Returns true if the key has a time to live. The digest does not say which.
+pub fn expires(digest: &[u8]) -> bool {
+    digest.starts_with(b"e") || digest.starts_with(b"~e")
+}
+
+/// Returns the words of the command whose reply has a digest for each key, or for the first ones if they are large.
 pub fn command<'a>(keys: &[&'a [u8]], count: &'a str, has_times: bool) -> Vec<&'a [u8]> {
     let times: &[u8] = if has_times { b"1" } else { b"0" };
     let head = [&b"EVAL"[..], SCRIPT.as_bytes(), count.as_bytes()];

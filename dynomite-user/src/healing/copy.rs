@@ -242,11 +242,20 @@ fn read(source: &mut Conversation, keys: &[&Key], has_times: bool) -> io::Result
     let replies = replies.iter().map(|frame| string(frame)).collect::<io::Result<Vec<_>>>()?;
     let per_key = replies.len() / with_fields.len().max(1);
     let entries = with_fields.into_iter().zip(replies.chunks(per_key.max(1))).map(|(key, replies)| {
-        let time_to_live =
-            replies[1].clone().filter(|millis| !millis.starts_with(b"-")).unwrap_or_else(|| b"0".to_vec());
-        Entry { key, dump: replies[0].clone(), time_to_live, times: replies[2..].to_vec() }
+        let time_to_live = time_to_live(replies[1].as_deref());
+        let dump = replies[0].clone().filter(|_| time_to_live.is_some());
+        Entry { key, dump, time_to_live: time_to_live.unwrap_or_default().to_vec(), times: replies[2..].to_vec() }
     });
     Ok(entries.collect())
+}
+
+/// Converts the reply to PTTL for RESTORE, to which 0 means for ever. `None`: the key has expired since its DUMP, or does so now.
+fn time_to_live(reply: Option<&[u8]>) -> Option<&[u8]> {
+    match reply? {
+        b"-1" => Some(b"0"),
+        b"-2" | b"0" => None,
+        millis => Some(millis),
+    }
 }
 
 /// `is_c`: C nodes do not pass on REPLACE and UNLINK.
@@ -278,5 +287,17 @@ pub fn string(frame: &[u8]) -> io::Result<Option<Vec<u8>>> {
         Some(b'$') if frame[1] == b'-' => Ok(None),
         Some(b'$') => Ok(Some(frame[end + 2..frame.len() - 2].to_vec())),
         _ => Ok(Some(frame[1..end].to_vec())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_that_expires_while_it_is_copied_does_not_live_for_ever() {
+        for (reply, expected) in [("-1", Some("0")), ("7", Some("7")), ("0", None), ("-2", None)] {
+            assert_eq!(time_to_live(Some(reply.as_bytes())), expected.map(str::as_bytes), "{reply}");
+        }
     }
 }

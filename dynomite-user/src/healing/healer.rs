@@ -8,18 +8,21 @@ use super::absence;
 use super::functions;
 use super::hints::Missed;
 use super::memcached;
+use super::missed::follow_owners;
 use super::pass::{Pass, RackName, URGENT_PERCENT};
+use super::rebuild::INCOMPLETE;
 use super::restarts::{Restarts, Seen};
 use super::session::Session;
+use super::warming::Warmer;
 use crate::cluster::environment::Environment;
 use crate::cluster::member_calls::hints_question;
 use crate::connection::conversation::Conversation;
+use crate::control::Lack;
 use crate::control::write_pause::Place;
-use crate::control::{Lack, NodeState};
 use crate::moment::Moment;
 use crate::protocol::Protocol;
-use crate::ring::PeerId;
 use crate::ring::topology::Node;
+use crate::ring::{PeerId, Topology};
 use crate::stats::Stat;
 
 /// How often a node looks whether a replica that has missed writes is back.
@@ -32,6 +35,10 @@ const COMPARE_PERIOD: Duration = Duration::from_secs(600);
 const COMPARE_FIRST: Duration = Duration::from_secs(30);
 /// If no other replica is known to be complete for so long, as after a start of all datastores, most of them decide what is right.
 const SOURCES_PATIENCE: Duration = Duration::from_secs(30);
+
+/// How long a node with an empty datastore waits to learn whether the whole cluster is new, and how often it asks.
+const UNSURE_PATIENCE: Duration = Duration::from_secs(3);
+const UNSURE_PAUSE: Duration = Duration::from_millis(50);
 
 /// A comparison of this node's datastore with those of other replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,6 +75,11 @@ impl Tasks {
 #[derive(Default)]
 pub struct Healer {
     restarts: Restarts,
+    warmer: Warmer,
+    /// The time of the hint that the datastore got for `Content::Unknown`, until that is decided.
+    unsure_since: Option<u64>,
+    /// That of the last round.
+    topology: Option<Arc<Topology>>,
     /// The next comparison is due.
     compare_at: Moment,
     /// Since when no other replica is known to be complete, although this one needs one.
@@ -84,13 +96,33 @@ impl Healer {
     /// Does what is to be done now. The error says what has failed: it is tried again in the next round, which should begin after `PERIOD`.
     pub fn round(&mut self, environment: &dyn Environment, tasks: &Tasks) -> Result<(), String> {
         let mut wanted = std::mem::take(&mut *tasks.lock());
-        if environment.topology().is_alone() {
-            environment.control().has(Lack::Writes);
+        let is_due = environment.settings().compare_percent > 0 && self.compare_at <= environment.now();
+        if wanted.repair.is_none() && is_due {
+            wanted.repair = Some(Repair::Periodic);
+        }
+        self.work(environment, tasks, wanted)
+    }
+
+    fn work(&mut self, environment: &dyn Environment, tasks: &Tasks, mut wanted: Wanted) -> Result<(), String> {
+        let (topology, control) = (environment.topology(), environment.control());
+        if let Some(before) =
+            self.topology.replace(topology.clone()).filter(|before| before.epoch() != topology.epoch())
+        {
+            follow_owners(
+                control.hints(),
+                (&before, &topology),
+                &|key| environment.token(key),
+                environment.wall_millis(),
+            );
+        }
+        if control.lacks(Lack::Lost) && !absence::can_wait(environment) {
+            control.has(Lack::Lost);
+        }
+        if topology.is_alone() {
+            control.has(Lack::Writes);
             return Ok(());
         }
-        let settings = environment.settings();
-        let has_redis = settings.protocol == Protocol::Resp;
-        let (own, control) = (Place::of(environment.topology().own()), environment.control());
+        let (own, has_redis) = (Place::of(topology.own()), environment.settings().protocol == Protocol::Resp);
         if has_redis {
             self.watch_datastore(environment, &own);
             if std::mem::take(&mut wanted.is_back)
@@ -98,10 +130,15 @@ impl Healer {
             {
                 tracing::debug!("it is not known whether this node has missed writes: {why}");
             }
-            absence::end(environment, || heal(environment, &Wanted::default(), &mut self.lacks_sources));
+            absence::end(environment, || match self.is_unsure(environment, &own) {
+                true => Session::open(environment)?.heal().map(drop),
+                false => heal(environment, &Wanted::default(), &mut self.lacks_sources),
+            });
+            while control.may_heal() && self.is_unsure(environment, &own) {
+                environment.sleep(UNSURE_PAUSE);
+            }
         }
         if control.hints().take_damaged() {
-            let topology = environment.topology();
             let others = topology.nodes().skip(1).map(|(_, node)| (Arc::new(Place::of(node)), Missed::Everything));
             control.hints().add(others, environment.wall_millis());
         }
@@ -112,20 +149,18 @@ impl Healer {
             }
         }
         if !has_redis {
+            self.warmer.round(environment);
             return Ok(());
         }
         wanted.heals |= behind.iter().any(|(place, _)| *place == own);
-        let is_due = settings.compare_percent > 0 && self.compare_at <= environment.now();
-        if wanted.repair.is_none() && is_due {
-            wanted.repair = Some(Repair::Periodic);
-        }
         if wanted == Wanted::default() || !control.may_heal() {
             return Ok(());
         }
-        let done = heal(environment, &wanted, &mut self.lacks_sources);
+        let mut done = heal(environment, &wanted, &mut self.lacks_sources);
         environment.stats().set(Stat::healing, 0);
-        environment.stats().set(Stat::comparing, 0);
-        if wanted.repair.is_some() {
+        if let Some(repair) = &wanted.repair {
+            done = done.and_then(|()| self.compare(environment, tasks, repair));
+            environment.stats().set(Stat::comparing, 0);
             self.compare_at = environment.now() + COMPARE_PERIOD;
         }
         match done {
@@ -152,26 +187,108 @@ impl Healer {
         }
     }
 
+    /// Compares all keys. Missed writes are healed meanwhile, and the regular comparison gives way to any other.
+    fn compare(&mut self, environment: &dyn Environment, tasks: &Tasks, repair: &Repair) -> Result<(), String> {
+        let pass = match repair {
+            Repair::Periodic => {
+                Pass { percent: environment.settings().compare_percent, is_urgent: false, is_dry: false, from: None }
+            }
+            Repair::All { is_dry, from } => {
+                Pass { percent: URGENT_PERCENT, is_urgent: true, is_dry: *is_dry, from: from.as_ref() }
+            }
+            Repair::Rebuild => return Ok(()),
+        };
+        let mut session = Session::open(environment)?;
+        if session.members.is_empty() {
+            return Ok(());
+        }
+        environment.stats().set(Stat::comparing, 1);
+        let started = environment.now();
+        let mut worked = started;
+        let found = session.compare_all(pass, &mut || {
+            if environment.now().since(worked) >= PERIOD {
+                let heals = std::mem::take(&mut tasks.lock().heals);
+                // A failure is logged and tried again.
+                let _ = self.work(environment, tasks, Wanted { heals, ..Wanted::default() });
+                worked = environment.now();
+            }
+            pass.is_urgent || tasks.lock().repair.is_none()
+        })?;
+        if let Some(found) = found.filter(|found| pass.is_urgent || !found.differing.is_empty()) {
+            tracing::info!(
+                "{} keys were compared with another replica in {:?}: {} differ, for {} of them no replica is known to be right",
+                found.compared,
+                environment.now().since(started),
+                found.differing.len(),
+                found.undecided
+            );
+        }
+        session.heal().map(drop)
+    }
+
+    /// Asks again whether other datastores have keys. Returns true if it is worth waiting for the answer.
+    fn is_unsure(&mut self, environment: &dyn Environment, own: &Place) -> bool {
+        if self.unsure_since.is_some() {
+            self.watch_datastore(environment, own);
+        }
+        self.unsure_since
+            .is_some_and(|since| Duration::from_millis(environment.wall_millis().abs_diff(since)) < UNSURE_PATIENCE)
+    }
+
     /// A datastore that was restarted may lack its last writes, or everything.
     fn watch_datastore(&mut self, environment: &dyn Environment, own: &Place) {
-        let is_suspect = match self.restarts.look(environment) {
-            Ok(Seen::Restarted) => true,
-            Ok(Seen::First) => is_emptier_than_others(environment).unwrap_or(false),
-            Ok(Seen::Same) | Err(_) => false,
+        let (hints, now) = (environment.control().hints(), environment.wall_millis());
+        let content = match (self.restarts.look(environment), self.unsure_since) {
+            (Ok(Seen::Restarted), _) => Content::Incomplete,
+            (Ok(Seen::First), _) => content(environment, true).unwrap_or(Content::Complete),
+            (Ok(Seen::Same), Some(since)) => {
+                match content(environment, false) {
+                    Ok(Content::Complete) => hints.remove_unknown(own, since),
+                    Ok(Content::Unknown) | Err(_) if hints.backlog(own).unknown_at == since => return,
+                    _ => {}
+                }
+                self.unsure_since = None;
+                return;
+            }
+            (Ok(Seen::Same) | Err(_), _) => return,
         };
-        if is_suspect {
+        self.unsure_since = Some(now).filter(|_| content == Content::Unknown && hints.backlog(own).is_empty());
+        if content == Content::Incomplete {
             tracing::warn!("the datastore was restarted, or has no data: it is compared with other replicas");
-            let missed = (Arc::new(own.clone()), Missed::Everything);
-            environment.control().hints().add([missed], environment.wall_millis());
+        }
+        if content != Content::Complete {
+            hints.add([(Arc::new(own.clone()), Missed::Everything)], now);
         }
     }
 }
 
-/// Returns true if the datastore is empty and that of another node is not.
-fn is_emptier_than_others(environment: &dyn Environment) -> Result<bool, String> {
-    let mut session = Session::open(environment)?;
-    let is_empty = |node: &mut Conversation| node.ask(&["DBSIZE"]).is_ok_and(|size| size == "0");
-    Ok(is_empty(&mut session.own) && session.members.iter_mut().any(|member| !is_empty(&mut member.node)))
+/// The content of the datastore at the start of its node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Content {
+    Complete,
+    /// It was empty and that of another node was not, or a copy to it was interrupted.
+    Incomplete,
+    /// It was empty, and other nodes are not read yet, as in a new cluster.
+    Unknown,
+}
+
+/// `is_first`: it is not known yet whether it was empty. Later it has the first writes of clients, as the others have.
+fn content(environment: &dyn Environment, is_first: bool) -> Result<Content, String> {
+    let size = |node: &mut Conversation| node.ask(&["DBSIZE"]).ok()?.parse::<u64>().ok();
+    let mut own = environment.datastore().map_err(|error| error.to_string())?;
+    if own.ask(&["EXISTS", INCOMPLETE]).is_ok_and(|count| count == "1") {
+        return Ok(Content::Incomplete);
+    }
+    if is_first && size(&mut own) != Some(0) {
+        return Ok(Content::Complete);
+    }
+    let others: Vec<_> = Session::open(environment)?.members.iter_mut().map(|member| size(&mut member.node)).collect();
+    let most = if is_first { 0 } else { 2 * size(&mut own).unwrap_or(0) };
+    Ok(match others.iter().flatten().any(|size| *size > most) {
+        true => Content::Incomplete,
+        false if others.contains(&None) || others.is_empty() && !is_first => Content::Unknown,
+        false => Content::Complete,
+    })
 }
 
 fn heal(environment: &dyn Environment, wanted: &Wanted, lacks_sources: &mut Option<Moment>) -> Result<(), String> {
@@ -186,32 +303,6 @@ fn heal(environment: &dyn Environment, wanted: &Wanted, lacks_sources: &mut Opti
         tracing::info!("{keys} keys were copied from other replicas, because this node had missed writes");
     }
     compare_if_unknown(&mut session, wanted.repair == Some(Repair::Rebuild), lacks_sources)?;
-    stats.set(Stat::healing, 0);
-    let (urgent, regular) = (URGENT_PERCENT, environment.settings().compare_percent);
-    let pass = match &wanted.repair {
-        Some(Repair::Periodic) => Some(Pass { percent: regular, is_urgent: false, is_dry: false, from: None }),
-        Some(Repair::All { is_dry, from }) => {
-            Some(Pass { percent: urgent, is_urgent: true, is_dry: *is_dry, from: from.as_ref() })
-        }
-        Some(Repair::Rebuild) | None => None,
-    };
-    if let Some(pass) = pass {
-        stats.set(Stat::comparing, 1);
-        let started = environment.now();
-        let found = session.compare_all(pass)?;
-        stats.set(Stat::compared_at, environment.wall_millis());
-        stats.set(Stat::keys_undecided, found.undecided as u64);
-        if pass.is_urgent || !found.differing.is_empty() {
-            tracing::info!(
-                "{} keys were compared with another replica in {:?}: {} differ, for {} of them no replica is known to be right",
-                found.compared,
-                environment.now().since(started),
-                found.differing.len(),
-                found.undecided
-            );
-        }
-        session.heal()?;
-    }
     match session.postponed.len() {
         0 => Ok(()),
         count => Err(format!("{count} keys are complete only at replicas that cannot be read now")),
@@ -229,6 +320,8 @@ fn compare_if_unknown(
     let own = hints.backlog(&place).unknown_at;
     let others: Vec<u64> = session.ask_for_hints(&place, 0)?.iter().map(|(backlog, _)| backlog.unknown_at).collect();
     if !is_asked && own == 0 && others.iter().all(|at| *at == 0) {
+        *lacks_sources = None;
+        control.has(Lack::Lost);
         return Ok(());
     }
     let is_told = others.iter().any(|at| *at != 0);
@@ -238,19 +331,15 @@ fn compare_if_unknown(
     }
     // Others answer reads meanwhile. A datastore that lost its last writes still has what was deleted since, and a comparison with
     // fewer data must not delete more.
-    let is_restarted = own != 0 && control.state() == NodeState::Normal && session.has_complete_rack()?;
-    if is_restarted {
-        control.lack(Lack::Keys);
+    match own != 0 && session.has_complete_rack()? {
+        true => control.lack(Lack::Lost),
+        false => control.has(Lack::Lost),
     }
     let started = environment.now();
     // A node that is not read until it has the keys should have them soon.
     let percent = if control.lacks_anything() { 100 } else { URGENT_PERCENT };
-    let compared = session
-        .compare_with_complete(Pass { percent, is_urgent: true, is_dry: false, from: None }, is_asked || is_told);
-    if is_restarted {
-        control.has(Lack::Keys);
-    }
-    let compared = compared?;
+    let pass = Pass { percent, is_urgent: true, is_dry: false, from: None };
+    let compared = session.compare_with_complete(pass, is_asked || is_told)?;
     let lacks_for = environment.now().since(*lacks_sources.get_or_insert(started));
     match compared {
         Some(keys) => {
@@ -262,8 +351,7 @@ fn compare_if_unknown(
         }
         None if session.has_all() => {
             tracing::warn!("no replica is known to have all writes: this node compares its keys with all of them");
-            let found = session.compare_all(Pass { percent, is_urgent: true, is_dry: false, from: None })?;
-            environment.stats().set(Stat::keys_undecided, found.undecided as u64);
+            session.compare_all(pass, &mut || true)?;
             session.heal()?;
         }
         // As after a power failure, when not all datastores are back.
@@ -273,7 +361,9 @@ fn compare_if_unknown(
         None => return Err("no replica is known to have all writes, and some are unreachable".to_owned()),
     }
     *lacks_sources = None;
+    let _ = session.own.ask(&["DEL", INCOMPLETE]);
     hints.remove_unknown(&place, own);
+    control.has(Lack::Lost);
     let token = place.token.0.to_string();
     for (member, at) in session.members.iter_mut().zip(others).filter(|(_, at)| *at != 0) {
         let at = at.to_string();
@@ -291,14 +381,14 @@ fn help(environment: &dyn Environment, place: &Place, own: &Place) -> Result<(),
     let Some((id, node)) = holder.and_then(|id| Some((id, topology.node(id)?))) else { return Ok(()) };
     let has_redis = environment.settings().protocol == Protocol::Resp;
     if place == own {
-        return if has_redis { Ok(()) } else { memcached::heal(environment, place) };
+        return if has_redis { Ok(()) } else { memcached::heal(environment, place, true) };
     }
     let peer = environment.peer(node);
+    if peer.is_up && !has_redis && (peer.is_normal || environment.is_resuming(node)) {
+        return memcached::heal(environment, place, peer.is_normal);
+    }
     if !peer.is_up || !peer.is_normal {
         return Ok(());
-    }
-    if !has_redis {
-        return memcached::heal(environment, place);
     }
     if peer.is_c {
         return heal_c_node(environment, id, node, place);

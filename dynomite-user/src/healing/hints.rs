@@ -112,12 +112,26 @@ pub struct Counts {
     pub dropped: u64,
 }
 
+/// Records for the file. `None`: there is no file.
+struct Unsaved(Option<Vec<u8>>);
+
+impl Unsaved {
+    fn write(&mut self, record: &Record<'_>) {
+        if let Some(bytes) = &mut self.0 {
+            hint_log::write(record, bytes);
+        }
+    }
+
+    fn take(&mut self) -> Vec<u8> {
+        self.0.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+}
+
 struct Book {
     limits: Limits,
     replicas: Vec<Replica>,
     counts: Counts,
-    /// Records for the file.
-    unsaved: Vec<u8>,
+    unsaved: Unsaved,
     is_damaged: bool,
 }
 
@@ -134,13 +148,23 @@ impl Default for Hints {
 
 impl Hints {
     pub fn new(limits: Limits) -> Hints {
-        let book =
-            Book { limits, replicas: Vec::new(), counts: Counts::default(), unsaved: Vec::new(), is_damaged: false };
+        let book = Book {
+            limits,
+            replicas: Vec::new(),
+            counts: Counts::default(),
+            unsaved: Unsaved(Some(Vec::new())),
+            is_damaged: false,
+        };
         Hints { book: Mutex::new(book), news: Condvar::new() }
     }
 
     pub fn set_limits(&self, limits: Limits) {
         self.lock().limits = limits;
+    }
+
+    /// Stops collecting records for `unsaved`, because there is no file.
+    pub fn keep_in_memory(&self) {
+        self.lock().unsaved = Unsaved(None);
     }
 
     /// Takes what was saved before this node was stopped. Returns false if the file is damaged, so that some may be missing.
@@ -149,7 +173,7 @@ impl Hints {
         let records = saved.strip_prefix(hint_log::MAGIC);
         let end = hint_log::read(records.unwrap_or_default(), |record| book.apply(record));
         book.counts = Counts::default();
-        book.unsaved.clear();
+        book.unsaved.take();
         book.is_damaged = records.is_none_or(|records| end < records.len());
         !book.is_damaged
     }
@@ -180,7 +204,7 @@ impl Hints {
             if now.saturating_sub(replica.backlog.since) > age_max {
                 counts.dropped += replica.backlog.keys as u64;
                 replica.set_unknown(now);
-                hint_log::write(&Record::Unknown { place: replica.place.clone(), at: now }, unsaved);
+                unsaved.write(&Record::Unknown { place: replica.place.clone(), at: now });
             }
         }
         let behind = replicas.iter().filter(|replica| !replica.backlog.is_empty());
@@ -215,7 +239,7 @@ impl Hints {
         for key in keys {
             if replica.remove(key) {
                 counts.healed += 1;
-                hint_log::write(&Record::Healed { place: place.clone(), key }, unsaved);
+                unsaved.write(&Record::Healed { place: place.clone(), key });
             }
         }
         self.news.notify_one();
@@ -229,7 +253,7 @@ impl Hints {
             return;
         }
         replica.backlog.unknown_at = 0;
-        hint_log::write(&Record::Known { place: place.clone() }, &mut book.unsaved);
+        book.unsaved.write(&Record::Known { place: place.clone() });
         self.news.notify_one();
     }
 
@@ -242,7 +266,7 @@ impl Hints {
         };
         book.counts.healed += backlog.keys as u64;
         book.forget(place);
-        hint_log::write(&Record::AllHealed { place: place.clone() }, &mut book.unsaved);
+        book.unsaved.write(&Record::AllHealed { place: place.clone() });
         self.news.notify_one();
     }
 
@@ -252,9 +276,11 @@ impl Hints {
 
     /// Waits until there are records to save, for at most `patience`, and returns them.
     pub fn unsaved(&self, patience: Duration) -> Vec<u8> {
-        let waited = self.news.wait_timeout_while(self.lock(), patience, |book| book.unsaved.is_empty());
+        let waited = self
+            .news
+            .wait_timeout_while(self.lock(), patience, |book| book.unsaved.0.as_ref().is_none_or(Vec::is_empty));
         let (mut book, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        std::mem::take(&mut book.unsaved)
+        book.unsaved.take()
     }
 
     /// Returns everything in the form in which it is saved. What was unsaved is part of it.
@@ -313,7 +339,7 @@ impl Book {
                 hint_log::write(&Record::Missed { place: place.clone(), key, at }, &mut out);
             }
         }
-        self.unsaved = Vec::new();
+        self.unsaved.take();
         out
     }
 
@@ -349,7 +375,7 @@ impl Book {
                 }
             }
             self.counts.recorded += 1;
-            hint_log::write(&Record::Missed { place: place.clone(), key: &key, at: now }, &mut self.unsaved);
+            self.unsaved.write(&Record::Missed { place: place.clone(), key: &key, at: now });
             self.of(place).backlog.bytes += needed;
         }
         let replica = self.of(place);
@@ -367,7 +393,7 @@ impl Book {
         let dropped = replica.backlog.keys as u64;
         replica.set_unknown(now);
         self.counts.dropped += dropped;
-        hint_log::write(&Record::Unknown { place: place.clone(), at: now }, &mut self.unsaved);
+        self.unsaved.write(&Record::Unknown { place: place.clone(), at: now });
     }
 
     fn forget(&mut self, place: &Place) {
@@ -459,5 +485,13 @@ mod tests {
             assert!(!loaded.load(&[hint_log::MAGIC, &saved[..saved.len() - 1]].concat()) && loaded.take_damaged());
             assert!(!loaded.load(b"") && loaded.take_damaged() && !loaded.take_damaged());
         }
+    }
+
+    #[test]
+    fn without_a_file_no_records_pile_up() {
+        let (hints, place) = (Hints::default(), Arc::new(Place::default()));
+        hints.keep_in_memory();
+        hints.add([(place.clone(), Missed::Key { key: [1].into(), is_certain: true })], 1);
+        assert_eq!((hints.backlog(&place).keys, hints.unsaved(Duration::ZERO).len()), (1, 0));
     }
 }

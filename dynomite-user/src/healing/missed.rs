@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use super::hints::Missed;
+use dynomite_common::token::Token;
+
+use super::hints::{Hints, Missed};
 use super::written::{Written, written};
 use crate::control::write_pause::Place;
 use crate::protocol::Protocol;
@@ -55,5 +57,50 @@ impl MissedWrites {
             Some(place)
         };
         self.0.drain(..).filter_map(|(peer, missed)| Some((place_of(peer)?, missed))).collect()
+    }
+}
+
+/// Gives the hints of nodes that have left, or have other tokens, to the nodes that own these keys in the same rack now.
+pub fn follow_owners(hints: &Hints, (before, after): (&Topology, &Topology), token: &dyn Fn(&[u8]) -> Token, now: u64) {
+    for (place, backlog) in hints.places(now) {
+        let is_in = |topology: &Topology| topology.nodes().any(|(_, node)| Place::of(node) == place);
+        // After a start the file may have hints for members that are not known yet.
+        if !is_in(before) || is_in(after) {
+            continue;
+        }
+        let in_rack = |peer: PeerId| {
+            let node = after.node(peer).filter(|node| node.datacenter == place.datacenter && node.rack == place.rack);
+            node.map(|node| Arc::new(Place::of(node)))
+        };
+        let unknown = after.nodes().filter(|_| backlog.unknown_at != 0).filter_map(|(peer, _)| in_rack(peer));
+        let keys = hints.some(&place, usize::MAX).into_iter().filter_map(|key| {
+            let owner = after.owners(token(&key)).find_map(|(_, _, owner)| in_rack(owner))?;
+            Some((owner, Missed::Key { key, is_certain: true }))
+        });
+        let moved: Vec<_> = unknown.map(|owner| (owner, Missed::Everything)).chain(keys).collect();
+        hints.add(moved, now);
+        hints.remove_all(&place);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ring::topology::sketch;
+
+    #[test]
+    fn hints_follow_their_keys_to_other_owners() {
+        for (before, after, expected) in [
+            ("a/r:1 a/s:5", "a/r:1 a/s:5 a/t:1", &[5][..]),
+            ("a/r:1 a/s:5", "a/r:1 a/s:7 a/s:9", &[7]),
+            ("a/r:1 a/s:5", "a/r:1", &[]),
+            ("a/r:1", "a/r:1 a/s:9", &[5]),
+        ] {
+            let (hints, place) = (Hints::default(), Place::of(sketch("a/s:5").own()));
+            hints.add([(Arc::new(place), Missed::Key { key: [1].into(), is_certain: true })], 1);
+            follow_owners(&hints, (&sketch(before), &sketch(after)), &|_| Token(3), 1);
+            let tokens: Vec<u32> = hints.places(1).iter().map(|(place, _)| place.token.0).collect();
+            assert_eq!(tokens, expected, "{before} -> {after}");
+        }
     }
 }

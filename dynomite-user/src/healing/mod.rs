@@ -36,9 +36,9 @@
 //!
 //! If every replica of a key has missed writes, or did not answer in time, the state that most of them have is taken. If there is none, it is that
 //! of the replica whose last missed write is the oldest, since it has got all later ones.
-
 //!
-//! In reading order: `healer` has a node's tasks, `session` copies keys, with `copy` for each batch, and `pass` compares them. C nodes and
+//! In reading order: `healer` has a node's tasks, `session` copies keys, with `copy` for each batch, `pass` compares them, and `rebuild`
+//! copies all that differ. `warming` fills a memcached. C nodes and
 //! memcached cannot copy keys themselves: the node that has the hints does it for them. A C node does not pause writes either, so one that
 //! arrives through it in the same moment may be executed twice or not at all there.
 
@@ -53,8 +53,10 @@ pub mod hints;
 mod memcached;
 pub mod missed;
 pub mod pass;
+mod rebuild;
 mod restarts;
 mod session;
 #[cfg(test)]
 mod simulation;
+pub mod warming;
 pub mod written;

@@ -16,17 +16,18 @@ use crate::cluster::fill::value_of;
 use crate::cluster::member_calls::node_of;
 use crate::connection::conversation::Conversation;
 use crate::control::write_pause::Place;
+use crate::moment::Moment;
 use crate::ring::topology::{Node, Rack};
 use crate::ring::{PeerId, Topology};
 use crate::stats::Stat;
 
 /// Keys that are compared at once.
-const STEP: &str = "500";
+pub(super) const STEP: &str = "500";
 /// A difference counts if it is still there after writes under way have arrived: so often and so long it is looked at again.
 const LOOKS: usize = 3;
 const BETWEEN_LOOKS: Duration = Duration::from_millis(30);
-/// Scripts of clients count, too.
-const REST_MAX: Duration = Duration::from_secs(5);
+/// Other tasks are looked for so often during a rest.
+const REST_STEP: Duration = Duration::from_millis(200);
 /// Keys that are named in the log because no replica is known to be right.
 const NAMED_MAX: usize = 10;
 
@@ -70,6 +71,9 @@ pub struct Pass<'a> {
     pub from: Option<&'a RackName>,
 }
 
+/// Does the tasks that cannot wait for the end of a pass, which may take hours. Returns false if the pass is to end.
+pub type Meanwhile<'a> = &'a mut dyn FnMut() -> bool;
+
 /// The result of a pass.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Found {
@@ -80,20 +84,26 @@ pub struct Found {
 
 impl Session<'_> {
     /// Compares the keys of this node with other replicas: its own keys, and if an operator asks for it those of another rack as well, in case
-    /// this node lacks some.
-    pub fn compare_all(&mut self, pass: Pass<'_>) -> Result<Found, String> {
+    /// this node lacks some. `None`: it was ended before that.
+    pub fn compare_all(&mut self, pass: Pass<'_>, meanwhile: Meanwhile<'_>) -> Result<Option<Found>, String> {
         let (mut found, topology) = (Found::default(), self.environment.topology());
         let right = pass.from.map(|rack| self.nodes_of(rack, &topology)).transpose()?;
-        self.compare_scanned(PeerId::SELF, pass, &mut found)?;
+        let mut is_complete = self.compare_scanned(PeerId::SELF, pass, &mut found, meanwhile)?;
         if pass.is_urgent {
             // Keys that the right rack lacks may be in any other.
             let others = if right.is_some() { self.readable(&topology) } else { self.readable_rack(&topology) };
             for peer in others {
-                self.compare_scanned(peer, pass, &mut found)?;
+                is_complete = is_complete && self.compare_scanned(peer, pass, &mut found, meanwhile)?;
             }
         }
         self.environment.stats().add(Stat::keys_differing, found.differing.len() as u64);
-        Ok(found)
+        if is_complete {
+            let stats = self.environment.stats();
+            stats.set(Stat::keys_divergent, found.differing.len() as u64);
+            stats.set(Stat::keys_undecided, found.undecided as u64);
+            stats.set(Stat::compared_at, self.environment.wall_millis());
+        }
+        Ok(is_complete.then_some(found))
     }
 
     /// Returns the nodes of a rack that have keys of this node. The error says why the rack cannot replace what others have.
@@ -117,20 +127,26 @@ impl Session<'_> {
     }
 
     /// Compares every key that is found at `from` with the next replica in the order of their places. As all nodes do that with their own keys, every
-    /// pair that differs is found. If one rack is known to be right, all others are compared with that.
-    fn compare_scanned(&mut self, from: PeerId, pass: Pass<'_>, found: &mut Found) -> Result<(), String> {
+    /// pair that differs is found. If one rack is known to be right, all others are compared with that. Returns false if it was ended.
+    fn compare_scanned(
+        &mut self,
+        from: PeerId,
+        pass: Pass<'_>,
+        found: &mut Found,
+        meanwhile: Meanwhile<'_>,
+    ) -> Result<bool, String> {
         let mut cursor = b"0".to_vec();
         while self.may_go_on() {
-            let before = self.busy();
+            let step = self.begin_step();
             let (next, keys) = self.node(from)?.scan(&cursor, STEP).map_err(|error| named(from, &error))?;
             let topology = self.environment.topology();
             let right = pass.from.map(|rack| rack.nodes(&topology));
             let mut by_pair: BTreeMap<(PeerId, PeerId), Vec<Key>> = BTreeMap::new();
-            let mut compared = 0;
+            let (mut compared, readable) = (0, self.readable(&topology));
             for key in keys.into_iter().filter(|key| is_compared(key)) {
                 let replicas = in_order(&topology, self.environment.token(&key));
                 let Some(own) = replicas.iter().position(|peer| *peer == PeerId::SELF) else { continue };
-                let is_there = |peer: &PeerId| *peer == PeerId::SELF || self.reaches(*peer);
+                let is_there = |peer: &PeerId| *peer == PeerId::SELF || readable.contains(peer);
                 let others = replicas[own + 1..].iter().chain(&replicas[..own]).copied().filter(is_there);
                 let key = key.into_boxed_slice();
                 compared += 1;
@@ -150,75 +166,23 @@ impl Session<'_> {
             self.environment.stats().add(Stat::keys_compared, compared as u64);
             let mut differing = BTreeSet::new();
             for (pair, keys) in by_pair {
-                differing.extend(self.differing(pair, keys, LOOKS)?);
+                differing.extend(self.differing(pair, keys)?);
             }
             self.judge(&differing, &topology, pass, found)?;
-            if !pass.is_dry && self.environment.control().hints().backlog(&self.place).keys > 0 {
-                self.heal()?;
-            }
             if next == b"0" {
-                break;
+                return Ok(true);
             }
             cursor = next;
-            self.rest(before, pass);
-        }
-        Ok(())
-    }
-
-    /// Gives this node's datastore what replicas have that have missed nothing. `deletes`: also removes keys that these have not. Returns
-    /// `None` if there is no such replica now.
-    pub fn compare_with_complete(&mut self, pass: Pass<'_>, deletes: bool) -> Result<Option<usize>, String> {
-        let topology = self.environment.topology();
-        let Some(sources) = self.complete_rack(&topology)? else { return Ok(None) };
-        let mut copied = 0;
-        for source in &sources {
-            copied += self.compare_keys_of(*source, &sources, &topology, pass)?;
-        }
-        // Keys that only this node has.
-        if deletes {
-            copied += self.compare_keys_of(PeerId::SELF, &sources, &topology, pass)?;
-        }
-        Ok(Some(copied).filter(|_| self.may_go_on() && self.postponed.is_empty()))
-    }
-
-    /// Reads the names of keys at `from`, and copies those that differ between this node and the sources.
-    fn compare_keys_of(
-        &mut self,
-        from: PeerId,
-        sources: &BTreeSet<PeerId>,
-        topology: &Topology,
-        pass: Pass<'_>,
-    ) -> Result<usize, String> {
-        let (mut cursor, mut copied) = (b"0".to_vec(), 0);
-        while self.may_go_on() {
-            let before = self.busy();
-            let (next, keys) = self.node(from)?.scan(&cursor, STEP).map_err(|error| named(from, &error))?;
-            let mut by_source: BTreeMap<PeerId, Vec<Key>> = BTreeMap::new();
-            for key in keys.into_iter().filter(|key| is_compared(key)) {
-                let replicas = in_order(topology, self.environment.token(&key));
-                let source = replicas.iter().find(|peer| sources.contains(peer));
-                if let (true, Some(source)) = (replicas.contains(&PeerId::SELF), source) {
-                    by_source.entry(*source).or_default().push(key.into_boxed_slice());
-                }
-            }
-            for (source, keys) in by_source {
-                self.environment.stats().add(Stat::keys_compared, keys.len() as u64);
-                let differing = self.differing((PeerId::SELF, source), keys, 1)?;
-                self.environment.stats().add(Stat::keys_differing, differing.len() as u64);
-                copied += self.copy(&differing)?;
-            }
-            if next == b"0" {
+            if !self.rest(step, pass, meanwhile) {
                 break;
             }
-            cursor = next;
-            self.rest(before, pass);
         }
-        Ok(copied)
+        Ok(false)
     }
 
     /// Returns the keys of which two replicas have different content, also after some time.
-    fn differing(&mut self, pair: (PeerId, PeerId), mut keys: Vec<Key>, looks: usize) -> Result<Vec<Key>, String> {
-        for look in 0..looks {
+    fn differing(&mut self, pair: (PeerId, PeerId), mut keys: Vec<Key>) -> Result<Vec<Key>, String> {
+        for look in 0..LOOKS {
             if keys.is_empty() {
                 break;
             }
@@ -281,13 +245,13 @@ impl Session<'_> {
         Ok(())
     }
 
-    fn digests(&mut self, peer: PeerId, keys: &[Key]) -> Result<Vec<Vec<u8>>, String> {
+    pub(super) fn digests(&mut self, peer: PeerId, keys: &[Key]) -> Result<Vec<Vec<u8>>, String> {
         let has_times = self.environment.settings().has_times;
         let keys: Vec<&[u8]> = keys.iter().map(|key| &**key).collect();
         digests(self.node(peer)?, &keys, has_times).map_err(|error| named(peer, &error))
     }
 
-    fn node(&mut self, peer: PeerId) -> Result<&mut Conversation, String> {
+    pub(super) fn node(&mut self, peer: PeerId) -> Result<&mut Conversation, String> {
         if peer == PeerId::SELF { Ok(&mut self.own) } else { node_of(&mut self.members, peer) }
     }
 
@@ -301,15 +265,36 @@ impl Session<'_> {
         Duration::from_micros(usec("cmdstat_eval") + usec("cmdstat_scan"))
     }
 
-    /// Leaves the datastore the rest of its time. Those of other replicas have as much to do.
-    fn rest(&mut self, before: Duration, pass: Pass<'_>) {
-        let used = self.busy().saturating_sub(before);
+    /// Begins a step, after which the datastore may `rest`.
+    pub(super) fn begin_step(&mut self) -> (Duration, Moment) {
+        (self.busy(), self.environment.now())
+    }
+
+    /// Leaves the datastore the rest of its time. Returns false if the pass is to end.
+    pub(super) fn rest(
+        &mut self,
+        (before, began): (Duration, Moment),
+        pass: Pass<'_>,
+        meanwhile: Meanwhile<'_>,
+    ) -> bool {
+        // Scripts of clients count, too.
+        let used = self.busy().saturating_sub(before).min(self.environment.now().since(began));
         self.environment.stats().add(Stat::compare_micros, used.as_micros() as u64);
-        self.environment.sleep((used * (100 / pass.percent.clamp(1, 100) - 1)).min(REST_MAX));
+        // All nodes make the regular comparison, so each datastore takes part in two of them.
+        let whole = if pass.is_urgent { 100 } else { 200 };
+        let mut left = used * (whole / pass.percent.clamp(1, 100) - 1);
+        while meanwhile() && self.may_go_on() {
+            if left.is_zero() {
+                return true;
+            }
+            self.environment.sleep(left.min(REST_STEP));
+            left = left.saturating_sub(REST_STEP);
+        }
+        false
     }
 
     /// Returns the nodes of another rack that have this node's keys, if no member has hints for any of them.
-    fn complete_rack(&mut self, topology: &Topology) -> Result<Option<BTreeSet<PeerId>>, String> {
+    pub(super) fn complete_rack(&mut self, topology: &Topology) -> Result<Option<BTreeSet<PeerId>>, String> {
         for nodes in other_racks(topology) {
             let mut is_complete = !nodes.is_empty();
             for peer in &nodes {
@@ -324,13 +309,15 @@ impl Session<'_> {
 
     /// Returns the nodes of the nearest other rack that have this node's keys and can be read.
     fn readable_rack(&self, topology: &Topology) -> BTreeSet<PeerId> {
-        let is_readable = |nodes: &BTreeSet<PeerId>| !nodes.is_empty() && nodes.iter().all(|peer| self.reaches(*peer));
+        let readable = self.readable(topology);
+        let is_readable = |nodes: &BTreeSet<PeerId>| !nodes.is_empty() && nodes.is_subset(&readable);
         other_racks(topology).into_iter().find(is_readable).unwrap_or_default()
     }
 
     /// Returns all other nodes that have keys of this node and can be read.
     fn readable(&self, topology: &Topology) -> BTreeSet<PeerId> {
-        other_racks(topology).into_iter().flatten().filter(|peer| self.reaches(*peer)).collect()
+        let is_normal = |peer: PeerId| topology.node(peer).is_some_and(|node| self.environment.peer(node).is_normal);
+        other_racks(topology).into_iter().flatten().filter(|peer| self.reaches(*peer) && is_normal(*peer)).collect()
     }
 
     pub fn has_complete_rack(&mut self) -> Result<bool, String> {
@@ -367,11 +354,17 @@ impl Session<'_> {
 
 /// Returns a digest of each key. `node`: its datastore, directly or through its node.
 pub fn digests(node: &mut Conversation, keys: &[&[u8]], has_times: bool) -> io::Result<Vec<Vec<u8>>> {
-    let digests = node.ask_list(&command(keys, &keys.len().to_string(), has_times))?;
-    match digests.len() == keys.len() {
-        true => Ok(digests),
-        false => Err(io::Error::other("the script that compares keys does not run")),
+    let (mut all, mut count) = (Vec::new(), keys.len());
+    while all.len() < keys.len() {
+        let some = &keys[all.len()..keys.len().min(all.len() + count)];
+        let digests = node.ask_list(&command(some, &some.len().to_string(), has_times))?;
+        if digests.is_empty() || digests.len() > some.len() {
+            return Err(io::Error::other("the script that compares keys does not run"));
+        }
+        count = digests.len() * 2;
+        all.extend(digests);
     }
+    Ok(all)
 }
 
 /// Returns an error with where it comes from.
@@ -389,7 +382,7 @@ pub fn in_order(topology: &Topology, token: Token) -> Vec<PeerId> {
 }
 
 /// Returns the nodes that have keys of this node, for each other rack from the nearest on.
-fn other_racks(topology: &Topology) -> Vec<BTreeSet<PeerId>> {
+pub fn other_racks(topology: &Topology) -> Vec<BTreeSet<PeerId>> {
     let racks = || topology.datacenters().iter().flat_map(|datacenter| datacenter.racks_from_nearest());
     let is_own = |rack: &&Rack| rack.nodes.contains(&PeerId::SELF);
     let Some(own) = racks().find(is_own) else { return Vec::new() };

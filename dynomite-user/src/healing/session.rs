@@ -71,6 +71,17 @@ impl<'a> Session<'a> {
         }
     }
 
+    pub fn reconnect(&mut self) -> Result<(), String> {
+        (self.members, self.own) = connect(self.environment)?;
+        Ok(())
+    }
+
+    fn lacks_a_member(&self) -> bool {
+        let topology = self.environment.topology();
+        let missing = topology.nodes().skip(1).filter(|(peer, _)| !self.reaches(*peer));
+        missing.map(|(_, node)| self.environment.peer(node)).any(|peer| peer.has_links && !peer.is_c)
+    }
+
     /// Returns true if this node can be asked.
     pub fn reaches(&self, peer: PeerId) -> bool {
         self.members.iter().any(|member| member.peer == peer)
@@ -90,6 +101,10 @@ impl<'a> Session<'a> {
     pub fn copy(&mut self, mut keys: &[Key]) -> Result<usize, String> {
         let mut copied = 0;
         while !keys.is_empty() && self.may_go_on() {
+            // A member that has come back writes to the replica again, so it must pause as well.
+            if self.lacks_a_member() {
+                self.reconnect()?;
+            }
             let (some, rest) = keys.split_at(self.size.min(keys.len()));
             let started = self.environment.now();
             let target = match &mut self.c_node {
@@ -118,7 +133,7 @@ impl<'a> Session<'a> {
                     tracing::debug!("{} keys were not copied at once: {why}", some.len());
                     self.size = some.len() / 4;
                     // Replies may still be on their way on the old connections.
-                    (self.members, self.own) = connect(self.environment)?;
+                    self.reconnect()?;
                 }
                 Err(Failure::Failed(why)) => return Err(why),
             }

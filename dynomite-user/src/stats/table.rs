@@ -205,6 +205,7 @@ stats! {
         fill_keys_per_second, Gauge, "keys per second that the datastore receives while it is being filled";
         fill_seconds_left, Gauge, "estimated seconds until the datastore is filled; 0: unknown";
         fill_bytes_received, Gauge, "bytes of the copy that the datastore has received";
+        keys_warmed, Counter, "items that clients have read and this node has copied to a memcached that joins";
         foreign_keys_deleted, Counter, "keys deleted from the datastore because another node of the rack owns them";
         healing, Gauge, "1 while keys of which this node has missed writes are copied from other replicas";
         keys_healed, Counter, "keys copied from another replica because this node had missed writes of them";
@@ -214,6 +215,7 @@ stats! {
         compare_micros, Counter, "time of the datastores that comparing has taken, in microseconds";
         keys_compared, Counter, "keys compared with those of another replica";
         keys_differing, Counter, "of these, keys in which the replicas differed";
+        keys_divergent, Gauge, "keys of this node's range that differed at the last comparison";
         keys_undecided, Gauge, "keys of the last comparison that differ, and no replica is known to be right";
         hint_file_failures, Counter, "times hints could not be saved: they are in memory until that works again";
         writes_parked, Gauge, "writes held back until the node's state allows them";

@@ -60,16 +60,18 @@ fn nodes_with_one_seed_each_find_each_other_and_follow_a_replaced_one() {
     assert!(nodes.iter().all(|node| !node.get("/cluster_describe").contains(&gone)));
     until("it is written to", || client.ask("SET k w") == Value::ok() && nodes[4].client().ask("GET k").text() == "w");
 
-    // Another one with its token is refused by all, with both names.
+    // Another one with its token is refused, with both names, and stops.
     let rival = Place { host: Host::fresh(), ..places[4].clone() };
-    let rival_node = Node::start(node(&rival, &places[0], 1000));
+    let mut rival_node = Node::start_unchecked(node(&rival, &places[0], 1000));
     let names = [rival.host.0.to_string(), places[4].host.0.to_string()];
     let is_reported = |node: &Node| {
         node.log()
             .lines()
             .any(|line| line.contains("is not taken as a member") && names.iter().all(|name| line.contains(name)))
     };
-    until("both names are in the log", || is_reported(&nodes[0]) && is_reported(&rival_node));
+    until("both names are in the log", || is_reported(&rival_node));
+    assert_eq!(rival_node.ended(), Some(1));
+    assert!(nodes[0].get("/v1/ring").matches(env!("CARGO_PKG_VERSION")).count() >= 6);
     assert!(nodes.iter().all(|node| seen(node) == (6, 5)));
 }
 
@@ -186,9 +188,15 @@ fn gossip_is_exchanged_with_c_nodes() {
     say(4, now + 1);
     until("it has joined", || seen(&ours) == (3, 2));
 
+    // One that starts may send a head alone, and waits for gossip then.
+    let starting = FakePeer::start(Host::fresh(), answer);
+    let mut link = Client::connect_from(starting.host.0, ours.peer_address());
+    link.send(b"   $2014$ 0 7 0 1 1 *1 a *33\r\n");
+    until("it is told of this node", || !starting.gossip().is_empty());
+
     // An operator's state wins over any gossip.
     ours.get("/state/standby");
     say(4, now + 2);
-    until("it was heard", || ours.stat("gossip_received") >= 3);
+    until("it was heard", || ours.stat("gossip_received") >= 4);
     assert_eq!(ours.get("/state/get_state"), "State: STANDBY\n");
 }

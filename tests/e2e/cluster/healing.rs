@@ -213,10 +213,16 @@ fn a_node_that_was_away_too_long_is_compared() {
     for number in 0..500 {
         assert_eq!(client.ask(&format!("SET k{number} {number}")), Value::ok());
     }
+    client.ask(&(0..6000).fold("HSET huge".to_owned(), |line, field| line + &format!(" {field} old")));
+    client.ask("SET t 1 EX 1000");
+    until("both have all", || cluster.datastores()[1].ask("EXISTS t") == Value::Integer(1));
     cluster.members[1].node.kill();
     until("the link is lost", || {
         client.ask("SET first 1") == Value::ok() && cluster.members[0].node.stat("writes_missed") > 0
     });
+    // Digests show neither of these.
+    client.ask("HSET huge 7 new");
+    client.ask("EXPIRE t 9000");
     for number in 0..500 {
         assert!(
             !client
@@ -228,6 +234,24 @@ fn a_node_that_was_away_too_long_is_compared() {
     let mut datastores = cluster.datastores();
     until("both have the same", || content(&mut datastores[1]) == content(&mut datastores[0]));
     until("there are no hints any more", || cluster.members[0].node.get("/v1/hints").contains("[]"));
+    assert!(datastores[1].ask("TTL t").integer() > Some(1000));
+}
+
+/// A comparison may take hours.
+#[test]
+fn missed_writes_are_healed_during_a_comparison() {
+    let Some(cluster) = Cluster::start(Shape::redis(1, 2, 1)) else { return };
+    let (mut datastores, [first, second]) = (cluster.datastores(), [0, 1].map(|at| &cluster.members[at].node));
+    until("both are known to be complete", || [first, second].iter().all(|node| node.get("/v1/hints").contains("[]")));
+    // Keys that differ are looked at several times, with pauses.
+    datastores[1].call(["EVAL", "for n = 1, 200000 do redis.call('SET', n, 1) end", "0"]);
+    second.post("/v1/repair?mode=dry_run");
+    until("it compares", || second.stat("comparing") == 1);
+    first.post("/v1/peers?action=down&peer=all");
+    until("a write is missed", || !first.client().ask("INCR n").is_error() && first.stat("writes_missed") > 0);
+    first.post("/v1/peers?action=up&peer=all");
+    until("it is healed", || datastores[1].ask("GET n") == datastores[0].ask("GET n"));
+    assert_eq!(second.stat("comparing"), 1);
 }
 
 #[test]
@@ -308,4 +332,13 @@ fn a_repair_is_a_job() {
     until("it has ended", || state(2)["state"] == "done");
     let done = state(2);
     assert!(done["percent"] == 100 && done["keys_compared"].as_u64() >= Some(10_000), "{done}");
+}
+
+#[test]
+fn no_datastore_of_a_new_cluster_is_taken_for_one_that_has_lost_its_data() {
+    let Some(cluster) = Cluster::start(Shape::redis(1, 3, 1)) else { return };
+    for member in &cluster.members {
+        until("it has no hints", || member.node.get("/v1/hints").contains("[]"));
+        assert!(!member.node.log().contains("has no data"), "{}", member.node.log());
+    }
 }

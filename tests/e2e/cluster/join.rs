@@ -397,3 +397,73 @@ fn only_redis_behind_a_node_that_gossips_can_be_filled() {
     assert!(node.get("/join").starts_with("refused: only a Redis datastore"));
     assert!(is_normal(&node));
 }
+
+/// Starts a node with an empty datastore, whose only seed is the first member.
+fn newcomer(cluster: &Cluster, place: Place, line: &str) -> Option<Member> {
+    let (datastore, place) = (Datastore::redis()?, Place { host: Host::fresh(), ..place });
+    let shape = cluster.shape.clone().line("fill_empty_datastore: true").line(line);
+    let known = [place.clone(), cluster.members[0].place.clone()];
+    let node = Node::start_unchecked(settings(&shape, &place, &known, Some(&datastore)));
+    Some(Member { place, node, datastore: Some(datastore) })
+}
+
+fn set_keys(cluster: &Cluster, count: usize) {
+    let line = (0..count).fold("MSET".to_owned(), |line, key| line + &format!(" old:{key} {key}"));
+    assert_eq!(cluster.client(0).ask(&line), Value::ok());
+}
+
+#[test]
+fn a_range_that_no_single_node_has_is_copied_by_keys_also_after_a_kill() {
+    let Some(cluster) = Cluster::start(Shape::redis(1, 1, 2).line("enable_gossip: true")) else { return };
+    set_keys(&cluster, 2000);
+    let place = Place { rack: 1, ..cluster.members[0].place.clone() };
+    let Some(mut new) = newcomer(&cluster, place, "heal_keys_per_second: 1000") else { return };
+    let patience = Duration::from_secs(30);
+    assert!(holds_within(patience, || new.node.try_stat("keys_healed") > Some(0)), "{}", new.node.log());
+    new.node.kill();
+    new.node.launch();
+    let mut datastore = new.datastore.as_ref().expect("it has one").client();
+    let has_all = || datastore.ask("DBSIZE") == Value::Integer(2000) && new.node.serves() && is_normal(&new.node);
+    assert!(holds_within(patience, has_all), "{}", new.node.log());
+}
+
+#[test]
+fn a_node_replaces_a_dead_neighbour_and_a_dead_node_is_removed() {
+    let Some(mut cluster) = Cluster::start(Shape::redis(1, 2, 2).line("enable_gossip: true")) else { return };
+    set_keys(&cluster, 200);
+    for (asked, dead, command) in [(0, 1, "replace"), (2, 3, "remove")] {
+        let host = cluster.members[dead].place.host.0;
+        let path = format!("/v1/{command}?node={host}");
+        assert!(cluster.members[asked].node.post(&path).contains("works: stop it first"));
+        cluster.members[dead].node.kill();
+        let Member { node, datastore, .. } = &cluster.members[asked];
+        until("it is accepted", || node.post(&path).contains("true"));
+        let mut datastore = datastore.as_ref().expect("it has one").client();
+        until("it has all keys", || datastore.ask("DBSIZE") == Value::Integer(200) && is_normal(node));
+        let other = &cluster.members[2 - asked].node;
+        until("the other rack knows it", || !other.get("/v1/ring").contains(&format!("{host}:")));
+    }
+}
+
+#[test]
+fn memcached_is_warmed_by_reads() {
+    let Some(cluster) = Cluster::start(Shape::memcached(1, 2, 1).line("enable_gossip: true")) else { return };
+    let (mut datastores, joining) = (cluster.datastores(), &cluster.members[1].node);
+    for key in ["k0", "k1", "unread"] {
+        assert_eq!(datastores[0].memcache(&format!("set {key} 7 900 1\r\n5")), "STORED\r\n");
+    }
+    assert_eq!(joining.get("/join"), "OK\r\n");
+    until("it is not read", || !is_normal(joining));
+    for member in [0, 1] {
+        let (line, item) = (format!("get k{member}"), format!("VALUE k{member} 7 1\r\n5\r\nEND\r\n"));
+        let mut client = cluster.client(member);
+        until("it has the item", || {
+            assert_eq!(client.memcache(&line), item);
+            datastores[1].memcache(&line) == item
+        });
+    }
+    assert_ne!(datastores[1].memcache("mg k0 t"), "HD t-1\r\n");
+    assert_eq!(datastores[1].memcache("get unread"), "END\r\n");
+    joining.get("/state/normal");
+    until("it has ended", || joining.stat("fills") == 1);
+}

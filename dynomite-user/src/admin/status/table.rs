@@ -45,6 +45,63 @@ pub struct Figures {
     pub by_kernel: Option<u64>,
     /// Peers that have missed writes, as far as this node knows, and for how many seconds they have been behind.
     pub behind: BTreeMap<String, u64>,
+    pub healing: Healing,
+}
+
+/// A node's hints for others, and its last comparison.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Healing {
+    pub hints: u64,
+    pub hint_bytes: u64,
+    pub dropped: u64,
+    pub keys_healed: u64,
+    /// Its age in seconds, the keys that differed, and those of them that were left. `None`: there was none yet.
+    pub comparison: Option<(u64, u64, u64)>,
+}
+
+impl Healing {
+    fn of(info: &Value) -> Healing {
+        let of_node = |name: &str| info["node"][name].as_u64().unwrap_or(0);
+        let sum = |prefix: &str| {
+            let hints = info["hints"].as_object().into_iter().flatten();
+            hints.filter(|(name, _)| name.starts_with(prefix)).filter_map(|(_, count)| count.as_u64()).sum()
+        };
+        let age = info["timestamp"].as_u64().unwrap_or(0).saturating_sub(of_node("compared_at") / 1000);
+        Healing {
+            hints: sum("pending_"),
+            hint_bytes: sum("bytes_"),
+            dropped: sum("dropped"),
+            keys_healed: of_node("keys_healed"),
+            comparison: (of_node("compared_at") > 0)
+                .then(|| (age, of_node("keys_divergent"), of_node("keys_undecided"))),
+        }
+    }
+
+    fn text(&self) -> String {
+        let Healing { hints, hint_bytes, dropped, keys_healed, comparison } = self;
+        let comparison = comparison.map_or_else(
+            || "not compared yet".to_owned(),
+            |(age, differing, undecided)| {
+                format!("compared {} ago: {differing} differed, {undecided} undecided", duration(age))
+            },
+        );
+        format!(
+            "{hints} hints for others ({hint_bytes} bytes, {dropped} dropped); {keys_healed} keys healed; {comparison}"
+        )
+    }
+
+    fn json(&self) -> Value {
+        let comparison = self.comparison.map(|(age, differing, undecided)| {
+            json!({ "age_seconds": age, "keys_differing": differing, "keys_undecided": undecided })
+        });
+        json!({
+            "hints": self.hints,
+            "hint_bytes": self.hint_bytes,
+            "hints_dropped": self.dropped,
+            "keys_healed": self.keys_healed,
+            "comparison": comparison,
+        })
+    }
 }
 
 /// How far a node is that gets its data from a replica.
@@ -77,7 +134,7 @@ impl Figures {
             clients: number(pool, "client_connections"),
             requests: number(pool, "client_read_requests") + number(pool, "client_write_requests"),
             is_datastore_up: info.pointer("/datastore/up").and_then(Value::as_u64).map(|up| up > 0),
-            filling: (of_node("filling") == 1).then(|| Filling {
+            filling: (of_node("filling") > 0).then(|| Filling {
                 percent: of_node("fill_percent"),
                 keys: of_node("fill_keys"),
                 keys_per_second: of_node("fill_keys_per_second"),
@@ -85,6 +142,7 @@ impl Figures {
             }),
             by_kernel: kernel.map(|kernel| number(kernel, "verdicts_routed")),
             behind: behind.collect(),
+            healing: Healing::of(&info),
         })
     }
 }
@@ -215,6 +273,11 @@ pub fn text(members: &[Member]) -> String {
         }
         out.push_str(&line(&row.each_ref().map(String::as_str)));
     }
+    let healing = members.iter().filter_map(|member| Some((member, &member.report.as_ref()?.figures.healing)));
+    for (number, (member, healing)) in healing.filter(|(_, healing)| **healing != Healing::default()).enumerate() {
+        let title = if number == 0 { "\nHealing\n" } else { "" };
+        let _ = writeln!(out, "{title}{}:{}  {}", member.host, member.port, healing.text());
+    }
     let filling = members.iter().filter_map(|member| Some((member, member.report.as_ref()?.figures.filling.as_ref()?)));
     for (member, Filling { percent, keys, keys_per_second, seconds_left }) in filling {
         let _ = write!(
@@ -285,6 +348,7 @@ pub fn json(members: &[Member]) -> String {
             "requests_per_second": report.map(|report| report.requests_per_second),
             "kernel_percent": report.and_then(|report| report.kernel_percent),
             "lag_seconds": lag,
+            "healing": report.map(|report| report.figures.healing.json()),
         })
     };
     format!("{}\n", Value::Array(members.iter().zip(lags(members)).map(member).collect()))
@@ -365,6 +429,7 @@ Datacenter dc2
             filling: None,
             by_kernel: Some(5),
             behind: [("a:1".to_owned(), 6)].into(),
+            healing: Healing { hints: 1, ..Healing::default() },
         };
         assert_eq!(Figures::of(info), Some(wanted));
         assert_eq!(

@@ -16,9 +16,9 @@
 //! **What is not believed.** That another node is DOWN. Each node has links to all others and sees by itself which of them work, and
 //! requests can only use what this node reaches. So there is no vote about a failure, no member is lost by a partition, and a node
 //! that lies about others can not take them out of service. Therefore a detector of failures of its own (SWIM) would add
-//! messages and no knowledge.
+//! messages and no knowledge. Nor is another state or place of a member that works: that member is asked itself.
+//! ARCHITECTURE.md compares this with the libraries.
 
+pub mod release;
 pub mod rounds;
-#[cfg(test)]
-mod simulation;
 pub mod text;

@@ -3,8 +3,9 @@
 //!
 //! C nodes know one token of a node and no port. Our nodes write `host:port`, and all tokens with `+` between them. A C node must never
 //! receive that, because it would take `host:port` for another host. If clients of Redis Cluster must know where they reach a node, that
-//! follows: `host:port/host:port`.
+//! follows: `host:port/host:port`. The version and the features follow the state: `4/0.1.0+5`.
 
+use super::release::Release;
 use crate::control::NodeState;
 use dynomite_common::token::Token;
 
@@ -29,6 +30,8 @@ pub struct Entry {
     pub port: Option<u16>,
     /// The address for clients. C nodes do not send it.
     pub clients: Option<(String, u16)>,
+    /// C nodes do not send it.
+    pub release: Option<Release>,
 }
 
 /// C nodes need the whole message in one buffer of 16 KB.
@@ -72,6 +75,11 @@ fn parse_entry(text: &str, spelling: Spelling) -> Option<Entry> {
     let tokens: Option<Vec<Token>> =
         tokens.split('+').take(TOKENS_MAX + 1).map(|token| number(token)?.try_into().ok().map(Token)).collect();
     let tokens = tokens.filter(|tokens| tokens.len() <= TOKENS_MAX && (port.is_some() || tokens.len() == 1))?;
+    let (state, release) = match state.split_once('/') {
+        // Later versions may say more.
+        Some((state, release)) if spelling == Spelling::Native => (state, Release::parse(release)),
+        _ => (state, None),
+    };
     let state = NodeState::from_number(number(state)?.try_into().ok()?);
     let is_valid = [datacenter, rack].into_iter().all(is_name) && is_host(host) && state != NodeState::Unknown;
     is_valid
@@ -84,6 +92,7 @@ fn parse_entry(text: &str, spelling: Spelling) -> Option<Entry> {
             host: host.to_owned(),
             port,
             clients,
+            release,
         })
         .and_then(|entry| Some(Entry { stamp: number(stamp)?, ..entry }))
 }
@@ -128,7 +137,7 @@ pub fn write(entries: &[Entry], spelling: Spelling) -> Vec<Vec<u8>> {
 }
 
 fn write_entry(entry: &Entry, spelling: Spelling) -> String {
-    let Entry { datacenter, rack, tokens, stamp, state, host, port, clients } = entry;
+    let Entry { datacenter, rack, tokens, stamp, state, host, port, clients, release } = entry;
     let known = if spelling == Spelling::CDynomite { 1 } else { tokens.len() };
     let tokens: Vec<String> = tokens.iter().take(known).map(|token| token.0.to_string()).collect();
     let address = match (spelling, port) {
@@ -138,7 +147,9 @@ fn write_entry(entry: &Entry, spelling: Spelling) -> String {
         },
         _ => host.clone(),
     };
-    format!("{datacenter}${rack}${},{stamp},{},{address}", tokens.join("+"), *state as u8)
+    let release =
+        release.filter(|_| spelling == Spelling::Native).map_or_else(String::new, |release| format!("/{release}"));
+    format!("{datacenter}${rack}${},{stamp},{}{release},{address}", tokens.join("+"), *state as u8)
 }
 
 #[cfg(test)]
@@ -197,7 +208,7 @@ mod tests {
         let clients = "d$r$1,7,4,10.0.0.1:8101/redis1:6379|d$r$3,7,1,fd00::2:8101/fd00::3:6379";
         check(clients, Spelling::Native, clients, 0);
         check("d$r$1,7,4,h:1/x|d$r$1,7,4,h:1/0.0.0.0:1|d$r$1,7,4,h:1/:1", Spelling::Native, "", 3);
-        let text = "d$r$1+2,7,4,10.0.0.1:8101|d$r$3,7,1,fd00::2:8101";
+        let text = "d$r$1+2,7,4/0.1.0+5,10.0.0.1:8101|d$r$3,7,1,fd00::2:8101";
         check(text, Spelling::Native, text, 0);
         check("d$r$1,7,4,h|d$r$1,7,4,h:0|d$r$1,7,4,h:65536|d$r$1,7,4,:5", Spelling::Native, "", 4);
         let (entries, _) = parse(text.as_bytes(), Spelling::Native);
@@ -216,6 +227,7 @@ mod tests {
             host: format!("10.0.{}.{}", token / 256, token % 256),
             port: None,
             clients: None,
+            release: None,
         };
         let entries: Vec<Entry> = (0..1000).map(entry).collect();
         let payloads = write(&entries, Spelling::CDynomite);

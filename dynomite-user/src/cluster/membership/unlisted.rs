@@ -38,7 +38,7 @@ mod tests {
     fn a_node_that_only_the_configuration_had_is_removed() {
         let mut membership = Membership::new(Arc::new(sketch("a/r:1 a/s:1 a/t:1")), ("127.0.0.1".to_owned(), 8101));
         let nodes: Vec<Node> = membership.topology().nodes().skip(1).map(|(_, node)| node.clone()).collect();
-        let heard = super::super::Record { source: Source::Gossip, state: NodeState::Normal, stamp: 1 };
+        let heard = super::super::Record { source: Source::Gossip, state: NodeState::Normal, stamp: 1, release: None };
         membership.records.insert(PeerId(2), heard);
         assert_eq!(membership.unlist(&nodes), nodes[..1]);
         assert_eq!((membership.topology().nodes().count(), membership.unlist(&nodes)), (2, Vec::new()));

@@ -141,7 +141,8 @@ impl Coordinator {
         at_worst: Standing,
         effects: &impl Effects,
     ) -> bool {
-        let may_serve = peer != PeerId::SELF || self.local_datastore.serves(kind);
+        // A datastore that lacks data takes writes, but would answer an INCR with an old number.
+        let may_serve = peer != PeerId::SELF || self.local_datastore.serves(kind) && !self.control.catches_up();
         may_serve && effects.is_up(peer) && self.suspects.standing(peer) <= at_worst
     }
 

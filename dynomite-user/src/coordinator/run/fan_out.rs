@@ -256,6 +256,9 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) {
+        if self.control.reads().is_wanted() && request.command.kind == Kind::Read && origin == Origin::Client {
+            request.keys().for_each(|key| self.control.reads().note(key));
+        }
         if origin == Origin::Client && request.has_many_keys() && self.on_many_keys(client, request, now, effects) {
             return;
         }

@@ -580,7 +580,7 @@ mod tests {
         world.coordinator.control.lack(Lack::Writes);
         assert_eq!(world.ask("lpop other").1, "1:lpop other");
         // The client gets this reply after that to its first command.
-        assert_eq!(world.reply(1, "$1\r\na\r\n"), "LREM other 1 a | 2:LREM other 1 a");
+        assert_eq!(world.reply(1, "$1\r\na\r\n"), "2:LREM other 1 a | LREM other 1 a");
     }
 
     /// `SADD foo a` after an SPOP that removes `a`: another replica would add it first, and then remove it.

@@ -2,9 +2,11 @@
 //! Owns: the thread that does this, one step after the other. `cluster::fill` says why the steps are right.
 //!
 //! In reading order: `fill` looks for a source and follows it, `cut` ends that. `progress` has what is shown. `cleanup` deletes what other nodes
-//! own.
+//! own. `commands` has what operators ask for, `by_keys` the ways without a replication.
 
+mod by_keys;
 mod cleanup;
+mod commands;
 pub mod credentials;
 mod progress;
 mod tunnel;
@@ -17,7 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use super::RunOptions;
-use super::cluster::{Cluster, SETTLED};
+use super::cluster::Cluster;
 use super::conversation::Conversation;
 use super::peer_call::Callee;
 use crate::admin::Join;
@@ -26,13 +28,12 @@ use crate::cluster::fill::{
     Candidate, LIMIT, QUIET_PATIENCE, Quiet, Replication, Verdict, all_are, keeps_its_data, keys_in, sources, value_of,
 };
 use crate::cluster::member_calls::{Member, Pause, call_members, pause, remove_hints};
-use crate::config::value::tokens_of;
 use crate::config::{Address, Config, HostPort};
 use crate::control::NodeState;
 use crate::control::write_pause::{Place, Scope, Status, Step};
+use crate::healing::pass::other_racks;
 use crate::moment::{Clock, Moment};
 use crate::protocol::Protocol;
-use crate::ring::PeerId;
 use crate::ring::topology::Node;
 use crate::stats::{Registry, Stat, Stats};
 use credentials::Credentials;
@@ -51,11 +52,11 @@ const STREAM_PATIENCE: Duration = Duration::from_secs(10);
 const RESUME_PATIENCE: Duration = Duration::from_secs(5);
 /// How long a node with an empty datastore looks for replicas before it serves all the same.
 const SOURCES_PATIENCE: Duration = Duration::from_secs(5);
-/// After a failure. It doubles up to the maximum.
 /// If the members have not changed for so long, all are known: gossip has had some rounds.
 const MEMBERS_SETTLED: Duration = Duration::from_secs(2);
 /// If all replicas wait to be filled for so long, one goes on with its data: the first to notice. The others are filled from it.
 const ALL_WAIT_MAX: Duration = Duration::from_secs(8);
+/// After a failure. It doubles up to the maximum.
 const RETRY_FIRST: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
@@ -74,6 +75,7 @@ pub struct Filler {
 
 /// Where the data come from.
 struct Source {
+    place: Place,
     name: String,
     /// The node, which passes commands on to its datastore.
     node: Conversation,
@@ -99,94 +101,6 @@ enum Failure {
 impl From<String> for Failure {
     fn from(why: String) -> Failure {
         Failure::Retry(why)
-    }
-}
-
-impl Join for Filler {
-    fn start(self: Arc<Self>) -> Result<(), String> {
-        if self.cluster.config.protocol != Protocol::Resp || self.is_embedded {
-            return Err("only a Redis datastore can be filled from another one".to_owned());
-        }
-        if self.cluster.inbox.is_none() {
-            return Err("the other nodes must know the state of this one: it needs enable_gossip: true".to_owned());
-        }
-        if sources(&self.cluster.shown()).is_empty() {
-            return Err("no node of another rack has all of this node's range of tokens".to_owned());
-        }
-        if self.is_running.swap(true, Ordering::Relaxed) {
-            return Err("the datastore is being filled already".to_owned());
-        }
-        let thread = std::thread::Builder::new().name("fill".to_owned()).spawn(move || {
-            self.stats.set(Stat::filling, 1);
-            self.run();
-            self.stats.set(Stat::filling, 0);
-            self.is_running.store(false, Ordering::Relaxed);
-        });
-        thread.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
-    }
-
-    fn clean_up(self: Arc<Self>) -> Result<(), String> {
-        if self.cluster.config.protocol != Protocol::Resp || self.is_embedded {
-            return Err("only a Redis datastore can be cleaned up".to_owned());
-        }
-        if self.is_running.swap(true, Ordering::Relaxed) {
-            return Err("the datastore is being filled or cleaned up".to_owned());
-        }
-        let thread = std::thread::Builder::new().name("cleanup".to_owned()).spawn(move || {
-            self.report_clean_up();
-            self.is_running.store(false, Ordering::Relaxed);
-        });
-        thread.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
-    }
-
-    fn relocate(&self, tokens: &str) -> Result<(), String> {
-        let topology = self.cluster.shown().clone();
-        if !self.cluster.can_fetch(&topology) {
-            return Err("the keys of other tokens come from other racks: this needs Redis, enable_gossip: true and a second rack".to_owned());
-        }
-        if self.cluster.control.state() != NodeState::Normal {
-            return Err(format!("this node is in the state {}, not NORMAL", self.cluster.control.state()));
-        }
-        // Its neighbours may have started with it, and have to know all members.
-        if self.clock.now().since(Moment(0)) < SETTLED + Duration::from_secs(1) {
-            return Err("this node has just been started: try again in some seconds".to_owned());
-        }
-        let tokens =
-            tokens_of(tokens).map_err(|_| format!("'{tokens}' is not a list of numbers from 0 to {}", u32::MAX))?;
-        topology
-            .with_tokens(PeerId::SELF, tokens.clone())
-            .map_err(|problems| problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))?;
-        let text: Vec<String> = tokens.iter().rev().map(|token| token.0.to_string()).collect();
-        tracing::warn!(
-            "this node has the tokens {0} now: write `tokens: '{0}'` into its configuration",
-            text.join(",")
-        );
-        self.cluster.move_to(tokens);
-        Ok(())
-    }
-
-    fn leave(&self, is_forced: bool) -> Result<(), String> {
-        if self.cluster.inbox.is_none() {
-            return Err("the other nodes only hear of it with enable_gossip: true".to_owned());
-        }
-        let topology = self.cluster.shown().clone();
-        let own = topology.own();
-        let is_neighbour = |node: &&Node| node.datacenter == own.datacenter && node.rack == own.rack;
-        let is_read = |node: &&Node| {
-            let peer = self.cluster.peer_registry.find(&node.host, node.port);
-            peer.is_some_and(|peer| peer.is_up() && peer.state() == NodeState::Normal)
-        };
-        let mut neighbours = topology.nodes().skip(1).map(|(_, node)| node).filter(is_neighbour);
-        // Where another rack has the keys, the neighbours copy them from there.
-        let is_safe = is_forced || self.cluster.can_fetch(&topology);
-        if let Some(node) = neighbours.find(is_read).filter(|_| !is_safe) {
-            return Err(format!(
-                "{}:{} and others of rack {} would get the range of this node without its keys: `leave force` does it all the same",
-                node.host, node.port, own.rack
-            ));
-        }
-        self.cluster.control.set_state(NodeState::Left);
-        Ok(())
     }
 }
 
@@ -245,9 +159,11 @@ impl Filler {
         let started = Instant::now();
         while started.elapsed() < SOURCES_PATIENCE {
             let topology = self.cluster.shown().clone();
-            let nodes = sources(&topology).into_iter().filter_map(|found| Some((topology.node(found.peer)?, found)));
-            let size = |(node, found): (&Node, Candidate)| {
-                Conversation::with_node(&Callee::new(&self.cluster, node.clone()), !found.is_far)?.ask(&["DBSIZE"])
+            let nodes =
+                other_racks(&topology).into_iter().flatten().filter_map(|peer| Some((topology.node(peer)?, peer)));
+            let size = |(node, peer): (&Node, _)| {
+                Conversation::with_node(&Callee::new(&self.cluster, node.clone()), topology.is_near(peer))?
+                    .ask(&["DBSIZE"])
             };
             let sizes: Vec<io::Result<String>> = nodes.map(size).collect();
             if sizes.iter().any(|size| size.as_ref().is_ok_and(|size| size != "0")) {
@@ -271,7 +187,21 @@ impl Filler {
         }
     }
 
+    /// Waits a moment for the members and for a link to the best source. A node that has just started reaches only its seed, which may be far.
+    fn await_nearest(&self) {
+        let started = Instant::now();
+        while started.elapsed() < MEMBERS_SETTLED {
+            let (knows_members, topology) = (!self.cluster.may_be_duplicate(), self.cluster.shown().clone());
+            let nearest = sources(&topology).first().and_then(|found| topology.node(found.peer));
+            if knows_members && nearest.is_none_or(|node| self.cluster.peer(node).is_up) {
+                return;
+            }
+            std::thread::sleep(PERIOD / 10);
+        }
+    }
+
     fn run(&self) {
+        self.await_nearest();
         let (started, mut pause, mut reported) = (Instant::now(), RETRY_FIRST, String::new());
         // A node that is read goes on as it is if there is nothing to fill it from.
         let mut has_begun = self.cluster.control.state() == NodeState::Standby;
@@ -337,6 +267,13 @@ impl Filler {
     fn fill(&self, has_begun: &mut bool) -> Result<bool, Failure> {
         let control = &self.cluster.control;
         let mut own = self.own_datastore().map_err(|error| format!("this node's datastore: {error}"))?;
+        let topology = self.cluster.shown().clone();
+        if *has_begun && control.state() != NodeState::Standby {
+            return Err(Failure::Stopped(control.state()));
+        }
+        if sources(&topology).is_empty() && self.cluster.can_fetch(&topology) {
+            return self.fill_by_keys(&mut own).map(|()| true);
+        }
         let mut source = match self.source() {
             Ok(source) => source,
             Err(_) if own.ask(&["INFO"]).is_ok_and(|info| self.keeps_its_data(&info)) => return Err(Failure::Mutual),
@@ -519,7 +456,17 @@ impl Filler {
         // A limited transfer must pass through the nodes.
         let rate = if config.has_datastore_tls() { 0 } else { config.fill_bytes_per_second };
         if let Some(host) = hosts.iter().find(|host| rate == 0 && is_there(host, &port)) {
-            return Ok(Source { name, node: through, host: host.clone(), port, run, tunnel: None, has_more, keys });
+            return Ok(Source {
+                place: Place::of(node),
+                name,
+                node: through,
+                host: host.clone(),
+                port,
+                run,
+                tunnel: None,
+                has_more,
+                keys,
+            });
         }
         // By default Redis listens for its own machine only.
         let callee = Callee::new(&self.cluster, node.clone());
@@ -530,7 +477,17 @@ impl Filler {
                 "the datastore of {name} can be reached neither from here nor through its node: see its `bind`, `protected-mode` and password"
             ));
         }
-        Ok(Source { name, node: through, host, port, run, tunnel: Some(tunnel), has_more, keys })
+        Ok(Source {
+            place: Place::of(node),
+            name,
+            node: through,
+            host,
+            port,
+            run,
+            tunnel: Some(tunnel),
+            has_more,
+            keys,
+        })
     }
 
     /// Lets the datastore leave its source, and this node take writes, at one moment for all members.
@@ -598,7 +555,7 @@ impl Filler {
         }
         catch_up(own, source, QUIET_PATIENCE)?;
         own.ask(&["REPLICAOF", "NO", "ONE"]).map_err(|error| error.to_string())?;
-        remove_hints(&*self.cluster, &self.pause(id), members)?;
+        remove_hints(&*self.cluster, &self.pause(id), &source.place, members)?;
         self.credentials.reset(own);
         self.cluster.control.count_fill();
         self.cluster.control.set_state(NodeState::WritesOnly);

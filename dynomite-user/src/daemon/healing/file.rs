@@ -28,7 +28,10 @@ const BYTES_PER_HINT_BYTE: u64 = 4;
 pub fn keep(config: &Config, control: &Arc<Control>, stats: Arc<Stats>) -> io::Result<Option<JoinHandle<()>>> {
     let hints = control.hints();
     hints.set_limits(Limits { bytes_max: config.hints_bytes_max, age_max: config.hints_age_max });
-    let Some(path) = path(config) else { return Ok(None) };
+    let Some(path) = path(config) else {
+        hints.keep_in_memory();
+        return Ok(None);
+    };
     match fs::read(&path) {
         Ok(saved) => {
             if !hints.load(&saved) {

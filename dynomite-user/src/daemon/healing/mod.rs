@@ -89,7 +89,8 @@ impl Healer {
         // Until then it is not known which nodes are C nodes, which must not be asked.
         let started = Instant::now();
         let control = &self.cluster.control;
-        while started.elapsed() < LINKS_PATIENCE && !self.cluster.peer_registry.is_settled() && !control.is_leaving() {
+        let is_ready = || self.cluster.peer_registry.is_settled() && !self.cluster.may_be_duplicate();
+        while started.elapsed() < LINKS_PATIENCE && !is_ready() && !control.is_leaving() {
             std::thread::sleep(LINKS_PERIOD / 10);
         }
         let mut rounds = healer::Healer::new(self.cluster.clock.now());

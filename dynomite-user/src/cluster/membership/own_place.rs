@@ -1,0 +1,88 @@
+//! Finds out whether the cluster has another node at the place of this one.
+//!
+//! A duplicate must not serve: it gets no writes from the others, and the member at its place gets none from it. It knows that it is the
+//! duplicate when most of the members that it has asked last name another node, and that node confirms it. The confirmation rules out a node
+//! that has just died, and another address of this node itself.
+
+use super::{Announcement, Membership, Observed, Refusal, address, is_same_address, place, shares_place};
+use crate::control::NodeState;
+use crate::ring::topology::Node;
+
+/// The tables of so many members count.
+const VOTES_MAX: usize = 5;
+
+#[derive(Default)]
+pub(super) struct OwnPlace {
+    /// The address of a member, and whether its table has another working node here. The newest first.
+    votes: Vec<(String, bool)>,
+    /// The last other node that a table had here.
+    replaced: Option<Node>,
+    refusal: Option<Refusal>,
+}
+
+impl Membership {
+    /// Returns why this node is no member.
+    pub fn own_refusal(&self) -> Option<&Refusal> {
+        self.own_place.refusal.as_ref()
+    }
+
+    /// Returns the node that had this node's place before.
+    pub fn replaced(&self) -> Option<&Node> {
+        self.own_place.replaced.as_ref()
+    }
+
+    /// Returns true if most members name another node for this node's place.
+    pub fn is_outvoted(&self) -> bool {
+        let votes = &self.own_place.votes;
+        votes.iter().filter(|(_, is_against)| *is_against).count() * 2 > votes.len()
+    }
+
+    pub(super) fn count_vote(&mut self, table: &[Announcement], observed: &impl Observed) {
+        let is_here = |heard: &Announcement| shares_place(self.topology.own(), &heard.node);
+        let Some(voter) = table.first().filter(|first| first.is_own && !is_here(first)) else { return };
+        let is_against = table.iter().any(|heard| is_here(heard) && works(heard) && self.is_other(heard, observed));
+        let (votes, voter) = (&mut self.own_place.votes, address(&voter.node));
+        votes.retain(|(known, _)| *known != voter);
+        votes.insert(0, (voter, is_against));
+        votes.truncate(VOTES_MAX);
+    }
+
+    /// Only this node describes itself. Another node with its token is a mistake that an operator should know of.
+    pub(super) fn hear_of_own_place(&mut self, heard: Announcement, observed: &impl Observed) -> Result<(), Refusal> {
+        if !self.is_other(&heard, observed) {
+            return Ok(());
+        }
+        self.own_place.replaced = Some(heard.node.clone());
+        if !works(&heard) {
+            return Ok(());
+        }
+        let (place, own, other) = (place(&heard.node), address(&self.as_advertised()), address(&heard.node));
+        if !self.is_outvoted() {
+            return Err(Refusal::Taken { place, holder: own, claimant: other });
+        }
+        let refusal = Refusal::Taken { place, holder: other, claimant: own };
+        if heard.is_own {
+            self.own_place.refusal = Some(refusal.clone());
+        } else if self.to_ask.iter().all(|node| !shares_place(node, &heard.node)) {
+            self.to_ask.push(heard.node);
+        }
+        Err(refusal)
+    }
+
+    fn is_other(&self, heard: &Announcement, observed: &impl Observed) -> bool {
+        let own = self.as_advertised();
+        heard.is_complete
+            && observed.is_found(&own.host)
+            && observed.is_found(&heard.node.host)
+            && !is_same_address(&own, &heard.node, observed)
+    }
+
+    fn as_advertised(&self) -> Node {
+        let (host, port) = self.advertised.clone();
+        Node { host, port, ..self.topology.own().clone() }
+    }
+}
+
+fn works(heard: &Announcement) -> bool {
+    !matches!(heard.state, NodeState::Down | NodeState::Left)
+}

@@ -1,0 +1,48 @@
+//! Fills a datastore that cannot become the replica of another one. The node takes writes meanwhile, in the state RESUMING.
+
+use std::time::Instant;
+
+use super::{Failure, Filler, PERIOD};
+use crate::control::{Lack, NodeState};
+use crate::daemon::conversation::Conversation;
+use crate::healing::absence::can_wait;
+use crate::stats::Stat;
+
+impl Filler {
+    /// Copies a range that is divided among several nodes in every other rack: see `healing::rebuild`.
+    pub(super) fn fill_by_keys(&self, own: &mut Conversation) -> Result<(), Failure> {
+        let control = &self.cluster.control;
+        // A seed may have seemed to have the whole range.
+        own.ask(&["REPLICAOF", "NO", "ONE"]).map_err(|error| format!("this node's datastore: {error}"))?;
+        self.credentials.reset(own);
+        tracing::info!("no node has the whole range of this one: its keys are copied one by one from another rack");
+        control.lack(Lack::Keys);
+        control.set_state(NodeState::Resuming);
+        control.fetch_gained();
+        // The healer shows its own progress.
+        self.stats.sub(Stat::filling, 1);
+        while control.state() == NodeState::Resuming && !control.is_leaving() {
+            std::thread::sleep(PERIOD);
+        }
+        self.stats.bump(Stat::filling);
+        if control.lacks(Lack::Keys) { Err(Failure::Stopped(control.state())) } else { Ok(()) }
+    }
+
+    /// Lets memcached get the items that clients read: see `healing::warming`.
+    pub(super) fn warm(&self) {
+        let (control, time, started) = (&self.cluster.control, self.cluster.config.warm_time, Instant::now());
+        tracing::info!("the datastore gets the items that clients read; other racks answer for {time:?}");
+        control.lack(Lack::Keys);
+        control.set_state(NodeState::Resuming);
+        // A miss is better than an error, so it is read as soon as no other rack can be.
+        while started.elapsed() < time && control.state() == NodeState::Resuming && can_wait(&*self.cluster) {
+            self.stats.set(Stat::fill_percent, (started.elapsed().div_duration_f64(time) * 100.0) as u64);
+            self.stats.set(Stat::fill_seconds_left, time.saturating_sub(started.elapsed()).as_secs());
+            std::thread::sleep(PERIOD);
+        }
+        control.has(Lack::Keys);
+        self.stats.set(Stat::fill_percent, 100);
+        self.stats.bump(Stat::fills);
+        tracing::info!("warming has ended after {:?}", started.elapsed());
+    }
+}

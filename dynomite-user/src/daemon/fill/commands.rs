@@ -1,0 +1,161 @@
+//! The commands with which an operator changes the members: join, replace, move, leave, remove, cleanup.
+//! Owns: when each of them is refused.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::Filler;
+use crate::admin::Join;
+use crate::cluster::fill::sources;
+use crate::cluster::membership::{Decision, Observed as _};
+use crate::config::value::tokens_of;
+use crate::control::NodeState;
+use crate::daemon::cluster::SETTLED;
+use crate::healing::absence::can_wait;
+use crate::moment::Moment;
+use crate::protocol::Protocol;
+use crate::ring::PeerId;
+use crate::ring::topology::Node;
+use crate::stats::Stat;
+
+impl Join for Filler {
+    fn start(self: Arc<Self>) -> Result<(), String> {
+        if self.is_embedded {
+            return Err("only a Redis datastore or a memcached can be filled from another one".to_owned());
+        }
+        if self.cluster.inbox.is_none() {
+            return Err("the other nodes must know the state of this one: it needs enable_gossip: true".to_owned());
+        }
+        let (topology, has_redis) = (self.cluster.shown().clone(), self.cluster.has_redis);
+        if !has_redis && !can_wait(&*self.cluster) {
+            return Err("another rack of this datacenter must answer reads meanwhile, and no member may be C Dynomite"
+                .to_owned());
+        }
+        if has_redis && sources(&topology).is_empty() && !self.cluster.can_fetch(&topology) {
+            return Err("no node of another rack has all of this node's range of tokens".to_owned());
+        }
+        if self.is_running.swap(true, Ordering::Relaxed) {
+            return Err("the datastore is being filled already".to_owned());
+        }
+        let thread = std::thread::Builder::new().name("fill".to_owned()).spawn(move || {
+            self.stats.bump(Stat::filling);
+            if has_redis {
+                self.run();
+            } else {
+                self.warm();
+            }
+            self.stats.sub(Stat::filling, 1);
+            self.is_running.store(false, Ordering::Relaxed);
+        });
+        thread.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
+    }
+
+    fn clean_up(self: Arc<Self>) -> Result<(), String> {
+        if self.cluster.config.protocol != Protocol::Resp || self.is_embedded {
+            return Err("only a Redis datastore can be cleaned up".to_owned());
+        }
+        if self.is_running.swap(true, Ordering::Relaxed) {
+            return Err("the datastore is being filled or cleaned up".to_owned());
+        }
+        let thread = std::thread::Builder::new().name("cleanup".to_owned()).spawn(move || {
+            self.report_clean_up();
+            self.is_running.store(false, Ordering::Relaxed);
+        });
+        thread.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
+    }
+
+    fn relocate(&self, tokens: &str) -> Result<(), String> {
+        let topology = self.cluster.shown().clone();
+        self.may_move()?;
+        let tokens =
+            tokens_of(tokens).map_err(|_| format!("'{tokens}' is not a list of numbers from 0 to {}", u32::MAX))?;
+        topology
+            .with_tokens(PeerId::SELF, tokens.clone())
+            .map_err(|problems| problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))?;
+        self.cluster.decide(Decision::Move(tokens));
+        Ok(())
+    }
+
+    fn replace(self: Arc<Self>, name: &str) -> Result<(), String> {
+        // This node was started with its tokens.
+        if self.cluster.replaced().is_some_and(|node| is_called(&node, name)) {
+            return if self.is_running.load(Ordering::Relaxed) { Ok(()) } else { self.start() };
+        }
+        let (node, config) = (self.member_that_is_away(name)?, &self.cluster.config);
+        if (&node.datacenter, &node.rack) != (&config.datacenter, &config.rack) {
+            return Err(format!(
+                "{name} is in rack {} of datacenter {}, and this node is not",
+                node.rack, node.datacenter
+            ));
+        }
+        self.may_move()?;
+        self.cluster.decide(Decision::Replace(node));
+        Ok(())
+    }
+
+    fn remove(&self, name: &str) -> Result<(), String> {
+        self.cluster.decide(Decision::Remove(self.member_that_is_away(name)?));
+        Ok(())
+    }
+
+    fn leave(&self, is_forced: bool) -> Result<(), String> {
+        if self.cluster.inbox.is_none() {
+            return Err("the other nodes only hear of it with enable_gossip: true".to_owned());
+        }
+        let topology = self.cluster.shown().clone();
+        let own = topology.own();
+        let is_neighbour = |node: &&Node| node.datacenter == own.datacenter && node.rack == own.rack;
+        let is_read = |node: &&Node| {
+            let peer = self.cluster.peer_registry.find(&node.host, node.port);
+            peer.is_some_and(|peer| peer.is_up() && peer.state() == NodeState::Normal)
+        };
+        let mut neighbours = topology.nodes().skip(1).map(|(_, node)| node).filter(is_neighbour);
+        // Where another rack has the keys, the neighbours copy them from there.
+        let is_safe = is_forced || self.cluster.can_fetch(&topology);
+        if let Some(node) = neighbours.find(is_read).filter(|_| !is_safe) {
+            return Err(format!(
+                "{}:{} and others of rack {} would get the range of this node without its keys: `leave force` does it all the same",
+                node.host, node.port, own.rack
+            ));
+        }
+        self.cluster.control.set_state(NodeState::Left);
+        Ok(())
+    }
+}
+
+impl Filler {
+    fn may_move(&self) -> Result<(), String> {
+        let topology = self.cluster.shown().clone();
+        if !self.cluster.can_fetch(&topology) {
+            return Err("the keys of other tokens come from other racks: this needs Redis, enable_gossip: true and a second rack".to_owned());
+        }
+        if self.cluster.control.state() != NodeState::Normal {
+            return Err(format!("this node is in the state {}, not NORMAL", self.cluster.control.state()));
+        }
+        // Its neighbours may have started with it, and have to know all members.
+        if self.clock.now().since(Moment(0)) < SETTLED + Duration::from_secs(1) {
+            return Err("this node has just been started: try again in some seconds".to_owned());
+        }
+        Ok(())
+    }
+
+    fn member_that_is_away(&self, name: &str) -> Result<Node, String> {
+        if self.cluster.inbox.is_none() {
+            return Err("the other nodes only hear of it with enable_gossip: true".to_owned());
+        }
+        let topology = self.cluster.shown().clone();
+        let called: Vec<&Node> =
+            topology.nodes().skip(1).map(|(_, node)| node).filter(|node| is_called(node, name)).collect();
+        match called[..] {
+            [] => Err("no other member has this address: see `dynomite admin status`; `join` fills a node that has its place already".to_owned()),
+            [node] if self.cluster.is_up(node) => Err(format!("{name} works: stop it first, or let it `leave`")),
+            [node] => Ok(node.clone()),
+            _ => Err(format!("several members are at {name}: add the port")),
+        }
+    }
+}
+
+fn is_called(node: &Node, name: &str) -> bool {
+    node.host == name || format!("{}:{}", node.host, node.port) == name
+}

@@ -1,0 +1,165 @@
+//! Gives this node's datastore all keys of its range as a rack has them that has missed nothing: SCAN there, DUMP and RESTORE of what differs.
+//! Owns: which keys are copied, and the progress.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::catch_up::Key;
+use super::compare::{Verdict, compare, expires, is_compared, is_partial, shown};
+use super::copy::string;
+use super::pass::{Pass, STEP, in_order, named};
+use super::session::Session;
+use crate::cluster::environment::Environment;
+use crate::control::Lack;
+use crate::moment::Moment;
+use crate::ring::{PeerId, Topology};
+use crate::stats::Stat;
+
+/// Times to live that differ by less count as equal, in milliseconds: the two datastores are not asked at the same moment.
+const EXPIRY_TOLERANCE: u64 = 1000;
+/// A key that the datastore has while it gets the keys that it lacks. A node that finds it at its start goes on with that.
+pub const INCOMPLETE: &str = "dyn_o_mite:incomplete";
+const LOG_PERIOD: Duration = Duration::from_secs(10);
+
+impl Session<'_> {
+    /// Returns how many keys were copied, or `None` if no rack is complete now. `deletes`: also removes keys that it has not.
+    pub fn compare_with_complete(&mut self, pass: Pass<'_>, deletes: bool) -> Result<Option<usize>, String> {
+        let topology = self.environment.topology();
+        let Some(sources) = self.complete_rack(&topology)? else { return Ok(None) };
+        // This node's own keys come first, while they are few.
+        let scanned: Vec<PeerId> = deletes.then_some(PeerId::SELF).into_iter().chain(sources.iter().copied()).collect();
+        let size = |peer: &PeerId| self.node(*peer).ok()?.ask(&["DBSIZE"]).ok()?.parse::<u64>().ok();
+        let all = scanned.iter().filter_map(size).sum();
+        let control = self.environment.control();
+        if all > 0 && (control.lacks(Lack::Keys) || control.lacks(Lack::Lost)) {
+            // A datastore that refuses it refuses the keys as well.
+            let _ = self.own.ask(&["SET", INCOMPLETE, "1"]);
+        }
+        let mut progress = Progress::begin(self.environment, all);
+        for from in scanned {
+            self.compare_keys_of(from, &sources, &topology, pass, &mut progress)?;
+        }
+        Ok(Some(progress.copied).filter(|_| self.may_go_on() && self.postponed.is_empty()))
+    }
+
+    /// Reads the names of keys at `from`, and copies those that differ between this node and the sources.
+    fn compare_keys_of(
+        &mut self,
+        from: PeerId,
+        sources: &BTreeSet<PeerId>,
+        topology: &Topology,
+        pass: Pass<'_>,
+        progress: &mut Progress<'_>,
+    ) -> Result<(), String> {
+        let mut cursor = b"0".to_vec();
+        while self.may_go_on() {
+            let step = self.begin_step();
+            let (next, keys) = self.node(from)?.scan(&cursor, STEP).map_err(|error| named(from, &error))?;
+            progress.scanned += keys.len() as u64;
+            let mut by_source: BTreeMap<PeerId, Vec<Key>> = BTreeMap::new();
+            for key in keys.into_iter().filter(|key| is_compared(key)) {
+                let replicas = in_order(topology, self.environment.token(&key));
+                let source = replicas.iter().find(|peer| sources.contains(peer));
+                if let (true, Some(source)) = (replicas.contains(&PeerId::SELF), source) {
+                    by_source.entry(*source).or_default().push(key.into_boxed_slice());
+                }
+            }
+            for (source, keys) in by_source {
+                progress.copied += self.copy_differing(source, keys, from == PeerId::SELF)?;
+            }
+            progress.show();
+            if next == b"0" {
+                break;
+            }
+            cursor = next;
+            self.rest(step, pass, &mut || true);
+        }
+        Ok(())
+    }
+
+    /// Returns how many were copied. `trusts_digests`: keys with equal digests are left alone, because they are looked at again.
+    fn copy_differing(&mut self, source: PeerId, keys: Vec<Key>, trusts_digests: bool) -> Result<usize, String> {
+        let stats = self.environment.stats();
+        stats.add(Stat::keys_compared, keys.len() as u64);
+        let (own, theirs) = (self.digests(PeerId::SELF, &keys)?, self.digests(source, &keys)?);
+        let (mut differing, mut partial, mut expiring) = (Vec::new(), Vec::new(), Vec::new());
+        for (key, (own, theirs)) in keys.into_iter().zip(own.iter().zip(&theirs)) {
+            if compare(&[(0, Some(own)), (0, Some(theirs))], None) != Verdict::Equal {
+                differing.push(key);
+            } else if !trusts_digests && is_partial(own) {
+                partial.push(key);
+            } else if !trusts_digests && expires(own) {
+                expiring.push(key);
+            }
+        }
+        let times =
+            self.times_to_live(PeerId::SELF, &expiring)?.into_iter().zip(self.times_to_live(source, &expiring)?);
+        let expiring = expiring.into_iter().zip(times);
+        differing
+            .extend(expiring.filter(|(_, (own, theirs))| own.abs_diff(*theirs) > EXPIRY_TOLERANCE).map(|(key, _)| key));
+        stats.add(Stat::keys_differing, differing.len() as u64);
+        let mut copied = self.copy(&differing)?;
+        for key in partial.chunks(1) {
+            match self.copy(key) {
+                Ok(count) => copied += count,
+                // It is probably equal, so it must not keep the node from being read.
+                Err(why) => {
+                    tracing::warn!("the large key \"{}\" may differ, and was not copied: {why}", shown(&key[0]));
+                    self.reconnect()?;
+                }
+            }
+        }
+        Ok(copied)
+    }
+
+    fn times_to_live(&mut self, peer: PeerId, keys: &[Key]) -> Result<Vec<i64>, String> {
+        if keys.is_empty() {
+            return Ok(Vec::new());
+        }
+        let commands: Vec<Vec<&[u8]>> = keys.iter().map(|key| vec![&b"PTTL"[..], key]).collect();
+        let frames = self.node(peer)?.ask_many(&commands).map_err(|error| named(peer, &error))?;
+        let millis = |frame: &Vec<u8>| String::from_utf8(string(frame).ok()??).ok()?.parse().ok();
+        frames.iter().map(millis).collect::<Option<_>>().ok_or_else(|| "a datastore refuses PTTL".to_owned())
+    }
+}
+
+/// Shows how far the copy is, in the same figures as `daemon::fill`.
+struct Progress<'a> {
+    environment: &'a dyn Environment,
+    started: Moment,
+    logged: Moment,
+    /// Keys to scan.
+    all: u64,
+    scanned: u64,
+    copied: usize,
+}
+
+impl Progress<'_> {
+    fn begin(environment: &dyn Environment, all: u64) -> Progress<'_> {
+        environment.stats().bump(Stat::filling);
+        let now = environment.now();
+        Progress { environment, started: now, logged: now, all, scanned: 0, copied: 0 }
+    }
+
+    fn show(&mut self) {
+        let (stats, now, keys) = (self.environment.stats(), self.environment.now(), self.copied as u64);
+        let millis = (now.since(self.started).as_millis() as u64).max(1);
+        let percent = (self.scanned * 100 / self.all.max(1)).min(100);
+        let (rate, left) =
+            (keys * 1000 / millis, self.all.saturating_sub(self.scanned) * millis / self.scanned.max(1) / 1000);
+        stats.set(Stat::fill_percent, percent);
+        stats.set(Stat::fill_keys, keys);
+        stats.set(Stat::fill_keys_per_second, rate);
+        stats.set(Stat::fill_seconds_left, left);
+        if now.since(self.logged) > LOG_PERIOD {
+            self.logged = now;
+            tracing::info!("filling: {percent} %, {keys} keys copied, {rate} keys/s, {left} s left");
+        }
+    }
+}
+
+impl Drop for Progress<'_> {
+    fn drop(&mut self) {
+        self.environment.stats().sub(Stat::filling, 1);
+    }
+}

@@ -1,0 +1,133 @@
+//! Warms a memcached that joins, whose keys cannot be listed at a replica.
+//! Owns: the keys that clients have read, and their copies.
+//!
+//! The joining node is in the state RESUMING: it takes writes, and other racks answer reads. Every node notes which keys its clients read, and
+//! adds these items there. `add` never replaces what a client has written. A `delete` or an `incr` may reach the two datastores on different
+//! sides of the copy, so a copy stays only if the source's item has not changed from some time before until some time after it.
+
+use std::collections::{BTreeSet, HashSet};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use super::catch_up::Key;
+use super::hints::Missed;
+use super::memcached::{Replicas, SETTLED, source};
+use crate::cluster::environment::Environment;
+use crate::control::NodeState;
+use crate::control::write_pause::Place;
+use crate::ring::PeerId;
+use crate::stats::Stat;
+
+/// Keys that wait for the next round. Others are noted when they are read again.
+const WAITING_MAX: usize = 10_000;
+/// Keys that are remembered as copied. Beyond that they are looked at again.
+const COPIED_MAX: usize = 1 << 20;
+
+/// The keys that this node's clients have read while a replica is being warmed.
+#[derive(Default)]
+pub struct Reads {
+    is_wanted: AtomicBool,
+    keys: Mutex<BTreeSet<Key>>,
+}
+
+impl Reads {
+    pub fn is_wanted(&self) -> bool {
+        self.is_wanted.load(Ordering::Relaxed)
+    }
+
+    /// Notes a key, unless a worker would have to wait for that.
+    pub fn note(&self, key: &[u8]) {
+        if let Ok(mut keys) = self.keys.try_lock()
+            && keys.len() < WAITING_MAX
+            && !keys.contains(key)
+        {
+            keys.insert(key.into());
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct Warmer {
+    /// Hashes of a target and a key.
+    copied: HashSet<u64>,
+}
+
+impl Warmer {
+    /// Copies the items that were read since the last round.
+    pub fn round(&mut self, environment: &dyn Environment) {
+        let (topology, control) = (environment.topology(), environment.control());
+        let others = topology.nodes().skip(1).filter(|(_, node)| environment.is_resuming(node)).map(|(peer, _)| peer);
+        let targets: Vec<PeerId> =
+            others.chain((control.state() == NodeState::Resuming).then_some(PeerId::SELF)).collect();
+        control.reads().is_wanted.store(!targets.is_empty(), Ordering::Relaxed);
+        let keys = std::mem::take(&mut *control.reads().keys.lock().unwrap_or_else(PoisonError::into_inner));
+        if targets.is_empty() || self.copied.len() > COPIED_MAX {
+            self.copied = HashSet::new();
+        }
+        for target in targets {
+            let is_owned = |key: &Key| topology.owners(environment.token(key)).any(|(_, _, owner)| owner == target);
+            let wanted = keys.iter().filter(|key| is_owned(key) && !self.copied.contains(&hash(target, key)));
+            let wanted: Vec<&Key> = wanted.take(environment.settings().keys_per_second as usize).collect();
+            let mut unchecked = Vec::new();
+            if let (Err(why), Some(node)) =
+                (self.copy(environment, target, &wanted, &mut unchecked), topology.node(target))
+            {
+                tracing::debug!("{}:{} is not warmed now: {why}", node.host, node.port);
+                let place = Arc::new(Place::of(node));
+                let hint = |copy: Copied<'_>| (place.clone(), Missed::Key { key: copy.key.clone(), is_certain: false });
+                control.hints().add(unchecked.into_iter().map(hint), environment.wall_millis());
+            }
+        }
+    }
+
+    /// `unchecked` has the copies that may be out of date after a failure.
+    fn copy<'k>(
+        &mut self,
+        environment: &dyn Environment,
+        target: PeerId,
+        keys: &[&'k Key],
+        unchecked: &mut Vec<Copied<'k>>,
+    ) -> Result<(), String> {
+        let (mut replicas, mut found) = (Replicas::new(environment), Vec::new());
+        for key in keys {
+            if let Some(source) = source(environment, key, target).filter(|source| *source != target) {
+                found.extend(replicas.get(source, key)?.map(|item| Copied { key, source, unique: item.unique }));
+            }
+        }
+        environment.sleep(SETTLED);
+        for copy in found {
+            let key = copy.key;
+            let Some(item) = replicas.get(copy.source, key)?.filter(|item| item.unique == copy.unique) else {
+                continue;
+            };
+            unchecked.push(copy);
+            if !replicas.put(target, key, Some(&item), None)? {
+                unchecked.pop();
+                self.copied.insert(hash(target, key));
+            }
+        }
+        environment.sleep(SETTLED);
+        while let Some(Copied { key, source, unique }) = unchecked.last() {
+            if replicas.get(*source, key)?.is_some_and(|item| item.unique == *unique) {
+                environment.stats().bump(Stat::keys_warmed);
+                self.copied.insert(hash(target, key));
+            } else {
+                replicas.set(target, key, None)?;
+            }
+            unchecked.pop();
+        }
+        Ok(())
+    }
+}
+
+struct Copied<'k> {
+    key: &'k Key,
+    source: PeerId,
+    /// That of the source's item before the copy.
+    unique: Vec<u8>,
+}
+
+fn hash(target: PeerId, key: &[u8]) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one((target.0, key))
+}
