@@ -139,7 +139,7 @@ fn hints() -> Result<[f64; 3]> {
 }
 
 /// Resident memory of this process, in megabytes.
-fn own_memory() -> Result<f64> {
+pub fn own_memory() -> Result<f64> {
     let text = std::fs::read_to_string("/proc/self/statm")?;
     let pages: f64 = text.split(' ').nth(1).context("no resident memory")?.parse()?;
     Ok(pages * 4096.0 / 1e6)

@@ -9,6 +9,7 @@ mod interval;
 mod kernel;
 mod load;
 mod machine;
+mod membership;
 mod node;
 mod places;
 mod report;
@@ -78,6 +79,10 @@ enum What {
     Growth,
     /// A replica that was away for a minute, and the comparison of replicas
     Healing,
+    /// Gossip among 3, 50 and 500 simulated nodes
+    Gossip,
+    /// A node that takes the place of another one is filled while clients read and write
+    Join,
 }
 
 fn main() -> Result<()> {
@@ -91,5 +96,7 @@ fn main() -> Result<()> {
         What::HotKeys => hot_keys::run(&args),
         What::Growth => growth::run(&args),
         What::Healing => healing::run(&args),
+        What::Gossip => membership::gossip(&args),
+        What::Join => membership::join(&args),
     }
 }
