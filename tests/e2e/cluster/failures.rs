@@ -83,7 +83,7 @@ fn a_node_that_stalls_holds_up_nobody_at_quorum() {
         let log = cluster.members[0].node.log();
         let peer = format!("the peer at {} is", cluster.members[2].place.host.port(address::PEER_PORT));
         let said: Vec<&str> = log.lines().filter_map(|line| line.split_once(&peer)).map(|(_, said)| said).collect();
-        assert_eq!(said.last(), Some(&" there"), "{log}");
+        assert_eq!(said.last(), Some(&" connected"), "{log}");
     });
     assert_eq!(load.errors(), Vec::<String>::new());
     assert!(load.slowest() < Duration::from_millis(900), "an answer took {:?}", load.slowest());
