@@ -12,6 +12,9 @@ pub mod program {
     pub const SHORTCUT: &str = "shortcut";
     pub const PAUSE_RECEIVE: &str = "pause_receive";
     pub const GUARD: &str = "guard";
+    pub const LOCAL_CONNECT: &str = "local_connect";
+    pub const LOCAL_REQUEST: &str = "local_request";
+    pub const LOCAL_QUEUE: &str = "local_queue";
 }
 
 /// Names of maps in the object; what each holds is said in the object's `maps.rs`.
@@ -29,6 +32,14 @@ pub mod map {
     pub const TALLIES: &str = "TALLIES";
     pub const ANSWERS: &str = "ANSWERS";
     pub const EVENTS: &str = "EVENTS";
+    pub const LOCAL_CONFIG: &str = "LOCAL_CONFIG";
+    pub const HANDSHAKES: &str = "HANDSHAKES";
+    pub const LOCAL_CLIENTS: &str = "LOCAL_CLIENTS";
+    pub const LOCAL_ENDS: &str = "LOCAL_ENDS";
+    pub const HOT_ENTRIES: &str = "HOT_ENTRIES";
+    pub const HOT_COUNTERS: &str = "HOT_COUNTERS";
+    pub const HOT_SAMPLES: &str = "HOT_SAMPLES";
+    pub const HOT_SCRATCH: &str = "HOT_SCRATCH";
     pub const RULES: &str = "RULES";
     pub const MEMBERS: &str = "MEMBERS";
     pub const SOURCES: &str = "SOURCES";

@@ -9,6 +9,8 @@ use core::sync::atomic::AtomicU64;
 #[cfg(not(target_arch = "bpf"))]
 use core::sync::atomic::Ordering;
 
+use crate::local::Local;
+
 /// One writer; anybody reads. Everything here is one of these, marks too.
 #[derive(Debug, Default)]
 #[repr(transparent)]
@@ -53,7 +55,7 @@ impl Count {
     }
 }
 
-/// Written by the route program, under the client socket's lock.
+/// Written by the route program, under the client socket's lock; or by `local_request` while the route program has nothing to do.
 #[derive(Debug, Default)]
 #[repr(C, align(64))]
 pub struct Route {
@@ -146,9 +148,10 @@ pub struct Slot {
     pub reply: Reply,
     pub daemon: Daemon,
     pub adopted: Adopted,
+    pub local: Local,
 }
 
-const _: () = assert!(size_of::<Slot>() == 256 && align_of::<Slot>() == 64);
+const _: () = assert!(size_of::<Slot>() == 384 && align_of::<Slot>() == 64);
 const _: () = assert!(size_of::<Route>() == 64 && size_of::<Reply>() == 64 && size_of::<Daemon>() == 64);
 
 impl Slot {
@@ -161,7 +164,8 @@ impl Slot {
 
     /// Back to the beginning, for another flow. Only while no program can have this slot in hand.
     pub fn reset(&self, life: u64) {
-        let Slot { route, reply, daemon, adopted } = self;
+        let Slot { route, reply, daemon, adopted, local } = self;
+        local.reset();
         let Route { running, passed, routed, sent, broken_at, broken, asked, asked_at } = route;
         for count in [running, passed, routed, sent, broken_at, broken, asked, asked_at] {
             count.set(0);

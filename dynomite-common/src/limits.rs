@@ -21,11 +21,14 @@ pub const SEND_ROOM_BYTES: u32 = 2 * REPLY_BYTES_MAX as u32 + 16 * 1024;
 /// 128 KB of replies (also counted twice).
 pub const SEND_BUFFER_BYTES: u32 = SEND_ROOM_BYTES + 2 * 128 * 1024;
 
-/// Flows unless `flows_max` says otherwise. A slot is 256 bytes; each flow is one more connection for the datastore.
+/// Flows unless `flows_max` says otherwise. A slot is 384 bytes; each flow is one more connection for the datastore.
 pub const FLOWS_DEFAULT: u32 = 1024;
 
 /// `flows_max` may not say more: each flow has a local port of its own.
 pub const FLOWS_MAX: u32 = 1 << 16;
+
+/// Connections of local clients that are known at one time. Further ones are served like those of other machines.
+pub const LOCAL_CLIENTS_MAX: u32 = 16 * 1024;
 
 /// Shared datastore connections that take the shortcut, of all workers; a slot is 256 bytes.
 pub const SHORTCUTS_MAX: u32 = 1024;

@@ -25,7 +25,7 @@ macro_rules! reasons {
 }
 
 reasons! {
-    Routed = 0, "routed", "a request went to the datastore in the kernel";
+    Routed = 0, "routed", "a request was served by the kernel; includes local_routed and local_hot";
     NoFlow = 1, "no_flow", "a segment of a socket without a slot: it is just leaving";
     Unarmed = 2, "unarmed", "the daemon has not enabled the flow, or is closing it";
     Paused = 3, "paused", "topology or command table are being changed";
@@ -68,6 +68,17 @@ reasons! {
     ShortFallen = 46, "short_fallen", "a direction of a shortcut that has changed to TCP before";
     ShortAway = 47, "short_away", "the other end of a shared connection is gone";
     ShortNoPair = 48, "short_no_pair", "a socket without a pair: it is just leaving";
+
+    LocalConnected = 52, "local_connected", "a local client's socket was put into its map";
+    LocalRefused = 53, "local_refused", "a local client's socket is in another program's map, or the map is full";
+    LocalBlocking = 54, "local_blocking", "a local client connected in blocking mode: its socket is left alone";
+    LocalRemoved = 55, "local_removed", "a local client's socket was removed from its map";
+    LocalRouted = 56, "local_routed", "a request went from the client's socket to the datastore's without TCP";
+    LocalPassed = 57, "local_passed", "bytes of a local client went over TCP";
+    LocalHot = 58, "local_hot", "a request for a hot key was answered in the client's own system call";
+    LocalFailed = 59, "local_failed", "the kernel could not replace a request by its reply: the client's write failed";
+    LocalReplied = 60, "local_replied", "a reply went from the datastore's socket to the client's without TCP";
+    LocalConfirmed = 61, "local_confirmed", "the datastore confirmed to the daemon that such a reply has arrived";
 }
 
 impl Reason {

@@ -6,10 +6,13 @@ use core::ptr;
 
 use aya_ebpf::EbpfContext;
 use aya_ebpf::helpers::{bpf_ktime_get_ns, bpf_probe_read_kernel};
-use aya_ebpf::helpers::generated::{bpf_get_socket_cookie, bpf_jiffies64, bpf_skb_load_bytes};
-use aya_ebpf::programs::{SkBuffContext, SockOpsContext};
+use aya_ebpf::helpers::generated::{
+    self, bpf_get_current_task_btf, bpf_get_socket_cookie, bpf_jiffies64, bpf_skb_load_bytes, bpf_task_pt_regs,
+};
+use aya_ebpf::programs::{SkBuffContext, SkMsgContext, SockOpsContext};
 use dynomite_common::abi::{Ip, mapped};
 use dynomite_common::limits::HEAD_BYTES;
+use dynomite_common::local::{Local, Queue};
 use dynomite_common::verifier::within;
 
 macro_rules! offsets {
@@ -48,6 +51,29 @@ offsets! {
     NET_NUMBER;
     /// The number of the daemon's own. 0: this kernel has no namespaces.
     OWN_NET_NUMBER;
+
+    // For the local route.
+    /// `sk` in `struct sk_msg`.
+    MSG_SK;
+    /// `skc_cookie` and `skc_state` in `struct sock_common`.
+    SOCK_COOKIE;
+    SOCK_STATE;
+    /// `sk_rcvlowat` in `struct sock`: SO_RCVLOWAT.
+    SOCK_RCVLOWAT;
+    /// From `struct sock` to the flags of its file: `sk_socket`, `file`, `f_flags`.
+    SOCK_SOCKET;
+    SOCKET_FILE;
+    FILE_FLAGS;
+    /// From `struct sock` to its queue of redirected messages: `sk_user_data`, and `ingress_msg` in `struct sk_psock`.
+    SOCK_PSOCK;
+    PSOCK_QUEUE;
+    /// `copied_seq` in `struct tcp_sock`: the sequence number of the next byte to be read.
+    TCP_COPIED_SEQ;
+    /// `rcv_isn` and `snt_isn` in `struct tcp_request_sock`.
+    REQUEST_RCV_ISN;
+    REQUEST_SNT_ISN;
+    /// `orig_ax` in `struct pt_regs`: the number of the system call. 0: programs cannot get the registers (before 5.15).
+    REGS_SYSCALL;
 }
 
 #[inline(always)]
@@ -75,7 +101,7 @@ pub fn sequence(ctx: &SkBuffContext) -> Option<u32> {
     field(ctx.as_ptr().cast(), &SKB_CB)
 }
 
-/// The receiving socket.
+/// A socket in the kernel's memory.
 #[derive(Clone, Copy)]
 pub struct Socket(*const u8);
 
@@ -132,9 +158,91 @@ impl Socket {
     }
 }
 
-/// What the kernel calls the receiving socket by.
 #[inline(always)]
-pub fn cookie(ctx: &SkBuffContext) -> u64 {
+pub fn socket_of_message(ctx: &SkMsgContext) -> Option<Socket> {
+    field(ctx.as_ptr().cast(), &MSG_SK).map(Socket)
+}
+
+#[inline(always)]
+pub fn socket_of_ops(ctx: &SockOpsContext) -> Option<Socket> {
+    field(ctx.as_ptr().cast(), &OPS_SK).map(Socket)
+}
+
+/// Returns the state of a local client's queue. Its socket may have been freed, so the cookie is compared afterwards.
+#[inline(always)]
+pub fn queue_of(local: &Local) -> Queue {
+    let socket = Socket(local.socket.get() as *const u8);
+    let queue = socket.queue();
+    if socket.cookie() == Some(local.cookie.get()) { queue } else { Queue::Closed }
+}
+
+/// For the local route.
+impl Socket {
+    #[inline(always)]
+    pub fn address(self) -> u64 {
+        self.0 as u64
+    }
+
+    #[inline(always)]
+    pub fn cookie(self) -> Option<u64> {
+        field(self.0, &SOCK_COOKIE)
+    }
+
+    #[inline(always)]
+    pub fn is_established(self) -> bool {
+        field::<u8>(self.0, &SOCK_STATE) == Some(1)
+    }
+
+    /// The TCP sequence number of the next byte that is read from it.
+    #[inline(always)]
+    pub fn read_seq(self) -> Option<u32> {
+        field(self.0, &TCP_COPIED_SEQ)
+    }
+
+    /// The sequence numbers of the SYN that was received and of the one that is sent, during a passive open.
+    #[inline(always)]
+    pub fn initial_seqs(self) -> Option<(u32, u32)> {
+        Some((field(self.0, &REQUEST_RCV_ISN)?, field(self.0, &REQUEST_SNT_ISN)?))
+    }
+
+    /// Also true if the socket has no file.
+    #[inline(always)]
+    pub fn is_blocking(self) -> bool {
+        const O_NONBLOCK: u32 = 0o4000;
+        let file = field(self.0, &SOCK_SOCKET).and_then(|socket| field(socket, &SOCKET_FILE));
+        file.and_then(|file| field::<u32>(file, &FILE_FLAGS)).is_none_or(|flags| flags & O_NONBLOCK == 0)
+    }
+
+    #[inline(always)]
+    pub fn queue(self) -> Queue {
+        // The lowest bits of the address are flags.
+        let psock = field::<u64>(self.0, &SOCK_PSOCK).unwrap_or(0) & !7;
+        if psock == 0 {
+            return Queue::Closed;
+        }
+        // An empty list points to itself.
+        let head = psock + u64::from(constant(&PSOCK_QUEUE));
+        if field(psock as *const u8, &PSOCK_QUEUE) == Some(head) { Queue::Empty } else { Queue::Unread }
+    }
+
+    /// Returns true if the process that is writing to this socket reads local replies like any others. They do not count for
+    /// SO_RCVLOWAT, and `splice` does not find them; a proxy that writes with `splice` also reads with it.
+    #[inline(always)]
+    pub fn sees_local_replies(self) -> bool {
+        /// `write`, `writev`, `sendto` and `sendmsg` of x86-64.
+        const PLAIN_WRITES: u64 = 1 << 1 | 1 << 20 | 1 << 44 | 1 << 46;
+        if constant(&REGS_SYSCALL) == 0 || field::<u32>(self.0, &SOCK_RCVLOWAT) != Some(1) {
+            return false;
+        }
+        // SAFETY: the current task is valid while the program runs.
+        let registers = unsafe { bpf_task_pt_regs(bpf_get_current_task_btf()) } as *const u8;
+        field::<u64>(registers, &REGS_SYSCALL).is_some_and(|call| call < 64 && PLAIN_WRITES >> call & 1 == 1)
+    }
+}
+
+/// Returns the kernel's identifier of the context's socket.
+#[inline(always)]
+pub fn cookie(ctx: &impl EbpfContext) -> u64 {
     // SAFETY: the context is the kernel's own.
     unsafe { bpf_get_socket_cookie(ctx.as_ptr()) }
 }
@@ -162,6 +270,19 @@ pub fn remote_ip(ctx: &SockOpsContext) -> Ip {
     if word!(ctx.ops, family) == AF_INET { mapped(four) } else { six }
 }
 
+/// This end's address.
+#[inline(always)]
+pub fn local_ip(ctx: &SockOpsContext) -> Ip {
+    let (four, six) = (word!(ctx.ops, local_ip4), address!(ctx.ops, local_ip6));
+    if word!(ctx.ops, family) == AF_INET { mapped(four) } else { six }
+}
+
+/// The sequence numbers of the next bytes to be received and to be sent.
+#[inline(always)]
+pub fn next_seqs(ctx: &SockOpsContext) -> (u32, u32) {
+    (word!(ctx.ops, rcv_nxt), word!(ctx.ops, snd_nxt))
+}
+
 const AF_INET: u32 = 2;
 
 /// Does the socket stand in the daemon's network namespace? Ports and loopback addresses are the same in all of them.
@@ -171,8 +292,7 @@ pub fn is_in_own_net(ctx: &SockOpsContext) -> bool {
     if own == 0 {
         return true;
     }
-    let socket = field::<*const u8>(ctx.ops.cast(), &OPS_SK);
-    let net = socket.and_then(|socket| field::<*const u8>(socket, &SOCK_NET));
+    let net = socket_of_ops(ctx).and_then(|socket| field::<*const u8>(socket.0, &SOCK_NET));
     net.and_then(|net| field::<u32>(net, &NET_NUMBER)) == Some(own)
 }
 
@@ -199,4 +319,28 @@ fn bytes(ctx: &SkBuffContext, at: u32, to: *mut c_void, len: u32) -> Option<()> 
     // SAFETY: both callers give room for `len` bytes, and the verifier checks that they do.
     let failed = unsafe { bpf_skb_load_bytes(ctx.as_ptr(), at, to, len) };
     if failed == 0 { Some(()) } else { None }
+}
+
+/// The length of the part of a message that a program can access.
+#[inline(always)]
+pub fn first_piece_len(ctx: &SkMsgContext) -> u32 {
+    let mut len = ctx.data_end();
+    // Spelled out: LLVM may truncate the pointers first, which the verifier refuses.
+    // SAFETY: arithmetic on registers.
+    unsafe { core::arch::asm!("{0} -= {1}", inout(reg) len, in(reg) ctx.data()) };
+    len as u32
+}
+
+/// Returns true if the message is one piece of memory.
+#[inline(always)]
+pub fn is_contiguous(ctx: &SkMsgContext) -> bool {
+    first_piece_len(ctx) == ctx.size()
+}
+
+/// Copies from 1 to `N` bytes into a buffer of `N`.
+#[inline(always)]
+pub fn copy<const N: usize>(from: *const u8, len: u32, to: *mut u8) -> Option<()> {
+    let len = within::<N>(len.checked_sub(1)?) as u32 + 1;
+    // SAFETY: the helper checks the source, and the verifier the room at the destination.
+    (unsafe { generated::bpf_probe_read_kernel(to.cast(), len, from.cast()) } == 0).then_some(())
 }

@@ -1,13 +1,18 @@
 //! The kernel half of the fast path: one object, a file per hook. What a request meets, in this order: `adopt` (once per
 //! datastore connection), `route`, the datastore, `reply`. `shortcut` and `guard` stand beside that way, and `pause_receive` at its ends.
+//! A client on this kernel meets `local_connect` once, and `local_request` before `route`.
 #![no_std]
 #![no_main]
+#![feature(asm_experimental_arch)]
 
 mod adopt;
 mod count;
 mod guard;
 mod pause_receive;
 mod load;
+mod local_connect;
+mod local_queue;
+mod local_request;
 mod maps;
 mod reply;
 mod route;

@@ -2,13 +2,15 @@
 
 use aya_ebpf::bindings::{BPF_F_MMAPABLE, BPF_F_NO_PREALLOC};
 use aya_ebpf::macros::map;
-use aya_ebpf::maps::{Array, HashMap, LruHashMap, PerCpuArray, PerCpuHashMap, RingBuf, SockMap};
+use aya_ebpf::maps::{Array, HashMap, LruHashMap, PerCpuArray, PerCpuHashMap, RingBuf, SockHash, SockMap};
 use dynomite_common::abi::{CommandRow, Config, Ip, Name};
-use dynomite_common::flow::Slot;
+use dynomite_common::flow::{Count, Slot};
 use dynomite_common::guard::{Cell, Rules, Ruling};
+use dynomite_common::hot::{self, Entry, Sample};
 use dynomite_common::limits::{
     CELLS_MAX, COMMANDS_MAX, EVENTS_BYTES, FLOWS_DEFAULT, HEAD_BYTES, MEMBERS_MAX, SHORTCUTS_MAX, SOURCES_MAX,
 };
+use dynomite_common::local::LocalConfig;
 use dynomite_common::pair::Pair;
 use dynomite_common::peek::State;
 use dynomite_common::reason::{Answers, Reason, Tally};
@@ -30,7 +32,7 @@ pub static CONFIG: Array<Config> = Array::with_max_entries(1, BPF_F_MMAPABLE);
 pub static PORTS: Array<u64> = Array::with_max_entries(1 << 16, BPF_F_MMAPABLE);
 
 /// Cookie of a client's socket → slot. Written by the daemon at adoption and release; read by `route`. Addresses would not do:
-/// a client that comes again from the same port finds its former connection here.
+/// a client that comes again from the same port finds its former connection here. A local client's end is here, too, for `local_request`.
 #[map]
 pub static FLOWS: HashMap<u64, u32> = HashMap::with_max_entries(FLOWS_DEFAULT, 0);
 
@@ -91,6 +93,45 @@ pub struct Scratch {
 
 // SAFETY: an element has one user at a time, see `SCRATCH`.
 unsafe impl Sync for Scratch {}
+
+// The local route. Its maps get their real sizes at load, if it is configured.
+
+/// One element: written by the daemon, through memory.
+#[map]
+pub static LOCAL_CONFIG: Array<LocalConfig> = Array::with_max_entries(1, BPF_F_MMAPABLE);
+
+/// A handshake at `listen` → the cookie of the client's end, 0 while none is known. Used by `local_connect` alone.
+#[map]
+pub static HANDSHAKES: LruHashMap<u64, u64> = LruHashMap::with_max_entries(1, 0);
+
+/// Cookie of the node's end → cookie of the client's end. Written by `local_connect`; the daemon takes each entry once.
+#[map]
+pub static LOCAL_CLIENTS: LruHashMap<u64, u64> = LruHashMap::with_max_entries(1, 0);
+
+/// Cookie → the client's end; `local_request` is attached here. Written by `local_connect`. Its sockets keep that program loaded, and
+/// the program keeps this map, so local replies can still be read after the daemon has ended.
+#[map]
+pub static LOCAL_ENDS: SockHash<u64> = SockHash::with_max_entries(1, 0);
+
+/// Replies for hot keys, and the counters that invalidate them (`dynomite_common::hot`). Written by the daemon, through memory.
+#[map]
+pub static HOT_ENTRIES: Array<Entry> = Array::with_max_entries(1, BPF_F_MMAPABLE);
+#[map]
+pub static HOT_COUNTERS: Array<Count> = Array::with_max_entries(1, BPF_F_MMAPABLE);
+
+/// `Sample`s from which the daemon finds hot keys. Written by `local_request`.
+#[map]
+pub static HOT_SAMPLES: RingBuf = RingBuf::with_byte_size(4096, 0);
+
+/// Working memory of `local_request`: one element for each slot, like `SCRATCH`.
+#[map]
+pub static HOT_SCRATCH: Array<HotScratch> = Array::with_max_entries(1, 0);
+
+#[repr(C)]
+pub struct HotScratch {
+    pub reply: [u8; hot::REPLY_BYTES_MAX],
+    pub sample: Sample,
+}
 
 /// One element: written by the daemon, read by `guard`.
 #[map]

@@ -1,19 +1,20 @@
 //! sk_msg: what the datastore writes to a flow's connection → straight out of the client's socket, or to the daemon.
 //! Owns: `Reply` of the flow's slot.
 
-use aya_ebpf::bindings::sk_action;
+use aya_ebpf::bindings::{BPF_F_INGRESS, sk_action};
 use aya_ebpf::macros::sk_msg;
 use aya_ebpf::programs::SkMsgContext;
 use dynomite_common::abi::Port;
 use dynomite_common::flow::Slot;
 use dynomite_common::gate::{Carry, Gate, ReplyHead, carry};
+use dynomite_common::local::Queue;
 use dynomite_common::peek;
 use dynomite_common::reason::Reason;
 use dynomite_common::verifier::within;
 
 use crate::count::{answered, bump};
 use crate::load;
-use crate::maps::{CLIENTS, CONFIG, PORTS, SLOTS};
+use crate::maps::{CLIENTS, CONFIG, LOCAL_ENDS, PORTS, SLOTS};
 use crate::tell::tell;
 
 #[sk_msg]
@@ -42,8 +43,25 @@ fn flow(ctx: &SkMsgContext) -> Option<(u32, &'static Slot)> {
 
 #[inline(always)]
 fn deliver(ctx: &SkMsgContext, slot: &Slot, index: u32, size: u64) -> Reason {
+    if slot.local.is_confirming.get() != 0 {
+        slot.local.is_unconfirmed.set(0);
+        return Reason::LocalConfirmed;
+    }
     let gate = Gate::read(slot);
-    match carry(&gate, slot.reply.rest.get(), size, || head(ctx, slot, size as u32)) {
+    let mut way = carry(&gate, slot.reply.rest.get(), size, || head(ctx, slot, size as u32));
+    if slot.local.socket.get() != 0 && slot.reply.rest.get() == 0 {
+        if way == (Carry::Redirect { rest: 0 }) && deliver_locally(ctx, slot) {
+            answered(slot.route.number(), 1, size);
+            complete(slot, index);
+            return Reason::LocalReplied;
+        }
+        slot.local.is_unconfirmed.set(0);
+        // Rule 2 of `dynomite_common::local`: the daemon sends it when the client has read.
+        if matches!(way, Carry::Redirect { .. }) && load::queue_of(&slot.local) == Queue::Unread {
+            way = Carry::RelayStart;
+        }
+    }
+    match way {
         Carry::Redirect { rest } => {
             // SAFETY: the context is the kernel's own.
             let verdict = unsafe { CLIENTS.redirect_msg(ctx, index, 0) };
@@ -79,6 +97,21 @@ fn deliver(ctx: &SkMsgContext, slot: &Slot, index: u32, size: u64) -> Reason {
             Reason::Overrun
         }
     }
+}
+
+/// Directs a whole reply to the client's end, if `local_request` has allowed that.
+#[inline(always)]
+fn deliver_locally(ctx: &SkMsgContext, slot: &Slot) -> bool {
+    let local = &slot.local;
+    if local.wanted.get() != slot.route.sent.get()
+        || !load::is_contiguous(ctx)
+        || LOCAL_ENDS.redirect_msg(ctx, local.cookie.get(), BPF_F_INGRESS.into()) != i64::from(sk_action::SK_PASS)
+    {
+        return false;
+    }
+    local.is_unconfirmed.set(1);
+    local.replies.set(local.replies.get() + 1);
+    true
 }
 
 /// A reply of which the client's socket took a part becomes one that is relayed. The gate is shut all the while.

@@ -24,7 +24,7 @@ pub fn route(ctx: SkBuffContext) -> u32 {
         bump(Reason::Empty, 0);
         return sk_action::SK_PASS;
     }
-    let Some((index, slot)) = flow(&ctx) else {
+    let Some((index, slot)) = flow(load::cookie(&ctx)) else {
         bump(Reason::NoFlow, u64::from(len));
         return sk_action::SK_PASS;
     };
@@ -74,10 +74,9 @@ fn decide(ctx: &SkBuffContext, slot: &Slot, index: u32, len: u32) -> Result<(), 
     let scratch = SCRATCH.get_ptr_mut(index).ok_or(Reason::Unreadable)?;
     // SAFETY: this client's own memory, under its socket's lock.
     let scratch = unsafe { &mut *scratch };
-    let table = &config.table;
-    let name = look(ctx, table, scratch, len)?;
-    let number = eligible(name, scratch)?;
-    owned(table, scratch)?;
+    load::head(ctx, len, &mut scratch.head).ok_or(Reason::Unreadable)?;
+    let tail = if len > HEAD_BYTES as u32 { load::tail(ctx, len).ok_or(Reason::Unreadable)? } else { [0; 2] };
+    let number = classify(&config.table, scratch, len, tail)?;
     slot.route.ask(number, scratch.look.key_len.get(), load::now());
     // SAFETY: the context is the kernel's own.
     let verdict = unsafe { DATASTORES.redirect_skb(ctx, index, BPF_F_INGRESS.into()) };
@@ -91,8 +90,7 @@ fn decide(ctx: &SkBuffContext, slot: &Slot, index: u32, len: u32) -> Result<(), 
 }
 
 #[inline(always)]
-fn flow(ctx: &SkBuffContext) -> Option<(u32, &'static Slot)> {
-    let cookie = load::cookie(ctx);
+pub fn flow(cookie: u64) -> Option<(u32, &'static Slot)> {
     // SAFETY: the value is one word; nobody frees it under a running program.
     let index = *unsafe { FLOWS.get(&cookie) }?;
     Some((index, SLOTS.get(index)?))
@@ -114,10 +112,16 @@ fn in_sequence(ctx: &SkBuffContext, slot: &Slot) -> Result<(), Reason> {
     Ok(())
 }
 
+/// Returns the `CommandRow::number` of the request in the working memory, if this node's datastore may answer it alone.
 #[inline(always)]
-fn look(ctx: &SkBuffContext, table: &Table, scratch: &mut Scratch, len: u32) -> Result<Name, Reason> {
-    load::head(ctx, len, &mut scratch.head).ok_or(Reason::Unreadable)?;
-    let tail = if len > HEAD_BYTES as u32 { load::tail(ctx, len).ok_or(Reason::Unreadable)? } else { [0; 2] };
+pub fn classify(table: &Table, scratch: &Scratch, len: u32, tail: [u8; 2]) -> Result<u32, Reason> {
+    let number = eligible(look(table, scratch, len, tail)?, scratch)?;
+    owned(table, scratch)?;
+    Ok(number)
+}
+
+#[inline(always)]
+fn look(table: &Table, scratch: &Scratch, len: u32, tail: [u8; 2]) -> Result<Name, Reason> {
     let head = Head::new(&scratch.head, len, tail, &scratch.look);
     match if table.protocol == 0 { head.resp() } else { head.memcache() } {
         Peek::Sure(name) => Ok(name),

@@ -233,7 +233,7 @@ fn kernel_check(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     writeln!(out, "kernel {}", kernel.release().to_string_lossy())?;
     let proven = match &config {
         Some(config) => daemon::kernel::check(config),
-        None => probe::check(None, None),
+        None => probe::check(None, None, false),
     };
     if let Ok(proven) = &proven {
         for (program, steps) in proven.path.walked() {
@@ -246,7 +246,9 @@ fn kernel_check(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     }
     let guard = guard.as_ref().map(|(_, trials)| trials);
     let mut all_can = true;
-    for (part, result) in probe::parts(&proven).into_iter().chain([("guard", guard)]) {
+    let wants_local = config.as_ref().is_some_and(|config| config.kernel.wants_local_clients());
+    let local = probe::local_parts(&proven).into_iter().filter(|_| wants_local);
+    for (part, result) in probe::parts(&proven).into_iter().chain(local).chain([("guard", guard)]) {
         match result {
             Ok(trials) => {
                 writeln!(out, "{part}: yes")?;

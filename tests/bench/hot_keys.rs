@@ -22,7 +22,7 @@ const ROUNDS: usize = 21;
 const PACE: f64 = 2000.0;
 const SCRIPT: &str = "local t = redis.call('time') local e = t[1] * 1000000 + t[2] + 30000 repeat t = redis.call('time') until t[1] * 1000000 + t[2] >= e";
 
-fn one_key(key: &str) -> bool {
+pub fn one_key(key: &str) -> bool {
     key.ends_with(":000007")
 }
 

@@ -8,6 +8,7 @@ mod hot_keys;
 mod interval;
 mod kernel;
 mod load;
+mod local;
 mod machine;
 mod membership;
 mod node;
@@ -69,6 +70,8 @@ enum What {
     Cluster,
     /// The node with and without the fast path in the kernel
     Kernel,
+    /// Clients on the node's own kernel, with and without the local route
+    Local,
     /// Connections to the datastore with and without the shortcut past TCP
     Shortcut,
     /// Clients and links between nodes with TLS and without
@@ -91,6 +94,7 @@ fn main() -> Result<()> {
         What::Node => node::run(&args),
         What::Cluster => cluster::run(&args),
         What::Kernel => kernel::run(&args),
+        What::Local => local::run(&args),
         What::Shortcut => shortcut::run(&args),
         What::Tls => encryption::run(&args),
         What::HotKeys => hot_keys::run(&args),

@@ -1,11 +1,12 @@
 //! A test client with full control over the connection: what is written when and in which pieces, and what is read.
 
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, Read};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpStream};
 use std::time::Duration;
 
 use socket2::{Domain, Socket, Type};
 
+use crate::edges::{Edges, write_all};
 use crate::resp::{self, Value};
 use crate::until::TIMEOUT;
 
@@ -14,10 +15,13 @@ pub struct Client {
     /// `inbox[start..]` was received but not parsed yet.
     inbox: Vec<u8>,
     start: usize,
+    /// `None`: the socket is in blocking mode.
+    edges: Option<Edges>,
 }
 
 pub struct Writer {
     stream: TcpStream,
+    is_blocking: bool,
 }
 
 impl Writer {
@@ -26,7 +30,7 @@ impl Writer {
     pub fn send_cut(&mut self, bytes: &[u8], cuts: &[usize]) -> std::io::Result<()> {
         let mut from = 0;
         for cut in cuts.iter().copied().chain([bytes.len()]) {
-            self.stream.write_all(&bytes[from..cut])?;
+            write_all(&self.stream, &bytes[from..cut], self.is_blocking)?;
             from = cut;
         }
         Ok(())
@@ -37,6 +41,13 @@ impl Client {
     #[track_caller]
     pub fn connect(to: SocketAddr) -> Client {
         Client::try_connect(to).unwrap_or_else(|error| panic!("cannot connect to {to}: {error}"))
+    }
+
+    /// Connects like an event loop with edge-triggered polling. `here` and `is_silent` are not for such a client.
+    #[track_caller]
+    pub fn connect_nonblocking(to: SocketAddr) -> Client {
+        let client = Client::connect(to);
+        Client { edges: Some(Edges::of(&client.stream).expect("epoll")), ..client }
     }
 
     pub fn try_connect(to: SocketAddr) -> std::io::Result<Client> {
@@ -56,7 +67,7 @@ impl Client {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.set_write_timeout(Some(TIMEOUT))?;
-        Ok(Client { stream, inbox: Vec::new(), start: 0 })
+        Ok(Client { stream, inbox: Vec::new(), start: 0, edges: None })
     }
 
     /// Sends words as one request and reads one reply.
@@ -78,7 +89,7 @@ impl Client {
     }
 
     pub fn try_send(&mut self, bytes: &[u8]) -> std::io::Result<()> {
-        self.stream.write_all(bytes)
+        write_all(&self.stream, bytes, self.edges.is_none())
     }
 
     /// Sends the bytes in pieces, cut at the given positions. Each piece is a TCP segment of its own.
@@ -232,7 +243,7 @@ impl Client {
 
     /// Returns the sending half of the connection, for use in another thread.
     pub fn writer(&self) -> Writer {
-        Writer { stream: self.stream.try_clone().expect("a second handle") }
+        Writer { stream: self.stream.try_clone().expect("a second handle"), is_blocking: self.edges.is_none() }
     }
 
     pub fn stream(&self) -> &TcpStream {
@@ -260,7 +271,10 @@ impl Client {
     fn fill(&mut self) -> std::io::Result<()> {
         let len = self.inbox.len();
         self.inbox.resize(len + (len - self.start).clamp(1 << 16, 1 << 20), 0);
-        let read = self.stream.read(&mut self.inbox[len..]);
+        let read = match &mut self.edges {
+            Some(edges) => edges.read(&self.stream, &mut self.inbox[len..]),
+            None => self.stream.read(&mut self.inbox[len..]),
+        };
         self.inbox.truncate(len + *read.as_ref().unwrap_or(&0));
         match read? {
             0 => Err(ErrorKind::UnexpectedEof.into()),

@@ -9,6 +9,7 @@ pub mod certificates;
 pub mod client;
 pub mod cluster;
 pub mod datastore;
+mod edges;
 pub mod exposition;
 pub mod fake;
 pub mod gossip;

@@ -91,11 +91,14 @@ impl Settings {
         let host = self.host.0;
         let data_store = u8::from(self.kind == Kind::Memcached);
         let mut yaml = format!(
-            "dyn_o_mite:\n  listen: {host}:{CLIENT_PORT}\n  dyn_listen: {host}:{PEER_PORT}\n  stats_listen: {host}:{STATS_PORT}\n  \
+            "dyn_o_mite:\n  dyn_listen: {host}:{PEER_PORT}\n  stats_listen: {host}:{STATS_PORT}\n  \
              data_store: {data_store}\n  servers:\n  - {}\n",
             self.server
         );
         let given = |key: &str| self.lines.iter().any(|line| line.starts_with(key));
+        if !given("listen:") {
+            yaml.push_str(&format!("  listen: {host}:{CLIENT_PORT}\n"));
+        }
         if !given("tokens:") {
             yaml.push_str("  tokens: '0'\n");
         }

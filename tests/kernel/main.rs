@@ -7,6 +7,7 @@ mod cgroup;
 mod guard;
 mod habits;
 mod leaks;
+mod local;
 mod losses;
 mod memory;
 mod order;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use dynomite_tests::resp::request;
-use dynomite_tests::{Client, Cluster, Datastore, Kind, Node, Random, SetOnDrop, Shape, TIMEOUT, Value, random};
+use dynomite_tests::{Client, Cluster, Datastore, Kind, Node, Random, SetOnDrop, Shape, TIMEOUT, Value, random, until};
 
 /// A long timeout, because an emulated machine is slow.
 const PATIENT: &str = "timeout: 20000";
@@ -17,7 +17,7 @@ type Exchange = (Vec<u8>, Vec<u8>);
 
 /// Behaviour of a client for some time.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum AdoptionPolicy {
+enum Behaviour {
     /// One small request at a time, which the kernel can serve.
     Calm,
     /// One request at a time, of any kind.
@@ -37,8 +37,8 @@ struct Model {
 }
 
 impl Model {
-    fn value(&mut self, policy: AdoptionPolicy) -> Vec<u8> {
-        let len = match self.random.below(if policy == AdoptionPolicy::Calm { 200_000 } else { 1000 }) {
+    fn value(&mut self, behaviour: Behaviour) -> Vec<u8> {
+        let len = match self.random.below(if behaviour == Behaviour::Calm { 200_000 } else { 1000 }) {
             0 => 1_000_000,
             1..40 => self.random.below(40_000),
             40..60 => 60_000 + self.random.below(10_000),
@@ -48,11 +48,11 @@ impl Model {
         self.random.bytes(len)
     }
 
-    fn step(&mut self, policy: AdoptionPolicy, writes_in_ten: usize) -> Exchange {
+    fn step(&mut self, behaviour: Behaviour, writes_in_ten: usize) -> Exchange {
         let key = self.random.below(8);
         let name = format!("client:{}:{key}", self.number);
         if self.random.below(10) < writes_in_ten {
-            let value = self.value(policy);
+            let value = self.value(behaviour);
             self.held.insert(key, value.clone());
             return match self.kind {
                 Kind::Redis => (request([&b"SET"[..], name.as_bytes(), &value]), b"+OK\r\n".to_vec()),
@@ -63,16 +63,16 @@ impl Model {
             };
         }
         match self.kind {
-            Kind::Redis => self.redis(policy, key, &name),
-            Kind::Memcached => self.memcached(policy, key, &name),
+            Kind::Redis => self.redis(behaviour, key, &name),
+            Kind::Memcached => self.memcached(behaviour, key, &name),
         }
     }
 
-    fn redis(&mut self, policy: AdoptionPolicy, key: usize, name: &str) -> Exchange {
+    fn redis(&mut self, behaviour: Behaviour, key: usize, name: &str) -> Exchange {
         let held = self.held.get(&key);
         let len = held.map_or(0, Vec::len);
         let ask = |words: &[&str], reply: Vec<u8>| (request(words), reply);
-        match self.random.below(if policy == AdoptionPolicy::Calm { 80 } else { 100 }) {
+        match self.random.below(if behaviour == Behaviour::Calm { 80 } else { 100 }) {
             0..10 => ask(&["STRLEN", name], format!(":{len}\r\n").into()),
             10..20 => ask(&["EXISTS", name], format!(":{}\r\n", usize::from(held.is_some())).into()),
             20..30 => {
@@ -88,7 +88,7 @@ impl Model {
         }
     }
 
-    fn memcached(&mut self, policy: AdoptionPolicy, key: usize, name: &str) -> Exchange {
+    fn memcached(&mut self, behaviour: Behaviour, key: usize, name: &str) -> Exchange {
         let held = self.held.get(&key);
         let values = |count: usize| -> Vec<u8> {
             let value = held.map_or(Vec::new(), |held| {
@@ -96,7 +96,7 @@ impl Model {
             });
             [value.repeat(count), b"END\r\n".to_vec()].concat()
         };
-        match self.random.below(if policy == AdoptionPolicy::Calm { 8 } else { 10 }) {
+        match self.random.below(if behaviour == Behaviour::Calm { 8 } else { 10 }) {
             8 => (format!("get {name} {name}:none\r\n").into(), values(1)),
             9 => (format!("delete {name}:none\r\n").into(), b"NOT_FOUND\r\n".to_vec()),
             _ => (format!("get {name}\r\n").into(), values(1)),
@@ -116,20 +116,21 @@ fn bulk(value: Option<&[u8]>) -> Vec<u8> {
 fn client(mut model: Model, address: SocketAddr, is_over: &AtomicBool) -> u64 {
     let mut checked = 0;
     while !is_over.load(Ordering::Relaxed) {
-        let mut client = Client::connect(address);
+        let mut client =
+            if model.random.one_in(3) { Client::connect(address) } else { Client::connect_nonblocking(address) };
         for phase in 0..1 + model.random.below(8) {
-            let policy = match phase {
-                0 => AdoptionPolicy::Calm,
-                _ => model.random.pick(&[AdoptionPolicy::Calm, AdoptionPolicy::Patient, AdoptionPolicy::Hasty]),
+            let behaviour = match phase {
+                0 => Behaviour::Calm,
+                _ => model.random.pick(&[Behaviour::Calm, Behaviour::Patient, Behaviour::Hasty]),
             };
-            let steps = match policy {
-                AdoptionPolicy::Calm => 40 + model.random.below(200),
-                AdoptionPolicy::Patient => model.random.below(60),
-                AdoptionPolicy::Hasty => 1 + model.random.below(10),
+            let steps = match behaviour {
+                Behaviour::Calm => 40 + model.random.below(200),
+                Behaviour::Patient => model.random.below(60),
+                Behaviour::Hasty => 1 + model.random.below(10),
             };
             let writes_in_ten = model.random.pick(&[0, 1, 5]);
             for _ in 0..steps {
-                checked += turn(&mut client, &mut model, policy, writes_in_ten);
+                checked += turn(&mut client, &mut model, behaviour, writes_in_ten);
                 if is_over.load(Ordering::Relaxed) {
                     return checked;
                 }
@@ -139,13 +140,17 @@ fn client(mut model: Model, address: SocketAddr, is_over: &AtomicBool) -> u64 {
     checked
 }
 
-fn turn(client: &mut Client, model: &mut Model, policy: AdoptionPolicy, writes_in_ten: usize) -> u64 {
-    let burst = if policy == AdoptionPolicy::Hasty { 1 + model.random.below(30) } else { 1 };
-    let asked: Vec<Exchange> = (0..burst).map(|_| model.step(policy, writes_in_ten)).collect();
+fn turn(client: &mut Client, model: &mut Model, behaviour: Behaviour, writes_in_ten: usize) -> u64 {
+    let burst = if behaviour == Behaviour::Hasty { 1 + model.random.below(30) } else { 1 };
+    let asked: Vec<Exchange> = (0..burst).map(|_| model.step(behaviour, writes_in_ten)).collect();
     let bytes: Vec<u8> = asked.iter().flat_map(|(bytes, _)| bytes.clone()).collect();
-    let mut cuts: Vec<usize> = match policy {
-        AdoptionPolicy::Patient | AdoptionPolicy::Hasty if model.random.one_in(3) => {
+    let mut cuts: Vec<usize> = match behaviour {
+        Behaviour::Patient | Behaviour::Hasty if model.random.one_in(3) => {
             (0..3).map(|_| model.random.below(bytes.len())).collect()
+        }
+        // Each request is written by itself.
+        Behaviour::Hasty if model.random.one_in(2) => {
+            (1..burst).map(|count| asked[..count].iter().map(|(bytes, _)| bytes.len()).sum()).collect()
         }
         _ => Vec::new(),
     };
@@ -278,6 +283,21 @@ fn also_before_memcached() {
     check(Kind::Memcached, &[&node], 12, 4, |is_over| switch(&node, is_over));
 }
 
+#[test]
+fn also_on_the_local_route() {
+    let _alone = crate::alone();
+    for (kind, hot_keys) in [(Kind::Redis, "off"), (Kind::Redis, "auto"), (Kind::Memcached, "off")] {
+        let lines = [crate::local::LOCAL, PATIENT, &format!("hot_keys: {{mode: {hot_keys}}}")];
+        let Some((_datastore, node)) = crate::node_before(Datastore::start(kind), &lines) else { return };
+        check(kind, &[&node], 8, 3, |is_over| {
+            until("requests skip TCP", || crate::verdicts(&node, "local_routed") > 20);
+            if kind == Kind::Memcached {
+                switch(&node, is_over);
+            }
+        });
+    }
+}
+
 /// Two of three keys belong to other nodes, so the kernel must not answer for them.
 #[test]
 fn also_in_a_ring_of_several_nodes() {
@@ -285,7 +305,7 @@ fn also_in_a_ring_of_several_nodes() {
     if crate::cgroup().is_none() {
         return;
     }
-    let shape = Shape::redis(1, 1, 3).line(crate::FORCED).line(PATIENT);
+    let shape = Shape::redis(1, 1, 3).line(crate::local::LOCAL).line(PATIENT);
     let Some(cluster) = Cluster::start(shape) else { return };
     let nodes: Vec<&Node> = cluster.members.iter().map(|member| &member.node).collect();
     check(Kind::Redis, &nodes, 12, 6, |is_over| switch(nodes[0], is_over));

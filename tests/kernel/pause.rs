@@ -10,7 +10,13 @@ use dynomite_user::kernel::{FastPath, Language, Settings};
 fn bytes_for_a_paused_socket_come_later() {
     let _alone = crate::alone();
     let Some(cgroup) = crate::cgroup() else { return };
-    let settings = Settings { datastore: ([127, 0, 0, 1], 1).into(), language: Language::Resp, flows_max: 1, cgroup };
+    let settings = Settings {
+        datastore: ([127, 0, 0, 1], 1).into(),
+        language: Language::Resp,
+        flows_max: 1,
+        cgroup,
+        local_clients: false,
+    };
     let path = FastPath::start(&settings).unwrap_or_else(|error| panic!("{error}"));
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();

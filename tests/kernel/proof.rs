@@ -5,7 +5,13 @@ use dynomite_user::kernel::{FastPath, Language, Settings, selftest};
 
 fn check() {
     let Some(cgroup) = crate::cgroup() else { return };
-    let settings = Settings { datastore: ([127, 0, 0, 1], 1).into(), language: Language::Resp, flows_max: 64, cgroup };
+    let settings = Settings {
+        datastore: ([127, 0, 0, 1], 1).into(),
+        language: Language::Resp,
+        flows_max: 64,
+        cgroup,
+        local_clients: false,
+    };
     let path = FastPath::start(&settings).unwrap_or_else(|error| panic!("{error}"));
     let trials = [selftest::run(&path), selftest::run_shortcut(&path)].concat();
     let faults: Vec<_> = trials.iter().filter_map(|trial| Some((trial.name, trial.fault.as_ref()?))).collect();

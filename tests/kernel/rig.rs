@@ -39,7 +39,7 @@ impl Rig {
 
     pub fn before(cgroup: PathBuf, store: TcpListener, flows_max: u32) -> Rig {
         let datastore = store.local_addr().unwrap();
-        let settings = Settings { datastore, language: Language::Resp, flows_max, cgroup };
+        let settings = Settings { datastore, language: Language::Resp, flows_max, cgroup, local_clients: false };
         let path = FastPath::start(&settings).unwrap_or_else(|error| panic!("{error}"));
         path.publish(Some(&Routing { keys: None, commands: get() }));
         let handle = path.join(Box::new(|| {}));

@@ -318,7 +318,8 @@ fn shortcut_memory_is_where_it_was_after_many_connections() {
     let Some(cgroup) = crate::cgroup() else { return };
     let store = TcpListener::bind("127.0.0.1:0").unwrap();
     let to = store.local_addr().unwrap();
-    let settings = PathSettings { datastore: to, language: Language::Resp, flows_max: 64, cgroup };
+    let settings =
+        PathSettings { datastore: to, language: Language::Resp, flows_max: 64, cgroup, local_clients: false };
     let path = FastPath::start(&settings).unwrap_or_else(|error| panic!("{error}"));
     path.switch_shortcut(true);
     let cycle = |number: u64| {

@@ -22,6 +22,7 @@ const KERNELS: &[&str] = &[
     "--filter=guard::packets",
     "--filter=guard::strangers_do_not",
     "--filter=habits::what_the_kernel",
+    "--filter=local::only_nonblocking",
     "--filter=losses::a_killed",
     "--filter=order::",
     "--filter=overlap::an_overlap_in",

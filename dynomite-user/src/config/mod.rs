@@ -31,8 +31,8 @@ pub use lookup::Lookup;
 pub use problem::{Invalid, Problem, located};
 pub use reference::reference;
 pub use value::{
-    Address, Datastore, Guard, HostPort, HotKeysMode, HttpUrl, KernelMode, LogFormat, PeerAllow, ReadFailover, Secure,
-    Seed, SeedProvider, StatsLegacy, Xdp,
+    Address, Datastore, Guard, HostPort, HotKeysMode, HttpUrl, KernelMode, LocalClients, LogFormat, PeerAllow,
+    ReadFailover, Secure, Seed, SeedProvider, StatsLegacy, Xdp,
 };
 
 use crate::coordinator::ConsistencyLevel;
@@ -185,7 +185,14 @@ pub struct Kernel {
     /// `None`: it is measured who is faster.
     pub busy_clients_max: Option<usize>,
     pub shortcut: bool,
+    pub local_clients: LocalClients,
     pub cgroup: Option<PathBuf>,
+}
+
+impl Kernel {
+    pub fn wants_local_clients(&self) -> bool {
+        self.local_clients == LocalClients::Auto
+    }
 }
 
 /// The environment whose variables contain a node's public name and address.

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::value::{
-    Guard, HotKeysMode, KernelMode, LogFormat, PeerAllow, ReadFailover, Reason, Secure, SeedProvider, StatsLegacy, Xdp,
-    address, advertised, datastore, host_port, seed, tokens_of,
+    Guard, HotKeysMode, KernelMode, LocalClients, LogFormat, PeerAllow, ReadFailover, Reason, Secure, SeedProvider,
+    StatsLegacy, Xdp, address, advertised, datastore, host_port, seed, tokens_of,
 };
 use super::{Config, Environment};
 use crate::coordinator::ConsistencyLevel;
@@ -491,6 +491,9 @@ pub const KERNEL: &[Row] = rows! {
     "shortcut" Flag, Is("false"),
         "Shared connections to the datastore go past TCP, from socket to socket.",
         |config, value| config.kernel.shortcut = value.flag();
+    "local_clients" Choice(LocalClients::NAMES), Is("off"),
+        "auto: clients on this machine reach the datastore without TCP. This changes their sockets: see docs/local-route.md.",
+        |config, value| config.kernel.local_clients = choose(value.text(), LocalClients::parse, LocalClients::NAMES)?;
     "cgroup" Path, Absent("/sys/fs/cgroup"),
         "A cgroup (version 2) that holds the datastore. Found from the mount table when not given.",
         |config, value| config.kernel.cgroup = Some(cgroup(value.text())?);

@@ -274,6 +274,12 @@ choices! {
         Racks = "racks",
         Datacenters = "datacenters",
     }
+    LocalClients {
+        /// As far as the kernel passes the self-test.
+        Auto = "auto",
+        #[default]
+        Off = "off",
+    }
     HotKeysMode {
         /// Unless the datastore does not report changes.
         Auto = "auto",

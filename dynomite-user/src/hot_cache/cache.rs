@@ -237,6 +237,12 @@ impl HotCache {
         Some(content.reply.as_ref().map_or(Text::Missing, |reply| Text::Reply(reply, content.length)))
     }
 
+    /// Returns for how long a value that `get` has returned stays valid if nobody writes it.
+    pub fn lifetime(&self, key: &[u8], now: Moment, epoch_micros: u64) -> Option<Duration> {
+        let content = self.entries.get(&self.shared.as_ref()?.versions.hash(key))?.content.as_ref()?;
+        Some(content.until.since(now).min(Duration::from_micros(content.expires_at.saturating_sub(epoch_micros))))
+    }
+
     // The datastore ----------------------------------------------------------------------------------------------
 
     /// Returns true if there is something to ask the datastore.
@@ -374,6 +380,7 @@ impl HotCache {
         }
         for key in Arguments::of(keys) {
             let hash = shared.versions.hash(key);
+            shared.versions.report_change(Some(shared.versions.place(hash)));
             self.fills.iter_mut().filter(|fill| fill.hash == hash).for_each(|fill| fill.is_void = true);
             if let Some(entry) = self.entries.get_mut(&hash).filter(|entry| entry.content.is_some()) {
                 self.bytes -= entry.invalidate();
@@ -392,6 +399,7 @@ impl HotCache {
 
     /// Nothing that is known counts any more, for example because this node has other keys now.
     pub fn clear(&mut self) {
+        self.shared.iter().for_each(|shared| shared.versions.report_change(None));
         self.fills.iter_mut().for_each(|fill| fill.is_void = true);
         self.entries.values_mut().for_each(|entry| entry.content = None);
         self.bytes = self.entries.values().map(Entry::bytes).sum();

@@ -28,8 +28,8 @@
 //! had begun by then. It is answered only while that number is the same. So: if a client knows that a write is done, the write has begun,
 //! and a valid entry has counted it. Then the write had ended when the value was asked for, and the value is no older.
 //!
-//! - Writes whose keys are not known (scripts, FLUSHALL, REPLICAOF) count for all keys. So does each client that the kernel serves,
-//!   since the daemon does not see its writes.
+//! - Writes whose keys are not known (scripts, FLUSHALL, REPLICAOF) count for all keys.
+//! - The kernel leaves all writes to the daemon. For local clients it has copies of values: see `dynomite_common::hot`.
 //! - If a connection is lost, its unanswered writes may still be executed. They end when the datastore has answered others for
 //!   `DOUBT` (see `versions`).
 //! - Two keys may have the same hash. Then a write of one makes the other be asked for again: no harm but time.

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use super::writes::Touched;
@@ -56,7 +56,11 @@ pub struct Versions {
     /// Writes on connections that were lost, and since when one of the workers knows.
     doubts: Mutex<VecDeque<(Option<Moment>, Touched)>>,
     has_doubts: AtomicBool,
+    on_change: OnceLock<OnChange>,
 }
+
+/// Invalidates copies of values: those of the keys at a place, or with `None` all.
+type OnChange = Box<dyn Fn(Option<u32>) + Send + Sync>;
 
 /// The version of a key: equal as long as no write of it has begun.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,6 +88,7 @@ impl Versions {
             everything: Apart::default(),
             doubts: Mutex::default(),
             has_doubts: AtomicBool::new(false),
+            on_change: OnceLock::new(),
         }
     }
 
@@ -119,6 +124,24 @@ impl Versions {
     /// Call this before the datastore can get the write.
     pub fn begin(&self, touched: &Touched) {
         self.each(touched, Count::begin);
+        // Second: a copy that is made in between must not look current.
+        match touched {
+            Touched::Nothing => {}
+            Touched::Keys(places) => places.iter().for_each(|place| self.report_change(Some(*place))),
+            Touched::Everything => self.report_change(None),
+        }
+    }
+
+    /// Call this once, before the first copy of a value is made.
+    pub fn report_changes_to(&self, on_change: OnChange) {
+        let _ = self.on_change.set(on_change);
+    }
+
+    #[inline]
+    pub(super) fn report_change(&self, place: Option<u32>) {
+        if let Some(on_change) = self.on_change.get() {
+            on_change(place);
+        }
     }
 
     /// Call this when the datastore has answered.
@@ -128,7 +151,7 @@ impl Versions {
 
     /// Another process writes for this node: nothing is answered from memory until `end_rest`.
     pub fn begin_rest(&self) {
-        self.everything.0.begin();
+        self.begin(&Touched::Everything);
     }
 
     pub fn end_rest(&self) {

@@ -106,14 +106,6 @@ impl Writes {
         true
     }
 
-    /// From now on any key may be written.
-    pub fn begin_everything(&mut self) {
-        if let Some(versions) = &self.versions {
-            versions.begin(&Touched::Everything);
-            self.under_way.push_back(Touched::Everything);
-        }
-    }
-
     /// The oldest write is answered.
     #[inline]
     pub fn end(&mut self) {

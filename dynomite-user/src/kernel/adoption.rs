@@ -130,6 +130,8 @@ pub enum Event {
     GivenUp(Owed),
     /// Other connections need the resources of the flow.
     Needed,
+    /// The client's socket has become unfit for its flow.
+    Unfit,
     /// The result of a regular check.
     Tick(Look),
 }
@@ -225,6 +227,11 @@ impl Adoption {
     /// Returns true if its socket is in the kernel's map.
     pub fn is_adopted(&self) -> bool {
         matches!(self.phase, Phase::Routing | Phase::Leaving | Phase::Ended | Phase::Overlapped)
+    }
+
+    /// Returns the protocol version of the flow.
+    pub fn version(&self) -> Version {
+        self.version
     }
 
     /// Returns true if there is a flow.
@@ -336,6 +343,7 @@ impl Adoption {
                 }
                 _ => Action::Nothing,
             },
+            Event::Unfit => self.leave(),
             Event::Tick(look) => self.on_tick(&look, around),
         }
     }

@@ -63,6 +63,11 @@ impl Btf {
         bits.is_multiple_of(8).then_some(bits / 8)
     }
 
+    /// Returns true if a type, a function or a field has this name.
+    pub fn has_name(&self, name: &str) -> bool {
+        memchr::memmem::find(&self.strings, format!("\0{name}\0").as_bytes()).is_some()
+    }
+
     fn find(&self, number: u32, field: &[u8], depth: u32) -> Option<u32> {
         let Type { kind, members } = self.types.get(number as usize)?;
         if depth > 8 || (*kind != STRUCT && *kind != UNION) {

@@ -2,6 +2,8 @@
 //! decides what is allowed when; the caller interprets the data.
 //! Dropping a flow undoes everything, at any stage.
 
+mod local;
+
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
@@ -18,6 +20,7 @@ use super::relay::{Fed, Relay, ReplyFormat};
 use super::sys;
 use super::turn::{Turn, Turns, View};
 use super::{Descriptors, FastPath, Language, Refused};
+pub use local::LocalUse;
 
 pub struct Flow {
     path: Arc<FastPath>,
@@ -26,6 +29,8 @@ pub struct Flow {
     /// The worker registers it with its poll.
     datastore: TcpStream,
     stage: Stage,
+    /// The number of local replies that the client has certainly read.
+    local_replies_read: u64,
 }
 
 enum Stage {
@@ -127,6 +132,8 @@ pub enum Progress {
     Ready,
     /// The datastore of an adopted flow has sent data: call `turn`.
     Speaks,
+    /// The last local reply has arrived: see `may_send`.
+    Confirmed,
     /// The connection is lost. Drop the flow, or call `give_up` if the client is adopted.
     Lost(io::Error),
 }
@@ -173,7 +180,7 @@ impl Flow {
         let datastore = TcpStream::from_std(socket.into());
         let greetings = greetings.iter().rev().map(|greeting| greeting.to_vec()).collect();
         let stage = Stage::Dialing { greetings, is_asked: false };
-        Ok(Flow { path: Arc::clone(path), slot, port, datastore, stage })
+        Ok(Flow { path: Arc::clone(path), slot, port, datastore, stage, local_replies_read: 0 })
     }
 
     /// Register it for reading and writing.
@@ -219,6 +226,7 @@ impl Flow {
                 Ok(false) => Progress::Same,
                 Err(error) => Progress::Lost(error),
             },
+            Stage::Adopted(_) if self.is_confirming() => self.read_confirmation().unwrap_or_else(Progress::Lost),
             Stage::Ready | Stage::Adopted(_) => match self.datastore.peek(&mut [0]) {
                 Ok(0) => Progress::Lost(ErrorKind::UnexpectedEof.into()),
                 // An idle connection receives nothing except its end.
@@ -371,7 +379,9 @@ impl Flow {
         if let Some(acked) = adopted.turns.on_answered() {
             slot.daemon.acked.set(acked);
         }
-        slot.daemon.armed.set(Armed::Open as u64);
+        if !self.is_confirming() {
+            slot.daemon.armed.set(Armed::Open as u64);
+        }
     }
 
     /// Reads more of a long reply that the kernel leaves to the daemon. Returns the number of bytes and whether the
@@ -441,7 +451,7 @@ impl Flow {
     /// Returns true if the datastore has no request of this client.
     pub fn is_quiet(&self) -> bool {
         match &self.stage {
-            Stage::Adopted(adopted) => adopted.turns.quiet(&self.view()),
+            Stage::Adopted(adopted) => adopted.turns.quiet(&self.view()) && !self.is_confirming(),
             _ => true,
         }
     }
@@ -464,8 +474,9 @@ impl Flow {
     pub fn release(&mut self, client: BorrowedFd<'_>) -> Released {
         self.shut();
         let view = self.view();
+        let may_send = self.may_send(true);
         let Stage::Adopted(adopted) = &mut self.stage else { return Released::Yes };
-        if !adopted.turns.all_here(&view) {
+        if !adopted.turns.all_here(&view) || !may_send {
             return Released::NotYet;
         }
         match adopted.delivery(&view, client) {
@@ -515,13 +526,14 @@ impl Flow {
         let _ = self.datastore.shutdown(std::net::Shutdown::Both);
         wait_until(PROGRAM_LIMIT, || slot.reply.running.get() == 0);
         let view = View::read(slot);
+        let is_unconfirmed = self.is_unconfirmed();
         let Stage::Adopted(adopted) = &mut self.stage else { return Owed::Nothing };
         let (is_quiet, is_rest) = (adopted.turns.quiet(&view), adopted.turns.is_rest(&view));
         // Replies that are counted as delivered may be incomplete.
         let is_delivered = matches!(adopted.delivery(&view, client), Delivery::Done);
         adopted.turns.give_up();
         match adopted.handed_out {
-            _ if view.spoiled || view.rest > 0 || is_rest || !is_delivered => Owed::Rest,
+            _ if view.spoiled || view.rest > 0 || is_rest || !is_delivered || is_unconfirmed => Owed::Rest,
             _ if is_quiet => Owed::Nothing,
             HandedOut::Nothing => Owed::OneAnswer,
             HandedOut::Part => Owed::Rest,
@@ -557,6 +569,9 @@ impl Drop for Flow {
             let _ = maps.flows.remove(&adopted.cookie);
             let _ = maps.clients.clear_index(&self.slot);
             self.path.counts.released();
+        }
+        if let cookie @ 1.. = slot.local.cookie.get() {
+            let _ = maps.flows.remove(&cookie);
         }
         let _ = maps.datastores.clear_index(&self.slot);
         drop(maps);

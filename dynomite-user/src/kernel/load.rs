@@ -23,6 +23,7 @@ use dynomite_common::reason::{Answers, Reason, Tally};
 use dynomite_common::token::Place;
 
 use super::btf::Btf;
+use super::local::LocalRoute;
 use super::program_log::{self, ProgramLog};
 use super::sys::{Mapping, PausedReceive};
 
@@ -91,6 +92,20 @@ impl Constants {
             ("SOCK_NET", find("sock_common", "skc_net")?),
             ("NET_NUMBER", find("net", "ns")? + find("ns_common", "inum")?),
             ("OWN_NET_NUMBER", own_net),
+            // The self-test of the local route fails without one of these.
+            ("MSG_SK", if_there("sk_msg", "sk")),
+            ("SOCK_COOKIE", if_there("sock_common", "skc_cookie")),
+            ("SOCK_STATE", if_there("sock_common", "skc_state")),
+            ("SOCK_RCVLOWAT", if_there("sock", "sk_rcvlowat")),
+            ("SOCK_SOCKET", if_there("sock", "sk_socket")),
+            ("SOCKET_FILE", if_there("socket", "file")),
+            ("FILE_FLAGS", if_there("file", "f_flags")),
+            ("SOCK_PSOCK", if_there("sock", "sk_user_data")),
+            ("PSOCK_QUEUE", if_there("sk_psock", "ingress_msg")),
+            ("TCP_COPIED_SEQ", if_there("tcp_sock", "copied_seq")),
+            ("REQUEST_RCV_ISN", if_there("tcp_request_sock", "rcv_isn")),
+            ("REQUEST_SNT_ISN", if_there("tcp_request_sock", "snt_isn")),
+            ("REGS_SYSCALL", if btf.has_name("bpf_task_pt_regs") { if_there("pt_regs", "orig_ax") } else { 0 }),
         ]))
     }
 }
@@ -106,13 +121,16 @@ pub struct Loaded {
     pub pairs: Mapping<Pair>,
     /// Why the kernel rejects the shortcut program. Taken by the first one who reports it.
     pub shortcut: Mutex<Result<(), LoadError>>,
+    pub(super) local: Option<LocalRoute>,
+    /// Why the kernel rejects the local route. Taken by the first one who reports it.
+    pub local_error: Mutex<Option<LoadError>>,
     config: Mapping<Config>,
     pause_receive: OwnedFd,
     maps: Mutex<Maps>,
     /// The attachment of `adopt`.
     attached: Mutex<Option<SockOpsLink>>,
     // Dropped last: this detaches and unloads the programs.
-    object: Mutex<Ebpf>,
+    pub object: Mutex<Ebpf>,
 }
 
 /// Size of the route program's working memory for one slot: the beginning of a request, then what was found in it.
@@ -132,20 +150,29 @@ pub struct Maps {
 }
 
 impl Loaded {
-    /// Loads the object. `adopt` does not see any sockets yet.
-    pub fn new(flows_max: u32, constants: &Constants) -> Result<Loaded, LoadError> {
-        program_log::if_possible(|level| Loaded::with(flows_max, constants, level))
+    /// Loads the object. `adopt` does not see any sockets yet. `local`: the cgroup of local clients, if they are wanted.
+    pub fn new(flows_max: u32, constants: &Constants, local: Option<&Path>) -> Result<Loaded, LoadError> {
+        program_log::if_possible(|level| Loaded::with(flows_max, constants, local, level))
     }
 
-    fn with(flows_max: u32, Constants(constants): &Constants, level: u8) -> Result<Loaded, LoadError> {
+    fn with(
+        flows_max: u32,
+        Constants(constants): &Constants,
+        local: Option<&Path>,
+        level: u8,
+    ) -> Result<Loaded, LoadError> {
         let mut loader = EbpfLoader::new();
         constants.iter().for_each(|(name, value)| _ = loader.override_global(name, value, true));
+        if local.is_some() {
+            LocalRoute::set_map_sizes(&mut loader, flows_max);
+        }
         let mut object = loader
             // The full log of the verifier takes megabytes, so it is requested only after a failure.
             .verifier_log_level(VerifierLogLevel::STATS)
             .map_max_entries(map::SLOTS, flows_max)
             .map_max_entries(map::SCRATCH, flows_max)
-            .map_max_entries(map::FLOWS, flows_max)
+            // Both ends of a local client.
+            .map_max_entries(map::FLOWS, 2 * flows_max)
             .map_max_entries(map::CLIENTS, flows_max)
             .map_max_entries(map::DATASTORES, flows_max)
             // The guard has its own object.
@@ -172,9 +199,16 @@ impl Loaded {
         let shortcut: &mut SkMsg = get(&mut object, program::SHORTCUT)?;
         let shortcut = shortcut.load().map_err(|error| refused(program::SHORTCUT, &error));
 
+        let (local, local_error) = match local.map(|cgroup| LocalRoute::load(&mut object, cgroup)).transpose() {
+            Ok(local) => (local, Mutex::new(None)),
+            Err(error) => (None, Mutex::new(Some(error))),
+        };
+
         let walked = [program::ADOPT, program::ROUTE, program::REPLY, program::SHORTCUT, program::PAUSE_RECEIVE]
+            .into_iter()
+            .chain(local.as_ref().map(|_| program::LOCAL_REQUEST))
             .map(|name| (name, walked(&object, name)))
-            .to_vec();
+            .collect();
         let maps = Maps {
             flows: take(&mut object, map::FLOWS)?,
             clients: take(&mut object, map::CLIENTS)?,
@@ -204,7 +238,21 @@ impl Loaded {
         let words = Mutex::new(ProgramLog::of(&mut object));
         let (shortcut, maps) = (Mutex::new(shortcut), Mutex::new(maps));
         let (attached, object) = (Mutex::new(None), Mutex::new(object));
-        Ok(Loaded { walked, words, slots, ports, pairs, shortcut, config, pause_receive, maps, attached, object })
+        Ok(Loaded {
+            walked,
+            words,
+            slots,
+            ports,
+            pairs,
+            shortcut,
+            local,
+            local_error,
+            config,
+            pause_receive,
+            maps,
+            attached,
+            object,
+        })
     }
 
     /// `adopt` sees the sockets of `cgroup` and below from now on, and no others.
@@ -247,17 +295,13 @@ impl Loaded {
         (0..COMMANDS_MAX).for_each(|index| clear(answers, index));
     }
 
-    /// Returns every counter, summed over all processors.
-    pub fn tallies(&self) -> Vec<(Reason, Tally)> {
-        let maps = self.maps();
-        let sum = |reason: Reason| {
-            let values = maps.tallies.get(&(reason as u32), 0).ok()?;
-            Some(values.iter().fold(Tally::default(), |sum, tally| Tally {
-                times: sum.times + tally.times,
-                bytes: sum.bytes + tally.bytes,
-            }))
-        };
-        Reason::ALL.iter().map(|&reason| (reason, sum(reason).unwrap_or_default())).collect()
+    /// Returns a counter, summed over all processors.
+    pub fn tally(&self, reason: Reason) -> Tally {
+        let Ok(values) = self.maps().tallies.get(&(reason as u32), 0) else { return Tally::default() };
+        values.iter().fold(Tally::default(), |sum, tally| Tally {
+            times: sum.times + tally.times,
+            bytes: sum.bytes + tally.bytes,
+        })
     }
 
     /// Returns what the kernel has answered of a command, by `CommandRow::number`.
@@ -288,7 +332,7 @@ where
     map.try_into().map_err(|error| LoadError::Object(format!("{name}: {error}")))
 }
 
-fn shared<T>(object: &mut Ebpf, name: &str, len: usize) -> Result<Mapping<T>, LoadError> {
+pub(super) fn shared<T>(object: &mut Ebpf, name: &str, len: usize) -> Result<Mapping<T>, LoadError> {
     // The mapping keeps the map alive, so the descriptor can be closed.
     let Some(aya::maps::Map::Array(data)) = object.take_map(name) else {
         return Err(LoadError::Object(format!("no array {name} in the object")));
@@ -339,7 +383,7 @@ pub(super) fn refused(program: &'static str, error: &ProgramError) -> LoadError 
     LoadError::Refused { program, words }
 }
 
-fn not_attached(program: &'static str, error: &dyn std::error::Error) -> LoadError {
+pub(super) fn not_attached(program: &'static str, error: &dyn std::error::Error) -> LoadError {
     LoadError::NotAttached { program, error: chain(error) }
 }
 

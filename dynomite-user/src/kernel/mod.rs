@@ -4,7 +4,7 @@
 //!
 //! In reading order: `load` (object → kernel), `adoption` (one client's phases), `adoption_policy`, `busy` and `choice`
 //! (which clients are adopted, and when the kernel is the faster way), `flow` (the system calls for it), `turn` (what the daemon may do with passed data), `relay`
-//! (long replies), `trust` (which parts are disabled, and for how long), `events`, `program_log`, `slots`,
+//! (long replies), `local` and `hot` (clients on this kernel), `trust` (which parts are disabled, and for how long), `events`, `program_log`, `slots`,
 //! `descriptors`, `btf`, `sys`; and, independent of these, `guard`.
 
 pub mod adoption;
@@ -17,7 +17,9 @@ mod descriptors;
 mod events;
 mod flow;
 pub mod guard;
+pub mod hot;
 mod load;
+mod local;
 pub mod probe;
 pub mod program_log;
 mod relay;
@@ -49,8 +51,9 @@ pub use counts::{Counts, Reset};
 pub use descriptors::Descriptors;
 pub use dynomite_common::limits::SHORTCUT_FRAME_BYTES_MAX;
 pub use events::Mailbox;
-pub use flow::{Flow, More, Owed, Progress, Released, push};
+pub use flow::{Flow, LocalUse, More, Owed, Progress, Released, push};
 pub use load::LoadError;
+pub use local::{ClientEnd, LocalSettings};
 pub use shortcut::Shortcut;
 pub use sys::PausedReceive;
 pub use turn::{Turn, View};
@@ -79,6 +82,8 @@ pub struct Settings {
     pub flows_max: u32,
     /// A cgroup (version 2) that contains the datastore's process. The sock_ops program sees the sockets in it.
     pub cgroup: PathBuf,
+    /// The programs of the local route are loaded, too.
+    pub local_clients: bool,
 }
 
 /// The requests that the kernel may answer.
@@ -196,7 +201,7 @@ impl FastPath {
     pub fn start(settings: &Settings) -> Result<Arc<FastPath>, LoadError> {
         let aim = DatastoreTarget::at(settings.datastore, settings.language).map_err(LoadError::NotMapped)?;
         let slots = settings.flows_max + slots::SPARE;
-        let loaded = Loaded::new(slots, &Constants::read()?)?;
+        let loaded = Loaded::new(slots, &Constants::read()?, settings.local_clients.then_some(&settings.cgroup))?;
         loaded.see(&settings.cgroup)?;
         let records = loaded.maps().events.take();
         let (used, using) = channel();
@@ -360,7 +365,11 @@ impl FastPath {
 
     /// Returns the counters of all programs, by reason.
     pub fn tallies(&self) -> Vec<(Reason, Tally)> {
-        self.loaded.tallies()
+        Reason::ALL.iter().map(|&reason| (reason, self.tally(reason))).collect()
+    }
+
+    pub fn tally(&self, reason: Reason) -> Tally {
+        self.loaded.tally(reason)
     }
 
     /// Returns what the kernel has answered of the command with this `CommandRow::number`.

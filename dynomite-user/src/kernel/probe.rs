@@ -112,6 +112,10 @@ pub struct Proven {
     pub datastore: SocketAddr,
     pub route: Result<Vec<Trial>, Off>,
     pub shortcut: Result<Vec<Trial>, Off>,
+    /// Requests of local clients skip TCP.
+    pub local_requests: Result<Vec<Trial>, Off>,
+    /// Their replies do, too.
+    pub local_replies: Result<Vec<Trial>, Off>,
     // Held as long as the path is used.
     _lock: Lock,
 }
@@ -139,6 +143,13 @@ pub fn parts(proven: &Result<Proven, Off>) -> [(&'static str, Result<&Vec<Trial>
         Err(off) => (Err(off), Err(off)),
     };
     [(ROUTE, route), (SHORTCUT, shortcut)]
+}
+
+/// The same for the two parts of the local route.
+pub fn local_parts(proven: &Result<Proven, Off>) -> [(&'static str, Result<&Vec<Trial>, &Off>); 2] {
+    let requests = proven.as_ref().and_then(|proven| proven.route.as_ref().and(proven.local_requests.as_ref()));
+    let replies = requests.and(proven.as_ref().and_then(|proven| proven.local_replies.as_ref()));
+    [("local requests", requests), ("local replies", replies)]
 }
 
 /// Starts the fast path for `datastore`, whose connections start with `greetings`.
@@ -173,13 +184,21 @@ pub fn start(
         Ok(()) => passed(selftest::run_shortcut(&path)),
         Err(error) => Err(because(error)),
     };
+    let local_error = super::lock(&path.loaded.local_error).take();
+    let local_requests = match local_error {
+        _ if !settings.local_clients => Err(Off::Unwanted("kernel.local_clients is off")),
+        None => passed(selftest::run_local(&path, false)),
+        Some(error) => Err(because(error)),
+    };
+    let local_replies =
+        if local_requests.is_ok() { passed(selftest::run_local(&path, true)) } else { Err(Off::Unproven) };
     path.forget();
     path.see(&cgroup).map_err(because)?;
     path.aim(settings.datastore, settings.language).map_err(|error| Off::Load(LoadError::NotMapped(error)))?;
     if sees_datastore(&path, greetings) == Some(false) {
         return Err(Off::Unseen(cgroup));
     }
-    Ok(Proven { path, datastore: settings.datastore, route, shortcut, _lock: lock })
+    Ok(Proven { path, datastore: settings.datastore, route, shortcut, local_requests, local_replies, _lock: lock })
 }
 
 /// Programs and the daemon read each other's counters, each after incrementing its own. The atomic addition that BPF
@@ -238,7 +257,7 @@ fn lift_memory_limit() {
 }
 
 /// Checks what this machine supports, with an artificial datastore. `meant` is the real one, which is not used.
-pub fn check(meant: Option<SocketAddr>, cgroup: Option<PathBuf>) -> Result<Proven, Off> {
+pub fn check(meant: Option<SocketAddr>, cgroup: Option<PathBuf>, local_clients: bool) -> Result<Proven, Off> {
     if let Some(remote) = meant.filter(|meant| !is_local(*meant)) {
         return Err(Off::Remote(remote));
     }
@@ -249,6 +268,7 @@ pub fn check(meant: Option<SocketAddr>, cgroup: Option<PathBuf>) -> Result<Prove
         language: Language::Resp,
         flows_max: 64,
         cgroup: PathBuf::new(),
+        local_clients,
     };
     if let Some(cgroup) = &cgroup {
         is_cgroup2(cgroup).map_err(|why| Off::BadCgroup(cgroup.clone(), why))?;
@@ -271,8 +291,8 @@ fn sees_datastore(path: &Arc<FastPath>, greetings: &[&[u8]]) -> Option<bool> {
         match flow.on_event() {
             Progress::Ready => return Some(true),
             Progress::Lost(_) => return None,
-            Progress::Same | Progress::Speaks if Instant::now() > give_up_at => return Some(flow.is_seen()),
-            Progress::Same | Progress::Speaks => std::thread::sleep(Duration::from_millis(1)),
+            _ if Instant::now() > give_up_at => return Some(flow.is_seen()),
+            _ => std::thread::sleep(Duration::from_millis(1)),
         }
     }
 }

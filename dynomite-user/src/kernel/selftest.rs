@@ -2,6 +2,7 @@
 //! handle wrongly, on artificial loopback connections.
 //! Owns: both ends of these connections. Knows nothing of: the real datastore.
 
+mod local;
 mod shortcut;
 mod trials;
 
@@ -86,6 +87,18 @@ const GLANCE: Duration = Duration::from_millis(200);
 
 /// Runs the tests of `route` up to the first failure.
 pub fn run(path: &Arc<FastPath>) -> Vec<Trial> {
+    run_with_flows(path, trials::TRIALS.iter().copied())
+}
+
+/// Runs the tests of the local route for requests, or those for replies, up to the first failure.
+pub fn run_local(path: &Arc<FastPath>, replies: bool) -> Vec<Trial> {
+    let all = if replies { local::REPLIES } else { local::REQUESTS };
+    let trials = run_with_flows(path, all.iter().map(|&(name, trial)| (Language::Resp, name, trial)));
+    path.switch_local(None);
+    trials
+}
+
+fn run_with_flows(path: &Arc<FastPath>, all: impl Iterator<Item = trials::Try>) -> Vec<Trial> {
     let store = match TcpListener::bind((Ipv4Addr::LOCALHOST, 0)) {
         Ok(store) => store,
         Err(error) => return vec![unable(&error)],
@@ -96,13 +109,13 @@ pub fn run(path: &Arc<FastPath>) -> Vec<Trial> {
     // The self-test has its own slots.
     let flows_max = path.flows_max();
     path.allow_flows(slots::SPARE);
-    let mut trials = each(trials::TRIALS.iter().map(|(language, name, trial)| {
-        let trial = move || rig.speak(*language).and_then(|()| trial(rig));
-        (*name, trial)
+    let mut trials = each(all.map(|(language, name, trial)| {
+        let trial = move || rig.speak(language).and_then(|()| trial(rig));
+        (name, trial)
     }));
     path.publish(None);
     path.allow_flows(flows_max);
-    let is_short = path.tallies().iter().any(|(reason, tally)| *reason == Reason::MemoryShort && tally.times > 0);
+    let is_short = rig.times(Reason::MemoryShort) > 0;
     if let (true, Some(fault)) = (is_short, trials.last_mut().and_then(|trial| trial.fault.as_mut())) {
         *fault += &format!("; {MEMORY_ADVICE}");
     }
@@ -172,6 +185,11 @@ impl Rig {
         Ok(())
     }
 
+    /// Returns how often a program has ended for this reason.
+    fn times(&self, reason: Reason) -> u64 {
+        self.handle.path().tally(reason).times
+    }
+
     fn pair() -> io::Result<(TcpStream, TcpStream)> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let client = TcpStream::connect(listener.local_addr()?)?;
@@ -194,7 +212,7 @@ impl Rig {
         until_within(SIGHT, UNSEEN, || match flow.on_event() {
             Progress::Ready => Ok(true),
             Progress::Lost(error) => Err(error.into()),
-            Progress::Same | Progress::Speaks => Ok(false),
+            Progress::Same | Progress::Speaks | Progress::Confirmed => Ok(false),
         })?;
         Ok((flow, store))
     }
@@ -243,7 +261,18 @@ impl Line {
 
     fn receives(&mut self, reply: &[u8]) -> Outcome {
         let mut got = vec![0; reply.len()];
-        self.client.read_exact(&mut got)?;
+        let mut at = 0;
+        while at < got.len() {
+            match self.client.read(&mut got[at..]) {
+                Ok(0) => return Err(Fault::from("the client's connection ended")),
+                Ok(count) => at += count,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    hold!(is_readable(&self.client, PATIENCE)?, "no reply came");
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
         hold!(got == reply, "the client heard {:?}", words(&got));
         Ok(())
     }

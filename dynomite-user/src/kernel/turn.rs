@@ -32,7 +32,9 @@ impl View {
         let broken_at = (slot.route.broken.get() != 0).then(|| slot.route.broken_at.get());
         let (routed, passed) = (slot.route.routed.get(), slot.route.passed.get());
         let waited = slot.reply.waited.get();
-        View { passed, routed, sent, done, out, rest, relayed, broken_at, spoiled, cut, waited }
+        // A request for a hot key is answered at once.
+        let hot = slot.local.hot_replies.get();
+        View { passed, routed, sent: sent + hot, done: done + hot, out, rest, relayed, broken_at, spoiled, cut, waited }
     }
 }
 

@@ -3,7 +3,6 @@
 
 mod accept;
 mod adoption;
-mod flow_slots;
 mod host;
 mod messages;
 mod peer_port;
@@ -140,6 +139,7 @@ impl Worker {
             for event in &events {
                 self.on_event(event);
             }
+            self.retry_waiting_output();
             self.finish_wakeup();
         }
     }
@@ -147,10 +147,12 @@ impl Worker {
     /// Returns the time until the next task. An idle worker sleeps long.
     fn sleep(&self, now: Moment, housekeeping_at: Moment) -> Duration {
         const IDLE: Duration = Duration::from_secs(1);
-        let mut until = self.wakes_at().map_or(now + IDLE, |at| at.min(now + IDLE));
-        if self.needs_housekeeping() {
-            until = until.min(housekeeping_at);
-        }
+        let tasks = [
+            self.wakes_at(),
+            self.fast_path.as_ref().and_then(WorkerFastPath::wakes_at),
+            self.needs_housekeeping().then_some(housekeeping_at),
+        ];
+        let until = tasks.into_iter().flatten().fold(now + IDLE, Moment::min);
         // epoll counts milliseconds. Rounded up, so that the task is due when the worker wakes.
         until.since(now) + Duration::from_micros(999)
     }

@@ -298,10 +298,13 @@ impl<H: Host> Worker<H> {
         let Some(client) = self.io.clients.get_mut(index) else { return };
         client.dirty = false;
         self.stats.bump(Stat::client_flushes);
-        let is_kernels = H::has_flow(&client.adoption) && H::before_flush(self, index);
+        let has_flow = H::has_flow(&client.adoption);
+        let must_wait = has_flow && H::output_must_wait(self, index);
+        let is_kernels = has_flow && !must_wait && H::before_flush(self, index);
         let Some(client) = self.io.clients.get_mut(index) else { return };
         let queued = client.outbox.len();
         let flushed = match is_kernels {
+            _ if must_wait => Ok(false),
             true => H::flush_held(client, &self.io.registry, &mut self.io.pool),
             false => client.flush(&self.io.registry, &mut self.io.pool),
         };

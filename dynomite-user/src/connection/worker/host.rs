@@ -35,6 +35,10 @@ pub trait Host: Transport {
         _bytes: usize,
     ) {
     }
+    /// Returns true if nothing may be sent to a client yet. The host has it flushed again later.
+    fn output_must_wait(_worker: &mut Worker<Self>, _index: usize) -> bool {
+        false
+    }
     /// Returns true if the kernel answers the client again after these replies. `flush_held` writes them in that case.
     fn before_flush(_worker: &mut Worker<Self>, _index: usize) -> bool {
         false

@@ -102,9 +102,14 @@ impl Sampler {
 impl Coordinator {
     pub(in crate::coordinator) fn sample(&mut self, request: &Request<'_>, now: Moment, effects: &impl Effects) {
         if request.key.is_some() && self.sampler.is_chosen() {
-            self.sample_for_memory(request, now);
-            self.stats.sample(request.keys(), request.command.kind == Kind::Write, effects.epoch_micros());
+            self.count_sample(request, now, effects);
         }
+    }
+
+    /// Counts the keys of a request that was sampled, here or by the kernel.
+    pub fn count_sample(&mut self, request: &Request<'_>, now: Moment, effects: &impl Effects) {
+        self.sample_for_memory(request, now);
+        self.stats.sample(request.keys(), request.command.kind == Kind::Write, effects.epoch_micros());
     }
 }
 

@@ -4,6 +4,8 @@
 //! An answer from memory is what the datastore would answer at this moment. A request behind others of its client must not be executed
 //! before them, so a client that waits for any reply is answered by the datastore.
 
+use std::time::Duration;
+
 use crate::coordinator::Coordinator;
 use crate::coordinator::clients::{Requester, client_mut};
 use crate::coordinator::effects::{ClientId, Effects};
@@ -36,6 +38,14 @@ impl Question {
             "strlen" => Some(Question::Length),
             _ => None,
         }
+    }
+}
+
+fn reply_to_get(text: Text<'_>, version: Version) -> &[u8] {
+    match text {
+        Text::Reply(reply, _) => reply,
+        Text::Missing if version == Version::Resp3 => b"_\r\n",
+        Text::Missing => b"$-1\r\n",
     }
 }
 
@@ -82,6 +92,22 @@ impl Coordinator {
         is_answered
     }
 
+    /// Returns the reply to a GET for the kernel's table, and for how long it stays valid if nobody writes the key.
+    pub fn reply_in_memory(
+        &mut self,
+        key: &[u8],
+        version: Version,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) -> Option<(&[u8], Duration)> {
+        let epoch_micros = effects.epoch_micros();
+        self.scratch.clear();
+        let text = self.hot_cache.get(key, now, || epoch_micros);
+        let found = text.map(|text| self.scratch.extend_from_slice(reply_to_get(text, version)));
+        self.ask_for_hot_keys(now, effects);
+        found.and(self.hot_cache.lifetime(key, now, epoch_micros)).map(|lifetime| (&self.scratch[..], lifetime))
+    }
+
     fn memory_may_answer(&self, client: ClientId) -> bool {
         let Some(Some(state)) = self.clients.get(client.0 as usize) else { return false };
         state.requester == Requester::Client
@@ -109,9 +135,7 @@ impl Coordinator {
         scratch.clear();
         let frame: &[u8] = match (question, request.key) {
             (Question::Get, Some(key)) => match hot_cache.get(key, now, clock) {
-                Some(Text::Reply(reply, _)) => reply,
-                Some(Text::Missing) if version == Version::Resp3 => b"_\r\n",
-                Some(Text::Missing) => b"$-1\r\n",
+                Some(text) => reply_to_get(text, version),
                 None => return false,
             },
             (Question::Length, Some(key)) => match hot_cache.get(key, now, clock) {

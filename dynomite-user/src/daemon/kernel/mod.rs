@@ -3,6 +3,7 @@
 //! Owns: whether it is on, and why not. Knows nothing of: flows. `tables` decides what the kernel may answer, `report`
 //! counts what it did.
 
+mod local;
 mod report;
 mod tables;
 
@@ -34,6 +35,8 @@ pub use tables::commands;
 
 pub struct Kernel {
     config: Config,
+    /// The address of `listen`, if it is one of TCP.
+    listen: Option<SocketAddr>,
     control: Arc<Control>,
     clock: Clock,
     /// Connections to the datastore that clients share.
@@ -93,8 +96,8 @@ impl Kernel {
         if let (KernelMode::Required, Some(fault)) = (wanted.mode, guard_monitor.as_ref().and_then(|it| it.fault())) {
             bail!("kernel.mode is required, but the guard cannot be had: {fault}");
         }
-        // Connections to the datastore use the shortcut only if it is available when they are opened.
-        let proves_first = wanted.mode == KernelMode::Required || wanted.shortcut;
+        // Connections use the shortcut and the local route only if these are available when they are opened.
+        let proves_first = wanted.mode == KernelMode::Required || wanted.shortcut || wanted.wants_local_clients();
         let proven = match embedded {
             true => Err(Off::NoTcp("the datastore is embedded in this process")),
             false if proves_first => prove(config),
@@ -104,6 +107,10 @@ impl Kernel {
             FlowBudget { flows: wanted.flows_max as u32, why: None, connection_limit: ConnectionLimit::Unanswered };
         let kernel = Arc::new(Kernel {
             config: config.clone(),
+            listen: match &config.listen {
+                Address::Tcp(listen) => listen.resolve().ok(),
+                Address::Unix { .. } => None,
+            },
             control,
             clock,
             shared,
@@ -265,7 +272,7 @@ impl Kernel {
         if !path.is_due(self.clock.now()) {
             return;
         }
-        let tested = probe::check(None, self.config.kernel.cgroup.clone());
+        let tested = probe::check(None, self.config.kernel.cgroup.clone(), false);
         let faults = probe::parts(&tested).map(|(_, trials)| trials.err().map(ToString::to_string));
         let [route, shortcut] = &faults;
         path.tested([route.is_none(), shortcut.is_none()], self.clock.now());
@@ -318,6 +325,7 @@ impl Kernel {
                 (Err(_), None) => {}
             }
         }
+        self.log_local(state);
         Ok(())
     }
 
@@ -348,6 +356,7 @@ impl Kernel {
         let Ok(proven) = &state.proven else { return };
         let is_given_up = proven.path.shortcut_is_given_up();
         proven.path.switch_shortcut(proven.shortcut.is_ok() && !state.is_switched_off && !is_given_up);
+        proven.path.switch_local(self.local_settings(state).ok());
         let routing = match &state.flow_budget {
             _ if state.moved_to.is_some_and(|to| to != proven.datastore) => Err(format!(
                 "the datastore's name leads to another address than {}: restart the node",
@@ -450,7 +459,7 @@ fn datastore(config: &Config) -> Result<SocketAddr, Off> {
 /// Returns the parts that this host supports with this configuration. No node needs to run.
 pub fn check(config: &Config) -> Result<Proven, Off> {
     let datastore = datastore(config)?;
-    let mut proven = probe::check(Some(datastore), config.kernel.cgroup.clone())?;
+    let mut proven = probe::check(Some(datastore), config.kernel.cgroup.clone(), config.kernel.wants_local_clients())?;
     let topology = members::topology(config);
     let keys = topology
         .map_err(|_| "no ring can be made of these nodes".to_owned())
@@ -478,6 +487,7 @@ fn prove(config: &Config) -> Result<Proven, Off> {
         },
         flows_max: (config.kernel.flows_max as u32).min(Descriptors::of_this_process().flows_max()),
         cgroup: Default::default(),
+        local_clients: config.kernel.wants_local_clients(),
     };
     let greeting = super::workers::greeting(config);
     let greeting: Vec<&[u8]> = greeting.iter().map(Vec::as_slice).collect();

@@ -3,7 +3,7 @@
 
 use std::array;
 
-use dynomite_common::reason::Answers;
+use dynomite_common::reason::{Answers, Reason};
 use serde_json::json;
 
 use super::Kernel;
@@ -29,9 +29,16 @@ impl Counting {
 
     pub fn count(&mut self, path: &FastPath) {
         let mut sums: [u64; Stat::COUNT] = array::from_fn(|_| 0);
+        // The datastore has no part in these, which are all GETs.
+        let hot = path.tally(Reason::LocalHot);
+        for stat in [Stat::client_requests, Stat::client_read_requests, Stat::client_replies, Stat::hot_key_hits] {
+            sums[stat as usize] = hot.times;
+        }
+        sums[Stat::client_bytes_out as usize] = hot.bytes;
         for (number, command) in kernel_commands(self.protocol) {
             let answers = path.answers(number);
-            self.stats.set_command(command.verb.0, answers.requests);
+            self.stats
+                .set_command(command.verb.0, answers.requests + if command.name == "get" { hot.times } else { 0 });
             for (stat, count) in counted(command, self.protocol, answers) {
                 sums[stat as usize] += count;
             }
@@ -121,8 +128,12 @@ impl Kernel {
         let [(_, route), (_, shortcut)] = self.why_off(&state);
         let path = state.path();
         let guarded = self.guard_monitor.as_ref().map_or(&[][..], |guard_monitor| guard_monitor.trials());
-        let trials =
-            probe::parts(&state.proven).into_iter().filter_map(|(_, proven)| proven.ok()).flatten().chain(guarded);
+        let trials = probe::parts(&state.proven)
+            .into_iter()
+            .chain(probe::local_parts(&state.proven))
+            .filter_map(|(_, proven)| proven.ok())
+            .flatten()
+            .chain(guarded);
         let document = json!({
             "mode": self.config.kernel.mode.name(),
             "route": {
@@ -139,6 +150,7 @@ impl Kernel {
                 "why": shortcut,
                 "connections": path.as_ref().map(|path| path.shortcuts_now()),
             },
+            "local": self.describe_local(&state),
             "guard": self.guard_monitor.as_ref().map(|guard_monitor| guard_monitor.describe()),
             "self_test": trials.map(|trial| json!({
                 "name": trial.name,
@@ -160,6 +172,18 @@ impl Sections for Kernel {
         section.gauge("shortcut_on", "1 when shared datastore connections go past TCP", shortcut.is_none().into());
         section.text("shortcut_why", "why they do not", shortcut.unwrap_or_default());
         section.rare();
+        if self.config.kernel.wants_local_clients() {
+            section.gauge(
+                "local_on",
+                "1 when requests of local clients skip TCP",
+                self.local_settings(&state).is_ok().into(),
+            );
+            section.gauge(
+                "local_flows_now",
+                "local clients in the kernel",
+                state.path().map_or(0, |path| path.local_flows_now()),
+            );
+        }
         if let Some(guard_monitor) = &self.guard_monitor {
             guard_monitor.show(&mut section);
         }

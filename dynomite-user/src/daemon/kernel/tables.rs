@@ -24,7 +24,9 @@ pub(super) fn routing(config: &Config, control: &Control, topology: &Topology) -
         return Err("reads are repaired".into());
     }
     let alone = matches!(topology.datacenters(), [datacenter] if datacenter.racks.len() == 1);
-    Ok(Routing { keys: keys(config, topology)?, commands: commands(config.protocol, alone) })
+    // Hot keys in memory are right only if the daemon sees every write.
+    let writes = alone && control.versions().is_none();
+    Ok(Routing { keys: keys(config, topology)?, commands: commands(config.protocol, writes) })
 }
 
 /// Returns the command table of the kernel. `alone`: keys have one replica, so the kernel may also send writes.

@@ -3,14 +3,16 @@
 //! Owns: which flow belongs to which client. Decides only how a request is classified.
 
 mod given_up;
+mod local;
 
+use std::collections::HashMap;
 use std::io;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
 use mio::Interest;
 
-use super::{READS_PER_WAKEUP, Worker, flow_slots::Flows};
+use super::{READS_PER_WAKEUP, Worker};
 use crate::connection::backpressure::WAITING_BYTES_MAX;
 use crate::coordinator::ClientId;
 use crate::kernel::adoption::{Action, Adoption, Around, Event, Look, Version};
@@ -25,15 +27,19 @@ use crate::protocol::commands::{Command, Routing};
 use crate::protocol::resp::encode;
 use crate::protocol::resp::session::Totals;
 use crate::stats::Stat;
+use local::{Locality, WorkerLocal};
 
 /// A worker's part of the fast path.
 pub struct WorkerFastPath {
     handle: FastPathHandle,
     /// Slot → client.
-    slots: Flows,
+    slots: HashMap<u32, usize>,
     events: Vec<u32>,
     busy: Busy,
     measuring: Option<Measuring>,
+    local: WorkerLocal,
+    /// False with hot keys in memory.
+    routes_writes: bool,
 }
 
 /// A client's part.
@@ -45,6 +51,9 @@ pub struct ClientAdoption {
     is_waiting: bool,
     /// Is it counted in `Measuring::clients`? The number of the report, plus one.
     counted_in: u32,
+    locality: Locality,
+    /// See `Worker::output_must_wait`.
+    output_waits: bool,
 }
 
 /// A request larger than this is none for the kernel, which looks at the first 512 bytes.
@@ -55,10 +64,12 @@ const SHED_FLOWS: usize = 16;
 
 impl WorkerFastPath {
     /// Without `busy_max`, it is measured who answers faster.
-    fn new(handle: FastPathHandle, busy_max: Option<usize>, slots: Flows) -> WorkerFastPath {
+    fn new(handle: FastPathHandle, busy_max: Option<usize>, routes_writes: bool) -> WorkerFastPath {
         WorkerFastPath {
             handle,
-            slots,
+            slots: HashMap::new(),
+            local: WorkerLocal::default(),
+            routes_writes,
             events: Vec::new(),
             busy: Busy::new(busy_max.unwrap_or(busy::EXPECTED_MAX)),
             measuring: busy_max.is_none().then(Measuring::default),
@@ -75,7 +86,7 @@ impl WorkerFastPath {
 
     /// Is there anything to be looked after now and then?
     pub fn has_flows(&self) -> bool {
-        !self.slots.is_empty()
+        !self.slots.is_empty() || self.expects_samples()
     }
 }
 
@@ -101,7 +112,8 @@ fn number(version: encode::Version) -> Version {
 impl Worker {
     pub(super) fn set_fast_path(&mut self, handle: FastPathHandle) {
         self.io.kernel = Some(handle.share());
-        self.fast_path = Some(WorkerFastPath::new(handle, self.settings.busy_clients_max, Flows::of(&self.control)));
+        self.fast_path =
+            Some(WorkerFastPath::new(handle, self.settings.busy_clients_max, self.control.versions().is_none()));
     }
 
     /// Called at the start of a wake-up.
@@ -128,13 +140,14 @@ impl Worker {
         let is_plain = client.private.is_none() && matches!(client.stream, Stream::Tcp(_));
         let may_answer = fast.handle.path().is_open() && is_plain;
         let version = if may_answer { self.coordinator.kernel_may_answer(ClientId(index as u32)) } else { None };
+        let crowd = if client.adoption.skips_tcp(fast.handle.path()) { Crowd::Few } else { fast.crowd() };
         Some(Around {
             now: self.io.now,
             version: version.map(number),
             // As if there were many: the daemon asks other replicas until ours answers again, and flows stay.
             crowd: match self.coordinator.avoids_own_datastore() {
-                true => fast.crowd().max(Crowd::Many),
-                false => fast.crowd(),
+                true => crowd.max(Crowd::Many),
+                false => crowd,
             },
             is_behind: self.coordinator.is_parking() || self.io.is_behind(index),
         })
@@ -154,6 +167,7 @@ impl Worker {
             return;
         }
         let id = ClientId(index as u32);
+        client.adoption.find_locality(fast.handle.path(), &client.stream);
         // A client that is blocked (BLPOP) may wait for hours, and nobody works for it.
         let is_waiting = self.coordinator.outstanding(id) > 0 && !self.coordinator.is_blocked(id);
         if is_waiting && !std::mem::replace(&mut client.adoption.is_waiting, true) {
@@ -169,7 +183,11 @@ impl Worker {
                 Routing::Stateful(_) => Seen::Unfit,
                 // The kernel knows the command and passed it to the daemon for another reason.
                 _ if client.adoption.is_adopted() => Seen::Other,
-                _ if command.fast || command.fast_alone && self.coordinator.topology().is_alone() => Seen::Routable,
+                _ if command.fast
+                    || command.fast_alone && fast.routes_writes && self.coordinator.topology().is_alone() =>
+                {
+                    Seen::Routable
+                }
                 _ => Seen::Other,
             },
             _ => Seen::Unfit,
@@ -292,7 +310,7 @@ impl Worker {
         let mut events = std::mem::take(&mut fast.events);
         fast.handle.take_events(&mut events);
         for slot in events.drain(..) {
-            if let Some(&index) = self.fast_path.as_ref().and_then(|fast| fast.slots.get(slot)) {
+            if let Some(&index) = self.fast_path.as_ref().and_then(|fast| fast.slots.get(&slot)) {
                 self.poll(index);
                 self.serve_adopted(index);
             }
@@ -309,6 +327,7 @@ impl Worker {
         match flow.on_event() {
             Progress::Same => {}
             Progress::Ready => _ = self.step(index, Event::Greeted),
+            Progress::Confirmed => self.serve_again(index),
             Progress::Speaks if client.adoption.state.is_relaying() => self.relay(index),
             Progress::Speaks => {
                 // A reply to be relayed may be here before its event.
@@ -347,15 +366,11 @@ impl Worker {
         let indices: Vec<usize> = fast.slots.values().copied().collect();
         let (mut waited, mut replies, mut bytes) = (Duration::ZERO, 0, 0);
         for &index in &indices {
-            let Some(ClientAdoption { state, flow: Some(flow), counted_in, .. }) =
-                self.io.clients.get_mut(index).map(|client| &mut client.adoption)
-            else {
-                continue;
-            };
+            let Some(client) = self.io.clients.get_mut(index) else { continue };
+            let skips_tcp = client.adoption.skips_tcp(fast.handle.path());
+            let ClientAdoption { state, flow: Some(flow), counted_in, .. } = &mut client.adoption else { continue };
             let view = flow.view();
-            waited += state.waited(&view);
             let answered = state.answered(&view);
-            (replies, bytes) = (replies + answered.0, bytes + answered.1);
             let traffic = Totals { bytes_in: 0, bytes_out: answered.1, requests: answered.0 };
             self.coordinator.note_traffic(ClientId(index as u32), traffic);
             self.coordinator.note_answered_by_kernel(
@@ -363,6 +378,11 @@ impl Worker {
                 (flow.last_command(), answered.0),
                 self.io.now,
             );
+            if skips_tcp {
+                continue;
+            }
+            waited += state.waited(&view);
+            (replies, bytes) = (replies + answered.0, bytes + answered.1);
             if let Some(measuring) = fast.measuring.as_mut().filter(|_| answered.0 > 0) {
                 measuring.count(counted_in);
             }
@@ -381,7 +401,9 @@ impl Worker {
         if replies > 0 {
             fast.handle.path().saw_answer(self.io.now);
         }
+        self.fill_hot_table();
         for index in indices {
+            self.check_local(index);
             if let Some(look) = self.look(index) {
                 self.step(index, Event::Tick(look));
             }
@@ -401,7 +423,8 @@ impl Worker {
             is_polled: !client.is_watched_by_kernel(),
             answered_at: self.fast_path.as_ref()?.handle.path().answered_at(),
             patience: self.settings.timeout * u32::from(self.control.timeout_factor()),
-            others_after: self.coordinator.asks_others_after(),
+            // Giving up would reset the connection.
+            others_after: self.coordinator.asks_others_after().filter(|_| !flow.is_unconfirmed()),
         })
     }
 
@@ -528,6 +551,10 @@ impl Worker {
         let Some(flow) = &mut client.adoption.flow else { return false };
         let event = match flow.adopt(client.stream.as_fd(), client.received) {
             Ok(()) => {
+                if let Locality::Local(end) = client.adoption.locality {
+                    flow.add_client_end(end, client.adoption.state.version());
+                    self.claim_hot_table();
+                }
                 self.step(index, Event::Adopted);
                 Event::Replying { has_reply: true }
             }
@@ -558,7 +585,7 @@ impl Worker {
     fn drop_flow(&mut self, index: usize) {
         let (Some(fast), Some(client)) = (&mut self.fast_path, self.io.clients.get_mut(index)) else { return };
         let Some(mut flow) = client.adoption.flow.take() else { return };
-        fast.slots.remove(flow.slot(), flow.is_quiet());
+        fast.slots.remove(&flow.slot());
         let _ = self.io.registry.deregister(flow.source());
         if let Err(error) = client.watch_by_kernel(false, &self.io.registry) {
             tracing::warn!(%error, "a client cannot be polled any more and is closed");

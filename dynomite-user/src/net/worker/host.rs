@@ -44,6 +44,10 @@ impl Host for EventLoop {
         worker.note_read(index, requests, last, is_whole, bytes);
     }
 
+    fn output_must_wait(worker: &mut Worker, index: usize) -> bool {
+        worker.output_must_wait(index)
+    }
+
     fn before_flush(worker: &mut Worker, index: usize) -> bool {
         worker.before_flush(index)
     }

@@ -43,8 +43,7 @@ impl Worker {
             // No other replica can be asked, but this one may still answer.
             return;
         }
-        let Some(fast) = &mut self.fast_path else { return };
-        fast.slots.mark_doubtful();
+        let Some(fast) = &self.fast_path else { return };
         match why {
             GiveUp::Lost => {}
             GiveUp::Stalled => self.io.limited_log.flow_lost(&"the datastore answers nobody", self.io.now),

@@ -1,0 +1,143 @@
+//! The worker's side of the local route: which clients are local, output that must wait for them, and hot keys for the kernel.
+
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use super::{ClientAdoption, Worker, WorkerFastPath, number};
+use crate::kernel::adoption::Event;
+use crate::kernel::hot::{HotTable, Sample};
+use crate::kernel::{ClientEnd, FastPath, LocalUse};
+use crate::moment::Moment;
+use crate::protocol::codec::Decoder;
+use crate::protocol::request::Decoded;
+use crate::protocol::resp::encode::Version;
+
+/// Output that waits for a client to read is tried again at this interval, and after `RETRY_TIME` by the regular check alone.
+const RETRY: Duration = Duration::from_micros(500);
+const RETRY_TIME: Duration = Duration::from_millis(100);
+
+#[derive(Default)]
+pub(super) struct WorkerLocal {
+    /// Clients whose output waits, and since when.
+    waiting: Vec<(usize, Moment)>,
+    retry_at: Option<Moment>,
+    /// One of the workers has it.
+    hot_table: Option<HotTable>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Locality {
+    #[default]
+    Unknown,
+    /// On another machine, or with a socket that the local route leaves alone.
+    Remote,
+    Local(ClientEnd),
+}
+
+impl ClientAdoption {
+    pub(super) fn find_locality(&mut self, path: &FastPath, socket: &impl AsFd) {
+        if self.locality == Locality::Unknown {
+            self.locality = path.take_client_end(socket.as_fd()).map_or(Locality::Remote, Locality::Local);
+        }
+    }
+
+    /// Returns true if requests and replies can skip TCP. That takes less processor time than the daemon for any number of clients, so
+    /// such a client has no part in the choice between kernel and daemon.
+    pub(super) fn skips_tcp(&self, path: &FastPath) -> bool {
+        matches!(self.locality, Locality::Local(_)) && path.has_local_replies()
+    }
+}
+
+impl WorkerFastPath {
+    pub fn wakes_at(&self) -> Option<Moment> {
+        self.local.retry_at
+    }
+
+    /// Returns true if clients of any worker may send samples to this one.
+    pub(super) fn expects_samples(&self) -> bool {
+        self.local.hot_table.is_some() && self.handle.path().flows_now() > 0
+    }
+}
+
+impl Worker {
+    /// Returns true if a client's output would overtake a local reply, or hide behind one. It is flushed again later.
+    pub(in crate::net::worker) fn output_must_wait(&mut self, index: usize) -> bool {
+        let (Some(fast), Some(client)) = (&mut self.fast_path, self.io.clients.get_mut(index)) else { return false };
+        let has_bytes = !client.outbox.is_empty();
+        let flow = client.adoption.flow.as_mut().filter(|_| has_bytes || client.closing);
+        let must_wait = flow.is_some_and(|flow| !flow.may_send(has_bytes));
+        if !std::mem::replace(&mut client.adoption.output_waits, must_wait) && must_wait {
+            fast.local.waiting.push((index, self.io.now));
+            fast.local.retry_at.get_or_insert(self.io.now + RETRY);
+        }
+        must_wait
+    }
+
+    pub(in crate::net::worker) fn retry_waiting_output(&mut self) {
+        let now = self.io.now;
+        let Some(fast) = self.fast_path.as_mut().filter(|fast| fast.wakes_at().is_some_and(|at| at <= now)) else {
+            return;
+        };
+        let waiting = &mut fast.local.waiting;
+        waiting.retain(|&(index, since)| {
+            now.since(since) < RETRY_TIME
+                && self.io.clients.get(index).is_some_and(|client| client.adoption.output_waits)
+        });
+        waiting.iter().for_each(|&(index, _)| self.io.mark_client(index));
+        fast.local.retry_at = (!waiting.is_empty()).then(|| now + RETRY);
+    }
+
+    /// The regular check of a client with a flow, before its `Event::Tick`.
+    pub(super) fn check_local(&mut self, index: usize) {
+        let Some(client) = self.io.clients.get_mut(index) else { return };
+        let ClientAdoption { state, flow: Some(flow), locality, output_waits, .. } = &mut client.adoption else {
+            return;
+        };
+        // An idle client is not to be reset when the datastore closes the connection.
+        if flow.is_unconfirmed() && state.answered(&flow.view()).0 == 0 {
+            flow.confirm();
+        }
+        let local_use = flow.local_use();
+        if local_use != LocalUse::Usable {
+            *locality = Locality::Remote;
+        }
+        if *output_waits {
+            self.io.mark_client(index);
+        }
+        if local_use == LocalUse::Blocking {
+            self.step(index, Event::Unfit);
+        }
+    }
+
+    /// The first worker that has a local client fills the kernel's table of hot keys for all.
+    pub(super) fn claim_hot_table(&mut self) {
+        let (Some(fast), Some(versions)) = (&mut self.fast_path, self.control.versions()) else { return };
+        if let Some(table) = fast.handle.path().take_hot_table() {
+            versions.report_changes_to(Box::new(table.invalidator()));
+            fast.local.hot_table = Some(table);
+        }
+    }
+
+    /// Counts the requests that the kernel has sampled, and gives it the replies that are in memory.
+    pub(super) fn fill_hot_table(&mut self) {
+        let Some(table) = self.fast_path.as_mut().and_then(|fast| fast.local.hot_table.as_mut()) else { return };
+        let Some(versions) = self.control.versions() else { return };
+        let samples = table.take_samples();
+        let now = self.host.clock.now();
+        let is_same = |one: &Sample, other: &Sample| (one.request, one.version) == (other.request, other.version);
+        for same in samples.chunk_by(is_same) {
+            let sample = &same[0];
+            let bytes = sample.request.map(u64::to_ne_bytes);
+            let mut decoder = Decoder::new(self.settings.protocol);
+            let Decoded::Request { request, .. } = decoder.decode(bytes.as_flattened(), &self.settings.limits) else {
+                continue;
+            };
+            same.iter().for_each(|_| self.coordinator.count_sample(&request, now, &self.io));
+            let Some(key) = request.key.filter(|_| request.command.name == "get") else { continue };
+            let is_resp3 = sample.version == u64::from(number(Version::Resp3));
+            let version = if is_resp3 { Version::Resp3 } else { Version::Resp2 };
+            let place = versions.place(versions.hash(key));
+            table.publish(sample, place, || self.coordinator.reply_in_memory(key, version, now, &mut self.io));
+        }
+    }
+}

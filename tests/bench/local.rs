@@ -1,0 +1,33 @@
+//! `bench local`: clients on the node's own kernel, with and without the local route.
+
+use anyhow::{Context as _, Result};
+use dynomite_tests::Datastore;
+
+use crate::load::{Load, Verb};
+use crate::places::Place;
+use crate::suite::{self, Task};
+use crate::{Args, hot_keys, machine, node};
+
+const LOCAL: &str = "kernel: {mode: required, local_clients: auto}";
+
+pub fn run(args: &Args) -> Result<()> {
+    machine::raise_open_files()?;
+    let gets = [1, 8, 50, 200].map(|connections| Load::new(Verb::Get, 100, connections, 1));
+    let others =
+        [Load::new(Verb::Set, 100, 50, 1), Load::new(Verb::Get, 16 << 10, 50, 1), Load::new(Verb::Get, 100, 50, 16)];
+    compare(args, "The local route", "off", gets.into_iter().chain(others))?;
+    compare(args, "The local route, one hot key", "auto", gets.map(|load| Load { keys: hot_keys::one_key, ..load }))
+}
+
+fn compare(args: &Args, title: &str, hot_keys: &str, loads: impl IntoIterator<Item = Load>) -> Result<()> {
+    let datastore = Datastore::redis().context("redis-server is needed")?;
+    let node = |name, kernel| {
+        let settings = node::ours(args, &datastore).line(kernel).line(&format!("hot_keys: {{mode: {hot_keys}}}"));
+        Place::node(name, settings).with_help_of(vec![datastore.process().pid()])
+    };
+    let places = [Place::direct(&datastore), node("daemon", "kernel: {mode: off}"), node("local route", LOCAL)];
+    for value_bytes in [100, 16 << 10] {
+        Load::new(Verb::Get, value_bytes, 1, 1).fill(datastore.address())?;
+    }
+    suite::run(args, title, &places, loads.into_iter().map(Task::throughput).collect())
+}

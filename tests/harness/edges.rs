@@ -1,0 +1,64 @@
+//! I/O on a socket in non-blocking mode, as event loops with edge-triggered polling do it (tokio, nginx): after a read that does
+//! not fill the buffer, the socket is not read again before the next event.
+
+use std::io::{self, ErrorKind, Read, Write};
+use std::mem::MaybeUninit;
+use std::net::TcpStream;
+use std::os::fd::OwnedFd;
+
+use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+use crate::until::TIMEOUT;
+
+const LIMIT: Timespec = Timespec { tv_sec: TIMEOUT.as_secs() as i64, tv_nsec: 0 };
+
+pub struct Edges {
+    epoll: OwnedFd,
+    is_readable: bool,
+    has_ended: bool,
+}
+
+impl Edges {
+    pub fn of(stream: &TcpStream) -> io::Result<Edges> {
+        stream.set_nonblocking(true)?;
+        let epoll = epoll::create(CreateFlags::CLOEXEC)?;
+        epoll::add(&epoll, stream, EventData::new_u64(0), EventFlags::IN | EventFlags::RDHUP | EventFlags::ET)?;
+        Ok(Edges { epoll, is_readable: false, has_ended: false })
+    }
+
+    pub fn read(&mut self, mut stream: &TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            if !self.is_readable && !self.has_ended {
+                let mut events = [MaybeUninit::uninit()];
+                let (events, _) = epoll::wait(&self.epoll, &mut events, Some(&LIMIT))?;
+                let flags = events.first().ok_or(ErrorKind::TimedOut)?.flags;
+                self.has_ended = flags.contains(EventFlags::RDHUP);
+            }
+            let read = stream.read(buffer);
+            self.is_readable = read.as_ref().is_ok_and(|&count| count == buffer.len());
+            match read {
+                Err(error) if error.kind() == ErrorKind::WouldBlock && !self.has_ended => {}
+                read => return read,
+            }
+        }
+    }
+}
+
+/// Writes everything, to a socket in either mode.
+pub fn write_all(mut stream: &TcpStream, mut bytes: &[u8], is_blocking: bool) -> io::Result<()> {
+    if is_blocking {
+        return stream.write_all(bytes);
+    }
+    while !bytes.is_empty() {
+        match stream.write(bytes) {
+            Ok(count) => bytes = &bytes[count..],
+            Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
+            Err(_) if poll(&mut [PollFd::new(stream, PollFlags::OUT)], Some(&LIMIT))? == 0 => {
+                return Err(ErrorKind::TimedOut.into());
+            }
+            Err(_) => {}
+        }
+    }
+    Ok(())
+}
