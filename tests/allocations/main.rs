@@ -69,13 +69,13 @@ fn check(name: &str, address: std::net::SocketAddr, batch: &[u8], expected: &[u8
         }
     };
     run(200);
-    let before = dhat::HeapStats::get().total_blocks;
-    run(times);
-    let blocks = dhat::HeapStats::get().total_blocks - before;
-    // Periodic tasks allocate, too: more on a busy machine, where the batches take longer.
-    assert!(
-        blocks < times as u64 / 4,
-        "{name}, {} bytes at a time: {blocks} allocations for {times} batches",
-        batch.len()
-    );
+    // Periodic tasks allocate, too, but not in every part of the run.
+    const PARTS: usize = 20;
+    let allocations = (0..PARTS).map(|_| {
+        let before = dhat::HeapStats::get().total_blocks;
+        run(times / PARTS);
+        dhat::HeapStats::get().total_blocks - before
+    });
+    let allocations: Vec<u64> = allocations.collect();
+    assert!(allocations.contains(&0), "{name}, {} bytes at a time: {allocations:?} allocations", batch.len());
 }
