@@ -20,8 +20,19 @@ pub fn run(args: Args) -> Result<()> {
 
 /// Builds the daemon and returns its path.
 pub fn daemon(profile: &str) -> Result<PathBuf> {
+    program("dynomite-user", "dynomite", profile)
+}
+
+/// Builds a program of a package and returns its path.
+pub fn program(package: &str, name: &str, profile: &str) -> Result<PathBuf> {
     let mut command = shell::cargo();
-    command.args(["build", "--package", "dynomite-user", "--bin", "dynomite", "--profile", profile]);
+    command.args(["build", "--bin", name, "--profile", profile]);
+    match profile {
+        // Tests use these profiles, too. With one test selected, cargo chooses the same features of dependencies as for all tests, and
+        // nothing is compiled twice.
+        "dev" | "sim" => command.args(["--workspace", "--test", "docs"]),
+        _ => command.args(["--package", package]),
+    };
     shell::run(&mut command)?;
-    Ok(shell::target().join(if profile == "dev" { "debug" } else { profile }).join("dynomite"))
+    Ok(shell::target().join(if profile == "dev" { "debug" } else { profile }).join(name))
 }

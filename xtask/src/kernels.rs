@@ -145,7 +145,7 @@ fn boot(vmlinuz: &Path, initrd: &Path, log: &Path, seconds: u64) -> Result<()> {
 /// twice.
 fn programs() -> Result<(PathBuf, PathBuf)> {
     let mut command = shell::cargo();
-    command.args(["build", "--package", "dynomite-user", "--bin", "dynomite", "--package", "dynomite-tests"]);
+    command.args(["build", "--workspace", "--bin", "dynomite"]);
     command.args(["--test", "kernel", "--profile", PROFILE, "--message-format", "json"]);
     let output = command.stderr(Stdio::inherit()).output()?;
     if !output.status.success() {

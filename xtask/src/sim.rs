@@ -1,8 +1,10 @@
 //! `cargo xtask sim`: runs simulated clusters on virtual time, for a given number of seeds.
 
+use std::process::Command;
+
 use anyhow::Result;
 
-use crate::shell;
+use crate::{build, shell};
 
 #[derive(clap::Args)]
 #[command(disable_help_flag = true)]
@@ -13,7 +15,6 @@ pub struct Args {
 }
 
 pub fn run(args: Args) -> Result<()> {
-    let mut command = shell::cargo();
-    command.args(["run", "--quiet", "--profile", "sim", "--package", "dynomite-tests", "--bin", "simulation", "--"]);
-    shell::run(command.args(args.rest))
+    let simulation = build::program("dynomite-tests", "simulation", "sim")?;
+    shell::run(Command::new(simulation).args(args.rest))
 }
