@@ -12,14 +12,16 @@ fn start() -> Option<Cluster> {
 
 /// With a timeout that lets pending requests finish within two seconds.
 fn start_with(shape: Shape) -> Option<Cluster> {
-    let shape = shape
+    Cluster::start(with_repair(shape).line("timeout: 500"))
+}
+
+fn with_repair(shape: Shape) -> Shape {
+    shape
         .line("read_consistency: dc_quorum")
         .line("write_consistency: dc_quorum")
         .line("read_repairs_enabled: true")
         // Otherwise replicas that have missed writes get them without being read.
         .line("hints_bytes_max: 0")
-        .line("timeout: 500");
-    Cluster::start(shape)
 }
 
 /// The lines are sent while the last rack's node is down; its datastore keeps its data.
@@ -198,7 +200,7 @@ fn a_datacenter_that_was_away_gets_what_it_missed() {
 
 #[test]
 fn a_batch_is_executed_in_order() {
-    let Some(cluster) = start() else { return };
+    let Some(cluster) = Cluster::start(with_repair(Shape::redis(1, 3, 1))) else { return };
     let mut client = cluster.client(0);
     let mut batch = Vec::new();
     for n in 0..200 {

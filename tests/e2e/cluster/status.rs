@@ -40,6 +40,7 @@ fn an_operator_sees_every_member() {
     );
 
     cluster.members[2].node.kill();
+    dynomite_tests::until("the loss is noticed", || cluster.members[0].node.stat("peers_down") == 1);
     let (code, table, _) = admin(hosts[0], "status");
     assert_eq!(code, Some(0), "{table}");
     for (host, letters) in hosts.iter().zip(["UN", "US", "D?"]) {
