@@ -35,6 +35,10 @@ pub struct Args {
     /// Path of a C Dynomite to compare with
     #[arg(long, value_name = "PATH")]
     c_dynomite: Option<PathBuf>,
+    /// Another proxy to compare with, such as Envoy: a shell command that serves at $LISTEN in front of the Redis at $DATASTORE, both
+    /// ADDRESS:PORT. It must end with `exec`
+    #[arg(long, value_name = "COMMAND")]
+    other: Option<String>,
     /// The daemon to measure; it is built if not given
     #[arg(long, value_name = "PATH")]
     dynomite: Option<PathBuf>,

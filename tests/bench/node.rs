@@ -56,6 +56,9 @@ pub fn others(args: &Args, datastore: &Datastore, places: &mut Vec<Place>) -> Re
         Some(program) => places.push(Place::nutcracker(&program, datastore)?),
         None => eprintln!("no nutcracker on PATH: not compared"),
     }
+    if let Some(command) = &args.other {
+        places.push(Place::other(command, datastore)?);
+    }
     match &args.c_dynomite {
         Some(program) => places.push(Place::node("C Dynomite", Settings::before(datastore).of_c(absolute(program)))),
         None => eprintln!("no --c-dynomite: not compared"),

@@ -93,9 +93,26 @@ impl Place {
             .arg(&conf)
             .args(["-a", &stats.0.to_string(), "-s", "18222", "-m", "16384"])
             .current_dir(directory.path());
-        let process = Process::start(&command, &directory.path().join("log"))?;
-        holds_within(TIMEOUT, || serves_get(address)).then_some(()).context("nutcracker does not serve")?;
-        Ok(Place { runs: Runs::Other(process, directory), ..Place::at("nutcracker", address, None) })
+        Place::start("nutcracker", &command, address, directory)
+    }
+
+    /// The proxy of `--other`.
+    pub fn other(script: &str, datastore: &Datastore) -> Result<Place> {
+        let address = Host::fresh().port(CLIENT_PORT);
+        let mut command = Command::new("sh");
+        command
+            .args(["-c", script])
+            .env("LISTEN", address.to_string())
+            .env("DATASTORE", datastore.address().to_string());
+        Place::start("other", &command, address, tempfile::tempdir()?)
+    }
+
+    fn start(name: &'static str, command: &Command, address: SocketAddr, directory: TempDir) -> Result<Place> {
+        let process = Process::start(command, &directory.path().join("log"))?;
+        holds_within(TIMEOUT, || serves_get(address))
+            .then_some(())
+            .with_context(|| format!("{name} does not serve"))?;
+        Ok(Place { runs: Runs::Other(process, directory), ..Place::at(name, address, None) })
     }
 
     fn process(&self) -> Option<&Process> {
