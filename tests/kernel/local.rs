@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use dynomite_tests::need::{need, skip};
 use dynomite_tests::netns::Lan;
 use dynomite_tests::resp::words;
+use dynomite_tests::until::holds_within;
 use dynomite_tests::{Client, Datastore, Kind, Node, Random, SetOnDrop, Settings, Value, random, until};
 
 use crate::{Served, count, verdicts};
@@ -167,6 +168,44 @@ fn a_local_reply_outlives_the_connection_and_the_node() {
     node.restart();
     assert_eq!(last.rest(), NIL);
     client_with_reply(&node);
+}
+
+#[test]
+fn a_node_that_stops_sends_the_replies_that_wait() {
+    let _alone = crate::alone();
+    let Some((datastore, mut node)) = node_with_local_replies(&["timeout: 1500"]) else { return };
+    let mut client = client_with_reply(&node);
+    client.send(&words("INCR n"));
+    until("it is executed", || datastore.client().ask("EXISTS n") == Value::Integer(1));
+    assert_eq!(node.stop(), Some(0));
+    assert_eq!(client.rest(), b"$-1\r\n:1\r\n");
+}
+
+#[test]
+fn a_client_that_waits_for_nothing_outlasts_a_datastore_that_hangs() {
+    let _alone = crate::alone();
+    let Some((datastore, node)) = node_with_local_replies(&["timeout: 1000"]) else { return };
+    let mut client = Client::connect_nonblocking(node.address());
+    ask_until(&node, &mut client, "GET nothing", "local_replied");
+    (0..10).for_each(|_| _ = client.ask("GET nothing"));
+    datastore.pause();
+    assert!(!holds_within(Duration::from_millis(1500), || count(&node, "flows_given_up") > 0));
+    datastore.resume();
+    assert_eq!(client.ask("GET nothing"), Value::Null);
+}
+
+#[test]
+fn a_subscriber_has_an_ordinary_socket() {
+    let _alone = crate::alone();
+    let Some((_datastore, node)) = crate::node(&[LOCAL]) else { return };
+    let [mut adopted, new] = [(); 2].map(|()| Client::connect_nonblocking(node.address()));
+    ask_until(&node, &mut adopted, "GET a", "local_routed");
+    for mut client in [adopted, new] {
+        client.ask("SUBSCRIBE news");
+        let seen = verdicts(&node, "local_passed");
+        client.ask("PING");
+        assert_eq!(verdicts(&node, "local_passed"), seen);
+    }
 }
 
 #[test]

@@ -237,6 +237,15 @@ impl HotCache {
         Some(content.reply.as_ref().map_or(Text::Missing, |reply| Text::Reply(reply, content.length)))
     }
 
+    /// Counts requests for a key that the kernel has served, as `get` would have.
+    pub fn count_requests(&mut self, key: &[u8], requests: u32) {
+        let hash = self.shared.as_ref().map(|shared| shared.versions.hash(key));
+        if let Some(entry) = hash.and_then(|hash| self.entries.get_mut(&hash)) {
+            let count = if entry.content.is_some() { &mut entry.hits } else { &mut entry.misses };
+            *count = count.saturating_add(requests);
+        }
+    }
+
     /// Returns for how long a value that `get` has returned stays valid if nobody writes it.
     pub fn lifetime(&self, key: &[u8], now: Moment, epoch_micros: u64) -> Option<Duration> {
         let content = self.entries.get(&self.shared.as_ref()?.versions.hash(key))?.content.as_ref()?;

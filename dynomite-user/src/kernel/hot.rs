@@ -8,8 +8,8 @@ use aya::Ebpf;
 use aya::maps::{MapData, RingBuf};
 use dynomite_common::abi::map;
 use dynomite_common::flow::Count;
-pub use dynomite_common::hot::Sample;
 use dynomite_common::hot::{ENTRIES, Entry, KEY_COUNTERS, SAMPLES_BYTES, Validity};
+pub use dynomite_common::hot::{SAMPLE_ONE_IN, Sample};
 
 use super::LoadError;
 use super::load::{shared, take};

@@ -38,8 +38,7 @@ pub(super) struct LocalRoute {
     config: Mapping<LocalConfig>,
     clients: Mutex<HashMap<MapData, u64, u64>>,
     pub hot_table: Mutex<Option<HotTable>>,
-    /// The program stays attached while this is open.
-    _ends: SockHash<MapData, u64>,
+    ends: Mutex<SockHash<MapData, u64>>,
 }
 
 impl LocalRoute {
@@ -73,7 +72,7 @@ impl LocalRoute {
             config: shared(object, map::LOCAL_CONFIG, 1)?,
             clients: Mutex::new(take(object, map::LOCAL_CLIENTS)?),
             hot_table: Mutex::new(Some(HotTable::of(object)?)),
-            _ends: ends,
+            ends: Mutex::new(ends),
         })
     }
 }
@@ -104,6 +103,14 @@ impl FastPath {
         let end = clients.get(&cookie, 0).ok()?;
         let _ = clients.remove(&cookie);
         Some(ClientEnd(end))
+    }
+
+    /// Makes a client's end an ordinary socket again. The client must not be adopted: unread local replies would be lost.
+    pub fn remove_client_end(&self, ClientEnd(cookie): ClientEnd) {
+        if let Some(local) = &self.loaded.local {
+            // It may have left by itself.
+            let _ = lock(&local.ends).remove(&cookie);
+        }
     }
 
     /// Returns the table of hot keys, once: it has one writer.

@@ -92,15 +92,18 @@ impl Coordinator {
         is_answered
     }
 
-    /// Returns the reply to a GET for the kernel's table, and for how long it stays valid if nobody writes the key.
+    /// Returns the reply to a GET for the kernel's table, and for how long it stays valid if nobody writes the key. The kernel
+    /// has seen about so many `requests` for it.
     pub fn reply_in_memory(
         &mut self,
         key: &[u8],
+        requests: u32,
         version: Version,
         now: Moment,
         effects: &mut impl Effects,
     ) -> Option<(&[u8], Duration)> {
         let epoch_micros = effects.epoch_micros();
+        self.hot_cache.count_requests(key, requests);
         self.scratch.clear();
         let text = self.hot_cache.get(key, now, || epoch_micros);
         let found = text.map(|text| self.scratch.extend_from_slice(reply_to_get(text, version)));

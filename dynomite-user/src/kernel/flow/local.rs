@@ -45,7 +45,8 @@ impl Flow {
         self.is_confirming() || self.slot_state().local.is_unconfirmed.get() != 0
     }
 
-    pub(super) fn is_confirming(&self) -> bool {
+    /// Returns true if the datastore owes a confirmation.
+    pub fn is_confirming(&self) -> bool {
         self.slot_state().local.is_confirming.get() != 0
     }
 

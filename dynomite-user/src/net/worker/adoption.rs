@@ -168,6 +168,13 @@ impl Worker {
         }
         let id = ClientId(index as u32);
         client.adoption.find_locality(fast.handle.path(), &client.stream);
+        let subscribes =
+            |command: &Command| matches!(command.name, "subscribe" | "psubscribe" | "ssubscribe" | "monitor");
+        if matches!(client.adoption.locality, Locality::Local(_))
+            && (command.is_some_and(subscribes) || self.coordinator.is_blocked(id))
+        {
+            client.adoption.leave_local_route(fast.handle.path());
+        }
         // A client that is blocked (BLPOP) may wait for hours, and nobody works for it.
         let is_waiting = self.coordinator.outstanding(id) > 0 && !self.coordinator.is_blocked(id);
         if is_waiting && !std::mem::replace(&mut client.adoption.is_waiting, true) {
@@ -413,7 +420,8 @@ impl Worker {
     fn look(&self, index: usize) -> Option<Look> {
         let client = self.io.clients.get(index)?;
         let flow = client.adoption.flow.as_ref()?;
-        let is_owed = !flow.is_quiet();
+        // A confirmation has no deadline while the client waits for nothing.
+        let is_owed = if flow.is_confirming() { client.adoption.output_waits } else { !flow.is_quiet() };
         Some(Look {
             view: flow.view(),
             is_owed,
@@ -572,6 +580,9 @@ impl Worker {
             Released::Yes => {
                 // TCP counts what went to the datastore, too.
                 client.received += flow.view().routed;
+                if let Some(fast) = &self.fast_path {
+                    client.adoption.finish_leaving(fast.handle.path());
+                }
                 self.step(index, Event::Released);
             }
             // The kernel continues to pass everything. Unread data is the reason, and will be read soon; otherwise the

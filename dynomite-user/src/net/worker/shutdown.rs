@@ -72,6 +72,9 @@ impl Worker {
     /// data would reset it.
     pub(super) fn close_connections(&mut self) {
         let mut open: Vec<Client> = self.io.clients.drain().collect();
+        for client in open.iter_mut().filter(|client| client.adoption.may_send_before_closing()) {
+            let _ = client.flush(&self.io.registry, &mut self.io.pool);
+        }
         open.retain_mut(|client| client.is_half_closed || client.stream.shutdown_write().is_ok());
         let until = self.host.clock.now() + CLIENTS_PATIENCE;
         let mut events = Events::with_capacity(64);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{ClientAdoption, Worker, WorkerFastPath, number};
 use crate::kernel::adoption::Event;
-use crate::kernel::hot::{HotTable, Sample};
+use crate::kernel::hot::{HotTable, SAMPLE_ONE_IN, Sample};
 use crate::kernel::{ClientEnd, FastPath, LocalUse};
 use crate::moment::Moment;
 use crate::protocol::codec::Decoder;
@@ -32,6 +32,8 @@ pub(super) enum Locality {
     /// On another machine, or with a socket that the local route leaves alone.
     Remote,
     Local(ClientEnd),
+    /// Its socket is removed from the map when it is released.
+    Leaving(ClientEnd),
 }
 
 impl ClientAdoption {
@@ -39,6 +41,30 @@ impl ClientAdoption {
         if self.locality == Locality::Unknown {
             self.locality = path.take_client_end(socket.as_fd()).map_or(Locality::Remote, Locality::Local);
         }
+    }
+
+    /// Ends the local route for a client that waits for messages or elements. Libraries change to blocking mode for that without sending
+    /// anything more (redis-py), so the kernel's programs would not notice.
+    pub(super) fn leave_local_route(&mut self, path: &FastPath) {
+        if let Locality::Local(end) = self.locality {
+            self.locality = Locality::Leaving(end);
+        }
+        if !self.is_adopted() {
+            self.finish_leaving(path);
+        }
+    }
+
+    pub(super) fn finish_leaving(&mut self, path: &FastPath) {
+        if let Locality::Leaving(end) = self.locality {
+            path.remove_client_end(end);
+            self.locality = Locality::Remote;
+        }
+    }
+
+    /// Returns true if output waits only until the client has read a local reply. With the end of the connection behind it, it cannot
+    /// hide there.
+    pub fn may_send_before_closing(&self) -> bool {
+        self.output_waits && self.flow.as_ref().is_some_and(|flow| !flow.is_unconfirmed())
     }
 
     /// Returns true if requests and replies can skip TCP. That takes less processor time than the daemon for any number of clients, so
@@ -89,6 +115,10 @@ impl Worker {
 
     /// The regular check of a client with a flow, before its `Event::Tick`.
     pub(super) fn check_local(&mut self, index: usize) {
+        // The confirmation may have come while this process was stopped.
+        if self.flow(index).is_some_and(|flow| flow.is_confirming()) {
+            self.on_flow(index);
+        }
         let Some(client) = self.io.clients.get_mut(index) else { return };
         let ClientAdoption { state, flow: Some(flow), locality, output_waits, .. } = &mut client.adoption else {
             return;
@@ -98,8 +128,8 @@ impl Worker {
             flow.confirm();
         }
         let local_use = flow.local_use();
-        if local_use != LocalUse::Usable {
-            *locality = Locality::Remote;
+        if let (Locality::Local(end), LocalUse::Blocking | LocalUse::Removed) = (*locality, local_use) {
+            *locality = Locality::Leaving(end);
         }
         if *output_waits {
             self.io.mark_client(index);
@@ -137,7 +167,9 @@ impl Worker {
             let is_resp3 = sample.version == u64::from(number(Version::Resp3));
             let version = if is_resp3 { Version::Resp3 } else { Version::Resp2 };
             let place = versions.place(versions.hash(key));
-            table.publish(sample, place, || self.coordinator.reply_in_memory(key, version, now, &mut self.io));
+            let requests = same.len() as u32 * SAMPLE_ONE_IN;
+            table
+                .publish(sample, place, || self.coordinator.reply_in_memory(key, requests, version, now, &mut self.io));
         }
     }
 }
