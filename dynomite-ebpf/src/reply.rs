@@ -43,26 +43,26 @@ fn flow(ctx: &SkMsgContext) -> Option<(u32, &'static Slot)> {
 
 #[inline(always)]
 fn deliver(ctx: &SkMsgContext, slot: &Slot, index: u32, size: u64) -> Reason {
+    // This write confirms the one before.
+    slot.local.is_unconfirmed.set(0);
     if slot.local.is_confirming.get() != 0 {
-        slot.local.is_unconfirmed.set(0);
         return Reason::LocalConfirmed;
     }
     let gate = Gate::read(slot);
-    let mut way = carry(&gate, slot.reply.rest.get(), size, || head(ctx, slot, size as u32));
-    if slot.local.socket.get() != 0 && slot.reply.rest.get() == 0 {
-        if way == (Carry::Redirect { rest: 0 }) && deliver_locally(ctx, slot) {
-            answered(slot.route.number(), 1, size);
-            complete(slot, index);
-            return Reason::LocalReplied;
-        }
-        slot.local.is_unconfirmed.set(0);
-        // Rule 2 of `dynomite_common::local`: the daemon sends it when the client has read.
-        if matches!(way, Carry::Redirect { .. }) && load::queue_of(&slot.local) == Queue::Unread {
-            way = Carry::RelayStart;
-        }
-    }
-    match way {
+    // Matched at once: LLVM would save the undefined field of other variants around a call ("R3 !read_ok", 5.10).
+    match carry(&gate, slot.reply.rest.get(), size, || head(ctx, slot, size as u32)) {
         Carry::Redirect { rest } => {
+            if slot.local.socket.get() != 0 && slot.reply.rest.get() == 0 {
+                if rest == 0 && deliver_locally(ctx, slot) {
+                    answered(slot.route.number(), 1, size);
+                    complete(slot, index);
+                    return Reason::LocalReplied;
+                }
+                // Rule 2 of `dynomite_common::local`: the daemon sends it when the client has read.
+                if load::queue_of(&slot.local) == Queue::Unread {
+                    return start_relay(slot, index);
+                }
+            }
             // SAFETY: the context is the kernel's own.
             let verdict = unsafe { CLIENTS.redirect_msg(ctx, index, 0) };
             if verdict != i64::from(sk_action::SK_PASS) {
@@ -77,13 +77,7 @@ fn deliver(ctx: &SkMsgContext, slot: &Slot, index: u32, size: u64) -> Reason {
             complete(slot, index);
             Reason::Replied
         }
-        Carry::RelayStart => {
-            count_wait(slot);
-            slot.reply.relayed.add(1);
-            answered(slot.route.number(), 1, 0);
-            tell(slot, index);
-            Reason::Relayed
-        }
+        Carry::RelayStart => start_relay(slot, index),
         Carry::RelayPart => Reason::RelayPart,
         Carry::Unasked => Reason::Unasked,
         Carry::Cut => {
@@ -97,6 +91,15 @@ fn deliver(ctx: &SkMsgContext, slot: &Slot, index: u32, size: u64) -> Reason {
             Reason::Overrun
         }
     }
+}
+
+#[inline(always)]
+fn start_relay(slot: &Slot, index: u32) -> Reason {
+    count_wait(slot);
+    slot.reply.relayed.add(1);
+    answered(slot.route.number(), 1, 0);
+    tell(slot, index);
+    Reason::Relayed
 }
 
 /// Directs a whole reply to the client's end, if `local_request` has allowed that.

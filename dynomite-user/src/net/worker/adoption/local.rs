@@ -128,8 +128,8 @@ impl Worker {
             flow.confirm();
         }
         let local_use = flow.local_use();
-        if let (Locality::Local(end), LocalUse::Blocking | LocalUse::Removed) = (*locality, local_use) {
-            *locality = Locality::Leaving(end);
+        if matches!(locality, Locality::Local(_)) && local_use != LocalUse::Usable {
+            *locality = Locality::Remote;
         }
         if *output_waits {
             self.io.mark_client(index);
