@@ -262,7 +262,7 @@ impl Node {
                 io.clients.iter().map(|(index, _)| coordinator.outstanding(ClientId(index as u32))).sum(),
                 "unanswered requests",
             ),
-            (io.clients.iter().filter(|(_, client)| client.held).count(), "held clients"),
+            (io.clients.iter().filter(|(_, client)| client.state.is_held()).count(), "held clients"),
         ];
         counts.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}")).collect()
     }

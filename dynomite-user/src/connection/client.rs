@@ -3,10 +3,10 @@
 
 use smallvec::SmallVec;
 
-use super::backpressure::Backpressure;
 use super::buffer::{Inbox, Outbox, Pool, read_once};
 use super::descriptors::Lease;
 use super::peer_server::Role;
+use super::read_state::ReadState;
 use super::transport::{Interest, PollToken, Socket, Transport};
 use crate::moment::Moment;
 use crate::protocol::codec::Decoder;
@@ -25,11 +25,7 @@ pub struct Client<T: Transport> {
     pub readable: bool,
     /// The other end has closed its sending direction or the connection. Read on to find out which.
     pub read_closed: bool,
-    /// The coordinator accepts no further requests until earlier ones are answered.
-    pub held: bool,
-    /// Not read because too many requests or replies are outstanding.
-    pub is_over_limit: bool,
-    pub backpressure: Backpressure,
+    pub state: ReadState,
     /// The client must read replies before more of its requests are read. The worker checks this regularly, since there
     /// may be no event.
     pub must_read: bool,
@@ -37,16 +33,8 @@ pub struct Client<T: Transport> {
     pub dirty: bool,
     /// In the list of connections to check again without an event.
     pub queued: bool,
-    /// Close the connection when the outbox is empty.
-    pub closing: bool,
-    /// When the datastore was asked to end its blocking command.
-    pub unblocked_at: Option<Moment>,
-    /// Everything was sent. If the client has disconnected, it resets the connection, by then at the latest.
-    pub receipt_until: Option<Moment>,
     /// The node is stopping, and has ended its direction of the connection.
     pub is_half_closed: bool,
-    /// Further input is ignored.
-    pub ignores_input: bool,
     /// The client has sent invalid data, so its disconnect counts as an error.
     pub broken: bool,
     waits_to_write: bool,
@@ -102,17 +90,11 @@ impl<T: Transport> Client<T> {
             need: 0,
             readable: false,
             read_closed: false,
-            held: false,
-            is_over_limit: false,
-            backpressure: Backpressure::default(),
+            state: ReadState::default(),
             must_read: false,
             dirty: false,
             queued: false,
-            closing: false,
-            unblocked_at: None,
-            receipt_until: None,
             is_half_closed: false,
-            ignores_input: false,
             broken: false,
             waits_to_write: false,
             is_watched_by_kernel: false,

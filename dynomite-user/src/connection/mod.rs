@@ -2,7 +2,7 @@
 //! it on `memory`. `transport` is the interface to both.
 //!
 //! - `worker`: the steps of a wake-up. Start here. `perform` queues what the coordinator sends.
-//! - Accepted connections: `client`, `peer_server`, `backpressure`, `unproven`.
+//! - Accepted connections: `client`, `read_state`, `peer_server`, `backpressure`, `unproven`.
 //! - To the datastore: `shared_datastores` chooses a connection, `datastore` sends, `datastore_events` receives.
 //! - To peers: `peers` chooses a link, `peer` greets and sends, `peer_client` receives.
 //! - Below both: `link` (buffers), `lifecycle` (backoff and ejection), `silence`, `throttle`.
@@ -25,6 +25,7 @@ pub mod peer_status;
 pub mod peers;
 pub mod perform;
 pub mod rate_limited_log;
+pub mod read_state;
 pub mod shared_datastores;
 pub mod silence;
 #[cfg(test)]

@@ -145,7 +145,7 @@ impl<H: Host> Worker<H> {
         let (mut done, mut need, mut is_proven) = (0, 0, false);
         while done < bytes.len() {
             // The connection is being closed, so further requests are ignored.
-            if self.io.clients.get(index).is_none_or(|client| client.ignores_input) {
+            if self.io.clients.get(index).is_none_or(|client| client.state.ignores_input()) {
                 done = bytes.len();
                 break;
             }
@@ -189,7 +189,7 @@ impl<H: Host> Worker<H> {
                 }
                 DecodedRequest::Replication => {
                     if let Some(client) = self.io.clients.get_mut(index) {
-                        client.ignores_input = true;
+                        client.state.ignore_input();
                         self.io.replicating.push(index);
                     }
                     done = bytes.len();
@@ -279,7 +279,8 @@ impl<H: Host> Worker<H> {
     fn end_peer(&mut self, index: usize) {
         self.stats.bump(Stat::peer_protocol_errors);
         if let Some(client) = self.io.clients.get_mut(index) {
-            (client.ignores_input, client.broken) = (true, true);
+            client.state.ignore_input();
+            client.broken = true;
         }
         self.coordinator.close_when_answered(ClientId(index as u32), &mut self.io);
     }

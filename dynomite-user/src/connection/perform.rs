@@ -20,8 +20,7 @@ use super::peer::{self, SendContext};
 use super::peer_server::Role;
 use super::peers::{Peers, delegation_frame};
 use super::rate_limited_log::RateLimitedLog;
-pub use super::transport::PollToken;
-use super::transport::{Address, Socket, Transport};
+use super::transport::{Address, PollToken, Socket, Transport};
 use crate::control::Control;
 use crate::control::write_pause::Place;
 use crate::coordinator::{Ask, ClientId, Dialect, Effects, Leg, Outgoing, SendError};
@@ -378,8 +377,8 @@ impl<T: Transport> Io<T> {
             if let (Role::Client, Stat::client_replies) = (&connection.role, stat) {
                 self.stats.bump(Stat::client_dropped_requests);
             }
-            if !connection.ignores_input {
-                connection.ignores_input = true;
+            if !connection.state.ignores_input() {
+                connection.state.ignore_input();
                 self.overflowed.push(number);
             }
             return;
@@ -500,8 +499,7 @@ impl<T: Transport> Effects for Io<T> {
     fn close(&mut self, client: ClientId) {
         let number = client.0 as usize;
         if let Some(connection) = self.clients.get_mut(number) {
-            connection.closing = true;
-            connection.ignores_input = true;
+            connection.state.close();
         }
         self.mark_client(number);
     }
@@ -509,7 +507,7 @@ impl<T: Transport> Effects for Io<T> {
     fn resume(&mut self, client: ClientId) {
         let number = client.0 as usize;
         if let Some(connection) = self.clients.get_mut(number) {
-            (connection.held, connection.unblocked_at) = (false, None);
+            connection.state.resume();
         }
         self.queue_client(number);
     }

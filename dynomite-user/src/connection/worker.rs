@@ -219,7 +219,7 @@ impl<H: Host> Worker<H> {
         self.drain_until = Some(self.io.now + patience);
         // Peers finish what they have sent.
         for (_, client) in self.io.clients.iter_mut().filter(|(_, client)| !client.role.knows_farewell()) {
-            client.ignores_input = true;
+            client.state.ignore_input();
         }
         (0..self.io.clients.capacity()).for_each(|index| self.end_blocked(index));
     }

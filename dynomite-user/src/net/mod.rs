@@ -10,5 +10,3 @@ pub mod stream;
 mod tls;
 mod transport;
 pub mod worker;
-
-use crate::connection::{buffer, descriptors, peer_server, perform};

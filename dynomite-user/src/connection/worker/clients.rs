@@ -6,6 +6,7 @@ use std::io;
 use super::{Host, READS_PER_WAKEUP, Worker};
 use crate::connection::client::Read;
 use crate::connection::peer_server::Role;
+use crate::connection::read_state::ReadLimit;
 use crate::connection::transport::{Readiness, Socket};
 use crate::coordinator::{Admission, ClientId, Effects as _};
 use crate::protocol::request::{Decoded, Limits};
@@ -23,7 +24,7 @@ impl<H: Host> Worker<H> {
         if event.is_error && matches!(client.role, Role::Peer(_)) {
             return self.drop_client(index, Stat::client_err);
         }
-        if client.receipt_until.is_some() {
+        if client.state.receipt_until().is_some() {
             return match (event.is_error, event.is_write_closed) {
                 (true, _) => self.drop_client(index, Stat::client_err),
                 (false, true) => self.drop_client(index, Stat::client_eof),
@@ -58,7 +59,7 @@ impl<H: Host> Worker<H> {
             return H::serve_adopted(self, index);
         }
         // Requests that were left in the inbox come first.
-        if !client.inbox.is_empty() && !client.held {
+        if !client.inbox.is_empty() && !client.state.is_held() {
             self.handle_inbox(index);
         }
         for read in 0..READS_PER_WAKEUP {
@@ -75,7 +76,7 @@ impl<H: Host> Worker<H> {
             match client.read(&mut self.scratch, read > 0, &mut self.io.pool) {
                 Ok(Read { count: 0, .. }) => {
                     client.readable = false;
-                    client.ignores_input = true;
+                    client.state.ignore_input();
                     self.coordinator.close_when_answered(ClientId(index as u32), &mut self.io);
                     return;
                 }
@@ -96,7 +97,8 @@ impl<H: Host> Worker<H> {
                 }
                 // The datastore may be about to answer, and what it gives must be put back.
                 Err(_) if self.coordinator.is_blocked(ClientId(index as u32)) => {
-                    (client.readable, client.read_closed, client.ignores_input) = (false, true, true);
+                    (client.readable, client.read_closed) = (false, true);
+                    client.state.ignore_input();
                     self.coordinator.close_when_answered(ClientId(index as u32), &mut self.io);
                     return;
                 }
@@ -114,20 +116,20 @@ impl<H: Host> Worker<H> {
     /// replies.
     pub(crate) fn may_read(&mut self, index: usize) -> bool {
         let Some(client) = self.io.clients.get_mut(index) else { return false };
-        if client.ignores_input || client.held {
+        if client.state.ignores_input() || client.state.is_held() {
             return false;
         }
         let outstanding_max = match client.role {
             Role::Client => self.settings.client_outstanding_max,
             Role::Peer(_) => PEER_OUTSTANDING_MAX,
         };
-        let must_read = !client.backpressure.admits(client.outbox.len(), self.io.now);
-        if must_read && !client.must_read {
+        let has_too_many = self.coordinator.outstanding(ClientId(index as u32)) >= outstanding_max;
+        let limit = client.state.check_limits(client.outbox.len(), has_too_many, self.io.now);
+        if limit == Some(ReadLimit::UnreadReplies) && !client.must_read {
             client.must_read = true;
             self.unread.push(index);
         }
-        client.is_over_limit = must_read || self.coordinator.outstanding(ClientId(index as u32)) >= outstanding_max;
-        !client.is_over_limit
+        limit.is_none()
     }
 
     fn handle_scratch(&mut self, index: usize, count: usize) {
@@ -225,7 +227,7 @@ impl<H: Host> Worker<H> {
                 }
             }
             // The connection is being closed, so further requests are ignored.
-            if self.io.clients.get(index).is_none_or(|client| client.ignores_input) {
+            if self.io.clients.get(index).is_none_or(|client| client.state.ignores_input()) {
                 done = bytes.len();
             }
         }
@@ -249,7 +251,7 @@ impl<H: Host> Worker<H> {
 
     fn hold(&mut self, index: usize) {
         if let Some(client) = self.io.clients.get_mut(index) {
-            client.held = true;
+            client.state.hold();
         }
     }
 
@@ -310,7 +312,7 @@ impl<H: Host> Worker<H> {
         };
         let written = queued - client.outbox.len();
         if written > 0 {
-            client.backpressure.on_written(self.io.now);
+            client.state.on_written(self.io.now);
         }
         let bytes_out = client.outbox.take_written();
         self.stats.add(client.role.bytes_out(), bytes_out);
@@ -322,7 +324,7 @@ impl<H: Host> Worker<H> {
             self.coordinator.has_sent_all(ClientId(index as u32));
         }
         match flushed {
-            Ok(true) if client.closing => {
+            Ok(true) if client.state.is_closing() => {
                 let _ = client.stream.shutdown_write();
                 if self.coordinator.awaits_receipt(ClientId(index as u32)) {
                     return self.await_receipt(index);
@@ -331,7 +333,7 @@ impl<H: Host> Worker<H> {
                 self.drop_client(index, why);
             }
             Ok(all) => {
-                let was_over_limit = client.is_over_limit;
+                let was_over_limit = client.state.is_over_limit();
                 if all && is_kernels {
                     H::confirm_replies(self, index);
                 } else if all && H::has_flow(&client.adoption) {
@@ -353,7 +355,7 @@ impl<H: Host> Worker<H> {
         for ClientId(number) in self.coordinator.close_clients(ids, &mut self.io) {
             let index = number as usize;
             self.flush_client(index);
-            if self.io.clients.get(index).is_some_and(|client| client.receipt_until.is_none()) {
+            if self.io.clients.get(index).is_some_and(|client| client.state.receipt_until().is_none()) {
                 self.drop_client(index, Stat::client_eof);
             }
         }

@@ -24,16 +24,19 @@ impl<H: Host> Worker<H> {
     pub(super) fn end_blocked(&mut self, index: usize) {
         let (id, now) = (ClientId(index as u32), self.io.now);
         let Some(client) = self.io.clients.get_mut(index) else { return };
-        if !client.held || !self.coordinator.is_blocked(id) || !(client.read_closed || self.drain_until.is_some()) {
+        if !client.state.is_held()
+            || !self.coordinator.is_blocked(id)
+            || !(client.read_closed || self.drain_until.is_some())
+        {
             return;
         }
-        match client.unblocked_at {
+        match client.state.unblocked_at() {
             _ if self.drain_until.is_some() => self.io.end_private(index),
             // The command may have reached the datastore later than the request to end it.
             Some(at) if at + UNBLOCKING <= now => self.io.end_private(index),
             Some(_) => self.unblocking.push(index),
             None => {
-                client.unblocked_at = Some(now);
+                client.state.start_unblocking(now);
                 match self.coordinator.unblock_ended(id, now, &mut self.io) {
                     true => self.unblocking.push(index),
                     false => self.io.end_private(index),
@@ -44,14 +47,15 @@ impl<H: Host> Worker<H> {
 
     /// Keeps the connection until its other end has received everything, or has reset it.
     pub(super) fn await_receipt(&mut self, index: usize) {
-        let Some(client) = self.io.clients.get_mut(index).filter(|client| client.receipt_until.is_none()) else {
+        let Some(client) = self.io.clients.get_mut(index).filter(|client| client.state.receipt_until().is_none())
+        else {
             return;
         };
         // The event may be past.
         if !matches!(client.stream.take_error(), Ok(None)) {
             return self.drop_client(index, Stat::client_err);
         }
-        client.receipt_until = Some(self.io.now + PATIENCE);
+        client.state.await_receipt(self.io.now + PATIENCE);
         self.unreceived.push(index);
     }
 
@@ -59,7 +63,7 @@ impl<H: Host> Worker<H> {
     pub(super) fn drop_received(&mut self) {
         let now = self.io.now;
         for index in std::mem::take(&mut self.unreceived) {
-            match self.io.clients.get(index).and_then(|client| client.receipt_until) {
+            match self.io.clients.get(index).and_then(|client| client.state.receipt_until()) {
                 Some(until) if until <= now => self.drop_client(index, Stat::client_eof),
                 Some(_) => self.unreceived.push(index),
                 None => {}

@@ -9,9 +9,9 @@ use super::{
     Client, ClientId, Coordinator, Decoder, HOUSEKEEPING, Io, Listener, Moment, PollToken, Requester, Role, Stat,
     Stream, Worker, write_error,
 };
+use crate::connection::buffer::write_now;
+use crate::connection::descriptors::{Lease, Purpose};
 use crate::connection::unproven::Entry;
-use crate::net::buffer::write_now;
-use crate::net::descriptors::{Lease, Purpose};
 
 /// A connecting peer sends data at once, except for C Dynomite. Its nodes are known by their addresses, and their silent connections
 /// are closed only to make room.

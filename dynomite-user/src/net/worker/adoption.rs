@@ -14,14 +14,15 @@ use mio::Interest;
 
 use super::{READS_PER_WAKEUP, Worker};
 use crate::connection::backpressure::WAITING_BYTES_MAX;
+use crate::connection::peer_server::Role;
+use crate::connection::perform;
+use crate::connection::transport::PollToken;
 use crate::coordinator::ClientId;
 use crate::kernel::adoption::{Action, Adoption, Around, Event, Look, Version};
 use crate::kernel::adoption_policy::Seen;
 use crate::kernel::busy::{self, Busy, Crowd};
 use crate::kernel::choice::{Measuring, Way};
 use crate::kernel::{Descriptors, FastPathHandle, Flow, Progress, Refused, Released, Turn, push};
-use crate::net::peer_server::Role;
-use crate::net::perform::{self, PollToken};
 use crate::net::stream::Stream;
 use crate::protocol::commands::{Command, Routing};
 use crate::protocol::resp::encode;
@@ -273,7 +274,7 @@ impl Worker {
         // The flush notifies the kernel, releases the client, or resets it, even if there is nothing to write.
         self.io.mark_client(index);
         if let Some(client) = self.io.clients.get_mut(index).filter(|client| client.adoption.state.is_final()) {
-            client.ignores_input = true;
+            client.state.ignore_input();
             if client.adoption.state.has_ended() {
                 self.coordinator.close_when_answered(ClientId(index as u32), &mut self.io);
             }
@@ -287,7 +288,10 @@ impl Worker {
         let is_answered = self.coordinator.outstanding(ClientId(index as u32)) == 0;
         let Some(client) = self.io.clients.get(index) else { return false };
         let has_reply = !client.outbox.is_empty();
-        is_answered && client.inbox.is_empty() && !client.closing && self.step(index, Event::Replying { has_reply })
+        is_answered
+            && client.inbox.is_empty()
+            && !client.state.is_closing()
+            && self.step(index, Event::Replying { has_reply })
     }
 
     /// So many bytes were put into a client's socket.
@@ -427,7 +431,7 @@ impl Worker {
             is_owed,
             is_write: is_owed && self.is_write(flow.last_command()),
             is_backed_up: client.outbox.len() > WAITING_BYTES_MAX,
-            has_unread: client.readable || flow.has_unread() || !client.inbox.is_empty() && !client.held,
+            has_unread: client.readable || flow.has_unread() || !client.inbox.is_empty() && !client.state.is_held(),
             is_polled: !client.is_watched_by_kernel(),
             answered_at: self.fast_path.as_ref()?.handle.path().answered_at(),
             patience: self.settings.timeout * u32::from(self.control.timeout_factor()),
@@ -482,7 +486,7 @@ impl Worker {
             Action::Release => self.release(index),
             Action::Drop => self.drop_flow(index),
             Action::Handle => {
-                let has_input = |client: &super::Client| !client.inbox.is_empty() && !client.held;
+                let has_input = |client: &super::Client| !client.inbox.is_empty() && !client.state.is_held();
                 if self.io.clients.get(index).is_some_and(has_input) {
                     self.handle_inbox(index);
                 }
@@ -600,7 +604,7 @@ impl Worker {
         let _ = self.io.registry.deregister(flow.source());
         if let Err(error) = client.watch_by_kernel(false, &self.io.registry) {
             tracing::warn!(%error, "a client cannot be polled any more and is closed");
-            client.closing = true;
+            client.state.close();
         }
         client.readable = true;
         drop(flow);
