@@ -90,7 +90,7 @@ impl Worker {
     pub(in crate::net::worker) fn output_must_wait(&mut self, index: usize) -> bool {
         let (Some(fast), Some(client)) = (&mut self.fast_path, self.io.clients.get_mut(index)) else { return false };
         let has_bytes = !client.outbox.is_empty();
-        let flow = client.adoption.flow.as_mut().filter(|_| has_bytes || client.closing);
+        let flow = client.adoption.flow.as_mut().filter(|_| has_bytes || client.state.is_closing());
         let must_wait = flow.is_some_and(|flow| !flow.may_send(has_bytes));
         if !std::mem::replace(&mut client.adoption.output_waits, must_wait) && must_wait {
             fast.local.waiting.push((index, self.io.now));
