@@ -409,7 +409,7 @@ dyn_o_mite:
     # One of: auto, native, generic, off
     xdp: auto
 
-    # observe: count what should not come in. enforce: drop it. Who is to join must then be in everybody's dyn_seeds.
+    # observe: count what should not come in. enforce: drop it. A node that joins must then be in the dyn_seeds of all others.
     # One of: observe, enforce
     guard: observe
 

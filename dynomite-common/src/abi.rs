@@ -1,5 +1,5 @@
 //! Names, keys and values of maps and programs.
-//! What a slot holds is in `flow`; this is what stands around it.
+//! The layout of a slot is in `flow`.
 
 use crate::flow::Count;
 use crate::limits::RANGES_MAX;
@@ -58,7 +58,7 @@ pub const fn mapped(ip4: u32) -> Ip {
     [0, 0, MAPPED, ip4]
 }
 
-/// What a local port of the daemon's is used for: the value of the ports map, zero for ports that are not ours.
+/// The use of a local port of the daemon: the value of the ports map, zero for ports that are not ours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {
     /// The daemon's end of a flow's datastore connection.
@@ -107,7 +107,7 @@ pub struct Config {
 }
 const _: () = assert!(size_of::<Config>() == 8 + size_of::<Table>());
 
-/// Whose keys are whose, and how the kernel finds out.
+/// The keys of this node, and how the kernel computes their tokens.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Table {

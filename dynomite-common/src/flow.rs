@@ -67,7 +67,7 @@ pub struct Route {
     pub routed: Count,
     /// Requests redirected to the datastore.
     pub sent: Count,
-    /// What `passed` was when a segment came that did not start where the last one ended; valid once `broken` is 1.
+    /// The value of `passed` when a segment came that did not start where the last one ended; valid once `broken` is 1.
     pub broken_at: Count,
     pub broken: Count,
     /// The request that is with the datastore: its `CommandRow::number`, and in the lower half the length of its key.

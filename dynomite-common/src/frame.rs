@@ -15,7 +15,7 @@ impl Frame for [u8] {
     }
 }
 
-/// What a frame turned out to be.
+/// The result of parsing a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seen {
     Tcp(Segment),
@@ -97,7 +97,7 @@ fn nothing(why: Unread) -> Seen {
     Seen::Unread(why, Segment::default())
 }
 
-/// What of a packet is where. Its length is what IP says: bytes of the frame behind that are not looked at, since the
+/// The offsets of a packet's parts. Its length is what IP says: bytes of the frame behind that are not looked at, since the
 /// host cuts them off.
 #[derive(Clone, Copy)]
 struct Packet {
@@ -175,7 +175,7 @@ fn ip6<F: Frame + ?Sized>(frame: &F, at: u32) -> Seen {
         if next == FRAGMENT {
             let fragment = u16::from_be_bytes([head[2], head[3]]);
             if fragment >> 3 != 0 {
-                // What follows belongs to the middle of something.
+                // A later fragment, without headers.
                 return if head[0] == TCP { later(fragment >> 3, segment) } else { Seen::Other };
             }
             packet.is_first |= fragment & 1 != 0;
@@ -485,7 +485,7 @@ mod tests {
         }
     }
 
-    /// Whatever the bytes: an answer, and the same from a frame with more behind it unless it was cut.
+    /// Any bytes give a result, and the same from a frame with more behind it unless it was cut.
     #[test]
     fn any_bytes_are_answered() {
         let mut state = 0x9e37_79b9_7f4a_7c15_u64;

@@ -6,7 +6,7 @@ use crate::flow::{Armed, Slot};
 use crate::limits::{REPLY_BYTES_MAX, SEND_ROOM_BYTES};
 use crate::reason::Reason;
 
-/// What the route program knows when a segment has come: one reading of each counter.
+/// The state of a flow when a segment arrives: one reading of each counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gate {
     pub armed: u64,
@@ -64,7 +64,7 @@ pub fn has_room(send_buffer: i32, queued: i32) -> bool {
     send_buffer.saturating_sub(queued) >= SEND_ROOM_BYTES as i32
 }
 
-/// What a reply's first bytes say about its length.
+/// The length of a reply according to its first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplyHead {
     /// The whole reply, head included.
@@ -72,7 +72,7 @@ pub enum ReplyHead {
     Unknown,
 }
 
-/// What to do with bytes that the datastore writes.
+/// The destination of bytes that the datastore writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Carry {
     /// Redirect all of them to the client; so many of this reply are still to come.

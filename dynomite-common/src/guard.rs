@@ -1,17 +1,17 @@
-//! What the guard makes of a packet to one of our ports.
+//! The guard's decision about a packet to one of our ports.
 //! Owns: classes, rulings and the order of the rules. Knows nothing of: frames, maps, whether anything is dropped.
 
 use crate::abi::MAPPED;
 use crate::frame::{Seen, Segment, Unread};
 
-/// Whose port a packet goes to.
+/// The kind of port that a packet goes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u32)]
 pub enum Class {
     Client = 0,
     Peer = 1,
     Stats = 2,
-    /// It cannot be told: the packet's port could not be read.
+    /// Unknown: the packet's port could not be read.
     Unread = 3,
 }
 
@@ -109,7 +109,7 @@ impl Listener {
         self.port == segment.destination_port && self.is_at(segment)
     }
 
-    /// Whatever the port.
+    /// On any port.
     #[inline(always)]
     fn is_at(&self, segment: &Segment) -> bool {
         let [first, second, third, last] = self.address;
@@ -141,7 +141,7 @@ pub enum Mode {
     /// Nothing is looked at.
     Off = 0,
     Observe = 1,
-    /// What is rejected is dropped.
+    /// Rejected packets are dropped.
     Enforce = 2,
 }
 
@@ -262,7 +262,7 @@ fn opens(flags: u8) -> bool {
     flags & (SYN | ACK) == SYN
 }
 
-/// What is remembered of a source: when its second began, and how many connections it has opened in it. One word, so
+/// The state of a source: when its second began, and how many connections it has opened in it. One word, so
 /// that two processors at once can lose a count but never make one up.
 #[inline(always)]
 pub fn count_in_second(entry: u64, nanoseconds: u64, rate: u32) -> (u64, bool) {

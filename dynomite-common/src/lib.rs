@@ -1,4 +1,4 @@
-//! What the kernel programs and the daemon must agree on, and nothing else. `no_std`, no allocation.
+//! Definitions that the kernel programs and the daemon must agree on, and nothing else. `no_std`, no allocation.
 #![cfg_attr(not(test), no_std)]
 #![cfg_attr(target_arch = "bpf", feature(asm_experimental_arch))]
 

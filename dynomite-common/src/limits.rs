@@ -17,7 +17,7 @@ pub const REPLY_BYTES_MAX: u64 = 64 * 1024;
 /// size, since the kernel accounts for its own structures too, and something for the daemon's small answers.
 pub const SEND_ROOM_BYTES: u32 = 2 * REPLY_BYTES_MAX as u32 + 16 * 1024;
 
-/// What the send buffer of an adopted client is forced to: `SEND_ROOM_BYTES` stay free while a client lags behind with
+/// The size of an adopted client's send buffer: `SEND_ROOM_BYTES` stay free while a client lags behind with
 /// 128 KB of replies (also counted twice).
 pub const SEND_BUFFER_BYTES: u32 = SEND_ROOM_BYTES + 2 * 128 * 1024;
 
@@ -55,7 +55,7 @@ pub const RANGES_MAX: usize = 32;
 /// Bytes of the ring buffer for events: 24 each with its head, so some 2 700 of them.
 pub const EVENTS_BYTES: u32 = 64 * 1024;
 
-/// Addresses of members. A cluster has hundreds of nodes at most; were there more, no stranger would be told from them.
+/// Addresses of members. A cluster has hundreds of nodes at most; were there more, the guard would admit everybody.
 pub const MEMBERS_MAX: u32 = 16 * 1024;
 
 /// Sources whose new connections are counted when there is a limit; the ones seen last are kept. Some 100 bytes each.

@@ -84,7 +84,7 @@ impl Pair {
         }
     }
 
-    /// What `end` writes on, and how much of it the other end has read.
+    /// Returns the lane that `end` writes on, and how much of it the other end has read.
     #[inline(always)]
     pub fn lane(&self, end: End) -> (&Lane, &Count) {
         match end {

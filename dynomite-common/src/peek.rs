@@ -9,7 +9,7 @@ use crate::reason::Reason;
 use crate::token::KERNEL_KEY_BYTES_MAX;
 use crate::verifier::{self, Forgotten};
 
-/// What a segment begins with.
+/// The first request of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Peek {
     /// The segment is exactly one request of this name; the rest is in `State`.

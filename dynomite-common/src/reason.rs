@@ -59,7 +59,7 @@ reasons! {
 
     Adopted = 36, "adopted", "a datastore's socket was put into its map";
     AdoptRefused = 37, "adopt_refused", "the kernel would not put a datastore's socket into the map";
-    AdoptStranger = 38, "adopt_stranger", "a connection to the datastore that is not ours";
+    AdoptForeign = 38, "adopt_foreign", "a connection to the datastore that is not ours";
 
     ShortToDatastore = 42, "short_to_datastore", "bytes of the daemon went straight to the datastore's socket";
     ShortToDaemon = 43, "short_to_daemon", "bytes of the datastore went straight to the daemon's socket";
@@ -95,7 +95,7 @@ pub struct Tally {
 }
 const _: () = assert!(size_of::<Tally>() == 16);
 
-/// What the kernel did of one command, per CPU. What is relayed is counted as a reply, its bytes by the daemon.
+/// The kernel's counters of one command, per CPU. A relayed reply is counted here, its bytes by the daemon.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Answers {

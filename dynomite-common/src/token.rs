@@ -60,19 +60,19 @@ pub const KERNEL_KEY_BYTES_MAX: usize = 256;
 #[derive(Clone, Copy)]
 pub struct Window<'a, const N: usize> {
     bytes: &'a [u8; N],
-    place: &'a Place,
+    place: &'a KeyBounds,
 }
 
 /// Where in the buffer a window's key is, kept where a verifier forgets it.
 #[derive(Debug, Default)]
 #[repr(C)]
-pub struct Place {
+pub struct KeyBounds {
     start: Forgotten,
     len: Forgotten,
     index: Forgotten,
     zero: u32,
 }
-const _: () = assert!(size_of::<Place>() == 16);
+const _: () = assert!(size_of::<KeyBounds>() == 16);
 
 impl<'a, const N: usize> Window<'a, N> {
     const MASK: u32 = {
@@ -82,7 +82,7 @@ impl<'a, const N: usize> Window<'a, N> {
 
     /// None if the key does not lie in the buffer or is longer than the kernel hashes.
     #[inline(always)]
-    pub fn new(bytes: &'a [u8; N], start: u32, len: u32, place: &'a Place) -> Option<Window<'a, N>> {
+    pub fn new(bytes: &'a [u8; N], start: u32, len: u32, place: &'a KeyBounds) -> Option<Window<'a, N>> {
         if len as usize > KERNEL_KEY_BYTES_MAX || start > Self::MASK || len > N as u32 - start {
             return None;
         }
@@ -394,7 +394,7 @@ mod tests {
             let mut scratch = [0xa5; 512];
             for start in [0, 3, 200] {
                 scratch[start..start + key.len()].copy_from_slice(key);
-                let place = Place::default();
+                let place = KeyBounds::default();
                 let window = Window::new(&scratch, start as u32, key.len() as u32, &place).unwrap();
                 assert_eq!($hash(window), Token($token), "{} at {start}", $key);
             }
@@ -430,7 +430,7 @@ mod tests {
 
     #[test]
     fn a_window_lies_in_its_buffer() {
-        let (scratch, place) = ([0; 512], Place::default());
+        let (scratch, place) = ([0; 512], KeyBounds::default());
         assert!(Window::new(&scratch, 0, 256, &place).is_some());
         assert!(Window::new(&scratch, 256, 256, &place).is_some());
         for (start, len) in [(0, 257), (257, 256), (512, 0), (u32::MAX, 1), (1, u32::MAX)] {
@@ -444,7 +444,7 @@ mod tests {
             let (start, len) = tagged(key.as_bytes(), b'{', b'}');
             let mut scratch = [0; 64];
             scratch[5..5 + key.len()].copy_from_slice(key.as_bytes());
-            let place = Place::default();
+            let place = KeyBounds::default();
             let window = Window::new(&scratch, 5, key.len() as u32, &place).unwrap();
             assert_eq!(tagged(window, b'{', b'}'), (start, len));
             assert_eq!(murmur(window.part(start, len)), murmur(&key.as_bytes()[start..start + len]));

@@ -1,4 +1,4 @@
-//! What a kernel program does for the verifier's sake alone. In the daemon these are what they look like.
+//! Workarounds for the verifier. In the daemon they are plain operations.
 
 use core::cell::UnsafeCell;
 
@@ -31,7 +31,7 @@ pub fn byte<const N: usize>(bytes: &[u8; N], at: u32) -> u8 {
 }
 
 /// A number kept in a map's memory and read back, so that a verifier forgets which of many values it can have, and what
-/// comparisons have told about it: with all that known, it walks the rest of the program once for every combination of,
+/// comparisons have shown about it: with all that known, it walks the rest of the program once for every combination of,
 /// say, digits in the lengths of a request.
 #[derive(Debug, Default)]
 #[repr(transparent)]

@@ -32,17 +32,17 @@ fn catch(ctx: &SockOpsContext) -> Option<Reason> {
     }
     let port = u32::from_be(ctx.remote_port()) & 0xffff;
     let Some(port) = PORTS.get(port).and_then(|&port| Port::unpack(port)) else {
-        return Some(Reason::AdoptStranger);
+        return Some(Reason::AdoptForeign);
     };
     if load::remote_ip(ctx) != table.daemon_ip || !load::is_in_own_net(ctx) {
-        return Some(Reason::AdoptStranger);
+        return Some(Reason::AdoptForeign);
     }
     match port {
         Port::Flow { slot: index } => {
             let slot = SLOTS.get(index)?;
             // A slot takes one socket in its life: when that is gone, its port may be somebody else's.
             if slot.adopted.datastore.get() != 0 {
-                return Some(Reason::AdoptStranger);
+                return Some(Reason::AdoptForeign);
             }
             // SAFETY: the context is the kernel's own.
             let taken = unsafe { DATASTORES.update(index, ctx.ops, BPF_NOEXIST.into()) };
@@ -56,7 +56,7 @@ fn catch(ctx: &SockOpsContext) -> Option<Reason> {
         Port::Shortcut { pair: index } => {
             let pair = PAIRS.get(index)?;
             if pair.adopted.datastore.get() != 0 {
-                return Some(Reason::AdoptStranger);
+                return Some(Reason::AdoptForeign);
             }
             // SAFETY: the context is the kernel's own.
             let taken = unsafe { SHORTCUTS.update(End::Datastore.place(index), ctx.ops, BPF_NOEXIST.into()) };

@@ -14,7 +14,7 @@ use dynomite_common::local::LocalConfig;
 use dynomite_common::pair::Pair;
 use dynomite_common::peek::State;
 use dynomite_common::reason::{Answers, Reason, Tally};
-use dynomite_common::token::Place;
+use dynomite_common::token::KeyBounds;
 use dynomite_common::verifier::Forgotten;
 
 /// Flows by slot. Everybody reads; each field has one writer (`dynomite_common::flow`). The daemon maps it into memory
@@ -63,7 +63,7 @@ pub static COMMANDS: HashMap<Name, CommandRow> = HashMap::with_max_entries(COMMA
 #[map]
 pub static TALLIES: PerCpuArray<Tally> = PerCpuArray::with_max_entries(Reason::COUNT, 0);
 
-/// What was done of each command, by `CommandRow::number`. Written by `route` and `reply`, each its own half; read by the
+/// Counters of each command, by `CommandRow::number`. Written by `route` and `reply`, each its own half; read by the
 /// daemon for the statistics.
 #[map]
 pub static ANSWERS: PerCpuArray<Answers> = PerCpuArray::with_max_entries(COMMANDS_MAX, 0);
@@ -86,7 +86,7 @@ pub static SCRATCH: Array<Scratch> = Array::with_max_entries(FLOWS_DEFAULT, 0);
 pub struct Scratch {
     pub head: [u8; HEAD_BYTES],
     pub look: State,
-    pub place: Place,
+    pub place: KeyBounds,
     pub token: Forgotten,
     pub zero: u32,
 }
@@ -141,7 +141,7 @@ pub static RULES: Array<Rules> = Array::with_max_entries(1, 0);
 #[map]
 pub static MEMBERS: HashMap<Ip, u32> = HashMap::with_max_entries(MEMBERS_MAX, BPF_F_NO_PREALLOC);
 
-/// What `guard` remembers of who opens connections (`dynomite_common::guard::count_in_second`), while there is a limit.
+/// The state of sources that open connections (`dynomite_common::guard::count_in_second`), while there is a limit.
 #[map]
 pub static SOURCES: LruHashMap<Ip, u64> = LruHashMap::with_max_entries(SOURCES_MAX, 0);
 

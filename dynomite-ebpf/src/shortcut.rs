@@ -22,7 +22,7 @@ pub fn shortcut(ctx: SkMsgContext) -> u32 {
     sk_action::SK_PASS
 }
 
-/// Whose connection it is, and which end of it writes.
+/// Returns the connection's pair, and which end of it writes.
 #[inline(always)]
 fn pair(ctx: &SkMsgContext) -> Option<(u32, &'static Pair, End)> {
     // SAFETY: the context is the kernel's own.

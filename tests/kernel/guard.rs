@@ -15,7 +15,7 @@ use dynomite_tests::address::{CLIENT_PORT, PEER_PORT, STATS_PORT};
 use dynomite_tests::need::skip;
 use dynomite_tests::until::{TIMEOUT, holds_within};
 use dynomite_tests::{Host, Kind, Netns, Node, Random, Settings, random, until};
-use dynomite_user::kernel::guard::{Guard, NotAttached, Place, Verdict};
+use dynomite_user::kernel::guard::{Guard, NotAttached, Verdict, XdpMode};
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::sockopt::ReceiveTimeout;
 use nix::sys::socket::{
@@ -102,7 +102,7 @@ impl Cable {
         })
     }
 
-    fn attach(&self, guard: &Guard, place: Option<Place>) -> Result<Place, NotAttached> {
+    fn attach(&self, guard: &Guard, place: Option<XdpMode>) -> Result<XdpMode, NotAttached> {
         self.near.within(|| guard.attach("eth0", place))
     }
 }
@@ -133,7 +133,7 @@ fn packets(guard: &Guard, class: Class, ruling: Ruling) -> (u64, u64) {
     (count.tally.times, count.tally.bytes)
 }
 
-fn check_counts(place: Option<Place>) {
+fn check_counts(place: Option<XdpMode>) {
     let Some(cable) = Cable::new() else { return };
     let guard = guard(Mode::Observe, 0);
     cable.attach(&guard, place).unwrap_or_else(|error| panic!("{error}"));
@@ -188,12 +188,12 @@ fn check_counts(place: Option<Place>) {
 
 #[test]
 fn packets_are_counted_natively() {
-    check_counts(Some(Place::Native));
+    check_counts(Some(XdpMode::Native));
 }
 
 #[test]
 fn packets_are_counted_generically() {
-    check_counts(Some(Place::Generic));
+    check_counts(Some(XdpMode::Generic));
 }
 
 /// The kernel program and the code tested here give the same result for any frame.
@@ -255,7 +255,7 @@ fn the_program_decides_as_it_does_here() {
 /// Short, because the test waits this long for every packet that is correctly dropped.
 const DROPPED: Duration = Duration::from_millis(700);
 
-fn check_enforce(place: Place) {
+fn check_enforce(place: XdpMode) {
     let Some(cable) = Cable::new() else { return };
     let guard = guard(Mode::Enforce, 5);
     cable.attach(&guard, Some(place)).unwrap_or_else(|error| panic!("{error}"));
@@ -292,31 +292,31 @@ fn check_enforce(place: Place) {
 
 #[test]
 fn strangers_are_dropped_natively() {
-    check_enforce(Place::Native);
+    check_enforce(XdpMode::Native);
 }
 
 #[test]
 fn strangers_are_dropped_generically() {
-    check_enforce(Place::Generic);
+    check_enforce(XdpMode::Generic);
 }
 
 #[test]
 fn somebody_elses_program_stays() {
     let Some(cable) = Cable::new() else { return };
     let (first, second) = (guard(Mode::Observe, 0), guard(Mode::Observe, 0));
-    for place in [Place::Native, Place::Generic] {
+    for place in [XdpMode::Native, XdpMode::Generic] {
         cable.attach(&first, Some(place)).unwrap_or_else(|error| panic!("{error}"));
-        for other in [None, Some(Place::Native), Some(Place::Generic)] {
+        for other in [None, Some(XdpMode::Native), Some(XdpMode::Generic)] {
             let refused = cable.attach(&second, other);
             assert!(matches!(refused, Err(NotAttached::Taken)), "{place:?} {other:?}: {refused:?}");
         }
         first.detach();
     }
-    assert_eq!(cable.attach(&second, None).ok(), Some(Place::Native), "veth can");
+    assert_eq!(cable.attach(&second, None).ok(), Some(XdpMode::Native), "veth can");
     assert!(matches!(cable.near.within(|| second.attach("eth7", None)), Err(NotAttached::Missing)));
-    let loopback = cable.near.within(|| second.attach("lo", Some(Place::Native)));
-    assert!(matches!(loopback, Err(NotAttached::Refused(Place::Native, _))), "{loopback:?}");
-    assert_eq!(cable.near.within(|| second.attach("lo", None)).ok(), Some(Place::Generic), "what the driver cannot");
+    let loopback = cable.near.within(|| second.attach("lo", Some(XdpMode::Native)));
+    assert!(matches!(loopback, Err(NotAttached::Refused(XdpMode::Native, _))), "{loopback:?}");
+    assert_eq!(cable.near.within(|| second.attach("lo", None)).ok(), Some(XdpMode::Generic), "what the driver cannot");
 }
 
 /// A SYN to the peer port, possibly fragmented, with correct checksums.
@@ -619,6 +619,6 @@ fn a_node_that_requires_a_guard_does_not_start_without() {
         let mut node = Node::start_unchecked(settings);
         assert_eq!(node.ended(), Some(1));
         let log = node.log();
-        assert!(log.contains(&format!("the guard cannot be had: {interface}: ")) && log.contains(words), "{log}");
+        assert!(log.contains(&format!("the guard is not available: {interface}: ")) && log.contains(words), "{log}");
     }
 }

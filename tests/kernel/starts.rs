@@ -30,7 +30,7 @@ fn nothing_to_be_routed_is_said_and_not_started_where_it_is_required() {
         let code = node.ended();
         let log = node.log();
         assert_eq!(code, Some(1), "{log}");
-        let line = format!("kernel.mode is required, but the fast path cannot be had: {why}\n");
+        let line = format!("kernel.mode is required, but the fast path is not available: {why}\n");
         assert!(log.contains(&line), "{log}");
     }
 }

@@ -114,7 +114,7 @@ impl Context<'_> {
         assert_eq!(code, Some(1), "{log}");
         // The guard, if it is configured, comes first.
         let part = if self.kernel.contains("interface") { "guard" } else { "fast path" };
-        let line = format!("kernel.mode is required, but the {part} cannot be had: {reason}\n");
+        let line = format!("kernel.mode is required, but the {part} is not available: {reason}\n");
         assert!(log.contains(&line), "no {line} in {log}");
     }
 }

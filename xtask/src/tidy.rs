@@ -117,9 +117,6 @@ const LINES_MAX: usize = 700;
 /// Words that a comment must not start with. Start with the thing or the verb: "A client that disconnects …", "Returns …".
 const VAGUE: &[&str] = &["Who", "Whoever", "Whom", "Whose", "What", "Whatever", "Nobody", "Somebody"];
 
-/// Parts in which `VAGUE` is not checked yet.
-const VAGUE_ALLOWED: &[&str] = &["dynomite-common", "dynomite-ebpf"];
-
 pub fn run(_: Args) -> Result<()> {
     let mut problems = Vec::new();
     let (mut count, mut documents) = (0, BTreeMap::new());
@@ -176,10 +173,8 @@ fn source(path: &Path, text: &str, problems: &mut Vec<String>) {
         DIRECTIONS.iter().filter(|(part, _)| path.starts_with(part) || path.with_extension("") == Path::new(part));
     let never: Vec<&str> = rules.flat_map(|(_, never)| never.iter().copied()).collect();
     let unsafe_allowed = UNSAFE_ALLOWED.iter().any(|place| path.starts_with(place));
-    if !VAGUE_ALLOWED.iter().any(|place| path.starts_with(place)) {
-        for (line, word) in vague(text) {
-            say(line, format!("a comment starts with \"{word}\": start with the thing or the verb"));
-        }
+    for (line, word) in vague(text) {
+        say(line, format!("a comment starts with \"{word}\": start with the thing or the verb"));
     }
     for (number, line) in text.lines().enumerate() {
         let code = line.split("//").next().unwrap_or_default();

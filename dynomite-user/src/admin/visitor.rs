@@ -18,7 +18,7 @@ pub struct Headers {
     pub user_agent: Option<String>,
 }
 
-/// Names that nobody can register, so that no page of a stranger is found there: RFC 6761, 6762 and 8375, and ICANN's
+/// Names that nobody can register, so that no foreign page is found there: RFC 6761, 6762 and 8375, and ICANN's
 /// reservation of `internal`. Clusters of containers use them.
 const PRIVATE_DOMAINS: &[&str] = &["localhost", "local", "internal", "home.arpa", "test"];
 

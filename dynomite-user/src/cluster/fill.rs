@@ -6,7 +6,7 @@
 //!
 //! **Why the cut needs care.** Each write goes to the source and to the new node on different ways. If the new node just left the
 //! source at some position of its stream and took writes from then on, `INCR k` could be executed by the source before that position
-//! and arrive at the new node after it: it would count twice. And a node that has not heard of the change yet would send the next INCR
+//! and arrive at the new node after it: it would count twice. And a node that has not learned of the change yet would send the next INCR
 //! to the source alone: it would be lost.
 //!
 //! **What is done.** All nodes pause the writes of their clients for the cut.

@@ -128,7 +128,7 @@ pub struct Membership {
     topology: Arc<Topology>,
     /// The nodes of the configuration.
     configured: Arc<Topology>,
-    /// Nodes that are not in it are those of the configuration, and were not heard yet.
+    /// Nodes that are not in it are those of the configuration, and have sent no gossip yet.
     records: BTreeMap<PeerId, Record>,
     /// Nodes that have left, and when they said so. Others may still remember them as members.
     left: Vec<(Node, u64)>,
@@ -415,7 +415,7 @@ impl Membership {
     }
 }
 
-/// Returns the entry of a node that was never heard.
+/// Returns the entry of a node that has sent no gossip.
 pub fn entry(node: &Node) -> Entry {
     Entry {
         datacenter: node.datacenter.clone(),

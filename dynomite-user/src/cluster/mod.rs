@@ -1,6 +1,6 @@
 //! The members of the cluster, and how they become known.
 //! In reading order: `seeds` names nodes, `gossip` is what nodes tell each other, `membership` decides who is a member, `publish` lets
-//! a change take effect, `resolver` looks up names. `advertise`: what the others are told of this node. `member_calls` asks all members at once.
+//! a change take effect, `resolver` looks up names. `advertise`: the address that this node announces. `member_calls` asks all members at once.
 
 pub mod advertise;
 pub mod environment;

@@ -477,7 +477,7 @@ pub const KERNEL: &[Row] = rows! {
         "How the guard attaches. auto: native, else generic.",
         |config, value| config.kernel.xdp = choose(value.text(), Xdp::parse, Xdp::NAMES)?;
     "guard" Choice(Guard::NAMES), Is("observe"),
-        "observe: count what should not come in. enforce: drop it. Who is to join must then be in everybody's dyn_seeds.",
+        "observe: count what should not come in. enforce: drop it. A node that joins must then be in the dyn_seeds of all others.",
         |config, value| config.kernel.guard = choose(value.text(), Guard::parse, Guard::NAMES)?;
     "guard_syn_rate" Count(0, MAX), Is("0"),
         "New connections a second from one address, to listen and to stats_listen. Members may open more. 0: no limit.",

@@ -2,7 +2,7 @@
 //! why that is needed), or of the writes of some keys, while these are copied to a replica that has missed writes (`healing`).
 //! Owns: this node's part, between the node that asks for the pause and the workers. Knows nothing of: connections, requests.
 //!
-//! The other node asks again and again. It is told how many writes are still under way here, then whether this node knows that the other
+//! The other node asks again and again. The reply says how many writes are still under way here, then whether this node knows that the other
 //! one takes writes, and in the end whether the pause lasted until then. It ends by itself if nothing comes of it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -182,7 +182,7 @@ impl WritePause {
         self.on.load(Ordering::Acquire) != 0
     }
 
-    /// Begins a pause of all writes, or returns how far this one is. The flag is true if the workers must be told. `id` is not 0.
+    /// Begins a pause of all writes, or returns how far this one is. The flag is true if the workers must be notified. `id` is not 0.
     #[cfg(test)]
     pub fn ask(&self, id: u64, place: &Place, limit: Duration, step: Step, now: Moment) -> (Status, bool) {
         self.ask_for(id, place, &Scope::default(), limit, step, now)

@@ -213,7 +213,7 @@ impl Cluster {
         self.has_redis && self.inbox.is_some() && racks > 1
     }
 
-    /// Lets an operator's decision take effect. The others hear of it.
+    /// Lets an operator's decision take effect. The others learn of it by gossip.
     pub fn decide(&self, decision: Decision) {
         lock(&self.news.decisions).push(decision);
         self.news.is_decided.notify_one();

@@ -12,7 +12,7 @@ use serde_json::json;
 use crate::always;
 use crate::cluster::resolver::Resolver;
 use crate::config::{Address, Config, Guard as Wish, Xdp};
-use crate::kernel::guard::{Guard, NotAttached, Place};
+use crate::kernel::guard::{Guard, NotAttached, XdpMode};
 use crate::kernel::probe::{self, Off};
 use crate::kernel::program_log::ProgramLog;
 use crate::kernel::selftest::Trial;
@@ -25,7 +25,7 @@ const WATCH_PERIOD: Duration = Duration::from_secs(1);
 /// State of the configured interfaces. There is no `GuardMonitor` if none is configured.
 pub struct GuardMonitor {
     wish: Wish,
-    place: Option<Place>,
+    place: Option<XdpMode>,
     guard: Result<Guard, Off>,
     interfaces: Mutex<Vec<Interface>>,
     trials: Vec<Trial>,
@@ -36,7 +36,7 @@ pub struct GuardMonitor {
 
 struct Interface {
     name: String,
-    attached: Result<Place, NotAttached>,
+    attached: Result<XdpMode, NotAttached>,
 }
 
 /// The addresses of the members.
@@ -58,8 +58,8 @@ impl GuardMonitor {
         let mut guard_monitor = GuardMonitor {
             wish: kernel.guard,
             place: match kernel.xdp {
-                Xdp::Native => Some(Place::Native),
-                Xdp::Generic => Some(Place::Generic),
+                Xdp::Native => Some(XdpMode::Native),
+                Xdp::Generic => Some(XdpMode::Generic),
                 Xdp::Auto | Xdp::Off => None,
             },
             guard: Err(Off::Configured),

@@ -23,7 +23,7 @@
 //! The datastore's report does not help either: it stands behind "old" on worker 1's connection, and the client may be faster than it.
 //!
 //! **Versions.** All workers share a table: for each hash of a key, how many writes have begun and how many have ended. A write begins
-//! before its first byte can reach the datastore, and ends when its reply is here, which is before anybody is told. An entry may be
+//! before its first byte can reach the datastore, and ends when its reply is here, which is before any client gets it. An entry may be
 //! filled only if no write of the key was under way when the datastore was asked for the value, and it keeps the number of writes that
 //! had begun by then. It is answered only while that number is the same. So: if a client knows that a write is done, the write has begun,
 //! and a valid entry has counted it. Then the write had ended when the value was asked for, and the value is no older.

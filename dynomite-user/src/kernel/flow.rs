@@ -95,7 +95,7 @@ impl Adopted {
     /// The datastore writes the rest of a reply again, of which the client's socket took a part: how much of it is left to the
     /// daemon? None: nothing, and what the datastore says is no rest.
     fn take_back(&mut self, view: &View, client: BorrowedFd<'_>) -> Option<u64> {
-        // The datastore had heard how much was taken before it wrote the rest, so this does not change any more.
+        // The datastore knew how much was taken before it wrote the rest, so this does not change any more.
         let rest = self.all_written(view).checked_sub(sys::written(client).ok()?).filter(|&rest| rest > 0)?;
         self.taken_back += rest;
         Some(rest)
@@ -590,7 +590,7 @@ fn is_refusal(language: Language, answer: &[u8]) -> bool {
 
 /// Writes to an adopted client without sending the last bytes yet. The last reply takes three steps: write it here,
 /// call `Flow::answered`, call `push`. The order of replies is fixed once they are in the socket, so the kernel may
-/// continue then. If it were told after the client can read the reply, the next request, microseconds later, would find
+/// continue then. If it were notified after the client can read the reply, the next request, microseconds later, would find
 /// the gate still closed and go to the daemon.
 pub struct More<T>(pub T);
 

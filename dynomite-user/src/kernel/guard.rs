@@ -37,18 +37,18 @@ pub enum Verdict {
 
 /// Where an attached program runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum XdpMode {
     /// In the driver.
     Native,
     /// In the network stack, for any driver.
     Generic,
 }
 
-impl Place {
+impl XdpMode {
     pub fn name(self) -> &'static str {
         match self {
-            Place::Native => "native",
-            Place::Generic => "generic",
+            XdpMode::Native => "native",
+            XdpMode::Generic => "generic",
         }
     }
 }
@@ -64,7 +64,7 @@ pub enum NotAttached {
     /// The kernel has no links for XDP: it is older than 5.9.
     NoLinks,
     TooMany,
-    Refused(Place, io::Error),
+    Refused(XdpMode, io::Error),
 }
 
 impl fmt::Display for NotAttached {
@@ -177,19 +177,21 @@ impl Guard {
 
     /// Attaches the program to an interface, in the given mode or, without one, in native mode if the driver supports
     /// it.
-    pub fn attach(&self, name: &str, place: Option<Place>) -> Result<Place, NotAttached> {
+    pub fn attach(&self, name: &str, place: Option<XdpMode>) -> Result<XdpMode, NotAttached> {
         let index = interface(name)?;
         let mut attached = lock(&self.attached);
         if attached.len() as u32 == INTERFACES_MAX {
             return Err(NotAttached::TooMany);
         }
         let mut maps = self.maps();
-        maps.begin(index).map_err(|error| NotAttached::Refused(place.unwrap_or(Place::Native), error))?;
+        maps.begin(index).map_err(|error| NotAttached::Refused(place.unwrap_or(XdpMode::Native), error))?;
         let linked = match place {
             Some(place) => self.link(index, place).map(|link| (place, link)),
-            None => match self.link(index, Place::Native) {
-                Err(NotAttached::Refused(..)) => self.link(index, Place::Generic).map(|link| (Place::Generic, link)),
-                linked => linked.map(|link| (Place::Native, link)),
+            None => match self.link(index, XdpMode::Native) {
+                Err(NotAttached::Refused(..)) => {
+                    self.link(index, XdpMode::Generic).map(|link| (XdpMode::Generic, link))
+                }
+                linked => linked.map(|link| (XdpMode::Native, link)),
             },
         };
         match linked {
@@ -230,13 +232,13 @@ impl Guard {
         maps.end(gone.index);
     }
 
-    fn link(&self, interface: u32, place: Place) -> Result<OwnedFd, NotAttached> {
+    fn link(&self, interface: u32, place: XdpMode) -> Result<OwnedFd, NotAttached> {
         let program = self.program().map_err(|error| NotAttached::Refused(place, error))?;
-        sys::attach_xdp(program.as_fd(), interface, place == Place::Native).map_err(|error| {
+        sys::attach_xdp(program.as_fd(), interface, place == XdpMode::Native).map_err(|error| {
             match error.raw_os_error() {
                 Some(libc::EBUSY | libc::EEXIST) => NotAttached::Taken,
                 // For a link, only kernels without support return this error. For a program, drivers return it.
-                Some(libc::EINVAL) if place == Place::Generic => NotAttached::NoLinks,
+                Some(libc::EINVAL) if place == XdpMode::Generic => NotAttached::NoLinks,
                 _ => NotAttached::Refused(place, error),
             }
         })
@@ -369,7 +371,7 @@ pub fn interface(name: &str) -> Result<u32, NotAttached> {
     const ETHERNET: u16 = 1;
     const LOOPBACK: u16 = 772;
     let index = if_nametoindex(name).map_err(|_| NotAttached::Missing)?;
-    let addresses = getifaddrs().map_err(|error| NotAttached::Refused(Place::Generic, error.into()))?;
+    let addresses = getifaddrs().map_err(|error| NotAttached::Refused(XdpMode::Generic, error.into()))?;
     let mut own = addresses.filter(|one| one.interface_name == name);
     let kind = own.find_map(|one| Some(one.address?.as_link_addr()?.hatype()));
     match kind {

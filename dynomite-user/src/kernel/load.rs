@@ -20,7 +20,7 @@ use dynomite_common::limits::{COMMANDS_MAX, HEAD_BYTES, SHORTCUTS_MAX};
 use dynomite_common::pair::Pair;
 use dynomite_common::peek;
 use dynomite_common::reason::{Answers, Reason, Tally};
-use dynomite_common::token::Place;
+use dynomite_common::token::KeyBounds;
 
 use super::btf::Btf;
 use super::local::LocalRoute;
@@ -134,7 +134,7 @@ pub struct Loaded {
 }
 
 /// Size of the route program's working memory for one slot: the beginning of a request, then what was found in it.
-const SCRATCH_BYTES: usize = HEAD_BYTES + size_of::<peek::State>() + size_of::<Place>() + 2 * size_of::<u32>();
+const SCRATCH_BYTES: usize = HEAD_BYTES + size_of::<peek::State>() + size_of::<KeyBounds>() + 2 * size_of::<u32>();
 
 /// The maps that workers change by system calls, at adoption and release.
 pub struct Maps {

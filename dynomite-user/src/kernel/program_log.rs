@@ -54,7 +54,7 @@ impl ProgramLog {
                 if let Err(error) = poll.poll(&mut events, None)
                     && error.kind() != io::ErrorKind::Interrupted
                 {
-                    tracing::error!("the kernel's words are not heard any more: {error}");
+                    tracing::error!("the log of the kernel's programs cannot be read any more: {error}");
                     return;
                 }
             }

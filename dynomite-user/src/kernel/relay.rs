@@ -20,11 +20,11 @@ pub struct Relay {
     format: ReplyFormat,
     /// Bytes of an incomplete header. They have already been forwarded.
     head: Vec<u8>,
-    place: Place,
+    place: Position,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Place {
+enum Position {
     Head,
     /// In a line of any length: until the line end.
     Line,
@@ -48,19 +48,19 @@ const HEAD_BYTES_MAX: usize = 320;
 
 impl Relay {
     pub fn new(format: ReplyFormat) -> Relay {
-        Relay { format, head: Vec::new(), place: Place::Head }
+        Relay { format, head: Vec::new(), place: Position::Head }
     }
 
     /// So many bytes more of a reply that began elsewhere.
     pub fn rest(bytes: u64) -> Relay {
-        Relay { format: ReplyFormat::Resp, head: Vec::new(), place: Place::Body(bytes) }
+        Relay { format: ReplyFormat::Resp, head: Vec::new(), place: Position::Body(bytes) }
     }
 
     pub fn feed(&mut self, bytes: &[u8]) -> Fed {
         match &mut self.place {
-            Place::Head => self.feed_head(bytes),
-            Place::Line => line(bytes),
-            Place::Body(rest) => match (bytes.len() as u64).cmp(rest) {
+            Position::Head => self.feed_head(bytes),
+            Position::Line => line(bytes),
+            Position::Body(rest) => match (bytes.len() as u64).cmp(rest) {
                 std::cmp::Ordering::Less => {
                     *rest -= bytes.len() as u64;
                     Fed::More
@@ -85,12 +85,12 @@ impl Relay {
             (ReplyFormat::Memcache { key_len }, Some(_)) => (false, peek::memcache_reply(0, key_len, byte)),
         };
         if is_line {
-            self.place = Place::Line;
+            self.place = Position::Line;
             return line(bytes);
         }
         match head {
             ReplyHead::Bytes(total) if total > whole => {
-                self.place = Place::Body(total - whole);
+                self.place = Position::Body(total - whole);
                 Fed::More
             }
             ReplyHead::Bytes(total) if total == whole => Fed::End,

@@ -273,7 +273,7 @@ impl Line {
                 Err(error) => return Err(error.into()),
             }
         }
-        hold!(got == reply, "the client heard {:?}", words(&got));
+        hold!(got == reply, "the client received {:?}", words(&got));
         Ok(())
     }
 

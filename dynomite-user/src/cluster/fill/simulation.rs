@@ -171,7 +171,7 @@ impl World {
         }
     }
 
-    /// The member hears of the node that takes writes.
+    /// The member learns of the node that takes writes.
     fn hear(&mut self, number: usize) {
         let member = &mut self.members[number];
         if let Some(place) = member.pause.awaited() {

@@ -10,7 +10,7 @@ use crate::moment::Moment;
 const ASKED: usize = 3;
 /// While nobody has answered yet, a round begins this often, whatever the configured interval.
 const IMPATIENCE: Duration = Duration::from_secs(1);
-/// News starts a round of its own after this time, so that several are told together.
+/// News starts a round of its own after this time, so that several are sent together.
 const NEWS_PAUSE: Duration = Duration::from_millis(200);
 
 pub struct Rounds {

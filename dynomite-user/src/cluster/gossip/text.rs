@@ -22,7 +22,7 @@ pub struct Entry {
     pub rack: String,
     /// The first one is the one that C nodes know.
     pub tokens: Vec<Token>,
-    /// When the node said this of itself, in seconds since 1970 by its own clock. 0: it was never heard.
+    /// When the node said this of itself, in seconds since 1970 by its own clock. 0: no gossip has come from it.
     pub stamp: u64,
     pub state: NodeState,
     pub host: String,

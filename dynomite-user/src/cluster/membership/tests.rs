@@ -161,7 +161,7 @@ fn a_node_replaced_at_another_address_is_followed() {
         ("x=a/s:1@6,NORMAL", &[PEER], PEER, 1),
         ("unknown=a/s:1@6,NORMAL", &[], PEER, 0),
         ("x=a/s:1@6,NORMAL", &[], "x", 0),
-        // Another node has not heard of it yet.
+        // Another node has not learned of it yet.
         (&format!("{PEER}=a/s:1@5,NORMAL"), &[], "x", 0),
         (&format!("{PEER}=a/s:1@9,DOWN"), &[], "x", 0),
     ]);

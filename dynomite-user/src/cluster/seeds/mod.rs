@@ -1,6 +1,6 @@
 //! Seed providers: who else is in the cluster, from a source that may change while the node runs.
 //! Owns: when a provider is asked, and what is said and counted about it. In reading order: `list` (text → seeds), `pace`,
-//! then the providers: `file`, `florida`, `dns` (`dns_client`, `introduction`). Next: the members are told of the seeds.
+//! then the providers: `file`, `florida`, `dns` (`dns_client`, `introduction`). Next: the seeds are passed to the membership.
 //!
 //! A provider that does not answer changes nothing: members stay members. Seeds are added, or take the place of the node that had
 //! their token; that a list no longer has a node does not mean that the node has left.

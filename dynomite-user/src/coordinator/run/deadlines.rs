@@ -28,7 +28,7 @@
 //!
 //! Nor is it enough to reset links that have been silent for long, as `net` does: a client has its error before that.
 //!
-//! What a datastore has received cannot be called back: one that hangs executes it when it goes on, behind or before what
+//! A request that a datastore has received cannot be called back: one that hangs executes it when it goes on, behind or before what
 //! came over other connections. A write that was acknowledged is not withdrawn from the replicas that have yet to get it; of
 //! a command with several owners each owner's share is a write of its own.
 

@@ -101,7 +101,7 @@ impl Join for Filler {
 
     fn leave(&self, is_forced: bool) -> Result<(), String> {
         if self.cluster.inbox.is_none() {
-            return Err("the other nodes only hear of it with enable_gossip: true".to_owned());
+            return Err("the other nodes only learn of it with enable_gossip: true".to_owned());
         }
         let topology = self.cluster.shown().clone();
         let own = topology.own();
@@ -142,7 +142,7 @@ impl Filler {
 
     fn member_that_is_away(&self, name: &str) -> Result<Node, String> {
         if self.cluster.inbox.is_none() {
-            return Err("the other nodes only hear of it with enable_gossip: true".to_owned());
+            return Err("the other nodes only learn of it with enable_gossip: true".to_owned());
         }
         let topology = self.cluster.shown().clone();
         let called: Vec<&Node> =

@@ -156,7 +156,7 @@ impl Predecessors {
             Ok(()) => true,
             Err(error) => {
                 if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::InvalidData) {
-                    tracing::warn!("a replaced process does not answer, and is told to close its connections");
+                    tracing::warn!("a replaced process does not answer, and is asked to close its connections");
                 }
                 false
             }

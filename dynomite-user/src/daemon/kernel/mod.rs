@@ -94,7 +94,7 @@ impl Kernel {
         let guard_monitor = GuardMonitor::start(config, &topology, &resolver);
         let wanted = &config.kernel;
         if let (KernelMode::Required, Some(fault)) = (wanted.mode, guard_monitor.as_ref().and_then(|it| it.fault())) {
-            bail!("kernel.mode is required, but the guard cannot be had: {fault}");
+            bail!("kernel.mode is required, but the guard is not available: {fault}");
         }
         // Connections use the shortcut and the local route only if these are available when they are opened.
         let proves_first = wanted.mode == KernelMode::Required || wanted.shortcut || wanted.wants_local_clients();
@@ -137,7 +137,7 @@ impl Kernel {
             kernel.log_state(state)?;
         }
         let weak = Arc::downgrade(&kernel);
-        // Told in the thread that makes a change, before whoever asked for it hears that it is done.
+        // Runs in the thread that makes a change, before the change is acknowledged.
         kernel.control.listen(move |_| {
             if let Some(kernel) = weak.upgrade() {
                 kernel.publish(&mut kernel.state());
@@ -146,7 +146,7 @@ impl Kernel {
         Ok(kernel)
     }
 
-    /// These workers were given what path there was, and are told of a later one.
+    /// Registers the workers, which get a fast path that becomes available later.
     pub fn set_workers(&self, workers: Vec<worker::Mailbox>) {
         *lock(&self.workers) = workers;
     }
@@ -313,15 +313,14 @@ impl Kernel {
                 (Err(Off::Unwanted(_)), _) if part == probe::SHORTCUT => {}
                 (Err(Off::Unwanted(why)), _) if wants_another => always!("{name}: off, {why}"),
                 // A node that was away first gets the writes it has missed.
-                (Ok(trials), Some(_)) if self.control.state() != NodeState::Normal => always!(
-                    "{name}: on once the node's state is NORMAL, {} trials in the kernel as they should be",
-                    trials.len()
-                ),
+                (Ok(trials), Some(_)) if self.control.state() != NodeState::Normal => {
+                    always!("{name}: on once the node's state is NORMAL, {} self-tests passed", trials.len())
+                }
                 (_, Some(why)) if is_required => {
-                    bail!("kernel.mode is required, but the {name} cannot be had: {why}")
+                    bail!("kernel.mode is required, but the {name} is not available: {why}")
                 }
                 (_, Some(why)) => always!("{name}: off, {why}"),
-                (Ok(trials), None) => always!("{name}: on, {} trials in the kernel as they should be", trials.len()),
+                (Ok(trials), None) => always!("{name}: on, {} self-tests passed", trials.len()),
                 (Err(_), None) => {}
             }
         }
@@ -472,7 +471,7 @@ pub fn check(config: &Config) -> Result<Proven, Off> {
 
 fn follow(words: Option<ProgramLog>) {
     if let Some(Err(error)) = words.map(ProgramLog::follow) {
-        tracing::error!("the kernel's words are not heard: {error}");
+        tracing::error!("the log of the kernel's programs cannot be read: {error}");
     }
 }
 

@@ -314,7 +314,7 @@ fn half_closed(rig: &Rig) -> Outcome {
     hold!(line.turn() == Turn::Act, "{:?} after the event", line.turn());
     line.receives(b"$3\r\nfoo\r\n")?;
     drop((line.flow, line.node));
-    hold!(line.client.read(&mut [0])? == 0, "the client is not told of the end");
+    hold!(line.client.read(&mut [0])? == 0, "the client does not see the end of the connection");
     Ok(())
 }
 
@@ -322,7 +322,7 @@ fn node_half_closed(rig: &Rig) -> Outcome {
     let mut line = rig.line()?;
     line.routed(&get("key"), b"$1\r\n1\r\n")?;
     line.node.shutdown(Shutdown::Write)?;
-    hold!(line.client.read(&mut [0])? == 0, "the client is not told of the end");
+    hold!(line.client.read(&mut [0])? == 0, "the client does not see the end of the connection");
     Ok(())
 }
 
@@ -344,7 +344,7 @@ fn reset(rig: &Rig) -> Outcome {
     })?;
     drop((flow, node));
     // The datastore must notice that the client is gone.
-    until("the datastore is told", || match store.write(b"$3\r\nfoo\r\n") {
+    until("the datastore's write does not fail", || match store.write(b"$3\r\nfoo\r\n") {
         Ok(_) => Ok(false),
         Err(_) => Ok(true),
     })

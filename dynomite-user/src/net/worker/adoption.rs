@@ -96,7 +96,7 @@ impl ClientAdoption {
         self.state.is_adopted()
     }
 
-    /// Are replies to be held until the flush, which is when the kernel is told of them?
+    /// Are replies to be held until the flush, which is when the kernel is notified of them?
     pub fn has_flow(&self) -> bool {
         self.flow.is_some()
     }
