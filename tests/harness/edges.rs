@@ -2,11 +2,11 @@
 //! not fill the buffer, the socket is not read again before the next event.
 
 use std::io::{self, ErrorKind, Read, Write};
-use std::mem::MaybeUninit;
 use std::net::TcpStream;
-use std::os::fd::OwnedFd;
+use std::os::fd::AsRawFd;
 
-use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
+use mio::unix::SourceFd;
+use mio::{Events, Interest, Poll, Token};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::until::TIMEOUT;
@@ -14,7 +14,7 @@ use crate::until::TIMEOUT;
 const LIMIT: Timespec = Timespec { tv_sec: TIMEOUT.as_secs() as i64, tv_nsec: 0 };
 
 pub struct Edges {
-    epoll: OwnedFd,
+    epoll: Poll,
     is_readable: bool,
     has_ended: bool,
 }
@@ -22,18 +22,20 @@ pub struct Edges {
 impl Edges {
     pub fn of(stream: &TcpStream) -> io::Result<Edges> {
         stream.set_nonblocking(true)?;
-        let epoll = epoll::create(CreateFlags::CLOEXEC)?;
-        epoll::add(&epoll, stream, EventData::new_u64(0), EventFlags::IN | EventFlags::RDHUP | EventFlags::ET)?;
+        let epoll = Poll::new()?;
+        epoll.registry().register(&mut SourceFd(&stream.as_raw_fd()), Token(0), Interest::READABLE)?;
         Ok(Edges { epoll, is_readable: false, has_ended: false })
     }
 
     pub fn read(&mut self, mut stream: &TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             if !self.is_readable && !self.has_ended {
-                let mut events = [MaybeUninit::uninit()];
-                let (events, _) = epoll::wait(&self.epoll, &mut events, Some(&LIMIT))?;
-                let flags = events.first().ok_or(ErrorKind::TimedOut)?.flags;
-                self.has_ended = flags.contains(EventFlags::RDHUP);
+                let mut events = Events::with_capacity(1);
+                match self.epoll.poll(&mut events, Some(TIMEOUT)) {
+                    Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                    polled => polled?,
+                }
+                self.has_ended = events.iter().next().ok_or(ErrorKind::TimedOut)?.is_read_closed();
             }
             let read = stream.read(buffer);
             self.is_readable = read.as_ref().is_ok_and(|&count| count == buffer.len());
