@@ -1,6 +1,8 @@
 //! The connection of one client: received data, replies, and whether it may be read.
 //! A connection of a peer that sends requests is handled like a client; its replies have headers (`Role::Peer`).
 
+use std::cell::OnceCell;
+
 use smallvec::SmallVec;
 
 use super::buffer::{Inbox, Outbox, Pool, read_once};
@@ -14,6 +16,8 @@ use crate::ring::PeerId;
 
 pub struct Client<T: Transport> {
     pub stream: T::Stream,
+    /// Those of both ends, once they were asked for. Under overload the slow log does that for every request.
+    pub addresses: OnceCell<Box<(String, String)>>,
     pub token: PollToken,
     pub inbox: Inbox,
     pub outbox: Outbox,
@@ -82,6 +86,7 @@ impl<T: Transport> Client<T> {
         now: Moment,
     ) -> Client<T> {
         Client {
+            addresses: OnceCell::new(),
             stream,
             token: token.into(),
             inbox: Inbox::default(),

@@ -513,10 +513,9 @@ impl<T: Transport> Effects for Io<T> {
     }
 
     fn addresses(&self, client: ClientId) -> (String, String) {
-        match self.clients.get(client.0 as usize) {
-            Some(client) => (client.stream.peer_name(), client.stream.local_name()),
-            None => Default::default(),
-        }
+        let Some(client) = self.clients.get(client.0 as usize) else { return Default::default() };
+        let ask = || Box::new((client.stream.peer_name(), client.stream.local_name()));
+        client.addresses.get_or_init(ask).as_ref().clone()
     }
 
     fn epoch_micros(&self) -> u64 {
