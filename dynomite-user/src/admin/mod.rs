@@ -49,10 +49,10 @@ pub trait KernelSwitch: Send + Sync {
 
 /// How this node becomes a complete member and ceases to be one, which the daemon implements.
 pub trait Join: Send + Sync {
-    /// Begins, and returns at once. The error gives the reason if that is impossible.
-    fn start(self: Arc<Self>) -> Result<(), String>;
-    /// Deletes the keys that other nodes of this rack own and have. Returns at once.
-    fn clean_up(self: Arc<Self>) -> Result<(), String>;
+    /// Begins, and returns the id of the job at once. The error gives the reason if that is impossible.
+    fn start(self: Arc<Self>) -> Result<u64, String>;
+    /// Deletes the keys that other nodes of this rack own and have. Returns the id of the job at once.
+    fn clean_up(self: Arc<Self>) -> Result<u64, String>;
     /// Gives this node these tokens, and the keys that belong to them.
     fn relocate(&self, tokens: &str) -> Result<(), String>;
     /// Gives this node the tokens and the keys of the member at this address, which is away.

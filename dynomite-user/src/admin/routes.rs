@@ -186,7 +186,11 @@ pub static ROUTES: &[Route] = &[
         "compare this node's keys with other replicas, and repair whichever is wrong; dry_run: only count differences; from: that rack is right",
         v1::repair,
     ),
-    read("/v1/jobs", "repair and rebuild jobs with their progress, the newest first", v1::jobs),
+    read(
+        "/v1/jobs",
+        "long tasks (join, cleanup, repair, rebuild; fetch after move, replace and leave) and how far they are, the newest first",
+        v1::jobs,
+    ),
     change("/v1/jobs", &[required("action", "cancel"), required("job", "ID")], "ends it", v1::cancel_job),
     change("/v1/rebuild", &[], "replace all of this node's keys that differ from other replicas", v1::rebuild),
     change(

@@ -12,7 +12,7 @@ use super::request::Request;
 use super::routes::{Answer, Awaited, Handled, Refused};
 use super::{Admin, Join, RackName, Repair, Service, actions};
 use crate::cluster::gossip::release::Release;
-use crate::control::jobs::{Job, Phase, Progress};
+use crate::control::jobs::{Job, Kind, Phase, Progress};
 use crate::control::settings::Difference;
 use crate::control::{Control, NodeState, PeerVerb};
 use crate::moment::epoch_millis;
@@ -298,8 +298,8 @@ pub fn reset_histograms(admin: &Admin, _: &Request) -> Handled {
 // Membership -----------------------------------------------------------------------------------------------------
 
 pub fn join(admin: &Admin, _: &Request) -> Handled {
-    actions::join(admin, "")?;
-    done(json!({ "started": true }))
+    let job = members(admin)?.start().map_err(Refused::Impossible)?;
+    done(json!({ "started": true, "job": job }))
 }
 
 pub fn hints(admin: &Admin, _: &Request) -> Handled {
@@ -326,15 +326,21 @@ pub fn jobs(admin: &Admin, _: &Request) -> Handled {
     let show = |job: Job| {
         let (until, after) = job.after.map_or(now, |after| (job.ended_at, after));
         let compared = after.compared.saturating_sub(job.before.compared);
-        let percent = if job.phase == Phase::Done { 100 } else { (compared * 100 / job.keys.max(1)).min(99) };
+        let percent = match job.kind {
+            Kind::Compare => compared * 100 / job.keys.max(1),
+            Kind::Fill => admin.registry.total(Stat::fill_percent),
+            Kind::Cleanup => 0,
+        };
+        let percent = if job.phase == Phase::Done { 100 } else { job.percent.unwrap_or(percent).min(99) };
+        let compares = job.kind == Kind::Compare;
         json!({
             "job": job.id,
             "name": job.name,
             "state": job.phase.name(),
             "percent": percent,
             "seconds": until.saturating_sub(job.began_at) / 1000,
-            "keys_compared": compared,
-            "keys_differing": after.differing.saturating_sub(job.before.differing),
+            "keys_compared": compares.then_some(compared),
+            "keys_differing": compares.then(|| after.differing.saturating_sub(job.before.differing)),
         })
     };
     done(admin.control.jobs().all().into_iter().map(show).collect())
@@ -352,7 +358,7 @@ fn begin_repair(admin: &Admin, name: &'static str, repair: Repair) -> Handled {
     if !matches!(state, NodeState::Normal | NodeState::Resuming) {
         return Err(Refused::Impossible(format!("its state is {state}: it lacks keys that its replicas have")));
     }
-    let job = admin.control.jobs().begin(name, epoch_millis(), progress(admin), || heal.repair(repair));
+    let job = admin.control.jobs().begin(Kind::Compare, name, epoch_millis(), progress(admin), || heal.repair(repair));
     done(json!({ "started": true, "job": job.map_err(Refused::Impossible)? }))
 }
 
@@ -376,8 +382,8 @@ pub fn relocate(admin: &Admin, request: &Request) -> Handled {
 }
 
 pub fn clean_up(admin: &Admin, _: &Request) -> Handled {
-    actions::clean_up(admin, "")?;
-    done(json!({ "started": true }))
+    let job = members(admin)?.clean_up().map_err(Refused::Impossible)?;
+    done(json!({ "started": true, "job": job }))
 }
 
 pub fn leave(admin: &Admin, request: &Request) -> Handled {

@@ -1,10 +1,18 @@
-//! Long tasks that an operator has begun: each has an id, says how far it is, and can be cancelled. One runs at a time.
-//! Knows nothing of: what they do. Their thread calls `is_cancelled` and `look`.
+//! Long tasks of a node: each has an id, says how far it is, and can be cancelled. One of each kind runs at a time.
+//! Knows nothing of: what they do. Their threads call `is_cancelled`, and report the end.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// So many are remembered.
 const JOBS_MAX: usize = 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// Keys are compared with other replicas and copied. It waits for the next round of the healer.
+    Compare,
+    Fill,
+    Cleanup,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
@@ -14,6 +22,8 @@ pub enum Phase {
     Done,
     /// It has ended before it was done.
     Cancelled,
+    /// The log says why.
+    Failed,
 }
 
 impl Phase {
@@ -24,17 +34,19 @@ impl Phase {
             Phase::IsCancelled => "being cancelled",
             Phase::Done => "done",
             Phase::Cancelled => "cancelled",
+            Phase::Failed => "failed",
         }
     }
 
     fn has_ended(self) -> bool {
-        matches!(self, Phase::Done | Phase::Cancelled)
+        matches!(self, Phase::Done | Phase::Cancelled | Phase::Failed)
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Job {
     pub id: u64,
+    pub kind: Kind,
     pub name: &'static str,
     pub phase: Phase,
     /// In milliseconds since 1970; the end is 0 until then.
@@ -42,6 +54,8 @@ pub struct Job {
     pub ended_at: u64,
     /// About so many keys are to be looked at; 0: not known yet.
     pub keys: u64,
+    /// How far it is, if its thread says that.
+    pub percent: Option<u64>,
     /// The node's counters at the beginning and at the end.
     pub before: Progress,
     pub after: Option<Progress>,
@@ -56,6 +70,10 @@ pub struct Progress {
 #[derive(Default)]
 pub struct Jobs(Mutex<Vec<Job>>);
 
+fn current(jobs: &mut [Job], kind: Kind) -> Option<&mut Job> {
+    jobs.iter_mut().find(|job| job.kind == kind && !job.phase.has_ended())
+}
+
 impl Jobs {
     fn lock(&self) -> MutexGuard<'_, Vec<Job>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
@@ -66,30 +84,45 @@ impl Jobs {
         self.lock().iter().rev().cloned().collect()
     }
 
-    /// Calls `begin` and notes a new job, unless another one runs. Returns its id.
+    /// Calls `begin` and notes a new job, unless another one of its kind runs. Returns its id.
     pub fn begin(
         &self,
+        kind: Kind,
         name: &'static str,
         now: u64,
         before: Progress,
         begin: impl FnOnce() -> Result<(), String>,
     ) -> Result<u64, String> {
         let mut jobs = self.lock();
-        if let Some(job) = jobs.last().filter(|job| !job.phase.has_ended()) {
+        if let Some(job) = current(&mut jobs, kind) {
             return Err(format!("job {} ({}) is {}: wait, or cancel it", job.id, job.name, job.phase.name()));
         }
         begin()?;
         let id = jobs.last().map_or(1, |job| job.id + 1);
-        if jobs.len() == JOBS_MAX {
-            jobs.remove(0);
+        if jobs.len() == JOBS_MAX
+            && let Some(oldest) = jobs.iter().position(|job| job.phase.has_ended())
+        {
+            jobs.remove(oldest);
         }
-        jobs.push(Job { id, name, phase: Phase::Waits, began_at: now, ended_at: 0, keys: 0, before, after: None });
+        let phase = if kind == Kind::Compare { Phase::Waits } else { Phase::Runs };
+        jobs.push(Job {
+            id,
+            kind,
+            name,
+            phase,
+            percent: None,
+            began_at: now,
+            ended_at: 0,
+            keys: 0,
+            before,
+            after: None,
+        });
         Ok(id)
     }
 
-    /// Returns the job that has not ended, if there is one.
+    /// Returns a job that has not ended, if there is one.
     pub fn unfinished(&self) -> Option<Job> {
-        self.lock().last().filter(|job| !job.phase.has_ended()).cloned()
+        self.lock().iter().find(|job| !job.phase.has_ended()).cloned()
     }
 
     pub fn cancel(&self, id: u64) -> Result<(), String> {
@@ -103,24 +136,49 @@ impl Jobs {
     }
 
     /// The thread that does the job should end it now.
-    pub fn is_cancelled(&self) -> bool {
-        self.lock().last().is_some_and(|job| job.phase == Phase::IsCancelled)
+    pub fn is_cancelled(&self, kind: Kind) -> bool {
+        current(&mut self.lock(), kind).is_some_and(|job| job.phase == Phase::IsCancelled)
     }
 
-    /// The thread is about to look for something to do. `keys`: returns about how many there are.
-    pub fn begin_round(&self, keys: impl FnOnce() -> u64) {
-        if let Some(job) = self.lock().last_mut().filter(|job| job.phase == Phase::Waits) {
-            (job.phase, job.keys) = (Phase::Runs, keys());
+    /// Cancels the job of this kind, if there is one.
+    pub fn cancel_kind(&self, kind: Kind) {
+        if let Some(job) = current(&mut self.lock(), kind) {
+            job.phase = Phase::IsCancelled;
         }
     }
 
-    /// The thread has done what it found. `is_left`: the job is not among that, or must be tried again.
-    pub fn end_round(&self, is_left: bool, now: u64, after: Progress) {
+    pub fn set_percent(&self, kind: Kind, percent: u64) {
+        if let Some(job) = current(&mut self.lock(), kind) {
+            job.percent = Some(percent);
+        }
+    }
+
+    /// Ends a job that has a thread of its own.
+    pub fn end(&self, kind: Kind, is_done: bool, now: u64) {
+        if let Some(job) = current(&mut self.lock(), kind) {
+            let unfinished = if job.phase == Phase::IsCancelled { Phase::Cancelled } else { Phase::Failed };
+            (job.phase, job.ended_at, job.after) =
+                (if is_done { Phase::Done } else { unfinished }, now, Some(job.before));
+        }
+    }
+
+    /// The healer is about to look for something to do. `keys`: returns about how many there are.
+    pub fn begin_round(&self, keys: impl FnOnce() -> u64) {
+        // It asks the datastore, which may hang. So the lock is taken afterwards.
+        let keys = keys();
+        if let Some(job) = current(&mut self.lock(), Kind::Compare).filter(|job| job.phase == Phase::Waits) {
+            (job.phase, job.keys) = (Phase::Runs, keys);
+        }
+    }
+
+    /// The healer has done what it found. `is_left`: the job is not among that, or must be tried again. No job begins
+    /// while that is asked.
+    pub fn end_round(&self, is_left: impl FnOnce() -> bool, now: u64, after: Progress) {
         let mut jobs = self.lock();
-        let Some(job) = jobs.last_mut().filter(|job| !job.phase.has_ended()) else { return };
+        let Some(job) = current(&mut jobs, Kind::Compare) else { return };
         job.phase = match job.phase {
             Phase::IsCancelled => Phase::Cancelled,
-            Phase::Runs if !is_left => Phase::Done,
+            _ if !is_left() => Phase::Done,
             _ => return,
         };
         (job.ended_at, job.after) = (now, Some(after));
@@ -132,29 +190,46 @@ mod tests {
     use super::*;
 
     #[test]
+    fn kinds_run_and_end_independently() {
+        let jobs = Jobs::default();
+        let begin = |kind| jobs.begin(kind, "job", 5, Progress::default(), || Ok(())).expect("none runs");
+        let fill = begin(Kind::Fill);
+        for _ in 0..20 {
+            begin(Kind::Cleanup);
+            jobs.end(Kind::Cleanup, false, 6);
+        }
+        assert_eq!(jobs.all()[0].phase, Phase::Failed);
+        begin(Kind::Compare);
+        assert_eq!(jobs.cancel(fill), Ok(()));
+        assert!(jobs.is_cancelled(Kind::Fill) && !jobs.is_cancelled(Kind::Compare));
+        jobs.end(Kind::Fill, false, 7);
+        assert_eq!(jobs.all()[JOBS_MAX - 1].phase, Phase::Cancelled);
+    }
+
+    #[test]
     fn a_job_runs_until_it_is_done_or_cancelled() {
         let (jobs, none) = (Jobs::default(), Progress::default());
-        let begin = |name| jobs.begin(name, 5, none, || Ok(()));
+        let begin = |name| jobs.begin(Kind::Compare, name, 5, none, || Ok(()));
         let phase = || jobs.all()[0].phase;
-        assert_eq!(jobs.begin("repair", 5, none, || Err("no".to_owned())), Err("no".to_owned()));
+        assert_eq!(jobs.begin(Kind::Compare, "repair", 5, none, || Err("no".to_owned())), Err("no".to_owned()));
         assert_eq!(begin("repair"), Ok(1));
         // It came after the thread had looked.
-        jobs.end_round(false, 6, none);
+        jobs.end_round(|| true, 6, none);
         assert_eq!(phase(), Phase::Waits);
         jobs.begin_round(|| 100);
         assert_eq!(begin("rebuild"), Err("job 1 (repair) is running: wait, or cancel it".to_owned()));
-        jobs.end_round(true, 7, none);
+        jobs.end_round(|| true, 7, none);
         assert_eq!((phase(), jobs.all()[0].keys), (Phase::Runs, 100));
-        jobs.end_round(false, 8, none);
+        jobs.end_round(|| false, 8, none);
         assert_eq!((phase(), jobs.all()[0].ended_at), (Phase::Done, 8));
         assert_eq!(jobs.cancel(1), Err("job 1 is done already".to_owned()));
-        assert_eq!((begin("rebuild"), jobs.cancel(2), jobs.is_cancelled()), (Ok(2), Ok(()), true));
-        jobs.end_round(true, 9, none);
-        assert_eq!((phase(), jobs.is_cancelled()), (Phase::Cancelled, false));
+        assert_eq!((begin("rebuild"), jobs.cancel(2), jobs.is_cancelled(Kind::Compare)), (Ok(2), Ok(()), true));
+        jobs.end_round(|| true, 9, none);
+        assert_eq!((phase(), jobs.is_cancelled(Kind::Compare)), (Phase::Cancelled, false));
         (0..20).for_each(|_| {
             begin("repair").expect("none runs");
             jobs.begin_round(|| 0);
-            jobs.end_round(false, 9, none);
+            jobs.end_round(|| false, 9, none);
         });
         assert_eq!((jobs.all().len(), jobs.all()[0].id), (JOBS_MAX, 22));
         assert_eq!(jobs.cancel(99), Err("there is no job 99".to_owned()));

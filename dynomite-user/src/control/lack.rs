@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use super::jobs::Kind;
 use super::write_pause::Place;
 use super::{Change, Control, NodeState};
 
@@ -57,7 +58,7 @@ impl Control {
     pub fn may_heal(&self) -> bool {
         let state = self.state();
         !self.is_leaving()
-            && !self.jobs.is_cancelled()
+            && !self.jobs.is_cancelled(Kind::Compare)
             && (state == NodeState::Normal || state == NodeState::Resuming && self.lacks_anything())
     }
 }

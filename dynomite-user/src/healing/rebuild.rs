@@ -11,6 +11,7 @@ use super::pass::{Pass, STEP, in_order, named};
 use super::session::Session;
 use crate::cluster::environment::Environment;
 use crate::control::Lack;
+use crate::control::jobs::Kind;
 use crate::moment::Moment;
 use crate::ring::{PeerId, Topology};
 use crate::stats::Stat;
@@ -148,6 +149,7 @@ impl Progress<'_> {
         let (rate, left) =
             (keys * 1000 / millis, self.all.saturating_sub(self.scanned) * millis / self.scanned.max(1) / 1000);
         stats.set(Stat::fill_percent, percent);
+        self.environment.control().jobs().set_percent(Kind::Compare, percent);
         stats.set(Stat::fill_keys, keys);
         stats.set(Stat::fill_keys_per_second, rate);
         stats.set(Stat::fill_seconds_left, left);

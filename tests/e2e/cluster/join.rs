@@ -388,6 +388,7 @@ fn a_node_that_cannot_be_filled_serves_on() {
     assert_eq!(joining.get("/join"), "OK\r\n");
     until("the reason is in the log", || joining.log().contains("the node stays as it is"));
     assert!(joining.log().contains("neither from here nor through its node"), "{}", joining.log());
+    until_job(joining, "join", "failed");
     assert!(is_normal(joining) && cluster.client(1).ask("GET k").text() == "v");
 }
 
@@ -466,4 +467,27 @@ fn memcached_is_warmed_by_reads() {
     assert_eq!(datastores[1].memcache("get unread"), "END\r\n");
     joining.get("/state/normal");
     until("it has ended", || joining.stat("fills") == 1);
+}
+
+fn until_job(node: &Node, name: &str, state: &str) {
+    let is_so = || node.get("/v1/jobs").contains(&format!(r#""name":"{name}","state":"{state}""#));
+    assert!(holds_within(Duration::from_secs(30), is_so), "{name} {state}: {}{}", node.get("/v1/jobs"), node.log());
+}
+
+#[test]
+fn a_join_is_cancelled_and_begun_again() {
+    let Some(cluster) = Cluster::start(Shape::redis(1, 2, 1).line("enable_gossip: true")) else { return };
+    let (node, mut datastores) = (&cluster.members[1].node, cluster.datastores());
+    assert_eq!(datastores[0].ask("CONFIG SET repl-diskless-sync yes"), Value::ok());
+    assert_eq!(datastores[0].ask("CONFIG SET repl-diskless-sync-delay 600"), Value::ok());
+    assert!(node.post("/v1/join").contains("\"job\":1"));
+    until("it waits for the copy", || datastores[1].ask("INFO replication").text().contains("role:slave"));
+    node.post("/v1/jobs?action=cancel&job=1");
+    until_job(node, "join", "cancelled");
+    assert!(datastores[1].ask("INFO replication").text().contains("role:master") && !is_normal(node));
+    assert_eq!(datastores[0].ask("CONFIG SET repl-diskless-sync-delay 0"), Value::ok());
+    assert!(node.post("/v1/join").contains("\"job\":2"));
+    until_job(node, "join", "done");
+    assert!(node.post("/v1/cleanup").contains("\"job\":3"));
+    until_job(node, "cleanup", "done");
 }

@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use super::{Failure, Filler, PERIOD};
+use crate::control::jobs::Kind;
 use crate::control::{Lack, NodeState};
 use crate::daemon::conversation::Conversation;
 use crate::healing::absence::can_wait;
@@ -22,20 +23,28 @@ impl Filler {
         // The healer shows its own progress.
         self.stats.sub(Stat::filling, 1);
         while control.state() == NodeState::Resuming && !control.is_leaving() {
+            if self.is_cancelled() {
+                control.jobs().cancel_kind(Kind::Compare);
+                break;
+            }
             std::thread::sleep(PERIOD);
         }
         self.stats.bump(Stat::filling);
         if control.lacks(Lack::Keys) { Err(Failure::Stopped(control.state())) } else { Ok(()) }
     }
 
-    /// Lets memcached get the items that clients read: see `healing::warming`.
-    pub(super) fn warm(&self) {
+    /// Lets memcached get the items that clients read: see `healing::warming`. Returns false if that was cancelled.
+    pub(super) fn warm(&self) -> bool {
         let (control, time, started) = (&self.cluster.control, self.cluster.config.warm_time, Instant::now());
         tracing::info!("the datastore gets the items that clients read; other racks answer for {time:?}");
         control.lack(Lack::Keys);
         control.set_state(NodeState::Resuming);
         // A miss is better than an error, so it is read as soon as no other rack can be.
-        while started.elapsed() < time && control.state() == NodeState::Resuming && can_wait(&*self.cluster) {
+        while started.elapsed() < time
+            && !self.is_cancelled()
+            && control.state() == NodeState::Resuming
+            && can_wait(&*self.cluster)
+        {
             self.stats.set(Stat::fill_percent, (started.elapsed().div_duration_f64(time) * 100.0) as u64);
             self.stats.set(Stat::fill_seconds_left, time.saturating_sub(started.elapsed()).as_secs());
             std::thread::sleep(PERIOD);
@@ -44,5 +53,6 @@ impl Filler {
         self.stats.set(Stat::fill_percent, 100);
         self.stats.bump(Stat::fills);
         tracing::info!("warming has ended after {:?}", started.elapsed());
+        !self.is_cancelled()
     }
 }

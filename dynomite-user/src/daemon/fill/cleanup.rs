@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::Filler;
 use crate::admin::Ring as _;
 use crate::control::NodeState;
+use crate::control::jobs::Kind;
 use crate::daemon::conversation::Conversation;
 use crate::ring::{PeerId, Topology};
 use crate::stats::Stat;
@@ -20,11 +21,17 @@ impl Filler {
     pub(super) fn clean_up_now(&self) -> Result<u64, String> {
         let mut own = self.own_datastore().map_err(|error| error.to_string())?;
         let (mut cursor, mut deleted) = (b"0".to_vec(), 0);
+        let (all, mut seen) = (own.ask(&["DBSIZE"]).ok().and_then(|size| size.parse::<u64>().ok()).unwrap_or(0), 0);
         loop {
+            if self.is_cancelled() {
+                return Err("the job was cancelled".to_owned());
+            }
             if self.cluster.control.is_draining() || self.cluster.control.state() != NodeState::Normal {
                 return Err("the node's state is not NORMAL any more".to_owned());
             }
             let (next, keys) = own.scan(&cursor, STEP).map_err(|error| error.to_string())?;
+            seen += keys.len() as u64;
+            self.cluster.control.jobs().set_percent(Kind::Cleanup, seen * 100 / all.max(1));
             let topology = self.cluster.shown().clone();
             let others = self.complete_neighbours(&topology);
             let foreign: Vec<&[u8]> =

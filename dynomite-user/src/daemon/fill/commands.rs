@@ -11,16 +11,17 @@ use crate::cluster::fill::sources;
 use crate::cluster::membership::{Decision, Observed as _};
 use crate::config::value::tokens_of;
 use crate::control::NodeState;
+use crate::control::jobs::{Kind, Progress};
 use crate::daemon::cluster::SETTLED;
 use crate::healing::absence::can_wait;
-use crate::moment::Moment;
+use crate::moment::{Moment, epoch_millis};
 use crate::protocol::Protocol;
 use crate::ring::PeerId;
 use crate::ring::topology::Node;
 use crate::stats::Stat;
 
 impl Join for Filler {
-    fn start(self: Arc<Self>) -> Result<(), String> {
+    fn start(self: Arc<Self>) -> Result<u64, String> {
         if self.is_embedded {
             return Err("only a Redis datastore or a memcached can be filled from another one".to_owned());
         }
@@ -38,31 +39,24 @@ impl Join for Filler {
         if self.is_running.swap(true, Ordering::Relaxed) {
             return Err("the datastore is being filled already".to_owned());
         }
-        let thread = std::thread::Builder::new().name("fill".to_owned()).spawn(move || {
-            self.stats.bump(Stat::filling);
-            if has_redis {
-                self.run();
-            } else {
-                self.warm();
-            }
-            self.stats.sub(Stat::filling, 1);
-            self.is_running.store(false, Ordering::Relaxed);
-        });
-        thread.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
+        self.stats.set(Stat::fill_percent, 0);
+        self.spawn(Kind::Fill, "join", move |filler| {
+            filler.stats.bump(Stat::filling);
+            let is_done = if has_redis { filler.run() } else { filler.warm() };
+            filler.stats.sub(Stat::filling, 1);
+            filler.cluster.control.jobs().set_percent(Kind::Fill, filler.stats.get(Stat::fill_percent));
+            is_done
+        })
     }
 
-    fn clean_up(self: Arc<Self>) -> Result<(), String> {
+    fn clean_up(self: Arc<Self>) -> Result<u64, String> {
         if self.cluster.config.protocol != Protocol::Resp || self.is_embedded {
             return Err("only a Redis datastore can be cleaned up".to_owned());
         }
         if self.is_running.swap(true, Ordering::Relaxed) {
             return Err("the datastore is being filled or cleaned up".to_owned());
         }
-        let thread = std::thread::Builder::new().name("cleanup".to_owned()).spawn(move || {
-            self.report_clean_up();
-            self.is_running.store(false, Ordering::Relaxed);
-        });
-        thread.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
+        self.spawn(Kind::Cleanup, "cleanup", Filler::report_clean_up)
     }
 
     fn relocate(&self, tokens: &str) -> Result<(), String> {
@@ -80,7 +74,7 @@ impl Join for Filler {
     fn replace(self: Arc<Self>, name: &str) -> Result<(), String> {
         // This node was started with its tokens.
         if self.cluster.replaced().is_some_and(|node| is_called(&node, name)) {
-            return if self.is_running.load(Ordering::Relaxed) { Ok(()) } else { self.start() };
+            return if self.is_running.load(Ordering::Relaxed) { Ok(()) } else { self.start().map(drop) };
         }
         let (node, config) = (self.member_that_is_away(name)?, &self.cluster.config);
         if (&node.datacenter, &node.rack) != (&config.datacenter, &config.rack) {
@@ -125,6 +119,30 @@ impl Join for Filler {
 }
 
 impl Filler {
+    /// Runs a job on a thread of its own. The caller has set `is_running`. `work` returns true if it has done everything.
+    fn spawn(
+        self: Arc<Self>,
+        kind: Kind,
+        name: &'static str,
+        work: impl FnOnce(&Filler) -> bool + Send + 'static,
+    ) -> Result<u64, String> {
+        let filler = self.clone();
+        let run = move || {
+            let is_done = work(&filler);
+            filler.is_running.store(false, Ordering::Relaxed);
+            filler.cluster.control.jobs().end(kind, is_done, epoch_millis());
+        };
+        let begun = self.cluster.control.jobs().begin(kind, name, epoch_millis(), Progress::default(), || {
+            let thread = std::thread::Builder::new().name(name.to_owned()).spawn(run);
+            thread.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
+        });
+        begun.inspect_err(|_| self.is_running.store(false, Ordering::Relaxed))
+    }
+
+    pub(super) fn is_cancelled(&self) -> bool {
+        [Kind::Fill, Kind::Cleanup].into_iter().any(|kind| self.cluster.control.jobs().is_cancelled(kind))
+    }
+
     fn may_move(&self) -> Result<(), String> {
         let topology = self.cluster.shown().clone();
         if !self.cluster.can_fetch(&topology) {

@@ -91,7 +91,7 @@ struct Source {
 }
 
 enum Failure {
-    /// An operator has set another state.
+    /// An operator has set another state, or cancelled the job.
     Stopped(NodeState),
     /// The source is to be filled from this node, which has more keys.
     Mutual,
@@ -178,12 +178,23 @@ impl Filler {
         false
     }
 
-    fn report_clean_up(&self) {
-        match self.clean_up_now() {
+    /// Returns true if all keys were looked at.
+    fn report_clean_up(&self) -> bool {
+        let done = self.clean_up_now();
+        match &done {
             Ok(deleted) => tracing::info!("{deleted} keys that other nodes of this rack own were deleted"),
             Err(why) => {
                 tracing::warn!("the keys of other nodes are not all deleted: {why}; see dynomite admin cleanup");
             }
+        }
+        done.is_ok()
+    }
+
+    /// Waits for this time, or until the job is cancelled.
+    fn wait(&self, time: Duration) {
+        let started = Instant::now();
+        while started.elapsed() < time && !self.is_cancelled() {
+            std::thread::sleep(PERIOD);
         }
     }
 
@@ -200,7 +211,8 @@ impl Filler {
         }
     }
 
-    fn run(&self) {
+    /// Returns true if the datastore was filled.
+    fn run(&self) -> bool {
         self.await_nearest();
         let (started, mut pause, mut reported) = (Instant::now(), RETRY_FIRST, String::new());
         // A node that is read goes on as it is if there is nothing to fill it from.
@@ -217,7 +229,7 @@ impl Filler {
                     if has_more {
                         self.report_clean_up();
                     }
-                    return;
+                    return true;
                 }
                 Err(Failure::Stopped(state)) => {
                     let ended = self.own_datastore().and_then(|mut own| {
@@ -229,8 +241,9 @@ impl Filler {
                         |error| format!("; its datastore still follows the source: {error}"),
                         |_| String::new(),
                     );
-                    tracing::warn!("filling was ended by the state {state}: this node may miss data{ended}");
-                    return;
+                    let how = if self.is_cancelled() { "cancelled in" } else { "ended by" };
+                    tracing::warn!("filling was {how} the state {state}: this node may miss data{ended}");
+                    return false;
                 }
                 Err(Failure::Mutual) => {
                     let ended = self.own_datastore().and_then(|mut own| own.ask(&["REPLICAOF", "NO", "ONE"]));
@@ -239,24 +252,24 @@ impl Filler {
                         tracing::warn!(
                             "the source is to be filled from this node at the same time: this one keeps its data"
                         );
-                        return;
+                        return false;
                     }
-                    std::thread::sleep(pause);
+                    self.wait(pause);
                 }
                 Err(Failure::Retry(why)) => {
                     self.stats.bump(Stat::fill_failures);
                     if !has_begun {
                         tracing::warn!("the datastore is not filled, and the node stays as it is: {why}");
-                        return;
+                        return false;
                     }
                     if why != reported {
                         tracing::warn!("the datastore is not filled yet: {why}; retrying");
                         reported = why;
                     }
                     if self.cluster.control.is_draining() {
-                        return;
+                        return false;
                     }
-                    std::thread::sleep(pause);
+                    self.wait(pause);
                     pause = (pause * 2).min(RETRY_MAX);
                 }
             }
@@ -266,6 +279,7 @@ impl Filler {
     /// Returns true if the datastore has keys now that are not for this node. `has_begun`: the node is in the state STANDBY for it.
     fn fill(&self, has_begun: &mut bool) -> Result<bool, Failure> {
         let control = &self.cluster.control;
+        self.check_cancelled()?;
         let mut own = self.own_datastore().map_err(|error| format!("this node's datastore: {error}"))?;
         let topology = self.cluster.shown().clone();
         if *has_begun && control.state() != NodeState::Standby {
@@ -317,6 +331,7 @@ impl Filler {
         control.count_fill();
         let (mut progress, mut away_since) = (Progress::begin(), None);
         loop {
+            self.check_cancelled()?;
             if control.state() != NodeState::Standby {
                 return Err(Failure::Stopped(control.state()));
             }
@@ -343,9 +358,14 @@ impl Filler {
         source.tunnel.iter().for_each(Tunnel::lift_limit);
         self.confirm(&mut source)?;
         // Writes are to be paused only for a moment. After the copy the stream begins with a delay, and much may have come meanwhile.
-        while catch_up(&mut own, &mut source, STREAM_PATIENCE)? > LAG_MAX {}
+        while catch_up(&mut own, &mut source, STREAM_PATIENCE)? > LAG_MAX && !self.is_cancelled() {}
+        self.check_cancelled()?;
         self.cut(&mut own, &mut source)?;
         Ok(source.has_more)
+    }
+
+    fn check_cancelled(&self) -> Result<(), Failure> {
+        if self.is_cancelled() { Err(Failure::Stopped(self.cluster.control.state())) } else { Ok(()) }
     }
 
     /// Waits until the members are known, and fails if the source does not have the whole range of this node. A node that has just started

@@ -54,7 +54,7 @@ impl Healer {
         let weak = Arc::downgrade(&healer);
         healer.cluster.control.listen(move |change| match (change, weak.upgrade()) {
             (Change::Hints | Change::Drain, Some(healer)) => healer.want(|wanted| wanted.heals = true),
-            (Change::Gained, Some(healer)) => healer.want(|wanted| wanted.repair = Some(Repair::Rebuild)),
+            (Change::Gained, Some(healer)) => healer.fetch(),
             _ => {}
         });
         if !is_embedded {

@@ -1,8 +1,10 @@
 //! How far other replicas are behind, as far as this node knows: for `/info` and `/metrics`. And how far the repair of an operator is.
 
 use super::Healer;
+use crate::admin::Repair;
 use crate::cluster::environment::Environment as _;
-use crate::control::jobs::Progress;
+use crate::control::Lack;
+use crate::control::jobs::{Kind, Progress};
 use crate::control::write_pause::Place;
 use crate::moment::epoch_millis;
 use crate::stats::Stat;
@@ -39,13 +41,33 @@ impl Healer {
 
     /// The thread has done what it could.
     pub(super) fn end_job(&self) {
-        let (jobs, stats) = (self.cluster.control.jobs(), &self.cluster.stats);
-        if jobs.is_cancelled() {
+        let control = &self.cluster.control;
+        if control.jobs().is_cancelled(Kind::Compare) {
             self.tasks.lock().repair = None;
+            if control.lacks(Lack::Keys) {
+                tracing::warn!(
+                    "copying was cancelled: this node lacks keys and is not read; `dynomite admin rebuild` continues"
+                );
+            }
         }
-        let is_left = self.tasks.lock().repair.is_some();
-        let (compared, differing) = (stats.get(Stat::keys_compared), stats.get(Stat::keys_differing));
-        jobs.end_round(is_left, epoch_millis(), Progress { compared, differing });
+        control.jobs().end_round(|| self.tasks.lock().repair.is_some(), epoch_millis(), self.progress());
+    }
+
+    /// Begins to copy the keys that this node has gained. A job that runs already goes on with that.
+    pub(super) fn fetch(&self) {
+        let want = || self.want(|wanted| wanted.repair = Some(Repair::Rebuild));
+        let begun = self.cluster.control.jobs().begin(Kind::Compare, "fetch", epoch_millis(), self.progress(), || {
+            want();
+            Ok(())
+        });
+        if begun.is_err() {
+            want();
+        }
+    }
+
+    fn progress(&self) -> Progress {
+        let stats = &self.cluster.stats;
+        Progress { compared: stats.get(Stat::keys_compared), differing: stats.get(Stat::keys_differing) }
     }
 }
 
