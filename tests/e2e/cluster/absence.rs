@@ -135,3 +135,18 @@ fn transactions_of_two_nodes_leave_replicas_equal() {
     });
     assert!((0..3).any(|member| cluster.members[member].node.stat("orders_in_doubt") > 0), "they have not met");
 }
+
+/// Nodes that wait for each other's data are not read for half a minute.
+#[test]
+fn a_new_cluster_has_lost_nothing() {
+    let Some(mut cluster) = Cluster::start(Shape::redis(1, 2, 2)) else { return };
+    // The keys of other owners are no sign of a loss either.
+    assert_eq!(cluster.client(0).ask("SET k 1"), Value::ok());
+    let empty = 1 - cluster.owners("k")[0];
+    assert_eq!(cluster.members[empty].node.stop(), Some(0));
+    cluster.members[empty].node.restart();
+    cluster.until_connected();
+    for member in &cluster.members {
+        assert!(!member.node.log().contains("or has no data"), "{}", member.node.log());
+    }
+}
