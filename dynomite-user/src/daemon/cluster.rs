@@ -40,8 +40,6 @@ use crate::tls::peers::PeerTls;
 const WORKERS_PATIENCE: Duration = Duration::from_secs(5);
 /// Interval for looking again at claims that had to wait, and for stamping the own entry.
 const TICK: Duration = Duration::from_secs(1);
-/// Gossip delivers a change to all reachable nodes within this time.
-const HEARD: Duration = Duration::from_millis(100);
 /// After a start all members are known by then.
 pub const SETTLED: Duration = Duration::from_secs(5);
 /// Lists of seeds that wait for the control thread. Each is complete, so one would do.
@@ -121,6 +119,7 @@ impl Cluster {
         let taking_writes = self.notified_of(|change| matches!(change, Change::Learn(_)));
         loop {
             let until_round = gossip.until_round();
+            let mut is_decided = false;
             let refusals = tokio::select! {
                 Some(seeds) = seed_lists.recv() => {
                     let nodes = |seeds: &[Seed]| seeds.iter().map(|seed| members::node(&self.config, seed)).collect::<Vec<_>>();
@@ -144,11 +143,8 @@ impl Cluster {
                     None
                 }
                 () = self.news.is_decided.notified() => {
-                    let refusals = self.follow_decisions(&mut membership);
-                    // This node goes on as before until the others know: its neighbours must not be read before they have its keys.
-                    gossip.tell_everybody(&membership);
-                    tokio::time::sleep(HEARD).await;
-                    Some(refusals)
+                    is_decided = true;
+                    Some(self.follow_decisions(&mut membership))
                 }
                 () = taking_writes.notified() => {
                     gossip.ask_awaited(&membership);
@@ -156,6 +152,7 @@ impl Cluster {
                 }
                 _ = tick.tick() => {
                     gossip.update_reply(&membership);
+                    gossip.ask_gaining(&membership);
                     Some(membership.retry(epoch_seconds(), &*self))
                 }
             };
@@ -172,12 +169,21 @@ impl Cluster {
             *lock(&self.news.releases) = topology.nodes().map(|(id, _)| (id, membership.record(id).release)).collect();
             // At the start a node knows few others, and owns too much.
             let is_changed = topology.epoch() != in_use;
-            let gains = is_changed
-                && started.elapsed() > SETTLED
-                && self.can_fetch(&topology)
-                && topology.gains_since(&self.shown());
+            let gaining = match is_changed && started.elapsed() > SETTLED && self.can_fetch(&topology) {
+                true => topology.gaining_since(&self.shown()),
+                false => BTreeSet::new(),
+            };
+            // Before the new topology is used or announced: a node must not be read before it has its new keys.
+            let gains = gaining.contains(&PeerId::SELF);
             if gains {
                 self.control.lack(Lack::Keys);
+            }
+            if is_decided {
+                gossip.tell_everybody(&membership);
+            }
+            if !gaining.is_empty() {
+                gossip.add_gaining(&gaining, &membership);
+                self.set_peer_states(&membership, &gossip);
             }
             if is_changed && publish(&*self, &topology).await {
                 if gains {
@@ -192,14 +198,21 @@ impl Cluster {
                 expected = membership.expected();
                 self.admit(&expected, &topology);
             }
-            for (id, node) in topology.nodes().skip(1) {
-                if let Some(peer) = self.peer_registry.find(&node.host, node.port) {
-                    peer.set_state(membership.record(id).state);
-                    self.learn(node, &peer);
-                }
+            for (node, peer) in self.set_peer_states(&membership, &gossip) {
+                self.learn(node, &peer);
             }
             self.news.has_place.fetch_or(gossip.has_place(&membership), Ordering::Relaxed);
         }
+    }
+
+    /// Sets the states by which workers route. Returns the peers.
+    fn set_peer_states<'m>(&self, membership: &'m Membership, gossip: &Gossip) -> Vec<(&'m Node, Arc<PeerStatus>)> {
+        let set = |(id, node): (PeerId, &'m Node)| {
+            let peer = self.peer_registry.find(&node.host, node.port)?;
+            peer.set_state(gossip.gaining.state(id, membership.record(id).state));
+            Some((node, peer))
+        };
+        membership.topology().nodes().skip(1).filter_map(set).collect()
     }
 
     /// Returns true if another rack has the keys that this node may lack. C nodes do not take part in copying them.

@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use super::cluster::{Cluster, epoch_seconds, is_at as is_at_place};
 use super::members;
 use super::peer_call::{Callee, Duplex};
+use crate::cluster::gossip::gaining::Gaining;
 use crate::cluster::gossip::rounds::{Round, Rounds};
 use crate::cluster::gossip::text::{Entry, Spelling, parse, write};
 use crate::cluster::inbox::{Kind, Received};
@@ -20,6 +21,7 @@ use crate::cluster::membership::{Announcement, Membership, Refusal, entry};
 use crate::control::NodeState;
 use crate::moment::{Clock, Moment};
 use crate::protocol::peer::{GossipScan, Message, Scan, encode, gossip, scan};
+use crate::ring::PeerId;
 use crate::ring::topology::{NODES_MAX, Node};
 use crate::stats::Stat;
 
@@ -35,6 +37,7 @@ pub struct Gossip {
     cluster: Arc<Cluster>,
     clock: Clock,
     rounds: Rounds,
+    pub gaining: Gaining,
     exchanges: JoinSet<Exchanged>,
     /// The addresses of the nodes that are being asked, and how many of them are no members.
     asked: BTreeSet<(String, u16)>,
@@ -72,6 +75,7 @@ impl Gossip {
             rounds: Rounds::new(cluster.config.gossip_interval, clock.now()),
             clock,
             cluster,
+            gaining: Gaining::default(),
             exchanges: JoinSet::new(),
             asked: BTreeSet::new(),
             introduced: 0,
@@ -119,6 +123,21 @@ impl Gossip {
         let joining = membership.topology().nodes().skip(1).find(|(_, node)| is_at_place(node, &place));
         if let Some((_, node)) = joining {
             self.ask(Contact::Member(node.clone()), false, membership);
+        }
+    }
+
+    /// These nodes own more keys from now on.
+    pub fn add_gaining(&mut self, nodes: &BTreeSet<PeerId>, membership: &Membership) {
+        self.gaining.add(nodes, self.clock.now());
+        self.ask_gaining(membership);
+    }
+
+    /// Asks the peers that have not confirmed their new keys.
+    pub fn ask_gaining(&mut self, membership: &Membership) {
+        for peer in self.gaining.unconfirmed(self.clock.now()) {
+            if let Some(node) = membership.topology().node(peer) {
+                self.ask(Contact::Member(node.clone()), true, membership);
+            }
         }
     }
 
@@ -241,6 +260,9 @@ impl Gossip {
             (Contact::Unnamed(_), _) => None,
             (Contact::Member(_), answer) => {
                 self.rounds.answered();
+                if let (Some(table), Some(peer)) = (&answer, membership.topology().find(&address.0, address.1)) {
+                    self.gaining.on_table(peer, table, membership.topology());
+                }
                 self.has_table |= answer.is_some();
                 answer.map(|entries| self.believe(entries, true, membership))
             }

@@ -3,7 +3,7 @@
 //! parts.
 //! Knows nothing of: connections, which nodes are up, files, gossip. `snitch` orders the owners by distance.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -189,17 +189,29 @@ impl Topology {
         Ok(next)
     }
 
-    /// Returns true if this node owns tokens now that another node of its rack owned before.
-    pub fn gains_since(&self, before: &Topology) -> bool {
-        let own = |topology: &Topology| {
-            let racks = topology.own_datacenter().racks.iter();
-            racks.clone().find(|rack| rack.name == self.own().rack).cloned()
-        };
-        let (Some(now), Some(before)) = (own(self), own(before)) else { return false };
-        // Owners change only at the tokens.
-        let mut tokens = now.continuum.entries().chain(before.continuum.entries()).map(|(token, _)| token);
-        let is_own = |rack: &Rack, token| rack.continuum.owner(token) == Some(PeerId::SELF);
-        tokens.any(|token| is_own(&now, token) && !is_own(&before, token))
+    /// Returns the nodes that own tokens now which another node of their rack owned before. New nodes are not among them.
+    pub fn gaining_since(&self, before: &Topology) -> BTreeSet<PeerId> {
+        let mut gaining = BTreeSet::new();
+        for datacenter in self.datacenters() {
+            let Some(former) = before.datacenters().iter().find(|other| other.name == datacenter.name) else {
+                continue;
+            };
+            for rack in &datacenter.racks {
+                let Some(former) = former.racks.iter().find(|other| other.name == rack.name) else { continue };
+                // Owners change only at the tokens.
+                for (token, _) in rack.continuum.entries().chain(former.continuum.entries()) {
+                    let was = former.continuum.owner(token);
+                    // A peer that has moved may have another id.
+                    let former_id = |owner| self.node(owner).and_then(|node| before.find(&node.host, node.port));
+                    let gains = |&owner: &PeerId| {
+                        Some(owner) != was
+                            && (owner == PeerId::SELF || former_id(owner).is_some_and(|id| Some(id) != was))
+                    };
+                    gaining.extend(rack.continuum.owner(token).filter(gains));
+                }
+            }
+        }
+        gaining
     }
 
     /// The ids of the new nodes follow the old ones in the order of the list.
@@ -415,10 +427,13 @@ mod tests {
     fn a_node_gains_what_it_did_not_own() {
         let before = sketch("a/r:100 a/r:200 a/s:1");
         let moved = |id, token| before.with_tokens(PeerId(id), vec![Token(token)]).expect("free");
-        assert!(moved(0, 150).gains_since(&before));
-        assert!(!moved(0, 50).gains_since(&before) && !moved(2, 9).gains_since(&before));
-        assert!(moved(1, 150).gains_since(&before), "what is above 150 is this node's now");
-        assert!(before.with_removed(PeerId(1)).expect("a peer").gains_since(&before));
+        assert!(moved(0, 150).gaining_since(&before).contains(&PeerId::SELF));
+        assert!(
+            !moved(0, 50).gaining_since(&before).contains(&PeerId::SELF)
+                && !moved(2, 9).gaining_since(&before).contains(&PeerId::SELF)
+        );
+        assert!(moved(1, 150).gaining_since(&before).contains(&PeerId::SELF), "what is above 150 is this node's now");
+        assert!(before.with_removed(PeerId(1)).expect("a peer").gaining_since(&before).contains(&PeerId::SELF));
         assert!(before.with_tokens(PeerId(0), vec![Token(200)]).is_err(), "taken");
         assert_eq!(moved(0, 150).node(PeerId(1)), before.node(PeerId(1)));
     }

@@ -19,6 +19,7 @@
 //! messages and no knowledge. Nor is another state or place of a member that works: that member is asked itself.
 //! ARCHITECTURE.md compares this with the libraries.
 
+pub mod gaining;
 pub mod release;
 pub mod rounds;
 pub mod text;
