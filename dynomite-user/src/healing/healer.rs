@@ -9,7 +9,7 @@ use super::functions;
 use super::hints::Missed;
 use super::memcached;
 use super::missed::follow_owners;
-use super::pass::{Pass, RackName, URGENT_PERCENT};
+use super::pass::{Pass, RackName, URGENT_PERCENT, other_racks};
 use super::rebuild::INCOMPLETE;
 use super::restarts::{Restarts, Seen};
 use super::session::Session;
@@ -282,7 +282,12 @@ fn content(environment: &dyn Environment, is_first: bool) -> Result<Content, Str
     if is_first && size(&mut own) != Some(0) {
         return Ok(Content::Complete);
     }
-    let others: Vec<_> = Session::open(environment)?.members.iter_mut().map(|member| size(&mut member.node)).collect();
+    // Keys of other ranges are no sign of a loss, unless no replica is reached.
+    let replicas: Vec<_> = other_racks(&environment.topology()).into_iter().flatten().collect();
+    let mut session = Session::open(environment)?;
+    let has_replica = session.members.iter().any(|member| replicas.contains(&member.peer));
+    let others = session.members.iter_mut().filter(|member| !has_replica || replicas.contains(&member.peer));
+    let others: Vec<_> = others.map(|member| size(&mut member.node)).collect();
     let most = if is_first { 0 } else { 2 * size(&mut own).unwrap_or(0) };
     Ok(match others.iter().flatten().any(|size| *size > most) {
         true => Content::Incomplete,
