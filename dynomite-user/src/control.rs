@@ -392,6 +392,8 @@ impl Control {
 
     /// Closes the clients with these numbers, on whichever worker they are.
     pub fn close_clients(&self, ids: Vec<u64>) {
+        // At once: a client may see the end of its connection before its worker has forgotten it.
+        ids.iter().for_each(|id| _ = self.roster().remove(id));
         if !ids.is_empty() {
             self.notify(&Change::Clients(ids.into()));
         }
