@@ -138,6 +138,7 @@ const AFTER_EVENTS: &[&str] = &[
     "dynomite_heal",
     "dynomite_compare",
     "dynomite_peers_late_writes_total",
+    "dynomite_peers_skipped_messages_total",
     "dynomite_peers_replication_lag_seconds_total",
 ];
 
