@@ -30,7 +30,8 @@ pub fn program(package: &str, name: &str, profile: &str) -> Result<PathBuf> {
     match profile {
         // Tests use these profiles, too. With one test selected, cargo chooses the same features of dependencies as for all tests, and
         // nothing is compiled twice.
-        "dev" | "sim" => command.args(["--workspace", "--test", "docs"]),
+        "dev" => command.args(["--workspace", "--test", "docs"]),
+        "sim" => command.args(["--workspace", "--test", "kernel"]),
         _ => command.args(["--package", package]),
     };
     shell::run(&mut command)?;
