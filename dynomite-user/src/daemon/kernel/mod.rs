@@ -314,7 +314,7 @@ impl Kernel {
                 (Err(Off::Unwanted(why)), _) if wants_another => always!("{name}: off, {why}"),
                 // A node that was away first gets the writes it has missed.
                 (Ok(trials), Some(_)) if self.control.state() != NodeState::Normal => {
-                    always!("{name}: on once the node's state is NORMAL, {} self-tests passed", trials.len())
+                    always!("{name}: on once the node's state is NORMAL, {} self-tests passed", trials.len());
                 }
                 (_, Some(why)) if is_required => {
                     bail!("kernel.mode is required, but the {name} is not available: {why}")
