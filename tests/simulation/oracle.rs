@@ -304,7 +304,13 @@ impl Oracle {
     }
 
     fn judge_error(&self, text: &str) -> Result<(), String> {
-        let known = ["ERR Peer: ", "ERR Storage: ", "ERR Dynomite: Failed to achieve Quorum"];
+        let known = [
+            "ERR Peer: ",
+            "ERR Storage: ",
+            "ERR Dynomite: Failed to achieve Quorum",
+            // A replica whose datastore has lost its data is not read until it has them again.
+            "ERR Dynomite: Dynomite's current state does not allow",
+        ];
         let may_differ = self.levels.read >= ConsistencyLevel::DcSafeQuorum;
         match known.iter().position(|known| text.starts_with(known)) {
             None => Err("an unexpected error".to_owned()),
