@@ -99,14 +99,14 @@ impl FakePeer {
         FakePeer { host, heard, gossip, stopped }
     }
 
-    /// Returns the requests received so far, except greetings: message kind and words.
+    /// Returns the requests received so far, except greetings and questions for the clock: message kind and words.
     pub fn heard(&self) -> Vec<(u8, String)> {
         let heard = self.heard.lock().expect("nobody panics with it");
         let words = |message: &Message| {
             let words: Vec<String> = message.payload.elements().iter().map(Value::text).collect();
             (message.kind, words.join(" "))
         };
-        heard.iter().map(words).filter(|(_, words)| words != "PING").collect()
+        heard.iter().map(words).filter(|(_, words)| words != "PING" && words != "INFO server").collect()
     }
 }
 
