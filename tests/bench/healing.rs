@@ -52,11 +52,7 @@ pub fn run(args: &Args) -> Result<()> {
         nodes.push(Node::start_unchecked(node::configured(args, settings)));
     }
     crate::cluster::until_connected(&nodes);
-    for keys in (0..KEYS).collect::<Vec<_>>().chunks(1000) {
-        let words: Vec<String> = keys.iter().flat_map(|key| [format!("n{key}"), "0".to_owned()]).collect();
-        let mut client = nodes[0].client();
-        client.call([vec!["MSET".to_owned()], words].concat());
-    }
+    fill(&nodes[0]);
 
     let (phase, is_over) = (AtomicU8::new(0), AtomicBool::new(false));
     let address = nodes[0].address();
@@ -102,6 +98,12 @@ pub fn run(args: &Args) -> Result<()> {
     until("all replicas are equal", || differing(&datastores) == 0);
     let equal_in = started.elapsed();
 
+    // The clients have created several times as many keys.
+    nodes[0].client().ask("FLUSHALL");
+    fill(&nodes[0]);
+    until("all replicas have the keys", || {
+        datastores.iter().all(|datastore| datastore.client().ask("DBSIZE").integer() == Some(KEYS as i64))
+    });
     let mut client = datastores[2].client();
     for key in 0..CHANGED {
         client.ask(&format!("INCR n{}", key * (KEYS / CHANGED)));
@@ -258,4 +260,13 @@ fn digests(datastore: &mut Client, keys: &[&[u8]]) -> Vec<String> {
         all.extend(reply.elements().iter().map(Value::text));
     }
     all
+}
+
+/// Creates `KEYS` counters.
+fn fill(node: &Node) {
+    for keys in (0..KEYS).collect::<Vec<_>>().chunks(1000) {
+        let words: Vec<String> = keys.iter().flat_map(|key| [format!("n{key}"), "0".to_owned()]).collect();
+        let mut client = node.client();
+        client.call([vec!["MSET".to_owned()], words].concat());
+    }
 }
