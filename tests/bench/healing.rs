@@ -111,7 +111,10 @@ pub fn run(args: &Args) -> Result<()> {
     let figures = || (nodes[2].stat("compare_micros"), nodes[2].stat("keys_compared"), nodes[2].stat("compared_at"));
     let (before, started) = (figures(), Instant::now());
     nodes[2].post("/v1/repair");
-    while differing(&datastores) > 0 {
+    // Digests of all keys would keep the datastores from the comparison.
+    let changed =
+        format!("MGET{}", (0..CHANGED).map(|key| format!(" n{}", key * (KEYS / CHANGED))).collect::<String>());
+    while client.ask(&changed).elements().iter().any(|value| value.text() != "0") {
         if started.elapsed() > PATIENCE {
             bail!("{} keys still differ after {PATIENCE:?}", differing(&datastores));
         }
