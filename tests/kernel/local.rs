@@ -129,9 +129,11 @@ fn no_reply_hides_behind_a_local_one() {
 fn no_reply_overtakes_a_local_one() {
     let _alone = crate::alone();
     let Some((_datastore, node)) = node_with_local_replies(&[]) else { return };
-    let mut client = Client::connect_nonblocking(node.address());
     let mut random = Random::from_seed(random::seed());
     until("many local replies were followed by one of the daemon", || {
+        // A client is released for seconds when the daemon reads two of its requests at once, so each round has a new one.
+        let mut client = Client::connect_nonblocking(node.address());
+        ask_until(&node, &mut client, "GET nothing", "local_replied");
         for _ in 0..50 {
             (0..5).for_each(|_| assert_eq!(client.ask("GET nothing"), Value::Null));
             client.send(&words("GET nothing"));
