@@ -26,9 +26,9 @@ pub const CONF_FILE: &str = "conf/dynomite.yml";
     infer_long_args = true,
     args_override_self = true
 )]
-pub struct Arguments {
+pub struct CommandLine {
     #[command(subcommand)]
-    pub command: Option<Command>,
+    pub command: Option<CliCommand>,
     /// Show this help and exit
     #[arg(short, short_alias = '?', long)]
     pub help: bool,
@@ -95,7 +95,7 @@ pub struct Arguments {
 }
 
 #[derive(Subcommand, Clone, Debug, PartialEq, Eq)]
-pub enum Command {
+pub enum CliCommand {
     /// Show where keys are stored: hash, token and owners
     #[command(disable_help_flag = true)]
     Hash {
@@ -131,7 +131,7 @@ pub enum Command {
 
 /// The text for standard error, followed by the help if `help` is true. The exit code is 1.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Refused {
+pub struct UsageError {
     pub message: String,
     pub help: bool,
 }
@@ -139,7 +139,7 @@ pub struct Refused {
 /// The complete definition for clap: the parser, the help, completions and the manual page are generated from it.
 pub fn command() -> clap::Command {
     // As with getopt, options may follow a command, and a value may start with a dash.
-    Arguments::command().mut_args(|option| {
+    CommandLine::command().mut_args(|option| {
         let takes_value = option.get_action().takes_values();
         option.global(true).allow_hyphen_values(takes_value)
     })
@@ -149,7 +149,7 @@ pub fn command() -> clap::Command {
 pub fn completed() -> clap::Command {
     // Every option may stand behind every command, but most mean nothing there.
     const OF_NODE: &[&str] = &["conf_file", "stats_port", "stats_addr"];
-    let all = Arguments::command();
+    let all = CommandLine::command();
     let options = |names: &[&str]| -> Vec<clap::Arg> {
         all.get_arguments().filter(|option| names.contains(&option.get_id().as_str())).cloned().collect()
     };
@@ -172,9 +172,9 @@ pub fn completed() -> clap::Command {
     })
 }
 
-pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Arguments, Refused> {
+pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<CommandLine, UsageError> {
     let matches = command().try_get_matches_from(words).map_err(|error| refused(&error))?;
-    Arguments::from_arg_matches(&matches).map_err(|error| refused(&error))
+    CommandLine::from_arg_matches(&matches).map_err(|error| refused(&error))
 }
 
 pub fn help() -> String {
@@ -228,7 +228,7 @@ fn max_msgs(text: &str) -> Result<usize, String> {
 }
 
 /// Converts an error of clap to the message of getopt.
-fn refused(error: &clap::Error) -> Refused {
+fn refused(error: &clap::Error) -> UsageError {
     let text = |kind| match error.get(kind) {
         Some(ContextValue::String(text)) => text.as_str(),
         Some(ContextValue::Strings(texts)) => texts.first().map_or("", String::as_str),
@@ -242,7 +242,7 @@ fn refused(error: &clap::Error) -> Refused {
             let message = std::error::Error::source(error).map(ToString::to_string).unwrap_or_default();
             // Messages about values of the configuration are the same as for the file.
             if !message.starts_with("option ") {
-                return Refused { message, help: false };
+                return UsageError { message, help: false };
             }
             message
         }
@@ -257,7 +257,7 @@ fn refused(error: &clap::Error) -> Refused {
         ErrorKind::TooManyValues => format!("option --{name} takes no value"),
         _ => format!("invalid option -- '{name}'"),
     };
-    Refused { message: format!("dynomite: {message}"), help: true }
+    UsageError { message: format!("dynomite: {message}"), help: true }
 }
 
 fn without_value(name: &str) -> String {
@@ -278,12 +278,12 @@ fn without_value(name: &str) -> String {
 mod tests {
     use super::*;
 
-    fn parsed(line: &str) -> Result<Arguments, Refused> {
+    fn parsed(line: &str) -> Result<CommandLine, UsageError> {
         parse(std::iter::once("dynomite").chain(line.split_whitespace()).map(OsString::from))
     }
 
     #[track_caller]
-    fn valid(line: &str) -> Arguments {
+    fn valid(line: &str) -> CommandLine {
         parsed(line).unwrap_or_else(|refused| panic!("{line}: {refused:?}"))
     }
 
@@ -343,15 +343,15 @@ mod tests {
 
     #[test]
     fn options_stand_before_and_behind_commands() {
-        let hash = |keys: &[&str]| Some(Command::Hash { keys: keys.iter().map(Into::into).collect() });
+        let hash = |keys: &[&str]| Some(CliCommand::Hash { keys: keys.iter().map(Into::into).collect() });
         for line in ["-c x hash a b", "hash -c x a b", "hash a -c x b", "hash a b -cx", "hash a b --conf-file=x"] {
             let arguments = valid(line);
             assert_eq!((arguments.command, arguments.conf_file), (hash(&["a", "b"]), Some("x".into())), "{line}");
         }
         assert_eq!(valid("hash -- -c x").command, hash(&["-c", "x"]));
-        assert_eq!(valid("kernel-check").command, Some(Command::KernelCheck));
+        assert_eq!(valid("kernel-check").command, Some(CliCommand::KernelCheck));
         let admin = |words: &[&str], json| {
-            Some(Command::Admin { words: words.iter().map(|word| (*word).to_owned()).collect(), json })
+            Some(CliCommand::Admin { words: words.iter().map(|word| (*word).to_owned()).collect(), json })
         };
         assert_eq!(valid("admin").command, admin(&[], false));
         assert_eq!(valid("admin status --json -s 9").command, admin(&["status"], true));

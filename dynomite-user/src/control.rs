@@ -34,13 +34,13 @@ use crate::protocol::resp::acl::log::RefusalLog;
 use client_pause::ClientPause;
 use console::ConsoleSlot;
 use jobs::Jobs;
-pub use lack::Lack;
+pub use lack::MissingData;
 use logins::FailedLogins;
 pub use node_state::NodeState;
 use peer_switches::PeerSwitches;
 use predecessors::PredecessorsSlot;
 use settings::Setting;
-use write_pause::{Place, Scope, Status, Step, WritePause};
+use write_pause::{PauseScope, PauseStatus, PauseStep, Place, WritePause};
 
 /// The action of `/peer/<verb>/<name>`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,7 +95,7 @@ pub enum Change {
     Drain,
 }
 
-type Listener = Box<dyn Fn(&Change) + Send + Sync>;
+type ChangeCallback = Box<dyn Fn(&Change) + Send + Sync>;
 /// Reads the users from their file.
 type UserSource = Box<dyn Fn() -> Result<Users, String> + Send + Sync>;
 
@@ -133,10 +133,10 @@ pub struct Control {
     lacks: AtomicU8,
     /// How often the datastore's data were replaced by those of a replica.
     fills: AtomicU64,
-    listeners: Mutex<Vec<Listener>>,
+    listeners: Mutex<Vec<ChangeCallback>>,
     settings: Mutex<Vec<Setting>>,
     console: ConsoleSlot,
-    hot_cache: OnceLock<hot_cache::Shared>,
+    hot_cache: OnceLock<hot_cache::SharedHotCache>,
     client_pause: ClientPause,
     jobs: Jobs,
     cluster: Mutex<Arc<ClusterView>>,
@@ -308,11 +308,11 @@ impl Control {
         &self,
         id: u64,
         place: &Place,
-        scope: &Scope,
+        scope: &PauseScope,
         limit: Duration,
-        step: Step,
+        step: PauseStep,
         now: Moment,
-    ) -> Status {
+    ) -> PauseStatus {
         let (status, is_changed) = self.write_pause.ask_for(id, place, scope, limit, step, now);
         if is_changed {
             self.notify(&Change::WritePause);
@@ -455,11 +455,11 @@ impl Control {
     }
 
     /// Workers that start after this keep hot keys in memory.
-    pub fn set_hot_cache(&self, shared: hot_cache::Shared) {
+    pub fn set_hot_cache(&self, shared: hot_cache::SharedHotCache) {
         let _ = self.hot_cache.set(shared);
     }
 
-    pub fn hot_cache(&self) -> Option<&hot_cache::Shared> {
+    pub fn hot_cache(&self) -> Option<&hot_cache::SharedHotCache> {
         self.hot_cache.get()
     }
 

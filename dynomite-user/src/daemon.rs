@@ -40,21 +40,21 @@ use tokio::sync::oneshot;
 
 pub use workers::in_memory_settings;
 
-use crate::admin::{self, Access, Admin, Service};
-use crate::cluster::inbox::Inbox;
+use crate::admin::{self, AccessControl, Admin, Service};
+use crate::cluster::inbox::GossipInbox;
 use crate::cluster::resolver::Resolver;
 use crate::cluster::seeds::{PATIENCE_FIRST, Provider, environment};
-use crate::config::{Config, HostPort, KernelMode, Loaded};
-use crate::control::{Control, Lack, NodeState};
+use crate::config::{Config, HostPort, KernelMode, LoadedConfig};
+use crate::control::{Control, MissingData, NodeState};
 use crate::healing::absence::others_serve;
 use crate::log::Log;
 use crate::moment::Clock;
-use crate::net::listener::Port;
+use crate::net::listener::ListenerRole;
 use crate::net::open_files;
 use crate::net::peer_registry::PeerRegistry;
 use crate::protocol::Protocol;
 use crate::ring::topology::Topology;
-use crate::stats::render::Identity;
+use crate::stats::render::NodeIdentity;
 use crate::stats::{Registry, Stat};
 use crate::{VERSION, always};
 use cluster::Cluster;
@@ -62,12 +62,12 @@ use command_counts::CommandCounts;
 use fill::Filler;
 use handover::Takeover;
 use handover::parent::Parent;
-use handover::predecessors::{News, Predecessors};
-use healing::Healer;
+use handover::predecessors::{PredecessorEvent, PredecessorLinks};
+use healing::HealerThread;
 use kernel::Kernel;
 use notify::Notifier;
-use process::{End, Order, Process};
-use reload::{Examine, InUse, Reloader};
+use process::{ExitCause, Process, ProcessRequest};
+use reload::{ConfigLoader, InUse, Reloader};
 use workers::Workers;
 
 /// Interval for resetting the histograms, so that old peaks do not hide new ones.
@@ -83,7 +83,7 @@ pub struct RunOptions {
     /// 0: off. Otherwise no connections to peers; 1: delete only keys that this node owns.
     pub admin_operation: u32,
     /// `None`: the configuration stays as it is.
-    pub examine: Option<Examine>,
+    pub examine: Option<ConfigLoader>,
     /// `None`: this process replaces no other.
     pub takeover: Option<Takeover>,
     /// A supervisor takes the end of this process for the end of the node, as far as the command line shows.
@@ -100,7 +100,7 @@ pub enum Ended {
 }
 
 /// The components that others need.
-pub struct Parts {
+pub struct Components {
     pub config: Config,
     pub options: RunOptions,
     pub topology: Topology,
@@ -112,7 +112,7 @@ pub struct Parts {
 }
 
 /// Runs the node until it is stopped. Returns an error if it could not start; then nothing keeps running.
-pub fn run(loaded: Loaded, mut options: RunOptions) -> anyhow::Result<Ended> {
+pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ended> {
     let started = Instant::now();
     let settings = loaded.settings();
     // Nodes that a seed provider adds later are not part of the file.
@@ -153,7 +153,7 @@ pub fn run(loaded: Loaded, mut options: RunOptions) -> anyhow::Result<Ended> {
     // A replaced process was there until now.
     let may_copy = config.protocol == Protocol::Resp && !options.embedded_datastore;
     if takeover.is_none() && may_copy && others_serve(&topology, |_| true) {
-        control.lack(Lack::Writes);
+        control.lack(MissingData::Writes);
     }
     let registry = Arc::new(Registry::new(workers));
     let slow_micros = u64::try_from(config.slow_request_time.as_micros()).unwrap_or(u64::MAX);
@@ -175,7 +175,7 @@ pub fn run(loaded: Loaded, mut options: RunOptions) -> anyhow::Result<Ended> {
     let clock = Clock::start();
     let kernel = Kernel::start(
         &config,
-        kernel::Around {
+        kernel::KernelDependencies {
             control: control.clone(),
             topology: Arc::new(topology.clone()),
             resolver: resolver.clone(),
@@ -185,7 +185,7 @@ pub fn run(loaded: Loaded, mut options: RunOptions) -> anyhow::Result<Ended> {
             shared: workers * config.datastore_connections.max(1),
         },
     )?;
-    let parts = Parts { topology, control, kernel: Some(kernel.clone()), registry, workers, config, options };
+    let parts = Components { topology, control, kernel: Some(kernel.clone()), registry, workers, config, options };
     // One thread is enough for signals, the stats port and periodic tasks, which must not block each other.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("control thread")?;
     let inside = runtime.enter();
@@ -193,7 +193,7 @@ pub fn run(loaded: Loaded, mut options: RunOptions) -> anyhow::Result<Ended> {
     let stats_listener = listen(&parts.config.stats_listen, parts.config.backlog, &mut takeover)
         .with_context(|| format!("stats: cannot listen at {}", parts.config.stats_listen))?;
     let peer_registry = PeerRegistry::new(&resolver, parts.registry.control());
-    let (inbox, received) = Inbox::new();
+    let (inbox, received) = GossipInbox::new();
     let inbox = Some(inbox).filter(|_| parts.config.enable_gossip);
     let mut running = Workers::start(&parts, clock, peer_registry.clone(), inbox.clone(), &mut takeover)?;
     kernel.spawn(&runtime);
@@ -224,7 +224,7 @@ pub fn run(loaded: Loaded, mut options: RunOptions) -> anyhow::Result<Ended> {
     let seed_lists = cluster.spawn(&runtime, received);
     let notifier = Arc::new(Notifier::of_environment());
     let open = running.open_when_settled(peer_registry.clone());
-    let predecessors = Predecessors::new(parts.control.clone(), clock);
+    let predecessors = PredecessorLinks::new(parts.control.clone(), clock);
     let (orders, received_orders) = process::orders();
     let has_taken_over = takeover.is_some();
     let take_over = {
@@ -232,14 +232,14 @@ pub fn run(loaded: Loaded, mut options: RunOptions) -> anyhow::Result<Ended> {
         move |takeover: Takeover| {
             let mut keep_hints = keep_hints;
             let news = move |news| match news {
-                News::FileIsLeft => {
+                PredecessorEvent::FileIsLeft => {
                     if let Some(Err(error)) = keep_hints.take().map(|keep| keep()) {
                         tracing::error!("hints are only in memory: {error}");
                     }
                 }
-                News::ParentIsGone => {
+                PredecessorEvent::ParentIsGone => {
                     always!("the process that was started first was killed: the node stops");
-                    let _ = orders.try_send(Order::Stop);
+                    let _ = orders.try_send(ProcessRequest::Stop);
                 }
             };
             takeover.finish().and_then(|sockets| predecessors.follow(sockets, news))
@@ -280,11 +280,11 @@ pub fn run(loaded: Loaded, mut options: RunOptions) -> anyhow::Result<Ended> {
         credentials: Default::default(),
     });
     filler.begin(Filler::fills_at_start(&parts.config, &parts.options));
-    let healer = Healer::start(cluster.clone(), parts.options.embedded_datastore);
+    let healer = HealerThread::start(cluster.clone(), parts.options.embedded_datastore);
     let identity = identity(&parts.config);
     let stats_tls = parts.config.load_stats_tls().map_err(|error| anyhow!("stats_tls: {error}"))?.map(Arc::new);
     runtime.spawn(running.follow_certificates(stats_tls.clone()));
-    let access = Arc::new(Access::new(reload::rules(&parts.config, &identity.host_name, stats_tls.clone())));
+    let access = Arc::new(AccessControl::new(reload::rules(&parts.config, &identity.host_name, stats_tls.clone())));
     let service = parts.options.examine.clone().map(|examine| {
         Arc::new(Reloader {
             examine,
@@ -353,11 +353,11 @@ pub fn run(loaded: Loaded, mut options: RunOptions) -> anyhow::Result<Ended> {
             }
         };
         match end {
-            End::Stopped => {
+            ExitCause::Stopped => {
                 process.linger().await;
                 None
             }
-            End::Replaced(successor) => {
+            ExitCause::Replaced(successor) => {
                 stats_port.abort();
                 if let Some(file) = running.socket_file.take() {
                     file.leave();
@@ -407,7 +407,7 @@ const ABSENCE_PATIENCE: Duration = Duration::from_secs(1);
 /// Serves clients when `open` is done, and says so to those who wait for it.
 fn open_to_clients(
     open: impl Future<Output = ()> + Send + 'static,
-    parts: &Parts,
+    parts: &Components,
     take_over: Option<impl FnOnce() -> io::Result<()> + Send + 'static>,
     notifier: Arc<Notifier>,
     when_serving: Box<dyn FnOnce() + Send>,
@@ -453,7 +453,7 @@ async fn clockwork(registry: Arc<Registry>) {
 }
 
 /// Returns what a service manager shows about the node.
-fn status(parts: &Parts, admin: &Arc<Admin>) -> impl Fn() -> String + Send + 'static {
+fn status(parts: &Components, admin: &Arc<Admin>) -> impl Fn() -> String + Send + 'static {
     let (control, admin) = (parts.control.clone(), admin.clone());
     move || {
         let why = match admin.not_ready() {
@@ -473,7 +473,7 @@ fn workers_of(config: &Config) -> usize {
 }
 
 #[cfg(feature = "otlp")]
-fn spawn_exporter(runtime: &tokio::runtime::Runtime, parts: &Parts, admin: &Admin) -> anyhow::Result<()> {
+fn spawn_exporter(runtime: &tokio::runtime::Runtime, parts: &Components, admin: &Admin) -> anyhow::Result<()> {
     if let Some(collector) = parts.config.trace_endpoint.clone() {
         let (registry, identity) = (parts.registry.clone(), admin.identity.clone());
         runtime.spawn(traces::Exporter { collector, registry, identity, protocol: parts.config.protocol }.run());
@@ -482,7 +482,7 @@ fn spawn_exporter(runtime: &tokio::runtime::Runtime, parts: &Parts, admin: &Admi
 }
 
 #[cfg(not(feature = "otlp"))]
-fn spawn_exporter(_: &tokio::runtime::Runtime, parts: &Parts, _: &Admin) -> anyhow::Result<()> {
+fn spawn_exporter(_: &tokio::runtime::Runtime, parts: &Components, _: &Admin) -> anyhow::Result<()> {
     anyhow::ensure!(
         parts.config.trace_endpoint.is_none(),
         "trace_endpoint: this program was built without the feature otlp"
@@ -496,8 +496,8 @@ pub fn descriptors_advice(config: &Config) -> Result<Option<String>, String> {
     workers::needs(config, workers_of(config)).advice(open_files::limit_max())
 }
 
-fn identity(config: &Config) -> Identity {
-    Identity {
+fn identity(config: &Config) -> NodeIdentity {
+    NodeIdentity {
         host_name: nix::unistd::gethostname()
             .map_or_else(|_| String::new(), |name| name.to_string_lossy().into_owned()),
         version: VERSION.to_owned(),
@@ -510,7 +510,7 @@ fn identity(config: &Config) -> Identity {
 
 fn listen(address: &HostPort, backlog: i32, takeover: &mut Option<Takeover>) -> io::Result<tokio::net::TcpListener> {
     let address = address.resolve()?;
-    let taken = takeover.as_mut().and_then(|takeover| takeover.take(Port::Stats).pop()).map(Socket::from);
+    let taken = takeover.as_mut().and_then(|takeover| takeover.take(ListenerRole::Stats).pop()).map(Socket::from);
     if let Some(socket) = taken
         && socket.local_addr()?.as_socket() == Some(address)
     {

@@ -13,13 +13,13 @@ use crate::log::shown;
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct FetchedDocument {
     /// The first line.
     status: String,
     body: Vec<u8>,
 }
 
-impl Answer {
+impl FetchedDocument {
     pub fn is_good(&self) -> bool {
         self.code() == Some(200)
     }
@@ -39,7 +39,13 @@ impl Answer {
 }
 
 /// Returns the answer, or why there is none.
-pub async fn ask(host: &str, port: u16, request: &[u8], body_max: usize, patience: Duration) -> Result<Answer, String> {
+pub async fn ask(
+    host: &str,
+    port: u16,
+    request: &[u8],
+    body_max: usize,
+    patience: Duration,
+) -> Result<FetchedDocument, String> {
     let exchange = async { exchange(connect(host, port).await?, request, body_max).await };
     let late = |_| format!("no complete answer within {} s", patience.as_secs());
     tokio::time::timeout(patience, exchange).await.map_err(late)?
@@ -54,7 +60,7 @@ pub async fn exchange(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     request: &[u8],
     body_max: usize,
-) -> Result<Answer, String> {
+) -> Result<FetchedDocument, String> {
     stream.write_all(request).await.map_err(|error| error.to_string())?;
     let (mut answer, mut chunk) = (Vec::new(), vec![0; 16 << 10]);
     loop {
@@ -70,7 +76,7 @@ pub async fn exchange(
 }
 
 /// Returns the answer if it is complete. `has_ended`: no more bytes will come.
-fn parse(answer: &[u8], has_ended: bool) -> Result<Option<Answer>, String> {
+fn parse(answer: &[u8], has_ended: bool) -> Result<Option<FetchedDocument>, String> {
     let no_http = || Err("the answer is not HTTP".to_owned());
     let Some((head, body)) = split_head(answer) else {
         return if has_ended || answer.len() > HEAD_BYTES_MAX { no_http() } else { Ok(None) };
@@ -87,7 +93,7 @@ fn parse(answer: &[u8], has_ended: bool) -> Result<Option<Answer>, String> {
     };
     match body {
         None if has_ended => Err("the answer was cut short".to_owned()),
-        body => Ok(body.map(|body| Answer { status: status.to_owned(), body })),
+        body => Ok(body.map(|body| FetchedDocument { status: status.to_owned(), body })),
     }
 }
 
@@ -149,7 +155,7 @@ mod tests {
     use super::*;
 
     fn body(answer: &[u8], has_ended: bool) -> Result<Option<Vec<u8>>, String> {
-        parse(answer, has_ended)?.map(Answer::good).transpose()
+        parse(answer, has_ended)?.map(FetchedDocument::good).transpose()
     }
 
     fn check(answer: &str, wanted: Result<&str, &str>) {

@@ -54,13 +54,13 @@ fn filter(level: u8) -> Targets {
 pub struct Log {
     level: Arc<AtomicU8>,
     filter: reload::Handle<Targets, Registry>,
-    output: Arc<Output>,
+    output: Arc<LogOutput>,
     is_json: Arc<AtomicBool>,
 }
 
 /// The format of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
+pub enum LineFormat {
     Text,
     /// An object for each line.
     Json,
@@ -70,11 +70,11 @@ impl Log {
     /// Installs the log of the process. Fails if the file cannot be opened or a log is already installed.
     pub fn install(level: u8, file: Option<&Path>) -> io::Result<Log> {
         let level = level.min(LEVEL_MAX);
-        let output = Arc::new(Output::open(file)?);
+        let output = Arc::new(LogOutput::open(file)?);
         let (filter, handle) = reload::Layer::new(filter(level));
         let is_json: Arc<AtomicBool> = Arc::default();
         let format = Lines { is_json: is_json.clone(), has_priorities: file.is_none() && is_journal() };
-        let lines = tracing_subscriber::fmt::layer().event_format(format).with_writer(Shared(output.clone()));
+        let lines = tracing_subscriber::fmt::layer().event_format(format).with_writer(LogWriter(output.clone()));
         tracing_subscriber::registry().with(lines.with_filter(filter)).try_init().map_err(io::Error::other)?;
         Ok(Log { level: Arc::new(AtomicU8::new(level)), filter: handle, output, is_json })
     }
@@ -82,12 +82,12 @@ impl Log {
     /// Returns a log without output, for tests.
     pub fn detached() -> Log {
         let filter = reload::Layer::<Targets, Registry>::new(filter(LEVEL_DEFAULT)).1;
-        let (level, output) = (Arc::new(AtomicU8::new(LEVEL_DEFAULT)), Arc::new(Output::Stderr));
+        let (level, output) = (Arc::new(AtomicU8::new(LEVEL_DEFAULT)), Arc::new(LogOutput::Stderr));
         Log { level, filter, output, is_json: Arc::default() }
     }
 
-    pub fn set_format(&self, format: Format) {
-        self.is_json.store(format == Format::Json, Ordering::Relaxed);
+    pub fn set_format(&self, format: LineFormat) {
+        self.is_json.store(format == LineFormat::Json, Ordering::Relaxed);
     }
 
     pub fn level(&self) -> u8 {
@@ -119,21 +119,21 @@ impl Log {
 }
 
 /// The destination of log lines.
-enum Output {
+enum LogOutput {
     Stderr,
     File { path: PathBuf, file: Mutex<File> },
 }
 
-impl Output {
-    fn open(path: Option<&Path>) -> io::Result<Output> {
+impl LogOutput {
+    fn open(path: Option<&Path>) -> io::Result<LogOutput> {
         Ok(match path {
-            None => Output::Stderr,
-            Some(path) => Output::File { path: path.to_owned(), file: Mutex::new(append_to(path)?) },
+            None => LogOutput::Stderr,
+            Some(path) => LogOutput::File { path: path.to_owned(), file: Mutex::new(append_to(path)?) },
         })
     }
 
     fn reopen(&self) -> io::Result<()> {
-        if let Output::File { path, file } = self {
+        if let LogOutput::File { path, file } = self {
             let again = append_to(path)?;
             *file.lock().unwrap_or_else(PoisonError::into_inner) = again;
         }
@@ -147,13 +147,13 @@ fn append_to(path: &Path) -> io::Result<File> {
 }
 
 /// Writes each line with one system call, so that lines of different threads are not mixed.
-struct OneLine<'a>(&'a Output);
+struct OneLine<'a>(&'a LogOutput);
 
 impl Write for OneLine<'_> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         match self.0 {
-            Output::Stderr => io::stderr().lock().write(line),
-            Output::File { file, .. } => file.lock().unwrap_or_else(PoisonError::into_inner).write(line),
+            LogOutput::Stderr => io::stderr().lock().write(line),
+            LogOutput::File { file, .. } => file.lock().unwrap_or_else(PoisonError::into_inner).write(line),
         }
     }
 
@@ -162,9 +162,9 @@ impl Write for OneLine<'_> {
     }
 }
 
-struct Shared(Arc<Output>);
+struct LogWriter(Arc<LogOutput>);
 
-impl<'a> MakeWriter<'a> for Shared {
+impl<'a> MakeWriter<'a> for LogWriter {
     type Writer = OneLine<'a>;
 
     fn make_writer(&'a self) -> OneLine<'a> {
@@ -207,7 +207,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'stat
         }
         let mut line = String::with_capacity(256);
         if self.is_json.load(Ordering::Relaxed) {
-            event.record(&mut Words(&mut line));
+            event.record(&mut LogFields(&mut line));
             shorten(&mut line);
             let line = serde_json::json!({
                 "time": Zoned::now().strftime("%Y-%m-%dT%H:%M:%S%.3f%:z").to_string(),
@@ -218,16 +218,16 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'stat
             return writeln!(writer, "{line}");
         }
         write!(line, "[{}] {place}:{number} ", Zoned::now().strftime("%Y-%m-%d %H:%M:%S%.3f"))?;
-        event.record(&mut Words(&mut line));
+        event.record(&mut LogFields(&mut line));
         finish(&mut line);
         writer.write_str(&line)
     }
 }
 
 /// The message comes first, other fields follow as `name=value`.
-struct Words<'a>(&'a mut String);
+struct LogFields<'a>(&'a mut String);
 
-impl Visit for Words<'_> {
+impl Visit for LogFields<'_> {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         let _ = match field.name() {
             "message" => write!(self.0, "{value:?}"),
@@ -294,7 +294,7 @@ mod tests {
         log.reopen().expect("reopened");
         tracing::trace!("into the new file");
         assert_eq!((said(&moved).len(), said(&path)), (5, vec!["into the new file".to_owned()]));
-        log.set_format(Format::Json);
+        log.set_format(LineFormat::Json);
         tracing::warn!(count = 3, "two\nlines");
         let text = fs::read_to_string(&path).expect("log");
         let line = text.lines().find(|line| line.contains("\"place\":\"log::tests:")).expect("a line");

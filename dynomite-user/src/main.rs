@@ -13,12 +13,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::{fs, process};
 
 use anyhow::Context as _;
-use arguments::{Arguments, CONF_FILE, Command};
+use arguments::{CONF_FILE, CliCommand, CommandLine};
 use dynomite_user::cluster::seeds::{Provider, environment};
-use dynomite_user::config::{self, Invalid, Loaded, Lookup, Problem, located};
+use dynomite_user::config::{self, Invalid, LoadedConfig, Lookup, Problem, located};
 use dynomite_user::daemon::handover::parent::Parent;
 use dynomite_user::daemon::handover::{self, Takeover};
-use dynomite_user::daemon::reload::{self, Examine};
+use dynomite_user::daemon::reload::{self, ConfigLoader};
 use dynomite_user::daemon::{self, Ended, RunOptions, members};
 use dynomite_user::kernel::{guard, probe};
 use dynomite_user::log::Log;
@@ -50,23 +50,23 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let has_own_help = matches!(arguments.command, Some(Command::Admin { .. }));
+    let has_own_help = matches!(arguments.command, Some(CliCommand::Admin { .. }));
     if arguments.help && !has_own_help || arguments.version || arguments.describe_stats {
         return print(&arguments);
     }
     match &arguments.command {
         _ if arguments.test_conf => test_conf(&arguments),
-        Some(Command::Hash { keys }) => or_say(hash(&arguments, keys)),
-        Some(Command::KernelCheck) => or_say(kernel_check(&arguments)),
-        Some(Command::Admin { words, json }) => or_say(operator::admin(&arguments, words, *json)),
+        Some(CliCommand::Hash { keys }) => or_say(hash(&arguments, keys)),
+        Some(CliCommand::KernelCheck) => or_say(kernel_check(&arguments)),
+        Some(CliCommand::Admin { words, json }) => or_say(operator::admin(&arguments, words, *json)),
         #[cfg(feature = "top")]
-        Some(Command::Top) => or_say(operator::top(&arguments)),
-        Some(Command::Completions { shell }) => {
+        Some(CliCommand::Top) => or_say(operator::top(&arguments)),
+        Some(CliCommand::Completions { shell }) => {
             let mut script = Vec::new();
             clap_complete::generate(*shell, &mut arguments::completed(), "dynomite", &mut script);
             or_say(io::stdout().write_all(&script).map(|()| ExitCode::SUCCESS).map_err(Into::into))
         }
-        Some(Command::Manual { page }) => or_say(manual(page)),
+        Some(CliCommand::Manual { page }) => or_say(manual(page)),
         None => or_say(run(&arguments)),
     }
 }
@@ -79,7 +79,7 @@ fn manual(name: &str) -> anyhow::Result<ExitCode> {
 }
 
 /// Help, version and stats: whatever is asked for, in one go.
-fn print(arguments: &Arguments) -> ExitCode {
+fn print(arguments: &CommandLine) -> ExitCode {
     tell!("This is dynomite-{VERSION}\n");
     if arguments.help {
         tell!("{}", arguments::help());
@@ -90,13 +90,13 @@ fn print(arguments: &Arguments) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-impl Arguments {
+impl CommandLine {
     fn conf_file(&self) -> PathBuf {
         self.conf_file.clone().unwrap_or_else(|| CONF_FILE.into())
     }
 
     /// Applies options of the command line that override the file.
-    fn apply(&self, loaded: &mut Loaded) {
+    fn apply(&self, loaded: &mut LoadedConfig) {
         let has = |key| loaded.given.contains_key(key);
         let (mbuf_size, max_msgs) = (has("mbuf_size"), has("max_msgs"));
         let config = &mut loaded.config;
@@ -142,7 +142,7 @@ fn or_say(result: anyhow::Result<ExitCode>) -> ExitCode {
 }
 
 /// Returns the settings of the file and the command line, and every error that would prevent a start.
-fn examine(arguments: &Arguments, path: &Path, seeds: bool) -> (Loaded, Vec<Problem>) {
+fn examine(arguments: &CommandLine, path: &Path, seeds: bool) -> (LoadedConfig, Vec<Problem>) {
     let lookup = Lookup { datastore: !arguments.embedded_datastore, seeds };
     let (mut loaded, mut problems) = config::examine(path, |loaded| arguments.apply(loaded), lookup);
     if problems.is_empty() {
@@ -161,7 +161,7 @@ fn examine(arguments: &Arguments, path: &Path, seeds: bool) -> (Loaded, Vec<Prob
 }
 
 /// Prints all errors, then the result.
-fn test_conf(arguments: &Arguments) -> ExitCode {
+fn test_conf(arguments: &CommandLine) -> ExitCode {
     let path = &arguments.conf_file();
     let say = |problems: &[Problem], kind: &str| {
         for problem in problems {
@@ -183,7 +183,7 @@ fn test_conf(arguments: &Arguments) -> ExitCode {
 }
 
 /// Shows where keys are stored. Without a configuration: the tokens with default settings.
-fn hash(arguments: &Arguments, keys: &[OsString]) -> anyhow::Result<ExitCode> {
+fn hash(arguments: &CommandLine, keys: &[OsString]) -> anyhow::Result<ExitCode> {
     let path = arguments.conf_file();
     let given = arguments.conf_file.is_some() || path.exists();
     let topology = match given {
@@ -221,7 +221,7 @@ fn hash(arguments: &Arguments, keys: &[OsString]) -> anyhow::Result<ExitCode> {
 }
 
 /// Shows what this kernel supports, tested with artificial connections and packets, with timings or reasons.
-fn kernel_check(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+fn kernel_check(arguments: &CommandLine) -> anyhow::Result<ExitCode> {
     let path = arguments.conf_file();
     raise_descriptor_limit();
     let config = match arguments.conf_file.is_some() || path.exists() {
@@ -275,7 +275,7 @@ fn kernel_check(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     Ok(if all_can { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+fn run(arguments: &CommandLine) -> anyhow::Result<ExitCode> {
     let log = Log::install(arguments.verbosity, arguments.output.as_deref()).with_context(|| {
         let file = arguments.output.as_deref().unwrap_or(Path::new("stderr"));
         format!("opening log file '{}' failed", file.display())
@@ -343,12 +343,12 @@ fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
 
 /// Returns true if the end of this process may be taken for the end of the node. systemd is told which process to watch, unless it is
 /// that of a host and this is process 1 of a container.
-fn is_watched(arguments: &Arguments) -> bool {
+fn is_watched(arguments: &CommandLine) -> bool {
     process::id() == 1 || !arguments.daemonize && std::env::var_os("NOTIFY_SOCKET").is_none()
 }
 
 /// Returns how a running node reads its configuration again.
-fn reexamine(arguments: &Arguments, path: &Path) -> io::Result<Examine> {
+fn reexamine(arguments: &CommandLine, path: &Path) -> io::Result<ConfigLoader> {
     let (arguments, path) = (arguments.clone(), std::path::absolute(path)?);
     Ok(Arc::new(move || {
         let (loaded, problems) = examine(&arguments, &path, false);
@@ -359,7 +359,7 @@ fn reexamine(arguments: &Arguments, path: &Path) -> io::Result<Examine> {
     }))
 }
 
-fn cannot_start(arguments: &Arguments, invalid: &Invalid) -> ExitCode {
+fn cannot_start(arguments: &CommandLine, invalid: &Invalid) -> ExitCode {
     for problem in &invalid.problems {
         let text = located(&invalid.path, problem);
         tracing::error!("conf: {text}");

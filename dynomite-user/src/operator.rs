@@ -6,12 +6,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use dynomite_user::admin::client::{self, Operator};
-use dynomite_user::admin::status::{self, Format};
+use dynomite_user::admin::status::{self, StatusFormat};
 use dynomite_user::admin::text;
-use dynomite_user::config::{self, Config, HostPort, Loaded};
+use dynomite_user::config::{self, Config, HostPort, LoadedConfig};
 use dynomite_user::tls::operators;
 
-use crate::arguments::Arguments;
+use crate::arguments::CommandLine;
 
 /// The environment variable with the token, if it is not in the configuration.
 const ADMIN_TOKEN: &str = "DYNOMITE_ADMIN_TOKEN";
@@ -41,7 +41,7 @@ fn operator_of(mut config: Config) -> anyhow::Result<(HostPort, Operator)> {
 }
 
 /// Returns the node that is asked, by default the one of the configuration.
-fn node_of(arguments: &Arguments) -> anyhow::Result<(String, u16, Operator)> {
+fn node_of(arguments: &CommandLine) -> anyhow::Result<(String, u16, Operator)> {
     let path = arguments.conf_file();
     let (configured, mut operator) = match arguments.conf_file.is_some() || path.exists() {
         true => operator_of(config::load_for_operator(&path).map_err(anyhow::Error::from)?.config)?,
@@ -61,7 +61,7 @@ fn node_of(arguments: &Arguments) -> anyhow::Result<(String, u16, Operator)> {
 }
 
 /// Asks a running node.
-pub fn admin(arguments: &Arguments, words: &[String], as_json: bool) -> anyhow::Result<ExitCode> {
+pub fn admin(arguments: &CommandLine, words: &[String], as_json: bool) -> anyhow::Result<ExitCode> {
     let mut out = io::stdout().lock();
     if words.is_empty() || words == ["help"] || arguments.help {
         writeln!(out, "Usage: dynomite admin [-c FILE] [-a ADDRESS] [-s PORT] COMMAND [--json]\n")?;
@@ -92,7 +92,7 @@ pub fn admin(arguments: &Arguments, words: &[String], as_json: bool) -> anyhow::
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let Some(question) = question else {
-        let format = if as_json { Format::Json } else { Format::Table };
+        let format = if as_json { StatusFormat::Json } else { StatusFormat::Table };
         return match runtime.block_on(status::status(&host, port, format)) {
             Ok(text) => Ok(out.write_all(text.as_bytes()).map(|()| ExitCode::SUCCESS)?),
             Err(why) => Ok(fail(UNREACHED, &why)),
@@ -120,7 +120,7 @@ pub fn admin(arguments: &Arguments, words: &[String], as_json: bool) -> anyhow::
 }
 
 #[cfg(feature = "top")]
-pub fn top(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+pub fn top(arguments: &CommandLine) -> anyhow::Result<ExitCode> {
     let (host, port, operator) = node_of(arguments)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let question = client::question(&["overview".to_owned()]).map_err(anyhow::Error::msg)?;
@@ -132,7 +132,7 @@ pub fn top(arguments: &Arguments) -> anyhow::Result<ExitCode> {
 }
 
 /// Returns what the running node of this configuration would do with it. Empty: nothing, or no such node answers.
-pub fn differences(loaded: &Loaded) -> Vec<String> {
+pub fn differences(loaded: &LoadedConfig) -> Vec<String> {
     const PATIENCE: Duration = Duration::from_millis(500);
     let listen = &loaded.config.stats_listen;
     let host = if listen.is_wildcard() { "127.0.0.1" } else { &listen.host };

@@ -19,7 +19,7 @@ use std::sync::{Arc, OnceLock};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::{AlertDescription, CertificateError, ClientConnection, Error, OtherError};
 
-use files::Change;
+use files::FileChange;
 
 /// Starts the TLS of outgoing connections.
 pub trait Connector: Debug + Send + Sync {
@@ -38,7 +38,7 @@ pub trait Reload: Send + Sync {
     /// Those to whom the certificate is shown.
     fn audience(&self) -> &'static str;
 
-    fn refresh(&self) -> Change {
+    fn refresh(&self) -> FileChange {
         self.files().refresh()
     }
 
@@ -50,7 +50,7 @@ pub trait Reload: Send + Sync {
 /// Files with our certificate, and what was made of them.
 pub trait Watched: Send + Sync {
     /// Looks at the files, and reads them if they have changed.
-    fn refresh(&self) -> Change;
+    fn refresh(&self) -> FileChange;
 
     /// Returns why others will refuse our certificate.
     fn refusal(&self) -> Option<String>;

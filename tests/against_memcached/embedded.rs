@@ -4,7 +4,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use dynomite_tests::random::seed;
 use dynomite_tests::{Client, Datastore, Random};
-use dynomite_user::embedded::memcache::Store;
+use dynomite_user::embedded::memcache::MemcacheStore;
 use dynomite_user::protocol::commands::Routing;
 
 use crate::bytes::{directly, through, without_times};
@@ -26,7 +26,7 @@ fn comparable(said: &[u8]) -> String {
     lines.collect()
 }
 
-fn check(memcached: &mut Client, store: &mut Store, sent: &str) {
+fn check(memcached: &mut Client, store: &mut MemcacheStore, sent: &str) {
     let bytes = format!("{sent}||").replace('|', "\r\n").into_bytes();
     let mut expected = Vec::new();
     let said = through(
@@ -45,7 +45,7 @@ fn check(memcached: &mut Client, store: &mut Store, sent: &str) {
 #[test]
 fn random_commands() {
     let Some(memcached) = Datastore::memcached() else { return };
-    let (mut memcached, mut store) = (memcached.client(), Store::default());
+    let (mut memcached, mut store) = (memcached.client(), MemcacheStore::default());
     let mut random = Random::from_seed(seed());
     for _ in 0..2000 {
         // cas ids are only equal while the same items are stored, so requests that return them are left out.
@@ -60,7 +60,7 @@ fn random_commands() {
 #[test]
 fn stories() {
     let Some(memcached) = Datastore::memcached() else { return };
-    let (mut memcached, mut store) = (memcached.client(), Store::default());
+    let (mut memcached, mut store) = (memcached.client(), MemcacheStore::default());
     for line in STORIES.lines().filter(|line| !line.is_empty()) {
         check(&mut memcached, &mut store, &format!("{line}|"));
     }

@@ -2,7 +2,7 @@
 
 use dynomite_tests::samples::SAMPLES;
 use dynomite_tests::{Random, Value, random, resp};
-use dynomite_user::protocol::resp::acl::{Terms, Users};
+use dynomite_user::protocol::resp::acl::{AclSettings, Users};
 use dynomite_user::protocol::resp::session::{NodeFacts, Session};
 
 /// Returns the answers of both to the same command about users.
@@ -85,7 +85,7 @@ fn the_same_is_permitted() {
             ["ACL", "SETUSER", "tested", "reset"].into_iter().chain(rules.iter().map(String::as_str)).collect();
         // A pattern after ~* is refused by both.
         // Redis has no users that may send other commands but no scripts.
-        let terms = Terms { trusts_scripts: true, ..Terms::default() };
+        let terms = AclSettings { trusts_scripts: true, ..AclSettings::default() };
         let (theirs, ours) = (admin.call(&words), Users::parse(&line, terms));
         if theirs.is_error() || ours.is_err() {
             continue;

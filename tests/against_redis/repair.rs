@@ -5,7 +5,7 @@ use dynomite_tests::samples::{Likeness, SAMPLES, SETUP};
 use dynomite_tests::{Client, Datastore, Random, Value, random, resp};
 use dynomite_user::embedded::redis::{Store, scripts};
 use dynomite_user::protocol::commands::Routing;
-use dynomite_user::protocol::resp::repair::{Call, Held, Rewrite, is_unknown_script, plain};
+use dynomite_user::protocol::resp::repair::{Call, Rewrite, TimedValue, is_unknown_script, plain};
 
 use crate::embedded::{self, TEMPLATES, UNORDERED, UNORDERED_PAIRS, fill, now_millis};
 
@@ -503,7 +503,7 @@ fn more() {
         let frame = resp::request(line.split(' '));
         let call = super::decode(&frame, |request| Rewrite::of(&request).unwrap().call(&request, 9, Vec::new()));
         let frame = ours.run(&call.unwrap().with_more());
-        let held = Held::of(&frame).unwrap();
+        let held = TimedValue::of(&frame).unwrap();
         (held.time, held.ttl.map(|ttl| ttl / 1000), held.changed)
     };
     run(&mut ours, "set k 1 px 99500", 5);

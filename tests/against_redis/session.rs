@@ -3,7 +3,7 @@
 use dynomite_tests::samples::SAMPLES;
 use dynomite_tests::{Client, Datastore, Random, Value, random, resp};
 use dynomite_user::protocol::resp::acl::Users;
-use dynomite_user::protocol::resp::session::{Answer, NodeFacts, REDIS_VERSION, Session};
+use dynomite_user::protocol::resp::session::{NodeFacts, REDIS_VERSION, Session, SessionResult};
 
 /// A session of the daemon and a connection to Redis that get the same requests.
 struct Both {
@@ -40,7 +40,7 @@ impl Both {
         let facts = NodeFacts { users: &self.users, epoch_micros: 0, is_cluster: false };
         let refused = super::decode(&frame, |request| {
             let answer = self.session.answer(&request, &facts, &mut ours);
-            assert!(!matches!(answer, Answer::Clients(_) | Answer::Level(_)), "{words:?}");
+            assert!(!matches!(answer, SessionResult::Clients(_) | SessionResult::Level(_)), "{words:?}");
         });
         if let Err(error) = refused {
             ours = error;

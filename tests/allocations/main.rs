@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use dynomite_tests::resp::{request, words};
-use dynomite_tests::{Datastore, Settings, node, until};
+use dynomite_tests::{Datastore, NodeOptions, node, until};
 use dynomite_user::config;
 use dynomite_user::daemon::{self, RunOptions};
 use dynomite_user::log::Log;
@@ -19,7 +19,7 @@ const REQUESTS: usize = 16_000;
 fn requests_on_one_key_cost_no_allocation() {
     let Some(datastore) = Datastore::redis() else { return };
     let _profiler = dhat::Profiler::builder().testing().build();
-    let settings = Settings::before(&datastore).line("workers: 1");
+    let settings = NodeOptions::before(&datastore).line("workers: 1");
     let address = settings.host.port(dynomite_tests::address::CLIENT_PORT);
     let loaded = config::check(&settings.yaml()).expect("valid");
     std::thread::spawn(move || {

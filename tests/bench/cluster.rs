@@ -4,11 +4,11 @@
 use anyhow::{Result, bail};
 use dynomite_tests::cluster::{self, Shape};
 use dynomite_tests::node::serves;
-use dynomite_tests::{Client, Datastore, Kind, Node, Settings, until};
+use dynomite_tests::{Client, Datastore, Kind, Node, NodeOptions, until};
 use dynomite_user::ring::hash::HashKind;
 
 use crate::load::{KeyFilter, Load, Verb, any_key};
-use crate::places::{Place, absolute};
+use crate::places::{Server, absolute};
 use crate::suite::{self, Task};
 use crate::{Args, machine, node};
 
@@ -37,8 +37,8 @@ fn cluster_clients(args: &Args) -> Result<()> {
     ];
     let [first, second] = [0, 1].map(|node: usize| nodes[node].address());
     let places = [
-        Place::owners("plain client", vec![(first, filters[0])]),
-        Place::owners("cluster client", vec![(first, filters[1]), (second, filters[2])]),
+        Server::owners("plain client", vec![(first, filters[0])]),
+        Server::owners("cluster client", vec![(first, filters[1]), (second, filters[2])]),
     ];
     let load = |verb, connections, pipeline| Load::new(verb, 100, connections, pipeline);
     load(Verb::Get, 1, 1).fill(first)?;
@@ -60,7 +60,7 @@ fn forwarded(args: &Args) -> Result<()> {
     let load =
         |connections, pipeline| Load { keys: owned_by_the_second, ..Load::new(Verb::Get, 100, connections, pipeline) };
     load(1, 1).fill(datastores[1].address())?;
-    let mut places = vec![Place::direct(&datastores[1])];
+    let mut places = vec![Server::direct(&datastores[1])];
     let mut rest = Vec::new();
     start(args, &shape, &datastores, &mut places, &mut rest);
     let slow = suite::pace(load(1, 1), &places[0])?;
@@ -105,7 +105,7 @@ fn replicated(args: &Args, title: &str, shape: &Shape) -> Result<()> {
         for datastore in &datastores {
             Load::new(Verb::Get, 100, 1, 1).fill(datastore.address())?;
         }
-        let mut places = vec![Place::direct(&datastores[0])];
+        let mut places = vec![Server::direct(&datastores[0])];
         let mut rest = Vec::new();
         let shape =
             shape.clone().line(&format!("read_consistency: {level}")).line(&format!("write_consistency: {level}"));
@@ -128,7 +128,7 @@ fn datastores(count: usize) -> Option<Vec<Datastore>> {
 
 /// Starts a cluster of our nodes and one of C nodes, in front of the same datastores. The first node of each is
 /// measured; `rest` keeps the others running.
-fn start(args: &Args, shape: &Shape, datastores: &[Datastore], places: &mut Vec<Place>, rest: &mut Vec<Node>) {
+fn start(args: &Args, shape: &Shape, datastores: &[Datastore], places: &mut Vec<Server>, rest: &mut Vec<Node>) {
     places.push(start_cluster("this node", shape, datastores, rest, |_, settings| ours(args, settings)));
     if let Some(program) = &args.c_dynomite {
         places
@@ -137,7 +137,7 @@ fn start(args: &Args, shape: &Shape, datastores: &[Datastore], places: &mut Vec<
 }
 
 /// Returns the settings of one of our nodes, with the program and the lines that the command line names.
-fn ours(args: &Args, mut settings: Settings) -> Settings {
+fn ours(args: &Args, mut settings: NodeOptions) -> NodeOptions {
     if let Some(program) = &args.dynomite {
         settings.program = absolute(program);
     }
@@ -150,8 +150,8 @@ fn start_cluster(
     shape: &Shape,
     datastores: &[Datastore],
     rest: &mut Vec<Node>,
-    adjust: impl Fn(usize, Settings) -> Settings,
-) -> Place {
+    adjust: impl Fn(usize, NodeOptions) -> NodeOptions,
+) -> Server {
     let hosts = cluster::places(shape);
     let settings = |number: usize| cluster::settings(shape, &hosts[number], &hosts, Some(&datastores[number]));
     let mut nodes: Vec<Node> =
@@ -161,7 +161,7 @@ fn start_cluster(
     let pids = datastores.iter().map(|datastore| datastore.process().pid());
     let pids = pids.chain(nodes.iter().map(|node| node.process().pid())).collect();
     rest.extend(nodes);
-    Place::of(name, first).with_help_of(pids)
+    Server::of(name, first).with_help_of(pids)
 }
 
 /// Waits until the nodes of a cluster have found each other.

@@ -10,7 +10,7 @@ use dynomite_tests::certificates::Authority;
 use dynomite_tests::cluster::{self, Shape};
 use dynomite_tests::need::find;
 use dynomite_tests::process::Process;
-use dynomite_tests::{Client, Datastore, Kind, Node, Settings, until};
+use dynomite_tests::{Client, Datastore, Kind, Node, NodeOptions, until};
 use dynomite_user::ring::hash::HashKind;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -18,7 +18,7 @@ use rustls::{ClientConfig, RootCertStore};
 use tempfile::TempDir;
 
 use crate::load::{self, Load, Verb};
-use crate::places::Place;
+use crate::places::Server;
 use crate::report::Unit;
 use crate::suite::{self, Task};
 use crate::{Args, machine, node};
@@ -75,19 +75,19 @@ fn clients(args: &Args) -> Result<()> {
     let Some(datastore) = Datastore::start_at(Kind::Redis, &options, redis, None) else {
         bail!("redis-server is needed")
     };
-    let settings = Settings { host: ours, ..node::ours(args, &datastore) }
+    let settings = NodeOptions { host: ours, ..node::ours(args, &datastore) }
         .line("kernel: {mode: off}")
         .line(&format!("tls_listen: {}:{TLS_PORT}", ours.0))
         .line(&format!("client_tls: {{certificate: {crt}, key: {key}}}"));
     let config = certificate.client()?;
     let of_redis = vec![datastore.process().pid()];
-    let plaintext = Place::node("plaintext", settings).with_help_of(of_redis.clone());
+    let plaintext = Server::node("plaintext", settings).with_help_of(of_redis.clone());
     let of_node = plaintext.processes();
     let mut places = vec![
         plaintext,
-        Place::with_tls("TLS", ours.port(TLS_PORT), config.clone()).with_help_of(of_node.clone()),
-        Place::direct(&datastore),
-        Place::with_tls("direct, TLS", redis.port(TLS_PORT), config.clone()).with_help_of(of_redis),
+        Server::with_tls("TLS", ours.port(TLS_PORT), config.clone()).with_help_of(of_node.clone()),
+        Server::direct(&datastore),
+        Server::with_tls("direct, TLS", redis.port(TLS_PORT), config.clone()).with_help_of(of_redis),
     ];
     let _stunnel = match find("stunnel") {
         None => {
@@ -107,7 +107,7 @@ fn clients(args: &Args) -> Result<()> {
             let process = Process::start(command.arg(&path), &certificate.directory.path().join("stunnel.log"))?;
             until("stunnel listens", || Client::try_connect(at).is_ok());
             let processes = [of_node, vec![process.pid()]].concat();
-            places.push(Place::with_tls("stunnel before it", at, config).with_help_of(processes));
+            places.push(Server::with_tls("stunnel before it", at, config).with_help_of(processes));
             Some(process)
         }
     };
@@ -122,7 +122,7 @@ fn clients(args: &Args) -> Result<()> {
         Task::throughput(get(16 << 10, 50, 1)),
     ];
     tasks.truncate(if args.quick { 2 } else { 4 });
-    let measure = |place: &Place, time| load::connections_per_second(place, time).map(Some);
+    let measure = |place: &Server, time| load::connections_per_second(place, time).map(Some);
     tasks.push(Task::new("new connections".to_owned(), Unit::PerSecond, measure));
     suite::run(args, "Clients with TLS", &places, tasks)
 }
@@ -152,7 +152,7 @@ fn links(args: &Args) -> Result<()> {
             nodes.push(Node::start_unchecked(settings));
         }
         crate::cluster::until_connected(&nodes);
-        places.push(Place::of(name, nodes.remove(0)));
+        places.push(Server::of(name, nodes.remove(0)));
         rest.push((nodes, certificate));
     }
     suite::run(

@@ -12,7 +12,7 @@ use dynomite_tests::need::target;
 use dynomite_tests::resp::words;
 use dynomite_tests::{Client, Datastore, Node};
 use dynomite_user::control::write_pause::Place;
-use dynomite_user::healing::hints::{Hints, Limits, Missed};
+use dynomite_user::healing::hints::{HintLimits, Hints, Missed};
 use dynomite_user::ring::{self, HashKind, Topology, snitch};
 use serde_json::json;
 
@@ -124,7 +124,7 @@ fn hints() -> Result<[f64; 3]> {
     let (mut values, mut all) = ([0.0; 3], Vec::new());
     for (value, count) in values.iter_mut().zip(KEYS) {
         let before = own_memory()?;
-        let hints = Hints::new(Limits { bytes_max: usize::MAX, ..Limits::default() });
+        let hints = Hints::new(HintLimits { bytes_max: usize::MAX, ..HintLimits::default() });
         let place = Arc::new(Place::default());
         for key in 0..count {
             let key = format!("key:{key:016}").into_bytes().into();

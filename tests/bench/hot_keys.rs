@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::interval::Sample;
 use crate::load::{Generator, Load, Verb};
-use crate::places::Place;
+use crate::places::Server;
 use crate::turns::{TURN, Turn, Turns};
 use crate::{Args, machine, node, report};
 
@@ -33,9 +33,9 @@ pub fn run(args: &Args) -> Result<()> {
         node::ours(args, &datastore).line("kernel: {mode: off}").line(&format!("hot_keys: {{mode: {mode}}}"))
     };
     let places = [
-        Place::direct(&datastore),
-        Place::node("hot_keys off", with("off")).with_help_of(vec![datastore.process().pid()]),
-        Place::node("hot_keys auto", with("auto")).with_help_of(vec![datastore.process().pid()]),
+        Server::direct(&datastore),
+        Server::node("hot_keys off", with("off")).with_help_of(vec![datastore.process().pid()]),
+        Server::node("hot_keys auto", with("auto")).with_help_of(vec![datastore.process().pid()]),
     ];
     Load::new(Verb::Get, 100, 1, 1).fill(datastore.address())?;
     let hot = |connections, pipeline| Load { keys: one_key, ..Load::new(Verb::Get, 100, connections, pipeline) };
@@ -77,7 +77,7 @@ pub fn run(args: &Args) -> Result<()> {
     report::write("Hot keys", &text, &json!(numbers), &target().join("bench"), args.save.as_deref().map(Path::new))
 }
 
-fn measure(args: &Args, load: Load, places: &[Place]) -> Result<Vec<Vec<Turn>>> {
+fn measure(args: &Args, load: Load, places: &[Server]) -> Result<Vec<Vec<Turn>>> {
     let mut turns = Turns::begin(load, places, TURN)?;
     let rounds = args.rounds.unwrap_or(if args.quick { 7 } else { ROUNDS });
     let rounds = (0..rounds).map(|_| turns.round(load).into_iter().collect::<Option<Vec<Turn>>>());
@@ -85,7 +85,7 @@ fn measure(args: &Args, load: Load, places: &[Place]) -> Result<Vec<Vec<Turn>>> 
 }
 
 /// Returns the latency in milliseconds that 99 of 100 requests keep, while another client lets Redis run scripts.
-fn with_scripts(load: Load, place: &Place, datastore: &Datastore) -> Result<f64> {
+fn with_scripts(load: Load, place: &Server, datastore: &Datastore) -> Result<f64> {
     let mut generator = Generator::connect(load, place)?;
     generator.paced(PACE, Duration::from_millis(500))?;
     let is_over = AtomicBool::new(false);

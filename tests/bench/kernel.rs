@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::interval::{Sample, Verdict};
 use crate::load::{Generator, Load, Verb};
-use crate::places::Place;
+use crate::places::Server;
 use crate::turns::{TURN, Turn, Turns};
 use crate::{Args, machine, node, report};
 
@@ -45,16 +45,16 @@ pub fn run(args: &Args) -> Result<()> {
     };
     let with = |datastore: &Datastore, kernel: &str| node::ours(args, datastore).line(&format!("kernel: {{{kernel}}}"));
     let mut places = vec![
-        Place::direct(&datastore),
-        Place::node("off", with(&datastore, "mode: off")),
-        Place::node("auto", with(&datastore, "mode: auto")),
-        Place::node("forced", with(&other, "mode: auto, busy_clients_max: 1000000")),
+        Server::direct(&datastore),
+        Server::node("off", with(&datastore, "mode: off")),
+        Server::node("auto", with(&datastore, "mode: auto")),
+        Server::node("forced", with(&other, "mode: auto, busy_clients_max: 1000000")),
     ];
     if !args.alone {
         node::others(args, &datastore, &mut places)?;
     }
     let datastores: Vec<i32> = [&datastore, &other].map(|datastore| datastore.process().pid()).into();
-    let places: Vec<Place> = places.into_iter().map(|place| place.with_help_of(datastores.clone())).collect();
+    let places: Vec<Server> = places.into_iter().map(|place| place.with_help_of(datastores.clone())).collect();
     for place in &places[AUTO..=FORCED] {
         until("the fast path is on", || {
             place.as_node().is_some_and(|node| node.get("/kernel").contains("\"on\": true"))
@@ -90,7 +90,7 @@ struct Row {
 }
 
 impl Row {
-    fn measure(args: &Args, load: Load, places: &[Place]) -> Result<Row> {
+    fn measure(args: &Args, load: Load, places: &[Server]) -> Result<Row> {
         let mut turns = Turns::begin(load, places, TURN)?;
         if !settles(places[AUTO].as_node(), turns.generator(AUTO)?)? {
             eprintln!("{}: auto has not decided within {} s", load.name(), SETTLE_MAX.as_secs());

@@ -14,7 +14,7 @@ use rustix::event::Timespec;
 use rustix::event::epoll::{self, EventData, EventFlags};
 use rustls::{ClientConnection, StreamOwned};
 
-use crate::places::Place;
+use crate::places::Server;
 
 /// Number of keys. All of them are written before a measurement.
 const KEYS: usize = 10_000;
@@ -136,7 +136,7 @@ enum Wire {
 
 impl Wire {
     /// Connects, and completes the handshake.
-    fn connect(place: &Place, address: SocketAddr) -> Result<Wire> {
+    fn connect(place: &Server, address: SocketAddr) -> Result<Wire> {
         let mut stream = connect(address)?;
         let Some(config) = &place.tls else {
             stream.set_nonblocking(true)?;
@@ -152,7 +152,7 @@ impl Wire {
 }
 
 /// Returns how many connections a second are made and closed, with their handshakes.
-pub fn connections_per_second(place: &Place, time: Duration) -> Result<f64> {
+pub fn connections_per_second(place: &Server, time: Duration) -> Result<f64> {
     const THREADS: usize = 4;
     let start = Instant::now();
     let count = || -> Result<u64> {
@@ -221,7 +221,7 @@ fn connect(to: SocketAddr) -> Result<TcpStream> {
 }
 
 impl Generator {
-    pub fn connect(load: Load, to: &Place) -> Result<Generator> {
+    pub fn connect(load: Load, to: &Server) -> Result<Generator> {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         let mut random = Random::from_seed(1);
         let owners = match to.owners[..] {

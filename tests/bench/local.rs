@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result};
 use dynomite_tests::Datastore;
 
 use crate::load::{Load, Verb};
-use crate::places::Place;
+use crate::places::Server;
 use crate::suite::{self, Task};
 use crate::{Args, hot_keys, machine, node};
 
@@ -23,9 +23,9 @@ fn compare(args: &Args, title: &str, hot_keys: &str, loads: impl IntoIterator<It
     let datastore = Datastore::redis().context("redis-server is needed")?;
     let node = |name, kernel| {
         let settings = node::ours(args, &datastore).line(kernel).line(&format!("hot_keys: {{mode: {hot_keys}}}"));
-        Place::node(name, settings).with_help_of(vec![datastore.process().pid()])
+        Server::node(name, settings).with_help_of(vec![datastore.process().pid()])
     };
-    let places = [Place::direct(&datastore), node("daemon", "kernel: {mode: off}"), node("local route", LOCAL)];
+    let places = [Server::direct(&datastore), node("daemon", "kernel: {mode: off}"), node("local route", LOCAL)];
     for value_bytes in [100, 16 << 10] {
         Load::new(Verb::Get, value_bytes, 1, 1).fill(datastore.address())?;
     }

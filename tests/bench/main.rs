@@ -31,7 +31,7 @@ use clap::Parser;
 pub struct Args {
     /// The load to measure
     #[arg(value_enum, default_value = "node")]
-    what: What,
+    what: Benchmark,
     /// Path of a C Dynomite to compare with
     #[arg(long, value_name = "PATH")]
     c_dynomite: Option<PathBuf>,
@@ -67,7 +67,7 @@ pub struct Args {
 }
 
 #[derive(Clone, Copy, clap::ValueEnum)]
-enum What {
+enum Benchmark {
     /// One node without the fast path, in front of one Redis
     Node,
     /// Nodes that must ask other nodes: forwarding, and three racks
@@ -95,16 +95,16 @@ enum What {
 fn main() -> Result<()> {
     let args = Args::parse();
     match args.what {
-        What::Node => node::run(&args),
-        What::Cluster => cluster::run(&args),
-        What::Kernel => kernel::run(&args),
-        What::Local => local::run(&args),
-        What::Shortcut => shortcut::run(&args),
-        What::Tls => encryption::run(&args),
-        What::HotKeys => hot_keys::run(&args),
-        What::Growth => growth::run(&args),
-        What::Healing => healing::run(&args),
-        What::Gossip => membership::gossip(&args),
-        What::Join => membership::join(&args),
+        Benchmark::Node => node::run(&args),
+        Benchmark::Cluster => cluster::run(&args),
+        Benchmark::Kernel => kernel::run(&args),
+        Benchmark::Local => local::run(&args),
+        Benchmark::Shortcut => shortcut::run(&args),
+        Benchmark::Tls => encryption::run(&args),
+        Benchmark::HotKeys => hot_keys::run(&args),
+        Benchmark::Growth => growth::run(&args),
+        Benchmark::Healing => healing::run(&args),
+        Benchmark::Gossip => membership::gossip(&args),
+        Benchmark::Join => membership::join(&args),
     }
 }

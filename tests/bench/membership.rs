@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use dynomite_tests::cluster::{self, Place, Shape};
+use dynomite_tests::cluster::{self, Placement, Shape};
 use dynomite_tests::gossip::{self, Seen, Simulation};
 use dynomite_tests::need::target;
 use dynomite_tests::until::holds_within;
@@ -83,7 +83,7 @@ pub fn join(args: &Args) -> Result<()> {
         let script = "for n = ARGV[1], ARGV[1] + 9999 do redis.call('SET', 'key:' .. n, string.rep(redis.sha1hex(n), 3):sub(1, 100)) end";
         (0..keys).step_by(10_000).for_each(|first| _ = client.call(["EVAL", script, "0", &first.to_string()]));
     }
-    let start = |shape: &Shape, place: &Place, known: &[Place], datastore| {
+    let start = |shape: &Shape, place: &Placement, known: &[Placement], datastore| {
         let mut settings = cluster::settings(shape, place, known, Some(datastore));
         if let Some(program) = &args.dynomite {
             settings.program = absolute(program);
@@ -98,7 +98,7 @@ pub fn join(args: &Args) -> Result<()> {
 
     let before = under_load(&nodes[0], keys, || std::thread::sleep(Duration::from_secs(3)))?;
     nodes[2].kill();
-    let (place, started) = (Place { host: Host::fresh(), ..places[2].clone() }, Instant::now());
+    let (place, started) = (Placement { host: Host::fresh(), ..places[2].clone() }, Instant::now());
     let new = start(&shape.line("fill_empty_datastore: true"), &place, &places[..2], &datastores[3]);
     let during = under_load(&nodes[0], keys, || {
         _ = holds_within(PATIENCE, || {

@@ -2,10 +2,10 @@
 
 use anyhow::{Result, bail};
 use dynomite_tests::need::find;
-use dynomite_tests::{Client, Datastore, Settings};
+use dynomite_tests::{Client, Datastore, NodeOptions};
 
 use crate::load::{Load, Verb};
-use crate::places::{Place, absolute};
+use crate::places::{Server, absolute};
 use crate::report::Unit;
 use crate::suite::{self, Task};
 use crate::{Args, machine};
@@ -15,11 +15,11 @@ const IDLE_CLIENTS: usize = 10_000;
 pub fn run(args: &Args) -> Result<()> {
     let open_files = machine::raise_open_files()?;
     let Some(datastore) = Datastore::redis() else { bail!("redis-server is needed") };
-    let mut places = vec![Place::direct(&datastore), Place::node("this node", ours(args, &datastore))];
+    let mut places = vec![Server::direct(&datastore), Server::node("this node", ours(args, &datastore))];
     if !args.alone {
         others(args, &datastore, &mut places)?;
     }
-    let places: Vec<Place> =
+    let places: Vec<Server> =
         places.into_iter().map(|place| place.with_help_of(vec![datastore.process().pid()])).collect();
     for value_bytes in [100, 16 << 10] {
         Load::new(Verb::Get, value_bytes, 1, 1).fill(datastore.address())?;
@@ -35,8 +35,8 @@ pub fn run(args: &Args) -> Result<()> {
 }
 
 /// Settings of our node as given by the arguments.
-pub fn ours(args: &Args, datastore: &Datastore) -> Settings {
-    let mut settings = Settings::before(datastore);
+pub fn ours(args: &Args, datastore: &Datastore) -> NodeOptions {
+    let mut settings = NodeOptions::before(datastore);
     if let Some(program) = &args.dynomite {
         settings.program = absolute(program);
     }
@@ -44,29 +44,31 @@ pub fn ours(args: &Args, datastore: &Datastore) -> Settings {
 }
 
 /// Adds the lines of the arguments. Everything else has its default value.
-pub fn configured(args: &Args, settings: Settings) -> Settings {
+pub fn configured(args: &Args, settings: NodeOptions) -> NodeOptions {
     let says_workers = args.conf.iter().any(|line| line.starts_with("workers:"));
     let settings = if says_workers { settings } else { settings.line("workers: 0") };
     args.conf.iter().fold(settings, |settings, line| settings.line(line))
 }
 
 /// Adds the alternatives to this node, as far as they are installed.
-pub fn others(args: &Args, datastore: &Datastore, places: &mut Vec<Place>) -> Result<()> {
+pub fn others(args: &Args, datastore: &Datastore, places: &mut Vec<Server>) -> Result<()> {
     match find("nutcracker") {
-        Some(program) => places.push(Place::nutcracker(&program, datastore)?),
+        Some(program) => places.push(Server::nutcracker(&program, datastore)?),
         None => eprintln!("no nutcracker on PATH: not compared"),
     }
     if let Some(command) = &args.other {
-        places.push(Place::other(command, datastore)?);
+        places.push(Server::other(command, datastore)?);
     }
     match &args.c_dynomite {
-        Some(program) => places.push(Place::node("C Dynomite", Settings::before(datastore).of_c(absolute(program)))),
+        Some(program) => {
+            places.push(Server::node("C Dynomite", NodeOptions::before(datastore).of_c(absolute(program))))
+        }
         None => eprintln!("no --c-dynomite: not compared"),
     }
     Ok(())
 }
 
-fn tasks(quick: bool, direct: &Place) -> Result<Vec<Task>> {
+fn tasks(quick: bool, direct: &Server) -> Result<Vec<Task>> {
     let mut tasks = Vec::new();
     for verb in [Verb::Get, Verb::Set] {
         for value_bytes in [100, 16 << 10] {
@@ -86,7 +88,7 @@ fn tasks(quick: bool, direct: &Place) -> Result<Vec<Task>> {
 }
 
 /// Memory that the process needs for one more idle client, in bytes.
-fn memory(place: &Place) -> Result<Option<f64>> {
+fn memory(place: &Server) -> Result<Option<f64>> {
     let Some(before) = place.rss() else { return Ok(None) };
     let mut clients = Vec::with_capacity(IDLE_CLIENTS);
     for _ in 0..IDLE_CLIENTS {

@@ -11,14 +11,14 @@ use dynomite_tests::address::{CLIENT_PORT, Host};
 use dynomite_tests::node::serves;
 use dynomite_tests::process::Process;
 use dynomite_tests::until::{TIMEOUT, holds_within};
-use dynomite_tests::{Datastore, Kind, Node, Settings};
+use dynomite_tests::{Datastore, Kind, Node, NodeOptions};
 use rustls::ClientConfig;
 use tempfile::TempDir;
 
 use crate::load::KeyFilter;
 
 /// A server that answers requests.
-pub struct Place {
+pub struct Server {
     pub name: &'static str,
     pub address: SocketAddr,
     /// `None`: plaintext.
@@ -36,14 +36,14 @@ enum Runs {
     Other(Process, #[expect(dead_code, reason = "its configuration lies there")] TempDir),
 }
 
-impl Place {
-    pub fn direct(datastore: &Datastore) -> Place {
-        Place::at("direct", datastore.address(), None).with_help_of(vec![datastore.process().pid()])
+impl Server {
+    pub fn direct(datastore: &Datastore) -> Server {
+        Server::at("direct", datastore.address(), None).with_help_of(vec![datastore.process().pid()])
     }
 
     /// Counts the processor time of these processes, too.
-    pub fn with_help_of(self, helpers: Vec<i32>) -> Place {
-        Place { helpers, ..self }
+    pub fn with_help_of(self, helpers: Vec<i32>) -> Server {
+        Server { helpers, ..self }
     }
 
     /// All processes that work on its requests, as far as they are known.
@@ -52,31 +52,31 @@ impl Place {
     }
 
     /// Another port of a server that is measured in plaintext, too, or that the caller keeps running.
-    pub fn with_tls(name: &'static str, address: SocketAddr, config: Arc<ClientConfig>) -> Place {
-        Place::at(name, address, Some(config))
+    pub fn with_tls(name: &'static str, address: SocketAddr, config: Arc<ClientConfig>) -> Server {
+        Server::at(name, address, Some(config))
     }
 
     /// The nodes of a cluster, for a client that knows the owners of the keys. The caller keeps the nodes running.
-    pub fn owners(name: &'static str, owners: Vec<(SocketAddr, KeyFilter)>) -> Place {
-        Place { owners: owners.clone(), ..Place::at(name, owners[0].0, None) }
+    pub fn owners(name: &'static str, owners: Vec<(SocketAddr, KeyFilter)>) -> Server {
+        Server { owners: owners.clone(), ..Server::at(name, owners[0].0, None) }
     }
 
-    fn at(name: &'static str, address: SocketAddr, tls: Option<Arc<ClientConfig>>) -> Place {
-        Place { name, address, tls, owners: Vec::new(), runs: Runs::Elsewhere, helpers: Vec::new() }
+    fn at(name: &'static str, address: SocketAddr, tls: Option<Arc<ClientConfig>>) -> Server {
+        Server { name, address, tls, owners: Vec::new(), runs: Runs::Elsewhere, helpers: Vec::new() }
     }
 
     /// A Dynomite, ours or the C one.
-    pub fn node(name: &'static str, settings: Settings) -> Place {
-        Place::of(name, Node::start(settings))
+    pub fn node(name: &'static str, settings: NodeOptions) -> Server {
+        Server::of(name, Node::start(settings))
     }
 
     /// A node that is already running.
-    pub fn of(name: &'static str, node: Node) -> Place {
-        let place = Place::at(name, node.address(), None);
-        Place { runs: Runs::Node(Box::new(node)), ..place }
+    pub fn of(name: &'static str, node: Node) -> Server {
+        let place = Server::at(name, node.address(), None);
+        Server { runs: Runs::Node(Box::new(node)), ..place }
     }
 
-    pub fn nutcracker(program: &Path, datastore: &Datastore) -> Result<Place> {
+    pub fn nutcracker(program: &Path, datastore: &Datastore) -> Result<Server> {
         let directory = tempfile::tempdir()?;
         let address = Host::fresh().port(CLIENT_PORT);
         let conf = directory.path().join("nutcracker.yml");
@@ -93,26 +93,26 @@ impl Place {
             .arg(&conf)
             .args(["-a", &stats.0.to_string(), "-s", "18222", "-m", "16384"])
             .current_dir(directory.path());
-        Place::start("nutcracker", &command, address, directory)
+        Server::start("nutcracker", &command, address, directory)
     }
 
     /// The proxy of `--other`.
-    pub fn other(script: &str, datastore: &Datastore) -> Result<Place> {
+    pub fn other(script: &str, datastore: &Datastore) -> Result<Server> {
         let address = Host::fresh().port(CLIENT_PORT);
         let mut command = Command::new("sh");
         command
             .args(["-c", script])
             .env("LISTEN", address.to_string())
             .env("DATASTORE", datastore.address().to_string());
-        Place::start("other", &command, address, tempfile::tempdir()?)
+        Server::start("other", &command, address, tempfile::tempdir()?)
     }
 
-    fn start(name: &'static str, command: &Command, address: SocketAddr, directory: TempDir) -> Result<Place> {
+    fn start(name: &'static str, command: &Command, address: SocketAddr, directory: TempDir) -> Result<Server> {
         let process = Process::start(command, &directory.path().join("log"))?;
         holds_within(TIMEOUT, || serves_get(address))
             .then_some(())
             .with_context(|| format!("{name} does not serve"))?;
-        Ok(Place { runs: Runs::Other(process, directory), ..Place::at(name, address, None) })
+        Ok(Server { runs: Runs::Other(process, directory), ..Server::at(name, address, None) })
     }
 
     fn process(&self) -> Option<&Process> {

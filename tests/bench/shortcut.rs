@@ -4,7 +4,7 @@ use anyhow::{Result, bail};
 use dynomite_tests::Datastore;
 
 use crate::load::{Load, Verb};
-use crate::places::Place;
+use crate::places::Server;
 use crate::suite::{self, Task};
 use crate::{Args, machine, node};
 
@@ -15,10 +15,10 @@ pub fn run(args: &Args) -> Result<()> {
     let with = |kernel: &str| node::ours(args, &datastore).line(&format!("kernel: {{{kernel}}}"));
     let datastore_pid = vec![datastore.process().pid()];
     let places = [
-        Place::direct(&datastore),
-        Place::node("over TCP", with("mode: off")).with_help_of(datastore_pid.clone()),
-        Place::node("over TCP, again", with("mode: off")).with_help_of(datastore_pid.clone()),
-        Place::node("shortcut", with("mode: required, flows_max: 0, shortcut: true"))
+        Server::direct(&datastore),
+        Server::node("over TCP", with("mode: off")).with_help_of(datastore_pid.clone()),
+        Server::node("over TCP, again", with("mode: off")).with_help_of(datastore_pid.clone()),
+        Server::node("shortcut", with("mode: required, flows_max: 0, shortcut: true"))
             .with_help_of(datastore_pid.clone()),
     ];
     for value_bytes in [100, 16 << 10] {

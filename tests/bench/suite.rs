@@ -8,11 +8,11 @@ use dynomite_tests::need::target;
 use crate::Args;
 use crate::load::{Generator, Load};
 use crate::machine;
-use crate::places::Place;
+use crate::places::Server;
 use crate::report::{Measured, Report, Unit, median};
 use crate::turns::{TURN, Turns};
 
-type Measure = Box<dyn Fn(&Place, Duration) -> Result<Vec<Option<f64>>>>;
+type Measure = Box<dyn Fn(&Server, Duration) -> Result<Vec<Option<f64>>>>;
 
 /// One measurement.
 pub enum Task {
@@ -30,8 +30,8 @@ pub struct Other {
 }
 
 impl Task {
-    pub fn new(name: String, unit: Unit, measure: impl Fn(&Place, Duration) -> Result<Option<f64>> + 'static) -> Task {
-        let measure = move |place: &Place, time| Ok(vec![measure(place, time)?]);
+    pub fn new(name: String, unit: Unit, measure: impl Fn(&Server, Duration) -> Result<Option<f64>> + 'static) -> Task {
+        let measure = move |place: &Server, time| Ok(vec![measure(place, time)?]);
         Task::Other(Other { lines: vec![(name, unit)], once: false, measure: Box::new(measure) })
     }
 
@@ -79,7 +79,7 @@ impl Task {
 }
 
 /// Returns a low rate: an eighth of the maximum throughput of the first server, rounded to two digits.
-pub fn pace(load: Load, place: &Place) -> Result<f64> {
+pub fn pace(load: Load, place: &Server) -> Result<f64> {
     let mut generator = Generator::connect(load, place)?;
     generator.run(Duration::from_millis(200))?;
     let most =
@@ -90,7 +90,7 @@ pub fn pace(load: Load, place: &Place) -> Result<f64> {
 }
 
 /// Runs every task on every server, round by round, and writes the report.
-pub fn run(args: &Args, title: &str, places: &[Place], mut tasks: Vec<Task>) -> Result<()> {
+pub fn run(args: &Args, title: &str, places: &[Server], mut tasks: Vec<Task>) -> Result<()> {
     let rounds = args.rounds.unwrap_or(if args.quick { 5 } else { 11 });
     // Many short measurements rather than a few long ones: disturbances by other programs last for seconds.
     let time = Duration::from_secs_f64(args.seconds.unwrap_or(0.3));
@@ -134,12 +134,12 @@ pub fn run(args: &Args, title: &str, places: &[Place], mut tasks: Vec<Task>) -> 
 }
 
 /// Adds two lines to the report: requests per second, and processor time per request.
-fn throughput(load: Load, places: &[Place], seconds: Option<f64>, rounds: usize, report: &mut Report) -> Result<()> {
+fn throughput(load: Load, places: &[Server], seconds: Option<f64>, rounds: usize, report: &mut Report) -> Result<()> {
     let mut turns = Turns::begin(load, places, seconds.map_or(TURN, Duration::from_secs_f64))?;
     for round in 0..rounds {
         let done = turns.round(load);
         let rates = done.iter().map(|turn| turn.map(|(rate, _)| rate)).collect();
-        let is_known = |place: &Place| !place.processes().is_empty();
+        let is_known = |place: &Server| !place.processes().is_empty();
         let cpu = places.iter().zip(&done).map(|(place, turn)| turn.filter(|_| is_known(place)).map(|(_, cpu)| cpu));
         let cpu: Vec<Option<f64>> = cpu.collect();
         let rates = Measured { name: load.name(), unit: Unit::PerSecond, values: rates };

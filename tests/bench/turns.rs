@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 
 use crate::load::{Generator, Load};
 use crate::machine::CpuOf;
-use crate::places::Place;
+use crate::places::Server;
 
 /// The time of one turn at the first server.
 pub const TURN: Duration = Duration::from_millis(40);
@@ -16,7 +16,7 @@ pub const TURN: Duration = Duration::from_millis(40);
 pub type Turn = (f64, f64);
 
 pub struct Turns<'p> {
-    places: &'p [Place],
+    places: &'p [Server],
     /// `None`: the server has failed.
     generators: Vec<Option<Generator>>,
     /// The number of requests of one turn.
@@ -26,7 +26,7 @@ pub struct Turns<'p> {
 
 impl<'p> Turns<'p> {
     /// Connects to all servers and warms them up.
-    pub fn begin(load: Load, places: &'p [Place], time: Duration) -> Result<Turns<'p>> {
+    pub fn begin(load: Load, places: &'p [Server], time: Duration) -> Result<Turns<'p>> {
         let connect = |place| -> Result<Generator> {
             let mut generator = Generator::connect(load, place)?;
             generator.run(5 * time)?;
@@ -69,6 +69,6 @@ impl<'p> Turns<'p> {
     }
 }
 
-fn noted<T>(place: &Place, load: Load, result: Result<T>) -> Option<T> {
+fn noted<T>(place: &Server, load: Load, result: Result<T>) -> Option<T> {
     result.inspect_err(|error| eprintln!("{}, {}: {error:#}", load.name(), place.name)).ok()
 }

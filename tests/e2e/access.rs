@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use dynomite_tests::certificates::Authority;
-use dynomite_tests::{Cluster, Kind, Node, Settings, Shape, Value, until};
+use dynomite_tests::{Cluster, Kind, Node, NodeOptions, Shape, Value, until};
 use tempfile::TempDir;
 
 const NOPERM: &str = "NOPERM this user has no permissions to";
@@ -15,7 +15,7 @@ fn start(users: &str, lines: &[&str]) -> (Node, PathBuf, TempDir) {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("users.acl");
     fs::write(&path, users).expect("written");
-    let settings = Settings::embedded(Kind::Redis).line(&format!("acl_file: {}", path.display()));
+    let settings = NodeOptions::embedded(Kind::Redis).line(&format!("acl_file: {}", path.display()));
     (Node::start(lines.iter().fold(settings, |settings, line| settings.line(line))), path, directory)
 }
 
@@ -81,7 +81,7 @@ fn changes_need_the_token() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("token");
     fs::write(&path, "hush-hush\n").expect("written");
-    let settings = Settings::embedded(Kind::Redis).line(&format!("admin_token_file: {}", path.display()));
+    let settings = NodeOptions::embedded(Kind::Redis).line(&format!("admin_token_file: {}", path.display()));
     let mut node = Node::start(settings);
     assert!(node.get("/state/standby").contains("changes need the header 'Authorization: Bearer TOKEN'"));
     assert_eq!(node.get("/state/get_state"), "State: NORMAL\n");
@@ -104,7 +104,7 @@ fn operators_show_a_certificate() {
         fs::write(directory.path().join(name), text).expect("written");
     }
     let files = format!("stats_tls: {{certificate: {path}/crt, key: {path}/key, ca: {path}/ca}}");
-    let node = Node::start(Settings::embedded(Kind::Redis).line(&files));
+    let node = Node::start(NodeOptions::embedded(Kind::Redis).line(&files));
     assert!(node.get("/state/standby").contains("changes need a certificate"));
     assert_eq!(admin(&node, "state standby", &[]), "state  STANDBY");
     assert_eq!(node.get("/state/get_state"), "State: STANDBY\n", "reading needs nothing");
@@ -112,7 +112,7 @@ fn operators_show_a_certificate() {
 
 #[test]
 fn only_members_connect_as_peers() {
-    let node = Node::start(Settings::embedded(Kind::Redis).line("peer_allow: members"));
+    let node = Node::start(NodeOptions::embedded(Kind::Redis).line("peer_allow: members"));
     let mut stranger = node.connect(node.peer_address());
     assert!(stranger.rest().is_empty(), "it is closed");
     assert_eq!(node.stat("peer_strangers_refused"), 1);

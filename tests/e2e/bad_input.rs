@@ -1,7 +1,7 @@
 //! Invalid input from clients. The reply is that of Redis, other clients are not affected, and no resources leak.
 
 use dynomite_tests::resp::words;
-use dynomite_tests::{Client, Datastore, Kind, Node, Settings, Value, until};
+use dynomite_tests::{Client, Datastore, Kind, Node, NodeOptions, Value, until};
 
 /// Sends the bytes to a Redis and to the node, closes the sending direction, and expects the same reply and the same
 /// end.
@@ -182,7 +182,7 @@ fn malformed_memcached_commands_are_answered_and_cost_nothing() {
 
 #[test]
 fn garbage_on_any_port_ends_nothing_but_itself() {
-    let node = Node::start(Settings::embedded(Kind::Redis));
+    let node = Node::start(NodeOptions::embedded(Kind::Redis));
     let mut neighbour = node.client();
     let mut random = dynomite_tests::Random::from_seed(dynomite_tests::random::seed());
     let ports = [node.address(), node.stats_address(), node.settings.host.port(dynomite_tests::address::PEER_PORT)];

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use dynomite_tests::resp::words;
 use dynomite_tests::until::holds_within;
-use dynomite_tests::{Cluster, Datastore, Kind, Node, Settings, Shape, Value, until};
+use dynomite_tests::{Cluster, Datastore, Kind, Node, NodeOptions, Shape, Value, until};
 
 /// Commands that remove the elements they return, on the key of a list or a sorted set.
 const CONSUMING: [(&str, &str); 7] = [
@@ -54,7 +54,7 @@ fn a_client_that_disconnects_right_after_a_blocking_command_consumes_nothing() {
 #[test]
 fn a_client_that_stops_sending_gets_what_is_there_and_waits_for_nothing() {
     let Some(datastore) = Datastore::redis() else { return };
-    for node in [Node::before(&datastore), Node::start(Settings::embedded(Kind::Redis))] {
+    for node in [Node::before(&datastore), Node::start(NodeOptions::embedded(Kind::Redis))] {
         let mut other = node.client();
         for turn in 0..50 {
             assert_eq!(other.ask("RPUSH list a b").integer(), Some(2));
@@ -130,7 +130,7 @@ fn a_client_that_stops_sending_gets_all_replies_in_a_cluster() {
 #[test]
 fn a_node_stops_at_once_though_clients_are_blocked() {
     let Some(datastore) = Datastore::redis() else { return };
-    let mut node = Node::start(Settings::before(&datastore).line("timeout: 20000"));
+    let mut node = Node::start(NodeOptions::before(&datastore).line("timeout: 20000"));
     let mut blocked: Vec<_> = (0..8).map(|_| node.client()).collect();
     blocked.iter_mut().for_each(|client| client.send(&[words("BLPOP list 0"), words("BLPOP list 0")].concat()));
     until("they are blocked", || datastore.client().ask("INFO clients").text().contains("blocked_clients:8"));

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use dynomite_tests::need::{need, skip, tools};
-use dynomite_tests::{Cluster, Datastore, Kind, Node, Settings, Shape};
+use dynomite_tests::{Cluster, Datastore, Kind, Node, NodeOptions, Shape};
 use redis::TypedCommands;
 
 /// Runs a script with a client library against the node. It prints `fine` or the error.
@@ -128,7 +128,7 @@ fn redis_rs() {
 
 #[test]
 fn redis_rs_before_the_embedded_datastore() {
-    let node = Node::start(Settings::embedded(Kind::Redis));
+    let node = Node::start(NodeOptions::embedded(Kind::Redis));
     check_redis_rs(&format!("redis://{}/?protocol=resp3", node.address()));
 }
 

@@ -6,18 +6,18 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
 use dynomite_tests::resp::words;
-use dynomite_tests::{Client, Cluster, Datastore, Kind, Node, Settings, Shape, Value, until};
+use dynomite_tests::{Client, Cluster, Datastore, Kind, Node, NodeOptions, Shape, Value, until};
 use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
 
 /// A script that runs the daemon with this limit of descriptors, and the directory that contains it.
-fn limited(settings: Settings, descriptors: usize) -> (Settings, TempDir) {
+fn limited(settings: NodeOptions, descriptors: usize) -> (NodeOptions, TempDir) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let script = directory.path().join("few-descriptors");
     fs::write(&script, format!("#!/bin/sh\nulimit -n {descriptors}\nexec {} \"$@\"\n", settings.program.display()))
         .and_then(|()| fs::set_permissions(&script, fs::Permissions::from_mode(0o755)))
         .expect("a script");
-    (Settings { program: script, ..settings }, directory)
+    (NodeOptions { program: script, ..settings }, directory)
 }
 
 /// Returns true if a client is served at once, false if it is rejected or disconnected.
@@ -28,7 +28,7 @@ fn greet(client: &mut Client) -> bool {
 #[test]
 fn clients_do_not_keep_a_node_from_its_datastore() {
     let Some(mut datastore) = Datastore::redis() else { return };
-    let (settings, _directory) = limited(Settings::before(&datastore).line("server_retry_timeout: 200"), 200);
+    let (settings, _directory) = limited(NodeOptions::before(&datastore).line("server_retry_timeout: 200"), 200);
     let node = Node::start(settings);
     let (mut served, mut refused) = (Vec::new(), Vec::new());
     for _ in 0..400 {
@@ -108,7 +108,7 @@ fn silent_connections_from_a_members_address_make_room() {
 
 #[test]
 fn a_client_that_says_nothing_is_closed_after_a_time() {
-    let node = Node::start(Settings::embedded(Kind::Redis).line("first_request_timeout: 300"));
+    let node = Node::start(NodeOptions::embedded(Kind::Redis).line("first_request_timeout: 300"));
     let (mut silent, mut other) = (node.client(), node.client());
     assert!(greet(&mut other));
     let start = Instant::now();
@@ -141,7 +141,7 @@ fn silent_port() -> (u16, Socket, Vec<Socket>) {
 fn links_do_not_grow_with_workers() {
     let (port, _listener, _held) = silent_port();
     let seeds: Vec<String> = (1..=150).map(|n| format!("- 127.9.9.{n}:{port}:r{}:d{}:{n}", n % 15, n / 15)).collect();
-    let mut settings = Settings::embedded(Kind::Redis).line("workers: 8").line("datacenter: d").line("rack: own");
+    let mut settings = NodeOptions::embedded(Kind::Redis).line("workers: 8").line("datacenter: d").line("rack: own");
     settings = settings.line("dyn_seeds:");
     for seed in &seeds {
         settings = settings.line(seed);
@@ -157,7 +157,7 @@ fn links_do_not_grow_with_workers() {
 
 #[test]
 fn a_node_that_cannot_have_enough_does_not_start() {
-    let (settings, _directory) = limited(Settings::embedded(Kind::Redis).line("workers: 20"), 100);
+    let (settings, _directory) = limited(NodeOptions::embedded(Kind::Redis).line("workers: 20"), 100);
     let mut node = Node::start_unchecked(settings);
     assert_eq!(node.ended(), Some(1));
     assert!(node.log().contains("20 workers and 0 peers need"), "{}", node.log());

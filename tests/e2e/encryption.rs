@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::Command;
 
 use dynomite_tests::certificates::{Authority, Issued};
-use dynomite_tests::cluster::{Member, Place, places, settings};
-use dynomite_tests::{Client, Cluster, Datastore, Host, Kind, Node, Settings, Shape, Value, need, until};
+use dynomite_tests::cluster::{Member, Placement, places, settings};
+use dynomite_tests::{Client, Cluster, Datastore, Host, Kind, Node, NodeOptions, Shape, Value, need, until};
 use tempfile::TempDir;
 
 /// The files of every node, and the CA.
@@ -30,7 +30,7 @@ impl Certificates {
     }
 
     /// Returns the line of a node with a certificate that has its address.
-    fn line(&self, place: &Place) -> String {
+    fn line(&self, place: &Placement) -> String {
         let name = place.host.0.to_string();
         self.write(&name, &self.authority.issue(&[&name]));
         line(self.directory.path(), &name)
@@ -43,9 +43,9 @@ fn line(directory: &Path, name: &str) -> String {
 }
 
 /// Starts a cluster with different settings for each node.
-fn start(shape: Shape, mend: impl Fn(Settings, &Place) -> Settings) -> Cluster {
+fn start(shape: Shape, mend: impl Fn(NodeOptions, &Placement) -> NodeOptions) -> Cluster {
     let places = places(&shape);
-    let member = |place: &Place| {
+    let member = |place: &Placement| {
         let settings = mend(settings(&shape, place, &places, None), place);
         Member { place: place.clone(), node: Node::start_unchecked(settings), datastore: None }
     };
@@ -237,7 +237,7 @@ const TLS_PORT: u16 = 18_104;
 
 /// A node with an embedded datastore that serves clients with TLS.
 fn start_with_tls_clients(certificates: &Certificates, kind: Kind, asks_for_certificates: bool) -> Node {
-    let settings = Settings::embedded(kind);
+    let settings = NodeOptions::embedded(kind);
     let host = settings.host.0;
     certificates.write("clients", &certificates.authority.issue(&[&host.to_string()]));
     let directory = certificates.directory.path().display();
@@ -281,7 +281,7 @@ fn the_datastore_uses_tls() {
     for kind in [Kind::Redis, Kind::Memcached] {
         let datastore = start_with_tls_clients(&certificates, kind, true);
         let files = format!("ca: {directory}/ca.crt, certificate: {directory}/me.crt, key: {directory}/me.key");
-        let mut settings = Settings { embedded: false, ..Settings::embedded(kind) };
+        let mut settings = NodeOptions { embedded: false, ..NodeOptions::embedded(kind) };
         settings.server = format!("{}:{TLS_PORT}:1", datastore.settings.host.0);
         let mut node = Node::start(settings.clone().line(&format!("datastore_tls: {{{files}}}")));
         let mut client = node.client();
@@ -319,7 +319,7 @@ fn a_redis_with_tls_and_users() {
     let users = "--tls-auth-clients no --user default off --user me on >secret ~* &* +@all";
     let users: Vec<&str> = users.split(' ').collect();
     let Some(datastore) = Datastore::start_at(Kind::Redis, &[&tls[..], &users].concat(), host, None) else { return };
-    let mut settings = Settings::before(&datastore);
+    let mut settings = NodeOptions::before(&datastore);
     settings.server = format!("{}:{TLS_PORT}:1", host.0);
     let lines = [format!("datastore_tls: {{ca: {ca}, server_name: redis.example}}"), "datastore_user: me".to_owned()];
     let node = Node::start_unchecked(

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use dynomite_tests::need::skip;
-use dynomite_tests::{Datastore, Node, Settings, Value, until};
+use dynomite_tests::{Datastore, Node, NodeOptions, Value, until};
 use tempfile::TempDir;
 
 /// A program that runs the node with a hosts file of its own, in which the name `datastore.test` can be moved.
@@ -18,7 +18,7 @@ struct Names {
 
 impl Names {
     /// `None`: this machine does not let a process have mounts of its own.
-    fn new(settings: &Settings, address: SocketAddr) -> Option<Names> {
+    fn new(settings: &NodeOptions, address: SocketAddr) -> Option<Names> {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let names = Names { program: directory.path().join("dynomite"), directory };
         names.lead_to(address);
@@ -49,7 +49,7 @@ impl Names {
 #[test]
 fn the_datastore_s_name_is_followed() {
     let (Some(mut first), Some(second)) = (Datastore::redis(), Datastore::redis()) else { return };
-    let mut settings = Settings::before(&first);
+    let mut settings = NodeOptions::before(&first);
     let Some(names) = Names::new(&settings, first.address()) else { return };
     settings.program.clone_from(&names.program);
     settings.server = format!("datastore.test:{}:1", first.address().port());

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use dynomite_tests::resp::words;
-use dynomite_tests::{Answer, Client, Datastore, Fake, Kind, Node, SetOnDrop, Settings, Value, until};
+use dynomite_tests::{Answer, Client, Datastore, Fake, Kind, Node, NodeOptions, SetOnDrop, Value, until};
 use nix::sys::signal::Signal;
 
 const GONE: &str = "ERR Storage: Datastore refused connection";
@@ -21,7 +21,7 @@ fn answer_named(words: &[String]) -> Vec<u8> {
 #[test]
 fn a_datastore_killed_and_started_again_under_load() {
     let Some(mut datastore) = Datastore::redis() else { return };
-    let node = Node::start(Settings::before(&datastore).line("timeout: 1000").line("server_retry_timeout: 200"));
+    let node = Node::start(NodeOptions::before(&datastore).line("timeout: 1000").line("server_retry_timeout: 200"));
     let (stop, answered, refused) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
     let slowest = std::thread::scope(|scope| {
         let end_all = SetOnDrop(&stop);
@@ -83,7 +83,7 @@ fn count(log: &str, words: &str) -> usize {
 fn loss_and_recovery_of_the_datastore_are_logged_once_each() {
     let Some(mut datastore) = Datastore::redis() else { return };
     let node =
-        Node::start(Settings::before(&datastore).line("server_retry_timeout: 200").line("datastore_connections: 1"));
+        Node::start(NodeOptions::before(&datastore).line("server_retry_timeout: 200").line("datastore_connections: 1"));
     // Every worker knows it.
     (0..16).for_each(|_| assert_eq!(node.client().ask("GET k"), Value::Null));
     assert!(!node.log().contains("the datastore at"), "{}", node.log());
@@ -108,7 +108,7 @@ fn loss_and_recovery_of_the_datastore_are_logged_once_each() {
 #[test]
 fn a_datastore_that_closes_idle_connections_costs_no_request() {
     let Some(datastore) = Datastore::redis() else { return };
-    let node = Node::start(Settings::before(&datastore).line("workers: 1"));
+    let node = Node::start(NodeOptions::before(&datastore).line("workers: 1"));
     let (mut client, mut own) = (node.client(), datastore.client());
     for turn in 1..=30 {
         assert_eq!(client.ask(&format!("SET k {turn}")), Value::ok());
@@ -122,7 +122,7 @@ fn a_datastore_that_closes_idle_connections_costs_no_request() {
 #[test]
 fn a_datastore_that_refuses_the_password_is_left_alone() {
     let Some(datastore) = Datastore::start_with(Kind::Redis, &["--requirepass", "secret"]) else { return };
-    let settings = Settings::before(&datastore).line("requirepass: wrong").line("workers: 1");
+    let settings = NodeOptions::before(&datastore).line("requirepass: wrong").line("workers: 1");
     let settings = settings.line("server_failure_limit: 3").line("server_retry_timeout: 60000");
     let node = Node::start_unchecked(settings.line("datastore_connections: 1"));
     until("it has been tried", || node.try_stat("server_ejects").is_some_and(|ejects| ejects >= 3));
@@ -136,7 +136,7 @@ fn a_datastore_that_refuses_the_password_is_left_alone() {
 #[test]
 fn a_node_without_preconnect_gets_ready_again_without_a_client() {
     let Some(mut datastore) = Datastore::redis() else { return };
-    let node = Node::start(Settings::before(&datastore).line("preconnect: false"));
+    let node = Node::start(NodeOptions::before(&datastore).line("preconnect: false"));
     datastore.kill();
     until("it is not ready", || node.client().ask("GET k").is_error() && node.http("GET", "/readyz", "").0 == 503);
     datastore.restart();
@@ -148,7 +148,7 @@ fn a_node_may_be_started_before_its_datastore() {
     let Some(mut datastore) = Datastore::redis() else { return };
     datastore.kill();
     // After a failed connection attempt the pause is shorter.
-    let settings = Settings::before(&datastore).line("server_failure_limit: 2").line("server_retry_timeout: 600000");
+    let settings = NodeOptions::before(&datastore).line("server_failure_limit: 2").line("server_retry_timeout: 600000");
     let mut node = Node::start(settings);
     let mut client = node.client();
     let start = Instant::now();
@@ -168,7 +168,7 @@ fn a_node_may_be_started_before_its_datastore() {
 #[test]
 fn a_stalled_datastore_times_out_and_its_late_replies_are_nobodys() {
     let Some(datastore) = Datastore::redis() else { return };
-    let node = Node::start(Settings::before(&datastore).line("timeout: 300").line("server_retry_timeout: 100"));
+    let node = Node::start(NodeOptions::before(&datastore).line("timeout: 300").line("server_retry_timeout: 100"));
     let mut client = node.client();
     for number in 0..20 {
         assert_eq!(client.ask(&format!("SET k{number} v{number}")), Value::ok());
@@ -195,7 +195,8 @@ fn one_late_reply_fails_one_request_and_not_its_neighbours() {
         _ => Answer::Reply(answer_named(words)),
     });
     let node = Node::start(
-        Settings { server: fake.server(), embedded: false, ..Settings::embedded(Kind::Redis) }.line("timeout: 500"),
+        NodeOptions { server: fake.server(), embedded: false, ..NodeOptions::embedded(Kind::Redis) }
+            .line("timeout: 500"),
     );
     let (mut late, mut neighbour) = (node.client(), node.client());
     assert_eq!(neighbour.ask("GET before").text(), "before");
@@ -219,7 +220,7 @@ fn a_datastore_that_talks_nonsense_is_left_and_tried_again() {
         Some("twice") => Answer::Reply(answer_named(words).repeat(2)),
         _ => Answer::Reply(answer_named(words)),
     });
-    let settings = Settings { server: fake.server(), embedded: false, ..Settings::embedded(Kind::Redis) };
+    let settings = NodeOptions { server: fake.server(), embedded: false, ..NodeOptions::embedded(Kind::Redis) };
     let node =
         Node::start(settings.line("timeout: 1000").line("server_retry_timeout: 100").line("auto_eject_hosts: false"));
     let mut client = node.client();
@@ -262,7 +263,7 @@ fn half_a_gigabyte_passes() {
         return dynomite_tests::need::skip("DYNOMITE_LARGE is not set");
     }
     let Some(datastore) = Datastore::redis() else { return };
-    let node = Node::start(Settings::before(&datastore).line("timeout: 30000"));
+    let node = Node::start(NodeOptions::before(&datastore).line("timeout: 30000"));
     let mut client = node.client();
     let value = vec![b'x'; 512 << 20];
     let rss = node.process().rss();
@@ -280,7 +281,7 @@ fn a_datastore_behind_a_unix_socket() {
     let Some(mut datastore) = Datastore::start_with(Kind::Redis, &["--unixsocket", &socket.to_string_lossy()]) else {
         return;
     };
-    let settings = Settings { server: format!("{}:1", socket.display()), ..Settings::before(&datastore) };
+    let settings = NodeOptions { server: format!("{}:1", socket.display()), ..NodeOptions::before(&datastore) };
     let node = Node::start(settings.line("server_retry_timeout: 200"));
     let mut client = node.client();
     assert_eq!(client.ask("SET k v"), Value::ok());
@@ -292,7 +293,7 @@ fn a_datastore_behind_a_unix_socket() {
 #[test]
 fn a_datastore_with_a_password() {
     let Some(datastore) = Datastore::start_with(Kind::Redis, &["--requirepass", "secret"]) else { return };
-    let mut node = Node::start_unchecked(Settings::before(&datastore).line("requirepass: secret"));
+    let mut node = Node::start_unchecked(NodeOptions::before(&datastore).line("requirepass: secret"));
     let try_ask =
         |node: &Node, line: &str| Client::try_connect(node.address()).ok().map(|mut client| client.ask(line).text());
     until("the node listens", || try_ask(&node, "PING").is_some());
@@ -332,7 +333,7 @@ fn a_node_asked_to_stop_answers_what_it_was_asked() {
 /// Load balancers must have time to notice.
 #[test]
 fn a_node_serves_on_after_it_was_asked_to_stop() {
-    let mut node = Node::start(Settings::embedded(Kind::Redis).line("drain_seconds: 600"));
+    let mut node = Node::start(NodeOptions::embedded(Kind::Redis).line("drain_seconds: 600"));
     assert_eq!(node.get("/readyz"), "OK\r\n");
     node.process().signal(Signal::SIGTERM);
     until("it is not ready", || node.get("/readyz") == "not ready: the node is about to stop\r\n");

@@ -5,14 +5,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use dynomite_tests::resp::words;
-use dynomite_tests::{Client, Datastore, Node, Random, SetOnDrop, Settings, Value, random, until};
+use dynomite_tests::{Client, Datastore, Node, NodeOptions, Random, SetOnDrop, Value, random, until};
 
 /// So long that an old value would be seen.
 const LONG_LEASE: &str = "hot_keys: {mode: auto, lease: 60s}";
 
 fn node(datastore: &Datastore, hot_keys: &str) -> Node {
     // The kernel would answer some of the clients itself.
-    Node::start(Settings::before(datastore).line("workers: 2").line("kernel: {mode: off}").line(hot_keys))
+    Node::start(NodeOptions::before(datastore).line("workers: 2").line("kernel: {mode: off}").line(hot_keys))
 }
 
 /// Reads a key until the node answers from memory.

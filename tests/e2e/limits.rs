@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use dynomite_tests::resp::{request, words};
-use dynomite_tests::{Client, Datastore, Kind, Node, Settings, Value, until};
+use dynomite_tests::{Client, Datastore, Kind, Node, NodeOptions, Value, until};
 
 #[test]
 fn a_client_too_many_is_told_or_closed_and_the_others_stay() {
     let Some(datastore) = Datastore::redis() else { return };
-    let node = Node::start(Settings::before(&datastore).line("client_connections: 5"));
+    let node = Node::start(NodeOptions::before(&datastore).line("client_connections: 5"));
     until("the harness' own client is gone", || node.stat("client_connections") == 0);
     let mut clients: Vec<Client> = (0..5).map(|_| node.client()).collect();
     for client in &mut clients {
@@ -35,7 +35,7 @@ fn a_client_too_many_is_told_or_closed_and_the_others_stay() {
 #[test]
 fn a_client_that_does_not_read_is_dropped_without_affecting_others() {
     let Some(datastore) = Datastore::redis() else { return };
-    let node = Node::start(Settings::before(&datastore).line("client_output_bytes_max: 1000000"));
+    let node = Node::start(NodeOptions::before(&datastore).line("client_output_bytes_max: 1000000"));
     let mut neighbour = node.client();
     neighbour.call([b"SET", b"large".as_slice(), &vec![b'x'; 1 << 20]]);
     let rss = node.process().rss();
@@ -73,7 +73,7 @@ fn a_client_that_reads_slowly_gets_everything() {
 #[test]
 fn a_request_too_large_is_refused_and_ends_the_connection() {
     let Some(datastore) = Datastore::redis() else { return };
-    let node = Node::start(Settings::before(&datastore).line("request_bytes_max: 100000"));
+    let node = Node::start(NodeOptions::before(&datastore).line("request_bytes_max: 100000"));
     let mut neighbour = node.client();
     let fits = vec![b'x'; 90_000];
     assert_eq!(neighbour.call([b"SET", b"k".as_slice(), &fits]), Value::ok());
@@ -91,7 +91,7 @@ fn a_request_too_large_is_refused_and_ends_the_connection() {
 #[test]
 fn a_reply_too_large_fails_its_request_alone() {
     let Some(datastore) = Datastore::redis() else { return };
-    let node = Node::start(Settings::before(&datastore).line("reply_bytes_max: 4096").line("workers: 1"));
+    let node = Node::start(NodeOptions::before(&datastore).line("reply_bytes_max: 4096").line("workers: 1"));
     let (mut client, mut own) = (node.client(), datastore.client());
     let sizes = [4096 - 9, 4096 - 8, 5_000, 100_000, 20_000_000];
     for size in sizes {
@@ -123,7 +123,7 @@ fn a_reply_too_large_fails_its_request_alone() {
 #[test]
 fn a_memcached_reply_too_large_fails_its_request_alone() {
     let Some(datastore) = Datastore::memcached() else { return };
-    let node = Node::start(Settings::before(&datastore).line("reply_bytes_max: 4096").line("workers: 1"));
+    let node = Node::start(NodeOptions::before(&datastore).line("reply_bytes_max: 4096").line("workers: 1"));
     let mut client = node.client();
     let value = "x".repeat(500_000);
     client.send(format!("set large 0 0 500000\r\n{value}\r\nset small 0 0 1\r\ny\r\n").as_bytes());
@@ -137,7 +137,7 @@ fn a_memcached_reply_too_large_fails_its_request_alone() {
 
 #[test]
 fn a_request_of_too_many_arguments_is_refused_and_ends_the_connection() {
-    let node = Node::start(Settings::embedded(Kind::Redis).line("request_arguments_max: 100"));
+    let node = Node::start(NodeOptions::embedded(Kind::Redis).line("request_arguments_max: 100"));
     let mut client = node.client();
     let mget = |keys| format!("MGET{}", " k".repeat(keys));
     assert_eq!(client.ask(&mget(99)), Value::Array(vec![Value::Null; 99]));
@@ -149,7 +149,7 @@ fn a_request_of_too_many_arguments_is_refused_and_ends_the_connection() {
 #[test]
 fn more_requests_than_may_be_outstanding_are_answered_in_time() {
     let Some(datastore) = Datastore::redis() else { return };
-    let node = Node::start(Settings::before(&datastore).line("client_outstanding_max: 100"));
+    let node = Node::start(NodeOptions::before(&datastore).line("client_outstanding_max: 100"));
     let mut client = node.client();
     let mut writer = client.writer();
     let bytes: Vec<u8> = (0..20_000).flat_map(|number| words(&format!("ECHO {number}"))).collect();
@@ -167,7 +167,7 @@ fn more_requests_than_may_be_outstanding_are_answered_in_time() {
 #[test]
 fn what_the_datastore_queue_cannot_hold_is_refused() {
     let Some(datastore) = Datastore::redis() else { return };
-    let settings = Settings::before(&datastore).line("datastore_queue_bytes_max: 65536").line("timeout: 20000");
+    let settings = NodeOptions::before(&datastore).line("datastore_queue_bytes_max: 65536").line("timeout: 20000");
     let node = Node::start(settings);
     let mut client = node.client();
     assert_eq!(client.ask("SET k v"), Value::ok());
@@ -191,7 +191,7 @@ fn what_the_datastore_queue_cannot_hold_is_refused() {
 fn memory_is_given_back_after_the_work() {
     let Some(datastore) = Datastore::redis() else { return };
     // Measures what the node holds, not what its allocator retains: one arena, with memory returned at once.
-    let settings = Settings::before(&datastore);
+    let settings = NodeOptions::before(&datastore);
     let settings =
         [("MALLOC_ARENA_MAX", "1"), ("MALLOC_TRIM_THRESHOLD_", "65536"), ("MALLOC_MMAP_THRESHOLD_", "65536")]
             .iter()
@@ -219,7 +219,7 @@ fn memory_is_given_back_after_the_work() {
 /// At most 8 KB for each: idle clients have no buffers.
 #[test]
 fn idle_clients_cost_little() {
-    let node = Node::start(Settings::embedded(Kind::Redis));
+    let node = Node::start(NodeOptions::embedded(Kind::Redis));
     let mut first = node.client();
     first.ask("PING");
     let rss = node.process().rss();
@@ -238,7 +238,7 @@ fn idle_clients_cost_little() {
 #[test]
 fn a_subscriber_that_does_not_read_is_closed() {
     let Some(datastore) = Datastore::redis() else { return };
-    let node = Node::start(Settings::before(&datastore).line("subscriber_output_bytes_max: 1000000"));
+    let node = Node::start(NodeOptions::before(&datastore).line("subscriber_output_bytes_max: 1000000"));
     let (mut subscriber, mut publisher) = (node.client(), node.client());
     assert!(!subscriber.ask("SUBSCRIBE news").is_error());
     let text = "x".repeat(500_000);
@@ -253,7 +253,7 @@ fn a_subscriber_that_does_not_read_is_closed() {
 /// The requests exceed the socket buffers, so the test only ends if the node continues to read.
 #[test]
 fn a_client_may_write_everything_before_it_reads_anything() {
-    let node = Node::start(Settings::embedded(Kind::Redis));
+    let node = Node::start(NodeOptions::embedded(Kind::Redis));
     let mut client = node.client();
     let text = "x".repeat(2000);
     let requests = words(&format!("ECHO {text}")).repeat(30_000);

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use dynomite_tests::address::{Host, PEER_PORT};
-use dynomite_tests::{Datastore, Kind, Node, Settings, Value, until};
+use dynomite_tests::{Datastore, Kind, Node, NodeOptions, Value, until};
 
 #[track_caller]
 fn check(node: &Node, words: &str, times: usize) {
@@ -24,7 +24,7 @@ fn a_datastore_that_has_no_connection_left() {
         is_served
     });
     let node =
-        Node::start(Settings::before(&datastore).line("server_retry_timeout: 100").line("auto_eject_hosts: false"));
+        Node::start(NodeOptions::before(&datastore).line("server_retry_timeout: 100").line("auto_eject_hosts: false"));
     until("it has been tried again and again", || node.stat("server_ejects") > 10);
     check(&node, "is unreachable: it replied '-ERR max number of clients reached' and closed the connection", 1);
     check(&node, "the datastore at ", 1);
@@ -36,7 +36,7 @@ fn a_datastore_that_has_no_connection_left() {
 #[test]
 fn a_datastore_whose_password_is_not_configured() {
     let Some(datastore) = Datastore::start_with(Kind::Redis, &["--requirepass", "secret"]) else { return };
-    let node = Node::start(Settings::before(&datastore));
+    let node = Node::start(NodeOptions::before(&datastore));
     for _ in 0..20 {
         assert!(node.client().ask("GET k").text().starts_with("NOAUTH"));
     }
@@ -51,8 +51,8 @@ fn a_datastore_whose_password_is_not_configured() {
 }
 
 /// A node with one peer, which may be anything.
-fn beside(peer: Host) -> Settings {
-    let settings = Settings::embedded(Kind::Redis).line("rack: r1").line("datacenter: d").line("dyn_seeds:");
+fn beside(peer: Host) -> NodeOptions {
+    let settings = NodeOptions::embedded(Kind::Redis).line("rack: r1").line("datacenter: d").line("dyn_seeds:");
     settings.line(&format!("- {}:{PEER_PORT}:r2:d:0", peer.0))
 }
 
@@ -67,11 +67,11 @@ fn a_peer_that_was_never_there() {
 
 #[test]
 fn a_peer_before_another_kind_of_datastore() {
-    let other = Node::start(Settings::embedded(Kind::Memcached).line("rack: r2").line("datacenter: d"));
+    let other = Node::start(NodeOptions::embedded(Kind::Memcached).line("rack: r2").line("datacenter: d"));
     let node = Node::start(beside(other.settings.host));
     until("it has been said", || node.log().contains("does not speak this node's protocol"));
     let seed = format!("- {}:{PEER_PORT}:r1:d:0", node.settings.host.0);
-    let settings = Settings::embedded(Kind::Memcached).line("rack: r2").line("datacenter: d").line("dyn_seeds:");
+    let settings = NodeOptions::embedded(Kind::Memcached).line("rack: r2").line("datacenter: d").line("dyn_seeds:");
     let third = Node::start(settings.line(&seed));
     until("it has been said", || third.log().contains("does not speak this node's protocol"));
     std::thread::sleep(Duration::from_secs(1));

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 
 use dynomite_tests::address::{Host, STATS_PORT};
 use dynomite_tests::process::Process;
-use dynomite_tests::{Client, Cluster, Kind, Node, Settings, Shape, Value, need, until};
+use dynomite_tests::{Client, Cluster, Kind, Node, NodeOptions, Shape, Value, need, until};
 use serde_json::Value as Json;
 
 fn monitoring(name: &str) -> PathBuf {
@@ -34,7 +34,7 @@ fn metrics_and_rules_are_in_order() {
     let Some(program) = need("promtool") else { return };
     promtool(&program, &["check", "rules", "rules.yml"], "");
     promtool(&program, &["test", "rules", "rules_test.yml", "rules_long_test.yml"], "");
-    let alone = Node::start(Settings::embedded(Kind::Redis)).get("/metrics");
+    let alone = Node::start(NodeOptions::embedded(Kind::Redis)).get("/metrics");
     assert!(alone.len() < 20_000, "{} bytes\n{alone}", alone.len());
     let Some(cluster) = Cluster::start(Shape::embedded(2, 2, 1)) else { return };
     let idle = cluster.members[0].node.get("/metrics");

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use dynomite_tests::resp::words;
-use dynomite_tests::{Client, Datastore, Kind, Node, Settings, Value, until};
+use dynomite_tests::{Client, Datastore, Kind, Node, NodeOptions, Value, until};
 
 fn texts(value: &Value) -> Vec<String> {
     value.elements().iter().map(Value::text).collect()
@@ -113,7 +113,7 @@ fn nothing_is_executed_if_the_datastore_refuses_transactions() {
 #[test]
 fn another_database_may_be_served() {
     let Some(datastore) = Datastore::redis() else { return };
-    let node = Node::start(Settings::before(&datastore).line("database: 3"));
+    let node = Node::start(NodeOptions::before(&datastore).line("database: 3"));
     let mut client = node.client();
     assert_eq!(["SELECT 0", "SET k v"].map(|line| client.ask(line)), [Value::ok(), Value::ok()]);
     assert_eq!(client.ask("BLPOP nothing 0.01"), Value::Null);
@@ -128,7 +128,7 @@ fn another_database_may_be_served() {
 #[test]
 fn a_client_may_be_blocked_longer_than_any_timeout() {
     let Some(datastore) = Datastore::redis() else { return };
-    let node = Node::start(Settings::before(&datastore).line("timeout: 100"));
+    let node = Node::start(NodeOptions::before(&datastore).line("timeout: 100"));
     assert_eq!(node.client().ask("BLPOP nothing 2"), Value::Null);
 }
 
@@ -152,7 +152,7 @@ fn a_blocked_client_that_hangs_up_takes_nothing_with_it() {
 #[test]
 fn what_is_pushed_right_after_a_blocked_client_has_ended_is_kept() {
     let Some(datastore) = Datastore::redis() else { return };
-    let node = Node::start(Settings::before(&datastore).line("workers: 1"));
+    let node = Node::start(NodeOptions::before(&datastore).line("workers: 1"));
     let mut other = node.client();
     for round in 0..30 {
         let mut blocked = node.client();
@@ -193,7 +193,7 @@ fn subscribing_in_a_transaction_is_refused_and_the_transaction_with_it() {
 fn subscribing_without_a_datastore_is_an_error_and_the_client_goes_on() {
     const GONE: &str = "ERR Storage: Datastore refused connection";
     let Some(mut datastore) = Datastore::redis() else { return };
-    let settings = Settings::before(&datastore).line("timeout: 500").line("server_retry_timeout: 100");
+    let settings = NodeOptions::before(&datastore).line("timeout: 500").line("server_retry_timeout: 100");
     let node = Node::start(settings);
     let mut client = node.client();
     datastore.kill();

@@ -1,7 +1,7 @@
 //! Commands about the connection and about the server itself.
 
 use dynomite_tests::resp::words;
-use dynomite_tests::{Datastore, Kind, Node, Settings, Value};
+use dynomite_tests::{Datastore, Kind, Node, NodeOptions, Value};
 
 #[test]
 fn hello_says_who_answers_and_switches_the_protocol() {
@@ -109,7 +109,7 @@ fn quit_ends_the_connection_when_everything_before_it_is_answered() {
 
 #[test]
 fn consistency_may_be_set_for_one_connection() {
-    let node = Node::start(Settings::embedded(Kind::Redis));
+    let node = Node::start(NodeOptions::embedded(Kind::Redis));
     let mut client = node.client();
     client.send(
         &["DYNO_CONFIG:CONN_CONSISTENCY DC_QUORUM", "PING"].iter().flat_map(|line| words(line)).collect::<Vec<u8>>(),
@@ -122,7 +122,7 @@ fn consistency_may_be_set_for_one_connection() {
 
 #[test]
 fn the_embedded_datastore_serves_both_protocols() {
-    let redis = Node::start(Settings::embedded(Kind::Redis));
+    let redis = Node::start(NodeOptions::embedded(Kind::Redis));
     let mut client = redis.client();
     for (asked, answer) in [
         ("SET k 1", "OK"),
@@ -141,7 +141,7 @@ fn the_embedded_datastore_serves_both_protocols() {
     ] {
         assert_eq!(client.ask(asked).text(), answer, "{asked}");
     }
-    let memcached = Node::start(Settings::embedded(Kind::Memcached));
+    let memcached = Node::start(NodeOptions::embedded(Kind::Memcached));
     let mut client = memcached.client();
     assert_eq!(client.memcache("set k 5 0 5\r\nhello"), "STORED\r\n");
     assert_eq!(client.memcache("get k"), "VALUE k 5 5\r\nhello\r\nEND\r\n");

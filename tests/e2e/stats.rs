@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dynomite_tests::resp::{request, words};
-use dynomite_tests::{Answer, Client, Datastore, Fake, Kind, Node, Settings, exposition, until};
+use dynomite_tests::{Answer, Client, Datastore, Fake, Kind, Node, NodeOptions, exposition, until};
 
 #[test]
 fn what_happened_is_counted() {
@@ -85,7 +85,7 @@ fn what_waits_for_the_datastore_is_shown() {
             Answer::Reply(b"+OK\r\n".to_vec())
         }
     });
-    let settings = Settings { server: fake.server(), embedded: false, ..Settings::embedded(Kind::Redis) };
+    let settings = NodeOptions { server: fake.server(), embedded: false, ..NodeOptions::embedded(Kind::Redis) };
     let node = Node::start(settings.line("workers: 1"));
     let queues = || ["in_queue", "in_queue_bytes", "out_queue", "out_queue_bytes"].map(|name| node.stat(name));
     until("the reply to the probe of the start is counted", || node.stat("client_connections") == 0);
@@ -130,7 +130,7 @@ fn commands_are_counted_by_their_names() {
         (Kind::Redis, ["HSET h f v", "HGET h f"], ["hset", "hget"]),
         (Kind::Memcached, ["touch k 0", "mg k v"], ["touch", "mg"]),
     ] {
-        let node = Node::start(Settings::embedded(kind));
+        let node = Node::start(NodeOptions::embedded(kind));
         let mut client = node.client();
         for line in lines {
             match kind {

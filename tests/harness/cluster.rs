@@ -6,7 +6,7 @@ use crate::address::{Host, PEER_PORT};
 use crate::client::Client;
 use crate::datastore::{Datastore, Kind};
 use crate::netns::Lan;
-use crate::node::{Node, Settings};
+use crate::node::{Node, NodeOptions};
 use crate::until::until;
 
 /// The cluster to start. Every rack has a full copy of the data, divided into equal ranges.
@@ -45,14 +45,14 @@ impl Shape {
 
 /// Position of a node in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct Placement {
     pub host: Host,
     pub datacenter: usize,
     pub rack: usize,
     pub token: u32,
 }
 
-impl Place {
+impl Placement {
     /// The entry for this node in the other nodes' `dyn_seeds`.
     pub fn seed(&self) -> String {
         format!("{}:{PEER_PORT}:rack{}:dc{}:{}", self.host.0, self.rack, self.datacenter, self.token)
@@ -60,7 +60,7 @@ impl Place {
 }
 
 pub struct Member {
-    pub place: Place,
+    pub place: Placement,
     pub node: Node,
     pub datastore: Option<Datastore>,
 }
@@ -88,7 +88,7 @@ impl Cluster {
         Cluster::start_at(shape, places, Some(lan))
     }
 
-    fn start_at(shape: Shape, places: Vec<Place>, lan: Option<&Lan>) -> Option<Cluster> {
+    fn start_at(shape: Shape, places: Vec<Placement>, lan: Option<&Lan>) -> Option<Cluster> {
         let mut members = Vec::new();
         for (number, place) in places.iter().enumerate() {
             let machine = lan.map(|lan| lan.machines()[number].clone());
@@ -146,13 +146,13 @@ impl Cluster {
 }
 
 /// Returns the positions of all nodes of a shape.
-pub fn places(shape: &Shape) -> Vec<Place> {
+pub fn places(shape: &Shape) -> Vec<Placement> {
     let mut places = Vec::new();
     for datacenter in 0..shape.datacenters {
         for rack in 0..shape.racks {
             for node in 0..shape.nodes {
                 let token = ((node as u64 + 1) * (1 << 32) / shape.nodes as u64 - 1) as u32;
-                places.push(Place { host: Host::fresh(), datacenter, rack, token });
+                places.push(Placement { host: Host::fresh(), datacenter, rack, token });
             }
         }
     }
@@ -160,12 +160,12 @@ pub fn places(shape: &Shape) -> Vec<Place> {
 }
 
 /// Returns the configuration of the node at one position.
-pub fn settings(shape: &Shape, place: &Place, all: &[Place], datastore: Option<&Datastore>) -> Settings {
+pub fn settings(shape: &Shape, place: &Placement, all: &[Placement], datastore: Option<&Datastore>) -> NodeOptions {
     let settings = match datastore {
-        Some(datastore) => Settings::before(datastore),
-        None => Settings::embedded(shape.kind),
+        Some(datastore) => NodeOptions::before(datastore),
+        None => NodeOptions::embedded(shape.kind),
     };
-    let mut settings = Settings { host: place.host, ..settings }
+    let mut settings = NodeOptions { host: place.host, ..settings }
         .line(&format!("datacenter: dc{}", place.datacenter))
         .line(&format!("rack: rack{}", place.rack))
         .line(&format!("tokens: '{}'", place.token));

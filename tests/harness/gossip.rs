@@ -7,7 +7,7 @@ use std::time::Duration;
 use dynomite_common::token::Token;
 use dynomite_user::cluster::gossip::release::Release;
 use dynomite_user::cluster::gossip::rounds::Rounds;
-use dynomite_user::cluster::gossip::text::{Entry, Spelling, parse, write};
+use dynomite_user::cluster::gossip::text::{GossipEntry, GossipFormat, parse, write};
 use dynomite_user::cluster::membership::{Announcement, Membership, Observed, entry};
 use dynomite_user::control::NodeState;
 use dynomite_user::moment::Moment;
@@ -64,7 +64,7 @@ pub struct Member {
     pub membership: Membership,
     pub state: NodeState,
     /// Changes each entry of another node that this one sends.
-    pub lie: fn(&mut Entry),
+    pub lie: fn(&mut GossipEntry),
     rounds: Rounds,
 }
 
@@ -129,17 +129,18 @@ impl Simulation {
     fn pull(&mut self, to: usize, from: usize) {
         let Member { membership, state, lie, .. } = &self.members[from];
         let release = Some(Release::own([true; 3]));
-        let own = Entry { stamp: self.now, state: *state, release, ..entry(membership.topology().own()) };
+        let own = GossipEntry { stamp: self.now, state: *state, release, ..entry(membership.topology().own()) };
         let mut table = membership.entries(own, &Seen(&self.sides, from));
         table[1..].iter_mut().for_each(lie);
-        let payloads = write(&table, Spelling::Native);
+        let payloads = write(&table, GossipFormat::Native);
         self.bytes += EXCHANGE_BYTES + payloads.iter().map(Vec::len).sum::<usize>();
-        let announce = |(at, Entry { datacenter, rack, tokens, stamp, state, host, release, .. })| {
+        let announce = |(at, GossipEntry { datacenter, rack, tokens, stamp, state, host, release, .. })| {
             let node =
                 Node { name: host.clone(), host, port: 8101, datacenter, rack, tokens, secured: false, clients: None };
             Announcement { node, is_complete: true, state, stamp, is_own: at == 0, release }
         };
-        let heard = payloads.iter().flat_map(|payload| parse(payload, Spelling::Native).0).enumerate().map(announce);
+        let heard =
+            payloads.iter().flat_map(|payload| parse(payload, GossipFormat::Native).0).enumerate().map(announce);
         let membership = &mut self.members[to].membership;
         membership.on_gossip(heard.collect(), self.now, &Seen(&self.sides, to));
         if membership.own_refusal().is_some() {
@@ -174,7 +175,7 @@ impl Simulation {
 
 #[cfg(test)]
 mod tests {
-    use dynomite_user::cluster::membership::Decision;
+    use dynomite_user::cluster::membership::OperatorDecision;
 
     use super::*;
 
@@ -251,7 +252,7 @@ mod tests {
 
     #[test]
     fn a_seed_that_lies_about_working_members_changes_nothing() {
-        let lies: [fn(&mut Entry); 4] = [
+        let lies: [fn(&mut GossipEntry); 4] = [
             |entry| (entry.stamp, entry.state) = (u64::MAX, NodeState::Standby),
             |entry| (entry.stamp, entry.state) = (u64::MAX, NodeState::Left),
             |entry| (entry.stamp, entry.tokens[0].0) = (u64::MAX, entry.tokens[0].0 - 100),
@@ -281,7 +282,7 @@ mod tests {
 
     #[test]
     fn a_dead_member_is_removed_or_replaced_by_another_one() {
-        for decision in [Decision::Remove, Decision::Replace] {
+        for decision in [OperatorDecision::Remove, OperatorDecision::Replace] {
             let mut cluster = settled(9, 0);
             cluster.sides[2] = None;
             let membership = &mut cluster.members[8].membership;

@@ -34,7 +34,7 @@ pub use datastore::{Datastore, Kind};
 pub use fake::{Answer, Fake};
 pub use need::need;
 pub use netns::{Lan, Netns};
-pub use node::{Node, Settings};
+pub use node::{Node, NodeOptions};
 pub use random::Random;
 pub use resp::Value;
 pub use until::{SetOnDrop, TIMEOUT, until};

@@ -20,7 +20,7 @@ use crate::until::{TIMEOUT, until};
 
 /// The configuration of a node. The defaults suit a single node.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct NodeOptions {
     pub host: Host,
     /// The entry for `servers:`, including the weight.
     pub server: String,
@@ -39,21 +39,21 @@ pub struct Settings {
     pub netns: Option<Arc<Netns>>,
 }
 
-impl Settings {
-    pub fn before(datastore: &Datastore) -> Settings {
-        Settings {
+impl NodeOptions {
+    pub fn before(datastore: &Datastore) -> NodeOptions {
+        NodeOptions {
             server: datastore.server(),
             kind: datastore.kind,
             embedded: false,
             netns: datastore.netns.clone(),
-            ..Settings::embedded(datastore.kind)
+            ..NodeOptions::embedded(datastore.kind)
         }
     }
 
     /// A node with its embedded datastore.
-    pub fn embedded(kind: Kind) -> Settings {
+    pub fn embedded(kind: Kind) -> NodeOptions {
         let host = Host::fresh();
-        Settings {
+        NodeOptions {
             host,
             server: format!("{}:1:1", host.0),
             kind,
@@ -69,20 +69,20 @@ impl Settings {
 
     /// Settings for a C Dynomite.
     #[must_use]
-    pub fn of_c(self, program: PathBuf) -> Settings {
-        Settings { program, of_c: true, ..self }
+    pub fn of_c(self, program: PathBuf) -> NodeOptions {
+        NodeOptions { program, of_c: true, ..self }
     }
 
     /// Adds a line of configuration.
     #[must_use]
-    pub fn line(mut self, line: &str) -> Settings {
+    pub fn line(mut self, line: &str) -> NodeOptions {
         self.lines.push(line.to_string());
         self
     }
 
     /// Adds an environment variable.
     #[must_use]
-    pub fn variable(mut self, name: &str, value: &str) -> Settings {
+    pub fn variable(mut self, name: &str, value: &str) -> NodeOptions {
         self.variables.push((name.to_string(), value.to_string()));
         self
     }
@@ -119,7 +119,7 @@ impl Settings {
 }
 
 pub struct Node {
-    pub settings: Settings,
+    pub settings: NodeOptions,
     directory: TempDir,
     process: Option<Process>,
     /// Another process has taken over, or may have.
@@ -129,7 +129,7 @@ pub struct Node {
 impl Node {
     /// Starts a node and waits until it serves clients.
     #[track_caller]
-    pub fn start(settings: Settings) -> Node {
+    pub fn start(settings: NodeOptions) -> Node {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let mut node = Node { settings, directory, process: None, is_replaced: false };
         node.restart();
@@ -137,7 +137,7 @@ impl Node {
     }
 
     /// Starts a node without waiting until it serves clients.
-    pub fn start_unchecked(settings: Settings) -> Node {
+    pub fn start_unchecked(settings: NodeOptions) -> Node {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let mut node = Node { settings, directory, process: None, is_replaced: false };
         node.launch();
@@ -147,7 +147,7 @@ impl Node {
     /// Starts a node with default settings in front of this datastore.
     #[track_caller]
     pub fn before(datastore: &Datastore) -> Node {
-        Node::start(Settings::before(datastore))
+        Node::start(NodeOptions::before(datastore))
     }
 
     /// Restarts it with the current `settings`.

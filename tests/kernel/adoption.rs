@@ -7,7 +7,7 @@ use std::time::Duration;
 use dynomite_tests::cluster::{Cluster, Shape};
 use dynomite_tests::netns::Netns;
 use dynomite_tests::resp::request;
-use dynomite_tests::{Client, Datastore, Host, Kind, Node, SetOnDrop, Settings, Value, until};
+use dynomite_tests::{Client, Datastore, Host, Kind, Node, NodeOptions, SetOnDrop, Value, until};
 
 use crate::{FORCED, Served, adopted, count, node, node_before, verdicts};
 
@@ -173,7 +173,7 @@ fn clients_are_adopted_and_released_with_hardly_a_lost_segment() {
     let netns = std::sync::Arc::new(netns);
     let datastore = Datastore::start_at(Kind::Redis, &[], Host::fresh(), Some(netns.clone()));
     let Some(datastore) = datastore else { return };
-    let node = Served::by(Node::start(Settings::before(&datastore).line(FORCED)));
+    let node = Served::by(Node::start(NodeOptions::before(&datastore).line(FORCED)));
     // Segments that TCP resent, and those among them that had already arrived: TCP resends early on a busy machine.
     let lost = || counter(&netns, "snmp", "RetransSegs") - counter(&netns, "netstat", "TCPDSACKRecv");
     let (is_over, asked) = (AtomicBool::new(false), AtomicU64::new(0));

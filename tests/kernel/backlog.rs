@@ -17,7 +17,7 @@ use dynomite_common::abi::{KernelHash, TokenRange};
 use dynomite_common::token::{self, Token};
 use dynomite_tests::resp::request;
 use dynomite_tests::{Netns, Random, random};
-use dynomite_user::kernel::{Keys, More, Routing, Turn, push};
+use dynomite_user::kernel::{Corked, KernelRouting, OwnedKeys, Turn, push};
 use nix::sched::{CpuSet, sched_setaffinity};
 use nix::unistd::Pid;
 
@@ -114,7 +114,7 @@ impl Asker {
             if let Some(count) = heard(node) {
                 flow.on_read(count);
                 assert_eq!(flow.turn(node.as_fd()), Turn::Act);
-                More(&*node).write_all(OF_DAEMON).unwrap();
+                Corked(&*node).write_all(OF_DAEMON).unwrap();
                 flow.on_written(OF_DAEMON.len());
                 flow.answered();
                 push(node).unwrap();
@@ -147,8 +147,8 @@ fn keys_of_other_nodes_are_theirs_when_clients_interrupt_each_other() {
     let mut random = Random::from_seed(seed);
     netns.within(|| {
         let rig = Rig::new(cgroup, 64);
-        let keys = Keys { hash: KernelHash::Fnv1a64, tag: Some((b'{', b'}')), ranges: vec![OWN] };
-        rig.path.publish(Some(&Routing { keys: Some(keys), commands: get() }));
+        let keys = OwnedKeys { hash: KernelHash::Fnv1a64, tag: Some((b'{', b'}')), ranges: vec![OWN] };
+        rig.path.publish(Some(&KernelRouting { keys: Some(keys), commands: get() }));
         // For the daemon: a key of the other node, and a command that the kernel does not know. For both the program
         // locates the key.
         let foreign = request(["GET", &key(false, &mut random)]);

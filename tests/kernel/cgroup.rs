@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use dynomite_tests::need::skip;
 use dynomite_tests::node::dynomite;
-use dynomite_tests::{Datastore, Node, Settings, until};
+use dynomite_tests::{Datastore, Node, NodeOptions, until};
 
 use crate::adopted;
 
@@ -63,7 +63,7 @@ fn a_cgroup_of_the_datastore_alone() {
     let Some(datastore) = datastore else { return };
     let before = |mode: &str, cgroup: &Cgroup| {
         let line = format!("kernel: {{mode: {mode}, cgroup: {}}}", cgroup.0.display());
-        Node::start(Settings::before(&datastore).line(&line))
+        Node::start(NodeOptions::before(&datastore).line(&line))
     };
     adopted(&before("required", &theirs));
     assert!(kernel_check(&theirs.0).contains("route: yes\n"), "{}", kernel_check(&theirs.0));

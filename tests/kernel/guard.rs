@@ -14,7 +14,7 @@ use dynomite_common::guard::{Class, Listener, Mode, Rules, Ruling};
 use dynomite_tests::address::{CLIENT_PORT, PEER_PORT, STATS_PORT};
 use dynomite_tests::need::skip;
 use dynomite_tests::until::{TIMEOUT, holds_within};
-use dynomite_tests::{Host, Kind, Netns, Node, Random, Settings, random, until};
+use dynomite_tests::{Host, Kind, Netns, Node, NodeOptions, Random, random, until};
 use dynomite_user::kernel::guard::{Guard, NotAttached, Verdict, XdpMode};
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::sockopt::ReceiveTimeout;
@@ -528,10 +528,10 @@ fn strangers_do_not_come_in_pieces() {
 }
 
 /// A node on the near end whose peer is the member.
-fn node(cable: &Cable, kernel: &str) -> Settings {
+fn node(cable: &Cable, kernel: &str) -> NodeOptions {
     let four = |text: &str| text.parse::<Ipv4Addr>().expect("an address");
     let host = Host(four(NODE[0]));
-    let mut settings = Settings::embedded(Kind::Redis)
+    let mut settings = NodeOptions::embedded(Kind::Redis)
         .line(&format!("dyn_seeds:\n  - {}:{PEER_PORT}:localrack2:localdc:0", MEMBER[0]))
         .line(&format!("kernel: {{{kernel}}}"));
     (settings.host, settings.server) = (host, format!("{}:1:1", host.0));

@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 use std::time::Instant;
 
 use dynomite_tests::{random, until};
-use dynomite_user::kernel::{Flow, Progress, Released};
+use dynomite_user::kernel::{Flow, FlowProgress, Released};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::rig::Rig;
@@ -44,7 +44,7 @@ impl Pair {
     fn adopt(&self, rig: &Rig) -> (TcpStream, Flow) {
         let mut flow = rig.dial();
         let (store, _) = rig.store.accept().unwrap();
-        until("the flow is ready", || matches!(flow.on_event(), Progress::Ready));
+        until("the flow is ready", || matches!(flow.on_event(), FlowProgress::Ready));
         flow.adopt(self.node.as_fd(), self.read).unwrap();
         flow.answered();
         (store, flow)

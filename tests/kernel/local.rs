@@ -9,7 +9,7 @@ use dynomite_tests::need::{need, skip};
 use dynomite_tests::netns::Lan;
 use dynomite_tests::resp::words;
 use dynomite_tests::until::holds_within;
-use dynomite_tests::{Client, Datastore, Kind, Node, Random, SetOnDrop, Settings, Value, random, until};
+use dynomite_tests::{Client, Datastore, Kind, Node, NodeOptions, Random, SetOnDrop, Value, random, until};
 
 use crate::{Served, count, verdicts};
 
@@ -86,7 +86,7 @@ fn a_client_in_another_network_namespace_skips_tcp() {
     let (Some(_), Some(lan)) = (crate::cgroup(), Lan::new(2)) else { return };
     let [(host, netns), (_, other)] = lan.machines() else { unreachable!() };
     let Some(datastore) = Datastore::start_at(Kind::Redis, &[], *host, Some(netns.clone())) else { return };
-    let node = Served::by(Node::start(Settings { host: *host, ..Settings::before(&datastore) }.line(LOCAL)));
+    let node = Served::by(Node::start(NodeOptions { host: *host, ..NodeOptions::before(&datastore) }.line(LOCAL)));
     let mut client = other.within(|| Client::connect_nonblocking(node.address()));
     ask_until(&node, &mut client, "INCR n", "local_routed");
     assert_eq!(client.ask("GET n"), datastore.client().ask("GET n"));
@@ -103,7 +103,7 @@ fn clients_of_both_ip_versions_skip_tcp() {
     let Some(datastore) = Datastore::start_at(Kind::Redis, &[], host, Some(netns.clone())) else { return };
     let port = dynomite_tests::address::CLIENT_PORT;
     let node =
-        Served::by(Node::start(Settings::before(&datastore).line(LOCAL).line(&format!("listen: '[::]:{port}'"))));
+        Served::by(Node::start(NodeOptions::before(&datastore).line(LOCAL).line(&format!("listen: '[::]:{port}'"))));
     for address in [node.address(), SocketAddr::from((Ipv6Addr::LOCALHOST, port))] {
         ask_until(&node, &mut netns.within(|| Client::connect_nonblocking(address)), "GET a", "local_routed");
     }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use dynomite_tests::{Answer, Client, Fake, Kind, Node, Settings, Value, until};
+use dynomite_tests::{Answer, Client, Fake, Kind, Node, NodeOptions, Value, until};
 
 use crate::{Served, adopted, count, node};
 
@@ -73,7 +73,7 @@ fn flows_that_stand_still_while_others_move_end_the_fast_path() {
         [get, _] if get == "GET" => Answer::Reply(b"$-1\r\n".to_vec()),
         _ => Answer::Reply(b"+OK\r\n".to_vec()),
     });
-    let settings = Settings { server: fake.server(), embedded: false, ..Settings::embedded(Kind::Redis) };
+    let settings = NodeOptions { server: fake.server(), embedded: false, ..NodeOptions::embedded(Kind::Redis) };
     let node = Served::by(Node::start(settings.line(crate::FORCED).line("timeout: 500")));
     let mut others: Vec<Client> = (0..2).map(|_| adopted(&node)).collect();
     for trip in 1..=3 {

@@ -34,7 +34,7 @@ use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use dynomite_tests::need::skip;
-use dynomite_tests::{Client, Datastore, Node, Settings, until};
+use dynomite_tests::{Client, Datastore, Node, NodeOptions, until};
 use dynomite_user::kernel::probe;
 
 /// The root of the version 2 hierarchy, or `None` after a message that the calling test is skipped.
@@ -74,7 +74,7 @@ fn node(lines: &[&str]) -> Option<(Datastore, Served)> {
 fn node_before(datastore: Option<Datastore>, lines: &[&str]) -> Option<(Datastore, Served)> {
     cgroup()?;
     let datastore = datastore?;
-    let settings = Settings::before(&datastore);
+    let settings = NodeOptions::before(&datastore);
     let is_given = lines.iter().any(|line| line.starts_with("kernel:"));
     let settings = if is_given { settings } else { settings.line(FORCED) };
     let settings = lines.iter().fold(settings, |settings, line| settings.line(line));

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use dynomite_tests::need::skip;
 use dynomite_tests::resp::request;
-use dynomite_tests::{Datastore, Node, Random, Settings, TIMEOUT, random};
+use dynomite_tests::{Datastore, Node, NodeOptions, Random, TIMEOUT, random};
 
 use crate::{count, verdicts};
 
@@ -119,7 +119,7 @@ fn replies_are_whole_where_memory_is_short() {
     let _alone = crate::alone();
     let (Some(_), Some(datastore), Some(narrow)) = (crate::cgroup(), Datastore::redis(), Narrow::new()) else { return };
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut settings = Settings::before(&datastore).line(crate::FORCED).line("timeout: 5000");
+    let mut settings = NodeOptions::before(&datastore).line(crate::FORCED).line("timeout: 5000");
     settings.program = within(&narrow.0, &settings.program, directory.path());
     for letter in b'a'..b'a' + 2 * CLIENTS {
         datastore.client().call([&b"SET"[..], &[letter], &[letter; VALUE_BYTES]]);

@@ -12,7 +12,7 @@ use dynomite_common::abi::{CommandRow, KernelHash, Name, TokenRange};
 use dynomite_common::token::{self, Token};
 use dynomite_tests::resp::words;
 use dynomite_tests::{Random, SetOnDrop, random};
-use dynomite_user::kernel::{Keys, Routing};
+use dynomite_user::kernel::{KernelRouting, OwnedKeys};
 
 use crate::rig::{Line, Rig, read, serve_as_daemon};
 
@@ -41,7 +41,7 @@ fn token_of(hash: KernelHash, key: &str) -> u32 {
 }
 
 /// A random table: none at all, no command, or some of the keys by one hash or another.
-fn any(random: &mut Random) -> (Option<Routing>, [bool; KEYS.len()]) {
+fn any(random: &mut Random) -> (Option<KernelRouting>, [bool; KEYS.len()]) {
     if random.one_in(8) {
         return (None, [false; KEYS.len()]);
     }
@@ -58,7 +58,7 @@ fn any(random: &mut Random) -> (Option<Routing>, [bool; KEYS.len()]) {
     let allowed = tokens.map(|token| knows_get && is_within(token));
     let name = if knows_get { "get" } else { "strlen" };
     let commands = vec![(Name::new(name).expect("a short word"), CommandRow { args_min: 2, args_max: 2, number: 0 })];
-    (Some(Routing { keys: Some(Keys { hash, tag: Some((b'{', b'}')), ranges }), commands }), allowed)
+    (Some(KernelRouting { keys: Some(OwnedKeys { hash, tag: Some((b'{', b'}')), ranges }), commands }), allowed)
 }
 
 fn serve_as_datastore(mut socket: TcpStream, is_served: &AtomicBool) {

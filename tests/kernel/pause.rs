@@ -4,15 +4,15 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::AsFd;
 
-use dynomite_user::kernel::{FastPath, Language, Settings};
+use dynomite_user::kernel::{DatastoreProtocol, FastPath, FastPathSettings};
 
 #[test]
 fn bytes_for_a_paused_socket_come_later() {
     let _alone = crate::alone();
     let Some(cgroup) = crate::cgroup() else { return };
-    let settings = Settings {
+    let settings = FastPathSettings {
         datastore: ([127, 0, 0, 1], 1).into(),
-        language: Language::Resp,
+        language: DatastoreProtocol::Resp,
         flows_max: 1,
         cgroup,
         local_clients: false,

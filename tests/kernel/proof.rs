@@ -1,13 +1,13 @@
 //! The daemon's own self-test, as it runs before the first client.
 
 use dynomite_tests::netns::Netns;
-use dynomite_user::kernel::{FastPath, Language, Settings, selftest};
+use dynomite_user::kernel::{DatastoreProtocol, FastPath, FastPathSettings, selftest};
 
 fn check() {
     let Some(cgroup) = crate::cgroup() else { return };
-    let settings = Settings {
+    let settings = FastPathSettings {
         datastore: ([127, 0, 0, 1], 1).into(),
-        language: Language::Resp,
+        language: DatastoreProtocol::Resp,
         flows_max: 64,
         cgroup,
         local_clients: false,

@@ -12,7 +12,8 @@ use std::time::Duration;
 use dynomite_common::abi::{CommandRow, Name};
 use dynomite_tests::until;
 use dynomite_user::kernel::{
-    FastPath, FastPathHandle, Flow, Language, More, Progress, Refused, Routing, Settings, Turn, push,
+    AdoptError, Corked, DatastoreProtocol, FastPath, FastPathHandle, FastPathSettings, Flow, FlowProgress,
+    KernelRouting, Turn, push,
 };
 
 pub struct Rig {
@@ -39,9 +40,10 @@ impl Rig {
 
     pub fn before(cgroup: PathBuf, store: TcpListener, flows_max: u32) -> Rig {
         let datastore = store.local_addr().unwrap();
-        let settings = Settings { datastore, language: Language::Resp, flows_max, cgroup, local_clients: false };
+        let settings =
+            FastPathSettings { datastore, language: DatastoreProtocol::Resp, flows_max, cgroup, local_clients: false };
         let path = FastPath::start(&settings).unwrap_or_else(|error| panic!("{error}"));
-        path.publish(Some(&Routing { keys: None, commands: get() }));
+        path.publish(Some(&KernelRouting { keys: None, commands: get() }));
         let handle = path.join(Box::new(|| {}));
         Rig { path, handle, store, listener: TcpListener::bind("127.0.0.1:0").unwrap() }
     }
@@ -57,7 +59,7 @@ impl Rig {
         loop {
             match self.handle.dial(&[]) {
                 Ok(flow) => return flow,
-                Err(Refused::Full) => std::thread::yield_now(),
+                Err(AdoptError::Full) => std::thread::yield_now(),
                 Err(error) => panic!("{error}"),
             }
         }
@@ -67,7 +69,7 @@ impl Rig {
         let (client, node) = self.pair();
         let mut flow = self.dial();
         let (store, _) = self.store.accept().unwrap();
-        until("the flow is ready", || matches!(flow.on_event(), Progress::Ready));
+        until("the flow is ready", || matches!(flow.on_event(), FlowProgress::Ready));
         for socket in [&client, &node, &store] {
             socket.set_nodelay(true).unwrap();
             // Long enough for a busy machine, short enough to notice the end.
@@ -114,7 +116,7 @@ pub fn serve_as_daemon(node: &TcpStream, mut flow: Flow, answer: &[u8], is_serve
             Turn::Wait => false,
             other => panic!("{other:?}"),
         });
-        More(node).write_all(answer).unwrap();
+        Corked(node).write_all(answer).unwrap();
         flow.on_written(answer.len());
         flow.answered();
         push(node).unwrap();

@@ -4,7 +4,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use dynomite_tests::{Client, Datastore, Kind, Node, Settings, Value, until};
+use dynomite_tests::{Client, Datastore, Kind, Node, NodeOptions, Value, until};
 
 use crate::{Served, adopted, count};
 
@@ -20,7 +20,7 @@ fn every_client_finds_a_descriptor() {
     const LIMIT: usize = 400;
     let _alone = crate::alone();
     let (Some(_), Some(datastore)) = (crate::cgroup(), Datastore::redis()) else { return };
-    let mut settings = Settings::before(&datastore).line(crate::FORCED);
+    let mut settings = NodeOptions::before(&datastore).line(crate::FORCED);
     let directory = tempfile::tempdir().expect("a temporary directory");
     let script = directory.path().join("few-descriptors");
     fs::write(&script, format!("#!/bin/sh\nulimit -n {LIMIT}\nexec {} \"$@\"\n", settings.program.display()))
@@ -54,7 +54,7 @@ fn every_client_finds_a_descriptor() {
 fn one_flow_is_enough() {
     let _alone = crate::alone();
     let (Some(_), Some(datastore)) = (crate::cgroup(), Datastore::redis()) else { return };
-    let node = Served::by(Node::start(Settings::before(&datastore).line("kernel: {mode: required, flows_max: 1}")));
+    let node = Served::by(Node::start(NodeOptions::before(&datastore).line("kernel: {mode: required, flows_max: 1}")));
     let mut client = adopted(&node);
     ask(&mut node.client());
     assert_eq!((count(&node, "flows_now"), count(&node, "flows_adopted")), (1, 1));
@@ -66,7 +66,7 @@ fn one_flow_is_enough() {
 fn check_forty(kind: Kind, options: &[&str], flows: u64, request: &str, reply: &str) {
     let _alone = crate::alone();
     let (Some(_), Some(datastore)) = (crate::cgroup(), Datastore::start_with(kind, options)) else { return };
-    let node = Served::by(Node::start(Settings::before(&datastore).line(crate::FORCED)));
+    let node = Served::by(Node::start(NodeOptions::before(&datastore).line(crate::FORCED)));
     // Two workers, each with a connection that its clients share; memcached reserves five for its one thread.
     assert_eq!(count(&node, "flows_max"), flows, "{}", node.log());
     assert!(node.get("/kernel").contains("connections that the datastore takes"), "{}", node.get("/kernel"));
@@ -101,7 +101,7 @@ fn a_datastore_that_comes_late_is_asked_then() {
     let _alone = crate::alone();
     let (Some(_), Some(mut datastore)) = (crate::cgroup(), Datastore::redis()) else { return };
     datastore.kill();
-    let node = Node::start_unchecked(Settings::before(&datastore).line(crate::FORCED));
+    let node = Node::start_unchecked(NodeOptions::before(&datastore).line(crate::FORCED));
     until("the stats port answers", || {
         node.process().log().contains("at most 256 flows, not 1024: the datastore has yet to say")
     });
@@ -114,7 +114,7 @@ fn a_datastore_that_keeps_it_to_itself_gets_few_flows() {
     let _alone = crate::alone();
     let silent = Datastore::start_with(Kind::Redis, &["--rename-command", "CONFIG", ""]);
     let (Some(_), Some(datastore)) = (crate::cgroup(), silent) else { return };
-    let node = Served::by(Node::start(Settings::before(&datastore).line(crate::FORCED)));
+    let node = Served::by(Node::start(NodeOptions::before(&datastore).line(crate::FORCED)));
     assert_eq!(count(&node, "flows_max"), 256, "{}", node.log());
     adopted(&node);
 }

@@ -10,8 +10,8 @@ use std::time::Duration;
 use dynomite_common::limits::SHORTCUT_BYTES_MAX;
 use dynomite_tests::order::{self, Workload};
 use dynomite_tests::resp::{request, words};
-use dynomite_tests::{Client, Datastore, Node, Random, SetOnDrop, Settings, Value, random, until};
-use dynomite_user::kernel::{FastPath, Language, Settings as PathSettings, Shortcut};
+use dynomite_tests::{Client, Datastore, Node, NodeOptions, Random, SetOnDrop, Value, random, until};
+use dynomite_user::kernel::{DatastoreProtocol, FastPath, FastPathSettings, Shortcut};
 
 use crate::count;
 use crate::leaks::{kernels, kilobytes};
@@ -20,7 +20,7 @@ use crate::leaks::{kernels, kilobytes};
 fn node(lines: &[&str]) -> Option<(Datastore, Node)> {
     crate::cgroup()?;
     let datastore = Datastore::redis()?;
-    let settings = Settings::before(&datastore).line("kernel: {mode: required, shortcut: true}");
+    let settings = NodeOptions::before(&datastore).line("kernel: {mode: required, shortcut: true}");
     let node = Node::start(lines.iter().fold(settings, |settings, line| settings.line(line)));
     Some((datastore, node))
 }
@@ -246,7 +246,7 @@ fn shortcut_to_memcached() {
     let _alone = crate::alone();
     let Some(_) = crate::cgroup() else { return };
     let Some(datastore) = Datastore::memcached() else { return };
-    let node = Node::start(Settings::before(&datastore).line("kernel: {mode: required, shortcut: true}"));
+    let node = Node::start(NodeOptions::before(&datastore).line("kernel: {mode: required, shortcut: true}"));
     let mut client = node.client();
     for round in 0..200 {
         let value = format!("{round}-").repeat(1 + round * 20 % 9000);
@@ -286,7 +286,7 @@ fn shortcut_is_taken_by_who_wants_it_alone() {
     let _alone = crate::alone();
     let Some(_) = crate::cgroup() else { return };
     let Some(datastore) = Datastore::redis() else { return };
-    let node = Node::start(Settings::before(&datastore).line("kernel: {mode: required}"));
+    let node = Node::start(NodeOptions::before(&datastore).line("kernel: {mode: required}"));
     let mut client = node.client();
     client.send(&words("PING").repeat(3));
     (0..3).for_each(|_| assert_eq!(client.reply(), Value::Simple("PONG".into())));
@@ -318,8 +318,13 @@ fn shortcut_memory_is_where_it_was_after_many_connections() {
     let Some(cgroup) = crate::cgroup() else { return };
     let store = TcpListener::bind("127.0.0.1:0").unwrap();
     let to = store.local_addr().unwrap();
-    let settings =
-        PathSettings { datastore: to, language: Language::Resp, flows_max: 64, cgroup, local_clients: false };
+    let settings = FastPathSettings {
+        datastore: to,
+        language: DatastoreProtocol::Resp,
+        flows_max: 64,
+        cgroup,
+        local_clients: false,
+    };
     let path = FastPath::start(&settings).unwrap_or_else(|error| panic!("{error}"));
     path.switch_shortcut(true);
     let cycle = |number: u64| {

@@ -4,13 +4,13 @@ use std::fs;
 use std::sync::Arc;
 
 use dynomite_tests::netns::Netns;
-use dynomite_tests::{Client, Datastore, Host, Kind, Node, Settings, Value, until};
+use dynomite_tests::{Client, Datastore, Host, Kind, Node, NodeOptions, Value, until};
 
 use crate::{adopted, count};
 
 /// A node in front of `datastore` with these lines, and `mode` for the fast path.
 fn start(datastore: &Datastore, mode: &str, lines: &[&str]) -> Node {
-    let settings = Settings::before(datastore).line(&format!("kernel: {{mode: {mode}}}"));
+    let settings = NodeOptions::before(datastore).line(&format!("kernel: {{mode: {mode}}}"));
     Node::start_unchecked(lines.iter().fold(settings, |settings, line| settings.line(line)))
 }
 
@@ -39,7 +39,7 @@ fn nothing_to_be_routed_is_said_and_not_started_where_it_is_required() {
 fn who_comes_second_takes_over() {
     let _alone = crate::alone();
     let (Some(_), Some(datastore)) = (crate::cgroup(), Datastore::redis()) else { return };
-    let node = || Node::start(Settings::before(&datastore).line("kernel: {busy_clients_max: 1000000}"));
+    let node = || Node::start(NodeOptions::before(&datastore).line("kernel: {busy_clients_max: 1000000}"));
     let taken = |pid: i32| format!("process {pid} routes for the datastore");
     let mut first = node();
     until("the first has it", || count(&first, "route_on") == 1);
@@ -64,7 +64,7 @@ fn who_comes_second_takes_over() {
 fn a_node_serves_before_the_fast_path_is_proven() {
     let _alone = crate::alone();
     let (Some(_), Some(datastore)) = (crate::cgroup(), Datastore::redis()) else { return };
-    let node = Node::start_unchecked(Settings::before(&datastore).line("kernel: {mode: auto}"));
+    let node = Node::start_unchecked(NodeOptions::before(&datastore).line("kernel: {mode: auto}"));
     let (mut is_proven, mut serves) = (false, false);
     until("one of both", || {
         // In this order: a fast path that is logged by then was available when the node served.
@@ -93,7 +93,7 @@ fn a_failed_self_test_is_repeated() {
     };
     let Some(datastore) = Datastore::start_at(Kind::Redis, &[], Host::fresh(), Some(netns.clone())) else { return };
     allow_ports("40000 40000");
-    let node = Node::start_unchecked(Settings::before(&datastore).line("kernel: {shortcut: true}"));
+    let node = Node::start_unchecked(NodeOptions::before(&datastore).line("kernel: {shortcut: true}"));
     until("it says why", || node.log().matches("net.ipv4.ip_local_port_range must have room").count() == 2);
     allow_ports("32768 60999");
     until("it serves", || node.serves());

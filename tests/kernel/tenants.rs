@@ -7,7 +7,7 @@ use std::os::fd::AsFd;
 
 use dynomite_tests::resp::request;
 use dynomite_tests::{Netns, until};
-use dynomite_user::kernel::{Flow, Progress};
+use dynomite_user::kernel::{Flow, FlowProgress};
 use socket2::{Domain, SockRef, Socket, Type};
 
 use crate::rig::{Line, Rig};
@@ -57,8 +57,8 @@ fn a_datastore_of_another_namespace_is_not_taken_while_ours_is_awaited() {
     // The node's TCP tries again after a second.
     let (mut store, _) = rig.store.accept().unwrap();
     until("the flow is ready", || match flow.on_event() {
-        Progress::Ready => true,
-        Progress::Same => false,
+        FlowProgress::Ready => true,
+        FlowProgress::Same => false,
         other => panic!("{other:?}"),
     });
     let (mut client, node) = rig.pair();

@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use dynomite_tests::resp::request;
-use dynomite_tests::{Answer, Client, Fake, Kind, Node, Settings, Value, until};
+use dynomite_tests::{Answer, Client, Fake, Kind, Node, NodeOptions, Value, until};
 
 use crate::{adopted, count};
 
 /// A node in front of a datastore implemented by the test, which rejects all other commands.
 fn before(fake: &Fake, kernel: &str) -> Node {
-    let settings = Settings { server: fake.server(), embedded: false, ..Settings::embedded(Kind::Redis) };
+    let settings = NodeOptions { server: fake.server(), embedded: false, ..NodeOptions::embedded(Kind::Redis) };
     Node::start(settings.line(&format!("kernel: {{{kernel}}}")).line("timeout: 300"))
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use dynomite_tests::{Client, Datastore, Kind, Node, Settings, until};
+use dynomite_tests::{Client, Datastore, Kind, Node, NodeOptions, until};
 
 use crate::{FORCED, Served, count, verdicts};
 
@@ -63,7 +63,8 @@ fn a_client_that_changes_its_version_while_its_flow_is_dialled_is_answered_in_th
     let (Some(_), Some(datastore)) = (crate::cgroup(), Datastore::redis()) else { return };
     datastore.client().ask("ZADD set 1.5 member");
     let (relay, address) = Relay::start(datastore.address());
-    let settings = Settings { server: format!("{address}:1"), embedded: false, ..Settings::embedded(Kind::Redis) };
+    let settings =
+        NodeOptions { server: format!("{address}:1"), embedded: false, ..NodeOptions::embedded(Kind::Redis) };
     let node = Served::by(Node::start(settings.line(FORCED).line("workers: 1").line("timeout: 20000")));
     let score = |client: &mut Client, expected: &str| {
         client.send(b"*3\r\n$6\r\nZSCORE\r\n$3\r\nset\r\n$6\r\nmember\r\n");

@@ -11,10 +11,10 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use dynomite_common::token::Token;
-use dynomite_user::cluster::environment::{Environment, PeerView, Settings};
+use dynomite_user::cluster::environment::{Environment, HealingSettings, PeerView};
 use dynomite_user::connection::conversation::{Conversation, greet_node};
 use dynomite_user::control::{Change, Control};
-use dynomite_user::healing::healer::{self, PERIOD, Repair, Tasks, Wanted};
+use dynomite_user::healing::healer::{self, ComparisonJob, PERIOD, PendingTasks, Tasks};
 use dynomite_user::moment::Moment;
 use dynomite_user::protocol::Protocol;
 use dynomite_user::ring::topology::Node;
@@ -22,7 +22,7 @@ use dynomite_user::ring::{HashKind, PeerId, Topology};
 use dynomite_user::stats::{Stat, Stats};
 
 use crate::network::{ConnId, Notice};
-use crate::node::{Target, Wish, epoch_micros};
+use crate::node::{NetworkRequest, Target, epoch_micros};
 
 /// As in the daemon: for each read, and to connect.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -45,7 +45,7 @@ enum Answer {
 }
 
 /// The wishes of the thread since the last call, and the call in which it waits now.
-type Turn = (Vec<Wish>, Call);
+type Turn = (Vec<NetworkRequest>, Call);
 
 /// The parts that both sides use. Only one of them runs at any time.
 struct Shared {
@@ -81,7 +81,7 @@ pub struct Healer {
 
 /// Settings that all healers of a cluster share.
 #[derive(Clone, Copy)]
-pub struct Habits {
+pub struct HealerSettings {
     pub hash: HashKind,
     pub has_times: bool,
 }
@@ -91,7 +91,7 @@ impl Healer {
         (life, seed, skew): (u32, u64, i64),
         topology: Arc<Topology>,
         control: Arc<Control>,
-        habits: Habits,
+        habits: HealerSettings,
         now: Moment,
     ) -> Healer {
         let (answers, receiver) = channel();
@@ -111,7 +111,7 @@ impl Healer {
             if let Some(shared) = weak.upgrade() {
                 match change {
                     Change::Hints => shared.tasks.lock().heals = true,
-                    Change::Gained => shared.tasks.lock().repair = Some(Repair::Rebuild),
+                    Change::Gained => shared.tasks.lock().repair = Some(ComparisonJob::Rebuild),
                     _ => {}
                 }
             }
@@ -145,12 +145,12 @@ impl Healer {
     /// Returns the time at which `wake` must be called.
     pub fn wakes_at(&self) -> Moment {
         match self.waits {
-            Waits::ForTask(_) if *self.shared.tasks.lock() != Wanted::default() => Moment(0),
+            Waits::ForTask(_) if *self.shared.tasks.lock() != PendingTasks::default() => Moment(0),
             Waits::Until(at) | Waits::ForTask(at) | Waits::ToConnect(_, at) | Waits::ToRead(_, at) => at,
         }
     }
 
-    pub fn wake(&mut self, views: Vec<PeerView>, now: Moment) -> Vec<Wish> {
+    pub fn wake(&mut self, views: Vec<PeerView>, now: Moment) -> Vec<NetworkRequest> {
         let answer = match self.waits {
             Waits::Until(_) | Waits::ForTask(_) => Answer::Done,
             Waits::ToConnect(..) => Answer::Connected(None),
@@ -166,7 +166,13 @@ impl Healer {
         }
     }
 
-    pub fn on_notice(&mut self, conn: ConnId, notice: Notice, views: Vec<PeerView>, now: Moment) -> Vec<Wish> {
+    pub fn on_notice(
+        &mut self,
+        conn: ConnId,
+        notice: Notice,
+        views: Vec<PeerView>,
+        now: Moment,
+    ) -> Vec<NetworkRequest> {
         let is_awaited = match self.waits {
             Waits::ToConnect(awaited, _) => awaited == Some(conn),
             Waits::ToRead(awaited, _) => awaited == conn,
@@ -177,7 +183,7 @@ impl Healer {
                 self.inboxes.insert(conn, Default::default());
                 self.go_on(Answer::Connected(Some(conn)), views, now)
             }
-            Notice::Connected => vec![Wish::Close(conn)],
+            Notice::Connected => vec![NetworkRequest::Close(conn)],
             Notice::Refused if is_awaited => self.go_on(Answer::Connected(None), views, now),
             Notice::Bytes(bytes) if is_awaited => self.go_on(Answer::Bytes(Some(bytes)), views, now),
             Notice::Bytes(bytes) => {
@@ -196,7 +202,7 @@ impl Healer {
     }
 
     /// Lets the thread run until it waits again.
-    fn go_on(&mut self, mut answer: Answer, views: Vec<PeerView>, now: Moment) -> Vec<Wish> {
+    fn go_on(&mut self, mut answer: Answer, views: Vec<PeerView>, now: Moment) -> Vec<NetworkRequest> {
         self.shared.now.store(now.0, Ordering::Relaxed);
         *self.shared.views.lock().expect("nothing panics while it is locked") = views;
         let mut wishes = Vec::new();
@@ -206,8 +212,12 @@ impl Healer {
             for deed in deeds {
                 match deed {
                     // It is lost if the other end has closed the connection.
-                    Wish::Send(conn, _) if self.inboxes.get(&conn).is_some_and(|(_, is_closed)| *is_closed) => continue,
-                    Wish::Close(conn) => _ = self.inboxes.remove(&conn),
+                    NetworkRequest::Send(conn, _)
+                        if self.inboxes.get(&conn).is_some_and(|(_, is_closed)| *is_closed) =>
+                    {
+                        continue;
+                    }
+                    NetworkRequest::Close(conn) => _ = self.inboxes.remove(&conn),
                     _ => {}
                 }
                 wishes.push(deed);
@@ -216,7 +226,7 @@ impl Healer {
                 Call::Sleep(time) => Waits::Until(now + time),
                 Call::Rest(time) => Waits::ForTask(now + time),
                 Call::Dial(target) => {
-                    wishes.push(Wish::Dial(target));
+                    wishes.push(NetworkRequest::Dial(target));
                     Waits::ToConnect(None, now + PATIENCE)
                 }
                 Call::Read(conn) => match self.inboxes.get_mut(&conn) {
@@ -235,13 +245,13 @@ impl Healer {
         self.shared.skew.store(skew, Ordering::Relaxed);
     }
 
-    pub fn repair(&self, repair: Repair) {
+    pub fn repair(&self, repair: ComparisonJob) {
         self.shared.tasks.lock().repair = Some(repair);
     }
 
     /// Returns true if it has nothing to do.
     pub fn is_idle(&self) -> bool {
-        matches!(self.waits, Waits::ForTask(_)) && *self.shared.tasks.lock() == Wanted::default()
+        matches!(self.waits, Waits::ForTask(_)) && *self.shared.tasks.lock() == PendingTasks::default()
     }
 
     /// Returns true if it has met a key of which all replicas had missed writes.
@@ -288,7 +298,7 @@ struct Site {
     shared: Arc<Shared>,
     control: Arc<Control>,
     topology: Arc<Topology>,
-    habits: Habits,
+    habits: HealerSettings,
     port: Arc<Mutex<Port>>,
     random: AtomicU64,
 }
@@ -296,7 +306,7 @@ struct Site {
 struct Port {
     calls: Sender<Turn>,
     answers: Receiver<Answer>,
-    deeds: Vec<Wish>,
+    deeds: Vec<NetworkRequest>,
 }
 
 impl Port {
@@ -341,7 +351,7 @@ impl Read for Stream {
 impl Write for Stream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let conn = self.conn;
-        self.port().deeds.push(Wish::Send(conn, bytes.to_vec()));
+        self.port().deeds.push(NetworkRequest::Send(conn, bytes.to_vec()));
         Ok(bytes.len())
     }
 
@@ -353,7 +363,7 @@ impl Write for Stream {
 impl Drop for Stream {
     fn drop(&mut self) {
         let conn = self.conn;
-        self.port().deeds.push(Wish::Close(conn));
+        self.port().deeds.push(NetworkRequest::Close(conn));
     }
 }
 
@@ -379,9 +389,9 @@ impl Environment for Site {
         &self.shared.stats
     }
 
-    fn settings(&self) -> Settings {
-        let Habits { has_times, .. } = self.habits;
-        Settings { protocol: Protocol::Resp, has_times, keys_per_second: 50_000, compare_percent: 2 }
+    fn settings(&self) -> HealingSettings {
+        let HealerSettings { has_times, .. } = self.habits;
+        HealingSettings { protocol: Protocol::Resp, has_times, keys_per_second: 50_000, compare_percent: 2 }
     }
 
     fn topology(&self) -> Arc<Topology> {

@@ -15,7 +15,7 @@ use dynomite_user::moment::Moment;
 
 /// A machine. A node and its datastore share one. So do the clients of a node, which are never cut off from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place(pub u16);
+pub struct MachineId(pub u16);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConnId(pub u32);
@@ -72,7 +72,7 @@ struct Conn {
 
 #[derive(Clone, Copy)]
 struct End {
-    place: Place,
+    place: MachineId,
     holder: Option<Holder>,
     open: bool,
 }
@@ -120,15 +120,15 @@ impl Ord for Scheduled {
 pub struct Network {
     random: Random,
     conns: Vec<Conn>,
-    paths: BTreeMap<(Place, Place), Path>,
+    paths: BTreeMap<(MachineId, MachineId), Path>,
     queue: BinaryHeap<Scheduled>,
     order: u64,
     /// Minimum delay in one direction.
-    latency: Box<dyn Fn(Place, Place) -> Duration>,
+    latency: Box<dyn Fn(MachineId, MachineId) -> Duration>,
 }
 
 impl Network {
-    pub fn new(seed: u64, latency: impl Fn(Place, Place) -> Duration + 'static) -> Network {
+    pub fn new(seed: u64, latency: impl Fn(MachineId, MachineId) -> Duration + 'static) -> Network {
         Network {
             random: Random::from_seed(seed),
             conns: Vec::new(),
@@ -139,7 +139,7 @@ impl Network {
         }
     }
 
-    pub fn dial(&mut self, from: Place, holder: Holder, to: Place, port: Port, now: Moment) -> ConnId {
+    pub fn dial(&mut self, from: MachineId, holder: Holder, to: MachineId, port: Port, now: Moment) -> ConnId {
         let conn = ConnId(self.conns.len() as u32);
         let ends = [End { place: from, holder: Some(holder), open: true }, End { place: to, holder: None, open: true }];
         self.conns.push(Conn { ends, cut: [false; 2], queues: Default::default(), last_at: [Moment(0); 2] });
@@ -232,7 +232,7 @@ impl Network {
         self.conns[conn.0 as usize].ends[side].holder
     }
 
-    pub fn places(&self, conn: ConnId) -> [Place; 2] {
+    pub fn places(&self, conn: ConnId) -> [MachineId; 2] {
         self.conns[conn.0 as usize].ends.map(|end| end.place)
     }
 
@@ -243,17 +243,17 @@ impl Network {
     }
 
     /// Delays everything between two machines, in both directions, until `heal` was called equally often.
-    pub fn cut(&mut self, one: Place, other: Place) {
+    pub fn cut(&mut self, one: MachineId, other: MachineId) {
         for pair in [(one, other), (other, one)] {
             self.paths.entry(pair).or_default().cuts += 1;
         }
     }
 
-    pub fn is_cut(&self, one: Place, other: Place) -> bool {
+    pub fn is_cut(&self, one: MachineId, other: MachineId) -> bool {
         self.paths.get(&(one, other)).is_some_and(|path| path.cuts > 0)
     }
 
-    pub fn heal(&mut self, one: Place, other: Place, now: Moment) {
+    pub fn heal(&mut self, one: MachineId, other: MachineId, now: Moment) {
         for pair in [(one, other), (other, one)] {
             let path = self.paths.entry(pair).or_default();
             path.cuts = path.cuts.saturating_sub(1);
@@ -268,7 +268,7 @@ impl Network {
     }
 
     /// Adds a delay to one direction.
-    pub fn slow(&mut self, from: Place, to: Place, by: Duration) {
+    pub fn slow(&mut self, from: MachineId, to: MachineId, by: Duration) {
         self.paths.entry((from, to)).or_default().slow = by;
     }
 
@@ -316,7 +316,7 @@ impl Network {
         self.schedule(pair, (conn, side), now);
     }
 
-    fn schedule(&mut self, pair: (Place, Place), due: Due, now: Moment) {
+    fn schedule(&mut self, pair: (MachineId, MachineId), due: Due, now: Moment) {
         let least = (self.latency)(pair.0, pair.1);
         let jitter = match self.random.below(100) {
             0 => least * 20,

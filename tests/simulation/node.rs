@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use dynomite_tests::resp::Value;
 use dynomite_user::cluster::environment::PeerView;
-use dynomite_user::connection::memory::{InMemory, Input, Output, StreamId};
+use dynomite_user::connection::memory::{InMemory, Input, StreamId, StreamOutput};
 use dynomite_user::connection::peer_server::Role;
 use dynomite_user::connection::peer_status::{PeerDirectory, PeerStatus};
 use dynomite_user::connection::transport::{Address, PollToken};
 use dynomite_user::connection::worker::{self, HOUSEKEEPING, Worker};
 use dynomite_user::control::{Change, Control, NodeState};
-use dynomite_user::coordinator::{ClientId, ConsistencyLevel, Leg, Requester, Settings};
+use dynomite_user::coordinator::{ClientId, ConsistencyLevel, CoordinatorSettings, Leg, Requester};
 use dynomite_user::daemon::in_memory_settings;
 use dynomite_user::moment::Moment;
 use dynomite_user::protocol::reply::Reply;
@@ -27,7 +27,7 @@ const EPOCH_MICROS: u64 = 1_700_000_000_000_000;
 
 /// A request of the node to the simulated network.
 #[derive(Debug)]
-pub enum Wish {
+pub enum NetworkRequest {
     Dial(Target),
     Send(ConnId, Vec<u8>),
     Close(ConnId),
@@ -76,7 +76,7 @@ impl Node {
         life: u32,
         skew: i64,
         topology: Arc<Topology>,
-        settings: Settings,
+        settings: CoordinatorSettings,
         levels: Levels,
         (hints, canary): (&[u8], Option<Canary>),
         now: Moment,
@@ -96,7 +96,7 @@ impl Node {
         let defaults =
             in_memory_settings(&[&format!("timeout: {timeout}"), &format!("read_repairs_enabled: {repairs}")]);
         let worker = Worker::in_memory(
-            worker::Settings { coordinator: settings, ..defaults },
+            worker::WorkerSettings { coordinator: settings, ..defaults },
             topology.clone(),
             control.clone(),
         );
@@ -123,7 +123,7 @@ impl Node {
         self.worker.wakes_at().map_or(self.next_tick, |at| at.min(self.next_tick))
     }
 
-    pub fn wake(&mut self, now: Moment) -> Vec<Wish> {
+    pub fn wake(&mut self, now: Moment) -> Vec<NetworkRequest> {
         self.begin(now);
         if self.next_tick <= now {
             self.next_tick = now + HOUSEKEEPING;
@@ -149,7 +149,7 @@ impl Node {
         self.conns.insert(stream, conn);
     }
 
-    pub fn on_notice(&mut self, conn: ConnId, notice: Notice, now: Moment) -> Vec<Wish> {
+    pub fn on_notice(&mut self, conn: ConnId, notice: Notice, now: Moment) -> Vec<NetworkRequest> {
         let Some(&stream) = self.streams.get(&conn) else { return Vec::new() };
         self.begin(now);
         let token = self.worker.io.registry.token_of(stream);
@@ -198,7 +198,7 @@ impl Node {
         self.worker.begin_wakeup(now);
     }
 
-    fn finish(&mut self) -> Vec<Wish> {
+    fn finish(&mut self) -> Vec<NetworkRequest> {
         if self.is_changed.swap(false, Ordering::Relaxed) {
             self.worker.on_state();
         }
@@ -208,34 +208,34 @@ impl Node {
         self.worker.outputs().into_iter().filter_map(|(stream, output)| self.wish(stream, output)).collect()
     }
 
-    fn wish(&mut self, stream: StreamId, output: Output) -> Option<Wish> {
+    fn wish(&mut self, stream: StreamId, output: StreamOutput) -> Option<NetworkRequest> {
         match output {
-            Output::Dial(address) => {
+            StreamOutput::Dial(address) => {
                 // It may have been closed in the same wake-up.
                 self.worker.io.registry.token_of(stream)?;
                 self.dialling.push_back(stream);
                 let is_there = |peer: &Arc<PeerStatus>| peer.address().as_ref() == Some(&address);
-                Some(Wish::Dial(match address {
+                Some(NetworkRequest::Dial(match address {
                     Address::Unix(_) => Target::Datastore,
                     Address::Tcp(_) => {
                         Target::Peer(PeerId(self.peers.iter().position(is_there).expect("a member") as u32))
                     }
                 }))
             }
-            Output::Bytes(bytes) => Some(Wish::Send(*self.conns.get(&stream)?, bytes)),
+            StreamOutput::Bytes(bytes) => Some(NetworkRequest::Send(*self.conns.get(&stream)?, bytes)),
             // The simulated network has no half-closed connections.
-            Output::Shutdown => None,
-            Output::Close | Output::Reset => {
+            StreamOutput::Shutdown => None,
+            StreamOutput::Close | StreamOutput::Reset => {
                 let conn = self.conns.remove(&stream)?;
                 self.streams.remove(&conn);
-                let is_reset = output == Output::Reset && self.canary != Some(Canary::LateWrite);
-                Some(if is_reset { Wish::Abort(conn) } else { Wish::Close(conn) })
+                let is_reset = output == StreamOutput::Reset && self.canary != Some(Canary::LateWrite);
+                Some(if is_reset { NetworkRequest::Abort(conn) } else { NetworkRequest::Close(conn) })
             }
         }
     }
 
     /// The healer may have changed something.
-    pub fn look(&mut self, now: Moment) -> Vec<Wish> {
+    pub fn look(&mut self, now: Moment) -> Vec<NetworkRequest> {
         self.begin(now);
         self.finish()
     }

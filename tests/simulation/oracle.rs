@@ -16,7 +16,7 @@ use dynomite_user::moment::Moment;
 use crate::node::Levels;
 use crate::tallies::Tallies;
 use crate::transactions::{Members, Transactions};
-use crate::workload::{Outstanding, Span, Style, Wanted, What};
+use crate::workload::{KeyToRead, Operation, Outstanding, Span, Style};
 
 pub type KeyId = usize;
 
@@ -254,7 +254,7 @@ impl Oracle {
         self.answers += 1;
         if let Value::Error(text) = reply {
             self.errors += 1;
-            if let What::Write(keys) = &asked.what {
+            if let Operation::Write(keys) = &asked.what {
                 keys.iter().for_each(|&(key, version)| _ = self.keys[key].refused.insert(version));
                 // Of several keys some may have been acknowledged.
                 let some = keys.iter().filter(|_| keys.len() > 1);
@@ -263,14 +263,14 @@ impl Oracle {
             return self.judge_error(text);
         }
         match (&asked.what, reply) {
-            (What::Echo(word), Value::Bulk(back)) if back == word.as_bytes() => Ok(()),
-            (What::Queue, Value::Simple(_)) => Ok(()),
-            (What::Tally(tally), reply) if tally.is_answered_by(reply) => Ok(()),
-            (What::Execute(number), Value::Array(replies)) if replies.len() == 2 => {
+            (Operation::Echo(word), Value::Bulk(back)) if back == word.as_bytes() => Ok(()),
+            (Operation::Queue, Value::Simple(_)) => Ok(()),
+            (Operation::Tally(tally), reply) if tally.is_answered_by(reply) => Ok(()),
+            (Operation::Execute(number), Value::Array(replies)) if replies.len() == 2 => {
                 self.transactions.acknowledged(*number, self.stands[node]);
                 Ok(())
             }
-            (What::Write(keys), reply) if self.is_done(keys, reply) => {
+            (Operation::Write(keys), reply) if self.is_done(keys, reply) => {
                 self.acknowledged += 1;
                 for &(key, version) in keys {
                     let key = &mut self.keys[key];
@@ -282,8 +282,8 @@ impl Oracle {
                 }
                 Ok(())
             }
-            (What::Read(keys, Style::Get), value) => self.judge_value(keys[0], Style::Get, value, asked.at, span),
-            (What::Read(keys, style), Value::Array(values)) if values.len() == keys.len() => {
+            (Operation::Read(keys, Style::Get), value) => self.judge_value(keys[0], Style::Get, value, asked.at, span),
+            (Operation::Read(keys, style), Value::Array(values)) if values.len() == keys.len() => {
                 let mut pairs = keys.iter().zip(values);
                 pairs.try_for_each(|(key, value)| self.judge_value(*key, *style, value, asked.at, span))
             }
@@ -323,15 +323,15 @@ impl Oracle {
 
     fn judge_value(
         &mut self,
-        wanted: Wanted,
+        wanted: KeyToRead,
         style: Style,
         value: &Value,
         asked_at: Moment,
         span: Span<'_>,
     ) -> Result<(), String> {
         // Keys that were lost with a datastore come back from the others, as far as they have them.
-        let Wanted { floor, lowest, .. } =
-            if self.is_lossy { Wanted { floor: 0, lowest: 0, ..wanted } } else { wanted };
+        let KeyToRead { floor, lowest, .. } =
+            if self.is_lossy { KeyToRead { floor: 0, lowest: 0, ..wanted } } else { wanted };
         let key = &self.keys[wanted.key];
         let seen = match value {
             Value::Null => Seen::Nothing,
@@ -441,7 +441,7 @@ impl Oracle {
         self.transactions.judge(set, replicas, self.levels.write, self.is_lossy)
     }
 
-    pub fn say(&self, what: &What) -> String {
+    pub fn say(&self, what: &Operation) -> String {
         let list = |keys: Vec<String>| keys.join(", ");
         let write = |(key, version): &(KeyId, u64)| {
             let key = &self.keys[*key];
@@ -449,15 +449,15 @@ impl Oracle {
             format!("{} (version {version}{how})", key.name)
         };
         match what {
-            What::Echo(word) => format!("to echo {word}"),
-            What::Queue => "to queue a command".to_owned(),
-            What::Execute(number) => format!("to execute transaction {number}"),
-            What::Tally(tally) => tally.words().join(" "),
-            What::Read(all, style) => {
-                let read = |wanted: &Wanted| format!("{} (version {})", self.name(wanted.key), wanted.floor);
+            Operation::Echo(word) => format!("to echo {word}"),
+            Operation::Queue => "to queue a command".to_owned(),
+            Operation::Execute(number) => format!("to execute transaction {number}"),
+            Operation::Tally(tally) => tally.words().join(" "),
+            Operation::Read(all, style) => {
+                let read = |wanted: &KeyToRead| format!("{} (version {})", self.name(wanted.key), wanted.floor);
                 format!("to {style:?} {}", list(all.iter().map(read).collect()))
             }
-            What::Write(all) => format!("to write {}", list(all.iter().map(write).collect())),
+            Operation::Write(all) => format!("to write {}", list(all.iter().map(write).collect())),
         }
     }
 }

@@ -33,7 +33,7 @@ pub struct Client {
     keys: Vec<KeyId>,
     outstanding: VecDeque<Outstanding>,
     /// Writes that were not answered when the last connection was lost.
-    unanswered: Vec<What>,
+    unanswered: Vec<Operation>,
     /// Keys whose last write was answered with an error, on this connection or the one before.
     refused: Vec<KeyId>,
     /// The node of the last connection, and its number of restarts.
@@ -46,15 +46,15 @@ pub struct Client {
 /// A request that waits for its reply.
 pub struct Outstanding {
     pub at: Moment,
-    pub what: What,
+    pub what: Operation,
 }
 
 #[derive(Clone, Debug)]
-pub enum What {
+pub enum Operation {
     /// Writes these versions of the keys.
     Write(Vec<(KeyId, u64)>),
     /// Reads the keys.
-    Read(Vec<Wanted>, Style),
+    Read(Vec<KeyToRead>, Style),
     /// Asks the node to return a word.
     Echo(String),
     /// A command of a transaction.
@@ -66,7 +66,7 @@ pub enum What {
 
 /// A key to be read.
 #[derive(Clone, Copy, Debug)]
-pub struct Wanted {
+pub struct KeyToRead {
     pub key: KeyId,
     /// The oldest version that the reply may contain.
     pub floor: u64,
@@ -86,7 +86,7 @@ pub type Span<'a> = &'a mut dyn FnMut(&str, Moment) -> (u64, u64);
 
 /// The behaviour of all clients of one run.
 #[derive(Clone, Copy, Debug)]
-pub struct Habits {
+pub struct ClientBehaviour {
     pub pipeline_max: usize,
     /// Maximum time between requests.
     pub pause: Duration,
@@ -129,7 +129,7 @@ impl Client {
     pub fn connected(
         &mut self,
         life: u32,
-        habits: &Habits,
+        habits: &ClientBehaviour,
         oracle: &mut Oracle,
         random: &mut Random,
         now: Moment,
@@ -143,8 +143,10 @@ impl Client {
             self.keys.iter().for_each(|key| oracle.move_to(*key, self.node, same_node));
         } else {
             // Only the last version of a key may be written twice, and only if no other write of the key is under way.
-            let is_alone = |what: &What| match what {
-                What::Write(keys) => same_node && keys.iter().all(|(key, version)| oracle.awaits_only(*key, *version)),
+            let is_alone = |what: &Operation| match what {
+                Operation::Write(keys) => {
+                    same_node && keys.iter().all(|(key, version)| oracle.awaits_only(*key, *version))
+                }
                 _ => false,
             };
             again.retain(is_alone);
@@ -152,7 +154,7 @@ impl Client {
             self.keys.retain(|key| oracle.is_settled(*key, now));
             for key in &self.keys {
                 oracle.move_to(*key, self.node, same_node);
-                again.push(What::Write(vec![(*key, oracle.begin_write(*key, false))]));
+                again.push(Operation::Write(vec![(*key, oracle.begin_write(*key, false))]));
             }
             let new = self.keys.len()..KEYS_PER_CLIENT;
             self.keys.extend(new.map(|_| oracle.new_key(self.number, self.node)));
@@ -171,7 +173,7 @@ impl Client {
     }
 
     /// A write failed: the client goes on with its key through another node.
-    pub fn wants_to_move(&self, habits: &Habits) -> bool {
+    pub fn wants_to_move(&self, habits: &ClientBehaviour) -> bool {
         habits.asks_elsewhere && !self.refused.is_empty()
     }
 
@@ -179,7 +181,7 @@ impl Client {
     pub fn move_to(&mut self, node: usize, at: Moment, oracle: &mut Oracle) {
         let mut refused = std::mem::take(&mut self.refused);
         let is_asked = |key: &KeyId| {
-            let is_written = |asked: &Outstanding| matches!(&asked.what, What::Write(keys) if keys.iter().any(|(other, _)| other == key));
+            let is_written = |asked: &Outstanding| matches!(&asked.what, Operation::Write(keys) if keys.iter().any(|(other, _)| other == key));
             self.outstanding.iter().any(is_written)
         };
         refused.retain(|key| !is_asked(key));
@@ -195,7 +197,7 @@ impl Client {
         self.unanswered.clear();
         self.refused.clear();
         for asked in self.outstanding.drain(..) {
-            if let What::Write(keys) = &asked.what {
+            if let Operation::Write(keys) = &asked.what {
                 oracle.lost_sight(keys);
                 self.unanswered.push(asked.what);
             }
@@ -215,7 +217,7 @@ impl Client {
     /// Returns new requests as bytes.
     pub fn ask(
         &mut self,
-        habits: &Habits,
+        habits: &ClientBehaviour,
         oracle: &mut Oracle,
         random: &mut Random,
         span: Span<'_>,
@@ -231,14 +233,14 @@ impl Client {
             let number = oracle.transactions.begin(random.below(SETS));
             for command in oracle.transactions.commands(number) {
                 words(&command.iter().map(String::as_bytes).collect::<Vec<_>>(), &mut bytes);
-                let what = if command[0] == "EXEC" { What::Execute(number) } else { What::Queue };
+                let what = if command[0] == "EXEC" { Operation::Execute(number) } else { Operation::Queue };
                 self.outstanding.push_back(Outstanding { at: now, what });
             }
         }
         if habits.tallies && random.one_in(3) {
             let tally = oracle.tallies.choose(self.list, random);
             words(&tally.words().iter().map(String::as_bytes).collect::<Vec<_>>(), &mut bytes);
-            self.outstanding.push_back(Outstanding { at: now, what: What::Tally(tally) });
+            self.outstanding.push_back(Outstanding { at: now, what: Operation::Tally(tally) });
         }
         for _ in 0..1 + random.below(habits.pipeline_max) {
             let what = self.choose(habits, oracle, random, span, now);
@@ -252,16 +254,23 @@ impl Client {
     pub fn ask_for(&mut self, key: KeyId, oracle: &Oracle, now: Moment) -> Vec<u8> {
         let mut bytes = Vec::new();
         let floor = oracle.floor(key, self.node, Style::Get);
-        let what = What::Read(vec![Wanted { key, floor, lowest: 0 }], Style::Get);
+        let what = Operation::Read(vec![KeyToRead { key, floor, lowest: 0 }], Style::Get);
         words(&oracle.read(key), &mut bytes);
         self.outstanding.push_back(Outstanding { at: now, what });
         bytes
     }
 
-    fn choose(&self, habits: &Habits, oracle: &mut Oracle, random: &mut Random, span: Span<'_>, now: Moment) -> What {
+    fn choose(
+        &self,
+        habits: &ClientBehaviour,
+        oracle: &mut Oracle,
+        random: &mut Random,
+        span: Span<'_>,
+        now: Moment,
+    ) -> Operation {
         let many = if habits.many_keys && random.one_in(4) { 2 + random.below(3) } else { 1 };
         match random.below(20) {
-            0 => What::Echo(format!("client{}-{}", self.number, random.below(1 << 30))),
+            0 => Operation::Echo(format!("client{}-{}", self.number, random.below(1 << 30))),
             1..8 => {
                 let mut keys = self.keys.clone();
                 while keys.len() > many {
@@ -272,7 +281,7 @@ impl Client {
                     keys.retain(|key| *key == one || oracle.is_text(*key) && oracle.is_text(one));
                 }
                 let removes = habits.removes && keys.len() == 1 && random.one_in(5);
-                What::Write(keys.into_iter().map(|key| (key, oracle.begin_write(key, removes))).collect())
+                Operation::Write(keys.into_iter().map(|key| (key, oracle.begin_write(key, removes))).collect())
             }
             _ => {
                 let mut keys: Vec<KeyId> = (0..many)
@@ -288,12 +297,12 @@ impl Client {
                 if style == Style::Get {
                     keys = vec![one];
                 }
-                let wanted = |key: KeyId| Wanted {
+                let wanted = |key: KeyId| KeyToRead {
                     key,
                     floor: oracle.floor(key, self.node, style),
                     lowest: if oracle.is_held_to_replicas() { span(oracle.name(key), now).0 } else { 0 },
                 };
-                What::Read(keys.into_iter().map(wanted).collect(), style)
+                Operation::Read(keys.into_iter().map(wanted).collect(), style)
             }
         }
     }
@@ -304,7 +313,7 @@ impl Client {
         while let Some((reply, len)) = Value::parse(&self.inbox) {
             self.inbox.drain(..len);
             let asked = self.outstanding.pop_front().ok_or_else(|| format!("a reply to nothing: {reply:?}"))?;
-            if let What::Write(keys) = &asked.what {
+            if let Operation::Write(keys) = &asked.what {
                 self.refused.retain(|refused| keys.iter().all(|(key, _)| key != refused));
                 let refused = keys.iter().filter(|_| keys.len() == 1 && matches!(reply, Value::Error(_)));
                 self.refused.extend(refused.map(|(key, _)| *key));
@@ -322,16 +331,18 @@ impl Client {
     }
 }
 
-fn write(what: &What, habits: &Habits, oracle: &Oracle, random: &mut Random, out: &mut Vec<u8>) {
+fn write(what: &Operation, habits: &ClientBehaviour, oracle: &Oracle, random: &mut Random, out: &mut Vec<u8>) {
     match what {
-        What::Echo(word) => words(&[b"ECHO", word.as_bytes()], out),
-        What::Queue | What::Execute(_) | What::Tally(_) => unreachable!("written at once, and never repeated"),
-        What::Read(keys, Style::Get) => words(&oracle.read(keys[0].key), out),
-        What::Read(keys, Style::Mget) => {
+        Operation::Echo(word) => words(&[b"ECHO", word.as_bytes()], out),
+        Operation::Queue | Operation::Execute(_) | Operation::Tally(_) => {
+            unreachable!("written at once, and never repeated")
+        }
+        Operation::Read(keys, Style::Get) => words(&oracle.read(keys[0].key), out),
+        Operation::Read(keys, Style::Mget) => {
             let names = keys.iter().map(|wanted| oracle.name(wanted.key).as_bytes());
             words(&[b"MGET".as_slice()].into_iter().chain(names).collect::<Vec<_>>(), out);
         }
-        What::Write(keys) => {
+        Operation::Write(keys) => {
             let values: Vec<_> = keys
                 .iter()
                 .map(|(key, version)| {

@@ -10,18 +10,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dynomite_tests::random::Random;
-use dynomite_user::coordinator::Settings;
+use dynomite_user::coordinator::CoordinatorSettings;
 use dynomite_user::healing::hint_log;
 use dynomite_user::moment::Moment;
 use dynomite_user::ring::{Node as RingNode, PeerId, Topology};
 
 use crate::faults::{Canary, Fault};
 use crate::healer::{self, Healer};
-use crate::network::{Arrival, ConnId, Holder, Network, Notice, Place, Port};
-use crate::node::{Levels, Node, Target, Wish};
+use crate::network::{Arrival, ConnId, Holder, MachineId, Network, Notice, Port};
+use crate::node::{Levels, NetworkRequest, Node, Target};
 use crate::oracle::{Oracle, Stand, version_held};
 use crate::store::{Mood, Store};
-use crate::workload::{Client, Habits};
+use crate::workload::{Client, ClientBehaviour};
 
 /// The counters of a run.
 #[derive(Clone, Debug, Default)]
@@ -75,9 +75,9 @@ struct World {
     network: Network,
     members: Vec<Member>,
     clients: Vec<Client>,
-    habits: Habits,
+    habits: ClientBehaviour,
     levels: Levels,
-    settings: Settings,
+    settings: CoordinatorSettings,
     /// The topology of the first member. Its peer numbers are the numbers of the members.
     topology: Topology,
     oracle: Oracle,
@@ -338,7 +338,7 @@ impl World {
     }
 
     /// A healer has done something, perhaps also to its own node.
-    fn after_healer(&mut self, number: usize, wishes: Vec<Wish>) {
+    fn after_healer(&mut self, number: usize, wishes: Vec<NetworkRequest>) {
         let life = self.members[number].life;
         // Both sides of a partition were written: acknowledged writes of one of them are lost.
         self.oracle.is_lossy |= self.members[number].healer.as_ref().is_some_and(Healer::has_conflict);
@@ -350,23 +350,23 @@ impl World {
     }
 
     /// Does what a node or its healer wants.
-    fn grant(&mut self, holder: Holder, wishes: Vec<Wish>) {
+    fn grant(&mut self, holder: Holder, wishes: Vec<NetworkRequest>) {
         let (Holder::Node(number, _) | Holder::Healer(number, _)) = holder else { return };
         for wish in wishes {
             match wish {
-                Wish::Send(conn, bytes) => {
+                NetworkRequest::Send(conn, bytes) => {
                     let side = self.side_of(conn, holder);
                     self.network.send(conn, side, bytes, self.now);
                 }
-                Wish::Close(conn) => {
+                NetworkRequest::Close(conn) => {
                     let side = self.side_of(conn, holder);
                     self.network.close(conn, side, self.now);
                 }
-                Wish::Abort(conn) => {
+                NetworkRequest::Abort(conn) => {
                     let side = self.side_of(conn, holder);
                     self.network.abort(conn, side, self.now);
                 }
-                Wish::Dial(target) => {
+                NetworkRequest::Dial(target) => {
                     let (to, port) = match target {
                         Target::Datastore => (number, Port::Datastore(number)),
                         Target::Peer(peer) => {
@@ -401,7 +401,7 @@ impl World {
         let own = others.remove(number);
         let topology = Arc::new(Topology::build(own, others).expect("a ring"));
         let seed = self.random.bits();
-        let habits = healer::Habits { hash: self.settings.hash, has_times: self.levels.repairs };
+        let habits = healer::HealerSettings { hash: self.settings.hash, has_times: self.levels.repairs };
         let heals = self.heals();
         let member = &mut self.members[number];
         member.life += 1;
@@ -530,7 +530,7 @@ impl Member {
 fn span(
     members: &mut [Member],
     topology: &Topology,
-    settings: &Settings,
+    settings: &CoordinatorSettings,
     name: &str,
     since: Moment,
     now: Moment,
@@ -546,6 +546,6 @@ fn span(
     (lowest, highest)
 }
 
-fn place(number: usize) -> Place {
-    Place(number as u16)
+fn place(number: usize) -> MachineId {
+    MachineId(number as u16)
 }

@@ -8,7 +8,7 @@ use std::str::FromStr;
 use anyhow::{Context, Result, bail};
 
 use crate::children::{Children, Woken};
-use crate::pool::Place;
+use crate::pool::ListenAddress;
 use crate::run::{redis, until_it_answers};
 use crate::{build, shell};
 
@@ -82,8 +82,8 @@ impl Shape {
 }
 
 impl Member {
-    fn place(&self, port: u16) -> Place {
-        Place::Tcp(self.host.clone(), port)
+    fn place(&self, port: u16) -> ListenAddress {
+        ListenAddress::Tcp(self.host.clone(), port)
     }
 
     fn yaml(&self, all: &[Member], lines: &[String]) -> String {

@@ -12,16 +12,16 @@ use serde_yaml::Value;
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Pool {
-    pub listen: Place,
-    pub stats: Place,
-    pub datastore: Place,
+    pub listen: ListenAddress,
+    pub stats: ListenAddress,
+    pub datastore: ListenAddress,
     pub memcache: bool,
     pub password: Option<String>,
 }
 
 /// An address to listen on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum ListenAddress {
     Tcp(String, u16),
     Unix(String),
 }
@@ -50,9 +50,9 @@ impl Pool {
             .context("`servers` has no weight")?
             .0;
         Ok(Pool {
-            listen: Place::parse(&listen)?,
-            stats: Place::parse(word("stats_listen").as_deref().unwrap_or("0.0.0.0:22222"))?,
-            datastore: Place::parse(datastore)?,
+            listen: ListenAddress::parse(&listen)?,
+            stats: ListenAddress::parse(word("stats_listen").as_deref().unwrap_or("0.0.0.0:22222"))?,
+            datastore: ListenAddress::parse(datastore)?,
             memcache: word("data_store").as_deref() == Some("1"),
             password: word("requirepass"),
         })
@@ -67,20 +67,20 @@ fn scalar(value: &Value) -> Option<String> {
     }
 }
 
-impl Place {
-    fn parse(text: &str) -> Result<Place> {
+impl ListenAddress {
+    fn parse(text: &str) -> Result<ListenAddress> {
         if text.starts_with('/') {
-            return Ok(Place::Unix(text.to_string()));
+            return Ok(ListenAddress::Unix(text.to_string()));
         }
         let Some((host, port)) = text.rsplit_once(':') else { bail!("`{text}` is not host:port") };
-        Ok(Place::Tcp(host.to_string(), port.parse().with_context(|| format!("`{text}` has no port"))?))
+        Ok(ListenAddress::Tcp(host.to_string(), port.parse().with_context(|| format!("`{text}` has no port"))?))
     }
 
     /// Returns true if something accepts connections at this address.
     pub fn answers(&self) -> bool {
         match self {
-            Place::Unix(path) => UnixStream::connect(path).is_ok(),
-            Place::Tcp(..) => self
+            ListenAddress::Unix(path) => UnixStream::connect(path).is_ok(),
+            ListenAddress::Tcp(..) => self
                 .addresses()
                 .iter()
                 .any(|address| TcpStream::connect_timeout(address, Duration::from_secs(2)).is_ok()),
@@ -89,15 +89,15 @@ impl Place {
 
     /// Returns true if this program may start a server at this address.
     pub fn is_local(&self) -> bool {
-        matches!(self, Place::Unix(_)) || self.addresses().iter().any(|address| address.ip().is_loopback())
+        matches!(self, ListenAddress::Unix(_)) || self.addresses().iter().any(|address| address.ip().is_loopback())
     }
 
     /// Returns the address to which a client on this machine connects.
     pub fn to_reach(&self) -> (String, u16) {
         match self {
-            Place::Unix(path) => (path.clone(), 0),
-            Place::Tcp(host, port) if host == "0.0.0.0" || host == "::" => ("127.0.0.1".into(), *port),
-            Place::Tcp(host, port) => (host.clone(), *port),
+            ListenAddress::Unix(path) => (path.clone(), 0),
+            ListenAddress::Tcp(host, port) if host == "0.0.0.0" || host == "::" => ("127.0.0.1".into(), *port),
+            ListenAddress::Tcp(host, port) => (host.clone(), *port),
         }
     }
 
@@ -107,11 +107,11 @@ impl Place {
     }
 }
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for ListenAddress {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Place::Unix(path) => write!(f, "{path}"),
-            Place::Tcp(host, port) => write!(f, "{host}:{port}"),
+            ListenAddress::Unix(path) => write!(f, "{path}"),
+            ListenAddress::Tcp(host, port) => write!(f, "{host}:{port}"),
         }
     }
 }

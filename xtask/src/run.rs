@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 
 use crate::children::{Children, Woken};
-use crate::pool::{Place, Pool};
+use crate::pool::{ListenAddress, Pool};
 use crate::{build, shell};
 
 /// Time limit for a program to accept connections.
@@ -93,32 +93,32 @@ fn datastore(pool: &Pool, children: &mut Children) -> Result<Datastore> {
     Ok(Datastore::Started(name))
 }
 
-pub fn redis(program: &Path, place: &Place) -> Result<Command> {
+pub fn redis(program: &Path, place: &ListenAddress) -> Result<Command> {
     let directory = shell::target().join("run");
     fs::create_dir_all(&directory)?;
     let mut command = shell::program(&program.to_string_lossy());
     // No persistence: this datastore is for trying out and must not overwrite an existing dump file.
     command.args(["--save", "", "--appendonly", "no", "--dir"]).arg(directory);
     match place {
-        Place::Tcp(host, port) => command.args(["--bind", host, "--port", &port.to_string()]),
-        Place::Unix(path) => command.args(["--port", "0", "--unixsocket", path]),
+        ListenAddress::Tcp(host, port) => command.args(["--bind", host, "--port", &port.to_string()]),
+        ListenAddress::Unix(path) => command.args(["--port", "0", "--unixsocket", path]),
     };
     Ok(command)
 }
 
-fn memcached(program: &Path, place: &Place) -> Command {
+fn memcached(program: &Path, place: &ListenAddress) -> Command {
     let mut command = shell::program(&program.to_string_lossy());
     // memcached refuses to run as root without `-u`. With another user it would no longer end with this program,
     // because PR_SET_PDEATHSIG is reset.
     command.args(["-u", "root", "-U", "0"]);
     match place {
-        Place::Tcp(host, port) => command.args(["-l", host, "-p", &port.to_string()]),
-        Place::Unix(path) => command.args(["-s", path]),
+        ListenAddress::Tcp(host, port) => command.args(["-l", host, "-p", &port.to_string()]),
+        ListenAddress::Unix(path) => command.args(["-s", path]),
     };
     command
 }
 
-pub fn until_it_answers(place: &Place, children: &mut Children) -> Result<()> {
+pub fn until_it_answers(place: &ListenAddress, children: &mut Children) -> Result<()> {
     let deadline = Instant::now() + START_LIMIT;
     while !place.answers() {
         if let Some(Woken::Ended(name, status)) = children.ended()? {
@@ -148,8 +148,8 @@ fn greet(conf: &Path, pool: &Pool, datastore: &Datastore) {
     let password = pool.password.as_ref().map(|password| format!(" -a '{password}'")).unwrap_or_default();
     println!("\nDynomite listens at {} ({}), in front of {behind}.\n", pool.listen, conf.display());
     match (&pool.listen, pool.memcache) {
-        (Place::Unix(path), false) => println!("  redis-cli -s {path}{password} set greeting hello"),
-        (Place::Unix(path), true) => println!("  printf 'version\\r\\n' | nc -U {path}"),
+        (ListenAddress::Unix(path), false) => println!("  redis-cli -s {path}{password} set greeting hello"),
+        (ListenAddress::Unix(path), true) => println!("  printf 'version\\r\\n' | nc -U {path}"),
         (_, false) if shell::find("redis-cli").is_some() => {
             println!("  redis-cli -h {host} -p {port}{password} set greeting hello");
             println!("  redis-cli -h {host} -p {port}{password} get greeting");

@@ -2,7 +2,7 @@
 //! Owns: the bodies, which operators' tools match on. Knows nothing of: HTTP, and which path leads here.
 
 use super::Admin;
-use super::routes::{self, Answer, JSON, Refused, TEXT};
+use super::routes::{self, AccessDenial, HttpReply, JSON, TEXT};
 use crate::control::{ClusterView, Control, NodeState, NodeView, PeerVerb};
 use crate::coordinator::ConsistencyLevel;
 use crate::stats::render;
@@ -12,60 +12,60 @@ const OK: &str = "OK\r\n";
 /// So many peers are listed when a name is none of theirs.
 const PEERS_LISTED_MAX: usize = 100;
 
-fn text(body: impl Into<String>) -> Result<Answer, Refused> {
-    Ok(Answer::new(TEXT, body.into()))
+fn text(body: impl Into<String>) -> Result<HttpReply, AccessDenial> {
+    Ok(HttpReply::new(TEXT, body.into()))
 }
 
-fn json(body: String) -> Result<Answer, Refused> {
-    Ok(Answer::new(JSON, body))
+fn json(body: String) -> Result<HttpReply, AccessDenial> {
+    Ok(HttpReply::new(JSON, body))
 }
 
 // Documents ------------------------------------------------------------------------------------------------------
 
-pub fn info(admin: &Admin, _: &str) -> Result<Answer, Refused> {
+pub fn info(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
     json(render::info(&admin.registry, &admin.identity, &admin.process(), &admin.sections()))
 }
 
-pub fn help(_: &Admin, _: &str) -> Result<Answer, Refused> {
+pub fn help(_: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
     text(routes::help())
 }
 
-pub fn ping(_: &Admin, _: &str) -> Result<Answer, Refused> {
+pub fn ping(_: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
     text(OK)
 }
 
 /// For load balancers: a node that is not ready still answers, but others answer better.
-pub fn ready(admin: &Admin, _: &str) -> Result<Answer, Refused> {
+pub fn ready(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
     let reasons = admin.not_ready();
-    if reasons.is_empty() { text(OK) } else { Err(Refused::NotReady(reasons.join(", "))) }
+    if reasons.is_empty() { text(OK) } else { Err(AccessDenial::NotReady(reasons.join(", "))) }
 }
 
-pub fn consistency(admin: &Admin, _: &str) -> Result<Answer, Refused> {
+pub fn consistency(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
     let (read, write) = (admin.control.read_consistency(), admin.control.write_consistency());
     text(format!("Read Consistency: {read}\r\nWrite Consistency: {write}\r\n"))
 }
 
-pub fn timeout_factor(admin: &Admin, _: &str) -> Result<Answer, Refused> {
+pub fn timeout_factor(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
     text(format!("Timeout factor: {}\n", admin.control.timeout_factor()))
 }
 
-pub fn state(admin: &Admin, _: &str) -> Result<Answer, Refused> {
+pub fn state(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
     text(format!("State: {}\n", admin.control.state()))
 }
 
-pub fn kernel(admin: &Admin, _: &str) -> Result<Answer, Refused> {
+pub fn kernel(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
     json(match &admin.kernel {
         Some(kernel) => kernel.describe(),
         None => "{\"mode\":\"off\",\"reason\":\"this node runs without the fast path\"}\n".to_owned(),
     })
 }
 
-pub fn cluster(admin: &Admin, _: &str) -> Result<Answer, Refused> {
+pub fn cluster(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
     json(describe(&admin.control.cluster(), |node| state_of(admin, node)))
 }
 
 /// C Dynomite takes a line end for a part of the last token.
-pub fn seeds(admin: &Admin, _: &str) -> Result<Answer, Refused> {
+pub fn seeds(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
     text(admin.control.cluster().entries.join("|"))
 }
 
@@ -104,71 +104,71 @@ fn describe(cluster: &ClusterView, state_of: impl Fn(&NodeView) -> &'static str)
 
 // Switches -------------------------------------------------------------------------------------------------------
 
-pub fn set_log_level(admin: &Admin, argument: &str) -> Result<Answer, Refused> {
+pub fn set_log_level(admin: &Admin, argument: &str) -> Result<HttpReply, AccessDenial> {
     admin.log.set_level(number(argument)?);
     text(OK)
 }
 
-pub fn log_level_up(admin: &Admin, _: &str) -> Result<Answer, Refused> {
+pub fn log_level_up(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
     admin.log.level_up();
     text(OK)
 }
 
-pub fn log_level_down(admin: &Admin, _: &str) -> Result<Answer, Refused> {
+pub fn log_level_down(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
     admin.log.level_down();
     text(OK)
 }
 
-pub fn reset_histograms(admin: &Admin, _: &str) -> Result<Answer, Refused> {
+pub fn reset_histograms(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
     admin.registry.reset_histograms();
     text(OK)
 }
 
-pub fn set_consistency(admin: &Admin, argument: &str) -> Result<Answer, Refused> {
-    let (kind, level) = argument.split_once('/').ok_or(Refused::Argument)?;
+pub fn set_consistency(admin: &Admin, argument: &str) -> Result<HttpReply, AccessDenial> {
+    let (kind, level) = argument.split_once('/').ok_or(AccessDenial::Argument)?;
     let set: fn(&Control, ConsistencyLevel) = match kind {
         "read" => Control::set_read_consistency,
         "write" => Control::set_write_consistency,
-        _ => return Err(Refused::Argument),
+        _ => return Err(AccessDenial::Argument),
     };
-    set(&admin.control, level.parse().map_err(|_| Refused::Argument)?);
+    set(&admin.control, level.parse().map_err(|_| AccessDenial::Argument)?);
     text(OK)
 }
 
-pub fn set_timeout_factor(admin: &Admin, argument: &str) -> Result<Answer, Refused> {
+pub fn set_timeout_factor(admin: &Admin, argument: &str) -> Result<HttpReply, AccessDenial> {
     admin.control.set_timeout_factor(number(argument)?);
     text(OK)
 }
 
-pub fn set_state(admin: &Admin, argument: &str) -> Result<Answer, Refused> {
+pub fn set_state(admin: &Admin, argument: &str) -> Result<HttpReply, AccessDenial> {
     let state = match argument {
         "standby" => NodeState::Standby,
         "writes_only" => NodeState::WritesOnly,
         "resuming" => NodeState::Resuming,
         "normal" => NodeState::Normal,
-        _ => return Err(Refused::Argument),
+        _ => return Err(AccessDenial::Argument),
     };
     admin.control.set_state(state);
     text(OK)
 }
 
 /// `enabled` and `disabled` will do, as they always did.
-pub fn read_repairs(admin: &Admin, argument: &str) -> Result<Answer, Refused> {
+pub fn read_repairs(admin: &Admin, argument: &str) -> Result<HttpReply, AccessDenial> {
     let (enabled, answer) = match argument {
         switch if switch.starts_with("enable") => (true, "Read Repairs: ENABLED\r\n"),
         switch if switch.starts_with("disable") => (false, "Read Repairs: DISABLED\r\n"),
-        _ => return Err(Refused::Argument),
+        _ => return Err(AccessDenial::Argument),
     };
     admin.control.set_read_repairs(enabled);
     text(answer)
 }
 
-pub fn peer(admin: &Admin, argument: &str) -> Result<Answer, Refused> {
+pub fn peer(admin: &Admin, argument: &str) -> Result<HttpReply, AccessDenial> {
     // A unix path may be a peer's name, so the rest of the slashes belong to it.
-    let (verb, name) = argument.split_once('/').ok_or(Refused::Argument)?;
-    let verb: PeerVerb = verb.parse().map_err(|()| Refused::Argument)?;
+    let (verb, name) = argument.split_once('/').ok_or(AccessDenial::Argument)?;
+    let verb: PeerVerb = verb.parse().map_err(|()| AccessDenial::Argument)?;
     match name {
-        "" => return Err(Refused::Argument),
+        "" => return Err(AccessDenial::Argument),
         "all" => admin.control.command_peers(verb, None),
         name => {
             find_peers(admin, name)?.into_iter().for_each(|address| admin.control.command_peers(verb, Some(address)));
@@ -178,7 +178,7 @@ pub fn peer(admin: &Admin, argument: &str) -> Result<Answer, Refused> {
 }
 
 /// The addresses of the peers with this name.
-pub fn find_peers(admin: &Admin, name: &str) -> Result<Vec<String>, Refused> {
+pub fn find_peers(admin: &Admin, name: &str) -> Result<Vec<String>, AccessDenial> {
     let Some(peer_registry) = &admin.peer_registry else { return Ok(vec![name.to_owned()]) };
     let found = peer_registry.called(name);
     if !found.is_empty() {
@@ -187,57 +187,57 @@ pub fn find_peers(admin: &Admin, name: &str) -> Result<Vec<String>, Refused> {
     let (all, mut known) = (peer_registry.addresses(), String::new());
     all.iter().take(PEERS_LISTED_MAX).for_each(|address| known = format!("{known} {address}"));
     let more = if all.len() > PEERS_LISTED_MAX { " and others: see /cluster_describe" } else { "" };
-    Err(Refused::Unknown(format!("{} is none of the {} peers:{known}{more}", routes::shown(name), all.len())))
+    Err(AccessDenial::Unknown(format!("{} is none of the {} peers:{known}{more}", routes::shown(name), all.len())))
 }
 
-pub fn join(admin: &Admin, _: &str) -> Result<Answer, Refused> {
+pub fn join(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
     let started = match &admin.join {
         None => Err("this node has no datastore to fill".to_owned()),
         Some(join) => join.clone().start(),
     };
-    started.map_err(Refused::Impossible)?;
+    started.map_err(AccessDenial::Impossible)?;
     text(OK)
 }
 
-pub fn clean_up(admin: &Admin, _: &str) -> Result<Answer, Refused> {
+pub fn clean_up(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
     let started = match &admin.join {
         None => Err("this node has no cluster".to_owned()),
         Some(join) => join.clone().clean_up(),
     };
-    started.map_err(Refused::Impossible)?;
+    started.map_err(AccessDenial::Impossible)?;
     text(OK)
 }
 
-pub fn leave(admin: &Admin, argument: &str) -> Result<Answer, Refused> {
+pub fn leave(admin: &Admin, argument: &str) -> Result<HttpReply, AccessDenial> {
     let is_forced = match argument {
         "now" => false,
         "force" => true,
-        _ => return Err(Refused::Argument),
+        _ => return Err(AccessDenial::Argument),
     };
     let left =
         admin.join.as_ref().map_or_else(|| Err("this node has no cluster".to_owned()), |join| join.leave(is_forced));
-    left.map_err(Refused::Impossible)?;
+    left.map_err(AccessDenial::Impossible)?;
     text(OK)
 }
 
-pub fn switch_kernel(admin: &Admin, argument: &str) -> Result<Answer, Refused> {
+pub fn switch_kernel(admin: &Admin, argument: &str) -> Result<HttpReply, AccessDenial> {
     let on = match argument {
         "on" => true,
         "off" => false,
-        _ => return Err(Refused::Argument),
+        _ => return Err(AccessDenial::Argument),
     };
     let switched = match &admin.kernel {
         None => Err("this node runs without the fast path".to_owned()),
         Some(kernel) => kernel.switch(on),
     };
-    switched.map_err(Refused::Impossible)?;
+    switched.map_err(AccessDenial::Impossible)?;
     text(OK)
 }
 
-pub fn number(text: &str) -> Result<u64, Refused> {
+pub fn number(text: &str) -> Result<u64, AccessDenial> {
     let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     // A number with too many digits is above every limit.
-    if digits { Ok(text.parse().unwrap_or(u64::MAX)) } else { Err(Refused::Argument) }
+    if digits { Ok(text.parse().unwrap_or(u64::MAX)) } else { Err(AccessDenial::Argument) }
 }
 
 #[cfg(test)]
@@ -253,7 +253,7 @@ mod tests {
     use crate::ring::topology::Node;
     use crate::stats::{Stat, Stats};
 
-    fn get(admin: &Arc<Admin>, path: &str) -> Answer {
+    fn get(admin: &Arc<Admin>, path: &str) -> HttpReply {
         ask(admin, "GET", path)
     }
 

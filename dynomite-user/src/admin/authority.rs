@@ -13,18 +13,18 @@ use crate::tls::operators::OperatorTls;
 #[derive(Debug, Default)]
 pub struct Authority {
     /// `None`: there is no token.
-    token: Option<Token>,
+    token: Option<TokenDigest>,
     /// `None`: no TLS.
     pub tls: Option<Arc<OperatorTls>>,
 }
 
 /// The digest of a token, which is compared in constant time. `Debug` cannot show the token.
 #[derive(Debug)]
-struct Token([u8; 32]);
+struct TokenDigest([u8; 32]);
 
 /// How a request came.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Connection {
+pub struct RequestChannel {
     pub is_encrypted: bool,
     /// The other end has a certificate of the configured CA.
     pub has_certificate: bool,
@@ -38,7 +38,7 @@ fn hash(token: &str) -> [u8; 32] {
 
 impl Authority {
     pub fn new(token: Option<&str>, tls: Option<Arc<OperatorTls>>) -> Authority {
-        Authority { token: token.map(|token| Token(hash(token))), tls }
+        Authority { token: token.map(|token| TokenDigest(hash(token))), tls }
     }
 
     /// Changes need a token or a certificate.
@@ -47,7 +47,7 @@ impl Authority {
     }
 
     /// Returns the status and the reason if a request may not change anything. `authorization`: the header of that name.
-    pub fn permit(&self, authorization: Option<&str>, from: Connection) -> Result<(), (StatusCode, &'static str)> {
+    pub fn permit(&self, authorization: Option<&str>, from: RequestChannel) -> Result<(), (StatusCode, &'static str)> {
         if from.has_certificate || !self.is_configured() {
             return Ok(());
         }
@@ -58,8 +58,9 @@ impl Authority {
             let (scheme, token) = value.split_once(' ')?;
             scheme.eq_ignore_ascii_case("bearer").then(|| hash(token.trim()))
         });
-        let is_right =
-            |Token(token): &Token| given.is_some_and(|given: [u8; 32]| verify_slices_are_equal(token, &given).is_ok());
+        let is_right = |TokenDigest(token): &TokenDigest| {
+            given.is_some_and(|given: [u8; 32]| verify_slices_are_equal(token, &given).is_ok())
+        };
         if self.token.as_ref().is_some_and(is_right) {
             return Ok(());
         }
@@ -81,9 +82,9 @@ mod tests {
     use crate::tls::files::Files;
     use crate::tls::testing::Authority as Issuer;
 
-    const PLAIN: Connection = Connection { is_encrypted: false, has_certificate: false, is_local: false };
+    const PLAIN: RequestChannel = RequestChannel { is_encrypted: false, has_certificate: false, is_local: false };
 
-    fn check(authority: &Authority, authorization: Option<&str>, from: Connection, status: u16) {
+    fn check(authority: &Authority, authorization: Option<&str>, from: RequestChannel, status: u16) {
         let refused = authority.permit(authorization, from).err();
         assert_eq!(refused.map_or(200, |(status, _)| status.as_u16()), status, "{authorization:?} {from:?}");
     }
@@ -108,9 +109,9 @@ mod tests {
         }
         let files = Files { certificate: Some(path("certificate")), key: Some(path("key")), ca: Some(path("ca")) };
         let tls = Arc::new(OperatorTls::new(files).expect("valid"));
-        let encrypted = Connection { is_encrypted: true, ..PLAIN };
-        let certified = Connection { has_certificate: true, ..encrypted };
-        let local = Connection { is_local: true, ..PLAIN };
+        let encrypted = RequestChannel { is_encrypted: true, ..PLAIN };
+        let certified = RequestChannel { has_certificate: true, ..encrypted };
+        let local = RequestChannel { is_local: true, ..PLAIN };
         for (authority, token) in
             [(Authority::new(None, Some(tls.clone())), 401), (Authority::new(Some("secret"), Some(tls)), 200)]
         {

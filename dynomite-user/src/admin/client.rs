@@ -10,8 +10,8 @@ use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
 use super::request::encoded;
-use super::routes::{Effect, Parameter, ROUTES, Route};
-use crate::http::{self, Answer};
+use super::routes::{Effect, HttpRoute, Parameter, ROUTES};
+use crate::http::{self, FetchedDocument};
 
 /// An answer may have to wait for other nodes, for files that are read, or for a new process, which has a minute to come to serve.
 const PATIENCE: Duration = Duration::from_secs(90);
@@ -21,7 +21,7 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 const V1: &str = "/v1/";
 
 /// A command of `dynomite admin`, for the help, completions and manual pages.
-pub struct Command {
+pub struct AdminCommand {
     pub name: &'static str,
     /// Every way to write it, with its help.
     pub forms: Vec<(String, &'static str)>,
@@ -30,8 +30,8 @@ pub struct Command {
 }
 
 /// Returns every command, in the order of the table.
-pub fn commands() -> Vec<Command> {
-    let mut commands: Vec<Command> = vec![Command {
+pub fn commands() -> Vec<AdminCommand> {
+    let mut commands: Vec<AdminCommand> = vec![AdminCommand {
         name: "status",
         forms: vec![("status".to_owned(), "every member of the cluster: state, tokens, version, load")],
         words: Vec::new(),
@@ -48,14 +48,14 @@ pub fn commands() -> Vec<Command> {
                 command.forms.push(form);
                 command.words.extend(words);
             }
-            None => commands.push(Command { name, forms: vec![form], words: words.collect() }),
+            None => commands.push(AdminCommand { name, forms: vec![form], words: words.collect() }),
         }
     }
     commands
 }
 
 /// Legacy documents are commands, too, but not legacy switches: those are there under newer names.
-fn name_of(route: &Route) -> Option<&'static str> {
+fn name_of(route: &HttpRoute) -> Option<&'static str> {
     match route.path.strip_prefix(V1) {
         Some(name) => Some(name),
         None if matches!(route.path, "/info" | "/metrics" | "/healthz" | "/readyz") => Some(&route.path[1..]),
@@ -71,15 +71,15 @@ pub fn help() -> String {
 
 /// A request to a stats port.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Question {
+pub struct AdminCall {
     method: &'static str,
     path: String,
 }
 
 /// Converts words to a request. The error says how the command is written.
-pub fn question(words: &[String]) -> Result<Question, String> {
+pub fn question(words: &[String]) -> Result<AdminCall, String> {
     let (name, words) = words.split_first().ok_or("a command is missing")?;
-    let routes: Vec<&Route> = ROUTES.iter().filter(|route| name_of(route) == Some(name)).collect();
+    let routes: Vec<&HttpRoute> = ROUTES.iter().filter(|route| name_of(route) == Some(name)).collect();
     if commands().iter().all(|command| command.name != name) {
         let names: Vec<&str> = commands().iter().map(|command| command.name).collect();
         return Err(format!("there is no command '{name}'; there are {}", names.join(", ")));
@@ -89,7 +89,7 @@ pub fn question(words: &[String]) -> Result<Question, String> {
         return Err(format!("use {}", forms_of(name, |_| true)));
     };
     let method = if route.effect == Effect::Read { "GET" } else { "POST" };
-    Ok(Question { method, path: format!("{}{query}", route.path) })
+    Ok(AdminCall { method, path: format!("{}{query}", route.path) })
 }
 
 /// The words in the order of the parameters, or as `name=value`. `None`: they do not fit. The node checks the values.
@@ -122,12 +122,12 @@ pub struct Operator {
 }
 
 /// Sends a request. The error says why there is no answer.
-pub async fn send(host: &str, port: u16, question: &Question, operator: &Operator) -> Result<Answer, String> {
+pub async fn send(host: &str, port: u16, question: &AdminCall, operator: &Operator) -> Result<FetchedDocument, String> {
     ask_as(host, port, question, operator).await.map_err(|why| format!("{host}:{port}: {why}"))
 }
 
 /// Returns why a node has refused a request.
-pub fn refusal(answer: &Answer) -> String {
+pub fn refusal(answer: &FetchedDocument) -> String {
     let text = answer.text();
     let error =
         serde_json::from_str(&text).ok().and_then(|value: serde_json::Value| Some(value["error"].as_str()?.into()));
@@ -135,7 +135,7 @@ pub fn refusal(answer: &Answer) -> String {
 }
 
 /// Returns why an argument is wrong: what the node says, with the command in place of the path.
-pub fn misuse(words: &[String], answer: &Answer) -> String {
+pub fn misuse(words: &[String], answer: &FetchedDocument) -> String {
     let why = refusal(answer);
     let forms = forms_of(words.first().map_or("", String::as_str), |form| form.contains('<'));
     why.split_once(": use ").map_or(why.clone(), |(why, _)| format!("{why}: use {forms}"))
@@ -150,7 +150,7 @@ fn forms_of(name: &str, is_meant: impl Fn(&str) -> bool) -> String {
 }
 
 /// C Dynomite answers every path that it does not know with OK.
-pub fn is_understood(question: &Question, answer: &Answer) -> bool {
+pub fn is_understood(question: &AdminCall, answer: &FetchedDocument) -> bool {
     !question.path.starts_with(V1) || answer.text().starts_with(['{', '['])
 }
 
@@ -159,7 +159,7 @@ pub async fn until_ended(host: &str, port: u16) {
     const PERIOD: Duration = Duration::from_millis(100);
     let pid = async || {
         // A node that is slow to answer has not ended.
-        let question = Question { method: "GET", path: "/v1/server".to_owned() };
+        let question = AdminCall { method: "GET", path: "/v1/server".to_owned() };
         let answer = ask_as(host, port, &question, &Operator::default()).await.ok()?;
         serde_json::from_str::<serde_json::Value>(&answer.text()).ok()?["pid"].as_u64()
     };
@@ -169,15 +169,15 @@ pub async fn until_ended(host: &str, port: u16) {
     }
 }
 
-pub async fn ask(host: &str, port: u16, path: &str) -> Result<Answer, String> {
-    let question = Question { method: "GET", path: path.to_owned() };
+pub async fn ask(host: &str, port: u16, path: &str) -> Result<FetchedDocument, String> {
+    let question = AdminCall { method: "GET", path: path.to_owned() };
     tokio::time::timeout(CONNECT_PATIENCE, ask_as(host, port, &question, &Operator::default()))
         .await
         .map_err(|_| "no complete answer in time".to_owned())?
 }
 
-async fn ask_as(host: &str, port: u16, question: &Question, operator: &Operator) -> Result<Answer, String> {
-    let Question { method, path } = question;
+async fn ask_as(host: &str, port: u16, question: &AdminCall, operator: &Operator) -> Result<FetchedDocument, String> {
+    let AdminCall { method, path } = question;
     // Every node may be asked by this name, wherever it is.
     let authorization = operator.token.as_ref().map(|token| format!("Authorization: Bearer {token}\r\n"));
     let authorization = authorization.unwrap_or_default();

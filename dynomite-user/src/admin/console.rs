@@ -4,7 +4,7 @@ use super::Admin;
 use crate::control::console::{Console, Info};
 use crate::moment::epoch_millis;
 use crate::stats::histogram::MICROSECONDS;
-use crate::stats::slow_log::{Entry, Kind};
+use crate::stats::slow_log::{SlowLogEntry, SlowLogKind};
 use crate::stats::{Histogram, Stat};
 
 impl Console for Admin {
@@ -46,12 +46,12 @@ impl Console for Admin {
         Info { clients, node }
     }
 
-    fn slow_requests(&self, most: usize) -> Vec<Entry> {
-        self.registry.slow_log(Kind::Slow, most)
+    fn slow_requests(&self, most: usize) -> Vec<SlowLogEntry> {
+        self.registry.slow_log(SlowLogKind::Slow, most)
     }
 
     fn clear_slow_requests(&self) {
-        self.registry.clear_slow_log(Kind::Slow);
+        self.registry.clear_slow_log(SlowLogKind::Slow);
     }
 
     fn latencies(&self) -> Vec<(&'static str, Vec<(u64, u64)>)> {

@@ -22,9 +22,9 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use super::Admin;
-use super::authority::Connection;
-use super::request::Request;
-use super::routes::{self, Answer};
+use super::authority::RequestChannel;
+use super::request::HttpRequest;
+use super::routes::{self, HttpReply};
 use crate::stats::Stat;
 
 /// Browsers send the cookies of every port of a host.
@@ -50,16 +50,16 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const LOG_PAUSE: Duration = Duration::from_secs(10);
 
 /// A connection that is being served.
-struct Visitor {
+struct HttpConnection {
     task: JoinHandle<()>,
-    activity: Arc<Activity>,
+    activity: Arc<HttpActivity>,
 }
 
 /// The phase of a connection, and when it began.
-struct Activity(Mutex<(Phase, Instant)>);
+struct HttpActivity(Mutex<(HttpPhase, Instant)>);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
+enum HttpPhase {
     /// There was no request yet.
     New,
     /// The body of a request has not arrived yet. The connection makes room like an idle one.
@@ -70,12 +70,12 @@ enum Phase {
     Idle,
 }
 
-impl Activity {
-    fn enter(&self, phase: Phase) {
+impl HttpActivity {
+    fn enter(&self, phase: HttpPhase) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = (phase, Instant::now());
     }
 
-    fn now(&self) -> (Phase, Duration) {
+    fn now(&self) -> (HttpPhase, Duration) {
         let (phase, since) = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         (phase, since.elapsed())
     }
@@ -84,9 +84,9 @@ impl Activity {
     fn left(&self) -> Duration {
         let (phase, elapsed) = self.now();
         let patience = match phase {
-            Phase::New => REQUEST_PATIENCE,
-            Phase::Receiving | Phase::Answering => ANSWER_PATIENCE,
-            Phase::Idle => IDLE_PATIENCE,
+            HttpPhase::New => REQUEST_PATIENCE,
+            HttpPhase::Receiving | HttpPhase::Answering => ANSWER_PATIENCE,
+            HttpPhase::Idle => IDLE_PATIENCE,
         };
         patience.saturating_sub(elapsed)
     }
@@ -94,13 +94,13 @@ impl Activity {
     /// `None`: a request is being answered.
     fn idle_for(&self) -> Option<Duration> {
         let (phase, elapsed) = self.now();
-        (phase != Phase::Answering && elapsed >= IDLE_AT_LEAST).then_some(elapsed)
+        (phase != HttpPhase::Answering && elapsed >= IDLE_AT_LEAST).then_some(elapsed)
     }
 }
 
 /// Serves requests until it is cancelled.
 pub async fn serve(listener: TcpListener, admin: Arc<Admin>) {
-    let mut visitors: Vec<Visitor> = Vec::new();
+    let mut visitors: Vec<HttpConnection> = Vec::new();
     let mut logged_at: Option<Instant> = None;
     loop {
         make_room(&mut visitors, &admin).await;
@@ -115,7 +115,7 @@ pub async fn serve(listener: TcpListener, admin: Arc<Admin>) {
                 continue;
             }
         };
-        let activity = Arc::new(Activity(Mutex::new((Phase::New, Instant::now()))));
+        let activity = Arc::new(HttpActivity(Mutex::new((HttpPhase::New, Instant::now()))));
         let (admin, of_task) = (admin.clone(), activity.clone());
         let task = tokio::spawn(async move {
             if let Err(error) = one(stream, &admin, &of_task).await {
@@ -123,13 +123,13 @@ pub async fn serve(listener: TcpListener, admin: Arc<Admin>) {
                 tracing::debug!("stats port: {error}");
             }
         });
-        visitors.push(Visitor { task, activity });
+        visitors.push(HttpConnection { task, activity });
     }
 }
 
 /// Waits until there is room for one more. When all places are taken, the connection that has been idle for the longest time
 /// loses its own; others wait in the backlog until one is.
-async fn make_room(visitors: &mut Vec<Visitor>, admin: &Admin) {
+async fn make_room(visitors: &mut Vec<HttpConnection>, admin: &Admin) {
     loop {
         visitors.retain(|visitor| !visitor.task.is_finished());
         if visitors.len() < CONNECTIONS_MAX {
@@ -149,11 +149,11 @@ async fn make_room(visitors: &mut Vec<Visitor>, admin: &Admin) {
 /// The first byte of every connection with TLS.
 const TLS_HANDSHAKE: u8 = 22;
 
-async fn one(stream: TcpStream, admin: &Arc<Admin>, activity: &Arc<Activity>) -> io::Result<()> {
+async fn one(stream: TcpStream, admin: &Arc<Admin>, activity: &Arc<HttpActivity>) -> io::Result<()> {
     // A connection whose two ends have the same address never left the machine.
     let (here, there) = (stream.local_addr()?.ip().to_canonical(), stream.peer_addr()?.ip().to_canonical());
     let is_local = there.is_loopback() || here == there;
-    let plain = Connection { is_local, ..Connection::default() };
+    let plain = RequestChannel { is_local, ..RequestChannel::default() };
     let rules = admin.access.rules();
     let Some(tls) = &rules.authority.tls else { return talk(stream, plain, admin, activity).await };
     let late = |_| io::Error::from(io::ErrorKind::TimedOut);
@@ -165,22 +165,22 @@ async fn one(stream: TcpStream, admin: &Arc<Admin>, activity: &Arc<Activity>) ->
     let stream = timeout(REQUEST_PATIENCE, TlsAcceptor::from(tls.server()).accept(stream)).await.map_err(late)??;
     // The handshake has checked it.
     let has_certificate = stream.get_ref().1.peer_certificates().is_some();
-    talk(stream, Connection { is_encrypted: true, has_certificate, is_local }, admin, activity).await
+    talk(stream, RequestChannel { is_encrypted: true, has_certificate, is_local }, admin, activity).await
 }
 
 /// Answers the requests of a connection, one after the other.
 async fn talk(
     stream: impl AsyncRead + AsyncWrite + Unpin,
-    from: Connection,
+    from: RequestChannel,
     admin: &Arc<Admin>,
-    activity: &Arc<Activity>,
+    activity: &Arc<HttpActivity>,
 ) -> io::Result<()> {
     let service = service_fn(|request| {
         let (admin, activity) = (admin.clone(), activity.clone());
         Box::pin(async move {
-            activity.enter(Phase::Receiving);
+            activity.enter(HttpPhase::Receiving);
             let answer = respond(request, &admin, from, &activity).await;
-            activity.enter(Phase::Idle);
+            activity.enter(HttpPhase::Idle);
             Ok::<_, Infallible>(answer)
         })
     });
@@ -222,8 +222,8 @@ async fn close(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()
 async fn respond(
     request: hyper::Request<Incoming>,
     admin: &Arc<Admin>,
-    from: Connection,
-    activity: &Activity,
+    from: RequestChannel,
+    activity: &HttpActivity,
 ) -> Response<Full<Bytes>> {
     admin.stats.bump(Stat::admin_requests);
     admin.stats.bump(Stat::stats_count);
@@ -231,16 +231,16 @@ async fn respond(
     // Every HTTP/1.1 client sends a Host. What comes without one is written by hand, and read until the end, as with C Dynomite.
     let is_by_hand = !head.headers.contains_key(HOST);
     let body = timeout(REQUEST_PATIENCE, Limited::new(body, BODY_BYTES_MAX).collect()).await;
-    activity.enter(Phase::Answering);
+    activity.enter(HttpPhase::Answering);
     let answer = match body {
-        Ok(Ok(body)) => match Request::new(head, &body.to_bytes()) {
+        Ok(Ok(body)) => match HttpRequest::new(head, &body.to_bytes()) {
             Ok(request) => routes::answer(admin, request, from).await,
-            Err(why) => Answer::refused(StatusCode::BAD_REQUEST, &why),
+            Err(why) => HttpReply::refused(StatusCode::BAD_REQUEST, &why),
         },
         Ok(Err(_)) => {
-            Answer::refused(StatusCode::PAYLOAD_TOO_LARGE, &format!("a body has at most {BODY_BYTES_MAX} bytes"))
+            HttpReply::refused(StatusCode::PAYLOAD_TOO_LARGE, &format!("a body has at most {BODY_BYTES_MAX} bytes"))
         }
-        Err(_) => Answer::refused(StatusCode::REQUEST_TIMEOUT, "the body did not come in time"),
+        Err(_) => HttpReply::refused(StatusCode::REQUEST_TIMEOUT, "the body did not come in time"),
     };
     let mut response = Response::new(Full::new(answer.body));
     *response.status_mut() = answer.status;

@@ -31,12 +31,12 @@ use tokio::sync::oneshot;
 use crate::cluster::gossip::release::Release;
 use crate::control::settings::Difference;
 use crate::control::{Control, NodeState};
-pub use crate::healing::healer::Repair;
+pub use crate::healing::healer::ComparisonJob;
 pub use crate::healing::pass::RackName;
 use crate::log::Log;
 use crate::net::peer_registry::PeerRegistry;
 use crate::ring::{PeerId, Topology};
-use crate::stats::render::{Identity, Process, Section, Sections};
+use crate::stats::render::{NodeIdentity, ProcessStats, Section, Sections};
 use crate::stats::{Registry, Stat, Stats};
 
 /// The switch of the fast path, which the daemon's kernel half implements.
@@ -48,7 +48,7 @@ pub trait KernelSwitch: Send + Sync {
 }
 
 /// How this node becomes a complete member and ceases to be one, which the daemon implements.
-pub trait Join: Send + Sync {
+pub trait MembershipActions: Send + Sync {
     /// Begins, and returns the id of the job at once. The error gives the reason if that is impossible.
     fn start(self: Arc<Self>) -> Result<u64, String>;
     /// Deletes the keys that other nodes of this rack own and have. Returns the id of the job at once.
@@ -74,7 +74,7 @@ pub trait Ring: Send + Sync {
 /// Keeps replicas equal, which the daemon implements.
 pub trait Heal: Send + Sync {
     /// Begins, and returns at once. The error gives the reason if that is impossible.
-    fn repair(&self, repair: Repair) -> Result<(), String>;
+    fn repair(&self, repair: ComparisonJob) -> Result<(), String>;
     /// Returns a JSON object for each replica that has missed writes.
     fn hints(&self) -> Vec<serde_json::Value>;
 }
@@ -92,10 +92,10 @@ pub trait Service: Send + Sync {
 }
 
 /// The rules for access to the stats port. They can be replaced while the port is served.
-pub struct Access(Mutex<Arc<Rules>>);
+pub struct AccessControl(Mutex<Arc<AccessRules>>);
 
 #[derive(Debug, Default)]
-pub struct Rules {
+pub struct AccessRules {
     /// Names of this node that are allowed in the `Host` header.
     pub names: Names,
     /// Authorizes requests that change the node.
@@ -103,16 +103,16 @@ pub struct Rules {
     pub legacy_changes: LegacyChanges,
 }
 
-impl Access {
-    pub fn new(rules: Rules) -> Access {
-        Access(Mutex::new(Arc::new(rules)))
+impl AccessControl {
+    pub fn new(rules: AccessRules) -> AccessControl {
+        AccessControl(Mutex::new(Arc::new(rules)))
     }
 
-    pub fn rules(&self) -> Arc<Rules> {
+    pub fn rules(&self) -> Arc<AccessRules> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub fn set(&self, rules: Rules) {
+    pub fn set(&self, rules: AccessRules) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(rules);
     }
 }
@@ -123,15 +123,15 @@ pub struct Admin {
     pub registry: Arc<Registry>,
     /// The stats of the control thread.
     pub stats: Arc<Stats>,
-    pub identity: Identity,
-    pub access: Arc<Access>,
+    pub identity: NodeIdentity,
+    pub access: Arc<AccessControl>,
     pub log: Log,
     pub started: Instant,
     pub sections: Vec<Arc<dyn Sections>>,
     /// Which peers are connected; `None`: unknown.
     pub peer_registry: Option<Arc<PeerRegistry>>,
     pub kernel: Option<Arc<dyn KernelSwitch>>,
-    pub join: Option<Arc<dyn Join>>,
+    pub join: Option<Arc<dyn MembershipActions>>,
     pub ring: Option<Arc<dyn Ring>>,
     pub heal: Option<Arc<dyn Heal>>,
     pub service: Option<Arc<dyn Service>>,
@@ -172,7 +172,7 @@ impl Admin {
         self.sections.iter().flat_map(|part| part.sections()).chain([datastore]).collect()
     }
 
-    fn process(&self) -> Process {
+    fn process(&self) -> ProcessStats {
         process::measure(self.started)
     }
 }
@@ -185,8 +185,8 @@ fn admin() -> Admin {
         control: Arc::new(Control::new(DcOne, DcOne, false, NodeState::Normal)),
         stats: registry.control(),
         registry,
-        identity: Identity { pool: "dyn_o_mite".into(), datastore: "d".into(), ..Identity::default() },
-        access: Arc::new(Access::new(Rules::default())),
+        identity: NodeIdentity { pool: "dyn_o_mite".into(), datastore: "d".into(), ..NodeIdentity::default() },
+        access: Arc::new(AccessControl::new(AccessRules::default())),
         log: Log::detached(),
         started: Instant::now(),
         sections: Vec::new(),

@@ -9,15 +9,15 @@ use flate2::write::GzEncoder;
 use hyper::header::{CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY, VARY};
 use serde_json::{Map, Value, json};
 
-use super::request::Request;
-use super::routes::{Answer, Handled, Refused};
+use super::request::HttpRequest;
+use super::routes::{AccessDenial, Handled, HttpReply};
 use super::{Admin, v1};
 use crate::moment;
 use crate::ring::topology::{Node, Topology};
 use crate::stats::hot_keys::{HotKey, SAMPLED};
-use crate::stats::metrics::{self, Format};
+use crate::stats::metrics::{self, MetricsFormat};
 use crate::stats::render::{self, Section};
-use crate::stats::slow_log::{Entry, Kind};
+use crate::stats::slow_log::{SlowLogEntry, SlowLogKind};
 use crate::stats::{Histogram, Stat, histogram};
 
 /// Number of keys and requests in a list.
@@ -27,7 +27,7 @@ const REQUESTS_MAX: usize = 128;
 const SHOWN_MAX: usize = 16;
 
 /// Compresses the body if the client understands that. It says so by `gzip`, and may refuse it by `q=0`.
-fn compressed(answer: Answer, request: &Request) -> Handled {
+fn compressed(answer: HttpReply, request: &HttpRequest) -> Handled {
     let accepted = request.header("accept-encoding").unwrap_or_default();
     let takes_gzip = accepted.split(',').any(|coding| {
         let mut parts = coding.split(';').map(str::trim);
@@ -36,20 +36,24 @@ fn compressed(answer: Answer, request: &Request) -> Handled {
     let mut headers = answer.headers;
     headers.push((VARY, "Accept, Accept-Encoding".to_owned()));
     if !takes_gzip {
-        return Ok(Answer { headers, ..answer });
+        return Ok(HttpReply { headers, ..answer });
     }
     headers.push((CONTENT_ENCODING, "gzip".to_owned()));
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     let body = encoder.write_all(&answer.body).and_then(|()| encoder.finish());
-    let body = body.map_err(|error| Refused::Impossible(error.to_string()))?;
-    Ok(Answer { headers, body: body.into(), ..answer })
+    let body = body.map_err(|error| AccessDenial::Impossible(error.to_string()))?;
+    Ok(HttpReply { headers, body: body.into(), ..answer })
 }
 
-pub fn prometheus(admin: &Admin, request: &Request) -> Handled {
+pub fn prometheus(admin: &Admin, request: &HttpRequest) -> Handled {
     let accepted = request.header("accept").unwrap_or_default();
-    let format = if accepted.contains("application/openmetrics-text") { Format::OpenMetrics } else { Format::Text };
+    let format = if accepted.contains("application/openmetrics-text") {
+        MetricsFormat::OpenMetrics
+    } else {
+        MetricsFormat::Text
+    };
     let text = metrics::metrics(&admin.registry, &admin.identity, &admin.process(), &admin.sections(), format);
-    compressed(Answer::new(format.content_type(), text), request)
+    compressed(HttpReply::new(format.content_type(), text), request)
 }
 
 const HTML: &str = "text/html; charset=utf-8";
@@ -57,8 +61,8 @@ const HTML: &str = "text/html; charset=utf-8";
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; img-src data:; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-pub fn page(_: &Admin, request: &Request) -> Handled {
-    let mut answer = Answer::new(HTML, include_str!("page/index.html"));
+pub fn page(_: &Admin, request: &HttpRequest) -> Handled {
+    let mut answer = HttpReply::new(HTML, include_str!("page/index.html"));
     answer.headers = vec![(CONTENT_SECURITY_POLICY, POLICY.to_owned()), (CACHE_CONTROL, "no-cache".to_owned())];
     compressed(answer, request)
 }
@@ -89,8 +93,8 @@ fn keys(admin: &Admin, most: usize) -> Value {
     keys.into_iter().filter(is_certain).map(value).collect()
 }
 
-pub fn hot_keys(admin: &Admin, _: &Request) -> Handled {
-    Ok(Answer::json(&keys(admin, KEYS_MAX)))
+pub fn hot_keys(admin: &Admin, _: &HttpRequest) -> Handled {
+    Ok(HttpReply::json(&keys(admin, KEYS_MAX)))
 }
 
 fn time_of(epoch_micros: u64) -> String {
@@ -99,14 +103,14 @@ fn time_of(epoch_micros: u64) -> String {
 }
 
 /// The newest first; a request may be of several kinds.
-fn requests(admin: &Admin, kinds: &[Kind], most: usize) -> Value {
-    let mut entries: Vec<(Kind, Entry)> = Vec::new();
+fn requests(admin: &Admin, kinds: &[SlowLogKind], most: usize) -> Value {
+    let mut entries: Vec<(SlowLogKind, SlowLogEntry)> = Vec::new();
     for kind in kinds {
         entries.extend(admin.registry.slow_log(*kind, most).into_iter().map(|entry| (*kind, entry)));
     }
     entries.sort_by_key(|(_, entry)| std::cmp::Reverse(entry.at));
     let now = moment::epoch_micros();
-    let value = |(kind, entry): (Kind, Entry)| {
+    let value = |(kind, entry): (SlowLogKind, SlowLogEntry)| {
         json!({
             "at": time_of(entry.at),
             "age_seconds": rounded(now.saturating_sub(entry.at) as f64 / 1e6),
@@ -122,18 +126,19 @@ fn requests(admin: &Admin, kinds: &[Kind], most: usize) -> Value {
     entries.into_iter().take(most).map(value).collect()
 }
 
-pub fn slow_log(admin: &Admin, request: &Request) -> Handled {
+pub fn slow_log(admin: &Admin, request: &HttpRequest) -> Handled {
     let wanted = request.parameter("kind").unwrap_or("all").replace('_', "-");
-    let kinds: Vec<Kind> = Kind::ALL.into_iter().filter(|kind| wanted == "all" || wanted == kind.name()).collect();
+    let kinds: Vec<SlowLogKind> =
+        SlowLogKind::ALL.into_iter().filter(|kind| wanted == "all" || wanted == kind.name()).collect();
     if kinds.is_empty() {
-        return Err(Refused::Argument);
+        return Err(AccessDenial::Argument);
     }
-    Ok(Answer::json(&requests(admin, &kinds, REQUESTS_MAX)))
+    Ok(HttpReply::json(&requests(admin, &kinds, REQUESTS_MAX)))
 }
 
 // The overview ---------------------------------------------------------------------------------------------------
 
-pub fn overview(admin: &Admin, request: &Request) -> Handled {
+pub fn overview(admin: &Admin, request: &HttpRequest) -> Handled {
     let (process, sections) = (admin.process(), admin.sections());
     let count = |stat: Stat| admin.registry.total(stat);
     let identity = &admin.identity;
@@ -168,15 +173,15 @@ pub fn overview(admin: &Admin, request: &Request) -> Handled {
         "peers": peers(admin, &sections),
         "ring": admin.ring.as_ref().map_or_else(|| json!([]), |ring| nodes(admin, &ring.topology())),
         "hot_keys": keys(admin, SHOWN_MAX),
-        "slow_log": requests(admin, &Kind::ALL, SHOWN_MAX),
+        "slow_log": requests(admin, &SlowLogKind::ALL, SHOWN_MAX),
     });
-    compressed(Answer::json(&document), request)
+    compressed(HttpReply::json(&document), request)
 }
 
 fn answered_by_kernel(sections: &[Section]) -> u64 {
     let mut entries = sections.iter().flat_map(|section| &section.entries);
     let routed = entries.find(|entry| entry.name == "verdicts" && entry.labels.iter().any(|(_, of)| of == "routed"));
-    routed.map_or(0, |entry| if let render::Value::Counter(count) = entry.value { count } else { 0 })
+    routed.map_or(0, |entry| if let render::StatValue::Counter(count) = entry.value { count } else { 0 })
 }
 
 /// The buckets since the last reset, whose number is `epoch`. The limits are in microseconds.
@@ -196,7 +201,7 @@ fn latency(admin: &Admin) -> Value {
 fn latencies_of_peers(sections: &[Section]) -> BTreeMap<&str, &[u64]> {
     let entries = sections.iter().filter(|section| section.name == "peers").flat_map(|section| &section.entries);
     let latencies = entries.filter_map(|entry| match &entry.value {
-        render::Value::Durations(recent, _) => {
+        render::StatValue::Durations(recent, _) => {
             let counts = recent.counts();
             let length = counts.iter().rposition(|count| *count > 0).map_or(0, |last| last + 1);
             Some((entry.labels.first()?.1.as_str(), &counts[..length]))
@@ -278,8 +283,8 @@ mod tests {
     use super::*;
     use crate::admin::admin;
 
-    fn request(headers: &[(&'static str, &str)]) -> Request {
-        let mut request = Request::default();
+    fn request(headers: &[(&'static str, &str)]) -> HttpRequest {
+        let mut request = HttpRequest::default();
         for (name, value) in headers {
             request.headers.insert(*name, value.parse().expect("a value"));
         }
@@ -310,7 +315,7 @@ mod tests {
     fn the_slow_log_is_asked_by_kind() {
         let admin = admin();
         admin.registry.thresholds.set(1000, 100);
-        let entry = |at, micros, reply_bytes| Entry {
+        let entry = |at, micros, reply_bytes| SlowLogEntry {
             at,
             micros,
             command: "get",
@@ -332,7 +337,7 @@ mod tests {
         let [second, third] = ["1970-01-01T00:00:02.000Z", "1970-01-01T00:00:03.000Z"].map(str::to_owned);
         assert_eq!((of("all"), of("slow")), (Ok(vec![third.clone(), second.clone()]), Ok(vec![second])));
         assert_eq!((of("large_reply"), of("large-request")), (Ok(vec![third]), Ok(vec![])));
-        assert_eq!(of("fast"), Err(Refused::Argument));
+        assert_eq!(of("fast"), Err(AccessDenial::Argument));
         assert!(slow_log(&admin, &request(&[])).expect("all").text().contains(r#""key":"k\\xff""#));
     }
 

@@ -3,10 +3,10 @@
 use std::fs;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use crate::stats::render::Process;
+use crate::stats::render::ProcessStats;
 
 /// Figures that cannot be read are 0.
-pub fn measure(started: Instant) -> Process {
+pub fn measure(started: Instant) -> ProcessStats {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let bytes = |name: &str| {
         let line = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
@@ -15,7 +15,7 @@ pub fn measure(started: Instant) -> Process {
     // The difference of the two is when the node was started, which must be the same at every scrape.
     let uptime = started.elapsed();
     let began = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().saturating_sub(uptime);
-    Process {
+    ProcessStats {
         uptime_secs: uptime.as_secs(),
         epoch_secs: began.as_secs() + uptime.as_secs(),
         memory_max_kb: bytes("VmHWM") / 1024,

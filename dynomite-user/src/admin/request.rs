@@ -9,7 +9,7 @@ use hyper::http::request::Parts;
 use serde_json::Value;
 
 #[derive(Debug, Default)]
-pub struct Request {
+pub struct HttpRequest {
     pub method: Method,
     /// Without a query.
     pub path: String,
@@ -17,9 +17,9 @@ pub struct Request {
     pub parameters: BTreeMap<String, String>,
 }
 
-impl Request {
+impl HttpRequest {
     /// The error says what is malformed.
-    pub fn new(head: Parts, body: &[u8]) -> Result<Request, String> {
+    pub fn new(head: Parts, body: &[u8]) -> Result<HttpRequest, String> {
         let mut headers = head.headers;
         if headers.get_all("host").iter().count() > 1 || headers.get_all("origin").iter().count() > 1 {
             return Err("a request has one Host and one Origin".to_owned());
@@ -35,7 +35,7 @@ impl Request {
             true => parameters.extend(json(text)?),
             false => parameters.extend(form(text.trim_end())),
         }
-        Ok(Request { method: head.method, path: head.uri.path().to_owned(), headers, parameters })
+        Ok(HttpRequest { method: head.method, path: head.uri.path().to_owned(), headers, parameters })
     }
 
     pub fn parameter(&self, name: &str) -> Option<&str> {
@@ -101,7 +101,7 @@ mod tests {
 
     fn check(query: &str, body: &str, parameters: Result<&[(&str, &str)], &str>) {
         let request = hyper::Request::builder().uri(format!("/v1/state{query}")).body(()).expect("a request");
-        let request = Request::new(request.into_parts().0, body.as_bytes());
+        let request = HttpRequest::new(request.into_parts().0, body.as_bytes());
         let found = request.as_ref().map(|request| {
             request.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect::<Vec<_>>()
         });

@@ -13,14 +13,14 @@ use hyper::header::{ALLOW, HeaderName};
 use hyper::{Method, StatusCode};
 use serde_json::json;
 
-use super::authority::Connection;
-use super::request::Request;
+use super::authority::RequestChannel;
+use super::request::HttpRequest;
 use super::visitor::Headers;
-use super::{Admin, Rules, actions, monitoring, v1};
+use super::{AccessRules, Admin, actions, monitoring, v1};
 use crate::stats::Stat;
 
 /// One path of the stats port.
-pub struct Route {
+pub struct HttpRoute {
     pub path: &'static str,
     pub effect: Effect,
     /// In the order in which `dynomite admin` takes them.
@@ -42,13 +42,13 @@ pub struct Parameter {
     pub is_required: bool,
 }
 
-pub type Handled = Result<Answer, Refused>;
+pub type Handled = Result<HttpReply, AccessDenial>;
 pub type Awaited = Pin<Box<dyn Future<Output = Handled> + Send>>;
 
 pub enum Handler {
-    Now(fn(&Admin, &Request) -> Handled),
+    Now(fn(&Admin, &HttpRequest) -> Handled),
     /// It waits for other parts of the node.
-    Later(fn(Arc<Admin>, Request) -> Awaited),
+    Later(fn(Arc<Admin>, HttpRequest) -> Awaited),
     /// An argument may stand behind the path and a slash. `argument` says which; empty: none.
     Legacy {
         argument: &'static str,
@@ -66,17 +66,17 @@ pub enum LegacyChanges {
     Off,
 }
 
-const fn read(path: &'static str, help: &'static str, handler: fn(&Admin, &Request) -> Handled) -> Route {
-    Route { path, effect: Effect::Read, parameters: &[], help, handler: Handler::Now(handler) }
+const fn read(path: &'static str, help: &'static str, handler: fn(&Admin, &HttpRequest) -> Handled) -> HttpRoute {
+    HttpRoute { path, effect: Effect::Read, parameters: &[], help, handler: Handler::Now(handler) }
 }
 
 const fn change(
     path: &'static str,
     parameters: &'static [Parameter],
     help: &'static str,
-    handler: fn(&Admin, &Request) -> Handled,
-) -> Route {
-    Route { path, effect: Effect::Change, parameters, help, handler: Handler::Now(handler) }
+    handler: fn(&Admin, &HttpRequest) -> Handled,
+) -> HttpRoute {
+    HttpRoute { path, effect: Effect::Change, parameters, help, handler: Handler::Now(handler) }
 }
 
 const fn required(name: &'static str, values: &'static str) -> Parameter {
@@ -87,8 +87,8 @@ const fn optional(name: &'static str, values: &'static str) -> Parameter {
     Parameter { name, values, is_required: false }
 }
 
-const fn legacy_read(path: &'static str, help: &'static str, act: fn(&Admin, &str) -> Handled) -> Route {
-    Route { path, effect: Effect::Read, parameters: &[], help, handler: Handler::Legacy { argument: "", act } }
+const fn legacy_read(path: &'static str, help: &'static str, act: fn(&Admin, &str) -> Handled) -> HttpRoute {
+    HttpRoute { path, effect: Effect::Read, parameters: &[], help, handler: Handler::Legacy { argument: "", act } }
 }
 
 /// Older tools switch it by GET, which is why web pages have to be kept out: see `visitor`.
@@ -97,8 +97,8 @@ const fn legacy_change(
     argument: &'static str,
     help: &'static str,
     act: fn(&Admin, &str) -> Handled,
-) -> Route {
-    Route { path, effect: Effect::Change, parameters: &[], help, handler: Handler::Legacy { argument, act } }
+) -> HttpRoute {
+    HttpRoute { path, effect: Effect::Change, parameters: &[], help, handler: Handler::Legacy { argument, act } }
 }
 
 const LEVELS: &str = "dc_one|dc_quorum|dc_safe_quorum|dc_each_safe_quorum";
@@ -106,9 +106,9 @@ const LEVELS: &str = "dc_one|dc_quorum|dc_safe_quorum|dc_each_safe_quorum";
 /// The path that C Dynomite's florida_provider asks for by default.
 pub const SEEDS_PATH: &str = "/REST/v1/admin/get_seeds";
 
-pub static ROUTES: &[Route] = &[
+pub static ROUTES: &[HttpRoute] = &[
     read("/v1/server", "this node: version, process, place, and whether clients should come", v1::server),
-    Route {
+    HttpRoute {
         parameters: &[optional("option", "OPTION")],
         ..read(
             "/v1/config",
@@ -122,7 +122,7 @@ pub static ROUTES: &[Route] = &[
         "sets an option that can be changed now, until the next restart",
         v1::set_config,
     ),
-    Route {
+    HttpRoute {
         path: "/v1/reload",
         effect: Effect::Change,
         parameters: &[],
@@ -130,7 +130,7 @@ pub static ROUTES: &[Route] = &[
         handler: Handler::Later(v1::reload),
     },
     change("/v1/drain", &[], "not ready from now on; the node ends after drain_seconds", v1::drain),
-    Route {
+    HttpRoute {
         path: "/v1/restart",
         effect: Effect::Change,
         parameters: &[],
@@ -138,7 +138,7 @@ pub static ROUTES: &[Route] = &[
         handler: Handler::Later(v1::restart),
     },
     read("/v1/ring", "every known node with its place, tokens and state", v1::ring),
-    Route {
+    HttpRoute {
         parameters: &[required("key", "KEY")],
         ..read("/v1/owners", "where a key is stored: its token, and its owner in every rack", v1::owners)
     },
@@ -150,7 +150,7 @@ pub static ROUTES: &[Route] = &[
         v1::command_peers,
     ),
     read("/v1/hot-keys", "the keys that clients ask for most, from samples of the last seconds", monitoring::hot_keys),
-    Route {
+    HttpRoute {
         parameters: &[optional("kind", "all|slow|large_request|large_reply")],
         ..read("/v1/slow-log", "requests that took long or were large, the newest first", monitoring::slow_log)
     },
@@ -255,7 +255,7 @@ pub static ROUTES: &[Route] = &[
     legacy_change("/kernel", "<on|off>", "as /v1/kernel", actions::switch_kernel),
 ];
 
-impl Route {
+impl HttpRoute {
     pub fn is_legacy(&self) -> bool {
         matches!(self.handler, Handler::Legacy { .. })
     }
@@ -285,7 +285,7 @@ impl Route {
     }
 }
 
-impl Route {
+impl HttpRoute {
     fn hint(&self) -> String {
         format!("use {} {}", self.methods()[0], self.usage())
     }
@@ -316,24 +316,24 @@ impl Parameter {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct HttpReply {
     pub status: StatusCode,
     pub content_type: &'static str,
     pub headers: Vec<(HeaderName, String)>,
     pub body: Bytes,
 }
 
-impl Answer {
-    pub fn new(content_type: &'static str, body: impl Into<Bytes>) -> Answer {
-        Answer { status: StatusCode::OK, content_type, headers: Vec::new(), body: body.into() }
+impl HttpReply {
+    pub fn new(content_type: &'static str, body: impl Into<Bytes>) -> HttpReply {
+        HttpReply { status: StatusCode::OK, content_type, headers: Vec::new(), body: body.into() }
     }
 
-    pub fn json(value: &serde_json::Value) -> Answer {
-        Answer::new(JSON, format!("{value}\n"))
+    pub fn json(value: &serde_json::Value) -> HttpReply {
+        HttpReply::new(JSON, format!("{value}\n"))
     }
 
-    pub fn refused(status: StatusCode, why: &str) -> Answer {
-        Answer { status, ..Answer::new(TEXT, format!("refused: {why}\r\n")) }
+    pub fn refused(status: StatusCode, why: &str) -> HttpReply {
+        HttpReply { status, ..HttpReply::new(TEXT, format!("refused: {why}\r\n")) }
     }
 
     #[cfg(test)]
@@ -347,7 +347,7 @@ pub const JSON: &str = "application/json; charset=utf-8";
 
 /// Why a path was found and not obeyed.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Refused {
+pub enum AccessDenial {
     /// The argument behind the path, or a parameter, is not one that the table allows.
     Argument,
     /// There is no peer of this name.
@@ -359,41 +359,41 @@ pub enum Refused {
 }
 
 /// A refusal before it has a format.
-struct Refusal {
+struct HttpError {
     status: StatusCode,
     why: String,
     headers: Vec<(HeaderName, String)>,
 }
 
-impl Refusal {
-    fn new(status: StatusCode, why: impl Into<String>) -> Refusal {
-        Refusal { status, why: why.into(), headers: Vec::new() }
+impl HttpError {
+    fn new(status: StatusCode, why: impl Into<String>) -> HttpError {
+        HttpError { status, why: why.into(), headers: Vec::new() }
     }
 }
 
-pub async fn answer(admin: &Arc<Admin>, request: Request, from: Connection) -> Answer {
+pub async fn answer(admin: &Arc<Admin>, request: HttpRequest, from: RequestChannel) -> HttpReply {
     let is_json = request.path.starts_with("/v1");
     match obey(admin, request, from).await {
         Ok(answer) => answer,
-        Err(Refusal { status, why, headers }) => {
+        Err(HttpError { status, why, headers }) => {
             let answer = match is_json {
-                true => Answer { status, ..Answer::json(&json!({ "error": why })) },
+                true => HttpReply { status, ..HttpReply::json(&json!({ "error": why })) },
                 false if status == StatusCode::SERVICE_UNAVAILABLE => {
-                    Answer { status, ..Answer::new(TEXT, format!("not ready: {why}\r\n")) }
+                    HttpReply { status, ..HttpReply::new(TEXT, format!("not ready: {why}\r\n")) }
                 }
-                false => Answer::refused(status, &why),
+                false => HttpReply::refused(status, &why),
             };
-            Answer { headers, ..answer }
+            HttpReply { headers, ..answer }
         }
     }
 }
 
-async fn obey(admin: &Arc<Admin>, request: Request, from: Connection) -> Result<Answer, Refusal> {
+async fn obey(admin: &Arc<Admin>, request: HttpRequest, from: RequestChannel) -> Result<HttpReply, HttpError> {
     let found = find(&request.path, &request.method);
     let is_change = found.is_some_and(|(route, _)| route.effect == Effect::Change);
     let (headers, rules) = (Headers::of(&request), admin.access.rules());
     if let Some(why) = headers.refused(&rules.names, is_change) {
-        return Err(Refusal::new(StatusCode::FORBIDDEN, why));
+        return Err(HttpError::new(StatusCode::FORBIDDEN, why));
     }
     if is_change && let Err((status, why)) = rules.authority.permit(request.header("authorization"), from) {
         admin.stats.bump(Stat::admin_denied);
@@ -401,21 +401,24 @@ async fn obey(admin: &Arc<Admin>, request: Request, from: Connection) -> Result<
             StatusCode::UNAUTHORIZED => vec![(hyper::header::WWW_AUTHENTICATE, "Bearer".to_owned())],
             _ => Vec::new(),
         };
-        return Err(Refusal { headers, ..Refusal::new(status, why) });
+        return Err(HttpError { headers, ..HttpError::new(status, why) });
     }
     let Some((route, argument)) = found else {
         let why = format!("there is no {}; there are\n{}", shown(&request.path), help());
-        return Err(Refusal::new(StatusCode::NOT_FOUND, why));
+        return Err(HttpError::new(StatusCode::NOT_FOUND, why));
     };
     if !route.methods().contains(&request.method) {
         let allowed = methods_of(route.path).join(", ");
         let why = format!("{} is not for {}: use {allowed}", shown(request.method.as_str()), route.path);
-        return Err(Refusal { headers: vec![(ALLOW, allowed)], ..Refusal::new(StatusCode::METHOD_NOT_ALLOWED, why) });
+        return Err(HttpError {
+            headers: vec![(ALLOW, allowed)],
+            ..HttpError::new(StatusCode::METHOD_NOT_ALLOWED, why)
+        });
     }
     if is_change && route.is_legacy() {
-        check_legacy(&rules, &request, from).map_err(|why| Refusal::new(StatusCode::FORBIDDEN, why))?;
+        check_legacy(&rules, &request, from).map_err(|why| HttpError::new(StatusCode::FORBIDDEN, why))?;
     }
-    check_parameters(route, &request).map_err(|why| Refusal::new(StatusCode::BAD_REQUEST, why))?;
+    check_parameters(route, &request).map_err(|why| HttpError::new(StatusCode::BAD_REQUEST, why))?;
     let path = request.path.clone();
     let answer = match &route.handler {
         Handler::Now(act) => act(admin, &request),
@@ -423,18 +426,18 @@ async fn obey(admin: &Arc<Admin>, request: Request, from: Connection) -> Result<
         Handler::Legacy { act, .. } => act(admin, argument),
     };
     answer.map_err(|refused| match refused {
-        Refused::Argument if route.is_legacy() => {
-            Refusal::new(StatusCode::BAD_REQUEST, format!("{} is not {}", shown(&path), route.usage()))
+        AccessDenial::Argument if route.is_legacy() => {
+            HttpError::new(StatusCode::BAD_REQUEST, format!("{} is not {}", shown(&path), route.usage()))
         }
-        Refused::Argument => Refusal::new(StatusCode::BAD_REQUEST, route.hint()),
-        Refused::Unknown(why) => Refusal::new(StatusCode::NOT_FOUND, why),
-        Refused::Impossible(why) => Refusal::new(StatusCode::CONFLICT, why),
-        Refused::NotReady(why) => Refusal::new(StatusCode::SERVICE_UNAVAILABLE, why),
+        AccessDenial::Argument => HttpError::new(StatusCode::BAD_REQUEST, route.hint()),
+        AccessDenial::Unknown(why) => HttpError::new(StatusCode::NOT_FOUND, why),
+        AccessDenial::Impossible(why) => HttpError::new(StatusCode::CONFLICT, why),
+        AccessDenial::NotReady(why) => HttpError::new(StatusCode::SERVICE_UNAVAILABLE, why),
     })
 }
 
 /// A crawler or a mistyped address may send a GET, so that a change by GET needs more than a way to the port.
-fn check_legacy(rules: &Rules, request: &Request, from: Connection) -> Result<(), String> {
+fn check_legacy(rules: &AccessRules, request: &HttpRequest, from: RequestChannel) -> Result<(), String> {
     match rules.legacy_changes {
         LegacyChanges::Off => Err("stats_legacy is off: use the paths below /v1".to_owned()),
         LegacyChanges::Local
@@ -447,7 +450,7 @@ fn check_legacy(rules: &Rules, request: &Request, from: Connection) -> Result<()
     }
 }
 
-fn check_parameters(route: &Route, request: &Request) -> Result<(), String> {
+fn check_parameters(route: &HttpRoute, request: &HttpRequest) -> Result<(), String> {
     // Older tools, scrapers and browsers append whatever they like.
     if !route.path.starts_with("/v1") {
         return Ok(());
@@ -467,7 +470,7 @@ fn check_parameters(route: &Route, request: &Request) -> Result<(), String> {
 
 /// The route, and what stands behind its path. A path that is a route of its own comes before an argument. If a path has two
 /// routes, the method decides.
-fn find<'p>(path: &'p str, method: &Method) -> Option<(&'static Route, &'p str)> {
+fn find<'p>(path: &'p str, method: &Method) -> Option<(&'static HttpRoute, &'p str)> {
     let path = if path == "/" { "/info" } else { path };
     let mut whole = ROUTES.iter().filter(|route| route.argument().is_empty() && route.path == path);
     let first = whole.clone().next();
@@ -481,7 +484,7 @@ fn find<'p>(path: &'p str, method: &Method) -> Option<(&'static Route, &'p str)>
 }
 
 fn methods_of(path: &str) -> Vec<&'static str> {
-    ROUTES.iter().filter(|route| route.path == path).flat_map(Route::methods).map(Method::as_str).collect()
+    ROUTES.iter().filter(|route| route.path == path).flat_map(HttpRoute::methods).map(Method::as_str).collect()
 }
 
 /// The legacy paths stand alone in their lines, as C Dynomite has them.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use self::table::{Figures, Report};
+use self::table::{Figures, NodeReport};
 use super::client;
 use super::routes::SEEDS_PATH;
 
@@ -17,13 +17,13 @@ const SAMPLE: Duration = Duration::from_secs(1);
 const AT_ONCE: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
+pub enum StatusFormat {
     Table,
     Json,
 }
 
 /// Asks the stats port at this address, then that of every member. The error says why there is no answer.
-pub async fn status(host: &str, port: u16, format: Format) -> Result<String, String> {
+pub async fn status(host: &str, port: u16, format: StatusFormat) -> Result<String, String> {
     let described = get(host, port, "/cluster_describe").await.map_err(|why| format!("{host}:{port}: {why}"))?;
     let entries = get(host, port, SEEDS_PATH).await.unwrap_or_default();
     let mut members = table::members(&described, &entries).ok_or_else(|| format!("{host}:{port} is not Dynomite"))?;
@@ -39,13 +39,13 @@ pub async fn status(host: &str, port: u16, format: Format) -> Result<String, Str
         }
     }
     Ok(match format {
-        Format::Table => table::text(&members),
-        Format::Json => table::json(&members),
+        StatusFormat::Table => table::text(&members),
+        StatusFormat::Json => table::json(&members),
     })
 }
 
 /// `None`: its stats port does not answer.
-async fn report(host: &str, port: u16) -> Option<Report> {
+async fn report(host: &str, port: u16) -> Option<NodeReport> {
     let first = Figures::of(&get(host, port, "/info").await.ok()?)?;
     let state = get(host, port, "/state/get_state").await.ok()?;
     tokio::time::sleep(SAMPLE).await;
@@ -55,7 +55,7 @@ async fn report(host: &str, port: u16) -> Option<Report> {
     let requests_per_second = requests / SAMPLE.as_secs();
     let kernel_percent = second.by_kernel.map(|_| (by_kernel * 100 / requests.max(1)).min(100));
     let state = state.trim().trim_start_matches("State: ").to_owned();
-    Some(Report { state, requests_per_second, kernel_percent, figures: second })
+    Some(NodeReport { state, requests_per_second, kernel_percent, figures: second })
 }
 
 async fn get(host: &str, port: u16, path: &str) -> Result<String, String> {

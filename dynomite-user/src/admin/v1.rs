@@ -8,11 +8,11 @@ use std::sync::Arc;
 use serde_json::{Map, Value, json};
 
 use super::actions::{find_peers, number};
-use super::request::Request;
-use super::routes::{Answer, Awaited, Handled, Refused};
-use super::{Admin, Join, RackName, Repair, Service, actions};
+use super::request::HttpRequest;
+use super::routes::{AccessDenial, Awaited, Handled, HttpReply};
+use super::{Admin, ComparisonJob, MembershipActions, RackName, Service, actions};
 use crate::cluster::gossip::release::Release;
-use crate::control::jobs::{Job, Kind, Phase, Progress};
+use crate::control::jobs::{Job, JobKind, JobPhase, JobProgress};
 use crate::control::settings::Difference;
 use crate::control::{Control, NodeState, PeerVerb};
 use crate::moment::epoch_millis;
@@ -21,15 +21,15 @@ use crate::ring::topology::{Node, Topology};
 use crate::stats::{Stat, render};
 
 fn done(value: Value) -> Handled {
-    Ok(Answer::json(&value))
+    Ok(HttpReply::json(&value))
 }
 
 /// The value of a parameter that the table requires.
-fn required<'r>(request: &'r Request, name: &str) -> Result<&'r str, Refused> {
-    request.parameter(name).ok_or(Refused::Argument)
+fn required<'r>(request: &'r HttpRequest, name: &str) -> Result<&'r str, AccessDenial> {
+    request.parameter(name).ok_or(AccessDenial::Argument)
 }
 
-pub fn server(admin: &Admin, _: &Request) -> Handled {
+pub fn server(admin: &Admin, _: &HttpRequest) -> Handled {
     let (identity, process) = (&admin.identity, admin.process());
     let not_ready = admin.not_ready();
     done(json!({
@@ -51,7 +51,7 @@ pub fn server(admin: &Admin, _: &Request) -> Handled {
     }))
 }
 
-pub fn config(admin: &Admin, request: &Request) -> Handled {
+pub fn config(admin: &Admin, request: &HttpRequest) -> Handled {
     let settings = admin.control.settings();
     let is_asked = |name: &str| request.parameter("option").is_none_or(|option| option == name);
     let settings = settings.iter().filter(|setting| is_asked(&setting.name)).map(|setting| {
@@ -65,28 +65,28 @@ pub fn config(admin: &Admin, request: &Request) -> Handled {
     done(settings.collect())
 }
 
-fn service(admin: &Admin) -> Result<Arc<dyn Service>, Refused> {
-    admin.service.clone().ok_or_else(|| Refused::Impossible("this node has no configuration file".to_owned()))
+fn service(admin: &Admin) -> Result<Arc<dyn Service>, AccessDenial> {
+    admin.service.clone().ok_or_else(|| AccessDenial::Impossible("this node has no configuration file".to_owned()))
 }
 
-pub fn set_config(admin: &Admin, request: &Request) -> Handled {
+pub fn set_config(admin: &Admin, request: &HttpRequest) -> Handled {
     let (option, value) = (required(request, "option")?, required(request, "value")?);
-    service(admin)?.set(&[(option.to_owned(), value.to_owned())]).map_err(Refused::Impossible)?;
+    service(admin)?.set(&[(option.to_owned(), value.to_owned())]).map_err(AccessDenial::Impossible)?;
     // 0 stands for the default of some options.
     let settings = admin.control.settings();
     let value = settings.iter().find(|setting| setting.name == option).map_or(value, |setting| setting.shown());
     done(json!({ "option": option, "value": value }))
 }
 
-pub fn reload(admin: Arc<Admin>, _: Request) -> Awaited {
+pub fn reload(admin: Arc<Admin>, _: HttpRequest) -> Awaited {
     Box::pin(async move {
         let service = service(&admin)?;
         // It reads files and asks for addresses.
         let reloaded = tokio::task::spawn_blocking(move || service.reload()).await;
         let differences = match reloaded {
             Ok(Ok(differences)) => differences,
-            Ok(Err(problems)) => return Err(Refused::Impossible(problems.join("; "))),
-            Err(error) => return Err(Refused::Impossible(error.to_string())),
+            Ok(Err(problems)) => return Err(AccessDenial::Impossible(problems.join("; "))),
+            Err(error) => return Err(AccessDenial::Impossible(error.to_string())),
         };
         let (changed, waiting): (Vec<_>, Vec<_>) = differences.iter().partition(|difference| difference.after.is_live);
         let texts = |list: Vec<&Difference>| list.iter().map(ToString::to_string).collect::<Vec<_>>();
@@ -94,24 +94,24 @@ pub fn reload(admin: Arc<Admin>, _: Request) -> Awaited {
     })
 }
 
-pub fn drain(admin: &Admin, _: &Request) -> Handled {
+pub fn drain(admin: &Admin, _: &HttpRequest) -> Handled {
     service(admin)?.drain();
     done(json!({ "draining": true }))
 }
 
-pub fn restart(admin: Arc<Admin>, _: Request) -> Awaited {
+pub fn restart(admin: Arc<Admin>, _: HttpRequest) -> Awaited {
     Box::pin(async move {
         let answer = service(&admin)?.restart().await;
         let answer = answer.unwrap_or_else(|_| Err("the node is about to stop".to_owned()));
-        let pid = answer.map_err(Refused::Impossible)?;
+        let pid = answer.map_err(AccessDenial::Impossible)?;
         done(json!({ "pid": pid }))
     })
 }
 
 // The cluster ----------------------------------------------------------------------------------------------------
 
-fn topology(admin: &Admin) -> Result<Arc<Topology>, Refused> {
-    let ring = admin.ring.as_ref().ok_or_else(|| Refused::Impossible("this node has no ring".to_owned()))?;
+fn topology(admin: &Admin) -> Result<Arc<Topology>, AccessDenial> {
+    let ring = admin.ring.as_ref().ok_or_else(|| AccessDenial::Impossible("this node has no ring".to_owned()))?;
     Ok(ring.topology())
 }
 
@@ -135,7 +135,7 @@ pub(super) fn describe(admin: &Admin, id: PeerId, node: &Node) -> Map<String, Va
     if let Value::Object(fields) = value { fields } else { Map::new() }
 }
 
-pub fn ring(admin: &Admin, _: &Request) -> Handled {
+pub fn ring(admin: &Admin, _: &HttpRequest) -> Handled {
     let topology = topology(admin)?;
     let nodes = topology.nodes().map(|(id, node)| {
         let mut fields = describe(admin, id, node);
@@ -148,15 +148,15 @@ pub fn ring(admin: &Admin, _: &Request) -> Handled {
     done(Value::Array(nodes.collect()))
 }
 
-pub fn owners(admin: &Admin, request: &Request) -> Handled {
+pub fn owners(admin: &Admin, request: &HttpRequest) -> Handled {
     let (key, topology) = (required(request, "key")?, topology(admin)?);
-    let token = admin.ring.as_ref().map(|ring| ring.token(key.as_bytes())).ok_or(Refused::Argument)?;
+    let token = admin.ring.as_ref().map(|ring| ring.token(key.as_bytes())).ok_or(AccessDenial::Argument)?;
     let owners = topology.owners(token);
     let owners = owners.into_iter().filter_map(|(_, _, id)| Some(describe(admin, id, topology.node(id)?)));
     done(json!({ "key": key, "token": token.0, "owners": owners.map(Value::Object).collect::<Vec<_>>() }))
 }
 
-pub fn peers(admin: &Admin, _: &Request) -> Handled {
+pub fn peers(admin: &Admin, _: &HttpRequest) -> Handled {
     done(figures_of_peers(&admin.sections()).into_values().map(Value::Object).collect())
 }
 
@@ -182,21 +182,21 @@ pub(super) fn figures_of_peers(sections: &[render::Section]) -> BTreeMap<&str, M
         fields.insert(
             name,
             match &entry.value {
-                render::Value::Counter(value) | render::Value::Gauge(value) | render::Value::Detail(value) => {
-                    (*value).into()
-                }
-                render::Value::Text(text) => text.as_str().into(),
+                render::StatValue::Counter(value)
+                | render::StatValue::Gauge(value)
+                | render::StatValue::Detail(value) => (*value).into(),
+                render::StatValue::Text(text) => text.as_str().into(),
                 // Without values there is no percentile.
-                render::Value::Durations(recent, _) if recent.count == 0 => 0.into(),
-                render::Value::Durations(recent, _) => recent.percentile(990).into(),
+                render::StatValue::Durations(recent, _) if recent.count == 0 => 0.into(),
+                render::StatValue::Durations(recent, _) => recent.percentile(990).into(),
             },
         );
     }
     peers
 }
 
-pub fn command_peers(admin: &Admin, request: &Request) -> Handled {
-    let verb: PeerVerb = required(request, "action")?.parse().map_err(|()| Refused::Argument)?;
+pub fn command_peers(admin: &Admin, request: &HttpRequest) -> Handled {
+    let verb: PeerVerb = required(request, "action")?.parse().map_err(|()| AccessDenial::Argument)?;
     let peers = match required(request, "peer")? {
         "all" => {
             admin.control.command_peers(verb, None);
@@ -212,32 +212,32 @@ pub fn command_peers(admin: &Admin, request: &Request) -> Handled {
 
 // Switches -------------------------------------------------------------------------------------------------------
 
-pub fn state(admin: &Admin, _: &Request) -> Handled {
+pub fn state(admin: &Admin, _: &HttpRequest) -> Handled {
     done(json!({ "state": admin.control.state().name() }))
 }
 
-pub fn set_state(admin: &Admin, request: &Request) -> Handled {
+pub fn set_state(admin: &Admin, request: &HttpRequest) -> Handled {
     admin.control.set_state(match required(request, "state")?.to_ascii_lowercase().as_str() {
         "standby" => NodeState::Standby,
         "writes_only" => NodeState::WritesOnly,
         "resuming" => NodeState::Resuming,
         "normal" => NodeState::Normal,
-        _ => return Err(Refused::Argument),
+        _ => return Err(AccessDenial::Argument),
     });
     state(admin, request)
 }
 
-pub fn consistency(admin: &Admin, _: &Request) -> Handled {
+pub fn consistency(admin: &Admin, _: &HttpRequest) -> Handled {
     let (read, write) = (admin.control.read_consistency(), admin.control.write_consistency());
     done(json!({ "read": read.name(), "write": write.name() }))
 }
 
-pub fn set_consistency(admin: &Admin, request: &Request) -> Handled {
+pub fn set_consistency(admin: &Admin, request: &HttpRequest) -> Handled {
     if request.parameters.is_empty() {
-        return Err(Refused::Argument);
+        return Err(AccessDenial::Argument);
     }
     let set = |name: &str, set: fn(&Control, crate::coordinator::ConsistencyLevel)| {
-        let level = request.parameter(name).map(|level| level.parse().map_err(|_| Refused::Argument));
+        let level = request.parameter(name).map(|level| level.parse().map_err(|_| AccessDenial::Argument));
         level.transpose().map(|level| level.map(|level| set(&admin.control, level)))
     };
     set("read", Control::set_read_consistency)?;
@@ -245,12 +245,12 @@ pub fn set_consistency(admin: &Admin, request: &Request) -> Handled {
     consistency(admin, request)
 }
 
-pub fn read_repairs(admin: &Admin, _: &Request) -> Handled {
+pub fn read_repairs(admin: &Admin, _: &HttpRequest) -> Handled {
     // They also need both levels above dc_one.
     done(json!({ "repairs": on_or_off(admin.control.read_repairs()), "effective": admin.control.repairs_reads() }))
 }
 
-pub fn set_read_repairs(admin: &Admin, request: &Request) -> Handled {
+pub fn set_read_repairs(admin: &Admin, request: &HttpRequest) -> Handled {
     admin.control.set_read_repairs(is_on(required(request, "repairs")?));
     read_repairs(admin, request)
 }
@@ -263,76 +263,76 @@ fn is_on(text: &str) -> bool {
     text.eq_ignore_ascii_case("on")
 }
 
-pub fn timeout_factor(admin: &Admin, _: &Request) -> Handled {
+pub fn timeout_factor(admin: &Admin, _: &HttpRequest) -> Handled {
     done(json!({ "factor": admin.control.timeout_factor() }))
 }
 
-pub fn set_timeout_factor(admin: &Admin, request: &Request) -> Handled {
+pub fn set_timeout_factor(admin: &Admin, request: &HttpRequest) -> Handled {
     admin.control.set_timeout_factor(number(required(request, "factor")?)?);
     timeout_factor(admin, request)
 }
 
-pub fn log_level(admin: &Admin, _: &Request) -> Handled {
+pub fn log_level(admin: &Admin, _: &HttpRequest) -> Handled {
     done(json!({ "level": admin.log.level() }))
 }
 
-pub fn set_log_level(admin: &Admin, request: &Request) -> Handled {
+pub fn set_log_level(admin: &Admin, request: &HttpRequest) -> Handled {
     admin.log.set_level(number(required(request, "level")?)?);
     log_level(admin, request)
 }
 
-pub fn kernel(admin: &Admin, _: &Request) -> Handled {
+pub fn kernel(admin: &Admin, _: &HttpRequest) -> Handled {
     actions::kernel(admin, "")
 }
 
-pub fn set_kernel(admin: &Admin, request: &Request) -> Handled {
+pub fn set_kernel(admin: &Admin, request: &HttpRequest) -> Handled {
     actions::switch_kernel(admin, &required(request, "mode")?.to_ascii_lowercase())?;
     kernel(admin, request)
 }
 
-pub fn reset_histograms(admin: &Admin, _: &Request) -> Handled {
+pub fn reset_histograms(admin: &Admin, _: &HttpRequest) -> Handled {
     admin.registry.reset_histograms();
     done(json!({}))
 }
 
 // Membership -----------------------------------------------------------------------------------------------------
 
-pub fn join(admin: &Admin, _: &Request) -> Handled {
-    let job = members(admin)?.start().map_err(Refused::Impossible)?;
+pub fn join(admin: &Admin, _: &HttpRequest) -> Handled {
+    let job = members(admin)?.start().map_err(AccessDenial::Impossible)?;
     done(json!({ "started": true, "job": job }))
 }
 
-pub fn hints(admin: &Admin, _: &Request) -> Handled {
+pub fn hints(admin: &Admin, _: &HttpRequest) -> Handled {
     done(json!({ "replicas": admin.heal.as_ref().map_or_else(Vec::new, |heal| heal.hints()) }))
 }
 
-pub fn repair(admin: &Admin, request: &Request) -> Handled {
+pub fn repair(admin: &Admin, request: &HttpRequest) -> Handled {
     let is_dry = request.parameter("mode").is_some_and(|mode| mode.eq_ignore_ascii_case("dry_run"));
     let from = request.parameter("from").map(RackName::parse);
-    begin_repair(admin, "repair", Repair::All { is_dry, from })
+    begin_repair(admin, "repair", ComparisonJob::All { is_dry, from })
 }
 
-pub fn rebuild(admin: &Admin, _: &Request) -> Handled {
-    begin_repair(admin, "rebuild", Repair::Rebuild)
+pub fn rebuild(admin: &Admin, _: &HttpRequest) -> Handled {
+    begin_repair(admin, "rebuild", ComparisonJob::Rebuild)
 }
 
-fn progress(admin: &Admin) -> Progress {
+fn progress(admin: &Admin) -> JobProgress {
     let total = |stat| admin.registry.total(stat);
-    Progress { compared: total(Stat::keys_compared), differing: total(Stat::keys_differing) }
+    JobProgress { compared: total(Stat::keys_compared), differing: total(Stat::keys_differing) }
 }
 
-pub fn jobs(admin: &Admin, _: &Request) -> Handled {
+pub fn jobs(admin: &Admin, _: &HttpRequest) -> Handled {
     let now = (epoch_millis(), progress(admin));
     let show = |job: Job| {
         let (until, after) = job.after.map_or(now, |after| (job.ended_at, after));
         let compared = after.compared.saturating_sub(job.before.compared);
         let percent = match job.kind {
-            Kind::Compare => compared * 100 / job.keys.max(1),
-            Kind::Fill => admin.registry.total(Stat::fill_percent),
-            Kind::Cleanup => 0,
+            JobKind::Compare => compared * 100 / job.keys.max(1),
+            JobKind::Fill => admin.registry.total(Stat::fill_percent),
+            JobKind::Cleanup => 0,
         };
-        let percent = if job.phase == Phase::Done { 100 } else { job.percent.unwrap_or(percent).min(99) };
-        let compares = job.kind == Kind::Compare;
+        let percent = if job.phase == JobPhase::Done { 100 } else { job.percent.unwrap_or(percent).min(99) };
+        let compares = job.kind == JobKind::Compare;
         json!({
             "job": job.id,
             "name": job.name,
@@ -346,47 +346,48 @@ pub fn jobs(admin: &Admin, _: &Request) -> Handled {
     done(admin.control.jobs().all().into_iter().map(show).collect())
 }
 
-pub fn cancel_job(admin: &Admin, request: &Request) -> Handled {
+pub fn cancel_job(admin: &Admin, request: &HttpRequest) -> Handled {
     let id = number(required(request, "job")?)?;
-    admin.control.jobs().cancel(id).map_err(Refused::Impossible)?;
+    admin.control.jobs().cancel(id).map_err(AccessDenial::Impossible)?;
     done(json!({ "cancelled": id }))
 }
 
-fn begin_repair(admin: &Admin, name: &'static str, repair: Repair) -> Handled {
-    let heal = admin.heal.as_ref().ok_or_else(|| Refused::Impossible("this node has no cluster".to_owned()))?;
+fn begin_repair(admin: &Admin, name: &'static str, repair: ComparisonJob) -> Handled {
+    let heal = admin.heal.as_ref().ok_or_else(|| AccessDenial::Impossible("this node has no cluster".to_owned()))?;
     let state = admin.control.state();
     if !matches!(state, NodeState::Normal | NodeState::Resuming) {
-        return Err(Refused::Impossible(format!("its state is {state}: it lacks keys that its replicas have")));
+        return Err(AccessDenial::Impossible(format!("its state is {state}: it lacks keys that its replicas have")));
     }
-    let job = admin.control.jobs().begin(Kind::Compare, name, epoch_millis(), progress(admin), || heal.repair(repair));
-    done(json!({ "started": true, "job": job.map_err(Refused::Impossible)? }))
+    let job =
+        admin.control.jobs().begin(JobKind::Compare, name, epoch_millis(), progress(admin), || heal.repair(repair));
+    done(json!({ "started": true, "job": job.map_err(AccessDenial::Impossible)? }))
 }
 
-fn members(admin: &Admin) -> Result<Arc<dyn Join>, Refused> {
-    admin.join.clone().ok_or_else(|| Refused::Impossible("this node has no cluster".to_owned()))
+fn members(admin: &Admin) -> Result<Arc<dyn MembershipActions>, AccessDenial> {
+    admin.join.clone().ok_or_else(|| AccessDenial::Impossible("this node has no cluster".to_owned()))
 }
 
-pub fn replace(admin: &Admin, request: &Request) -> Handled {
-    members(admin)?.replace(required(request, "node")?).map_err(Refused::Impossible)?;
+pub fn replace(admin: &Admin, request: &HttpRequest) -> Handled {
+    members(admin)?.replace(required(request, "node")?).map_err(AccessDenial::Impossible)?;
     done(json!({ "started": true, "next": "the configuration of this node must have that member's tokens" }))
 }
 
-pub fn remove(admin: &Admin, request: &Request) -> Handled {
-    members(admin)?.remove(required(request, "node")?).map_err(Refused::Impossible)?;
+pub fn remove(admin: &Admin, request: &HttpRequest) -> Handled {
+    members(admin)?.remove(required(request, "node")?).map_err(AccessDenial::Impossible)?;
     done(json!({ "removed": true, "next": "remove it from dyn_seeds and from the list of seeds" }))
 }
 
-pub fn relocate(admin: &Admin, request: &Request) -> Handled {
-    members(admin)?.relocate(required(request, "tokens")?).map_err(Refused::Impossible)?;
+pub fn relocate(admin: &Admin, request: &HttpRequest) -> Handled {
+    members(admin)?.relocate(required(request, "tokens")?).map_err(AccessDenial::Impossible)?;
     done(json!({ "started": true, "next": "write these tokens into the configuration of this node" }))
 }
 
-pub fn clean_up(admin: &Admin, _: &Request) -> Handled {
-    let job = members(admin)?.clean_up().map_err(Refused::Impossible)?;
+pub fn clean_up(admin: &Admin, _: &HttpRequest) -> Handled {
+    let job = members(admin)?.clean_up().map_err(AccessDenial::Impossible)?;
     done(json!({ "started": true, "job": job }))
 }
 
-pub fn leave(admin: &Admin, request: &Request) -> Handled {
+pub fn leave(admin: &Admin, request: &HttpRequest) -> Handled {
     actions::leave(admin, &required(request, "when")?.to_ascii_lowercase())?;
     done(json!({ "left": true }))
 }

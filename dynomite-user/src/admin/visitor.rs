@@ -7,7 +7,7 @@
 
 use std::net::IpAddr;
 
-use super::request::Request;
+use super::request::HttpRequest;
 
 /// The headers that tell where a request comes from. All of them are absent in requests of scripts and scrapers.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -55,7 +55,7 @@ fn plain(name: &str) -> String {
 }
 
 impl Headers {
-    pub fn of(request: &Request) -> Headers {
+    pub fn of(request: &HttpRequest) -> Headers {
         let header = |name: &'static str| {
             // A value that is no text is as foreign as any other.
             request.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())

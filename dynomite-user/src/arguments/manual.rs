@@ -4,7 +4,7 @@
 use std::fmt::Write as _;
 
 use dynomite_user::admin::client;
-use dynomite_user::config::options::{GROUPS, Kind, Row, Unset};
+use dynomite_user::config::options::{GROUPS, OptionKind, OptionRow, Unset};
 
 use super::command;
 
@@ -77,16 +77,16 @@ fn configuration() -> String {
     out
 }
 
-fn option(out: &mut String, row: &Row) {
+fn option(out: &mut String, row: &OptionRow) {
     let default = match (row.kind, row.unset) {
-        (Kind::Obsolete, _) => " Has no effect.".to_owned(),
-        (Kind::Map(_), _) | (_, Unset::Absent(_)) => String::new(),
+        (OptionKind::Obsolete, _) => " Has no effect.".to_owned(),
+        (OptionKind::Map(_), _) | (_, Unset::Absent(_)) => String::new(),
         (_, Unset::Is(value)) => format!(" Default: {value}"),
         (_, Unset::Required(_)) => " Required.".to_owned(),
     };
     let live = if row.live.is_some() { " A reload takes it over." } else { "" };
     term(out, row.name, &format!("{}{live}{default}", row.help));
-    if let Kind::Map(rows) = row.kind {
+    if let OptionKind::Map(rows) = row.kind {
         out.push_str(".RS\n");
         rows.iter().for_each(|row| option(out, row));
         out.push_str(".RE\n");

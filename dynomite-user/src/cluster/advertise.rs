@@ -4,7 +4,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use super::seeds::Variable;
-use crate::config::{Address, Config, HostPort};
+use crate::config::{Config, ConfiguredAddress, HostPort};
 use crate::ring::HashKind;
 use crate::ring::topology::Node;
 
@@ -31,7 +31,7 @@ pub fn address(config: &Config, variable: Variable<'_>) -> HostPort {
 /// Returns where clients reach this node, if those of Redis Cluster ask for that: what `advertise_clients` names, else the host that other
 /// nodes know, with the port of `listen`.
 pub fn clients(config: &Config, variable: Variable<'_>) -> Option<(String, u16)> {
-    let Address::Tcp(listen) = &config.listen else { return None };
+    let ConfiguredAddress::Tcp(listen) = &config.listen else { return None };
     let named = || config.advertise_clients.clone().map(|HostPort { host, port }| (host, port));
     let usual = || {
         let is_reached = !listen.is_wildcard() && config.advertise.is_none();

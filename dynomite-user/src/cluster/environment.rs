@@ -29,7 +29,7 @@ pub struct PeerView {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Settings {
+pub struct HealingSettings {
     pub protocol: Protocol,
     /// Datastores have the times of writes, for read repair.
     pub has_times: bool,
@@ -41,7 +41,7 @@ pub struct Settings {
 pub trait Environment: Sync {
     fn control(&self) -> &Control;
     fn stats(&self) -> &Stats;
-    fn settings(&self) -> Settings;
+    fn settings(&self) -> HealingSettings;
     fn topology(&self) -> Arc<Topology>;
     fn token(&self, key: &[u8]) -> Token;
     fn peer(&self, node: &Node) -> PeerView;

@@ -37,7 +37,7 @@ use std::time::Duration;
 
 use dynomite_common::token::Token;
 
-use crate::control::write_pause::Status;
+use crate::control::write_pause::PauseStatus;
 use crate::ring::{PeerId, Topology};
 
 /// How long a member pauses writes at most.
@@ -47,7 +47,7 @@ pub const QUIET_PATIENCE: Duration = Duration::from_millis(300);
 
 /// A node of another rack that has everything that this node is to have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Candidate {
+pub struct SourceCandidate {
     pub peer: PeerId,
     /// It is in another datacenter, which is used if this one has no data.
     pub is_far: bool,
@@ -57,7 +57,7 @@ pub struct Candidate {
 
 /// Returns the nodes that have the range of this node in their racks: those of this datacenter first, then those with the same range, then
 /// the nearest.
-pub fn sources(topology: &Topology) -> Vec<Candidate> {
+pub fn sources(topology: &Topology) -> Vec<SourceCandidate> {
     let own = topology.own();
     let mut own_racks = topology.own_datacenter().racks_from_nearest();
     let Some(own_rack) = own_racks.find(|rack| rack.name == own.rack) else { return Vec::new() };
@@ -71,20 +71,20 @@ pub fn sources(topology: &Topology) -> Vec<Candidate> {
         let is_own = |token: Token| own_rack.continuum.owner(token) == Some(PeerId::SELF);
         let is_there = |token: Token| rack.continuum.owner(token) == Some(peer);
         let has_more = tokens().any(|token| is_there(token) && !is_own(token));
-        tokens().all(|token| is_there(token) || !is_own(token)).then_some(Candidate {
+        tokens().all(|token| is_there(token) || !is_own(token)).then_some(SourceCandidate {
             peer,
             is_far: number != 0,
             has_more,
         })
     });
-    let mut candidates: Vec<Candidate> = candidates.collect();
+    let mut candidates: Vec<SourceCandidate> = candidates.collect();
     candidates.sort_by_key(|candidate| (candidate.is_far, candidate.has_more));
     candidates
 }
 
 /// The decision that follows from the members' answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum FillDecision {
     Wait,
     Done,
     /// This member, by its number, has ended its pause, or is in that of another node.
@@ -99,27 +99,28 @@ pub struct Quiet {
 
 impl Quiet {
     /// Takes the answers of all members to one question. The next question must be asked after all of them have come.
-    pub fn on_round(&mut self, answers: &[Status]) -> Verdict {
-        let is_over = |status: &Status| matches!(status, Status::Expired | Status::Ended | Status::Busy);
+    pub fn on_round(&mut self, answers: &[PauseStatus]) -> FillDecision {
+        let is_over =
+            |status: &PauseStatus| matches!(status, PauseStatus::Expired | PauseStatus::Ended | PauseStatus::Busy);
         if let Some(number) = answers.iter().position(is_over) {
-            return Verdict::Failed(number);
+            return FillDecision::Failed(number);
         }
-        if answers.iter().any(|status| *status != Status::Waits(0)) {
+        if answers.iter().any(|status| *status != PauseStatus::Waits(0)) {
             self.rounds = 0;
-            return Verdict::Wait;
+            return FillDecision::Wait;
         }
         self.rounds += 1;
-        if self.rounds < 2 { Verdict::Wait } else { Verdict::Done }
+        if self.rounds < 2 { FillDecision::Wait } else { FillDecision::Done }
     }
 }
 
 /// Decides whether all members have come so far.
-pub fn all_are(wanted: Status, answers: &[Status]) -> Verdict {
-    let is_over = |status: &Status| matches!(status, Status::Expired | Status::Busy);
+pub fn all_are(wanted: PauseStatus, answers: &[PauseStatus]) -> FillDecision {
+    let is_over = |status: &PauseStatus| matches!(status, PauseStatus::Expired | PauseStatus::Busy);
     match answers.iter().position(is_over) {
-        Some(number) => Verdict::Failed(number),
-        None if answers.iter().all(|status| *status == wanted) => Verdict::Done,
-        None => Verdict::Wait,
+        Some(number) => FillDecision::Failed(number),
+        None if answers.iter().all(|status| *status == wanted) => FillDecision::Done,
+        None => FillDecision::Wait,
     }
 }
 
@@ -190,7 +191,7 @@ mod tests {
 
     #[track_caller]
     fn check_sources(topology: &str, expected: &str) {
-        let name = |Candidate { peer, has_more, .. }| format!("{}{}", peer.0, if has_more { "+" } else { "" });
+        let name = |SourceCandidate { peer, has_more, .. }| format!("{}{}", peer.0, if has_more { "+" } else { "" });
         let found: Vec<String> = sources(&sketch(topology)).into_iter().map(name).collect();
         assert_eq!(found.join(" "), expected, "{topology}");
     }
@@ -210,16 +211,16 @@ mod tests {
     #[test]
     fn two_rounds_without_writes_are_needed() {
         let mut quiet = Quiet::default();
-        let (none, some) = (Status::Waits(0), Status::Waits(1));
-        assert_eq!(quiet.on_round(&[none, Status::Begins]), Verdict::Wait);
-        assert_eq!(quiet.on_round(&[none, none]), Verdict::Wait);
-        assert_eq!(quiet.on_round(&[none, some]), Verdict::Wait);
-        assert_eq!(quiet.on_round(&[none, none]), Verdict::Wait);
-        assert_eq!(quiet.on_round(&[none, none]), Verdict::Done);
-        assert_eq!(quiet.on_round(&[none, Status::Expired]), Verdict::Failed(1));
-        assert_eq!(all_are(Status::Knows, &[Status::Knows, none]), Verdict::Wait);
-        assert_eq!(all_are(Status::Knows, &[Status::Knows, Status::Knows]), Verdict::Done);
-        assert_eq!(all_are(Status::Ended, &[Status::Expired, Status::Ended]), Verdict::Failed(0));
+        let (none, some) = (PauseStatus::Waits(0), PauseStatus::Waits(1));
+        assert_eq!(quiet.on_round(&[none, PauseStatus::Begins]), FillDecision::Wait);
+        assert_eq!(quiet.on_round(&[none, none]), FillDecision::Wait);
+        assert_eq!(quiet.on_round(&[none, some]), FillDecision::Wait);
+        assert_eq!(quiet.on_round(&[none, none]), FillDecision::Wait);
+        assert_eq!(quiet.on_round(&[none, none]), FillDecision::Done);
+        assert_eq!(quiet.on_round(&[none, PauseStatus::Expired]), FillDecision::Failed(1));
+        assert_eq!(all_are(PauseStatus::Knows, &[PauseStatus::Knows, none]), FillDecision::Wait);
+        assert_eq!(all_are(PauseStatus::Knows, &[PauseStatus::Knows, PauseStatus::Knows]), FillDecision::Done);
+        assert_eq!(all_are(PauseStatus::Ended, &[PauseStatus::Expired, PauseStatus::Ended]), FillDecision::Failed(0));
     }
 
     #[test]

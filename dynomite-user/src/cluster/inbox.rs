@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::mpsc;
 
-use crate::protocol::peer::{Message, Scan, scan};
+use crate::protocol::peer::{Message, MessageScan, scan};
 
 /// Messages that wait for the control thread. Further ones are dropped, and sent again by others in the next round.
 const WAITING_MAX: usize = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum GossipKind {
     TableOfC,
     /// The entry of one of our nodes. `has_news`: it should be asked for its table.
     Introduction {
@@ -21,31 +21,31 @@ pub enum Kind {
 }
 
 #[derive(Debug)]
-pub struct Received {
+pub struct ReceivedGossip {
     pub payload: Vec<u8>,
-    pub kind: Kind,
+    pub kind: GossipKind,
     pub sender: Option<IpAddr>,
 }
 
 /// Returns true if the bytes are the head of a C node's gossip without its payload. A C node that starts often sends no more than that.
 pub fn is_empty_announcement(bytes: &[u8]) -> bool {
-    matches!(scan(bytes), Scan::Head { header, len } if header.message == Message::Gossip && !header.is_ours() && len == bytes.len())
+    matches!(scan(bytes), MessageScan::Head { header, len } if header.message == Message::Gossip && !header.is_ours() && len == bytes.len())
 }
 
-pub struct Inbox {
-    received: mpsc::Sender<Received>,
+pub struct GossipInbox {
+    received: mpsc::Sender<ReceivedGossip>,
     /// Complete messages.
     reply: Mutex<Arc<[u8]>>,
 }
 
-impl Inbox {
-    pub fn new() -> (Arc<Inbox>, mpsc::Receiver<Received>) {
+impl GossipInbox {
+    pub fn new() -> (Arc<GossipInbox>, mpsc::Receiver<ReceivedGossip>) {
         let (received, receiver) = mpsc::channel(WAITING_MAX);
-        (Arc::new(Inbox { received, reply: Mutex::new(Arc::new([])) }), receiver)
+        (Arc::new(GossipInbox { received, reply: Mutex::new(Arc::new([])) }), receiver)
     }
 
     /// Returns false if it was dropped, because too many wait.
-    pub fn put(&self, received: Received) -> bool {
+    pub fn put(&self, received: ReceivedGossip) -> bool {
         self.received.try_send(received).is_ok()
     }
 

@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use super::environment::Environment;
 use crate::connection::conversation::Conversation;
-use crate::control::write_pause::{Place, Scope, Status, Step};
+use crate::control::write_pause::{PauseScope, PauseStatus, PauseStep, Place};
 use crate::ring::PeerId;
 use crate::ring::topology::Node;
 
-pub struct Member {
+pub struct CalledMember {
     pub peer: PeerId,
     pub name: String,
     pub node: Conversation,
 }
 
 /// Calls every other member that can be reached. C nodes understand nothing of what is asked here: they are an error, or left out.
-pub fn call_members(environment: &dyn Environment, leaves_out_c: bool) -> Result<Vec<Member>, String> {
+pub fn call_members(environment: &dyn Environment, leaves_out_c: bool) -> Result<Vec<CalledMember>, String> {
     let topology = environment.topology();
     let nodes: Vec<(PeerId, &Node)> =
         topology.nodes().skip(1).filter(|(_, node)| !leaves_out_c || !environment.peer(node).is_c).collect();
@@ -32,7 +32,7 @@ pub fn call_members(environment: &dyn Environment, leaves_out_c: bool) -> Result
             return Err(format!("{name} is C Dynomite, which cannot pause writes"));
         }
         match called {
-            Ok(node) => members.push(Member { peer: *id, name, node }),
+            Ok(node) => members.push(CalledMember { peer: *id, name, node }),
             Err(error) if peer.has_links => return Err(format!("{name}: {error}")),
             Err(error) => tracing::debug!("{name} cannot be reached, so it will miss a pause of writes: {error}"),
         }
@@ -41,7 +41,7 @@ pub fn call_members(environment: &dyn Environment, leaves_out_c: bool) -> Result
 }
 
 /// Returns the connection to one of the members.
-pub fn node_of(members: &mut [Member], peer: PeerId) -> Result<&mut Conversation, String> {
+pub fn node_of(members: &mut [CalledMember], peer: PeerId) -> Result<&mut Conversation, String> {
     let member = members.iter_mut().find(|member| member.peer == peer);
     member.map(|member| &mut member.node).ok_or_else(|| "a replica is unreachable".to_owned())
 }
@@ -57,7 +57,7 @@ pub fn remove_hints(
     environment: &dyn Environment,
     pause: &Pause,
     source: &Place,
-    members: &mut [Member],
+    members: &mut [CalledMember],
 ) -> Result<(), String> {
     let token = source.token.0.to_string();
     let words = [hints_question(source, &token, "list"), vec![b"0"]].concat();
@@ -85,30 +85,34 @@ pub struct Pause {
     /// Not 0.
     pub id: u64,
     pub place: Place,
-    pub scope: Scope,
+    pub scope: PauseScope,
     pub limit: Duration,
 }
 
 /// Begins a pause at one member, which is the same for all nodes that want one. Of several nodes only one gets on from there, and
 /// does not meet the others half-way.
-pub fn begin_pause(environment: &dyn Environment, pause: &Pause, members: &mut [Member]) -> Result<Status, String> {
+pub fn begin_pause(
+    environment: &dyn Environment,
+    pause: &Pause,
+    members: &mut [CalledMember],
+) -> Result<PauseStatus, String> {
     let topology = environment.topology();
     let place = |peer| topology.node(peer).map(|node| (&node.datacenter, &node.rack, node.tokens.first()));
     let first = members.iter().map(|member| member.peer).chain([PeerId::SELF]).min_by_key(|peer| place(*peer));
     let first = members.iter_mut().filter(|member| Some(member.peer) == first).take(1).collect::<Vec<_>>();
     match first.into_iter().next() {
         Some(member) => {
-            ask_member(pause, Step::Wait, member)?;
+            ask_member(pause, PauseStep::Wait, member)?;
             answer_of(member)
         }
         None => {
             let Pause { id, place, scope, limit } = pause;
-            Ok(environment.control().pause_writes(*id, place, scope, *limit, Step::Wait, environment.now()))
+            Ok(environment.control().pause_writes(*id, place, scope, *limit, PauseStep::Wait, environment.now()))
         }
     }
 }
 
-fn ask_member(pause: &Pause, step: Step, member: &mut Member) -> Result<(), String> {
+fn ask_member(pause: &Pause, step: PauseStep, member: &mut CalledMember) -> Result<(), String> {
     let Pause { id, place, scope, limit } = pause;
     let (number, token, millis) = (id.to_string(), place.token.0.to_string(), limit.as_millis().to_string());
     let words = ["DYNO_WRITE_PAUSE", &number, &place.datacenter, &place.rack, &token, &millis, step.name()];
@@ -120,18 +124,18 @@ fn ask_member(pause: &Pause, step: Step, member: &mut Member) -> Result<(), Stri
     member.node.send_bytes(&words).map_err(|error| format!("{}: {error}", member.name))
 }
 
-fn answer_of(member: &mut Member) -> Result<Status, String> {
+fn answer_of(member: &mut CalledMember) -> Result<PauseStatus, String> {
     let answer = member.node.receive().map_err(|error| format!("{}: {error}", member.name))?;
-    Status::parse(&answer).ok_or_else(|| format!("{} sent an invalid reply about a pause of writes", member.name))
+    PauseStatus::parse(&answer).ok_or_else(|| format!("{} sent an invalid reply about a pause of writes", member.name))
 }
 
 /// Returns the answers of all members, that of this node last.
 pub fn pause(
     environment: &dyn Environment,
     pause: &Pause,
-    step: Step,
-    members: &mut [Member],
-) -> Result<Vec<Status>, String> {
+    step: PauseStep,
+    members: &mut [CalledMember],
+) -> Result<Vec<PauseStatus>, String> {
     members.iter_mut().try_for_each(|member| ask_member(pause, step, member))?;
     let Pause { id, place, scope, limit } = pause;
     let own = environment.control().pause_writes(*id, place, scope, *limit, step, environment.now());

@@ -16,19 +16,19 @@ use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 use std::sync::Arc;
 
-pub use decisions::Decision;
+pub use decisions::OperatorDecision;
 use own_place::OwnPlace;
 
 use super::gossip::release::Release;
-use super::gossip::text::Entry;
+use super::gossip::text::GossipEntry;
 use crate::control::NodeState;
-use crate::ring::topology::{Node, Problem};
+use crate::ring::topology::{Node, TopologyError};
 use crate::ring::{PeerId, Topology};
 use dynomite_common::token::Token;
 
 /// Where the knowledge of a node came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source {
+pub enum MemberOrigin {
     /// `dyn_seeds` in the configuration.
     Configuration,
     /// A list of a seed provider.
@@ -38,8 +38,8 @@ pub enum Source {
 
 /// The last known condition of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Record {
-    pub source: Source,
+pub struct PeerRecord {
+    pub source: MemberOrigin,
     /// The state that the node last reported. Never `Down`: each node finds out by itself which others it reaches.
     pub state: NodeState,
     /// When it said so, in seconds since 1970 by its own clock; 0: never.
@@ -53,7 +53,8 @@ const SKEW_MAX: u64 = 60;
 /// So many nodes that have left are remembered.
 const LEFT_MAX: usize = 100;
 
-const CONFIGURED: Record = Record { source: Source::Configuration, state: NodeState::Normal, stamp: 0, release: None };
+const CONFIGURED: PeerRecord =
+    PeerRecord { source: MemberOrigin::Configuration, state: NodeState::Normal, stamp: 0, release: None };
 
 /// A node as gossip describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,7 +83,7 @@ pub trait Observed {
 
 /// Why a claim is not followed. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum ClaimRefusal {
     /// Another node has this token in its rack, and works.
     Taken {
         place: String,
@@ -98,26 +99,26 @@ pub enum Refusal {
     Own {
         address: String,
     },
-    Invalid(Problem),
+    Invalid(TopologyError),
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for ClaimRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Refusal::Taken { place, holder, claimant } => write!(
+            ClaimRefusal::Taken { place, holder, claimant } => write!(
                 f,
                 "{claimant} has {place} of {holder}, which works: {holder} stays; stop one of them, or give it another token"
             ),
-            Refusal::Contested { place, claimants: [one, other] } => {
+            ClaimRefusal::Contested { place, claimants: [one, other] } => {
                 write!(
                     f,
                     "{one} and {other} both have {place}: a member keeps it, a new node is not used; give one another token"
                 )
             }
-            Refusal::Own { address } => {
+            ClaimRefusal::Own { address } => {
                 write!(f, "{address} is this node itself, listed with another datacenter, rack or token than its own")
             }
-            Refusal::Invalid(problem) => write!(f, "{problem}"),
+            ClaimRefusal::Invalid(problem) => write!(f, "{problem}"),
         }
     }
 }
@@ -129,7 +130,7 @@ pub struct Membership {
     /// The nodes of the configuration.
     configured: Arc<Topology>,
     /// Nodes that are not in it are those of the configuration, and have sent no gossip yet.
-    records: BTreeMap<PeerId, Record>,
+    records: BTreeMap<PeerId, PeerRecord>,
     /// Nodes that have left, and when they said so. Others may still remember them as members.
     left: Vec<(Node, u64)>,
     /// The last list of seeds, and those of them that could not be followed yet.
@@ -164,7 +165,7 @@ impl Membership {
         &self.topology
     }
 
-    pub fn record(&self, peer: PeerId) -> Record {
+    pub fn record(&self, peer: PeerId) -> PeerRecord {
         self.records.get(&peer).copied().unwrap_or(CONFIGURED)
     }
 
@@ -181,7 +182,7 @@ impl Membership {
     /// Takes a complete list of seeds. New nodes are added, or replace the node that had their token; nodes that are missing in
     /// the list stay. Only entries that are not in the list before count: what was said once must not undo what
     /// became known since.
-    pub fn on_seeds(&mut self, seeds: Vec<Node>, now: u64, observed: &impl Observed) -> Vec<Refusal> {
+    pub fn on_seeds(&mut self, seeds: Vec<Node>, now: u64, observed: &impl Observed) -> Vec<ClaimRefusal> {
         let is_new = |node: &Node| !self.seeds.contains(node) || self.waiting.contains(node);
         let claims = seeds.iter().filter(|node| is_new(node)).cloned().collect();
         self.seeds = seeds;
@@ -189,26 +190,26 @@ impl Membership {
     }
 
     /// Looks again at claims that had to wait. To be called now and then.
-    pub fn retry(&mut self, now: u64, observed: &impl Observed) -> Vec<Refusal> {
+    pub fn retry(&mut self, now: u64, observed: &impl Observed) -> Vec<ClaimRefusal> {
         let claims = std::mem::take(&mut self.waiting);
         self.follow_all(claims, now, observed)
     }
 
-    fn follow_all(&mut self, claims: Vec<Node>, now: u64, observed: &impl Observed) -> Vec<Refusal> {
+    fn follow_all(&mut self, claims: Vec<Node>, now: u64, observed: &impl Observed) -> Vec<ClaimRefusal> {
         self.waiting.clear();
         let mut refusals = Vec::new();
         for node in claims {
             let followed = match self.rival(&node, observed) {
                 Some(refusal) => Err(refusal),
-                None if self.speaks_for_itself(&node, observed) => Ok(Followed::Yes),
+                None if self.speaks_for_itself(&node, observed) => Ok(ClaimResult::Yes),
                 None => {
-                    let record = Record { source: Source::Seeds, stamp: now, ..CONFIGURED };
+                    let record = PeerRecord { source: MemberOrigin::Seeds, stamp: now, ..CONFIGURED };
                     self.follow(&node, record, observed)
                 }
             };
             match followed {
-                Ok(Followed::Yes) => {}
-                Ok(Followed::Later) => self.waiting.push(node),
+                Ok(ClaimResult::Yes) => {}
+                Ok(ClaimResult::Later) => self.waiting.push(node),
                 Err(refusal) => {
                     refusals.push(refusal);
                     self.waiting.push(node);
@@ -219,7 +220,7 @@ impl Membership {
     }
 
     /// Returns the contradiction if the list has two nodes for the place of this one, unless one of them already has it.
-    fn rival(&self, node: &Node, observed: &impl Observed) -> Option<Refusal> {
+    fn rival(&self, node: &Node, observed: &impl Observed) -> Option<ClaimRefusal> {
         let is_rival = |other: &&Node| shares_place(node, other) && !is_same_address(node, other, observed);
         let rival = self.seeds.iter().find(is_rival)?;
         let holder = self.holder(node).and_then(|holder| self.topology.node(holder));
@@ -228,17 +229,18 @@ impl Membership {
         }
         let mut claimants = [address(node), address(rival)];
         claimants.sort();
-        Some(Refusal::Contested { place: place(node), claimants })
+        Some(ClaimRefusal::Contested { place: place(node), claimants })
     }
 
     /// Returns what this node says of the members: of itself first.
-    pub fn entries(&self, own: Entry, observed: &impl Observed) -> Vec<Entry> {
+    pub fn entries(&self, own: GossipEntry, observed: &impl Observed) -> Vec<GossipEntry> {
         let others = self.topology.nodes().skip(1).map(|(id, node)| {
-            let Record { state, stamp, release, .. } = self.record(id);
+            let PeerRecord { state, stamp, release, .. } = self.record(id);
             let state = if observed.is_up(node) { state } else { NodeState::Down };
-            Entry { stamp, state, release, ..entry(node) }
+            GossipEntry { stamp, state, release, ..entry(node) }
         });
-        let left = self.left.iter().map(|(node, stamp)| Entry { stamp: *stamp, state: NodeState::Left, ..entry(node) });
+        let left =
+            self.left.iter().map(|(node, stamp)| GossipEntry { stamp: *stamp, state: NodeState::Left, ..entry(node) });
         std::iter::once(own).chain(others).chain(left).collect()
     }
 
@@ -248,7 +250,7 @@ impl Membership {
         mut announcements: Vec<Announcement>,
         now: u64,
         observed: &impl Observed,
-    ) -> Vec<Refusal> {
+    ) -> Vec<ClaimRefusal> {
         self.count_vote(&announcements, observed);
         announcements.retain(|heard| !self.is_hearsay(heard, observed));
         let (gone, mut heard): (Vec<_>, Vec<_>) =
@@ -267,7 +269,7 @@ impl Membership {
     /// A node leaves when it says so itself. Others are believed only while it cannot be reached, so that none can remove another one
     /// that works.
     fn hear_of_leaving(&mut self, heard: Announcement, now: u64, observed: &impl Observed) {
-        let Record { stamp, .. } = record_of(&heard, now);
+        let PeerRecord { stamp, .. } = record_of(&heard, now);
         let node = heard.node;
         let known = self.topology.find(&node.host, node.port);
         if let Some(id) = known {
@@ -316,7 +318,7 @@ impl Membership {
         known
     }
 
-    fn hear(&mut self, heard: Announcement, now: u64, observed: &impl Observed) -> Result<(), Refusal> {
+    fn hear(&mut self, heard: Announcement, now: u64, observed: &impl Observed) -> Result<(), ClaimRefusal> {
         let record = record_of(&heard, now);
         if shares_place(self.topology.own(), &heard.node) {
             return self.hear_of_own_place(heard, observed);
@@ -343,7 +345,7 @@ impl Membership {
                 self.topology = Arc::new(self.topology.with_clients_at(id, clients));
             }
             if is_news && state != NodeState::Down {
-                self.records.insert(id, Record { source: before.source, ..record });
+                self.records.insert(id, PeerRecord { source: before.source, ..record });
             }
             return Ok(());
         }
@@ -355,34 +357,43 @@ impl Membership {
     }
 
     /// Adds a node, or lets it replace the one at its place. Does nothing if it is known as it is.
-    fn follow(&mut self, node: &Node, record: Record, observed: &impl Observed) -> Result<Followed, Refusal> {
+    fn follow(
+        &mut self,
+        node: &Node,
+        record: PeerRecord,
+        observed: &impl Observed,
+    ) -> Result<ClaimResult, ClaimRefusal> {
         // The list of seeds is often the same on every node, with other names than the node has for itself.
         if shares_place(self.topology.own(), node) {
-            return Ok(Followed::Yes);
+            return Ok(ClaimResult::Yes);
         }
         let holder = self.holder(node);
         let at_address = self.topology.find(&node.host, node.port);
         if at_address == Some(PeerId::SELF) {
-            return Err(Refusal::Own { address: address(node) });
+            return Err(ClaimRefusal::Own { address: address(node) });
         }
         let next = match (holder, at_address) {
             (Some(holder), Some(same)) if holder == same => {
                 let known = self.topology.node(holder);
                 if known.is_some_and(|known| known.tokens == node.tokens) {
-                    return Ok(Followed::Yes);
+                    return Ok(ClaimResult::Yes);
                 }
                 self.topology.with_tokens(holder, node.tokens.clone())
             }
             (Some(holder), at_address) => {
-                let Some(known) = self.topology.node(holder) else { return Ok(Followed::Yes) };
+                let Some(known) = self.topology.node(holder) else { return Ok(ClaimResult::Yes) };
                 if is_same_address(known, node, observed) {
-                    return Ok(Followed::Yes);
+                    return Ok(ClaimResult::Yes);
                 }
                 if observed.is_up(known) && observed.is_found(&node.host) {
-                    return Err(Refusal::Taken { place: place(node), holder: address(known), claimant: address(node) });
+                    return Err(ClaimRefusal::Taken {
+                        place: place(node),
+                        holder: address(known),
+                        claimant: address(node),
+                    });
                 }
                 if !observed.is_found(&node.host) {
-                    return Ok(Followed::Later);
+                    return Ok(ClaimResult::Later);
                 }
                 match at_address {
                     Some(moved) => self.topology.with_removed(moved),
@@ -398,14 +409,14 @@ impl Membership {
             (None, None) => self.topology.with_added(node.clone()),
         };
         let next = next.map_err(|problems| {
-            problems.into_iter().next().map_or(Refusal::Own { address: address(node) }, Refusal::Invalid)
+            problems.into_iter().next().map_or(ClaimRefusal::Own { address: address(node) }, ClaimRefusal::Invalid)
         })?;
         if let Some(id) = next.find(&node.host, node.port) {
             self.records.insert(id, record);
         }
         self.records.retain(|id, _| next.node(*id).is_some());
         self.topology = Arc::new(next);
-        Ok(Followed::Yes)
+        Ok(ClaimResult::Yes)
     }
 
     /// Returns the peer that has one of the node's tokens in its rack.
@@ -416,8 +427,8 @@ impl Membership {
 }
 
 /// Returns the entry of a node that has sent no gossip.
-pub fn entry(node: &Node) -> Entry {
-    Entry {
+pub fn entry(node: &Node) -> GossipEntry {
+    GossipEntry {
         datacenter: node.datacenter.clone(),
         rack: node.rack.clone(),
         tokens: node.tokens.clone(),
@@ -430,16 +441,16 @@ pub fn entry(node: &Node) -> Entry {
     }
 }
 
-fn record_of(heard: &Announcement, now: u64) -> Record {
-    Record {
-        source: Source::Gossip,
+fn record_of(heard: &Announcement, now: u64) -> PeerRecord {
+    PeerRecord {
+        source: MemberOrigin::Gossip,
         state: if heard.state == NodeState::Down { NodeState::Normal } else { heard.state },
         stamp: heard.stamp.min(now + SKEW_MAX),
         release: heard.release,
     }
 }
 
-enum Followed {
+enum ClaimResult {
     Yes,
     /// The host's name has no address yet, so it may be another name of the node that is known.
     Later,

@@ -19,23 +19,23 @@ const PERIOD: Duration = Duration::from_secs(30);
 const LOOKUPS_MAX: usize = 16;
 
 /// The result of one lookup.
-pub struct Found<'a> {
+pub struct Resolution<'a> {
     pub host: &'a str,
     /// In the order of the resolver. Empty: the name has no address now. `Resolver::addresses` keeps the old ones.
     pub addresses: &'a [IpAddr],
     pub is_changed: bool,
 }
 
-type Listener = Box<dyn Fn(&Found<'_>) + Send + Sync>;
+type ResolutionCallback = Box<dyn Fn(&Resolution<'_>) + Send + Sync>;
 
 #[derive(Default)]
 pub struct Resolver {
-    names: Mutex<BTreeMap<String, Name>>,
+    names: Mutex<BTreeMap<String, ResolvedName>>,
     wanted: Notify,
-    listeners: Mutex<Vec<Listener>>,
+    listeners: Mutex<Vec<ResolutionCallback>>,
 }
 
-struct Name {
+struct ResolvedName {
     addresses: Vec<IpAddr>,
     /// To be looked up at once.
     is_wanted: bool,
@@ -43,14 +43,14 @@ struct Name {
 
 impl Resolver {
     /// Calls `listener` after every lookup, in the control thread.
-    pub fn listen(&self, listener: impl Fn(&Found<'_>) + Send + Sync + 'static) {
+    pub fn listen(&self, listener: impl Fn(&Resolution<'_>) + Send + Sync + 'static) {
         lock(&self.listeners).push(Box::new(listener));
     }
 
     /// Looks up this name from now on. Addresses need no lookup.
     pub fn follow(&self, host: &str) {
         if host.parse::<IpAddr>().is_err() && !lock(&self.names).contains_key(host) {
-            lock(&self.names).insert(host.to_owned(), Name { addresses: Vec::new(), is_wanted: true });
+            lock(&self.names).insert(host.to_owned(), ResolvedName { addresses: Vec::new(), is_wanted: true });
             self.wanted.notify_one();
         }
     }
@@ -144,7 +144,7 @@ impl Resolver {
             is_changed
         };
         for listener in &*lock(&self.listeners) {
-            listener(&Found { host, addresses, is_changed });
+            listener(&Resolution { host, addresses, is_changed });
         }
     }
 }

@@ -5,23 +5,23 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::encryption;
 use super::nodes;
-use super::options::{self, Kind, Row, Unset};
-use super::parse::{self, Entry, Node, Scalar};
+use super::options::{self, OptionKind, OptionRow, Unset};
+use super::parse::{self, Scalar, YamlEntry, YamlNode};
 use super::problem::Problem;
-use super::value::Reason;
-use super::{Address, Config, Guard, HotKeysMode, Loaded, settings, users};
+use super::value::ValueError;
+use super::{Config, ConfiguredAddress, GuardMode, HotKeysMode, LoadedConfig, settings, users};
 use crate::coordinator::ConsistencyLevel;
 use crate::protocol::Protocol;
 use crate::ring::hash::{HashKind, HashTag};
 
 /// Checks the text of a configuration.
-pub fn check(text: &str) -> Result<Loaded, Vec<Problem>> {
+pub fn check(text: &str) -> Result<LoadedConfig, Vec<Problem>> {
     let (loaded, problems) = examine(text);
     if problems.is_empty() { Ok(loaded) } else { Err(problems) }
 }
 
 /// Returns the valid part of a configuration, with defaults for everything else, and all errors.
-pub fn examine(text: &str) -> (Loaded, Vec<Problem>) {
+pub fn examine(text: &str) -> (LoadedConfig, Vec<Problem>) {
     let parsed = parse::parse(text);
     let mut checker = Checker { problems: parsed.problems, ..Checker::default() };
     let mut pools = parsed.root.iter();
@@ -36,7 +36,7 @@ pub fn examine(text: &str) -> (Loaded, Vec<Problem>) {
     let config = config.unwrap_or_else(|| Config::blank(""));
     let texts = parsed.root.first().map(|pool| settings::texts(&pool.node)).unwrap_or_default();
     let overridden = BTreeMap::new();
-    (Loaded { config, warnings: checker.warnings, given: checker.lines, texts, overridden }, checker.problems)
+    (LoadedConfig { config, warnings: checker.warnings, given: checker.lines, texts, overridden }, checker.problems)
 }
 
 #[derive(Default)]
@@ -58,22 +58,22 @@ impl Checker {
         self.warnings.push(Problem::at(line, text));
     }
 
-    fn refused(&mut self, line: usize, key: &str, reason: Reason) {
+    fn refused(&mut self, line: usize, key: &str, reason: ValueError) {
         self.problem(
             line,
             match reason {
-                Reason::Of(text) => format!("directive \"{key}\" {text}"),
-                Reason::Whole(text) => text,
+                ValueError::Of(text) => format!("directive \"{key}\" {text}"),
+                ValueError::Whole(text) => text,
             },
         );
     }
 
-    fn pool(&mut self, pool: &Entry, complete: bool) -> Config {
+    fn pool(&mut self, pool: &YamlEntry, complete: bool) -> Config {
         let mut config = Config::blank(&pool.key);
         put_defaults(options::rows(), &mut config);
         match &pool.node {
-            Node::Map(entries) => self.entries(entries, &mut config, Table::Pool),
-            Node::Empty if !complete => {}
+            YamlNode::Map(entries) => self.entries(entries, &mut config, OptionTable::Pool),
+            YamlNode::Empty if !complete => {}
             _ => self.problem(pool.line, format!("pool '{}' must have its keys below it", pool.key)),
         }
         // After a syntax error, options may be missing only because they were not read.
@@ -84,7 +84,7 @@ impl Checker {
         config
     }
 
-    fn entries(&mut self, entries: &[Entry], config: &mut Config, table: Table) {
+    fn entries(&mut self, entries: &[YamlEntry], config: &mut Config, table: OptionTable) {
         let mut seen = BTreeSet::new();
         for entry in entries {
             let Some(row) = table.row(&entry.key) else {
@@ -93,54 +93,60 @@ impl Checker {
                 continue;
             };
             if !seen.insert(row.name) {
-                self.refused(entry.line, row.name, Reason::of("is a duplicate"));
+                self.refused(entry.line, row.name, ValueError::of("is a duplicate"));
                 continue;
             }
-            if let Table::Pool = table {
+            if let OptionTable::Pool = table {
                 self.lines.insert(row.name, entry.line);
             }
             self.entry(entry, row, config);
         }
     }
 
-    fn entry(&mut self, entry: &Entry, row: &'static Row, config: &mut Config) {
+    fn entry(&mut self, entry: &YamlEntry, row: &'static OptionRow, config: &mut Config) {
         match (row.kind, &entry.node) {
-            (Kind::Obsolete, _) => {
+            (OptionKind::Obsolete, _) => {
                 self.warn(entry.line, format!("directive \"{}\" has no effect: {}", row.name, row.help));
             }
-            (Kind::Map(_), Node::Map(entries)) => self.entries(entries, config, Table::Inside(row)),
-            (Kind::Map(_), Node::Empty) => {}
-            (Kind::Map(_), _) => self.refused(entry.line, row.name, Reason::of("must have its keys below it")),
-            (kind, Node::Empty) if kind.is_list() => {}
-            (_, Node::Empty) => self.refused(entry.line, row.name, Reason::of("has an invalid value: it is empty")),
-            (_, Node::Scalar(scalar)) => self.scalar(scalar, row, config),
-            (kind, Node::List(list)) => {
+            (OptionKind::Map(_), YamlNode::Map(entries)) => self.entries(entries, config, OptionTable::Inside(row)),
+            (OptionKind::Map(_), YamlNode::Empty) => {}
+            (OptionKind::Map(_), _) => {
+                self.refused(entry.line, row.name, ValueError::of("must have its keys below it"))
+            }
+            (kind, YamlNode::Empty) if kind.is_list() => {}
+            (_, YamlNode::Empty) => {
+                self.refused(entry.line, row.name, ValueError::of("has an invalid value: it is empty"))
+            }
+            (_, YamlNode::Scalar(scalar)) => self.scalar(scalar, row, config),
+            (kind, YamlNode::List(list)) => {
                 if !kind.is_list() && list.len() > 1 {
-                    return self.refused(entry.line, row.name, Reason::of("is a duplicate"));
+                    return self.refused(entry.line, row.name, ValueError::of("is a duplicate"));
                 }
-                if let (Kind::Datastores, [_, second, ..]) = (kind, list.as_slice()) {
-                    let line = if let Node::Scalar(scalar) = second { scalar.line } else { entry.line };
+                if let (OptionKind::Datastores, [_, second, ..]) = (kind, list.as_slice()) {
+                    let line = if let YamlNode::Scalar(scalar) = second { scalar.line } else { entry.line };
                     self.filled.insert(row.name);
-                    return self.refused(line, row.name, Reason::of("has more than one datastore: a node has one"));
+                    return self.refused(line, row.name, ValueError::of("has more than one datastore: a node has one"));
                 }
                 for node in list {
                     match node {
-                        Node::Scalar(scalar) => self.scalar(scalar, row, config),
+                        YamlNode::Scalar(scalar) => self.scalar(scalar, row, config),
                         _ => self.refused(
                             entry.line,
                             row.name,
-                            Reason::of("has an invalid value: a list of plain values"),
+                            ValueError::of("has an invalid value: a list of plain values"),
                         ),
                     }
                 }
             }
-            (_, Node::Map(_)) => self.refused(entry.line, row.name, Reason::of("has an invalid mapping \"key:\"")),
+            (_, YamlNode::Map(_)) => {
+                self.refused(entry.line, row.name, ValueError::of("has an invalid mapping \"key:\""))
+            }
         }
     }
 
-    fn scalar(&mut self, scalar: &Scalar, row: &'static Row, config: &mut Config) {
+    fn scalar(&mut self, scalar: &Scalar, row: &'static OptionRow, config: &mut Config) {
         if scalar.text.is_empty() {
-            return self.refused(scalar.line, row.name, Reason::of("has an invalid value: it is empty"));
+            return self.refused(scalar.line, row.name, ValueError::of("has an invalid value: it is empty"));
         }
         let seeds = config.seeds.len();
         self.filled.insert(row.name);
@@ -168,7 +174,7 @@ impl Checker {
                 continue;
             }
             self.problems.push(Problem::of_file(match row.kind {
-                Kind::Datastores => format!("pool '{pool}' has no datastores"),
+                OptionKind::Datastores => format!("pool '{pool}' has no datastores"),
                 _ => format!("directive \"{}:\" is missing", row.name),
             }));
         }
@@ -214,13 +220,13 @@ impl Checker {
         if let Some(advertise) = config.advertise.as_mut().filter(|advertise| advertise.port == 0) {
             advertise.port = config.dyn_listen.port;
         }
-        if let (Some(clients), Address::Tcp(listen)) = (config.advertise_clients.as_mut(), &config.listen)
+        if let (Some(clients), ConfiguredAddress::Tcp(listen)) = (config.advertise_clients.as_mut(), &config.listen)
             && clients.port == 0
         {
             clients.port = listen.port;
         }
         nodes::provider(config, &line, &mut problems, &mut warnings);
-        if config.kernel.guard == Guard::Enforce
+        if config.kernel.guard == GuardMode::Enforce
             && config.kernel.interfaces.is_empty()
             && let Some(at) = line("kernel")
         {
@@ -267,9 +273,9 @@ impl Checker {
     }
 }
 
-fn put_defaults(rows: impl Iterator<Item = &'static Row>, config: &mut Config) {
+fn put_defaults(rows: impl Iterator<Item = &'static OptionRow>, config: &mut Config) {
     for row in rows {
-        if let Kind::Map(inner) = row.kind {
+        if let OptionKind::Map(inner) = row.kind {
             put_defaults(inner.iter(), config);
         }
         if let (Unset::Is(text), Ok(Some(value))) = (row.unset, row.kind.read(row.name, default_text(row))) {
@@ -279,7 +285,7 @@ fn put_defaults(rows: impl Iterator<Item = &'static Row>, config: &mut Config) {
     }
 }
 
-fn default_text(row: &Row) -> &'static str {
+fn default_text(row: &OptionRow) -> &'static str {
     match row.unset {
         Unset::Is(text) | Unset::Absent(text) | Unset::Required(text) => text,
     }
@@ -298,39 +304,39 @@ const OTHER_NAMES: &[(&str, &str)] = &[
 
 /// The options among which a similar name is searched.
 #[derive(Clone, Copy)]
-enum Table {
+enum OptionTable {
     Pool,
     /// The options inside of this one.
-    Inside(&'static Row),
+    Inside(&'static OptionRow),
 }
 
-impl Table {
-    fn rows(self) -> Vec<&'static Row> {
+impl OptionTable {
+    fn rows(self) -> Vec<&'static OptionRow> {
         match self {
-            Table::Pool => options::rows().collect(),
-            Table::Inside(row) => match row.kind {
-                Kind::Map(rows) => rows.iter().collect(),
+            OptionTable::Pool => options::rows().collect(),
+            OptionTable::Inside(row) => match row.kind {
+                OptionKind::Map(rows) => rows.iter().collect(),
                 _ => Vec::new(),
             },
         }
     }
 
-    fn row(self, name: &str) -> Option<&'static Row> {
+    fn row(self, name: &str) -> Option<&'static OptionRow> {
         self.rows().into_iter().find(|row| row.name == options::main_name(name))
     }
 
     /// Suggests the option that an unknown name may stand for.
     fn hint(self, name: &str) -> String {
-        if let Table::Inside(row) = self
-            && Table::Pool.row(name).is_some()
+        if let OptionTable::Inside(row) = self
+            && OptionTable::Pool.row(name).is_some()
         {
             return format!("; it belongs outside \"{}:\"", row.name);
         }
-        if let Some(row) = options::rows().find(|row| Table::Inside(row).row(name).is_some()) {
+        if let Some(row) = options::rows().find(|row| OptionTable::Inside(row).row(name).is_some()) {
             return format!("; it belongs inside \"{}:\"", row.name);
         }
         let plain = name.to_ascii_lowercase().replace('-', "_");
-        if let (Table::Pool, Some((_, known))) = (self, OTHER_NAMES.iter().find(|(other, _)| *other == plain)) {
+        if let (OptionTable::Pool, Some((_, known))) = (self, OTHER_NAMES.iter().find(|(other, _)| *other == plain)) {
             return format!("; it is \"{known}\" here");
         }
         let nearest = self.rows().iter().map(|row| (strsim::damerau_levenshtein(&plain, row.name), row.name)).min();

@@ -6,7 +6,7 @@ use std::path::Path;
 use super::Config;
 use super::nodes::LineOf;
 use super::problem::Problem;
-use super::value::{Address, HostPort, KernelMode, Secure, Seed, SeedProvider};
+use super::value::{ConfiguredAddress, HostPort, KernelMode, Secure, Seed, SeedProvider};
 use crate::protocol::peer::encryption;
 use crate::tls::clients::ClientTls;
 use crate::tls::datastore::DatastoreTls;
@@ -33,7 +33,7 @@ pub fn check(config: &Config, line: LineOf<'_>, warnings: &mut Vec<Problem>) -> 
         if config.datastore_tls.files.ca.is_none() {
             refuse("datastore_tls", "needs ca");
         }
-        if let Address::Unix(_) = config.datastore.address {
+        if let ConfiguredAddress::Unix(_) = config.datastore.address {
             refuse("datastore_tls", "is for a datastore with host and port, not for a unix socket");
         }
         if config.kernel.mode == KernelMode::Required {
@@ -90,7 +90,7 @@ fn links(config: &Config, line: LineOf<'_>, warnings: &mut Vec<Problem>) -> Vec<
 
 impl Config {
     pub fn has_datastore_tls(&self) -> bool {
-        self.datastore_tls != super::DatastoreTls::default()
+        self.datastore_tls != super::DatastoreTlsOptions::default()
     }
 
     /// Reads the certificate for clients, if any may connect with TLS.
@@ -105,18 +105,18 @@ impl Config {
 
     /// Reads the files for connections to the datastore, if these use TLS.
     pub fn load_datastore_tls(&self) -> Result<Option<DatastoreTls>, String> {
-        let Address::Tcp(HostPort { host, .. }) = &self.datastore.address else { return Ok(None) };
+        let ConfiguredAddress::Tcp(HostPort { host, .. }) = &self.datastore.address else { return Ok(None) };
         if !self.has_datastore_tls() {
             return Ok(None);
         }
-        let super::DatastoreTls { files, server_name } = &self.datastore_tls;
+        let super::DatastoreTlsOptions { files, server_name } = &self.datastore_tls;
         DatastoreTls::new(files.clone(), server_name.as_ref().unwrap_or(host)).map(Some)
     }
 
     /// Reads the key of C Dynomite's encryption, if links may use it. A link that is to be encrypted and cannot be would never
     /// be used, and its peer would miss every write. So this is an error. Otherwise the key only serves nodes that encrypt
     /// although this one does not.
-    pub fn load_c_encryption(&self) -> Result<Option<encryption::Settings>, String> {
+    pub fn load_c_encryption(&self) -> Result<Option<encryption::CipherSettings>, String> {
         let links = encrypted_links(self);
         let path = match (&self.pem_key_file, &links) {
             _ if !self.peer_tls.files.are_absent() => return Ok(None),
@@ -125,7 +125,7 @@ impl Config {
             (None, Some(_)) => Path::new(PEM_KEY_FILE),
         };
         match (pem_key::read(path), links) {
-            (Ok(shared_key), _) => Ok(Some(encryption::Settings { shared_key, buffer_bytes: self.mbuf_size })),
+            (Ok(shared_key), _) => Ok(Some(encryption::CipherSettings { shared_key, buffer_bytes: self.mbuf_size })),
             (Err(_), None) => Ok(None),
             (Err(why), Some(links)) => Err(format!(
                 "{why}; secure_server_option '{}' encrypts {links}, which needs this key or \"peer_tls\"; write \
@@ -137,7 +137,7 @@ impl Config {
 
     /// Reads the certificate for links between nodes, if there is one.
     pub fn load_peer_tls(&self) -> Result<Option<PeerTls>, String> {
-        let super::PeerTls { files, verify_name } = &self.peer_tls;
+        let super::PeerTlsOptions { files, verify_name } = &self.peer_tls;
         if files.are_absent() {
             return Ok(None);
         }

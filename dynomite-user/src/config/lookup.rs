@@ -7,9 +7,9 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 
 use super::problem::Problem;
-use super::value::{Address, HostPort};
-use super::{Config, Loaded, secrets, users};
-use crate::tls::members::Member;
+use super::value::{ConfiguredAddress, HostPort};
+use super::{Config, LoadedConfig, secrets, users};
+use crate::tls::members::MemberNames;
 use crate::tls::{self, Reload};
 
 /// Optional checks. The addresses to listen on and the files are always checked, because no node starts without them.
@@ -20,7 +20,7 @@ pub struct Lookup {
     pub seeds: bool,
 }
 
-pub(super) fn look_up(loaded: &mut Loaded, problems: &mut Vec<Problem>, wanted: Lookup) {
+pub(super) fn look_up(loaded: &mut LoadedConfig, problems: &mut Vec<Problem>, wanted: Lookup) {
     secrets::look_up(loaded, problems);
     let config = &loaded.config;
     let listen = ("listen", tcp(&config.listen));
@@ -35,7 +35,7 @@ pub(super) fn look_up(loaded: &mut Loaded, problems: &mut Vec<Problem>, wanted: 
         let text = |error| format!("directive \"{key}\" has an invalid value: {error}");
         problems.extend(error.map(|error| Problem { line: loaded.line(key), text: text(error) }));
     }
-    if let Address::Unix(path) = &config.listen {
+    if let ConfiguredAddress::Unix(path) = &config.listen {
         let text = |error| format!("directive \"listen\" has an invalid value: {error}");
         problems.extend(no_place(path).map(|error| Problem { line: loaded.line("listen"), text: text(error) }));
     }
@@ -62,7 +62,7 @@ pub(super) fn look_up(loaded: &mut Loaded, problems: &mut Vec<Problem>, wanted: 
 }
 
 /// Reads the certificates, unless some are missing, which was reported before. Returns warnings.
-fn certificates(loaded: &Loaded, problems: &mut Vec<Problem>) -> Vec<Problem> {
+fn certificates(loaded: &LoadedConfig, problems: &mut Vec<Problem>) -> Vec<Problem> {
     let config = &loaded.config;
     type Read = Result<Option<Box<dyn Reload>>, String>;
     fn boxed<T: Reload + 'static>(read: Option<T>) -> Option<Box<dyn Reload>> {
@@ -90,7 +90,7 @@ fn certificates(loaded: &Loaded, problems: &mut Vec<Problem>) -> Vec<Problem> {
 }
 
 /// Returns a warning if the certificate for links between nodes has none of the names by which others may know this one.
-fn certificate_of_another(loaded: &Loaded) -> Option<Problem> {
+fn certificate_of_another(loaded: &LoadedConfig) -> Option<Problem> {
     let config = &loaded.config;
     let tls = config.peer_tls.files.are_complete().then(|| config.load_peer_tls().ok()?)??;
     // Which address others use for a node that listens at all of its own is not known here.
@@ -98,7 +98,7 @@ fn certificate_of_another(loaded: &Loaded) -> Option<Problem> {
     let listens_at = || (!config.dyn_listen.is_wildcard()).then(|| config.dyn_listen.host.clone());
     let host = config.advertise.as_ref().map(|at| at.host.clone()).or_else(named).or_else(listens_at)?;
     let tokens = config.tokens.iter().map(|token| token.0);
-    let own = Member::new(&host, &config.datacenter, &config.rack, tokens);
+    let own = MemberNames::new(&host, &config.datacenter, &config.rack, tokens);
     let names = tls.names_of_another(&own)?;
     // It may be known by a name that leads here.
     let address = HostPort { host: host.clone(), port: 0 }.resolve().ok();
@@ -119,10 +119,10 @@ fn certificate_of_another(loaded: &Loaded) -> Option<Problem> {
     Some(Problem { line: loaded.line("peer_tls"), text })
 }
 
-fn tcp(address: &Address) -> Option<&HostPort> {
+fn tcp(address: &ConfiguredAddress) -> Option<&HostPort> {
     match address {
-        Address::Tcp(address) => Some(address),
-        Address::Unix(_) => None,
+        ConfiguredAddress::Tcp(address) => Some(address),
+        ConfiguredAddress::Unix(_) => None,
     }
 }
 
@@ -149,7 +149,7 @@ fn no_place(path: &Path) -> Option<String> {
 
 /// Returns the option of our own listener to which the datastore's address leads on this machine.
 fn own_datastore(config: &Config) -> Option<&'static str> {
-    let Address::Tcp(datastore) = &config.datastore.address else { return None };
+    let ConfiguredAddress::Tcp(datastore) = &config.datastore.address else { return None };
     let listeners = [
         ("listen", tcp(&config.listen)),
         ("dyn_listen", Some(&config.dyn_listen)),

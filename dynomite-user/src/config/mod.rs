@@ -31,8 +31,8 @@ pub use lookup::Lookup;
 pub use problem::{Invalid, Problem, located};
 pub use reference::reference;
 pub use value::{
-    Address, Datastore, Guard, HostPort, HotKeysMode, HttpUrl, KernelMode, LocalClients, LogFormat, PeerAllow,
-    ReadFailover, Secure, Seed, SeedProvider, StatsLegacy, Xdp,
+    ConfiguredAddress, ConfiguredDatastore, GuardMode, HostPort, HotKeysMode, HttpUrl, KernelMode, LocalClients,
+    LogFormat, PeerAllow, ReadFailover, Secure, Seed, SeedProvider, StatsLegacy, Xdp,
 };
 
 use crate::coordinator::ConsistencyLevel;
@@ -47,7 +47,7 @@ pub struct Config {
     /// Name of the pool, used in the stats document.
     pub pool: String,
 
-    pub listen: Address,
+    pub listen: ConfiguredAddress,
     pub tls_listen: Option<HostPort>,
     pub client_tls: Files,
     pub dyn_listen: HostPort,
@@ -61,7 +61,7 @@ pub struct Config {
     pub handover_time: Duration,
     pub backlog: i32,
 
-    pub datastore: Datastore,
+    pub datastore: ConfiguredDatastore,
     pub protocol: Protocol,
     pub requirepass: Option<String>,
     pub requirepass_file: Option<PathBuf>,
@@ -70,7 +70,7 @@ pub struct Config {
     /// Zero: no limit.
     pub wrong_passwords_max: u32,
     pub datastore_user: Option<String>,
-    pub datastore_tls: DatastoreTls,
+    pub datastore_tls: DatastoreTlsOptions,
     pub allow_dangerous_commands: bool,
     pub datastore_connections: usize,
     pub preconnect: bool,
@@ -102,7 +102,7 @@ pub struct Config {
     pub cluster_redirects: bool,
     pub database: u32,
     pub hash_tag: Option<HashTag>,
-    pub environment: Environment,
+    pub environment: Platform,
 
     pub read_consistency: ConsistencyLevel,
     pub write_consistency: ConsistencyLevel,
@@ -117,7 +117,7 @@ pub struct Config {
     pub gossip_interval: Duration,
     pub peer_allow: PeerAllow,
     pub secure: Secure,
-    pub peer_tls: PeerTls,
+    pub peer_tls: PeerTlsOptions,
     pub tls_migration: Migration,
     pub pem_key_file: Option<PathBuf>,
 
@@ -145,27 +145,27 @@ pub struct Config {
     pub log_format: LogFormat,
     /// Zero: one per core.
     pub workers: usize,
-    pub hot_keys: HotKeys,
-    pub kernel: Kernel,
+    pub hot_keys: HotKeyOptions,
+    pub kernel: KernelOptions,
 }
 
 /// The `datastore_tls:` map.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct DatastoreTls {
+pub struct DatastoreTlsOptions {
     pub files: Files,
     pub server_name: Option<String>,
 }
 
 /// The `peer_tls:` map.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct PeerTls {
+pub struct PeerTlsOptions {
     pub files: Files,
     pub verify_name: bool,
 }
 
 /// The `hot_keys:` map.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct HotKeys {
+pub struct HotKeyOptions {
     pub mode: HotKeysMode,
     pub memory: usize,
     pub value_max: usize,
@@ -174,11 +174,11 @@ pub struct HotKeys {
 
 /// The `kernel:` map.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Kernel {
+pub struct KernelOptions {
     pub mode: KernelMode,
     pub interfaces: Vec<String>,
     pub xdp: Xdp,
-    pub guard: Guard,
+    pub guard: GuardMode,
     /// Zero: no limit.
     pub guard_syn_rate: u32,
     pub flows_max: usize,
@@ -189,7 +189,7 @@ pub struct Kernel {
     pub cgroup: Option<PathBuf>,
 }
 
-impl Kernel {
+impl KernelOptions {
     pub fn wants_local_clients(&self) -> bool {
         self.local_clients == LocalClients::Auto
     }
@@ -197,17 +197,17 @@ impl Kernel {
 
 /// The environment whose variables contain a node's public name and address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Environment {
+pub enum Platform {
     Aws,
     Other,
 }
 
-impl Environment {
+impl Platform {
     /// Returns the name of the variable for `what`: `PUBLIC_HOSTNAME`, `PUBLIC_IPV4` or `LOCAL_IPV4`.
     pub fn variable(self, what: &str) -> String {
         match self {
-            Environment::Aws => format!("EC2_{what}"),
-            Environment::Other => what.to_owned(),
+            Platform::Aws => format!("EC2_{what}"),
+            Platform::Other => what.to_owned(),
         }
     }
 }
@@ -218,7 +218,7 @@ impl Config {
     fn blank(pool: &str) -> Config {
         Config {
             pool: pool.to_owned(),
-            listen: Address::default(),
+            listen: ConfiguredAddress::default(),
             tls_listen: None,
             client_tls: Files::default(),
             dyn_listen: HostPort::default(),
@@ -231,7 +231,7 @@ impl Config {
             drain_time: Duration::ZERO,
             handover_time: Duration::ZERO,
             backlog: 0,
-            datastore: Datastore::default(),
+            datastore: ConfiguredDatastore::default(),
             protocol: Protocol::Resp,
             requirepass: None,
             requirepass_file: None,
@@ -239,7 +239,7 @@ impl Config {
             acl_scripts: false,
             wrong_passwords_max: 0,
             datastore_user: None,
-            datastore_tls: DatastoreTls::default(),
+            datastore_tls: DatastoreTlsOptions::default(),
             allow_dangerous_commands: false,
             datastore_connections: 0,
             preconnect: false,
@@ -267,7 +267,7 @@ impl Config {
             cluster_redirects: false,
             database: 0,
             hash_tag: None,
-            environment: Environment::Aws,
+            environment: Platform::Aws,
             read_consistency: ConsistencyLevel::DcOne,
             write_consistency: ConsistencyLevel::DcOne,
             read_repairs_enabled: false,
@@ -279,7 +279,7 @@ impl Config {
             gossip_interval: Duration::ZERO,
             peer_allow: PeerAllow::Any,
             secure: Secure::None,
-            peer_tls: PeerTls::default(),
+            peer_tls: PeerTlsOptions::default(),
             tls_migration: Migration::Require,
             pem_key_file: None,
             client_connections: 0,
@@ -300,15 +300,15 @@ impl Config {
             mbuf_size: 0,
             log_format: LogFormat::Text,
             workers: 0,
-            hot_keys: HotKeys::default(),
-            kernel: Kernel::default(),
+            hot_keys: HotKeyOptions::default(),
+            kernel: KernelOptions::default(),
         }
     }
 }
 
 /// A valid configuration with its warnings.
 #[derive(Clone, Debug)]
-pub struct Loaded {
+pub struct LoadedConfig {
     pub config: Config,
     pub warnings: Vec<Problem>,
     /// The options in the file, with their lines.
@@ -319,7 +319,7 @@ pub struct Loaded {
     overridden: BTreeMap<&'static str, String>,
 }
 
-impl Loaded {
+impl LoadedConfig {
     pub fn line(&self, key: &str) -> Option<usize> {
         self.given.get(key).copied()
     }
@@ -329,7 +329,7 @@ impl Loaded {
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// Returns all errors and warnings of a file on this machine, including DNS lookups.
-pub fn examine(path: &Path, mend: impl FnOnce(&mut Loaded), lookup: Lookup) -> (Loaded, Vec<Problem>) {
+pub fn examine(path: &Path, mend: impl FnOnce(&mut LoadedConfig), lookup: Lookup) -> (LoadedConfig, Vec<Problem>) {
     let (mut loaded, mut problems) = match read(path) {
         Ok(text) => check::examine(&text),
         Err(text) => (check::examine("").0, vec![Problem::of_file(text)]),
@@ -340,14 +340,14 @@ pub fn examine(path: &Path, mend: impl FnOnce(&mut Loaded), lookup: Lookup) -> (
 }
 
 /// Reads and checks a file, without DNS lookups or opening other files; see `lookup`.
-pub fn load(path: &Path) -> Result<Loaded, Invalid> {
+pub fn load(path: &Path) -> Result<LoadedConfig, Invalid> {
     let invalid = |problems| Invalid { path: path.to_owned(), problems };
     let text = read(path).map_err(|text| invalid(vec![Problem::of_file(text)]))?;
     check(&text).map_err(invalid)
 }
 
 /// Reads a file to find its running node. Errors elsewhere than in `stats_listen` do not matter: the node has not taken them over.
-pub fn load_for_operator(path: &Path) -> Result<Loaded, Invalid> {
+pub fn load_for_operator(path: &Path) -> Result<LoadedConfig, Invalid> {
     load(path).or_else(|invalid| {
         let (loaded, problems) = check::examine(&read(path).unwrap_or_default());
         let line = loaded.line("stats_listen");

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::problem::Problem;
-use super::value::{Address, HostPort, Seed, SeedProvider};
-use super::{Config, Datastore};
+use super::value::{ConfiguredAddress, HostPort, Seed, SeedProvider};
+use super::{Config, ConfiguredDatastore};
 
 /// Returns the line in which the file sets an option.
 pub type LineOf<'a> = &'a dyn Fn(&str) -> Option<usize>;
@@ -18,24 +18,24 @@ pub fn listeners(config: &Config, line: LineOf<'_>, problems: &mut Vec<Problem>)
     let others = [("dyn_listen", &config.dyn_listen), ("stats_listen", &config.stats_listen)];
     let tls = config.tls_listen.iter().map(|address| ("tls_listen", address));
     for (key, address) in others.into_iter().chain(tls) {
-        let address = Address::Tcp(address.clone());
+        let address = ConfiguredAddress::Tcp(address.clone());
         if let Some((other, _)) = taken.iter().find(|(_, other)| is_same(&address, other)) {
             let text = format!("directive \"{key}\" has the address of \"{other}\"");
             problems.push(Problem { line: line(key).or(line(other)), text });
         }
         taken.push((key, address));
     }
-    let Datastore { address, .. } = &config.datastore;
+    let ConfiguredDatastore { address, .. } = &config.datastore;
     if let Some((other, _)) = taken.iter().find(|(_, other)| is_same(address, other)) {
         let text = format!("directive \"servers\" has the address of \"{other}\": the node would be its own datastore");
         problems.push(Problem { line: line("servers"), text });
     }
 }
 
-fn is_same(one: &Address, other: &Address) -> bool {
+fn is_same(one: &ConfiguredAddress, other: &ConfiguredAddress) -> bool {
     match (one, other) {
-        (Address::Tcp(one), Address::Tcp(other)) => one.port != 0 && collide(one, other),
-        (Address::Unix(one), Address::Unix(other)) => one == other,
+        (ConfiguredAddress::Tcp(one), ConfiguredAddress::Tcp(other)) => one.port != 0 && collide(one, other),
+        (ConfiguredAddress::Unix(one), ConfiguredAddress::Unix(other)) => one == other,
         _ => false,
     }
 }

@@ -5,27 +5,27 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::value::{
-    Guard, HotKeysMode, KernelMode, LocalClients, LogFormat, PeerAllow, ReadFailover, Reason, Secure, SeedProvider,
-    StatsLegacy, Xdp, address, advertised, datastore, host_port, seed, tokens_of,
+    GuardMode, HotKeysMode, KernelMode, LocalClients, LogFormat, PeerAllow, ReadFailover, Secure, SeedProvider,
+    StatsLegacy, ValueError, Xdp, address, advertised, datastore, host_port, seed, tokens_of,
 };
-use super::{Config, Environment};
+use super::{Config, Platform};
 use crate::coordinator::ConsistencyLevel;
 use crate::protocol::Protocol;
 use crate::ring::hash::HashKind;
 use crate::tls::peers::Migration;
 
-pub struct Row {
+pub struct OptionRow {
     pub name: &'static str,
-    pub kind: Kind,
+    pub kind: OptionKind,
     pub unset: Unset,
     pub help: &'static str,
-    pub put: fn(&mut Config, Value<'_>) -> Result<(), Reason>,
+    pub put: fn(&mut Config, OptionValue<'_>) -> Result<(), ValueError>,
     /// Copies the value to the configuration of a running node. `None`: it needs a restart.
     pub live: Option<fn(&mut Config, &Config)>,
 }
 
 #[derive(Clone, Copy)]
-pub enum Kind {
+pub enum OptionKind {
     Text,
     /// A text that is never shown.
     Secret,
@@ -45,14 +45,14 @@ pub enum Kind {
     Datastores,
     Tokens,
     Seeds,
-    Map(&'static [Row]),
+    Map(&'static [OptionRow]),
     /// Any value; it is ignored.
     Obsolete,
 }
 
-impl Kind {
+impl OptionKind {
     pub fn is_list(self) -> bool {
-        matches!(self, Kind::Words | Kind::Datastores | Kind::Tokens | Kind::Seeds)
+        matches!(self, OptionKind::Words | OptionKind::Datastores | OptionKind::Tokens | OptionKind::Seeds)
     }
 }
 
@@ -67,23 +67,23 @@ pub enum Unset {
 
 /// A text and its parsed value.
 #[derive(Clone, Copy)]
-pub enum Value<'a> {
+pub enum OptionValue<'a> {
     Text(&'a str),
     Number(u64),
     Flag(bool),
 }
 
-impl<'a> Value<'a> {
+impl<'a> OptionValue<'a> {
     fn text(self) -> &'a str {
         match self {
-            Value::Text(text) => text,
+            OptionValue::Text(text) => text,
             _ => unreachable!("a row's kind and its `put` belong together: each row's default is tested"),
         }
     }
 
     fn number<T: TryFrom<u64>>(self) -> T {
         match self {
-            Value::Number(number) => T::try_from(number).ok(),
+            OptionValue::Number(number) => T::try_from(number).ok(),
             _ => None,
         }
         .expect("a row's kind and its `put` belong together: each row's default and limits are tested")
@@ -95,7 +95,7 @@ impl<'a> Value<'a> {
 
     fn flag(self) -> bool {
         match self {
-            Value::Flag(flag) => flag,
+            OptionValue::Flag(flag) => flag,
             _ => unreachable!("a row's kind and its `put` belong together: each row's default is tested"),
         }
     }
@@ -109,7 +109,7 @@ const MAX: u64 = i32::MAX as u64;
 macro_rules! rows {
     ($($name:literal $kind:expr, $unset:expr, $(live $($field:ident).+,)? $help:literal
        $(, |$config:ident, $value:ident| $put:expr)?;)*) => {
-        &[$(Row {
+        &[$(OptionRow {
             name: $name,
             kind: $kind,
             unset: $unset,
@@ -124,14 +124,14 @@ macro_rules! rows {
     (@put) => { |_, _| Ok(()) };
 }
 
-use Kind::{
+use OptionKind::{
     Address, Bytes, Choice, Count, Datastores, Flag, HostPort, Map, Millis, Obsolete, Path, Secret, Seeds, Text,
     Tokens, Words,
 };
 use Unset::{Absent, Is, Required};
 
 /// The options of a pool, in the groups of the reference.
-pub const GROUPS: &[(&str, &[Row])] = &[
+pub const GROUPS: &[(&str, &[OptionRow])] = &[
     (
         "Where it listens",
         rows! {
@@ -284,18 +284,18 @@ pub const GROUPS: &[(&str, &[Row])] = &[
             "hash" Choice(HASHES), Is("murmur"),
                 "How keys become tokens. The same on all nodes.",
                 |config, value| config.hash =
-                    value.text().parse().map_err(|_| Reason::of("is not a valid hash"))?;
+                    value.text().parse().map_err(|_| ValueError::of("is not a valid hash"))?;
             "hash_tag" Text, Absent("{}"),
                 "Two characters: of a key with both, only what lies between them is hashed. The same on all nodes.",
                 |config, value| config.hash_tag = Some(value.text().parse()
-                    .map_err(|_| Reason::of("is not a valid hash tag string with two characters"))?);
+                    .map_err(|_| ValueError::of("is not a valid hash tag string with two characters"))?);
             "cluster_redirects" Flag, Is("false"),
                 "With hash: redis_cluster, clients get MOVED if another node of this rack owns their keys.",
                 |config, value| config.cluster_redirects = value.flag();
             "env" Text, Is("aws"),
                 "aws: its public name and address are in EC2_PUBLIC_HOSTNAME, EC2_PUBLIC_IPV4; else in PUBLIC_HOSTNAME, …",
                 |config, value| config.environment =
-                    if value.text() == "aws" { Environment::Aws } else { Environment::Other };
+                    if value.text() == "aws" { Platform::Aws } else { Platform::Other };
         },
     ),
     (
@@ -338,7 +338,7 @@ pub const GROUPS: &[(&str, &[Row])] = &[
                 |config, value| config.peer_allow = choose(value.text(), PeerAllow::parse, PeerAllow::NAMES)?;
             "secure_server_option" Choice(Secure::NAMES), Is("none"),
                 "Links that are encrypted: none, those to other racks and datacenters (rack), to other datacenters (datacenter), or all. The same on all nodes. With peer_tls they use TLS, else C Dynomite's encryption.",
-                |config, value| config.secure = Secure::parse(value.text()).ok_or_else(|| Reason::Whole(
+                |config, value| config.secure = Secure::parse(value.text()).ok_or_else(|| ValueError::Whole(
                     "directive \"secure_server_option:\"must be one of 'none' 'rack' 'datacenter' 'all'".to_owned()))?;
             "peer_tls" Map(PEER_TLS), Absent(""),
                 "Certificates for links between nodes. Both ends show one. Files that change are read again; links stay.";
@@ -450,7 +450,7 @@ pub const GROUPS: &[(&str, &[Row])] = &[
 ];
 
 /// The options inside `hot_keys:`.
-pub const HOT_KEYS: &[Row] = rows! {
+pub const HOT_KEYS: &[OptionRow] = rows! {
     "mode" Choice(HotKeysMode::NAMES), Is("off"),
         "auto: before a Redis that reports changed keys (6.0). off: the datastore answers everything.",
         |config, value| config.hot_keys.mode = choose(value.text(), HotKeysMode::parse, HotKeysMode::NAMES)?;
@@ -466,7 +466,7 @@ pub const HOT_KEYS: &[Row] = rows! {
 };
 
 /// The options inside `kernel:`.
-pub const KERNEL: &[Row] = rows! {
+pub const KERNEL: &[OptionRow] = rows! {
     "mode" Choice(KernelMode::NAMES), Is("auto"),
         "auto: the kernel answers what the probe proves. off: the daemon answers everything. required: do not start without.",
         |config, value| config.kernel.mode = choose(value.text(), KernelMode::parse, KernelMode::NAMES)?;
@@ -476,9 +476,9 @@ pub const KERNEL: &[Row] = rows! {
     "xdp" Choice(Xdp::NAMES), Is("auto"),
         "How the guard attaches. auto: native, else generic.",
         |config, value| config.kernel.xdp = choose(value.text(), Xdp::parse, Xdp::NAMES)?;
-    "guard" Choice(Guard::NAMES), Is("observe"),
+    "guard" Choice(GuardMode::NAMES), Is("observe"),
         "observe: count what should not come in. enforce: drop it. A node that joins must then be in the dyn_seeds of all others.",
-        |config, value| config.kernel.guard = choose(value.text(), Guard::parse, Guard::NAMES)?;
+        |config, value| config.kernel.guard = choose(value.text(), GuardMode::parse, GuardMode::NAMES)?;
     "guard_syn_rate" Count(0, MAX), Is("0"),
         "New connections a second from one address, to listen and to stats_listen. Members may open more. 0: no limit.",
         |config, value| config.kernel.guard_syn_rate = value.number();
@@ -500,7 +500,7 @@ pub const KERNEL: &[Row] = rows! {
 };
 
 /// The options inside `client_tls:`.
-pub const CLIENT_TLS: &[Row] = rows! {
+pub const CLIENT_TLS: &[OptionRow] = rows! {
     "certificate" Path, Absent("/etc/dynomite/clients.crt"),
         "PEM: the certificate that clients see, then any between it and their CA.",
         |config, value| config.client_tls.certificate = Some(value.text().into());
@@ -513,7 +513,7 @@ pub const CLIENT_TLS: &[Row] = rows! {
 };
 
 /// The options inside `stats_tls:`.
-pub const STATS_TLS: &[Row] = rows! {
+pub const STATS_TLS: &[OptionRow] = rows! {
     "certificate" Path, Absent("/etc/dynomite/node.crt"),
         "PEM: this node's certificate, then any between it and the CA.",
         |config, value| config.stats_tls.certificate = Some(value.text().into());
@@ -526,7 +526,7 @@ pub const STATS_TLS: &[Row] = rows! {
 };
 
 /// The options inside `datastore_tls:`.
-pub const DATASTORE_TLS: &[Row] = rows! {
+pub const DATASTORE_TLS: &[OptionRow] = rows! {
     "ca" Path, Absent("/etc/ssl/certs/ca-certificates.crt"),
         "PEM: the CA of the datastore's certificate.",
         |config, value| config.datastore_tls.files.ca = Some(value.text().into());
@@ -542,7 +542,7 @@ pub const DATASTORE_TLS: &[Row] = rows! {
 };
 
 /// The options inside `peer_tls:`.
-pub const PEER_TLS: &[Row] = rows! {
+pub const PEER_TLS: &[OptionRow] = rows! {
     "certificate" Path, Absent("/etc/dynomite/node.crt"),
         "PEM: this node's certificate, then any between it and the CA. It has this node's host in dyn_seeds as a name, or the URI dynomite://datacenter/rack/token.",
         |config, value| config.peer_tls.files.certificate = Some(value.text().into());
@@ -557,14 +557,14 @@ pub const PEER_TLS: &[Row] = rows! {
         |config, value| config.peer_tls.verify_name = value.flag();
 };
 
-fn cgroup(text: &str) -> Result<PathBuf, Reason> {
+fn cgroup(text: &str) -> Result<PathBuf, ValueError> {
     match text.starts_with('/') {
         true => Ok(text.into()),
-        false => Err(Reason::of("must be an absolute path: nodes are started from anywhere")),
+        false => Err(ValueError::of("must be an absolute path: nodes are started from anywhere")),
     }
 }
 
-pub fn rows() -> impl Iterator<Item = &'static Row> {
+pub fn rows() -> impl Iterator<Item = &'static OptionRow> {
     GROUPS.iter().flat_map(|(_, rows)| rows.iter())
 }
 
@@ -585,25 +585,27 @@ const HASHES: &[&str] = &{
 
 const LEVELS: &[&str] = &["dc_one", "dc_quorum", "dc_safe_quorum", "dc_each_safe_quorum"];
 
-fn level(key: &str, text: &str) -> Result<ConsistencyLevel, Reason> {
+fn level(key: &str, text: &str) -> Result<ConsistencyLevel, ValueError> {
     text.parse().map_err(|_| {
-        Reason::Whole(format!(
+        ValueError::Whole(format!(
             "directive \"{key}:\"must be one of 'DC_ONE' 'DC_QUORUM' 'DC_SAFE_QUORUM' 'DC_EACH_SAFE_QUORUM'"
         ))
     })
 }
 
-fn choose<T>(text: &str, parse: fn(&str) -> Option<T>, names: &[&str]) -> Result<T, Reason> {
-    parse(text).ok_or_else(|| Reason::of(format!("must be one of '{}'", names.join("' '"))))
+fn choose<T>(text: &str, parse: fn(&str) -> Option<T>, names: &[&str]) -> Result<T, ValueError> {
+    parse(text).ok_or_else(|| ValueError::of(format!("must be one of '{}'", names.join("' '"))))
 }
 
 /// Linux' limit without the final zero.
 const INTERFACE_BYTES_MAX: usize = 15;
 
 /// A repeated name counts once.
-fn interface(known: &mut Vec<String>, name: &str) -> Result<(), Reason> {
+fn interface(known: &mut Vec<String>, name: &str) -> Result<(), ValueError> {
     if name.len() > INTERFACE_BYTES_MAX {
-        return Err(Reason::of(format!("has '{name}': names of interfaces have at most {INTERFACE_BYTES_MAX} bytes")));
+        return Err(ValueError::of(format!(
+            "has '{name}': names of interfaces have at most {INTERFACE_BYTES_MAX} bytes"
+        )));
     }
     if !known.iter().any(|known| known == name) {
         known.push(name.to_owned());
@@ -611,15 +613,15 @@ fn interface(known: &mut Vec<String>, name: &str) -> Result<(), Reason> {
     Ok(())
 }
 
-fn mbuf_size(bytes: u64) -> Result<usize, Reason> {
+fn mbuf_size(bytes: u64) -> Result<usize, ValueError> {
     if bytes.is_multiple_of(16) {
         Ok(bytes as usize)
     } else {
-        Err(Reason::Whole("mbuf_size: mbuf size must be a multiple of 16".to_owned()))
+        Err(ValueError::Whole("mbuf_size: mbuf size must be a multiple of 16".to_owned()))
     }
 }
 
-impl Kind {
+impl OptionKind {
     /// Returns a number without its unit, and what the unit stands for.
     fn split_unit(self, text: &str) -> (&str, u64) {
         let units: &[(&str, u64)] = match self {
@@ -632,35 +634,35 @@ impl Kind {
     }
 
     /// Parses a value. `None`: the text is 0 and means the default.
-    pub fn read<'a>(self, name: &str, text: &'a str) -> Result<Option<Value<'a>>, Reason> {
+    pub fn read<'a>(self, name: &str, text: &'a str) -> Result<Option<OptionValue<'a>>, ValueError> {
         match self {
             Flag => match text {
-                "true" | "on" => Ok(Some(Value::Flag(true))),
-                "false" | "off" => Ok(Some(Value::Flag(false))),
-                _ => Err(Reason::of("is not \"true\" or \"false\"")),
+                "true" | "on" => Ok(Some(OptionValue::Flag(true))),
+                "false" | "off" => Ok(Some(OptionValue::Flag(false))),
+                _ => Err(ValueError::of("is not \"true\" or \"false\"")),
             },
             Count(from, to) | Millis(from, to) | Bytes(from, to) => {
                 let (digits, unit) = self.split_unit(text);
                 if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
-                    return Err(Reason::of("is not a number"));
+                    return Err(ValueError::of("is not a number"));
                 }
                 match digits.parse::<u64>().ok().and_then(|number| number.checked_mul(unit)) {
                     Some(0) if from > 0 => Ok(None),
-                    Some(number) if (from..=to).contains(&number) => Ok(Some(Value::Number(number))),
+                    Some(number) if (from..=to).contains(&number) => Ok(Some(OptionValue::Number(number))),
                     _ => Err(out_of_range(name, from, to)),
                 }
             }
-            _ => Ok(Some(Value::Text(text))),
+            _ => Ok(Some(OptionValue::Text(text))),
         }
     }
 }
 
-fn out_of_range(name: &str, from: u64, to: u64) -> Reason {
+fn out_of_range(name: &str, from: u64, to: u64) -> ValueError {
     match name {
-        "mbuf_size" => Reason::Whole(format!("mbuf_size: mbuf chunk size must be between {from} and {to} bytes")),
-        "max_msgs" => {
-            Reason::Whole(format!("max_msgs: max allocated messages buffer must be between {from} and {to} messages"))
-        }
-        _ => Reason::of(format!("must be from {from} to {to}")),
+        "mbuf_size" => ValueError::Whole(format!("mbuf_size: mbuf chunk size must be between {from} and {to} bytes")),
+        "max_msgs" => ValueError::Whole(format!(
+            "max_msgs: max allocated messages buffer must be between {from} and {to} messages"
+        )),
+        _ => ValueError::of(format!("must be from {from} to {to}")),
     }
 }

@@ -13,19 +13,19 @@ use super::problem::Problem;
 const DEPTH_MAX: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct YamlEntry {
     pub key: String,
     pub line: usize,
-    pub node: Node,
+    pub node: YamlNode,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Node {
+pub enum YamlNode {
     /// The key has no value.
     Empty,
     Scalar(Scalar),
-    List(Vec<Node>),
-    Map(Vec<Entry>),
+    List(Vec<YamlNode>),
+    Map(Vec<YamlEntry>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,13 +37,13 @@ pub struct Scalar {
 /// The parsed part of a file, whether it is complete, and the syntax errors.
 #[derive(Debug, Default)]
 pub struct Parsed {
-    pub root: Vec<Entry>,
+    pub root: Vec<YamlEntry>,
     pub complete: bool,
     pub problems: Vec<Problem>,
 }
 
 pub fn parse(text: &str) -> Parsed {
-    let mut reader = Reader::default();
+    let mut reader = YamlReader::default();
     let mut parsed = Parsed { complete: true, ..Parsed::default() };
     // The parser stops at a NUL character and would silently ignore everything after it.
     if let Some(at) = text.find('\0') {
@@ -77,7 +77,7 @@ pub fn parse(text: &str) -> Parsed {
         parsed.problems.push(Problem::of_file(found));
     }
     match reader.root {
-        Some(Node::Map(entries)) => parsed.root = entries,
+        Some(YamlNode::Map(entries)) => parsed.root = entries,
         Some(_) => parsed.problems.push(Problem::of_file("must be a mapping: the pool's name, then its keys".into())),
         None => {}
     }
@@ -95,18 +95,18 @@ fn unquoted_address(text: &str, line: usize) -> Option<&str> {
 
 /// Assembles nested values from events.
 #[derive(Default)]
-struct Reader {
+struct YamlReader {
     documents: usize,
-    root: Option<Node>,
+    root: Option<YamlNode>,
     open: Vec<Level>,
 }
 
 enum Level {
-    List(Vec<Node>),
-    Map { entries: Vec<Entry>, key: Option<(String, usize)> },
+    List(Vec<YamlNode>),
+    Map { entries: Vec<YamlEntry>, key: Option<(String, usize)> },
 }
 
-impl Reader {
+impl YamlReader {
     fn take(&mut self, event: Event<'_>, span: Span) -> Result<(), Problem> {
         let line = span.start.line();
         match event {
@@ -118,7 +118,7 @@ impl Reader {
                     *key = Some((scalar.text, line));
                     return Ok(());
                 }
-                self.add(if empty { Node::Empty } else { Node::Scalar(scalar) });
+                self.add(if empty { YamlNode::Empty } else { YamlNode::Scalar(scalar) });
             }
             Event::SequenceStart(..) | Event::MappingStart(..) => {
                 if matches!(self.open.last(), Some(Level::Map { key: None, .. })) {
@@ -145,22 +145,22 @@ impl Reader {
 
     fn close(&mut self, level: Level) -> Result<(), Problem> {
         self.add(match level {
-            Level::List(list) => Node::List(list),
+            Level::List(list) => YamlNode::List(list),
             Level::Map { mut entries, key } => {
                 // A key without a value is only possible when a syntax error ends the file.
-                entries.extend(key.map(|(key, line)| Entry { key, line, node: Node::Empty }));
-                Node::Map(entries)
+                entries.extend(key.map(|(key, line)| YamlEntry { key, line, node: YamlNode::Empty }));
+                YamlNode::Map(entries)
             }
         });
         Ok(())
     }
 
-    fn add(&mut self, node: Node) {
+    fn add(&mut self, node: YamlNode) {
         match self.open.last_mut() {
             Some(Level::List(list)) => list.push(node),
             Some(Level::Map { entries, key }) => {
                 if let Some((key, line)) = key.take() {
-                    entries.push(Entry { key, line, node });
+                    entries.push(YamlEntry { key, line, node });
                 }
             }
             None => self.root = self.root.take().or(Some(node)),
@@ -173,16 +173,16 @@ mod tests {
     use super::*;
 
     /// Formats the tree in one line: `key@line=…`.
-    fn show(node: &Node) -> String {
+    fn show(node: &YamlNode) -> String {
         match node {
-            Node::Empty => "-".into(),
-            Node::Scalar(scalar) => format!("{:?}", scalar.text),
-            Node::List(list) => format!("[{}]", list.iter().map(show).collect::<Vec<_>>().join(" ")),
-            Node::Map(entries) => format!("{{{}}}", show_entries(entries)),
+            YamlNode::Empty => "-".into(),
+            YamlNode::Scalar(scalar) => format!("{:?}", scalar.text),
+            YamlNode::List(list) => format!("[{}]", list.iter().map(show).collect::<Vec<_>>().join(" ")),
+            YamlNode::Map(entries) => format!("{{{}}}", show_entries(entries)),
         }
     }
 
-    fn show_entries(entries: &[Entry]) -> String {
+    fn show_entries(entries: &[YamlEntry]) -> String {
         let shown = entries.iter().map(|entry| format!("{}@{}={}", entry.key, entry.line, show(&entry.node)));
         shown.collect::<Vec<_>>().join(" ")
     }

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::options::{GROUPS, Kind, Row, Unset};
+use super::options::{GROUPS, OptionKind, OptionRow, Unset};
 
 const HEAD: &str = "\
 # Every key, with its default. Generated from the table in dynomite-user/src/config/options.rs: change it there, then
@@ -26,9 +26,9 @@ pub fn reference() -> String {
     out
 }
 
-fn key(out: &mut String, row: &Row, indent: usize) {
+fn key(out: &mut String, row: &OptionRow, indent: usize) {
     let blank = " ".repeat(indent);
-    if let Kind::Obsolete = row.kind {
+    if let OptionKind::Obsolete = row.kind {
         let _ = writeln!(out, "{blank}# {}: {}", row.name, row.help);
         return;
     }
@@ -38,7 +38,7 @@ fn key(out: &mut String, row: &Row, indent: usize) {
     if !notes.is_empty() {
         let _ = writeln!(out, "{blank}# {}", notes.join(". "));
     }
-    if let Kind::Map(rows) = row.kind {
+    if let OptionKind::Map(rows) = row.kind {
         let _ = writeln!(out, "{blank}{}:", row.name);
         return rows.iter().for_each(|row| key(out, row, indent + 2));
     }
@@ -47,7 +47,9 @@ fn key(out: &mut String, row: &Row, indent: usize) {
         Unset::Absent(text) => ("# ", text),
     };
     let _ = match row.kind {
-        Kind::Datastores | Kind::Seeds => writeln!(out, "{blank}{mark}{}:\n{blank}{mark}- {value}", row.name),
+        OptionKind::Datastores | OptionKind::Seeds => {
+            writeln!(out, "{blank}{mark}{}:\n{blank}{mark}- {value}", row.name)
+        }
         _ => writeln!(out, "{blank}{mark}{}: {}", row.name, written(value)),
     };
 }
@@ -57,14 +59,14 @@ fn written(value: &str) -> String {
     if value.starts_with('{') { format!("\"{value}\"") } else { value.to_owned() }
 }
 
-fn kind(kind: Kind) -> Option<String> {
+fn kind(kind: OptionKind) -> Option<String> {
     let numbers = |unit: &str, from: u64, to: u64| Some(format!("{unit}{from} to {to}"));
     match kind {
-        Kind::Count(from, to) => numbers("", from, to),
-        Kind::Millis(from, to) => numbers("Milliseconds, ", from, to),
-        Kind::Bytes(from, to) => numbers("Bytes, ", from, to),
-        Kind::Flag => Some("true or false".to_owned()),
-        Kind::Choice(names) => Some(format!("One of: {}", names.join(", "))),
+        OptionKind::Count(from, to) => numbers("", from, to),
+        OptionKind::Millis(from, to) => numbers("Milliseconds, ", from, to),
+        OptionKind::Bytes(from, to) => numbers("Bytes, ", from, to),
+        OptionKind::Flag => Some("true or false".to_owned()),
+        OptionKind::Choice(names) => Some(format!("One of: {}", names.join(", "))),
         _ => None,
     }
 }

@@ -4,10 +4,10 @@ use std::fs;
 use std::path::Path;
 
 use super::problem::Problem;
-use super::{Config, Loaded};
+use super::{Config, LoadedConfig};
 
 /// Replaces each reference by the secret itself.
-pub fn look_up(loaded: &mut Loaded, problems: &mut Vec<Problem>) {
+pub fn look_up(loaded: &mut LoadedConfig, problems: &mut Vec<Problem>) {
     for (key, why) in loaded.config.read_secrets() {
         let line = loaded.line(key).or_else(|| loaded.line(key.strip_suffix("_file").unwrap_or(key)));
         problems.push(Problem { line, text: format!("directive \"{key}\" {why}") });

@@ -3,50 +3,53 @@
 
 use std::collections::BTreeMap;
 
-use super::options::{self, Kind, Row, Unset};
-use super::parse::{Entry, Node};
-use super::{Config, Loaded};
-use crate::control::settings::{Origin, Setting};
+use super::options::{self, OptionKind, OptionRow, Unset};
+use super::parse::{YamlEntry, YamlNode};
+use super::{Config, LoadedConfig};
+use crate::control::settings::{Setting, SettingOrigin};
 
 /// Options that only the file sets. Otherwise a client could become an operator, and a visitor could lock the operators out.
 const PROTECTING: [&str; 4] = ["admin_token", "admin_token_file", "stats_legacy", "stats_names"];
 
 /// Returns the texts below a pool. Lists become one text.
-pub fn texts(pool: &Node) -> BTreeMap<String, String> {
-    fn collect(entries: &[Entry], prefix: &str, texts: &mut BTreeMap<String, String>) {
-        for Entry { key, node, .. } in entries {
+pub fn texts(pool: &YamlNode) -> BTreeMap<String, String> {
+    fn collect(entries: &[YamlEntry], prefix: &str, texts: &mut BTreeMap<String, String>) {
+        for YamlEntry { key, node, .. } in entries {
             let name = format!("{prefix}{}", options::main_name(key));
             match node {
-                Node::Empty => {}
-                Node::Scalar(scalar) => _ = texts.insert(name, scalar.text.clone()),
-                Node::List(list) => {
-                    let words =
-                        list.iter().filter_map(|node| if let Node::Scalar(it) = node { Some(&it.text) } else { None });
+                YamlNode::Empty => {}
+                YamlNode::Scalar(scalar) => _ = texts.insert(name, scalar.text.clone()),
+                YamlNode::List(list) => {
+                    let words = list
+                        .iter()
+                        .filter_map(|node| if let YamlNode::Scalar(it) = node { Some(&it.text) } else { None });
                     texts.insert(name, words.cloned().collect::<Vec<_>>().join(", "));
                 }
-                Node::Map(entries) => collect(entries, &format!("{name}."), texts),
+                YamlNode::Map(entries) => collect(entries, &format!("{name}."), texts),
             }
         }
     }
     let mut texts = BTreeMap::new();
-    if let Node::Map(entries) = pool {
+    if let YamlNode::Map(entries) = pool {
         collect(entries, "", &mut texts);
     }
     texts
 }
 
 /// Calls `visit` for every option with its whole name, except those without effect.
-fn each(visit: &mut impl FnMut(&str, &'static Row)) {
+fn each(visit: &mut impl FnMut(&str, &'static OptionRow)) {
     for row in options::rows() {
         match row.kind {
-            Kind::Map(inner) => inner.iter().for_each(|inner| visit(&format!("{}.{}", row.name, inner.name), inner)),
-            Kind::Obsolete => {}
+            OptionKind::Map(inner) => {
+                inner.iter().for_each(|inner| visit(&format!("{}.{}", row.name, inner.name), inner))
+            }
+            OptionKind::Obsolete => {}
             _ => visit(row.name, row),
         }
     }
 }
 
-impl Loaded {
+impl LoadedConfig {
     /// Takes the texts of options that the command line sets.
     pub fn override_with(&mut self, texts: impl IntoIterator<Item = (&'static str, String)>) {
         self.overridden.extend(texts);
@@ -57,10 +60,10 @@ impl Loaded {
         let mut settings = Vec::new();
         each(&mut |name, row| {
             let (value, origin) = match (self.overridden.get(name), self.texts.get(name), row.unset) {
-                (Some(text), ..) => (text.clone(), Origin::CommandLine),
-                (None, Some(text), _) => (text.clone(), Origin::File),
-                (None, None, Unset::Is(text)) => (text.to_owned(), Origin::Default),
-                (None, None, _) => (String::new(), Origin::Default),
+                (Some(text), ..) => (text.clone(), SettingOrigin::CommandLine),
+                (None, Some(text), _) => (text.clone(), SettingOrigin::File),
+                (None, None, Unset::Is(text)) => (text.to_owned(), SettingOrigin::Default),
+                (None, None, _) => (String::new(), SettingOrigin::Default),
             };
             // A secret may be in a file of its own.
             let value = match name {
@@ -68,7 +71,7 @@ impl Loaded {
                 "admin_token" => self.config.admin_token.clone().unwrap_or(value),
                 _ => value,
             };
-            let is_secret = matches!(row.kind, Kind::Secret);
+            let is_secret = matches!(row.kind, OptionKind::Secret);
             settings.push(Setting::new(name, value, origin, is_secret, row.live.is_some()));
         });
         settings
@@ -104,8 +107,8 @@ impl Config {
             return Err(format!("{name} cannot be set while the node runs: change the file and restart the node"));
         }
         let refused = |reason| match reason {
-            super::value::Reason::Of(why) => format!("{name} {why}"),
-            super::value::Reason::Whole(why) => why,
+            super::value::ValueError::Of(why) => format!("{name} {why}"),
+            super::value::ValueError::Whole(why) => why,
         };
         let default = if let Unset::Is(text) = row.unset { text } else { "" };
         let (value, text) = match row.kind.read(row.name, text).map_err(refused)? {
@@ -121,7 +124,7 @@ impl Config {
 mod tests {
     use super::*;
 
-    fn load(keys: &str) -> Loaded {
+    fn load(keys: &str) -> LoadedConfig {
         let text = format!(
             "p:\n  listen: 127.0.0.1:1\n  dyn_listen: 127.0.0.1:2\n  tokens: 7\n  servers: 127.0.0.1:3:1\n{keys}"
         );
@@ -147,10 +150,10 @@ mod tests {
             let setting = settings.iter().find(|setting| setting.name == name).expect(name);
             (setting.shown().to_owned(), setting.origin)
         };
-        assert_eq!(shown("timeout"), ("5000".to_owned(), Origin::Default));
-        assert_eq!(shown("listen"), ("127.0.0.1:1".to_owned(), Origin::File));
-        assert_eq!(shown("kernel.mode"), ("off".to_owned(), Origin::File));
-        assert_eq!(shown("workers"), ("3".to_owned(), Origin::CommandLine));
+        assert_eq!(shown("timeout"), ("5000".to_owned(), SettingOrigin::Default));
+        assert_eq!(shown("listen"), ("127.0.0.1:1".to_owned(), SettingOrigin::File));
+        assert_eq!(shown("kernel.mode"), ("off".to_owned(), SettingOrigin::File));
+        assert_eq!(shown("workers"), ("3".to_owned(), SettingOrigin::CommandLine));
         assert_eq!(shown("dyn_seeds").0, "127.0.0.2:8101:r:d:1, 127.0.0.3:8101:s:d:1");
         assert_eq!(shown("requirepass").0, "(hidden)");
         assert_eq!(shown("admin_token").0, "");

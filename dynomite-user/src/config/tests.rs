@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::options::{self, Kind, Row, Unset};
+use super::options::{self, OptionKind, OptionRow, Unset};
 use super::*;
 
 /// The required options, on the four lines after the pool's name.
@@ -45,12 +45,12 @@ fn the_defaults_are_the_documented_ones() {
     assert!(config.preconnect && config.auto_eject_hosts && !config.read_repairs_enabled);
     assert_eq!((config.hash, config.hash_tag, config.secure), (HashKind::Murmur, None, Secure::None));
     assert_eq!((config.protocol, config.requirepass), (Protocol::Resp, None));
-    assert_eq!((config.environment, config.seed_provider), (Environment::Aws, SeedProvider::Simple));
+    assert_eq!((config.environment, config.seed_provider), (Platform::Aws, SeedProvider::Simple));
     assert_eq!((config.read_consistency, config.write_consistency), (ConsistencyLevel::DcOne, ConsistencyLevel::DcOne));
     let largest = 512 << 20;
     assert!(config.request_bytes_max > largest && config.reply_bytes_max > largest);
     assert!(config.client_output_bytes_max > largest && config.datastore_queue_bytes_max > largest);
-    assert_eq!(config.kernel, Kernel { flows_max: 1024, ..Kernel::default() });
+    assert_eq!(config.kernel, KernelOptions { flows_max: 1024, ..KernelOptions::default() });
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn keys_go_where_they_belong() {
     assert_eq!((config.protocol, config.timeout), (Protocol::Memcache, Duration::from_millis(300)));
     assert_eq!(
         (config.environment, config.environment.variable("PUBLIC_IPV4")),
-        (Environment::Other, "PUBLIC_IPV4".into())
+        (Platform::Other, "PUBLIC_IPV4".into())
     );
     assert_eq!(config.read_consistency, ConsistencyLevel::DcSafeQuorum);
     assert_eq!(config.write_consistency, ConsistencyLevel::DcEachSafeQuorum);
@@ -91,11 +91,11 @@ fn keys_go_where_they_belong() {
     );
     let seeds: Vec<_> = config.seeds.iter().map(|seed| (seed.name.as_str(), seed.tokens[0].0, seed.line)).collect();
     assert_eq!(seeds, [("127.0.0.2", 9, 20), ("third", 7, 21)]);
-    let kernel = Kernel {
+    let kernel = KernelOptions {
         mode: KernelMode::Required,
         interfaces: vec!["eth0".into(), "eth1".into()],
         xdp: Xdp::Generic,
-        guard: Guard::Enforce,
+        guard: GuardMode::Enforce,
         guard_syn_rate: 5,
         flows_max: 0,
         busy_clients_max: Some(9),
@@ -494,15 +494,15 @@ fn numbers_may_have_units() {
 fn rows_fit_their_kinds() {
     let names: Vec<_> = options::rows().map(|row| row.name).collect();
     assert!(names.iter().enumerate().all(|(index, name)| !names[..index].contains(name)), "a key has one row");
-    let inner = options::rows().filter_map(|row| if let Kind::Map(rows) = row.kind { Some(rows) } else { None });
+    let inner = options::rows().filter_map(|row| if let OptionKind::Map(rows) = row.kind { Some(rows) } else { None });
     for row in options::rows().chain(inner.flatten()) {
         let texts = match (row.kind, row.unset) {
-            (Kind::Map(_) | Kind::Obsolete, _) => continue,
-            (Kind::Count(from, to) | Kind::Millis(from, to) | Kind::Bytes(from, to), _) => {
+            (OptionKind::Map(_) | OptionKind::Obsolete, _) => continue,
+            (OptionKind::Count(from, to) | OptionKind::Millis(from, to) | OptionKind::Bytes(from, to), _) => {
                 vec![from.to_string(), to.to_string()]
             }
-            (Kind::Choice(names), _) => names.iter().map(|name| (*name).to_owned()).collect(),
-            (Kind::Flag, _) => vec!["true".to_owned(), "false".to_owned()],
+            (OptionKind::Choice(names), _) => names.iter().map(|name| (*name).to_owned()).collect(),
+            (OptionKind::Flag, _) => vec!["true".to_owned(), "false".to_owned()],
             (_, Unset::Is(text) | Unset::Absent(text) | Unset::Required(text)) => vec![text.to_owned()],
         };
         texts.iter().for_each(|text| put(row, text));
@@ -512,7 +512,7 @@ fn rows_fit_their_kinds() {
     }
 }
 
-fn put(row: &Row, text: &str) {
+fn put(row: &OptionRow, text: &str) {
     let value = row.kind.read(row.name, text).unwrap_or_else(|reason| panic!("{} {text}: {reason:?}", row.name));
     let put = (row.put)(&mut Config::blank("p"), value.expect("not a zero that stands for something else"));
     assert_eq!(put, Ok(()), "{}: {text}", row.name);
@@ -549,7 +549,7 @@ fn samples_are_valid() {
         let text = fs::read_to_string(&path).expect("read");
         let other: serde_yaml::Value = serde_yaml::from_str(&text).expect("YAML");
         let root = parse::parse(&text).root;
-        assert_eq!(plain(&parse::Node::Map(root)), plain_of(&other), "{path:?}");
+        assert_eq!(plain(&parse::YamlNode::Map(root)), plain_of(&other), "{path:?}");
     }
     assert!(count >= 8, "{count} samples");
 }
@@ -590,12 +590,12 @@ fn packaged_configurations_are_valid() {
     }
 }
 
-fn plain(node: &parse::Node) -> String {
+fn plain(node: &parse::YamlNode) -> String {
     match node {
-        parse::Node::Empty => "null".into(),
-        parse::Node::Scalar(scalar) => scalar.text.clone(),
-        parse::Node::List(list) => format!("[{}]", list.iter().map(plain).collect::<Vec<_>>().join(", ")),
-        parse::Node::Map(entries) => {
+        parse::YamlNode::Empty => "null".into(),
+        parse::YamlNode::Scalar(scalar) => scalar.text.clone(),
+        parse::YamlNode::List(list) => format!("[{}]", list.iter().map(plain).collect::<Vec<_>>().join(", ")),
+        parse::YamlNode::Map(entries) => {
             let entries: Vec<_> =
                 entries.iter().map(|entry| format!("{}: {}", entry.key, plain(&entry.node))).collect();
             format!("{{{}}}", entries.join(", "))

@@ -5,9 +5,9 @@ use std::fs;
 use super::nodes::LineOf;
 use super::problem::Problem;
 use super::secrets::from_environment;
-use super::{Config, Loaded};
+use super::{Config, LoadedConfig};
 use crate::protocol::Protocol;
-use crate::protocol::resp::acl::{Terms, Users, hashed};
+use crate::protocol::resp::acl::{AclSettings, Users, hashed};
 
 /// Longer files are refused: a line for each of 10 000 users is shorter.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -21,7 +21,7 @@ pub fn check(config: &Config, line: LineOf<'_>, problems: &mut Vec<Problem>) {
 }
 
 /// Reads the file. Returns a warning.
-pub fn look_up(loaded: &Loaded, problems: &mut Vec<Problem>) -> Option<Problem> {
+pub fn look_up(loaded: &LoadedConfig, problems: &mut Vec<Problem>) -> Option<Problem> {
     let problem = |text| Problem { line: loaded.line("acl_file"), text: format!("directive \"acl_file\": {text}") };
     loaded.config.acl_file.as_ref()?;
     match loaded.config.load_users() {
@@ -48,7 +48,7 @@ impl Config {
         }
         let text = fs::read_to_string(path).map_err(cannot)?;
         let text = with_passwords(&text).map_err(|why| format!("{}: {why}", path.display()))?;
-        Users::parse(&text, Terms { password, trusts_scripts: self.acl_scripts }).map_err(|lines| {
+        Users::parse(&text, AclSettings { password, trusts_scripts: self.acl_scripts }).map_err(|lines| {
             let lines: Vec<String> = lines.iter().map(|line| format!("line {}: {}", line.number, line.why)).collect();
             format!("{}: {}", path.display(), lines.join("; "))
         })
@@ -78,7 +78,7 @@ mod tests {
         let path = std::env::var("PATH").expect("a variable");
         let text = with_passwords("user a on >${PATH} >$x\nuser b").expect("it is there");
         assert_eq!(text, format!("user a on {} >$x\nuser b", hashed(&path)));
-        let users = Users::parse(&text, Terms::default()).expect("valid");
+        let users = Users::parse(&text, AclSettings::default()).expect("valid");
         assert!(users.log_in(b"a", path.as_bytes()).is_some());
     }
 

@@ -12,15 +12,15 @@ use crate::ring::token;
 
 /// Why a text is not a valid value. It follows `directive "key"` in the error.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub enum ValueError {
     Of(String),
     /// A complete sentence that existing tools search for in logs.
     Whole(String),
 }
 
-impl Reason {
-    pub fn of(text: impl Into<String>) -> Reason {
-        Reason::Of(text.into())
+impl ValueError {
+    pub fn of(text: impl Into<String>) -> ValueError {
+        ValueError::Of(text.into())
     }
 }
 
@@ -51,61 +51,62 @@ impl fmt::Display for HostPort {
 
 /// The address of a socket.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Address {
+pub enum ConfiguredAddress {
     Tcp(HostPort),
     Unix(PathBuf),
 }
 
-impl Default for Address {
-    fn default() -> Address {
-        Address::Tcp(HostPort::default())
+impl Default for ConfiguredAddress {
+    fn default() -> ConfiguredAddress {
+        ConfiguredAddress::Tcp(HostPort::default())
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for ConfiguredAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Address::Tcp(address) => address.fmt(f),
-            Address::Unix(path) => path.display().fmt(f),
+            ConfiguredAddress::Tcp(address) => address.fmt(f),
+            ConfiguredAddress::Unix(path) => path.display().fmt(f),
         }
     }
 }
 
 /// Parses `host:port`. It is split at the last colon, so IPv6 addresses may have brackets but do not need them.
-pub fn host_port(text: &str) -> Result<HostPort, Reason> {
+pub fn host_port(text: &str) -> Result<HostPort, ValueError> {
     let (host, port_text) =
-        text.rsplit_once(':').ok_or_else(|| Reason::of("has an invalid \"hostname:port\" format string"))?;
-    let port = port(port_text).ok_or_else(|| Reason::of("has an invalid port in \"hostname:port\" format string"))?;
-    Ok(HostPort { host: host_text(host).ok_or_else(|| Reason::of("has an invalid value"))?, port })
+        text.rsplit_once(':').ok_or_else(|| ValueError::of("has an invalid \"hostname:port\" format string"))?;
+    let port =
+        port(port_text).ok_or_else(|| ValueError::of("has an invalid port in \"hostname:port\" format string"))?;
+    Ok(HostPort { host: host_text(host).ok_or_else(|| ValueError::of("has an invalid value"))?, port })
 }
 
 /// Parses `host` or `host:port`. The port is 0 if there is none.
-pub fn advertised(text: &str) -> Result<HostPort, Reason> {
+pub fn advertised(text: &str) -> Result<HostPort, ValueError> {
     let is_host_alone = text.parse::<IpAddr>().is_ok() || text.ends_with(']') || !text.contains(':');
     let address = match is_host_alone {
-        true => HostPort { host: host_text(text).ok_or_else(|| Reason::of("has an invalid value"))?, port: 0 },
+        true => HostPort { host: host_text(text).ok_or_else(|| ValueError::of("has an invalid value"))?, port: 0 },
         false => host_port(text)?,
     };
     match address.is_wildcard() {
-        true => Err(Reason::of("must be an address that leads to this node alone")),
+        true => Err(ValueError::of("must be an address that leads to this node alone")),
         false => Ok(address),
     }
 }
 
-pub fn address(text: &str) -> Result<Address, Reason> {
+pub fn address(text: &str) -> Result<ConfiguredAddress, ValueError> {
     match text.starts_with('/') {
         true => unix(text),
-        false => host_port(text).map(Address::Tcp),
+        false => host_port(text).map(ConfiguredAddress::Tcp),
     }
 }
 
 /// Linux stores the path of a unix socket in 108 bytes, including a final zero.
 const UNIX_PATH_BYTES_MAX: usize = 107;
 
-fn unix(path: &str) -> Result<Address, Reason> {
+fn unix(path: &str) -> Result<ConfiguredAddress, ValueError> {
     match path.len() {
-        ..=UNIX_PATH_BYTES_MAX => Ok(Address::Unix(path.into())),
-        len => Err(Reason::of(format!(
+        ..=UNIX_PATH_BYTES_MAX => Ok(ConfiguredAddress::Unix(path.into())),
+        len => Err(ValueError::of(format!(
             "has a path of {len} bytes: Linux takes at most {UNIX_PATH_BYTES_MAX} for a unix socket"
         ))),
     }
@@ -122,16 +123,18 @@ fn host_text(text: &str) -> Option<String> {
 
 /// The local datastore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Datastore {
-    pub address: Address,
+pub struct ConfiguredDatastore {
+    pub address: ConfiguredAddress,
     /// Its name in the stats document.
     pub name: String,
 }
 
 /// Parses `host:port:weight [name]` or `/path:weight [name]`. The weight exists for compatibility and is ignored.
-pub fn datastore(text: &str) -> Result<Datastore, Reason> {
+pub fn datastore(text: &str) -> Result<ConfiguredDatastore, ValueError> {
     let format = || {
-        Reason::of("has an invalid \"hostname:port:weight [name]\"or \"/path/unix_socket:weight [name]\" format string")
+        ValueError::of(
+            "has an invalid \"hostname:port:weight [name]\"or \"/path/unix_socket:weight [name]\" format string",
+        )
     };
     let (place, name) = match text.split_once(char::is_whitespace) {
         Some((place, name)) => (place, Some(name.trim())),
@@ -144,14 +147,14 @@ pub fn datastore(text: &str) -> Result<Datastore, Reason> {
     if place.starts_with('/') {
         // Dashboards expect the name to end with a colon.
         let name = name.map_or_else(|| format!("{place}:"), str::to_owned);
-        return Ok(Datastore { address: unix(place)?, name });
+        return Ok(ConfiguredDatastore { address: unix(place)?, name });
     }
     let (host, port_text) = place.rsplit_once(':').ok_or_else(format)?;
     let port = port(port_text)
-        .ok_or_else(|| Reason::of("has an invalid port in \"hostname:port:weight [name]\" format string"))?;
+        .ok_or_else(|| ValueError::of("has an invalid port in \"hostname:port:weight [name]\" format string"))?;
     let host = host_text(host).ok_or_else(format)?;
     let name = name.map_or_else(|| format!("{host}:{port}"), str::to_owned);
-    Ok(Datastore { address: Address::Tcp(HostPort { host, port }), name })
+    Ok(ConfiguredDatastore { address: ConfiguredAddress::Tcp(HostPort { host, port }), name })
 }
 
 /// Another node, as described in the configuration.
@@ -175,8 +178,8 @@ impl Seed {
 }
 
 /// Parses `host:port:rack:dc:tokens [name]`, from right to left.
-pub fn seed(text: &str) -> Result<Seed, Reason> {
-    let format = || Reason::of("has an invalid format must match \"hostname:port:rack:dc:tokens [name]\"");
+pub fn seed(text: &str) -> Result<Seed, ValueError> {
+    let format = || ValueError::of("has an invalid format must match \"hostname:port:rack:dc:tokens [name]\"");
     let (place, name) = match text.rsplit_once(' ') {
         Some((place, name)) => (place.trim_end(), Some(name)),
         None => (text, None),
@@ -185,7 +188,7 @@ pub fn seed(text: &str) -> Result<Seed, Reason> {
     let mut part = || parts.next().filter(|part| !part.is_empty()).ok_or_else(format);
     let (tokens, datacenter, rack, port_text, host) = (part()?, part()?, part()?, part()?, part()?);
     let port = port(port_text)
-        .ok_or_else(|| Reason::of("has an invalid port in \"hostname:port:weight [name]\" format string"))?;
+        .ok_or_else(|| ValueError::of("has an invalid port in \"hostname:port:weight [name]\" format string"))?;
     let host = host_text(host).ok_or_else(format)?;
     let name = name.map_or(host.as_str(), |name| name.rsplit_once(':').map_or(name, |(name, _)| name)).to_owned();
     Ok(Seed {
@@ -200,10 +203,10 @@ pub fn seed(text: &str) -> Result<Seed, Reason> {
 }
 
 /// Parses `1,200,3000`. Rejects texts that other nodes of a cluster would read as a different number.
-pub fn tokens_of(text: &str) -> Result<Vec<Token>, Reason> {
-    let list = token::parse_list(text).map_err(|_| Reason::of("has an invalid value"))?;
+pub fn tokens_of(text: &str) -> Result<Vec<Token>, ValueError> {
+    let list = token::parse_list(text).map_err(|_| ValueError::of("has an invalid value"))?;
     if let Some(odd) = text.split(',').find(|text| !token::parse(text).is_ok_and(|token| token.plain)) {
-        return Err(Reason::of(format!(
+        return Err(ValueError::of(format!(
             "has an invalid value: the token '{odd}' is not a number from 0 to {}",
             u32::MAX
         )));
@@ -302,7 +305,7 @@ choices! {
         Generic = "generic",
         Off = "off",
     }
-    Guard {
+    GuardMode {
         /// Only count packets that would be dropped.
         #[default]
         Observe = "observe",
@@ -373,16 +376,17 @@ impl std::fmt::Display for HttpUrl {
 }
 
 impl std::str::FromStr for HttpUrl {
-    type Err = Reason;
+    type Err = ValueError;
 
     /// Without a path it is the one at which collectors take traces.
-    fn from_str(text: &str) -> Result<HttpUrl, Reason> {
-        let rest = text.strip_prefix("http://").ok_or_else(|| Reason::of("is not a URL that begins with http://"))?;
+    fn from_str(text: &str) -> Result<HttpUrl, ValueError> {
+        let rest =
+            text.strip_prefix("http://").ok_or_else(|| ValueError::of("is not a URL that begins with http://"))?;
         let (address, path) = rest.split_once('/').map_or((rest, ""), |(address, path)| (address, path));
         let HostPort { host, port } = host_port(address)?;
         let path = if path.is_empty() { "/v1/traces".to_owned() } else { format!("/{path}") };
         if path.contains(|c: char| c.is_whitespace() || c.is_control()) {
-            return Err(Reason::of("has a blank in its path"));
+            return Err(ValueError::of("has a blank in its path"));
         }
         Ok(HttpUrl { host, port, path })
     }
@@ -395,7 +399,7 @@ mod tests {
     fn check_address(text: &str, wanted: Result<&str, &str>) {
         match (address(text), wanted) {
             (Ok(address), Ok(wanted)) => assert_eq!(format!("{address:?}"), wanted, "{text}"),
-            (Err(Reason::Of(reason)), Err(wanted)) => assert_eq!(reason, wanted, "{text}"),
+            (Err(ValueError::Of(reason)), Err(wanted)) => assert_eq!(reason, wanted, "{text}"),
             (got, _) => panic!("{text}: {got:?}"),
         }
     }

@@ -3,7 +3,7 @@
 use crate::control::NodeState;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Access {
+pub enum PeerAccess {
     Serves,
     /// It keeps the write for later, so its reply cannot be waited for.
     Stores,
@@ -11,12 +11,12 @@ pub enum Access {
 }
 
 /// Returns the access to the datastore of a node in this state.
-pub fn access(state: NodeState, is_write: bool) -> Access {
+pub fn access(state: NodeState, is_write: bool) -> PeerAccess {
     match (state, is_write) {
-        (NodeState::Standby | NodeState::Left, _) => Access::Refuses,
-        (NodeState::Joining | NodeState::WritesOnly | NodeState::Resuming, false) => Access::Refuses,
-        (NodeState::Joining | NodeState::WritesOnly, true) => Access::Stores,
-        _ => Access::Serves,
+        (NodeState::Standby | NodeState::Left, _) => PeerAccess::Refuses,
+        (NodeState::Joining | NodeState::WritesOnly | NodeState::Resuming, false) => PeerAccess::Refuses,
+        (NodeState::Joining | NodeState::WritesOnly, true) => PeerAccess::Stores,
+        _ => PeerAccess::Serves,
     }
 }
 
@@ -26,7 +26,7 @@ mod tests {
 
     #[test]
     fn the_state_decides_which_requests_a_peer_gets() {
-        use Access::{Refuses, Serves, Stores};
+        use PeerAccess::{Refuses, Serves, Stores};
         for (state, read, write) in [
             (NodeState::Normal, Serves, Serves),
             (NodeState::Joining, Refuses, Stores),

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 
 use crate::control::Control;
-use crate::hot_cache::Writes;
+use crate::hot_cache::WriteTracker;
 use crate::protocol::Protocol;
 use crate::protocol::codec::ReplyScanner;
 use crate::protocol::peer::{DecodedReply, Message, PeerClientCodec};
@@ -34,14 +34,14 @@ pub fn question(protocol: Protocol) -> (&'static [u8], Expect) {
 pub struct Conversation {
     stream: Box<dyn Duplex>,
     inbox: Vec<u8>,
-    with: With,
+    with: Counterpart,
     /// Unanswered writes to this node's own datastore.
-    writes: Writes,
+    writes: WriteTracker,
     /// For each request without a reply whether it is one of `writes`.
     counted: VecDeque<bool>,
 }
 
-enum With {
+enum Counterpart {
     Datastore(ReplyScanner),
     Node(NodeCodec),
 }
@@ -58,26 +58,26 @@ pub struct NodeCodec {
 impl Conversation {
     /// A connection to a datastore.
     pub fn of_datastore(stream: Box<dyn Duplex>, protocol: Protocol) -> Conversation {
-        Conversation::new(stream, With::Datastore(ReplyScanner::new(protocol)))
+        Conversation::new(stream, Counterpart::Datastore(ReplyScanner::new(protocol)))
     }
 
     /// A connection to the peer port of another node, which has answered a greeting: see `greet_node`. `is_near`: it is in this datacenter.
     pub fn of_node(stream: Box<dyn Duplex>, codec: NodeCodec) -> Conversation {
-        Conversation::new(stream, With::Node(codec))
+        Conversation::new(stream, Counterpart::Node(codec))
     }
 
     /// Returns true if the other end is C Dynomite.
     pub fn is_c(&self) -> bool {
-        matches!(&self.with, With::Node(codec) if codec.is_c)
+        matches!(&self.with, Counterpart::Node(codec) if codec.is_c)
     }
 
-    fn new(stream: Box<dyn Duplex>, with: With) -> Conversation {
-        Conversation { stream, inbox: Vec::new(), with, writes: Writes::default(), counted: VecDeque::new() }
+    fn new(stream: Box<dyn Duplex>, with: Counterpart) -> Conversation {
+        Conversation { stream, inbox: Vec::new(), with, writes: WriteTracker::default(), counted: VecDeque::new() }
     }
 
     /// The conversation is with this node's own datastore, and changes keys that workers may have in memory.
     pub fn counting(self, control: &Control) -> Conversation {
-        Conversation { writes: Writes::new(control.versions()), ..self }
+        Conversation { writes: WriteTracker::new(control.versions()), ..self }
     }
 
     /// Sends a complete request, and waits for its reply.
@@ -122,11 +122,11 @@ impl Conversation {
 
     fn wrap(&mut self, request: &[u8], expect: Expect, out: &mut Vec<u8>) {
         match &mut self.with {
-            With::Datastore(_) => {
+            Counterpart::Datastore(_) => {
                 self.counted.push_back(self.writes.begin(request, true));
                 out.extend_from_slice(request);
             }
-            With::Node(codec) => codec.write(request, expect, out),
+            Counterpart::Node(codec) => codec.write(request, expect, out),
         }
     }
 
@@ -185,8 +185,8 @@ impl Conversation {
     fn receive_of<T>(&mut self, expect: Expect, read: impl Fn(&[u8]) -> io::Result<T>) -> io::Result<T> {
         let Conversation { stream, inbox, with, writes, counted } = self;
         let received = receive(&mut **stream, inbox, |inbox| match with {
-            With::Node(codec) => codec.scan(inbox, &read),
-            With::Datastore(scanner) => match scanner.scan(expect, inbox) {
+            Counterpart::Node(codec) => codec.scan(inbox, &read),
+            Counterpart::Datastore(scanner) => match scanner.scan(expect, inbox) {
                 Scanned::Reply { len, .. } => Ok(Some((len, read(&inbox[..len])))),
                 Scanned::Incomplete { .. } => Ok(None),
                 Scanned::Broken => Err(io::ErrorKind::InvalidData.into()),
@@ -216,13 +216,13 @@ pub fn greet_node(stream: &mut dyn Duplex, protocol: Protocol, is_near: bool) ->
 }
 
 /// A reply in the inbox: the length to remove, and the reply.
-type Found<T> = Option<(usize, io::Result<T>)>;
+type FramedReply<T> = Option<(usize, io::Result<T>)>;
 
 /// The outer error: the conversation is lost. The inner one: the other end replied with an error.
 fn receive<T>(
     stream: &mut dyn Duplex,
     inbox: &mut Vec<u8>,
-    mut scan: impl FnMut(&[u8]) -> io::Result<Found<T>>,
+    mut scan: impl FnMut(&[u8]) -> io::Result<FramedReply<T>>,
 ) -> io::Result<io::Result<T>> {
     let mut buffer = vec![0; 16 << 10];
     loop {
@@ -248,7 +248,7 @@ impl NodeCodec {
         out.extend_from_slice(request);
     }
 
-    fn scan<T>(&mut self, inbox: &[u8], read: &impl Fn(&[u8]) -> io::Result<T>) -> io::Result<Found<T>> {
+    fn scan<T>(&mut self, inbox: &[u8], read: &impl Fn(&[u8]) -> io::Result<T>) -> io::Result<FramedReply<T>> {
         match self.codec.decode(inbox, |()| ()) {
             DecodedReply::Reply { consumed, reply, is_ours, .. } => {
                 self.is_c = !is_ours;

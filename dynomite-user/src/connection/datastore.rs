@@ -9,12 +9,12 @@ use dynomite_common::limits::SHORTCUT_FRAME_BYTES_MAX;
 
 use super::buffer::Pool;
 use super::descriptors::Lease;
-use super::lifecycle::End;
+use super::lifecycle::LinkEnd;
 use super::link::Link;
 use super::shared_datastores::runs_script;
-use super::transport::{Dial, Shortcut, Transport};
+use super::transport::{Dial, ShortcutPath, Transport};
 use crate::coordinator::{ClientId, Leg, Outgoing, SendError};
-use crate::hot_cache::Writes;
+use crate::hot_cache::WriteTracker;
 use crate::moment::Moment;
 use crate::protocol::codec::ReplyScanner;
 use crate::protocol::reply::{Expect, Scanned};
@@ -22,7 +22,7 @@ use crate::stats::{Histogram, Stat, Stats};
 
 /// One frame that was queued and is not answered yet.
 #[derive(Clone, Copy, Debug)]
-pub struct Sent {
+pub struct SentToDatastore {
     /// `None`: a greeting of this node. Its reply must not be an error.
     pub leg: Option<Leg>,
     /// A greeting whose reply may be an error.
@@ -38,7 +38,7 @@ pub struct Sent {
 
 /// The request to which a reply belongs.
 pub enum ReplyOf {
-    Request(Sent),
+    Request(SentToDatastore),
     /// A request with several replies, of which this is not the last one.
     Part,
     /// No request: a message, or the confirmation of a subscription.
@@ -47,7 +47,7 @@ pub enum ReplyOf {
 
 pub struct Datastore<T: Transport> {
     pub link: Link<T>,
-    pub sent: VecDeque<Sent>,
+    pub sent: VecDeque<SentToDatastore>,
     /// The number of frames queued since the start.
     pub frames: u64,
     pub scanner: ReplyScanner,
@@ -61,10 +61,10 @@ pub struct Datastore<T: Transport> {
     /// the program at that end closes the connection.
     pub broke_on_shortcut: bool,
     /// Those that are not answered, for `hot_cache`.
-    pub writes: Writes,
+    pub writes: WriteTracker,
     /// Number of bytes in `sent`.
     unanswered: u64,
-    queue: Queue,
+    queue: UnwrittenFrames,
     /// Number of these frames that are too long for the shortcut.
     large: u32,
     /// An error that it sent before any valid reply: the reason, if it closes the connection.
@@ -84,7 +84,7 @@ pub struct Datastore<T: Transport> {
 
 /// Number of frames in `sent` that were not written yet, and the values last reported to the gauges.
 #[derive(Default)]
-struct Queue {
+struct UnwrittenFrames {
     waiting: usize,
     waiting_bytes: u64,
     booked: [u64; GAUGES.len()],
@@ -94,9 +94,9 @@ const GAUGES: [Stat; 4] = [Stat::in_queue, Stat::in_queue_bytes, Stat::out_queue
 /// Index of `out_queue` in `GAUGES`.
 const ASKED: usize = 2;
 
-impl Queue {
+impl UnwrittenFrames {
     /// Removes the frames that were written; `queued` bytes remain. Returns the number of remaining frames.
-    fn settle(&mut self, sent: &VecDeque<Sent>, queued: u64) -> usize {
+    fn settle(&mut self, sent: &VecDeque<SentToDatastore>, queued: u64) -> usize {
         if queued == 0 {
             (self.waiting, self.waiting_bytes) = (0, 0);
         }
@@ -142,9 +142,9 @@ impl<T: Transport> Datastore<T> {
             lease: None,
             shortcut: None,
             broke_on_shortcut: false,
-            writes: Writes::default(),
+            writes: WriteTracker::default(),
             unanswered: 0,
-            queue: Queue::default(),
+            queue: UnwrittenFrames::default(),
             large: 0,
             refusal: None,
             speaks_resp3: false,
@@ -197,7 +197,7 @@ impl<T: Transport> Datastore<T> {
 
     fn queue_request(&mut self, frame: &[u8], expect: Expect, may_fail: bool, now: Moment, pool: &mut Pool) {
         self.push(frame, pool);
-        self.sent.push_back(Sent {
+        self.sent.push_back(SentToDatastore {
             leg: None,
             may_fail,
             expect,
@@ -235,7 +235,7 @@ impl<T: Transport> Datastore<T> {
         let is_counted =
             may_write && self.writes.begin(outgoing.frame, !matches!(outgoing.expect, Expect::Last { .. }));
         self.push(outgoing.frame, pool);
-        self.sent.push_back(Sent {
+        self.sent.push_back(SentToDatastore {
             leg: Some(outgoing.leg),
             may_fail: false,
             expect: outgoing.expect,
@@ -254,7 +254,8 @@ impl<T: Transport> Datastore<T> {
         if frame.starts_with(b">") {
             return ReplyOf::Nothing;
         }
-        if let Some(Sent { expect: Expect::Last { replies: replies @ 2.., .. }, .. }) = self.sent.front_mut() {
+        if let Some(SentToDatastore { expect: Expect::Last { replies: replies @ 2.., .. }, .. }) = self.sent.front_mut()
+        {
             *replies -= 1;
             return ReplyOf::Part;
         }
@@ -271,7 +272,7 @@ impl<T: Transport> Datastore<T> {
     }
 
     /// Scans the start of the inbox for the reply to the oldest frame.
-    pub fn scan(scanner: &mut ReplyScanner, sent: &VecDeque<Sent>, bytes: &[u8]) -> Scanned {
+    pub fn scan(scanner: &mut ReplyScanner, sent: &VecDeque<SentToDatastore>, bytes: &[u8]) -> Scanned {
         let expect = sent.front().map_or(Expect::Resp, |sent| sent.expect);
         scanner.scan(expect, bytes)
     }
@@ -396,7 +397,7 @@ impl<T: Transport> Datastore<T> {
     }
 
     /// Counts the reply to `sent`. Commands of this node itself are not counted.
-    pub fn answered(&mut self, sent: Sent, reply_bytes: usize, now: Moment, stats: &Stats) {
+    pub fn answered(&mut self, sent: SentToDatastore, reply_bytes: usize, now: Moment, stats: &Stats) {
         let (responses, response_bytes) = match sent.is_write {
             true => (Stat::write_responses, Stat::write_response_bytes),
             false => (Stat::read_responses, Stat::read_response_bytes),
@@ -419,7 +420,7 @@ impl<T: Transport> Datastore<T> {
     }
 
     /// Resets the state after the connection was lost, and returns the outstanding frames.
-    pub fn forget(&mut self, fresh: ReplyScanner, stats: &Stats) -> VecDeque<Sent> {
+    pub fn forget(&mut self, fresh: ReplyScanner, stats: &Stats) -> VecDeque<SentToDatastore> {
         let was_on_shortcut = self.shortcut.take().is_some_and(|shortcut| shortcut.is_used());
         self.broke_on_shortcut = was_on_shortcut && !self.sent.is_empty();
         (self.unanswered, self.large) = (0, 0);
@@ -427,18 +428,18 @@ impl<T: Transport> Datastore<T> {
         (self.need, self.passed_over, self.refusal) = (0, 0, None);
         self.speaks_resp3 = false;
         self.queue.set_gauges([0; GAUGES.len()], stats);
-        self.queue = Queue::default();
+        self.queue = UnwrittenFrames::default();
         self.writes.lose();
         std::mem::take(&mut self.sent)
     }
 
     /// How a connection ended that the datastore closed. Without outstanding requests it is not a failure.
-    pub fn end_of_closed(&self) -> End {
-        if self.link.life().is_up() && self.written() == 0 { End::Idle } else { End::Failed }
+    pub fn end_of_closed(&self) -> LinkEnd {
+        if self.link.life().is_up() && self.written() == 0 { LinkEnd::Idle } else { LinkEnd::Failed }
     }
 
     /// Sends requests on a new connection that were queued on the last one and not written.
-    pub fn ask_again(&mut self, sent: VecDeque<Sent>, mut bytes: &[u8], pool: &mut Pool) {
+    pub fn ask_again(&mut self, sent: VecDeque<SentToDatastore>, mut bytes: &[u8], pool: &mut Pool) {
         for mut sent in sent {
             let (frame, rest) = bytes.split_at(sent.bytes as usize);
             bytes = rest;
@@ -530,7 +531,7 @@ mod tests {
     use crate::protocol::Protocol;
 
     fn down() -> Datastore<InMemory> {
-        let settings = lifecycle::Settings {
+        let settings = lifecycle::RetrySettings {
             retry_first: Duration::ZERO,
             retry_max: Duration::ZERO,
             eject_after: None,

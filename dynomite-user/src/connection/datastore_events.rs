@@ -6,11 +6,11 @@ use std::io;
 use std::time::Duration;
 
 use super::buffer::Inbox;
-use super::datastore::{Datastore, ReplyOf, Sent};
-use super::lifecycle::End;
-use super::link::Progress;
+use super::datastore::{Datastore, ReplyOf, SentToDatastore};
+use super::lifecycle::LinkEnd;
+use super::link::LinkProgress;
 use super::silence::datastore_patience;
-use super::transport::{Address, Readiness, Shortcut};
+use super::transport::{Address, Readiness, ShortcutPath};
 use super::worker::{Host, Worker};
 use crate::coordinator::Effects as _;
 use crate::protocol::codec::ReplyScanner;
@@ -24,11 +24,11 @@ impl<H: Host> Worker<H> {
     pub(super) fn on_datastore(&mut self, index: usize, event: Readiness) {
         let Some(datastore) = self.io.datastores.get_mut(index) else { return };
         match datastore.link.on_event(&self.io.registry, self.io.now) {
-            Progress::Lost => {
+            LinkProgress::Lost => {
                 self.io.note_failure(index);
                 return self.lose_datastore(index, Stat::server_err);
             }
-            Progress::Connected => {
+            LinkProgress::Connected => {
                 self.stats.bump(Stat::datastore_connects);
                 self.stats.bump(Stat::datastore_connections);
                 if !datastore.connected()
@@ -38,7 +38,7 @@ impl<H: Host> Worker<H> {
                 }
                 self.io.mark_datastore(index);
             }
-            Progress::Same => {}
+            LinkProgress::Same => {}
         }
         if event.is_writable {
             self.io.mark_datastore(index);
@@ -75,7 +75,7 @@ impl<H: Host> Worker<H> {
     }
 
     fn datastore_closed(&mut self, index: usize) {
-        if self.io.datastores.get(index).is_some_and(|datastore| datastore.end_of_closed() == End::Failed) {
+        if self.io.datastores.get(index).is_some_and(|datastore| datastore.end_of_closed() == LinkEnd::Failed) {
             self.io.log_datastore_lost(index, &"it closed the connection");
         }
         self.lose_datastore(index, Stat::server_eof);
@@ -253,10 +253,10 @@ impl<H: Host> Worker<H> {
         if datastore.link.life().is_connected() {
             self.stats.sub(Stat::datastore_connections, 1);
         }
-        let end = if why == Stat::server_eof { datastore.end_of_closed() } else { End::Failed };
+        let end = if why == Stat::server_eof { datastore.end_of_closed() } else { LinkEnd::Failed };
         let unsent = match end {
-            End::Idle if owner.is_none() && !is_tracking => datastore.link.outbox.bytes().to_vec(),
-            End::Idle | End::Failed => Vec::new(),
+            LinkEnd::Idle if owner.is_none() && !is_tracking => datastore.link.outbox.bytes().to_vec(),
+            LinkEnd::Idle | LinkEnd::Failed => Vec::new(),
         };
         let sent = datastore.forget(fresh, &self.stats);
         datastore.link.break_off(end, &self.io.registry, self.io.now);
@@ -266,7 +266,7 @@ impl<H: Host> Worker<H> {
             self.io.ready_datastore(index);
         }
         self.stats.bump(why);
-        if end == End::Failed {
+        if end == LinkEnd::Failed {
             self.stats.bump(Stat::server_ejects);
             self.stats.set(Stat::server_ejected_at, self.io.epoch_micros() / 1000);
         }
@@ -349,7 +349,7 @@ impl<H: Host> Worker<H> {
         }
     }
 
-    pub(super) fn fail_all(&mut self, sent: impl IntoIterator<Item = Sent>) {
+    pub(super) fn fail_all(&mut self, sent: impl IntoIterator<Item = SentToDatastore>) {
         for leg in sent.into_iter().filter_map(|sent| sent.leg) {
             self.stats.bump(Stat::server_dropped_requests);
             self.coordinator.on_lost(leg, Fault::DatastoreUnavailable, self.io.now, &mut self.io);

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The descriptors that a node needs regardless of its clients.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Needs {
+pub struct ReservedDescriptors {
     pub workers: usize,
     /// Shared connections to the datastore, for each worker. There are as many again for clients that speak RESP3.
     pub datastore_connections: usize,
@@ -31,7 +31,7 @@ const EACH_WORKER: usize = 8;
 /// A node that can serve fewer clients does not start.
 const CLIENTS_MIN: usize = 8;
 
-impl Needs {
+impl ReservedDescriptors {
     /// Returns the number of reserved descriptors.
     fn kept(&self) -> usize {
         let kernel = if self.has_kernel { KERNEL } else { 0 };
@@ -45,7 +45,7 @@ impl Needs {
         let (kept, links) = (self.kept(), self.workers * self.links);
         let raise = "raise the limit on open files (LimitNOFILE= of systemd, ulimit -n)";
         if kept + CLIENTS_MIN > limit {
-            let Needs { workers, peers, .. } = self;
+            let ReservedDescriptors { workers, peers, .. } = self;
             return Err(format!(
                 "{workers} workers and {peers} peers need {kept} descriptors and clients some more, but this process may have \
                  {limit}: {raise}"
@@ -63,7 +63,7 @@ impl Needs {
 
 /// The purpose of a descriptor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
+pub enum DescriptorUse {
     Client,
     /// An accepted peer, an additional link to one, or a datastore connection for one client: clients leave some
     /// descriptors for these.
@@ -88,7 +88,7 @@ impl Drop for Lease {
 }
 
 impl Descriptors {
-    pub fn new(limit: usize, needs: &Needs) -> Arc<Descriptors> {
+    pub fn new(limit: usize, needs: &ReservedDescriptors) -> Arc<Descriptors> {
         Arc::new(Descriptors { free_max: limit.saturating_sub(needs.kept()), taken: AtomicUsize::new(0) })
     }
 
@@ -97,10 +97,10 @@ impl Descriptors {
     }
 
     /// Returns `None` if no descriptor is left for this purpose.
-    pub fn take(self: &Arc<Self>, purpose: Purpose) -> Option<Lease> {
+    pub fn take(self: &Arc<Self>, purpose: DescriptorUse) -> Option<Lease> {
         let max = match purpose {
-            Purpose::Client => self.clients_max(),
-            Purpose::Other => self.free_max,
+            DescriptorUse::Client => self.clients_max(),
+            DescriptorUse::Other => self.free_max,
         };
         let more = |taken| (taken < max).then_some(taken + 1);
         self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok().map(|_| Lease(self.clone()))
@@ -121,27 +121,33 @@ impl Descriptors {
 mod tests {
     use super::*;
 
-    const ALONE: Needs =
-        Needs { workers: 2, datastore_connections: 1, peers: 0, links: 0, visitors: 32, has_kernel: false };
+    const ALONE: ReservedDescriptors = ReservedDescriptors {
+        workers: 2,
+        datastore_connections: 1,
+        peers: 0,
+        links: 0,
+        visitors: 32,
+        has_kernel: false,
+    };
 
     #[test]
     fn clients_leave_some_to_others() {
         let descriptors = Descriptors::new(ALONE.kept() + 80, &ALONE);
         let take = |purpose| std::iter::from_fn(|| descriptors.take(purpose)).collect::<Vec<Lease>>();
-        let clients = take(Purpose::Client);
+        let clients = take(DescriptorUse::Client);
         assert_eq!((clients.len(), descriptors.clients_max(), descriptors.are_few()), (70, 70, true));
-        let others = take(Purpose::Other);
+        let others = take(DescriptorUse::Other);
         assert_eq!(others.len(), 10);
         drop(clients);
         assert!(!descriptors.are_few());
-        assert_eq!(take(Purpose::Client).len(), 60);
+        assert_eq!(take(DescriptorUse::Client).len(), 60);
         drop(others);
-        assert_eq!(take(Purpose::Client).len(), 70);
+        assert_eq!(take(DescriptorUse::Client).len(), 70);
     }
 
     #[test]
     fn an_operator_learns_what_a_topology_needs() {
-        let large = Needs { workers: 15, peers: 1000, links: 1000, ..ALONE };
+        let large = ReservedDescriptors { workers: 15, peers: 1000, links: 1000, ..ALONE };
         assert_eq!(ALONE.advice(1024), Ok(None));
         assert_eq!(large.advice(1 << 20), Ok(None));
         let tight = large.advice(4096).expect("it starts").expect("with advice");
@@ -157,7 +163,7 @@ mod tests {
     #[test]
     fn no_limit_is_one_that_nobody_reaches() {
         let descriptors = Descriptors::new(usize::MAX, &ALONE);
-        assert!(descriptors.take(Purpose::Client).is_some() && !descriptors.are_few());
+        assert!(descriptors.take(DescriptorUse::Client).is_some() && !descriptors.are_few());
         assert_eq!(ALONE.advice(usize::MAX), Ok(None));
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::moment::Moment;
 
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct RetrySettings {
     /// The delay after the first failure; doubled with each further one.
     pub retry_first: Duration,
     pub retry_max: Duration,
@@ -17,7 +17,7 @@ pub struct Settings {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
+enum LinkPhase {
     /// Not connected. The next attempt starts at `retry_at` or later.
     Down { retry_at: Moment },
     /// Bytes may be queued already.
@@ -30,7 +30,7 @@ enum Phase {
 
 /// How a connection ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum LinkEnd {
     /// Requests were outstanding, or it never worked.
     Failed,
     /// The other end closed it while no request was outstanding, as some do with idle connections.
@@ -39,29 +39,29 @@ pub enum End {
 
 #[derive(Clone, Debug)]
 pub struct Lifecycle {
-    settings: Settings,
-    phase: Phase,
+    settings: RetrySettings,
+    phase: LinkPhase,
     /// Consecutive failures.
     failures: u32,
 }
 
 impl Lifecycle {
-    pub fn new(settings: Settings) -> Lifecycle {
-        Lifecycle { settings, phase: Phase::Down { retry_at: Moment(0) }, failures: 0 }
+    pub fn new(settings: RetrySettings) -> Lifecycle {
+        Lifecycle { settings, phase: LinkPhase::Down { retry_at: Moment(0) }, failures: 0 }
     }
 
     pub fn is_down(&self) -> bool {
-        matches!(self.phase, Phase::Down { .. })
+        matches!(self.phase, LinkPhase::Down { .. })
     }
 
     /// Returns true if there is a connection, even if it is not proven to work.
     pub fn is_connected(&self) -> bool {
-        matches!(self.phase, Phase::Greeting | Phase::Up)
+        matches!(self.phase, LinkPhase::Greeting | LinkPhase::Up)
     }
 
     /// Returns true if the other end has sent a valid reply on this connection.
     pub fn is_up(&self) -> bool {
-        self.phase == Phase::Up
+        self.phase == LinkPhase::Up
     }
 
     /// Returns true if there were failures since the last valid reply, or since `hurry`.
@@ -71,15 +71,15 @@ impl Lifecycle {
 
     /// Returns true if it is connected, connecting, or due for an attempt.
     pub fn may_be_tried(&self, now: Moment) -> bool {
-        !matches!(self.phase, Phase::Down { retry_at } if retry_at > now)
+        !matches!(self.phase, LinkPhase::Down { retry_at } if retry_at > now)
     }
 
     /// When it needs attention even without an event.
     pub fn wakes_at(&self) -> Option<Moment> {
         match self.phase {
-            Phase::Down { retry_at } => Some(retry_at),
-            Phase::Dialing { give_up_at } => Some(give_up_at),
-            Phase::Greeting | Phase::Up => None,
+            LinkPhase::Down { retry_at } => Some(retry_at),
+            LinkPhase::Dialing { give_up_at } => Some(give_up_at),
+            LinkPhase::Greeting | LinkPhase::Up => None,
         }
     }
 
@@ -87,44 +87,44 @@ impl Lifecycle {
     pub fn dials(&mut self, now: Moment) -> bool {
         let dials = self.is_down() && self.may_be_tried(now);
         if dials {
-            self.phase = Phase::Dialing { give_up_at: now + self.settings.connect_timeout };
+            self.phase = LinkPhase::Dialing { give_up_at: now + self.settings.connect_timeout };
         }
         dials
     }
 
     /// Returns true if the connection attempt has taken too long.
     pub fn is_late(&self, now: Moment) -> bool {
-        matches!(self.phase, Phase::Dialing { give_up_at } if give_up_at <= now)
+        matches!(self.phase, LinkPhase::Dialing { give_up_at } if give_up_at <= now)
     }
 
     pub fn connected(&mut self) {
-        debug_assert!(matches!(self.phase, Phase::Dialing { .. }), "{:?}", self.phase);
-        self.phase = Phase::Greeting;
+        debug_assert!(matches!(self.phase, LinkPhase::Dialing { .. }), "{:?}", self.phase);
+        self.phase = LinkPhase::Greeting;
     }
 
     /// Records a valid reply, which resets the number of failures. Returns true for the first one on this connection.
     pub fn proved(&mut self) -> bool {
         self.failures = 0;
-        std::mem::replace(&mut self.phase, Phase::Up) != Phase::Up
+        std::mem::replace(&mut self.phase, LinkPhase::Up) != LinkPhase::Up
     }
 
     /// The connection was lost or could not be established.
-    pub fn end(&mut self, end: End, now: Moment) {
+    pub fn end(&mut self, end: LinkEnd, now: Moment) {
         let delay = match self.phase {
             // Counted when it went down.
-            Phase::Down { .. } => return,
-            Phase::Up if end == End::Idle => Duration::ZERO,
+            LinkPhase::Down { .. } => return,
+            LinkPhase::Up if end == LinkEnd::Idle => Duration::ZERO,
             // Retry quickly while connecting fails; eject the other end when it connects and then fails.
             phase => {
                 self.failures = self.failures.saturating_add(1);
                 let is_ejected = self.settings.eject_after.is_some_and(|limit| self.failures >= limit);
-                match is_ejected && !matches!(phase, Phase::Dialing { .. }) {
+                match is_ejected && !matches!(phase, LinkPhase::Dialing { .. }) {
                     true => self.settings.retry_ejected,
                     false => self.retry_delay(),
                 }
             }
         };
-        self.phase = Phase::Down { retry_at: now + delay };
+        self.phase = LinkPhase::Down { retry_at: now + delay };
     }
 
     fn retry_delay(&self) -> Duration {
@@ -136,7 +136,7 @@ impl Lifecycle {
     pub fn retry_now(&mut self, now: Moment) {
         self.failures = 0;
         if self.is_down() {
-            self.phase = Phase::Down { retry_at: now };
+            self.phase = LinkPhase::Down { retry_at: now };
         }
     }
 }
@@ -145,7 +145,7 @@ impl Lifecycle {
 mod tests {
     use super::*;
 
-    const SETTINGS: Settings = Settings {
+    const SETTINGS: RetrySettings = RetrySettings {
         retry_first: Duration::from_millis(50),
         retry_max: Duration::from_millis(300),
         eject_after: Some(3),
@@ -168,7 +168,7 @@ mod tests {
                 if matches!(attempt, 'F' | 'i') {
                     assert!(link.proved() && !link.proved());
                 }
-                link.end(if attempt == 'i' { End::Idle } else { End::Failed }, now);
+                link.end(if attempt == 'i' { LinkEnd::Idle } else { LinkEnd::Failed }, now);
                 let retry_at = link.wakes_at().expect("it is down");
                 assert!(link.may_be_tried(retry_at));
                 assert!(retry_at == now || !link.may_be_tried(now) && !link.dials(now));
@@ -212,7 +212,7 @@ mod tests {
     fn retry_now_forgets_the_delay() {
         let mut link = Lifecycle::new(SETTINGS);
         assert!(link.dials(Moment(0)));
-        link.end(End::Failed, Moment(0));
+        link.end(LinkEnd::Failed, Moment(0));
         assert!(!link.dials(Moment(0)));
         link.retry_now(Moment(0));
         assert!(link.dials(Moment(0)));

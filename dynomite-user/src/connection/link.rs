@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::buffer::{Inbox, Outbox, Pool};
-use super::lifecycle::{End, Lifecycle, Settings};
+use super::lifecycle::{Lifecycle, LinkEnd, RetrySettings};
 use super::transport::{Address, Dial, Interest, PollToken, Socket, Transport};
 use crate::moment::Moment;
 use crate::protocol::peer::encryption;
@@ -23,7 +23,7 @@ pub struct Link<T: Transport> {
     /// `None`: plaintext.
     tls: Option<Arc<dyn Connector>>,
     /// The encryption of C Dynomite, if it is used instead.
-    c_encryption: Option<encryption::Settings>,
+    c_encryption: Option<encryption::CipherSettings>,
     /// The other end has ignored TLS, and plaintext is allowed.
     is_plain_next: bool,
     /// Set unless the link is down.
@@ -38,7 +38,7 @@ pub struct Link<T: Transport> {
 
 /// The effect of an event.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Progress {
+pub enum LinkProgress {
     Same,
     /// Just connected: send the greeting, then flush.
     Connected,
@@ -50,7 +50,7 @@ const INBOX_BYTES: usize = 128 << 10;
 const OUTBOX_BYTES: usize = 256 << 10;
 
 impl<T: Transport> Link<T> {
-    pub fn new(address: Option<Address>, settings: Settings, token: PollToken) -> Link<T> {
+    pub fn new(address: Option<Address>, settings: RetrySettings, token: PollToken) -> Link<T> {
         Link {
             address,
             token,
@@ -69,7 +69,7 @@ impl<T: Transport> Link<T> {
 
     /// A link to another node. It always ends with a reset, so the kernel must not end it: a frozen node would later execute what it has
     /// received, after others took over its part. The owner notices that the node does not answer.
-    pub fn to_node(address: Option<Address>, settings: Settings, token: PollToken) -> Link<T> {
+    pub fn to_node(address: Option<Address>, settings: RetrySettings, token: PollToken) -> Link<T> {
         Link { user_timeout: None, ..Link::new(address, settings, token) }
     }
 
@@ -79,7 +79,7 @@ impl<T: Transport> Link<T> {
     }
 
     /// Uses the encryption of C Dynomite on all further connections.
-    pub fn set_c_encryption(&mut self, settings: encryption::Settings) {
+    pub fn set_c_encryption(&mut self, settings: encryption::CipherSettings) {
         self.c_encryption = Some(settings);
     }
 
@@ -124,7 +124,7 @@ impl<T: Transport> Link<T> {
         {
             tracing::debug!(address = ?self.address, %error, "dial failed");
             self.failure = Some(error);
-            self.life.end(End::Failed, now);
+            self.life.end(LinkEnd::Failed, now);
         }
         !self.life.is_down()
     }
@@ -151,26 +151,28 @@ impl<T: Transport> Link<T> {
                 false => "connecting timed out",
             };
             self.failure = Some(io::Error::new(io::ErrorKind::TimedOut, why));
-            self.lose(End::Failed, registry, now);
+            self.lose(LinkEnd::Failed, registry, now);
         }
         is_late
     }
 
     /// Handles an event while connecting.
-    pub fn on_event(&mut self, registry: &T::Registry, now: Moment) -> Progress {
-        let Some(stream) = self.stream.as_mut().filter(|_| !self.life.is_connected()) else { return Progress::Same };
+    pub fn on_event(&mut self, registry: &T::Registry, now: Moment) -> LinkProgress {
+        let Some(stream) = self.stream.as_mut().filter(|_| !self.life.is_connected()) else {
+            return LinkProgress::Same;
+        };
         match stream.establish() {
             Ok(true) => {
                 self.life.connected();
                 self.inbox = Inbox::with_space(INBOX_BYTES);
-                Progress::Connected
+                LinkProgress::Connected
             }
-            Ok(false) => Progress::Same,
+            Ok(false) => LinkProgress::Same,
             Err(error) => {
                 tracing::debug!(address = ?self.address, %error, "could not connect");
                 self.failure = Some(error);
-                self.lose(End::Failed, registry, now);
-                Progress::Lost
+                self.lose(LinkEnd::Failed, registry, now);
+                LinkProgress::Lost
             }
         }
     }
@@ -242,7 +244,7 @@ impl<T: Transport> Link<T> {
     }
 
     /// Closes the connection and drops everything queued.
-    pub fn lose(&mut self, end: End, registry: &T::Registry, now: Moment) {
+    pub fn lose(&mut self, end: LinkEnd, registry: &T::Registry, now: Moment) {
         self.inbox = Inbox::default();
         self.outbox = Outbox::keeping(OUTBOX_BYTES);
         if let Some(mut stream) = self.stream.take() {
@@ -253,7 +255,7 @@ impl<T: Transport> Link<T> {
     }
 
     /// The same for a connection that is replaced. Unsent data must not arrive after data of the next connection.
-    pub fn break_off(&mut self, end: End, registry: &T::Registry, now: Moment) {
+    pub fn break_off(&mut self, end: LinkEnd, registry: &T::Registry, now: Moment) {
         self.forget_unsent();
         self.lose(end, registry, now);
     }

@@ -1,4 +1,4 @@
-//! A worker whose connections are buffers in memory: `Input` and time go in, `Output` comes out. Unit tests and the simulation use it.
+//! A worker whose connections are buffers in memory: `Input` and time go in, `StreamOutput` comes out. Unit tests and the simulation use it.
 
 use core::net::IpAddr;
 use std::cell::RefCell;
@@ -8,12 +8,12 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 
 use super::client::Client;
-use super::descriptors::{Descriptors, Needs, Purpose};
+use super::descriptors::{DescriptorUse, Descriptors, ReservedDescriptors};
 use super::peer_server::{PeerServer, Role};
 use super::peer_status::{PeerDirectory, PeerStatus, lock};
 use super::perform::Io;
-use super::transport::{Address, Dial, Interest, PollToken, Readiness, Shortcut, Socket, Transport};
-use super::worker::{Host, Settings, Worker};
+use super::transport::{Address, Dial, Interest, PollToken, Readiness, ShortcutPath, Socket, Transport};
+use super::worker::{Host, Worker, WorkerSettings};
 use crate::control::Control;
 use crate::coordinator::{ClientId, Requester};
 use crate::protocol::codec::Decoder;
@@ -40,7 +40,7 @@ pub enum Input<'a> {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Output {
+pub enum StreamOutput {
     Dial(Address),
     Bytes(Vec<u8>),
     /// This end sends nothing more.
@@ -56,19 +56,19 @@ pub struct Streams(Rc<RefCell<StreamTable>>);
 
 #[derive(Default)]
 struct StreamTable {
-    open: BTreeMap<StreamId, Endpoint>,
+    open: BTreeMap<StreamId, MemoryEndpoint>,
     next_id: u64,
-    outputs: Vec<(StreamId, Output)>,
+    outputs: Vec<(StreamId, StreamOutput)>,
     epoch_micros: u64,
 }
 
-struct Endpoint {
+struct MemoryEndpoint {
     token: PollToken,
     phase: StreamPhase,
     received: VecDeque<u8>,
     window: usize,
     /// The output when it is dropped.
-    end: Output,
+    end: StreamOutput,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -90,8 +90,8 @@ pub struct FixedPeers(Mutex<BTreeMap<(String, u16), Arc<PeerStatus>>>);
 
 impl Worker<InMemory> {
     /// Creates the only worker of a node.
-    pub fn in_memory(settings: Settings, topology: Arc<Topology>, control: Arc<Control>) -> Worker<InMemory> {
-        let descriptors = Descriptors::new(usize::MAX, &Needs::default());
+    pub fn in_memory(settings: WorkerSettings, topology: Arc<Topology>, control: Arc<Control>) -> Worker<InMemory> {
+        let descriptors = Descriptors::new(usize::MAX, &ReservedDescriptors::default());
         let (peers, log, streams) = (Arc::default(), Arc::default(), Streams::default());
         let io = Io::new(settings.io.clone(), peers, log, descriptors, streams, Stats::alone(), (0, 1));
         Worker::new(InMemory, (), settings, io, topology, control, None)
@@ -111,7 +111,7 @@ impl Worker<InMemory> {
         };
         let token = PollToken::Client(index);
         let stream = self.io.registry.open(token, StreamPhase::Open);
-        let (id, lease) = (stream.id, self.io.descriptors.take(Purpose::Other).expect("there is no limit"));
+        let (id, lease) = (stream.id, self.io.descriptors.take(DescriptorUse::Other).expect("there is no limit"));
         self.io.clients.insert(Client::new(stream, token, decoder, role, lease, self.io.now));
         self.coordinator.connect(ClientId(index as u32), requester, self.io.now);
         id
@@ -140,7 +140,7 @@ impl Worker<InMemory> {
     }
 
     /// Finishes the wake-up, and those that follow it without an event.
-    pub fn outputs(&mut self) -> Vec<(StreamId, Output)> {
+    pub fn outputs(&mut self) -> Vec<(StreamId, StreamOutput)> {
         self.finish_wakeup();
         while !self.io.queued_clients.is_empty() {
             self.finish_wakeup();
@@ -163,9 +163,10 @@ impl Streams {
         let mut table = self.0.borrow_mut();
         let id = StreamId(table.next_id);
         table.next_id += 1;
-        table
-            .open
-            .insert(id, Endpoint { token, phase, received: VecDeque::new(), window: usize::MAX, end: Output::Close });
+        table.open.insert(
+            id,
+            MemoryEndpoint { token, phase, received: VecDeque::new(), window: usize::MAX, end: StreamOutput::Close },
+        );
         MemoryStream { id, streams: self.clone() }
     }
 }
@@ -180,7 +181,7 @@ impl Transport for InMemory {
 
     fn dial(streams: &Streams, dial: &Dial<'_>, _: Option<&()>) -> io::Result<(MemoryStream, Option<()>)> {
         let stream = streams.open(dial.token, StreamPhase::Dialing);
-        stream.output(Output::Dial(dial.address.clone()));
+        stream.output(StreamOutput::Dial(dial.address.clone()));
         Ok((stream, None))
     }
 
@@ -201,14 +202,14 @@ impl Host for InMemory {
     type Unconfirmed = ();
 }
 
-impl Shortcut<InMemory> for () {}
+impl ShortcutPath<InMemory> for () {}
 
 impl MemoryStream {
-    fn with<R>(&self, act: impl FnOnce(&mut Endpoint) -> R) -> R {
+    fn with<R>(&self, act: impl FnOnce(&mut MemoryEndpoint) -> R) -> R {
         act(self.streams.0.borrow_mut().open.get_mut(&self.id).expect("it is open until it is dropped"))
     }
 
-    fn output(&self, output: Output) {
+    fn output(&self, output: StreamOutput) {
         self.streams.0.borrow_mut().outputs.push((self.id, output));
     }
 
@@ -245,7 +246,7 @@ impl Write for MemoryStream {
         if count == 0 {
             return Err(ErrorKind::WouldBlock.into());
         }
-        self.output(Output::Bytes(bytes[..count].to_vec()));
+        self.output(StreamOutput::Bytes(bytes[..count].to_vec()));
         Ok(count)
     }
 
@@ -260,12 +261,12 @@ impl Socket for MemoryStream {
     }
 
     fn shutdown_write(&mut self) -> io::Result<()> {
-        self.output(Output::Shutdown);
+        self.output(StreamOutput::Shutdown);
         Ok(())
     }
 
     fn forget_unsent(&self) {
-        self.with(|endpoint| endpoint.end = Output::Reset);
+        self.with(|endpoint| endpoint.end = StreamOutput::Reset);
     }
 
     fn take_error(&self) -> io::Result<Option<io::Error>> {

@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use super::buffer::Pool;
 use super::datastore::micros;
-use super::descriptors::{Descriptors, Lease, Purpose};
+use super::descriptors::{DescriptorUse, Descriptors, Lease};
 use super::link::Link;
 use super::peer_status::{PeerDirectory, PeerStatus};
 use super::perform::PING;
 use super::transport::{Socket, Transport};
 
-use super::lifecycle::{self, End};
+use super::lifecycle::{self, LinkEnd};
 use super::silence::peer_patience;
 use super::throttle::Throttle;
 use crate::coordinator::clients::peer_requests::{PONG, PONG_BEHIND};
@@ -33,13 +33,13 @@ use crate::stats::{Histogram, PeerStat, PeerStats, Stat, Stats};
 use crate::tls::peers::PeerTls;
 
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct PeerSettings {
     /// False in admin mode: no connections to peers.
     pub dials: bool,
     /// Number of connections to each node of our datacenter, and of another one.
     pub near_connections: usize,
     pub far_connections: usize,
-    pub life: lifecycle::Settings,
+    pub life: lifecycle::RetrySettings,
     /// Maximum number of queued bytes on one connection. Further requests are refused.
     pub queue_max: usize,
     /// Requests a second on a link to another datacenter; 0: no limit.
@@ -49,12 +49,12 @@ pub struct Settings {
     /// `None`: no TLS, neither on our connections nor on theirs.
     pub tls: Option<Arc<PeerTls>>,
     /// The encryption of C Dynomite, if it is used instead.
-    pub c_encryption: Option<encryption::Settings>,
+    pub c_encryption: Option<encryption::CipherSettings>,
 }
 
 /// One request that was queued and is not yet answered.
 #[derive(Clone, Copy, Debug)]
-pub struct Sent {
+pub struct SentToPeer {
     /// `None`: our greeting, or a request whose reply does not matter.
     pub leg: Option<Leg>,
     /// Sequence number on this connection.
@@ -73,7 +73,7 @@ struct Queued {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum PeerLinkStage {
     /// Not connected, or the greeting is not answered yet.
     Greeting,
     Up(Dialect),
@@ -91,11 +91,11 @@ pub struct PeerLink<T: Transport> {
     presumed: Option<Dialect>,
     protocol: Protocol,
     queue_max: usize,
-    pub codec: PeerClientCodec<Sent>,
+    pub codec: PeerClientCodec<SentToPeer>,
     /// Number of bytes that the next reply needs to be complete.
     pub need: usize,
     pub dirty: bool,
-    stage: Stage,
+    stage: PeerLinkStage,
     is_near: bool,
     peer_status: Arc<PeerStatus>,
     /// This worker's counters of the peer.
@@ -118,12 +118,12 @@ pub struct PeerLink<T: Transport> {
     is_proving: bool,
     /// The other end wants to close this connection. Requests wait for the next one, so that they stay in their order.
     is_closing: bool,
-    held: Vec<Held>,
+    held: Vec<HeldRequest>,
     held_bytes: usize,
 }
 
 /// A request that waits for another connection.
-pub struct Held {
+pub struct HeldRequest {
     ask: Ask,
     leg: Leg,
     frame: Vec<u8>,
@@ -190,7 +190,7 @@ impl<T: Transport> PeerLink<T> {
         is_near: bool,
         is_kept: bool,
         protocol: Protocol,
-        settings: &Settings,
+        settings: &PeerSettings,
         peer_status: Arc<PeerStatus>,
         counts: Arc<PeerStats>,
     ) -> PeerLink<T> {
@@ -205,7 +205,7 @@ impl<T: Transport> PeerLink<T> {
             codec: PeerClientCodec::new(protocol),
             need: 0,
             dirty: false,
-            stage: Stage::Greeting,
+            stage: PeerLinkStage::Greeting,
             is_near,
             peer_status,
             counts,
@@ -235,20 +235,20 @@ impl<T: Transport> PeerLink<T> {
     }
 
     /// Returns the requests that waited for the end of this connection. Others may be sent as soon as it is closed.
-    pub fn succeed(&mut self) -> Vec<Held> {
+    pub fn succeed(&mut self) -> Vec<HeldRequest> {
         self.peer_status.expect();
         self.take_held()
     }
 
-    fn take_held(&mut self) -> Vec<Held> {
+    fn take_held(&mut self) -> Vec<HeldRequest> {
         self.held_bytes = 0;
         std::mem::take(&mut self.held)
     }
 
     /// Sends what waited for this connection. Returns what cannot be sent.
-    pub fn send_held(&mut self, held: Vec<Held>, out: &mut SendContext<'_, T>) -> Vec<(Leg, Fault)> {
+    pub fn send_held(&mut self, held: Vec<HeldRequest>, out: &mut SendContext<'_, T>) -> Vec<(Leg, Fault)> {
         let failed = held.into_iter().filter_map(|held| {
-            let Held { ask, leg, frame, expect, is_write, is_awaited } = &held;
+            let HeldRequest { ask, leg, frame, expect, is_write, is_awaited } = &held;
             let outgoing = Outgoing { leg: *leg, frame, expect: *expect, is_write: *is_write };
             let sent = self.send(*ask, outgoing, *is_awaited, out);
             (sent.is_err() && *is_awaited).then_some((*leg, Fault::PeerNotConnected))
@@ -275,7 +275,7 @@ impl<T: Transport> PeerLink<T> {
             }
             let Outgoing { leg, frame, expect, is_write } = outgoing;
             self.held_bytes += frame.len();
-            self.held.push(Held { ask, leg, frame: frame.to_vec(), expect, is_write, is_awaited });
+            self.held.push(HeldRequest { ask, leg, frame: frame.to_vec(), expect, is_write, is_awaited });
             return Ok(());
         }
         if !self.is_up() {
@@ -304,7 +304,7 @@ impl<T: Transport> PeerLink<T> {
             self.heard_at = out.now;
         }
         let bytes = u32::try_from(frame.len()).unwrap_or(u32::MAX);
-        let sent = Sent { leg, number: self.numbers, bytes, at: out.now };
+        let sent = SentToPeer { leg, number: self.numbers, bytes, at: out.now };
         out.head.clear();
         match out.trace.filter(|_| self.dialect() == Dialect::Native) {
             None => self.codec.write_request(message, self.is_near, frame.len(), expect, sent, out.head),
@@ -339,7 +339,7 @@ impl<T: Transport> PeerLink<T> {
             return false;
         };
         if !self.is_kept {
-            self.lease = out.descriptors.take(Purpose::Other);
+            self.lease = out.descriptors.take(DescriptorUse::Other);
             if self.lease.is_none() {
                 return false;
             }
@@ -375,7 +375,7 @@ impl<T: Transport> PeerLink<T> {
     pub fn flush(&mut self, out: &mut SendContext<'_, T>) -> io::Result<Option<Moment>> {
         let mut again_at = None;
         match &mut self.throttle {
-            _ if self.stage == Stage::Greeting => self.released = self.greeting_end,
+            _ if self.stage == PeerLinkStage::Greeting => self.released = self.greeting_end,
             None => self.released = self.pushed,
             Some(throttle) => {
                 while let Some(next) = self.queue.get(self.queue_released) {
@@ -418,7 +418,7 @@ impl<T: Transport> PeerLink<T> {
     }
 
     /// Counts a request that was answered, or whose reply was skipped.
-    pub fn count_answered(&mut self, sent: Sent, reply: Option<Reply<'_>>, now: Moment, stats: &Stats) {
+    pub fn count_answered(&mut self, sent: SentToPeer, reply: Option<Reply<'_>>, now: Moment, stats: &Stats) {
         let link_stats = self.link_stats();
         self.counts.sub(PeerStat::out_queue, 1);
         stats.sub(link_stats.outstanding, 1);
@@ -446,8 +446,8 @@ impl<T: Transport> PeerLink<T> {
     /// encoded for another version.
     pub fn set_dialect(&mut self, is_ours: bool) -> bool {
         let dialect = if is_ours { Dialect::Native } else { Dialect::CDynomite };
-        if self.stage == Stage::Greeting {
-            self.stage = Stage::Up(dialect);
+        if self.stage == PeerLinkStage::Greeting {
+            self.stage = PeerLinkStage::Up(dialect);
             self.peer_status.set_plain(!self.link.stream().is_some_and(Socket::is_encrypted));
             self.peer_status.came_up(is_ours);
         }
@@ -455,7 +455,7 @@ impl<T: Transport> PeerLink<T> {
     }
 
     pub fn is_up(&self) -> bool {
-        self.stage != Stage::Greeting
+        self.stage != PeerLinkStage::Greeting
     }
 
     /// Returns true if it is being opened to a peer that probably answers.
@@ -471,14 +471,14 @@ impl<T: Transport> PeerLink<T> {
     /// The version of the other end, as far as this link or others know.
     pub fn dialect(&self) -> Dialect {
         match self.stage {
-            Stage::Up(dialect) => dialect,
-            Stage::Greeting if self.peer_status.is_c() => Dialect::CDynomite,
-            Stage::Greeting => Dialect::Native,
+            PeerLinkStage::Up(dialect) => dialect,
+            PeerLinkStage::Greeting if self.peer_status.is_c() => Dialect::CDynomite,
+            PeerLinkStage::Greeting => Dialect::Native,
         }
     }
 
     /// Takes what one of our nodes says of itself in its reply to a greeting.
-    pub fn read_greeting(&self, sent: &Sent, reply: Reply<'_>) {
+    pub fn read_greeting(&self, sent: &SentToPeer, reply: Reply<'_>) {
         if sent.leg.is_none() {
             match reply.frame {
                 PONG => self.peer_status.set_behind(false),
@@ -498,14 +498,14 @@ impl<T: Transport> PeerLink<T> {
     }
 
     /// Returns true if the reply to the greeting is valid in the pool's protocol. An error reply is valid, too.
-    pub fn is_understood(&self, sent: &Sent, reply: Reply<'_>) -> bool {
+    pub fn is_understood(&self, sent: &SentToPeer, reply: Reply<'_>) -> bool {
         let is_resp = matches!(reply.frame.first(), Some(b'+' | b'-' | b':' | b'$' | b'*'));
         sent.leg.is_some() || is_resp == (self.protocol == Protocol::Resp)
     }
 
     /// How a link ended that the peer closed. Without outstanding requests it is not a failure.
-    pub fn end_of_closed(&self) -> End {
-        if self.is_up() && self.codec.outstanding() == 0 { End::Idle } else { End::Failed }
+    pub fn end_of_closed(&self) -> LinkEnd {
+        if self.is_up() && self.codec.outstanding() == 0 { LinkEnd::Idle } else { LinkEnd::Failed }
     }
 
     /// Reports why there is no link.
@@ -516,14 +516,14 @@ impl<T: Transport> PeerLink<T> {
     /// The connection is lost. Returns the unanswered requests, and for each whether it may have been executed.
     pub fn lose(
         &mut self,
-        end: End,
+        end: LinkEnd,
         peer_registry: &T::Directory,
         registry: &T::Registry,
         now: Moment,
         stats: &Stats,
     ) -> Vec<(Leg, Fault)> {
         self.count_written(now, stats);
-        if let Stage::Up(dialect) = std::mem::replace(&mut self.stage, Stage::Greeting) {
+        if let PeerLinkStage::Up(dialect) = std::mem::replace(&mut self.stage, PeerLinkStage::Greeting) {
             self.peer_status.went_down(dialect == Dialect::Native);
         } else {
             peer_registry.request_lookup(&self.peer_status);
@@ -574,7 +574,7 @@ impl<T: Transport> PeerLink<T> {
         let is_asked = self.codec.outstanding() > 0 && self.link.life().is_connected();
         // One of our nodes answers a test itself, without its datastore.
         let timeout = match self.stage {
-            Stage::Up(Dialect::Native) if self.is_proving => timeout.min(PROOF_PATIENCE),
+            PeerLinkStage::Up(Dialect::Native) if self.is_proving => timeout.min(PROOF_PATIENCE),
             _ => timeout,
         };
         is_asked && self.heard_at + peer_patience(timeout, self.is_near) <= now

@@ -5,8 +5,8 @@ use std::fmt::Display;
 use std::io;
 
 use super::buffer::Inbox;
-use super::lifecycle::End;
-use super::link::Progress;
+use super::lifecycle::LinkEnd;
+use super::link::LinkProgress;
 use super::peer::PeerLink;
 use super::transport::{Readiness, Socket};
 use super::worker::{Host, Worker};
@@ -22,8 +22,8 @@ impl<H: Host> Worker<H> {
     pub(super) fn on_peer(&mut self, index: usize, event: Readiness) {
         let Some(link) = self.io.peers.links.get_mut(index) else { return };
         match link.link.on_event(&self.io.registry, self.io.now) {
-            Progress::Lost => return self.peer_unreachable(index),
-            Progress::Connected => {
+            LinkProgress::Lost => return self.peer_unreachable(index),
+            LinkProgress::Connected => {
                 self.stats.bump(Stat::peer_connects);
                 self.stats.bump(Stat::peer_connections);
                 let is_encrypted = link.link.stream().is_some_and(Socket::is_encrypted);
@@ -31,7 +31,7 @@ impl<H: Host> Worker<H> {
                 link.connected(self.io.now);
                 self.io.peers.mark(index);
             }
-            Progress::Same => {}
+            LinkProgress::Same => {}
         }
         if event.is_writable {
             self.io.peers.mark(index);
@@ -170,15 +170,15 @@ impl<H: Host> Worker<H> {
     /// Fails every request on the link, which is connected again later. `reason` is the text for the log.
     pub(super) fn lose_peer(&mut self, index: usize, why: Stat, reason: Option<&dyn Display>) {
         let Some(link) = self.io.peers.links.get_mut(index) else { return };
-        let end = if why == Stat::peer_eof { link.end_of_closed() } else { End::Failed };
+        let end = if why == Stat::peer_eof { link.end_of_closed() } else { LinkEnd::Failed };
         let lost = link.lose(end, &self.io.peers.peer_registry, &self.io.registry, self.io.now, &self.stats);
         match (end, reason) {
-            (End::Idle, _) => {
+            (LinkEnd::Idle, _) => {
                 let (peers, mut out) = self.io.peers();
                 peers.keep_connected(index, &mut out);
             }
-            (End::Failed, Some(reason)) => link.report_failure(reason, self.io.now),
-            (End::Failed, None) => {}
+            (LinkEnd::Failed, Some(reason)) => link.report_failure(reason, self.io.now),
+            (LinkEnd::Failed, None) => {}
         }
         self.stats.bump(why);
         self.stats.set(Stat::peer_ejected_at, self.io.epoch_micros() / 1000);
@@ -213,7 +213,7 @@ impl<H: Host> Worker<H> {
                 self.peer_unreachable(index);
             } else if link.is_unused(are_few, now) {
                 // No request is outstanding on it.
-                let lost = link.lose(End::Idle, &self.io.peers.peer_registry, &self.io.registry, now, &self.stats);
+                let lost = link.lose(LinkEnd::Idle, &self.io.peers.peer_registry, &self.io.registry, now, &self.stats);
                 debug_assert!(lost.is_empty());
             } else if link.is_stuck(timeout, now) {
                 link.count_stuck(&self.stats);

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use super::peer_status::PeerDirectory;
 use super::transport::Socket;
 use super::worker::{Host, Worker};
-use crate::cluster::inbox::{Kind, Received, is_empty_announcement};
+use crate::cluster::inbox::{GossipKind, ReceivedGossip, is_empty_announcement};
 use crate::coordinator::plan::route::Origin;
 use crate::coordinator::{ClientId, Effects as _};
 use crate::protocol::codec::{Decoder, is_of_a_limit};
@@ -301,11 +301,11 @@ impl<H: Host> Worker<H> {
                 client.push(&inbox.reply(), &mut self.io.pool);
                 return self.io.mark_client(index);
             }
-            (Message::Gossip, false) => Kind::TableOfC,
-            (Message::Introduction, true) => Kind::Introduction { has_news: id == 1 },
+            (Message::Gossip, false) => GossipKind::TableOfC,
+            (Message::Introduction, true) => GossipKind::Introduction { has_news: id == 1 },
             _ => return self.stats.bump(Stat::gossip_refused),
         };
-        let received = Received { payload: payload.to_vec(), kind, sender: client.stream.peer_ip() };
+        let received = ReceivedGossip { payload: payload.to_vec(), kind, sender: client.stream.peer_ip() };
         if !inbox.put(received) {
             self.stats.bump(Stat::gossip_dropped);
         }

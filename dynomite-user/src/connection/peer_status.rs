@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::access::{Access, access};
-use super::rate_limited_log::{Condition, Fault};
+use super::access::{PeerAccess, access};
+use super::rate_limited_log::{Condition, LoggedFault};
 use super::transport::Address;
 use crate::cluster::environment::PeerView;
 use crate::control::NodeState;
@@ -157,7 +157,7 @@ impl PeerStatus {
         let _ = self.missed_at.compare_exchange(0, now.0, Ordering::Relaxed, Ordering::Relaxed);
         let is_starting =
             self.condition.is_unknown() && now < Moment(self.missed_at.load(Ordering::Relaxed)) + START_PATIENCE;
-        if self.links_up.load(Ordering::Relaxed) == 0 && !is_starting && self.condition.is_due(Fault::Away, now) {
+        if self.links_up.load(Ordering::Relaxed) == 0 && !is_starting && self.condition.is_due(LoggedFault::Away, now) {
             tracing::warn!("the peer at {} is unreachable: {why}; reconnecting", self.id());
         }
         self.tried();
@@ -240,9 +240,9 @@ impl PeerStatus {
         self.is_datastore_away.load(Ordering::Relaxed)
     }
 
-    pub fn access(&self, is_write: bool) -> Access {
+    pub fn access(&self, is_write: bool) -> PeerAccess {
         if self.is_behind() && !is_write {
-            return Access::Refuses;
+            return PeerAccess::Refuses;
         }
         access(self.state(), is_write)
     }

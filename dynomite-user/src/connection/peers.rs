@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use slab::Slab;
 
-use super::access::Access;
-use super::lifecycle::End;
+use super::access::PeerAccess;
+use super::lifecycle::LinkEnd;
 use super::link::Link;
-use super::peer::{PeerLink, SendContext, Settings};
+use super::peer::{PeerLink, PeerSettings, SendContext};
 use super::peer_status::{PeerDirectory, PeerStatus};
 use super::perform::PING;
 use super::transport::{PollToken, Transport};
@@ -29,7 +29,7 @@ use crate::ring::topology::Node;
 use crate::ring::{PeerId, Topology};
 use crate::stats::{MissedWrite, PeerStat, PeerStats, Stat, Stats};
 use crate::tls::Connector;
-use crate::tls::members::Member;
+use crate::tls::members::MemberNames;
 use crate::tls::peers::ToMember;
 
 struct Peer {
@@ -45,13 +45,13 @@ struct Peer {
 }
 
 /// Returns the names that the node's certificate may have.
-pub fn member(node: &Node) -> Member {
-    Member::new(&node.host, &node.datacenter, &node.rack, node.tokens.iter().map(|token| token.0))
+pub fn member(node: &Node) -> MemberNames {
+    MemberNames::new(&node.host, &node.datacenter, &node.rack, node.tokens.iter().map(|token| token.0))
 }
 
 /// All other nodes and our connections to them.
 pub struct Peers<T: Transport> {
-    pub settings: Settings,
+    pub settings: PeerSettings,
     pub links: Slab<PeerLink<T>>,
     pub dirty: Vec<usize>,
     /// When connections that had to wait may be written again.
@@ -68,7 +68,7 @@ pub struct Peers<T: Transport> {
 
 impl<T: Transport> Peers<T> {
     pub fn new(
-        settings: Settings,
+        settings: PeerSettings,
         protocol: Protocol,
         peer_registry: Arc<T::Directory>,
         (worker, workers): (usize, usize),
@@ -160,19 +160,21 @@ impl<T: Transport> Peers<T> {
         // A node in any state forwards requests in its datacenter.
         let access = match (ask, self.peer(peer)) {
             (Ask::Execute, Some(peer)) => peer.peer_status.access(outgoing.is_write),
-            _ => Access::Serves,
+            _ => PeerAccess::Serves,
         };
         let sent = match access {
-            Access::Refuses => Err(SendError::Forbidden),
-            Access::Serves | Access::Stores => self.link_of(peer, lane).ok_or(SendError::Down).and_then(|index| {
-                if self.links[index].lacks_descriptor(out.descriptors) {
-                    self.close_idlest(out);
-                }
-                self.links[index].send(ask, outgoing, access == Access::Serves, out)?;
-                self.mark(index);
-                // The request does not wait for this replica, which gets the write nevertheless.
-                if access == Access::Serves { Ok(()) } else { Err(SendError::Forbidden) }
-            }),
+            PeerAccess::Refuses => Err(SendError::Forbidden),
+            PeerAccess::Serves | PeerAccess::Stores => {
+                self.link_of(peer, lane).ok_or(SendError::Down).and_then(|index| {
+                    if self.links[index].lacks_descriptor(out.descriptors) {
+                        self.close_idlest(out);
+                    }
+                    self.links[index].send(ask, outgoing, access == PeerAccess::Serves, out)?;
+                    self.mark(index);
+                    // The request does not wait for this replica, which gets the write nevertheless.
+                    if access == PeerAccess::Serves { Ok(()) } else { Err(SendError::Forbidden) }
+                })
+            }
         };
         self.count(peer, PeerStat::requests);
         if sent.is_err() {
@@ -186,7 +188,7 @@ impl<T: Transport> Peers<T> {
         let idle = self.links.iter().filter_map(|(index, link)| link.idle_since().map(|since| (since, index)));
         if let Some((_, index)) = idle.min() {
             // Nothing is outstanding on it.
-            let _ = self.links[index].lose(End::Idle, &self.peer_registry, out.registry, out.now, out.stats);
+            let _ = self.links[index].lose(LinkEnd::Idle, &self.peer_registry, out.registry, out.now, out.stats);
         }
     }
 
@@ -219,7 +221,7 @@ impl<T: Transport> Peers<T> {
             return Vec::new();
         };
         out.stats.bump(Stat::links_reset);
-        let lost = link.lose(End::Idle, &self.peer_registry, out.registry, out.now, out.stats);
+        let lost = link.lose(LinkEnd::Idle, &self.peer_registry, out.registry, out.now, out.stats);
         self.keep_connected(index, out);
         lost
     }
@@ -265,7 +267,7 @@ impl<T: Transport> Peers<T> {
     /// Returns true if requests can be sent to this peer.
     pub fn is_up(&self, peer: PeerId, now: Moment) -> bool {
         let Some(peer) = self.peer(peer).filter(|peer| !peer.is_disabled) else { return false };
-        if peer.peer_status.access(false) != Access::Serves {
+        if peer.peer_status.access(false) != PeerAccess::Serves {
             return false;
         }
         peer.links.iter().any(|index| self.links[*index].is_usable(now))

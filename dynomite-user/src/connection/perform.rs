@@ -12,9 +12,9 @@ use slab::Slab;
 use super::buffer::Pool;
 use super::client::Client;
 pub use super::conversation::{PING, question};
-use super::datastore::{Datastore, Sent};
-use super::descriptors::{Descriptors, Purpose};
-use super::lifecycle::{self, End};
+use super::datastore::{Datastore, SentToDatastore};
+use super::descriptors::{DescriptorUse, Descriptors};
+use super::lifecycle::{self, LinkEnd};
 use super::link::Link;
 use super::peer::{self, SendContext};
 use super::peer_server::Role;
@@ -25,7 +25,7 @@ use crate::control::Control;
 use crate::control::write_pause::Place;
 use crate::coordinator::{Ask, ClientId, Dialect, Effects, Leg, Outgoing, SendError};
 use crate::healing::missed::MissedWrites;
-use crate::hot_cache::Writes;
+use crate::hot_cache::WriteTracker;
 use crate::moment::Moment;
 use crate::protocol::Protocol;
 use crate::protocol::codec::ReplyScanner;
@@ -40,12 +40,12 @@ const CLIENT_ID: &[u8] = b"*2\r\n$6\r\nCLIENT\r\n$2\r\nID\r\n";
 pub const HELLO_3: &[u8] = b"*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n";
 
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct IoSettings {
     pub protocol: Protocol,
     pub datastore: Address,
     /// `None`: plaintext.
     pub datastore_tls: Option<Arc<dyn Connector>>,
-    pub datastore_life: lifecycle::Settings,
+    pub datastore_life: lifecycle::RetrySettings,
     /// Number of shared connections to the datastore.
     pub datastore_connections: usize,
     /// Commands at the start of every datastore connection (AUTH). Each has one reply.
@@ -60,11 +60,11 @@ pub struct Settings {
     pub subscriber_output_max: usize,
     /// Maximum number of bytes queued on one datastore connection. Beyond it requests are refused.
     pub datastore_queue_max: usize,
-    pub peers: peer::Settings,
+    pub peers: peer::PeerSettings,
 }
 
 pub struct Io<T: Transport> {
-    pub settings: Settings,
+    pub settings: IoSettings,
     pub registry: T::Registry,
     pub stats: Arc<Stats>,
     pub limited_log: Arc<RateLimitedLog>,
@@ -119,7 +119,7 @@ impl<T: Transport> Io<T> {
     }
 
     pub fn new(
-        settings: Settings,
+        settings: IoSettings,
         peer_registry: Arc<T::Directory>,
         limited_log: Arc<RateLimitedLog>,
         descriptors: Arc<Descriptors>,
@@ -160,7 +160,7 @@ impl<T: Transport> Io<T> {
     }
 
     pub fn set_control(&mut self, control: Arc<Control>) {
-        self.datastores.iter_mut().for_each(|(_, datastore)| datastore.writes = Writes::new(control.versions()));
+        self.datastores.iter_mut().for_each(|(_, datastore)| datastore.writes = WriteTracker::new(control.versions()));
         self.control = Some(control);
     }
 
@@ -176,7 +176,7 @@ impl<T: Transport> Io<T> {
         let scanner = self.scanner();
         let entry = self.datastores.vacant_entry();
         let index = entry.key();
-        let Settings { datastore, datastore_life, .. } = &self.settings;
+        let IoSettings { datastore, datastore_life, .. } = &self.settings;
         let token = PollToken::Datastore(index);
         let link = link.unwrap_or_else(|| {
             let mut link = Link::new(Some(datastore.clone()), datastore_life.clone(), token);
@@ -186,7 +186,7 @@ impl<T: Transport> Io<T> {
             link
         });
         let mut datastore = Datastore::new(link, scanner, owner);
-        datastore.writes = Writes::new(self.control.as_ref().and_then(|control| control.versions()));
+        datastore.writes = WriteTracker::new(self.control.as_ref().and_then(|control| control.versions()));
         entry.insert(datastore);
         index
     }
@@ -281,7 +281,7 @@ impl<T: Transport> Io<T> {
         if self.privates >= self.settings.private_max {
             return Err(SendError::Full);
         }
-        let lease = self.descriptors.take(Purpose::Other).ok_or(SendError::Full)?;
+        let lease = self.descriptors.take(DescriptorUse::Other).ok_or(SendError::Full)?;
         let index = self.add_datastore(Some(client), link);
         self.datastores[index].lease = Some(lease);
         self.privates += 1;
@@ -325,14 +325,14 @@ impl<T: Transport> Io<T> {
 
     /// Closes a client's private datastore connection, if there is one. Returns the unanswered requests.
     #[must_use]
-    pub fn close_private(&mut self, client: usize) -> VecDeque<Sent> {
+    pub fn close_private(&mut self, client: usize) -> VecDeque<SentToDatastore> {
         let private = self.clients.get_mut(client).and_then(|client| client.private.take());
         private.map(|index| self.close_own(index)).unwrap_or_default()
     }
 
     /// The same for the connection to a single replica.
     #[must_use]
-    pub fn close_replica(&mut self, client: usize) -> VecDeque<Sent> {
+    pub fn close_replica(&mut self, client: usize) -> VecDeque<SentToDatastore> {
         let replica = self.clients.get_mut(client).and_then(|client| client.replica.take());
         replica.map(|(_, index)| self.close_own(index)).unwrap_or_default()
     }
@@ -349,12 +349,12 @@ impl<T: Transport> Io<T> {
         self.replica_of(index).is_some_and(|peer| peer != PeerId::SELF && !self.peers.is_up(peer, self.now))
     }
 
-    fn close_own(&mut self, index: usize) -> VecDeque<Sent> {
+    fn close_own(&mut self, index: usize) -> VecDeque<SentToDatastore> {
         let mut datastore = self.datastores.remove(index);
         if datastore.link.life().is_connected() {
             self.stats.sub(Stat::datastore_connections, 1);
         }
-        datastore.link.lose(End::Failed, &self.registry, self.now);
+        datastore.link.lose(LinkEnd::Failed, &self.registry, self.now);
         self.privates -= 1;
         self.stats.sub(Stat::datastore_own_connections, 1);
         datastore.forget(self.scanner(), &self.stats)

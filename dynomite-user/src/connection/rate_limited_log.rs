@@ -27,14 +27,14 @@ impl RateLimitedLog {
     /// A connection to the datastore was lost or could not be established. One that never worked is ignored while
     /// others work, unless `is_sure` is set.
     pub fn lost(&self, address: &Address, is_sure: bool, why: &dyn Display, now: Moment) {
-        if (is_sure || !self.datastore.is_good()) && self.datastore.is_due(Fault::Away, now) {
+        if (is_sure || !self.datastore.is_good()) && self.datastore.is_due(LoggedFault::Away, now) {
             tracing::warn!("the datastore at {address} is unreachable: {why}");
         }
     }
 
     /// The datastore rejects the greeting, or requires a password.
     pub fn refuses(&self, address: &Address, reply: &[u8], now: Moment) {
-        if self.datastore.is_due(Fault::Refuses, now) {
+        if self.datastore.is_due(LoggedFault::Refuses, now) {
             let hint = if reply.starts_with(b"-NOAUTH") { " (set requirepass to its password)" } else { "" };
             tracing::error!("the datastore at {address} refuses us: {}{hint}", words_of(reply));
         }
@@ -120,7 +120,7 @@ impl RateLimitedLog {
 /// A fault of a datastore or a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Fault {
+pub enum LoggedFault {
     Away = 2,
     Refuses = 3,
 }
@@ -139,9 +139,9 @@ pub struct Condition {
 
 impl Condition {
     /// Records a fault. Returns true if it should be logged.
-    pub fn is_due(&self, fault: Fault, now: Moment) -> bool {
+    pub fn is_due(&self, fault: LoggedFault, now: Moment) -> bool {
         let said = self.said.load(Ordering::Relaxed);
-        let due_at = &self.due_at[fault as usize - Fault::Away as usize];
+        let due_at = &self.due_at[fault as usize - LoggedFault::Away as usize];
         said != fault as u8 && is_due(due_at, now) && {
             self.said.store(fault as u8, Ordering::Relaxed);
             true
@@ -207,10 +207,10 @@ mod tests {
         assert!(!condition.is_good() && !condition.recovers(), "that all is well is no news at first");
         assert!(condition.is_good());
         let says = |fault, now| condition.is_due(fault, now);
-        assert!(says(Fault::Away, start) && !says(Fault::Away, start + INTERVAL * 2));
-        assert!(says(Fault::Refuses, start) && !says(Fault::Refuses, start));
+        assert!(says(LoggedFault::Away, start) && !says(LoggedFault::Away, start + INTERVAL * 2));
+        assert!(says(LoggedFault::Refuses, start) && !says(LoggedFault::Refuses, start));
         assert!(condition.recovers() && !condition.recovers());
-        assert!(!says(Fault::Away, start + INTERVAL / 2) && condition.is_good());
-        assert!(says(Fault::Away, start + INTERVAL) && condition.recovers());
+        assert!(!says(LoggedFault::Away, start + INTERVAL / 2) && condition.is_good());
+        assert!(says(LoggedFault::Away, start + INTERVAL) && condition.recovers());
     }
 }

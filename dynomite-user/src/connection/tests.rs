@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::memory::{InMemory, Input, Output, StreamId};
+use super::memory::{InMemory, Input, StreamId, StreamOutput};
 use super::transport::Address;
-use super::worker::{HOUSEKEEPING, Settings, Worker};
+use super::worker::{HOUSEKEEPING, Worker, WorkerSettings};
 use crate::control::{Control, NodeState};
 use crate::coordinator::{ConsistencyLevel, Requester};
 use crate::daemon::in_memory_settings;
@@ -23,11 +23,11 @@ struct Rig {
     datastore_dials: VecDeque<StreamId>,
     peer_dials: VecDeque<StreamId>,
     written: BTreeMap<StreamId, Vec<u8>>,
-    ends: BTreeMap<StreamId, Output>,
+    ends: BTreeMap<StreamId, StreamOutput>,
 }
 
 impl Rig {
-    fn new(topology: &str, change: impl FnOnce(&mut Settings)) -> Rig {
+    fn new(topology: &str, change: impl FnOnce(&mut WorkerSettings)) -> Rig {
         let mut settings = in_memory_settings(&["timeout: 1000", "preconnect: true", "auto_eject_hosts: false"]);
         settings.coordinator.compares_clocks = false;
         change(&mut settings);
@@ -40,7 +40,7 @@ impl Rig {
     }
 
     /// Returns a single node, its working datastore connection, and a client.
-    fn single(change: impl FnOnce(&mut Settings)) -> (Rig, StreamId, StreamId) {
+    fn single(change: impl FnOnce(&mut WorkerSettings)) -> (Rig, StreamId, StreamId) {
         let mut rig = Rig::new("a/r:1", change);
         let (datastore, client) = (rig.accept_datastore(), rig.client());
         (rig, datastore, client)
@@ -80,9 +80,9 @@ impl Rig {
     fn collect(&mut self) {
         for (stream, output) in self.worker.outputs() {
             match output {
-                Output::Dial(Address::Unix(_)) => self.datastore_dials.push_back(stream),
-                Output::Dial(Address::Tcp(_)) => self.peer_dials.push_back(stream),
-                Output::Bytes(bytes) => self.written.entry(stream).or_default().extend(bytes),
+                StreamOutput::Dial(Address::Unix(_)) => self.datastore_dials.push_back(stream),
+                StreamOutput::Dial(Address::Tcp(_)) => self.peer_dials.push_back(stream),
+                StreamOutput::Bytes(bytes) => self.written.entry(stream).or_default().extend(bytes),
                 end => _ = self.ends.insert(stream, end),
             }
         }

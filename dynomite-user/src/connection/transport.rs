@@ -20,7 +20,7 @@ pub trait Transport: Sized {
     type Directory: PeerDirectory;
     /// The programs in the kernel, which provide shortcuts.
     type Kernel;
-    type Shortcut: Shortcut<Self>;
+    type Shortcut: ShortcutPath<Self>;
     /// The state of one client in the fast path.
     type Adoption: Default;
 
@@ -91,7 +91,7 @@ pub trait Socket: Read + Write {
 }
 
 /// A path to the local datastore that bypasses TCP; see `kernel::Shortcut`. The defaults are those of one that is never used.
-pub trait Shortcut<T: Transport> {
+pub trait ShortcutPath<T: Transport> {
     /// The connection is established, and nothing was written yet.
     fn join(&mut self, _stream: &T::Stream) {}
     /// Nothing is in transit, so the path may change. `has_large`: a queued frame is too long for the shortcut.
@@ -128,7 +128,7 @@ pub struct Dial<'a> {
     /// The connection ends, without a reset, when data is not acknowledged for this long.
     pub user_timeout: Option<Duration>,
     pub tls: Option<&'a dyn Connector>,
-    pub c_encryption: Option<&'a encryption::Settings>,
+    pub c_encryption: Option<&'a encryption::CipherSettings>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -12,13 +12,13 @@ use crate::moment::Moment;
 #[derive(Debug, Default)]
 pub struct Unproven {
     /// Oldest first.
-    entries: VecDeque<Entry>,
+    entries: VecDeque<UnprovenConnection>,
     /// The number of entries at which those that are proven or closed are removed.
     entries_max: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct UnprovenConnection {
     pub accepted_at: Moment,
     /// The connection's index.
     pub index: usize,
@@ -27,12 +27,12 @@ pub struct Entry {
 const ENTRIES_MIN: usize = 64;
 
 impl Unproven {
-    pub fn add(&mut self, index: usize, now: Moment, is_unproven: impl Fn(&Entry) -> bool) {
+    pub fn add(&mut self, index: usize, now: Moment, is_unproven: impl Fn(&UnprovenConnection) -> bool) {
         if self.entries.len() >= self.entries_max.max(ENTRIES_MIN) {
             self.entries.retain(is_unproven);
             self.entries_max = self.entries.len() * 2;
         }
-        self.entries.push_back(Entry { accepted_at: now, index });
+        self.entries.push_back(UnprovenConnection { accepted_at: now, index });
     }
 
     pub fn is_empty(&self) -> bool {
@@ -40,7 +40,7 @@ impl Unproven {
     }
 
     /// Returns the newest one. Older ones more likely belong to a client that opens its connections in advance.
-    pub fn newest(&mut self, is_unproven: impl Fn(&Entry) -> bool) -> Option<Entry> {
+    pub fn newest(&mut self, is_unproven: impl Fn(&UnprovenConnection) -> bool) -> Option<UnprovenConnection> {
         while self.entries.back().is_some_and(|entry| !is_unproven(entry)) {
             self.entries.pop_back();
         }
@@ -48,7 +48,11 @@ impl Unproven {
     }
 
     /// Removes and returns the oldest one if there are more than `count_max`.
-    pub fn excess(&mut self, count_max: usize, is_unproven: impl Fn(&Entry) -> bool) -> Option<Entry> {
+    pub fn excess(
+        &mut self,
+        count_max: usize,
+        is_unproven: impl Fn(&UnprovenConnection) -> bool,
+    ) -> Option<UnprovenConnection> {
         if self.entries.len() <= count_max {
             return None;
         }
@@ -57,7 +61,12 @@ impl Unproven {
     }
 
     /// Removes and returns one that has been unproven for too long.
-    pub fn expired(&mut self, patience: Duration, now: Moment, is_unproven: impl Fn(&Entry) -> bool) -> Option<Entry> {
+    pub fn expired(
+        &mut self,
+        patience: Duration,
+        now: Moment,
+        is_unproven: impl Fn(&UnprovenConnection) -> bool,
+    ) -> Option<UnprovenConnection> {
         while self.entries.front().is_some_and(|entry| !is_unproven(entry)) {
             self.entries.pop_front();
         }

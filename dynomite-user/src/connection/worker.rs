@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::perform::{self, Io};
 use super::transport::{PollToken, Readiness};
 use super::unproven::Unproven;
-use crate::cluster::inbox::Inbox;
+use crate::cluster::inbox::GossipInbox;
 use crate::control::Control;
 use crate::control::write_pause::Reported;
 use crate::coordinator::{Coordinator, Effects as _};
@@ -22,18 +22,18 @@ use crate::ring::Topology;
 use crate::stats::{Stat, Stats};
 use handshakes::Handshakes;
 pub use host::Host;
-pub use settings::Settings;
+pub use settings::WorkerSettings;
 
 pub struct Worker<H: Host> {
     pub(crate) host: H,
-    pub(crate) settings: Settings,
+    pub(crate) settings: WorkerSettings,
     pub(crate) listeners: H::Listeners,
     pub(crate) control: Arc<Control>,
     pub(crate) stats: Arc<Stats>,
     pub coordinator: Coordinator,
     pub io: Io<H>,
     /// For gossip.
-    pub(crate) inbox: Option<Arc<Inbox>>,
+    pub(crate) inbox: Option<Arc<GossipInbox>>,
     pub(crate) fast_path: Option<H::FastPath>,
     /// Number of connections from peers.
     pub(crate) peers_in: usize,
@@ -68,11 +68,11 @@ impl<H: Host> Worker<H> {
     pub fn new(
         host: H,
         listeners: H::Listeners,
-        settings: Settings,
+        settings: WorkerSettings,
         mut io: Io<H>,
         topology: Arc<Topology>,
         control: Arc<Control>,
-        inbox: Option<Arc<Inbox>>,
+        inbox: Option<Arc<GossipInbox>>,
     ) -> Worker<H> {
         let stats = io.stats.clone();
         io.peers.set_topology(&topology, &stats);
@@ -243,10 +243,10 @@ impl<H: Host> Worker<H> {
         }
     }
 
-    pub fn set_settings(&mut self, settings: Settings) {
+    pub fn set_settings(&mut self, settings: WorkerSettings) {
         // The datastore may be at another address than at the start.
         let datastore = self.io.settings.datastore.clone();
-        self.io.settings = perform::Settings { datastore, ..settings.io.clone() };
+        self.io.settings = perform::IoSettings { datastore, ..settings.io.clone() };
         self.io.peers.settings = settings.io.peers.clone();
         self.coordinator.set_settings(settings.coordinator.clone());
         self.settings = settings;

@@ -4,13 +4,13 @@
 use std::sync::{Arc, OnceLock};
 
 use super::settings::Setting;
-use crate::stats::slow_log::Entry;
+use crate::stats::slow_log::SlowLogEntry;
 
 pub trait Console: Send + Sync {
     /// Returns the lines of the sections `Clients` and `Dynomite` of INFO, as `name:value`.
     fn info(&self) -> Info;
     /// Returns the newest slow requests, the newest first.
-    fn slow_requests(&self, most: usize) -> Vec<Entry>;
+    fn slow_requests(&self, most: usize) -> Vec<SlowLogEntry>;
     fn clear_slow_requests(&self);
     /// Returns how long requests of each class took: upper limits in microseconds, with how many took no longer.
     fn latencies(&self) -> Vec<(&'static str, Vec<(u64, u64)>)>;
@@ -38,7 +38,7 @@ impl ConsoleSlot {
         self.0.get().map(|console| console.info()).unwrap_or_default()
     }
 
-    pub fn slow_requests(&self, most: usize) -> Vec<Entry> {
+    pub fn slow_requests(&self, most: usize) -> Vec<SlowLogEntry> {
         self.0.get().map(|console| console.slow_requests(most)).unwrap_or_default()
     }
 

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 const JOBS_MAX: usize = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum JobKind {
     /// Keys are compared with other replicas and copied. It waits for the next round of the healer.
     Compare,
     Fill,
@@ -15,7 +15,7 @@ pub enum Kind {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Phase {
+pub enum JobPhase {
     Waits,
     Runs,
     IsCancelled,
@@ -26,29 +26,29 @@ pub enum Phase {
     Failed,
 }
 
-impl Phase {
+impl JobPhase {
     pub fn name(self) -> &'static str {
         match self {
-            Phase::Waits => "waiting",
-            Phase::Runs => "running",
-            Phase::IsCancelled => "being cancelled",
-            Phase::Done => "done",
-            Phase::Cancelled => "cancelled",
-            Phase::Failed => "failed",
+            JobPhase::Waits => "waiting",
+            JobPhase::Runs => "running",
+            JobPhase::IsCancelled => "being cancelled",
+            JobPhase::Done => "done",
+            JobPhase::Cancelled => "cancelled",
+            JobPhase::Failed => "failed",
         }
     }
 
     fn has_ended(self) -> bool {
-        matches!(self, Phase::Done | Phase::Cancelled | Phase::Failed)
+        matches!(self, JobPhase::Done | JobPhase::Cancelled | JobPhase::Failed)
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Job {
     pub id: u64,
-    pub kind: Kind,
+    pub kind: JobKind,
     pub name: &'static str,
-    pub phase: Phase,
+    pub phase: JobPhase,
     /// In milliseconds since 1970; the end is 0 until then.
     pub began_at: u64,
     pub ended_at: u64,
@@ -57,12 +57,12 @@ pub struct Job {
     /// How far it is, if its thread says that.
     pub percent: Option<u64>,
     /// The node's counters at the beginning and at the end.
-    pub before: Progress,
-    pub after: Option<Progress>,
+    pub before: JobProgress,
+    pub after: Option<JobProgress>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct JobProgress {
     pub compared: u64,
     pub differing: u64,
 }
@@ -70,7 +70,7 @@ pub struct Progress {
 #[derive(Default)]
 pub struct Jobs(Mutex<Vec<Job>>);
 
-fn current(jobs: &mut [Job], kind: Kind) -> Option<&mut Job> {
+fn current(jobs: &mut [Job], kind: JobKind) -> Option<&mut Job> {
     jobs.iter_mut().find(|job| job.kind == kind && !job.phase.has_ended())
 }
 
@@ -87,10 +87,10 @@ impl Jobs {
     /// Calls `begin` and notes a new job, unless another one of its kind runs. Returns its id.
     pub fn begin(
         &self,
-        kind: Kind,
+        kind: JobKind,
         name: &'static str,
         now: u64,
-        before: Progress,
+        before: JobProgress,
         begin: impl FnOnce() -> Result<(), String>,
     ) -> Result<u64, String> {
         let mut jobs = self.lock();
@@ -104,7 +104,7 @@ impl Jobs {
         {
             jobs.remove(oldest);
         }
-        let phase = if kind == Kind::Compare { Phase::Waits } else { Phase::Runs };
+        let phase = if kind == JobKind::Compare { JobPhase::Waits } else { JobPhase::Runs };
         jobs.push(Job {
             id,
             kind,
@@ -131,34 +131,34 @@ impl Jobs {
         if job.phase.has_ended() {
             return Err(format!("job {id} is {} already", job.phase.name()));
         }
-        job.phase = Phase::IsCancelled;
+        job.phase = JobPhase::IsCancelled;
         Ok(())
     }
 
     /// The thread that does the job should end it now.
-    pub fn is_cancelled(&self, kind: Kind) -> bool {
-        current(&mut self.lock(), kind).is_some_and(|job| job.phase == Phase::IsCancelled)
+    pub fn is_cancelled(&self, kind: JobKind) -> bool {
+        current(&mut self.lock(), kind).is_some_and(|job| job.phase == JobPhase::IsCancelled)
     }
 
     /// Cancels the job of this kind, if there is one.
-    pub fn cancel_kind(&self, kind: Kind) {
+    pub fn cancel_kind(&self, kind: JobKind) {
         if let Some(job) = current(&mut self.lock(), kind) {
-            job.phase = Phase::IsCancelled;
+            job.phase = JobPhase::IsCancelled;
         }
     }
 
-    pub fn set_percent(&self, kind: Kind, percent: u64) {
+    pub fn set_percent(&self, kind: JobKind, percent: u64) {
         if let Some(job) = current(&mut self.lock(), kind) {
             job.percent = Some(percent);
         }
     }
 
     /// Ends a job that has a thread of its own.
-    pub fn end(&self, kind: Kind, is_done: bool, now: u64) {
+    pub fn end(&self, kind: JobKind, is_done: bool, now: u64) {
         if let Some(job) = current(&mut self.lock(), kind) {
-            let unfinished = if job.phase == Phase::IsCancelled { Phase::Cancelled } else { Phase::Failed };
+            let unfinished = if job.phase == JobPhase::IsCancelled { JobPhase::Cancelled } else { JobPhase::Failed };
             (job.phase, job.ended_at, job.after) =
-                (if is_done { Phase::Done } else { unfinished }, now, Some(job.before));
+                (if is_done { JobPhase::Done } else { unfinished }, now, Some(job.before));
         }
     }
 
@@ -166,19 +166,19 @@ impl Jobs {
     pub fn begin_round(&self, keys: impl FnOnce() -> u64) {
         // It asks the datastore, which may hang. So the lock is taken afterwards.
         let keys = keys();
-        if let Some(job) = current(&mut self.lock(), Kind::Compare).filter(|job| job.phase == Phase::Waits) {
-            (job.phase, job.keys) = (Phase::Runs, keys);
+        if let Some(job) = current(&mut self.lock(), JobKind::Compare).filter(|job| job.phase == JobPhase::Waits) {
+            (job.phase, job.keys) = (JobPhase::Runs, keys);
         }
     }
 
     /// The healer has done what it found. `is_left`: the job is not among that, or must be tried again. No job begins
     /// while that is asked.
-    pub fn end_round(&self, is_left: impl FnOnce() -> bool, now: u64, after: Progress) {
+    pub fn end_round(&self, is_left: impl FnOnce() -> bool, now: u64, after: JobProgress) {
         let mut jobs = self.lock();
-        let Some(job) = current(&mut jobs, Kind::Compare) else { return };
+        let Some(job) = current(&mut jobs, JobKind::Compare) else { return };
         job.phase = match job.phase {
-            Phase::IsCancelled => Phase::Cancelled,
-            _ if !is_left() => Phase::Done,
+            JobPhase::IsCancelled => JobPhase::Cancelled,
+            _ if !is_left() => JobPhase::Done,
             _ => return,
         };
         (job.ended_at, job.after) = (now, Some(after));
@@ -192,40 +192,40 @@ mod tests {
     #[test]
     fn kinds_run_and_end_independently() {
         let jobs = Jobs::default();
-        let begin = |kind| jobs.begin(kind, "job", 5, Progress::default(), || Ok(())).expect("none runs");
-        let fill = begin(Kind::Fill);
+        let begin = |kind| jobs.begin(kind, "job", 5, JobProgress::default(), || Ok(())).expect("none runs");
+        let fill = begin(JobKind::Fill);
         for _ in 0..20 {
-            begin(Kind::Cleanup);
-            jobs.end(Kind::Cleanup, false, 6);
+            begin(JobKind::Cleanup);
+            jobs.end(JobKind::Cleanup, false, 6);
         }
-        assert_eq!(jobs.all()[0].phase, Phase::Failed);
-        begin(Kind::Compare);
+        assert_eq!(jobs.all()[0].phase, JobPhase::Failed);
+        begin(JobKind::Compare);
         assert_eq!(jobs.cancel(fill), Ok(()));
-        assert!(jobs.is_cancelled(Kind::Fill) && !jobs.is_cancelled(Kind::Compare));
-        jobs.end(Kind::Fill, false, 7);
-        assert_eq!(jobs.all()[JOBS_MAX - 1].phase, Phase::Cancelled);
+        assert!(jobs.is_cancelled(JobKind::Fill) && !jobs.is_cancelled(JobKind::Compare));
+        jobs.end(JobKind::Fill, false, 7);
+        assert_eq!(jobs.all()[JOBS_MAX - 1].phase, JobPhase::Cancelled);
     }
 
     #[test]
     fn a_job_runs_until_it_is_done_or_cancelled() {
-        let (jobs, none) = (Jobs::default(), Progress::default());
-        let begin = |name| jobs.begin(Kind::Compare, name, 5, none, || Ok(()));
+        let (jobs, none) = (Jobs::default(), JobProgress::default());
+        let begin = |name| jobs.begin(JobKind::Compare, name, 5, none, || Ok(()));
         let phase = || jobs.all()[0].phase;
-        assert_eq!(jobs.begin(Kind::Compare, "repair", 5, none, || Err("no".to_owned())), Err("no".to_owned()));
+        assert_eq!(jobs.begin(JobKind::Compare, "repair", 5, none, || Err("no".to_owned())), Err("no".to_owned()));
         assert_eq!(begin("repair"), Ok(1));
         // It came after the thread had looked.
         jobs.end_round(|| true, 6, none);
-        assert_eq!(phase(), Phase::Waits);
+        assert_eq!(phase(), JobPhase::Waits);
         jobs.begin_round(|| 100);
         assert_eq!(begin("rebuild"), Err("job 1 (repair) is running: wait, or cancel it".to_owned()));
         jobs.end_round(|| true, 7, none);
-        assert_eq!((phase(), jobs.all()[0].keys), (Phase::Runs, 100));
+        assert_eq!((phase(), jobs.all()[0].keys), (JobPhase::Runs, 100));
         jobs.end_round(|| false, 8, none);
-        assert_eq!((phase(), jobs.all()[0].ended_at), (Phase::Done, 8));
+        assert_eq!((phase(), jobs.all()[0].ended_at), (JobPhase::Done, 8));
         assert_eq!(jobs.cancel(1), Err("job 1 is done already".to_owned()));
-        assert_eq!((begin("rebuild"), jobs.cancel(2), jobs.is_cancelled(Kind::Compare)), (Ok(2), Ok(()), true));
+        assert_eq!((begin("rebuild"), jobs.cancel(2), jobs.is_cancelled(JobKind::Compare)), (Ok(2), Ok(()), true));
         jobs.end_round(|| true, 9, none);
-        assert_eq!((phase(), jobs.is_cancelled(Kind::Compare)), (Phase::Cancelled, false));
+        assert_eq!((phase(), jobs.is_cancelled(JobKind::Compare)), (JobPhase::Cancelled, false));
         (0..20).for_each(|_| {
             begin("repair").expect("none runs");
             jobs.begin_round(|| 0);

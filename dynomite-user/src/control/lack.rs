@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use super::jobs::Kind;
+use super::jobs::JobKind;
 use super::write_pause::Place;
 use super::{Change, Control, NodeState};
 
@@ -10,7 +10,7 @@ use super::{Change, Control, NodeState};
 /// executes nothing before the other replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Lack {
+pub enum MissingData {
     /// The node owns more keys than before.
     Keys = 1,
     /// The node was away, and may have missed writes: see `healing::absence`.
@@ -21,14 +21,14 @@ pub enum Lack {
 
 impl Control {
     /// The datastore lacks data, which are copied from other racks.
-    pub fn lack(&self, what: Lack) {
+    pub fn lack(&self, what: MissingData) {
         self.lacks.fetch_or(what as u8, Ordering::Relaxed);
         if self.state() == NodeState::Normal {
             self.set_state(NodeState::Resuming);
         }
     }
 
-    pub fn lacks(&self, what: Lack) -> bool {
+    pub fn lacks(&self, what: MissingData) -> bool {
         self.lacks.load(Ordering::Relaxed) & what as u8 != 0
     }
 
@@ -42,7 +42,7 @@ impl Control {
     }
 
     /// The datastore has these data now.
-    pub fn has(&self, what: Lack) {
+    pub fn has(&self, what: MissingData) {
         let before = self.lacks.fetch_and(!(what as u8), Ordering::Relaxed);
         if before == what as u8 && self.state() == NodeState::Resuming {
             self.set_state(NodeState::Normal);
@@ -58,7 +58,7 @@ impl Control {
     pub fn may_heal(&self) -> bool {
         let state = self.state();
         !self.is_leaving()
-            && !self.jobs.is_cancelled(Kind::Compare)
+            && !self.jobs.is_cancelled(JobKind::Compare)
             && (state == NodeState::Normal || state == NodeState::Resuming && self.lacks_anything())
     }
 }
@@ -72,16 +72,16 @@ mod tests {
     fn a_node_is_read_when_it_lacks_nothing() {
         let one = ConsistencyLevel::DcOne;
         let control = Control::new(one, one, false, NodeState::Normal);
-        control.lack(Lack::Writes);
-        control.lack(Lack::Keys);
-        control.has(Lack::Writes);
+        control.lack(MissingData::Writes);
+        control.lack(MissingData::Keys);
+        control.has(MissingData::Writes);
         assert_eq!((control.state(), control.lacks_anything()), (NodeState::Resuming, true));
-        control.has(Lack::Keys);
+        control.has(MissingData::Keys);
         assert_eq!((control.state(), control.lacks_anything()), (NodeState::Normal, false));
         // An operator's state stays.
-        control.lack(Lack::Writes);
+        control.lack(MissingData::Writes);
         control.set_state(NodeState::Standby);
-        control.has(Lack::Writes);
+        control.has(MissingData::Writes);
         assert_eq!(control.state(), NodeState::Standby);
     }
 }

@@ -4,11 +4,18 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use super::write_pause::{Place, Scope, Status, Step};
+use super::write_pause::{PauseScope, PauseStatus, PauseStep, Place};
 
 pub trait Predecessors: Send + Sync {
     /// Their clients write, too, so a pause of writes concerns them. `None`: there are no such processes.
-    fn pause_writes(&self, id: u64, place: &Place, scope: &Scope, limit: Duration, step: Step) -> Option<Status>;
+    fn pause_writes(
+        &self,
+        id: u64,
+        place: &Place,
+        scope: &PauseScope,
+        limit: Duration,
+        step: PauseStep,
+    ) -> Option<PauseStatus>;
     fn clients(&self) -> usize;
 }
 
@@ -27,11 +34,11 @@ impl PredecessorsSlot {
         &self,
         id: u64,
         place: &Place,
-        scope: &Scope,
+        scope: &PauseScope,
         limit: Duration,
-        step: Step,
-        own: Status,
-    ) -> Status {
+        step: PauseStep,
+        own: PauseStatus,
+    ) -> PauseStatus {
         let others = self.0.get().and_then(|others| others.pause_writes(id, place, scope, limit, step));
         others.map_or(own, |others| own.and(others))
     }
@@ -46,19 +53,19 @@ impl PredecessorsSlot {
     }
 }
 
-impl Status {
+impl PauseStatus {
     /// Returns how far a pause is in two processes together.
-    pub fn and(self, other: Status) -> Status {
-        let order = |status: &Status| match status {
-            Status::Busy => 0,
-            Status::Expired => 1,
-            Status::Begins => 2,
-            Status::Waits(_) => 3,
-            Status::Knows => 4,
-            Status::Ended => 5,
+    pub fn and(self, other: PauseStatus) -> PauseStatus {
+        let order = |status: &PauseStatus| match status {
+            PauseStatus::Busy => 0,
+            PauseStatus::Expired => 1,
+            PauseStatus::Begins => 2,
+            PauseStatus::Waits(_) => 3,
+            PauseStatus::Knows => 4,
+            PauseStatus::Ended => 5,
         };
         match (self, other) {
-            (Status::Waits(one), Status::Waits(another)) => Status::Waits(one + another),
+            (PauseStatus::Waits(one), PauseStatus::Waits(another)) => PauseStatus::Waits(one + another),
             (one, another) => std::cmp::min_by_key(one, another, order),
         }
     }
@@ -71,13 +78,13 @@ mod tests {
     #[test]
     fn a_pause_is_as_far_as_in_the_slowest_process() {
         for (one, other, both) in [
-            (Status::Waits(2), Status::Waits(3), Status::Waits(5)),
-            (Status::Knows, Status::Waits(0), Status::Waits(0)),
-            (Status::Begins, Status::Waits(0), Status::Begins),
-            (Status::Ended, Status::Knows, Status::Knows),
-            (Status::Ended, Status::Ended, Status::Ended),
-            (Status::Busy, Status::Begins, Status::Busy),
-            (Status::Expired, Status::Ended, Status::Expired),
+            (PauseStatus::Waits(2), PauseStatus::Waits(3), PauseStatus::Waits(5)),
+            (PauseStatus::Knows, PauseStatus::Waits(0), PauseStatus::Waits(0)),
+            (PauseStatus::Begins, PauseStatus::Waits(0), PauseStatus::Begins),
+            (PauseStatus::Ended, PauseStatus::Knows, PauseStatus::Knows),
+            (PauseStatus::Ended, PauseStatus::Ended, PauseStatus::Ended),
+            (PauseStatus::Busy, PauseStatus::Begins, PauseStatus::Busy),
+            (PauseStatus::Expired, PauseStatus::Ended, PauseStatus::Expired),
         ] {
             assert_eq!((one.and(other), other.and(one)), (both, both));
         }

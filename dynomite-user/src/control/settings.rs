@@ -8,14 +8,14 @@ pub struct Setting {
     /// Options inside of others have names such as `kernel.mode`.
     pub name: String,
     value: String,
-    pub origin: Origin,
+    pub origin: SettingOrigin,
     is_secret: bool,
     /// It can be changed while the node runs.
     pub is_live: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum SettingOrigin {
     Default,
     File,
     CommandLine,
@@ -23,19 +23,19 @@ pub enum Origin {
     Runtime,
 }
 
-impl Origin {
+impl SettingOrigin {
     pub fn name(self) -> &'static str {
         match self {
-            Origin::Default => "default",
-            Origin::File => "file",
-            Origin::CommandLine => "command line",
-            Origin::Runtime => "run time",
+            SettingOrigin::Default => "default",
+            SettingOrigin::File => "file",
+            SettingOrigin::CommandLine => "command line",
+            SettingOrigin::Runtime => "run time",
         }
     }
 }
 
 impl Setting {
-    pub fn new(name: &str, value: String, origin: Origin, is_secret: bool, is_live: bool) -> Setting {
+    pub fn new(name: &str, value: String, origin: SettingOrigin, is_secret: bool, is_live: bool) -> Setting {
         Setting { name: name.to_owned(), value, origin, is_secret, is_live }
     }
 
@@ -52,7 +52,7 @@ impl Setting {
     /// An operator has set it.
     pub fn change(&mut self, value: &str) {
         if self.value != value {
-            (self.value, self.origin) = (value.to_owned(), Origin::Runtime);
+            (self.value, self.origin) = (value.to_owned(), SettingOrigin::Runtime);
         }
     }
 }
@@ -92,7 +92,7 @@ mod tests {
     #[test]
     fn a_difference_says_what_is_to_be_done_and_no_secrets() {
         let setting = |name: &str, value: &str, is_secret, is_live| {
-            Setting::new(name, value.to_owned(), Origin::File, is_secret, is_live)
+            Setting::new(name, value.to_owned(), SettingOrigin::File, is_secret, is_live)
         };
         let before =
             [("a", "1", false, true), ("b", "", false, false), ("c", "x", true, true), ("d", "1", false, true)];

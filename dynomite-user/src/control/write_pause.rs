@@ -18,7 +18,7 @@ pub const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// The answer to the node that asks for a pause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Status {
+pub enum PauseStatus {
     /// Some worker still begins new writes.
     Begins,
     /// No worker begins writes, and so many are still under way.
@@ -33,34 +33,34 @@ pub enum Status {
     Busy,
 }
 
-impl Status {
+impl PauseStatus {
     /// The form in which nodes send it.
     pub fn text(self) -> String {
         match self {
-            Status::Begins => "begins".to_owned(),
-            Status::Waits(writes) => format!("waits {writes}"),
-            Status::Knows => "knows".to_owned(),
-            Status::Ended => "ended".to_owned(),
-            Status::Expired => "expired".to_owned(),
-            Status::Busy => "busy".to_owned(),
+            PauseStatus::Begins => "begins".to_owned(),
+            PauseStatus::Waits(writes) => format!("waits {writes}"),
+            PauseStatus::Knows => "knows".to_owned(),
+            PauseStatus::Ended => "ended".to_owned(),
+            PauseStatus::Expired => "expired".to_owned(),
+            PauseStatus::Busy => "busy".to_owned(),
         }
     }
 
-    pub fn parse(text: &str) -> Option<Status> {
+    pub fn parse(text: &str) -> Option<PauseStatus> {
         Some(match text {
-            "begins" => Status::Begins,
-            "knows" => Status::Knows,
-            "ended" => Status::Ended,
-            "expired" => Status::Expired,
-            "busy" => Status::Busy,
-            _ => Status::Waits(text.strip_prefix("waits ")?.parse().ok()?),
+            "begins" => PauseStatus::Begins,
+            "knows" => PauseStatus::Knows,
+            "ended" => PauseStatus::Ended,
+            "expired" => PauseStatus::Expired,
+            "busy" => PauseStatus::Busy,
+            _ => PauseStatus::Waits(text.strip_prefix("waits ")?.parse().ok()?),
         })
     }
 }
 
 /// The step of a pause that the other node asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum PauseStep {
     /// Begin no writes, and say how many are under way.
     Wait,
     /// It takes writes now: learn that.
@@ -70,35 +70,35 @@ pub enum Step {
     Cancel,
 }
 
-impl Step {
-    pub const ALL: [Step; 4] = [Step::Wait, Step::Learn, Step::End, Step::Cancel];
+impl PauseStep {
+    pub const ALL: [PauseStep; 4] = [PauseStep::Wait, PauseStep::Learn, PauseStep::End, PauseStep::Cancel];
 
     pub fn name(self) -> &'static str {
         match self {
-            Step::Wait => "wait",
-            Step::Learn => "learn",
-            Step::End => "end",
-            Step::Cancel => "cancel",
+            PauseStep::Wait => "wait",
+            PauseStep::Learn => "learn",
+            PauseStep::End => "end",
+            PauseStep::Cancel => "cancel",
         }
     }
 
-    pub fn parse(text: &str) -> Option<Step> {
-        Step::ALL.into_iter().find(|step| step.name() == text)
+    pub fn parse(text: &str) -> Option<PauseStep> {
+        PauseStep::ALL.into_iter().find(|step| step.name() == text)
     }
 }
 
 /// The writes that wait.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Scope {
+pub struct PauseScope {
     /// The tokens of the keys, sorted. `None`: all writes.
     tokens: Option<Arc<[Token]>>,
 }
 
-impl Scope {
-    pub fn of(mut tokens: Vec<Token>) -> Scope {
+impl PauseScope {
+    pub fn of(mut tokens: Vec<Token>) -> PauseScope {
         tokens.sort_unstable();
         tokens.dedup();
-        Scope { tokens: Some(tokens.into()) }
+        PauseScope { tokens: Some(tokens.into()) }
     }
 
     pub fn is_all(&self) -> bool {
@@ -118,9 +118,9 @@ impl Scope {
         self.tokens.iter().flat_map(|tokens| tokens.iter()).flat_map(|token| token.0.to_le_bytes()).collect()
     }
 
-    pub fn parse(bytes: &[u8]) -> Option<Scope> {
+    pub fn parse(bytes: &[u8]) -> Option<PauseScope> {
         let (tokens, rest) = bytes.as_chunks::<4>();
-        rest.is_empty().then(|| Scope::of(tokens.iter().map(|token| Token(u32::from_le_bytes(*token))).collect()))
+        rest.is_empty().then(|| PauseScope::of(tokens.iter().map(|token| Token(u32::from_le_bytes(*token))).collect()))
     }
 }
 
@@ -143,17 +143,17 @@ impl Place {
 pub struct WritePause {
     /// The pause that is on; 0: none. Workers read this for every write.
     on: AtomicU64,
-    last: Mutex<Last>,
+    last: Mutex<LatestPause>,
     workers: Mutex<Vec<Arc<Reported>>>,
 }
 
 /// The newest pause.
 #[derive(Default)]
-struct Last {
+struct LatestPause {
     id: u64,
     /// The node that is to take writes.
     place: Place,
-    scope: Scope,
+    scope: PauseScope,
     until: Moment,
     /// The last step that was asked for is `Learn` or a later one.
     learns: bool,
@@ -184,8 +184,8 @@ impl WritePause {
 
     /// Begins a pause of all writes, or returns how far this one is. The flag is true if the workers must be notified. `id` is not 0.
     #[cfg(test)]
-    pub fn ask(&self, id: u64, place: &Place, limit: Duration, step: Step, now: Moment) -> (Status, bool) {
-        self.ask_for(id, place, &Scope::default(), limit, step, now)
+    pub fn ask(&self, id: u64, place: &Place, limit: Duration, step: PauseStep, now: Moment) -> (PauseStatus, bool) {
+        self.ask_for(id, place, &PauseScope::default(), limit, step, now)
     }
 
     /// The same for the writes of `scope`. `Step::Learn` has no meaning for some keys: the node takes writes all the time.
@@ -193,51 +193,51 @@ impl WritePause {
         &self,
         id: u64,
         place: &Place,
-        scope: &Scope,
+        scope: &PauseScope,
         limit: Duration,
-        step: Step,
+        step: PauseStep,
         now: Moment,
-    ) -> (Status, bool) {
+    ) -> (PauseStatus, bool) {
         let mut last = lock(&self.last);
         let has_expired = self.expire(&last, now);
         if last.id == id {
-            last.learns |= step == Step::Learn;
-            let ends =
-                self.is_on() && (step == Step::Cancel || step == Step::End && (last.knows || !last.scope.is_all()));
+            last.learns |= step == PauseStep::Learn;
+            let ends = self.is_on()
+                && (step == PauseStep::Cancel || step == PauseStep::End && (last.knows || !last.scope.is_all()));
             if ends {
-                last.has_ended = step == Step::End;
+                last.has_ended = step == PauseStep::End;
                 self.on.store(0, Ordering::Release);
             }
             return (self.status(&last), ends || has_expired);
         }
-        if step != Step::Wait {
-            return (Status::Expired, has_expired);
+        if step != PauseStep::Wait {
+            return (PauseStatus::Expired, has_expired);
         }
         if self.is_on() {
-            return (Status::Busy, false);
+            return (PauseStatus::Busy, false);
         }
         let until = now + limit.min(PAUSE_MAX);
-        *last = Last { id, place: place.clone(), scope: scope.clone(), until, ..Last::default() };
+        *last = LatestPause { id, place: place.clone(), scope: scope.clone(), until, ..LatestPause::default() };
         self.on.store(id, Ordering::Release);
-        (Status::Begins, true)
+        (PauseStatus::Begins, true)
     }
 
-    fn status(&self, last: &Last) -> Status {
+    fn status(&self, last: &LatestPause) -> PauseStatus {
         if !self.is_on() {
-            return if last.has_ended { Status::Ended } else { Status::Expired };
+            return if last.has_ended { PauseStatus::Ended } else { PauseStatus::Expired };
         }
         if last.knows {
-            return Status::Knows;
+            return PauseStatus::Knows;
         }
         let workers = lock(&self.workers);
         if workers.iter().any(|worker| worker.id.load(Ordering::Acquire) != last.id) {
-            return Status::Begins;
+            return PauseStatus::Begins;
         }
-        Status::Waits(workers.iter().map(|worker| worker.under_way.load(Ordering::Acquire)).sum())
+        PauseStatus::Waits(workers.iter().map(|worker| worker.under_way.load(Ordering::Acquire)).sum())
     }
 
     /// Returns true if the pause has ended now.
-    fn expire(&self, last: &Last, now: Moment) -> bool {
+    fn expire(&self, last: &LatestPause, now: Moment) -> bool {
         let is_over = self.is_on() && last.until <= now;
         if is_over {
             self.on.store(0, Ordering::Release);
@@ -261,7 +261,7 @@ impl WritePause {
     }
 
     /// Returns the writes that wait in the newest pause, and its number.
-    pub fn scope(&self) -> (u64, Scope) {
+    pub fn scope(&self) -> (u64, PauseScope) {
         let last = lock(&self.last);
         (last.id, last.scope.clone())
     }
@@ -308,69 +308,81 @@ mod tests {
         let pause = WritePause::default();
         let workers = [pause.add_worker(), pause.add_worker()];
         let step = |id, rack: &str, step| pause.ask(id, &place(rack), LIMIT, step, Moment(0));
-        let ask = |id, rack: &str| step(id, rack, Step::Wait);
+        let ask = |id, rack: &str| step(id, rack, PauseStep::Wait);
         assert_eq!(pause.until(Moment(0)), None);
-        assert_eq!(ask(7, "a"), (Status::Begins, true));
-        assert_eq!(ask(8, "b"), (Status::Busy, false));
+        assert_eq!(ask(7, "a"), (PauseStatus::Begins, true));
+        assert_eq!(ask(8, "b"), (PauseStatus::Busy, false));
         pause.report(&workers[0], 0);
-        assert_eq!(ask(7, "a"), (Status::Begins, false));
+        assert_eq!(ask(7, "a"), (PauseStatus::Begins, false));
         pause.report(&workers[1], 3);
-        assert_eq!(ask(7, "a"), (Status::Waits(3), false));
+        assert_eq!(ask(7, "a"), (PauseStatus::Waits(3), false));
         pause.report(&workers[1], 0);
-        assert_eq!(ask(7, "a"), (Status::Waits(0), false));
+        assert_eq!(ask(7, "a"), (PauseStatus::Waits(0), false));
         // The last report of the other node is older than the pause.
         pause.learned(&place("a"));
-        assert_eq!((step(7, "a", Step::End), pause.awaited()), ((Status::Waits(0), false), None));
-        assert_eq!(step(7, "a", Step::Learn), (Status::Waits(0), false));
+        assert_eq!((step(7, "a", PauseStep::End), pause.awaited()), ((PauseStatus::Waits(0), false), None));
+        assert_eq!(step(7, "a", PauseStep::Learn), (PauseStatus::Waits(0), false));
         assert_eq!(pause.awaited(), Some(place("a")));
         pause.learned(&place("b"));
-        assert_eq!(ask(7, "a"), (Status::Waits(0), false));
+        assert_eq!(ask(7, "a"), (PauseStatus::Waits(0), false));
         pause.learned(&place("a"));
-        assert_eq!((ask(7, "a"), pause.awaited()), ((Status::Knows, false), None));
-        assert_eq!(step(7, "a", Step::End), (Status::Ended, true));
-        assert_eq!((step(7, "a", Step::End), pause.is_on()), ((Status::Ended, false), false));
+        assert_eq!((ask(7, "a"), pause.awaited()), ((PauseStatus::Knows, false), None));
+        assert_eq!(step(7, "a", PauseStep::End), (PauseStatus::Ended, true));
+        assert_eq!((step(7, "a", PauseStep::End), pause.is_on()), ((PauseStatus::Ended, false), false));
         // A report from the last pause does not count in the next one.
-        assert_eq!(ask(8, "b"), (Status::Begins, true));
-        assert_eq!(ask(8, "b"), (Status::Begins, false));
-        assert_eq!(step(8, "b", Step::Cancel), (Status::Expired, true));
-        assert_eq!(ask(8, "b"), (Status::Expired, false));
-        assert_eq!(step(9, "b", Step::End), (Status::Expired, false));
+        assert_eq!(ask(8, "b"), (PauseStatus::Begins, true));
+        assert_eq!(ask(8, "b"), (PauseStatus::Begins, false));
+        assert_eq!(step(8, "b", PauseStep::Cancel), (PauseStatus::Expired, true));
+        assert_eq!(ask(8, "b"), (PauseStatus::Expired, false));
+        assert_eq!(step(9, "b", PauseStep::End), (PauseStatus::Expired, false));
     }
 
     #[test]
     fn writes_of_some_keys_are_paused() {
         let pause = WritePause::default();
-        let scope = Scope::of([9, 2, 9].map(Token).to_vec());
-        assert_eq!(Scope::parse(&scope.bytes()), Some(scope.clone()));
-        assert_eq!((scope.bytes().len(), Scope::parse(b"12345")), (8, None));
+        let scope = PauseScope::of([9, 2, 9].map(Token).to_vec());
+        assert_eq!(PauseScope::parse(&scope.bytes()), Some(scope.clone()));
+        assert_eq!((scope.bytes().len(), PauseScope::parse(b"12345")), (8, None));
         assert!(scope.covers(Some(Token(2))) && scope.covers(None) && !scope.covers(Some(Token(3))));
-        assert!(Scope::default().covers(Some(Token(3))) && Scope::parse(b"").is_some_and(|scope| !scope.is_all()));
+        assert!(
+            PauseScope::default().covers(Some(Token(3))) && PauseScope::parse(b"").is_some_and(|scope| !scope.is_all())
+        );
         let ask = |step| pause.ask_for(7, &place("a"), &scope, LIMIT, step, Moment(0));
-        assert_eq!((ask(Step::Wait), pause.scope()), ((Status::Begins, true), (7, scope.clone())));
-        assert_eq!(ask(Step::Wait), (Status::Waits(0), false));
-        assert_eq!(ask(Step::End), (Status::Ended, true));
-        assert_eq!((ask(Step::Wait), pause.id()), ((Status::Ended, false), 0));
+        assert_eq!((ask(PauseStep::Wait), pause.scope()), ((PauseStatus::Begins, true), (7, scope.clone())));
+        assert_eq!(ask(PauseStep::Wait), (PauseStatus::Waits(0), false));
+        assert_eq!(ask(PauseStep::End), (PauseStatus::Ended, true));
+        assert_eq!((ask(PauseStep::Wait), pause.id()), ((PauseStatus::Ended, false), 0));
     }
 
     #[test]
     fn a_pause_ends_by_itself() {
         let pause = WritePause::default();
-        let ask = |now| pause.ask(7, &place("a"), LIMIT, Step::Wait, now);
-        assert_eq!(ask(Moment(0)), (Status::Begins, true));
+        let ask = |now| pause.ask(7, &place("a"), LIMIT, PauseStep::Wait, now);
+        assert_eq!(ask(Moment(0)), (PauseStatus::Begins, true));
         assert_eq!(pause.until(Moment(0)), Some(Moment(0) + LIMIT));
-        assert_eq!(ask(Moment(0) + LIMIT), (Status::Expired, true));
+        assert_eq!(ask(Moment(0) + LIMIT), (PauseStatus::Expired, true));
         assert_eq!((pause.until(Moment(0)), pause.awaited()), (None, None));
-        assert_eq!(pause.ask(8, &place("a"), PAUSE_MAX * 9, Step::Wait, Moment(0)), (Status::Begins, true));
+        assert_eq!(pause.ask(8, &place("a"), PAUSE_MAX * 9, PauseStep::Wait, Moment(0)), (PauseStatus::Begins, true));
         assert_eq!(pause.until(Moment(0)), Some(Moment(0) + PAUSE_MAX));
         assert_eq!(pause.until(Moment(0) + PAUSE_MAX), None);
     }
 
     #[test]
     fn a_status_is_sent_as_text() {
-        for status in [Status::Begins, Status::Waits(12), Status::Knows, Status::Ended, Status::Expired, Status::Busy] {
-            assert_eq!(Status::parse(&status.text()), Some(status));
+        for status in [
+            PauseStatus::Begins,
+            PauseStatus::Waits(12),
+            PauseStatus::Knows,
+            PauseStatus::Ended,
+            PauseStatus::Expired,
+            PauseStatus::Busy,
+        ] {
+            assert_eq!(PauseStatus::parse(&status.text()), Some(status));
         }
-        assert!(Step::ALL.into_iter().all(|step| Step::parse(step.name()) == Some(step)));
-        assert_eq!((Status::parse("waits"), Status::parse("waits x"), Status::parse("OK")), (None, None, None));
+        assert!(PauseStep::ALL.into_iter().all(|step| PauseStep::parse(step.name()) == Some(step)));
+        assert_eq!(
+            (PauseStatus::parse("waits"), PauseStatus::parse("waits x"), PauseStatus::parse("OK")),
+            (None, None, None)
+        );
     }
 }

@@ -32,11 +32,11 @@ use run::local_datastore::LocalDatastore;
 use run::{ReplyTransform, RequestState, Work};
 
 use crate::control::Control;
-use crate::control::write_pause::Scope;
+use crate::control::write_pause::PauseScope;
 use crate::hot_cache::HotCache;
 use crate::moment::Moment;
 use crate::protocol::Protocol;
-use crate::protocol::commands::{Kind, Routing, Tally};
+use crate::protocol::commands::{CommandFamily, Kind, Routing};
 use crate::protocol::reply::{Fault, Reply};
 use crate::protocol::request::Request;
 use crate::protocol::resp::repair::Sha;
@@ -45,7 +45,7 @@ use crate::ring::{PeerId, Topology};
 use crate::stats::{Histogram, Stat, Stats};
 
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct CoordinatorSettings {
     pub protocol: Protocol,
     pub hash: HashKind,
     pub hash_tag: Option<HashTag>,
@@ -78,7 +78,7 @@ pub enum Admission {
 }
 
 pub struct Coordinator {
-    settings: Settings,
+    settings: CoordinatorSettings,
     control: Arc<Control>,
     topology: Arc<Topology>,
     stats: Arc<Stats>,
@@ -97,7 +97,7 @@ pub struct Coordinator {
     /// Writes of some clients wait until then, at the latest.
     paused_until: Option<Moment>,
     /// The newest pause of writes, by its number, and which writes wait.
-    pause_scope: (u64, Scope),
+    pause_scope: (u64, PauseScope),
     buffers: BufferPool,
     scratch: Vec<u8>,
     sampler: Sampler,
@@ -105,7 +105,12 @@ pub struct Coordinator {
 }
 
 impl Coordinator {
-    pub fn new(settings: Settings, topology: Arc<Topology>, control: Arc<Control>, stats: Arc<Stats>) -> Coordinator {
+    pub fn new(
+        settings: CoordinatorSettings,
+        topology: Arc<Topology>,
+        control: Arc<Control>,
+        stats: Arc<Stats>,
+    ) -> Coordinator {
         Coordinator {
             clocks: Clocks::new(settings.compares_clocks && !topology.is_alone(), control.clone()),
             settings,
@@ -138,7 +143,7 @@ impl Coordinator {
         &self.topology
     }
 
-    pub fn set_settings(&mut self, settings: Settings) {
+    pub fn set_settings(&mut self, settings: CoordinatorSettings) {
         self.settings = settings;
     }
 
@@ -197,7 +202,7 @@ impl Coordinator {
             self.stats.bump(Stat::client_shed);
             return self.refuse(client, request, Fault::Busy.text(), effects);
         }
-        if self.settings.route.deletes_own_keys && request.command.tally == Tally::Del {
+        if self.settings.route.deletes_own_keys && request.command.tally == CommandFamily::Del {
             return self.on_admin_delete(client, request, now, effects);
         }
         if requester == Requester::Client {

@@ -7,7 +7,7 @@ use crate::control::{Control, NodeState};
 use crate::coordinator::effects::{Ask, ClientId, Dialect, Effects, Leg, Outgoing, SendError};
 use crate::coordinator::plan::consistency::ConsistencyLevel;
 use crate::coordinator::plan::route::RouteSettings;
-use crate::coordinator::{Coordinator, Requester, Settings};
+use crate::coordinator::{Coordinator, CoordinatorSettings, Requester};
 use crate::moment::Moment;
 use crate::protocol::Protocol;
 use crate::protocol::reply::Reply;
@@ -22,7 +22,7 @@ use crate::stats::{MissedWrite, PeerStat, Stats};
 pub fn coordinator(topology: &str, route: RouteSettings) -> Coordinator {
     let one = ConsistencyLevel::DcOne;
     let control = Arc::new(Control::new(one, one, false, NodeState::Normal));
-    let settings = Settings {
+    let settings = CoordinatorSettings {
         protocol: Protocol::Resp,
         hash: HashKind::Murmur,
         hash_tag: None,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::tls::files::Change;
+use crate::tls::files::FileChange;
 use crate::tls::{Reload, warnings};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -15,12 +15,12 @@ pub async fn follow(options: Vec<(&'static str, Arc<dyn Reload>)>) {
         tokio::time::sleep(INTERVAL).await;
         for (key, files) in &options {
             match files.refresh() {
-                Change::None => {}
-                Change::Loaded => {
+                FileChange::None => {}
+                FileChange::Loaded => {
                     tracing::info!("{key}: the files have changed and are used from now on");
                     warn_of(key, &**files);
                 }
-                Change::Invalid(error) => {
+                FileChange::Invalid(error) => {
                     tracing::error!("{key}: the files have changed and cannot be used, the earlier ones stay: {error}");
                 }
             }

@@ -16,17 +16,17 @@ use super::members;
 use crate::admin::Ring;
 use crate::cluster::advertise;
 use crate::cluster::gossip::release::Release;
-use crate::cluster::inbox::{Inbox, Received};
-use crate::cluster::membership::{Decision, Membership, Observed, Refusal};
+use crate::cluster::inbox::{GossipInbox, ReceivedGossip};
+use crate::cluster::membership::{ClaimRefusal, Membership, Observed, OperatorDecision};
 use crate::cluster::publish::{Consumers, publish};
 use crate::cluster::resolver::Resolver;
 use crate::cluster::seeds::environment;
 use crate::config::{Config, Seed};
-use crate::connection::access::Access;
+use crate::connection::access::PeerAccess;
 use crate::connection::peer_status::PeerStatus;
 use crate::connection::peers::member;
 use crate::control::write_pause::Place;
-use crate::control::{Change, Control, Lack, NodeState};
+use crate::control::{Change, Control, MissingData, NodeState};
 use crate::moment::{Clock, epoch_millis};
 use crate::net::peer_registry::PeerRegistry;
 use crate::net::worker::{ControlMessage, Mailbox};
@@ -60,10 +60,10 @@ pub struct Cluster {
     pub shown: Mutex<Arc<Topology>>,
     pub tls: Option<Arc<PeerTls>>,
     /// `None`: gossip is disabled.
-    pub inbox: Option<Arc<Inbox>>,
+    pub inbox: Option<Arc<GossipInbox>>,
     /// Its keys can be compared and copied.
     pub has_redis: bool,
-    pub news: News,
+    pub news: ClusterChannels,
     /// Seeds that an operator has removed from the configuration. The next list of seeds takes them out of the ring.
     pub unlisted: Mutex<Vec<Seed>>,
     pub clock: Clock,
@@ -71,8 +71,8 @@ pub struct Cluster {
 
 /// Messages between the task that follows the members and other threads.
 #[derive(Default)]
-pub struct News {
-    decisions: Mutex<Vec<Decision>>,
+pub struct ClusterChannels {
+    decisions: Mutex<Vec<OperatorDecision>>,
     is_decided: Notify,
     has_place: AtomicBool,
     is_refused: Notify,
@@ -89,7 +89,11 @@ pub type SeedLists = mpsc::Sender<Vec<Seed>>;
 
 impl Cluster {
     /// Starts to follow the cluster's members. `received`: the other end of `inbox`.
-    pub fn spawn(self: &Arc<Self>, runtime: &tokio::runtime::Runtime, received: mpsc::Receiver<Received>) -> SeedLists {
+    pub fn spawn(
+        self: &Arc<Self>,
+        runtime: &tokio::runtime::Runtime,
+        received: mpsc::Receiver<ReceivedGossip>,
+    ) -> SeedLists {
         let (seed_lists, receiver) = mpsc::channel(SEED_LISTS_MAX);
         let weak = Arc::downgrade(self);
         self.resolver.listen(move |found| {
@@ -101,7 +105,11 @@ impl Cluster {
         seed_lists
     }
 
-    async fn run(self: Arc<Self>, mut seed_lists: mpsc::Receiver<Vec<Seed>>, mut received: mpsc::Receiver<Received>) {
+    async fn run(
+        self: Arc<Self>,
+        mut seed_lists: mpsc::Receiver<Vec<Seed>>,
+        mut received: mpsc::Receiver<ReceivedGossip>,
+    ) {
         let advertised = advertise::address(&self.config, &environment);
         let mut membership = Membership::new(self.shown().clone(), (advertised.host, advertised.port));
         let mut gossip = Gossip::new(self.clone());
@@ -176,7 +184,7 @@ impl Cluster {
             // Before the new topology is used or announced: a node must not be read before it has its new keys.
             let gains = gaining.contains(&PeerId::SELF);
             if gains {
-                self.control.lack(Lack::Keys);
+                self.control.lack(MissingData::Keys);
             }
             if is_decided {
                 gossip.tell_everybody(&membership);
@@ -227,12 +235,12 @@ impl Cluster {
     }
 
     /// Lets an operator's decision take effect. The others learn of it by gossip.
-    pub fn decide(&self, decision: Decision) {
+    pub fn decide(&self, decision: OperatorDecision) {
         lock(&self.news.decisions).push(decision);
         self.news.is_decided.notify_one();
     }
 
-    fn follow_decisions(&self, membership: &mut Membership) -> Vec<Refusal> {
+    fn follow_decisions(&self, membership: &mut Membership) -> Vec<ClaimRefusal> {
         let (decisions, before) = (std::mem::take(&mut *lock(&self.news.decisions)), membership.topology().clone());
         let refusals =
             decisions.into_iter().filter_map(|one| membership.decide(one, epoch_seconds(), self).err()).collect();
@@ -290,7 +298,7 @@ impl Cluster {
         if let Some(place) = self.control.write_pause().awaited()
             && is_at(node, &place)
             && peer.is_up()
-            && peer.access(true) != Access::Refuses
+            && peer.access(true) != PeerAccess::Refuses
             && peer.state() != NodeState::Resuming
         {
             peer.set_behind(false);
@@ -313,7 +321,7 @@ impl Cluster {
     }
 
     /// Logs each refusal once.
-    fn report(&self, refusals: Vec<Refusal>, reported: &mut Vec<Refusal>) {
+    fn report(&self, refusals: Vec<ClaimRefusal>, reported: &mut Vec<ClaimRefusal>) {
         for refusal in refusals {
             if !reported.contains(&refusal) {
                 self.stats.bump(Stat::members_refused);

@@ -35,7 +35,7 @@ impl Sections for CommandCounts {
 mod tests {
     use super::*;
     use crate::protocol::{memcache, resp};
-    use crate::stats::render::Value;
+    use crate::stats::render::StatValue;
 
     #[track_caller]
     fn check(protocol: Protocol, asked: &[u16], expected: &[(&str, u64)]) {
@@ -46,7 +46,7 @@ mod tests {
             .entries
             .iter()
             .map(|entry| match entry.value {
-                Value::Counter(count) => (entry.labels[0].1.as_str(), count),
+                StatValue::Counter(count) => (entry.labels[0].1.as_str(), count),
                 _ => panic!("no counter: {entry:?}"),
             })
             .collect();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rustls::StreamOwned;
 
-use crate::config::{Address, Config, DatastoreTls};
+use crate::config::{Config, ConfiguredAddress, DatastoreTlsOptions};
 use crate::connection::conversation::greet_node;
 pub use crate::connection::conversation::{Conversation, Duplex};
 use crate::daemon::peer_call::{Callee, connect};
@@ -18,21 +18,21 @@ const PATIENCE: Duration = Duration::from_secs(2);
 
 impl Conversation {
     /// Connects to this node's datastore, or to another one that wants the same login.
-    pub fn with_datastore(config: &Config, address: &Address) -> io::Result<Conversation> {
+    pub fn with_datastore(config: &Config, address: &ConfiguredAddress) -> io::Result<Conversation> {
         let stream: Box<dyn Duplex> = match address {
-            Address::Tcp(address) => {
+            ConfiguredAddress::Tcp(address) => {
                 let stream = connect(&address.resolve()?, PATIENCE)?;
                 match config.has_datastore_tls() {
                     false => Box::new(stream),
                     true => {
-                        let DatastoreTls { files, server_name } = &config.datastore_tls;
+                        let DatastoreTlsOptions { files, server_name } = &config.datastore_tls;
                         let name = server_name.as_ref().unwrap_or(&address.host);
                         let tls = tls::datastore::DatastoreTls::new(files.clone(), name).map_err(io::Error::other)?;
                         Box::new(StreamOwned::new(tls.connect().map_err(io::Error::other)?, stream))
                     }
                 }
             }
-            Address::Unix(path) => {
+            ConfiguredAddress::Unix(path) => {
                 let stream = UnixStream::connect(path)?;
                 stream.set_read_timeout(Some(PATIENCE))?;
                 stream.set_write_timeout(Some(PATIENCE))?;

@@ -11,7 +11,7 @@ use super::cluster::Cluster;
 use super::conversation::Conversation;
 use super::peer_call::Callee;
 use crate::admin::Ring;
-use crate::cluster::environment::{Environment, PeerView, Settings};
+use crate::cluster::environment::{Environment, HealingSettings, PeerView};
 use crate::control::{Control, NodeState};
 use crate::moment::{Moment, epoch_millis};
 use crate::ring::topology::Node;
@@ -30,8 +30,8 @@ impl Environment for Cluster {
         &self.stats
     }
 
-    fn settings(&self) -> Settings {
-        Settings {
+    fn settings(&self) -> HealingSettings {
+        HealingSettings {
             protocol: self.config.protocol,
             has_times: self.config.read_repairs_enabled,
             keys_per_second: self.config.heal_keys_per_second,

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::always;
 use crate::config::Config;
-use crate::kernel::Descriptors;
+use crate::kernel::DescriptorLimit;
 use crate::protocol::Protocol;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,13 +39,13 @@ impl FlowBudget {
     pub fn find(config: &Config, connection_limit: ConnectionLimit, shared: usize) -> FlowBudget {
         FlowBudget::within(
             config.kernel.flows_max as u32,
-            Descriptors::of_this_process(),
+            DescriptorLimit::of_this_process(),
             connection_limit,
             shared as u32,
         )
     }
 
-    fn within(wanted: u32, descriptors: Descriptors, connection_limit: ConnectionLimit, shared: u32) -> FlowBudget {
+    fn within(wanted: u32, descriptors: DescriptorLimit, connection_limit: ConnectionLimit, shared: u32) -> FlowBudget {
         let mut flow_budget = FlowBudget { flows: wanted, why: None, connection_limit };
         let share = descriptors.flows_max();
         flow_budget
@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn flows_leave_most_to_others() {
         let check = |(wanted, descriptors, connection_limit), flows, why: &str| {
-            let flow_budget = FlowBudget::within(wanted, Descriptors::of(descriptors), connection_limit, 2);
+            let flow_budget = FlowBudget::within(wanted, DescriptorLimit::of(descriptors), connection_limit, 2);
             assert_eq!((flow_budget.flows, flow_budget.why.unwrap_or_default().as_str()), (flows, why));
         };
         let (many, quarter) = (1 << 20, "a quarter of the 1000 descriptors that this process may have");

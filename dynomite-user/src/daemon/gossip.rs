@@ -15,12 +15,12 @@ use super::members;
 use super::peer_call::{Callee, Duplex};
 use crate::cluster::gossip::gaining::Gaining;
 use crate::cluster::gossip::rounds::{Round, Rounds};
-use crate::cluster::gossip::text::{Entry, Spelling, parse, write};
-use crate::cluster::inbox::{Kind, Received};
-use crate::cluster::membership::{Announcement, Membership, Refusal, entry};
+use crate::cluster::gossip::text::{GossipEntry, GossipFormat, parse, write};
+use crate::cluster::inbox::{GossipKind, ReceivedGossip};
+use crate::cluster::membership::{Announcement, ClaimRefusal, Membership, entry};
 use crate::control::NodeState;
 use crate::moment::{Clock, Moment};
-use crate::protocol::peer::{GossipScan, Message, Scan, encode, gossip, scan};
+use crate::protocol::peer::{GossipScan, Message, MessageScan, encode, gossip, scan};
 use crate::ring::PeerId;
 use crate::ring::topology::{NODES_MAX, Node};
 use crate::stats::Stat;
@@ -51,21 +51,21 @@ pub struct Gossip {
 }
 
 /// The members as another node knows them. `None`: it has accepted our table and does not reply.
-type Table = Option<Vec<Entry>>;
+type MemberTable = Option<Vec<GossipEntry>>;
 
 /// The node that is asked.
-enum Contact {
+enum GossipTarget {
     Member(Node),
     /// It has introduced itself with this entry, from this address.
-    Introduced(Entry, Option<IpAddr>),
+    Introduced(GossipEntry, Option<IpAddr>),
     /// A C node may be starting at this address, and has garbled its entry. It says nothing more until it has received gossip.
     Unnamed(IpAddr),
 }
 
 pub struct Exchanged {
     address: (String, u16),
-    contact: Contact,
-    answer: io::Result<Table>,
+    contact: GossipTarget,
+    answer: io::Result<MemberTable>,
 }
 
 impl Gossip {
@@ -100,7 +100,7 @@ impl Gossip {
         let now: Moment = self.clock.now();
         let Round { asked, has_news } = self.rounds.begin(peers.len(), random(), now);
         for index in asked {
-            self.ask(Contact::Member(peers[index].clone()), has_news, membership);
+            self.ask(GossipTarget::Member(peers[index].clone()), has_news, membership);
         }
     }
 
@@ -111,7 +111,7 @@ impl Gossip {
         }
         self.update_reply(membership);
         for (_, node) in membership.topology().nodes().skip(1) {
-            self.ask(Contact::Member(node.clone()), true, membership);
+            self.ask(GossipTarget::Member(node.clone()), true, membership);
         }
     }
 
@@ -122,7 +122,7 @@ impl Gossip {
         };
         let joining = membership.topology().nodes().skip(1).find(|(_, node)| is_at_place(node, &place));
         if let Some((_, node)) = joining {
-            self.ask(Contact::Member(node.clone()), false, membership);
+            self.ask(GossipTarget::Member(node.clone()), false, membership);
         }
     }
 
@@ -136,7 +136,7 @@ impl Gossip {
     pub fn ask_gaining(&mut self, membership: &Membership) {
         for peer in self.gaining.unconfirmed(self.clock.now()) {
             if let Some(node) = membership.topology().node(peer) {
-                self.ask(Contact::Member(node.clone()), true, membership);
+                self.ask(GossipTarget::Member(node.clone()), true, membership);
             }
         }
     }
@@ -145,7 +145,7 @@ impl Gossip {
     pub fn go_on(&mut self, membership: &mut Membership) {
         let wanted = membership.take_to_ask().into_iter().map(|node| (node, false));
         for (node, has_news) in std::mem::take(&mut self.waiting).into_values().chain(wanted) {
-            self.ask(Contact::Member(node), has_news, membership);
+            self.ask(GossipTarget::Member(node), has_news, membership);
         }
     }
 
@@ -164,7 +164,7 @@ impl Gossip {
     /// Renews the table with which workers reply.
     pub fn update_reply(&mut self, membership: &Membership) {
         let Some(inbox) = self.cluster.inbox.clone() else { return };
-        let payloads = write(&self.entries(membership), Spelling::Native);
+        let payloads = write(&self.entries(membership), GossipFormat::Native);
         let mut reply = Vec::new();
         for (number, payload) in payloads.iter().enumerate() {
             let following = (payloads.len() - 1 - number) as u64;
@@ -173,13 +173,13 @@ impl Gossip {
         inbox.set_reply(reply);
     }
 
-    fn entries(&mut self, membership: &Membership) -> Vec<Entry> {
+    fn entries(&mut self, membership: &Membership) -> Vec<GossipEntry> {
         let state = self.cluster.control.state();
         // Two states within one second need different stamps.
         let next = self.said.0 + u64::from(self.said.1 != state);
         self.said = (epoch_seconds().max(next), state);
         let (host, port) = membership.advertised().clone();
-        let own = Entry {
+        let own = GossipEntry {
             stamp: self.said.0,
             state,
             host,
@@ -191,14 +191,14 @@ impl Gossip {
     }
 
     /// Begins an exchange, or lets it wait if there are too many or one with this node. `has_news`: it should ask this node, too.
-    fn ask(&mut self, contact: Contact, has_news: bool, membership: &Membership) {
+    fn ask(&mut self, contact: GossipTarget, has_news: bool, membership: &Membership) {
         let node = match &contact {
-            Contact::Member(node) => node.clone(),
-            Contact::Introduced(entry, _) => members::announcement(&self.cluster.config, entry.clone()).node,
-            Contact::Unnamed(address) => Node { host: address.to_string(), ..members::own(&self.cluster.config) },
+            GossipTarget::Member(node) => node.clone(),
+            GossipTarget::Introduced(entry, _) => members::announcement(&self.cluster.config, entry.clone()).node,
+            GossipTarget::Unnamed(address) => Node { host: address.to_string(), ..members::own(&self.cluster.config) },
         };
         let address = (node.host.clone(), node.port);
-        let is_member = matches!(contact, Contact::Member(_));
+        let is_member = matches!(contact, GossipTarget::Member(_));
         if self.exchanges.len() >= EXCHANGES_MAX
             || !is_member && self.introduced >= INTRODUCED_MAX
             || !self.asked.insert(address.clone())
@@ -214,12 +214,12 @@ impl Gossip {
         let entries = self.entries(membership);
         // Our nodes ask for what they want to know, so the table is only for C nodes.
         let peer = self.cluster.peer_registry.find(&node.host, node.port);
-        let is_unnamed = matches!(contact, Contact::Unnamed(_));
+        let is_unnamed = matches!(contact, GossipTarget::Unnamed(_));
         let told = if is_unnamed || peer.is_some_and(|peer| peer.is_ours()) { &entries[..1] } else { &entries[..] };
-        let request = Request {
+        let request = GossipRequest {
             is_near: node.datacenter == self.cluster.config.datacenter,
-            table: write(&self.for_c(told), Spelling::CDynomite),
-            introduction: write(&entries[..1], Spelling::Native),
+            table: write(&self.for_c(told), GossipFormat::CDynomite),
+            introduction: write(&entries[..1], GossipFormat::Native),
             has_news,
         };
         let callee = Callee::new(&self.cluster, node);
@@ -230,24 +230,27 @@ impl Gossip {
     }
 
     /// C nodes know others by their IPv4 addresses, and take another spelling for another node.
-    fn for_c(&self, entries: &[Entry]) -> Vec<Entry> {
+    fn for_c(&self, entries: &[GossipEntry]) -> Vec<GossipEntry> {
         let (own, others) = entries.split_at(1);
         // They have no word for a node that has left.
-        let own = own.iter().cloned().map(|entry| Entry {
+        let own = own.iter().cloned().map(|entry| GossipEntry {
             state: if entry.state == NodeState::Left { NodeState::Down } else { entry.state },
             ..entry
         });
         let addressed = others.iter().filter(|entry| entry.state != NodeState::Left).map(|entry| {
             let address = self.cluster.resolver.addresses(&entry.host).into_iter().find(IpAddr::is_ipv4);
-            Entry { host: address.map_or_else(|| entry.host.clone(), |address| address.to_string()), ..entry.clone() }
+            GossipEntry {
+                host: address.map_or_else(|| entry.host.clone(), |address| address.to_string()),
+                ..entry.clone()
+            }
         });
         own.chain(addressed).collect()
     }
 
-    pub fn on_exchanged(&mut self, exchanged: Exchanged, membership: &mut Membership) -> Option<Vec<Refusal>> {
+    pub fn on_exchanged(&mut self, exchanged: Exchanged, membership: &mut Membership) -> Option<Vec<ClaimRefusal>> {
         let Exchanged { address, contact, answer } = exchanged;
         self.asked.remove(&address);
-        self.introduced -= usize::from(!matches!(contact, Contact::Member(_)));
+        self.introduced -= usize::from(!matches!(contact, GossipTarget::Member(_)));
         let answer = match answer {
             Ok(answer) => answer,
             Err(error) => {
@@ -257,8 +260,8 @@ impl Gossip {
             }
         };
         match (contact, answer) {
-            (Contact::Unnamed(_), _) => None,
-            (Contact::Member(_), answer) => {
+            (GossipTarget::Unnamed(_), _) => None,
+            (GossipTarget::Member(_), answer) => {
                 self.rounds.answered();
                 if let (Some(table), Some(peer)) = (&answer, membership.topology().find(&address.0, address.1)) {
                     self.gaining.on_table(peer, table, membership.topology());
@@ -266,9 +269,10 @@ impl Gossip {
                 self.has_table |= answer.is_some();
                 answer.map(|entries| self.believe(entries, true, membership))
             }
-            (Contact::Introduced(introduced, sender), answer) => {
-                let is_same = |entry: &Entry| {
-                    let place = |entry: &Entry| (entry.datacenter.clone(), entry.rack.clone(), entry.tokens.clone());
+            (GossipTarget::Introduced(introduced, sender), answer) => {
+                let is_same = |entry: &GossipEntry| {
+                    let place =
+                        |entry: &GossipEntry| (entry.datacenter.clone(), entry.rack.clone(), entry.tokens.clone());
                     place(entry) == place(&introduced)
                         && (&entry.host, entry.port) == (&introduced.host, introduced.port)
                 };
@@ -290,7 +294,7 @@ impl Gossip {
     }
 
     /// `speaks`: the first entry is that of the node that was asked.
-    fn believe(&self, entries: Vec<Entry>, speaks: bool, membership: &mut Membership) -> Vec<Refusal> {
+    fn believe(&self, entries: Vec<GossipEntry>, speaks: bool, membership: &mut Membership) -> Vec<ClaimRefusal> {
         let announce = |(number, entry)| Announcement {
             is_own: speaks && number == 0,
             ..members::announcement(&self.cluster.config, entry)
@@ -300,12 +304,12 @@ impl Gossip {
     }
 
     /// Another node has sent something over a connection that it made.
-    pub fn on_received(&mut self, received: Received, membership: &mut Membership) -> Option<Vec<Refusal>> {
-        let Received { payload, kind, sender } = received;
-        let spelling = if kind == Kind::TableOfC { Spelling::CDynomite } else { Spelling::Native };
+    pub fn on_received(&mut self, received: ReceivedGossip, membership: &mut Membership) -> Option<Vec<ClaimRefusal>> {
+        let ReceivedGossip { payload, kind, sender } = received;
+        let spelling = if kind == GossipKind::TableOfC { GossipFormat::CDynomite } else { GossipFormat::Native };
         let (mut entries, refused) = parse(&payload, spelling);
         self.cluster.stats.add(Stat::gossip_refused, refused as u64);
-        if let Kind::Introduction { has_news } = kind {
+        if let GossipKind::Introduction { has_news } = kind {
             // Only its own entry. Whether it is true, the node at this address knows.
             if entries.len() == 1 {
                 self.on_introduction(entries.remove(0), has_news, sender, membership);
@@ -319,12 +323,12 @@ impl Gossip {
                 .collect();
             let refusals = self.believe(entries, false, membership);
             // A C node serves nothing until it has received gossip.
-            joining.into_iter().for_each(|node| self.ask(Contact::Member(node), false, membership));
+            joining.into_iter().for_each(|node| self.ask(GossipTarget::Member(node), false, membership));
             return Some(refusals);
         }
         let all = entries.len();
         if let (0, Some(sender)) = (all, sender) {
-            self.ask(Contact::Unnamed(sender), false, membership);
+            self.ask(GossipTarget::Unnamed(sender), false, membership);
         }
         match entries.into_iter().find(|entry| is_at(entry, sender)) {
             Some(own) => self.on_introduction(own, false, sender, membership),
@@ -333,28 +337,28 @@ impl Gossip {
         None
     }
 
-    fn on_introduction(&mut self, entry: Entry, has_news: bool, sender: Option<IpAddr>, membership: &Membership) {
+    fn on_introduction(&mut self, entry: GossipEntry, has_news: bool, sender: Option<IpAddr>, membership: &Membership) {
         let port = entry.port.unwrap_or(self.cluster.config.dyn_listen.port);
         let known = membership.topology().find(&entry.host, port);
         match known.and_then(|id| Some((membership.topology().node(id)?, membership.record(id)))) {
             Some((node, record)) if is_of(&entry, node) => {
                 if has_news || record.stamp == 0 {
-                    self.ask(Contact::Member(node.clone()), false, membership);
+                    self.ask(GossipTarget::Member(node.clone()), false, membership);
                 }
             }
             _ if entry.state == NodeState::Left => {}
-            _ => self.ask(Contact::Introduced(entry, sender), false, membership),
+            _ => self.ask(GossipTarget::Introduced(entry, sender), false, membership),
         }
     }
 }
 
 /// Returns true if the entry is for this node's place.
-fn is_of(entry: &Entry, node: &Node) -> bool {
+fn is_of(entry: &GossipEntry, node: &Node) -> bool {
     entry.datacenter == node.datacenter && entry.rack == node.rack && entry.tokens.first() == node.tokens.first()
 }
 
 /// Returns true if the entry's address is that of the sender.
-fn is_at(entry: &Entry, sender: Option<IpAddr>) -> bool {
+fn is_at(entry: &GossipEntry, sender: Option<IpAddr>) -> bool {
     sender.is_some() && entry.host.parse().ok() == sender
 }
 
@@ -363,7 +367,7 @@ fn random() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
-struct Request {
+struct GossipRequest {
     is_near: bool,
     /// Payloads.
     table: Vec<Vec<u8>>,
@@ -372,7 +376,7 @@ struct Request {
 }
 
 /// Sends our table and returns that of the other node, if it has one to give.
-fn talk(stream: &mut dyn Duplex, request: &Request) -> io::Result<Table> {
+fn talk(stream: &mut dyn Duplex, request: &GossipRequest) -> io::Result<MemberTable> {
     let message = |kind, first_id, payloads: &[Vec<u8>]| {
         let mut bytes = Vec::new();
         for (id, payload) in (first_id..).zip(payloads) {
@@ -390,7 +394,7 @@ fn talk(stream: &mut dyn Duplex, request: &Request) -> io::Result<Table> {
     Ok(table)
 }
 
-fn read_table(stream: &mut dyn Duplex) -> io::Result<Table> {
+fn read_table(stream: &mut dyn Duplex) -> io::Result<MemberTable> {
     let (mut inbox, mut entries, mut buffer) = (Vec::new(), Vec::new(), vec![0; 16 << 10]);
     loop {
         match stream.read(&mut buffer) {
@@ -402,12 +406,12 @@ fn read_table(stream: &mut dyn Duplex) -> io::Result<Table> {
             }
             Err(error) => return Err(error),
         }
-        while let Scan::Head { header, len } = scan(&inbox) {
+        while let MessageScan::Head { header, len } = scan(&inbox) {
             if header.message != Message::GossipReply || !header.is_ours() || entries.len() > NODES_MAX {
                 return Err(io::ErrorKind::InvalidData.into());
             }
             let GossipScan::Payload { len: payload } = gossip(&header, &inbox[len..]) else { break };
-            entries.extend(parse(&inbox[len..len + payload], Spelling::Native).0);
+            entries.extend(parse(&inbox[len..len + payload], GossipFormat::Native).0);
             if header.id == 0 {
                 return Ok(Some(entries));
             }

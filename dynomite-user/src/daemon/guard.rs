@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::always;
 use crate::cluster::resolver::Resolver;
-use crate::config::{Address, Config, Guard as Wish, Xdp};
+use crate::config::{Config, ConfiguredAddress, GuardMode, Xdp};
 use crate::kernel::guard::{Guard, NotAttached, XdpMode};
 use crate::kernel::probe::{self, Off};
 use crate::kernel::program_log::ProgramLog;
@@ -24,13 +24,13 @@ const WATCH_PERIOD: Duration = Duration::from_secs(1);
 
 /// State of the configured interfaces. There is no `GuardMonitor` if none is configured.
 pub struct GuardMonitor {
-    wish: Wish,
+    wish: GuardMode,
     place: Option<XdpMode>,
     guard: Result<Guard, Off>,
     interfaces: Mutex<Vec<Interface>>,
     trials: Vec<Trial>,
     words: Mutex<Option<ProgramLog>>,
-    members: Mutex<Members>,
+    members: Mutex<MemberAddresses>,
     resolver: Arc<Resolver>,
 }
 
@@ -41,7 +41,7 @@ struct Interface {
 
 /// The addresses of the members.
 #[derive(Default)]
-struct Members {
+struct MemberAddresses {
     hosts: BTreeSet<String>,
     addresses: BTreeSet<IpAddr>,
     /// Every host has an address.
@@ -177,7 +177,7 @@ impl GuardMonitor {
     }
 
     /// Passes the members' addresses to the program.
-    fn update(&self, members: &mut Members) {
+    fn update(&self, members: &mut MemberAddresses) {
         members.find(|host| self.resolver.addresses(host));
         let Ok(guard) = &self.guard else { return };
         if let Err(error) = guard.set_members(&members.addresses, members.are_known) {
@@ -185,7 +185,7 @@ impl GuardMonitor {
         }
     }
 
-    fn members(&self) -> MutexGuard<'_, Members> {
+    fn members(&self) -> MutexGuard<'_, MemberAddresses> {
         self.members.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -219,7 +219,7 @@ impl GuardMonitor {
         }
         let Ok(guard) = &self.guard else { return };
         let counts = guard.counts();
-        let mut all = |name, help, value: fn(&crate::kernel::guard::Count) -> u64| {
+        let mut all = |name, help, value: fn(&crate::kernel::guard::PacketCount) -> u64| {
             for count in &counts {
                 section.counter(name, help, value(count));
                 section.labelled("interface", &count.interface);
@@ -236,13 +236,13 @@ impl GuardMonitor {
         match (rejects, self.wish) {
             (false, _) => "pass",
             // In enforcing mode the packet would be dropped.
-            (true, Wish::Observe) => "reject",
-            (true, Wish::Enforce) => "drop",
+            (true, GuardMode::Observe) => "reject",
+            (true, GuardMode::Enforce) => "drop",
         }
     }
 }
 
-impl Members {
+impl MemberAddresses {
     fn find(&mut self, addresses_of: impl Fn(&str) -> Vec<IpAddr>) {
         (self.addresses, self.are_known) = (BTreeSet::new(), true);
         for host in &self.hosts {
@@ -259,15 +259,15 @@ fn prepared(config: &Config) -> Result<(Guard, Vec<Trial>), Off> {
     let (guard, trials) = probe::guard()?;
     let unresolved = |key: &str, error: &std::io::Error| Off::Configuration(format!("{key}: {error}"));
     let listen = match &config.listen {
-        Address::Tcp(address) => Some(address.resolve().map_err(|error| unresolved("listen", &error))?),
-        Address::Unix(_) => None,
+        ConfiguredAddress::Tcp(address) => Some(address.resolve().map_err(|error| unresolved("listen", &error))?),
+        ConfiguredAddress::Unix(_) => None,
     };
     let dyn_listen = config.dyn_listen.resolve().map_err(|error| unresolved("dyn_listen", &error))?;
     let stats_listen = config.stats_listen.resolve().map_err(|error| unresolved("stats_listen", &error))?;
     let listeners: [Option<SocketAddr>; 3] = [listen, Some(dyn_listen), Some(stats_listen)];
     let mode = match config.kernel.guard {
-        Wish::Observe => Mode::Observe,
-        Wish::Enforce => Mode::Enforce,
+        GuardMode::Observe => Mode::Observe,
+        GuardMode::Enforce => Mode::Enforce,
     };
     guard
         .set_rules(listeners, config.kernel.guard_syn_rate)
@@ -283,7 +283,7 @@ mod tests {
     #[test]
     fn members_are_known_when_every_name_was_found() {
         let hosts = ["0.0.0.0", "10.0.0.1", "one"].map(str::to_owned).into();
-        let mut members = Members { hosts, ..Members::default() };
+        let mut members = MemberAddresses { hosts, ..MemberAddresses::default() };
         let address = |text: &str| text.parse::<IpAddr>().expect("an address");
         members.find(|host| host.parse().into_iter().collect());
         assert_eq!((&members.addresses, members.are_known), (&BTreeSet::from([address("10.0.0.1")]), false));

@@ -29,9 +29,10 @@ use rustix::net::{
     recvmsg, sendmsg,
 };
 
-pub use crate::net::listener::Port;
+pub use crate::net::listener::ListenerRole;
 
-const PORTS: [Port; 4] = [Port::Clients, Port::TlsClients, Port::Peers, Port::Stats];
+const PORTS: [ListenerRole; 4] =
+    [ListenerRole::Clients, ListenerRole::TlsClients, ListenerRole::Peers, ListenerRole::Stats];
 
 /// The environment variable that tells a process what its standard input is.
 const VARIABLE: &str = "DYNOMITE_HANDOVER";
@@ -51,7 +52,7 @@ const START_PATIENCE: Duration = Duration::from_secs(60);
 /// The sockets of a process that is being replaced by this one.
 pub struct Takeover {
     other: UnixStream,
-    sockets: Vec<(Port, OwnedFd)>,
+    sockets: Vec<(ListenerRole, OwnedFd)>,
     /// Processes that the other one has replaced, and that still have clients.
     predecessors: Vec<UnixStream>,
 }
@@ -78,10 +79,10 @@ impl Takeover {
     }
 
     /// Returns the sockets of a port, once.
-    pub fn take(&mut self, port: Port) -> Vec<OwnedFd> {
+    pub fn take(&mut self, port: ListenerRole) -> Vec<OwnedFd> {
         let (taken, left) = std::mem::take(&mut self.sockets).into_iter().partition(|(of, _)| *of == port);
         self.sockets = left;
-        let taken: Vec<(Port, OwnedFd)> = taken;
+        let taken: Vec<(ListenerRole, OwnedFd)> = taken;
         taken.into_iter().map(|(_, socket)| socket).collect()
     }
 
@@ -173,7 +174,11 @@ impl Starting {
     }
 
     /// Waits until the new process serves with these sockets. After an error no such process is left. Blocks.
-    pub fn wait(mut self, sockets: &[(Port, OwnedFd)], predecessors: &[&UnixStream]) -> Result<Successor, String> {
+    pub fn wait(
+        mut self,
+        sockets: &[(ListenerRole, OwnedFd)],
+        predecessors: &[&UnixStream],
+    ) -> Result<Successor, String> {
         let talk = || -> io::Result<()> {
             self.link.set_read_timeout(Some(START_PATIENCE))?;
             self.link.set_write_timeout(Some(START_PATIENCE))?;
@@ -241,10 +246,10 @@ mod tests {
     fn sockets_arrive_with_their_ports() {
         let (one, other) = UnixStream::pair().expect("a pair");
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        send(&one, Port::Peers as u8, &[listener.as_fd(), listener.as_fd()]).expect("sent");
+        send(&one, ListenerRole::Peers as u8, &[listener.as_fd(), listener.as_fd()]).expect("sent");
         send(&one, END, &[]).expect("sent");
         let (number, sockets) = receive(&other).expect("received");
-        assert_eq!((number, sockets.len()), (Port::Peers as u8, 2));
+        assert_eq!((number, sockets.len()), (ListenerRole::Peers as u8, 2));
         for socket in sockets {
             let received = TcpListener::from(socket);
             assert_eq!(received.local_addr().expect("bound"), listener.local_addr().expect("bound"));

@@ -7,16 +7,16 @@ use std::time::Duration;
 use super::RunOptions;
 use crate::config::{Config, HotKeysMode};
 use crate::control::Control;
-use crate::hot_cache::{Settings, Shared, Versions};
+use crate::hot_cache::{HotCacheSettings, SharedHotCache, Versions};
 use crate::protocol::Protocol;
 
 /// `None`: nothing is kept in memory.
-pub fn shared(config: &Config, workers: usize, options: &RunOptions) -> Option<Shared> {
+pub fn shared(config: &Config, workers: usize, options: &RunOptions) -> Option<SharedHotCache> {
     // memcached and the embedded datastore do not report changes.
     let is_possible = config.protocol == Protocol::Resp && !options.embedded_datastore;
     let hot_keys = &config.hot_keys;
-    (is_possible && hot_keys.mode == HotKeysMode::Auto).then(|| Shared {
-        settings: Settings {
+    (is_possible && hot_keys.mode == HotKeysMode::Auto).then(|| SharedHotCache {
+        settings: HotCacheSettings {
             memory: hot_keys.memory / workers.max(1),
             value_max: hot_keys.value_max,
             lease: hot_keys.lease,

@@ -8,11 +8,11 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use crate::cluster::advertise;
-use crate::cluster::gossip::text::Entry;
+use crate::cluster::gossip::text::GossipEntry;
 use crate::cluster::membership::Announcement;
 use crate::cluster::resolver::Resolver;
 use crate::cluster::seeds::environment;
-use crate::config::{Address, Config, HostPort, Problem, Seed};
+use crate::config::{Config, ConfiguredAddress, HostPort, Problem, Seed};
 use crate::control::{ClusterView, Control, NodeView};
 use crate::ring::topology::{Node, Topology};
 
@@ -49,7 +49,7 @@ pub fn add_seeds(config: &mut Config, mut seeds: Vec<Seed>) {
 }
 
 /// Returns what an entry of gossip says. C nodes send no port: theirs is assumed to be that of this node.
-pub fn announcement(config: &Config, entry: Entry) -> Announcement {
+pub fn announcement(config: &Config, entry: GossipEntry) -> Announcement {
     let same_datacenter = entry.datacenter == config.datacenter;
     let secured = config.secure.covers(same_datacenter, entry.rack == config.rack);
     Announcement {
@@ -114,7 +114,7 @@ pub fn own_names(config: &Config, host_name: &str) -> Vec<String> {
     let mut names: Vec<String> =
         with_domain.chain([host_name.to_owned(), advertise::address(config, &environment).host]).collect();
     names.extend([&config.dyn_listen, &config.stats_listen].map(|listener| listener.host.clone()));
-    if let Address::Tcp(listener) = &config.listen {
+    if let ConfiguredAddress::Tcp(listener) = &config.listen {
         names.push(listener.host.clone());
     }
     names.extend(config.stats_names.iter().cloned());

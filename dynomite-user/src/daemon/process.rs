@@ -10,9 +10,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::sync::{mpsc, oneshot};
 
-use super::handover::predecessors::Predecessors;
+use super::handover::predecessors::PredecessorLinks;
 use super::handover::replaced::Replaced;
-use super::handover::{Port, Starting, Successor, switches};
+use super::handover::{ListenerRole, Starting, Successor, switches};
 use super::kernel::Kernel;
 use super::notify::Notifier;
 use super::reload::Reloader;
@@ -30,21 +30,21 @@ const ORDERS_MAX: usize = 16;
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 /// An operator's request to the process.
-pub enum Order {
+pub enum ProcessRequest {
     Reload,
     /// A second one ends the wait for clients.
     Stop,
     /// The same, but a repetition changes nothing, and the `Stop` of a service manager that follows only waits.
     Drain,
     /// The answer is the id of the process that serves now, or why there is none. `None`: only the log says it.
-    Restart(Option<Answer>),
+    Restart(Option<ProcessReply>),
 }
 
-pub type Answer = oneshot::Sender<Result<u32, String>>;
-pub type Orders = mpsc::Sender<Order>;
+pub type ProcessReply = oneshot::Sender<Result<u32, String>>;
+pub type ProcessRequests = mpsc::Sender<ProcessRequest>;
 
 /// Why the node ends.
-pub enum End {
+pub enum ExitCause {
     Stopped,
     /// Another process serves now.
     Replaced(Successor),
@@ -52,7 +52,7 @@ pub enum End {
 
 pub struct Process {
     pub signals: Signals,
-    pub orders: mpsc::Receiver<Order>,
+    pub orders: mpsc::Receiver<ProcessRequest>,
     pub log: Log,
     pub control: Arc<Control>,
     pub clock: Clock,
@@ -63,7 +63,7 @@ pub struct Process {
     pub stats_socket: OwnedFd,
     /// Its data would be lost.
     pub has_embedded_datastore: bool,
-    pub predecessors: Arc<Predecessors>,
+    pub predecessors: Arc<PredecessorLinks>,
     /// A supervisor takes the end of this process for the end of the node: see `handover::parent`.
     pub is_watched: bool,
     pub kernel: Arc<Kernel>,
@@ -71,12 +71,12 @@ pub struct Process {
     pub is_stopping: bool,
 }
 
-pub fn orders() -> (Orders, mpsc::Receiver<Order>) {
+pub fn orders() -> (ProcessRequests, mpsc::Receiver<ProcessRequest>) {
     mpsc::channel(ORDERS_MAX)
 }
 
 impl Process {
-    async fn next(&mut self) -> Order {
+    async fn next(&mut self) -> ProcessRequest {
         tokio::select! {
             order = self.signals.next(&self.log) => order,
             Some(order) = self.orders.recv() => order,
@@ -84,16 +84,16 @@ impl Process {
     }
 
     /// Obeys until the node is to end.
-    pub async fn until_end(&mut self, running: &Workers) -> End {
+    pub async fn until_end(&mut self, running: &Workers) -> ExitCause {
         loop {
             match self.next().await {
-                Order::Stop => {
+                ProcessRequest::Stop => {
                     self.is_stopping = true;
-                    return End::Stopped;
+                    return ExitCause::Stopped;
                 }
-                Order::Drain => return End::Stopped,
-                Order::Reload => self.reload(),
-                Order::Restart(answer) => {
+                ProcessRequest::Drain => return ExitCause::Stopped,
+                ProcessRequest::Reload => self.reload(),
+                ProcessRequest::Restart(answer) => {
                     let versions = self.control.versions();
                     // Writes through the new process are not seen here.
                     versions.iter().for_each(|versions| versions.begin_rest());
@@ -110,9 +110,9 @@ impl Process {
                             if is_stopped {
                                 let _ = kill(Pid::from_raw(successor.pid), Signal::SIGTERM);
                             }
-                            return End::Replaced(successor);
+                            return ExitCause::Replaced(successor);
                         }
-                        Err(_) if is_stopped => return End::Stopped,
+                        Err(_) if is_stopped => return ExitCause::Stopped,
                         Err(_) => {}
                     }
                 }
@@ -150,7 +150,7 @@ impl Process {
         let mut sockets = running.sockets().await;
         let stats = self.stats_socket.as_fd().try_clone_to_owned().map_err(|error| error.to_string());
         let started = stats.and_then(|stats| {
-            sockets.push((Port::Stats, stats));
+            sockets.push((ListenerRole::Stats, stats));
             let starting = Starting::begin(self.is_watched, &self.switches())?;
             let cancel = starting.canceller()?;
             Ok((starting, cancel))
@@ -180,11 +180,11 @@ impl Process {
                 }
                 order = self.next() => match order {
                     // The order also ends a handover to a new process.
-                    Order::Stop | Order::Drain => if let Some(cancel) = cancel.take() {
+                    ProcessRequest::Stop | ProcessRequest::Drain => if let Some(cancel) = cancel.take() {
                         cancel();
                     },
-                    Order::Reload => self.reload(),
-                    Order::Restart(answer) => {
+                    ProcessRequest::Reload => self.reload(),
+                    ProcessRequest::Restart(answer) => {
                         _ = answer.map(|answer| answer.send(Err("it is being restarted already".to_owned())));
                     }
                 },
@@ -232,7 +232,7 @@ impl Process {
             }
         };
         let stops = async {
-            while !matches!(self.next().await, Order::Stop | Order::Drain) {}
+            while !matches!(self.next().await, ProcessRequest::Stop | ProcessRequest::Drain) {}
             self.linger().await;
         };
         tokio::select! {
@@ -247,7 +247,7 @@ impl Process {
     /// The node stops: only another `Order::Stop` matters.
     pub async fn until_insisted(&mut self) {
         loop {
-            if matches!(self.next().await, Order::Stop) && std::mem::replace(&mut self.is_stopping, true) {
+            if matches!(self.next().await, ProcessRequest::Stop) && std::mem::replace(&mut self.is_stopping, true) {
                 return;
             }
         }

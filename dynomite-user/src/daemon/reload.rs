@@ -7,24 +7,24 @@ use tokio::sync::oneshot;
 
 use super::cluster::{Cluster, SeedLists};
 use super::members;
-use super::process::{Order, Orders};
+use super::process::{ProcessRequest, ProcessRequests};
 use super::workers::SettingsSource;
-use crate::admin::{Access, Authority, LegacyChanges, Names, Rules, Service};
-use crate::config::{Config, Loaded, LogFormat, Seed, StatsLegacy};
+use crate::admin::{AccessControl, AccessRules, Authority, LegacyChanges, Names, Service};
+use crate::config::{Config, LoadedConfig, LogFormat, Seed, StatsLegacy};
 use crate::control::Control;
 use crate::control::settings::{Difference, Setting, differences};
-use crate::log::{Format, Log};
+use crate::log::{LineFormat, Log};
 use crate::net::worker::{ControlMessage, Mailbox};
 use crate::tls::operators::OperatorTls;
 
 /// Reads the file and the command line again. Returns every problem, with its place in the file.
-pub type Examine = Arc<dyn Fn() -> (Loaded, Vec<String>) + Send + Sync>;
+pub type ConfigLoader = Arc<dyn Fn() -> (LoadedConfig, Vec<String>) + Send + Sync>;
 
 pub struct Reloader {
-    pub examine: Examine,
+    pub examine: ConfigLoader,
     pub control: Arc<Control>,
     pub log: Log,
-    pub access: Arc<Access>,
+    pub access: Arc<AccessControl>,
     pub stats_tls: Option<Arc<OperatorTls>>,
     pub source: SettingsSource,
     pub workers: Vec<Mailbox>,
@@ -32,7 +32,7 @@ pub struct Reloader {
     pub seed_lists: SeedLists,
     pub host_name: String,
     pub in_use: Mutex<InUse>,
-    pub orders: Orders,
+    pub orders: ProcessRequests,
 }
 
 pub struct InUse {
@@ -75,16 +75,16 @@ impl Reloader {
     }
 }
 
-pub fn log_format(config: &Config) -> Format {
+pub fn log_format(config: &Config) -> LineFormat {
     match config.log_format {
-        LogFormat::Text => Format::Text,
-        LogFormat::Json => Format::Json,
+        LogFormat::Text => LineFormat::Text,
+        LogFormat::Json => LineFormat::Json,
     }
 }
 
 /// Returns who may use the stats port.
-pub fn rules(config: &Config, host_name: &str, tls: Option<Arc<OperatorTls>>) -> Rules {
-    Rules {
+pub fn rules(config: &Config, host_name: &str, tls: Option<Arc<OperatorTls>>) -> AccessRules {
+    AccessRules {
         names: Names::new(members::own_names(config, host_name)),
         authority: Authority::new(config.admin_token.as_deref(), tls),
         legacy_changes: match config.stats_legacy {
@@ -156,13 +156,13 @@ impl Service for Reloader {
 
     fn drain(&self) {
         // Only full if others wait, and then one of them has the same effect.
-        let _ = self.orders.try_send(Order::Drain);
+        let _ = self.orders.try_send(ProcessRequest::Drain);
     }
 
     fn restart(&self) -> oneshot::Receiver<Result<u32, String>> {
         let (answer, receiver) = oneshot::channel();
         // If it cannot be sent, the answer is that nothing comes.
-        let _ = self.orders.try_send(Order::Restart(Some(answer)));
+        let _ = self.orders.try_send(ProcessRequest::Restart(Some(answer)));
         receiver
     }
 }

@@ -8,7 +8,7 @@ use nix::sys::signal::{Signal as Number, kill};
 use nix::unistd::Pid;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::process::Order;
+use super::process::ProcessRequest;
 use crate::always;
 use crate::log::Log;
 
@@ -49,21 +49,21 @@ impl Signals {
     }
 
     /// Handles signals until one of them is an order.
-    pub async fn next(&mut self, log: &Log) -> Order {
+    pub async fn next(&mut self, log: &Log) -> ProcessRequest {
         loop {
             let (number, name, wish) = tokio::select! {
-                _ = self.interrupt.recv() => (libc::SIGINT, "SIGINT", Wish::Stop),
-                _ = self.terminate.recv() => (libc::SIGTERM, "SIGTERM", Wish::Stop),
-                _ = self.quit.recv() => (libc::SIGQUIT, "SIGQUIT", Wish::Stop),
-                _ = self.hang_up.recv() => (libc::SIGHUP, "SIGHUP", Wish::Reload),
-                _ = self.terminal_in.recv() => (libc::SIGTTIN, "SIGTTIN", Wish::LevelUp),
-                _ = self.terminal_out.recv() => (libc::SIGTTOU, "SIGTTOU", Wish::LevelDown),
-                _ = self.user1.recv() => (libc::SIGUSR1, "SIGUSR1", Wish::Nothing),
-                _ = self.user2.recv() => (libc::SIGUSR2, "SIGUSR2", Wish::Restart),
+                _ = self.interrupt.recv() => (libc::SIGINT, "SIGINT", SignalAction::Stop),
+                _ = self.terminate.recv() => (libc::SIGTERM, "SIGTERM", SignalAction::Stop),
+                _ = self.quit.recv() => (libc::SIGQUIT, "SIGQUIT", SignalAction::Stop),
+                _ = self.hang_up.recv() => (libc::SIGHUP, "SIGHUP", SignalAction::Reload),
+                _ = self.terminal_in.recv() => (libc::SIGTTIN, "SIGTTIN", SignalAction::LevelUp),
+                _ = self.terminal_out.recv() => (libc::SIGTTOU, "SIGTTOU", SignalAction::LevelDown),
+                _ = self.user1.recv() => (libc::SIGUSR1, "SIGUSR1", SignalAction::Nothing),
+                _ = self.user2.recv() => (libc::SIGUSR2, "SIGUSR2", SignalAction::Restart),
             };
             if let (Some(successor), Ok(signal)) = (&self.successor, Number::try_from(number)) {
                 let _ = kill(Pid::from_raw(successor.load(Ordering::Relaxed)), signal);
-                if let Wish::Reload = wish {
+                if let SignalAction::Reload = wish {
                     // This process still writes to it.
                     let _ = log.reopen();
                 }
@@ -71,23 +71,23 @@ impl Signals {
             }
             always!("signal {number} ({name}) received{}", wish.suffix());
             match wish {
-                Wish::Stop => return Order::Stop,
-                Wish::Restart => return Order::Restart(None),
-                Wish::Nothing => {}
-                Wish::LevelUp => drop(log.level_up()),
-                Wish::LevelDown => drop(log.level_down()),
-                Wish::Reload => {
+                SignalAction::Stop => return ProcessRequest::Stop,
+                SignalAction::Restart => return ProcessRequest::Restart(None),
+                SignalAction::Nothing => {}
+                SignalAction::LevelUp => drop(log.level_up()),
+                SignalAction::LevelDown => drop(log.level_down()),
+                SignalAction::Reload => {
                     if let Err(error) = log.reopen() {
                         tracing::error!("reopening log file failed, the old one stays: {error}");
                     }
-                    return Order::Reload;
+                    return ProcessRequest::Reload;
                 }
             }
         }
     }
 }
 
-enum Wish {
+enum SignalAction {
     Stop,
     Nothing,
     LevelUp,
@@ -96,15 +96,15 @@ enum Wish {
     Restart,
 }
 
-impl Wish {
+impl SignalAction {
     fn suffix(&self) -> &'static str {
         match self {
-            Wish::Stop => ", exiting",
-            Wish::Nothing => "",
-            Wish::LevelUp => ", up logging level",
-            Wish::LevelDown => ", down logging level",
-            Wish::Restart => ", restarting",
-            Wish::Reload => ", reopening log file and reading the configuration again",
+            SignalAction::Stop => ", exiting",
+            SignalAction::Nothing => "",
+            SignalAction::LevelUp => ", up logging level",
+            SignalAction::LevelDown => ", down logging level",
+            SignalAction::Restart => ", restarting",
+            SignalAction::Reload => ", reopening log file and reading the configuration again",
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::config::value::HttpUrl;
 use crate::http;
 use crate::protocol::Protocol;
 use crate::stats::Registry;
-use crate::stats::render::Identity;
+use crate::stats::render::NodeIdentity;
 use crate::stats::spans::Span;
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -21,7 +21,7 @@ const ANSWER_BYTES_MAX: usize = 64 << 10;
 pub struct Exporter {
     pub collector: HttpUrl,
     pub registry: Arc<Registry>,
-    pub identity: Identity,
+    pub identity: NodeIdentity,
     pub protocol: Protocol,
 }
 
@@ -57,7 +57,7 @@ impl Exporter {
 
     fn document(&self, spans: &[Span]) -> Value {
         let text = |key: &str, value: &str| json!({ "key": key, "value": { "stringValue": value } });
-        let Identity { host_name, version, rack, datacenter, pool, .. } = &self.identity;
+        let NodeIdentity { host_name, version, rack, datacenter, pool, .. } = &self.identity;
         let system = if self.protocol == Protocol::Resp { "redis" } else { "memcached" };
         let span = |span: &Span| {
             let name = span.command.to_uppercase();

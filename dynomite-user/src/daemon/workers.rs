@@ -9,11 +9,11 @@ use anyhow::{Context as _, anyhow};
 
 use super::handover::Takeover;
 use super::kernel::Kernel;
-use super::{Parts, certificates, datastore_name};
+use super::{Components, certificates, datastore_name};
 use crate::admin;
-use crate::cluster::inbox::Inbox;
-use crate::config::{Address, Config, HostPort, KernelMode, PeerAllow, ReadFailover, Seed};
-use crate::connection::descriptors::{Descriptors, Needs};
+use crate::cluster::inbox::GossipInbox;
+use crate::config::{Config, ConfiguredAddress, HostPort, KernelMode, PeerAllow, ReadFailover, Seed};
+use crate::connection::descriptors::{Descriptors, ReservedDescriptors};
 use crate::connection::rate_limited_log::RateLimitedLog;
 use crate::connection::{lifecycle, peer, perform};
 use crate::control::Change;
@@ -21,7 +21,7 @@ use crate::coordinator;
 use crate::coordinator::plan::route::RouteSettings;
 use crate::moment::Clock;
 use crate::net::embedded;
-use crate::net::listener::{Listener, Port, SocketFile};
+use crate::net::listener::{ListenSocket, ListenerRole, SocketFile};
 use crate::net::open_files;
 use crate::net::peer_registry::PeerRegistry;
 use crate::net::{stream, worker};
@@ -66,29 +66,29 @@ const PEERS_IN_MAX: usize = 16 << 10;
 impl Workers {
     /// Binds the listeners for clients and peers, and starts the threads.
     pub fn start(
-        parts: &Parts,
+        parts: &Components,
         clock: Clock,
         peer_registry: Arc<PeerRegistry>,
-        inbox: Option<Arc<Inbox>>,
+        inbox: Option<Arc<GossipInbox>>,
         takeover: &mut Option<Takeover>,
     ) -> anyhow::Result<Workers> {
         let config = &parts.config;
         let backlog = config.backlog.max(1).unsigned_abs();
         let address = resolve(&config.listen).with_context(|| format!("listen: cannot resolve {}", config.listen))?;
-        let mut bind = |port: Port, address: &stream::Address| {
+        let mut bind = |port: ListenerRole, address: &stream::Address| {
             let sockets = takeover.as_mut().map(|takeover| takeover.take(port)).unwrap_or_default();
-            match Listener::inherit(address, backlog, parts.workers, sockets)? {
+            match ListenSocket::inherit(address, backlog, parts.workers, sockets)? {
                 Some(listeners) => Ok(listeners),
-                None => Listener::bind(address, backlog, parts.workers)
+                None => ListenSocket::bind(address, backlog, parts.workers)
                     .map(|listeners| listeners.into_iter().map(|listener| vec![listener]).collect()),
             }
         };
-        let listeners =
-            bind(Port::Clients, &address).with_context(|| format!("listen: cannot listen at {}", config.listen))?;
+        let listeners = bind(ListenerRole::Clients, &address)
+            .with_context(|| format!("listen: cannot listen at {}", config.listen))?;
         let socket_file = SocketFile::of(&address);
         let address =
             config.dyn_listen.resolve().with_context(|| format!("dyn_listen: cannot resolve {}", config.dyn_listen))?;
-        let peer_listeners = bind(Port::Peers, &stream::Address::Tcp(address))
+        let peer_listeners = bind(ListenerRole::Peers, &stream::Address::Tcp(address))
             .with_context(|| format!("dyn_listen: cannot listen at {}", config.dyn_listen))?;
         let datastore = match parts.options.embedded_datastore {
             true => {
@@ -98,7 +98,7 @@ impl Workers {
                 .with_context(|| format!("servers: cannot resolve {}", config.datastore.address))?,
         };
         let followed = match (&config.datastore.address, &datastore) {
-            (Address::Tcp(name), stream::Address::Tcp(address))
+            (ConfiguredAddress::Tcp(name), stream::Address::Tcp(address))
                 if !parts.options.embedded_datastore && name.host.parse::<IpAddr>().is_err() =>
             {
                 Some((name.clone(), *address))
@@ -106,10 +106,10 @@ impl Workers {
             _ => None,
         };
         let certificates = Certificates::load(parts)?;
-        let mut tls_listeners: Vec<Vec<Listener>> = match &config.tls_listen {
+        let mut tls_listeners: Vec<Vec<ListenSocket>> = match &config.tls_listen {
             None => Vec::new(),
             Some(address) => {
-                let bind = |address| bind(Port::TlsClients, &stream::Address::Tcp(address));
+                let bind = |address| bind(ListenerRole::TlsClients, &stream::Address::Tcp(address));
                 address.resolve().and_then(bind).with_context(|| format!("tls_listen: cannot listen at {address}"))?
             }
         };
@@ -123,7 +123,7 @@ impl Workers {
         let limited_log: Arc<RateLimitedLog> = Arc::default();
         let topology = Arc::new(parts.topology.clone());
         parts.registry.control().set(Stat::topology_epoch, topology.epoch());
-        let shared = worker::Shared {
+        let shared = worker::WorkerShared {
             clock,
             control: parts.control.clone(),
             topology,
@@ -144,8 +144,9 @@ impl Workers {
             worker::build(number, settings.clone(), listeners, shared.clone(), stats)
                 .with_context(|| format!("cannot start worker {number}"))
         });
-        let built = built.collect::<anyhow::Result<Vec<worker::Built>>>()?;
-        let handles = built.into_iter().map(worker::Built::start).collect::<std::io::Result<Vec<worker::Handle>>>();
+        let built = built.collect::<anyhow::Result<Vec<worker::PreparedWorker>>>()?;
+        let handles =
+            built.into_iter().map(worker::PreparedWorker::start).collect::<std::io::Result<Vec<worker::Handle>>>();
         let handles = handles.context("cannot start the workers' threads")?;
         let mailboxes: Vec<worker::Mailbox> = handles.iter().map(|handle| handle.mailbox.clone()).collect();
         if let Some(kernel) = &parts.kernel {
@@ -218,7 +219,7 @@ impl Workers {
     }
 
     /// Returns copies of all listening sockets.
-    pub async fn sockets(&self) -> Vec<(Port, OwnedFd)> {
+    pub async fn sockets(&self) -> Vec<(ListenerRole, OwnedFd)> {
         let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
         self.handles.iter().for_each(|handle| handle.mailbox.send(worker::ControlMessage::Sockets(sender.clone())));
         drop(sender);
@@ -258,11 +259,11 @@ struct Certificates {
     peers: Option<Arc<PeerTls>>,
     clients: Option<Arc<ClientTls>>,
     datastore: Option<Arc<DatastoreTls>>,
-    c_encryption: Option<encryption::Settings>,
+    c_encryption: Option<encryption::CipherSettings>,
 }
 
 impl Certificates {
-    fn load(parts: &Parts) -> anyhow::Result<Certificates> {
+    fn load(parts: &Components) -> anyhow::Result<Certificates> {
         let config = &parts.config;
         let datastore = match parts.options.embedded_datastore {
             true => None,
@@ -287,13 +288,13 @@ pub struct SettingsSource {
 }
 
 impl SettingsSource {
-    pub fn settings(&self, config: &Config) -> worker::Settings {
+    pub fn settings(&self, config: &Config) -> worker::WorkerSettings {
         settings(config, self)
     }
 }
 
 /// Returns the settings for a worker of `connection::memory`: the daemon's defaults, changed by these lines of a pool's configuration.
-pub fn in_memory_settings(options: &[&str]) -> worker::Settings {
+pub fn in_memory_settings(options: &[&str]) -> worker::WorkerSettings {
     let pool =
         ["pool:", "listen: 127.0.0.1:8102", "dyn_listen: 127.0.0.1:8101", "tokens: 0", "servers: 127.0.0.1:6379:1"];
     let config = crate::config::check(&[&pool, options].concat().join("\n  ")).expect("valid options").config;
@@ -302,7 +303,7 @@ pub fn in_memory_settings(options: &[&str]) -> worker::Settings {
         .settings(&config)
 }
 
-fn settings(config: &Config, source: &SettingsSource) -> worker::Settings {
+fn settings(config: &Config, source: &SettingsSource) -> worker::WorkerSettings {
     let SettingsSource { workers, admin_operation, datastore, certificates } = source;
     let (workers, admin_operation) = (*workers, *admin_operation);
     // Loads the scripts in advance, so that all pipelined requests can use digests.
@@ -310,13 +311,13 @@ fn settings(config: &Config, source: &SettingsSource) -> worker::Settings {
         Protocol::Resp if config.read_repairs_enabled => Script::ALL.map(Script::load).to_vec(),
         _ => Vec::new(),
     };
-    worker::Settings {
+    worker::WorkerSettings {
         protocol: config.protocol,
-        io: perform::Settings {
+        io: perform::IoSettings {
             protocol: config.protocol,
             datastore: datastore.clone(),
             datastore_tls: certificates.datastore.clone().map(|tls| tls as Arc<dyn Connector>),
-            datastore_life: lifecycle::Settings {
+            datastore_life: lifecycle::RetrySettings {
                 retry_first: RETRY_FIRST.min(config.server_retry_timeout),
                 retry_max: RETRY_MAX.min(config.server_retry_timeout),
                 eject_after: config.auto_eject_hosts.then_some(config.server_failure_limit.max(1)),
@@ -330,11 +331,11 @@ fn settings(config: &Config, source: &SettingsSource) -> worker::Settings {
             client_output_max: config.client_output_bytes_max,
             subscriber_output_max: config.subscriber_output_bytes_max,
             datastore_queue_max: config.datastore_queue_bytes_max,
-            peers: peer::Settings {
+            peers: peer::PeerSettings {
                 dials: admin_operation == 0,
                 near_connections: config.local_peer_connections,
                 far_connections: config.remote_peer_connections,
-                life: lifecycle::Settings {
+                life: lifecycle::RetrySettings {
                     retry_first: PEER_RETRY_FIRST,
                     retry_max: PEER_RETRY_MAX,
                     eject_after: None,
@@ -348,12 +349,12 @@ fn settings(config: &Config, source: &SettingsSource) -> worker::Settings {
                 c_encryption: certificates.c_encryption.clone(),
             },
         },
-        coordinator: coordinator::Settings {
+        coordinator: coordinator::CoordinatorSettings {
             protocol: config.protocol,
             hash: config.hash,
             hash_tag: config.hash_tag,
             redirects: config.cluster_redirects,
-            client_port: if let Address::Tcp(listen) = &config.listen { listen.port } else { 0 },
+            client_port: if let ConfiguredAddress::Tcp(listen) = &config.listen { listen.port } else { 0 },
             database: config.database,
             names_clients: config.advertise_clients.is_some(),
             timeout: config.timeout,
@@ -384,12 +385,12 @@ fn settings(config: &Config, source: &SettingsSource) -> worker::Settings {
 }
 
 /// Returns the number of descriptors that this node needs for each purpose.
-pub fn needs(config: &Config, workers: usize) -> Needs {
+pub fn needs(config: &Config, workers: usize) -> ReservedDescriptors {
     let connections = |seed: &Seed| match seed.datacenter == config.datacenter {
         true => config.local_peer_connections,
         false => config.remote_peer_connections,
     };
-    Needs {
+    ReservedDescriptors {
         workers,
         datastore_connections: config.datastore_connections.max(1),
         peers: config.seeds.len(),
@@ -419,10 +420,10 @@ pub fn greeting(config: &Config) -> Vec<Vec<u8>> {
     commands.into_iter().map(frame).collect()
 }
 
-fn resolve(address: &Address) -> std::io::Result<stream::Address> {
+fn resolve(address: &ConfiguredAddress) -> std::io::Result<stream::Address> {
     Ok(match address {
-        Address::Tcp(host_port) => stream::Address::Tcp(host_port.resolve()?),
-        Address::Unix(path) => stream::Address::Unix(path.clone()),
+        ConfiguredAddress::Tcp(host_port) => stream::Address::Tcp(host_port.resolve()?),
+        ConfiguredAddress::Unix(path) => stream::Address::Unix(path.clone()),
     })
 }
 

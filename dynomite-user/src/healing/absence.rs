@@ -41,12 +41,12 @@ use std::time::Duration;
 
 use super::functions;
 use super::hints::Backlog;
-use super::session::Session;
+use super::session::HealingSession;
 use crate::cluster::environment::Environment;
-use crate::cluster::fill::{LIMIT, QUIET_PATIENCE, Quiet, Verdict, all_are};
-use crate::cluster::member_calls::{Member, Pause, begin_pause, call_members, hints_question, pause};
-use crate::control::Lack;
-use crate::control::write_pause::{Place, Scope, Status, Step};
+use crate::cluster::fill::{FillDecision, LIMIT, QUIET_PATIENCE, Quiet, all_are};
+use crate::cluster::member_calls::{CalledMember, Pause, begin_pause, call_members, hints_question, pause};
+use crate::control::MissingData;
+use crate::control::write_pause::{PauseScope, PauseStatus, PauseStep, Place};
 use crate::moment::Moment;
 use crate::ring::{PeerId, Topology};
 use crate::stats::Stat;
@@ -87,13 +87,13 @@ pub fn notice(environment: &dyn Environment) -> Result<(), String> {
     if !can_wait(environment) {
         return Ok(());
     }
-    let mut session = Session::open(environment)?;
+    let mut session = HealingSession::open(environment)?;
     let place = session.place.clone();
     if session.ask_for_hints(&place, 0)?.iter().all(|(backlog, _)| backlog.is_empty()) {
         return functions::copy(environment, &mut session.members, true);
     }
     tracing::warn!("this node was cut off from most others and has missed writes: it is not read until it has them");
-    environment.control().lack(Lack::Writes);
+    environment.control().lack(MissingData::Writes);
     tell(&mut session.members, &place, "catches_up").map(drop)
 }
 
@@ -101,7 +101,7 @@ pub fn notice(environment: &dyn Environment) -> Result<(), String> {
 pub fn end(environment: &dyn Environment, mut heal: impl FnMut() -> Result<(), String>) {
     let (control, stats) = (environment.control(), environment.stats());
     let (mut failing_since, mut healed, mut missed_max, mut delay) = (None::<Moment>, 0, 0, RETRY);
-    while control.lacks(Lack::Writes) && control.may_heal() {
+    while control.lacks(MissingData::Writes) && control.may_heal() {
         // Its data may take long to load. Until then nobody can read it.
         if environment.datastore().and_then(|mut own| own.ask(&["DBSIZE"])).is_err() {
             environment.sleep(RETRY * 5);
@@ -136,7 +136,7 @@ pub fn end(environment: &dyn Environment, mut heal: impl FnMut() -> Result<(), S
         environment.sleep(delay.mul_f64(1.0 + environment.part()));
     }
     if control.may_heal() {
-        control.has(Lack::Writes);
+        control.has(MissingData::Writes);
     }
 }
 
@@ -153,19 +153,19 @@ pub fn can_wait(environment: &dyn Environment) -> bool {
 fn be_read(environment: &dyn Environment, missed_max: usize) -> Result<bool, String> {
     let mut members = call_members(environment, true)?;
     let (place, id) = (Place::of(environment.topology().own()), environment.random().max(1));
-    let paused = Pause { id, place, scope: Scope::default(), limit: LIMIT };
+    let paused = Pause { id, place, scope: PauseScope::default(), limit: LIMIT };
     // Writes are not to wait for a link.
     for (member, reaches) in tell(&mut members, &paused.place, "reaches")? {
         if reaches != "1" {
             return Err(format!("{member} has no link to this node yet"));
         }
     }
-    if begin_pause(environment, &paused, &mut members)? == Status::Busy {
+    if begin_pause(environment, &paused, &mut members)? == PauseStatus::Busy {
         return Ok(false);
     }
     let done = be_read_under_pause(environment, &paused, &mut members, missed_max);
     if !matches!(done, Ok(true)) {
-        let _ = pause(environment, &paused, Step::Cancel, &mut members);
+        let _ = pause(environment, &paused, PauseStep::Cancel, &mut members);
     }
     done
 }
@@ -173,18 +173,18 @@ fn be_read(environment: &dyn Environment, missed_max: usize) -> Result<bool, Str
 fn be_read_under_pause(
     environment: &dyn Environment,
     paused: &Pause,
-    members: &mut [Member],
+    members: &mut [CalledMember],
     missed_max: usize,
 ) -> Result<bool, String> {
     let (mut quiet, started) = (Quiet::default(), environment.now());
     loop {
-        match quiet.on_round(&pause(environment, paused, Step::Wait, members)?) {
-            Verdict::Done => break,
-            Verdict::Failed(_) => return Ok(false),
-            Verdict::Wait if environment.now().since(started) > QUIET_PATIENCE => {
+        match quiet.on_round(&pause(environment, paused, PauseStep::Wait, members)?) {
+            FillDecision::Done => break,
+            FillDecision::Failed(_) => return Ok(false),
+            FillDecision::Wait if environment.now().since(started) > QUIET_PATIENCE => {
                 return Err("writes are under way for too long".to_owned());
             }
-            Verdict::Wait => environment.sleep(ROUND_PAUSE),
+            FillDecision::Wait => environment.sleep(ROUND_PAUSE),
         }
     }
     let token = paused.place.token.0.to_string();
@@ -202,15 +202,15 @@ fn be_read_under_pause(
         tracing::warn!("this node may lack functions (FUNCTION LOAD) that others have: {why}");
     }
     // With gossip the members learn it from the state.
-    environment.control().has(Lack::Writes);
+    environment.control().has(MissingData::Writes);
     match teach(environment, paused, members) {
         Ok(true) => {
-            pause(environment, paused, Step::End, members)?;
+            pause(environment, paused, PauseStep::End, members)?;
             tracing::info!("this node has all writes, and is read");
             Ok(true)
         }
         failed => {
-            environment.control().lack(Lack::Writes);
+            environment.control().lack(MissingData::Writes);
             tell(members, &paused.place, "catches_up")?;
             failed
         }
@@ -218,24 +218,24 @@ fn be_read_under_pause(
 }
 
 /// Waits until all members know that this node has all writes, and have links to it.
-fn teach(environment: &dyn Environment, paused: &Pause, members: &mut [Member]) -> Result<bool, String> {
+fn teach(environment: &dyn Environment, paused: &Pause, members: &mut [CalledMember]) -> Result<bool, String> {
     let started = environment.now();
     loop {
-        let answers = pause(environment, paused, Step::Learn, members)?;
+        let answers = pause(environment, paused, PauseStep::Learn, members)?;
         environment.control().write_pause().learned(&paused.place);
-        match all_are(Status::Knows, &answers) {
-            Verdict::Done => return Ok(true),
-            Verdict::Failed(_) => return Ok(false),
-            Verdict::Wait if environment.now().since(started) > QUIET_PATIENCE => {
+        match all_are(PauseStatus::Knows, &answers) {
+            FillDecision::Done => return Ok(true),
+            FillDecision::Failed(_) => return Ok(false),
+            FillDecision::Wait if environment.now().since(started) > QUIET_PATIENCE => {
                 return Err("a member does not learn that this node has all writes".to_owned());
             }
-            Verdict::Wait => environment.sleep(ROUND_PAUSE),
+            FillDecision::Wait => environment.sleep(ROUND_PAUSE),
         }
     }
 }
 
 /// Tells all members something about the node at this place, or asks them. Returns their names and answers.
-fn tell(members: &mut [Member], place: &Place, what: &str) -> Result<Vec<(String, String)>, String> {
+fn tell(members: &mut [CalledMember], place: &Place, what: &str) -> Result<Vec<(String, String)>, String> {
     let token = place.token.0.to_string();
     let mut answers = Vec::new();
     for member in members {

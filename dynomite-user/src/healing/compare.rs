@@ -31,7 +31,7 @@ pub fn command<'a>(keys: &[&'a [u8]], count: &'a str, has_times: bool) -> Vec<&'
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum KeyComparison {
     Equal,
     /// These replicas, by their numbers, must get the state of the others.
     Behind(Vec<usize>),
@@ -40,7 +40,7 @@ pub enum Verdict {
 }
 
 /// The state of a key at a replica.
-struct Held {
+struct KeyState {
     datacenter: usize,
     digest: Vec<u8>,
     time: u64,
@@ -48,30 +48,30 @@ struct Held {
 
 /// `held_at`: the datacenter of each replica, and what it holds in the form of the script; `None`: it could not be asked. `right`: this replica
 /// is right, whatever the others hold.
-pub fn compare<D: PartialEq>(held_at: &[(D, Option<&[u8]>)], right: Option<usize>) -> Verdict {
-    let parse = |(datacenter, held): &(D, Option<&[u8]>)| -> Option<Held> {
+pub fn compare<D: PartialEq>(held_at: &[(D, Option<&[u8]>)], right: Option<usize>) -> KeyComparison {
+    let parse = |(datacenter, held): &(D, Option<&[u8]>)| -> Option<KeyState> {
         let (digest, time) = (*held)?.split_at(memchr::memrchr(b'@', (*held)?)?);
         let time = std::str::from_utf8(&time[1..]).ok()?.parse().ok()?;
         let datacenter = held_at.iter().position(|(other, _)| other == datacenter)?;
-        Some(Held { datacenter, digest: digest.to_vec(), time })
+        Some(KeyState { datacenter, digest: digest.to_vec(), time })
     };
-    let all: Vec<Option<Held>> = held_at.iter().map(parse).collect();
+    let all: Vec<Option<KeyState>> = held_at.iter().map(parse).collect();
     let known = || all.iter().flatten();
-    let Some(first) = known().next() else { return Verdict::Equal };
+    let Some(first) = known().next() else { return KeyComparison::Equal };
     if known().all(|held| held.digest == first.digest) {
-        return Verdict::Equal;
+        return KeyComparison::Equal;
     }
     let right = match right {
         Some(right) => all[right].as_ref().map(|held| &held.digest),
         None => newest(&all).or_else(|| most(&all)),
     };
-    let Some(right) = right else { return Verdict::Undecided };
-    let is_behind = |held: &Option<Held>| held.as_ref().is_some_and(|held| held.digest != *right);
-    Verdict::Behind((0..all.len()).filter(|number| is_behind(&all[*number])).collect())
+    let Some(right) = right else { return KeyComparison::Undecided };
+    let is_behind = |held: &Option<KeyState>| held.as_ref().is_some_and(|held| held.digest != *right);
+    KeyComparison::Behind((0..all.len()).filter(|number| is_behind(&all[*number])).collect())
 }
 
 /// Returns the state that was written last, if that is known.
-fn newest(all: &[Option<Held>]) -> Option<&Vec<u8>> {
+fn newest(all: &[Option<KeyState>]) -> Option<&Vec<u8>> {
     let time = all.iter().flatten().map(|held| held.time).max().filter(|time| *time > 0)?;
     let mut newest = all.iter().flatten().filter(|held| held.time == time).map(|held| &held.digest);
     let first = newest.next()?;
@@ -80,14 +80,14 @@ fn newest(all: &[Option<Held>]) -> Option<&Vec<u8>> {
 
 /// Returns the state that most replicas have, unless most of another datacenter have something else: a quorum may have acknowledged that.
 /// That a key is missing is never right: a datastore that has lost its data must not make the others delete theirs.
-fn most(all: &[Option<Held>]) -> Option<&Vec<u8>> {
-    let has_most = |digest: &Vec<u8>, some: &dyn Fn(&Held) -> bool, count: usize| {
+fn most(all: &[Option<KeyState>]) -> Option<&Vec<u8>> {
+    let has_most = |digest: &Vec<u8>, some: &dyn Fn(&KeyState) -> bool, count: usize| {
         all.iter().flatten().filter(|held| some(held) && held.digest == *digest).count() * 2 > count
     };
     let known = || all.iter().flatten();
     let right = known().find(|held| !held.digest.is_empty() && has_most(&held.digest, &|_| true, all.len()))?;
-    let is_other = |held: &Held| {
-        let here = |other: &Held| other.datacenter == held.datacenter;
+    let is_other = |held: &KeyState| {
+        let here = |other: &KeyState| other.datacenter == held.datacenter;
         let count = known().filter(|other| here(other)).count();
         held.digest != right.digest && !held.digest.is_empty() && has_most(&held.digest, &here, count)
     };
@@ -106,7 +106,7 @@ mod tests {
 
     /// Replicas are separated by spaces, datacenters by bars. `!`: this one is right.
     #[track_caller]
-    fn check(held: &str, expected: Verdict) {
+    fn check(held: &str, expected: KeyComparison) {
         let replicas = held.split(" | ").enumerate();
         let replicas = replicas.flat_map(|(number, replicas)| replicas.split(' ').map(move |held| (number, held)));
         let replicas: Vec<_> = replicas.collect();
@@ -119,26 +119,26 @@ mod tests {
 
     #[test]
     fn most_replicas_are_right_unless_times_say_more() {
-        check("a@0 a@0 a@0", Verdict::Equal);
-        check("a@0 - a@0", Verdict::Equal);
-        check("a@0 b@0 a@0", Verdict::Behind(vec![1]));
-        check("@0 b@0 b@0", Verdict::Behind(vec![0]));
-        check("a@0 @0 @0", Verdict::Undecided);
-        check("a@0 b@0", Verdict::Undecided);
-        check("a@0 b@0 c@0", Verdict::Undecided);
+        check("a@0 a@0 a@0", KeyComparison::Equal);
+        check("a@0 - a@0", KeyComparison::Equal);
+        check("a@0 b@0 a@0", KeyComparison::Behind(vec![1]));
+        check("@0 b@0 b@0", KeyComparison::Behind(vec![0]));
+        check("a@0 @0 @0", KeyComparison::Undecided);
+        check("a@0 b@0", KeyComparison::Undecided);
+        check("a@0 b@0 c@0", KeyComparison::Undecided);
         // The replica that cannot be asked may agree with either.
-        check("a@0 b@0 - a@0", Verdict::Undecided);
-        check("a@0 b@0 - a@0 a@0", Verdict::Behind(vec![1]));
-        check("a@5 b@7", Verdict::Behind(vec![0]));
-        check("a@5 @7 a@5", Verdict::Behind(vec![0, 2]));
-        check("a@7 b@7 a@5", Verdict::Behind(vec![1]));
-        check("- -", Verdict::Equal);
+        check("a@0 b@0 - a@0", KeyComparison::Undecided);
+        check("a@0 b@0 - a@0 a@0", KeyComparison::Behind(vec![1]));
+        check("a@5 b@7", KeyComparison::Behind(vec![0]));
+        check("a@5 @7 a@5", KeyComparison::Behind(vec![0, 2]));
+        check("a@7 b@7 a@5", KeyComparison::Behind(vec![1]));
+        check("- -", KeyComparison::Equal);
         // A quorum may have acknowledged what is only in one datacenter.
-        check("a@0 a@0 a@0 | b@0 b@0 b@0 | b@0 b@0 b@0", Verdict::Undecided);
-        check("a@0 a@0 b@0 | a@0 a@0 a@0", Verdict::Behind(vec![2]));
-        check("a@0 a@0 a@0 | @0", Verdict::Behind(vec![3]));
+        check("a@0 a@0 a@0 | b@0 b@0 b@0 | b@0 b@0 b@0", KeyComparison::Undecided);
+        check("a@0 a@0 b@0 | a@0 a@0 a@0", KeyComparison::Behind(vec![2]));
+        check("a@0 a@0 a@0 | @0", KeyComparison::Behind(vec![3]));
         // An operator decides.
-        check("a@0 !b@0", Verdict::Behind(vec![0]));
-        check("a@7 !@0 a@7", Verdict::Behind(vec![0, 2]));
+        check("a@0 !b@0", KeyComparison::Behind(vec![0]));
+        check("a@7 !@0 a@7", KeyComparison::Behind(vec![0, 2]));
     }
 }

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use dynomite_common::token::Token;
 
-use super::catch_up::{Around, Behind, Key, LIMIT, Replica};
+use super::catch_up::{BatchContext, Key, LIMIT, Replica, StaleKey};
 use super::hints::MissedAt;
 use super::pass::{digests, in_order, named};
 use crate::cluster::environment::Environment;
 use crate::cluster::fill::value_of;
-use crate::cluster::member_calls::{Member, Pause, begin_pause, hints_question, node_of, pause};
+use crate::cluster::member_calls::{CalledMember, Pause, begin_pause, hints_question, node_of, pause};
 use crate::connection::conversation::Conversation;
-use crate::control::write_pause::{Place, Scope, Status, Step};
+use crate::control::write_pause::{PauseScope, PauseStatus, PauseStep, Place};
 use crate::coordinator::clients::hint_requests::BEHIND_WORDS;
 use crate::moment::Moment;
 use crate::ring::{PeerId, Topology, snitch};
@@ -28,24 +28,24 @@ const UPTIME_MIN: u64 = 4;
 const CHUNK: usize = 250;
 
 /// The replica that has missed writes.
-pub enum Target<'a> {
+pub enum CopyTarget<'a> {
     Own,
     /// A C node.
     Other(PeerId, &'a mut Conversation),
 }
 
-impl Target<'_> {
+impl CopyTarget<'_> {
     pub fn peer(&self) -> PeerId {
-        if let Target::Other(peer, _) = self { *peer } else { PeerId::SELF }
+        if let CopyTarget::Other(peer, _) = self { *peer } else { PeerId::SELF }
     }
 }
 
 pub struct Batch<'a> {
     environment: &'a dyn Environment,
     topology: Arc<Topology>,
-    members: &'a mut [Member],
+    members: &'a mut [CalledMember],
     own: &'a mut Conversation,
-    target: Target<'a>,
+    target: CopyTarget<'a>,
     pause: Pause,
     started: Moment,
     is_begun: bool,
@@ -60,11 +60,11 @@ impl<'a> Batch<'a> {
         environment: &'a dyn Environment,
         place: Place,
         keys: &[Key],
-        members: &'a mut [Member],
+        members: &'a mut [CalledMember],
         own: &'a mut Conversation,
-        target: Target<'a>,
+        target: CopyTarget<'a>,
     ) -> Batch<'a> {
-        let scope = Scope::of(keys.iter().map(|key| environment.token(key)).collect());
+        let scope = PauseScope::of(keys.iter().map(|key| environment.token(key)).collect());
         let pause = Pause { id: environment.random().max(1), place, scope, limit: LIMIT };
         let topology = environment.topology();
         Batch {
@@ -85,19 +85,19 @@ impl<'a> Batch<'a> {
 impl Batch<'_> {
     fn conversation(&mut self, peer: PeerId) -> Result<&mut Conversation, String> {
         match &mut self.target {
-            Target::Other(target, node) if *target == peer => Ok(node),
+            CopyTarget::Other(target, node) if *target == peer => Ok(node),
             _ if peer == PeerId::SELF => Ok(self.own),
             _ => node_of(self.members, peer),
         }
     }
 }
 
-impl Around for Batch<'_> {
-    fn pause(&mut self, step: Step) -> Result<Vec<Status>, String> {
+impl BatchContext for Batch<'_> {
+    fn pause(&mut self, step: PauseStep) -> Result<Vec<PauseStatus>, String> {
         if !std::mem::replace(&mut self.is_begun, true)
-            && begin_pause(self.environment, &self.pause, self.members)? == Status::Busy
+            && begin_pause(self.environment, &self.pause, self.members)? == PauseStatus::Busy
         {
-            return Ok(vec![Status::Busy]);
+            return Ok(vec![PauseStatus::Busy]);
         }
         let asked = self.environment.now();
         let answers = pause(self.environment, &self.pause, step, self.members);
@@ -110,7 +110,7 @@ impl Around for Batch<'_> {
         self.environment.now().since(self.started) < PATIENCE + self.round_trip * ROUNDS_MAX
     }
 
-    fn behind(&mut self, keys: &[Key]) -> Result<Vec<Behind>, String> {
+    fn behind(&mut self, keys: &[Key]) -> Result<Vec<StaleKey>, String> {
         let target = &self.pause.place;
         let peer_at = |place: &Place| self.topology.holder(&place.datacenter, &place.rack, place.token);
         let hints = self.environment.control().hints();
@@ -118,8 +118,8 @@ impl Around for Batch<'_> {
             .iter()
             .enumerate()
             .flat_map(|(number, key)| hints.behind(key).into_iter().map(move |(place, at)| (number, place, at)));
-        let mut behind: Vec<Behind> =
-            known.filter_map(|(key, place, at)| Some(Behind { key, replica: peer_at(&place)?, at })).collect();
+        let mut behind: Vec<StaleKey> =
+            known.filter_map(|(key, place, at)| Some(StaleKey { key, replica: peer_at(&place)?, at })).collect();
         let token = target.token.0.to_string();
         let mut words = hints_question(target, &token, "behind");
         words.extend(keys.iter().map(|key| &**key));
@@ -137,7 +137,7 @@ impl Around for Batch<'_> {
             let number = |at: usize| text(at).parse::<u64>().map_err(|_| "a member sent an invalid reply".to_owned());
             let place = Place { datacenter: text(1), rack: text(2), token: Token(number(3)? as u32) };
             if let Some(replica) = peer_at(&place) {
-                behind.push(Behind {
+                behind.push(StaleKey {
                     key: number(0)? as usize,
                     replica,
                     at: MissedAt { certainly: number(4)?, perhaps: number(5)? },
@@ -183,8 +183,8 @@ impl Around for Batch<'_> {
             let entries =
                 read(self.conversation(source)?, chunk, has_times).map_err(|error| format!("a replica: {error}"))?;
             let written = match &mut self.target {
-                Target::Own => write(self.own, &entries, false),
-                Target::Other(_, node) => write(node, &entries, true),
+                CopyTarget::Own => write(self.own, &entries, false),
+                CopyTarget::Other(_, node) => write(node, &entries, true),
             };
             written.map_err(|error| format!("the datastore that has missed writes: {error}"))?;
         }
@@ -209,7 +209,7 @@ impl Around for Batch<'_> {
 }
 
 /// A key with what it holds. The times are those of read repair.
-struct Entry {
+struct KeyDump {
     key: Vec<u8>,
     /// `None`: there is no such key.
     dump: Option<Vec<u8>>,
@@ -224,7 +224,7 @@ const TIMES: [&[u8]; 3] = [b"._add-set", b"._rem-set", b"._run-set"];
 /// With the key's name behind it, they have the times of its fields.
 const FIELD_TIMES: [&[u8]; 2] = [b"._add-set_", b"._rem-set_"];
 
-fn read(source: &mut Conversation, keys: &[&Key], has_times: bool) -> io::Result<Vec<Entry>> {
+fn read(source: &mut Conversation, keys: &[&Key], has_times: bool) -> io::Result<Vec<KeyDump>> {
     let of_fields = |key: &Key| FIELD_TIMES.map(|prefix| [prefix, key].concat());
     let with_fields: Vec<Vec<u8>> = keys
         .iter()
@@ -244,7 +244,7 @@ fn read(source: &mut Conversation, keys: &[&Key], has_times: bool) -> io::Result
     let entries = with_fields.into_iter().zip(replies.chunks(per_key.max(1))).map(|(key, replies)| {
         let time_to_live = time_to_live(replies[1].as_deref());
         let dump = replies[0].clone().filter(|_| time_to_live.is_some());
-        Entry { key, dump, time_to_live: time_to_live.unwrap_or_default().to_vec(), times: replies[2..].to_vec() }
+        KeyDump { key, dump, time_to_live: time_to_live.unwrap_or_default().to_vec(), times: replies[2..].to_vec() }
     });
     Ok(entries.collect())
 }
@@ -259,9 +259,9 @@ fn time_to_live(reply: Option<&[u8]>) -> Option<&[u8]> {
 }
 
 /// `is_c`: C nodes do not pass on REPLACE and UNLINK.
-fn write(to: &mut Conversation, entries: &[Entry], is_c: bool) -> io::Result<()> {
+fn write(to: &mut Conversation, entries: &[KeyDump], is_c: bool) -> io::Result<()> {
     let mut commands: Vec<Vec<&[u8]>> = Vec::new();
-    for Entry { key, dump, time_to_live, times } in entries {
+    for KeyDump { key, dump, time_to_live, times } in entries {
         if is_c {
             commands.push(vec![b"DEL", key]);
         }

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use super::copy::string;
 use crate::cluster::environment::Environment;
-use crate::cluster::member_calls::Member;
+use crate::cluster::member_calls::CalledMember;
 
 /// A hint for this key says that a node has missed a change of the functions. No datastore has the key.
 pub const HINT: &[u8] = b"dyn_o_mite:functions";
 
 /// Gives the datastore the functions that most other nodes have. Unless it `deletes`, those of the node that has the most are added:
 /// other datastores may have lost theirs as well.
-pub fn copy(environment: &dyn Environment, members: &mut [Member], deletes: bool) -> Result<(), String> {
+pub fn copy(environment: &dyn Environment, members: &mut [CalledMember], deletes: bool) -> Result<(), String> {
     let dump: [Vec<&[u8]>; 1] = [vec![b"FUNCTION", b"DUMP"]];
     let mut held: BTreeMap<Vec<u8>, usize> = BTreeMap::new();
     let topology = environment.topology();

@@ -11,13 +11,13 @@ use super::memcached;
 use super::missed::follow_owners;
 use super::pass::{Pass, RackName, URGENT_PERCENT, other_racks};
 use super::rebuild::INCOMPLETE;
-use super::restarts::{Restarts, Seen};
-use super::session::Session;
+use super::restarts::{RestartCheck, Restarts};
+use super::session::HealingSession;
 use super::warming::Warmer;
 use crate::cluster::environment::Environment;
 use crate::cluster::member_calls::hints_question;
 use crate::connection::conversation::Conversation;
-use crate::control::Lack;
+use crate::control::MissingData;
 use crate::control::write_pause::Place;
 use crate::moment::Moment;
 use crate::protocol::Protocol;
@@ -42,7 +42,7 @@ const UNSURE_PAUSE: Duration = Duration::from_millis(50);
 
 /// A comparison of this node's datastore with those of other replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Repair {
+pub enum ComparisonJob {
     /// Every few minutes.
     Periodic,
     /// An operator wants all keys to be compared, and those that differ to be repaired. `is_dry`: they are only counted. `from`: this rack is
@@ -54,20 +54,20 @@ pub enum Repair {
 
 /// Tasks for the next round.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Wanted {
+pub struct PendingTasks {
     /// Other nodes may have hints for this one.
     pub heals: bool,
     /// This node was cut off from most others until now.
     pub is_back: bool,
-    pub repair: Option<Repair>,
+    pub repair: Option<ComparisonJob>,
 }
 
 /// Tasks that come from other threads.
 #[derive(Default)]
-pub struct Tasks(Mutex<Wanted>);
+pub struct Tasks(Mutex<PendingTasks>);
 
 impl Tasks {
-    pub fn lock(&self) -> MutexGuard<'_, Wanted> {
+    pub fn lock(&self) -> MutexGuard<'_, PendingTasks> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -98,12 +98,12 @@ impl Healer {
         let mut wanted = std::mem::take(&mut *tasks.lock());
         let is_due = environment.settings().compare_percent > 0 && self.compare_at <= environment.now();
         if wanted.repair.is_none() && is_due {
-            wanted.repair = Some(Repair::Periodic);
+            wanted.repair = Some(ComparisonJob::Periodic);
         }
         self.work(environment, tasks, wanted)
     }
 
-    fn work(&mut self, environment: &dyn Environment, tasks: &Tasks, mut wanted: Wanted) -> Result<(), String> {
+    fn work(&mut self, environment: &dyn Environment, tasks: &Tasks, mut wanted: PendingTasks) -> Result<(), String> {
         let (topology, control) = (environment.topology(), environment.control());
         if let Some(before) =
             self.topology.replace(topology.clone()).filter(|before| before.epoch() != topology.epoch())
@@ -115,11 +115,11 @@ impl Healer {
                 environment.wall_millis(),
             );
         }
-        if control.lacks(Lack::Lost) && !absence::can_wait(environment) {
-            control.has(Lack::Lost);
+        if control.lacks(MissingData::Lost) && !absence::can_wait(environment) {
+            control.has(MissingData::Lost);
         }
         if topology.is_alone() {
-            control.has(Lack::Writes);
+            control.has(MissingData::Writes);
             return Ok(());
         }
         let (own, has_redis) = (Place::of(topology.own()), environment.settings().protocol == Protocol::Resp);
@@ -131,8 +131,8 @@ impl Healer {
                 tracing::debug!("it is not known whether this node has missed writes: {why}");
             }
             absence::end(environment, || match self.is_unsure(environment, &own) {
-                true => Session::open(environment)?.heal().map(drop),
-                false => heal(environment, &Wanted::default(), &mut self.lacks_sources),
+                true => HealingSession::open(environment)?.heal().map(drop),
+                false => heal(environment, &PendingTasks::default(), &mut self.lacks_sources),
             });
             while control.may_heal() && self.is_unsure(environment, &own) {
                 environment.sleep(UNSURE_PAUSE);
@@ -153,7 +153,7 @@ impl Healer {
             return Ok(());
         }
         wanted.heals |= behind.iter().any(|(place, _)| *place == own);
-        if wanted == Wanted::default() || !control.may_heal() {
+        if wanted == PendingTasks::default() || !control.may_heal() {
             return Ok(());
         }
         let mut done = heal(environment, &wanted, &mut self.lacks_sources);
@@ -166,8 +166,9 @@ impl Healer {
         match done {
             Ok(()) => {
                 self.reported.clear();
-                if wanted.repair == Some(Repair::Rebuild) && tasks.lock().repair != Some(Repair::Rebuild) {
-                    control.has(Lack::Keys);
+                if wanted.repair == Some(ComparisonJob::Rebuild) && tasks.lock().repair != Some(ComparisonJob::Rebuild)
+                {
+                    control.has(MissingData::Keys);
                 }
                 Ok(())
             }
@@ -188,17 +189,17 @@ impl Healer {
     }
 
     /// Compares all keys. Missed writes are healed meanwhile, and the regular comparison gives way to any other.
-    fn compare(&mut self, environment: &dyn Environment, tasks: &Tasks, repair: &Repair) -> Result<(), String> {
+    fn compare(&mut self, environment: &dyn Environment, tasks: &Tasks, repair: &ComparisonJob) -> Result<(), String> {
         let pass = match repair {
-            Repair::Periodic => {
+            ComparisonJob::Periodic => {
                 Pass { percent: environment.settings().compare_percent, is_urgent: false, is_dry: false, from: None }
             }
-            Repair::All { is_dry, from } => {
+            ComparisonJob::All { is_dry, from } => {
                 Pass { percent: URGENT_PERCENT, is_urgent: true, is_dry: *is_dry, from: from.as_ref() }
             }
-            Repair::Rebuild => return Ok(()),
+            ComparisonJob::Rebuild => return Ok(()),
         };
-        let mut session = Session::open(environment)?;
+        let mut session = HealingSession::open(environment)?;
         if session.members.is_empty() {
             return Ok(());
         }
@@ -209,7 +210,7 @@ impl Healer {
             if environment.now().since(worked) >= PERIOD {
                 let heals = std::mem::take(&mut tasks.lock().heals);
                 // A failure is logged and tried again.
-                let _ = self.work(environment, tasks, Wanted { heals, ..Wanted::default() });
+                let _ = self.work(environment, tasks, PendingTasks { heals, ..PendingTasks::default() });
                 worked = environment.now();
             }
             pass.is_urgent || tasks.lock().repair.is_none()
@@ -239,24 +240,24 @@ impl Healer {
     fn watch_datastore(&mut self, environment: &dyn Environment, own: &Place) {
         let (hints, now) = (environment.control().hints(), environment.wall_millis());
         let content = match (self.restarts.look(environment), self.unsure_since) {
-            (Ok(Seen::Restarted), _) => Content::Incomplete,
-            (Ok(Seen::First), _) => content(environment, true).unwrap_or(Content::Complete),
-            (Ok(Seen::Same), Some(since)) => {
+            (Ok(RestartCheck::Restarted), _) => InitialContent::Incomplete,
+            (Ok(RestartCheck::First), _) => content(environment, true).unwrap_or(InitialContent::Complete),
+            (Ok(RestartCheck::Same), Some(since)) => {
                 match content(environment, false) {
-                    Ok(Content::Complete) => hints.remove_unknown(own, since),
-                    Ok(Content::Unknown) | Err(_) if hints.backlog(own).unknown_at == since => return,
+                    Ok(InitialContent::Complete) => hints.remove_unknown(own, since),
+                    Ok(InitialContent::Unknown) | Err(_) if hints.backlog(own).unknown_at == since => return,
                     _ => {}
                 }
                 self.unsure_since = None;
                 return;
             }
-            (Ok(Seen::Same) | Err(_), _) => return,
+            (Ok(RestartCheck::Same) | Err(_), _) => return,
         };
-        self.unsure_since = Some(now).filter(|_| content == Content::Unknown && hints.backlog(own).is_empty());
-        if content == Content::Incomplete {
+        self.unsure_since = Some(now).filter(|_| content == InitialContent::Unknown && hints.backlog(own).is_empty());
+        if content == InitialContent::Incomplete {
             tracing::warn!("the datastore was restarted, or has no data: it is compared with other replicas");
         }
-        if content != Content::Complete {
+        if content != InitialContent::Complete {
             hints.add([(Arc::new(own.clone()), Missed::Everything)], now);
         }
     }
@@ -264,7 +265,7 @@ impl Healer {
 
 /// The content of the datastore at the start of its node.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Content {
+enum InitialContent {
     Complete,
     /// It was empty and that of another node was not, or a copy to it was interrupted.
     Incomplete,
@@ -273,31 +274,35 @@ enum Content {
 }
 
 /// `is_first`: it is not known yet whether it was empty. Later it has the first writes of clients, as the others have.
-fn content(environment: &dyn Environment, is_first: bool) -> Result<Content, String> {
+fn content(environment: &dyn Environment, is_first: bool) -> Result<InitialContent, String> {
     let size = |node: &mut Conversation| node.ask(&["DBSIZE"]).ok()?.parse::<u64>().ok();
     let mut own = environment.datastore().map_err(|error| error.to_string())?;
     if own.ask(&["EXISTS", INCOMPLETE]).is_ok_and(|count| count == "1") {
-        return Ok(Content::Incomplete);
+        return Ok(InitialContent::Incomplete);
     }
     if is_first && size(&mut own) != Some(0) {
-        return Ok(Content::Complete);
+        return Ok(InitialContent::Complete);
     }
     // Keys of other ranges are no sign of a loss, unless no replica is reached.
     let replicas: Vec<_> = other_racks(&environment.topology()).into_iter().flatten().collect();
-    let mut session = Session::open(environment)?;
+    let mut session = HealingSession::open(environment)?;
     let has_replica = session.members.iter().any(|member| replicas.contains(&member.peer));
     let others = session.members.iter_mut().filter(|member| !has_replica || replicas.contains(&member.peer));
     let others: Vec<_> = others.map(|member| size(&mut member.node)).collect();
     let most = if is_first { 0 } else { 2 * size(&mut own).unwrap_or(0) };
     Ok(match others.iter().flatten().any(|size| *size > most) {
-        true => Content::Incomplete,
-        false if others.contains(&None) || others.is_empty() && !is_first => Content::Unknown,
-        false => Content::Complete,
+        true => InitialContent::Incomplete,
+        false if others.contains(&None) || others.is_empty() && !is_first => InitialContent::Unknown,
+        false => InitialContent::Complete,
     })
 }
 
-fn heal(environment: &dyn Environment, wanted: &Wanted, lacks_sources: &mut Option<Moment>) -> Result<(), String> {
-    let mut session = Session::open(environment)?;
+fn heal(
+    environment: &dyn Environment,
+    wanted: &PendingTasks,
+    lacks_sources: &mut Option<Moment>,
+) -> Result<(), String> {
+    let mut session = HealingSession::open(environment)?;
     if session.members.is_empty() {
         return Ok(());
     }
@@ -307,7 +312,7 @@ fn heal(environment: &dyn Environment, wanted: &Wanted, lacks_sources: &mut Opti
     if keys >= MANY || keys > 0 && environment.control().lacks_anything() {
         tracing::info!("{keys} keys were copied from other replicas, because this node had missed writes");
     }
-    compare_if_unknown(&mut session, wanted.repair == Some(Repair::Rebuild), lacks_sources)?;
+    compare_if_unknown(&mut session, wanted.repair == Some(ComparisonJob::Rebuild), lacks_sources)?;
     match session.postponed.len() {
         0 => Ok(()),
         count => Err(format!("{count} keys are complete only at replicas that cannot be read now")),
@@ -316,7 +321,7 @@ fn heal(environment: &dyn Environment, wanted: &Wanted, lacks_sources: &mut Opti
 
 /// Other nodes know that this one has missed writes, but not of which keys.
 fn compare_if_unknown(
-    session: &mut Session<'_>,
+    session: &mut HealingSession<'_>,
     is_asked: bool,
     lacks_sources: &mut Option<Moment>,
 ) -> Result<(), String> {
@@ -326,7 +331,7 @@ fn compare_if_unknown(
     let others: Vec<u64> = session.ask_for_hints(&place, 0)?.iter().map(|(backlog, _)| backlog.unknown_at).collect();
     if !is_asked && own == 0 && others.iter().all(|at| *at == 0) {
         *lacks_sources = None;
-        control.has(Lack::Lost);
+        control.has(MissingData::Lost);
         return Ok(());
     }
     let is_told = others.iter().any(|at| *at != 0);
@@ -337,8 +342,8 @@ fn compare_if_unknown(
     // Others answer reads meanwhile. A datastore that lost its last writes still has what was deleted since, and a comparison with
     // fewer data must not delete more.
     match own != 0 && session.has_complete_rack()? {
-        true => control.lack(Lack::Lost),
-        false => control.has(Lack::Lost),
+        true => control.lack(MissingData::Lost),
+        false => control.has(MissingData::Lost),
     }
     let started = environment.now();
     // A node that is not read until it has the keys should have them soon.
@@ -368,7 +373,7 @@ fn compare_if_unknown(
     *lacks_sources = None;
     let _ = session.own.ask(&["DEL", INCOMPLETE]);
     hints.remove_unknown(&place, own);
-    control.has(Lack::Lost);
+    control.has(MissingData::Lost);
     let token = place.token.0.to_string();
     for (member, at) in session.members.iter_mut().zip(others).filter(|(_, at)| *at != 0) {
         let at = at.to_string();
@@ -410,7 +415,7 @@ fn heal_c_node(environment: &dyn Environment, peer: PeerId, node: &Node, place: 
         return Ok(());
     }
     let target = environment.node(peer, node).map_err(|error| error.to_string())?;
-    let keys = Session::open(environment)?.with_target(peer, place.clone(), target).heal()?;
+    let keys = HealingSession::open(environment)?.with_target(peer, place.clone(), target).heal()?;
     tracing::info!("{keys} keys were copied to {}:{}, which had missed writes", node.host, node.port);
     Ok(())
 }

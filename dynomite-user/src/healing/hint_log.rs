@@ -8,7 +8,7 @@ use dynomite_common::token::Token;
 use crate::control::write_pause::Place;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Record<'a> {
+pub enum HintRecord<'a> {
     /// A replica has missed a write at this time, in milliseconds since 1970.
     Missed {
         place: Place,
@@ -38,13 +38,13 @@ pub const MAGIC: &[u8] = b"dynomite hints 1\n";
 /// Checksum and length.
 const HEAD: usize = 8;
 
-pub fn write(record: &Record<'_>, out: &mut Vec<u8>) {
+pub fn write(record: &HintRecord<'_>, out: &mut Vec<u8>) {
     let (kind, place, key, at) = match record {
-        Record::Missed { place, key, at } => (b'm', place, *key, *at),
-        Record::Unknown { place, at } => (b'u', place, &b""[..], *at),
-        Record::Healed { place, key } => (b'h', place, *key, 0),
-        Record::Known { place } => (b'k', place, &b""[..], 0),
-        Record::AllHealed { place } => (b'a', place, &b""[..], 0),
+        HintRecord::Missed { place, key, at } => (b'm', place, *key, *at),
+        HintRecord::Unknown { place, at } => (b'u', place, &b""[..], *at),
+        HintRecord::Healed { place, key } => (b'h', place, *key, 0),
+        HintRecord::Known { place } => (b'k', place, &b""[..], 0),
+        HintRecord::AllHealed { place } => (b'a', place, &b""[..], 0),
     };
     let start = out.len();
     out.extend_from_slice(&[0; HEAD]);
@@ -63,7 +63,7 @@ pub fn write(record: &Record<'_>, out: &mut Vec<u8>) {
 }
 
 /// Passes all valid records to `take`. Returns the length up to which they are valid.
-pub fn read<'a>(saved: &'a [u8], mut take: impl FnMut(Record<'a>)) -> usize {
+pub fn read<'a>(saved: &'a [u8], mut take: impl FnMut(HintRecord<'a>)) -> usize {
     let mut at = 0;
     while let Some((record, next)) = one(saved, at) {
         take(record);
@@ -72,7 +72,7 @@ pub fn read<'a>(saved: &'a [u8], mut take: impl FnMut(Record<'a>)) -> usize {
     at
 }
 
-fn one(saved: &[u8], at: usize) -> Option<(Record<'_>, usize)> {
+fn one(saved: &[u8], at: usize) -> Option<(HintRecord<'_>, usize)> {
     let number = |at: usize| Some(u32::from_le_bytes(saved.get(at..at + 4)?.try_into().ok()?));
     let (sum, length) = (number(at)?, number(at + 4)? as usize);
     let end = at + HEAD + length;
@@ -88,11 +88,11 @@ fn one(saved: &[u8], at: usize) -> Option<(Record<'_>, usize)> {
     let place = Place { datacenter, rack, token: Token(u32::from_le_bytes(*token)) };
     let time = u64::from_le_bytes(*time);
     let record = match kind {
-        b'm' => Record::Missed { place, key, at: time },
-        b'u' => Record::Unknown { place, at: time },
-        b'h' => Record::Healed { place, key },
-        b'k' => Record::Known { place },
-        b'a' => Record::AllHealed { place },
+        b'm' => HintRecord::Missed { place, key, at: time },
+        b'u' => HintRecord::Unknown { place, at: time },
+        b'h' => HintRecord::Healed { place, key },
+        b'k' => HintRecord::Known { place },
+        b'a' => HintRecord::AllHealed { place },
         _ => return None,
     };
     Some((record, end))
@@ -106,10 +106,10 @@ mod tests {
     fn a_damaged_file_is_read_up_to_the_damage() {
         let place = Place { datacenter: "dc".to_owned(), rack: "r".to_owned(), token: Token(0x0100_0002) };
         let records = [
-            Record::Missed { place: place.clone(), key: b"k\0ey", at: 77 },
-            Record::Unknown { place: place.clone(), at: 78 },
-            Record::Healed { place: place.clone(), key: b"" },
-            Record::AllHealed { place },
+            HintRecord::Missed { place: place.clone(), key: b"k\0ey", at: 77 },
+            HintRecord::Unknown { place: place.clone(), at: 78 },
+            HintRecord::Healed { place: place.clone(), key: b"" },
+            HintRecord::AllHealed { place },
         ];
         let mut saved = Vec::new();
         let ends: Vec<usize> = records

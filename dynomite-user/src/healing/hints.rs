@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::hint_log::{self, Record};
+use super::hint_log::{self, HintRecord};
 use crate::control::write_pause::Place;
 
 /// Memory for a hint beside its key.
@@ -39,15 +39,15 @@ impl MissedAt {
 
 /// Limits. Beyond them a replica is compared with another one, instead of copying the keys that are known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct HintLimits {
     /// Of all hints together. 0: none are kept.
     pub bytes_max: usize,
     pub age_max: Duration,
 }
 
-impl Default for Limits {
-    fn default() -> Limits {
-        Limits { bytes_max: 64 << 20, age_max: Duration::from_secs(3 * 3600) }
+impl Default for HintLimits {
+    fn default() -> HintLimits {
+        HintLimits { bytes_max: 64 << 20, age_max: Duration::from_secs(3 * 3600) }
     }
 }
 
@@ -72,13 +72,13 @@ impl Backlog {
 }
 
 #[derive(Default)]
-struct Replica {
+struct ReplicaHints {
     place: Place,
     keys: HashMap<Box<[u8]>, MissedAt>,
     backlog: Backlog,
 }
 
-impl Replica {
+impl ReplicaHints {
     fn set_unknown(&mut self, now: u64) {
         if self.backlog.is_empty() {
             self.backlog.since = now;
@@ -105,7 +105,7 @@ impl Replica {
 
 /// Counters since the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct HintCounts {
     pub recorded: u64,
     pub healed: u64,
     /// Given up because of the limits.
@@ -116,7 +116,7 @@ pub struct Counts {
 struct Unsaved(Option<Vec<u8>>);
 
 impl Unsaved {
-    fn write(&mut self, record: &Record<'_>) {
+    fn write(&mut self, record: &HintRecord<'_>) {
         if let Some(bytes) = &mut self.0 {
             hint_log::write(record, bytes);
         }
@@ -127,38 +127,38 @@ impl Unsaved {
     }
 }
 
-struct Book {
-    limits: Limits,
-    replicas: Vec<Replica>,
-    counts: Counts,
+struct HintTable {
+    limits: HintLimits,
+    replicas: Vec<ReplicaHints>,
+    counts: HintCounts,
     unsaved: Unsaved,
     is_damaged: bool,
 }
 
 pub struct Hints {
-    book: Mutex<Book>,
+    book: Mutex<HintTable>,
     news: Condvar,
 }
 
 impl Default for Hints {
     fn default() -> Hints {
-        Hints::new(Limits::default())
+        Hints::new(HintLimits::default())
     }
 }
 
 impl Hints {
-    pub fn new(limits: Limits) -> Hints {
-        let book = Book {
+    pub fn new(limits: HintLimits) -> Hints {
+        let book = HintTable {
             limits,
             replicas: Vec::new(),
-            counts: Counts::default(),
+            counts: HintCounts::default(),
             unsaved: Unsaved(Some(Vec::new())),
             is_damaged: false,
         };
         Hints { book: Mutex::new(book), news: Condvar::new() }
     }
 
-    pub fn set_limits(&self, limits: Limits) {
+    pub fn set_limits(&self, limits: HintLimits) {
         self.lock().limits = limits;
     }
 
@@ -172,7 +172,7 @@ impl Hints {
         let mut book = self.lock();
         let records = saved.strip_prefix(hint_log::MAGIC);
         let end = hint_log::read(records.unwrap_or_default(), |record| book.apply(record));
-        book.counts = Counts::default();
+        book.counts = HintCounts::default();
         book.unsaved.take();
         book.is_damaged = records.is_none_or(|records| end < records.len());
         !book.is_damaged
@@ -199,12 +199,12 @@ impl Hints {
     pub fn places(&self, now: u64) -> Vec<(Place, Backlog)> {
         let mut book = self.lock();
         let age_max = book.limits.age_max.as_millis() as u64;
-        let Book { replicas, counts, unsaved, .. } = &mut *book;
+        let HintTable { replicas, counts, unsaved, .. } = &mut *book;
         for replica in replicas.iter_mut().filter(|replica| replica.backlog.keys > 0) {
             if now.saturating_sub(replica.backlog.since) > age_max {
                 counts.dropped += replica.backlog.keys as u64;
                 replica.set_unknown(now);
-                unsaved.write(&Record::Unknown { place: replica.place.clone(), at: now });
+                unsaved.write(&HintRecord::Unknown { place: replica.place.clone(), at: now });
             }
         }
         let behind = replicas.iter().filter(|replica| !replica.backlog.is_empty());
@@ -224,7 +224,7 @@ impl Hints {
     /// Returns the replicas that have missed writes of this key.
     pub fn behind(&self, key: &[u8]) -> Vec<(Place, MissedAt)> {
         let book = self.lock();
-        let of = |replica: &Replica| {
+        let of = |replica: &ReplicaHints| {
             let known = replica.keys.get(key).copied().unwrap_or_default();
             Some(known.or(MissedAt::new(replica.backlog.unknown_at, true))).filter(|at| *at != MissedAt::default())
         };
@@ -234,12 +234,12 @@ impl Hints {
     /// The replica has these keys now as the others have them.
     pub fn remove<'a>(&self, place: &Place, keys: impl IntoIterator<Item = &'a [u8]>) {
         let mut book = self.lock();
-        let Book { replicas, counts, unsaved, .. } = &mut *book;
+        let HintTable { replicas, counts, unsaved, .. } = &mut *book;
         let Some(replica) = replicas.iter_mut().find(|replica| replica.place == *place) else { return };
         for key in keys {
             if replica.remove(key) {
                 counts.healed += 1;
-                unsaved.write(&Record::Healed { place: place.clone(), key });
+                unsaved.write(&HintRecord::Healed { place: place.clone(), key });
             }
         }
         self.news.notify_one();
@@ -253,7 +253,7 @@ impl Hints {
             return;
         }
         replica.backlog.unknown_at = 0;
-        book.unsaved.write(&Record::Known { place: place.clone() });
+        book.unsaved.write(&HintRecord::Known { place: place.clone() });
         self.news.notify_one();
     }
 
@@ -266,11 +266,11 @@ impl Hints {
         };
         book.counts.healed += backlog.keys as u64;
         book.forget(place);
-        book.unsaved.write(&Record::AllHealed { place: place.clone() });
+        book.unsaved.write(&HintRecord::AllHealed { place: place.clone() });
         self.news.notify_one();
     }
 
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> HintCounts {
         self.lock().counts
     }
 
@@ -308,21 +308,21 @@ impl Hints {
         self.lock().bytes()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Book> {
+    fn lock(&self) -> MutexGuard<'_, HintTable> {
         self.book.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Book {
-    fn apply(&mut self, record: Record<'_>) {
+impl HintTable {
+    fn apply(&mut self, record: HintRecord<'_>) {
         match record {
-            Record::Missed { place, key, at } => {
+            HintRecord::Missed { place, key, at } => {
                 self.add(&place, Missed::Key { key: key.into(), is_certain: true }, at);
             }
-            Record::Unknown { place, at } => self.add(&place, Missed::Everything, at),
-            Record::Healed { place, key } => _ = self.of(&place).remove(key),
-            Record::Known { place } => self.of(&place).backlog.unknown_at = 0,
-            Record::AllHealed { place } => self.forget(&place),
+            HintRecord::Unknown { place, at } => self.add(&place, Missed::Everything, at),
+            HintRecord::Healed { place, key } => _ = self.of(&place).remove(key),
+            HintRecord::Known { place } => self.of(&place).backlog.unknown_at = 0,
+            HintRecord::AllHealed { place } => self.forget(&place),
         }
     }
 
@@ -332,24 +332,24 @@ impl Book {
             let place = &replica.place;
             if replica.backlog.unknown_at != 0 {
                 let at = replica.backlog.unknown_at;
-                hint_log::write(&Record::Unknown { place: place.clone(), at }, &mut out);
+                hint_log::write(&HintRecord::Unknown { place: place.clone(), at }, &mut out);
             }
             for (key, at) in &replica.keys {
                 let at = at.certainly.max(at.perhaps);
-                hint_log::write(&Record::Missed { place: place.clone(), key, at }, &mut out);
+                hint_log::write(&HintRecord::Missed { place: place.clone(), key, at }, &mut out);
             }
         }
         self.unsaved.take();
         out
     }
 
-    fn find(&self, place: &Place) -> Option<&Replica> {
+    fn find(&self, place: &Place) -> Option<&ReplicaHints> {
         self.replicas.iter().find(|replica| replica.place == *place)
     }
 
-    fn of(&mut self, place: &Place) -> &mut Replica {
+    fn of(&mut self, place: &Place) -> &mut ReplicaHints {
         let at = self.replicas.iter().position(|replica| replica.place == *place).unwrap_or_else(|| {
-            self.replicas.push(Replica { place: place.clone(), ..Replica::default() });
+            self.replicas.push(ReplicaHints { place: place.clone(), ..ReplicaHints::default() });
             self.replicas.len() - 1
         });
         &mut self.replicas[at]
@@ -375,7 +375,7 @@ impl Book {
                 }
             }
             self.counts.recorded += 1;
-            self.unsaved.write(&Record::Missed { place: place.clone(), key: &key, at: now });
+            self.unsaved.write(&HintRecord::Missed { place: place.clone(), key: &key, at: now });
             self.of(place).backlog.bytes += needed;
         }
         let replica = self.of(place);
@@ -393,7 +393,7 @@ impl Book {
         let dropped = replica.backlog.keys as u64;
         replica.set_unknown(now);
         self.counts.dropped += dropped;
-        self.unsaved.write(&Record::Unknown { place: place.clone(), at: now });
+        self.unsaved.write(&HintRecord::Unknown { place: place.clone(), at: now });
     }
 
     fn forget(&mut self, place: &Place) {
@@ -431,13 +431,13 @@ mod tests {
         assert_eq!(hints.some(&place("a"), 9), [b"l"[..].into()]);
         hints.remove(&place("a"), [&b"l"[..]]);
         assert!(hints.backlog(&place("a")).is_empty() && hints.backlog(&place("c")).is_empty());
-        assert_eq!(hints.counts(), Counts { recorded: 3, healed: 2, dropped: 0 });
+        assert_eq!(hints.counts(), HintCounts { recorded: 3, healed: 2, dropped: 0 });
         assert_eq!(hints.places(9).len(), 1);
     }
 
     #[test]
     fn beyond_its_limits_a_replica_must_be_compared() {
-        let limits = Limits { bytes_max: 3 * (1 + HINT_BYTES), age_max: Duration::from_secs(1) };
+        let limits = HintLimits { bytes_max: 3 * (1 + HINT_BYTES), age_max: Duration::from_secs(1) };
         let hints = Hints::new(limits);
         hints.add([(place("b"), key("k"))], 7);
         hints.add(["1", "2", "3"].map(|name| (place("a"), key(name))), 7);
@@ -457,7 +457,7 @@ mod tests {
         hints.remove_all(&place("a"));
         hints.add([(place("a"), Missed::Everything)], 2);
         assert_eq!(hints.backlog(&place("a")).unknown_at, 2);
-        let none = Hints::new(Limits { bytes_max: 0, ..limits });
+        let none = Hints::new(HintLimits { bytes_max: 0, ..limits });
         none.add([(place("a"), key("k"))], 0);
         assert!(none.places(0).is_empty());
     }

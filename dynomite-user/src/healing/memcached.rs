@@ -25,7 +25,7 @@ const LOOKS: usize = 5;
 const RELATIVE_SECONDS_MAX: u64 = 30 * 24 * 3600;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Item {
+pub struct FetchedItem {
     flags: Vec<u8>,
     /// In seconds; `None`: for ever.
     time_to_live: Option<u64>,
@@ -33,16 +33,16 @@ pub struct Item {
     data: Vec<u8>,
 }
 
-impl Item {
+impl FetchedItem {
     /// Returns the time to live as commands take it. `now`: seconds since 1970.
     fn expiry(&self, now: u64) -> String {
         let expiry = |seconds: u64| if seconds > RELATIVE_SECONDS_MAX { now + seconds } else { seconds.max(1) };
         self.time_to_live.map_or(0, expiry).to_string()
     }
 
-    fn is_equal(one: &Option<Item>, other: &Option<Item>) -> bool {
-        let of = |item: &Option<Item>| item.as_ref().map(|item| (item.flags.clone(), item.data.clone()));
-        let seconds = |item: &Option<Item>| item.as_ref()?.time_to_live;
+    fn is_equal(one: &Option<FetchedItem>, other: &Option<FetchedItem>) -> bool {
+        let of = |item: &Option<FetchedItem>| item.as_ref().map(|item| (item.flags.clone(), item.data.clone()));
+        let seconds = |item: &Option<FetchedItem>| item.as_ref()?.time_to_live;
         let expire_alike = match (seconds(one), seconds(other)) {
             (Some(one), Some(other)) => one.abs_diff(other) <= 2,
             (one, other) => one == other,
@@ -69,18 +69,24 @@ impl Replicas<'_> {
         })
     }
 
-    pub fn get(&mut self, peer: PeerId, key: &Key) -> Result<Option<Item>, String> {
+    pub fn get(&mut self, peer: PeerId, key: &Key) -> Result<Option<FetchedItem>, String> {
         get(self.at(peer)?, key).map_err(|error| named(peer, &error))
     }
 
     /// Replaces the item that is held, unless it has changed since. Returns true if it was replaced.
-    pub fn put(&mut self, peer: PeerId, key: &Key, wanted: Option<&Item>, held: Option<&Item>) -> Result<bool, String> {
+    pub fn put(
+        &mut self,
+        peer: PeerId,
+        key: &Key,
+        wanted: Option<&FetchedItem>,
+        held: Option<&FetchedItem>,
+    ) -> Result<bool, String> {
         let now = self.environment.wall_millis() / 1000;
         put(self.at(peer)?, key, wanted, held, now).map_err(|error| named(peer, &error))
     }
 
     /// Replaces or deletes whatever is held, with commands that C nodes know.
-    pub fn set(&mut self, peer: PeerId, key: &Key, wanted: Option<&Item>) -> Result<(), String> {
+    pub fn set(&mut self, peer: PeerId, key: &Key, wanted: Option<&FetchedItem>) -> Result<(), String> {
         let request = match wanted {
             None => request(&[b"delete", key], None),
             Some(item) => {
@@ -145,7 +151,7 @@ pub fn heal(environment: &dyn Environment, place: &Place, is_read: bool) -> Resu
                 let unique = Some(wanted.as_ref().map(|item| item.unique.clone()).unwrap_or_default());
                 let held = if is_c || source == target { None } else { replicas.get(target, &key)? };
                 // The item of a C node is equal if the source's has not changed since it was copied.
-                if source == target || if is_c { copied == unique } else { Item::is_equal(&wanted, &held) } {
+                if source == target || if is_c { copied == unique } else { FetchedItem::is_equal(&wanted, &held) } {
                     hints.remove(place, [&*key]);
                     continue;
                 }
@@ -185,7 +191,7 @@ fn request(words: &[&[u8]], data: Option<&[u8]>) -> Vec<u8> {
     line
 }
 
-fn get(from: &mut Conversation, key: &Key) -> io::Result<Option<Item>> {
+fn get(from: &mut Conversation, key: &Key) -> io::Result<Option<FetchedItem>> {
     let reply = from.ask_meta(&request(&[b"mg", key, b"f", b"t", b"c", b"v"], None))?;
     let end = memchr::memchr(b'\n', &reply).ok_or(io::ErrorKind::InvalidData)?;
     let line = String::from_utf8_lossy(&reply[..end]).into_owned();
@@ -199,18 +205,24 @@ fn get(from: &mut Conversation, key: &Key) -> io::Result<Option<Item>> {
             };
             let time_to_live = String::from_utf8_lossy(&flag('t')).parse().ok();
             let data = reply[end + 1..].strip_suffix(b"\r\n").unwrap_or_default().to_vec();
-            Ok(Some(Item { flags: flag('f'), time_to_live, unique: flag('c'), data }))
+            Ok(Some(FetchedItem { flags: flag('f'), time_to_live, unique: flag('c'), data }))
         }
         _ => Err(io::Error::other(line)),
     }
 }
 
-fn put(to: &mut Conversation, key: &Key, wanted: Option<&Item>, held: Option<&Item>, now: u64) -> io::Result<bool> {
+fn put(
+    to: &mut Conversation,
+    key: &Key,
+    wanted: Option<&FetchedItem>,
+    held: Option<&FetchedItem>,
+    now: u64,
+) -> io::Result<bool> {
     let unique = held.map(|held| [b"C", held.unique.as_slice()].concat());
     let unique: &[u8] = unique.as_deref().unwrap_or(b"ME");
     let reply = match wanted {
         None => to.ask_meta(&request(&[b"md", key, unique], None))?,
-        Some(item @ Item { flags, data, .. }) => {
+        Some(item @ FetchedItem { flags, data, .. }) => {
             let (length, flags) = (data.len().to_string(), [b"F", flags.as_slice()].concat());
             let time = [b"T", item.expiry(now).as_bytes()].concat();
             to.ask_meta(&request(&[b"ms", key, length.as_bytes(), &flags, &time, unique], Some(data)))?
@@ -231,7 +243,7 @@ mod tests {
     fn a_copy_expires_with_its_source() {
         for (time_to_live, expected) in [(None, "0"), (Some(0), "1"), (Some(60), "60"), (Some(3_000_000), "1003000000")]
         {
-            let item = Item { flags: Vec::new(), time_to_live, unique: Vec::new(), data: Vec::new() };
+            let item = FetchedItem { flags: Vec::new(), time_to_live, unique: Vec::new(), data: Vec::new() };
             assert_eq!(item.expiry(1_000_000_000), expected);
         }
     }

@@ -9,9 +9,9 @@ use std::time::Duration;
 use dynomite_common::token::Token;
 
 use super::catch_up::Key;
-use super::compare::{Verdict, command, compare, is_compared, shown};
+use super::compare::{KeyComparison, command, compare, is_compared, shown};
 use super::hints::Missed;
-use super::session::Session;
+use super::session::HealingSession;
 use crate::cluster::fill::value_of;
 use crate::cluster::member_calls::node_of;
 use crate::connection::conversation::Conversation;
@@ -72,21 +72,21 @@ pub struct Pass<'a> {
 }
 
 /// Does the tasks that cannot wait for the end of a pass, which may take hours. Returns false if the pass is to end.
-pub type Meanwhile<'a> = &'a mut dyn FnMut() -> bool;
+pub type UrgentTasks<'a> = &'a mut dyn FnMut() -> bool;
 
 /// The result of a pass.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Found {
+pub struct PassResult {
     pub compared: usize,
     pub differing: BTreeSet<Key>,
     pub undecided: usize,
 }
 
-impl Session<'_> {
+impl HealingSession<'_> {
     /// Compares the keys of this node with other replicas: its own keys, and if an operator asks for it those of another rack as well, in case
     /// this node lacks some. `None`: it was ended before that.
-    pub fn compare_all(&mut self, pass: Pass<'_>, meanwhile: Meanwhile<'_>) -> Result<Option<Found>, String> {
-        let (mut found, topology) = (Found::default(), self.environment.topology());
+    pub fn compare_all(&mut self, pass: Pass<'_>, meanwhile: UrgentTasks<'_>) -> Result<Option<PassResult>, String> {
+        let (mut found, topology) = (PassResult::default(), self.environment.topology());
         let right = pass.from.map(|rack| self.nodes_of(rack, &topology)).transpose()?;
         let mut is_complete = self.compare_scanned(PeerId::SELF, pass, &mut found, meanwhile)?;
         if pass.is_urgent {
@@ -132,8 +132,8 @@ impl Session<'_> {
         &mut self,
         from: PeerId,
         pass: Pass<'_>,
-        found: &mut Found,
-        meanwhile: Meanwhile<'_>,
+        found: &mut PassResult,
+        meanwhile: UrgentTasks<'_>,
     ) -> Result<bool, String> {
         let mut cursor = b"0".to_vec();
         while self.may_go_on() {
@@ -192,7 +192,7 @@ impl Session<'_> {
             let (own, other) = (self.digests(pair.0, &keys)?, self.digests(pair.1, &keys)?);
             let pairs = own.iter().zip(&other);
             let differs: Vec<bool> = pairs
-                .map(|(own, other)| compare(&[(0, Some(own)), (0, Some(other))], None) != Verdict::Equal)
+                .map(|(own, other)| compare(&[(0, Some(own)), (0, Some(other))], None) != KeyComparison::Equal)
                 .collect();
             let mut differs = differs.into_iter();
             keys.retain(|_| differs.next().unwrap_or(false));
@@ -206,7 +206,7 @@ impl Session<'_> {
         keys: &BTreeSet<Key>,
         topology: &Topology,
         pass: Pass<'_>,
-        found: &mut Found,
+        found: &mut PassResult,
     ) -> Result<(), String> {
         let right = pass.from.map(|rack| rack.nodes(topology));
         // A key that several nodes have is found several times.
@@ -221,8 +221,8 @@ impl Session<'_> {
                 replicas.iter().zip(&held).map(|(peer, held)| (datacenter(*peer), held.as_deref())).collect();
             let right = right.as_ref().and_then(|right| replicas.iter().position(|peer| right.contains(peer)));
             match compare(&held, right) {
-                Verdict::Equal => continue,
-                Verdict::Undecided => {
+                KeyComparison::Equal => continue,
+                KeyComparison::Undecided => {
                     found.undecided += 1;
                     if found.undecided <= NAMED_MAX {
                         tracing::warn!(
@@ -232,13 +232,13 @@ impl Session<'_> {
                         );
                     }
                 }
-                Verdict::Behind(behind) if !pass.is_dry => {
+                KeyComparison::Behind(behind) if !pass.is_dry => {
                     let nodes = behind.iter().filter_map(|number| topology.node(replicas[*number]));
                     let missed = nodes
                         .map(|node| (Arc::new(Place::of(node)), Missed::Key { key: key.clone(), is_certain: true }));
                     self.environment.control().hints().add(missed, self.environment.wall_millis());
                 }
-                Verdict::Behind(_) => {}
+                KeyComparison::Behind(_) => {}
             }
             found.differing.insert(key.clone());
         }
@@ -275,7 +275,7 @@ impl Session<'_> {
         &mut self,
         (before, began): (Duration, Moment),
         pass: Pass<'_>,
-        meanwhile: Meanwhile<'_>,
+        meanwhile: UrgentTasks<'_>,
     ) -> bool {
         // Scripts of clients count, too.
         let used = self.busy().saturating_sub(before).min(self.environment.now().since(began));

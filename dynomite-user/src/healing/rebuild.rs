@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::catch_up::Key;
-use super::compare::{Verdict, compare, expires, is_compared, is_partial, shown};
+use super::compare::{KeyComparison, compare, expires, is_compared, is_partial, shown};
 use super::copy::string;
 use super::pass::{Pass, STEP, in_order, named};
-use super::session::Session;
+use super::session::HealingSession;
 use crate::cluster::environment::Environment;
-use crate::control::Lack;
-use crate::control::jobs::Kind;
+use crate::control::MissingData;
+use crate::control::jobs::JobKind;
 use crate::moment::Moment;
 use crate::ring::{PeerId, Topology};
 use crate::stats::Stat;
@@ -22,7 +22,7 @@ const EXPIRY_TOLERANCE: u64 = 1000;
 pub const INCOMPLETE: &str = "dyn_o_mite:incomplete";
 const LOG_PERIOD: Duration = Duration::from_secs(10);
 
-impl Session<'_> {
+impl HealingSession<'_> {
     /// Returns how many keys were copied, or `None` if no rack is complete now. `deletes`: also removes keys that it has not.
     pub fn compare_with_complete(&mut self, pass: Pass<'_>, deletes: bool) -> Result<Option<usize>, String> {
         let topology = self.environment.topology();
@@ -32,11 +32,11 @@ impl Session<'_> {
         let size = |peer: &PeerId| self.node(*peer).ok()?.ask(&["DBSIZE"]).ok()?.parse::<u64>().ok();
         let all = scanned.iter().filter_map(size).sum();
         let control = self.environment.control();
-        if all > 0 && (control.lacks(Lack::Keys) || control.lacks(Lack::Lost)) {
+        if all > 0 && (control.lacks(MissingData::Keys) || control.lacks(MissingData::Lost)) {
             // A datastore that refuses it refuses the keys as well.
             let _ = self.own.ask(&["SET", INCOMPLETE, "1"]);
         }
-        let mut progress = Progress::begin(self.environment, all);
+        let mut progress = RebuildProgress::begin(self.environment, all);
         for from in scanned {
             self.compare_keys_of(from, &sources, &topology, pass, &mut progress)?;
         }
@@ -50,7 +50,7 @@ impl Session<'_> {
         sources: &BTreeSet<PeerId>,
         topology: &Topology,
         pass: Pass<'_>,
-        progress: &mut Progress<'_>,
+        progress: &mut RebuildProgress<'_>,
     ) -> Result<(), String> {
         let mut cursor = b"0".to_vec();
         while self.may_go_on() {
@@ -85,7 +85,7 @@ impl Session<'_> {
         let (own, theirs) = (self.digests(PeerId::SELF, &keys)?, self.digests(source, &keys)?);
         let (mut differing, mut partial, mut expiring) = (Vec::new(), Vec::new(), Vec::new());
         for (key, (own, theirs)) in keys.into_iter().zip(own.iter().zip(&theirs)) {
-            if compare(&[(0, Some(own)), (0, Some(theirs))], None) != Verdict::Equal {
+            if compare(&[(0, Some(own)), (0, Some(theirs))], None) != KeyComparison::Equal {
                 differing.push(key);
             } else if !trusts_digests && is_partial(own) {
                 partial.push(key);
@@ -125,7 +125,7 @@ impl Session<'_> {
 }
 
 /// Shows how far the copy is, in the same figures as `daemon::fill`.
-struct Progress<'a> {
+struct RebuildProgress<'a> {
     environment: &'a dyn Environment,
     started: Moment,
     logged: Moment,
@@ -135,11 +135,11 @@ struct Progress<'a> {
     copied: usize,
 }
 
-impl Progress<'_> {
-    fn begin(environment: &dyn Environment, all: u64) -> Progress<'_> {
+impl RebuildProgress<'_> {
+    fn begin(environment: &dyn Environment, all: u64) -> RebuildProgress<'_> {
         environment.stats().bump(Stat::filling);
         let now = environment.now();
-        Progress { environment, started: now, logged: now, all, scanned: 0, copied: 0 }
+        RebuildProgress { environment, started: now, logged: now, all, scanned: 0, copied: 0 }
     }
 
     fn show(&mut self) {
@@ -149,7 +149,7 @@ impl Progress<'_> {
         let (rate, left) =
             (keys * 1000 / millis, self.all.saturating_sub(self.scanned) * millis / self.scanned.max(1) / 1000);
         stats.set(Stat::fill_percent, percent);
-        self.environment.control().jobs().set_percent(Kind::Compare, percent);
+        self.environment.control().jobs().set_percent(JobKind::Compare, percent);
         stats.set(Stat::fill_keys, keys);
         stats.set(Stat::fill_keys_per_second, rate);
         stats.set(Stat::fill_seconds_left, left);
@@ -160,7 +160,7 @@ impl Progress<'_> {
     }
 }
 
-impl Drop for Progress<'_> {
+impl Drop for RebuildProgress<'_> {
     fn drop(&mut self) {
         self.environment.stats().sub(Stat::filling, 1);
     }

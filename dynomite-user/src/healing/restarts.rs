@@ -14,7 +14,7 @@ pub struct Restarts {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Seen {
+pub enum RestartCheck {
     Same,
     /// For the first time since this node was started.
     First,
@@ -23,7 +23,7 @@ pub enum Seen {
 }
 
 impl Restarts {
-    pub fn look(&mut self, environment: &dyn Environment) -> io::Result<Seen> {
+    pub fn look(&mut self, environment: &dyn Environment) -> io::Result<RestartCheck> {
         let mut conversation = match self.conversation.take() {
             Some(conversation) => conversation,
             None => environment.datastore()?,
@@ -32,9 +32,9 @@ impl Restarts {
         self.conversation = Some(conversation);
         let run = value_of(&info, "run_id").ok_or(io::ErrorKind::InvalidData)?;
         Ok(match self.run.replace(run) {
-            None => Seen::First,
-            Some(before) if self.run.as_ref() == Some(&before) => Seen::Same,
-            Some(_) => Seen::Restarted,
+            None => RestartCheck::First,
+            Some(before) if self.run.as_ref() == Some(&before) => RestartCheck::Same,
+            Some(_) => RestartCheck::Restarted,
         })
     }
 }

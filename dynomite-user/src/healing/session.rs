@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::catch_up::{Failure, Healed, Key, catch_up};
-use super::copy::{Batch, Target};
+use super::catch_up::{CatchUpError, Healed, Key, catch_up};
+use super::copy::{Batch, CopyTarget};
 use super::functions;
 use super::hints::Backlog;
 use crate::cluster::environment::Environment;
-use crate::cluster::member_calls::{Member, call_members, hints_question};
+use crate::cluster::member_calls::{CalledMember, call_members, hints_question};
 use crate::connection::conversation::Conversation;
 use crate::control::write_pause::Place;
 use crate::ring::PeerId;
@@ -25,35 +25,35 @@ const LISTED: usize = 5000;
 /// Two nodes that copy keys at the same time take turns.
 const BUSY_PAUSE_MAX: Duration = Duration::from_millis(30);
 
-fn connect(environment: &dyn Environment) -> Result<(Vec<Member>, Conversation), String> {
+fn connect(environment: &dyn Environment) -> Result<(Vec<CalledMember>, Conversation), String> {
     let members = call_members(environment, true)?;
     let own = environment.datastore().map_err(|error| format!("this node's datastore: {error}"))?;
     Ok((members, own))
 }
 
-pub struct Session<'a> {
+pub struct HealingSession<'a> {
     pub environment: &'a dyn Environment,
     /// That of the replica that has missed writes.
     pub place: Place,
     /// The replica, if it is a C node.
     c_node: Option<(PeerId, Conversation)>,
-    pub members: Vec<Member>,
+    pub members: Vec<CalledMember>,
     pub own: Conversation,
     size: usize,
     /// Keys whose newest state cannot be reached now.
     pub postponed: BTreeSet<Key>,
 }
 
-impl<'a> Session<'a> {
-    pub fn open(environment: &'a dyn Environment) -> Result<Session<'a>, String> {
+impl<'a> HealingSession<'a> {
+    pub fn open(environment: &'a dyn Environment) -> Result<HealingSession<'a>, String> {
         let (members, own) = connect(environment)?;
         let (place, size) = (Place::of(environment.topology().own()), BATCH_FIRST);
-        Ok(Session { environment, place, c_node: None, members, own, size, postponed: BTreeSet::new() })
+        Ok(HealingSession { environment, place, c_node: None, members, own, size, postponed: BTreeSet::new() })
     }
 
     /// Copies keys to a C node instead.
-    pub fn with_target(self, peer: PeerId, place: Place, node: Conversation) -> Session<'a> {
-        Session { place, c_node: Some((peer, node)), ..self }
+    pub fn with_target(self, peer: PeerId, place: Place, node: Conversation) -> HealingSession<'a> {
+        HealingSession { place, c_node: Some((peer, node)), ..self }
     }
 
     /// Copies keys until no member has hints for this node. Returns how many.
@@ -108,8 +108,8 @@ impl<'a> Session<'a> {
             let (some, rest) = keys.split_at(self.size.min(keys.len()));
             let started = self.environment.now();
             let target = match &mut self.c_node {
-                Some((peer, node)) => Target::Other(*peer, node),
-                None => Target::Own,
+                Some((peer, node)) => CopyTarget::Other(*peer, node),
+                None => CopyTarget::Own,
             };
             let (peer, place) = (target.peer(), self.place.clone());
             let mut batch = Batch::new(self.environment, place, some, &mut self.members, &mut self.own, target);
@@ -127,15 +127,15 @@ impl<'a> Session<'a> {
                     self.environment.sleep(Duration::from_secs_f64(pace).saturating_sub(taken));
                     keys = rest;
                 }
-                Err(Failure::Busy) => self.environment.sleep(BUSY_PAUSE_MAX.mul_f64(self.environment.part())),
+                Err(CatchUpError::Busy) => self.environment.sleep(BUSY_PAUSE_MAX.mul_f64(self.environment.part())),
                 // One of them may be large, or written all the time.
-                Err(Failure::Failed(why)) if some.len() > 1 && self.c_node.is_none() => {
+                Err(CatchUpError::Failed(why)) if some.len() > 1 && self.c_node.is_none() => {
                     tracing::debug!("{} keys were not copied at once: {why}", some.len());
                     self.size = some.len() / 4;
                     // Replies may still be on their way on the old connections.
                     self.reconnect()?;
                 }
-                Err(Failure::Failed(why)) => return Err(why),
+                Err(CatchUpError::Failed(why)) => return Err(why),
             }
             self.size = self.size.clamp(1, BATCH_MAX);
         }
@@ -157,7 +157,7 @@ impl<'a> Session<'a> {
         let (token, count) = (place.token.0.to_string(), max.to_string());
         let mut words = hints_question(place, &token, "list");
         words.push(count.as_bytes());
-        let ask = |member: &mut Member| {
+        let ask = |member: &mut CalledMember| {
             let mut listed = member.node.ask_list(&words).map_err(|error| format!("{}: {error}", member.name))?;
             let keys = listed.split_off(Backlog::NUMBERS.min(listed.len()));
             let numbers: Vec<u64> =

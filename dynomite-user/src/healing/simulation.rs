@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use dynomite_common::token::Token;
 
-use super::catch_up::{Around, Behind, Key, Replica, catch_up};
+use super::catch_up::{BatchContext, Key, Replica, StaleKey, catch_up};
 use super::hints::{Hints, Missed};
 use crate::cluster::fill::simulation::Random;
-use crate::control::write_pause::{Place, Reported, Scope, Status, Step, WritePause};
+use crate::control::write_pause::{PauseScope, PauseStatus, PauseStep, Place, Reported, WritePause};
 use crate::moment::Moment;
 use crate::ring::PeerId;
 
@@ -181,7 +181,7 @@ impl World {
         if !keys.is_empty() {
             self.pauses += 1;
             let id = self.pauses;
-            let scope = Scope::of(keys.iter().map(|key| Token(number(key) as u32)).collect());
+            let scope = PauseScope::of(keys.iter().map(|key| Token(number(key) as u32)).collect());
             let started = self.now;
             let _ = catch_up(&keys, PeerId::SELF, &mut Batch { world: self, own, id, scope, started });
         }
@@ -228,7 +228,7 @@ struct Batch<'a> {
     world: &'a mut World,
     own: usize,
     id: u64,
-    scope: Scope,
+    scope: PauseScope,
     started: Moment,
 }
 
@@ -239,8 +239,8 @@ impl Batch<'_> {
     }
 }
 
-impl Around for Batch<'_> {
-    fn pause(&mut self, step: Step) -> Result<Vec<Status>, String> {
+impl BatchContext for Batch<'_> {
+    fn pause(&mut self, step: PauseStep) -> Result<Vec<PauseStatus>, String> {
         let mut answers = Vec::new();
         for node in 0..NODES {
             self.world.go_on(4);
@@ -248,8 +248,8 @@ impl Around for Batch<'_> {
             let pause = &self.world.nodes[node].pause;
             let (status, _) = pause.ask_for(self.id, &place(self.own), &self.scope, LIMIT, step, now);
             answers.push(match status {
-                _ if mistake == Mistake::NoPause => Status::Waits(0),
-                Status::Expired if mistake == Mistake::IgnoresExpired => Status::Waits(0),
+                _ if mistake == Mistake::NoPause => PauseStatus::Waits(0),
+                PauseStatus::Expired if mistake == Mistake::IgnoresExpired => PauseStatus::Waits(0),
                 status => status,
             });
         }
@@ -261,14 +261,14 @@ impl Around for Batch<'_> {
         self.world.now.since(self.started) < LIMIT * 2
     }
 
-    fn behind(&mut self, keys: &[Key]) -> Result<Vec<Behind>, String> {
+    fn behind(&mut self, keys: &[Key]) -> Result<Vec<StaleKey>, String> {
         let mut behind = Vec::new();
         for node in 0..NODES {
             for (key, name) in keys.iter().enumerate() {
                 for (place, at) in self.world.nodes[node].hints.behind(name) {
                     let replica = self.peer(place.token.0 as usize);
                     if self.world.mistake != Mistake::AnySource || replica == PeerId::SELF {
-                        behind.push(Behind { key, replica, at });
+                        behind.push(StaleKey { key, replica, at });
                     }
                 }
             }

@@ -75,7 +75,8 @@ impl Warmer {
             {
                 tracing::debug!("{}:{} is not warmed now: {why}", node.host, node.port);
                 let place = Arc::new(Place::of(node));
-                let hint = |copy: Copied<'_>| (place.clone(), Missed::Key { key: copy.key.clone(), is_certain: false });
+                let hint =
+                    |copy: CopiedItem<'_>| (place.clone(), Missed::Key { key: copy.key.clone(), is_certain: false });
                 control.hints().add(unchecked.into_iter().map(hint), environment.wall_millis());
             }
         }
@@ -87,12 +88,12 @@ impl Warmer {
         environment: &dyn Environment,
         target: PeerId,
         keys: &[&'k Key],
-        unchecked: &mut Vec<Copied<'k>>,
+        unchecked: &mut Vec<CopiedItem<'k>>,
     ) -> Result<(), String> {
         let (mut replicas, mut found) = (Replicas::new(environment), Vec::new());
         for key in keys {
             if let Some(source) = source(environment, key, target).filter(|source| *source != target) {
-                found.extend(replicas.get(source, key)?.map(|item| Copied { key, source, unique: item.unique }));
+                found.extend(replicas.get(source, key)?.map(|item| CopiedItem { key, source, unique: item.unique }));
             }
         }
         environment.sleep(SETTLED);
@@ -108,7 +109,7 @@ impl Warmer {
             }
         }
         environment.sleep(SETTLED);
-        while let Some(Copied { key, source, unique }) = unchecked.last() {
+        while let Some(CopiedItem { key, source, unique }) = unchecked.last() {
             if replicas.get(*source, key)?.is_some_and(|item| item.unique == *unique) {
                 environment.stats().bump(Stat::keys_warmed);
                 self.copied.insert(hash(target, key));
@@ -121,7 +122,7 @@ impl Warmer {
     }
 }
 
-struct Copied<'k> {
+struct CopiedItem<'k> {
     key: &'k Key,
     source: PeerId,
     /// That of the source's item before the copy.

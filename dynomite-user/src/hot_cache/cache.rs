@@ -9,9 +9,9 @@ use std::hash::{BuildHasherDefault, Hasher};
 use std::mem::size_of;
 use std::time::Duration;
 
-use super::Shared;
+use super::SharedHotCache;
 use super::candidates::Candidates;
-use super::versions::Version;
+use super::versions::KeyVersion;
 use crate::moment::Moment;
 use crate::protocol::resp::arguments::Arguments;
 use crate::protocol::resp::encode;
@@ -61,9 +61,9 @@ enum Tracking {
 }
 
 #[derive(Debug)]
-struct Entry {
+struct CacheEntry {
     key: Box<[u8]>,
-    content: Option<Content>,
+    content: Option<CachedContent>,
     /// Position in `HotCache::order`.
     at: usize,
     /// Requests answered since it was filled.
@@ -78,11 +78,11 @@ struct Entry {
 }
 
 #[derive(Debug)]
-struct Content {
+struct CachedContent {
     /// `None`: there is no such key.
     reply: Option<Box<[u8]>>,
     length: usize,
-    version: Version,
+    version: KeyVersion,
     until: Moment,
     refresh_at: Moment,
     /// In microseconds since 1970, like the datastore's own times.
@@ -94,17 +94,17 @@ struct Content {
 struct Fill {
     hash: u64,
     /// `None`: the value will not be kept.
-    version: Option<Version>,
+    version: Option<KeyVersion>,
     asked_at: Moment,
     asked_micros: u64,
     /// The first reply, once it is here.
-    value: Option<Value>,
+    value: Option<FetchedValue>,
     /// The key was changed meanwhile.
     is_void: bool,
 }
 
 #[derive(Debug)]
-enum Value {
+enum FetchedValue {
     Bytes(Vec<u8>),
     /// It is no string, or too long.
     Unfit,
@@ -130,9 +130,9 @@ impl Hasher for AsIs {
 
 pub struct HotCache {
     /// `None`: it is off.
-    shared: Option<Shared>,
+    shared: Option<SharedHotCache>,
     tracking: Tracking,
-    entries: HashMap<u64, Entry, BuildHasherDefault<AsIs>>,
+    entries: HashMap<u64, CacheEntry, BuildHasherDefault<AsIs>>,
     /// The hashes of all entries, to choose some of them.
     order: Vec<u64>,
     bytes: usize,
@@ -144,19 +144,19 @@ pub struct HotCache {
     answered_at: Moment,
     candidates: Candidates,
     random: u64,
-    counts: Counts,
+    counts: CacheCounts,
 }
 
 /// Events since they were last taken.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct CacheCounts {
     pub fills: u64,
     /// Changes that the datastore has reported.
     pub invalidations: u64,
 }
 
 impl HotCache {
-    pub fn new(shared: Option<Shared>) -> HotCache {
+    pub fn new(shared: Option<SharedHotCache>) -> HotCache {
         HotCache {
             shared,
             tracking: Tracking::Off { until: Moment(0) },
@@ -168,7 +168,7 @@ impl HotCache {
             answered_at: Moment(0),
             candidates: Candidates::default(),
             random: 0x9e37_79b9_7f4a_7c15,
-            counts: Counts::default(),
+            counts: CacheCounts::default(),
         }
     }
 
@@ -186,7 +186,7 @@ impl HotCache {
         self.bytes
     }
 
-    pub fn take_counts(&mut self) -> Counts {
+    pub fn take_counts(&mut self) -> CacheCounts {
         std::mem::take(&mut self.counts)
     }
 
@@ -211,7 +211,7 @@ impl HotCache {
         let hash = versions.hash(key);
         let entry = self.entries.get_mut(&hash).filter(|entry| *entry.key == *key)?;
         entry.used_at = now;
-        let is_valid = |content: &Content| {
+        let is_valid = |content: &CachedContent| {
             versions.is_current(versions.place(hash), content.version)
                 && now < content.until
                 && (content.expires_at == FOREVER || epoch_micros() < content.expires_at)
@@ -330,7 +330,7 @@ impl HotCache {
         if fill.value.is_none() {
             let text = (!is_error).then(|| bulk(frame)).flatten();
             let text = text.filter(|text| text.len() <= shared.settings.value_max);
-            fill.value = Some(text.map_or(Value::Unfit, |text| Value::Bytes(text.to_vec())));
+            fill.value = Some(text.map_or(FetchedValue::Unfit, |text| FetchedValue::Bytes(text.to_vec())));
             return;
         }
         let Some(Fill { hash, version, asked_at, asked_micros, value: Some(value), is_void }) = self.fills.pop_front()
@@ -349,12 +349,12 @@ impl HotCache {
         };
         let (reply, length) = match (lifetime, value) {
             (MISSING, _) => (None, 0),
-            (_, Value::Unfit) => {
+            (_, FetchedValue::Unfit) => {
                 entry.not_before = now + UNFIT;
                 self.bytes -= entry.invalidate();
                 return;
             }
-            (_, Value::Bytes(bytes)) => {
+            (_, FetchedValue::Bytes(bytes)) => {
                 let mut reply = Vec::with_capacity(bytes.len() + 16);
                 encode::bulk(&bytes, &mut reply);
                 (Some(reply.into_boxed_slice()), bytes.len())
@@ -367,7 +367,7 @@ impl HotCache {
         };
         let (until, refresh_at) = (asked_at + lease, asked_at + lease / 2);
         self.bytes -= entry.bytes();
-        entry.content = Some(Content { reply, length, version, until, refresh_at, expires_at });
+        entry.content = Some(CachedContent { reply, length, version, until, refresh_at, expires_at });
         (entry.hits, entry.misses) = (0, 0);
         self.bytes += entry.bytes();
         self.make_room(hash);
@@ -411,7 +411,7 @@ impl HotCache {
         self.shared.iter().for_each(|shared| shared.versions.report_change(None));
         self.fills.iter_mut().for_each(|fill| fill.is_void = true);
         self.entries.values_mut().for_each(|entry| entry.content = None);
-        self.bytes = self.entries.values().map(Entry::bytes).sum();
+        self.bytes = self.entries.values().map(CacheEntry::bytes).sum();
     }
 
     /// The same, and the keys have no entries any more.
@@ -443,7 +443,7 @@ impl HotCache {
     // Room -------------------------------------------------------------------------------------------------------
 
     fn admit(&mut self, key: &[u8], hash: u64, now: Moment) {
-        let entry = Entry {
+        let entry = CacheEntry {
             key: key.into(),
             content: None,
             at: self.order.len(),
@@ -496,11 +496,11 @@ impl HotCache {
     }
 }
 
-impl Entry {
+impl CacheEntry {
     /// Bytes that it takes, with its places in the map and in the list.
     fn bytes(&self) -> usize {
         let reply = self.content.as_ref().and_then(|content| content.reply.as_ref()).map_or(0, |reply| reply.len());
-        size_of::<Entry>() + 3 * size_of::<u64>() + self.key.len() + reply
+        size_of::<CacheEntry>() + 3 * size_of::<u64>() + self.key.len() + reply
     }
 
     /// The key was written. Returns how many bytes are free now. Keys that are written as often as they are read are not worth the

@@ -11,7 +11,7 @@ const WINDOW: Duration = Duration::from_secs(1);
 const CELLS: usize = 1024;
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Cell {
+struct CandidateCount {
     hash: u64,
     count: u16,
 }
@@ -19,13 +19,13 @@ struct Cell {
 /// Each hash has one cell. Keys that share it compete: the one with most requests keeps it (the majority vote of Boyer and Moore).
 #[derive(Debug)]
 pub struct Candidates {
-    cells: Box<[Cell]>,
+    cells: Box<[CandidateCount]>,
     began_at: Moment,
 }
 
 impl Default for Candidates {
     fn default() -> Candidates {
-        Candidates { cells: vec![Cell::default(); CELLS].into(), began_at: Moment(0) }
+        Candidates { cells: vec![CandidateCount::default(); CELLS].into(), began_at: Moment(0) }
     }
 }
 
@@ -35,7 +35,7 @@ impl Candidates {
         let is_over = now.since(self.began_at) >= WINDOW;
         if is_over {
             self.began_at = now;
-            self.cells.fill(Cell::default());
+            self.cells.fill(CandidateCount::default());
         }
         is_over
     }
@@ -44,7 +44,7 @@ impl Candidates {
     pub fn count(&mut self, hash: u64) -> bool {
         let cell = &mut self.cells[hash as usize % CELLS];
         match cell.count {
-            0 => *cell = Cell { hash, count: 1 },
+            0 => *cell = CandidateCount { hash, count: 1 },
             count if cell.hash == hash => cell.count = count.saturating_add(1),
             count => cell.count = count - 1,
         }

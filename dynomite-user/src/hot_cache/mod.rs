@@ -48,11 +48,11 @@ use std::time::Duration;
 
 pub use cache::{HotCache, Text};
 pub use versions::Versions;
-pub use writes::Writes;
+pub use writes::WriteTracker;
 
 /// The settings of one worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Settings {
+pub struct HotCacheSettings {
     /// In bytes, keys and overhead included.
     pub memory: usize,
     /// Longer values are not kept.
@@ -63,7 +63,7 @@ pub struct Settings {
 
 /// The part that all workers share.
 #[derive(Clone, Debug)]
-pub struct Shared {
-    pub settings: Settings,
+pub struct SharedHotCache {
+    pub settings: HotCacheSettings,
     pub versions: Arc<Versions>,
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::versions::DOUBT;
-use super::{HotCache, Settings, Shared, Text, Versions, Writes};
+use super::{HotCache, HotCacheSettings, SharedHotCache, Text, Versions, WriteTracker};
 use crate::cluster::fill::simulation::Random;
 use crate::moment::Moment;
 use crate::protocol::resp::arguments::Arguments;
@@ -58,7 +58,7 @@ enum Request {
 /// A connection of a worker for its clients.
 #[derive(Default)]
 struct Line {
-    writes: Writes,
+    writes: WriteTracker,
     requests: VecDeque<(Request, bool)>,
     /// Answered by the datastore and not read yet: the keys, and how many changes each had.
     replies: VecDeque<(Vec<(usize, usize)>, bool)>,
@@ -108,11 +108,13 @@ impl World {
         // So few places that keys share them.
         let versions = Arc::new(Versions::with_places(seed, 4));
         let lease = if mistake == Mistake::TrustsForever { LEASE * 100 } else { LEASE };
-        let shared =
-            Shared { settings: Settings { memory: 1 << 20, value_max: 64, lease }, versions: versions.clone() };
+        let shared = SharedHotCache {
+            settings: HotCacheSettings { memory: 1 << 20, value_max: 64, lease },
+            versions: versions.clone(),
+        };
         let worker = |_| Worker {
             cache: HotCache::new(Some(shared.clone())),
-            line: Line { writes: Writes::new(Some(versions.clone())), ..Line::default() },
+            line: Line { writes: WriteTracker::new(Some(versions.clone())), ..Line::default() },
             asked: VecDeque::new(),
             reports: VecDeque::new(),
             tracked: BTreeSet::new(),

@@ -17,12 +17,12 @@ pub const DOUBT: Duration = Duration::from_secs(10);
 
 /// Two numbers that only grow.
 #[derive(Default)]
-struct Count {
+struct WriteCount {
     begun: AtomicU32,
     ended: AtomicU32,
 }
 
-impl Count {
+impl WriteCount {
     fn begin(&self) {
         self.begun.fetch_add(1, Ordering::SeqCst);
     }
@@ -46,13 +46,13 @@ impl Count {
 /// All workers read it for every answer from memory, so it has cache lines of its own.
 #[derive(Default)]
 #[repr(align(128))]
-struct Apart(Count);
+struct PaddedCount(WriteCount);
 
 pub struct Versions {
     /// So that clients cannot choose keys with the same hash.
     seed: u64,
-    keys: Box<[Count]>,
-    everything: Apart,
+    keys: Box<[WriteCount]>,
+    everything: PaddedCount,
     /// Writes on connections that were lost, and since when one of the workers knows.
     doubts: Mutex<VecDeque<(Option<Moment>, Touched)>>,
     has_doubts: AtomicBool,
@@ -64,7 +64,7 @@ type OnChange = Box<dyn Fn(Option<u32>) + Send + Sync>;
 
 /// The version of a key: equal as long as no write of it has begun.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Version {
+pub struct KeyVersion {
     key: u32,
     everything: u32,
 }
@@ -84,8 +84,8 @@ impl Versions {
     pub(super) fn with_places(seed: u64, places: usize) -> Versions {
         Versions {
             seed,
-            keys: (0..places).map(|_| Count::default()).collect(),
-            everything: Apart::default(),
+            keys: (0..places).map(|_| WriteCount::default()).collect(),
+            everything: PaddedCount::default(),
             doubts: Mutex::default(),
             has_doubts: AtomicBool::new(false),
             on_change: OnceLock::new(),
@@ -113,7 +113,7 @@ impl Versions {
         (hash >> 32) as u32 & (self.keys.len() as u32 - 1)
     }
 
-    fn each(&self, touched: &Touched, act: impl Fn(&Count)) {
+    fn each(&self, touched: &Touched, act: impl Fn(&WriteCount)) {
         match touched {
             Touched::Nothing => {}
             Touched::Keys(places) => places.iter().for_each(|place| act(&self.keys[*place as usize])),
@@ -123,7 +123,7 @@ impl Versions {
 
     /// Call this before the datastore can get the write.
     pub fn begin(&self, touched: &Touched) {
-        self.each(touched, Count::begin);
+        self.each(touched, WriteCount::begin);
         // Second: a copy that is made in between must not look current.
         match touched {
             Touched::Nothing => {}
@@ -146,7 +146,7 @@ impl Versions {
 
     /// Call this when the datastore has answered.
     pub fn end(&self, touched: &Touched) {
-        self.each(touched, Count::end);
+        self.each(touched, WriteCount::end);
     }
 
     /// Another process writes for this node: nothing is answered from memory until `end_rest`.
@@ -193,14 +193,14 @@ impl Versions {
     }
 
     /// Returns the version of a key if no write of it is under way.
-    pub fn settled(&self, place: u32) -> Option<Version> {
+    pub fn settled(&self, place: u32) -> Option<KeyVersion> {
         let everything = self.everything.0.settled()?;
-        Some(Version { key: self.keys[place as usize].settled()?, everything })
+        Some(KeyVersion { key: self.keys[place as usize].settled()?, everything })
     }
 
     /// Returns true if no write of the key has begun since.
     #[inline]
-    pub fn is_current(&self, place: u32, version: Version) -> bool {
+    pub fn is_current(&self, place: u32, version: KeyVersion) -> bool {
         self.keys[place as usize].begun() == version.key && self.everything.0.begun() == version.everything
     }
 }

@@ -80,16 +80,16 @@ impl Touched {
 
 /// Counts the writes of one connection.
 #[derive(Debug, Default)]
-pub struct Writes {
+pub struct WriteTracker {
     /// `None`: nothing is kept in memory, so nothing is counted.
     versions: Option<Arc<Versions>>,
     /// In the order of their replies.
     under_way: VecDeque<Touched>,
 }
 
-impl Writes {
-    pub fn new(versions: Option<Arc<Versions>>) -> Writes {
-        Writes { versions, under_way: VecDeque::new() }
+impl WriteTracker {
+    pub fn new(versions: Option<Arc<Versions>>) -> WriteTracker {
+        WriteTracker { versions, under_way: VecDeque::new() }
     }
 
     /// Call this before the request is written to the connection. Returns true if `end` must follow when it is answered.
@@ -122,7 +122,7 @@ impl Writes {
     }
 }
 
-impl Drop for Writes {
+impl Drop for WriteTracker {
     fn drop(&mut self) {
         self.lose();
     }
@@ -203,13 +203,13 @@ mod tests {
     fn unanswered_writes_of_a_lost_connection_are_in_doubt() {
         let versions = Arc::new(Versions::new(1));
         let place = versions.place(versions.hash(b"k"));
-        let mut writes = Writes::new(Some(versions.clone()));
+        let mut writes = WriteTracker::new(Some(versions.clone()));
         assert!(writes.begin(&frame("set k 1"), true) && !writes.begin(&frame("get k"), true));
         writes.end();
         assert!(versions.settled(place).is_some());
         writes.begin(&frame("set k 2"), true);
         drop(writes);
         assert!(versions.settled(place).is_none());
-        assert!(!Writes::default().begin(&frame("set k 1"), true));
+        assert!(!WriteTracker::default().begin(&frame("set k 1"), true));
     }
 }

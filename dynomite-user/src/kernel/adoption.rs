@@ -15,8 +15,8 @@
 
 use std::time::Duration;
 
-use super::adoption_policy::{AdoptionPolicy, Seen};
-use super::busy::Crowd;
+use super::adoption_policy::{AdoptionPolicy, ReadKind};
+use super::busy::Concurrency;
 use super::counts::Reset;
 use super::flow::Owed;
 use super::turn::{Turn, View};
@@ -24,10 +24,10 @@ use crate::moment::Moment;
 
 /// The protocol version of a client, as a number chosen by the caller. The datastore connection of a flow has one
 /// version.
-pub type Version = u8;
+pub type ProtocolVersion = u8;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Phase {
+enum AdoptionPhase {
     /// The daemon serves it; there is no flow.
     #[default]
     Daemon,
@@ -48,7 +48,7 @@ enum Phase {
 
 /// A reply that the daemon forwards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Relay {
+enum RelayState {
     #[default]
     None,
     /// The datastore has not sent all of it yet.
@@ -61,10 +61,10 @@ enum Relay {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Adoption {
     policy: AdoptionPolicy,
-    phase: Phase,
-    relay: Relay,
+    phase: AdoptionPhase,
+    relay: RelayState,
     /// The protocol version of the flow's datastore connection.
-    version: Version,
+    version: ProtocolVersion,
     /// The time of the last progress in the flow.
     moved_at: Moment,
     seen: Marks,
@@ -86,19 +86,19 @@ struct Marks {
 
 /// The state of the client's worker, and of this client apart from its flow.
 #[derive(Clone, Copy, Debug)]
-pub struct Around {
+pub struct AdoptionContext {
     pub now: Moment,
     /// The protocol version in which the kernel may answer this client. `None`: not at all.
-    pub version: Option<Version>,
-    pub crowd: Crowd,
+    pub version: Option<ProtocolVersion>,
+    pub crowd: Concurrency,
     /// A request that this client sent through the daemon is not answered by the datastore yet.
     pub is_behind: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub enum Event {
+pub enum AdoptionEvent {
     /// The daemon has decoded data from the client. `sent` is the flow's counter.
-    Decoded { seen: Seen, sent: u64 },
+    Decoded { seen: ReadKind, sent: u64 },
     /// `Action::Dial` succeeded.
     Dialled,
     /// The action `Dial` or `Adopt` failed.
@@ -133,12 +133,12 @@ pub enum Event {
     /// The client's socket has become unfit for its flow.
     Unfit,
     /// The result of a regular check.
-    Tick(Look),
+    Tick(FlowCheck),
 }
 
 /// The state of a flow at a regular check.
 #[derive(Clone, Copy, Debug)]
-pub struct Look {
+pub struct FlowCheck {
     pub view: View,
     /// True if the datastore has not answered a request from the kernel.
     pub is_owed: bool,
@@ -226,42 +226,45 @@ const SILENCE: Duration = Duration::from_secs(1);
 impl Adoption {
     /// Returns true if its socket is in the kernel's map.
     pub fn is_adopted(&self) -> bool {
-        matches!(self.phase, Phase::Routing | Phase::Leaving | Phase::Ended | Phase::Overlapped)
+        matches!(
+            self.phase,
+            AdoptionPhase::Routing | AdoptionPhase::Leaving | AdoptionPhase::Ended | AdoptionPhase::Overlapped
+        )
     }
 
     /// Returns the protocol version of the flow.
-    pub fn version(&self) -> Version {
+    pub fn version(&self) -> ProtocolVersion {
         self.version
     }
 
     /// Returns true if there is a flow.
     pub fn has_flow(&self) -> bool {
-        self.phase != Phase::Daemon
+        self.phase != AdoptionPhase::Daemon
     }
 
     /// Returns true if no more requests of the client will be handled.
     pub fn is_final(&self) -> bool {
-        matches!(self.phase, Phase::Ended | Phase::Overlapped)
+        matches!(self.phase, AdoptionPhase::Ended | AdoptionPhase::Overlapped)
     }
 
     /// Returns true if the flow could be released for other connections.
     pub fn may_leave(&self) -> bool {
-        matches!(self.phase, Phase::Dialing | Phase::Greeted { .. } | Phase::Routing)
+        matches!(self.phase, AdoptionPhase::Dialing | AdoptionPhase::Greeted { .. } | AdoptionPhase::Routing)
     }
 
     /// Returns true if the client will send no more data.
     pub fn has_ended(&self) -> bool {
-        self.phase == Phase::Ended
+        self.phase == AdoptionPhase::Ended
     }
 
     /// Returns true if the daemon is forwarding a reply.
     pub fn is_relaying(&self) -> bool {
-        self.relay != Relay::None
+        self.relay != RelayState::None
     }
 
     /// Returns true if a part of the reply must still be read from the datastore.
     pub fn reads_relay(&self) -> bool {
-        self.relay == Relay::Reading
+        self.relay == RelayState::Reading
     }
 
     /// Returns the number of replies of the kernel since the last check, and their bytes.
@@ -274,113 +277,119 @@ impl Adoption {
         Duration::from_nanos(view.waited.saturating_sub(self.seen.waited))
     }
 
-    pub fn step(&mut self, event: Event, around: &Around) -> Action {
+    pub fn step(&mut self, event: AdoptionEvent, around: &AdoptionContext) -> Action {
         match event {
-            Event::Decoded { seen, sent } => self.on_decoded(seen, sent, around),
-            Event::Dialled => {
-                self.phase = Phase::Dialing;
+            AdoptionEvent::Decoded { seen, sent } => self.on_decoded(seen, sent, around),
+            AdoptionEvent::Dialled => {
+                self.phase = AdoptionPhase::Dialing;
                 self.version = around.version.unwrap_or_default();
                 self.moved_at = around.now;
                 Action::Nothing
             }
-            Event::Refused => self.end(around),
-            Event::Greeted => {
-                if self.phase == Phase::Dialing {
-                    self.phase = Phase::Greeted { refused: 0 };
+            AdoptionEvent::Refused => self.end(around),
+            AdoptionEvent::Greeted => {
+                if self.phase == AdoptionPhase::Dialing {
+                    self.phase = AdoptionPhase::Greeted { refused: 0 };
                 }
                 Action::Nothing
             }
-            Event::Lost => match self.phase {
-                Phase::Daemon => Action::Nothing,
-                Phase::Dialing | Phase::Greeted { .. } => self.end(around),
+            AdoptionEvent::Lost => match self.phase {
+                AdoptionPhase::Daemon => Action::Nothing,
+                AdoptionPhase::Dialing | AdoptionPhase::Greeted { .. } => self.end(around),
                 _ => Action::GiveUp(GiveUp::Lost),
             },
-            Event::Replying { has_reply } => self.on_reply(has_reply, around),
-            Event::Adopted => {
-                self.phase = Phase::Routing;
+            AdoptionEvent::Replying { has_reply } => self.on_reply(has_reply, around),
+            AdoptionEvent::Adopted => {
+                self.phase = AdoptionPhase::Routing;
                 self.moved_at = around.now;
                 self.policy.adopted(around.now);
                 Action::Unpoll
             }
-            Event::NotSilent => match self.phase {
-                Phase::Greeted { refused } if refused < REFUSED_MAX => {
-                    self.phase = Phase::Greeted { refused: refused + 1 };
+            AdoptionEvent::NotSilent => match self.phase {
+                AdoptionPhase::Greeted { refused } if refused < REFUSED_MAX => {
+                    self.phase = AdoptionPhase::Greeted { refused: refused + 1 };
                     Action::Nothing
                 }
                 _ => self.end(around),
             },
-            Event::Released => self.end(around),
-            Event::Torn => Action::Reset { why: Reset::Torn, when_delivered: false },
-            Event::Turn(turn) => self.on_turn(turn),
-            Event::End => {
-                if self.phase != Phase::Overlapped {
-                    self.phase = Phase::Ended;
+            AdoptionEvent::Released => self.end(around),
+            AdoptionEvent::Torn => Action::Reset { why: Reset::Torn, when_delivered: false },
+            AdoptionEvent::Turn(turn) => self.on_turn(turn),
+            AdoptionEvent::End => {
+                if self.phase != AdoptionPhase::Overlapped {
+                    self.phase = AdoptionPhase::Ended;
                 }
                 Action::Shut
             }
-            Event::Relayed { is_end } => {
+            AdoptionEvent::Relayed { is_end } => {
                 self.moved_at = around.now;
                 if is_end {
-                    self.relay = Relay::Queued;
+                    self.relay = RelayState::Queued;
                 }
                 Action::Nothing
             }
-            Event::Written => match (self.relay, self.phase) {
-                (Relay::Queued, _) => {
-                    self.relay = Relay::None;
+            AdoptionEvent::Written => match (self.relay, self.phase) {
+                (RelayState::Queued, _) => {
+                    self.relay = RelayState::None;
                     Action::EndRelay
                 }
-                (Relay::Reading, _) => Action::Relay,
-                (Relay::None, Phase::Overlapped) => Action::Reset { why: Reset::Overlap, when_delivered: true },
-                (Relay::None, _) => Action::Nothing,
+                (RelayState::Reading, _) => Action::Relay,
+                (RelayState::None, AdoptionPhase::Overlapped) => {
+                    Action::Reset { why: Reset::Overlap, when_delivered: true }
+                }
+                (RelayState::None, _) => Action::Nothing,
             },
-            Event::GivenUp(owed) => self.on_given_up(owed),
-            Event::Needed => match self.phase {
-                Phase::Dialing | Phase::Greeted { .. } => self.end(around),
-                Phase::Routing => {
-                    self.phase = Phase::Leaving;
+            AdoptionEvent::GivenUp(owed) => self.on_given_up(owed),
+            AdoptionEvent::Needed => match self.phase {
+                AdoptionPhase::Dialing | AdoptionPhase::Greeted { .. } => self.end(around),
+                AdoptionPhase::Routing => {
+                    self.phase = AdoptionPhase::Leaving;
                     Action::Release
                 }
                 _ => Action::Nothing,
             },
-            Event::Unfit => self.leave(),
-            Event::Tick(look) => self.on_tick(&look, around),
+            AdoptionEvent::Unfit => self.leave(),
+            AdoptionEvent::Tick(look) => self.on_tick(&look, around),
         }
     }
 
-    fn on_decoded(&mut self, seen: Seen, sent: u64, around: &Around) -> Action {
+    fn on_decoded(&mut self, seen: ReadKind, sent: u64, around: &AdoptionContext) -> Action {
         let routed = sent - std::mem::replace(&mut self.seen.at_decode, sent);
         // While the daemon should serve all clients, the requests that reach it do not show how the client behaves.
-        if !(around.crowd >= Crowd::Many && self.is_adopted() && seen == Seen::Other) {
+        if !(around.crowd >= Concurrency::Many && self.is_adopted() && seen == ReadKind::Other) {
             self.policy.on_read(seen, routed);
         }
         match self.phase {
-            Phase::Daemon
-                if around.version.is_some() && around.crowd == Crowd::Few && self.policy.may_adopt(around.now) =>
+            AdoptionPhase::Daemon
+                if around.version.is_some()
+                    && around.crowd == Concurrency::Few
+                    && self.policy.may_adopt(around.now) =>
             {
                 Action::Dial
             }
-            Phase::Routing if around.version != Some(self.version) || self.policy.should_release() => self.leave(),
+            AdoptionPhase::Routing if around.version != Some(self.version) || self.policy.should_release() => {
+                self.leave()
+            }
             _ => Action::Nothing,
         }
     }
 
-    fn on_reply(&mut self, has_reply: bool, around: &Around) -> Action {
+    fn on_reply(&mut self, has_reply: bool, around: &AdoptionContext) -> Action {
         match self.phase {
-            _ if self.relay != Relay::None => Action::Nothing,
-            Phase::Greeted { .. } if has_reply => {
+            _ if self.relay != RelayState::None => Action::Nothing,
+            AdoptionPhase::Greeted { .. } if has_reply => {
                 let fits = around.version == Some(self.version) && self.policy.may_adopt(around.now);
                 match around.crowd {
-                    Crowd::Few if fits => Action::Adopt,
-                    Crowd::Several | Crowd::Many if fits => Action::Nothing,
+                    Concurrency::Few if fits => Action::Adopt,
+                    Concurrency::Several | Concurrency::Many if fits => Action::Nothing,
                     _ => self.end(around),
                 }
             }
-            Phase::Routing if around.version != Some(self.version) => self.leave(),
+            AdoptionPhase::Routing if around.version != Some(self.version) => self.leave(),
             // A write that another replica has confirmed may not have reached this node's datastore yet; a request from
             // the kernel would overtake it.
-            Phase::Routing if around.crowd < Crowd::Many && !around.is_behind => Action::Open,
-            Phase::Leaving if has_reply => Action::Release,
+            AdoptionPhase::Routing if around.crowd < Concurrency::Many && !around.is_behind => Action::Open,
+            AdoptionPhase::Leaving if has_reply => Action::Release,
             _ => Action::Nothing,
         }
     }
@@ -389,13 +398,13 @@ impl Adoption {
         match turn {
             Turn::Act => Action::Handle,
             Turn::Wait => Action::Wait,
-            Turn::Relay if self.relay == Relay::Queued => Action::Wait,
+            Turn::Relay if self.relay == RelayState::Queued => Action::Wait,
             Turn::Relay => {
-                self.relay = Relay::Reading;
+                self.relay = RelayState::Reading;
                 Action::Relay
             }
             Turn::Overlap { bytes } => {
-                self.phase = Phase::Overlapped;
+                self.phase = AdoptionPhase::Overlapped;
                 Action::DropOverlap { bytes }
             }
             Turn::Reset => Action::Reset { why: Reset::Spoiled, when_delivered: false },
@@ -403,9 +412,9 @@ impl Adoption {
     }
 
     fn on_given_up(&mut self, owed: Owed) -> Action {
-        self.relay = Relay::None;
-        if self.phase == Phase::Routing {
-            self.phase = Phase::Leaving;
+        self.relay = RelayState::None;
+        if self.phase == AdoptionPhase::Routing {
+            self.phase = AdoptionPhase::Leaving;
         }
         match owed {
             Owed::Nothing => Action::Serve,
@@ -414,42 +423,46 @@ impl Adoption {
         }
     }
 
-    fn on_tick(&mut self, look: &Look, around: &Around) -> Action {
+    fn on_tick(&mut self, look: &FlowCheck, around: &AdoptionContext) -> Action {
         let seen = Marks { at_decode: self.seen.at_decode, ..Marks::of(&look.view) };
         let before = std::mem::replace(&mut self.seen, seen);
         // If the client does not read, the datastore is not the cause.
-        if self.seen.sum != before.sum || self.relay != Relay::None && look.is_backed_up {
+        if self.seen.sum != before.sum || self.relay != RelayState::None && look.is_backed_up {
             self.moved_at = around.now;
         }
         let still = around.now.since(self.moved_at);
         let is_late = still > look.patience;
         // Only a datastore that answers nobody: if it answers others, the reason is in the kernel, and must be noticed.
         let is_stalled = |after| still >= after && around.now.since(look.answered_at) >= after;
-        let is_unanswered = self.relay == Relay::None && look.view.rest == 0 && !look.is_write;
+        let is_unanswered = self.relay == RelayState::None && look.view.rest == 0 && !look.is_write;
         match self.phase {
-            Phase::Daemon => Action::Nothing,
-            Phase::Dialing | Phase::Greeted { .. } if is_late || around.version.is_none() => self.end(around),
-            Phase::Dialing | Phase::Greeted { .. } => Action::Nothing,
+            AdoptionPhase::Daemon => Action::Nothing,
+            AdoptionPhase::Dialing | AdoptionPhase::Greeted { .. } if is_late || around.version.is_none() => {
+                self.end(around)
+            }
+            AdoptionPhase::Dialing | AdoptionPhase::Greeted { .. } => Action::Nothing,
             _ if look.is_owed && is_late => {
                 // A datastore that hangs does not answer other requests either.
                 let answers_others = look.answered_at.since(self.moved_at) > look.patience / 2;
-                let is_suspect = answers_others && self.relay == Relay::None && !look.is_write;
+                let is_suspect = answers_others && self.relay == RelayState::None && !look.is_write;
                 Action::GiveUp(if is_suspect { GiveUp::LostByKernel } else { GiveUp::Late })
             }
             _ if look.is_owed && is_unanswered && look.others_after.is_some_and(is_stalled) => {
                 Action::GiveUp(GiveUp::Stalled)
             }
-            _ if self.relay != Relay::None => Action::Nothing,
+            _ if self.relay != RelayState::None => Action::Nothing,
             // The wait for a client that does not read its replies is limited.
-            Phase::Overlapped => Action::Reset { why: Reset::Overlap, when_delivered: !is_late },
-            Phase::Routing if around.version != Some(self.version) || still > IDLE => self.leave(),
-            Phase::Routing if around.crowd == Crowd::ManyForLong => self.leave(),
+            AdoptionPhase::Overlapped => Action::Reset { why: Reset::Overlap, when_delivered: !is_late },
+            AdoptionPhase::Routing if around.version != Some(self.version) || still > IDLE => self.leave(),
+            AdoptionPhase::Routing if around.crowd == Concurrency::ManyForLong => self.leave(),
             // Unread data is handled first: the socket stays in the map while it has data.
-            Phase::Leaving if still > SILENCE && !look.has_unread => Action::Release,
+            AdoptionPhase::Leaving if still > SILENCE && !look.has_unread => Action::Release,
             // In case an event was lost.
-            _ if look.has_unread || self.phase == Phase::Ended => Action::Serve,
-            Phase::Routing if around.crowd == Crowd::Many => Action::Shut,
-            Phase::Routing if look.is_polled && self.seen.sent > before.sent && self.seen.passed == before.passed => {
+            _ if look.has_unread || self.phase == AdoptionPhase::Ended => Action::Serve,
+            AdoptionPhase::Routing if around.crowd == Concurrency::Many => Action::Shut,
+            AdoptionPhase::Routing
+                if look.is_polled && self.seen.sent > before.sent && self.seen.passed == before.passed =>
+            {
                 Action::Unpoll
             }
             _ => Action::Nothing,
@@ -457,21 +470,21 @@ impl Adoption {
     }
 
     fn leave(&mut self) -> Action {
-        if self.phase != Phase::Routing {
+        if self.phase != AdoptionPhase::Routing {
             return Action::Nothing;
         }
-        self.phase = Phase::Leaving;
+        self.phase = AdoptionPhase::Leaving;
         Action::Shut
     }
 
     /// The flow has ended.
-    fn end(&mut self, around: &Around) -> Action {
+    fn end(&mut self, around: &AdoptionContext) -> Action {
         self.policy.released(around.now);
-        if around.crowd >= Crowd::Many {
+        if around.crowd >= Concurrency::Many {
             self.policy.reset_delay();
         }
         let had_flow = self.has_flow();
-        (self.phase, self.relay, self.seen) = (Phase::Daemon, Relay::None, Marks::default());
+        (self.phase, self.relay, self.seen) = (AdoptionPhase::Daemon, RelayState::None, Marks::default());
         if had_flow { Action::Drop } else { Action::Nothing }
     }
 }

@@ -8,7 +8,7 @@ use crate::moment::Moment;
 
 /// The kind of data read from a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Seen {
+pub enum ReadKind {
     /// One complete small request that the kernel could have answered, with no unanswered request before it.
     Routable,
     /// The same, but one that only the daemon can answer.
@@ -36,12 +36,12 @@ const STAY: Duration = Duration::from_secs(10);
 
 impl AdoptionPolicy {
     /// Counts data read by the daemon. The kernel has answered `routed` requests since the last call.
-    pub fn on_read(&mut self, seen: Seen, routed: u64) {
+    pub fn on_read(&mut self, seen: ReadKind, routed: u64) {
         let up = u8::try_from(routed.min(u64::from(SCORE_MAX))).unwrap_or(SCORE_MAX);
         self.score = match seen {
-            Seen::Routable => self.score.saturating_add(up).saturating_add(1),
-            Seen::Other => self.score.saturating_add(up).saturating_sub(1),
-            Seen::Unfit => 0,
+            ReadKind::Routable => self.score.saturating_add(up).saturating_add(1),
+            ReadKind::Other => self.score.saturating_add(up).saturating_sub(1),
+            ReadKind::Unfit => 0,
         }
         .min(SCORE_MAX);
     }
@@ -91,9 +91,9 @@ mod tests {
         let mut policy = AdoptionPolicy::default();
         for letter in reads.chars() {
             let seen = match letter {
-                'r' => Seen::Routable,
-                'o' => Seen::Other,
-                _ => Seen::Unfit,
+                'r' => ReadKind::Routable,
+                'o' => ReadKind::Other,
+                _ => ReadKind::Unfit,
             };
             policy.on_read(seen, 0);
         }
@@ -117,15 +117,15 @@ mod tests {
         let mut policy = AdoptionPolicy::default();
         policy.adopted(Moment(1));
         for _ in 0..100 {
-            policy.on_read(Seen::Other, 1);
+            policy.on_read(ReadKind::Other, 1);
             assert!(!policy.should_release());
         }
         for _ in 0..SCORE_MAX {
-            policy.on_read(Seen::Other, 0);
+            policy.on_read(ReadKind::Other, 0);
         }
         assert!(policy.should_release());
         policy.adopted(Moment(1));
-        policy.on_read(Seen::Unfit, 1000);
+        policy.on_read(ReadKind::Unfit, 1000);
         assert!(policy.should_release());
     }
 
@@ -146,7 +146,7 @@ mod tests {
         policy.adopted(now);
         assert_eq!(wait(&mut policy, now + STAY), 1);
         policy.reset_delay();
-        (0..16).for_each(|_| policy.on_read(Seen::Routable, 0));
+        (0..16).for_each(|_| policy.on_read(ReadKind::Routable, 0));
         assert!(policy.may_adopt(now));
     }
 }

@@ -6,12 +6,12 @@ use std::collections::HashMap;
 /// The kernel's types, as far as they are needed to find fields by name.
 pub struct Btf {
     strings: Vec<u8>,
-    types: Vec<Type>,
+    types: Vec<BtfType>,
     structs: HashMap<Vec<u8>, u32>,
 }
 
 #[derive(Clone, Debug)]
-struct Type {
+struct BtfType {
     kind: u32,
     /// For each member: position of the name, type, offset in bits.
     members: Vec<(u32, u32, u32)>,
@@ -31,7 +31,7 @@ impl Btf {
         let [types_at, types_len, strings_at, strings_len] =
             [word(8)?, word(12)?, word(16)?, word(20)?].map(|n| n as usize);
         let strings = bytes.get(head_len + strings_at..)?.get(..strings_len)?.to_vec();
-        let mut btf = Btf { strings, types: vec![Type { kind: 0, members: Vec::new() }], structs: HashMap::new() };
+        let mut btf = Btf { strings, types: vec![BtfType { kind: 0, members: Vec::new() }], structs: HashMap::new() };
         let mut at = head_len + types_at;
         let end = at + types_len;
         while at < end {
@@ -51,7 +51,7 @@ impl Btf {
                     btf.structs.entry(btf.string(name).to_vec()).or_insert(number);
                 }
             }
-            btf.types.push(Type { kind, members });
+            btf.types.push(BtfType { kind, members });
             at += behind(kind, count)?;
         }
         Some(btf)
@@ -69,7 +69,7 @@ impl Btf {
     }
 
     fn find(&self, number: u32, field: &[u8], depth: u32) -> Option<u32> {
-        let Type { kind, members } = self.types.get(number as usize)?;
+        let BtfType { kind, members } = self.types.get(number as usize)?;
         if depth > 8 || (*kind != STRUCT && *kind != UNION) {
             return None;
         }

@@ -19,7 +19,7 @@ use crate::moment::Moment;
 
 /// How many clients wait for an answer at the same time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Crowd {
+pub enum Concurrency {
     /// The kernel answers them faster: more clients may be adopted.
     Few,
     /// Neither few nor many: everything stays as it is.
@@ -135,12 +135,12 @@ impl Busy {
         self.peaks.iter().all(|&peak| peak <= self.max)
     }
 
-    pub fn crowd(&self) -> Crowd {
+    pub fn crowd(&self) -> Concurrency {
         match self.many_since {
-            Some(since) if self.checked_at.since(since) > LASTING => Crowd::ManyForLong,
-            Some(_) => Crowd::Many,
-            None if self.is_calm() => Crowd::Few,
-            None => Crowd::Several,
+            Some(since) if self.checked_at.since(since) > LASTING => Concurrency::ManyForLong,
+            Some(_) => Concurrency::Many,
+            None if self.is_calm() => Concurrency::Few,
+            None => Concurrency::Several,
         }
     }
 }
@@ -188,7 +188,7 @@ mod tests {
             }
         }
 
-        fn is(&self, crowd: Crowd) -> bool {
+        fn is(&self, crowd: Concurrency) -> bool {
             self.busy.crowd() == crowd
         }
 
@@ -201,40 +201,40 @@ mod tests {
     #[test]
     fn many_are_noticed_before_they_could_be_adopted() {
         let mut worker = Worker::new(5);
-        assert!(worker.is(Crowd::Few));
+        assert!(worker.is(Concurrency::Few));
         (0..6).for_each(|_| worker.busy.begin());
-        assert!(worker.is(Crowd::Several));
+        assert!(worker.is(Concurrency::Several));
     }
 
     #[test]
     fn many_that_are_answered_quickly_are_still_many() {
         let mut worker = Worker::new(5);
         worker.in_daemon(8, TICK);
-        assert!(worker.busy.average < 5.0 && worker.is(Crowd::Several), "{:?}", worker.busy);
+        assert!(worker.busy.average < 5.0 && worker.is(Concurrency::Several), "{:?}", worker.busy);
         worker.in_daemon(8, TICK);
-        assert!(worker.is(Crowd::Many));
+        assert!(worker.is(Concurrency::Many));
         worker.in_daemon(5, TICK);
-        assert!(worker.is(Crowd::Many));
+        assert!(worker.is(Concurrency::Many));
         worker.in_daemon(5, TICK);
-        assert!(worker.is(Crowd::Few));
+        assert!(worker.is(Concurrency::Few));
     }
 
     #[test]
     fn many_in_the_kernel_are_seen_within_a_second() {
         let mut worker = Worker::new(5);
         worker.in_kernel(4.9, 100 * TICK);
-        assert!(worker.is(Crowd::Few));
+        assert!(worker.is(Concurrency::Few));
         worker.in_kernel(8.0, 10 * TICK);
-        assert!(worker.is(Crowd::Many));
+        assert!(worker.is(Concurrency::Many));
         worker.in_daemon(20, 20 * TICK);
-        assert!(worker.is(Crowd::ManyForLong));
+        assert!(worker.is(Concurrency::ManyForLong));
     }
 
     #[test]
     fn clients_of_all_workers_count() {
         let mut worker = Worker::new(5);
         worker.busy.judge(5.1, worker.now);
-        assert!((worker.busy.crowd() >= Crowd::Many));
+        assert!((worker.busy.crowd() >= Concurrency::Many));
     }
 
     /// The daemon says few, the kernel says many: the way must not change all the time.
@@ -243,9 +243,9 @@ mod tests {
         let mut worker = Worker::new(5);
         let mut attempt = || {
             worker.in_kernel(20.0, 5 * TICK);
-            assert!((worker.busy.crowd() >= Crowd::Many));
+            assert!((worker.busy.crowd() >= Concurrency::Many));
             let start = worker.now;
-            while worker.busy.crowd() >= Crowd::Many {
+            while worker.busy.crowd() >= Concurrency::Many {
                 worker.in_daemon(2, TICK);
             }
             worker.now.since(start).as_secs()
@@ -262,15 +262,15 @@ mod tests {
     fn silence_ends_it() {
         let mut worker = Worker::new(5);
         worker.in_daemon(50, 20 * TICK);
-        assert!((worker.busy.crowd() >= Crowd::Many));
+        assert!((worker.busy.crowd() >= Concurrency::Many));
         worker.in_kernel(0.0, 30 * TICK);
-        assert!(worker.is(Crowd::Few));
+        assert!(worker.is(Concurrency::Few));
     }
 
     #[test]
     fn with_no_limit_there_are_never_many() {
         let mut worker = Worker::new(1 << 20);
         worker.in_daemon(5000, 10 * TICK);
-        assert!(worker.is(Crowd::Few));
+        assert!(worker.is(Concurrency::Few));
     }
 }

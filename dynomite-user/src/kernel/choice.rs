@@ -14,30 +14,30 @@ use crate::moment::Moment;
 
 /// The program that answers the requests which the kernel could answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum ServedBy {
     Kernel,
     Daemon,
 }
 
-impl Way {
+impl ServedBy {
     pub fn name(self) -> &'static str {
         match self {
-            Way::Kernel => "kernel",
-            Way::Daemon => "daemon",
+            ServedBy::Kernel => "kernel",
+            ServedBy::Daemon => "daemon",
         }
     }
 
-    fn other(self) -> Way {
+    fn other(self) -> ServedBy {
         match self {
-            Way::Kernel => Way::Daemon,
-            Way::Daemon => Way::Kernel,
+            ServedBy::Kernel => ServedBy::Daemon,
+            ServedBy::Daemon => ServedBy::Kernel,
         }
     }
 }
 
 /// The observations of one worker since its last check.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Report {
+pub struct LoadReport {
     pub worker: u32,
     pub took: Duration,
     /// Clients that have sent a request.
@@ -51,7 +51,7 @@ pub struct Report {
 #[derive(Debug, Default)]
 pub struct Measuring {
     /// The one that answers. `None`: it is not known yet which is faster.
-    pub way: Option<Way>,
+    pub way: Option<ServedBy>,
     /// The number and time of the last report, and the worker's counters then.
     number: u32,
     reported_at: Moment,
@@ -70,8 +70,8 @@ impl Measuring {
     }
 
     /// `in_kernel`: replies of the kernel since the last report, and their bytes. `in_daemon`: those of the daemon, in total.
-    pub fn report(&mut self, in_kernel: (u64, u64), in_daemon: (u64, u64), now: Moment) -> Report {
-        let report = Report {
+    pub fn report(&mut self, in_kernel: (u64, u64), in_daemon: (u64, u64), now: Moment) -> LoadReport {
+        let report = LoadReport {
             worker: 0,
             took: now.since(self.reported_at),
             clients: std::mem::take(&mut self.clients),
@@ -116,8 +116,8 @@ impl Load {
 
 /// The measurements of a kind of load.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Known {
-    pub way: Way,
+pub struct LoadHistory {
+    pub way: ServedBy,
     /// Number of comparisons, and of those that still agree with the last ones.
     pub comparisons: u32,
     recent: u32,
@@ -126,7 +126,7 @@ pub struct Known {
     compare_at: Moment,
 }
 
-impl Known {
+impl LoadHistory {
     /// The kernel's throughput divided by the daemon's.
     pub fn ratio(&self) -> Option<f64> {
         (self.comparisons > 0).then(|| self.gain.exp())
@@ -136,7 +136,7 @@ impl Known {
         let gain = gain.clamp(-GAIN_MAX, GAIN_MAX);
         if self.comparisons == 0 {
             // Otherwise a single disturbance in the first seconds would decide.
-            self.gain = if self.way == Way::Kernel { EXPECTED_GAIN } else { -EXPECTED_GAIN };
+            self.gain = if self.way == ServedBy::Kernel { EXPECTED_GAIN } else { -EXPECTED_GAIN };
         }
         self.comparisons += 1;
         if (gain - self.gain).abs() > SURPRISE && gain * self.gain < 0.0 {
@@ -147,7 +147,7 @@ impl Known {
         let weight = self.recent.clamp(2, WEIGHT);
         self.gain += (gain - self.gain) / f64::from(weight);
         if self.gain.abs() > MARGIN {
-            self.way = if self.gain > 0.0 { Way::Kernel } else { Way::Daemon };
+            self.way = if self.gain > 0.0 { ServedBy::Kernel } else { ServedBy::Daemon };
         }
         // A comparison has a price: the slower way serves for a while, and every client enters the kernel or leaves it.
         let loss = LENGTH.mul_f64(1.0 - (-self.gain.abs()).exp()) + ADOPTION * load.clients().1;
@@ -158,7 +158,7 @@ impl Known {
 
 /// Everything between two decisions.
 #[derive(Clone, Debug, Default)]
-struct Window {
+struct MeasurementWindow {
     opened_at: Moment,
     workers: BTreeMap<u32, Sum>,
 }
@@ -185,8 +185,8 @@ struct Measured {
     is_steady: bool,
 }
 
-impl Window {
-    fn add(&mut self, report: &Report) {
+impl MeasurementWindow {
+    fn add(&mut self, report: &LoadReport) {
         let rate = report.requests as f64 / report.took.as_secs_f64();
         let first = Sum { slowest: rate, ..Sum::default() };
         let sum = self.workers.entry(report.worker).or_insert(first);
@@ -213,7 +213,7 @@ impl Window {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Phase {
+enum MeasurementPhase {
     /// The better way serves, as far as is known. The last window, if the same way served in it.
     Steady(Option<Measured>),
     /// The other way serves. The window before.
@@ -224,11 +224,11 @@ enum Phase {
 
 #[derive(Clone, Debug)]
 pub struct Choice {
-    known: BTreeMap<Load, Known>,
+    known: BTreeMap<Load, LoadHistory>,
     /// `None`: nothing is known of the present load.
-    way: Option<Way>,
-    phase: Phase,
-    window: Window,
+    way: Option<ServedBy>,
+    phase: MeasurementPhase,
+    window: MeasurementWindow,
     load: Option<Load>,
     /// The last time at which there was enough to be measured.
     busy_at: Moment,
@@ -270,8 +270,8 @@ impl Default for Choice {
         Choice {
             known: BTreeMap::new(),
             way: None,
-            phase: Phase::Steady(None),
-            window: Window::default(),
+            phase: MeasurementPhase::Steady(None),
+            window: MeasurementWindow::default(),
             load: None,
             busy_at: Moment(0),
             comparisons: 0,
@@ -281,7 +281,7 @@ impl Default for Choice {
 
 impl Choice {
     /// The one that serves now. `None`: nothing is known of the present load.
-    pub fn way(&self) -> Option<Way> {
+    pub fn way(&self) -> Option<ServedBy> {
         self.way
     }
 
@@ -290,7 +290,7 @@ impl Choice {
         self.load
     }
 
-    pub fn known(&self) -> impl Iterator<Item = (Load, Known)> {
+    pub fn known(&self) -> impl Iterator<Item = (Load, LoadHistory)> {
         self.known.iter().map(|(load, known)| (*load, *known))
     }
 
@@ -301,7 +301,7 @@ impl Choice {
 
     /// Adds what a worker reports, and decides at the end of a window. `expected` is the way for a load of which nothing is
     /// known.
-    pub fn report(&mut self, report: &Report, expected: Way, now: Moment) {
+    pub fn report(&mut self, report: &LoadReport, expected: ServedBy, now: Moment) {
         // A worker that was idle reports a long time.
         if report.took < LENGTH && now - report.took >= self.window.opened_at + SETTLE {
             self.window.add(report);
@@ -309,51 +309,52 @@ impl Choice {
         if now < self.window.opened_at + LENGTH {
             return;
         }
-        let window = std::mem::replace(&mut self.window, Window { opened_at: now, ..Window::default() });
+        let window =
+            std::mem::replace(&mut self.window, MeasurementWindow { opened_at: now, ..MeasurementWindow::default() });
         let Some(measured) = window.measured() else {
             // For a while, the same load is expected to come back.
             self.load = self.load.filter(|_| now.since(self.busy_at) < PAUSE);
-            self.phase = Phase::Steady(None);
+            self.phase = MeasurementPhase::Steady(None);
             self.way = self.load.and_then(|load| self.known.get(&load)).map(|known| known.way);
             return;
         };
         (self.load, self.busy_at) = (Some(measured.load), now);
         let is_same = |before: Measured| measured.is_steady && before.load.is_like(measured.load);
         match self.phase {
-            Phase::Other(before) if is_same(before) => {
-                self.phase = Phase::Again(before, measured);
+            MeasurementPhase::Other(before) if is_same(before) => {
+                self.phase = MeasurementPhase::Again(before, measured);
                 self.way = self.known.get(&before.load).map(|known| known.way);
                 return;
             }
-            Phase::Again(before, other) if is_same(before) => self.compare(before, other, measured, now),
-            Phase::Steady(Some(before))
+            MeasurementPhase::Again(before, other) if is_same(before) => self.compare(before, other, measured, now),
+            MeasurementPhase::Steady(Some(before))
                 if is_same(before) && self.known.get(&before.load).is_some_and(|known| known.compare_at <= now) =>
             {
-                self.phase = Phase::Other(Measured { load: before.load, ..measured });
-                self.way = self.way.map(Way::other);
+                self.phase = MeasurementPhase::Other(Measured { load: before.load, ..measured });
+                self.way = self.way.map(ServedBy::other);
                 return;
             }
             _ => {}
         }
         let guess = self.guess(measured.load).unwrap_or(expected);
-        let first = Known { way: guess, comparisons: 0, recent: 0, gain: 0.0, compare_at: now };
+        let first = LoadHistory { way: guess, comparisons: 0, recent: 0, gain: 0.0, compare_at: now };
         let known = self.known.entry(measured.load).or_insert(first);
         if known.comparisons == 0 {
             // In its first moments a load may have looked like another one.
             known.way = guess;
         }
         let way = known.way;
-        self.phase = Phase::Steady((self.way == Some(way) && measured.is_steady).then_some(measured));
+        self.phase = MeasurementPhase::Steady((self.way == Some(way) && measured.is_steady).then_some(measured));
         self.way = Some(way);
     }
 
     /// Predicts the better way for a load that was not compared from similar ones: the more clients, the better is the daemon.
-    fn guess(&self, load: Load) -> Option<Way> {
+    fn guess(&self, load: Load) -> Option<ServedBy> {
         let compared = self.known.iter().filter(|(other, known)| other.size == load.size && known.comparisons > 0);
         let (nearest, known) = compared.min_by_key(|(other, _)| other.clients.abs_diff(load.clients))?;
         let is_told = match known.way {
-            Way::Kernel => load.clients <= nearest.clients,
-            Way::Daemon => load.clients >= nearest.clients,
+            ServedBy::Kernel => load.clients <= nearest.clients,
+            ServedBy::Daemon => load.clients >= nearest.clients,
         };
         (is_told || nearest.is_like(load)).then_some(known.way)
     }
@@ -366,7 +367,7 @@ impl Choice {
             return;
         }
         let faster = (other.rate / (before.rate * after.rate).sqrt()).ln();
-        known.learn(if known.way == Way::Kernel { -faster } else { faster }, before.load, now);
+        known.learn(if known.way == ServedBy::Kernel { -faster } else { faster }, before.load, now);
         self.comparisons += 1;
     }
 }
@@ -380,7 +381,7 @@ mod tests {
     /// A machine on which the ways have these throughputs.
     struct Machine {
         choice: Choice,
-        expected: Way,
+        expected: ServedBy,
         now: Moment,
         noise: u64,
         /// Requests answered, and those that the better way would have answered.
@@ -392,7 +393,7 @@ mod tests {
         fn new() -> Machine {
             Machine {
                 choice: Choice::default(),
-                expected: Way::Kernel,
+                expected: ServedBy::Kernel,
                 now: Moment(1),
                 noise: 7,
                 answered: 0.0,
@@ -410,21 +411,22 @@ mod tests {
             let end = self.now + time;
             while self.now < end {
                 self.now = self.now + TICK;
-                let rate = match self.choice.way().unwrap_or(Way::Kernel) {
-                    Way::Kernel => kernel,
-                    Way::Daemon => daemon,
+                let rate = match self.choice.way().unwrap_or(ServedBy::Kernel) {
+                    ServedBy::Kernel => kernel,
+                    ServedBy::Daemon => daemon,
                 };
                 self.answered += rate;
                 self.possible += kernel.max(daemon);
                 for worker in 0..2 {
                     let requests = (rate * self.noise(spread) / 20.0) as u64;
-                    let report = Report { worker, took: TICK, clients: clients / 2, requests, bytes: 100 * requests };
+                    let report =
+                        LoadReport { worker, took: TICK, clients: clients / 2, requests, bytes: 100 * requests };
                     self.choice.report(&report, self.expected, self.now);
                 }
             }
         }
 
-        fn known(&self, clients: u32) -> Known {
+        fn known(&self, clients: u32) -> LoadHistory {
             let found = self.choice.known().find(|(load, _)| (load.clients().0..=load.clients().1).contains(&clients));
             found.unwrap_or_else(|| panic!("{clients}: {:?}", self.choice)).1
         }
@@ -434,10 +436,10 @@ mod tests {
     fn the_faster_way_is_found_within_seconds() {
         let mut machine = Machine::new();
         machine.serve(8, 40_000.0, 60_000.0, 0.05, Duration::from_secs(3));
-        assert_eq!(machine.known(8).way, Way::Daemon);
+        assert_eq!(machine.known(8).way, ServedBy::Daemon);
         machine.serve(2, 20_000.0, 12_000.0, 0.05, Duration::from_secs(3));
-        assert_eq!(machine.known(2).way, Way::Kernel);
-        assert_eq!(machine.known(8).way, Way::Daemon, "the other load is not forgotten");
+        assert_eq!(machine.known(2).way, ServedBy::Kernel);
+        assert_eq!(machine.known(8).way, ServedBy::Daemon, "the other load is not forgotten");
     }
 
     #[test]
@@ -459,7 +461,7 @@ mod tests {
         machine.serve(50, 40_000.0, 60_000.0, 0.05, Duration::from_secs(10));
         machine.serve(2, 20_000.0, 12_000.0, 0.05, Duration::from_secs(10));
         machine.serve(50, 40_000.0, 60_000.0, 0.05, 2 * LENGTH);
-        assert_eq!(machine.choice.way(), Some(Way::Daemon));
+        assert_eq!(machine.choice.way(), Some(ServedBy::Daemon));
     }
 
     #[test]
@@ -467,15 +469,17 @@ mod tests {
         let mut machine = Machine::new();
         machine.serve(8, 40_000.0, 60_000.0, 0.05, Duration::from_secs(10));
         machine.serve(2, 20_000.0, 12_000.0, 0.05, Duration::from_secs(10));
-        for (clients, expected, way) in
-            [(16, Way::Kernel, Way::Daemon), (50, Way::Kernel, Way::Daemon), (1, Way::Daemon, Way::Kernel)]
-        {
+        for (clients, expected, way) in [
+            (16, ServedBy::Kernel, ServedBy::Daemon),
+            (50, ServedBy::Kernel, ServedBy::Daemon),
+            (1, ServedBy::Daemon, ServedBy::Kernel),
+        ] {
             machine.expected = expected;
             machine.serve(clients, 50_000.0, 50_000.0, 0.0, 4 * TICK);
             assert_eq!(machine.choice.way(), Some(way), "{clients} clients");
         }
         // Nothing is known of what is between them.
-        for expected in [Way::Kernel, Way::Daemon] {
+        for expected in [ServedBy::Kernel, ServedBy::Daemon] {
             machine.expected = expected;
             machine.serve(4, 50_000.0, 50_000.0, 0.0, 4 * TICK);
             assert_eq!(machine.choice.way(), Some(expected));
@@ -485,14 +489,14 @@ mod tests {
     #[test]
     fn a_single_disturbance_does_not_decide() {
         let mut machine = Machine::new();
-        machine.expected = Way::Daemon;
+        machine.expected = ServedBy::Daemon;
         while machine.choice.comparisons() == 0 {
             // Other programs take a fifth of the throughput while the daemon serves.
             machine.serve(16, 60_000.0, 50_000.0, 0.0, TICK);
         }
-        assert_eq!(machine.known(16).way, Way::Daemon);
+        assert_eq!(machine.known(16).way, ServedBy::Daemon);
         machine.serve(16, 60_000.0, 50_000.0, 0.0, Duration::from_secs(5));
-        assert_eq!(machine.known(16).way, Way::Kernel, "it was none");
+        assert_eq!(machine.known(16).way, ServedBy::Kernel, "it was none");
     }
 
     #[test]
@@ -502,9 +506,9 @@ mod tests {
         let comparisons = machine.choice.comparisons();
         for _ in 0..100 {
             machine.serve(8, 0.0, 0.0, 0.0, 3 * TICK);
-            assert_eq!(machine.choice.way(), Some(Way::Daemon));
+            assert_eq!(machine.choice.way(), Some(ServedBy::Daemon));
             machine.serve(8, 40_000.0, 60_000.0, 0.05, TICK);
-            assert_eq!(machine.choice.way(), Some(Way::Daemon));
+            assert_eq!(machine.choice.way(), Some(ServedBy::Daemon));
         }
         assert_eq!(machine.choice.comparisons(), comparisons, "there was nothing to compare");
         machine.serve(8, 0.0, 0.0, 0.0, 2 * PAUSE);
@@ -516,7 +520,7 @@ mod tests {
         let mut machine = Machine::new();
         machine.serve(8, 40_000.0, 60_000.0, 0.05, Duration::from_secs(60));
         machine.serve(8, 60_000.0, 40_000.0, 0.05, Duration::from_secs(30));
-        assert_eq!(machine.known(8).way, Way::Kernel);
+        assert_eq!(machine.known(8).way, ServedBy::Kernel);
     }
 
     #[test]

@@ -7,11 +7,11 @@ macro_rules! counts {
     ($($name:ident $count:ident $help:literal;)*) => {
         /// Counters since the start.
         #[derive(Debug, Default)]
-        pub struct Counts {
+        pub struct KernelCounts {
             $($name: AtomicU64,)*
         }
 
-        impl Counts {
+        impl KernelCounts {
             $(pub fn $count(&self) { self.$name.fetch_add(1, Ordering::Relaxed); })*
 
             pub fn forget(&self) {
@@ -63,7 +63,7 @@ impl fmt::Display for Reset {
     }
 }
 
-impl Counts {
+impl KernelCounts {
     pub fn reset(&self, why: Reset) {
         match why {
             Reset::Overlap => self.broken(),

@@ -9,18 +9,18 @@ use nix::sys::resource::{Resource, getrlimit};
 /// The limit on open files at the start. The kernel assigns the lowest free number, so a high descriptor number means
 /// that most are in use. A low number means nothing.
 #[derive(Clone, Copy, Debug)]
-pub struct Descriptors {
+pub struct DescriptorLimit {
     max: u64,
 }
 
-impl Descriptors {
-    pub fn of_this_process() -> Descriptors {
+impl DescriptorLimit {
+    pub fn of_this_process() -> DescriptorLimit {
         let limit = getrlimit(Resource::RLIMIT_NOFILE);
-        Descriptors::of(limit.map_or(u64::MAX, |(soft, _)| soft))
+        DescriptorLimit::of(limit.map_or(u64::MAX, |(soft, _)| soft))
     }
 
-    pub fn of(max: u64) -> Descriptors {
-        Descriptors { max }
+    pub fn of(max: u64) -> DescriptorLimit {
+        DescriptorLimit { max }
     }
 
     pub fn max(&self) -> u64 {
@@ -54,14 +54,14 @@ mod tests {
 
     #[test]
     fn others_have_most_of_them() {
-        let descriptors = Descriptors::of(1024);
+        let descriptors = DescriptorLimit::of(1024);
         assert_eq!(descriptors.flows_max(), 256);
         let says = |taken| (descriptors.are_few(taken), descriptors.run_out(taken));
         assert_eq!(says(639), (false, false));
         assert_eq!(says(640), (true, false));
         assert_eq!(says(895), (true, false));
         assert_eq!(says(896), (true, true));
-        let unlimited = Descriptors::of(u64::MAX);
+        let unlimited = DescriptorLimit::of(u64::MAX);
         assert_eq!((unlimited.flows_max(), unlimited.are_few(1 << 40)), (u32::MAX, false));
     }
 }

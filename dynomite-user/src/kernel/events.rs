@@ -16,14 +16,14 @@ use mio::{Events, Interest, Poll, Token, Waker};
 use super::{FastPath, RetiredSlot};
 
 /// Collects the slots of a worker's flows that have events.
-pub struct Mailbox {
+pub struct PendingSlots {
     slots: Mutex<Vec<u32>>,
     wake: Box<dyn Fn() + Send + Sync>,
 }
 
-impl Mailbox {
-    pub fn new(wake: Box<dyn Fn() + Send + Sync>) -> Mailbox {
-        Mailbox { slots: Mutex::default(), wake }
+impl PendingSlots {
+    pub fn new(wake: Box<dyn Fn() + Send + Sync>) -> PendingSlots {
+        PendingSlots { slots: Mutex::default(), wake }
     }
 
     pub fn put(&self, slot: u32) {

@@ -16,10 +16,10 @@ use dynomite_common::limits::{HEAD_BYTES, SEND_BUFFER_BYTES};
 use mio::net::TcpStream;
 use socket2::SockRef;
 
-use super::relay::{Fed, Relay, ReplyFormat};
+use super::relay::{Relay, RelayProgress, ReplyFormat};
 use super::sys;
 use super::turn::{Turn, Turns, View};
-use super::{Descriptors, FastPath, Language, Refused};
+use super::{AdoptError, DatastoreProtocol, DescriptorLimit, FastPath};
 pub use local::LocalUse;
 
 pub struct Flow {
@@ -28,24 +28,24 @@ pub struct Flow {
     port: u16,
     /// The worker registers it with its poll.
     datastore: TcpStream,
-    stage: Stage,
+    stage: FlowStage,
     /// The number of local replies that the client has certainly read.
     local_replies_read: u64,
 }
 
-enum Stage {
+enum FlowStage {
     /// Connecting, then exchanging greetings. The next one is last in `greetings`.
     Dialing {
         greetings: Vec<Vec<u8>>,
         is_asked: bool,
     },
     Ready,
-    Adopted(Adopted),
+    Adopted(AdoptedFlow),
     /// Removed from the maps.
     Over,
 }
 
-struct Adopted {
+struct AdoptedFlow {
     turns: Turns,
     /// The cookie of the client's socket.
     cookie: u64,
@@ -73,7 +73,7 @@ enum HandedOut {
 }
 
 /// Whether the daemon may write to the client without overtaking a reply of the kernel.
-enum Delivery {
+enum WriteClearance {
     Done,
     /// A reply is still on its way.
     Due,
@@ -81,7 +81,7 @@ enum Delivery {
     Lost,
 }
 
-impl Adopted {
+impl AdoptedFlow {
     /// Returns the value of `sys::written` when every reply is completely in the client's socket.
     fn all_written(&self, view: &View) -> u64 {
         self.written_before + self.written + view.out - self.taken_back
@@ -103,19 +103,19 @@ impl Adopted {
 
     /// The reply program counts a reply before the kernel puts it into the client's socket. Until then the daemon must
     /// not write there, or it would overtake the reply.
-    fn delivery(&mut self, view: &View, client: BorrowedFd<'_>) -> Delivery {
+    fn delivery(&mut self, view: &View, client: BorrowedFd<'_>) -> WriteClearance {
         if self.delivered == view.done {
-            return Delivery::Done;
+            return WriteClearance::Done;
         }
         // There may be more: the kernel has continued to answer since the slot was read.
         let all = self.all_written(view);
         if wait_until(DELIVERY_SPIN, || sys::written(client).is_ok_and(|written| written >= all)) {
             self.delivered = view.done;
             self.undelivered_since = None;
-            return Delivery::Done;
+            return WriteClearance::Done;
         }
         let since = *self.undelivered_since.get_or_insert_with(Instant::now);
-        if since.elapsed() > DELIVERY_LIMIT { Delivery::Lost } else { Delivery::Due }
+        if since.elapsed() > DELIVERY_LIMIT { WriteClearance::Lost } else { WriteClearance::Due }
     }
 }
 
@@ -125,7 +125,7 @@ const DELIVERY_LIMIT: Duration = Duration::from_secs(10);
 
 /// The meaning of an event on the datastore connection.
 #[derive(Debug)]
-pub enum Progress {
+pub enum FlowProgress {
     /// Nothing has changed.
     Same,
     /// Connected, greeted and known to the kernel: the client can be adopted when it is quiet.
@@ -161,16 +161,16 @@ pub enum Released {
 
 impl Flow {
     /// Connects to the datastore for one client. `greetings` are sent first (AUTH, HELLO), and each has one reply.
-    pub(super) fn dial(path: &Arc<FastPath>, slot: u32, greetings: &[&[u8]]) -> Result<Flow, Refused> {
-        let (socket, port, datastore) = path.bound().map_err(Refused::Dial)?;
-        if path.descriptors.are_few(Descriptors::taken(&socket)) {
-            return Err(Refused::Descriptors);
+    pub(super) fn dial(path: &Arc<FastPath>, slot: u32, greetings: &[&[u8]]) -> Result<Flow, AdoptError> {
+        let (socket, port, datastore) = path.bound().map_err(AdoptError::Dial)?;
+        if path.descriptors.are_few(DescriptorLimit::taken(&socket)) {
+            return Err(AdoptError::Descriptors);
         }
         // Set before the first packet: the adopt program looks for it when the datastore's end is established.
         path.loaded.ports[usize::from(port)].set(Port::Flow { slot }.pack());
         let undo = |error| {
             path.loaded.ports[usize::from(port)].set(0);
-            Refused::Dial(error)
+            AdoptError::Dial(error)
         };
         match socket.connect(&datastore.into()) {
             Ok(()) => {}
@@ -179,7 +179,7 @@ impl Flow {
         }
         let datastore = TcpStream::from_std(socket.into());
         let greetings = greetings.iter().rev().map(|greeting| greeting.to_vec()).collect();
-        let stage = Stage::Dialing { greetings, is_asked: false };
+        let stage = FlowStage::Dialing { greetings, is_asked: false };
         Ok(Flow { path: Arc::clone(path), slot, port, datastore, stage, local_replies_read: 0 })
     }
 
@@ -189,11 +189,11 @@ impl Flow {
     }
 
     pub fn is_ready(&self) -> bool {
-        matches!(self.stage, Stage::Ready)
+        matches!(self.stage, FlowStage::Ready)
     }
 
     pub fn is_adopted(&self) -> bool {
-        matches!(self.stage, Stage::Adopted(_))
+        matches!(self.stage, FlowStage::Adopted(_))
     }
 
     pub fn slot(&self) -> u32 {
@@ -216,29 +216,31 @@ impl Flow {
     }
 
     /// Handles an event on the datastore connection.
-    pub fn on_event(&mut self) -> Progress {
+    pub fn on_event(&mut self) -> FlowProgress {
         match self.stage {
-            Stage::Dialing { .. } => match self.greet() {
+            FlowStage::Dialing { .. } => match self.greet() {
                 Ok(true) => {
-                    self.stage = Stage::Ready;
-                    Progress::Ready
+                    self.stage = FlowStage::Ready;
+                    FlowProgress::Ready
                 }
-                Ok(false) => Progress::Same,
-                Err(error) => Progress::Lost(error),
+                Ok(false) => FlowProgress::Same,
+                Err(error) => FlowProgress::Lost(error),
             },
-            Stage::Adopted(_) if self.is_confirming() => self.read_confirmation().unwrap_or_else(Progress::Lost),
-            Stage::Ready | Stage::Adopted(_) => match self.datastore.peek(&mut [0]) {
-                Ok(0) => Progress::Lost(ErrorKind::UnexpectedEof.into()),
+            FlowStage::Adopted(_) if self.is_confirming() => {
+                self.read_confirmation().unwrap_or_else(FlowProgress::Lost)
+            }
+            FlowStage::Ready | FlowStage::Adopted(_) => match self.datastore.peek(&mut [0]) {
+                Ok(0) => FlowProgress::Lost(ErrorKind::UnexpectedEof.into()),
                 // An idle connection receives nothing except its end.
-                Ok(_) if matches!(self.stage, Stage::Ready) => Progress::Lost(ErrorKind::InvalidData.into()),
-                Ok(_) => Progress::Speaks,
+                Ok(_) if matches!(self.stage, FlowStage::Ready) => FlowProgress::Lost(ErrorKind::InvalidData.into()),
+                Ok(_) => FlowProgress::Speaks,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => match self.datastore.take_error() {
-                    Ok(None) => Progress::Same,
-                    Ok(Some(error)) | Err(error) => Progress::Lost(error),
+                    Ok(None) => FlowProgress::Same,
+                    Ok(Some(error)) | Err(error) => FlowProgress::Lost(error),
                 },
-                Err(error) => Progress::Lost(error),
+                Err(error) => FlowProgress::Lost(error),
             },
-            Stage::Over => Progress::Same,
+            FlowStage::Over => FlowProgress::Same,
         }
     }
 
@@ -253,7 +255,7 @@ impl Flow {
             Err(error) => return Err(error),
         }
         let language = self.path.language();
-        let Stage::Dialing { greetings, is_asked } = &mut self.stage else { return Ok(true) };
+        let FlowStage::Dialing { greetings, is_asked } = &mut self.stage else { return Ok(true) };
         while let Some(greeting) = greetings.last() {
             if !*is_asked {
                 // A new connection accepts a short line at once.
@@ -287,38 +289,38 @@ impl Flow {
     ///
     /// The right moment is before the last reply is written: a client that sends one request at a time is silent until
     /// then.
-    pub fn adopt(&mut self, client: BorrowedFd<'_>, read: u64) -> Result<(), Refused> {
+    pub fn adopt(&mut self, client: BorrowedFd<'_>, read: u64) -> Result<(), AdoptError> {
         if !self.is_ready() {
-            return Err(Refused::NotReady);
+            return Err(AdoptError::NotReady);
         }
-        let cookie = sys::cookie(client).map_err(Refused::System)?;
+        let cookie = sys::cookie(client).map_err(AdoptError::System)?;
         let slot = &self.path.loaded.slots[self.slot as usize];
         let is_quiet = || sys::traffic(client).map(|now| now.received == read && now.state == ESTABLISHED);
         // Asked twice: what a paused socket misses comes again only after a while, so not unless there is a good chance.
-        if !is_quiet().map_err(Refused::System)? {
-            return Err(Refused::Busy);
+        if !is_quiet().map_err(AdoptError::System)? {
+            return Err(AdoptError::Busy);
         }
         // All of this holds still if the socket is quiet when it is paused: the pause is to be short.
-        let written_before = sys::written(client).map_err(Refused::System)?;
-        sys::force_send_buffer(client, SEND_BUFFER_BYTES).map_err(Refused::System)?;
-        sys::take_unsent(client, true).map_err(Refused::System)?;
-        let sequences = sys::sequences(client).map_err(Refused::System)?;
-        let pause_receive = self.path.pause_receive(client).map_err(Refused::System)?;
-        if !is_quiet().map_err(Refused::System)? {
-            return Err(Refused::Busy);
+        let written_before = sys::written(client).map_err(AdoptError::System)?;
+        sys::force_send_buffer(client, SEND_BUFFER_BYTES).map_err(AdoptError::System)?;
+        sys::take_unsent(client, true).map_err(AdoptError::System)?;
+        let sequences = sys::sequences(client).map_err(AdoptError::System)?;
+        let pause_receive = self.path.pause_receive(client).map_err(AdoptError::System)?;
+        if !is_quiet().map_err(AdoptError::System)? {
+            return Err(AdoptError::Busy);
         }
         slot.daemon.base_seq.set(sequences.receive.into());
         slot.daemon.written_seq.set(sequences.write.into());
         slot.daemon.armed.set(Armed::Watching as u64);
         {
             let mut maps = self.path.loaded.maps();
-            maps.flows.insert(cookie, self.slot, 0).map_err(Refused::map)?;
+            maps.flows.insert(cookie, self.slot, 0).map_err(AdoptError::map)?;
             if let Err(error) = maps.clients.set(self.slot, &client, 0) {
                 let _ = maps.flows.remove(&cookie);
-                return Err(Refused::map(error));
+                return Err(AdoptError::map(error));
             }
         }
-        self.stage = Stage::Adopted(Adopted {
+        self.stage = FlowStage::Adopted(AdoptedFlow {
             turns: Turns::new(read),
             cookie,
             relay: None,
@@ -330,25 +332,25 @@ impl Flow {
             delivered: 0,
             undelivered_since: None,
         });
-        let is_quiet = is_quiet().map_err(Refused::System)?;
+        let is_quiet = is_quiet().map_err(AdoptError::System)?;
         drop(pause_receive);
         if !is_quiet {
             // A segment passed the filter just before it was installed. It is unknown how the socket handled it.
-            return Err(Refused::Torn);
+            return Err(AdoptError::Torn);
         }
         self.path.counts.adopted();
         Ok(())
     }
 
     pub fn on_read(&mut self, bytes: usize) {
-        if let Stage::Adopted(adopted) = &mut self.stage {
+        if let FlowStage::Adopted(adopted) = &mut self.stage {
             adopted.turns.on_read(bytes as u64);
         }
     }
 
     /// Call this after the daemon has written to the client's socket.
     pub fn on_written(&mut self, bytes: usize) {
-        if let Stage::Adopted(adopted) = &mut self.stage {
+        if let FlowStage::Adopted(adopted) = &mut self.stage {
             adopted.written += bytes as u64;
             self.path.loaded.slots[self.slot as usize].daemon.written_seq.set(adopted.written_seq());
         }
@@ -357,12 +359,12 @@ impl Flow {
     /// Returns what may be done with the data read from the client. Call it before using the data.
     pub fn turn(&mut self, client: BorrowedFd<'_>) -> Turn {
         let view = self.view();
-        let Stage::Adopted(adopted) = &mut self.stage else { return Turn::Act };
+        let FlowStage::Adopted(adopted) = &mut self.stage else { return Turn::Act };
         if adopted.turns.quiet(&view) && !view.spoiled {
             match adopted.delivery(&view, client) {
-                Delivery::Done => {}
-                Delivery::Due => return Turn::Wait,
-                Delivery::Lost => return Turn::Reset,
+                WriteClearance::Done => {}
+                WriteClearance::Due => return Turn::Wait,
+                WriteClearance::Lost => return Turn::Reset,
             }
         }
         if adopted.turns.is_rest(&view) && matches!(adopted.handed_out, HandedOut::Nothing) {
@@ -375,7 +377,7 @@ impl Flow {
     /// All data read from the client is answered, and the replies are in the socket. The kernel may continue.
     pub fn answered(&mut self) {
         let slot = &self.path.loaded.slots[self.slot as usize];
-        let Stage::Adopted(adopted) = &mut self.stage else { return };
+        let FlowStage::Adopted(adopted) = &mut self.stage else { return };
         if let Some(acked) = adopted.turns.on_answered() {
             slot.daemon.acked.set(acked);
         }
@@ -388,11 +390,11 @@ impl Flow {
     /// reply is complete. `Ok(None)`: nothing is available now.
     pub fn relay(&mut self, space: &mut [u8]) -> io::Result<Option<(usize, bool)>> {
         let key_len = self.slot_state().route.key_len();
-        let Stage::Adopted(adopted) = &mut self.stage else { return Ok(None) };
+        let FlowStage::Adopted(adopted) = &mut self.stage else { return Ok(None) };
         let relay = adopted.relay.get_or_insert_with(|| {
             Relay::new(match self.path.language() {
-                Language::Resp => ReplyFormat::Resp,
-                Language::Memcache => ReplyFormat::Memcache { key_len },
+                DatastoreProtocol::Resp => ReplyFormat::Resp,
+                DatastoreProtocol::Memcache => ReplyFormat::Memcache { key_len },
             })
         });
         let count = match self.datastore.read(space) {
@@ -402,22 +404,22 @@ impl Flow {
             Err(error) => return Err(error),
         };
         match relay.feed(&space[..count]) {
-            Fed::More => {
+            RelayProgress::More => {
                 adopted.handed_out = HandedOut::Part;
                 Ok(Some((count, false)))
             }
-            Fed::End => {
+            RelayProgress::End => {
                 adopted.handed_out = HandedOut::All;
                 adopted.relay = None;
                 Ok(Some((count, true)))
             }
-            Fed::Broken => Err(ErrorKind::InvalidData.into()),
+            RelayProgress::Broken => Err(ErrorKind::InvalidData.into()),
         }
     }
 
     /// The long reply was written to the client's socket completely.
     pub fn relayed(&mut self) {
-        if let Stage::Adopted(adopted) = &mut self.stage {
+        if let FlowStage::Adopted(adopted) = &mut self.stage {
             adopted.handed_out = HandedOut::Nothing;
             let acked = adopted.turns.on_relayed();
             self.path.loaded.slots[self.slot as usize].daemon.relay_acked.set(acked);
@@ -437,7 +439,7 @@ impl Flow {
     /// Returns true if the kernel has passed data that the daemon has not read.
     pub fn has_unread(&self) -> bool {
         match &self.stage {
-            Stage::Adopted(adopted) => !adopted.turns.has_read(&self.view()),
+            FlowStage::Adopted(adopted) => !adopted.turns.has_read(&self.view()),
             _ => false,
         }
     }
@@ -451,7 +453,7 @@ impl Flow {
     /// Returns true if the datastore has no request of this client.
     pub fn is_quiet(&self) -> bool {
         match &self.stage {
-            Stage::Adopted(adopted) => adopted.turns.quiet(&self.view()) && !self.is_confirming(),
+            FlowStage::Adopted(adopted) => adopted.turns.quiet(&self.view()) && !self.is_confirming(),
             _ => true,
         }
     }
@@ -459,8 +461,8 @@ impl Flow {
     /// Returns true if all replies of the kernel have left the client's socket, or never will.
     pub fn is_delivered(&mut self, client: BorrowedFd<'_>) -> bool {
         let view = self.view();
-        if let Stage::Adopted(adopted) = &mut self.stage
-            && let Delivery::Due = adopted.delivery(&view, client)
+        if let FlowStage::Adopted(adopted) = &mut self.stage
+            && let WriteClearance::Due = adopted.delivery(&view, client)
         {
             return false;
         }
@@ -475,14 +477,14 @@ impl Flow {
         self.shut();
         let view = self.view();
         let may_send = self.may_send(true);
-        let Stage::Adopted(adopted) = &mut self.stage else { return Released::Yes };
+        let FlowStage::Adopted(adopted) = &mut self.stage else { return Released::Yes };
         if !adopted.turns.all_here(&view) || !may_send {
             return Released::NotYet;
         }
         match adopted.delivery(&view, client) {
-            Delivery::Done => {}
-            Delivery::Due => return Released::NotYet,
-            Delivery::Lost => return Released::Torn,
+            WriteClearance::Done => {}
+            WriteClearance::Due => return Released::NotYet,
+            WriteClearance::Lost => return Released::Torn,
         }
         let turns = &adopted.turns;
         let whole = |slot: &Slot| {
@@ -507,7 +509,7 @@ impl Flow {
         let is_whole = whole(slot);
         drop(pause_receive);
         let _ = sys::take_unsent(client, false);
-        self.stage = Stage::Over;
+        self.stage = FlowStage::Over;
         self.path.counts.released();
         if is_whole { Released::Yes } else { Released::Torn }
     }
@@ -516,7 +518,7 @@ impl Flow {
     /// can be released afterwards.
     pub fn give_up(&mut self, client: BorrowedFd<'_>) -> Owed {
         match &self.stage {
-            Stage::Adopted(adopted) if !adopted.turns.is_given_up() => self.path.counts.given_up(),
+            FlowStage::Adopted(adopted) if !adopted.turns.is_given_up() => self.path.counts.given_up(),
             _ => return Owed::Nothing,
         }
         self.shut();
@@ -527,10 +529,10 @@ impl Flow {
         wait_until(PROGRAM_LIMIT, || slot.reply.running.get() == 0);
         let view = View::read(slot);
         let is_unconfirmed = self.is_unconfirmed();
-        let Stage::Adopted(adopted) = &mut self.stage else { return Owed::Nothing };
+        let FlowStage::Adopted(adopted) = &mut self.stage else { return Owed::Nothing };
         let (is_quiet, is_rest) = (adopted.turns.quiet(&view), adopted.turns.is_rest(&view));
         // Replies that are counted as delivered may be incomplete.
-        let is_delivered = matches!(adopted.delivery(&view, client), Delivery::Done);
+        let is_delivered = matches!(adopted.delivery(&view, client), WriteClearance::Done);
         adopted.turns.give_up();
         match adopted.handed_out {
             _ if view.spoiled || view.rest > 0 || is_rest || !is_delivered || is_unconfirmed => Owed::Rest,
@@ -565,7 +567,7 @@ impl Drop for Flow {
         let slot = &self.path.loaded.slots[self.slot as usize];
         slot.daemon.armed.set(Armed::Off as u64);
         let mut maps = self.path.loaded.maps();
-        if let Stage::Adopted(adopted) = &self.stage {
+        if let FlowStage::Adopted(adopted) = &self.stage {
             let _ = maps.flows.remove(&adopted.cookie);
             let _ = maps.clients.clear_index(&self.slot);
             self.path.counts.released();
@@ -581,10 +583,10 @@ impl Drop for Flow {
 }
 
 /// Returns true if the datastore rejects the greeting. memcached is only asked for its version.
-fn is_refusal(language: Language, answer: &[u8]) -> bool {
+fn is_refusal(language: DatastoreProtocol, answer: &[u8]) -> bool {
     match language {
-        Language::Resp => answer.starts_with(b"-"),
-        Language::Memcache => !answer.starts_with(b"VERSION"),
+        DatastoreProtocol::Resp => answer.starts_with(b"-"),
+        DatastoreProtocol::Memcache => !answer.starts_with(b"VERSION"),
     }
 }
 
@@ -592,9 +594,9 @@ fn is_refusal(language: Language, answer: &[u8]) -> bool {
 /// call `Flow::answered`, call `push`. The order of replies is fixed once they are in the socket, so the kernel may
 /// continue then. If it were notified after the client can read the reply, the next request, microseconds later, would find
 /// the gate still closed and go to the daemon.
-pub struct More<T>(pub T);
+pub struct Corked<T>(pub T);
 
-impl<T: AsFd> Write for More<T> {
+impl<T: AsFd> Write for Corked<T> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         SockRef::from(&self.0).send_with_flags(bytes, libc::MSG_MORE | libc::MSG_NOSIGNAL)
     }
@@ -604,7 +606,7 @@ impl<T: AsFd> Write for More<T> {
     }
 }
 
-/// Sends the bytes that `More` has held back.
+/// Sends the bytes that `Corked` has held back.
 pub fn push(client: &impl AsFd) -> io::Result<()> {
     SockRef::from(client).set_tcp_nodelay(true)
 }

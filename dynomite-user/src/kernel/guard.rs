@@ -100,7 +100,7 @@ impl Attached {
 
 /// The number of packets of one class with one ruling on one interface.
 #[derive(Clone, Debug)]
-pub struct Count {
+pub struct PacketCount {
     pub interface: String,
     pub class: Class,
     pub ruling: Ruling,
@@ -113,11 +113,11 @@ pub struct Guard {
     /// The program's log messages.
     pub words: Option<ProgramLog>,
     attached: Mutex<Vec<Attached>>,
-    maps: Mutex<Maps>,
+    maps: Mutex<GuardMaps>,
     object: Ebpf,
 }
 
-struct Maps {
+struct GuardMaps {
     told: Rules,
     rules: Array<MapData, Rules>,
     members: HashMap<MapData, [u32; 4], u32>,
@@ -145,7 +145,7 @@ impl Guard {
             .map_err(|error| not_read(&error))?;
         let program: &mut Xdp = get(&mut object, program::GUARD)?;
         program.load().map_err(|error| refused(program::GUARD, &error))?;
-        let maps = Maps {
+        let maps = GuardMaps {
             told: Rules::default(),
             rules: take(&mut object, map::RULES)?,
             members: take(&mut object, map::MEMBERS)?,
@@ -293,7 +293,7 @@ impl Guard {
     }
 
     /// Returns every counter of current and earlier interfaces.
-    pub fn counts(&self) -> Vec<Count> {
+    pub fn counts(&self) -> Vec<PacketCount> {
         let attached = lock(&self.attached);
         let maps = self.maps();
         let names: BTreeSet<&String> = attached.iter().map(|attached| &attached.name).chain(maps.past.keys()).collect();
@@ -302,18 +302,18 @@ impl Guard {
             let now = attached.iter().find(|attached| attached.name == *name);
             for ((class, ruling), past) in countable().zip(maps.past(name)) {
                 let tally = now.map_or(past, |attached| plus(maps.sum(attached.index, class, ruling), past));
-                counts.push(Count { interface: name.clone(), class, ruling, tally });
+                counts.push(PacketCount { interface: name.clone(), class, ruling, tally });
             }
         }
         counts
     }
 
-    fn maps(&self) -> MutexGuard<'_, Maps> {
+    fn maps(&self) -> MutexGuard<'_, GuardMaps> {
         lock(&self.maps)
     }
 }
 
-impl Maps {
+impl GuardMaps {
     fn change_rules(&mut self, change: impl FnOnce(&mut Rules)) -> io::Result<()> {
         change(&mut self.told);
         self.rules.set(0, self.told, 0).map_err(io::Error::other)

@@ -111,7 +111,7 @@ impl Constants {
 }
 
 /// The programs and their maps, attached.
-pub struct Loaded {
+pub struct LoadedPrograms {
     /// Number of instructions that the verifier has checked, by program.
     pub walked: Vec<(&'static str, u32)>,
     /// The programs' log messages.
@@ -149,10 +149,10 @@ pub struct Maps {
     pub events: Option<RingBuf<MapData>>,
 }
 
-impl Loaded {
+impl LoadedPrograms {
     /// Loads the object. `adopt` does not see any sockets yet. `local`: the cgroup of local clients, if they are wanted.
-    pub fn new(flows_max: u32, constants: &Constants, local: Option<&Path>) -> Result<Loaded, LoadError> {
-        program_log::if_possible(|level| Loaded::with(flows_max, constants, local, level))
+    pub fn new(flows_max: u32, constants: &Constants, local: Option<&Path>) -> Result<LoadedPrograms, LoadError> {
+        program_log::if_possible(|level| LoadedPrograms::with(flows_max, constants, local, level))
     }
 
     fn with(
@@ -160,7 +160,7 @@ impl Loaded {
         Constants(constants): &Constants,
         local: Option<&Path>,
         level: u8,
-    ) -> Result<Loaded, LoadError> {
+    ) -> Result<LoadedPrograms, LoadError> {
         let mut loader = EbpfLoader::new();
         constants.iter().for_each(|(name, value)| _ = loader.override_global(name, value, true));
         if local.is_some() {
@@ -238,7 +238,7 @@ impl Loaded {
         let words = Mutex::new(ProgramLog::of(&mut object));
         let (shortcut, maps) = (Mutex::new(shortcut), Mutex::new(maps));
         let (attached, object) = (Mutex::new(None), Mutex::new(object));
-        Ok(Loaded {
+        Ok(LoadedPrograms {
             walked,
             words,
             slots,

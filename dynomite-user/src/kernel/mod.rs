@@ -47,11 +47,11 @@ use dynomite_common::reason::{Answers, Reason, Tally};
 use mio::Waker;
 use socket2::{Domain, Protocol, Socket, Type};
 
-pub use counts::{Counts, Reset};
-pub use descriptors::Descriptors;
+pub use counts::{KernelCounts, Reset};
+pub use descriptors::DescriptorLimit;
 pub use dynomite_common::limits::SHORTCUT_FRAME_BYTES_MAX;
-pub use events::Mailbox;
-pub use flow::{Flow, LocalUse, More, Owed, Progress, Released, push};
+pub use events::PendingSlots;
+pub use flow::{Corked, Flow, FlowProgress, LocalUse, Owed, Released, push};
 pub use load::LoadError;
 pub use local::{ClientEnd, LocalSettings};
 pub use shortcut::Shortcut;
@@ -59,26 +59,26 @@ pub use sys::PausedReceive;
 pub use turn::{Turn, View};
 
 use crate::moment::Moment;
-use busy::Crowd;
-use choice::{Choice, Report, Way};
-use load::{Constants, Loaded};
+use busy::Concurrency;
+use choice::{Choice, LoadReport, ServedBy};
+use load::{Constants, LoadedPrograms};
 use program_log::ProgramLog;
 use slots::Slots;
 use trust::Trust;
 
 /// The protocol of the datastore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Language {
+pub enum DatastoreProtocol {
     Resp,
     Memcache,
 }
 
 /// Settings of the fast path.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct FastPathSettings {
     /// The local datastore.
     pub datastore: SocketAddr,
-    pub language: Language,
+    pub language: DatastoreProtocol,
     pub flows_max: u32,
     /// A cgroup (version 2) that contains the datastore's process. The sock_ops program sees the sockets in it.
     pub cgroup: PathBuf,
@@ -88,15 +88,15 @@ pub struct Settings {
 
 /// The requests that the kernel may answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Routing {
+pub struct KernelRouting {
     /// `None`: all keys of the rack belong to this node.
-    pub keys: Option<Keys>,
+    pub keys: Option<OwnedKeys>,
     pub commands: Vec<(Name, CommandRow)>,
 }
 
 /// The keys that belong to this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Keys {
+pub struct OwnedKeys {
     pub hash: KernelHash,
     pub tag: Option<(u8, u8)>,
     /// At most `RANGES_MAX`.
@@ -105,7 +105,7 @@ pub struct Keys {
 
 /// Why a client was not adopted.
 #[derive(Debug)]
-pub enum Refused {
+pub enum AdoptError {
     /// The maximum number of flows is reached, including slots that are not free again yet.
     Full,
     /// Few descriptors are left.
@@ -124,23 +124,23 @@ pub enum Refused {
     Torn,
 }
 
-impl Refused {
-    fn map(error: aya::maps::MapError) -> Refused {
-        Refused::System(io::Error::other(error))
+impl AdoptError {
+    fn map(error: aya::maps::MapError) -> AdoptError {
+        AdoptError::System(io::Error::other(error))
     }
 }
 
-impl fmt::Display for Refused {
+impl fmt::Display for AdoptError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Refused::Full => write!(f, "no slot is free"),
-            Refused::Descriptors => write!(f, "few descriptors are left"),
-            Refused::Off => write!(f, "the fast path is off"),
-            Refused::NotReady => write!(f, "no datastore connection yet"),
-            Refused::Busy => write!(f, "bytes came at that moment"),
-            Refused::Dial(error) => write!(f, "datastore: {error}"),
-            Refused::System(error) => write!(f, "system: {error}"),
-            Refused::Torn => write!(f, "bytes came between two looks"),
+            AdoptError::Full => write!(f, "no slot is free"),
+            AdoptError::Descriptors => write!(f, "few descriptors are left"),
+            AdoptError::Off => write!(f, "the fast path is off"),
+            AdoptError::NotReady => write!(f, "no datastore connection yet"),
+            AdoptError::Busy => write!(f, "bytes came at that moment"),
+            AdoptError::Dial(error) => write!(f, "datastore: {error}"),
+            AdoptError::System(error) => write!(f, "system: {error}"),
+            AdoptError::Torn => write!(f, "bytes came between two looks"),
         }
     }
 }
@@ -150,11 +150,11 @@ impl fmt::Display for Refused {
 struct DatastoreTarget {
     datastore: SocketAddr,
     own_ip: IpAddr,
-    language: Language,
+    language: DatastoreProtocol,
 }
 
 impl DatastoreTarget {
-    fn at(datastore: SocketAddr, language: Language) -> io::Result<DatastoreTarget> {
+    fn at(datastore: SocketAddr, language: DatastoreProtocol) -> io::Result<DatastoreTarget> {
         Ok(DatastoreTarget { datastore, own_ip: source_address(datastore)?, language })
     }
 }
@@ -167,9 +167,9 @@ enum RetiredSlot {
 
 /// The running programs. There is one in a process, shared by the workers.
 pub struct FastPath {
-    loaded: Loaded,
+    loaded: LoadedPrograms,
     aim: Mutex<DatastoreTarget>,
-    descriptors: Descriptors,
+    descriptors: DescriptorLimit,
     slots: Mutex<Slots>,
     flows_max: AtomicU32,
     pairs: Mutex<Slots>,
@@ -187,8 +187,8 @@ pub struct FastPath {
     /// The shortcut was on before, so new connections are prepared for it.
     shortcut_used: AtomicBool,
     used: Sender<RetiredSlot>,
-    counts: Counts,
-    mailboxes: Mutex<Vec<Arc<Mailbox>>>,
+    counts: KernelCounts,
+    mailboxes: Mutex<Vec<Arc<PendingSlots>>>,
     /// For each slot, the number of the worker that has the flow.
     owners: Vec<AtomicU32>,
     table: Mutex<()>,
@@ -198,17 +198,18 @@ pub struct FastPath {
 impl FastPath {
     /// Loads and attaches the programs. Nothing is routed before `publish`, and the shortcut is not used before
     /// `switch_shortcut`.
-    pub fn start(settings: &Settings) -> Result<Arc<FastPath>, LoadError> {
+    pub fn start(settings: &FastPathSettings) -> Result<Arc<FastPath>, LoadError> {
         let aim = DatastoreTarget::at(settings.datastore, settings.language).map_err(LoadError::NotMapped)?;
         let slots = settings.flows_max + slots::SPARE;
-        let loaded = Loaded::new(slots, &Constants::read()?, settings.local_clients.then_some(&settings.cgroup))?;
+        let loaded =
+            LoadedPrograms::new(slots, &Constants::read()?, settings.local_clients.then_some(&settings.cgroup))?;
         loaded.see(&settings.cgroup)?;
         let records = loaded.maps().events.take();
         let (used, using) = channel();
         let path = Arc::new(FastPath {
             loaded,
             aim: Mutex::new(aim),
-            descriptors: Descriptors::of_this_process(),
+            descriptors: DescriptorLimit::of_this_process(),
             slots: Mutex::new(Slots::new(slots)),
             flows_max: AtomicU32::new(settings.flows_max),
             pairs: Mutex::new(Slots::new(SHORTCUTS_MAX)),
@@ -220,7 +221,7 @@ impl FastPath {
             shortcut_trust: Mutex::default(),
             shortcut_used: AtomicBool::new(false),
             used,
-            counts: Counts::default(),
+            counts: KernelCounts::default(),
             mailboxes: Mutex::default(),
             owners: (0..slots).map(|_| AtomicU32::new(0)).collect(),
             table: Mutex::default(),
@@ -248,7 +249,7 @@ impl FastPath {
     /// Returns a worker's access to the fast path. `wake` is called, from another thread, when the first event is
     /// waiting.
     pub fn join(self: &Arc<FastPath>, wake: Box<dyn Fn() + Send + Sync>) -> FastPathHandle {
-        let mailbox = Arc::new(Mailbox::new(wake));
+        let mailbox = Arc::new(PendingSlots::new(wake));
         let mut mailboxes = lock(&self.mailboxes);
         mailboxes.push(Arc::clone(&mailbox));
         FastPathHandle { path: Arc::clone(self), worker: mailboxes.len() as u32 - 1, mailbox, waiting: 0 }
@@ -256,7 +257,7 @@ impl FastPath {
 
     /// Sets what the kernel may answer; nothing with `None`. When this returns, no program uses the old rules any more.
     /// So call it before a new topology is used anywhere else.
-    pub fn publish(&self, routing: Option<&Routing>) {
+    pub fn publish(&self, routing: Option<&KernelRouting>) {
         let _one_at_a_time = lock(&self.table);
         let config = self.loaded.config();
         let generation = config[0].generation.get() | 1;
@@ -387,7 +388,7 @@ impl FastPath {
         lock(&self.loaded.words).take()
     }
 
-    pub fn counts(&self) -> &Counts {
+    pub fn counts(&self) -> &KernelCounts {
         &self.counts
     }
 
@@ -404,11 +405,11 @@ impl FastPath {
         self.flows_max.store(flows_max, Ordering::Relaxed);
     }
 
-    pub fn descriptors(&self) -> Descriptors {
+    pub fn descriptors(&self) -> DescriptorLimit {
         self.descriptors
     }
 
-    fn language(&self) -> Language {
+    fn language(&self) -> DatastoreProtocol {
         lock(&self.aim).language
     }
 
@@ -416,8 +417,8 @@ impl FastPath {
         let aim = *lock(&self.aim);
         Table {
             protocol: match aim.language {
-                Language::Resp => 0,
-                Language::Memcache => 1,
+                DatastoreProtocol::Resp => 0,
+                DatastoreProtocol::Memcache => 1,
             },
             datastore_port: u32::from(aim.datastore.port()),
             daemon_ip: flow::address_words(SocketAddr::new(aim.own_ip, 0)),
@@ -436,7 +437,7 @@ impl FastPath {
     }
 
     /// Sets another datastore: that of the self-test, then the real one. Nothing is routed until the next `publish`.
-    fn aim(&self, datastore: SocketAddr, language: Language) -> io::Result<()> {
+    fn aim(&self, datastore: SocketAddr, language: DatastoreProtocol) -> io::Result<()> {
         *lock(&self.aim) = DatastoreTarget::at(datastore, language)?;
         self.publish(None);
         self.loaded.config().write(self.empty_table());
@@ -517,7 +518,7 @@ impl Drop for FastPath {
 pub struct FastPathHandle {
     path: Arc<FastPath>,
     worker: u32,
-    mailbox: Arc<Mailbox>,
+    mailbox: Arc<PendingSlots>,
     /// This worker's part of `FastPath::waiting`.
     waiting: i64,
 }
@@ -540,20 +541,20 @@ impl FastPathHandle {
     }
 
     /// Reports what this worker has answered. Returns who answers from now on, or `None` if nothing is known of this load.
-    pub fn choose(&self, report: Report, crowd: Crowd, now: Moment) -> Option<Way> {
-        let expected = if crowd >= Crowd::Many { Way::Daemon } else { Way::Kernel };
+    pub fn choose(&self, report: LoadReport, crowd: Concurrency, now: Moment) -> Option<ServedBy> {
+        let expected = if crowd >= Concurrency::Many { ServedBy::Daemon } else { ServedBy::Kernel };
         let mut choice = lock(&self.path.choice);
-        choice.report(&Report { worker: self.worker, ..report }, expected, now);
+        choice.report(&LoadReport { worker: self.worker, ..report }, expected, now);
         choice.way()
     }
 
     /// Starts a flow: connects to the datastore for one client. The connection starts with `greetings`, each of which
     /// has one reply.
-    pub fn dial(&self, greetings: &[&[u8]]) -> Result<Flow, Refused> {
+    pub fn dial(&self, greetings: &[&[u8]]) -> Result<Flow, AdoptError> {
         if !self.path.is_open() {
-            return Err(Refused::Off);
+            return Err(AdoptError::Off);
         }
-        let (slot, life) = lock(&self.path.slots).take(self.path.flows_max()).ok_or(Refused::Full)?;
+        let (slot, life) = lock(&self.path.slots).take(self.path.flows_max()).ok_or(AdoptError::Full)?;
         self.path.loaded.slots[slot as usize].daemon.life.set(life);
         self.path.owners[slot as usize].store(self.worker, Ordering::Relaxed);
         Flow::dial(&self.path, slot, greetings).inspect_err(|_| self.path.retire(RetiredSlot::Flow(slot)))

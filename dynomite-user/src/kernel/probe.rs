@@ -17,7 +17,7 @@ use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
 
 use super::guard::Guard;
 use super::selftest::{self, Trial};
-use super::{FastPath, Language, LoadError, Progress, Settings, sys};
+use super::{DatastoreProtocol, FastPath, FastPathSettings, FlowProgress, LoadError, sys};
 
 /// Why the fast path, or a part of it, is not available.
 #[derive(Debug)]
@@ -154,7 +154,7 @@ pub fn local_parts(proven: &Result<Proven, Off>) -> [(&'static str, Result<&Vec<
 
 /// Starts the fast path for `datastore`, whose connections start with `greetings`.
 pub fn start(
-    mut settings: Settings,
+    mut settings: FastPathSettings,
     cgroup: Option<PathBuf>,
     greetings: &[&[u8]],
     wants_shortcut: bool,
@@ -263,9 +263,9 @@ pub fn check(meant: Option<SocketAddr>, cgroup: Option<PathBuf>, local_clients: 
     }
     let refused = |error| Off::Load(LoadError::NotMapped(error));
     let datastore = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).map_err(refused)?;
-    let settings = Settings {
+    let settings = FastPathSettings {
         datastore: datastore.local_addr().map_err(refused)?,
-        language: Language::Resp,
+        language: DatastoreProtocol::Resp,
         flows_max: 64,
         cgroup: PathBuf::new(),
         local_clients,
@@ -282,15 +282,15 @@ pub fn check(meant: Option<SocketAddr>, cgroup: Option<PathBuf>, local_clients: 
 fn sees_datastore(path: &Arc<FastPath>, greetings: &[&[u8]]) -> Option<bool> {
     // A connection is seen immediately, and the node should start soon even without the fast path.
     const PATIENCE: Duration = Duration::from_secs(1);
-    path.publish(Some(&super::Routing { keys: None, commands: Vec::new() }));
+    path.publish(Some(&super::KernelRouting { keys: None, commands: Vec::new() }));
     let flow = path.join(Box::new(|| {})).dial(greetings);
     path.publish(None);
     let mut flow = flow.ok()?;
     let give_up_at = Instant::now() + PATIENCE;
     loop {
         match flow.on_event() {
-            Progress::Ready => return Some(true),
-            Progress::Lost(_) => return None,
+            FlowProgress::Ready => return Some(true),
+            FlowProgress::Lost(_) => return None,
             _ if Instant::now() > give_up_at => return Some(flow.is_seen()),
             _ => std::thread::sleep(Duration::from_millis(1)),
         }

@@ -20,11 +20,11 @@ pub struct Relay {
     format: ReplyFormat,
     /// Bytes of an incomplete header. They have already been forwarded.
     head: Vec<u8>,
-    place: Position,
+    place: RelayPosition,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Position {
+enum RelayPosition {
     Head,
     /// In a line of any length: until the line end.
     Line,
@@ -34,7 +34,7 @@ enum Position {
 
 /// Result of feeding bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fed {
+pub enum RelayProgress {
     /// All bytes belong to the reply, and more will follow.
     More,
     /// The reply ends with the last byte.
@@ -48,66 +48,68 @@ const HEAD_BYTES_MAX: usize = 320;
 
 impl Relay {
     pub fn new(format: ReplyFormat) -> Relay {
-        Relay { format, head: Vec::new(), place: Position::Head }
+        Relay { format, head: Vec::new(), place: RelayPosition::Head }
     }
 
     /// So many bytes more of a reply that began elsewhere.
     pub fn rest(bytes: u64) -> Relay {
-        Relay { format: ReplyFormat::Resp, head: Vec::new(), place: Position::Body(bytes) }
+        Relay { format: ReplyFormat::Resp, head: Vec::new(), place: RelayPosition::Body(bytes) }
     }
 
-    pub fn feed(&mut self, bytes: &[u8]) -> Fed {
+    pub fn feed(&mut self, bytes: &[u8]) -> RelayProgress {
         match &mut self.place {
-            Position::Head => self.feed_head(bytes),
-            Position::Line => line(bytes),
-            Position::Body(rest) => match (bytes.len() as u64).cmp(rest) {
+            RelayPosition::Head => self.feed_head(bytes),
+            RelayPosition::Line => line(bytes),
+            RelayPosition::Body(rest) => match (bytes.len() as u64).cmp(rest) {
                 std::cmp::Ordering::Less => {
                     *rest -= bytes.len() as u64;
-                    Fed::More
+                    RelayProgress::More
                 }
-                std::cmp::Ordering::Equal => Fed::End,
-                std::cmp::Ordering::Greater => Fed::Broken,
+                std::cmp::Ordering::Equal => RelayProgress::End,
+                std::cmp::Ordering::Greater => RelayProgress::Broken,
             },
         }
     }
 
-    fn feed_head(&mut self, bytes: &[u8]) -> Fed {
+    fn feed_head(&mut self, bytes: &[u8]) -> RelayProgress {
         let earlier = self.head.len();
         let room = HEAD_BYTES_MAX - earlier;
         self.head.extend_from_slice(&bytes[..bytes.len().min(room)]);
         let whole = (earlier + bytes.len()) as u64;
         let byte = |at: u32| self.head.get(at as usize).copied();
         let (is_line, head) = match (self.format, self.head.first()) {
-            (_, None) => return Fed::More,
+            (_, None) => return RelayProgress::More,
             (ReplyFormat::Resp, Some(b'+' | b'-' | b':' | b'_' | b'#' | b',' | b'(')) => (true, ReplyHead::Unknown),
             (ReplyFormat::Memcache { .. }, Some(b'E' | b'S' | b'C')) => (true, ReplyHead::Unknown),
             (ReplyFormat::Resp, Some(_)) => (false, peek::resp_reply(whole.min(u64::from(u32::MAX)) as u32, byte)),
             (ReplyFormat::Memcache { key_len }, Some(_)) => (false, peek::memcache_reply(0, key_len, byte)),
         };
         if is_line {
-            self.place = Position::Line;
+            self.place = RelayPosition::Line;
             return line(bytes);
         }
         match head {
             ReplyHead::Bytes(total) if total > whole => {
-                self.place = Position::Body(total - whole);
-                Fed::More
+                self.place = RelayPosition::Body(total - whole);
+                RelayProgress::More
             }
-            ReplyHead::Bytes(total) if total == whole => Fed::End,
-            ReplyHead::Bytes(_) => Fed::Broken,
+            ReplyHead::Bytes(total) if total == whole => RelayProgress::End,
+            ReplyHead::Bytes(_) => RelayProgress::Broken,
             // A header is one line. If the line is complete but not understood, the reply is invalid.
-            ReplyHead::Unknown if self.head.len() < HEAD_BYTES_MAX && !self.head.contains(&b'\n') => Fed::More,
-            ReplyHead::Unknown => Fed::Broken,
+            ReplyHead::Unknown if self.head.len() < HEAD_BYTES_MAX && !self.head.contains(&b'\n') => {
+                RelayProgress::More
+            }
+            ReplyHead::Unknown => RelayProgress::Broken,
         }
     }
 }
 
 /// The reply ends at the first line end.
-fn line(bytes: &[u8]) -> Fed {
+fn line(bytes: &[u8]) -> RelayProgress {
     match bytes.iter().position(|&byte| byte == b'\n') {
-        None => Fed::More,
-        Some(at) if at + 1 == bytes.len() => Fed::End,
-        Some(_) => Fed::Broken,
+        None => RelayProgress::More,
+        Some(at) if at + 1 == bytes.len() => RelayProgress::End,
+        Some(_) => RelayProgress::Broken,
     }
 }
 
@@ -121,17 +123,17 @@ mod tests {
         for cut in 0..bytes.len() {
             let mut relay = Relay::new(format);
             if cut > 0 {
-                assert_eq!(relay.feed(&bytes[..cut]), Fed::More, "{reply:?} cut at {cut}");
+                assert_eq!(relay.feed(&bytes[..cut]), RelayProgress::More, "{reply:?} cut at {cut}");
             }
-            assert_eq!(relay.feed(&bytes[cut..]), Fed::End, "{reply:?} cut at {cut}");
+            assert_eq!(relay.feed(&bytes[cut..]), RelayProgress::End, "{reply:?} cut at {cut}");
         }
         let mut relay = Relay::new(format);
         for byte in &bytes[..bytes.len() - 1] {
-            assert_eq!(relay.feed(&[*byte]), Fed::More, "{reply:?} byte by byte");
+            assert_eq!(relay.feed(&[*byte]), RelayProgress::More, "{reply:?} byte by byte");
         }
-        assert_eq!(relay.feed(&bytes[bytes.len() - 1..]), Fed::End);
+        assert_eq!(relay.feed(&bytes[bytes.len() - 1..]), RelayProgress::End);
         let twice = [bytes, bytes].concat();
-        assert_eq!(Relay::new(format).feed(&twice), Fed::Broken, "{reply:?} twice");
+        assert_eq!(Relay::new(format).feed(&twice), RelayProgress::Broken, "{reply:?} twice");
     }
 
     #[test]
@@ -159,9 +161,9 @@ mod tests {
     #[test]
     fn what_is_no_single_reply_is_refused() {
         for bad in ["*1\r\n", "foo\r\n", "$x\r\n", "%1\r\n"] {
-            assert_eq!(Relay::new(ReplyFormat::Resp).feed(bad.as_bytes()), Fed::Broken, "{bad:?}");
+            assert_eq!(Relay::new(ReplyFormat::Resp).feed(bad.as_bytes()), RelayProgress::Broken, "{bad:?}");
         }
-        assert_eq!(Relay::new(ReplyFormat::Memcache { key_len: 3 }).feed(b"VALUE fooo 0 3\r\n"), Fed::Broken);
-        assert_eq!(Relay::new(ReplyFormat::Resp).feed(&[b'$'; 400]), Fed::Broken);
+        assert_eq!(Relay::new(ReplyFormat::Memcache { key_len: 3 }).feed(b"VALUE fooo 0 3\r\n"), RelayProgress::Broken);
+        assert_eq!(Relay::new(ReplyFormat::Resp).feed(&[b'$'; 400]), RelayProgress::Broken);
     }
 }

@@ -18,7 +18,10 @@ use std::time::{Duration, Instant};
 use dynomite_common::abi::{CommandRow, Name};
 use dynomite_common::reason::Reason;
 
-use super::{FastPath, FastPathHandle, Flow, Language, More, Progress, Refused, Routing, Turn, push, slots};
+use super::{
+    AdoptError, Corked, DatastoreProtocol, FastPath, FastPathHandle, Flow, FlowProgress, KernelRouting, Turn, push,
+    slots,
+};
 
 /// One test and its result.
 #[derive(Clone, Debug)]
@@ -29,25 +32,25 @@ pub struct Trial {
     pub fault: Option<String>,
 }
 
-type Outcome = Result<(), Fault>;
+type TrialResult = Result<(), TrialError>;
 
 /// The text of a failed check, and its line in this file.
 #[derive(Debug)]
-pub struct Fault(String);
+pub struct TrialError(String);
 
-impl<E: fmt::Display + 'static> From<E> for Fault {
+impl<E: fmt::Display + 'static> From<E> for TrialError {
     #[track_caller]
-    fn from(error: E) -> Fault {
+    fn from(error: E) -> TrialError {
         let at = std::panic::Location::caller();
         let advice = advice(&error).map(|advice| format!("; {advice}")).unwrap_or_default();
-        Fault(format!("{error}{advice} ({}:{})", file(at), at.line()))
+        TrialError(format!("{error}{advice} ({}:{})", file(at), at.line()))
     }
 }
 
 /// Returns advice for the operator about a system error.
 fn advice(error: &dyn Any) -> Option<&'static str> {
-    let error = match error.downcast_ref::<Refused>() {
-        Some(Refused::Dial(error) | Refused::System(error)) => Some(error),
+    let error = match error.downcast_ref::<AdoptError>() {
+        Some(AdoptError::Dial(error) | AdoptError::System(error)) => Some(error),
         _ => error.downcast_ref::<io::Error>(),
     };
     match error?.raw_os_error()? {
@@ -71,7 +74,7 @@ fn file(at: &std::panic::Location<'_>) -> String {
 macro_rules! hold {
     ($condition:expr, $($words:tt)*) => {
         if !$condition {
-            return Err(Fault::from(format!($($words)*)));
+            return Err(TrialError::from(format!($($words)*)));
         }
     };
 }
@@ -93,12 +96,12 @@ pub fn run(path: &Arc<FastPath>) -> Vec<Trial> {
 /// Runs the tests of the local route for requests, or those for replies, up to the first failure.
 pub fn run_local(path: &Arc<FastPath>, replies: bool) -> Vec<Trial> {
     let all = if replies { local::REPLIES } else { local::REQUESTS };
-    let trials = run_with_flows(path, all.iter().map(|&(name, trial)| (Language::Resp, name, trial)));
+    let trials = run_with_flows(path, all.iter().map(|&(name, trial)| (DatastoreProtocol::Resp, name, trial)));
     path.switch_local(None);
     trials
 }
 
-fn run_with_flows(path: &Arc<FastPath>, all: impl Iterator<Item = trials::Try>) -> Vec<Trial> {
+fn run_with_flows(path: &Arc<FastPath>, all: impl Iterator<Item = trials::FlowTrial>) -> Vec<Trial> {
     let store = match TcpListener::bind((Ipv4Addr::LOCALHOST, 0)) {
         Ok(store) => store,
         Err(error) => return vec![unable(&error)],
@@ -125,14 +128,14 @@ fn run_with_flows(path: &Arc<FastPath>, all: impl Iterator<Item = trials::Try>) 
 /// Runs the tests of the shortcut up to the first failure.
 pub fn run_shortcut(path: &Arc<FastPath>) -> Vec<Trial> {
     let aimed = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|store| {
-        path.aim(store.local_addr()?, Language::Resp)?;
+        path.aim(store.local_addr()?, DatastoreProtocol::Resp)?;
         Ok(store)
     });
     let store = match aimed {
         Ok(store) => store,
         Err(error) => return vec![unable(&error)],
     };
-    let rig = &shortcut::Rig::new(Arc::clone(path), store);
+    let rig = &shortcut::ShortcutRig::new(Arc::clone(path), store);
     let trials = each(shortcut::TRIALS.iter().map(|(name, trial)| {
         let trial = move || {
             path.switch_shortcut(true);
@@ -148,11 +151,11 @@ fn unable(error: &io::Error) -> Trial {
     Trial { name: "listen", took: Duration::ZERO, fault: Some(error.to_string()) }
 }
 
-fn each(all: impl Iterator<Item = (&'static str, impl FnOnce() -> Outcome)>) -> Vec<Trial> {
+fn each(all: impl Iterator<Item = (&'static str, impl FnOnce() -> TrialResult)>) -> Vec<Trial> {
     let mut trials = Vec::new();
     for (name, trial) in all {
         let start = Instant::now();
-        let fault = trial().err().map(|Fault(words)| words);
+        let fault = trial().err().map(|TrialError(words)| words);
         let failed = fault.is_some();
         trials.push(Trial { name, took: start.elapsed(), fault });
         if failed {
@@ -169,7 +172,7 @@ struct Rig {
 }
 
 /// A client, the node's end of its connection, the flow, and the datastore's end.
-struct Line {
+struct TrialFlow {
     client: TcpStream,
     node: TcpStream,
     flow: Flow,
@@ -178,10 +181,10 @@ struct Line {
 
 impl Rig {
     /// Sets the protocol of clients and datastore, with all keys local.
-    fn speak(&self, language: Language) -> Outcome {
+    fn speak(&self, language: DatastoreProtocol) -> TrialResult {
         let path = self.handle.path();
         path.aim(self.store.local_addr()?, language)?;
-        path.publish(Some(&Routing { keys: None, commands: commands() }));
+        path.publish(Some(&KernelRouting { keys: None, commands: commands() }));
         Ok(())
     }
 
@@ -203,30 +206,30 @@ impl Rig {
     }
 
     /// Returns a flow with an established datastore connection, and the datastore's end.
-    fn flow(&self) -> Result<(Flow, TcpStream), Fault> {
+    fn flow(&self) -> Result<(Flow, TcpStream), TrialError> {
         let mut flow = self.handle.dial(&[])?;
         let (store, _) = self.store.accept()?;
         store.set_read_timeout(Some(PATIENCE))?;
         store.set_write_timeout(Some(PATIENCE))?;
         store.set_nodelay(true)?;
         until_within(SIGHT, UNSEEN, || match flow.on_event() {
-            Progress::Ready => Ok(true),
-            Progress::Lost(error) => Err(error.into()),
-            Progress::Same | Progress::Speaks | Progress::Confirmed => Ok(false),
+            FlowProgress::Ready => Ok(true),
+            FlowProgress::Lost(error) => Err(error.into()),
+            FlowProgress::Same | FlowProgress::Speaks | FlowProgress::Confirmed => Ok(false),
         })?;
         Ok((flow, store))
     }
 
-    fn line(&self) -> Result<Line, Fault> {
+    fn line(&self) -> Result<TrialFlow, TrialError> {
         let (client, node) = Rig::pair()?;
         let (mut flow, store) = self.flow()?;
         flow.adopt(node.as_fd(), 0)?;
         flow.answered();
-        Ok(Line { client, node, flow, store })
+        Ok(TrialFlow { client, node, flow, store })
     }
 
     /// Waits for an event of this flow.
-    fn event(&self, flow: &Flow) -> Outcome {
+    fn event(&self, flow: &Flow) -> TrialResult {
         let give_up_at = Instant::now() + PATIENCE;
         loop {
             let mut slots = Vec::new();
@@ -240,16 +243,16 @@ impl Rig {
     }
 }
 
-impl Line {
+impl TrialFlow {
     /// Sends a request as the client, checks that the datastore receives it, and that the client gets the reply.
-    fn routed(&mut self, request: &[u8], reply: &[u8]) -> Outcome {
+    fn routed(&mut self, request: &[u8], reply: &[u8]) -> TrialResult {
         self.asks(request)?;
         self.store.write_all(reply)?;
         self.receives(reply)
     }
 
     /// Sends a request as the client and checks that the datastore receives it.
-    fn asks(&mut self, request: &[u8]) -> Outcome {
+    fn asks(&mut self, request: &[u8]) -> TrialResult {
         let sent = self.flow.view().sent;
         self.client.write_all(request)?;
         let mut got = vec![0; request.len()];
@@ -259,12 +262,12 @@ impl Line {
         Ok(())
     }
 
-    fn receives(&mut self, reply: &[u8]) -> Outcome {
+    fn receives(&mut self, reply: &[u8]) -> TrialResult {
         let mut got = vec![0; reply.len()];
         let mut at = 0;
         while at < got.len() {
             match self.client.read(&mut got[at..]) {
-                Ok(0) => return Err(Fault::from("the client's connection ended")),
+                Ok(0) => return Err(TrialError::from("the client's connection ended")),
                 Ok(count) => at += count,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
@@ -282,14 +285,14 @@ impl Line {
     }
 
     /// Checks that the daemon reads exactly these bytes and may act on them.
-    fn passed(&mut self, bytes: &[u8]) -> Outcome {
+    fn passed(&mut self, bytes: &[u8]) -> TrialResult {
         self.reads(bytes)?;
         let turn = self.turn();
         hold!(turn == Turn::Act, "{turn:?} where the daemon should act");
         Ok(())
     }
 
-    fn reads(&mut self, bytes: &[u8]) -> Outcome {
+    fn reads(&mut self, bytes: &[u8]) -> TrialResult {
         // Waits for events like the daemon, without polling.
         let mut got = Vec::new();
         while got.len() < bytes.len() {
@@ -297,7 +300,7 @@ impl Line {
             let mut space = vec![0; 1 << 16];
             loop {
                 match self.node.read(&mut space) {
-                    Ok(0) => return Err(Fault::from("the connection ended")),
+                    Ok(0) => return Err(TrialError::from("the connection ended")),
                     Ok(count) => {
                         self.flow.on_read(count);
                         got.extend_from_slice(&space[..count]);
@@ -312,20 +315,20 @@ impl Line {
     }
 
     /// Answers everything that the daemon has read.
-    fn answers(&mut self, reply: &[u8]) -> Outcome {
+    fn answers(&mut self, reply: &[u8]) -> TrialResult {
         answer_all(&self.node, &mut self.flow, reply)?;
         self.receives(reply)
     }
 
     /// Checks that the client gets `first` from the kernel and then the daemon's reply.
-    fn answers_after(&mut self, first: &[u8], reply: &[u8]) -> Outcome {
+    fn answers_after(&mut self, first: &[u8], reply: &[u8]) -> TrialResult {
         answer_all(&self.node, &mut self.flow, reply)?;
         self.receives(first)?;
         self.receives(reply)
     }
 
     /// Forwards a long reply completely.
-    fn relays(&mut self) -> Outcome {
+    fn relays(&mut self) -> TrialResult {
         let mut space = vec![0; 1 << 16];
         let give_up_at = Instant::now() + PATIENCE;
         loop {
@@ -354,10 +357,10 @@ impl Line {
 }
 
 /// Writes all replies, and tells the kernel before the client can have read the last one.
-fn answer_all(node: &TcpStream, flow: &mut Flow, reply: &[u8]) -> Outcome {
+fn answer_all(node: &TcpStream, flow: &mut Flow, reply: &[u8]) -> TrialResult {
     let mut at = 0;
     while at < reply.len() {
-        let written = More(node).write(&reply[at..])?;
+        let written = Corked(node).write(&reply[at..])?;
         flow.on_written(written);
         at += written;
     }
@@ -366,13 +369,13 @@ fn answer_all(node: &TcpStream, flow: &mut Flow, reply: &[u8]) -> Outcome {
     Ok(())
 }
 
-fn wait_readable(socket: &impl AsFd) -> Outcome {
+fn wait_readable(socket: &impl AsFd) -> TrialResult {
     hold!(is_readable(socket, PATIENCE)?, "nothing woke the daemon");
     Ok(())
 }
 
 /// Returns true if data arrives within this time.
-fn is_readable(socket: &impl AsFd, patience: Duration) -> Result<bool, Fault> {
+fn is_readable(socket: &impl AsFd, patience: Duration) -> Result<bool, TrialError> {
     let mut poll = mio::Poll::new()?;
     let fd = socket.as_fd().as_raw_fd();
     poll.registry().register(&mut mio::unix::SourceFd(&fd), mio::Token(0), mio::Interest::READABLE)?;
@@ -400,12 +403,16 @@ fn bulk(value: &str) -> Vec<u8> {
 const UNSEEN: &str = "the datastore's socket was not seen by the adopt program";
 
 #[track_caller]
-fn until(what: &'static str, condition: impl FnMut() -> Result<bool, Fault>) -> Outcome {
+fn until(what: &'static str, condition: impl FnMut() -> Result<bool, TrialError>) -> TrialResult {
     until_within(PATIENCE, what, condition)
 }
 
 #[track_caller]
-fn until_within(patience: Duration, what: &'static str, mut condition: impl FnMut() -> Result<bool, Fault>) -> Outcome {
+fn until_within(
+    patience: Duration,
+    what: &'static str,
+    mut condition: impl FnMut() -> Result<bool, TrialError>,
+) -> TrialResult {
     let give_up_at = Instant::now() + patience;
     loop {
         // Checked once more after the limit, because this thread may not have been running.
@@ -414,7 +421,7 @@ fn until_within(patience: Duration, what: &'static str, mut condition: impl FnMu
             return Ok(());
         }
         if is_late {
-            return Err(Fault::from(what));
+            return Err(TrialError::from(what));
         }
         std::thread::yield_now();
     }
@@ -432,10 +439,10 @@ mod tests {
     #[test]
     fn errors_of_the_system_come_with_advice() {
         let system = |number| io::Error::from_raw_os_error(number);
-        let check = |Fault(words): Fault, part: &str| assert!(words.contains(part), "{words}");
-        check(Fault::from(system(libc::EADDRNOTAVAIL)), "ip_local_port_range");
-        check(Fault::from(Refused::Dial(system(libc::EADDRINUSE))), "ip_local_port_range");
-        check(Fault::from(Refused::System(system(libc::EMFILE))), "ulimit -n");
-        assert!(!Fault::from("words").0.contains(';'));
+        let check = |TrialError(words): TrialError, part: &str| assert!(words.contains(part), "{words}");
+        check(TrialError::from(system(libc::EADDRNOTAVAIL)), "ip_local_port_range");
+        check(TrialError::from(AdoptError::Dial(system(libc::EADDRINUSE))), "ip_local_port_range");
+        check(TrialError::from(AdoptError::System(system(libc::EMFILE))), "ulimit -n");
+        assert!(!TrialError::from("words").0.contains(';'));
     }
 }

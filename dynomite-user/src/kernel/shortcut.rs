@@ -13,7 +13,7 @@ use dynomite_common::limits::{SHORTCUT_BUFFER_BYTES, SHORTCUT_BYTES_MAX, SHORTCU
 use dynomite_common::pair::{End, Pair};
 use socket2::Socket;
 
-use super::{FastPath, LoadError, Refused, lock, sys};
+use super::{AdoptError, FastPath, LoadError, lock, sys};
 use crate::moment::Moment;
 
 pub struct Shortcut {
@@ -22,7 +22,7 @@ pub struct Shortcut {
     port: u16,
     /// The daemon's end is in the map.
     is_joined: bool,
-    way: Way,
+    way: ShortcutState,
     /// Counts terms.
     term: u64,
     /// The same value as in the slot.
@@ -32,7 +32,7 @@ pub struct Shortcut {
 
 /// The way that data takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
+enum ShortcutState {
     Tcp,
     Straight,
     /// Uses the shortcut until all requests are answered. Then the way is decided. No request is started meanwhile.
@@ -41,24 +41,25 @@ enum Way {
 
 impl Shortcut {
     /// Prepares a connection to be made: returns the socket and its shortcut, or why no shortcut is available now.
-    pub fn announce(path: &Arc<FastPath>, to: SocketAddr) -> Result<(Socket, Shortcut), Refused> {
+    pub fn announce(path: &Arc<FastPath>, to: SocketAddr) -> Result<(Socket, Shortcut), AdoptError> {
         if !path.shortcut_used.load(Ordering::Relaxed) {
-            return Err(Refused::Off);
+            return Err(AdoptError::Off);
         }
-        let (socket, port, datastore) = path.bound().map_err(Refused::Dial)?;
+        let (socket, port, datastore) = path.bound().map_err(AdoptError::Dial)?;
         // The program distinguishes the two ends by the datastore's port.
         if datastore != to || port == to.port() {
-            return Err(Refused::Off);
+            return Err(AdoptError::Off);
         }
-        sys::force_receive_buffer(socket.as_fd(), SHORTCUT_BUFFER_BYTES).map_err(Refused::System)?;
+        sys::force_receive_buffer(socket.as_fd(), SHORTCUT_BUFFER_BYTES).map_err(AdoptError::System)?;
         let Some((pair, _)) = lock(&path.pairs).take(SHORTCUTS_MAX) else {
             path.counts.shortcut_refused();
-            return Err(Refused::Full);
+            return Err(AdoptError::Full);
         };
         // Set before the first packet: the adopt program looks for it when the datastore's end is established.
         path.loaded.ports[usize::from(port)].set(Port::Shortcut { pair }.pack());
         let path = Arc::clone(path);
-        let shortcut = Shortcut { path, pair, port, is_joined: false, way: Way::Tcp, term: 0, answered: 0, read: 0 };
+        let shortcut =
+            Shortcut { path, pair, port, is_joined: false, way: ShortcutState::Tcp, term: 0, answered: 0, read: 0 };
         Ok((socket, shortcut))
     }
 
@@ -80,11 +81,11 @@ impl Shortcut {
     pub fn settle(&mut self, large: bool) {
         let may = self.is_joined && !large && self.path.shortcut_is_on() && self.is_adopted();
         if !may {
-            if self.way != Way::Tcp {
+            if self.way != ShortcutState::Tcp {
                 self.slot().daemon.term.set(0);
-                self.way = Way::Tcp;
+                self.way = ShortcutState::Tcp;
             }
-        } else if self.way != Way::Straight || self.has_fallen() {
+        } else if self.way != ShortcutState::Straight || self.has_fallen() {
             self.begin_term();
         }
     }
@@ -97,18 +98,18 @@ impl Shortcut {
         pair.daemon.read.set(self.read);
         self.term += 1;
         pair.daemon.term.set(self.term);
-        self.way = Way::Straight;
+        self.way = ShortcutState::Straight;
     }
 
     /// Requests a change of the way. It happens in `settle`.
     pub fn turn(&mut self) {
-        if self.way == Way::Straight {
-            self.way = Way::Turning;
+        if self.way == ShortcutState::Straight {
+            self.way = ShortcutState::Turning;
         }
     }
 
     pub fn is_turning(&self) -> bool {
-        self.way == Way::Turning
+        self.way == ShortcutState::Turning
     }
 
     /// The shortcut may have been switched on or off.
@@ -121,15 +122,15 @@ impl Shortcut {
     /// Returns how many bytes may be written while this many are unanswered.
     pub fn allowance(&self, unanswered: u64) -> usize {
         match self.way {
-            Way::Tcp => usize::MAX,
-            Way::Straight | Way::Turning => SHORTCUT_BYTES_MAX.saturating_sub(unanswered) as usize,
+            ShortcutState::Tcp => usize::MAX,
+            ShortcutState::Straight | ShortcutState::Turning => SHORTCUT_BYTES_MAX.saturating_sub(unanswered) as usize,
         }
     }
 
     /// Returns true if there may be more data after a read of this many bytes. A read returns data from the shortcut
     /// first; data that arrived over TCP with the same event needs another read.
     pub fn on_read(&mut self, bytes: usize) -> bool {
-        if self.way == Way::Tcp {
+        if self.way == ShortcutState::Tcp {
             return false;
         }
         self.read += bytes as u64;
@@ -143,7 +144,7 @@ impl Shortcut {
 
     /// Requests with this many bytes were answered.
     pub fn on_answered(&mut self, bytes: u64) {
-        if self.way != Way::Tcp {
+        if self.way != ShortcutState::Tcp {
             self.answered += bytes;
             self.slot().daemon.answered.set(self.answered);
         }
@@ -158,7 +159,7 @@ impl Shortcut {
 
     /// Returns true if data bypasses TCP now.
     pub fn is_used(&self) -> bool {
-        self.way != Way::Tcp
+        self.way != ShortcutState::Tcp
     }
 
     /// Returns true if the datastore's end is in the map.
@@ -167,7 +168,7 @@ impl Shortcut {
     }
 
     pub(super) fn is_straight(&self) -> bool {
-        self.way == Way::Straight
+        self.way == ShortcutState::Straight
     }
 
     /// Returns the number of bytes of one end that used the shortcut.

@@ -169,7 +169,7 @@ pub fn answers_loading(limit: Duration) -> io::Result<bool> {
     const SOCKET_FILTER: u32 = 1;
     /// The start of the command's part of `union bpf_attr`. The kernel treats missing fields as zeros.
     #[repr(C)]
-    struct Load {
+    struct LoadAttributes {
         kind: u32,
         instructions_len: u32,
         instructions: u64,
@@ -178,7 +178,7 @@ pub fn answers_loading(limit: Duration) -> io::Result<bool> {
     /// r0 = 0; exit
     static PROGRAM: [u64; 2] = [0xb7, 0x95];
     static LICENSE: [u8; 4] = *b"GPL\0";
-    let load = Load {
+    let load = LoadAttributes {
         kind: SOCKET_FILTER,
         instructions_len: PROGRAM.len() as u32,
         instructions: (&raw const PROGRAM) as u64,
@@ -190,7 +190,7 @@ pub fn answers_loading(limit: Duration) -> io::Result<bool> {
         let child = libc::fork();
         if child == 0 {
             libc::syscall(libc::SYS_close_range, 0, u32::MAX, 0);
-            libc::syscall(libc::SYS_bpf, PROG_LOAD, &raw const load, size_of::<Load>());
+            libc::syscall(libc::SYS_bpf, PROG_LOAD, &raw const load, size_of::<LoadAttributes>());
             libc::_exit(0);
         }
         child
@@ -278,17 +278,17 @@ pub fn interface_of_link(link: BorrowedFd<'_>) -> io::Result<u32> {
         more: u32,
     }
     #[repr(C)]
-    struct Ask {
+    struct InfoAttributes {
         fd: u32,
         len: u32,
         to: u64,
     }
     let mut info = LinkInfo::default();
     let len = size_of::<LinkInfo>() as u32;
-    let ask = Ask { fd: link.as_raw_fd() as u32, len, to: (&raw mut info) as u64 };
+    let ask = InfoAttributes { fd: link.as_raw_fd() as u32, len, to: (&raw mut info) as u64 };
     // SAFETY: the kernel reads only as many bytes as given, and writes at most the length in `ask`.
     check(unsafe {
-        libc::syscall(libc::SYS_bpf, OBJ_GET_INFO_BY_FD, &raw const ask, size_of::<Ask>()) as libc::c_int
+        libc::syscall(libc::SYS_bpf, OBJ_GET_INFO_BY_FD, &raw const ask, size_of::<InfoAttributes>()) as libc::c_int
     })?;
     Ok(info.interface)
 }

@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use mio::net::TcpStream;
 
 use crate::connection::buffer::read_once;
-use crate::protocol::peer::encryption::{Encryption, SessionKey, Settings};
+use crate::protocol::peer::encryption::{CipherSettings, Encryption, SessionKey};
 
 pub struct EncryptedStream {
     pub socket: TcpStream,
@@ -47,11 +47,11 @@ impl EncryptedStream {
     }
 
     /// An accepted connection, which is encrypted if the other end encrypts it.
-    pub fn accept(socket: TcpStream, settings: Settings) -> EncryptedStream {
+    pub fn accept(socket: TcpStream, settings: CipherSettings) -> EncryptedStream {
         EncryptedStream::new(socket, Encryption::responder(settings))
     }
 
-    pub fn connect(socket: TcpStream, settings: Settings) -> io::Result<EncryptedStream> {
+    pub fn connect(socket: TcpStream, settings: CipherSettings) -> io::Result<EncryptedStream> {
         let mut key = SessionKey::default();
         let encryption = match aws_lc_rs::rand::fill(&mut key) {
             Ok(()) => Encryption::requester(settings, &key),

@@ -1,5 +1,5 @@
 //! The server of the embedded datastore: a socket and a thread, to which the node's workers connect.
-//! Owns: connections. The data is in `redis::Sessions` or `memcache::Store`.
+//! Owns: connections. The data is in `redis::Sessions` or `memcache::MemcacheStore`.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use slab::Slab;
 use super::stream::Stream;
 use crate::connection::buffer::{Inbox, Outbox, Pool};
 use crate::embedded::memcache;
-use crate::embedded::redis::{Executed, SessionId, Sessions, Store, scripts};
+use crate::embedded::redis::{AfterCommand, SessionId, Sessions, Store, scripts};
 use crate::moment::epoch_millis;
 use crate::protocol::Protocol;
 use crate::protocol::codec::Decoder;
@@ -42,10 +42,10 @@ pub fn start(protocol: Protocol) -> io::Result<SocketAddr> {
 
 enum Model {
     Redis(Box<Sessions>),
-    Memcache(Box<memcache::Store>),
+    Memcache(Box<memcache::MemcacheStore>),
 }
 
-struct Connection {
+struct EmbeddedConnection {
     stream: Stream,
     session: SessionId,
     decoder: Option<Decoder>,
@@ -53,12 +53,12 @@ struct Connection {
     outbox: Outbox,
     waits_to_write: bool,
     closing: bool,
-    voice: Voice,
+    voice: ProtocolState,
 }
 
 /// The protocol state of a connection.
 #[derive(Default)]
-struct Voice {
+struct ProtocolState {
     is_resp3: bool,
     /// Shape of the next reply.
     shape: Option<Shape>,
@@ -72,7 +72,7 @@ struct Server {
     model: Model,
     poll: Poll,
     listener: TcpListener,
-    connections: Slab<Connection>,
+    connections: Slab<EmbeddedConnection>,
     pool: Pool,
 }
 
@@ -120,7 +120,7 @@ impl Server {
                 self.poll.registry().register(&mut stream, Token(entry.key()), Interest::READABLE | Interest::WRITABLE)
             });
             if registered.is_ok() {
-                entry.insert(Connection {
+                entry.insert(EmbeddedConnection {
                     stream,
                     session,
                     decoder: Some(Decoder::new(self.protocol)),
@@ -128,7 +128,7 @@ impl Server {
                     outbox: Outbox::default(),
                     waits_to_write: false,
                     closing: false,
-                    voice: Voice::default(),
+                    voice: ProtocolState::default(),
                 });
             }
         }
@@ -207,7 +207,7 @@ impl Server {
                 let now = epoch_millis();
                 let taken =
                     sessions.execute(session, &arguments, now, &mut |to, bytes| send(connections, pool, to, bytes));
-                connections[index].closing = taken == Executed::Close;
+                connections[index].closing = taken == AfterCommand::Close;
             }
         }
     }
@@ -250,7 +250,7 @@ impl Server {
     }
 }
 
-fn send(connections: &mut Slab<Connection>, pool: &mut Pool, session: SessionId, bytes: &[u8]) {
+fn send(connections: &mut Slab<EmbeddedConnection>, pool: &mut Pool, session: SessionId, bytes: &[u8]) {
     let Some((_, connection)) = connections.iter_mut().find(|(_, connection)| connection.session == session) else {
         return;
     };
@@ -262,7 +262,7 @@ fn send(connections: &mut Slab<Connection>, pool: &mut Pool, session: SessionId,
     connection.outbox.push(&out, pool);
 }
 
-impl Voice {
+impl ProtocolState {
     fn on_request(&mut self, request: &Request<'_>) {
         let shape = resp3::shape_of(request);
         match request.command.name {

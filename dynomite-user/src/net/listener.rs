@@ -18,7 +18,7 @@ use super::stream::{Address, Stream};
 /// The purpose of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Port {
+pub enum ListenerRole {
     Clients = 1,
     TlsClients = 2,
     Peers = 3,
@@ -26,14 +26,14 @@ pub enum Port {
 }
 
 #[derive(Debug)]
-pub enum Listener {
+pub enum ListenSocket {
     Tcp(mio::net::TcpListener),
     Unix(mio::net::UnixListener),
 }
 
-impl Listener {
+impl ListenSocket {
     /// Creates one listener for each of `workers`.
-    pub fn bind(address: &Address, backlog: u32, workers: usize) -> io::Result<Vec<Listener>> {
+    pub fn bind(address: &Address, backlog: u32, workers: usize) -> io::Result<Vec<ListenSocket>> {
         match address {
             Address::Tcp(address) => bind_tcp(*address, backlog, workers),
             Address::Unix(path) => bind_unix(path, workers),
@@ -47,7 +47,7 @@ impl Listener {
         backlog: u32,
         workers: usize,
         sockets: Vec<OwnedFd>,
-    ) -> io::Result<Option<Vec<Vec<Listener>>>> {
+    ) -> io::Result<Option<Vec<Vec<ListenSocket>>>> {
         let is_there = |socket: &OwnedFd| {
             let bound = SockRef::from(socket).local_addr()?;
             Ok::<_, io::Error>(match address {
@@ -61,13 +61,13 @@ impl Listener {
         let count = sockets.len();
         let shared =
             (count..workers).map(|number| sockets[number % count].try_clone()).collect::<io::Result<Vec<_>>>()?;
-        let mut listeners: Vec<Vec<Listener>> = (0..workers).map(|_| Vec::new()).collect();
+        let mut listeners: Vec<Vec<ListenSocket>> = (0..workers).map(|_| Vec::new()).collect();
         for (number, socket) in sockets.into_iter().chain(shared).enumerate() {
             // With the backlog of this configuration.
             SockRef::from(&socket).listen(i32::try_from(backlog).unwrap_or(i32::MAX))?;
             listeners[number % workers].push(match address {
-                Address::Tcp(_) => Listener::Tcp(mio::net::TcpListener::from_std(socket.into())),
-                Address::Unix(_) => Listener::Unix(mio::net::UnixListener::from_std(socket.into())),
+                Address::Tcp(_) => ListenSocket::Tcp(mio::net::TcpListener::from_std(socket.into())),
+                Address::Unix(_) => ListenSocket::Unix(mio::net::UnixListener::from_std(socket.into())),
             });
         }
         Ok(Some(listeners))
@@ -76,16 +76,16 @@ impl Listener {
     /// Returns another descriptor of the same socket.
     pub fn share(&self) -> io::Result<OwnedFd> {
         match self {
-            Listener::Tcp(listener) => listener.as_fd().try_clone_to_owned(),
-            Listener::Unix(listener) => listener.as_fd().try_clone_to_owned(),
+            ListenSocket::Tcp(listener) => listener.as_fd().try_clone_to_owned(),
+            ListenSocket::Unix(listener) => listener.as_fd().try_clone_to_owned(),
         }
     }
 
     /// `Ok(None)`: no connection is waiting.
     pub fn accept(&self) -> io::Result<Option<Stream>> {
         let accepted = match self {
-            Listener::Tcp(listener) => listener.accept().map(|(stream, _)| Stream::Tcp(stream)),
-            Listener::Unix(listener) => listener.accept().map(|(stream, _)| Stream::Unix(stream)),
+            ListenSocket::Tcp(listener) => listener.accept().map(|(stream, _)| Stream::Tcp(stream)),
+            ListenSocket::Unix(listener) => listener.accept().map(|(stream, _)| Stream::Unix(stream)),
         };
         match accepted {
             Ok(stream) => Ok(Some(stream)),
@@ -99,8 +99,8 @@ impl Listener {
 
     pub fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
         match self {
-            Listener::Tcp(listener) => listener.register(registry, token, Interest::READABLE),
-            Listener::Unix(listener) => listener.register(registry, token, Interest::READABLE),
+            ListenSocket::Tcp(listener) => listener.register(registry, token, Interest::READABLE),
+            ListenSocket::Unix(listener) => listener.register(registry, token, Interest::READABLE),
         }
     }
 }
@@ -109,13 +109,13 @@ impl Listener {
 #[derive(Debug)]
 pub struct SocketFile {
     path: PathBuf,
-    identity: Identity,
+    identity: FileIdentity,
 }
 
 /// Inode numbers are reused, so the creation time is compared too if the file system has it.
-type Identity = (u64, Option<SystemTime>);
+type FileIdentity = (u64, Option<SystemTime>);
 
-fn identity(path: &Path) -> io::Result<Identity> {
+fn identity(path: &Path) -> io::Result<FileIdentity> {
     let found = std::fs::metadata(path)?;
     Ok((found.ino(), found.created().ok()))
 }
@@ -144,7 +144,7 @@ impl Drop for SocketFile {
     }
 }
 
-fn bind_tcp(address: SocketAddr, backlog: u32, workers: usize) -> io::Result<Vec<Listener>> {
+fn bind_tcp(address: SocketAddr, backlog: u32, workers: usize) -> io::Result<Vec<ListenSocket>> {
     let mut address = address;
     let mut listeners = Vec::with_capacity(workers);
     for worker in 0..workers {
@@ -160,7 +160,7 @@ fn bind_tcp(address: SocketAddr, backlog: u32, workers: usize) -> io::Result<Vec
         if let Some(bound) = socket.local_addr()?.as_socket() {
             address = bound;
         }
-        listeners.push(Listener::Tcp(mio::net::TcpListener::from_std(socket.into())));
+        listeners.push(ListenSocket::Tcp(mio::net::TcpListener::from_std(socket.into())));
     }
     Ok(listeners)
 }
@@ -174,11 +174,11 @@ fn refuse_shared(address: SocketAddr) -> io::Result<()> {
     probe.bind(&address.into())
 }
 
-fn bind_unix(path: &Path, workers: usize) -> io::Result<Vec<Listener>> {
+fn bind_unix(path: &Path, workers: usize) -> io::Result<Vec<ListenSocket>> {
     remove_abandoned(path)?;
     let first = UnixListener::bind(path)?;
     first.set_nonblocking(true)?;
-    (0..workers).map(|_| Ok(Listener::Unix(mio::net::UnixListener::from_std(first.try_clone()?)))).collect()
+    (0..workers).map(|_| Ok(ListenSocket::Unix(mio::net::UnixListener::from_std(first.try_clone()?)))).collect()
 }
 
 /// Removes the socket file of a process that has ended. Sockets in use and other files are kept.
@@ -208,7 +208,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("socket");
         let address = Address::Unix(path.clone());
-        let bind = || Listener::bind(&address, 1, 2).map(|listeners| (listeners, SocketFile::of(&address)));
+        let bind = || ListenSocket::bind(&address, 1, 2).map(|listeners| (listeners, SocketFile::of(&address)));
         let (listeners, file) = bind().expect("bound");
         assert_eq!(bind().map(drop).expect_err("in use").kind(), io::ErrorKind::AddrInUse);
         drop(listeners);
@@ -225,7 +225,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("dump.rdb");
         std::fs::write(&path, "data").expect("written");
-        let refused = Listener::bind(&Address::Unix(path.clone()), 1, 1).map(drop).expect_err("no socket");
+        let refused = ListenSocket::bind(&Address::Unix(path.clone()), 1, 1).map(drop).expect_err("no socket");
         assert_eq!(refused.kind(), io::ErrorKind::AlreadyExists);
         assert_eq!(std::fs::read(&path).expect("still there"), b"data");
     }

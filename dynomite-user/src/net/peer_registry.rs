@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
 
-use crate::cluster::resolver::{Found, Resolver};
+use crate::cluster::resolver::{Resolution, Resolver};
 use crate::connection::peer_status::{PeerDirectory, PeerStatus, is_same_machine, lock};
-use crate::connection::rate_limited_log::Fault;
+use crate::connection::rate_limited_log::LoggedFault;
 use crate::moment::Clock;
 use crate::ring::Topology;
 use crate::ring::topology::Node;
@@ -135,14 +135,14 @@ impl PeerRegistry {
     }
 
     /// The name of a host was looked up.
-    fn found(&self, found: &Found<'_>) {
+    fn found(&self, found: &Resolution<'_>) {
         let peers: Vec<Arc<PeerStatus>> =
             lock(&self.peers).values().filter(|peer| peer.host == found.host).cloned().collect();
         for peer_status in peers {
             let is_wanted = peer_status.is_wanted.load(Ordering::Relaxed);
             if found.addresses.is_empty() {
                 peer_status.tried();
-                if is_wanted && peer_status.lookups.is_due(Fault::Away, self.clock.now()) {
+                if is_wanted && peer_status.lookups.is_due(LoggedFault::Away, self.clock.now()) {
                     let PeerStatus { host, port, .. } = &*peer_status;
                     tracing::warn!("peer {host}:{port} cannot be found: its name has no address; retrying");
                 }
@@ -287,7 +287,7 @@ pub(super) mod tests {
         let named = peer_registry.status_of(&node("one"));
         let check = |found: &[&str], expected: &str| {
             let addresses: Vec<IpAddr> = found.iter().map(|text| text.parse().expect("an address")).collect();
-            peer_registry.found(&Found { host: "one", addresses: &addresses, is_changed: false });
+            peer_registry.found(&Resolution { host: "one", addresses: &addresses, is_changed: false });
             assert_eq!(*lock(&named.address), Some(SocketAddr::new(expected.parse().unwrap(), 8101)), "{found:?}");
         };
         check(&["10.0.0.1", "10.0.0.2"], "10.0.0.1");

@@ -45,7 +45,7 @@ impl Stream {
     }
 
     /// Lets the other end of an accepted connection use the encryption of C Dynomite.
-    pub fn accept_c_encryption(self, settings: encryption::Settings) -> Stream {
+    pub fn accept_c_encryption(self, settings: encryption::CipherSettings) -> Stream {
         match self {
             Stream::Tcp(socket) => Stream::CEncrypted(Box::new(EncryptedStream::accept(socket, settings))),
             other => other,
@@ -53,7 +53,7 @@ impl Stream {
     }
 
     /// Starts the encryption of C Dynomite on a connection that was just dialled.
-    pub fn connect_c_encryption(self, settings: encryption::Settings) -> io::Result<Stream> {
+    pub fn connect_c_encryption(self, settings: encryption::CipherSettings) -> io::Result<Stream> {
         Ok(match self {
             Stream::Tcp(socket) => Stream::CEncrypted(Box::new(EncryptedStream::connect(socket, settings)?)),
             other => other,

@@ -22,7 +22,7 @@ use crate::tls::reason;
 
 pub struct TlsStream {
     pub socket: TcpStream,
-    state: State,
+    state: TlsState,
     /// The other end has sent something in TLS.
     has_received: bool,
     /// The other end will send nothing more.
@@ -31,7 +31,7 @@ pub struct TlsStream {
     failure: Option<io::Error>,
 }
 
-enum State {
+enum TlsState {
     /// The first byte will show what it is.
     Undecided(Arc<ServerConfig>),
     Plain,
@@ -70,35 +70,35 @@ fn take_decrypted(connection: &mut Connection, buffer: &mut [u8]) -> io::Result<
 }
 
 impl TlsStream {
-    fn new(socket: TcpStream, state: State) -> TlsStream {
+    fn new(socket: TcpStream, state: TlsState) -> TlsStream {
         TlsStream { socket, state, has_received: false, has_ended: false, failure: None }
     }
 
     /// An accepted connection that must use TLS.
     pub fn accept(socket: TcpStream, config: Arc<ServerConfig>) -> io::Result<TlsStream> {
         let connection = ServerConnection::new(config).map_err(invalid)?;
-        Ok(TlsStream::new(socket, State::Tls(Box::new(connection.into()))))
+        Ok(TlsStream::new(socket, TlsState::Tls(Box::new(connection.into()))))
     }
 
     /// An accepted connection that may use TLS.
     pub fn accept_any(socket: TcpStream, config: Arc<ServerConfig>) -> TlsStream {
-        TlsStream::new(socket, State::Undecided(config))
+        TlsStream::new(socket, TlsState::Undecided(config))
     }
 
     pub fn connect(socket: TcpStream, connection: ClientConnection) -> TlsStream {
-        TlsStream::new(socket, State::Tls(Box::new(connection.into())))
+        TlsStream::new(socket, TlsState::Tls(Box::new(connection.into())))
     }
 
     pub fn is_encrypted(&self) -> bool {
-        matches!(self.state, State::Tls(_))
+        matches!(self.state, TlsState::Tls(_))
     }
 
     /// Returns true if requests cannot be exchanged yet.
     pub fn is_handshaking(&self) -> bool {
         match &self.state {
-            State::Undecided(_) => true,
-            State::Plain => false,
-            State::Tls(connection) => connection.is_handshaking(),
+            TlsState::Undecided(_) => true,
+            TlsState::Plain => false,
+            TlsState::Tls(connection) => connection.is_handshaking(),
         }
     }
 
@@ -114,7 +114,7 @@ impl TlsStream {
 
     /// Returns true if encrypted data waits until the socket is writable.
     pub fn has_unsent(&self) -> bool {
-        matches!(&self.state, State::Tls(connection) if connection.wants_write())
+        matches!(&self.state, TlsState::Tls(connection) if connection.wants_write())
     }
 
     /// Sends encrypted data that did not fit into the socket before. Returns true if there is none left.
@@ -147,7 +147,7 @@ impl TlsStream {
     }
 
     pub fn shutdown_write(&mut self) -> io::Result<()> {
-        if let State::Tls(connection) = &mut self.state {
+        if let TlsState::Tls(connection) = &mut self.state {
             connection.send_close_notify();
             self.send()?;
         }
@@ -156,7 +156,7 @@ impl TlsStream {
 
     /// Sends what is encrypted, as far as the socket takes it.
     fn send(&mut self) -> io::Result<()> {
-        let State::Tls(connection) = &mut self.state else { return Ok(()) };
+        let TlsState::Tls(connection) = &mut self.state else { return Ok(()) };
         while connection.wants_write() {
             match connection.write_tls(&mut self.socket) {
                 Ok(_) => {}
@@ -171,7 +171,7 @@ impl TlsStream {
     /// Receives once, and decrypts into `buffer`. Returns the number of decrypted bytes, and whether there may be more in
     /// the socket. `None`: there was nothing.
     fn receive(&mut self, buffer: &mut [u8]) -> io::Result<Option<(usize, bool)>> {
-        let State::Tls(connection) = &mut self.state else { return Ok(None) };
+        let TlsState::Tls(connection) = &mut self.state else { return Ok(None) };
         CIPHERTEXT.with_borrow_mut(|ciphertext| {
             // Decrypted data is shorter. So what does not fit into `buffer` is at most the record that was begun before, for
             // which the connection has room.
@@ -208,7 +208,7 @@ impl TlsStream {
     }
 
     fn read_decrypted(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let State::Tls(connection) = &mut self.state else { return Ok(0) };
+        let TlsState::Tls(connection) = &mut self.state else { return Ok(0) };
         let mut done = take_decrypted(connection, buffer)?;
         while done < buffer.len() && !self.has_more() {
             match self.receive(&mut buffer[done..])? {
@@ -233,13 +233,13 @@ impl TlsStream {
 
     /// Finds out whether the connection uses TLS. Returns true if it is known.
     fn decide(&mut self) -> io::Result<bool> {
-        let State::Undecided(config) = &self.state else { return Ok(true) };
+        let TlsState::Undecided(config) = &self.state else { return Ok(true) };
         let mut first = [0];
         self.state = match self.socket.peek(&mut first) {
             Ok(1) if first[0] == HANDSHAKE => {
-                State::Tls(Box::new(ServerConnection::new(config.clone()).map_err(invalid)?.into()))
+                TlsState::Tls(Box::new(ServerConnection::new(config.clone()).map_err(invalid)?.into()))
             }
-            Ok(_) => State::Plain,
+            Ok(_) => TlsState::Plain,
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
             Err(error) => return Err(error),
         };
@@ -250,9 +250,9 @@ impl TlsStream {
 impl Read for TlsStream {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self.state {
-            State::Undecided(_) => return Err(ErrorKind::WouldBlock.into()),
-            State::Plain => return self.socket.read(buffer),
-            State::Tls(_) => {}
+            TlsState::Undecided(_) => return Err(ErrorKind::WouldBlock.into()),
+            TlsState::Plain => return self.socket.read(buffer),
+            TlsState::Tls(_) => {}
         }
         let result = self.read_decrypted(buffer);
         // Answers to requests for new keys.
@@ -263,13 +263,13 @@ impl Read for TlsStream {
 
 impl Write for TlsStream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if let State::Undecided(_) | State::Plain = self.state {
+        if let TlsState::Undecided(_) | TlsState::Plain = self.state {
             return self.socket.write(bytes);
         }
         let mut done = 0;
         self.send()?;
         while done < bytes.len() && !self.has_unsent() && !self.is_handshaking() {
-            if let State::Tls(connection) = &mut self.state {
+            if let TlsState::Tls(connection) = &mut self.state {
                 done += connection.writer().write(&bytes[done..])?;
             }
             self.send()?;

@@ -177,7 +177,7 @@ impl Socket for Stream {
     }
 }
 
-impl transport::Shortcut<EventLoop> for Shortcut {
+impl transport::ShortcutPath<EventLoop> for Shortcut {
     fn join(&mut self, stream: &Stream) {
         Shortcut::join(self, stream.as_fd());
     }

@@ -16,16 +16,16 @@ use std::time::Duration;
 use mio::event::Event;
 use mio::{Events, Poll, Waker};
 
-use super::listener::Listener;
+use super::listener::ListenSocket;
 use super::peer_registry::PeerRegistry;
 use super::stream::Stream;
-use crate::cluster::inbox::Inbox;
+use crate::cluster::inbox::GossipInbox;
 use crate::connection;
 use crate::connection::descriptors::Descriptors;
 use crate::connection::peer_server::Role;
 use crate::connection::rate_limited_log::RateLimitedLog;
 use crate::connection::transport::PollToken;
-pub use crate::connection::worker::Settings;
+pub use crate::connection::worker::WorkerSettings;
 use crate::connection::worker::{HOUSEKEEPING, READS_PER_WAKEUP};
 use crate::control::Control;
 use crate::coordinator::{ClientId, Coordinator, Requester};
@@ -39,18 +39,18 @@ use crate::tls::clients::ClientTls;
 pub use adoption::ClientAdoption;
 use adoption::WorkerFastPath;
 use messages::fast_path_handle;
-pub use messages::{Built, ControlMessage, Handle, Mailbox, Unconfirmed};
+pub use messages::{ControlMessage, Handle, Mailbox, PendingConfirmation, PreparedWorker};
 use shutdown::Farewell;
 
 /// Values that all workers share.
 #[derive(Clone)]
-pub struct Shared {
+pub struct WorkerShared {
     pub clock: Clock,
     pub control: Arc<Control>,
     pub topology: Arc<Topology>,
     pub peer_registry: Arc<PeerRegistry>,
     /// `None`: gossip is disabled.
-    pub inbox: Option<Arc<Inbox>>,
+    pub inbox: Option<Arc<GossipInbox>>,
     pub limited_log: Arc<RateLimitedLog>,
     pub descriptors: Arc<Descriptors>,
     /// How many there are.
@@ -62,18 +62,18 @@ pub struct Shared {
 /// The listening sockets of a worker.
 pub struct Listeners {
     /// With the certificate for those whose clients use TLS.
-    pub clients: Vec<(Listener, Option<Arc<ClientTls>>)>,
-    pub peers: Vec<Listener>,
+    pub clients: Vec<(ListenSocket, Option<Arc<ClientTls>>)>,
+    pub peers: Vec<ListenSocket>,
 }
 
 /// Opens everything that worker `number` needs from the system. It serves once its thread is started.
 pub fn build(
     number: usize,
-    settings: Settings,
+    settings: WorkerSettings,
     mut listeners: Listeners,
-    shared: Shared,
+    shared: WorkerShared,
     stats: Arc<Stats>,
-) -> io::Result<Built> {
+) -> io::Result<PreparedWorker> {
     let poll = Poll::new()?;
     let waker = Arc::new(Waker::new(poll.registry(), PollToken::Waker.token())?);
     let (messages, receiver) = std::sync::mpsc::channel();
@@ -81,7 +81,7 @@ pub fn build(
     for (index, listener) in listeners.peers.iter_mut().enumerate() {
         listener.register(poll.registry(), PollToken::PeerListener(index).token())?;
     }
-    let Shared { clock, control, topology, peer_registry, inbox, limited_log, descriptors, workers, .. } = shared;
+    let WorkerShared { clock, control, topology, peer_registry, inbox, limited_log, descriptors, workers, .. } = shared;
     let registry = poll.registry().try_clone()?;
     let io = Io::new(settings.io.clone(), peer_registry, limited_log, descriptors, registry, stats, (number, workers));
     let host = EventLoop { poll, messages: receiver, clock, farewell: None };
@@ -89,7 +89,7 @@ pub fn build(
     if let Some(handle) = handle {
         worker.set_fast_path(handle);
     }
-    Ok(Built { number, worker, mailbox: Mailbox::new(messages, waker) })
+    Ok(PreparedWorker { number, worker, mailbox: Mailbox::new(messages, waker) })
 }
 
 /// A worker on sockets.

@@ -6,7 +6,7 @@ use super::Protocol;
 use super::commands::{CPeer, Keys};
 use super::request::Request;
 use super::resp::encode;
-use super::resp::head::{Head, number};
+use super::resp::head::{ValueHead, number};
 
 /// A key and its framing must fit into one buffer of the peer (16 KB by default).
 const KEY_BYTES_MAX: usize = 16_319;
@@ -88,7 +88,7 @@ pub fn envelop(request: &Request<'_>, out: &mut Vec<u8>) {
 /// Returns the original reply from an envelope. A reply without an envelope is returned unchanged.
 pub fn unwrap_reply(frame: &[u8]) -> &[u8] {
     let inside = || match number(frame.strip_prefix(b"*1\r\n$")?, 0) {
-        Head::Number { value, next } => frame.get(5 + next..)?.get(..usize::try_from(value).ok()?),
+        ValueHead::Number { value, next } => frame.get(5 + next..)?.get(..usize::try_from(value).ok()?),
         _ => None,
     };
     inside().unwrap_or(frame)

@@ -35,7 +35,7 @@ pub struct Command {
     /// The command ends another request (SCRIPT KILL), so it must not wait behind that one on a datastore connection.
     pub urgent: bool,
     /// The `redis_req_*` counter of the command.
-    pub tally: Tally,
+    pub tally: CommandFamily,
 }
 
 /// The most common case: one key after the name.
@@ -60,7 +60,7 @@ impl Command {
             fast_alone: false,
             leader: Leader::Needless,
             urgent: false,
-            tally: Tally::Other,
+            tally: CommandFamily::Other,
         }
     }
 
@@ -96,7 +96,7 @@ impl Command {
         Command { urgent: true, ..self }
     }
 
-    pub const fn tally(self, tally: Tally) -> Command {
+    pub const fn tally(self, tally: CommandFamily) -> Command {
         Command { tally, ..self }
     }
 
@@ -299,7 +299,7 @@ pub enum CPeer {
 
 /// The `redis_req_*` families of the stats document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tally {
+pub enum CommandFamily {
     Get,
     Set,
     Del,
@@ -318,25 +318,25 @@ pub enum Tally {
     Other,
 }
 
-impl Tally {
+impl CommandFamily {
     pub fn stat(self) -> Stat {
         match self {
-            Tally::Get => Stat::redis_req_get,
-            Tally::Set => Stat::redis_req_set,
-            Tally::Del => Stat::redis_req_del,
-            Tally::IncrDecr => Stat::redis_req_incr_decr,
-            Tally::Keys => Stat::redis_req_keys,
-            Tally::Mget => Stat::redis_req_mget,
-            Tally::Scan => Stat::redis_req_scan,
-            Tally::Sort => Stat::redis_req_sort,
-            Tally::Lreqm => Stat::redis_req_lreqm,
-            Tally::Sunion => Stat::redis_req_sunion,
-            Tally::Ping => Stat::redis_req_ping,
-            Tally::Lists => Stat::redis_req_lists,
-            Tally::Sets => Stat::redis_req_sets,
-            Tally::Hashes => Stat::redis_req_hashes,
-            Tally::SortedSets => Stat::redis_req_sortedsets,
-            Tally::Other => Stat::redis_req_other,
+            CommandFamily::Get => Stat::redis_req_get,
+            CommandFamily::Set => Stat::redis_req_set,
+            CommandFamily::Del => Stat::redis_req_del,
+            CommandFamily::IncrDecr => Stat::redis_req_incr_decr,
+            CommandFamily::Keys => Stat::redis_req_keys,
+            CommandFamily::Mget => Stat::redis_req_mget,
+            CommandFamily::Scan => Stat::redis_req_scan,
+            CommandFamily::Sort => Stat::redis_req_sort,
+            CommandFamily::Lreqm => Stat::redis_req_lreqm,
+            CommandFamily::Sunion => Stat::redis_req_sunion,
+            CommandFamily::Ping => Stat::redis_req_ping,
+            CommandFamily::Lists => Stat::redis_req_lists,
+            CommandFamily::Sets => Stat::redis_req_sets,
+            CommandFamily::Hashes => Stat::redis_req_hashes,
+            CommandFamily::SortedSets => Stat::redis_req_sortedsets,
+            CommandFamily::Other => Stat::redis_req_other,
         }
     }
 }

@@ -6,7 +6,7 @@ use super::resp::head::canonical;
 
 /// Positions of the keys: `first`, then every `step`-th up to but not including `end`, and possibly `also`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Places {
+pub struct KeyPositions {
     pub first: usize,
     pub end: usize,
     pub step: usize,
@@ -14,9 +14,9 @@ pub struct Places {
     pub also: Option<usize>,
 }
 
-impl Places {
-    fn one(at: usize) -> Places {
-        Places { first: at, end: at + 1, step: 1, also: None }
+impl KeyPositions {
+    fn one(at: usize) -> KeyPositions {
+        KeyPositions { first: at, end: at + 1, step: 1, also: None }
     }
 
     fn holds(&self, at: usize) -> bool {
@@ -30,18 +30,21 @@ impl Places {
 
 /// Finds the keys of a request with `args` arguments. Returns `None` when there are none, or when the arguments that
 /// give their positions are invalid; the datastore then replies with the error.
-pub fn places<'a>(keys: Keys, args: usize, arguments: impl Iterator<Item = &'a [u8]> + Clone) -> Option<Places> {
+pub fn places<'a>(keys: Keys, args: usize, arguments: impl Iterator<Item = &'a [u8]> + Clone) -> Option<KeyPositions> {
     let places = match keys {
         Keys::None => return None,
-        Keys::At(at) => Places::one(at.into()),
-        Keys::Range { first, but_last, step } => {
-            Places { first: first.into(), end: args.saturating_sub(but_last.into()), step: step.into(), also: None }
-        }
-        Keys::Pair { first } => Places { first: first.into(), end: usize::from(first) + 2, step: 1, also: None },
+        Keys::At(at) => KeyPositions::one(at.into()),
+        Keys::Range { first, but_last, step } => KeyPositions {
+            first: first.into(),
+            end: args.saturating_sub(but_last.into()),
+            step: step.into(),
+            also: None,
+        },
+        Keys::Pair { first } => KeyPositions { first: first.into(), end: usize::from(first) + 2, step: 1, also: None },
         Keys::Counted { count } => counted(count.into(), args, arguments)?,
         Keys::DestinationCounted { count } => match counted(count.into(), args, arguments) {
-            Some(sources) => Places { also: Some(1), ..sources },
-            None => Places::one(1),
+            Some(sources) => KeyPositions { also: Some(1), ..sources },
+            None => KeyPositions::one(1),
         },
         Keys::Streams => {
             let first = stream_options(arguments).streams? + 1;
@@ -49,17 +52,24 @@ pub fn places<'a>(keys: Keys, args: usize, arguments: impl Iterator<Item = &'a [
             if each == 0 || !(args - first).is_multiple_of(2) {
                 return None;
             }
-            Places { first, end: first + each, step: 1, also: None }
+            KeyPositions { first, end: first + each, step: 1, also: None }
         }
-        Keys::FirstAndStore { options } => Places { also: store(options.into(), arguments), ..Places::one(1) },
+        Keys::FirstAndStore { options } => {
+            KeyPositions { also: store(options.into(), arguments), ..KeyPositions::one(1) }
+        }
     };
     (places.first < places.end && places.end <= args).then_some(places)
 }
 
-fn counted<'a>(count: usize, args: usize, mut arguments: impl Iterator<Item = &'a [u8]>) -> Option<Places> {
+fn counted<'a>(count: usize, args: usize, mut arguments: impl Iterator<Item = &'a [u8]>) -> Option<KeyPositions> {
     let first = count + 1;
     let keys = usize::try_from(canonical(arguments.nth(count)?)?).ok()?;
-    (keys > 0 && keys <= args.checked_sub(first)?).then_some(Places { first, end: first + keys, step: 1, also: None })
+    (keys > 0 && keys <= args.checked_sub(first)?).then_some(KeyPositions {
+        first,
+        end: first + keys,
+        step: 1,
+        also: None,
+    })
 }
 
 /// Returns the position of the key after STORE or STOREDIST among the options of SORT or GEORADIUS, which start at
@@ -133,18 +143,18 @@ pub fn stream_options<'a>(arguments: impl Iterator<Item = &'a [u8]>) -> StreamOp
 
 /// The keys in the order of the arguments.
 #[derive(Clone, Debug)]
-pub struct Walk<A> {
+pub struct KeyIter<A> {
     arguments: A,
     at: usize,
-    places: Places,
+    places: KeyPositions,
 }
 
-pub fn walk<'a, A: Iterator<Item = &'a [u8]> + Clone>(keys: Keys, args: usize, arguments: A) -> Option<Walk<A>> {
+pub fn walk<'a, A: Iterator<Item = &'a [u8]> + Clone>(keys: Keys, args: usize, arguments: A) -> Option<KeyIter<A>> {
     let places = places(keys, args, arguments.clone())?;
-    Some(Walk { arguments, at: 0, places })
+    Some(KeyIter { arguments, at: 0, places })
 }
 
-impl<'a, A: Iterator<Item = &'a [u8]>> Iterator for Walk<A> {
+impl<'a, A: Iterator<Item = &'a [u8]>> Iterator for KeyIter<A> {
     type Item = &'a [u8];
 
     fn next(&mut self) -> Option<&'a [u8]> {

@@ -7,7 +7,7 @@ use super::commands::Across;
 use super::reply::{Scanned, write_error};
 use super::request::Request;
 use super::resp::encode;
-use super::resp::head::{Head, number};
+use super::resp::head::{ValueHead, number};
 use super::resp::scan::ReplyScanner;
 use super::{Protocol, memcache};
 
@@ -84,7 +84,7 @@ impl Merge {
 
 fn sum(replies: &[&[u8]], out: &mut Vec<u8>) -> Option<()> {
     let integer = |reply: &[u8]| match (reply.first()?, number(reply, 1)) {
-        (b':', Head::Number { value, .. }) => Some(value),
+        (b':', ValueHead::Number { value, .. }) => Some(value),
         _ => None,
     };
     let sum = replies.iter().try_fold(0i64, |sum, reply| Some(sum.saturating_add(integer(reply)?)))?;
@@ -147,7 +147,7 @@ pub(super) struct Elements<'a> {
 impl<'a> Elements<'a> {
     pub fn of(reply: &'a [u8]) -> Option<Elements<'a>> {
         match (reply.first()?, number(reply, 1)) {
-            (b'*', Head::Number { value, next }) => {
+            (b'*', ValueHead::Number { value, next }) => {
                 Some(Elements { count: usize::try_from(value).ok()?, rest: &reply[next..] })
             }
             _ => None,

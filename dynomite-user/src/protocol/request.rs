@@ -54,10 +54,10 @@ pub struct Request<'a> {
 
 impl<'a> Request<'a> {
     /// Returns the arguments in order, starting with the command's name(s).
-    pub fn arguments(&self) -> Arguments<'a> {
+    pub fn arguments(&self) -> RequestArguments<'a> {
         match self.protocol {
-            Protocol::Resp => Arguments::Resp(resp::arguments::Arguments::of(self.frame)),
-            Protocol::Memcache => Arguments::Memcache(memcache::Words::of(self.frame)),
+            Protocol::Resp => RequestArguments::Resp(resp::arguments::Arguments::of(self.frame)),
+            Protocol::Memcache => RequestArguments::Memcache(memcache::Words::of(self.frame)),
         }
     }
 
@@ -115,18 +115,18 @@ pub enum Decoded<'a> {
 
 /// See [`Request::arguments`].
 #[derive(Clone, Debug)]
-pub enum Arguments<'a> {
+pub enum RequestArguments<'a> {
     Resp(resp::arguments::Arguments<'a>),
     Memcache(memcache::Words<'a>),
 }
 
-impl<'a> Iterator for Arguments<'a> {
+impl<'a> Iterator for RequestArguments<'a> {
     type Item = &'a [u8];
 
     fn next(&mut self) -> Option<&'a [u8]> {
         match self {
-            Arguments::Resp(arguments) => arguments.next(),
-            Arguments::Memcache(words) => words.next(),
+            RequestArguments::Resp(arguments) => arguments.next(),
+            RequestArguments::Memcache(words) => words.next(),
         }
     }
 }
@@ -135,7 +135,7 @@ impl<'a> Iterator for Arguments<'a> {
 #[derive(Clone, Debug)]
 pub enum KeysOf<'a> {
     One(Option<&'a [u8]>),
-    Many(keys::Walk<Arguments<'a>>),
+    Many(keys::KeyIter<RequestArguments<'a>>),
 }
 
 impl<'a> Iterator for KeysOf<'a> {

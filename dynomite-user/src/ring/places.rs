@@ -8,33 +8,33 @@ use super::topology::{Datacenter, Rack, Topology};
 
 /// A rack of a topology.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RackPlace {
+pub struct RackIndex {
     /// Index in `Topology::datacenters`; 0 is our own.
     pub datacenter: usize,
     rack: usize,
 }
 
 impl Topology {
-    pub fn rack(&self, place: RackPlace) -> Option<&Rack> {
+    pub fn rack(&self, place: RackIndex) -> Option<&Rack> {
         self.datacenters().get(place.datacenter)?.racks.get(place.rack).map(|rack| &**rack)
     }
 
     /// Returns every rack, sorted by the names of datacenters and racks.
-    pub fn places(&self) -> Vec<RackPlace> {
+    pub fn places(&self) -> Vec<RackIndex> {
         let mut datacenters: Vec<usize> = (0..self.datacenters().len()).collect();
         datacenters.sort_by_key(|datacenter| &self.datacenters()[*datacenter].name);
         let racks = |datacenter: usize| 0..self.datacenters()[datacenter].racks.len();
         datacenters
             .iter()
-            .flat_map(|&datacenter| racks(datacenter).map(move |rack| RackPlace { datacenter, rack }))
+            .flat_map(|&datacenter| racks(datacenter).map(move |rack| RackIndex { datacenter, rack }))
             .collect()
     }
 
     /// Returns every rack: our own first, then those of our datacenter, then those of the others.
-    pub fn places_from_nearest(&self) -> Vec<RackPlace> {
+    pub fn places_from_nearest(&self) -> Vec<RackIndex> {
         let datacenters = self.datacenters().iter().enumerate();
         let places = datacenters.flat_map(|(datacenter, Datacenter { racks, nearest, .. })| {
-            (0..racks.len()).map(move |n| RackPlace { datacenter, rack: (nearest + n) % racks.len() })
+            (0..racks.len()).map(move |n| RackIndex { datacenter, rack: (nearest + n) % racks.len() })
         });
         places.collect()
     }
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
     use crate::ring::topology::sketch;
 
-    fn name(topology: &Topology, place: RackPlace) -> String {
+    fn name(topology: &Topology, place: RackIndex) -> String {
         format!("{}/{}", topology.datacenters()[place.datacenter].name, topology.rack(place).unwrap().name)
     }
 

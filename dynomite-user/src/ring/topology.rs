@@ -46,7 +46,7 @@ impl Node {
 
 /// Why a set of nodes is not a valid topology. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Problem {
+pub enum TopologyError {
     NoTokens {
         node: String,
     },
@@ -71,17 +71,17 @@ pub enum Problem {
     NotAPeer,
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for TopologyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Problem::NoTokens { node } => write!(f, "node {node} has no tokens"),
-            Problem::NoDatacenterOrRack { node } => write!(f, "node {node} has no datacenter or no rack"),
-            Problem::TokenTwice { token, rack, nodes: [first, second] } => {
+            TopologyError::NoTokens { node } => write!(f, "node {node} has no tokens"),
+            TopologyError::NoDatacenterOrRack { node } => write!(f, "node {node} has no datacenter or no rack"),
+            TopologyError::TokenTwice { token, rack, nodes: [first, second] } => {
                 write!(f, "token {} is claimed twice in rack {rack}: by {first} and by {second}", token.0)
             }
-            Problem::AddressTwice { address } => write!(f, "two nodes have the address {address}"),
-            Problem::TooMany { what, limit } => write!(f, "more than {limit} {what}"),
-            Problem::NotAPeer => f.write_str("no such peer"),
+            TopologyError::AddressTwice { address } => write!(f, "two nodes have the address {address}"),
+            TopologyError::TooMany { what, limit } => write!(f, "more than {limit} {what}"),
+            TopologyError::NotAPeer => f.write_str("no such peer"),
         }
     }
 }
@@ -124,7 +124,7 @@ impl Topology {
     /// Builds a topology of this node and the others, which get their ids in this order. A seed with our own rack and
     /// one of our own tokens is this node, whatever its address: the list of seeds is often the same file on every
     /// node. A seed that is listed twice is one node.
-    pub fn build(own: Node, seeds: Vec<Node>) -> Result<Topology, Vec<Problem>> {
+    pub fn build(own: Node, seeds: Vec<Node>) -> Result<Topology, Vec<TopologyError>> {
         let is_own = |seed: &Node| seed.shares_rack(&own) && seed.tokens.iter().any(|token| own.tokens.contains(token));
         let mut nodes = vec![own.clone()];
         let mut known = HashSet::new();
@@ -134,20 +134,20 @@ impl Topology {
     }
 
     /// Returns the next snapshot, with a new node. It gets the highest id.
-    pub fn with_added(&self, node: Node) -> Result<Topology, Vec<Problem>> {
+    pub fn with_added(&self, node: Node) -> Result<Topology, Vec<TopologyError>> {
         self.with_all(vec![node])
     }
 
     /// Returns the next snapshot, in which `node` takes the place of `old`: usually the same tokens with another
     /// address. The new node gets a new id, so replies of the old node cannot be mistaken for replies of the new one.
-    pub fn with_replaced(&self, old: PeerId, node: Node) -> Result<Topology, Vec<Problem>> {
+    pub fn with_replaced(&self, old: PeerId, node: Node) -> Result<Topology, Vec<TopologyError>> {
         self.with_removed(old)?.with_all(vec![node]).map(|topology| Topology { epoch: self.epoch + 1, ..topology })
     }
 
     /// Returns the next snapshot, without a node. Its ranges fall to the next tokens of its rack.
-    pub fn with_removed(&self, old: PeerId) -> Result<Topology, Vec<Problem>> {
+    pub fn with_removed(&self, old: PeerId) -> Result<Topology, Vec<TopologyError>> {
         let Some(member) = self.member(old).filter(|_| old != PeerId::SELF) else {
-            return Err(vec![Problem::NotAPeer]);
+            return Err(vec![TopologyError::NotAPeer]);
         };
         let mut next = self.clone();
         next.epoch += 1;
@@ -168,17 +168,17 @@ impl Topology {
     }
 
     /// Returns the next snapshot, in which a node has other tokens. It keeps its id and its place.
-    pub fn with_tokens(&self, id: PeerId, tokens: Vec<Token>) -> Result<Topology, Vec<Problem>> {
-        let Some(member) = self.member(id) else { return Err(vec![Problem::NotAPeer]) };
+    pub fn with_tokens(&self, id: PeerId, tokens: Vec<Token>) -> Result<Topology, Vec<TopologyError>> {
+        let Some(member) = self.member(id) else { return Err(vec![TopologyError::NotAPeer]) };
         let node = Node { tokens, ..member.node.clone() };
         if node.tokens.is_empty() {
-            return Err(vec![Problem::NoTokens { node: node.name }]);
+            return Err(vec![TopologyError::NoTokens { node: node.name }]);
         }
         for token in &node.tokens {
             if let Some(other) = self.holder(&node.datacenter, &node.rack, *token).filter(|holder| *holder != id) {
                 let other = self.node(other).map_or_else(String::new, |node| node.name.clone());
                 let nodes = [other, node.name.clone()];
-                return Err(vec![Problem::TokenTwice { token: *token, rack: node.rack, nodes }]);
+                return Err(vec![TopologyError::TokenTwice { token: *token, rack: node.rack, nodes }]);
             }
         }
         let mut next = self.clone();
@@ -215,7 +215,7 @@ impl Topology {
     }
 
     /// The ids of the new nodes follow the old ones in the order of the list.
-    pub fn with_all(&self, nodes: Vec<Node>) -> Result<Topology, Vec<Problem>> {
+    pub fn with_all(&self, nodes: Vec<Node>) -> Result<Topology, Vec<TopologyError>> {
         let mut problems = self.problems_of(&nodes);
         if !problems.is_empty() {
             return Err(problems);
@@ -242,35 +242,35 @@ impl Topology {
             next.rebuild_rack(datacenter, &rack);
         }
         if next.datacenters.len() > DATACENTERS_MAX {
-            problems.push(Problem::TooMany { what: "datacenters", limit: DATACENTERS_MAX });
+            problems.push(TopologyError::TooMany { what: "datacenters", limit: DATACENTERS_MAX });
         }
         if next.datacenters.iter().any(|datacenter| datacenter.racks.len() > RACKS_PER_DATACENTER_MAX) {
-            problems.push(Problem::TooMany { what: "racks in a datacenter", limit: RACKS_PER_DATACENTER_MAX });
+            problems.push(TopologyError::TooMany { what: "racks in a datacenter", limit: RACKS_PER_DATACENTER_MAX });
         }
         if problems.is_empty() { Ok(next) } else { Err(problems) }
     }
 
     /// Returns everything that is wrong with adding these nodes. Checks each new node and reads each old one once.
-    fn problems_of(&self, nodes: &[Node]) -> Vec<Problem> {
+    fn problems_of(&self, nodes: &[Node]) -> Vec<TopologyError> {
         if self.members.len() + nodes.len() > NODES_MAX {
-            return vec![Problem::TooMany { what: "nodes", limit: NODES_MAX }];
+            return vec![TopologyError::TooMany { what: "nodes", limit: NODES_MAX }];
         }
         let mut problems = Vec::new();
         let mut addresses: HashSet<(&str, u16)> = self.nodes().map(|(_, node)| (&*node.host, node.port)).collect();
         let mut claims: HashMap<(&str, &str, Token), &str> = HashMap::new();
         for node in nodes {
             if node.tokens.is_empty() {
-                problems.push(Problem::NoTokens { node: node.name.clone() });
+                problems.push(TopologyError::NoTokens { node: node.name.clone() });
             }
             if node.tokens.len() > TOKENS_PER_NODE_MAX {
-                problems.push(Problem::TooMany { what: "tokens of one node", limit: TOKENS_PER_NODE_MAX });
+                problems.push(TopologyError::TooMany { what: "tokens of one node", limit: TOKENS_PER_NODE_MAX });
                 continue;
             }
             if node.datacenter.is_empty() || node.rack.is_empty() {
-                problems.push(Problem::NoDatacenterOrRack { node: node.name.clone() });
+                problems.push(TopologyError::NoDatacenterOrRack { node: node.name.clone() });
             }
             if !addresses.insert((&node.host, node.port)) {
-                problems.push(Problem::AddressTwice { address: format!("{}:{}", node.host, node.port) });
+                problems.push(TopologyError::AddressTwice { address: format!("{}:{}", node.host, node.port) });
             }
             for &token in &node.tokens {
                 let among_new = claims.insert((&node.datacenter, &node.rack, token), &node.name);
@@ -279,7 +279,7 @@ impl Topology {
                     self.node(holder).map(|node| node.name.as_str())
                 }) {
                     let nodes = [first.to_owned(), node.name.clone()];
-                    problems.push(Problem::TokenTwice { token, rack: node.rack.clone(), nodes });
+                    problems.push(TopologyError::TokenTwice { token, rack: node.rack.clone(), nodes });
                 }
             }
         }
@@ -463,7 +463,7 @@ mod tests {
         let mut nodes: Vec<_> = text.split_whitespace().enumerate().map(|(n, word)| sketch_node(n, word)).collect();
         let own = nodes.remove(0);
         let problems = Topology::build(own, nodes).expect_err("no topology can be made of this");
-        problems.iter().map(Problem::to_string).collect()
+        problems.iter().map(TopologyError::to_string).collect()
     }
 
     #[test]
@@ -527,7 +527,7 @@ mod tests {
         let datacenters: Vec<_> = (0..16).map(|n| format!("d{n}/r:1")).collect();
         assert_eq!(problems(&datacenters.join(" ")), ["more than 15 datacenters"]);
         let same_address = Topology::build(sketch_node(0, "a/r1:1"), vec![sketch_node(0, "a/r2:1")]).unwrap_err();
-        assert_eq!(same_address, [Problem::AddressTwice { address: "127.0.0.1:8101".to_owned() }]);
+        assert_eq!(same_address, [TopologyError::AddressTwice { address: "127.0.0.1:8101".to_owned() }]);
     }
 
     #[test]
@@ -558,8 +558,8 @@ mod tests {
         let third = second.with_removed(PeerId(2)).unwrap().with_removed(PeerId(3)).unwrap();
         assert_eq!(shape(&third), "a/r1*[0]");
         assert_eq!(third.ids(), 4);
-        assert_eq!(third.with_removed(PeerId(3)).unwrap_err(), [Problem::NotAPeer]);
-        assert_eq!(third.with_removed(PeerId::SELF).unwrap_err(), [Problem::NotAPeer]);
+        assert_eq!(third.with_removed(PeerId(3)).unwrap_err(), [TopologyError::NotAPeer]);
+        assert_eq!(third.with_removed(PeerId::SELF).unwrap_err(), [TopologyError::NotAPeer]);
         assert!(third.with_added(sketch_node(1, "a/r2:100")).is_ok(), "the address is free again");
     }
 }

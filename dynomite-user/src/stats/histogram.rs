@@ -89,7 +89,7 @@ macro_rules! histograms {
             pub const ALL: &[Histogram] = &[$(Histogram::$name,)*];
             pub const COUNT: usize = Histogram::ALL.len();
 
-            pub fn row(self) -> &'static Row { &ROWS[self as usize] }
+            pub fn row(self) -> &'static HistogramRow { &ROWS[self as usize] }
 
             #[inline(always)]
             pub(super) const fn unit(self) -> Unit {
@@ -98,12 +98,12 @@ macro_rules! histograms {
             }
         }
 
-        static ROWS: [Row; Histogram::COUNT] =
-            [$(Row { name: stringify!($name), unit: Unit::$unit, series: $series, help: $help },)*];
+        static ROWS: [HistogramRow; Histogram::COUNT] =
+            [$(HistogramRow { name: stringify!($name), unit: Unit::$unit, series: $series, help: $help },)*];
     };
 }
 
-pub struct Row {
+pub struct HistogramRow {
     pub name: &'static str,
     pub unit: Unit,
     /// Metric, label and value in `/metrics`. Rows of one metric are adjacent, and the first has its help.
@@ -111,7 +111,7 @@ pub struct Row {
     pub help: &'static str,
 }
 
-impl Row {
+impl HistogramRow {
     /// Returns the limits that its metric shows.
     pub fn limits(&self) -> &'static [u64] {
         if self.name.ends_with("_wait") { &OF_QUEUES } else { self.unit.limits() }

@@ -16,12 +16,12 @@ const WINDOW_MICROS: u64 = 10_000_000;
 
 #[derive(Debug, Default)]
 pub struct HotKeys {
-    now: Window,
-    before: Window,
+    now: SampleWindow,
+    before: SampleWindow,
 }
 
 #[derive(Debug, Default)]
-struct Window {
+struct SampleWindow {
     began_at: u64,
     requests: u64,
     keys: Vec<Counted>,
@@ -54,9 +54,9 @@ impl HotKeys {
         let age = epoch_micros.saturating_sub(self.now.began_at);
         if age >= WINDOW_MICROS {
             std::mem::swap(&mut self.now, &mut self.before);
-            self.now = Window { began_at: epoch_micros, ..Window::default() };
+            self.now = SampleWindow { began_at: epoch_micros, ..SampleWindow::default() };
             if age >= 2 * WINDOW_MICROS {
-                self.before = Window::default();
+                self.before = SampleWindow::default();
             }
         }
         self.now.requests += 1;
@@ -64,7 +64,7 @@ impl HotKeys {
     }
 }
 
-impl Window {
+impl SampleWindow {
     fn count(&mut self, key: &[u8], is_write: bool) {
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
         let found = self.keys.iter().position(|counted| counted.hash == hash && counted.key == key);
@@ -96,7 +96,7 @@ pub fn top(workers: &[&HotKeys], most: usize, epoch_micros: u64) -> Vec<HotKey> 
     for worker in workers {
         let windows = [&worker.now, &worker.before].into_iter();
         // A worker without requests does not end its windows.
-        let windows: Vec<&Window> = windows
+        let windows: Vec<&SampleWindow> = windows
             .filter(|window| window.requests > 0 && epoch_micros.saturating_sub(window.began_at) < 3 * WINDOW_MICROS)
             .collect();
         let Some(began_at) = windows.iter().map(|window| window.began_at).min() else { continue };

@@ -8,25 +8,25 @@ mod names;
 
 use std::fmt::{Display, Write as _};
 
-use self::names::{GAUGES_LATER, GROUPS, HIDDEN, Metric, Shown};
+use self::names::{GAUGES_LATER, GROUPS, HIDDEN, Metric, Visibility};
 use super::Registry;
 use super::histogram::{Distribution, Histogram, OF_PEERS, Unit};
-use super::render::{Entry, Identity, Process, Section, Value};
-use super::table::{Kind, Scope, Stat};
+use super::render::{NodeIdentity, ProcessStats, Section, StatEntry, StatValue};
+use super::table::{Stat, StatKind, StatScope};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
+pub enum MetricsFormat {
     /// Version 0.0.4.
     Text,
     /// Version 1.0.0.
     OpenMetrics,
 }
 
-impl Format {
+impl MetricsFormat {
     pub fn content_type(self) -> &'static str {
         match self {
-            Format::Text => "text/plain; version=0.0.4; charset=utf-8",
-            Format::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
+            MetricsFormat::Text => "text/plain; version=0.0.4; charset=utf-8",
+            MetricsFormat::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
         }
     }
 }
@@ -34,13 +34,13 @@ impl Format {
 /// The `/metrics` document.
 pub fn metrics(
     registry: &Registry,
-    identity: &Identity,
-    process: &Process,
+    identity: &NodeIdentity,
+    process: &ProcessStats,
     sections: &[Section],
-    format: Format,
+    format: MetricsFormat,
 ) -> String {
     let mut out = Exposition { text: String::with_capacity(32 * 1024), format };
-    out.head("dynomite_build_info", Type::Gauge, "this node: the only metric with its place");
+    out.head("dynomite_build_info", MetricType::Gauge, "this node: the only metric with its place");
     let place = [
         ("version", &identity.version),
         ("host", &identity.host_name),
@@ -62,7 +62,7 @@ pub fn metrics(
         }
         let full_name = format!("dynomite_{name}");
         if name != current {
-            out.head(&full_name, Type::Histogram, histogram.row().help);
+            out.head(&full_name, MetricType::Histogram, histogram.row().help);
             current = name;
         }
         out.histogram(&full_name, label.as_slice(), (histogram.row().unit, histogram.row().limits()), &values);
@@ -71,9 +71,11 @@ pub fn metrics(
     for (shown, metrics) in GROUPS {
         for metric in *metrics {
             let is_shown = match shown {
-                Shown::Always => true,
-                Shown::WithPeers => has_peers,
-                Shown::Later(stats) => stats.iter().any(is_used) || metric.stats.iter().any(|(stat, _)| is_used(stat)),
+                Visibility::Always => true,
+                Visibility::WithPeers => has_peers,
+                Visibility::Later(stats) => {
+                    stats.iter().any(is_used) || metric.stats.iter().any(|(stat, _)| is_used(stat))
+                }
             };
             if is_shown {
                 out.metric(metric, registry);
@@ -87,12 +89,12 @@ pub fn metrics(
         let later = GAUGES_LATER.iter().find(|(gauge, _)| gauge == stat).map(|(_, stats)| stats);
         let is_shown = match later {
             Some(stats) => is_used(stat) || stats.iter().any(is_used),
-            None => row.kind == Kind::Gauge || is_used(stat),
+            None => row.kind == StatKind::Gauge || is_used(stat),
         };
         if is_shown {
             // Without the prefix, `server_eof` would be ambiguous among the metrics of a fleet.
-            let scope = if row.scope == Scope::Server { "datastore_" } else { "" };
-            let kind = if row.kind == Kind::Counter { Type::Counter } else { Type::Gauge };
+            let scope = if row.scope == StatScope::Server { "datastore_" } else { "" };
+            let kind = if row.kind == StatKind::Counter { MetricType::Counter } else { MetricType::Gauge };
             let (name, divisor) = in_base_units(row.name.trim_start_matches("server_"), kind);
             let name = format!("dynomite_{scope}{name}");
             out.head(&name, kind, row.help.trim_start_matches("# "));
@@ -102,14 +104,14 @@ pub fn metrics(
     for section in sections {
         out.section(section);
     }
-    if format == Format::OpenMetrics {
+    if format == MetricsFormat::OpenMetrics {
         out.text.push_str("# EOF\n");
     }
     out.text
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Type {
+enum MetricType {
     Counter,
     Gauge,
     Histogram,
@@ -117,14 +119,14 @@ enum Type {
 
 struct Exposition {
     text: String,
-    format: Format,
+    format: MetricsFormat,
 }
 
 impl Exposition {
-    fn head(&mut self, name: &str, kind: Type, help: &str) {
+    fn head(&mut self, name: &str, kind: MetricType, help: &str) {
         // In OpenMetrics the suffix belongs to the sample, not to the metric.
         let name = match self.format {
-            Format::OpenMetrics if kind == Type::Counter => name.trim_end_matches("_total"),
+            MetricsFormat::OpenMetrics if kind == MetricType::Counter => name.trim_end_matches("_total"),
             _ => name,
         };
         let kind = ["counter", "gauge", "histogram"][kind as usize];
@@ -142,22 +144,22 @@ impl Exposition {
     }
 
     /// The names that every client library of Prometheus has.
-    fn process(&mut self, process: &Process) {
-        let Process { cpu_seconds, resident_bytes, virtual_bytes, open_files, files_max, .. } = *process;
+    fn process(&mut self, process: &ProcessStats) {
+        let ProcessStats { cpu_seconds, resident_bytes, virtual_bytes, open_files, files_max, .. } = *process;
         let started_at = process.epoch_secs.saturating_sub(process.uptime_secs);
         for (name, kind, help, value) in [
-            ("cpu_seconds_total", Type::Counter, "time on processors", cpu_seconds),
-            ("resident_memory_bytes", Type::Gauge, "memory in use", resident_bytes as f64),
+            ("cpu_seconds_total", MetricType::Counter, "time on processors", cpu_seconds),
+            ("resident_memory_bytes", MetricType::Gauge, "memory in use", resident_bytes as f64),
             (
                 "resident_memory_max_bytes",
-                Type::Gauge,
+                MetricType::Gauge,
                 "the highest value so far",
                 process.memory_max_kb as f64 * 1024.0,
             ),
-            ("virtual_memory_bytes", Type::Gauge, "address space", virtual_bytes as f64),
-            ("open_fds", Type::Gauge, "open files and sockets", open_files as f64),
-            ("max_fds", Type::Gauge, "limit of these", files_max as f64),
-            ("start_time_seconds", Type::Gauge, "when it started, since 1970", started_at as f64),
+            ("virtual_memory_bytes", MetricType::Gauge, "address space", virtual_bytes as f64),
+            ("open_fds", MetricType::Gauge, "open files and sockets", open_files as f64),
+            ("max_fds", MetricType::Gauge, "limit of these", files_max as f64),
+            ("start_time_seconds", MetricType::Gauge, "when it started, since 1970", started_at as f64),
         ] {
             let name = format!("process_{name}");
             self.head(&name, kind, help);
@@ -167,7 +169,7 @@ impl Exposition {
 
     fn metric(&mut self, metric: &Metric, registry: &Registry) {
         let name = format!("dynomite_{}", metric.name);
-        self.head(&name, if name.ends_with("_total") { Type::Counter } else { Type::Gauge }, metric.help);
+        self.head(&name, if name.ends_with("_total") { MetricType::Counter } else { MetricType::Gauge }, metric.help);
         for (stat, value) in metric.stats {
             let labels = [(metric.label, *value)];
             let labels = if metric.label.is_empty() { &[][..] } else { &labels };
@@ -199,8 +201,8 @@ impl Exposition {
             let Some(kind) = kind_of(entry) else { continue };
             let (name, help) = entry.group.as_ref().map_or((entry.name, entry.help), |group| (group.name, group.help));
             let (name, divisor) = match entry.value {
-                Value::Durations(..) => (format!("{name}_seconds"), 1.0),
-                Value::Text(_) => (format!("{name}_info"), 1.0),
+                StatValue::Durations(..) => (format!("{name}_seconds"), 1.0),
+                StatValue::Text(_) => (format!("{name}_info"), 1.0),
                 _ => in_base_units(name, kind),
             };
             let full_name = format!("dynomite_{}_{name}", section.name);
@@ -219,40 +221,40 @@ impl Exposition {
                 labels.push((group.label, group.value));
             }
             match &entry.value {
-                Value::Counter(value) | Value::Gauge(value) => {
+                StatValue::Counter(value) | StatValue::Gauge(value) => {
                     self.line(&full_name, &labels, *value as f64 / divisor);
                 }
-                Value::Durations(_, values) => {
+                StatValue::Durations(_, values) => {
                     self.histogram(&full_name, &labels, (Unit::Microseconds, &OF_PEERS), values);
                 }
-                Value::Text(text) => {
+                StatValue::Text(text) => {
                     labels.push((entry.name, text));
                     self.line(&full_name, &labels, 1);
                 }
-                Value::Detail(_) => {}
+                StatValue::Detail(_) => {}
             }
         }
     }
 }
 
 /// Returns the type of the entry's metric; `None`: it is not shown.
-fn kind_of(entry: &Entry) -> Option<Type> {
+fn kind_of(entry: &StatEntry) -> Option<MetricType> {
     match entry.value {
         // There are dozens of reasons, and most never occur.
-        Value::Counter(0) if entry.is_rare || entry.labels.iter().any(|(label, _)| *label == "reason") => None,
-        Value::Counter(_) => Some(Type::Counter),
-        Value::Text(ref text) if text.is_empty() || entry.is_rare => None,
-        Value::Gauge(_) | Value::Text(_) => Some(Type::Gauge),
-        Value::Durations(..) => Some(Type::Histogram),
-        Value::Detail(_) => None,
+        StatValue::Counter(0) if entry.is_rare || entry.labels.iter().any(|(label, _)| *label == "reason") => None,
+        StatValue::Counter(_) => Some(MetricType::Counter),
+        StatValue::Text(ref text) if text.is_empty() || entry.is_rare => None,
+        StatValue::Gauge(_) | StatValue::Text(_) => Some(MetricType::Gauge),
+        StatValue::Durations(..) => Some(MetricType::Histogram),
+        StatValue::Detail(_) => None,
     }
 }
 
 /// Returns a metric's name with its unit and suffix, and by what the values of the stat are divided.
-fn in_base_units(name: &str, kind: Type) -> (String, f64) {
+fn in_base_units(name: &str, kind: MetricType) -> (String, f64) {
     const UNITS: [(&str, &str, f64); 3] =
         [("_micros", "_seconds", 1e6), ("_percent", "_ratio", 100.0), ("_at", "_timestamp_seconds", 1e3)];
-    let suffix = if kind == Type::Counter { "_total" } else { "" };
+    let suffix = if kind == MetricType::Counter { "_total" } else { "" };
     let converted = UNITS.iter().find_map(|(unit, base, divisor)| Some((name.strip_suffix(unit)?, base, *divisor)));
     match converted {
         Some((stem, base, divisor)) => (format!("{stem}{base}{suffix}"), divisor),
@@ -275,8 +277,8 @@ mod tests {
     use super::*;
     use crate::stats::render::tests::identity;
 
-    fn text_of(registry: &Registry, sections: &[Section], format: Format) -> String {
-        metrics(registry, &identity(), &Process::default(), sections, format)
+    fn text_of(registry: &Registry, sections: &[Section], format: MetricsFormat) -> String {
+        metrics(registry, &identity(), &ProcessStats::default(), sections, format)
     }
 
     #[track_caller]
@@ -301,7 +303,7 @@ mod tests {
         kernel.event("flows_adopted", "clients that were taken into the kernel", 2);
         kernel.event("flows_released", "clients that left it", 1);
         kernel.event("flows_torn", "connections reset", 0);
-        let text = text_of(&registry, &[kernel], Format::Text);
+        let text = text_of(&registry, &[kernel], MetricsFormat::Text);
         has(
             &text,
             &[
@@ -342,13 +344,13 @@ mod tests {
             "dynomite_latency_seconds_count{class=\"read\"} 3",
             "dynomite_write_size_bytes_bucket{le=\"256.0\"} 0",
         ];
-        has(&text_of(&registry, &[], Format::Text), &lines);
-        has(&text_of(&registry, &[], Format::OpenMetrics), &lines);
+        has(&text_of(&registry, &[], MetricsFormat::Text), &lines);
+        has(&text_of(&registry, &[], MetricsFormat::OpenMetrics), &lines);
     }
 
     #[test]
     fn open_metrics_names_counters_without_their_suffix() {
-        let text = text_of(&Registry::new(1), &[], Format::OpenMetrics);
+        let text = text_of(&Registry::new(1), &[], MetricsFormat::OpenMetrics);
         has(&text, &["# TYPE process_cpu_seconds counter", "process_cpu_seconds_total 0"]);
         assert!(text.ends_with("\n# EOF\n"));
     }
@@ -361,7 +363,7 @@ mod tests {
             peers.labelled("peer", "a");
             peers.labelled("peer_rack", "r");
         }
-        let text = text_of(&Registry::new(1), &[peers], Format::Text);
+        let text = text_of(&Registry::new(1), &[peers], MetricsFormat::Text);
         has(&text, &["dynomite_peers_reachable{peer=\"a\",peer_rack=\"r\"} 1", "dynomite_peers_links{peer=\"a\"} 1"]);
         assert!(text.contains("dynomite_quorum_requests_total"), "there are peers");
     }
@@ -381,7 +383,8 @@ mod tests {
     #[test]
     fn a_counter_of_rare_events_appears_with_the_first() {
         let registry = Registry::new(1);
-        let shown = |name: &str| text_of(&registry, &[], Format::Text).contains(&format!("# TYPE dynomite_{name} "));
+        let shown =
+            |name: &str| text_of(&registry, &[], MetricsFormat::Text).contains(&format!("# TYPE dynomite_{name} "));
         let names = ["elements_given_back_total", "protocol_errors_total", "encrypted_connections", "filling"];
         assert_eq!(names.map(shown), [false; 4]);
         [Stat::elements_given_back, Stat::peer_protocol_errors, Stat::tls_handshakes, Stat::fills]
@@ -392,7 +395,7 @@ mod tests {
 
     #[test]
     fn an_idle_node_says_little() {
-        let text = text_of(&Registry::new(1), &[], Format::Text);
+        let text = text_of(&Registry::new(1), &[], MetricsFormat::Text);
         assert!(text.len() < 12_000, "{} bytes\n{text}", text.len());
     }
 }

@@ -21,7 +21,7 @@ use hot_keys::{HotKey, HotKeys};
 pub use peers::{MissedWrite, PeerStat, PeerStats};
 use slow_log::{SlowLog, Thresholds};
 use spans::{Span, SpanContext, Spans, Traced};
-pub use table::{Kind, Scope, Stat};
+pub use table::{Stat, StatKind, StatScope};
 
 /// More than a protocol has commands.
 pub const COMMANDS_MAX: usize = 512;
@@ -163,7 +163,7 @@ impl Stats {
         self.spans.end(number, command, ended_at, micros, error);
     }
 
-    pub fn log_slow(&self, entry: &slow_log::Entry, waits_for_others: bool) {
+    pub fn log_slow(&self, entry: &slow_log::SlowLogEntry, waits_for_others: bool) {
         if let Some(mut slow_log) = if_free(&self.slow_log) {
             slow_log.add(entry, &self.thresholds, waits_for_others);
         }
@@ -207,9 +207,9 @@ impl Registry {
     pub fn total(&self, stat: Stat) -> u64 {
         let values = self.sets.iter().map(|stats| stats.get(stat));
         match stat.row().kind {
-            Kind::Counter => values.fold(0, u64::wrapping_add),
-            Kind::Gauge => u64::try_from(values.fold(0, u64::wrapping_add) as i64).unwrap_or(0),
-            Kind::Timestamp => values.max().unwrap_or(0),
+            StatKind::Counter => values.fold(0, u64::wrapping_add),
+            StatKind::Gauge => u64::try_from(values.fold(0, u64::wrapping_add) as i64).unwrap_or(0),
+            StatKind::Timestamp => values.max().unwrap_or(0),
         }
     }
 
@@ -240,7 +240,7 @@ impl Registry {
     }
 
     /// Returns the newest entries, the newest first.
-    pub fn slow_log(&self, kind: slow_log::Kind, most: usize) -> Vec<slow_log::Entry> {
+    pub fn slow_log(&self, kind: slow_log::SlowLogKind, most: usize) -> Vec<slow_log::SlowLogEntry> {
         let mut all = Vec::new();
         self.sets.iter().for_each(|stats| all.extend(lock(&stats.slow_log).entries(kind).cloned()));
         all.sort_by_key(|entry| std::cmp::Reverse(entry.at));
@@ -248,7 +248,7 @@ impl Registry {
         all
     }
 
-    pub fn clear_slow_log(&self, kind: slow_log::Kind) {
+    pub fn clear_slow_log(&self, kind: slow_log::SlowLogKind) {
         self.sets.iter().for_each(|stats| lock(&stats.slow_log).clear(kind));
     }
 

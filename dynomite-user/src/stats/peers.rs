@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use super::histogram::{Buckets, Distribution, Summary, Unit};
 use super::render::{Group, Section};
-use super::table::Kind;
+use super::table::StatKind;
 
-pub struct Row {
+pub struct PeerStatRow {
     pub name: &'static str,
-    pub kind: Kind,
+    pub kind: StatKind,
     pub help: &'static str,
 }
 
@@ -24,11 +24,11 @@ macro_rules! stats {
             pub const ALL: &[PeerStat] = &[$(PeerStat::$name,)*];
             pub const COUNT: usize = PeerStat::ALL.len();
 
-            pub fn row(self) -> &'static Row { &ROWS[self as usize] }
+            pub fn row(self) -> &'static PeerStatRow { &ROWS[self as usize] }
         }
 
-        const ROWS: [Row; PeerStat::COUNT] =
-            [$(Row { name: stringify!($name), kind: Kind::$kind, help: $help },)*];
+        const ROWS: [PeerStatRow; PeerStat::COUNT] =
+            [$(PeerStatRow { name: stringify!($name), kind: StatKind::$kind, help: $help },)*];
     };
 }
 
@@ -38,8 +38,8 @@ impl PeerStat {
         let row = self.row();
         match (self, row.kind) {
             (PeerStat::replies, _) => section.detail(row.name, row.help, value),
-            (_, Kind::Counter) => section.counter(row.name, row.help, value),
-            (_, Kind::Gauge | Kind::Timestamp) => section.gauge(row.name, row.help, value),
+            (_, StatKind::Counter) => section.counter(row.name, row.help, value),
+            (_, StatKind::Gauge | StatKind::Timestamp) => section.gauge(row.name, row.help, value),
         }
         let stage = |value| Group { name: "queue_requests", help: "requests without a reply", label: "stage", value };
         match self {
@@ -146,7 +146,7 @@ pub fn total_missed(sets: &[Arc<PeerStats>], why: MissedWrite) -> u64 {
 pub fn total(sets: &[Arc<PeerStats>], stat: PeerStat) -> u64 {
     let values = sets.iter().map(|set| set.cells[stat as usize].load(Ordering::Relaxed));
     let sum = values.fold(0, u64::wrapping_add);
-    if stat.row().kind == Kind::Gauge { u64::try_from(sum as i64).unwrap_or(0) } else { sum }
+    if stat.row().kind == StatKind::Gauge { u64::try_from(sum as i64).unwrap_or(0) } else { sum }
 }
 
 pub fn latency(sets: &[Arc<PeerStats>]) -> Summary {

@@ -7,11 +7,11 @@ use std::fmt::Write as _;
 
 use super::Registry;
 use super::histogram::{Distribution, Histogram, Summary};
-use super::table::{Scope, Stat};
+use super::table::{Stat, StatScope};
 
 /// Identifies this node in the documents.
 #[derive(Clone, Debug, Default)]
-pub struct Identity {
+pub struct NodeIdentity {
     pub host_name: String,
     pub version: String,
     pub rack: String,
@@ -23,7 +23,7 @@ pub struct Identity {
 
 /// Figures of the whole process at the time of the request.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Process {
+pub struct ProcessStats {
     pub uptime_secs: u64,
     pub epoch_secs: u64,
     /// Peak memory of the process, in KB.
@@ -44,17 +44,17 @@ pub trait Sections: Send + Sync {
 pub struct Section {
     /// The JSON object's name, and part of each series' name.
     pub name: &'static str,
-    pub entries: Vec<Entry>,
+    pub entries: Vec<StatEntry>,
 }
 
 /// Entries that differ only in their labels must be adjacent. In the JSON, labels become part of the name, except those
 /// that only give details of the first label: `peer_rack` after `peer`.
 #[derive(Clone, Debug)]
-pub struct Entry {
+pub struct StatEntry {
     pub name: &'static str,
     pub help: &'static str,
     pub labels: Vec<(&'static str, String)>,
-    pub value: Value,
+    pub value: StatValue,
     pub group: Option<Group>,
     /// Not in `/metrics` while it is 0; a text never is.
     pub is_rare: bool,
@@ -70,7 +70,7 @@ pub struct Group {
 }
 
 #[derive(Clone, Debug)]
-pub enum Value {
+pub enum StatValue {
     Counter(u64),
     Gauge(u64),
     Text(String),
@@ -86,23 +86,23 @@ impl Section {
     }
 
     pub fn counter(&mut self, name: &'static str, help: &'static str, value: u64) {
-        self.push(name, help, Value::Counter(value));
+        self.push(name, help, StatValue::Counter(value));
     }
 
     pub fn gauge(&mut self, name: &'static str, help: &'static str, value: u64) {
-        self.push(name, help, Value::Gauge(value));
+        self.push(name, help, StatValue::Gauge(value));
     }
 
     pub fn text(&mut self, name: &'static str, help: &'static str, value: impl Into<String>) {
-        self.push(name, help, Value::Text(value.into()));
+        self.push(name, help, StatValue::Text(value.into()));
     }
 
     pub fn durations(&mut self, name: &'static str, help: &'static str, recent: Summary, all: Distribution) {
-        self.push(name, help, Value::Durations(Box::new(recent), Box::new(all)));
+        self.push(name, help, StatValue::Durations(Box::new(recent), Box::new(all)));
     }
 
     pub fn detail(&mut self, name: &'static str, help: &'static str, value: u64) {
-        self.push(name, help, Value::Detail(value));
+        self.push(name, help, StatValue::Detail(value));
     }
 
     /// A counter that is one series of `events` in `/metrics`, from the first event on.
@@ -126,8 +126,8 @@ impl Section {
         }
     }
 
-    fn push(&mut self, name: &'static str, help: &'static str, value: Value) {
-        self.entries.push(Entry { name, help, labels: Vec::new(), value, group: None, is_rare: false });
+    fn push(&mut self, name: &'static str, help: &'static str, value: StatValue) {
+        self.entries.push(StatEntry { name, help, labels: Vec::new(), value, group: None, is_rare: false });
     }
 
     /// Adds a label to the last entry.
@@ -193,12 +193,12 @@ const FIGURES: &[(&str, Histogram, Figure)] = {
     ]
 };
 
-fn of_scope(scope: Scope) -> impl Iterator<Item = Stat> {
+fn of_scope(scope: StatScope) -> impl Iterator<Item = Stat> {
     Stat::ALL.iter().copied().filter(move |stat| stat.row().scope == scope)
 }
 
 /// The `/info` document.
-pub fn info(registry: &Registry, identity: &Identity, process: &Process, sections: &[Section]) -> String {
+pub fn info(registry: &Registry, identity: &NodeIdentity, process: &ProcessStats, sections: &[Section]) -> String {
     let mut out = String::with_capacity(8 * 1024);
     let _ = write!(
         out,
@@ -218,13 +218,13 @@ pub fn info(registry: &Registry, identity: &Identity, process: &Process, section
     for (name, histogram, figure) in FIGURES {
         let _ = writeln!(out, "\"{name}\":{},", figure.of(&summaries[*histogram as usize]));
     }
-    numbers(&mut out, registry, Scope::Process, ",\n");
+    numbers(&mut out, registry, StatScope::Process, ",\n");
     let _ = write!(out, ",\n\"dyn_memory\":{},\n{}: {{", process.memory_max_kb, quoted(&identity.pool));
-    numbers(&mut out, registry, Scope::Pool, ",\n");
+    numbers(&mut out, registry, StatScope::Pool, ",\n");
     let _ = write!(out, ",\n{}: {{", quoted(&identity.datastore));
-    numbers(&mut out, registry, Scope::Server, ",\n");
+    numbers(&mut out, registry, StatScope::Server, ",\n");
     out.push_str("\n}},\n\"node\": {");
-    numbers(&mut out, registry, Scope::Node, ",\n");
+    numbers(&mut out, registry, StatScope::Node, ",\n");
     out.push_str("\n}");
     for section in sections {
         let _ = write!(out, ",\n{}: {{", quoted(section.name));
@@ -233,11 +233,11 @@ pub fn info(registry: &Registry, identity: &Identity, process: &Process, section
             let name = |figure: &str| quoted(&format!("{}{figure}{label}", entry.name));
             out.push_str(if index == 0 { "" } else { ",\n" });
             let _ = match &entry.value {
-                Value::Counter(value) | Value::Gauge(value) | Value::Detail(value) => {
+                StatValue::Counter(value) | StatValue::Gauge(value) | StatValue::Detail(value) => {
                     write!(out, "{}:{value}", name(""))
                 }
-                Value::Text(text) => write!(out, "{}:{}", name(""), quoted(text)),
-                Value::Durations(summary, _) => {
+                StatValue::Text(text) => write!(out, "{}:{}", name(""), quoted(text)),
+                StatValue::Durations(summary, _) => {
                     let (mean, most) = (summary.mean(), summary.percentile(990));
                     write!(out, "{}:{mean},\n{}:{most}", name("_mean"), name("_99th"))
                 }
@@ -259,7 +259,7 @@ pub(super) fn tells_more(subject: &str, label: &str) -> bool {
     label.strip_prefix(subject).is_some_and(|rest| rest.starts_with('_'))
 }
 
-fn numbers(out: &mut String, registry: &Registry, scope: Scope, separator: &str) {
+fn numbers(out: &mut String, registry: &Registry, scope: StatScope, separator: &str) {
     for (index, stat) in of_scope(scope).enumerate() {
         let separator = if index == 0 { "" } else { separator };
         let _ = write!(out, "{separator}\"{}\":{}", stat.row().name, registry.total(stat));
@@ -274,7 +274,9 @@ fn quoted(text: &str) -> String {
 /// The output of `-D`: every name with its description.
 pub fn describe() -> String {
     let mut out = String::new();
-    for (title, scope) in [("pool stats", Scope::Pool), ("server stats", Scope::Server), ("node stats", Scope::Node)] {
+    for (title, scope) in
+        [("pool stats", StatScope::Pool), ("server stats", StatScope::Server), ("node stats", StatScope::Node)]
+    {
         let _ = writeln!(out, "{}{title}:", if out.is_empty() { "" } else { "\n" });
         for stat in of_scope(scope) {
             let _ = writeln!(out, "  {:<20}\"{}\"", stat.row().name, stat.row().help);
@@ -287,8 +289,8 @@ pub fn describe() -> String {
 pub(super) mod tests {
     use super::*;
 
-    pub fn identity() -> Identity {
-        Identity {
+    pub fn identity() -> NodeIdentity {
+        NodeIdentity {
             host_name: "node-host".into(),
             version: "1.2.3".into(),
             rack: "rackA".into(),
@@ -302,8 +304,12 @@ pub(super) mod tests {
         let registry = Registry::new(1);
         registry.worker(0).add(Stat::client_eof, 13);
         registry.worker(0).record(Histogram::latency_read, 1106);
-        let process =
-            Process { uptime_secs: 7, epoch_secs: 1_795_332_002, memory_max_kb: 11_888, ..Process::default() };
+        let process = ProcessStats {
+            uptime_secs: 7,
+            epoch_secs: 1_795_332_002,
+            memory_max_kb: 11_888,
+            ..ProcessStats::default()
+        };
         info(&registry, &identity(), &process, &[])
     }
 
@@ -327,7 +333,7 @@ pub(super) mod tests {
 
     #[test]
     fn the_document_is_json_whatever_the_names() {
-        let names = Identity { rack: "r\"1\\".into(), pool: "p\n".into(), ..identity() };
+        let names = NodeIdentity { rack: "r\"1\\".into(), pool: "p\n".into(), ..identity() };
         let mut kernel = Section::new("kernel");
         kernel.text("mode", "the mode", "off \"really\"");
         kernel.counter("passes", "requests passed, by reason", 3);
@@ -336,7 +342,7 @@ pub(super) mod tests {
         for (label, value) in [("peer", "one"), ("peer_rack", "r"), ("class", "c")] {
             kernel.labelled(label, value);
         }
-        let document = info(&Registry::new(1), &names, &Process::default(), &[kernel, Section::new("empty")]);
+        let document = info(&Registry::new(1), &names, &ProcessStats::default(), &[kernel, Section::new("empty")]);
         let value: serde_json::Value = serde_json::from_str(&document).expect("JSON");
         assert_eq!(value["rack"], "r\"1\\");
         assert_eq!(value["p\n"]["127.0.0.1:29379"]["redis_req_get"], 0);

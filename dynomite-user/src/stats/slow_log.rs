@@ -10,14 +10,14 @@ pub const KEY_BYTES_MAX: usize = 47;
 const ENTRIES_MAX: usize = 128;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum SlowLogKind {
     Slow,
     LargeRequest,
     LargeReply,
 }
 
-impl Kind {
-    pub const ALL: [Kind; 3] = [Kind::Slow, Kind::LargeRequest, Kind::LargeReply];
+impl SlowLogKind {
+    pub const ALL: [SlowLogKind; 3] = [SlowLogKind::Slow, SlowLogKind::LargeRequest, SlowLogKind::LargeReply];
 
     pub fn name(self) -> &'static str {
         ["slow", "large-request", "large-reply"][self as usize]
@@ -67,7 +67,7 @@ impl Thresholds {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct SlowLogEntry {
     /// The time of the answer, in microseconds since 1970.
     pub at: u64,
     pub micros: u64,
@@ -81,12 +81,12 @@ pub struct Entry {
 
 #[derive(Debug, Default)]
 pub struct SlowLog {
-    kinds: [VecDeque<Entry>; 3],
+    kinds: [VecDeque<SlowLogEntry>; 3],
 }
 
 impl SlowLog {
     /// `waits_for_others`: a blocking command, whose time says nothing.
-    pub fn add(&mut self, entry: &Entry, thresholds: &Thresholds, waits_for_others: bool) {
+    pub fn add(&mut self, entry: &SlowLogEntry, thresholds: &Thresholds, waits_for_others: bool) {
         let kinds = [
             !waits_for_others && thresholds.are_reached(entry.micros, 0),
             thresholds.are_reached(0, entry.request_bytes),
@@ -100,11 +100,11 @@ impl SlowLog {
         }
     }
 
-    pub fn clear(&mut self, kind: Kind) {
+    pub fn clear(&mut self, kind: SlowLogKind) {
         self.kinds[kind as usize].clear();
     }
 
-    pub fn entries(&self, kind: Kind) -> impl Iterator<Item = &Entry> {
+    pub fn entries(&self, kind: SlowLogKind) -> impl Iterator<Item = &SlowLogEntry> {
         self.kinds[kind as usize].iter()
     }
 }
@@ -116,7 +116,7 @@ mod tests {
     #[test]
     fn each_kind_has_its_threshold_and_its_room() {
         let (thresholds, mut log) = (Thresholds::default(), SlowLog::default());
-        let entry = |micros, request_bytes, reply_bytes| Entry {
+        let entry = |micros, request_bytes, reply_bytes| SlowLogEntry {
             at: 0,
             micros,
             command: "get",
@@ -125,9 +125,9 @@ mod tests {
             request_bytes,
             reply_bytes,
         };
-        let mut counts = |entry: &Entry, waits| {
+        let mut counts = |entry: &SlowLogEntry, waits| {
             log.add(entry, &thresholds, waits);
-            Kind::ALL.map(|kind| log.entries(kind).count())
+            SlowLogKind::ALL.map(|kind| log.entries(kind).count())
         };
         assert_eq!(counts(&entry(u64::MAX - 1, 1 << 40, 1 << 40), false), [0; 3], "nothing is logged by default");
         thresholds.set(10_000, 1000);

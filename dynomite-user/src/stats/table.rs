@@ -3,7 +3,7 @@
 //! those of C Dynomite, because monitoring depends on them. To add a stat, add a row in the node scope.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum StatKind {
     /// Only grows.
     Counter,
     /// Goes up and down.
@@ -14,7 +14,7 @@ pub enum Kind {
 
 /// Position of a stat in the document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scope {
+pub enum StatScope {
     /// At the top level, with the histograms.
     Process,
     /// In the object of the pool.
@@ -25,10 +25,10 @@ pub enum Scope {
     Node,
 }
 
-pub struct Row {
+pub struct StatRow {
     pub name: &'static str,
-    pub kind: Kind,
-    pub scope: Scope,
+    pub kind: StatKind,
+    pub scope: StatScope,
     pub help: &'static str,
 }
 
@@ -42,11 +42,11 @@ macro_rules! stats {
             pub const ALL: &[Stat] = &[$($(Stat::$name,)*)*];
             pub const COUNT: usize = Stat::ALL.len();
 
-            pub fn row(self) -> &'static Row { &ROWS[self as usize] }
+            pub fn row(self) -> &'static StatRow { &ROWS[self as usize] }
         }
 
-        const ROWS: [Row; Stat::COUNT] =
-            [$($(Row { name: stringify!($name), kind: Kind::$kind, scope: Scope::$scope, help: $help },)*)*];
+        const ROWS: [StatRow; Stat::COUNT] =
+            [$($(StatRow { name: stringify!($name), kind: StatKind::$kind, scope: StatScope::$scope, help: $help },)*)*];
     };
 }
 
@@ -327,7 +327,7 @@ mod tests {
     #[test]
     fn scopes_are_not_mixed_and_have_their_known_sizes() {
         let count = |scope| Stat::ALL.iter().filter(|stat| stat.row().scope == scope).count();
-        assert_eq!((count(Scope::Process), count(Scope::Pool), count(Scope::Server)), (4, 45, 34));
+        assert_eq!((count(StatScope::Process), count(StatScope::Pool), count(StatScope::Server)), (4, 45, 34));
         assert!(Stat::ALL.is_sorted_by_key(|stat| stat.row().scope as u8));
     }
 }

@@ -5,18 +5,18 @@ use std::sync::Arc;
 use rustls::ServerConfig;
 use rustls::server::WebPkiClientVerifier;
 
-use super::files::{Files, Followed, Settings};
+use super::files::{Files, Reloadable, TlsConfig};
 use super::{Reload, Watched, provider, reason};
 
 #[derive(Debug)]
 pub struct ClientTls {
-    server: Followed<Settings<ServerConfig>>,
+    server: Reloadable<TlsConfig<ServerConfig>>,
 }
 
 impl ClientTls {
     /// Reads the files.
     pub fn new(files: Files) -> Result<ClientTls, String> {
-        Ok(ClientTls { server: Followed::new(files, server)? })
+        Ok(ClientTls { server: Reloadable::new(files, server)? })
     }
 
     /// Returns the settings of connections that clients open.
@@ -35,7 +35,7 @@ impl Reload for ClientTls {
     }
 }
 
-fn server(files: &Files) -> Result<Settings<ServerConfig>, String> {
+fn server(files: &Files) -> Result<TlsConfig<ServerConfig>, String> {
     let loaded = files.load()?;
     let identity = loaded.identity.ok_or("certificate and key are needed")?;
     let text = |error: rustls::Error| format!("certificate and key cannot be used: {}", reason(&error));
@@ -50,5 +50,5 @@ fn server(files: &Files) -> Result<Settings<ServerConfig>, String> {
         }
     };
     let config = builder.with_single_cert(identity.chain.clone(), identity.key()).map_err(text)?;
-    Ok(Settings { config: Arc::new(config), chain: identity.chain })
+    Ok(TlsConfig { config: Arc::new(config), chain: identity.chain })
 }

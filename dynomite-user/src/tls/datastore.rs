@@ -5,12 +5,12 @@ use std::sync::Arc;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection};
 
-use super::files::{Files, Followed, Settings};
+use super::files::{Files, Reloadable, TlsConfig};
 use super::{Connector, Reload, Watched, provider, reason};
 
 #[derive(Debug)]
 pub struct DatastoreTls {
-    client: Followed<Settings<ClientConfig>>,
+    client: Reloadable<TlsConfig<ClientConfig>>,
     /// The name that its certificate must have.
     name: ServerName<'static>,
 }
@@ -20,7 +20,7 @@ impl DatastoreTls {
     pub fn new(files: Files, name: &str) -> Result<DatastoreTls, String> {
         let name = ServerName::try_from(name.to_owned())
             .map_err(|_| format!("'{name}' is neither a DNS name nor an address: set server_name"))?;
-        Ok(DatastoreTls { client: Followed::new(files, client)?, name })
+        Ok(DatastoreTls { client: Reloadable::new(files, client)?, name })
     }
 }
 
@@ -40,7 +40,7 @@ impl Reload for DatastoreTls {
     }
 }
 
-fn client(files: &Files) -> Result<Settings<ClientConfig>, String> {
+fn client(files: &Files) -> Result<TlsConfig<ClientConfig>, String> {
     let loaded = files.load()?;
     let roots = loaded.roots.ok_or("ca is needed")?;
     let text = |error: rustls::Error| format!("certificate and key cannot be used: {}", reason(&error));
@@ -54,5 +54,5 @@ fn client(files: &Files) -> Result<Settings<ClientConfig>, String> {
             (builder.with_client_auth_cert(identity.chain.clone(), identity.key()).map_err(text)?, identity.chain)
         }
     };
-    Ok(Settings { config: Arc::new(config), chain })
+    Ok(TlsConfig { config: Arc::new(config), chain })
 }

@@ -35,7 +35,7 @@ impl Identity {
 }
 
 /// The content of `Files`.
-pub struct Loaded {
+pub struct LoadedFiles {
     /// `None`: no certificate is configured.
     pub identity: Option<Identity>,
     pub roots: Option<Arc<RootCertStore>>,
@@ -52,7 +52,7 @@ impl Files {
     }
 
     /// Reads all files. Errors name the file and never contain any of it.
-    pub fn load(&self) -> Result<Loaded, String> {
+    pub fn load(&self) -> Result<LoadedFiles, String> {
         let identity = match (&self.certificate, &self.key) {
             (Some(certificate), Some(key)) => {
                 Some(Identity { chain: certificates(certificate)?, key: private_key(key)? })
@@ -65,11 +65,11 @@ impl Files {
             Some(path) => Some(Arc::new(roots(path)?)),
             None => None,
         };
-        Ok(Loaded { identity, roots })
+        Ok(LoadedFiles { identity, roots })
     }
 
     /// Returns what changes when a file is replaced or written.
-    fn stamps(&self) -> [Option<Stamp>; 3] {
+    fn stamps(&self) -> [Option<TlsFileStamp>; 3] {
         [&self.certificate, &self.key, &self.ca].map(|path| {
             let found = fs::metadata(path.as_ref()?).ok()?;
             Some((found.ino(), found.size(), found.mtime(), found.mtime_nsec()))
@@ -78,7 +78,7 @@ impl Files {
 }
 
 /// Inode, size, and time of the last change.
-type Stamp = (u64, u64, i64, i64);
+type TlsFileStamp = (u64, u64, i64, i64);
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
@@ -115,7 +115,7 @@ fn fault(path: &Path, error: &pem::Error) -> String {
 }
 
 /// The settings of new connections, with the certificate that they show.
-pub trait Shown {
+pub trait PresentedConfig {
     fn chain(&self) -> &[CertificateDer<'static>];
 
     /// Returns why others will refuse the certificate.
@@ -125,38 +125,38 @@ pub trait Shown {
 }
 
 /// Settings of a TLS library.
-pub struct Settings<T> {
+pub struct TlsConfig<T> {
     pub config: Arc<T>,
     pub chain: Vec<CertificateDer<'static>>,
 }
 
-impl<T> Shown for Settings<T> {
+impl<T> PresentedConfig for TlsConfig<T> {
     fn chain(&self) -> &[CertificateDer<'static>] {
         &self.chain
     }
 }
 
-type Make<T> = dyn Fn(&Files) -> Result<T, String> + Send + Sync;
+type BuildFromFiles<T> = dyn Fn(&Files) -> Result<T, String> + Send + Sync;
 
 /// A value made from files. It is replaced when they change, and stays as it is while they are invalid, or have a
 /// certificate that others refuse.
-pub struct Followed<T> {
+pub struct Reloadable<T> {
     files: Files,
-    make: Box<Make<T>>,
+    make: Box<BuildFromFiles<T>>,
     current: Mutex<Arc<T>>,
-    state: Mutex<State>,
+    state: Mutex<ReloadState>,
 }
 
-struct State {
+struct ReloadState {
     /// The files from which the current value was made.
-    stamps: [Option<Stamp>; 3],
+    stamps: [Option<TlsFileStamp>; 3],
     /// Why the newer files cannot be used, and whether this was reported.
     fault: Option<(String, bool)>,
 }
 
 /// The result of a look at the files.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum FileChange {
     None,
     /// New connections use the new files.
     Loaded,
@@ -164,15 +164,15 @@ pub enum Change {
     Invalid(String),
 }
 
-impl<T: Shown> Followed<T> {
+impl<T: PresentedConfig> Reloadable<T> {
     pub fn new(
         files: Files,
         make: impl Fn(&Files) -> Result<T, String> + Send + Sync + 'static,
-    ) -> Result<Followed<T>, String> {
+    ) -> Result<Reloadable<T>, String> {
         // Before reading, so that a change while they are read is noticed.
         let stamps = files.stamps();
         let current = Mutex::new(Arc::new(make(&files)?));
-        Ok(Followed { files, make: Box::new(make), current, state: Mutex::new(State { stamps, fault: None }) })
+        Ok(Reloadable { files, make: Box::new(make), current, state: Mutex::new(ReloadState { stamps, fault: None }) })
     }
 
     pub fn get(&self) -> Arc<T> {
@@ -180,7 +180,7 @@ impl<T: Shown> Followed<T> {
     }
 }
 
-impl<T: Shown + Send + Sync> Watched for Followed<T> {
+impl<T: PresentedConfig + Send + Sync> Watched for Reloadable<T> {
     fn refusal(&self) -> Option<String> {
         self.get().refusal()
     }
@@ -189,13 +189,13 @@ impl<T: Shown + Send + Sync> Watched for Followed<T> {
         validity::reminder(self.get().chain(), UnixTime::now())
     }
 
-    fn refresh(&self) -> Change {
+    fn refresh(&self) -> FileChange {
         let mut state = lock(&self.state);
         let stamps = self.files.stamps();
         if stamps == state.stamps {
             // Earlier problems with the files are solved.
             state.fault = None;
-            return Change::None;
+            return FileChange::None;
         }
         let usable = |made: T| match made.refusal() {
             // The present one is better, unless it is refused, too.
@@ -205,25 +205,25 @@ impl<T: Shown + Send + Sync> Watched for Followed<T> {
         match (self.make)(&self.files).and_then(usable) {
             Ok(made) => {
                 *lock(&self.current) = Arc::new(made);
-                *state = State { stamps, fault: None };
-                Change::Loaded
+                *state = ReloadState { stamps, fault: None };
+                FileChange::Loaded
             }
             // Certificate and key are replaced one after the other, so a fault is reported when it is seen twice.
             Err(fault) => match &mut state.fault {
                 Some((known, is_reported)) if *known == fault => match std::mem::replace(is_reported, true) {
-                    true => Change::None,
-                    false => Change::Invalid(fault),
+                    true => FileChange::None,
+                    false => FileChange::Invalid(fault),
                 },
                 known => {
                     *known = Some((fault, false));
-                    Change::None
+                    FileChange::None
                 }
             },
         }
     }
 }
 
-impl<T> fmt::Debug for Followed<T> {
+impl<T> fmt::Debug for Reloadable<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.files.fmt(f)
     }
@@ -279,30 +279,30 @@ mod tests {
         write(&files, &authority.issue(&["127.0.0.1"]));
         let settings = |files: &Files| {
             let chain = files.load()?.identity.ok_or("none")?.chain;
-            Ok(Settings { config: Arc::new(()), chain })
+            Ok(TlsConfig { config: Arc::new(()), chain })
         };
-        let followed = Followed::new(files.clone(), settings).expect("valid");
-        assert_eq!(followed.refresh(), Change::None);
+        let followed = Reloadable::new(files.clone(), settings).expect("valid");
+        assert_eq!(followed.refresh(), FileChange::None);
         let before = followed.get().chain.clone();
 
         let certificate = files.certificate.as_ref().expect("set");
         fs::remove_file(certificate).expect("removed");
-        assert_eq!(followed.refresh(), Change::None, "it may be about to be replaced");
-        assert!(matches!(followed.refresh(), Change::Invalid(fault) if fault.contains("node.crt")));
-        assert_eq!(followed.refresh(), Change::None, "once is enough");
+        assert_eq!(followed.refresh(), FileChange::None, "it may be about to be replaced");
+        assert!(matches!(followed.refresh(), FileChange::Invalid(fault) if fault.contains("node.crt")));
+        assert_eq!(followed.refresh(), FileChange::None, "once is enough");
         assert_eq!(followed.get().chain, before);
 
         write(&files, &authority.issue_until(&["127.0.0.3"], 2020));
-        assert_eq!(followed.refresh(), Change::None);
+        assert_eq!(followed.refresh(), FileChange::None);
         assert_eq!(
             followed.refresh(),
-            Change::Invalid("the certificate has expired on 2020-01-01".to_owned()),
+            FileChange::Invalid("the certificate has expired on 2020-01-01".to_owned()),
             "the earlier one is still valid"
         );
         assert_eq!(followed.get().chain, before);
 
         write(&files, &authority.issue(&["127.0.0.2"]));
-        assert_eq!((followed.refresh(), followed.refresh()), (Change::Loaded, Change::None));
+        assert_eq!((followed.refresh(), followed.refresh()), (FileChange::Loaded, FileChange::None));
         assert_ne!(followed.get().chain, before);
     }
 }

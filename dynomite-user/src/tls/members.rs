@@ -22,16 +22,16 @@ use super::validity;
 
 /// The names of one node, of which a certificate needs one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
+pub struct MemberNames {
     /// `None`: it is neither an address nor a valid DNS name.
     pub host: Option<ServerName<'static>>,
     uris: Vec<String>,
 }
 
-impl Member {
-    pub fn new(host: &str, datacenter: &str, rack: &str, tokens: impl IntoIterator<Item = u32>) -> Member {
+impl MemberNames {
+    pub fn new(host: &str, datacenter: &str, rack: &str, tokens: impl IntoIterator<Item = u32>) -> MemberNames {
         let uri = |token: u32| format!("dynomite://{datacenter}/{rack}/{token}");
-        Member { host: ServerName::try_from(host.to_owned()).ok(), uris: tokens.into_iter().map(uri).collect() }
+        MemberNames { host: ServerName::try_from(host.to_owned()).ok(), uris: tokens.into_iter().map(uri).collect() }
     }
 
     pub fn has(&self, certificate: &EndEntityCert<'_>) -> bool {
@@ -43,22 +43,22 @@ impl Member {
 
 /// All members of the cluster at this time.
 #[derive(Debug, Default)]
-pub struct Members {
-    present: Mutex<Arc<[Member]>>,
+pub struct CertifiedMembers {
+    present: Mutex<Arc<[MemberNames]>>,
     /// Nodes that have left and may come back.
-    expected: Mutex<Arc<[Member]>>,
+    expected: Mutex<Arc<[MemberNames]>>,
 }
 
-impl Members {
-    pub fn set(&self, members: impl IntoIterator<Item = Member>) {
+impl CertifiedMembers {
+    pub fn set(&self, members: impl IntoIterator<Item = MemberNames>) {
         *lock(&self.present) = members.into_iter().collect();
     }
 
-    pub fn set_expected(&self, members: impl IntoIterator<Item = Member>) {
+    pub fn set_expected(&self, members: impl IntoIterator<Item = MemberNames>) {
         *lock(&self.expected) = members.into_iter().collect();
     }
 
-    fn all(&self) -> Vec<Member> {
+    fn all(&self) -> Vec<MemberNames> {
         let (present, expected) = (lock(&self.present).clone(), lock(&self.expected).clone());
         present.iter().chain(&*expected).cloned().collect()
     }
@@ -80,7 +80,7 @@ impl fmt::Display for NotAMember {
 impl Error for NotAMember {}
 
 /// Checks that the certificate is that of one of `members`.
-fn check_name(certificate: &CertificateDer<'_>, members: &[Member], wanted: &str) -> Result<(), rustls::Error> {
+fn check_name(certificate: &CertificateDer<'_>, members: &[MemberNames], wanted: &str) -> Result<(), rustls::Error> {
     let parsed = EndEntityCert::try_from(certificate).map_err(|_| CertificateError::BadEncoding)?;
     if members.iter().any(|member| member.has(&parsed)) {
         return Ok(());
@@ -95,7 +95,7 @@ pub struct AnyMember {
     /// Checks who signed the certificate, and its time.
     pub chain: Arc<dyn ClientCertVerifier>,
     /// `None`: the certificate may have any name.
-    pub members: Option<Arc<Members>>,
+    pub members: Option<Arc<CertifiedMembers>>,
 }
 
 impl ClientCertVerifier for AnyMember {
@@ -145,7 +145,7 @@ pub struct OneMember {
     pub roots: Arc<RootCertStore>,
     pub algorithms: WebPkiSupportedAlgorithms,
     /// `None`: the certificate may have any name.
-    pub member: Option<Member>,
+    pub member: Option<MemberNames>,
     /// A certificate that is accepted whoever signed it.
     pub trusted: Option<CertificateDer<'static>>,
 }
@@ -206,6 +206,6 @@ impl ServerCertVerifier for OneMember {
     }
 }
 
-fn host_text(member: &Member) -> String {
+fn host_text(member: &MemberNames) -> String {
     member.host.as_ref().map_or_else(|| "its host".to_owned(), |host| host.to_str().into_owned())
 }

@@ -6,19 +6,19 @@ use rustls::pki_types::UnixTime;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, ServerConfig};
 
-use super::files::{Files, Followed, Settings};
+use super::files::{Files, Reloadable, TlsConfig};
 use super::members::OneMember;
 use super::{Reload, Watched, provider, reason};
 
 #[derive(Debug)]
 pub struct OperatorTls {
-    server: Followed<Settings<ServerConfig>>,
+    server: Reloadable<TlsConfig<ServerConfig>>,
 }
 
 impl OperatorTls {
     /// Reads the files.
     pub fn new(files: Files) -> Result<OperatorTls, String> {
-        Ok(OperatorTls { server: Followed::new(files, server)? })
+        Ok(OperatorTls { server: Reloadable::new(files, server)? })
     }
 
     /// Returns the settings of connections to the stats port.
@@ -43,7 +43,7 @@ fn unusable(error: &rustls::Error) -> String {
     format!("certificate and key cannot be used: {}", reason(error))
 }
 
-fn server(files: &Files) -> Result<Settings<ServerConfig>, String> {
+fn server(files: &Files) -> Result<TlsConfig<ServerConfig>, String> {
     let loaded = files.load()?;
     let (identity, roots) = loaded.identity.zip(loaded.roots).ok_or(INCOMPLETE)?;
     let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).allow_unauthenticated().build();
@@ -53,7 +53,7 @@ fn server(files: &Files) -> Result<Settings<ServerConfig>, String> {
         .with_client_cert_verifier(verifier.map_err(|error| format!("ca cannot be used: {error}"))?)
         .with_single_cert(identity.chain.clone(), identity.key())
         .map_err(|error| unusable(&error))?;
-    Ok(Settings { config: Arc::new(config), chain: identity.chain })
+    Ok(TlsConfig { config: Arc::new(config), chain: identity.chain })
 }
 
 /// Returns the settings with which `dynomite admin` connects to a node. It accepts the node of this configuration, and every node whose

@@ -12,8 +12,8 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig};
 use webpki::EndEntityCert;
 
-use super::files::{Files, Followed, Loaded, Shown};
-use super::members::{AnyMember, Member, Members, OneMember};
+use super::files::{Files, LoadedFiles, PresentedConfig, Reloadable};
+use super::members::{AnyMember, CertifiedMembers, MemberNames, OneMember};
 use super::{Connector, Reload, Watched, provider, reason, validity};
 
 /// How far a cluster has come on its way from plaintext to TLS.
@@ -67,16 +67,16 @@ pub struct Policy {
 #[derive(Debug)]
 pub struct PeerTls {
     policy: Policy,
-    ready: Followed<Ready>,
-    members: Arc<Members>,
+    ready: Reloadable<Ready>,
+    members: Arc<CertifiedMembers>,
 }
 
 impl PeerTls {
     /// Reads the files.
     pub fn new(files: Files, policy: Policy) -> Result<PeerTls, String> {
-        let members = Arc::new(Members::default());
+        let members = Arc::new(CertifiedMembers::default());
         let known = policy.verify_name.then(|| members.clone());
-        let ready = Followed::new(files, move |files| ready(files.load()?, known.clone()))?;
+        let ready = Reloadable::new(files, move |files| ready(files.load()?, known.clone()))?;
         Ok(PeerTls { policy, ready, members })
     }
 
@@ -94,17 +94,17 @@ impl PeerTls {
         !self.secures_links() || self.policy.migration != Migration::Require
     }
 
-    pub fn set_members(&self, members: impl IntoIterator<Item = Member>) {
+    pub fn set_members(&self, members: impl IntoIterator<Item = MemberNames>) {
         self.members.set(members);
     }
 
     /// Sets nodes that are no members now, but may connect to become ones.
-    pub fn set_expected(&self, members: impl IntoIterator<Item = Member>) {
+    pub fn set_expected(&self, members: impl IntoIterator<Item = MemberNames>) {
         self.members.set_expected(members);
     }
 
     /// Returns the names in our certificate if none of them is ours.
-    pub fn names_of_another(&self, own: &Member) -> Option<String> {
+    pub fn names_of_another(&self, own: &MemberNames) -> Option<String> {
         let ready = self.ready.get();
         let certificate = EndEntityCert::try_from(ready.chain.first()?).ok()?;
         (self.policy.verify_name && !own.has(&certificate)).then(|| validity::names(&certificate))
@@ -126,7 +126,7 @@ impl Reload for PeerTls {
     }
 }
 
-impl Shown for Ready {
+impl PresentedConfig for Ready {
     fn chain(&self) -> &[CertificateDer<'static>] {
         &self.chain
     }
@@ -144,7 +144,7 @@ impl Shown for Ready {
 #[derive(Debug)]
 pub struct ToMember {
     pub tls: Arc<PeerTls>,
-    pub member: Member,
+    pub member: MemberNames,
 }
 
 impl Connector for ToMember {
@@ -163,12 +163,12 @@ impl Connector for ToMember {
     }
 }
 
-fn for_member(roots: &Arc<RootCertStore>, member: Option<Member>) -> Arc<OneMember> {
+fn for_member(roots: &Arc<RootCertStore>, member: Option<MemberNames>) -> Arc<OneMember> {
     let algorithms = provider().signature_verification_algorithms;
     Arc::new(OneMember { roots: roots.clone(), algorithms, member, trusted: None })
 }
 
-fn ready(loaded: Loaded, members: Option<Arc<Members>>) -> Result<Ready, String> {
+fn ready(loaded: LoadedFiles, members: Option<Arc<CertifiedMembers>>) -> Result<Ready, String> {
     let (Some(identity), Some(roots)) = (loaded.identity, loaded.roots) else {
         return Err("certificate, key and ca are needed".to_owned());
     };

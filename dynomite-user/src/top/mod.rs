@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 
-use self::sample::Sample;
+use self::sample::Snapshot;
 use self::view::History;
 
 /// The shortest and the longest time between two looks.
@@ -28,21 +28,21 @@ const PAGE: isize = 5;
 pub fn run(ask: impl Fn() -> Result<String, String> + Send + 'static) -> anyhow::Result<()> {
     let look = move || {
         let document = serde_json::from_str(&ask()?).map_err(|error| error.to_string())?;
-        Sample::of(document).ok_or_else(|| "the node is older than this program: it has no overview".to_owned())
+        Snapshot::of(document).ok_or_else(|| "the node is older than this program: it has no overview".to_owned())
     };
     // A wrong address is an error on the command line, not in a full-screen window.
     let first = look().map_err(anyhow::Error::msg)?;
     anyhow::ensure!(std::io::stdout().is_terminal(), "the output is no terminal: try dynomite admin overview");
     let mut history = History::default();
     history.add(first);
-    let mut asker = Asker::start(look)?;
+    let mut asker = Poller::start(look)?;
     let mut terminal = ratatui::try_init()?;
     let result = follow(&mut terminal, &mut history, &mut asker);
     ratatui::restore();
     result
 }
 
-fn follow(terminal: &mut ratatui::DefaultTerminal, history: &mut History, asker: &mut Asker) -> anyhow::Result<()> {
+fn follow(terminal: &mut ratatui::DefaultTerminal, history: &mut History, asker: &mut Poller) -> anyhow::Result<()> {
     let (mut interval, mut looked_at) = (Duration::from_secs(1), Instant::now());
     loop {
         terminal.draw(|frame| view::draw(frame, history))?;
@@ -84,18 +84,18 @@ fn follow(terminal: &mut ratatui::DefaultTerminal, history: &mut History, asker:
 }
 
 /// Asks the node on a thread of its own, so that the keys work while the node hangs.
-struct Asker {
+struct Poller {
     questions: Sender<()>,
-    answers: Receiver<Result<Sample, String>>,
+    answers: Receiver<Result<Snapshot, String>>,
     /// `None`: no answer is outstanding.
     asked_at: Option<Instant>,
 }
 
-impl Asker {
-    fn start(look: impl Fn() -> Result<Sample, String> + Send + 'static) -> std::io::Result<Asker> {
+impl Poller {
+    fn start(look: impl Fn() -> Result<Snapshot, String> + Send + 'static) -> std::io::Result<Poller> {
         let ((questions, asked), (answered, answers)) = (mpsc::channel(), mpsc::channel());
         std::thread::Builder::new().spawn(move || while asked.recv().is_ok() && answered.send(look()).is_ok() {})?;
-        Ok(Asker { questions, answers, asked_at: None })
+        Ok(Poller { questions, answers, asked_at: None })
     }
 
     fn ask(&mut self, now: Instant) {
@@ -105,7 +105,7 @@ impl Asker {
     }
 
     /// Returns the answer if it has come, and an error while it is late.
-    fn answer(&mut self, now: Instant) -> Option<Result<Sample, String>> {
+    fn answer(&mut self, now: Instant) -> Option<Result<Snapshot, String>> {
         let waited = now - self.asked_at?;
         if let Ok(answer) = self.answers.try_recv() {
             self.asked_at = None;
@@ -122,7 +122,7 @@ mod tests {
     #[test]
     fn a_node_that_hangs_is_reported_and_not_waited_for() {
         let (_held, never) = mpsc::channel();
-        let mut asker = Asker::start(move || never.recv().map_err(|error| error.to_string())).expect("a thread");
+        let mut asker = Poller::start(move || never.recv().map_err(|error| error.to_string())).expect("a thread");
         let now = Instant::now();
         asker.ask(now);
         assert!(asker.answer(now).is_none());

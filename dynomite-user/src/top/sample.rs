@@ -5,7 +5,7 @@ use serde_json::Value;
 
 /// A peer or node as the asked node sees it.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Peer {
+pub struct PeerRow {
     pub address: String,
     pub datacenter: String,
     pub rack: String,
@@ -30,14 +30,14 @@ pub struct Percentiles {
 
 /// The displayed data: the newest document, and rates since the one before.
 #[derive(Clone, Debug, Default)]
-pub struct Sample {
+pub struct Snapshot {
     document: Value,
 }
 
-impl Sample {
-    pub fn of(document: Value) -> Option<Sample> {
+impl Snapshot {
+    pub fn of(document: Value) -> Option<Snapshot> {
         document.get("counters")?;
-        Some(Sample { document })
+        Some(Snapshot { document })
     }
 
     fn at(&self, path: &str) -> &Value {
@@ -61,7 +61,7 @@ impl Sample {
     }
 
     /// Returns how much a counter grew per second. A node that was started anew begins at 0.
-    pub fn rate(&self, before: &Sample, counter: &str) -> f64 {
+    pub fn rate(&self, before: &Snapshot, counter: &str) -> f64 {
         let path = format!("/counters/{counter}");
         let seconds = self.since(before);
         if seconds <= 0.0 {
@@ -71,17 +71,17 @@ impl Sample {
     }
 
     /// Returns the seconds from another sample to this one.
-    pub fn since(&self, before: &Sample) -> f64 {
+    pub fn since(&self, before: &Snapshot) -> f64 {
         (self.number("/at") - before.number("/at")) / 1e6
     }
 
     /// Returns the part of the requests that the kernel answered.
-    pub fn kernel_share(&self, before: &Sample) -> Option<f64> {
+    pub fn kernel_share(&self, before: &Snapshot) -> Option<f64> {
         let requests = self.rate(before, "requests");
         (requests > 0.0).then(|| (self.rate(before, "kernel") / requests).min(1.0))
     }
 
-    pub fn latencies(&self, before: &Sample) -> [Percentiles; 3] {
+    pub fn latencies(&self, before: &Snapshot) -> [Percentiles; 3] {
         ["read", "write", "datastore"].map(|name| Percentiles {
             name,
             values: {
@@ -92,7 +92,7 @@ impl Sample {
     }
 
     /// Returns what came into the buckets since the sample `before`. Empty buckets at the end may be left out.
-    fn buckets(&self, now: &[Value], before: &Sample, earlier: &[Value]) -> Vec<f64> {
+    fn buckets(&self, now: &[Value], before: &Snapshot, earlier: &[Value]) -> Vec<f64> {
         let number = |value: &Value| value.as_f64().unwrap_or(0.0);
         // The node empties its buckets from time to time.
         let is_comparable = self.at("/latency/epoch") == before.at("/latency/epoch");
@@ -103,7 +103,7 @@ impl Sample {
             .collect()
     }
 
-    pub fn peers(&self, before: &Sample) -> Vec<Peer> {
+    pub fn peers(&self, before: &Snapshot) -> Vec<PeerRow> {
         let text = |peer: &Value, name: &str| peer[name].as_str().unwrap_or("-").to_owned();
         let buckets = |peer: &Value| {
             let earlier = before.list("/peers").iter().find(|earlier| earlier["address"] == peer["address"]);
@@ -111,7 +111,7 @@ impl Sample {
                 |peer: Option<&Value>| peer.and_then(|peer| peer["latency"].as_array()).cloned().unwrap_or_default();
             self.buckets(&list(Some(peer)), before, &list(earlier))
         };
-        let peers = self.list("/peers").iter().map(|peer| Peer {
+        let peers = self.list("/peers").iter().map(|peer| PeerRow {
             address: text(peer, "address"),
             datacenter: text(peer, "datacenter"),
             rack: text(peer, "rack"),
@@ -153,13 +153,13 @@ mod tests {
 
     use super::*;
 
-    fn sample(at: u64, requests: u64, epoch: u64, read: [u64; 4]) -> Sample {
+    fn sample(at: u64, requests: u64, epoch: u64, read: [u64; 4]) -> Snapshot {
         let document = json!({
             "at": at * 1_000_000,
             "counters": { "requests": requests, "kernel": requests / 4 },
             "latency": { "epoch": epoch, "limits": [100, 200, 400, 800], "read": read, "write": [], "datastore": [0, 0, 0, 0] },
         });
-        Sample::of(document).expect("a document")
+        Snapshot::of(document).expect("a document")
     }
 
     #[test]
@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn percentiles_are_of_the_time_between() {
         let before = sample(1, 0, 0, [1000, 0, 0, 0]);
-        let read = |sample: &Sample| sample.latencies(&before)[0].values;
+        let read = |sample: &Snapshot| sample.latencies(&before)[0].values;
         assert_eq!(read(&sample(2, 0, 0, [1000, 98, 2, 0])), Some([0.0003, 0.0006, 0.0006]));
         assert_eq!(read(&sample(2, 0, 0, [1000, 0, 0, 0])), None);
         assert_eq!(read(&sample(2, 0, 1, [0, 0, 0, 5])), Some([0.0008, 0.0008, 0.0008]), "emptied in between");
@@ -191,7 +191,7 @@ mod tests {
         let of = |now: &[u64], before: &[u64]| with_peer(now).peers(&with_peer(before))[0].latency;
         assert_eq!(of(&[5, 0, 7], &[5]), Some(0.0006), "the longer list is the newer one");
         assert_eq!((of(&[5, 7], &[5, 7]), of(&[], &[])), (None, None));
-        assert_eq!(with_peer(&[1]).peers(&Sample::default())[0].latency, Some(0.00015), "it is a new peer");
+        assert_eq!(with_peer(&[1]).peers(&Snapshot::default())[0].latency, Some(0.00015), "it is a new peer");
         assert_eq!(
             [with_peer(&[1]), with_peer(&[1, 2])].map(|sample| sample.peers(&sample)[0].is_datastore_up),
             [true, false]
@@ -200,6 +200,6 @@ mod tests {
 
     #[test]
     fn an_invalid_overview_is_refused() {
-        assert!(Sample::of(json!({ "service": "dynomite" })).is_none());
+        assert!(Snapshot::of(json!({ "service": "dynomite" })).is_none());
     }
 }

@@ -9,25 +9,25 @@ use ratatui::style::{Color, Modifier, Style, Stylize as _};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Cell, Gauge, Paragraph, Row, Sparkline, Table};
 
-use super::sample::{Peer, Sample};
+use super::sample::{PeerRow, Snapshot};
 
 /// The lists, in the order in which the Tab key visits them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum List {
+enum Pane {
     Peers,
     HotKeys,
     Requests,
 }
 
-const LISTS: [List; 3] = [List::Peers, List::HotKeys, List::Requests];
+const LISTS: [Pane; 3] = [Pane::Peers, Pane::HotKeys, Pane::Requests];
 
 /// The documents so far.
 #[derive(Default)]
 pub struct History {
-    pub now: Sample,
-    pub before: Sample,
+    pub now: Snapshot,
+    pub before: Snapshot,
     /// The last ones, the oldest first: percentiles of a single second would jump.
-    recent: VecDeque<Sample>,
+    recent: VecDeque<Snapshot>,
     /// The first line of each list that is seen, and the number of the list that the keys move.
     first_lines: [usize; LISTS.len()],
     moved: usize,
@@ -45,7 +45,7 @@ const RECENT_SECONDS: f64 = 10.0;
 const WIDE: u16 = 120;
 
 impl History {
-    pub fn add(&mut self, sample: Sample) {
+    pub fn add(&mut self, sample: Snapshot) {
         self.before = std::mem::replace(&mut self.now, sample);
         // The first one has nothing to be compared with.
         if self.before.number("/at") == 0.0 {
@@ -63,7 +63,7 @@ impl History {
     }
 
     /// The sample since which percentiles are counted.
-    fn earlier(&self) -> &Sample {
+    fn earlier(&self) -> &Snapshot {
         self.recent.front().unwrap_or(&self.before)
     }
 
@@ -78,14 +78,14 @@ impl History {
     }
 
     /// Returns the number of the first line to show of a list with `all` lines, in an area with room for `seen`.
-    fn first_line(&mut self, list: List, all: usize, seen: u16) -> usize {
+    fn first_line(&mut self, list: Pane, all: usize, seen: u16) -> usize {
         let first = &mut self.first_lines[list as usize];
         *first = (*first).min(all.saturating_sub(usize::from(seen).max(1)));
         *first
     }
 
     /// Returns a frame for a list. `rest`: how many lines are below those that are seen.
-    fn frame_of(&self, list: List, title: &str, first: usize, rest: usize) -> Block<'static> {
+    fn frame_of(&self, list: Pane, title: &str, first: usize, rest: usize) -> Block<'static> {
         let more = match (first, rest) {
             (0, 0) => String::new(),
             (above, 0) => format!("↑{above} "),
@@ -101,7 +101,7 @@ impl History {
         &mut self,
         frame: &mut Frame,
         area: Rect,
-        list: List,
+        list: Pane,
         title: &str,
         table: Columns,
         rows: Vec<Row<'static>>,
@@ -243,22 +243,22 @@ fn totals(frame: &mut Frame, area: Rect, history: &History) {
     frame.render_widget(Line::from(spans), area);
 }
 
-fn table_of_peers(frame: &mut Frame, area: Rect, peers: &[Peer], history: &mut History) {
+fn table_of_peers(frame: &mut Frame, area: Rect, peers: &[PeerRow], history: &mut History) {
     let down = peers.iter().filter(|peer| !peer.is_up).count();
     let title = match (peers.len(), down) {
         (0, _) => "Peers: none".to_owned(),
         (all, 0) => format!("Peers: {all}"),
         (all, down) => format!("Peers: {all}, {down} down"),
     };
-    let state = |peer: &Peer| match peer {
-        Peer { is_up: false, .. } => "DOWN".to_owned(),
-        Peer { is_datastore_up: false, .. } => "no datastore".to_owned(),
-        Peer { state, .. } => state.clone(),
+    let state = |peer: &PeerRow| match peer {
+        PeerRow { is_up: false, .. } => "DOWN".to_owned(),
+        PeerRow { is_datastore_up: false, .. } => "no datastore".to_owned(),
+        PeerRow { state, .. } => state.clone(),
     };
     let width_of_state = peers.iter().map(|peer| state(peer).len()).max().unwrap_or(0).clamp(6, 12) as u16;
-    let is_good = |peer: &Peer| peer.is_up && peer.is_datastore_up;
+    let is_good = |peer: &PeerRow| peer.is_up && peer.is_datastore_up;
     // Those that need a look come first.
-    let mut sorted: Vec<&Peer> = peers.iter().collect();
+    let mut sorted: Vec<&PeerRow> = peers.iter().collect();
     sorted.sort_by_key(|peer| (peer.is_up, is_good(peer), std::cmp::Reverse(peer.hints), &peer.address));
     let rows = sorted.into_iter().map(|peer| {
         let lag =
@@ -288,7 +288,7 @@ fn table_of_peers(frame: &mut Frame, area: Rect, peers: &[Peer], history: &mut H
     ];
     let titles = Row::new(["ADDRESS", "PLACE", "STATE", "99 %", "WAITING", "MISSED", "HINTS", "LAG"]);
     let columns = Columns { titles: Some(titles), widths: widths.into() };
-    history.list(frame, area, List::Peers, &title, columns, rows.collect());
+    history.list(frame, area, Pane::Peers, &title, columns, rows.collect());
 }
 
 fn hot_keys(frame: &mut Frame, area: Rect, history: &mut History) {
@@ -302,7 +302,7 @@ fn hot_keys(frame: &mut Frame, area: Rect, history: &mut History) {
         0.0 => "Hot keys".to_owned(),
         rate => format!("Hot keys, {}/s from memory", short(rate)),
     };
-    history.list(frame, area, List::HotKeys, &title, Columns { titles: None, widths: widths.into() }, rows);
+    history.list(frame, area, Pane::HotKeys, &title, Columns { titles: None, widths: widths.into() }, rows);
 }
 
 fn slow_log(frame: &mut Frame, area: Rect, history: &mut History) {
@@ -321,7 +321,7 @@ fn slow_log(frame: &mut Frame, area: Rect, history: &mut History) {
         Constraint::Fill(1),
     ];
     let (rows, columns) = (rows.collect(), Columns { titles: None, widths: widths.into() });
-    history.list(frame, area, List::Requests, "Slow and large requests", columns, rows);
+    history.list(frame, area, Pane::Requests, "Slow and large requests", columns, rows);
 }
 
 /// `1234567` → `1.2M`.

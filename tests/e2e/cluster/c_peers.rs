@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use dynomite_tests::cluster::{Place, places, settings};
+use dynomite_tests::cluster::{Placement, places, settings};
 use dynomite_tests::peer::{EXECUTE, FORWARD, FakePeer, Message, PeerAnswer, message};
 use dynomite_tests::{Client, Datastore, Kind, Node, Shape, Value, until};
 
@@ -29,7 +29,7 @@ fn start(shape: Shape, answer: impl Fn(&Message) -> PeerAnswer + Send + Sync + C
     let datastore = Datastore::start(shape.kind)?;
     let places = places(&shape);
     let node = Node::start(settings(&shape, &places[0], &places, Some(&datastore)));
-    let start = |place: &Place| FakePeer::start(place.host, answer.clone());
+    let start = |place: &Placement| FakePeer::start(place.host, answer.clone());
     let c_nodes: Vec<FakePeer> = places[1..].iter().map(start).collect();
     until("all are connected", || node.stat("peers_up") == c_nodes.len() as u64);
     Some(Mixed { node, _datastore: datastore, c_nodes })

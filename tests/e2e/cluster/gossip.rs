@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use dynomite_tests::address::{Host, PEER_PORT};
-use dynomite_tests::cluster::{Place, places, settings};
+use dynomite_tests::cluster::{Placement, places, settings};
 use dynomite_tests::peer::{FakePeer, PeerAnswer};
 use dynomite_tests::until::holds_within;
-use dynomite_tests::{Client, Cluster, Node, Settings, Shape, Value, until};
+use dynomite_tests::{Client, Cluster, Node, NodeOptions, Shape, Value, until};
 
 /// A node whose only seed is `seed`.
-fn node(place: &Place, seed: &Place, interval: u32) -> Settings {
+fn node(place: &Placement, seed: &Placement, interval: u32) -> NodeOptions {
     let shape = Shape::embedded(1, 1, 1).line("enable_gossip: true").line(&format!("gos_interval: {interval}"));
     settings(&shape, place, &[place.clone(), seed.clone()], None)
 }
@@ -61,7 +61,7 @@ fn nodes_with_one_seed_each_find_each_other_and_follow_a_replaced_one() {
     until("it is written to", || client.ask("SET k w") == Value::ok() && nodes[4].client().ask("GET k").text() == "w");
 
     // Another one with its token is refused, with both names, and stops.
-    let rival = Place { host: Host::fresh(), ..places[4].clone() };
+    let rival = Placement { host: Host::fresh(), ..places[4].clone() };
     let mut rival_node = Node::start_unchecked(node(&rival, &places[0], 1000));
     let names = [rival.host.0.to_string(), places[4].host.0.to_string()];
     let is_reported = |node: &Node| {

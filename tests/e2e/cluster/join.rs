@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use dynomite_tests::cluster::{Member, Place, places, settings};
+use dynomite_tests::cluster::{Member, Placement, places, settings};
 use dynomite_tests::until::holds_within;
-use dynomite_tests::{Client, Cluster, Datastore, Host, Kind, Node, Settings, Shape, Value, until};
+use dynomite_tests::{Client, Cluster, Datastore, Host, Kind, Node, NodeOptions, Shape, Value, until};
 
 const KEYS: usize = 20;
 
@@ -182,7 +182,7 @@ fn a_node_that_takes_the_place_of_another_one_fills_itself() {
     under_load(&mut cluster, &[0, 1], 2, |cluster| {
         let Some(datastore) = Datastore::redis() else { return };
         let shape = cluster.shape.clone().line("fill_empty_datastore: true");
-        let place = Place { host: Host::fresh(), ..cluster.members[2].place.clone() };
+        let place = Placement { host: Host::fresh(), ..cluster.members[2].place.clone() };
         let known = [place.clone(), cluster.members[0].place.clone()];
         let settings = settings(&shape, &place, &known, Some(&datastore));
         cluster.members[2].node.kill();
@@ -215,7 +215,7 @@ fn a_rack_is_divided_while_clients_write() {
     under_load(&mut cluster, &[1], 1, |cluster| {
         let Some(datastore) = Datastore::redis() else { return };
         let first = &cluster.members[0].place;
-        let place = Place { host: Host::fresh(), token: u32::MAX / 2, ..first.clone() };
+        let place = Placement { host: Host::fresh(), token: u32::MAX / 2, ..first.clone() };
         let known = [place.clone(), first.clone()];
         let shape = cluster.shape.clone().line("fill_empty_datastore: true");
         let node = Node::start_unchecked(settings(&shape, &place, &known, Some(&datastore)));
@@ -368,7 +368,7 @@ fn a_new_datacenter_is_filled_from_another_one_at_a_bounded_rate() {
     assert_eq!(client.call([&b"SET"[..], b"k", &noise]), Value::ok());
     assert_eq!(cluster.datastores()[0].ask("CONFIG SET repl-diskless-sync-delay 0"), Value::ok());
     let Some(datastore) = Datastore::redis() else { return };
-    let place = Place { host: Host::fresh(), datacenter: 1, ..cluster.members[0].place.clone() };
+    let place = Placement { host: Host::fresh(), datacenter: 1, ..cluster.members[0].place.clone() };
     let shape = shape.line("fill_empty_datastore: true").line("fill_bytes_per_second: 1000000");
     let known = [place.clone(), cluster.members[0].place.clone()];
     let node = Node::start_unchecked(settings(&shape, &place, &known, Some(&datastore)));
@@ -394,14 +394,14 @@ fn a_node_that_cannot_be_filled_serves_on() {
 
 #[test]
 fn only_redis_behind_a_node_that_gossips_can_be_filled() {
-    let node = Node::start(Settings::embedded(dynomite_tests::datastore::Kind::Redis));
+    let node = Node::start(NodeOptions::embedded(dynomite_tests::datastore::Kind::Redis));
     assert!(node.get("/join").starts_with("refused: only a Redis datastore"));
     assert!(is_normal(&node));
 }
 
 /// Starts a node with an empty datastore, whose only seed is the first member.
-fn newcomer(cluster: &Cluster, place: Place, line: &str) -> Option<Member> {
-    let (datastore, place) = (Datastore::redis()?, Place { host: Host::fresh(), ..place });
+fn newcomer(cluster: &Cluster, place: Placement, line: &str) -> Option<Member> {
+    let (datastore, place) = (Datastore::redis()?, Placement { host: Host::fresh(), ..place });
     let shape = cluster.shape.clone().line("fill_empty_datastore: true").line(line);
     let known = [place.clone(), cluster.members[0].place.clone()];
     let node = Node::start_unchecked(settings(&shape, &place, &known, Some(&datastore)));
@@ -417,7 +417,7 @@ fn set_keys(cluster: &Cluster, count: usize) {
 fn a_range_that_no_single_node_has_is_copied_by_keys_also_after_a_kill() {
     let Some(cluster) = Cluster::start(Shape::redis(1, 1, 2).line("enable_gossip: true")) else { return };
     set_keys(&cluster, 2000);
-    let place = Place { rack: 1, ..cluster.members[0].place.clone() };
+    let place = Placement { rack: 1, ..cluster.members[0].place.clone() };
     let Some(mut new) = newcomer(&cluster, place, "heal_keys_per_second: 1000") else { return };
     let patience = Duration::from_secs(30);
     assert!(holds_within(patience, || new.node.try_stat("keys_healed") > Some(0)), "{}", new.node.log());

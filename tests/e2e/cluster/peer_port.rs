@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dynomite_tests::peer::{EXECUTE, FORWARD, REPLY, message};
 use dynomite_tests::resp::words;
-use dynomite_tests::{Client, Cluster, Datastore, Node, Random, Settings, Shape, Value, random, until};
+use dynomite_tests::{Client, Cluster, Datastore, Node, NodeOptions, Random, Shape, Value, random, until};
 
 fn connect(node: &Node) -> Client {
     Client::connect(node.peer_address())
@@ -87,7 +87,7 @@ fn what_cannot_be_done_is_answered_and_the_next_is_done() {
 #[test]
 fn bytes_that_are_no_messages_harm_nobody() {
     let Some(datastore) = Datastore::redis() else { return };
-    let node = Node::start(Settings::before(&datastore).line("workers: 1"));
+    let node = Node::start(NodeOptions::before(&datastore).line("workers: 1"));
     let (mut client, mut peer) = (node.client(), connect(&node));
     assert_eq!(client.ask("SET k v"), Value::ok());
     let mut is_well = |id: u64| {
@@ -190,7 +190,7 @@ fn a_forwarded_write_reaches_every_rack_here_and_no_other_datacenter() {
 #[test]
 fn many_requests_of_many_peers_are_answered_in_order() {
     let Some(datastore) = Datastore::redis() else { return };
-    let node = Node::start(Settings::before(&datastore).line("workers: 2"));
+    let node = Node::start(NodeOptions::before(&datastore).line("workers: 2"));
     std::thread::scope(|scope| {
         for number in 0..8 {
             let node = &node;
@@ -238,7 +238,7 @@ fn many_requests_of_many_peers_are_answered_in_order() {
 #[test]
 fn a_peer_that_does_not_read_is_dropped_and_nobody_else() {
     let Some(datastore) = Datastore::redis() else { return };
-    let node = Node::start(Settings::before(&datastore).line("peer_queue_bytes_max: 1048576").line("workers: 1"));
+    let node = Node::start(NodeOptions::before(&datastore).line("peer_queue_bytes_max: 1048576").line("workers: 1"));
     let mut client = node.client();
     assert_eq!(client.call([b"SET", b"large".as_slice(), &vec![b'x'; 1 << 20]]), Value::ok());
     let mut deaf = connect(&node);

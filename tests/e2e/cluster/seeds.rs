@@ -4,13 +4,13 @@ use std::fs;
 use std::path::Path;
 
 use dynomite_tests::address::{PEER_PORT, STATS_PORT};
-use dynomite_tests::cluster::{Place, places, settings};
+use dynomite_tests::cluster::{Placement, places, settings};
 use dynomite_tests::resp::words;
 use dynomite_tests::seeds::{NameServer, Record, WebServer};
-use dynomite_tests::{Client, Cluster, Node, Settings, Shape, Value, until};
+use dynomite_tests::{Client, Cluster, Node, NodeOptions, Shape, Value, until};
 
 /// Settings of nodes that do not know each other, each in a rack of its own.
-fn strangers(count: usize) -> Vec<(Place, Settings)> {
+fn strangers(count: usize) -> Vec<(Placement, NodeOptions)> {
     let shape = Shape::embedded(1, count, 1).line("gos_interval: 1000");
     let places = places(&shape);
     places.iter().map(|place| (place.clone(), settings(&shape, place, std::slice::from_ref(place), None))).collect()
@@ -38,7 +38,7 @@ fn count_in_log(node: &Node, text: &str) -> usize {
 fn a_node_that_is_added_to_the_file_becomes_a_member() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("seeds");
-    let of_file = |settings: Settings, path: &Path| {
+    let of_file = |settings: NodeOptions, path: &Path| {
         settings.line("dyn_seed_provider: file_provider").line(&format!("dyn_seed_file: {}", path.display()))
     };
     let nodes = strangers(2);
@@ -102,7 +102,7 @@ fn a_node_learns_the_members_from_another_node() {
     until_peers(&third, 2);
 }
 
-fn of_dns(settings: Settings, server: &NameServer, kind: &str) -> Settings {
+fn of_dns(settings: NodeOptions, server: &NameServer, kind: &str) -> NodeOptions {
     settings
         .line("dyn_seed_provider: dns_provider")
         .variable("DYNOMITE_DNS_SERVER", &server.address.to_string())
@@ -116,7 +116,7 @@ fn nodes_that_dns_leads_to_become_members_and_are_followed() {
     let server = NameServer::start(Vec::new());
     let mut nodes = strangers(2);
     let second = nodes[1].1.clone();
-    let addresses = |hosts: &[&Place]| hosts.iter().map(|place| Record::A(place.host.0)).collect::<Vec<_>>();
+    let addresses = |hosts: &[&Placement]| hosts.iter().map(|place| Record::A(place.host.0)).collect::<Vec<_>>();
     server.set(addresses(&[&nodes[0].0, &nodes[1].0]));
     let mut running: Vec<Node> =
         nodes.iter().map(|(_, settings)| Node::start(of_dns(settings.clone(), &server, "A"))).collect();
@@ -124,7 +124,7 @@ fn nodes_that_dns_leads_to_become_members_and_are_followed() {
     until_replicated(&running[0], &running[1], "dns");
 
     let moved = dynomite_tests::Host::fresh();
-    running[1] = Node::start(of_dns(Settings { host: moved, ..second }, &server, "A"));
+    running[1] = Node::start(of_dns(NodeOptions { host: moved, ..second }, &server, "A"));
     nodes[1].0.host = moved;
     server.set(addresses(&[&nodes[0].0, &nodes[1].0]));
     until("the node is known at its new address", || {

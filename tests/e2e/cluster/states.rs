@@ -4,14 +4,14 @@ use std::time::{Duration, Instant};
 
 use dynomite_tests::peer::{EXECUTE, message};
 use dynomite_tests::resp::words;
-use dynomite_tests::{Client, Cluster, Datastore, Node, Settings, Shape, Value, until};
+use dynomite_tests::{Client, Cluster, Datastore, Node, NodeOptions, Shape, Value, until};
 
 const STATE: &str = "ERR Dynomite: Dynomite's current state does not allow this request";
 
 #[test]
 fn a_node_that_is_warmed_up_keeps_writes_for_later() {
     let Some(datastore) = Datastore::redis() else { return };
-    let node = Node::start(Settings::before(&datastore).line("timeout: 500").line("workers: 1"));
+    let node = Node::start(NodeOptions::before(&datastore).line("timeout: 500").line("workers: 1"));
     let (mut client, mut past) = (node.client(), datastore.client());
     let mut peer = Client::connect(node.peer_address());
     let mut ask_as_peer = |line: &str| {
@@ -56,7 +56,7 @@ fn a_node_that_is_warmed_up_keeps_writes_for_later() {
 #[test]
 fn an_operator_fills_an_empty_datastore_and_a_client_cannot_empty_one() {
     let (Some(datastore), Some(source)) = (Datastore::redis(), Datastore::redis()) else { return };
-    let node = Node::start(Settings::before(&datastore));
+    let node = Node::start(NodeOptions::before(&datastore));
     let (mut client, mut past) = (node.client(), datastore.client());
     assert_eq!(source.client().ask("SET k from-another-rack"), Value::ok());
     assert_eq!(past.ask("SET k old"), Value::ok());
@@ -130,7 +130,7 @@ fn peers_are_found_by_name() {
     let other = dynomite_tests::peer::FakePeer::start(dynomite_tests::Host([127, 0, 0, 1].into()), |_| {
         dynomite_tests::peer::PeerAnswer::Reply(b"+PONG\r\n".to_vec())
     });
-    let settings = Settings::before(&datastore).line("rack: r1").line("datacenter: d").line("workers: 1");
+    let settings = NodeOptions::before(&datastore).line("rack: r1").line("datacenter: d").line("workers: 1");
     let node = Node::start(settings.line("dyn_seeds:").line("- localhost:18101:r2:d:0"));
     until("it is resolved and connected", || node.stat("peers_up") == 1);
     drop(other);
@@ -139,7 +139,7 @@ fn peers_are_found_by_name() {
 #[test]
 fn admin_mode_makes_no_links_and_deletes_own_keys() {
     let Some(datastore) = Datastore::redis() else { return };
-    let settings = Settings::before(&datastore).line("rack: r1").line("datacenter: d").line("tokens: '2147483647'");
+    let settings = NodeOptions::before(&datastore).line("rack: r1").line("datacenter: d").line("tokens: '2147483647'");
     let mut settings = settings.line("dyn_seeds:").line("- 127.0.0.1:18999:r1:d:4294967295");
     settings.options = vec!["-x".to_owned(), "1".to_owned()];
     let node = Node::start(settings);

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use dynomite_tests::need::need;
-use dynomite_tests::{Kind, Node, Settings};
+use dynomite_tests::{Kind, Node, NodeOptions};
 
 /// Serves this page at every path, for as long as the test process lives.
 fn serve(page: String) -> SocketAddr {
@@ -26,7 +26,7 @@ fn serve(page: String) -> SocketAddr {
 #[test]
 fn a_page_of_another_origin_changes_nothing() {
     let Some(chromium) = need("chromium") else { return };
-    let node = Node::start(Settings::embedded(Kind::Redis));
+    let node = Node::start(NodeOptions::embedded(Kind::Redis));
     let port = node.stats_address();
     let page = format!(
         "<body><img src='http://{port}/state/standby'><script>

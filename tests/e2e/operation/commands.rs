@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use dynomite_tests::resp::words;
-use dynomite_tests::{Datastore, Node, Settings, Value, until};
+use dynomite_tests::{Datastore, Node, NodeOptions, Value, until};
 
 #[test]
 fn info_has_the_node_and_its_clients() {
     let Some(mut datastore) = Datastore::redis() else { return };
-    let node = Node::start(Settings::before(&datastore).line("datacenter: here"));
+    let node = Node::start(NodeOptions::before(&datastore).line("datacenter: here"));
     let mut others: Vec<_> = (0..3).map(|_| node.client()).collect();
     others.iter_mut().for_each(|client| _ = client.ask("PING"));
     until("the harness' own client is gone", || node.stat("client_connections") == 3);
@@ -87,7 +87,7 @@ fn a_client_that_does_not_read_can_be_killed() {
 #[test]
 fn slow_requests_and_latencies_are_the_nodes() {
     let Some(datastore) = Datastore::redis() else { return };
-    let node = Node::start(Settings::before(&datastore).line("slow_request_time: 50"));
+    let node = Node::start(NodeOptions::before(&datastore).line("slow_request_time: 50"));
     let mut client = node.client();
     client.ask("SET k v");
     let script = "local t = redis.call('TIME') local e = t[1] * 1000000 + t[2] + 100000
@@ -110,7 +110,7 @@ fn slow_requests_and_latencies_are_the_nodes() {
 
 #[test]
 fn clients_have_totals() {
-    let node = Node::start(Settings::embedded(dynomite_tests::Kind::Redis));
+    let node = Node::start(NodeOptions::embedded(dynomite_tests::Kind::Redis));
     let mut client = node.client();
     for _ in 0..3 {
         client.call(["PING"]);

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use dynomite_tests::need::{need, skip};
-use dynomite_tests::{Datastore, Node, Settings, until};
+use dynomite_tests::{Datastore, Node, NodeOptions, until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -22,7 +22,7 @@ fn signal(pid: i32, signal: Signal) {
 fn a_container_outlives_restarts() {
     let (Some(datastore), Some(unshare)) = (Datastore::redis(), need("unshare")) else { return };
     let directory = tempfile::tempdir().expect("a directory");
-    let mut settings = Settings::before(&datastore).line("handover_seconds: 60");
+    let mut settings = NodeOptions::before(&datastore).line("handover_seconds: 60");
     let program = directory.path().join("container");
     let line = format!("exec {} --pid --fork --mount-proc --kill-child", unshare.display());
     std::fs::write(&program, format!("#!/bin/sh\n{line} {} \"$@\"\n", settings.program.display())).expect("written");
@@ -79,7 +79,7 @@ fn a_supervisor_learns_how_the_node_has_ended() {
 #[test]
 fn a_service_manager_gets_the_new_process() {
     let Some(datastore) = Datastore::redis() else { return };
-    let mut node = Node::start(Settings::before(&datastore).variable("NOTIFY_SOCKET", "@nobody-listens-here"));
+    let mut node = Node::start(NodeOptions::before(&datastore).variable("NOTIFY_SOCKET", "@nobody-listens-here"));
     let pid = node.replace().expect("another process serves");
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("it runs");
     let parent = stat.rsplit(") ").next().and_then(|fields| fields.split(' ').nth(1)).expect("a parent");

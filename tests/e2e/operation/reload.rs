@@ -5,7 +5,7 @@ use std::fs;
 use std::process::Command;
 
 use dynomite_tests::resp::{request, words};
-use dynomite_tests::{Answer, Client, Fake, Kind, Node, Settings, Value, until};
+use dynomite_tests::{Answer, Client, Fake, Kind, Node, NodeOptions, Value, until};
 use nix::sys::signal::Signal;
 use serde_json::Value as Json;
 
@@ -73,7 +73,7 @@ fn live_options_act_after_a_reload() {
     let directory = tempfile::tempdir().expect("a directory");
     let acl = directory.path().join("users.acl");
     fs::write(&acl, "user default on nopass ~* &* +@all\nuser app on >secret +@all\n").expect("written");
-    let settings = Settings::embedded(Kind::Redis).line(&format!("acl_file: {}", acl.display()));
+    let settings = NodeOptions::embedded(Kind::Redis).line(&format!("acl_file: {}", acl.display()));
     let mut node = Node::start(settings.line("datacenter: dc1"));
     node.client().call([b"SET".as_slice(), b"long", &[b'x'; 2000]]);
     for (option, value, acts) in CASES {
@@ -108,7 +108,7 @@ fn live_options_act_after_a_reload() {
 #[test]
 fn limits_act_after_a_reload() {
     let fake = Fake::start(|_| Answer::After(std::time::Duration::from_secs(600), Vec::new()));
-    let settings = Settings { server: fake.server(), embedded: false, ..Settings::embedded(Kind::Redis) };
+    let settings = NodeOptions { server: fake.server(), embedded: false, ..NodeOptions::embedded(Kind::Redis) };
     let mut node = Node::start(settings.line("workers: 1").line("timeout: 60000"));
     let reload = |node: &mut Node, lines: &[&str]| {
         node.settings.lines = lines.iter().map(|line| (*line).to_owned()).collect();
@@ -136,7 +136,7 @@ fn limits_act_after_a_reload() {
 
 #[test]
 fn what_cannot_be_taken_over_changes_nothing() {
-    let mut node = Node::start(Settings::embedded(Kind::Redis));
+    let mut node = Node::start(NodeOptions::embedded(Kind::Redis));
     node.settings.lines = vec!["timeout: soon".to_owned(), "read_consistency: dc_quorum".to_owned()];
     node.write_configuration();
     let (status, answer) = node.http("POST", "/v1/reload", "Content-Length: 0\r\n");
@@ -166,7 +166,7 @@ fn what_cannot_be_taken_over_changes_nothing() {
 #[test]
 fn the_token_file_is_read_by_a_reload() {
     let file = tempfile::NamedTempFile::new().expect("a file");
-    let mut node = Node::start(Settings::embedded(Kind::Redis));
+    let mut node = Node::start(NodeOptions::embedded(Kind::Redis));
     node.settings.lines.push(format!("stats_token_file: {}", file.path().display()));
     node.write_configuration();
     let reload = |token: &str| {
@@ -181,7 +181,7 @@ fn the_token_file_is_read_by_a_reload() {
 
 #[test]
 fn a_node_is_operated_while_its_file_is_invalid() {
-    let mut node = Node::start(Settings::embedded(Kind::Redis));
+    let mut node = Node::start(NodeOptions::embedded(Kind::Redis));
     node.settings.lines.push("timeout: soon".to_owned());
     let path = node.write_configuration();
     for (words, code, text) in [

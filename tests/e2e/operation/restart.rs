@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dynomite_tests::need::{need, skip, tools};
 use dynomite_tests::resp::words;
-use dynomite_tests::{Cluster, Datastore, Kind, Node, Settings, Shape, Value, until};
+use dynomite_tests::{Cluster, Datastore, Kind, Node, NodeOptions, Shape, Value, until};
 use nix::sys::signal::Signal;
 
 use super::load::{Load, Seen};
@@ -20,7 +20,7 @@ fn until_more(load: &Load) {
 #[test]
 fn nobody_is_refused_while_a_node_is_restarted() {
     let Some(datastore) = Datastore::redis() else { return };
-    let mut node = Node::start(Settings::before(&datastore).line("handover_seconds: 600"));
+    let mut node = Node::start(NodeOptions::before(&datastore).line("handover_seconds: 600"));
     let loads = [("steady", 4, 1, false), ("pipelines", 4, 50, false), ("new", 4, 2, true)]
         .map(|(key, clients, pipeline, is_new)| (key, Load::start(node.address(), key, clients, pipeline, is_new)));
     // It ends with an error if a connection is lost.
@@ -111,14 +111,14 @@ fn a_restart_that_fails_changes_nothing() {
     assert_eq!((node.client().ask("PING").text(), node.processes().len()), ("PONG".to_owned(), 1));
     node.post("/v1/state?state=standby");
     assert!(node.replace().expect_err("refused").contains("its state is STANDBY"));
-    let mut embedded = Node::start(Settings::embedded(Kind::Redis));
+    let mut embedded = Node::start(NodeOptions::embedded(Kind::Redis));
     assert!(embedded.replace().expect_err("refused").contains("the embedded datastore would be lost"));
 }
 
 #[test]
 fn a_replaced_process_obeys_while_it_has_clients() {
     let Some(datastore) = Datastore::redis() else { return };
-    let mut node = Node::start(Settings::before(&datastore).line("handover_seconds: 60"));
+    let mut node = Node::start(NodeOptions::before(&datastore).line("handover_seconds: 60"));
     let mut old = node.client();
     assert_eq!(old.ask("SET k 1").text(), "OK");
     node.replace().expect("another process serves");
@@ -164,7 +164,7 @@ fn a_node_stops_while_a_new_program_hangs() {
     let Some(datastore) = Datastore::redis() else { return };
     let directory = tempfile::tempdir().expect("a directory");
     let program = directory.path().join("dynomite");
-    let mut settings = Settings::before(&datastore);
+    let mut settings = NodeOptions::before(&datastore);
     std::fs::copy(&settings.program, &program).expect("copied");
     settings.program = program.clone();
     let mut node = Node::start(settings);
@@ -187,7 +187,7 @@ fn an_operator_finds_everything_as_it_was() {
     let path = directory.path().join("users.acl");
     let users = "user default on nopass ~* &* +@all\n";
     std::fs::write(&path, format!("{users}user app on >secret ~* +@all\n")).expect("written");
-    let settings = Settings::before(&datastore).line("handover_seconds: 60").line("workers: 1");
+    let settings = NodeOptions::before(&datastore).line("handover_seconds: 60").line("workers: 1");
     let mut node = Node::start(settings.line(&format!("acl_file: {}", path.display())));
     let mut old = node.client();
     assert_eq!(old.ask("AUTH app secret"), Value::ok());

@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use dynomite_tests::resp::words;
-use dynomite_tests::{Answer, Datastore, Fake, Kind, Node, Settings, Value, until};
+use dynomite_tests::{Answer, Datastore, Fake, Kind, Node, NodeOptions, Value, until};
 use nix::sys::signal::Signal;
 
 use super::load::{Load, Seen};
@@ -33,7 +33,8 @@ fn clients_see_the_end_of_their_connections_and_no_reset() {
 #[test]
 fn idle_clients_do_not_wait_for_slow_requests() {
     let fake = Fake::start(|_| Answer::After(Duration::from_secs(2), b"$-1\r\n".to_vec()));
-    let mut node = Node::start(Settings { server: fake.server(), embedded: false, ..Settings::embedded(Kind::Redis) });
+    let mut node =
+        Node::start(NodeOptions { server: fake.server(), embedded: false, ..NodeOptions::embedded(Kind::Redis) });
     let (mut idle, mut busy) = (node.client(), node.client());
     assert_eq!(idle.ask("PING").text(), "PONG");
     busy.send(&words("GET k"));
@@ -47,13 +48,13 @@ fn idle_clients_do_not_wait_for_slow_requests() {
 #[test]
 fn readiness_turns_before_sockets_close() {
     let Some(datastore) = Datastore::redis() else { return };
-    let mut node = Node::start(Settings::before(&datastore).line("drain_seconds: 1"));
+    let mut node = Node::start(NodeOptions::before(&datastore).line("drain_seconds: 1"));
     assert_eq!(node.http("GET", "/readyz", "").0, 200);
     assert!(node.post("/v1/drain").contains("\"draining\":true"));
     until("it is not ready", || node.http("GET", "/readyz", "").0 == 503);
     assert_eq!(node.client().ask("PING").text(), "PONG", "clients are served on");
     assert_eq!(node.ended(), Some(0));
-    let mut node = Node::start(Settings::before(&datastore).line("drain_seconds: 1"));
+    let mut node = Node::start(NodeOptions::before(&datastore).line("drain_seconds: 1"));
     let address = node.stats_address();
     let (host, port) = (address.ip().to_string(), address.port().to_string());
     let words = ["admin", "-a", &host, "-s", &port, "drain", "--wait"];
@@ -62,7 +63,7 @@ fn readiness_turns_before_sockets_close() {
     assert!(!node.serves(), "the command returns when the node has ended");
     assert_eq!(node.ended(), Some(0));
     // A service manager that has drained the node sends SIGTERM, too: clients keep their time.
-    let mut node = Node::start(Settings::before(&datastore).line("drain_seconds: 600"));
+    let mut node = Node::start(NodeOptions::before(&datastore).line("drain_seconds: 600"));
     (0..2).for_each(|_| assert!(node.post("/v1/drain").contains("\"draining\":true")));
     node.process().signal(Signal::SIGTERM);
     until("it is noticed", || node.log().matches("(SIGTERM) received").count() == 1);
@@ -71,7 +72,7 @@ fn readiness_turns_before_sockets_close() {
     node.process().signal(Signal::SIGTERM);
     assert_eq!(node.ended(), Some(0));
     // The second order is obeyed at once.
-    let mut node = Node::start(Settings::before(&datastore).line("drain_seconds: 600"));
+    let mut node = Node::start(NodeOptions::before(&datastore).line("drain_seconds: 600"));
     node.process().signal(Signal::SIGTERM);
     until("it is not ready", || node.http("GET", "/readyz", "").0 == 503);
     node.process().signal(Signal::SIGTERM);

@@ -1,11 +1,11 @@
 //! Tables of members, whatever is in them: nothing panics, and what is understood is written and understood again.
 #![no_main]
 
-use dynomite_user::cluster::gossip::text::{PAYLOAD_BYTES_MAX, Spelling, parse, write};
+use dynomite_user::cluster::gossip::text::{PAYLOAD_BYTES_MAX, GossipFormat, parse, write};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
-    for spelling in [Spelling::CDynomite, Spelling::Native] {
+    for spelling in [GossipFormat::CDynomite, GossipFormat::Native] {
         let (entries, refused) = parse(data, spelling);
         assert_eq!(entries.len() + refused, data.split(|byte| *byte == b'|').count());
         let payloads = write(&entries, spelling);

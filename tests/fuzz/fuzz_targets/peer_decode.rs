@@ -2,7 +2,7 @@
 //! cut the same messages come out and the same bytes are dropped.
 #![no_main]
 
-use dynomite_user::protocol::peer::{GossipScan, Matcher, Message, Scan, gossip, scan};
+use dynomite_user::protocol::peer::{GossipScan, Matcher, Message, MessageScan, gossip, scan};
 use dynomite_user::protocol::reply::Scanned;
 use dynomite_user::protocol::request::{Decoded, Limits};
 use dynomite_user::protocol::resp::decode::Decoder;
@@ -68,9 +68,9 @@ fn walk<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Vec<Event> {
 /// How many bytes to drop and what they were, unless they were nothing.
 fn step(link: &mut Link, inbox: &[u8]) -> Option<(usize, Option<Event>)> {
     let (header, len) = match scan(inbox) {
-        Scan::Incomplete => return None,
-        Scan::Garbage { len } => return Some((len, None)),
-        Scan::Head { header, len } => (header, len),
+        MessageScan::Incomplete => return None,
+        MessageScan::Garbage { len } => return Some((len, None)),
+        MessageScan::Head { header, len } => (header, len),
     };
     let (id, kind, rest) = (header.id, header.message, &inbox[len..]);
     let message = |payload: &[u8]| {

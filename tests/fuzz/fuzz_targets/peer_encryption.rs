@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use dynomite_user::protocol::peer::encryption::{Encryption, SessionKey, Settings, SharedKey};
+use dynomite_user::protocol::peer::encryption::{Encryption, SessionKey, CipherSettings, SharedKey};
 use libfuzzer_sys::fuzz_target;
 
 /// The session key is not encrypted, so that the fuzzer can write one.
@@ -22,7 +22,7 @@ impl SharedKey for Plain {
 
 fuzz_target!(|data: &[u8]| {
     let Some((piece, data)) = data.split_first() else { return };
-    let settings = Settings { shared_key: Arc::new(Plain), buffer_bytes: 512 };
+    let settings = CipherSettings { shared_key: Arc::new(Plain), buffer_bytes: 512 };
     let (mut whole, mut pieces) = (Encryption::responder(settings.clone()), Encryption::responder(settings));
     let (mut first, mut second) = (Vec::new(), Vec::new());
     let result = whole.decrypt(data, &mut first);

@@ -5,18 +5,18 @@ use std::time::Duration;
 use dynomite_common::token::Token;
 use dynomite_tests::random::Random;
 use dynomite_user::coordinator::plan::route::RouteSettings;
-use dynomite_user::coordinator::{ConsistencyLevel, Settings};
+use dynomite_user::coordinator::{ConsistencyLevel, CoordinatorSettings};
 use dynomite_user::moment::Moment;
 use dynomite_user::protocol::Protocol;
 use dynomite_user::ring::{HashKind, Node as RingNode, Topology};
 
 use super::{LOAD, MOVE_PAUSE, Member, Options, Phase, TIMEOUT, World};
 use crate::faults::{self, Fault};
-use crate::network::{Network, Place};
+use crate::network::{MachineId, Network};
 use crate::node::Levels;
 use crate::oracle::{Oracle, Stand};
 use crate::store::Store;
-use crate::workload::{Client, Habits};
+use crate::workload::{Client, ClientBehaviour};
 
 impl World {
     pub(super) fn build(seed: u64, options: Options) -> World {
@@ -56,7 +56,7 @@ impl World {
         let repairs = read.min(write) > ConsistencyLevel::DcOne && random.below(3) > 0;
         let levels = Levels { read, write, repairs };
         let is_calm = random.one_in(4);
-        let mut habits = Habits {
+        let mut habits = ClientBehaviour {
             pipeline_max: random.pick(&[1, 2, 6]),
             pause: Duration::from_millis(random.pick(&[30, 100, 400])),
             value_bytes_max: random.pick(&[0, 10, 300]),
@@ -79,7 +79,7 @@ impl World {
         let is_slow = |(_, fault): &(Moment, Fault)| matches!(fault, Fault::Delay { by, .. } if *by > MOVE_PAUSE);
         let is_each = is_far && write == ConsistencyLevel::DcEachSafeQuorum;
         habits.asks_elsewhere = !repairs && !is_each && !faults.iter().any(is_slow);
-        let settings = Settings {
+        let settings = CoordinatorSettings {
             protocol: Protocol::Resp,
             hash: HashKind::Murmur,
             hash_tag: None,
@@ -94,7 +94,7 @@ impl World {
         };
         let latency = {
             let stands = stands.clone();
-            move |from: Place, to: Place| {
+            move |from: MachineId, to: MachineId| {
                 if from == to {
                     return Duration::from_micros(30);
                 }

@@ -7,7 +7,7 @@ use dynomite_tests::resp::Value;
 use dynomite_user::control::NodeState;
 use dynomite_user::coordinator::ConsistencyLevel;
 use dynomite_user::healing::compare::is_compared;
-use dynomite_user::healing::healer::Repair;
+use dynomite_user::healing::healer::ComparisonJob;
 use dynomite_user::moment::Moment;
 use dynomite_user::ring::PeerId;
 use dynomite_user::stats::Stat;
@@ -48,7 +48,7 @@ impl World {
         if self.has_lost_hints {
             for number in 0..self.members.len() {
                 if let Some(healer) = &self.members[number].healer {
-                    healer.repair(Repair::All { is_dry: false, from: None });
+                    healer.repair(ComparisonJob::All { is_dry: false, from: None });
                 }
                 self.members[number].look_ahead();
                 self.wait_for_healers()?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{MOVE_PAUSE, Member, Phase, World, place};
 use crate::faults::Fault;
-use crate::network::{Holder, Place, Port};
+use crate::network::{Holder, MachineId, Port};
 use crate::store::Mood;
 
 impl World {
@@ -118,7 +118,7 @@ impl World {
     }
 
     /// Returns all pairs of one of these nodes and one other node.
-    fn across(&self, nodes: &[usize]) -> Vec<(Place, Place)> {
+    fn across(&self, nodes: &[usize]) -> Vec<(MachineId, MachineId)> {
         let all = 0..self.members.len();
         let pairs = all.clone().filter(|one| nodes.contains(one));
         let pairs =

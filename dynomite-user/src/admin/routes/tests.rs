@@ -3,22 +3,22 @@
 use super::*;
 use crate::control::NodeState;
 
-fn request(method: &str, path: &str, header: Option<(&'static str, &str)>) -> Request {
+fn request(method: &str, path: &str, header: Option<(&'static str, &str)>) -> HttpRequest {
     let mut request = hyper::Request::builder().method(method).uri(path);
     if let Some((name, value)) = header {
         request = request.header(name, value);
     }
-    Request::new(request.body(()).expect("a request").into_parts().0, b"").expect("well-formed")
+    HttpRequest::new(request.body(()).expect("a request").into_parts().0, b"").expect("well-formed")
 }
 
 /// Runs a request to its end. Handlers that need the rest of a node are tested with one.
-fn run(admin: &Arc<Admin>, request: Request, from: Connection) -> Answer {
+fn run(admin: &Arc<Admin>, request: HttpRequest, from: RequestChannel) -> HttpReply {
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
     runtime.block_on(answer(admin, request, from))
 }
 
-pub fn ask(admin: &Arc<Admin>, method: &str, path: &str) -> Answer {
-    run(admin, request(method, path, None), Connection::default())
+pub fn ask(admin: &Arc<Admin>, method: &str, path: &str) -> HttpReply {
+    run(admin, request(method, path, None), RequestChannel::default())
 }
 
 fn admin() -> Arc<Admin> {
@@ -26,7 +26,7 @@ fn admin() -> Arc<Admin> {
 }
 
 /// A path that fits the route, with valid arguments.
-fn example(route: &Route) -> String {
+fn example(route: &HttpRoute) -> String {
     let value = |values: &str| match values {
         "KEY" | "OPTION" | "VALUE" => "foo".to_owned(),
         "1-10" | "0-11" | "ID" => "5".to_owned(),
@@ -130,7 +130,7 @@ fn a_page_in_a_browser_switches_nothing() {
         for method in route.methods() {
             let browser = Some(("user-agent", "Mozilla/5.0 (X11)"));
             let request = request(method.as_str(), &example(route), browser);
-            let status = run(&admin, request, Connection::default()).status;
+            let status = run(&admin, request, RequestChannel::default()).status;
             assert_eq!(status == 403, route.effect == Effect::Change, "{}: {status}", route.path);
         }
     }
@@ -141,8 +141,8 @@ fn a_page_in_a_browser_switches_nothing() {
 fn changes_by_get_need_more_than_a_way_to_the_port() {
     let check = |legacy_changes, method: &str, is_local, status: u16| {
         let admin = admin();
-        admin.access.set(Rules { legacy_changes, ..Rules::default() });
-        let from = Connection { is_local, ..Connection::default() };
+        admin.access.set(AccessRules { legacy_changes, ..AccessRules::default() });
+        let from = RequestChannel { is_local, ..RequestChannel::default() };
         let answer = run(&admin, request(method, "/state/standby", None), from);
         assert_eq!(answer.status, status, "{legacy_changes:?} {method} {is_local}: {answer:?}");
         assert_eq!(ask(&admin, "GET", "/state/get_state").status, 200);

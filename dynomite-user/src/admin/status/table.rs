@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use serde_json::{Value, json};
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Member {
+pub struct MemberRow {
     pub datacenter: String,
     pub rack: String,
     pub host: String,
@@ -18,12 +18,12 @@ pub struct Member {
     pub seen: Option<String>,
     /// It is the node that was asked.
     pub is_asked: bool,
-    pub report: Option<Report>,
+    pub report: Option<NodeReport>,
 }
 
 /// A node's own report of its state, from its stats port.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Report {
+pub struct NodeReport {
     pub state: String,
     pub requests_per_second: u64,
     /// The share of them that the kernel has answered. `None`: the fast path is off.
@@ -148,7 +148,7 @@ impl Figures {
 }
 
 /// `described`: `/cluster_describe`. `entries`: the same nodes as in dyn_seeds, with all their tokens, if the node has that.
-pub fn members(described: &str, entries: &str) -> Option<Vec<Member>> {
+pub fn members(described: &str, entries: &str) -> Option<Vec<MemberRow>> {
     let described: Value = serde_json::from_str(described).ok()?;
     let all_tokens: BTreeMap<&str, Vec<u32>> = entries.split('|').filter_map(tokens_of).collect();
     // A node begins with itself.
@@ -162,7 +162,7 @@ pub fn members(described: &str, entries: &str) -> Option<Vec<Member>> {
                 let (host, port) = (text(&node, "host"), node.get("port").and_then(Value::as_u64).unwrap_or(0));
                 let token = node.get("token").and_then(Value::as_u64).unwrap_or(0) as u32;
                 let address = format!("{host}:{port}");
-                members.push(Member {
+                members.push(MemberRow {
                     datacenter: text(datacenter, "name"),
                     rack: text(&rack, "name"),
                     tokens: all_tokens.get(address.as_str()).cloned().unwrap_or(vec![token]),
@@ -170,7 +170,7 @@ pub fn members(described: &str, entries: &str) -> Option<Vec<Member>> {
                     port: port as u16,
                     seen: node.get("state").and_then(Value::as_str).map(str::to_owned),
                     is_asked: asked == Some(address.as_str()),
-                    ..Member::default()
+                    ..MemberRow::default()
                 });
             }
         }
@@ -187,9 +187,9 @@ fn tokens_of(entry: &str) -> Option<(&str, Vec<u32>)> {
 }
 
 /// Returns for how many seconds each member has been behind the others. `None`: nobody says.
-fn lags(members: &[Member]) -> Vec<Option<u64>> {
-    let reports: Vec<&Report> = members.iter().filter_map(|member| member.report.as_ref()).collect();
-    let lag = |member: &Member| {
+fn lags(members: &[MemberRow]) -> Vec<Option<u64>> {
+    let reports: Vec<&NodeReport> = members.iter().filter_map(|member| member.report.as_ref()).collect();
+    let lag = |member: &MemberRow| {
         let address = format!("{}:{}", member.host, member.port);
         reports.iter().map(|report| report.figures.behind.get(&address).copied().unwrap_or(0)).max()
     };
@@ -197,7 +197,7 @@ fn lags(members: &[Member]) -> Vec<Option<u64>> {
 }
 
 /// A token is the end of a range that begins behind the token before it in the same rack.
-fn share_out(members: &mut [Member]) {
+fn share_out(members: &mut [MemberRow]) {
     let mut racks: BTreeMap<(String, String), Vec<(u32, usize)>> = BTreeMap::new();
     for (number, member) in members.iter().enumerate() {
         let rack = racks.entry((member.datacenter.clone(), member.rack.clone())).or_default();
@@ -214,7 +214,7 @@ fn share_out(members: &mut [Member]) {
     }
 }
 
-impl Member {
+impl MemberRow {
     /// Two letters, as other programs have them: whether it is up, and its state.
     pub fn letters(&self) -> String {
         let up = match self.seen.as_deref() {
@@ -252,7 +252,7 @@ const TITLES: [&str; 12] = [
     "KERNEL",
 ];
 
-pub fn text(members: &[Member]) -> String {
+pub fn text(members: &[MemberRow]) -> String {
     let rows: Vec<[String; TITLES.len()]> =
         members.iter().zip(lags(members)).map(|(member, lag)| row(member, lag)).collect();
     let width = |column: usize| {
@@ -291,8 +291,8 @@ pub fn text(members: &[Member]) -> String {
     out
 }
 
-fn row(member: &Member, lag: Option<u64>) -> [String; TITLES.len()] {
-    let of_report = |show: &dyn Fn(&Report) -> String| member.report.as_ref().map_or_else(|| "-".to_owned(), show);
+fn row(member: &MemberRow, lag: Option<u64>) -> [String; TITLES.len()] {
+    let of_report = |show: &dyn Fn(&NodeReport) -> String| member.report.as_ref().map_or_else(|| "-".to_owned(), show);
     let token = match member.tokens.as_slice() {
         [one] => one.to_string(),
         several => format!("{} tokens", several.len()),
@@ -328,8 +328,8 @@ fn duration(secs: u64) -> String {
     }
 }
 
-pub fn json(members: &[Member]) -> String {
-    let member = |(member, lag): (&Member, Option<u64>)| {
+pub fn json(members: &[MemberRow]) -> String {
+    let member = |(member, lag): (&MemberRow, Option<u64>)| {
         let report = member.report.as_ref();
         json!({
             "datacenter": member.datacenter,
@@ -372,16 +372,16 @@ mod tests {
         let figures =
             Figures { version: "0.1.0".into(), uptime_secs: 90_000, clients: 12, behind, ..Figures::default() };
         let filling = Filling { percent: 43, keys: 1000, keys_per_second: 90, seconds_left: 61 };
-        members[0].report = Some(Report {
+        members[0].report = Some(NodeReport {
             state: "NORMAL".into(),
             requests_per_second: 1200,
             kernel_percent: Some(43),
             figures: figures.clone(),
         });
-        members[1].report = Some(Report {
+        members[1].report = Some(NodeReport {
             state: "WRITES_ONLY".into(),
             figures: Figures { uptime_secs: 61, is_datastore_up: Some(false), filling: Some(filling), ..figures },
-            ..Report::default()
+            ..NodeReport::default()
         });
         let expected = "
 Datacenter dc1
@@ -406,8 +406,8 @@ Datacenter dc2
 
     #[test]
     fn ranges_come_to_the_whole_ring() {
-        let mut members: Vec<Member> = [vec![100, 3_000_000_000], vec![5, u32::MAX], vec![2_000_000_000]]
-            .map(|tokens| Member { tokens, ..Member::default() })
+        let mut members: Vec<MemberRow> = [vec![100, 3_000_000_000], vec![5, u32::MAX], vec![2_000_000_000]]
+            .map(|tokens| MemberRow { tokens, ..MemberRow::default() })
             .into();
         share_out(&mut members);
         assert!((members.iter().map(|member| member.share).sum::<f64>() - 1.0).abs() < 1e-9);

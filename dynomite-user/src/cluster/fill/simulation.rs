@@ -5,8 +5,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Quiet, Verdict, all_are};
-use crate::control::write_pause::{self, Place, Reported, Status, WritePause};
+use super::{FillDecision, Quiet, all_are};
+use crate::control::write_pause::{self, PauseStatus, Place, Reported, WritePause};
 use crate::moment::Moment;
 
 /// The same numbers for the same seed.
@@ -78,7 +78,7 @@ struct World {
     step: Step,
     id: u64,
     quiet: Quiet,
-    answers: Vec<Status>,
+    answers: Vec<PauseStatus>,
     mistake: Mistake,
 }
 
@@ -183,9 +183,9 @@ impl World {
     /// The joining node asks the next member, or acts on the answers of all.
     fn go_on(&mut self) {
         let asked = match self.step {
-            Step::Pausing => Some(write_pause::Step::Wait),
-            Step::Telling => Some(write_pause::Step::Learn),
-            Step::Ending => Some(write_pause::Step::End),
+            Step::Pausing => Some(write_pause::PauseStep::Wait),
+            Step::Telling => Some(write_pause::PauseStep::Learn),
+            Step::Ending => Some(write_pause::PauseStep::End),
             Step::Leaving { .. } | Step::Done => None,
         };
         if let Some(asked) = asked
@@ -194,8 +194,8 @@ impl World {
             let pause = &self.members[self.answers.len()].pause;
             let (status, _) = pause.ask(self.id, &Place::default(), LIMIT, asked, self.now);
             self.answers.push(status);
-            if self.mistake == Mistake::EndsEarly && status == Status::Knows {
-                pause.ask(self.id, &Place::default(), LIMIT, write_pause::Step::End, self.now);
+            if self.mistake == Mistake::EndsEarly && status == PauseStatus::Knows {
+                pause.ask(self.id, &Place::default(), LIMIT, write_pause::PauseStep::End, self.now);
             }
             return;
         }
@@ -205,13 +205,13 @@ impl World {
                 let verdict = self.quiet.on_round(&answers);
                 let is_enough = match self.mistake {
                     Mistake::NoPause => true,
-                    Mistake::OneRound => answers.iter().all(|status| *status == Status::Waits(0)),
-                    _ => verdict == Verdict::Done,
+                    Mistake::OneRound => answers.iter().all(|status| *status == PauseStatus::Waits(0)),
+                    _ => verdict == FillDecision::Done,
                 };
                 match verdict {
                     _ if is_enough => self.step = Step::Leaving { end: self.source.len() },
-                    Verdict::Failed(_) => self.begin_again(),
-                    Verdict::Wait | Verdict::Done => {}
+                    FillDecision::Failed(_) => self.begin_again(),
+                    FillDecision::Wait | FillDecision::Done => {}
                 }
             }
             Step::Leaving { end } if self.filled.len() >= end => {
@@ -219,17 +219,19 @@ impl World {
             }
             Step::Telling | Step::Ending => {
                 let answers = std::mem::take(&mut self.answers);
-                let is_over = |status: &Status| matches!(status, Status::Knows | Status::Ended | Status::Expired);
+                let is_over = |status: &PauseStatus| {
+                    matches!(status, PauseStatus::Knows | PauseStatus::Ended | PauseStatus::Expired)
+                };
                 let is_careless = matches!(self.mistake, Mistake::IgnoresExpired | Mistake::EndsEarly);
                 let (wanted, next) = match self.step {
-                    Step::Telling => (Status::Knows, Step::Ending),
-                    _ => (Status::Ended, Step::Done),
+                    Step::Telling => (PauseStatus::Knows, Step::Ending),
+                    _ => (PauseStatus::Ended, Step::Done),
                 };
                 match all_are(wanted, &answers) {
-                    Verdict::Done => self.step = next,
+                    FillDecision::Done => self.step = next,
                     _ if is_careless && answers.iter().all(is_over) => self.step = next,
-                    Verdict::Failed(_) => self.begin_again(),
-                    Verdict::Wait => {}
+                    FillDecision::Failed(_) => self.begin_again(),
+                    FillDecision::Wait => {}
                 }
                 if self.step == Step::Done {
                     self.end();
@@ -246,8 +248,9 @@ impl World {
     }
 
     fn begin_again(&mut self) {
-        let cancel =
-            |member: &Member| member.pause.ask(self.id, &Place::default(), LIMIT, write_pause::Step::Cancel, self.now);
+        let cancel = |member: &Member| {
+            member.pause.ask(self.id, &Place::default(), LIMIT, write_pause::PauseStep::Cancel, self.now)
+        };
         self.members.iter().for_each(|member| _ = cancel(member));
         self.id += 1;
         (self.step, self.kept, self.follows) = (Step::Pausing, None, true);

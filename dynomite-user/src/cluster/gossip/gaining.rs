@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use dynomite_common::token::Token;
 
-use super::text::Entry;
+use super::text::GossipEntry;
 use crate::control::NodeState;
 use crate::moment::Moment;
 use crate::ring::{PeerId, Topology};
@@ -36,7 +36,7 @@ impl Gaining {
     }
 
     /// Takes the table that a peer has sent itself.
-    pub fn on_table(&mut self, peer: PeerId, table: &[Entry], topology: &Topology) {
+    pub fn on_table(&mut self, peer: PeerId, table: &[GossipEntry], topology: &Topology) {
         let Some(node) = topology.node(peer).filter(|_| self.0.contains_key(&peer)) else { return };
         let rack = (&node.datacenter, &node.rack);
         let theirs =

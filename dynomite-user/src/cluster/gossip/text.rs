@@ -10,14 +10,14 @@ use crate::control::NodeState;
 use dynomite_common::token::Token;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Spelling {
+pub enum GossipFormat {
     CDynomite,
     Native,
 }
 
 /// The entry of one node in a gossip message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct GossipEntry {
     pub datacenter: String,
     pub rack: String,
     /// The first one is the one that C nodes know.
@@ -42,7 +42,7 @@ const NAME_BYTES_MAX: usize = 255;
 const TOKENS_MAX: usize = 1024;
 
 /// Returns the valid entries, and how many others there were.
-pub fn parse(payload: &[u8], spelling: Spelling) -> (Vec<Entry>, usize) {
+pub fn parse(payload: &[u8], spelling: GossipFormat) -> (Vec<GossipEntry>, usize) {
     let texts = payload.split(|byte| *byte == b'|').map(|text| std::str::from_utf8(text).ok());
     let (mut entries, mut refused) = (Vec::new(), 0);
     for text in texts {
@@ -55,14 +55,14 @@ pub fn parse(payload: &[u8], spelling: Spelling) -> (Vec<Entry>, usize) {
 }
 
 /// C nodes parse from the right, so a datacenter may contain `$`.
-fn parse_entry(text: &str, spelling: Spelling) -> Option<Entry> {
+fn parse_entry(text: &str, spelling: GossipFormat) -> Option<GossipEntry> {
     let mut parts = text.rsplitn(4, ',');
     let (address, state, stamp, place) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
     let mut parts = place.rsplitn(3, '$');
     let (tokens, rack, datacenter) = (parts.next()?, parts.next()?, parts.next()?);
     let (host, port, clients) = match spelling {
-        Spelling::CDynomite => (address, None, None),
-        Spelling::Native => {
+        GossipFormat::CDynomite => (address, None, None),
+        GossipFormat::Native => {
             let (address, clients) = address.split_once('/').map_or((address, None), |(own, rest)| (own, Some(rest)));
             let (host, port) = host_port(address)?;
             let clients = match clients {
@@ -77,13 +77,13 @@ fn parse_entry(text: &str, spelling: Spelling) -> Option<Entry> {
     let tokens = tokens.filter(|tokens| tokens.len() <= TOKENS_MAX && (port.is_some() || tokens.len() == 1))?;
     let (state, release) = match state.split_once('/') {
         // Later versions may say more.
-        Some((state, release)) if spelling == Spelling::Native => (state, Release::parse(release)),
+        Some((state, release)) if spelling == GossipFormat::Native => (state, Release::parse(release)),
         _ => (state, None),
     };
     let state = NodeState::from_number(number(state)?.try_into().ok()?);
     let is_valid = [datacenter, rack].into_iter().all(is_name) && is_host(host) && state != NodeState::Unknown;
     is_valid
-        .then(|| Entry {
+        .then(|| GossipEntry {
             datacenter: datacenter.to_owned(),
             rack: rack.to_owned(),
             tokens,
@@ -94,7 +94,7 @@ fn parse_entry(text: &str, spelling: Spelling) -> Option<Entry> {
             clients,
             release,
         })
-        .and_then(|entry| Some(Entry { stamp: number(stamp)?, ..entry }))
+        .and_then(|entry| Some(GossipEntry { stamp: number(stamp)?, ..entry }))
 }
 
 fn number(text: &str) -> Option<u64> {
@@ -118,7 +118,7 @@ fn is_name(text: &str) -> bool {
 
 /// Returns the payloads of as many messages as needed. Each one can be understood alone. An entry that cannot be written, because a
 /// name contains a separator, is left out.
-pub fn write(entries: &[Entry], spelling: Spelling) -> Vec<Vec<u8>> {
+pub fn write(entries: &[GossipEntry], spelling: GossipFormat) -> Vec<Vec<u8>> {
     let mut payloads: Vec<Vec<u8>> = Vec::new();
     for entry in entries {
         let text = write_entry(entry, spelling);
@@ -136,19 +136,19 @@ pub fn write(entries: &[Entry], spelling: Spelling) -> Vec<Vec<u8>> {
     payloads
 }
 
-fn write_entry(entry: &Entry, spelling: Spelling) -> String {
-    let Entry { datacenter, rack, tokens, stamp, state, host, port, clients, release } = entry;
-    let known = if spelling == Spelling::CDynomite { 1 } else { tokens.len() };
+fn write_entry(entry: &GossipEntry, spelling: GossipFormat) -> String {
+    let GossipEntry { datacenter, rack, tokens, stamp, state, host, port, clients, release } = entry;
+    let known = if spelling == GossipFormat::CDynomite { 1 } else { tokens.len() };
     let tokens: Vec<String> = tokens.iter().take(known).map(|token| token.0.to_string()).collect();
     let address = match (spelling, port) {
-        (Spelling::Native, Some(port)) => match clients {
+        (GossipFormat::Native, Some(port)) => match clients {
             Some((clients, client_port)) => format!("{host}:{port}/{clients}:{client_port}"),
             None => format!("{host}:{port}"),
         },
         _ => host.clone(),
     };
     let release =
-        release.filter(|_| spelling == Spelling::Native).map_or_else(String::new, |release| format!("/{release}"));
+        release.filter(|_| spelling == GossipFormat::Native).map_or_else(String::new, |release| format!("/{release}"));
     format!("{datacenter}${rack}${},{stamp},{}{release},{address}", tokens.join("+"), *state as u8)
 }
 
@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     /// Parses and writes again what is valid.
-    fn check(text: &str, spelling: Spelling, expected: &str, expected_refused: usize) {
+    fn check(text: &str, spelling: GossipFormat, expected: &str, expected_refused: usize) {
         let (entries, refused) = parse(text.as_bytes(), spelling);
         let written = write(&entries, spelling);
         let written: Vec<_> = written.iter().map(|payload| String::from_utf8_lossy(payload)).collect();
@@ -171,10 +171,10 @@ mod tests {
             "dc1$rackA$100,1795332344,4,ec2-1-2-3-4.example.com|dc1$rackA$4294967295,1795332343,8,127.77.0.2",
             "d$c$rackA$0,0,1,h",
         ] {
-            check(text, Spelling::CDynomite, text, 0);
+            check(text, GossipFormat::CDynomite, text, 0);
         }
         // A C node may send the bytes of a client instead.
-        check("*2\r\n$3\r\nGET\r\n$1\r\nk\r\n", Spelling::CDynomite, "", 1);
+        check("*2\r\n$3\r\nGET\r\n$1\r\nk\r\n", GossipFormat::CDynomite, "", 1);
     }
 
     #[test]
@@ -196,29 +196,29 @@ mod tests {
             "d$r$1,1,4,a b",
             "d$r$1+2,1,4,h",
         ] {
-            check(&format!("{text}|d$r$1,1,4,h"), Spelling::CDynomite, "d$r$1,1,4,h", 1);
+            check(&format!("{text}|d$r$1,1,4,h"), GossipFormat::CDynomite, "d$r$1,1,4,h", 1);
         }
-        assert_eq!(parse(b"d$r$1,1,4,\xff", Spelling::CDynomite), (Vec::new(), 1));
+        assert_eq!(parse(b"d$r$1,1,4,\xff", GossipFormat::CDynomite), (Vec::new(), 1));
         let long = "h".repeat(NAME_BYTES_MAX + 1);
-        check(&format!("d$r$1,1,4,{long}"), Spelling::CDynomite, "", 1);
+        check(&format!("d$r$1,1,4,{long}"), GossipFormat::CDynomite, "", 1);
     }
 
     #[test]
     fn ours_have_ports_and_all_tokens() {
         let clients = "d$r$1,7,4,10.0.0.1:8101/redis1:6379|d$r$3,7,1,fd00::2:8101/fd00::3:6379";
-        check(clients, Spelling::Native, clients, 0);
-        check("d$r$1,7,4,h:1/x|d$r$1,7,4,h:1/0.0.0.0:1|d$r$1,7,4,h:1/:1", Spelling::Native, "", 3);
+        check(clients, GossipFormat::Native, clients, 0);
+        check("d$r$1,7,4,h:1/x|d$r$1,7,4,h:1/0.0.0.0:1|d$r$1,7,4,h:1/:1", GossipFormat::Native, "", 3);
         let text = "d$r$1+2,7,4/0.1.0+5,10.0.0.1:8101|d$r$3,7,1,fd00::2:8101";
-        check(text, Spelling::Native, text, 0);
-        check("d$r$1,7,4,h|d$r$1,7,4,h:0|d$r$1,7,4,h:65536|d$r$1,7,4,:5", Spelling::Native, "", 4);
-        let (entries, _) = parse(text.as_bytes(), Spelling::Native);
+        check(text, GossipFormat::Native, text, 0);
+        check("d$r$1,7,4,h|d$r$1,7,4,h:0|d$r$1,7,4,h:65536|d$r$1,7,4,:5", GossipFormat::Native, "", 4);
+        let (entries, _) = parse(text.as_bytes(), GossipFormat::Native);
         assert_eq!(entries[1].host, "fd00::2");
-        assert_eq!(write(&entries, Spelling::CDynomite), [b"d$r$1,7,4,10.0.0.1|d$r$3,7,1,fd00::2"]);
+        assert_eq!(write(&entries, GossipFormat::CDynomite), [b"d$r$1,7,4,10.0.0.1|d$r$3,7,1,fd00::2"]);
     }
 
     #[test]
     fn a_long_table_is_split_into_messages_that_a_c_node_can_hold() {
-        let entry = |token| Entry {
+        let entry = |token| GossipEntry {
             datacenter: "datacenter".into(),
             rack: "rack".into(),
             tokens: vec![Token(token)],
@@ -229,10 +229,11 @@ mod tests {
             clients: None,
             release: None,
         };
-        let entries: Vec<Entry> = (0..1000).map(entry).collect();
-        let payloads = write(&entries, Spelling::CDynomite);
+        let entries: Vec<GossipEntry> = (0..1000).map(entry).collect();
+        let payloads = write(&entries, GossipFormat::CDynomite);
         assert!(payloads.len() > 1 && payloads.iter().all(|payload| payload.len() <= PAYLOAD_BYTES_MAX));
-        let parsed: Vec<Entry> = payloads.iter().flat_map(|payload| parse(payload, Spelling::CDynomite).0).collect();
+        let parsed: Vec<GossipEntry> =
+            payloads.iter().flat_map(|payload| parse(payload, GossipFormat::CDynomite).0).collect();
         assert_eq!(parsed, entries);
     }
 }

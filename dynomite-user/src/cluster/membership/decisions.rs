@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use dynomite_common::token::Token;
 
-use super::{Announcement, CONFIGURED, Membership, Observed, Record, Refusal};
+use super::{Announcement, CONFIGURED, ClaimRefusal, Membership, Observed, PeerRecord};
 use crate::control::NodeState;
 use crate::ring::PeerId;
 use crate::ring::topology::Node;
 
-pub enum Decision {
+pub enum OperatorDecision {
     /// This node has these tokens.
     Move(Vec<Token>),
     /// A member that is away has left.
@@ -19,11 +19,16 @@ pub enum Decision {
 }
 
 impl Membership {
-    pub fn decide(&mut self, decision: Decision, now: u64, observed: &impl Observed) -> Result<(), Refusal> {
+    pub fn decide(
+        &mut self,
+        decision: OperatorDecision,
+        now: u64,
+        observed: &impl Observed,
+    ) -> Result<(), ClaimRefusal> {
         let (gone, tokens) = match decision {
-            Decision::Move(tokens) => (None, Some(tokens)),
-            Decision::Remove(node) => (Some(node), None),
-            Decision::Replace(node) => (Some(node.clone()), Some(node.tokens)),
+            OperatorDecision::Move(tokens) => (None, Some(tokens)),
+            OperatorDecision::Remove(node) => (Some(node), None),
+            OperatorDecision::Replace(node) => (Some(node.clone()), Some(node.tokens)),
         };
         if let Some(node) = gone {
             let last = self.topology.find(&node.host, node.port).map_or(0, |id| self.record(id).stamp);
@@ -35,10 +40,10 @@ impl Membership {
             Some(Ok(next)) => {
                 self.topology = Arc::new(next);
                 // Older entries of this node do not count any more.
-                self.records.insert(PeerId::SELF, Record { stamp: now, ..CONFIGURED });
+                self.records.insert(PeerId::SELF, PeerRecord { stamp: now, ..CONFIGURED });
                 Ok(())
             }
-            Some(Err(problems)) => problems.into_iter().next().map(Refusal::Invalid).map_or(Ok(()), Err),
+            Some(Err(problems)) => problems.into_iter().next().map(ClaimRefusal::Invalid).map_or(Ok(()), Err),
             None => Ok(()),
         }
     }

@@ -1,7 +1,7 @@
 //! Reports of other nodes and of seed providers about a member that works. They are only a reason to ask that member, so a node that lies can
 //! neither take it out of service nor give it another range.
 
-use super::{Announcement, Membership, Observed, Record, is_in_rack_of};
+use super::{Announcement, Membership, Observed, PeerRecord, is_in_rack_of};
 use crate::control::NodeState;
 use crate::ring::PeerId;
 use crate::ring::topology::Node;
@@ -35,7 +35,7 @@ impl Membership {
             self.to_ask.push(known.clone());
         }
         if record.release.is_none() && heard.release.is_some() {
-            self.records.insert(id, Record { release: heard.release, ..record });
+            self.records.insert(id, PeerRecord { release: heard.release, ..record });
         }
         true
     }

@@ -4,7 +4,7 @@
 //! duplicate when most of the members that it has asked last name another node, and that node confirms it. The confirmation rules out a node
 //! that has just died, and another address of this node itself.
 
-use super::{Announcement, Membership, Observed, Refusal, address, is_same_address, place, shares_place};
+use super::{Announcement, ClaimRefusal, Membership, Observed, address, is_same_address, place, shares_place};
 use crate::control::NodeState;
 use crate::ring::topology::Node;
 
@@ -17,12 +17,12 @@ pub(super) struct OwnPlace {
     votes: Vec<(String, bool)>,
     /// The last other node that a table had here.
     replaced: Option<Node>,
-    refusal: Option<Refusal>,
+    refusal: Option<ClaimRefusal>,
 }
 
 impl Membership {
     /// Returns why this node is no member.
-    pub fn own_refusal(&self) -> Option<&Refusal> {
+    pub fn own_refusal(&self) -> Option<&ClaimRefusal> {
         self.own_place.refusal.as_ref()
     }
 
@@ -48,7 +48,11 @@ impl Membership {
     }
 
     /// Only this node describes itself. Another node with its token is a mistake that an operator should know of.
-    pub(super) fn hear_of_own_place(&mut self, heard: Announcement, observed: &impl Observed) -> Result<(), Refusal> {
+    pub(super) fn hear_of_own_place(
+        &mut self,
+        heard: Announcement,
+        observed: &impl Observed,
+    ) -> Result<(), ClaimRefusal> {
         if !self.is_other(&heard, observed) {
             return Ok(());
         }
@@ -58,9 +62,9 @@ impl Membership {
         }
         let (place, own, other) = (place(&heard.node), address(&self.as_advertised()), address(&heard.node));
         if !self.is_outvoted() {
-            return Err(Refusal::Taken { place, holder: own, claimant: other });
+            return Err(ClaimRefusal::Taken { place, holder: own, claimant: other });
         }
-        let refusal = Refusal::Taken { place, holder: other, claimant: own };
+        let refusal = ClaimRefusal::Taken { place, holder: other, claimant: own };
         if heard.is_own {
             self.own_place.refusal = Some(refusal.clone());
         } else if self.to_ask.iter().all(|node| !shares_place(node, &heard.node)) {

@@ -59,7 +59,10 @@ fn new_nodes_are_added_and_missing_ones_stay() {
         ("127.0.0.2=a/s:1 other-name-of-this-node=a/r:1", &[PEER], "127.0.0.2 x y", 0),
     ]);
     assert_eq!(membership.topology().epoch(), 3);
-    assert_eq!([1, 2].map(|id| membership.record(PeerId(id)).source), [Source::Configuration, Source::Seeds]);
+    assert_eq!(
+        [1, 2].map(|id| membership.record(PeerId(id)).source),
+        [MemberOrigin::Configuration, MemberOrigin::Seeds]
+    );
 }
 
 #[test]

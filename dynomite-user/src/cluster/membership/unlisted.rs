@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Membership, Source};
+use super::{MemberOrigin, Membership};
 use crate::ring::topology::Node;
 
 impl Membership {
@@ -12,7 +12,7 @@ impl Membership {
         let mut removed = Vec::new();
         for node in nodes {
             let Some(id) = self.topology.find(&node.host, node.port) else { continue };
-            if self.record(id).source == Source::Gossip {
+            if self.record(id).source == MemberOrigin::Gossip {
                 continue;
             }
             if let Ok(next) = self.topology.with_removed(id) {
@@ -38,7 +38,12 @@ mod tests {
     fn a_node_that_only_the_configuration_had_is_removed() {
         let mut membership = Membership::new(Arc::new(sketch("a/r:1 a/s:1 a/t:1")), ("127.0.0.1".to_owned(), 8101));
         let nodes: Vec<Node> = membership.topology().nodes().skip(1).map(|(_, node)| node.clone()).collect();
-        let heard = super::super::Record { source: Source::Gossip, state: NodeState::Normal, stamp: 1, release: None };
+        let heard = super::super::PeerRecord {
+            source: MemberOrigin::Gossip,
+            state: NodeState::Normal,
+            stamp: 1,
+            release: None,
+        };
         membership.records.insert(PeerId(2), heard);
         assert_eq!(membership.unlist(&nodes), nodes[..1]);
         assert_eq!((membership.topology().nodes().count(), membership.unlist(&nodes)), (2, Vec::new()));

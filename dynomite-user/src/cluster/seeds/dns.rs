@@ -8,7 +8,7 @@ use simple_dns::rdata::RData;
 use simple_dns::{Packet, TYPE};
 
 use super::introduction::{self, Contact};
-use super::{Answer, Variable, dns_client, list};
+use super::{SeedReply, Variable, dns_client, list};
 use crate::cluster::advertise;
 use crate::config::{Config, HostPort, Seed};
 use crate::log::shown;
@@ -18,20 +18,20 @@ const NAME: &str = "_dynomite.ec2-internal";
 const CONTACTS_MAX: usize = 1000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum RecordType {
     Txt,
     Srv,
     A,
     Aaaa,
 }
 
-impl Kind {
+impl RecordType {
     pub fn number(self) -> TYPE {
         match self {
-            Kind::Txt => TYPE::TXT,
-            Kind::Srv => TYPE::SRV,
-            Kind::A => TYPE::A,
-            Kind::Aaaa => TYPE::AAAA,
+            RecordType::Txt => TYPE::TXT,
+            RecordType::Srv => TYPE::SRV,
+            RecordType::A => TYPE::A,
+            RecordType::Aaaa => TYPE::AAAA,
         }
     }
 }
@@ -39,7 +39,7 @@ impl Kind {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Dns {
     name: String,
-    kind: Kind,
+    kind: RecordType,
     /// Instead of the servers of this machine.
     server: Option<SocketAddr>,
     /// Of other nodes: the same as ours.
@@ -51,10 +51,10 @@ pub struct Dns {
 impl Dns {
     pub fn of(variable: Variable<'_>, config: &Config) -> Result<Dns, String> {
         let kind = match variable("DYNOMITE_DNS_TYPE").map(|text| text.to_ascii_uppercase()).as_deref() {
-            None | Some("TXT") => Kind::Txt,
-            Some("SRV") => Kind::Srv,
-            Some("A") => Kind::A,
-            Some("AAAA") => Kind::Aaaa,
+            None | Some("TXT") => RecordType::Txt,
+            Some("SRV") => RecordType::Srv,
+            Some("A") => RecordType::A,
+            Some("AAAA") => RecordType::Aaaa,
             Some(_) => return Err("DYNOMITE_DNS_TYPE must be one of TXT SRV A AAAA".to_owned()),
         };
         let server = variable("DYNOMITE_DNS_SERVER").map(|text| {
@@ -81,11 +81,11 @@ impl Dns {
         Ok(Dns { name, kind, server: server.flatten(), stats_port: config.stats_listen.port, own })
     }
 
-    pub async fn ask(&self) -> Result<Answer, String> {
+    pub async fn ask(&self) -> Result<SeedReply, String> {
         let said = |why| format!("{:?} records of {}: {why}", self.kind.number(), self.name);
         let records = dns_client::ask(&self.name, self.kind, self.server).await.map_err(said)?;
         match records {
-            Records::Lists(text) => list::parse(text.as_bytes()).map(Answer::complete).map_err(said),
+            Records::Lists(text) => list::parse(text.as_bytes()).map(SeedReply::complete).map_err(said),
             Records::Contacts(contacts) if contacts.len() > CONTACTS_MAX => {
                 Err(said(format!("there are more than {CONTACTS_MAX}")))
             }
@@ -104,9 +104,9 @@ pub enum Records {
 }
 
 /// Returns what the records of one kind say, in an order that does not depend on the server's.
-pub fn records(packet: &Packet<'_>, kind: Kind) -> Records {
+pub fn records(packet: &Packet<'_>, kind: RecordType) -> Records {
     let answers = packet.answers.iter().map(|record| &record.rdata);
-    if kind == Kind::Txt {
+    if kind == RecordType::Txt {
         let mut lists: Vec<String> = answers
             .filter_map(|data| match data {
                 // A record is one text that was cut into strings of at most 255 bytes.
@@ -119,9 +119,9 @@ pub fn records(packet: &Packet<'_>, kind: Kind) -> Records {
     }
     let mut contacts: Vec<Contact> = answers
         .filter_map(|data| match (kind, data) {
-            (Kind::A, RData::A(_)) | (Kind::Aaaa, RData::AAAA(_)) => ip_of(data).map(Contact::at),
+            (RecordType::A, RData::A(_)) | (RecordType::Aaaa, RData::AAAA(_)) => ip_of(data).map(Contact::at),
             // Without a target the service is not available.
-            (Kind::Srv, RData::SRV(record)) if record.port != 0 && !record.target.get_labels().is_empty() => {
+            (RecordType::Srv, RData::SRV(record)) if record.port != 0 && !record.target.get_labels().is_empty() => {
                 let host = record.target.to_string();
                 let address = address_of(packet, &host);
                 Some(Contact { host, port: Some(record.port), address })
@@ -168,9 +168,12 @@ mod tests {
     #[test]
     fn the_variables_say_what_to_ask() {
         let plain = dns(&[]).expect("defaults");
-        assert_eq!((plain.name.as_str(), plain.kind, plain.server), ("_dynomite.ec2-internal", Kind::Txt, None));
+        assert_eq!((plain.name.as_str(), plain.kind, plain.server), ("_dynomite.ec2-internal", RecordType::Txt, None));
         let of_kind = |kind: &str| dns(&[("DYNOMITE_DNS_TYPE", kind)]).map(|dns| dns.kind);
-        assert_eq!(["TXT", "a", "AAAA", "Srv"].map(of_kind), [Kind::Txt, Kind::A, Kind::Aaaa, Kind::Srv].map(Ok));
+        assert_eq!(
+            ["TXT", "a", "AAAA", "Srv"].map(of_kind),
+            [RecordType::Txt, RecordType::A, RecordType::Aaaa, RecordType::Srv].map(Ok)
+        );
         assert_eq!(of_kind("MX"), Err("DYNOMITE_DNS_TYPE must be one of TXT SRV A AAAA".to_owned()));
         let at = |server: &str| dns(&[("DYNOMITE_DNS_SERVER", server)]).map(|dns| dns.server.map(|at| at.to_string()));
         assert_eq!(at("127.0.0.1:8600"), Ok(Some("127.0.0.1:8600".to_owned())));
@@ -179,7 +182,7 @@ mod tests {
         assert!(dns(&[("DYNOMITE_DNS_NAME", &"x".repeat(64))]).is_err());
     }
 
-    fn check(kind: Kind, data: Vec<RData<'_>>, wanted: Records) {
+    fn check(kind: RecordType, data: Vec<RData<'_>>, wanted: Records) {
         let mut packet = Packet::new_reply(1);
         for data in data {
             packet.answers.push(ResourceRecord::new(Name::new_unchecked("n"), CLASS::IN, 1, data));
@@ -194,7 +197,7 @@ mod tests {
             RData::TXT(strings.iter().fold(TXT::new(), |txt, string| txt.with_string(string).expect("short")))
         };
         let lists = vec![txt(&["b:1:r:d:8"]), txt(&["a:1:r", ":d:7"])];
-        check(Kind::Txt, lists, Records::Lists("a:1:r:d:7|b:1:r:d:8".to_owned()));
+        check(RecordType::Txt, lists, Records::Lists("a:1:r:d:7|b:1:r:d:8".to_owned()));
         let a = |last: u8| RData::A(A { address: u32::from(Ipv4Addr::new(10, 0, 0, last)) });
         let contacts = |hosts: &[(&str, Option<u16>)]| {
             Records::Contacts(
@@ -204,12 +207,12 @@ mod tests {
                     .collect(),
             )
         };
-        check(Kind::A, vec![a(2), txt(&["x"]), a(1), a(2)], contacts(&[("10.0.0.1", None), ("10.0.0.2", None)]));
+        check(RecordType::A, vec![a(2), txt(&["x"]), a(1), a(2)], contacts(&[("10.0.0.1", None), ("10.0.0.2", None)]));
         let srv = |target: &'static str, port| {
             RData::SRV(SRV { priority: 0, weight: 0, port, target: Name::new_unchecked(target) })
         };
         let records = vec![srv("n1.d", 8101), srv("n0.d", 8101), srv("n2.d", 0), srv(".", 8101), srv("n\n3", 1)];
-        check(Kind::Srv, records, contacts(&[("n0.d", Some(8101)), ("n1.d", Some(8101))]));
-        check(Kind::A, vec![], contacts(&[]));
+        check(RecordType::Srv, records, contacts(&[("n0.d", Some(8101)), ("n1.d", Some(8101))]));
+        check(RecordType::A, vec![], contacts(&[]));
     }
 }

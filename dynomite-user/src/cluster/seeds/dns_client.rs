@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-use super::dns::{Kind, Records, records};
+use super::dns::{RecordType, Records, records};
 
 pub const PORT: u16 = 53;
 /// For one answer over UDP, which may be lost. Then every server is asked once more.
@@ -76,7 +76,7 @@ pub fn is_name(text: &str) -> bool {
 }
 
 /// Returns the records of this kind, or why there are none. `server`: ask this one, for exactly this name.
-pub async fn ask(name: &str, kind: Kind, server: Option<SocketAddr>) -> Result<Records, String> {
+pub async fn ask(name: &str, kind: RecordType, server: Option<SocketAddr>) -> Result<Records, String> {
     let conf = match server {
         Some(server) => Conf { servers: vec![server], search: Vec::new(), dots_min: 0 },
         None => Conf::parse(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default()),
@@ -93,7 +93,7 @@ pub async fn ask(name: &str, kind: Kind, server: Option<SocketAddr>) -> Result<R
 }
 
 /// `None`: the name has no such records.
-async fn ask_servers(servers: &[SocketAddr], name: &str, kind: Kind) -> Result<Option<Records>, String> {
+async fn ask_servers(servers: &[SocketAddr], name: &str, kind: RecordType) -> Result<Option<Records>, String> {
     let mut last = String::new();
     for server in servers.iter().cycle().take(servers.len() * ROUNDS) {
         match ask_server(*server, name, kind).await {
@@ -104,26 +104,26 @@ async fn ask_servers(servers: &[SocketAddr], name: &str, kind: Kind) -> Result<O
     Err(last)
 }
 
-async fn ask_server(server: SocketAddr, name: &str, kind: Kind) -> Result<Option<Records>, String> {
+async fn ask_server(server: SocketAddr, name: &str, kind: RecordType) -> Result<Option<Records>, String> {
     // Its keys are random, so nobody can guess the number, nor the port that the kernel chooses.
     let id = RandomState::new().build_hasher().finish() as u16;
     let question = question(id, name, kind)?;
     let over_udp = timeout(PATIENCE, ask_udp(server, &question, id)).await;
     let packet = over_udp.map_err(|_| "no answer")?.map_err(|error| error.to_string())?;
     match read(&packet, id, kind)? {
-        Said::Records(found) => Ok(found),
-        Said::CutShort => {
+        DnsReply::Records(found) => Ok(found),
+        DnsReply::CutShort => {
             let over_tcp = timeout(PATIENCE, ask_tcp(server, &question)).await;
             let packet = over_tcp.map_err(|_| "no answer over TCP")?.map_err(|error| error.to_string())?;
             match read(&packet, id, kind)? {
-                Said::Records(found) => Ok(found),
-                Said::CutShort => Err("its answer is too long".to_owned()),
+                DnsReply::Records(found) => Ok(found),
+                DnsReply::CutShort => Err("its answer is too long".to_owned()),
             }
         }
     }
 }
 
-fn question(id: u16, name: &str, kind: Kind) -> Result<Vec<u8>, String> {
+fn question(id: u16, name: &str, kind: RecordType) -> Result<Vec<u8>, String> {
     let mut packet = Packet::new_query(id);
     packet.set_flags(PacketFlag::RECURSION_DESIRED);
     let name = Name::new(name).map_err(|error| error.to_string())?;
@@ -132,17 +132,17 @@ fn question(id: u16, name: &str, kind: Kind) -> Result<Vec<u8>, String> {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Said {
+enum DnsReply {
     Records(Option<Records>),
     /// The answer does not fit into a datagram.
     CutShort,
 }
 
-fn read(bytes: &[u8], id: u16, kind: Kind) -> Result<Said, String> {
+fn read(bytes: &[u8], id: u16, kind: RecordType) -> Result<DnsReply, String> {
     // The records of a truncated message may be cut anywhere, so its head is looked at first.
     const TRUNCATED: u8 = 2;
     if is_answer(bytes, id) && bytes[2] & TRUNCATED != 0 {
-        return Ok(Said::CutShort);
+        return Ok(DnsReply::CutShort);
     }
     let packet = Packet::parse(bytes).map_err(|error| format!("its answer is malformed: {error}"))?;
     if !is_answer(bytes, id) {
@@ -150,10 +150,10 @@ fn read(bytes: &[u8], id: u16, kind: Kind) -> Result<Said, String> {
     }
     match packet.rcode() {
         RCODE::NoError => {}
-        RCODE::NameError => return Ok(Said::Records(None)),
+        RCODE::NameError => return Ok(DnsReply::Records(None)),
         code => return Err(format!("it answers {code:?}")),
     }
-    Ok(Said::Records(match records(&packet, kind) {
+    Ok(DnsReply::Records(match records(&packet, kind) {
         Records::Lists(text) if text.is_empty() => None,
         Records::Contacts(contacts) if contacts.is_empty() => None,
         found => Some(found),
@@ -226,34 +226,34 @@ mod tests {
 
     #[test]
     fn an_answer_has_records_or_a_reason() {
-        let check = |packet: &[u8], wanted: Result<Said, &str>| {
+        let check = |packet: &[u8], wanted: Result<DnsReply, &str>| {
             assert_eq!(
-                read(packet, 7, Kind::Txt).as_ref().map_err(String::as_str),
+                read(packet, 7, RecordType::Txt).as_ref().map_err(String::as_str),
                 wanted.as_ref().map_err(|why| *why)
             );
         };
         let found = Records::Lists("a:1:r:d:7".to_owned());
-        check(&reply(7, |_| {}), Ok(Said::Records(Some(found))));
+        check(&reply(7, |_| {}), Ok(DnsReply::Records(Some(found))));
         check(&reply(8, |_| {}), Err("its answer belongs to another question"));
-        check(&reply(7, |packet| packet.answers.clear()), Ok(Said::Records(None)));
-        check(&reply(7, |packet| *packet.rcode_mut() = RCODE::NameError), Ok(Said::Records(None)));
+        check(&reply(7, |packet| packet.answers.clear()), Ok(DnsReply::Records(None)));
+        check(&reply(7, |packet| *packet.rcode_mut() = RCODE::NameError), Ok(DnsReply::Records(None)));
         check(&reply(7, |packet| *packet.rcode_mut() = RCODE::ServerFailure), Err("it answers ServerFailure"));
         let long = reply(7, |packet| packet.set_flags(PacketFlag::TRUNCATION));
-        (3..long.len()).for_each(|end| check(&long[..end], Ok(Said::CutShort)));
-        check(&question(7, "n", Kind::Txt).expect("a question"), Err("its answer belongs to another question"));
+        (3..long.len()).for_each(|end| check(&long[..end], Ok(DnsReply::CutShort)));
+        check(&question(7, "n", RecordType::Txt).expect("a question"), Err("its answer belongs to another question"));
     }
 
     proptest! {
         #[test]
         fn no_bytes_harm(mut bytes in proptest::collection::vec(any::<u8>(), 0..300), place: usize, byte: u8) {
-            for kind in [Kind::Txt, Kind::Srv, Kind::A, Kind::Aaaa] {
+            for kind in [RecordType::Txt, RecordType::Srv, RecordType::A, RecordType::Aaaa] {
                 let _ = read(&bytes, 7, kind);
             }
             // A good answer with one wrong byte.
             bytes = reply(7, |_| {});
             let place = place % bytes.len();
             bytes[place] = byte;
-            let _ = read(&bytes, 7, Kind::Txt);
+            let _ = read(&bytes, 7, RecordType::Txt);
         }
     }
 }

@@ -8,24 +8,24 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use super::Answer;
-use super::list::{self, List};
+use super::SeedReply;
+use super::list::{self, SeedList};
 
 /// Between two looks.
 pub const PERIOD: Duration = Duration::from_secs(1);
 
 /// The attributes that change when a file is written or replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Stamp {
+struct SeedFileStamp {
     device: u64,
     inode: u64,
     bytes: u64,
     written_at: (i64, i64),
 }
 
-impl Stamp {
-    fn of(found: &Metadata) -> Stamp {
-        Stamp {
+impl SeedFileStamp {
+    fn of(found: &Metadata) -> SeedFileStamp {
+        SeedFileStamp {
             device: found.dev(),
             inode: found.ino(),
             bytes: found.len(),
@@ -37,9 +37,9 @@ impl Stamp {
 #[derive(Clone, Debug)]
 pub struct File {
     path: PathBuf,
-    seen: Option<Stamp>,
+    seen: Option<SeedFileStamp>,
     /// Of the version that was read.
-    read: Option<Stamp>,
+    read: Option<SeedFileStamp>,
     is_missing: bool,
 }
 
@@ -50,7 +50,7 @@ impl File {
 
     /// Returns the list of a file that has changed, or what is wrong with it, each once. `None`: nothing new, or not yet.
     #[expect(clippy::disallowed_methods, reason = "the age of a file is measured by the clock of the machine")]
-    pub async fn ask(&mut self) -> Result<Option<Answer>, String> {
+    pub async fn ask(&mut self) -> Result<Option<SeedReply>, String> {
         // A file on a network may take its time.
         let mut file = self.clone();
         let looked = tokio::task::spawn_blocking(move || {
@@ -62,7 +62,7 @@ impl File {
         found.map_err(|why| format!("{}: {why}", self.path.display()))
     }
 
-    fn look(&mut self, now: SystemTime) -> Result<Option<Answer>, String> {
+    fn look(&mut self, now: SystemTime) -> Result<Option<SeedReply>, String> {
         let found = match fs::metadata(&self.path) {
             Ok(found) => found,
             Err(_) if self.is_missing => return Ok(None),
@@ -72,7 +72,7 @@ impl File {
             }
         };
         self.is_missing = false;
-        let stamp = Stamp::of(&found);
+        let stamp = SeedFileStamp::of(&found);
         let before = self.seen.replace(stamp);
         let age = found.modified().ok().and_then(|written| now.duration_since(written).ok());
         let is_settled = before == Some(stamp) || age.is_some_and(|age| age >= PERIOD);
@@ -80,19 +80,19 @@ impl File {
             return Ok(None);
         }
         self.read = Some(stamp);
-        read(&self.path).map(|list| Some(Answer::complete(list)))
+        read(&self.path).map(|list| Some(SeedReply::complete(list)))
     }
 }
 
 impl File {
     /// Reads the file as it is now.
-    pub fn check(&self) -> Result<List, String> {
+    pub fn check(&self) -> Result<SeedList, String> {
         read(&self.path).map_err(|why| format!("{}: {why}", self.path.display()))
     }
 }
 
 /// Reads a list without errors. One bad line makes the whole file bad: an operator writes it, and can correct it.
-fn read(path: &Path) -> Result<List, String> {
+fn read(path: &Path) -> Result<SeedList, String> {
     let mut bytes = Vec::new();
     let file = fs::File::open(path).map_err(|error| error.to_string())?;
     // One byte more than is allowed shows that it is too long.
@@ -109,7 +109,7 @@ fn read(path: &Path) -> Result<List, String> {
 mod tests {
     use super::*;
 
-    fn seeds(looked: Result<Option<Answer>, String>) -> Option<usize> {
+    fn seeds(looked: Result<Option<SeedReply>, String>) -> Option<usize> {
         looked.expect("a good file").map(|answer| answer.list.seeds.len())
     }
 

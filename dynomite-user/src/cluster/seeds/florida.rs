@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use super::list::{self, List};
-use super::{Answer, Variable};
+use super::list::{self, SeedList};
+use super::{SeedReply, Variable};
 use crate::admin::SEEDS_PATH;
 use crate::config::HostPort;
 use crate::http;
@@ -27,18 +27,18 @@ impl Florida {
         Ok(Florida { server, request })
     }
 
-    pub async fn ask(&self) -> Result<Answer, String> {
+    pub async fn ask(&self) -> Result<SeedReply, String> {
         let HostPort { host, port } = &self.server;
         let answer = http::ask(host, *port, &self.request, list::BYTES_MAX, PATIENCE).await;
         let list = answer
-            .and_then(http::Answer::good)
+            .and_then(http::FetchedDocument::good)
             .and_then(|body| list::parse(&body))
             .map_err(|why| format!("{}: {why}", self.server))?;
         match list {
-            List { seeds, refused } if seeds.is_empty() && refused.is_empty() => {
+            SeedList { seeds, refused } if seeds.is_empty() && refused.is_empty() => {
                 Err(format!("{}: the list is empty", self.server))
             }
-            list => Ok(Answer::complete(list)),
+            list => Ok(SeedReply::complete(list)),
         }
     }
 }

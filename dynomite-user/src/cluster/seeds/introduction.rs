@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use super::Answer;
-use super::dns::{Kind, Records};
-use super::list::{self, List};
+use super::SeedReply;
+use super::dns::{RecordType, Records};
+use super::list::{self, SeedList};
 use super::{dns_client, florida};
 use crate::admin::SEEDS_PATH;
 use crate::config::Seed;
@@ -43,7 +43,7 @@ impl Contact {
             return self;
         }
         let mut address = self.address.map(|ip| ip.to_string());
-        for kind in [Kind::A, Kind::Aaaa] {
+        for kind in [RecordType::A, RecordType::Aaaa] {
             if address.is_none()
                 && let Ok(Records::Contacts(found)) = dns_client::ask(&self.host, kind, Some(server)).await
             {
@@ -56,8 +56,8 @@ impl Contact {
 
 /// Asks every node. Those that do not answer yet are missing from the list. `own`: this node, as others know it. `server`: the name server
 /// that knows them, if it is none of this machine's.
-pub async fn ask(contacts: Vec<Contact>, stats_port: u16, own: &Seed, server: Option<SocketAddr>) -> Answer {
-    let (mut list, mut missing) = (List::default(), Vec::new());
+pub async fn ask(contacts: Vec<Contact>, stats_port: u16, own: &Seed, server: Option<SocketAddr>) -> SeedReply {
+    let (mut list, mut missing) = (SeedList::default(), Vec::new());
     let count = contacts.len();
     let mut contacts = contacts.into_iter();
     let mut asked = JoinSet::new();
@@ -92,7 +92,7 @@ pub async fn ask(contacts: Vec<Contact>, stats_port: u16, own: &Seed, server: Op
     let why = missing
         .first()
         .map(|first| format!("{} of {count} nodes do not say which rack and tokens they have: {first}", missing.len()));
-    Answer { list, missing: why }
+    SeedReply { list, missing: why }
 }
 
 /// Returns the node, and whether it is on this machine.
@@ -122,7 +122,7 @@ fn rival(seed: &Seed, is_here: bool, own: &Seed) -> Option<String> {
 /// The first entry is the node's own. Where it is, DNS knows better: a node may not know how others reach it.
 fn own_entry(body: &[u8], contact: &Contact) -> Result<Seed, String> {
     let first = body.split(|byte| *byte == b'|').next().unwrap_or_default();
-    let List { seeds, refused } = list::parse(first)?;
+    let SeedList { seeds, refused } = list::parse(first)?;
     let seed =
         seeds.into_iter().next().ok_or_else(|| refused.into_iter().next().unwrap_or("its answer is empty".into()))?;
     let (host, port) = (contact.host.clone(), contact.port.unwrap_or(seed.port));

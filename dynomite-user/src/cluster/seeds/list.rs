@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 use crate::config::Seed;
-use crate::config::value::{self, Reason};
+use crate::config::value::{self, ValueError};
 use crate::log::shown;
 use crate::ring::topology::{NODES_MAX, TOKENS_PER_NODE_MAX};
 
@@ -12,19 +12,19 @@ use crate::ring::topology::{NODES_MAX, TOKENS_PER_NODE_MAX};
 pub const BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct List {
+pub struct SeedList {
     pub seeds: Vec<Seed>,
     /// Each entry that was left out, with the reason.
     pub refused: Vec<String>,
 }
 
 /// The error says what is wrong with the whole list.
-pub fn parse(bytes: &[u8]) -> Result<List, String> {
+pub fn parse(bytes: &[u8]) -> Result<SeedList, String> {
     if bytes.len() > BYTES_MAX {
         return Err(format!("the list is longer than {BYTES_MAX} bytes"));
     }
     let text = std::str::from_utf8(bytes).map_err(|_| "the list is not text".to_owned())?;
-    let mut list = List::default();
+    let mut list = SeedList::default();
     for (number, line) in text.lines().enumerate().filter(|(_, line)| !line.trim_start().starts_with('#')) {
         for entry in line.split('|').map(str::trim).filter(|entry| !entry.is_empty()) {
             // An entry may be copied from dyn_seeds as it stands there.
@@ -42,7 +42,7 @@ pub fn parse(bytes: &[u8]) -> Result<List, String> {
 }
 
 fn seed(entry: &str) -> Result<Seed, String> {
-    let seed = value::seed(entry).map_err(|(Reason::Of(text) | Reason::Whole(text))| text)?;
+    let seed = value::seed(entry).map_err(|(ValueError::Of(text) | ValueError::Whole(text))| text)?;
     if seed.tokens.len() > TOKENS_PER_NODE_MAX {
         return Err(format!("has more than {TOKENS_PER_NODE_MAX} tokens"));
     }
@@ -53,9 +53,9 @@ fn seed(entry: &str) -> Result<Seed, String> {
 }
 
 /// One address is one node: the first entry counts. Two nodes with one token are for the members to judge.
-fn leave_out_repeated(list: &mut List) {
+fn leave_out_repeated(list: &mut SeedList) {
     let mut known: HashMap<(String, u16), Seed> = HashMap::new();
-    let List { seeds, refused } = list;
+    let SeedList { seeds, refused } = list;
     seeds.retain(|seed| {
         let plain = Seed { line: 0, ..seed.clone() };
         let Some(first) = known.get(&(seed.host.clone(), seed.port)) else {

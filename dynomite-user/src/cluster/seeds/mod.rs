@@ -21,8 +21,8 @@ use tokio::sync::{mpsc, oneshot};
 use self::dns::Dns;
 use self::file::File;
 use self::florida::Florida;
-use self::list::List;
-use self::pace::{News, Outcome, Pace};
+use self::list::SeedList;
+use self::pace::{Pace, PollResult, ProviderNotice};
 use crate::config::{Config, Seed, SeedProvider};
 use crate::stats::{Stat, Stats};
 
@@ -39,29 +39,29 @@ pub fn environment(name: &str) -> Option<String> {
 
 /// The answer of a seed provider.
 #[derive(Debug)]
-pub struct Answer {
-    list: List,
+pub struct SeedReply {
+    list: SeedList,
     /// Why some nodes are not in the list although they should be.
     missing: Option<String>,
 }
 
-impl Answer {
-    fn complete(list: List) -> Answer {
-        Answer { list, missing: None }
+impl SeedReply {
+    fn complete(list: SeedList) -> SeedReply {
+        SeedReply { list, missing: None }
     }
 }
 
 #[derive(Debug)]
 pub struct Provider {
     name: &'static str,
-    source: Source,
+    source: SeedSource,
     period: Duration,
     /// The answer that `start` got. `follow` begins with it.
-    first: Option<Answer>,
+    first: Option<SeedReply>,
 }
 
 #[derive(Debug)]
-enum Source {
+enum SeedSource {
     File(File),
     Florida(Florida),
     Dns(Dns),
@@ -74,29 +74,29 @@ impl Provider {
         let set = |name: &str| variable(name).filter(|text| !text.is_empty());
         let source = match config.seed_provider {
             SeedProvider::Simple | SeedProvider::Unknown => return Ok(None),
-            SeedProvider::Florida => Source::Florida(Florida::of(&set)?),
-            SeedProvider::Dns => Source::Dns(Dns::of(&set, config)?),
+            SeedProvider::Florida => SeedSource::Florida(Florida::of(&set)?),
+            SeedProvider::Dns => SeedSource::Dns(Dns::of(&set, config)?),
             SeedProvider::File => match &config.seed_file {
-                Some(path) => Source::File(File::new(path)),
+                Some(path) => SeedSource::File(File::new(path)),
                 None => return Ok(None),
             },
         };
         let period = match source {
-            Source::File(_) => file::PERIOD,
+            SeedSource::File(_) => file::PERIOD,
             _ => config.gossip_interval,
         };
         Ok(Some(Provider { name: config.seed_provider.name(), source, period, first: None }))
     }
 
     /// `None`: nothing new.
-    async fn ask(&mut self) -> Result<Option<Answer>, String> {
+    async fn ask(&mut self) -> Result<Option<SeedReply>, String> {
         if let Some(first) = self.first.take() {
             return Ok(Some(first));
         }
         match &mut self.source {
-            Source::File(file) => file.ask().await,
-            Source::Florida(florida) => florida.ask().await.map(Some),
-            Source::Dns(dns) => dns.ask().await.map(Some),
+            SeedSource::File(file) => file.ask().await,
+            SeedSource::Florida(florida) => florida.ask().await.map(Some),
+            SeedSource::Dns(dns) => dns.ask().await.map(Some),
         }
     }
 
@@ -109,13 +109,13 @@ impl Provider {
     }
 
     async fn ask_once(mut self) -> Vec<String> {
-        if let Source::File(file) = &self.source {
+        if let SeedSource::File(file) = &self.source {
             let read = file.check();
             return read.err().into_iter().collect();
         }
         match self.ask().await {
             Ok(None) => Vec::new(),
-            Ok(Some(Answer { list, missing })) => list.refused.into_iter().chain(missing).collect(),
+            Ok(Some(SeedReply { list, missing })) => list.refused.into_iter().chain(missing).collect(),
             Err(why) => vec![why],
         }
     }
@@ -153,14 +153,14 @@ impl Provider {
     ) {
         let mut first = Some(first);
         let mut pace = Pace::new(self.period);
-        let mut known: Option<List> = None;
+        let mut known: Option<SeedList> = None;
         loop {
             let (outcome, why) = match self.ask().await {
                 Ok(None) => {
                     tokio::time::sleep(self.period).await;
                     continue;
                 }
-                Ok(Some(Answer { list, missing })) => {
+                Ok(Some(SeedReply { list, missing })) => {
                     stats.bump(Stat::seed_answers);
                     // Only at the end of the process is there nobody who takes them.
                     if known.as_ref() != Some(&list) {
@@ -171,24 +171,24 @@ impl Provider {
                         let _ = first.send(list.seeds.clone());
                     }
                     known = Some(list);
-                    (if missing.is_none() { Outcome::Complete } else { Outcome::Incomplete }, missing)
+                    (if missing.is_none() { PollResult::Complete } else { PollResult::Incomplete }, missing)
                 }
                 Err(why) => {
                     stats.bump(Stat::seed_failures);
-                    if let Source::File(_) = self.source {
+                    if let SeedSource::File(_) = self.source {
                         pace.forget();
                     }
-                    (Outcome::Failed, Some(why))
+                    (PollResult::Failed, Some(why))
                 }
             };
             let (pause, news) = pace.after(outcome);
             match news {
-                Some(News::Fails) => tracing::warn!(
+                Some(ProviderNotice::Fails) => tracing::warn!(
                     "{}: {}; retrying, and keeping the known members",
                     self.name,
                     why.unwrap_or_default()
                 ),
-                Some(News::Works) => tracing::info!("{}: it works again", self.name),
+                Some(ProviderNotice::Works) => tracing::info!("{}: it works again", self.name),
                 None => {}
             }
             tokio::time::sleep(pause).await;
@@ -196,7 +196,7 @@ impl Provider {
     }
 
     /// `missing`: why the list is not complete.
-    fn count(&self, List { seeds, refused }: &List, missing: Option<&str>, stats: &Stats) {
+    fn count(&self, SeedList { seeds, refused }: &SeedList, missing: Option<&str>, stats: &Stats) {
         stats.set(Stat::seeds_known, seeds.len() as u64);
         stats.add(Stat::seeds_refused, refused.len() as u64);
         match refused.as_slice() {

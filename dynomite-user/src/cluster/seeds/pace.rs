@@ -10,7 +10,7 @@ const INCOMPLETE_MAX: u32 = 3;
 
 /// The result of one question to a provider.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum PollResult {
     Complete,
     /// Some nodes are known, others not yet.
     Incomplete,
@@ -27,7 +27,7 @@ pub struct Pace {
 
 /// The message that is due in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum News {
+pub enum ProviderNotice {
     Fails,
     Works,
 }
@@ -43,25 +43,25 @@ impl Pace {
     }
 
     /// Returns the pause until the next question.
-    pub fn after(&mut self, outcome: Outcome) -> (Duration, Option<News>) {
-        if outcome == Outcome::Complete {
+    pub fn after(&mut self, outcome: PollResult) -> (Duration, Option<ProviderNotice>) {
+        if outcome == PollResult::Complete {
             self.failures = 0;
-            return (self.period, std::mem::take(&mut self.is_said).then_some(News::Works));
+            return (self.period, std::mem::take(&mut self.is_said).then_some(ProviderNotice::Works));
         }
         let pause = PAUSE_FIRST.saturating_mul(1 << self.failures.min(16)).min(self.period);
         self.failures = self.failures.saturating_add(1);
-        let is_news = !self.is_said && (outcome == Outcome::Failed || self.failures > INCOMPLETE_MAX);
+        let is_news = !self.is_said && (outcome == PollResult::Failed || self.failures > INCOMPLETE_MAX);
         self.is_said |= is_news;
-        (pause, is_news.then_some(News::Fails))
+        (pause, is_news.then_some(ProviderNotice::Fails))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Outcome::{Complete, Failed, Incomplete};
+    use super::PollResult::{Complete, Failed, Incomplete};
     use super::*;
 
-    fn check(period: u64, steps: &[(Outcome, u64, Option<News>)]) {
+    fn check(period: u64, steps: &[(PollResult, u64, Option<ProviderNotice>)]) {
         let mut pace = Pace::new(Duration::from_millis(period));
         for (number, (outcome, pause, news)) in steps.iter().enumerate() {
             assert_eq!(pace.after(*outcome), (Duration::from_millis(*pause), *news), "step {number}");
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn failures_back_off_and_are_logged_once() {
-        let fails = Some(News::Fails);
+        let fails = Some(ProviderNotice::Fails);
         check(
             5000,
             &[
@@ -79,7 +79,7 @@ mod tests {
                 (Failed, 2000, None),
                 (Failed, 4000, None),
                 (Failed, 5000, None),
-                (Complete, 5000, Some(News::Works)),
+                (Complete, 5000, Some(ProviderNotice::Works)),
                 (Complete, 5000, None),
                 (Failed, 1000, fails),
             ],
@@ -91,9 +91,9 @@ mod tests {
 
     #[test]
     fn nodes_that_are_not_there_yet_are_no_news_at_first() {
-        let steps = [(1000, None), (2000, None), (4000, None), (8000, Some(News::Fails)), (16000, None)];
+        let steps = [(1000, None), (2000, None), (4000, None), (8000, Some(ProviderNotice::Fails)), (16000, None)];
         let mut steps: Vec<_> = steps.iter().map(|(pause, news)| (Incomplete, *pause, *news)).collect();
-        steps.push((Complete, 30000, Some(News::Works)));
+        steps.push((Complete, 30000, Some(ProviderNotice::Works)));
         check(30000, &steps);
         check(30000, &[(Incomplete, 1000, None), (Complete, 30000, None)]);
     }

@@ -2,7 +2,7 @@
 
 use super::Rig;
 use crate::connection::backpressure::WAITING_BYTES_MAX;
-use crate::connection::memory::{Input, Output};
+use crate::connection::memory::{Input, StreamOutput};
 use crate::stats::Stat;
 
 #[test]
@@ -45,7 +45,7 @@ fn a_client_beyond_its_output_limit_is_closed_and_others_are_served() {
     rig.send(client, "GET a\r\nGET b\r\n");
     rig.send(other, "GET c\r\n");
     rig.send(datastore, "+A\r\n+B\r\n+C\r\n");
-    assert_eq!((rig.ends.get(&client), rig.stat(Stat::client_output_overflow)), (Some(&Output::Close), 1));
+    assert_eq!((rig.ends.get(&client), rig.stat(Stat::client_output_overflow)), (Some(&StreamOutput::Close), 1));
     assert_eq!(rig.words(other), "+C");
 }
 
@@ -57,7 +57,7 @@ fn a_client_that_has_stopped_sending_gets_its_replies() {
     assert_eq!(rig.ends.get(&client), None);
     rig.send(datastore, "+A\r\n");
     assert_eq!(rig.words(client), "+A");
-    assert_eq!((rig.ends.get(&client), rig.stat(Stat::client_eof)), (Some(&Output::Close), 1));
+    assert_eq!((rig.ends.get(&client), rig.stat(Stat::client_eof)), (Some(&StreamOutput::Close), 1));
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn invalid_data_ends_the_connection_after_earlier_replies() {
     assert_eq!(rig.words(datastore), "GET a");
     rig.send(datastore, "+A\r\n");
     assert!(rig.words(client).starts_with("+A -ERR"));
-    assert_eq!((rig.ends.get(&client), rig.stat(Stat::client_err)), (Some(&Output::Close), 1));
+    assert_eq!((rig.ends.get(&client), rig.stat(Stat::client_err)), (Some(&StreamOutput::Close), 1));
 }
 
 #[test]

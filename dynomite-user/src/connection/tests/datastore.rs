@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Rig;
-use crate::connection::memory::{Input, Output};
+use crate::connection::memory::{Input, StreamOutput};
 use crate::stats::Stat;
 
 #[test]
@@ -14,7 +14,7 @@ fn a_refused_login_closes_the_connection_and_fails_the_requests_behind_it() {
     rig.input(datastore, Input::Connected);
     assert_eq!(rig.words(datastore), "AUTH secret MULTI DISCARD PING GET a");
     rig.send(datastore, "-WRONGPASS\r\n");
-    assert_eq!(rig.ends.get(&datastore), Some(&Output::Reset));
+    assert_eq!(rig.ends.get(&datastore), Some(&StreamOutput::Reset));
     assert!(rig.words(client).starts_with('-'));
 }
 
@@ -56,7 +56,7 @@ fn a_silent_connection_is_replaced() {
     rig.pass(4900);
     assert!(rig.words(client).starts_with('-') && rig.ends.is_empty());
     rig.pass(200);
-    assert_eq!(rig.ends.get(&datastore), Some(&Output::Reset));
+    assert_eq!(rig.ends.get(&datastore), Some(&StreamOutput::Reset));
     rig.accept_datastore();
 }
 

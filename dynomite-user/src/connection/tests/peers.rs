@@ -1,9 +1,9 @@
 //! Greeting, dialect, proof, throttle and limits of a link between two nodes.
 
 use super::{Rig, words};
-use crate::connection::memory::{Input, Output, StreamId};
+use crate::connection::memory::{Input, StreamId, StreamOutput};
 use crate::connection::peer_server::Role;
-use crate::connection::worker::Settings;
+use crate::connection::worker::WorkerSettings;
 use crate::coordinator::{Dialect, Effects, Requester};
 use crate::ring::PeerId;
 use crate::stats::Stat;
@@ -24,7 +24,7 @@ struct Pair {
 
 impl Pair {
     /// The greeting is written and not delivered yet.
-    fn connected(topology: &str, change: impl FnOnce(&mut Settings)) -> Pair {
+    fn connected(topology: &str, change: impl FnOnce(&mut WorkerSettings)) -> Pair {
         let (mut node, (mut peer, peer_datastore, _)) = (Rig::new(topology, change), Rig::single(|_| {}));
         node.accept_datastore();
         let link = node.peer_dials.pop_front().expect("the peer was dialled");
@@ -32,7 +32,7 @@ impl Pair {
         Pair { client: node.client(), node, link, accepted: peer.worker.connect(Requester::Peer), peer, peer_datastore }
     }
 
-    fn up(topology: &str, change: impl FnOnce(&mut Settings)) -> Pair {
+    fn up(topology: &str, change: impl FnOnce(&mut WorkerSettings)) -> Pair {
         let mut pair = Pair::connected(topology, change);
         assert_eq!(pair.exchange(), "PING");
         pair
@@ -84,7 +84,7 @@ fn the_reply_to_the_greeting_shows_the_dialect() {
 fn a_peer_of_another_protocol_is_closed() {
     let mut pair = Pair::connected(ONE_RACK, |_| {});
     pair.answer_greeting("ERROR\r\n");
-    assert_eq!((pair.is_up(), pair.node.ends.get(&pair.link)), (false, Some(&Output::Reset)));
+    assert_eq!((pair.is_up(), pair.node.ends.get(&pair.link)), (false, Some(&StreamOutput::Reset)));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use super::{Host, Worker};
 use crate::connection::peer_server::Role;
 use crate::connection::perform::Io;
 use crate::connection::transport::{NotEncrypted, Socket, Transport};
-use crate::connection::unproven::{Entry, Unproven};
+use crate::connection::unproven::{Unproven, UnprovenConnection};
 use crate::stats::Stat;
 
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ impl Handshakes {
     }
 }
 
-fn is_begun(io: &Io<impl Transport>, entry: &Entry) -> bool {
+fn is_begun(io: &Io<impl Transport>, entry: &UnprovenConnection) -> bool {
     let client = io.clients.get(entry.index).filter(|client| client.accepted_at == entry.accepted_at);
     client.is_some_and(|client| client.stream.is_encrypted() && client.stream.is_handshaking())
 }

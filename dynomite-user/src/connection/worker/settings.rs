@@ -8,10 +8,10 @@ use crate::protocol::Protocol;
 use crate::protocol::request::Limits;
 
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct WorkerSettings {
     pub protocol: Protocol,
-    pub io: perform::Settings,
-    pub coordinator: coordinator::Settings,
+    pub io: perform::IoSettings,
+    pub coordinator: coordinator::CoordinatorSettings,
     pub limits: Limits,
     /// Maximum size of a reply. A longer one is replaced by an error.
     pub reply_bytes_max: usize,

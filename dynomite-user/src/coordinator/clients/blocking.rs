@@ -20,7 +20,7 @@ use crate::coordinator::plan::consistency::ConsistencyLevel;
 use crate::coordinator::plan::route::{Origin, Plan, Target};
 use crate::coordinator::plan::suspects::Standing;
 use crate::coordinator::run::in_flight::{NO_DEADLINE, Ticket};
-use crate::coordinator::run::leader::{Led, led_mut, request_of};
+use crate::coordinator::run::leader::{LeaderRequest, led_mut, request_of};
 use crate::coordinator::run::{ReplyTo, ReplyTransform, RequestState, Work, fault_of};
 use crate::coordinator::split::fragments::Join;
 use crate::coordinator::{Admission, Coordinator};
@@ -155,7 +155,7 @@ impl Coordinator {
         };
         let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
         let level = state.level_of(request.command.kind);
-        let led = Led::new(self.buffers.copy_of(request.frame), client, level, candidates).blocking();
+        let led = LeaderRequest::new(self.buffers.copy_of(request.frame), client, level, candidates).blocking();
         let Some(parent) = self.open_fragments(client, request, Join::Led(Box::new(led)), 1, now) else {
             return Admission::Accepted;
         };

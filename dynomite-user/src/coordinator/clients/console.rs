@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::control::console::{ConsoleSlot, PREFIX, selected};
 use crate::coordinator::clients::client_mut;
 use crate::coordinator::clients::operator_commands::is_of_this_machine;
-use crate::coordinator::clients::request_info::Class;
+use crate::coordinator::clients::request_info::LatencyClass;
 use crate::coordinator::effects::{ClientId, Effects};
 use crate::coordinator::run::ReplyTransform;
 use crate::coordinator::{Coordinator, Requester};
@@ -49,7 +49,7 @@ fn latencies(console: &ConsoleSlot, request: &Request<'_>, version: Version, rep
     let is_asked = |class: &str| {
         let selects = |name: &[u8]| {
             name.eq_ignore_ascii_case(class.as_bytes())
-                || commands::find(name).is_some_and(|command| Class::of(command).name() == class)
+                || commands::find(name).is_some_and(|command| LatencyClass::of(command).name() == class)
         };
         request.args == 2 || request.arguments().skip(2).any(selects)
     };

@@ -107,7 +107,7 @@ impl Coordinator {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::control::write_pause::{Scope, Step};
+    use crate::control::write_pause::{PauseScope, PauseStep};
     use crate::coordinator::Requester;
     use crate::coordinator::plan::route::{Origin, RouteSettings};
     use crate::coordinator::testing::{ask, coordinator};
@@ -135,7 +135,14 @@ mod tests {
         // Without its own hints the replica would take itself for the most complete one, and keep its old values.
         check("dyno_hints a r2 0 behind x k", "=1 a r2 0 5 0 1 a r3 0 5 0");
         check("dyno_hints a r2 0 remove 7 k", "=:0");
-        control.pause_writes(7, &place("r2"), &Scope::default(), Duration::from_secs(1), Step::Wait, Moment(0));
+        control.pause_writes(
+            7,
+            &place("r2"),
+            &PauseScope::default(),
+            Duration::from_secs(1),
+            PauseStep::Wait,
+            Moment(0),
+        );
         check("dyno_hints a r2 0 remove 7 k", "=:1");
         check("dyno_hints a r2 0 list 10", "=0 0 0 0");
         check("dyno_hints a r3 0 remove_all 8", "=:0");

@@ -33,7 +33,7 @@ use crate::protocol::request::Request;
 use crate::protocol::resp::encode::Version;
 use crate::protocol::resp::resp3;
 use crate::protocol::resp::session::{Mute, Session, Totals};
-use crate::protocol::resp::state::State;
+use crate::protocol::resp::state::ConnectionState;
 use crate::protocol::{Protocol, kernel_commands};
 use crate::ring::PeerId;
 use crate::stats::Stat;
@@ -53,7 +53,7 @@ pub(in crate::coordinator) struct ClientState {
     pub read_level: ConsistencyLevel,
     pub write_level: ConsistencyLevel,
     pub session: Session,
-    pub begun: State,
+    pub begun: ConnectionState,
     /// The number that the datastore gave to the client's private connection.
     pub datastore_id: Option<i64>,
     /// The replica to which the client has a connection of its own, and that replica's number for it.
@@ -106,7 +106,7 @@ impl Coordinator {
             read_level: self.control.read_consistency(),
             write_level: self.control.write_consistency(),
             session: Session::new(self.control.next_client_id(), &self.control.users()),
-            begun: State::default(),
+            begun: ConnectionState::default(),
             datastore_id: None,
             replica_id: None,
             resume_when_quiet: false,

@@ -17,11 +17,11 @@ use crate::protocol::codec::is_of_a_limit;
 use crate::protocol::commands::Kind;
 use crate::protocol::reply::Expect;
 use crate::protocol::request::Request;
-use crate::protocol::resp::acl::log::Refusal;
+use crate::protocol::resp::acl::log::AclDenial;
 use crate::protocol::resp::head::canonical;
-use crate::protocol::resp::selection::{Candidate, Selection};
-use crate::protocol::resp::session::{Answer, ClientFacts, Mute, NodeFacts, Refused, Session};
-use crate::protocol::resp::state::{State, Summary};
+use crate::protocol::resp::selection::{ClientProperties, Selection};
+use crate::protocol::resp::session::{ClientFacts, Mute, NodeFacts, Session, SessionRefusal, SessionResult};
+use crate::protocol::resp::state::{ConnectionState, StateSummary};
 use crate::protocol::resp::{acl, encode};
 use crate::ring::{HashKind, PeerId};
 use crate::stats::Stat;
@@ -33,7 +33,7 @@ pub struct ClientInfo {
     address: String,
     local_address: String,
     since: Moment,
-    begun: Summary,
+    begun: StateSummary,
     activity: Arc<Activity>,
     /// The number that the datastore gave to the client's private connection.
     datastore_id: Option<i64>,
@@ -42,8 +42,8 @@ pub struct ClientInfo {
 }
 
 impl ClientInfo {
-    fn candidate(&self, id: u64) -> Candidate<'_> {
-        Candidate {
+    fn candidate(&self, id: u64) -> ClientProperties<'_> {
+        ClientProperties {
             id,
             is_subscribed: self.begun.is_subscribed(),
             user: self.session.user().name(),
@@ -135,20 +135,20 @@ impl Coordinator {
         let is_other_version = state.session.version() != version;
         let mut taken = Admission::Accepted;
         match answer {
-            Answer::WrongPassword => {
+            SessionResult::WrongPassword => {
                 self.stats.bump(Stat::client_wrong_passwords);
                 self.control.failed_logins().failed(&effects.addresses(client).0, now);
-                self.log_refusal(client, Refusal::of_login(request), now, effects);
+                self.log_refusal(client, AclDenial::of_login(request), now, effects);
                 self.answer(client, &reply, effects);
             }
-            Answer::LoadUsers => {
+            SessionResult::LoadUsers => {
                 match self.control.reload_users() {
                     Ok(()) => encode::status("OK", &mut reply),
                     Err(why) => encode::error(&format!("ERR Dynomite: {why}"), &mut reply),
                 }
                 self.answer(client, &reply, effects);
             }
-            Answer::Said => {
+            SessionResult::Said => {
                 if has_password && state.session.is_authenticated() {
                     self.control.failed_logins().succeeded(&effects.addresses(client).0);
                 }
@@ -160,12 +160,12 @@ impl Coordinator {
                     false => self.answer(client, &reply, effects),
                 }
             }
-            Answer::Close => {
+            SessionResult::Close => {
                 self.answer(client, &reply, effects);
                 self.close_when_answered(client, effects);
             }
-            Answer::Reset => {
-                state.begun = State::default();
+            SessionResult::Reset => {
+                state.begun = ConnectionState::default();
                 state.reply_queue.mute = Mute::Nothing;
                 state.read_level = self.control.read_consistency();
                 state.write_level = self.control.write_consistency();
@@ -173,7 +173,7 @@ impl Coordinator {
                 effects.drop_replica(client);
                 self.answer(client, &reply, effects);
             }
-            Answer::Level(text) => {
+            SessionResult::Level(text) => {
                 match std::str::from_utf8(text).ok().and_then(|text| text.parse::<ConsistencyLevel>().ok()) {
                     Some(level) => {
                         (state.read_level, state.write_level) = (level, level);
@@ -189,7 +189,7 @@ impl Coordinator {
                 }
                 self.answer(client, &reply, effects);
             }
-            Answer::Mute(mute) => {
+            SessionResult::Mute(mute) => {
                 if mute == Mute::Nothing {
                     state.reply_queue.mute = mute;
                     encode::status("OK", &mut reply);
@@ -201,11 +201,11 @@ impl Coordinator {
                     state.reply_queue.mute = mute;
                 }
             }
-            Answer::Clients(selection) => {
+            SessionResult::Clients(selection) => {
                 self.list(client, &selection, now, effects, &mut reply);
                 self.answer(client, &reply, effects);
             }
-            Answer::Kill(selection) => {
+            SessionResult::Kill(selection) => {
                 self.refresh_cards(client, effects);
                 let selected = |(id, info): (&u64, &ClientInfo)| selection.wants(&info.candidate(*id)).then_some(*id);
                 let ids: Vec<u64> = self.control.roster().iter().filter_map(selected).collect();
@@ -217,7 +217,7 @@ impl Coordinator {
                 self.answer(client, &reply, effects);
                 self.control.close_clients(ids);
             }
-            Answer::Unblock { id, with_error } => self.unblock(client, id, with_error, now, effects),
+            SessionResult::Unblock { id, with_error } => self.unblock(client, id, with_error, now, effects),
         }
         self.buffers.keep(reply);
         taken
@@ -410,20 +410,20 @@ impl Coordinator {
         &mut self,
         client: ClientId,
         request: &Request<'_>,
-        why: &Refused<'_>,
+        why: &SessionRefusal<'_>,
         now: Moment,
         effects: &mut impl Effects,
     ) {
         let denied = match why {
-            Refused::NotAuthenticated => return self.on_refused(client, b"", effects),
-            Refused::Revoked => return effects.close(client),
-            Refused::Denied(denied) => denied,
+            SessionRefusal::NotAuthenticated => return self.on_refused(client, b"", effects),
+            SessionRefusal::Revoked => return effects.close(client),
+            SessionRefusal::Denied(denied) => denied,
         };
         self.stats.bump(Stat::client_denied);
         if let Some(state) = client_mut(&mut self.clients, client) {
             let is_in_transaction = state.begun.summary().queued.is_some();
             let name = request.command.full_name();
-            let refusal = Refusal::of_request(denied, &name, is_in_transaction, state.session.user().name());
+            let refusal = AclDenial::of_request(denied, &name, is_in_transaction, state.session.user().name());
             self.log_refusal(client, refusal, now, effects);
         }
         let mut reply = self.buffers.empty();
@@ -432,7 +432,7 @@ impl Coordinator {
         self.buffers.keep(reply);
     }
 
-    fn log_refusal(&self, client: ClientId, refusal: Refusal, now: Moment, effects: &impl Effects) {
+    fn log_refusal(&self, client: ClientId, refusal: AclDenial, now: Moment, effects: &impl Effects) {
         let Some(Some(state)) = self.clients.get(client.0 as usize) else { return };
         let mut text = Vec::new();
         if let Some(info) = self.control.roster().get(&state.session.id()) {

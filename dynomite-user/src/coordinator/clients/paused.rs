@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::control::write_pause::{Place, Reported, Scope, Step};
+use crate::control::write_pause::{PauseScope, PauseStep, Place, Reported};
 use crate::coordinator::Coordinator;
 use crate::coordinator::clients::{Requester, client_mut};
 use crate::coordinator::effects::{ClientId, Effects};
@@ -95,7 +95,7 @@ impl Coordinator {
     }
 
     /// Returns true if a write in progress may change one of these keys.
-    fn may_write(&self, entry: &RequestState, scope: &Scope) -> bool {
+    fn may_write(&self, entry: &RequestState, scope: &PauseScope) -> bool {
         if scope.is_all() {
             return true;
         }
@@ -129,7 +129,7 @@ impl Coordinator {
     ) {
         let words: Vec<&str> =
             request.arguments().skip(1).take(6).filter_map(|word| std::str::from_utf8(word).ok()).collect();
-        let scope = request.argument(7).map_or_else(|| Some(Scope::default()), Scope::parse);
+        let scope = request.argument(7).map_or_else(|| Some(PauseScope::default()), PauseScope::parse);
         let asked = match words[..] {
             [id, datacenter, rack, token, millis, step] => id.parse().ok().filter(|id| *id != 0).and_then(|id: u64| {
                 let (datacenter, rack, token) =
@@ -138,7 +138,7 @@ impl Coordinator {
                     id,
                     Place { datacenter, rack, token },
                     Duration::from_millis(millis.parse().ok()?),
-                    Step::parse(step)?,
+                    PauseStep::parse(step)?,
                 ))
             }),
             _ => None,

@@ -136,7 +136,7 @@ impl Coordinator {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::control::Lack;
+    use crate::control::MissingData;
     use crate::coordinator::Requester;
     use crate::coordinator::plan::route::RouteSettings;
     use crate::coordinator::testing::{ask, coordinator};
@@ -196,8 +196,8 @@ mod tests {
             assert_eq!(said, expected);
             coordinator.control.clone()
         };
-        check("=+PONG").lack(Lack::Writes);
-        check("=+PONG behind").has(Lack::Writes);
+        check("=+PONG").lack(MissingData::Writes);
+        check("=+PONG behind").has(MissingData::Writes);
         check("=+PONG");
     }
 

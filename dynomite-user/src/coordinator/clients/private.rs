@@ -17,7 +17,7 @@ use crate::protocol::reply::{Expect, Fault, Reply};
 use crate::protocol::request::Request;
 use crate::protocol::resp::encode::Version;
 use crate::protocol::resp::resp3::{self, Shape};
-use crate::protocol::resp::state::{EXEC, MULTI, Push, Step};
+use crate::protocol::resp::state::{EXEC, MULTI, NextStep, Push};
 use crate::protocol::resp::transaction;
 use crate::ring::PeerId;
 use crate::stats::Stat;
@@ -68,20 +68,20 @@ impl Coordinator {
         let queued = state.begun.summary().queued;
         let mut reply = self.buffers.empty();
         let taken = match state.begun.step(request, version, is_quiet, &mut reply) {
-            Step::Serve => None,
-            Step::Wait => {
+            NextStep::Serve => None,
+            NextStep::Wait => {
                 state.resume_when_quiet = true;
                 Some(Admission::RetryLater)
             }
-            Step::Reply => {
+            NextStep::Reply => {
                 self.answer(client, &reply, effects);
                 Some(Admission::Accepted)
             }
-            Step::Enqueue => Some(self.enqueue(client, request, &mut reply, effects)),
-            Step::Execute { transaction, is_watched } => {
+            NextStep::Enqueue => Some(self.enqueue(client, request, &mut reply, effects)),
+            NextStep::Execute { transaction, is_watched } => {
                 Some(self.execute(client, transaction, is_watched, now, effects))
             }
-            Step::Private => Some(self.ask_private(client, request, now, effects)),
+            NextStep::Private => Some(self.ask_private(client, request, now, effects)),
         };
         self.buffers.keep(reply);
         let state = client_mut(&mut self.clients, client)?;

@@ -12,21 +12,21 @@ use crate::protocol::resp::session::Mute;
 
 /// A position in a client's reply queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReplyPlace {
+pub struct ReplyPosition {
     pub client: ClientId,
     number: u64,
 }
 
 #[derive(Debug)]
-struct Slot {
+struct QueuedReply {
     /// Of the request's key; `None`: it has none, or several.
     token: Option<Token>,
-    state: State,
+    state: ReplyState,
     info: RequestInfo,
 }
 
 #[derive(Debug)]
-enum State {
+enum ReplyState {
     Waiting(Option<Ticket>),
     /// Like `Waiting`, but the client does not want the reply.
     Muted(Option<Ticket>),
@@ -38,7 +38,7 @@ enum State {
 pub struct ReplyQueue {
     /// Number of the first slot.
     head: u64,
-    slots: VecDeque<Slot>,
+    slots: VecDeque<QueuedReply>,
     /// Close the connection after the last slot.
     closing: bool,
     pub mute: Mute,
@@ -63,71 +63,73 @@ impl ReplyQueue {
     }
 
     /// Reserves the next position. `ticket` will complete it.
-    pub fn take(&mut self, client: ClientId) -> ReplyPlace {
+    pub fn take(&mut self, client: ClientId) -> ReplyPosition {
         self.take_for(client, None)
     }
 
     /// The same for a request that is for this key alone.
-    pub fn take_for(&mut self, client: ClientId, token: Option<Token>) -> ReplyPlace {
+    pub fn take_for(&mut self, client: ClientId, token: Option<Token>) -> ReplyPosition {
         let number = self.head + self.slots.len() as u64;
         let state = match self.mute {
-            Mute::Nothing => State::Waiting(None),
-            Mute::Next | Mute::Everything => State::Muted(None),
+            Mute::Nothing => ReplyState::Waiting(None),
+            Mute::Next | Mute::Everything => ReplyState::Muted(None),
         };
-        self.slots.push_back(Slot { token, state, info: self.next });
+        self.slots.push_back(QueuedReply { token, state, info: self.next });
         if self.mute == Mute::Next {
             self.mute = Mute::Nothing;
         }
-        ReplyPlace { client, number }
+        ReplyPosition { client, number }
     }
 
-    pub fn info(&mut self, place: ReplyPlace) -> Option<&RequestInfo> {
+    pub fn info(&mut self, place: ReplyPosition) -> Option<&RequestInfo> {
         self.slot_mut(place).map(|slot| &slot.info)
     }
 
     /// Are all requests behind this one for other keys?
-    pub fn is_apart(&self, place: ReplyPlace) -> bool {
+    pub fn is_apart(&self, place: ReplyPosition) -> bool {
         let Some(at) = place.number.checked_sub(self.head) else { return false };
         let mut from_here = self.slots.iter().skip(at as usize).map(|slot| slot.token);
         let Some(own) = from_here.next() else { return false };
         from_here.all(|token| own.is_some() && token.is_some() && token != own)
     }
 
-    pub fn set_ticket(&mut self, place: ReplyPlace, ticket: Ticket) {
-        if let Some(Slot { state: State::Waiting(slot) | State::Muted(slot), .. }) = self.slot_mut(place) {
+    pub fn set_ticket(&mut self, place: ReplyPosition, ticket: Ticket) {
+        if let Some(QueuedReply { state: ReplyState::Waiting(slot) | ReplyState::Muted(slot), .. }) =
+            self.slot_mut(place)
+        {
             *slot = Some(ticket);
         }
     }
 
     /// Delivers the reply at this place even if the client does not want replies. For confirmations of subscriptions.
-    pub fn unmute(&mut self, place: ReplyPlace) {
+    pub fn unmute(&mut self, place: ReplyPosition) {
         if let Some(slot) = self.slot_mut(place)
-            && let State::Muted(ticket) = slot.state
+            && let ReplyState::Muted(ticket) = slot.state
         {
-            slot.state = State::Waiting(ticket);
+            slot.state = ReplyState::Waiting(ticket);
         }
     }
 
     /// Returns the ticket of the first place.
     pub fn next_ticket(&self) -> Option<Ticket> {
         match &self.slots.front()?.state {
-            State::Waiting(ticket) | State::Muted(ticket) => *ticket,
-            State::Ready(_) => None,
+            ReplyState::Waiting(ticket) | ReplyState::Muted(ticket) => *ticket,
+            ReplyState::Ready(_) => None,
         }
     }
 
     /// Sends `reply` if it is the next one, and all completed replies after it. Otherwise stores it.
-    pub fn settle(&mut self, place: ReplyPlace, reply: &[u8], buffers: &mut BufferPool, effects: &mut impl Effects) {
+    pub fn settle(&mut self, place: ReplyPosition, reply: &[u8], buffers: &mut BufferPool, effects: &mut impl Effects) {
         let is_next = place.number == self.head;
         let Some(slot) = self.slot_mut(place) else { return };
-        let reply = if matches!(slot.state, State::Muted(_)) { b"" } else { reply };
+        let reply = if matches!(slot.state, ReplyState::Muted(_)) { b"" } else { reply };
         if !is_next {
-            slot.state = State::Ready(buffers.copy_of(reply));
+            slot.state = ReplyState::Ready(buffers.copy_of(reply));
             return;
         }
         effects.to_client(place.client, reply);
         self.pop();
-        while let Some(Slot { state: State::Ready(reply), .. }) = self.slots.front_mut() {
+        while let Some(QueuedReply { state: ReplyState::Ready(reply), .. }) = self.slots.front_mut() {
             let reply = std::mem::take(reply);
             effects.to_client(place.client, &reply);
             buffers.keep(reply);
@@ -149,12 +151,12 @@ impl ReplyQueue {
     /// Returns the tickets of a client that has disconnected.
     pub fn abandon(&mut self) -> impl Iterator<Item = Ticket> + '_ {
         self.slots.drain(..).filter_map(|slot| match slot.state {
-            State::Waiting(ticket) | State::Muted(ticket) => ticket,
-            State::Ready(_) => None,
+            ReplyState::Waiting(ticket) | ReplyState::Muted(ticket) => ticket,
+            ReplyState::Ready(_) => None,
         })
     }
 
-    fn slot_mut(&mut self, place: ReplyPlace) -> Option<&mut Slot> {
+    fn slot_mut(&mut self, place: ReplyPosition) -> Option<&mut QueuedReply> {
         self.slots.get_mut(usize::try_from(place.number.checked_sub(self.head)?).ok()?)
     }
 

@@ -9,7 +9,7 @@ use crate::protocol::commands::{Command, Kind, Routing, Stateful};
 use crate::protocol::reply::Reply;
 use crate::protocol::request::Request;
 use crate::stats::hot_keys::SAMPLED;
-use crate::stats::slow_log::{Entry, KEY_BYTES_MAX};
+use crate::stats::slow_log::{KEY_BYTES_MAX, SlowLogEntry};
 use crate::stats::{Histogram, Stats};
 
 /// Copied for every request, so it is small.
@@ -26,26 +26,26 @@ pub struct RequestInfo {
 
 /// Latencies of different kinds of commands are not compared with each other.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Class {
+pub(super) enum LatencyClass {
     Read,
     Write,
     Blocking,
 }
 
-impl Class {
-    pub(super) fn of(command: &Command) -> Class {
+impl LatencyClass {
+    pub(super) fn of(command: &Command) -> LatencyClass {
         match command.kind {
-            _ if command.routing == Routing::Stateful(Stateful::Blocking) => Class::Blocking,
-            Kind::Write => Class::Write,
-            Kind::Read => Class::Read,
+            _ if command.routing == Routing::Stateful(Stateful::Blocking) => LatencyClass::Blocking,
+            Kind::Write => LatencyClass::Write,
+            Kind::Read => LatencyClass::Read,
         }
     }
 
     pub(super) fn name(self) -> &'static str {
         match self {
-            Class::Read => "read",
-            Class::Write => "write",
-            Class::Blocking => "blocking",
+            LatencyClass::Read => "read",
+            LatencyClass::Write => "write",
+            LatencyClass::Blocking => "blocking",
         }
     }
 }
@@ -65,8 +65,8 @@ impl RequestInfo {
         self.key[..length].copy_from_slice(&key[..length]);
     }
 
-    fn class(&self) -> Class {
-        self.command.map_or(Class::Read, Class::of)
+    fn class(&self) -> LatencyClass {
+        self.command.map_or(LatencyClass::Read, LatencyClass::of)
     }
 }
 
@@ -133,9 +133,9 @@ impl RequestInfo {
             stats.count_command(command.verb.0);
         }
         match self.class() {
-            Class::Read => stats.record(Histogram::latency_read, micros),
-            Class::Write => stats.record(Histogram::latency_write, micros),
-            Class::Blocking => stats.record(Histogram::latency_blocking, micros),
+            LatencyClass::Read => stats.record(Histogram::latency_read, micros),
+            LatencyClass::Write => stats.record(Histogram::latency_write, micros),
+            LatencyClass::Blocking => stats.record(Histogram::latency_blocking, micros),
         }
         let reply_bytes = reply.frame.len() as u64;
         stats.record(Histogram::reply_size, reply_bytes);
@@ -164,7 +164,7 @@ fn log_slow(
     stats: &Stats,
     effects: &impl Effects,
 ) {
-    let entry = Entry {
+    let entry = SlowLogEntry {
         at: effects.epoch_micros(),
         micros,
         command: info.command.map_or("", |command| command.name),
@@ -173,7 +173,7 @@ fn log_slow(
         request_bytes: info.bytes.into(),
         reply_bytes,
     };
-    stats.log_slow(&entry, info.class() == Class::Blocking);
+    stats.log_slow(&entry, info.class() == LatencyClass::Blocking);
 }
 
 #[cfg(test)]

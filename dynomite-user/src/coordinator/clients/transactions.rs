@@ -14,7 +14,7 @@ use crate::coordinator::plan::consistency::ConsistencyLevel;
 use crate::coordinator::plan::route::{Origin, Target};
 use crate::coordinator::run::deadlines::CLASS_DATASTORE;
 use crate::coordinator::run::in_flight::{NO_DEADLINE, Ticket};
-use crate::coordinator::run::leader::{Led, request_of};
+use crate::coordinator::run::leader::{LeaderRequest, request_of};
 use crate::coordinator::run::{ReplyTo, ReplyTransform, RequestState, Work, fault_of};
 use crate::coordinator::split::fragments::{Fragments, Join};
 use crate::coordinator::{Admission, Coordinator};
@@ -129,12 +129,12 @@ impl Coordinator {
             return Admission::Accepted;
         }
         let candidates = self.begin_led(client, &request, &plan, token.unwrap_or(Token(0)), effects);
-        let led = self.open_led(ticket, Led::new(frame, client, level, candidates), now);
+        let led = self.open_led(ticket, LeaderRequest::new(frame, client, level, candidates), now);
         self.ask_leader(led, now, effects);
         Admission::Accepted
     }
 
-    fn open_led(&mut self, transaction: Ticket, led: Led, now: Moment) -> Ticket {
+    fn open_led(&mut self, transaction: Ticket, led: LeaderRequest, now: Moment) -> Ticket {
         let fragments = Fragments { join: Join::Led(Box::new(led)), replies: vec![Vec::new()], missing: 1 };
         let entry = RequestState {
             reply_to: ReplyTo::Fragment { parent: transaction, number: 0 },
@@ -296,7 +296,11 @@ impl Coordinator {
         let level = state.map_or(ConsistencyLevel::DcOne, |state| state.level_of(Kind::Write));
         self.in_flight.postpone(ticket, NO_DEADLINE, now);
         let by = SmallVec::from_slice(&[Target::vote(by, 0)]);
-        let led = self.open_led(ticket, Led::new(frame, client.unwrap_or(ClientId(0)), level, by).already_sent(), now);
+        let led = self.open_led(
+            ticket,
+            LeaderRequest::new(frame, client.unwrap_or(ClientId(0)), level, by).already_sent(),
+            now,
+        );
         self.on_led_part(led, 0, reply, now, effects);
     }
 }

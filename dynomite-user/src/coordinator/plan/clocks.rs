@@ -25,7 +25,7 @@ use crate::protocol::Protocol;
 use crate::protocol::reply::Reply;
 use crate::protocol::request::Request;
 use crate::protocol::resp::commands::find;
-use crate::protocol::resp::expiry::{self, Lifetime, Version as Since};
+use crate::protocol::resp::expiry::{self, Lifetime, MinimumRedis};
 use crate::ring::PeerId;
 use crate::ring::hash::HashTag;
 use crate::stats::Stat;
@@ -48,10 +48,10 @@ const INFO: &[u8] = b"*2\r\n$4\r\nINFO\r\n$6\r\nserver\r\n";
 
 /// Clocks that any worker of this node has asked for. So one link to a peer is enough to know its clock.
 #[derive(Debug, Default)]
-pub struct SharedClocks(Mutex<BTreeMap<PeerId, Known>>);
+pub struct SharedClocks(Mutex<BTreeMap<PeerId, ClockReading>>);
 
 impl SharedClocks {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<PeerId, Known>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<PeerId, ClockReading>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -59,20 +59,20 @@ impl SharedClocks {
 pub(in crate::coordinator) struct Clocks {
     control: Arc<Control>,
     /// Indexed by the peer's number.
-    datastores: Vec<Datastore>,
+    datastores: Vec<DatastoreClock>,
     /// The number of remaining rounds, and when the next one is due.
     first: Option<(u32, Moment)>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Datastore {
-    known: Option<Known>,
+struct DatastoreClock {
+    known: Option<ClockReading>,
     asked_at: Option<Moment>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Known {
-    version: Since,
+struct ClockReading {
+    version: MinimumRedis,
     /// The datastore's time when this node's monotonic clock was zero, in microseconds since 1970.
     zero: i64,
     at: Moment,
@@ -87,15 +87,15 @@ impl Clocks {
         self.first.map(|(_, at)| at)
     }
 
-    fn datastore(&mut self, peer: PeerId) -> &mut Datastore {
+    fn datastore(&mut self, peer: PeerId) -> &mut DatastoreClock {
         let index = peer.0 as usize;
         if self.datastores.len() <= index {
-            self.datastores.resize(index + 1, Datastore::default());
+            self.datastores.resize(index + 1, DatastoreClock::default());
         }
         &mut self.datastores[index]
     }
 
-    fn known(&mut self, peer: PeerId, now: Moment) -> Option<Known> {
+    fn known(&mut self, peer: PeerId, now: Moment) -> Option<ClockReading> {
         let own = self.datastore(peer).known;
         let known = own.or_else(|| self.control.clocks().lock().get(&peer).copied())?;
         self.datastore(peer).known = Some(known);
@@ -104,7 +104,7 @@ impl Clocks {
 
     /// Returns true if this datastore should be asked, again or for the first time.
     fn is_due(&mut self, peer: PeerId, now: Moment) -> bool {
-        let Datastore { known, asked_at } = self.datastore(peer);
+        let DatastoreClock { known, asked_at } = self.datastore(peer);
         let is_old = known.is_none_or(|known| known.at + FRESH <= now);
         let is_due = is_old && asked_at.is_none_or(|at| at + BETWEEN_ROUNDS <= now);
         if is_due {
@@ -118,7 +118,7 @@ impl Clocks {
     fn expiry(&mut self, replicas: &[PeerId], lifetime: Lifetime, now: Moment) -> Option<u64> {
         let mut zeros: Option<(i64, i64)> = None;
         for replica in replicas {
-            let Known { version, zero, .. } = self.known(*replica, now)?;
+            let ClockReading { version, zero, .. } = self.known(*replica, now)?;
             if version < lifetime.since {
                 return None;
             }
@@ -144,18 +144,18 @@ impl Clocks {
         // Assumes that the reply was sent halfway through the round trip.
         let at = (asked_at + round_trip / 2).0 / 1000;
         let Some(zero) = i64::try_from(micros).ok().and_then(|micros| micros.checked_sub_unsigned(at)) else { return };
-        let known = Known { version, zero, at: now };
+        let known = ClockReading { version, zero, at: now };
         self.control.clocks().lock().insert(peer, known);
         self.datastore(peer).known = Some(known);
     }
 }
 
 /// Parses the text of INFO.
-fn version_and_time(info: &[u8]) -> Option<(Since, u64)> {
+fn version_and_time(info: &[u8]) -> Option<(MinimumRedis, u64)> {
     let info = std::str::from_utf8(info).ok()?;
     let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     let mut version = field("redis_version")?.split('.').map(str::parse);
-    let version = Since(version.next()?.ok()?, version.next()?.ok()?);
+    let version = MinimumRedis(version.next()?.ok()?, version.next()?.ok()?);
     Some((version, field("server_time_usec")?.trim().parse().ok()?))
 }
 

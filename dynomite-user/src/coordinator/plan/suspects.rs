@@ -40,7 +40,7 @@ impl Standing {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Replica {
+struct Suspect {
     standing: Standing,
     /// When it was sent the probe that it has not answered yet.
     probed_at: Option<Moment>,
@@ -49,7 +49,7 @@ struct Replica {
 /// By `PeerId`; `PeerId::SELF` is this node's own datastore.
 #[derive(Debug, Default)]
 pub(in crate::coordinator) struct Suspects {
-    replicas: Vec<Replica>,
+    replicas: Vec<Suspect>,
     /// So many are not `Prompt`. Each of them has a ticket of its own, on which it is probed.
     count: usize,
 }
@@ -108,10 +108,10 @@ impl Suspects {
         self.count -= usize::from(replica.standing > Standing::Prompt);
     }
 
-    fn replica_mut(&mut self, peer: PeerId) -> &mut Replica {
+    fn replica_mut(&mut self, peer: PeerId) -> &mut Suspect {
         let index = peer.0 as usize;
         if self.replicas.len() <= index {
-            self.replicas.resize(index + 1, Replica::default());
+            self.replicas.resize(index + 1, Suspect::default());
         }
         &mut self.replicas[index]
     }

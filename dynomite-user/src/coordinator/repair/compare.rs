@@ -10,16 +10,16 @@ use smallvec::SmallVec;
 use crate::coordinator::plan::route::{Target, TargetRole};
 use crate::coordinator::run::gather::Gather;
 use crate::protocol::reply::Reply;
-use crate::protocol::resp::repair::{Held, Status};
+use crate::protocol::resp::repair::{KeyStatus, TimedValue};
 use crate::ring::PeerId;
 
 /// Chooses one of the replies to a read; called by `Gather`. Returns `None` if their times do not decide, or not before
 /// more replies arrive. With `last`, no more replies will arrive.
 pub fn newest(answers: &[&[u8]], quorum: usize, last: bool) -> Option<usize> {
-    let known: SmallVec<[(usize, Held<'_>); 8]> = answers
+    let known: SmallVec<[(usize, TimedValue<'_>); 8]> = answers
         .iter()
         .enumerate()
-        .filter_map(|(at, answer)| Some((at, Held::of(answer).filter(|held| held.status != Status::Unknown)?)))
+        .filter_map(|(at, answer)| Some((at, TimedValue::of(answer).filter(|held| held.status != KeyStatus::Unknown)?)))
         .collect();
     let count = |at: usize| answers.iter().filter(|answer| **answer == answers[at]).count();
     let (first, _) = known.first()?;
@@ -40,18 +40,18 @@ pub fn newest(answers: &[&[u8]], quorum: usize, last: bool) -> Option<usize> {
 
 /// Orders replies by age, the newest last. A key expires or is evicted on one replica before the others: its value is
 /// still the newest.
-fn age(held: &Held<'_>) -> (u64, bool) {
-    (held.time, held.status != Status::Gone)
+fn age(held: &TimedValue<'_>) -> (u64, bool) {
+    (held.time, held.status != KeyStatus::Gone)
 }
 
 /// Returns the reply for the client: the newest one of all datacenters, or `winner`, which was chosen by the
 /// consistency level.
 pub fn newest_of_all<'a>(gather: &'a Gather, winner: Reply<'a>) -> &'a [u8] {
-    let answers = Answers::of(gather);
+    let answers = ValidReplies::of(gather);
     let newest = newest(&answers.frames, answers.frames.len(), false);
     let newest = newest.or_else(|| {
         // A datacenter without a record of the key has missed its writes if another datacenter has it.
-        Held::of(winner.frame).filter(|held| held.status == Status::Unknown && held.is_nothing())?;
+        TimedValue::of(winner.frame).filter(|held| held.status == KeyStatus::Unknown && held.is_nothing())?;
         let known = (0..answers.frames.len()).find(|at| answers.held(*at).is_some())?;
         answers.is_uncontradicted(known).then_some(known)
     });
@@ -59,7 +59,7 @@ pub fn newest_of_all<'a>(gather: &'a Gather, winner: Reply<'a>) -> &'a [u8] {
 }
 
 /// Replicas that do not have the newest value.
-pub struct Behind {
+pub struct StaleReplicas {
     /// A replica that has the newest value.
     pub source: PeerId,
     pub behind: Vec<Lagging>,
@@ -76,9 +76,9 @@ pub struct Lagging {
 
 /// Compares all replies so far, from all datacenters. `repaired` contains the numbers of replicas that were already
 /// sent the value with that time; new ones are added.
-pub fn behind(gather: &Gather, repaired: &mut SmallVec<[(u8, u64); 4]>) -> Option<Behind> {
-    let answers = Answers::of(gather);
-    let Answers { numbers, frames, .. } = &answers;
+pub fn behind(gather: &Gather, repaired: &mut SmallVec<[(u8, u64); 4]>) -> Option<StaleReplicas> {
+    let answers = ValidReplies::of(gather);
+    let ValidReplies { numbers, frames, .. } = &answers;
     if frames.iter().all(|frame| is_same(frame, frames[0])) {
         return None;
     }
@@ -87,22 +87,22 @@ pub fn behind(gather: &Gather, repaired: &mut SmallVec<[(u8, u64); 4]>) -> Optio
         all.clone().find(|at| answers.held(*at).is_some() && answers.is_held_by_most(*at, answers.datacenter_of(*at)))
     })?;
     let newest = answers.held(source)?;
-    let mut found = Behind { source: answers.peer_of(source), behind: Vec::new(), is_tie: false };
+    let mut found = StaleReplicas { source: answers.peer_of(source), behind: Vec::new(), is_tie: false };
     for at in all {
-        let Some(other) = Held::of(frames[at]) else { continue };
+        let Some(other) = TimedValue::of(frames[at]) else { continue };
         let has_nothing = other.is_nothing();
         let is_behind = match other.status {
-            Status::Unknown => {
+            KeyStatus::Unknown => {
                 let is_held = || answers.is_held_by_most(source, answers.datacenter_of(at));
                 other.value != newest.value && (is_held() || answers.is_uncontradicted(source))
             }
             // A key that expired elsewhere need not be removed where it does not exist.
-            _ if newest.status == Status::Gone && has_nothing => false,
+            _ if newest.status == KeyStatus::Gone && has_nothing => false,
             _ => !is_same(frames[at], frames[source]),
         };
         if is_behind && !repaired.contains(&(numbers[at], newest.time)) {
             repaired.push((numbers[at], newest.time));
-            found.is_tie |= other.time == newest.time && other.status != Status::Gone;
+            found.is_tie |= other.time == newest.time && other.status != KeyStatus::Gone;
             found.behind.push(Lagging { peer: answers.peer_of(at), has_nothing });
         }
     }
@@ -110,18 +110,18 @@ pub fn behind(gather: &Gather, repaired: &mut SmallVec<[(u8, u64); 4]>) -> Optio
 }
 
 /// The replies to one request that are not errors.
-struct Answers<'a> {
+struct ValidReplies<'a> {
     targets: &'a [Target],
     /// The number of the target that sent each reply.
     numbers: SmallVec<[u8; 8]>,
     frames: SmallVec<[&'a [u8]; 8]>,
 }
 
-impl<'a> Answers<'a> {
-    fn of(gather: &'a Gather) -> Answers<'a> {
+impl<'a> ValidReplies<'a> {
+    fn of(gather: &'a Gather) -> ValidReplies<'a> {
         let good = gather.answers().filter(|(_, reply)| !reply.is_error);
         let (numbers, frames) = good.map(|(number, reply)| (number, reply.frame)).unzip();
-        Answers { targets: &gather.plan().targets, numbers, frames }
+        ValidReplies { targets: &gather.plan().targets, numbers, frames }
     }
 
     fn peer_of(&self, at: usize) -> PeerId {
@@ -133,8 +133,8 @@ impl<'a> Answers<'a> {
     }
 
     /// Returns `None` for a replica without a record of the key.
-    fn held(&self, at: usize) -> Option<Held<'a>> {
-        Held::of(self.frames[at]).filter(|held| held.status != Status::Unknown)
+    fn held(&self, at: usize) -> Option<TimedValue<'a>> {
+        TimedValue::of(self.frames[at]).filter(|held| held.status != KeyStatus::Unknown)
     }
 
     /// Returns the number of racks that vote, in one datacenter or in all.

@@ -36,12 +36,12 @@ use crate::protocol::Protocol;
 use crate::protocol::commands::Kind;
 use crate::protocol::reply::{Expect, Fault, Reply, write_error};
 use crate::protocol::request::Request;
-use crate::protocol::resp::repair::{self as wire, Call, Held, Rewrite, Script};
+use crate::protocol::resp::repair::{self as wire, Call, Rewrite, Script, TimedValue};
 use crate::ring::PeerId;
 use crate::ring::hash::HashTag;
 use crate::stats::Stat;
-use compare::{Behind, Lagging, behind, newest_of_all};
-use times::{Times, Writing};
+use compare::{Lagging, StaleReplicas, behind, newest_of_all};
+use times::{PendingWrites, Times};
 
 pub(super) use compare::newest;
 
@@ -78,7 +78,7 @@ const TRIES_MAX: u8 = 4;
 /// A request that the node sends on its own account. No client waits for it.
 pub(super) struct BackgroundTask {
     script_call: ScriptCall,
-    purpose: Purpose,
+    purpose: TaskPurpose,
     targets: SmallVec<[(PeerId, Ask); 4]>,
     lane: u32,
     missing: usize,
@@ -90,7 +90,7 @@ impl BackgroundTask {
     }
 }
 
-enum Purpose {
+enum TaskPurpose {
     /// Records the time of a write, or deletes the record of a removal. A replica that misses it is found by later reads.
     RecordTimes,
     /// Writes the newest value to its targets.
@@ -108,11 +108,11 @@ const LATER_MAX: usize = 8192;
 
 #[derive(Default)]
 pub(super) struct RepairState {
-    pub known: Known,
+    pub known: LoadedScripts,
     times: Times,
-    writing: Writing,
+    writing: PendingWrites,
     /// In the order in which they are due.
-    later: VecDeque<(Moment, Later)>,
+    later: VecDeque<(Moment, DeferredWork)>,
     /// Tokens of the keys that will be read again.
     rechecks: BTreeSet<u32>,
     background_tasks: usize,
@@ -121,12 +121,12 @@ pub(super) struct RepairState {
 /// Scripts that each datastore has. A script that has not run there yet is sent as text: a request that is refused for an
 /// unknown digest would be overtaken by the requests behind it.
 #[derive(Default)]
-pub(super) struct Known {
+pub(super) struct LoadedScripts {
     /// By peer number: one bit for each script.
     scripts: Vec<u16>,
 }
 
-impl Known {
+impl LoadedScripts {
     fn has(&self, peer: PeerId, script: Script) -> bool {
         self.scripts.get(peer.0 as usize).is_some_and(|scripts| scripts & (1 << script as u8) != 0)
     }
@@ -147,7 +147,7 @@ impl Known {
     }
 }
 
-enum Later {
+enum DeferredWork {
     Cleanup(BackgroundTask),
     Recheck(Box<FanOut>),
 }
@@ -165,7 +165,7 @@ impl RepairState {
     fn recheck_later(&mut self, at: Moment, recheck: Box<FanOut>) {
         let Some(token) = recheck.repair.as_ref().and_then(|repair| repair.tokens.first().copied()) else { return };
         if self.later.len() < LATER_MAX && self.rechecks.insert(token) {
-            self.later.push_back((at, Later::Recheck(recheck)));
+            self.later.push_back((at, DeferredWork::Recheck(recheck)));
         }
     }
 }
@@ -177,7 +177,7 @@ impl ScriptCall {
 
     /// Returns what target `number` is sent. A peer that forwards the request gets the text: it answers for one
     /// datastore, and another one may lack the script.
-    fn frame(&mut self, number: u8, peer: PeerId, dialect: Dialect, ask: Ask, known: &Known) -> &[u8] {
+    fn frame(&mut self, number: u8, peer: PeerId, dialect: Dialect, ask: Ask, known: &LoadedScripts) -> &[u8] {
         let is_known = known.has(peer, self.call.script) && !self.unknown_to.contains(&number);
         if is_known && dialect == Dialect::Native && ask == Ask::Execute {
             return self.call.frame();
@@ -189,7 +189,7 @@ impl ScriptCall {
     }
 
     /// Returns true if the datastore lacks the script and must be sent its text.
-    fn needs_script_text(&mut self, number: u8, peer: PeerId, reply: Reply<'_>, known: &mut Known) -> bool {
+    fn needs_script_text(&mut self, number: u8, peer: PeerId, reply: Reply<'_>, known: &mut LoadedScripts) -> bool {
         if !reply.is_error {
             known.learn(peer, self.call.script);
             return false;
@@ -204,7 +204,7 @@ impl ScriptCall {
 }
 
 impl Repair {
-    pub fn frame(&mut self, number: u8, target: route::Target, dialect: Dialect, known: &Known) -> &[u8] {
+    pub fn frame(&mut self, number: u8, target: route::Target, dialect: Dialect, known: &LoadedScripts) -> &[u8] {
         self.script_call.frame(number, target.peer, dialect, target.ask, known)
     }
 
@@ -218,7 +218,7 @@ impl Repair {
         number: u8,
         target: route::Target,
         reply: Reply<'_>,
-        known: &mut Known,
+        known: &mut LoadedScripts,
     ) -> bool {
         // A peer that forwards the request does not answer for the datastores behind it.
         target.ask == Ask::Execute && self.script_call.needs_script_text(number, target.peer, reply, known)
@@ -331,7 +331,7 @@ impl Coordinator {
         self.start_background(
             BackgroundTask {
                 script_call: repair.script_call,
-                purpose: Purpose::RecordTimes,
+                purpose: TaskPurpose::RecordTimes,
                 targets,
                 lane,
                 missing: 0,
@@ -358,7 +358,7 @@ impl Coordinator {
         let winner = fan.gather.winner().or(this).map(|reply| reply.frame);
         let answers = || fan.gather.answers().map(|(_, reply)| reply.frame).chain(winner);
         if repair.rewrite.is_read() {
-            let times = answers().filter_map(|frame| Some(Held::of(frame)?.time));
+            let times = answers().filter_map(|frame| Some(TimedValue::of(frame)?.time));
             // Our next write will be later than these anyway.
             if let Some(time) = times.max().filter(|time| *time >= clock) {
                 self.repair_state.times.see(&repair.tokens, time);
@@ -454,17 +454,17 @@ impl Coordinator {
         let script_call = ScriptCall::new(repair.script_call.call.cleanup());
         let targets = voters.map(|target| (target.peer, target.ask)).collect();
         let background =
-            BackgroundTask { script_call, purpose: Purpose::RecordTimes, targets, lane: fan.lane, missing: 0 };
+            BackgroundTask { script_call, purpose: TaskPurpose::RecordTimes, targets, lane: fan.lane, missing: 0 };
         // An older write that arrives after the removal must still find its record.
-        self.repair_state.later.push_back((now + self.settled_after(), Later::Cleanup(background)));
+        self.repair_state.later.push_back((now + self.settled_after(), DeferredWork::Cleanup(background)));
     }
 
     /// Runs the delayed work that is due.
     pub(super) fn run_deferred(&mut self, now: Moment, effects: &mut impl Effects) {
         while self.repair_state.wakes_at().is_some_and(|at| at <= now) {
             match self.repair_state.later.pop_front() {
-                Some((_, Later::Cleanup(background))) => self.start_background(background, now, effects),
-                Some((_, Later::Recheck(recheck))) => {
+                Some((_, DeferredWork::Cleanup(background))) => self.start_background(background, now, effects),
+                Some((_, DeferredWork::Recheck(recheck))) => {
                     if let Some(token) = recheck.repair.as_ref().and_then(|repair| repair.tokens.first()) {
                         self.repair_state.rechecks.remove(token);
                     }
@@ -479,7 +479,7 @@ impl Coordinator {
 
     fn start_background(&mut self, mut background: BackgroundTask, now: Moment, effects: &mut impl Effects) {
         if self.repair_state.background_tasks >= BACKGROUND_TASKS_MAX
-            && !matches!(background.purpose, Purpose::RecordTimes)
+            && !matches!(background.purpose, TaskPurpose::RecordTimes)
         {
             self.stats.add(Stat::read_repairs_failed, background.replicas() as u64);
             return;
@@ -508,7 +508,7 @@ impl Coordinator {
         };
         let Some((peer, ask)) = background.targets.get(usize::from(number)).copied() else { return };
         let dialect = dialect_of(peer, background.lane, effects);
-        let is_write = !matches!(background.purpose, Purpose::Fetch { .. });
+        let is_write = !matches!(background.purpose, TaskPurpose::Fetch { .. });
         let lane = background.lane;
         let frame = background.script_call.frame(number, peer, dialect, ask, &self.repair_state.known);
         let outgoing = Outgoing { leg: ticket.leg(number), frame, expect: Expect::Resp, is_write };
@@ -537,23 +537,23 @@ impl Coordinator {
         background.missing = background.missing.saturating_sub(1);
         let good = reply.filter(|reply| !reply.is_error);
         match &mut background.purpose {
-            Purpose::RecordTimes => {}
-            Purpose::Repair => match good {
+            TaskPurpose::RecordTimes => {}
+            TaskPurpose::Repair => match good {
                 // The replica has a newer value by now.
                 Some(reply) if wire::too_late(reply.frame).is_some() => {}
                 Some(_) => self.stats.bump(Stat::read_repairs),
                 None => self.stats.bump(Stat::read_repairs_failed),
             },
-            Purpose::Fetch { .. } => {
+            TaskPurpose::Fetch { .. } => {
                 let lane = background.lane;
-                let held = good.and_then(|reply| Held::of(reply.frame));
+                let held = good.and_then(|reply| TimedValue::of(reply.frame));
                 // `None` if the key was removed in the meantime.
                 let call = held.and_then(|held| background.script_call.call.write_of(&held));
-                let Some(Purpose::Fetch { behind, recheck }) = self.end_background(ticket) else { return };
+                let Some(TaskPurpose::Fetch { behind, recheck }) = self.end_background(ticket) else { return };
                 let settled = u64::try_from(self.settled_after().as_millis()).unwrap_or(u64::MAX);
                 let clock = effects.epoch_micros() / 1000;
                 let is_early =
-                    |held: Held<'_>| held.changed >= held.time && held.changed.saturating_add(settled) > clock;
+                    |held: TimedValue<'_>| held.changed >= held.time && held.changed.saturating_add(settled) > clock;
                 // Clocks differ, so replicas expire a key one after the other. Copied back each time, it would never
                 // expire.
                 let expires = held.and_then(|held| held.ttl).is_some_and(|ttl| ttl < settled);
@@ -582,15 +582,15 @@ impl Coordinator {
             return;
         };
         let failed = match &background.purpose {
-            Purpose::RecordTimes => 0,
-            Purpose::Repair => background.missing,
-            Purpose::Fetch { behind, .. } => behind.len(),
+            TaskPurpose::RecordTimes => 0,
+            TaskPurpose::Repair => background.missing,
+            TaskPurpose::Fetch { behind, .. } => behind.len(),
         };
         self.stats.add(Stat::read_repairs_failed, failed as u64);
         self.end_background(ticket);
     }
 
-    fn end_background(&mut self, ticket: Ticket) -> Option<Purpose> {
+    fn end_background(&mut self, ticket: Ticket) -> Option<TaskPurpose> {
         let Some(RequestState { work: Work::Background(background), .. }) = self.in_flight.close(ticket) else {
             return None;
         };
@@ -611,7 +611,7 @@ fn needed_repair(fan: &mut FanOut) -> Option<NeededRepair> {
     if !repair.rewrite.is_read() {
         return None;
     }
-    let Behind { source, behind, is_tie } = behind(&fan.gather, &mut repair.repaired)?;
+    let StaleReplicas { source, behind, is_tie } = behind(&fan.gather, &mut repair.repaired)?;
     let repair = fan.repair.as_ref()?;
     let again = Repair {
         rewrite: repair.rewrite,
@@ -631,7 +631,7 @@ fn needed_repair(fan: &mut FanOut) -> Option<NeededRepair> {
     let targets = SmallVec::from_slice(&[(source, Ask::Execute)]);
     Some(NeededRepair::Repair(BackgroundTask {
         script_call,
-        purpose: Purpose::Fetch { behind, recheck },
+        purpose: TaskPurpose::Fetch { behind, recheck },
         targets,
         lane: fan.lane,
         missing: 0,
@@ -641,13 +641,13 @@ fn needed_repair(fan: &mut FanOut) -> Option<NeededRepair> {
 impl BackgroundTask {
     fn repair(call: Call, behind: &[Lagging], lane: u32) -> BackgroundTask {
         let targets = behind.iter().map(|lagging| (lagging.peer, Ask::Execute)).collect();
-        BackgroundTask { script_call: ScriptCall::new(call), purpose: Purpose::Repair, targets, lane, missing: 0 }
+        BackgroundTask { script_call: ScriptCall::new(call), purpose: TaskPurpose::Repair, targets, lane, missing: 0 }
     }
 
     /// The number of replicas to be repaired.
     fn replicas(&self) -> usize {
         match &self.purpose {
-            Purpose::Fetch { behind, .. } => behind.len(),
+            TaskPurpose::Fetch { behind, .. } => behind.len(),
             _ => self.targets.len(),
         }
     }

@@ -584,7 +584,7 @@ fn a_replica_without_the_script_gets_its_text() {
 #[test]
 fn scripts_that_were_not_seen_to_run_go_as_text() {
     let mut world = World::new("a/r1:0 a/r2:0", ConsistencyLevel::DcQuorum);
-    world.coordinator.repair_state.known = Known::default();
+    world.coordinator.repair_state.known = LoadedScripts::default();
     let (set, get) = ("Set 3 k +- SET 0 1000 v", "Get 3 k +- GET 0 1000");
     assert_eq!(world.ask("set k v"), format!("EVAL {set} | 1:EVAL {set}"));
     world.all(b"+OK\r\n");

@@ -12,11 +12,11 @@ use crate::protocol::reply::Reply;
 pub(super) struct Times {
     /// Indexed by the key's token; empty until the first write. Keys that share a slot share its timestamps. (If one
     /// key replaced the other, the next write of the first could get a timestamp that is too early.)
-    slots: Vec<Slot>,
+    slots: Vec<TimeBucket>,
 }
 
 #[derive(Clone, Copy, Default)]
-struct Slot {
+struct TimeBucket {
     /// The last timestamp assigned.
     last: u64,
     /// The latest timestamp seen from another node.
@@ -45,15 +45,15 @@ impl Times {
         }
     }
 
-    fn slot(&mut self, token: u32) -> &mut Slot {
+    fn slot(&mut self, token: u32) -> &mut TimeBucket {
         if self.slots.is_empty() {
-            self.slots = vec![Slot::default(); SLOTS];
+            self.slots = vec![TimeBucket::default(); SLOTS];
         }
         &mut self.slots[token as usize % SLOTS]
     }
 }
 
-impl Slot {
+impl TimeBucket {
     fn next(&self, clock: u64) -> u64 {
         // After the clock was set back, the old timestamps are treated like those of a node whose clock is ahead.
         let was_set_back = self.last > clock.max(self.seen) + AHEAD_MILLIS;
@@ -65,14 +65,14 @@ impl Slot {
 
 /// Writes in progress, by the tokens of their keys.
 #[derive(Default)]
-pub(super) struct Writing {
-    pub keys: BTreeMap<u32, Writes>,
+pub(super) struct PendingWrites {
+    pub keys: BTreeMap<u32, KeyWrites>,
 }
 
 /// The writes of one key, in the order of their requests. Writes after one that is still in progress are kept, which
 /// takes milliseconds, so there are only few.
 #[derive(Default)]
-pub(super) struct Writes {
+pub(super) struct KeyWrites {
     pub asked: VecDeque<Write>,
     /// Writes that were repeated with a later timestamp: the original and the new timestamp.
     again: Vec<(u64, u64)>,
@@ -89,7 +89,7 @@ pub(super) struct Write {
     may_come_again: bool,
 }
 
-impl Writing {
+impl PendingWrites {
     pub fn begin(&mut self, repair: &Repair) {
         let time = repair.script_call.call.time();
         for token in &repair.tokens {
@@ -159,7 +159,7 @@ impl Writing {
         let Some(mut times) = repair.rewrite.late_behind(reply.frame) else { return false };
         let own = repair.script_call.call.time();
         times.all(|time| {
-            let gave = |writes: &Writes| {
+            let gave = |writes: &KeyWrites| {
                 let is_first = writes.asked.binary_search_by_key(&time, |write| write.first).is_ok();
                 is_first || writes.again.iter().any(|(first, again)| *again == time && *first > repair.first)
             };

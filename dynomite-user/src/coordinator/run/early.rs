@@ -40,18 +40,18 @@ const EARLY_MAX: usize = 8192;
 
 /// The number of elements that a replayed command must find, and the replicas that found fewer.
 #[derive(Default)]
-pub(in crate::coordinator) struct Finds {
+pub(in crate::coordinator) struct RemovalCheck {
     /// 0: the command removes nothing.
     expected: i64,
     early: SmallVec<[Target; 2]>,
-    /// See `Early::acknowledged`.
+    /// See `EarlyReplay::acknowledged`.
     acknowledged: Vec<Vec<u8>>,
 }
 
-impl Finds {
+impl RemovalCheck {
     /// `vote` is the reply that the first replica would have given.
-    pub fn of(vote: &[u8]) -> Finds {
-        Finds { expected: replay::found(vote).unwrap_or_default(), ..Finds::default() }
+    pub fn of(vote: &[u8]) -> RemovalCheck {
+        RemovalCheck { expected: replay::found(vote).unwrap_or_default(), ..RemovalCheck::default() }
     }
 
     pub fn on_reply(&mut self, target: Option<&Target>, reply: Reply<'_>) {
@@ -62,7 +62,7 @@ impl Finds {
 }
 
 /// A command that one replica will get again.
-pub(in crate::coordinator) struct Early {
+pub(in crate::coordinator) struct EarlyReplay {
     frame: Vec<u8>,
     target: Target,
     lane: u32,
@@ -74,13 +74,19 @@ pub(in crate::coordinator) struct Early {
 
 impl Coordinator {
     /// All replicas have answered a replayed command.
-    pub(in crate::coordinator) fn send_again_later(&mut self, finds: Finds, frame: &[u8], lane: u32, now: Moment) {
+    pub(in crate::coordinator) fn send_again_later(
+        &mut self,
+        finds: RemovalCheck,
+        frame: &[u8],
+        lane: u32,
+        now: Moment,
+    ) {
         for target in finds.early {
             if self.early >= EARLY_MAX {
                 return;
             }
             let frame = request_of(frame).map_or_else(Vec::new, |request| replay::removal_alone(&request));
-            let early = Early {
+            let early = EarlyReplay {
                 frame,
                 target,
                 lane,

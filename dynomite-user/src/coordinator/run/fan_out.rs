@@ -14,12 +14,12 @@ use crate::coordinator::plan::consistency::ConsistencyLevel;
 use crate::coordinator::plan::route::{self, Origin, RouteQuery, Target, TargetRole};
 use crate::coordinator::plan::scripts;
 use crate::coordinator::plan::suspects::Standing;
-use crate::coordinator::repair::{self, Known, Repair};
+use crate::coordinator::repair::{self, LoadedScripts, Repair};
 use crate::coordinator::run::deadlines::Schedule;
-use crate::coordinator::run::early::Finds;
-use crate::coordinator::run::gather::{Answer, Comparison, Gather, Leaders, Outcome};
+use crate::coordinator::run::early::RemovalCheck;
+use crate::coordinator::run::gather::{Comparison, Gather, Leaders, Outcome, WinningReply};
 use crate::coordinator::run::in_flight::Ticket;
-use crate::coordinator::run::leader::{Begun, Executed};
+use crate::coordinator::run::leader::{Executed, PriorExecution};
 use crate::coordinator::run::local_datastore::LocalDatastore;
 use crate::coordinator::run::missed::{self, Applied};
 use crate::coordinator::run::per_element;
@@ -53,9 +53,9 @@ pub(in crate::coordinator) struct FanOut {
     /// The request is sent as a script, which replaces `frame`.
     pub repair: Option<Box<Repair>>,
     /// The results at targets that got it before the others.
-    executed: Option<Begun>,
+    executed: Option<PriorExecution>,
     applied: Applied,
-    pub finds: Finds,
+    pub finds: RemovalCheck,
     pub repeats: Repeats,
     /// The time of the client's reply.
     answered: Option<Moment>,
@@ -72,7 +72,7 @@ impl FanOut {
             repair: Some(Box::new(repair)),
             executed: None,
             applied: Applied::default(),
-            finds: Finds::default(),
+            finds: RemovalCheck::default(),
             repeats: Repeats::default(),
             answered: None,
             ..*self
@@ -89,7 +89,7 @@ impl FanOut {
             repair: None,
             executed: None,
             applied: Applied::default(),
-            finds: Finds::default(),
+            finds: RemovalCheck::default(),
             repeats,
             answered: None,
             ..*self
@@ -123,7 +123,7 @@ impl FanOut {
     }
 
     /// Returns true if the target does not know the script and needs its text.
-    pub fn needs_script_text(&mut self, number: u8, reply: Reply<'_>, known: &mut Known) -> bool {
+    pub fn needs_script_text(&mut self, number: u8, reply: Reply<'_>, known: &mut LoadedScripts) -> bool {
         let Some(repair) = &mut self.repair else { return false };
         let target = self.gather.plan().targets.get(usize::from(number));
         target.is_some_and(|target| repair.needs_script_text(number, *target, reply, known))
@@ -136,7 +136,7 @@ impl FanOut {
         leg: Leg,
         kind: Kind,
         local_datastore: &mut LocalDatastore,
-        known: &Known,
+        known: &LoadedScripts,
         effects: &mut impl Effects,
     ) -> Result<(), SendError> {
         let protocol = self.expect.protocol();
@@ -376,7 +376,7 @@ impl Coordinator {
         };
         // The records of read repair are the same on all replicas, and writing them twice is harmless.
         let executed = context.executed.filter(|_| repair.is_none()).and_then(|executed| executed.begun_in(&plan));
-        let finds = executed.as_ref().map_or_else(Finds::default, |begun| Finds::of(&begun.vote));
+        let finds = executed.as_ref().map_or_else(RemovalCheck::default, |begun| RemovalCheck::of(&begun.vote));
         let is_replayed = context.executed.is_some();
         let may_differ = !is_replayed && repair.as_ref().is_none_or(|repair| !repair.rewrite.may_be_late());
         let leaders = if may_differ { self.leaders_of(request, &plan, effects) } else { Leaders::default() };
@@ -459,7 +459,7 @@ impl Coordinator {
                 }
             }
         }
-        if let Some(Begun { by, vote, .. }) = executed {
+        if let Some(PriorExecution { by, vote, .. }) = executed {
             self.on_reply(ticket.leg(by), Reply { frame: &vote, is_error: false }, now, effects);
         }
         failed.sort_by_key(|(stands_alone, ..)| *stands_alone);
@@ -553,7 +553,7 @@ impl Coordinator {
     fn win(
         &mut self,
         ticket: Ticket,
-        answer: Answer,
+        answer: WinningReply,
         agreed: bool,
         this: Option<Reply<'_>>,
         now: Moment,
@@ -578,7 +578,7 @@ impl Coordinator {
             self.repair_state.delivered(repair);
         }
         match (answer, this) {
-            (Answer::Current, Some(reply)) if fan.repair.is_none() => {
+            (WinningReply::Current, Some(reply)) if fan.repair.is_none() => {
                 self.deliver(reply_to, transform, started, reply, now, effects);
             }
             _ => {

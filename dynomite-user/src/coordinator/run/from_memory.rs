@@ -22,20 +22,20 @@ use crate::stats::Stat;
 
 /// The commands that can be answered from what a string key holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Question {
+enum CachedRead {
     Get,
     Length,
     Exists,
     GetMany,
 }
 
-impl Question {
-    fn of(command: &Command) -> Option<Question> {
+impl CachedRead {
+    fn of(command: &Command) -> Option<CachedRead> {
         match command.name {
-            "get" => Some(Question::Get),
-            "mget" => Some(Question::GetMany),
-            "exists" => Some(Question::Exists),
-            "strlen" => Some(Question::Length),
+            "get" => Some(CachedRead::Get),
+            "mget" => Some(CachedRead::GetMany),
+            "exists" => Some(CachedRead::Exists),
+            "strlen" => Some(CachedRead::Length),
             _ => None,
         }
     }
@@ -53,7 +53,7 @@ impl Coordinator {
     /// Counts the keys of a sampled request. Those that are hot, and whose value a client of this node gets from its own datastore, are
     /// kept in memory.
     pub(in crate::coordinator) fn sample_for_memory(&mut self, request: &Request<'_>, now: Moment) {
-        if !self.hot_cache.is_on() || request.command.kind == Kind::Write || Question::of(request.command).is_none() {
+        if !self.hot_cache.is_on() || request.command.kind == Kind::Write || CachedRead::of(request.command).is_none() {
             return;
         }
         const KEYS_MAX: usize = 16;
@@ -82,7 +82,7 @@ impl Coordinator {
         if self.hot_cache.is_empty() {
             return false;
         }
-        let Some(question) = Question::of(request.command).filter(|_| self.memory_may_answer(client)) else {
+        let Some(question) = CachedRead::of(request.command).filter(|_| self.memory_may_answer(client)) else {
             return false;
         };
         let is_answered = self.answer_from_memory(client, question, request, now, effects);
@@ -126,7 +126,7 @@ impl Coordinator {
     fn answer_from_memory(
         &mut self,
         client: ClientId,
-        question: Question,
+        question: CachedRead,
         request: &Request<'_>,
         now: Moment,
         effects: &mut impl Effects,
@@ -137,11 +137,11 @@ impl Coordinator {
         let clock = || effects.epoch_micros();
         scratch.clear();
         let frame: &[u8] = match (question, request.key) {
-            (Question::Get, Some(key)) => match hot_cache.get(key, now, clock) {
+            (CachedRead::Get, Some(key)) => match hot_cache.get(key, now, clock) {
                 Some(text) => reply_to_get(text, version),
                 None => return false,
             },
-            (Question::Length, Some(key)) => match hot_cache.get(key, now, clock) {
+            (CachedRead::Length, Some(key)) => match hot_cache.get(key, now, clock) {
                 Some(Text::Reply(_, length)) => {
                     encode::integer(length as i64, scratch);
                     scratch
@@ -149,7 +149,7 @@ impl Coordinator {
                 Some(Text::Missing) => b":0\r\n",
                 None => return false,
             },
-            (Question::Exists, _) => {
+            (CachedRead::Exists, _) => {
                 let mut count = 0;
                 for key in request.keys() {
                     let Some(text) = hot_cache.get(key, now, clock) else { return false };
@@ -160,7 +160,7 @@ impl Coordinator {
             }
             // If a write of several keys begins meanwhile, all that was read before is what they were at one moment, and the next key that
             // it changes is not found.
-            (Question::GetMany, _) => {
+            (CachedRead::GetMany, _) => {
                 encode::array_head(request.args as usize - 1, scratch);
                 for key in request.keys() {
                     match hot_cache.get(key, now, clock) {
@@ -212,7 +212,7 @@ mod tests {
     use super::*;
     use crate::control::NodeState;
     use crate::coordinator::testing::Dialogue;
-    use crate::hot_cache::{HotCache, Settings, Shared, Versions};
+    use crate::hot_cache::{HotCache, HotCacheSettings, SharedHotCache, Versions};
 
     /// Of the keys in the tests, `foo` belongs to the first node of a rack and `bar` to the second one.
     const TWO_NODES: &str = "a/r1:4294967295 a/r1:2147483648";
@@ -220,8 +220,9 @@ mod tests {
     /// A client asks for `foo` until it is in memory, if it gets there.
     fn heated(topology: &str, level: ConsistencyLevel) -> Dialogue {
         let mut dialogue = Dialogue::new(topology, level);
-        let settings = Settings { memory: 1 << 20, value_max: 100, lease: Duration::from_secs(1) };
-        dialogue.coordinator.hot_cache = HotCache::new(Some(Shared { settings, versions: Arc::new(Versions::new(1)) }));
+        let settings = HotCacheSettings { memory: 1 << 20, value_max: 100, lease: Duration::from_secs(1) };
+        dialogue.coordinator.hot_cache =
+            HotCache::new(Some(SharedHotCache { settings, versions: Arc::new(Versions::new(1)) }));
         for _ in 0..400 {
             for line in ["get foo", "mget foo bar"] {
                 dialogue.ask(line);

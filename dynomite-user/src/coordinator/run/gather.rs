@@ -32,7 +32,7 @@ use crate::protocol::Protocol;
 use crate::protocol::reply::{Fault, Reply};
 use crate::ring::{PeerId, Topology};
 pub use by_leader::Leaders;
-use count::Count;
+use count::VoteCount;
 
 /// The effect of an event on the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub enum Outcome {
     Ask(u8),
     /// The reply is known. `agreed` is false if `Quorum` had to choose one of several different replies.
     Won {
-        answer: Answer,
+        answer: WinningReply,
         agreed: bool,
     },
     /// The consistency level cannot be met. `explain` writes the reason.
@@ -58,7 +58,7 @@ pub enum Outcome {
 
 /// The location of the winning reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum WinningReply {
     /// The reply that was just passed in.
     Current,
     /// In `Gather::winner`.
@@ -70,10 +70,10 @@ pub struct Gather {
     plan: Plan,
     votes: SmallVec<[Vote; 8]>,
     /// All different replies in the order of their arrival.
-    kept: SmallVec<[Kept; 2]>,
+    kept: SmallVec<[StoredReply; 2]>,
     bytes: Vec<u8>,
     comparison: Comparison,
-    decision: Decision,
+    decision: GatherState,
     /// It is lost only when nobody who was asked may answer yet.
     waits_for_all: bool,
     /// `Need::One`: any answer will do, not only the first target's.
@@ -117,7 +117,7 @@ enum Vote {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Kept {
+struct StoredReply {
     datacenter: u8,
     is_error: bool,
     /// Position in `Gather::bytes`.
@@ -126,7 +126,7 @@ struct Kept {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Decision {
+enum GatherState {
     Open,
     /// Index in `Gather::kept`; `None` if the winning reply was passed on without being stored.
     Won(Option<u8>),
@@ -135,7 +135,7 @@ enum Decision {
 
 /// The result of one datacenter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum DatacenterResult {
     Pending,
     Won {
         kept: u8,
@@ -153,7 +153,7 @@ impl Gather {
         bytes.clear();
         let vote = |role| if role == TargetRole::Standby { Vote::Unasked } else { Vote::Waiting };
         let votes = plan.targets.iter().map(|target| vote(target.role)).collect();
-        let (kept, decision, leaders) = (SmallVec::new(), Decision::Open, Leaders::default());
+        let (kept, decision, leaders) = (SmallVec::new(), GatherState::Open, Leaders::default());
         let slow = SmallVec::new();
         Gather { plan, votes, kept, bytes, comparison, decision, waits_for_all: false, takes_any: false, slow, leaders }
     }
@@ -186,7 +186,7 @@ impl Gather {
 
     /// The same for the same answers, whoever gave them.
     pub fn fingerprint(&self) -> u64 {
-        let hash = |kept: &Kept| {
+        let hash = |kept: &StoredReply| {
             let mut hasher = DefaultHasher::new();
             hasher.write(&self.bytes[kept.start..kept.end]);
             hasher.finish()
@@ -235,12 +235,12 @@ impl Gather {
             }
             return self.on_fault(index, fault);
         }
-        let is_open = self.decision == Decision::Open;
+        let is_open = self.decision == GatherState::Open;
         if self.plan.need == Need::One {
             if is_open && self.is_first(at) {
                 self.votes[at] = Vote::Dropped;
-                self.decision = Decision::Won(None);
-                return Outcome::Won { answer: Answer::Current, agreed: true };
+                self.decision = GatherState::Won(None);
+                return Outcome::Won { answer: WinningReply::Current, agreed: true };
             }
             if !is_open {
                 self.votes[at] = Vote::Dropped;
@@ -255,7 +255,7 @@ impl Gather {
         }
         let differs = self.votes[at] == Vote::Answered(kept)
             && (reply.is_error || !self.leaders.is_awaited)
-            && matches!(self.verdict(datacenter), Verdict::Won { kept: majority, .. } if majority != kept);
+            && matches!(self.verdict(datacenter), DatacenterResult::Won { kept: majority, .. } if majority != kept);
         Outcome::Straggler { differs }
     }
 
@@ -267,7 +267,7 @@ impl Gather {
             return self.pending_or_settled();
         }
         self.votes[at] = Vote::Failed(fault);
-        let is_open = self.decision == Decision::Open;
+        let is_open = self.decision == GatherState::Open;
         // A copy is a write. Another rack may get it only if this one has certainly not executed it.
         let may_ask = match self.plan.role_of(at) {
             TargetRole::Copy => fault.is_unsent(),
@@ -284,7 +284,7 @@ impl Gather {
 
     /// An answer that does not count is there, or will not come: it may be the last that was waited for.
     fn on_copy_settled(&mut self) -> Outcome {
-        let is_last = self.waits_for_all && self.decision == Decision::Open && !self.is_waiting();
+        let is_last = self.waits_for_all && self.decision == GatherState::Open && !self.is_waiting();
         if is_last { self.decide(None) } else { self.pending_or_settled() }
     }
 
@@ -316,7 +316,7 @@ impl Gather {
                 self.votes[at] = Vote::Failed(self.silence_of(at));
             }
         }
-        if self.decision == Decision::Open { self.decide(None) } else { Outcome::Settled }
+        if self.decision == GatherState::Open { self.decide(None) } else { Outcome::Settled }
     }
 
     /// Returns the targets that have neither answered nor failed.
@@ -333,7 +333,7 @@ impl Gather {
     /// Returns the winning reply, after `Answer::Stored`.
     pub fn winner(&self) -> Option<Reply<'_>> {
         match self.decision {
-            Decision::Won(Some(kept)) => Some(self.reply(kept)),
+            GatherState::Won(Some(kept)) => Some(self.reply(kept)),
             _ => None,
         }
     }
@@ -349,7 +349,8 @@ impl Gather {
     /// Writes the error for a failed request. It starts with the text of C Dynomite, followed by the required and
     /// received replies and the missing replicas.
     pub fn explain(&self, level: ConsistencyLevel, topology: &Topology, protocol: Protocol, out: &mut Vec<u8>) {
-        let is_lost = |datacenter: &u8| matches!(self.verdict(*datacenter), Verdict::Lost | Verdict::Split);
+        let is_lost =
+            |datacenter: &u8| matches!(self.verdict(*datacenter), DatacenterResult::Lost | DatacenterResult::Split);
         let lost = self.datacenters().find(is_lost).unwrap_or(0);
         crate::coordinator::run::explain::write(self, lost, level, topology, protocol, out);
     }
@@ -357,8 +358,8 @@ impl Gather {
     /// For `explain`: numbers of racks, required replies, and replies with and without an error.
     pub(in crate::coordinator) fn vote_summary(&self, datacenter: u8) -> VoteSummary<'_> {
         let count = self.count(datacenter);
-        let of_here = |kept: &&Kept| kept.datacenter == datacenter;
-        let good = |kept: &&Kept| of_here(kept) && !kept.is_error;
+        let of_here = |kept: &&StoredReply| kept.datacenter == datacenter;
+        let good = |kept: &&StoredReply| of_here(kept) && !kept.is_error;
         VoteSummary {
             racks: count.racks,
             needed: if self.plan.need == Need::One { 1 } else { count.quorum() },
@@ -388,7 +389,7 @@ impl Gather {
     }
 
     fn pending_or_settled(&self) -> Outcome {
-        if self.decision == Decision::Open { Outcome::Pending } else { Outcome::Settled }
+        if self.decision == GatherState::Open { Outcome::Pending } else { Outcome::Settled }
     }
 
     /// Returns true if all preferred targets have failed.
@@ -400,7 +401,7 @@ impl Gather {
 
     /// Returns the index of an equal stored reply, or stores this one.
     fn keep(&mut self, datacenter: u8, reply: Reply<'_>) -> u8 {
-        let same = |kept: &Kept| {
+        let same = |kept: &StoredReply| {
             let bytes = &self.bytes[kept.start..kept.end];
             let is_alike = || matches!(self.comparison, Comparison::Alike(are_alike) if are_alike(bytes, reply.frame));
             kept.datacenter == datacenter && (bytes == reply.frame || is_alike())
@@ -410,12 +411,12 @@ impl Gather {
         }
         let start = self.bytes.len();
         self.bytes.extend_from_slice(reply.frame);
-        self.kept.push(Kept { datacenter, is_error: reply.is_error, start, end: self.bytes.len() });
+        self.kept.push(StoredReply { datacenter, is_error: reply.is_error, start, end: self.bytes.len() });
         (self.kept.len() - 1) as u8
     }
 
     fn reply(&self, kept: u8) -> Reply<'_> {
-        let Kept { start, end, is_error, .. } = self.kept[usize::from(kept)];
+        let StoredReply { start, end, is_error, .. } = self.kept[usize::from(kept)];
         Reply { frame: &self.bytes[start..end], is_error }
     }
 
@@ -423,7 +424,7 @@ impl Gather {
     fn decide(&mut self, this: Option<u8>) -> Outcome {
         let (winner, agreed) = match self.plan.need {
             Need::One => match self.first() {
-                Verdict::Won { kept, agreed } => (kept, agreed),
+                DatacenterResult::Won { kept, agreed } => (kept, agreed),
                 verdict => return self.end_without(verdict),
             },
             Need::Quorum | Need::SafeQuorum => {
@@ -431,13 +432,13 @@ impl Gather {
                 let mut is_pending = false;
                 for datacenter in self.datacenters().collect::<SmallVec<[u8; 8]>>() {
                     match self.settle(datacenter) {
-                        Verdict::Won { kept, agreed } => {
+                        DatacenterResult::Won { kept, agreed } => {
                             let is_said = |kept: &u8| !self.votes.contains(&Vote::Overtaken(*kept));
                             winner = winner.filter(is_said).or(Some(kept));
                             all_agreed &= agreed;
                         }
-                        Verdict::Lost => return self.end_without(Verdict::Lost),
-                        Verdict::Pending | Verdict::Split => is_pending = true,
+                        DatacenterResult::Lost => return self.end_without(DatacenterResult::Lost),
+                        DatacenterResult::Pending | DatacenterResult::Split => is_pending = true,
                     }
                 }
                 match winner {
@@ -446,37 +447,37 @@ impl Gather {
                 }
             }
         };
-        self.decision = Decision::Won(Some(winner));
-        Outcome::Won { answer: if this == Some(winner) { Answer::Current } else { Answer::Stored }, agreed }
+        self.decision = GatherState::Won(Some(winner));
+        Outcome::Won { answer: if this == Some(winner) { WinningReply::Current } else { WinningReply::Stored }, agreed }
     }
 
-    fn end_without(&mut self, verdict: Verdict) -> Outcome {
-        if verdict != Verdict::Lost || self.waits_for_all && self.is_waiting() || self.await_slow() {
+    fn end_without(&mut self, verdict: DatacenterResult) -> Outcome {
+        if verdict != DatacenterResult::Lost || self.waits_for_all && self.is_waiting() || self.await_slow() {
             return Outcome::Pending;
         }
-        self.decision = Decision::Lost;
+        self.decision = GatherState::Lost;
         Outcome::Lost
     }
 
     /// `Need::One`: the first target that has not failed wins.
-    fn first(&self) -> Verdict {
+    fn first(&self) -> DatacenterResult {
         let votes = self.votes.iter().enumerate().filter(|(at, _)| self.plan.role_of(*at) == TargetRole::Vote);
         let mut is_pending = false;
         for (_, vote) in votes {
             match *vote {
-                Vote::Answered(kept) | Vote::Overtaken(kept) => return Verdict::Won { kept, agreed: true },
-                Vote::Waiting if !self.takes_any => return Verdict::Pending,
+                Vote::Answered(kept) | Vote::Overtaken(kept) => return DatacenterResult::Won { kept, agreed: true },
+                Vote::Waiting if !self.takes_any => return DatacenterResult::Pending,
                 Vote::Waiting => is_pending = true,
                 Vote::Failed(_) | Vote::Unasked | Vote::Dropped => {}
             }
         }
-        if is_pending { Verdict::Pending } else { Verdict::Lost }
+        if is_pending { DatacenterResult::Pending } else { DatacenterResult::Lost }
     }
 
     /// Determines the result of a datacenter, element by element if necessary.
-    fn settle(&mut self, datacenter: u8) -> Verdict {
+    fn settle(&mut self, datacenter: u8) -> DatacenterResult {
         let verdict = self.verdict(datacenter);
-        if verdict != Verdict::Split {
+        if verdict != DatacenterResult::Split {
             return verdict;
         }
         let quorum = self.count(datacenter).quorum();
@@ -488,23 +489,23 @@ impl Gather {
             per_element::majority(&answers, quorum, safe)
         };
         let Some(joined) = joined else {
-            return if safe { Verdict::Lost } else { self.first_good(datacenter) };
+            return if safe { DatacenterResult::Lost } else { self.first_good(datacenter) };
         };
         let kept = self.keep(datacenter, Reply { frame: &joined, is_error: false });
-        Verdict::Won { kept, agreed: false }
+        DatacenterResult::Won { kept, agreed: false }
     }
 
-    fn verdict(&self, datacenter: u8) -> Verdict {
+    fn verdict(&self, datacenter: u8) -> DatacenterResult {
         let count = self.count(datacenter);
         let quorum = count.quorum();
         if let Comparison::ByTime(newest) = self.comparison
             && count.good >= quorum
             && let Some(kept) = self.judged(newest, datacenter, &count)
         {
-            return Verdict::Won { kept, agreed: true };
+            return DatacenterResult::Won { kept, agreed: true };
         }
         if count.most >= quorum && !self.needs_leader(datacenter, &count) {
-            return Verdict::Won { kept: count.most_kept, agreed: true };
+            return DatacenterResult::Won { kept: count.most_kept, agreed: true };
         }
         if let Some(verdict) = self.by_leader(datacenter, &count) {
             return verdict;
@@ -517,22 +518,27 @@ impl Gather {
             && !can_agree
         {
             let is_there = count.numbers >= quorum;
-            return if is_there { Verdict::Won { kept, agreed: true } } else { Verdict::Pending };
+            return if is_there { DatacenterResult::Won { kept, agreed: true } } else { DatacenterResult::Pending };
         }
         match self.plan.need {
             // An error on which the replicas may still agree is preferred to our own error.
-            _ if !can_answer && count.most_errors + count.pending < quorum => Verdict::Lost,
-            _ if count.pending > 0 && (can_agree || per_element) => Verdict::Pending,
-            Need::SafeQuorum if !can_answer || !per_element => Verdict::Lost,
-            Need::SafeQuorum => Verdict::Split,
-            _ if count.pending > 0 => Verdict::Pending,
-            _ if per_element => Verdict::Split,
+            _ if !can_answer && count.most_errors + count.pending < quorum => DatacenterResult::Lost,
+            _ if count.pending > 0 && (can_agree || per_element) => DatacenterResult::Pending,
+            Need::SafeQuorum if !can_answer || !per_element => DatacenterResult::Lost,
+            Need::SafeQuorum => DatacenterResult::Split,
+            _ if count.pending > 0 => DatacenterResult::Pending,
+            _ if per_element => DatacenterResult::Split,
             _ => self.first_good(datacenter),
         }
     }
 
     /// Selects a reply by timestamps.
-    fn judged(&self, newest: fn(&[&[u8]], usize, bool) -> Option<usize>, datacenter: u8, count: &Count) -> Option<u8> {
+    fn judged(
+        &self,
+        newest: fn(&[&[u8]], usize, bool) -> Option<usize>,
+        datacenter: u8,
+        count: &VoteCount,
+    ) -> Option<u8> {
         let mut kept: SmallVec<[u8; 8]> = SmallVec::new();
         for (vote, target) in self.votes.iter().zip(&self.plan.targets) {
             match *vote {
@@ -548,13 +554,13 @@ impl Gather {
         newest(&frames, count.quorum(), last).map(|at| kept[at])
     }
 
-    fn first_good(&self, datacenter: u8) -> Verdict {
-        let good = |(at, kept): &(u8, &Kept)| {
+    fn first_good(&self, datacenter: u8) -> DatacenterResult {
+        let good = |(at, kept): &(u8, &StoredReply)| {
             kept.datacenter == datacenter && !kept.is_error && self.votes.contains(&Vote::Answered(*at))
         };
         match (0..).zip(&self.kept).find(good) {
-            Some((kept, _)) => Verdict::Won { kept, agreed: false },
-            None => Verdict::Lost,
+            Some((kept, _)) => DatacenterResult::Won { kept, agreed: false },
+            None => DatacenterResult::Lost,
         }
     }
 

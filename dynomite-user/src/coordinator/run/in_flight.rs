@@ -30,7 +30,7 @@ impl Ticket {
     }
 }
 
-struct Slot<T> {
+struct TicketEntry<T> {
     generation: u32,
     deadline: Moment,
     class: u8,
@@ -48,7 +48,7 @@ struct DeadlineList {
 
 /// The slab. Within a deadline class, entries must be opened approximately in the order of their deadlines.
 pub struct InFlight<T> {
-    slots: Vec<Slot<T>>,
+    slots: Vec<TicketEntry<T>>,
     free: Vec<u32>,
     deadline_lists: [DeadlineList; CLASSES],
     len: usize,
@@ -89,7 +89,7 @@ impl<T> InFlight<T> {
 
     pub fn open(&mut self, value: T, class: u8, deadline: Moment) -> Ticket {
         let place = self.free.pop().unwrap_or_else(|| {
-            self.slots.push(Slot { generation: 0, deadline, class, before: NONE, after: NONE, value: None });
+            self.slots.push(TicketEntry { generation: 0, deadline, class, before: NONE, after: NONE, value: None });
             (self.slots.len() - 1) as u32
         });
         let slot = &mut self.slots[place as usize];
@@ -166,7 +166,7 @@ impl<T> InFlight<T> {
     }
 
     fn dequeue(&mut self, place: u32) {
-        let Slot { class, before, after, .. } = self.slots[place as usize];
+        let TicketEntry { class, before, after, .. } = self.slots[place as usize];
         let Some(list) = self.deadline_lists.get_mut(usize::from(class)) else { return };
         if before == NONE {
             list.first = after;

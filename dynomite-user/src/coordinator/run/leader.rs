@@ -28,7 +28,7 @@ use crate::coordinator::run::gather::Leaders;
 use crate::coordinator::run::in_flight::{InFlight, Ticket};
 use crate::coordinator::run::missed;
 use crate::coordinator::split::fragments::{Join, join_mut};
-use crate::coordinator::{Coordinator, Settings};
+use crate::coordinator::{Coordinator, CoordinatorSettings};
 use crate::moment::Moment;
 use crate::protocol::Protocol;
 use crate::protocol::commands::{Kind, Routing, Stateful, Verb};
@@ -43,7 +43,7 @@ use crate::ring::hash::HashTag;
 use crate::stats::MissedWrite;
 
 /// A command that was sent to its leader, or then to the other replicas.
-pub(in crate::coordinator) struct Led {
+pub(in crate::coordinator) struct LeaderRequest {
     frame: Vec<u8>,
     client: ClientId,
     level: ConsistencyLevel,
@@ -60,13 +60,18 @@ pub(in crate::coordinator) struct Led {
     pub is_transaction: bool,
 }
 
-impl Led {
+impl LeaderRequest {
     pub fn frame(&self) -> &[u8] {
         &self.frame
     }
 
-    pub fn new(frame: Vec<u8>, client: ClientId, level: ConsistencyLevel, candidates: SmallVec<[Target; 4]>) -> Led {
-        Led {
+    pub fn new(
+        frame: Vec<u8>,
+        client: ClientId,
+        level: ConsistencyLevel,
+        candidates: SmallVec<[Target; 4]>,
+    ) -> LeaderRequest {
+        LeaderRequest {
             frame,
             client,
             level,
@@ -79,8 +84,8 @@ impl Led {
         }
     }
 
-    pub fn blocking(self) -> Led {
-        Led { is_blocking: true, ..self }
+    pub fn blocking(self) -> LeaderRequest {
+        LeaderRequest { is_blocking: true, ..self }
     }
 
     /// The client will not wait any more where it does. It goes on at the first of these replicas.
@@ -92,8 +97,8 @@ impl Led {
     }
 
     /// The first candidate has been asked already.
-    pub fn already_sent(self) -> Led {
-        Led { tried: 1, ..self }
+    pub fn already_sent(self) -> LeaderRequest {
+        LeaderRequest { tried: 1, ..self }
     }
 }
 
@@ -105,7 +110,7 @@ pub(in crate::coordinator) struct AtLeader {
 }
 
 impl AtLeader {
-    pub fn of(request: &Request<'_>, settings: &Settings) -> AtLeader {
+    pub fn of(request: &Request<'_>, settings: &CoordinatorSettings) -> AtLeader {
         let tokens = request.keys().map(|key| token_of(settings, key)).collect();
         AtLeader { verb: request.command.verb, tokens }
     }
@@ -125,20 +130,20 @@ pub(in crate::coordinator) struct Executed<'a> {
 }
 
 /// The same with the numbers of the targets.
-pub(in crate::coordinator) struct Begun {
+pub(in crate::coordinator) struct PriorExecution {
     pub by: u8,
     pub vote: Vec<u8>,
     pub in_doubt: SmallVec<[u8; 2]>,
 }
 
 impl Executed<'_> {
-    pub fn begun_in(&self, plan: &Plan) -> Option<Begun> {
+    pub fn begun_in(&self, plan: &Plan) -> Option<PriorExecution> {
         let number = |peer: PeerId| {
             let is_there = |target: &Target| target.peer == peer && target.role == TargetRole::Vote;
             u8::try_from(plan.targets.iter().position(is_there)?).ok()
         };
         let in_doubt = self.in_doubt.iter().filter_map(|peer| number(*peer)).collect();
-        Some(Begun { by: number(self.by)?, vote: self.vote.to_vec(), in_doubt })
+        Some(PriorExecution { by: number(self.by)?, vote: self.vote.to_vec(), in_doubt })
     }
 }
 
@@ -164,7 +169,7 @@ impl Coordinator {
         }
         let Some(token) = self.routing_token(request) else { return false };
         let candidates = self.begin_led(client, request, plan, token, effects);
-        let led = Led::new(self.buffers.copy_of(request.frame), client, level, candidates);
+        let led = LeaderRequest::new(self.buffers.copy_of(request.frame), client, level, candidates);
         if let Some(parent) = self.open_fragments(client, request, Join::Led(Box::new(led)), 1, now) {
             self.ask_leader(parent, now, effects);
         }
@@ -385,14 +390,17 @@ impl Coordinator {
     }
 }
 
-pub(in crate::coordinator) fn led_mut(in_flight: &mut InFlight<RequestState>, parent: Ticket) -> Option<&mut Led> {
+pub(in crate::coordinator) fn led_mut(
+    in_flight: &mut InFlight<RequestState>,
+    parent: Ticket,
+) -> Option<&mut LeaderRequest> {
     match join_mut(in_flight, parent)? {
         Join::Led(led) => Some(led),
         _ => None,
     }
 }
 
-fn token_of(settings: &Settings, key: &[u8]) -> u32 {
+fn token_of(settings: &CoordinatorSettings, key: &[u8]) -> u32 {
     settings.hash.token(HashTag::of(settings.hash_tag, key)).0
 }
 
@@ -408,7 +416,7 @@ pub(in crate::coordinator) fn request_of(frame: &[u8]) -> Option<Request<'_>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::control::Lack;
+    use crate::control::MissingData;
     use crate::coordinator::plan::route::RouteSettings;
     use crate::coordinator::testing::{Recorder, ask_in, coordinator};
     use crate::coordinator::{Admission, Requester};
@@ -577,7 +585,7 @@ mod tests {
     fn a_node_that_is_not_read_leads_nothing() {
         let mut world = World::new("a/r3:2 a/r1:2 a/r2:2", ConsistencyLevel::DcOne);
         assert_eq!(world.ask("lpop foo").1, "lpop foo");
-        world.coordinator.control.lack(Lack::Writes);
+        world.coordinator.control.lack(MissingData::Writes);
         assert_eq!(world.ask("lpop other").1, "1:lpop other");
         // The client gets this reply after that to its first command.
         assert_eq!(world.reply(1, "$1\r\na\r\n"), "2:LREM other 1 a | LREM other 1 a");

@@ -37,7 +37,7 @@ struct Parked {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Access {
+enum LocalAccess {
     Serve,
     Park,
     Refuse,
@@ -50,7 +50,7 @@ impl LocalDatastore {
 
     /// Returns true if the datastore may execute such a request now.
     pub fn serves(&self, kind: Kind) -> bool {
-        access(self.control.state(), kind == Kind::Write) == Access::Serve
+        access(self.control.state(), kind == Kind::Write) == LocalAccess::Serve
     }
 
     /// Returns true if the datastore may answer what does not depend on its keys, such as INFO and subscriptions. A node that copies what
@@ -68,20 +68,20 @@ impl LocalDatastore {
         self.forget_filled();
         if !self.parked.is_empty() {
             self.release(effects);
-            if access == Access::Serve && outgoing.is_write && !self.parked.is_empty() {
-                access = Access::Park;
+            if access == LocalAccess::Serve && outgoing.is_write && !self.parked.is_empty() {
+                access = LocalAccess::Park;
             }
         }
         match access {
-            Access::Serve => effects.to_datastore(lane, outgoing),
-            Access::Park if self.parked.len() < PARKED_MAX && self.bytes < PARKED_BYTES_MAX => {
+            LocalAccess::Serve => effects.to_datastore(lane, outgoing),
+            LocalAccess::Park if self.parked.len() < PARKED_MAX && self.bytes < PARKED_BYTES_MAX => {
                 self.bytes += outgoing.frame.len();
                 self.stats.bump(Stat::writes_parked);
                 let (leg, expect) = (outgoing.leg, outgoing.expect);
                 self.parked.push_back(Parked { lane, leg, frame: outgoing.frame.to_vec(), expect });
                 Ok(())
             }
-            Access::Park | Access::Refuse => {
+            LocalAccess::Park | LocalAccess::Refuse => {
                 self.stats.bump(Stat::state_refused);
                 Err(SendError::Forbidden)
             }
@@ -100,7 +100,7 @@ impl LocalDatastore {
     /// Executes stored writes, as far as the state and the datastore allow.
     pub fn release(&mut self, effects: &mut impl Effects) {
         self.forget_filled();
-        if access(self.control.state(), true) != Access::Serve {
+        if access(self.control.state(), true) != LocalAccess::Serve {
             return;
         }
         while let Some(Parked { lane, leg, frame, expect }) = self.parked.front() {
@@ -116,13 +116,13 @@ impl LocalDatastore {
     }
 }
 
-fn access(state: NodeState, is_write: bool) -> Access {
+fn access(state: NodeState, is_write: bool) -> LocalAccess {
     match (state, is_write) {
         (NodeState::Standby | NodeState::Left, _) | (NodeState::WritesOnly | NodeState::Resuming, false) => {
-            Access::Refuse
+            LocalAccess::Refuse
         }
-        (NodeState::WritesOnly, true) => Access::Park,
-        _ => Access::Serve,
+        (NodeState::WritesOnly, true) => LocalAccess::Park,
+        _ => LocalAccess::Serve,
     }
 }
 

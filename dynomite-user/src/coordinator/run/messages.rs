@@ -48,7 +48,7 @@ impl Coordinator {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::control::Lack;
+    use crate::control::MissingData;
     use crate::coordinator::testing::Dialogue;
 
     /// Nodes 0 and 2 have `bar`, and 0 is its leader.
@@ -86,7 +86,7 @@ mod tests {
     fn a_node_that_catches_up_serves_what_reads_no_key() {
         for (line, expected) in [("subscribe c", "private subscribe c"), ("info keyspace", "info keyspace")] {
             let mut client = dialogue();
-            client.coordinator.control.lack(Lack::Writes);
+            client.coordinator.control.lack(MissingData::Writes);
             assert_eq!(client.ask(line), expected);
         }
     }

@@ -19,11 +19,11 @@ use dynomite_common::token::Token;
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::clients::private::Private;
-use crate::coordinator::clients::reply_queue::ReplyPlace;
+use crate::coordinator::clients::reply_queue::ReplyPosition;
 use crate::coordinator::clients::{Requester, client_mut};
 use crate::coordinator::effects::{Ask, Dialect, Effects, Outgoing, SendError};
 use crate::coordinator::repair::BackgroundTask;
-use crate::coordinator::run::early::Early;
+use crate::coordinator::run::early::EarlyReplay;
 use crate::coordinator::run::fan_out::FanOut;
 use crate::coordinator::run::in_flight::Ticket;
 use crate::coordinator::run::local_datastore::LocalDatastore;
@@ -42,7 +42,7 @@ use crate::stats::Stat;
 /// The receiver of a reply.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::coordinator) enum ReplyTo {
-    Client(ReplyPlace),
+    Client(ReplyPosition),
     /// Another request, of which this one is a fragment.
     Fragment {
         parent: Ticket,
@@ -95,7 +95,7 @@ pub(in crate::coordinator) enum Work {
     /// Sent on the client's private datastore connection.
     Private(Private),
     /// A replayed command that a replica will get again.
-    Early(Box<Early>),
+    Early(Box<EarlyReplay>),
     /// Started by this node itself, not by a client.
     Background(Box<BackgroundTask>),
     /// This replica is asked whether it is prompt again.

@@ -34,9 +34,9 @@ fn same_time<const TOLERANCE: u64>(one: &[u8], other: &[u8]) -> bool {
 /// arrays of one length.
 pub fn majority(answers: &[&[u8]], quorum: usize, safe: bool) -> Option<Vec<u8>> {
     let (first, others) = answers.split_first()?;
-    let mut elements: SmallVec<[Elements<'_>; 8]> = SmallVec::new();
+    let mut elements: SmallVec<[ScalarElements<'_>; 8]> = SmallVec::new();
     for answer in answers {
-        elements.push(Elements::of(answer)?);
+        elements.push(ScalarElements::of(answer)?);
     }
     let count = elements[0].left;
     if others.is_empty() && quorum > 1 && safe || elements.iter().any(|other| other.left != count) {
@@ -65,7 +65,7 @@ pub fn same_elements(one: &[u8], other: &[u8]) -> bool {
         return false;
     }
     let sorted = |frame| {
-        let mut elements = Elements::of(frame)?;
+        let mut elements = ScalarElements::of(frame)?;
         let mut sorted = Vec::with_capacity(elements.left);
         for _ in 0..elements.left {
             sorted.push(elements.next()?);
@@ -77,17 +77,17 @@ pub fn same_elements(one: &[u8], other: &[u8]) -> bool {
 }
 
 /// The elements of an array of bulk strings, nulls, numbers, statuses and errors.
-struct Elements<'a> {
+struct ScalarElements<'a> {
     left: usize,
     rest: &'a [u8],
 }
 
-impl<'a> Elements<'a> {
-    fn of(frame: &'a [u8]) -> Option<Elements<'a>> {
+impl<'a> ScalarElements<'a> {
+    fn of(frame: &'a [u8]) -> Option<ScalarElements<'a>> {
         let (head, rest) = line(frame.strip_prefix(b"*")?)?;
         let left = number(head)?;
         // Every element has at least three bytes.
-        (left <= rest.len() / 3).then_some(Elements { left, rest })
+        (left <= rest.len() / 3).then_some(ScalarElements { left, rest })
     }
 
     fn next(&mut self) -> Option<&'a [u8]> {

@@ -4,7 +4,7 @@
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::clients::client_mut;
-use crate::coordinator::clients::reply_queue::ReplyPlace;
+use crate::coordinator::clients::reply_queue::ReplyPosition;
 use crate::coordinator::effects::Effects;
 use crate::coordinator::plan::route::Need;
 use crate::coordinator::run::fan_out::{Delivery, FanOut};
@@ -64,7 +64,7 @@ impl Coordinator {
     /// May what is asked for this client now be asked behind its later requests? They must not be for the same keys: it would
     /// get the later value first.
     pub(in crate::coordinator) fn may_come_late(&mut self, reply_to: ReplyTo) -> bool {
-        let place: ReplyPlace = match reply_to {
+        let place: ReplyPosition = match reply_to {
             ReplyTo::Client(place) => place,
             ReplyTo::Fragment { parent, .. } => match self.in_flight.get(parent).map(|entry| entry.reply_to) {
                 Some(ReplyTo::Client(place)) => place,

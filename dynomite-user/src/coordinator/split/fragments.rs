@@ -9,7 +9,7 @@ use crate::coordinator::plan::consistency::ConsistencyLevel;
 use crate::coordinator::plan::route::{self, Origin, Plan};
 use crate::coordinator::run::fan_out::RequestContext;
 use crate::coordinator::run::in_flight::{InFlight, NO_DEADLINE, Ticket};
-use crate::coordinator::run::leader::Led;
+use crate::coordinator::run::leader::LeaderRequest;
 use crate::coordinator::run::{ReplyTo, ReplyTransform, RequestState, Work};
 use crate::coordinator::split::flush::Flush;
 use crate::coordinator::split::owner_scan::OwnerScan;
@@ -38,7 +38,7 @@ pub(in crate::coordinator) enum Join {
     OwnerScan(Box<OwnerScan>),
     Flush(Box<Flush>),
     /// Executed by one replica first, then by the others.
-    Led(Box<Led>),
+    Led(Box<LeaderRequest>),
     /// The keys of one slot of Redis Cluster.
     Slot(Box<SlotScan>),
 }

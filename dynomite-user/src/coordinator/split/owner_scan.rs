@@ -27,21 +27,21 @@ use crate::protocol::merge::Merge;
 use crate::protocol::reply::{Fault, Reply, write_error};
 use crate::protocol::request::Request;
 use crate::protocol::resp::cursor::{Cursor, OWNERS_MAX};
-use crate::ring::places::RackPlace;
+use crate::ring::places::RackIndex;
 use crate::ring::{PeerId, Topology};
 use crate::stats::Stat;
 
 pub(in crate::coordinator) struct OwnerScan {
     topology: Arc<Topology>,
     /// Racks that may be asked, nearest first.
-    racks: Vec<RackPlace>,
+    racks: Vec<RackIndex>,
     /// The number of the first fragment. Those below it have failed.
     pub first: u32,
     /// The node that is asked for each share.
     shares: Vec<Share>,
     /// Racks that cannot answer: an owner failed there, and so did every replacement.
-    exhausted: SmallVec<[RackPlace; 4]>,
-    yields: Yield,
+    exhausted: SmallVec<[RackIndex; 4]>,
+    yields: ScanMerge,
     frame: Arc<[u8]>,
     command: &'static Command,
     args: u32,
@@ -49,20 +49,20 @@ pub(in crate::coordinator) struct OwnerScan {
 }
 
 /// How the replies are joined.
-enum Yield {
+enum ScanMerge {
     All(Merge),
     Step(Cursor),
 }
 
 struct Share {
-    place: RackPlace,
+    place: RackIndex,
     /// The owner's number in that rack.
     owner: usize,
-    failed: SmallVec<[RackPlace; 4]>,
+    failed: SmallVec<[RackIndex; 4]>,
 }
 
 /// The next step after an owner has failed.
-enum Next {
+enum ScanFailover {
     /// Another node is asked for the same share.
     OtherOwner,
     /// All owners of another rack are asked.
@@ -76,7 +76,7 @@ impl OwnerScan {
     /// `racks` must not be empty.
     fn new(
         topology: &Arc<Topology>,
-        racks: Vec<RackPlace>,
+        racks: Vec<RackIndex>,
         request: &Request<'_>,
         lane: u32,
         cursor: Option<Cursor>,
@@ -89,8 +89,8 @@ impl OwnerScan {
             shares: Vec::new(),
             exhausted: SmallVec::new(),
             yields: match cursor {
-                Some(cursor) => Yield::Step(cursor),
-                None => Yield::All(Merge::whole(request.command.across)),
+                Some(cursor) => ScanMerge::Step(cursor),
+                None => ScanMerge::All(Merge::whole(request.command.across)),
             },
             frame: request.frame.into(),
             command: request.command,
@@ -115,20 +115,20 @@ impl OwnerScan {
 
     /// Returns the nearest usable rack in which all owners are up, otherwise the nearest usable one. After a failed
     /// rack the search goes on behind it, because a SCAN does not remember which racks failed in earlier steps.
-    fn preferred(&self, behind: Option<RackPlace>, health: &dyn Fn(PeerId) -> bool) -> Option<RackPlace> {
+    fn preferred(&self, behind: Option<RackIndex>, health: &dyn Fn(PeerId) -> bool) -> Option<RackIndex> {
         let at = self.racks.iter().position(|place| Some(*place) == behind).map_or(0, |at| at + 1);
         let in_turn = || self.racks[at..].iter().chain(&self.racks[..at]).copied();
         let of_use = || in_turn().filter(|place| !self.exhausted.contains(place));
-        let is_whole = |place: &RackPlace| self.owners(*place).iter().all(|owner| health(*owner));
+        let is_whole = |place: &RackIndex| self.owners(*place).iter().all(|owner| health(*owner));
         of_use().find(is_whole).or_else(|| of_use().next())
     }
 
     /// Starts in a rack. A SCAN may start again only a limited number of times.
-    fn begin(&mut self, place: Option<RackPlace>, before: Option<Cursor>) -> Result<(), &'static str> {
+    fn begin(&mut self, place: Option<RackIndex>, before: Option<Cursor>) -> Result<(), &'static str> {
         let Some(place) = place else { return Err(WANDERING) };
         let shares = match &mut self.yields {
-            Yield::All(_) => 0..self.owners(place).len(),
-            Yield::Step(cursor) => {
+            ScanMerge::All(_) => 0..self.owners(place).len(),
+            ScanMerge::Step(cursor) => {
                 *cursor = match before {
                     Some(before) => before.anew().ok_or(WANDERING)?,
                     None => Cursor::START,
@@ -141,11 +141,11 @@ impl OwnerScan {
         Ok(())
     }
 
-    fn owners(&self, place: RackPlace) -> Vec<PeerId> {
+    fn owners(&self, place: RackIndex) -> Vec<PeerId> {
         self.topology.rack(place).map_or_else(Vec::new, |rack| rack.owners())
     }
 
-    fn is_cut_alike(&self, one: RackPlace, other: RackPlace) -> bool {
+    fn is_cut_alike(&self, one: RackIndex, other: RackIndex) -> bool {
         match (self.topology.rack(one), self.topology.rack(other)) {
             (Some(one), Some(other)) => one.is_cut_like(other),
             _ => false,
@@ -160,43 +160,43 @@ impl OwnerScan {
     }
 
     /// Handles a node that cannot answer for its fragment.
-    fn fail(&mut self, fragment: usize, health: &dyn Fn(PeerId) -> bool) -> Next {
-        let Some(share) = self.shares.get_mut(fragment) else { return Next::Unavailable };
+    fn fail(&mut self, fragment: usize, health: &dyn Fn(PeerId) -> bool) -> ScanFailover {
+        let Some(share) = self.shares.get_mut(fragment) else { return ScanFailover::Unavailable };
         let (place, owner) = (share.place, share.owner);
         share.failed.push(place);
         let failed = share.failed.clone();
         let others = self.racks.iter().copied().filter(|other| !failed.contains(other));
-        let mut alike: SmallVec<[RackPlace; 4]> = others.filter(|other| self.is_cut_alike(place, *other)).collect();
+        let mut alike: SmallVec<[RackIndex; 4]> = others.filter(|other| self.is_cut_alike(place, *other)).collect();
         alike.sort_by_key(|other| !self.owners(*other).get(owner).is_some_and(|owner| health(*owner)));
         if let Some(other) = alike.first() {
             self.shares[fragment].place = *other;
-            if let Yield::Step(cursor) = &mut self.yields {
+            if let ScanMerge::Step(cursor) = &mut self.yields {
                 cursor.inner = 0;
             }
-            return Next::OtherOwner;
+            return ScanFailover::OtherOwner;
         }
         self.exhausted.extend(failed);
         let before = match self.yields {
-            Yield::Step(cursor) => Some(cursor),
-            Yield::All(_) => None,
+            ScanMerge::Step(cursor) => Some(cursor),
+            ScanMerge::All(_) => None,
         };
         match self.preferred(Some(place), health).map(|place| self.begin(Some(place), before)) {
-            Some(Ok(())) => Next::Restart,
-            Some(Err(_)) | None => Next::Unavailable,
+            Some(Ok(())) => ScanFailover::Restart,
+            Some(Err(_)) | None => ScanFailover::Unavailable,
         }
     }
 
     /// Joins the replies of all fragments.
     pub fn join(&self, replies: &[&[u8]], out: &mut Vec<u8>) {
         match (&self.yields, self.shares.first()) {
-            (Yield::All(merge), _) => merge.merge(replies, out),
-            (Yield::Step(cursor), Some(share)) => {
+            (ScanMerge::All(merge), _) => merge.merge(replies, out),
+            (ScanMerge::Step(cursor), Some(share)) => {
                 let number = self.topology.places().iter().position(|place| *place == share.place).unwrap_or(0) + 1;
                 let cursor = Cursor { place: number as u8, owner: share.owner, ..*cursor };
                 let owners = self.owners(share.place).len().min(OWNERS_MAX);
                 cursor.reply(replies.first().copied().unwrap_or_default(), owners, out);
             }
-            (Yield::Step(_), None) => {}
+            (ScanMerge::Step(_), None) => {}
         }
     }
 }
@@ -240,7 +240,7 @@ impl Coordinator {
         request: &Request<'_>,
         lane: u32,
         effects: &impl Effects,
-    ) -> Result<Vec<RackPlace>, String> {
+    ) -> Result<Vec<RackIndex>, String> {
         let settings = self.settings.route;
         let mut racks = self.topology.places_from_nearest();
         racks.retain(|place| place.datacenter == 0 || settings.remote_reads);
@@ -248,7 +248,7 @@ impl Coordinator {
         if c_peer::translation(request) != Translation::Unsupported {
             return Ok(racks);
         }
-        let owners = |place: &RackPlace| self.topology.rack(*place).map_or(&[][..], |rack| &rack.nodes);
+        let owners = |place: &RackIndex| self.topology.rack(*place).map_or(&[][..], |rack| &rack.nodes);
         let c_node = racks.iter().flat_map(owners).copied().find(|peer| self.is_c(*peer, lane, effects));
         racks.retain(|place| !owners(place).iter().any(|peer| self.is_c(*peer, lane, effects)));
         match c_node {
@@ -272,8 +272,8 @@ impl Coordinator {
             protocol: Protocol::Resp,
         };
         let step = match scan.yields {
-            Yield::Step(cursor) => Some(cursor),
-            Yield::All(_) => None,
+            ScanMerge::Step(cursor) => Some(cursor),
+            ScanMerge::All(_) => None,
         };
         let context = self.fragment_context(Some(parent), number as usize, ClientId(lane), ConsistencyLevel::DcOne);
         let plan = route::Plan::of(target);
@@ -301,9 +301,9 @@ impl Coordinator {
         let is_prompt = |peer| suspects.standing(peer) < Standing::Stalled;
         let health = |peer| effects.is_up(peer) && is_prompt(peer) && (peer != PeerId::SELF || own.serves(Kind::Read));
         let numbers = match scan.fail((number - scan.first) as usize, &health) {
-            Next::Unavailable => return self.fail_scan(parent, error, now, effects),
-            Next::OtherOwner => number..number + 1,
-            Next::Restart => {
+            ScanFailover::Unavailable => return self.fail_scan(parent, error, now, effects),
+            ScanFailover::OtherOwner => number..number + 1,
+            ScanFailover::Restart => {
                 fragments.missing = scan.shares.len();
                 fragments.replies = vec![Vec::new(); scan.shares.len()];
                 scan.first..scan.first + scan.shares.len() as u32

@@ -2,42 +2,42 @@
 
 use std::time::Instant;
 
-use super::{Failure, Filler, PERIOD};
-use crate::control::jobs::Kind;
-use crate::control::{Lack, NodeState};
+use super::{FillError, Filler, PERIOD};
+use crate::control::jobs::JobKind;
+use crate::control::{MissingData, NodeState};
 use crate::daemon::conversation::Conversation;
 use crate::healing::absence::can_wait;
 use crate::stats::Stat;
 
 impl Filler {
     /// Copies a range that is divided among several nodes in every other rack: see `healing::rebuild`.
-    pub(super) fn fill_by_keys(&self, own: &mut Conversation) -> Result<(), Failure> {
+    pub(super) fn fill_by_keys(&self, own: &mut Conversation) -> Result<(), FillError> {
         let control = &self.cluster.control;
         // A seed may have seemed to have the whole range.
         own.ask(&["REPLICAOF", "NO", "ONE"]).map_err(|error| format!("this node's datastore: {error}"))?;
         self.credentials.reset(own);
         tracing::info!("no node has the whole range of this one: its keys are copied one by one from another rack");
-        control.lack(Lack::Keys);
+        control.lack(MissingData::Keys);
         control.set_state(NodeState::Resuming);
         control.fetch_gained();
         // The healer shows its own progress.
         self.stats.sub(Stat::filling, 1);
         while control.state() == NodeState::Resuming && !control.is_leaving() {
             if self.is_cancelled() {
-                control.jobs().cancel_kind(Kind::Compare);
+                control.jobs().cancel_kind(JobKind::Compare);
                 break;
             }
             std::thread::sleep(PERIOD);
         }
         self.stats.bump(Stat::filling);
-        if control.lacks(Lack::Keys) { Err(Failure::Stopped(control.state())) } else { Ok(()) }
+        if control.lacks(MissingData::Keys) { Err(FillError::Stopped(control.state())) } else { Ok(()) }
     }
 
     /// Lets memcached get the items that clients read: see `healing::warming`. Returns false if that was cancelled.
     pub(super) fn warm(&self) -> bool {
         let (control, time, started) = (&self.cluster.control, self.cluster.config.warm_time, Instant::now());
         tracing::info!("the datastore gets the items that clients read; other racks answer for {time:?}");
-        control.lack(Lack::Keys);
+        control.lack(MissingData::Keys);
         control.set_state(NodeState::Resuming);
         // A miss is better than an error, so it is read as soon as no other rack can be.
         while started.elapsed() < time
@@ -49,7 +49,7 @@ impl Filler {
             self.stats.set(Stat::fill_seconds_left, time.saturating_sub(started.elapsed()).as_secs());
             std::thread::sleep(PERIOD);
         }
-        control.has(Lack::Keys);
+        control.has(MissingData::Keys);
         self.stats.set(Stat::fill_percent, 100);
         self.stats.bump(Stat::fills);
         tracing::info!("warming has ended after {:?}", started.elapsed());

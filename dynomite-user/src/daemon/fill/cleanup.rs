@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::Filler;
 use crate::admin::Ring as _;
 use crate::control::NodeState;
-use crate::control::jobs::Kind;
+use crate::control::jobs::JobKind;
 use crate::daemon::conversation::Conversation;
 use crate::ring::{PeerId, Topology};
 use crate::stats::Stat;
@@ -31,7 +31,7 @@ impl Filler {
             }
             let (next, keys) = own.scan(&cursor, STEP).map_err(|error| error.to_string())?;
             seen += keys.len() as u64;
-            self.cluster.control.jobs().set_percent(Kind::Cleanup, seen * 100 / all.max(1));
+            self.cluster.control.jobs().set_percent(JobKind::Cleanup, seen * 100 / all.max(1));
             let topology = self.cluster.shown().clone();
             let others = self.complete_neighbours(&topology);
             let foreign: Vec<&[u8]> =

@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Filler;
-use crate::admin::Join;
+use crate::admin::MembershipActions;
 use crate::cluster::fill::sources;
-use crate::cluster::membership::{Decision, Observed as _};
+use crate::cluster::membership::{Observed as _, OperatorDecision};
 use crate::config::value::tokens_of;
 use crate::control::NodeState;
-use crate::control::jobs::{Kind, Progress};
+use crate::control::jobs::{JobKind, JobProgress};
 use crate::daemon::cluster::SETTLED;
 use crate::healing::absence::can_wait;
 use crate::moment::{Moment, epoch_millis};
@@ -20,7 +20,7 @@ use crate::ring::PeerId;
 use crate::ring::topology::Node;
 use crate::stats::Stat;
 
-impl Join for Filler {
+impl MembershipActions for Filler {
     fn start(self: Arc<Self>) -> Result<u64, String> {
         if self.is_embedded {
             return Err("only a Redis datastore or a memcached can be filled from another one".to_owned());
@@ -40,11 +40,11 @@ impl Join for Filler {
             return Err("the datastore is being filled already".to_owned());
         }
         self.stats.set(Stat::fill_percent, 0);
-        self.spawn(Kind::Fill, "join", move |filler| {
+        self.spawn(JobKind::Fill, "join", move |filler| {
             filler.stats.bump(Stat::filling);
             let is_done = if has_redis { filler.run() } else { filler.warm() };
             filler.stats.sub(Stat::filling, 1);
-            filler.cluster.control.jobs().set_percent(Kind::Fill, filler.stats.get(Stat::fill_percent));
+            filler.cluster.control.jobs().set_percent(JobKind::Fill, filler.stats.get(Stat::fill_percent));
             is_done
         })
     }
@@ -56,7 +56,7 @@ impl Join for Filler {
         if self.is_running.swap(true, Ordering::Relaxed) {
             return Err("the datastore is being filled or cleaned up".to_owned());
         }
-        self.spawn(Kind::Cleanup, "cleanup", Filler::report_clean_up)
+        self.spawn(JobKind::Cleanup, "cleanup", Filler::report_clean_up)
     }
 
     fn relocate(&self, tokens: &str) -> Result<(), String> {
@@ -67,7 +67,7 @@ impl Join for Filler {
         topology
             .with_tokens(PeerId::SELF, tokens.clone())
             .map_err(|problems| problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))?;
-        self.cluster.decide(Decision::Move(tokens));
+        self.cluster.decide(OperatorDecision::Move(tokens));
         Ok(())
     }
 
@@ -84,12 +84,12 @@ impl Join for Filler {
             ));
         }
         self.may_move()?;
-        self.cluster.decide(Decision::Replace(node));
+        self.cluster.decide(OperatorDecision::Replace(node));
         Ok(())
     }
 
     fn remove(&self, name: &str) -> Result<(), String> {
-        self.cluster.decide(Decision::Remove(self.member_that_is_away(name)?));
+        self.cluster.decide(OperatorDecision::Remove(self.member_that_is_away(name)?));
         Ok(())
     }
 
@@ -122,7 +122,7 @@ impl Filler {
     /// Runs a job on a thread of its own. The caller has set `is_running`. `work` returns true if it has done everything.
     fn spawn(
         self: Arc<Self>,
-        kind: Kind,
+        kind: JobKind,
         name: &'static str,
         work: impl FnOnce(&Filler) -> bool + Send + 'static,
     ) -> Result<u64, String> {
@@ -132,7 +132,7 @@ impl Filler {
             filler.is_running.store(false, Ordering::Relaxed);
             filler.cluster.control.jobs().end(kind, is_done, epoch_millis());
         };
-        let begun = self.cluster.control.jobs().begin(kind, name, epoch_millis(), Progress::default(), || {
+        let begun = self.cluster.control.jobs().begin(kind, name, epoch_millis(), JobProgress::default(), || {
             let thread = std::thread::Builder::new().name(name.to_owned()).spawn(run);
             thread.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
         });
@@ -140,7 +140,7 @@ impl Filler {
     }
 
     pub(super) fn is_cancelled(&self) -> bool {
-        [Kind::Fill, Kind::Cleanup].into_iter().any(|kind| self.cluster.control.jobs().is_cancelled(kind))
+        [JobKind::Fill, JobKind::Cleanup].into_iter().any(|kind| self.cluster.control.jobs().is_cancelled(kind))
     }
 
     fn may_move(&self) -> Result<(), String> {

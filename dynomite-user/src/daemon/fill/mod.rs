@@ -22,22 +22,23 @@ use super::RunOptions;
 use super::cluster::Cluster;
 use super::conversation::Conversation;
 use super::peer_call::Callee;
-use crate::admin::Join;
+use crate::admin::MembershipActions;
 use crate::cluster::environment::Environment;
 use crate::cluster::fill::{
-    Candidate, LIMIT, QUIET_PATIENCE, Quiet, Replication, Verdict, all_are, keeps_its_data, keys_in, sources, value_of,
+    FillDecision, LIMIT, QUIET_PATIENCE, Quiet, Replication, SourceCandidate, all_are, keeps_its_data, keys_in,
+    sources, value_of,
 };
-use crate::cluster::member_calls::{Member, Pause, call_members, pause, remove_hints};
-use crate::config::{Address, Config, HostPort};
+use crate::cluster::member_calls::{CalledMember, Pause, call_members, pause, remove_hints};
+use crate::config::{Config, ConfiguredAddress, HostPort};
 use crate::control::NodeState;
-use crate::control::write_pause::{Place, Scope, Status, Step};
+use crate::control::write_pause::{PauseScope, PauseStatus, PauseStep, Place};
 use crate::healing::pass::other_racks;
 use crate::moment::{Clock, Moment};
 use crate::protocol::Protocol;
 use crate::ring::topology::Node;
 use crate::stats::{Registry, Stat, Stats};
 use credentials::Credentials;
-use progress::Progress;
+use progress::FillProgress;
 use tunnel::Tunnel;
 
 /// How often the progress is looked at.
@@ -74,7 +75,7 @@ pub struct Filler {
 }
 
 /// Where the data come from.
-struct Source {
+struct FillSource {
     place: Place,
     name: String,
     /// The node, which passes commands on to its datastore.
@@ -90,7 +91,7 @@ struct Source {
     keys: u64,
 }
 
-enum Failure {
+enum FillError {
     /// An operator has set another state, or cancelled the job.
     Stopped(NodeState),
     /// The source is to be filled from this node, which has more keys.
@@ -98,9 +99,9 @@ enum Failure {
     Retry(String),
 }
 
-impl From<String> for Failure {
-    fn from(why: String) -> Failure {
-        Failure::Retry(why)
+impl From<String> for FillError {
+    fn from(why: String) -> FillError {
+        FillError::Retry(why)
     }
 }
 
@@ -231,7 +232,7 @@ impl Filler {
                     }
                     return true;
                 }
-                Err(Failure::Stopped(state)) => {
+                Err(FillError::Stopped(state)) => {
                     let ended = self.own_datastore().and_then(|mut own| {
                         own.ask(&["REPLICAOF", "NO", "ONE"])?;
                         self.credentials.reset(&mut own);
@@ -245,7 +246,7 @@ impl Filler {
                     tracing::warn!("filling was {how} the state {state}: this node may miss data{ended}");
                     return false;
                 }
-                Err(Failure::Mutual) => {
+                Err(FillError::Mutual) => {
                     let ended = self.own_datastore().and_then(|mut own| own.ask(&["REPLICAOF", "NO", "ONE"]));
                     if ended.is_ok() {
                         self.cluster.control.set_state(NodeState::Normal);
@@ -256,7 +257,7 @@ impl Filler {
                     }
                     self.wait(pause);
                 }
-                Err(Failure::Retry(why)) => {
+                Err(FillError::Retry(why)) => {
                     self.stats.bump(Stat::fill_failures);
                     if !has_begun {
                         tracing::warn!("the datastore is not filled, and the node stays as it is: {why}");
@@ -277,20 +278,20 @@ impl Filler {
     }
 
     /// Returns true if the datastore has keys now that are not for this node. `has_begun`: the node is in the state STANDBY for it.
-    fn fill(&self, has_begun: &mut bool) -> Result<bool, Failure> {
+    fn fill(&self, has_begun: &mut bool) -> Result<bool, FillError> {
         let control = &self.cluster.control;
         self.check_cancelled()?;
         let mut own = self.own_datastore().map_err(|error| format!("this node's datastore: {error}"))?;
         let topology = self.cluster.shown().clone();
         if *has_begun && control.state() != NodeState::Standby {
-            return Err(Failure::Stopped(control.state()));
+            return Err(FillError::Stopped(control.state()));
         }
         if sources(&topology).is_empty() && self.cluster.can_fetch(&topology) {
             return self.fill_by_keys(&mut own).map(|()| true);
         }
         let mut source = match self.source() {
             Ok(source) => source,
-            Err(_) if own.ask(&["INFO"]).is_ok_and(|info| self.keeps_its_data(&info)) => return Err(Failure::Mutual),
+            Err(_) if own.ask(&["INFO"]).is_ok_and(|info| self.keeps_its_data(&info)) => return Err(FillError::Mutual),
             Err(why) => {
                 // The other one may not be reached any more, and follow this one, or both may follow each other.
                 let now = self.clock.now();
@@ -304,19 +305,19 @@ impl Filler {
                     && now.since(Moment(since)) > ALL_WAIT_MAX
                     && own.ask(&["INFO"]).is_ok_and(|info| keys_in(&info) > 0)
                 {
-                    return Err(Failure::Mutual);
+                    return Err(FillError::Mutual);
                 }
                 return Err(why.into());
             }
         };
-        let failed = |what: &str, error: &io::Error| Failure::Retry(format!("{what}: {error}"));
+        let failed = |what: &str, error: &io::Error| FillError::Retry(format!("{what}: {error}"));
         let of_own = |error: io::Error| failed("this node's datastore", &error);
         if run_of(&own.ask(&["INFO", "server"]).map_err(of_own)?).as_ref() == Some(&source.run) {
-            return Err(Failure::Retry(format!("{} has the same datastore as this node", source.name)));
+            return Err(FillError::Retry(format!("{} has the same datastore as this node", source.name)));
         }
         match control.state() {
             NodeState::Standby => {}
-            state if *has_begun => return Err(Failure::Stopped(state)),
+            state if *has_begun => return Err(FillError::Stopped(state)),
             _ => control.set_state(NodeState::Standby),
         }
         *has_begun = true;
@@ -329,11 +330,11 @@ impl Filler {
         }
         // Writes that were kept for it are among those of the source.
         control.count_fill();
-        let (mut progress, mut away_since) = (Progress::begin(), None);
+        let (mut progress, mut away_since) = (FillProgress::begin(), None);
         loop {
             self.check_cancelled()?;
             if control.state() != NodeState::Standby {
-                return Err(Failure::Stopped(control.state()));
+                return Err(FillError::Stopped(control.state()));
             }
             let info = own.ask(&["INFO"]).map_err(of_own)?;
             if Replication::parse(&info).follows {
@@ -345,7 +346,7 @@ impl Filler {
                     away_since = None;
                     progress.show(&info, &info_of_source, &self.stats);
                 }
-                Err(_) if self.keeps_its_data(&info) => return Err(Failure::Mutual),
+                Err(_) if self.keeps_its_data(&info) => return Err(FillError::Mutual),
                 Err(error) if away_since.get_or_insert_with(Instant::now).elapsed() > LIMIT => {
                     return Err(failed(&format!("the source, {}", source.name), &error));
                 }
@@ -364,13 +365,13 @@ impl Filler {
         Ok(source.has_more)
     }
 
-    fn check_cancelled(&self) -> Result<(), Failure> {
-        if self.is_cancelled() { Err(Failure::Stopped(self.cluster.control.state())) } else { Ok(()) }
+    fn check_cancelled(&self) -> Result<(), FillError> {
+        if self.is_cancelled() { Err(FillError::Stopped(self.cluster.control.state())) } else { Ok(()) }
     }
 
     /// Waits until the members are known, and fails if the source does not have the whole range of this node. A node that has just started
     /// knows only its seeds, which seem to own all of their racks.
-    fn confirm(&self, source: &mut Source) -> Result<(), String> {
+    fn confirm(&self, source: &mut FillSource) -> Result<(), String> {
         let (mut epoch, mut since) = (0, Instant::now());
         loop {
             let topology = self.cluster.shown().clone();
@@ -408,7 +409,7 @@ impl Filler {
         else {
             return false;
         };
-        let address = Address::Tcp(HostPort { host, port: port.unwrap_or(0) });
+        let address = ConfiguredAddress::Tcp(HostPort { host, port: port.unwrap_or(0) });
         let theirs =
             Conversation::with_datastore(&self.cluster.config, &address).and_then(|mut theirs| theirs.ask(&["INFO"]));
         theirs.is_ok_and(|theirs| keeps_its_data(info, &theirs))
@@ -418,7 +419,7 @@ impl Filler {
         Environment::datastore(&*self.cluster)
     }
 
-    fn source(&self) -> Result<Source, String> {
+    fn source(&self) -> Result<FillSource, String> {
         let topology = self.cluster.shown().clone();
         let (mut problems, mut empty) = (Vec::new(), None);
         for (node, found) in
@@ -446,7 +447,7 @@ impl Filler {
     }
 
     /// Finds the address of a node's datastore. It may be at another one than the node.
-    fn reach(&self, node: &Node, name: &str, found: Candidate) -> Result<Source, String> {
+    fn reach(&self, node: &Node, name: &str, found: SourceCandidate) -> Result<FillSource, String> {
         let failed = |error: io::Error| format!("{name}: {error}");
         let mut through =
             Conversation::with_node(&Callee::new(&self.cluster, node.clone()), !found.is_far).map_err(failed)?;
@@ -467,7 +468,7 @@ impl Filler {
             );
         }
         let is_there = |host: &String, port: &str| {
-            let address = Address::Tcp(HostPort { host: host.clone(), port: port.parse().unwrap_or(0) });
+            let address = ConfiguredAddress::Tcp(HostPort { host: host.clone(), port: port.parse().unwrap_or(0) });
             let there = Conversation::with_datastore(&self.cluster.config, &address);
             let info = there.and_then(|mut there| there.ask(&["INFO", "server"]));
             info.is_ok_and(|info| run_of(&info).as_ref() == Some(&run))
@@ -476,7 +477,7 @@ impl Filler {
         // A limited transfer must pass through the nodes.
         let rate = if config.has_datastore_tls() { 0 } else { config.fill_bytes_per_second };
         if let Some(host) = hosts.iter().find(|host| rate == 0 && is_there(host, &port)) {
-            return Ok(Source {
+            return Ok(FillSource {
                 place: Place::of(node),
                 name,
                 node: through,
@@ -497,7 +498,7 @@ impl Filler {
                 "the datastore of {name} can be reached neither from here nor through its node: see its `bind`, `protected-mode` and password"
             ));
         }
-        Ok(Source {
+        Ok(FillSource {
             place: Place::of(node),
             name,
             node: through,
@@ -511,7 +512,7 @@ impl Filler {
     }
 
     /// Lets the datastore leave its source, and this node take writes, at one moment for all members.
-    fn cut(&self, own: &mut Conversation, source: &mut Source) -> Result<(), String> {
+    fn cut(&self, own: &mut Conversation, source: &mut FillSource) -> Result<(), String> {
         let (control, topology) = (&self.cluster.control, self.cluster.shown().clone());
         let mut members = call_members(&*self.cluster, false)?;
         // It comes back with the stream, so this datastore has it, too.
@@ -521,7 +522,7 @@ impl Filler {
         let done = self.pause_and_leave(id, &mut members, own, source);
         if let Err(why) = &done {
             // Everybody may write again at once.
-            let _ = self.ask_all(id, Step::Cancel, &mut members);
+            let _ = self.ask_all(id, PauseStep::Cancel, &mut members);
             control.set_state(NodeState::Standby);
             tracing::debug!("writes were paused without success for {:?}: {why}", started.elapsed());
         } else if self.cluster.shown().epoch() != topology.epoch() {
@@ -547,30 +548,32 @@ impl Filler {
     fn pause_and_leave(
         &self,
         id: u64,
-        members: &mut [Member],
+        members: &mut [CalledMember],
         own: &mut Conversation,
-        source: &mut Source,
+        source: &mut FillSource,
     ) -> Result<(), String> {
         let started = Instant::now();
         let mut quiet = Quiet::default();
         loop {
-            let answers = self.ask_all(id, Step::Wait, members)?;
+            let answers = self.ask_all(id, PauseStep::Wait, members)?;
             match quiet.on_round(&answers) {
-                Verdict::Done => break,
+                FillDecision::Done => break,
                 // Another node copies some keys, which takes milliseconds.
-                Verdict::Failed(number) if answers[number] == Status::Busy && started.elapsed() < QUIET_PATIENCE => {
+                FillDecision::Failed(number)
+                    if answers[number] == PauseStatus::Busy && started.elapsed() < QUIET_PATIENCE =>
+                {
                     std::thread::sleep(ROUND_PAUSE);
                 }
-                Verdict::Failed(number) => return Err(ended(members, number)),
-                Verdict::Wait if started.elapsed() > QUIET_PATIENCE => {
-                    let busy = answers.iter().position(|status| *status != Status::Waits(0)).unwrap_or(0);
+                FillDecision::Failed(number) => return Err(ended(members, number)),
+                FillDecision::Wait if started.elapsed() > QUIET_PATIENCE => {
+                    let busy = answers.iter().position(|status| *status != PauseStatus::Waits(0)).unwrap_or(0);
                     return Err(format!(
                         "{} still has writes under way: {}",
                         name_of(members, busy),
                         answers[busy].text()
                     ));
                 }
-                Verdict::Wait => std::thread::sleep(ROUND_PAUSE),
+                FillDecision::Wait => std::thread::sleep(ROUND_PAUSE),
             }
         }
         catch_up(own, source, QUIET_PATIENCE)?;
@@ -580,30 +583,30 @@ impl Filler {
         self.cluster.control.count_fill();
         self.cluster.control.set_state(NodeState::WritesOnly);
         loop {
-            let answers = self.ask_all(id, Step::Learn, members)?;
+            let answers = self.ask_all(id, PauseStep::Learn, members)?;
             self.cluster.control.write_pause().learned(&self.place());
-            match all_are(Status::Knows, &answers) {
-                Verdict::Done => break,
-                Verdict::Failed(number) => return Err(ended(members, number)),
-                Verdict::Wait if started.elapsed() > LIMIT * 2 => {
+            match all_are(PauseStatus::Knows, &answers) {
+                FillDecision::Done => break,
+                FillDecision::Failed(number) => return Err(ended(members, number)),
+                FillDecision::Wait if started.elapsed() > LIMIT * 2 => {
                     return Err("not all members have received the new state".to_owned());
                 }
-                Verdict::Wait => std::thread::sleep(ROUND_PAUSE),
+                FillDecision::Wait => std::thread::sleep(ROUND_PAUSE),
             }
         }
-        match all_are(Status::Ended, &self.ask_all(id, Step::End, members)?) {
-            Verdict::Done => Ok(()),
-            Verdict::Failed(number) => Err(ended(members, number)),
-            Verdict::Wait => Err("a member goes on pausing writes".to_owned()),
+        match all_are(PauseStatus::Ended, &self.ask_all(id, PauseStep::End, members)?) {
+            FillDecision::Done => Ok(()),
+            FillDecision::Failed(number) => Err(ended(members, number)),
+            FillDecision::Wait => Err("a member goes on pausing writes".to_owned()),
         }
     }
 
     fn pause(&self, id: u64) -> Pause {
-        Pause { id, place: self.place(), scope: Scope::default(), limit: LIMIT }
+        Pause { id, place: self.place(), scope: PauseScope::default(), limit: LIMIT }
     }
 
     /// Returns the answers of all members, that of this node last.
-    fn ask_all(&self, id: u64, step: Step, members: &mut [Member]) -> Result<Vec<Status>, String> {
+    fn ask_all(&self, id: u64, step: PauseStep, members: &mut [CalledMember]) -> Result<Vec<PauseStatus>, String> {
         pause(&*self.cluster, &self.pause(id), step, members)
     }
 
@@ -627,7 +630,7 @@ fn run_of(info: &str) -> Option<String> {
 }
 
 /// Waits until the datastore has executed everything that its source has executed by now. Returns how long that took.
-fn catch_up(own: &mut Conversation, source: &mut Source, patience: Duration) -> Result<Duration, String> {
+fn catch_up(own: &mut Conversation, source: &mut FillSource, patience: Duration) -> Result<Duration, String> {
     let started = Instant::now();
     let ask = |conversation: &mut Conversation| {
         let info = conversation.ask(&["INFO", "replication"]).map_err(|error| error.to_string())?;
@@ -646,10 +649,10 @@ fn catch_up(own: &mut Conversation, source: &mut Source, patience: Duration) -> 
     }
 }
 
-fn name_of(members: &[Member], number: usize) -> &str {
+fn name_of(members: &[CalledMember], number: usize) -> &str {
     members.get(number).map_or("this node", |member| &member.name)
 }
 
-fn ended(members: &[Member], number: usize) -> String {
+fn ended(members: &[CalledMember], number: usize) -> String {
     format!("{} did not pause writes long enough, or pauses them for another node", name_of(members, number))
 }

@@ -7,13 +7,13 @@ use crate::stats::{Stat, Stats};
 
 const LOG_PERIOD: Duration = Duration::from_secs(10);
 
-pub struct Progress {
+pub struct FillProgress {
     started: Instant,
     logged: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Copied {
+struct CopiedAmount {
     percent: u64,
     bytes: u64,
     keys: u64,
@@ -22,15 +22,15 @@ struct Copied {
     seconds_left: u64,
 }
 
-impl Progress {
-    pub fn begin() -> Progress {
-        Progress { started: Instant::now(), logged: None }
+impl FillProgress {
+    pub fn begin() -> FillProgress {
+        FillProgress { started: Instant::now(), logged: None }
     }
 
     /// `own` and `source`: the replies to INFO.
     pub fn show(&mut self, own: &str, source: &str, stats: &Stats) {
-        let copied = Copied::new(own, source, self.started.elapsed());
-        let Copied { percent, bytes, keys, all_keys, keys_per_second, seconds_left } = copied;
+        let copied = CopiedAmount::new(own, source, self.started.elapsed());
+        let CopiedAmount { percent, bytes, keys, all_keys, keys_per_second, seconds_left } = copied;
         for (stat, value) in [
             (Stat::fill_percent, percent),
             (Stat::fill_bytes_received, bytes),
@@ -49,10 +49,10 @@ impl Progress {
     }
 }
 
-impl Copied {
+impl CopiedAmount {
     /// Redis first receives the whole copy, then loads it. Each of them counts half. The length of the copy is only known when it is
     /// complete: mostly about half of the memory that the data take.
-    fn new(own: &str, source: &str, elapsed: Duration) -> Copied {
+    fn new(own: &str, source: &str, elapsed: Duration) -> CopiedAmount {
         let number = |info: &str, field: &str| -> u64 {
             let value = info.lines().find_map(|line| line.strip_prefix(field));
             value.and_then(|value| value.split([',', '\r']).next()?.parse().ok()).unwrap_or(0)
@@ -66,7 +66,7 @@ impl Copied {
         let half = |part: u64, all: u64| (part.min(all) * 49).checked_div(all).unwrap_or(0);
         let percent = if is_loading { 50 + half(keys, all_keys) } else { half(read_bytes, expected) };
         let per_second = |amount: u64| (amount as f64 / elapsed.as_secs_f64().max(0.001)) as u64;
-        Copied {
+        CopiedAmount {
             percent,
             bytes: read_bytes,
             keys,
@@ -85,8 +85,8 @@ mod tests {
     fn receiving_is_half_of_it_and_loading_the_other() {
         let check = |own: &str, expected: [u64; 5]| {
             let source = "used_memory_dataset:4000\r\ndb0:keys=100,expires=0,avg_ttl=0\r\n";
-            let Copied { percent, bytes, keys, keys_per_second, seconds_left, .. } =
-                Copied::new(own, source, Duration::from_secs(10));
+            let CopiedAmount { percent, bytes, keys, keys_per_second, seconds_left, .. } =
+                CopiedAmount::new(own, source, Duration::from_secs(10));
             assert_eq!([percent, bytes, keys, keys_per_second, seconds_left], expected, "{own}");
         };
         // Old data are no progress.

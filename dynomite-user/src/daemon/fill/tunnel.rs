@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::config::Address;
+use crate::config::ConfiguredAddress;
 use crate::daemon::peer_call::Callee;
 use crate::net::relay;
 use crate::net::stream::{self, Stream};
@@ -24,14 +24,14 @@ pub struct Tunnel {
 
 impl Tunnel {
     /// `own`: the datastore that will connect. `limit`: bytes a second that it gets; 0: no limit.
-    pub fn open(callee: Callee, own: &Address, limit: u64) -> io::Result<Tunnel> {
+    pub fn open(callee: Callee, own: &ConfiguredAddress, limit: u64) -> io::Result<Tunnel> {
         // The address at which the datastore's machine reaches this one.
         let (here, there) = match own {
-            Address::Tcp(address) => {
+            ConfiguredAddress::Tcp(address) => {
                 let probe = TcpStream::connect(address.resolve()?)?;
                 (probe.local_addr()?.ip(), probe.peer_addr()?.ip())
             }
-            Address::Unix(_) => (IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V4(Ipv4Addr::LOCALHOST)),
+            ConfiguredAddress::Unix(_) => (IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V4(Ipv4Addr::LOCALHOST)),
         };
         let listener = TcpListener::bind((here, 0))?;
         listener.set_nonblocking(true)?;

@@ -7,20 +7,20 @@ use std::time::Duration;
 use dynomite_common::token::Token;
 
 use crate::control::NodeState;
-use crate::control::write_pause::{Place, Scope, Step};
+use crate::control::write_pause::{PauseScope, PauseStep, Place};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Question {
-    /// The process with this id serves now. It comes first. The answer is a `Report`, as to the next one.
+pub enum HandoverRequest {
+    /// The process with this id serves now. It comes first. The answer is a `PredecessorReport`, as to the next one.
     Serves(i32),
     Report,
     Switches(Switches),
     PauseWrites {
         id: u64,
         place: Place,
-        scope: Scope,
+        scope: PauseScope,
         limit: Duration,
-        step: Step,
+        step: PauseStep,
     },
     /// Read the users again, and disconnect those that were removed or changed.
     Users,
@@ -41,7 +41,7 @@ pub struct Switches {
 
 /// How a replaced process is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Report {
+pub struct PredecessorReport {
     pub clients: usize,
     /// It has clients, or hints that were not fetched. Otherwise it is only a `Parent`.
     pub serves: bool,
@@ -78,12 +78,18 @@ fn number<T: std::str::FromStr>(bytes: &mut &[u8]) -> Option<T> {
     take(bytes)?.parse().ok()
 }
 
-impl Question {
+impl HandoverRequest {
     pub fn bytes(&self) -> Vec<u8> {
         match self {
-            Question::Serves(pid) => join(&["serves", &pid.to_string()], b""),
-            Question::Report => join(&["report"], b""),
-            Question::Switches(Switches { state, timeout_factor, repairs_reads, client_pause, pauses_reads }) => {
+            HandoverRequest::Serves(pid) => join(&["serves", &pid.to_string()], b""),
+            HandoverRequest::Report => join(&["report"], b""),
+            HandoverRequest::Switches(Switches {
+                state,
+                timeout_factor,
+                repairs_reads,
+                client_pause,
+                pauses_reads,
+            }) => {
                 let numbers = [
                     u64::from(*state as u8),
                     u64::from(*timeout_factor),
@@ -94,23 +100,23 @@ impl Question {
                 let [state, factor, repairs, pause, reads] = numbers.map(|number| number.to_string());
                 join(&["switches", &state, &factor, &repairs, &pause, &reads], b"")
             }
-            Question::PauseWrites { id, place, scope, limit, step } => {
+            HandoverRequest::PauseWrites { id, place, scope, limit, step } => {
                 let numbers = [*id, limit.as_millis() as u64, u64::from(place.token.0), u64::from(scope.is_all())];
                 let [id, limit, token, is_all] = numbers.map(|number| number.to_string());
                 let words = ["pause-writes", &id, step.name(), &limit, &place.datacenter, &place.rack, &token, &is_all];
                 join(&words, &scope.bytes())
             }
-            Question::Users => join(&["users"], b""),
-            Question::Leave => join(&["leave"], b""),
+            HandoverRequest::Users => join(&["users"], b""),
+            HandoverRequest::Leave => join(&["leave"], b""),
         }
     }
 
-    pub fn parse(mut bytes: &[u8]) -> Option<Question> {
+    pub fn parse(mut bytes: &[u8]) -> Option<HandoverRequest> {
         let bytes = &mut bytes;
         Some(match take(bytes)? {
-            "serves" => Question::Serves(number(bytes)?),
-            "report" => Question::Report,
-            "switches" => Question::Switches(Switches {
+            "serves" => HandoverRequest::Serves(number(bytes)?),
+            "report" => HandoverRequest::Report,
+            "switches" => HandoverRequest::Switches(Switches {
                 state: NodeState::from_number(number(bytes)?),
                 timeout_factor: number(bytes)?,
                 repairs_reads: number::<u8>(bytes)? == 1,
@@ -119,30 +125,30 @@ impl Question {
             }),
             "pause-writes" => {
                 let (id, step, limit) =
-                    (number(bytes)?, Step::parse(take(bytes)?)?, Duration::from_millis(number(bytes)?));
+                    (number(bytes)?, PauseStep::parse(take(bytes)?)?, Duration::from_millis(number(bytes)?));
                 let (datacenter, rack) = (take(bytes)?.to_owned(), take(bytes)?.to_owned());
                 let place = Place { datacenter, rack, token: Token(number(bytes)?) };
                 let is_all = number::<u8>(bytes)? == 1;
-                let scope = if is_all { Scope::default() } else { Scope::parse(bytes)? };
-                Question::PauseWrites { id, place, scope, limit, step }
+                let scope = if is_all { PauseScope::default() } else { PauseScope::parse(bytes)? };
+                HandoverRequest::PauseWrites { id, place, scope, limit, step }
             }
-            "users" => Question::Users,
-            "leave" => Question::Leave,
+            "users" => HandoverRequest::Users,
+            "leave" => HandoverRequest::Leave,
             _ => return None,
         })
     }
 }
 
-impl Report {
+impl PredecessorReport {
     pub fn bytes(&self) -> Vec<u8> {
         let flag = |is: bool| if is { "1" } else { "0" };
         let flags = [self.serves, self.is_parent, self.leaves_file].map(flag);
         join(&[&[self.clients.to_string().as_str()], &flags[..]].concat(), &self.hints)
     }
 
-    pub fn parse(mut bytes: &[u8]) -> Option<Report> {
+    pub fn parse(mut bytes: &[u8]) -> Option<PredecessorReport> {
         let bytes = &mut bytes;
-        Some(Report {
+        Some(PredecessorReport {
             clients: number(bytes)?,
             serves: number::<u8>(bytes)? == 1,
             is_parent: number::<u8>(bytes)? == 1,
@@ -173,12 +179,12 @@ mod tests {
     #[test]
     fn messages_arrive_as_they_were_sent() {
         let place = Place { datacenter: "d c".to_owned(), rack: "r".to_owned(), token: Token(7) };
-        let pause = |scope| Question::PauseWrites {
+        let pause = |scope| HandoverRequest::PauseWrites {
             id: u64::MAX,
             place: place.clone(),
             scope,
             limit: Duration::from_millis(300),
-            step: Step::Learn,
+            step: PauseStep::Learn,
         };
         let switches = Switches {
             state: NodeState::WritesOnly,
@@ -188,25 +194,26 @@ mod tests {
             pauses_reads: false,
         };
         let questions = [
-            Question::Serves(77),
-            Question::Report,
-            Question::Switches(switches),
-            pause(Scope::default()),
-            pause(Scope::of(vec![Token(0), Token(256)])),
-            Question::Users,
-            Question::Leave,
+            HandoverRequest::Serves(77),
+            HandoverRequest::Report,
+            HandoverRequest::Switches(switches),
+            pause(PauseScope::default()),
+            pause(PauseScope::of(vec![Token(0), Token(256)])),
+            HandoverRequest::Users,
+            HandoverRequest::Leave,
         ];
         let mut sent = Vec::new();
         questions.iter().for_each(|question| send(&mut sent, &question.bytes()).expect("written"));
         let mut received = sent.as_slice();
         for question in &questions {
-            assert_eq!(Question::parse(&receive(&mut received).expect("whole")).as_ref(), Some(question));
+            assert_eq!(HandoverRequest::parse(&receive(&mut received).expect("whole")).as_ref(), Some(question));
         }
         assert!(receive(received).is_err() && receive(&sent[..6]).is_err());
-        let report = Report { clients: 3, serves: true, is_parent: false, leaves_file: false, hints: vec![0, 1, 0] };
-        assert_eq!(Report::parse(&report.bytes()), Some(report));
+        let report =
+            PredecessorReport { clients: 3, serves: true, is_parent: false, leaves_file: false, hints: vec![0, 1, 0] };
+        assert_eq!(PredecessorReport::parse(&report.bytes()), Some(report));
         for unknown in [&b""[..], b"later\0", b"serves\0x\0", b"switches\x001\0", b"\xff\0"] {
-            assert_eq!((Question::parse(unknown), Report::parse(unknown)), (None, None));
+            assert_eq!((HandoverRequest::parse(unknown), PredecessorReport::parse(unknown)), (None, None));
         }
     }
 }

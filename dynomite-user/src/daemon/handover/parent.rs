@@ -17,7 +17,7 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, dup2_stdin, execve};
 use rustix::event::{PollFd, PollFlags, poll};
 
-use super::message::{Question, Report, receive, send};
+use super::message::{HandoverRequest, PredecessorReport, receive, send};
 
 /// The environment variable that tells a process that it is only the parent of this one.
 const VARIABLE: &str = "DYNOMITE_PARENT_OF";
@@ -113,14 +113,14 @@ impl Parent {
     }
 
     fn answer(&mut self) -> io::Result<()> {
-        let question = Question::parse(&receive(&self.link)?);
-        let report = Report { is_parent: true, leaves_file: true, ..Report::default() };
+        let question = HandoverRequest::parse(&receive(&self.link)?);
+        let report = PredecessorReport { is_parent: true, leaves_file: true, ..PredecessorReport::default() };
         let answer = match question {
-            Some(Question::Serves(pid)) => {
+            Some(HandoverRequest::Serves(pid)) => {
                 self.successor = Pid::from_raw(pid);
                 report.bytes()
             }
-            Some(Question::Report) => report.bytes(),
+            Some(HandoverRequest::Report) => report.bytes(),
             _ => Vec::new(),
         };
         send(&self.link, &answer)

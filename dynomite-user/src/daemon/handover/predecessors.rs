@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::message::{Question, Report, Switches, receive, send};
-use crate::control::predecessors::Predecessors as Asked;
-use crate::control::write_pause::{Place, Scope, Status, Step};
+use super::message::{HandoverRequest, PredecessorReport, Switches, receive, send};
+use crate::control::predecessors::Predecessors;
+use crate::control::write_pause::{PauseScope, PauseStatus, PauseStep, Place};
 use crate::control::{Change, Control};
 use crate::moment::{Clock, Moment};
 
@@ -21,27 +21,31 @@ const PERIOD_AT_END: Duration = Duration::from_millis(10);
 /// A process that does not answer within this time hangs.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-pub struct Predecessors {
-    links: Mutex<Vec<Link>>,
+pub struct PredecessorLinks {
+    links: Mutex<Vec<PredecessorLink>>,
     control: Arc<Control>,
     clock: Clock,
 }
 
-pub struct Link {
+pub struct PredecessorLink {
     pub socket: UnixStream,
     /// The last message to it: the switches, and until when clients wait.
     told: Option<(Switches, Moment)>,
-    report: Report,
+    report: PredecessorReport,
 }
 
-impl Link {
-    fn new(socket: UnixStream) -> io::Result<Link> {
+impl PredecessorLink {
+    fn new(socket: UnixStream) -> io::Result<PredecessorLink> {
         socket.set_read_timeout(Some(PATIENCE))?;
         socket.set_write_timeout(Some(PATIENCE))?;
-        Ok(Link { socket, told: None, report: Report { serves: true, ..Report::default() } })
+        Ok(PredecessorLink {
+            socket,
+            told: None,
+            report: PredecessorReport { serves: true, ..PredecessorReport::default() },
+        })
     }
 
-    fn ask(&self, question: &Question) -> io::Result<Vec<u8>> {
+    fn ask(&self, question: &HandoverRequest) -> io::Result<Vec<u8>> {
         send(&self.socket, &question.bytes())?;
         receive(&self.socket)
     }
@@ -57,27 +61,27 @@ impl Link {
 
 /// Changes that others must react to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum News {
+pub enum PredecessorEvent {
     /// None of them writes the file of hints any more.
     FileIsLeft,
     /// The process that was started first has been killed, so the node is to end.
     ParentIsGone,
 }
 
-impl Predecessors {
-    pub fn new(control: Arc<Control>, clock: Clock) -> Arc<Predecessors> {
-        Arc::new(Predecessors { links: Mutex::default(), control, clock })
+impl PredecessorLinks {
+    pub fn new(control: Arc<Control>, clock: Clock) -> Arc<PredecessorLinks> {
+        Arc::new(PredecessorLinks { links: Mutex::default(), control, clock })
     }
 
     /// Takes over from the processes at these sockets.
     pub fn follow(
         self: &Arc<Self>,
         sockets: Vec<UnixStream>,
-        news: impl FnMut(News) + Send + 'static,
+        news: impl FnMut(PredecessorEvent) + Send + 'static,
     ) -> io::Result<()> {
-        *self.lock() = sockets.into_iter().map(Link::new).collect::<io::Result<_>>()?;
+        *self.lock() = sockets.into_iter().map(PredecessorLink::new).collect::<io::Result<_>>()?;
         let own = std::process::id().cast_signed();
-        self.each(&mut self.lock(), |link| self.take_report(link, &Question::Serves(own)));
+        self.each(&mut self.lock(), |link| self.take_report(link, &HandoverRequest::Serves(own)));
         self.control.predecessors().set(self.clone());
         let weak = Arc::downgrade(self);
         self.control.listen(move |change| {
@@ -85,7 +89,7 @@ impl Predecessors {
             let Some(this) = weak.upgrade().filter(|_| is_for_them) else { return };
             let Some(mut links) = this.lock_soon() else { return };
             this.each(&mut links, |link| match change {
-                Change::Users if link.report.serves => link.ask(&Question::Users).map(drop),
+                Change::Users if link.report.serves => link.ask(&HandoverRequest::Users).map(drop),
                 _ => this.send_switches(link),
             });
         });
@@ -94,12 +98,12 @@ impl Predecessors {
     }
 
     /// While the caller has the links, nothing is asked.
-    pub fn lock(&self) -> MutexGuard<'_, Vec<Link>> {
+    pub fn lock(&self) -> MutexGuard<'_, Vec<PredecessorLink>> {
         self.links.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The same, unless a new process is being started, which takes long: that one will tell them.
-    fn lock_soon(&self) -> Option<MutexGuard<'_, Vec<Link>>> {
+    fn lock_soon(&self) -> Option<MutexGuard<'_, Vec<PredecessorLink>>> {
         let started = Instant::now();
         loop {
             match self.links.try_lock() {
@@ -110,17 +114,17 @@ impl Predecessors {
         }
     }
 
-    fn run(&self, mut news: impl FnMut(News)) {
+    fn run(&self, mut news: impl FnMut(PredecessorEvent)) {
         let mut is_file_left = false;
         loop {
             let is_parent_gone = self.refresh();
             let links = self.lock();
             if !is_file_left && links.iter().all(|link| link.report.leaves_file) {
                 is_file_left = true;
-                news(News::FileIsLeft);
+                news(PredecessorEvent::FileIsLeft);
             }
             if is_parent_gone {
-                news(News::ParentIsGone);
+                news(PredecessorEvent::ParentIsGone);
             }
             if links.is_empty() {
                 return;
@@ -133,25 +137,25 @@ impl Predecessors {
     /// Asks all that still serve, and forgets those that have ended. Returns true if the parent of the node is one of these.
     fn refresh(&self) -> bool {
         let mut links = self.lock();
-        let has_parent = |links: &[Link]| links.iter().any(|link| link.report.is_parent);
+        let has_parent = |links: &[PredecessorLink]| links.iter().any(|link| link.report.is_parent);
         let had_parent = has_parent(&links);
         self.each(&mut links, |link| {
             if !link.report.serves {
                 return link.is_open();
             }
             self.send_switches(link)?;
-            self.take_report(link, &Question::Report)
+            self.take_report(link, &HandoverRequest::Report)
         });
         had_parent && !has_parent(&links)
     }
 
-    fn take_report(&self, link: &mut Link, question: &Question) -> io::Result<()> {
-        link.report = Report::parse(&link.ask(question)?).ok_or(io::ErrorKind::InvalidData)?;
+    fn take_report(&self, link: &mut PredecessorLink, question: &HandoverRequest) -> io::Result<()> {
+        link.report = PredecessorReport::parse(&link.ask(question)?).ok_or(io::ErrorKind::InvalidData)?;
         self.control.hints().take_over(&std::mem::take(&mut link.report.hints));
         Ok(())
     }
 
-    fn each(&self, links: &mut Vec<Link>, mut act: impl FnMut(&mut Link) -> io::Result<()>) {
+    fn each(&self, links: &mut Vec<PredecessorLink>, mut act: impl FnMut(&mut PredecessorLink) -> io::Result<()>) {
         links.retain_mut(|link| match act(link) {
             Ok(()) => true,
             Err(error) => {
@@ -164,7 +168,7 @@ impl Predecessors {
     }
 
     /// Passes on what an operator has switched, if it has changed.
-    fn send_switches(&self, link: &mut Link) -> io::Result<()> {
+    fn send_switches(&self, link: &mut PredecessorLink) -> io::Result<()> {
         let (control, now) = (&self.control, self.clock.now());
         let until = control.client_pause().until(true).unwrap_or_default();
         let switches = Switches {
@@ -178,12 +182,12 @@ impl Predecessors {
             return Ok(());
         }
         link.told = Some((switches, until));
-        link.ask(&Question::Switches(Switches { client_pause: until.since(now), ..switches })).map(drop)
+        link.ask(&HandoverRequest::Switches(Switches { client_pause: until.since(now), ..switches })).map(drop)
     }
 
     /// The node is to end: lets all clients leave, and waits until they have.
     pub fn end(&self, patience: Duration) {
-        self.each(&mut self.lock(), |link| link.ask(&Question::Leave).map(drop));
+        self.each(&mut self.lock(), |link| link.ask(&HandoverRequest::Leave).map(drop));
         let started = Instant::now();
         while self.lock().iter().any(|link| link.report.serves) && started.elapsed() < patience {
             std::thread::sleep(PERIOD_AT_END);
@@ -192,16 +196,24 @@ impl Predecessors {
     }
 }
 
-impl Asked for Predecessors {
-    fn pause_writes(&self, id: u64, place: &Place, scope: &Scope, limit: Duration, step: Step) -> Option<Status> {
+impl Predecessors for PredecessorLinks {
+    fn pause_writes(
+        &self,
+        id: u64,
+        place: &Place,
+        scope: &PauseScope,
+        limit: Duration,
+        step: PauseStep,
+    ) -> Option<PauseStatus> {
         // Another node waits for the answer, and asks again.
-        let Ok(mut links) = self.links.try_lock() else { return Some(Status::Busy) };
-        let question = Question::PauseWrites { id, place: place.clone(), scope: scope.clone(), limit, step };
-        let mut all: Option<Status> = None;
+        let Ok(mut links) = self.links.try_lock() else { return Some(PauseStatus::Busy) };
+        let question = HandoverRequest::PauseWrites { id, place: place.clone(), scope: scope.clone(), limit, step };
+        let mut all: Option<PauseStatus> = None;
         self.each(&mut links, |link| {
             if link.report.serves {
                 let answer = link.ask(&question)?;
-                let status = std::str::from_utf8(&answer).ok().and_then(Status::parse).unwrap_or(Status::Busy);
+                let status =
+                    std::str::from_utf8(&answer).ok().and_then(PauseStatus::parse).unwrap_or(PauseStatus::Busy);
                 all = Some(all.map_or(status, |all| all.and(status)));
             }
             Ok(())

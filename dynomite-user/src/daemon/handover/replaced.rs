@@ -10,7 +10,7 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, poll};
 use tokio::sync::Notify;
 
-use super::message::{Question, Report, Switches, receive, send};
+use super::message::{HandoverRequest, PredecessorReport, Switches, receive, send};
 use super::parent::Parent;
 use crate::control::Control;
 use crate::moment::{Clock, epoch_millis};
@@ -79,19 +79,25 @@ impl Replaced {
     fn answer_next(&self) -> std::io::Result<()> {
         poll(&mut [PollFd::new(&self.link, PollFlags::IN)], None)?;
         let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
-        let question = Question::parse(&receive(&self.link)?);
+        let question = HandoverRequest::parse(&receive(&self.link)?);
         send(&self.link, &question.map(|question| self.answer(question)).unwrap_or_default())
     }
 
-    fn answer(&self, question: Question) -> Vec<u8> {
+    fn answer(&self, question: HandoverRequest) -> Vec<u8> {
         let control = &self.control;
         match question {
-            Question::Serves(pid) => {
+            HandoverRequest::Serves(pid) => {
                 self.successor.store(pid, Ordering::Relaxed);
                 return self.report().bytes();
             }
-            Question::Report => return self.report().bytes(),
-            Question::Switches(Switches { state, timeout_factor, repairs_reads, client_pause, pauses_reads }) => {
+            HandoverRequest::Report => return self.report().bytes(),
+            HandoverRequest::Switches(Switches {
+                state,
+                timeout_factor,
+                repairs_reads,
+                client_pause,
+                pauses_reads,
+            }) => {
                 control.set_state(state);
                 control.set_timeout_factor(timeout_factor.into());
                 control.set_read_repairs(repairs_reads);
@@ -100,24 +106,30 @@ impl Replaced {
                     control.pause_clients(self.clock.now() + client_pause, pauses_reads);
                 }
             }
-            Question::PauseWrites { id, place, scope, limit, step } => {
+            HandoverRequest::PauseWrites { id, place, scope, limit, step } => {
                 return control.pause_writes(id, &place, &scope, limit, step, self.clock.now()).text().into_bytes();
             }
-            Question::Users => {
+            HandoverRequest::Users => {
                 if let Err(why) = control.reload_users() {
                     tracing::error!("acl_file: {why}; the users of this process stay as they were");
                 }
             }
-            Question::Leave => self.leave.notify_one(),
+            HandoverRequest::Leave => self.leave.notify_one(),
         }
         Vec::new()
     }
 
-    fn report(&self) -> Report {
+    fn report(&self) -> PredecessorReport {
         // Until then the hints are in the file, which the other process reads after this.
         let leaves_file = self.saver.as_ref().is_none_or(JoinHandle::is_finished);
         let hints = if leaves_file { self.control.hints().hand_over() } else { Vec::new() };
-        Report { clients: self.control.clients(), serves: true, is_parent: self.is_parent, leaves_file, hints }
+        PredecessorReport {
+            clients: self.control.clients(),
+            serves: true,
+            is_parent: self.is_parent,
+            leaves_file,
+            hints,
+        }
     }
 
     /// Waits until the other process has the last hints. To be called when all clients have left.

@@ -15,15 +15,15 @@ use crate::log::Log;
 pub const VARIABLE: &str = "DYNOMITE_SWITCHES";
 
 /// A value that also has an option: it is only kept while the option is as it was.
-struct Kept<T> {
+struct OptionOverride<T> {
     configured: T,
     now: T,
 }
 
-impl<T: FromStr + PartialEq + Display> Kept<T> {
-    fn parse(text: &str) -> Option<Kept<T>> {
+impl<T: FromStr + PartialEq + Display> OptionOverride<T> {
+    fn parse(text: &str) -> Option<OptionOverride<T>> {
         let (configured, now) = text.split_once(' ')?;
-        Some(Kept { configured: configured.parse().ok()?, now: now.parse().ok()? })
+        Some(OptionOverride { configured: configured.parse().ok()?, now: now.parse().ok()? })
     }
 
     /// Returns the value, unless it is the configured one or the configuration has changed.
@@ -56,13 +56,13 @@ pub fn restore(text: &str, config: &Config, control: &Control, log: &Log, kernel
     for line in text.lines() {
         let Some((name, value)) = line.split_once(' ') else { continue };
         let is_restored = match name {
-            "read" => Kept::<ConsistencyLevel>::parse(value)
+            "read" => OptionOverride::<ConsistencyLevel>::parse(value)
                 .and_then(|kept| kept.under(config.read_consistency))
                 .map(|level| control.set_read_consistency(level)),
-            "write" => Kept::<ConsistencyLevel>::parse(value)
+            "write" => OptionOverride::<ConsistencyLevel>::parse(value)
                 .and_then(|kept| kept.under(config.write_consistency))
                 .map(|level| control.set_write_consistency(level)),
-            "read-repairs" => Kept::<bool>::parse(value)
+            "read-repairs" => OptionOverride::<bool>::parse(value)
                 .and_then(|kept| kept.under(config.read_repairs_enabled))
                 .map(|enabled| control.set_read_repairs(enabled)),
             "timeout-factor" => value

@@ -12,7 +12,7 @@ use crate::config::Config;
 use crate::control::Control;
 use crate::control::write_pause::Place;
 use crate::healing::hint_log;
-use crate::healing::hints::{Hints, Limits};
+use crate::healing::hints::{HintLimits, Hints};
 use crate::stats::{Stat, Stats};
 
 const SYNC_PERIOD: Duration = Duration::from_secs(1);
@@ -27,7 +27,7 @@ const BYTES_PER_HINT_BYTE: u64 = 4;
 /// Returns the thread that saves them, which ends with this process or when another one replaces it.
 pub fn keep(config: &Config, control: &Arc<Control>, stats: Arc<Stats>) -> io::Result<Option<JoinHandle<()>>> {
     let hints = control.hints();
-    hints.set_limits(Limits { bytes_max: config.hints_bytes_max, age_max: config.hints_age_max });
+    hints.set_limits(HintLimits { bytes_max: config.hints_bytes_max, age_max: config.hints_age_max });
     let Some(path) = path(config) else {
         hints.keep_in_memory();
         return Ok(None);

@@ -9,31 +9,31 @@ use std::sync::{Arc, Condvar, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::cluster::Cluster;
-use crate::admin::{Heal, Repair};
+use crate::admin::{ComparisonJob, Heal};
 use crate::control::Change;
 use crate::healing::absence;
-use crate::healing::healer::{self, PERIOD, Tasks, Wanted};
+use crate::healing::healer::{self, PERIOD, PendingTasks, Tasks};
 
 /// How often it looks whether it reaches the other nodes.
 const LINKS_PERIOD: Duration = Duration::from_millis(100);
 /// How long the links to other nodes may take after the start.
 const LINKS_PATIENCE: Duration = Duration::from_secs(2);
 
-pub struct Healer {
+pub struct HealerThread {
     cluster: Arc<Cluster>,
     tasks: Tasks,
     news: Condvar,
 }
 
-impl Heal for Healer {
-    fn repair(&self, repair: Repair) -> Result<(), String> {
+impl Heal for HealerThread {
+    fn repair(&self, repair: ComparisonJob) -> Result<(), String> {
         if !self.cluster.has_redis {
             return Err("only Redis datastores are compared".to_owned());
         }
         if self.cluster.shown().is_alone() {
             return Err("there is no other replica".to_owned());
         }
-        if let Repair::All { from: Some(rack), .. } = &repair
+        if let ComparisonJob::All { from: Some(rack), .. } = &repair
             && rack.nodes(&self.cluster.shown()).is_empty()
         {
             return Err("there is no such rack: name it as RACK or DATACENTER:RACK".to_owned());
@@ -47,9 +47,9 @@ impl Heal for Healer {
     }
 }
 
-impl Healer {
-    pub fn start(cluster: Arc<Cluster>, is_embedded: bool) -> Arc<Healer> {
-        let healer = Arc::new(Healer { cluster, tasks: Tasks::default(), news: Condvar::new() });
+impl HealerThread {
+    pub fn start(cluster: Arc<Cluster>, is_embedded: bool) -> Arc<HealerThread> {
+        let healer = Arc::new(HealerThread { cluster, tasks: Tasks::default(), news: Condvar::new() });
         healer.want(|wanted| wanted.heals = true);
         let weak = Arc::downgrade(&healer);
         healer.cluster.control.listen(move |change| match (change, weak.upgrade()) {
@@ -68,19 +68,19 @@ impl Healer {
     fn wait(&self, was_cut_off: &mut bool) {
         let started = Instant::now();
         loop {
-            let is_idle = |wanted: &mut Wanted| *wanted == Wanted::default();
+            let is_idle = |wanted: &mut PendingTasks| *wanted == PendingTasks::default();
             let waited = self.news.wait_timeout_while(self.tasks.lock(), LINKS_PERIOD, is_idle);
             drop(waited.map_err(PoisonError::into_inner));
             let is_cut_off = absence::is_cut_off(&*self.cluster);
             let mut wanted = self.tasks.lock();
             wanted.is_back |= std::mem::replace(was_cut_off, is_cut_off) && !is_cut_off;
-            if *wanted != Wanted::default() || started.elapsed() >= PERIOD {
+            if *wanted != PendingTasks::default() || started.elapsed() >= PERIOD {
                 return;
             }
         }
     }
 
-    fn want(&self, change: impl FnOnce(&mut Wanted)) {
+    fn want(&self, change: impl FnOnce(&mut PendingTasks)) {
         change(&mut self.tasks.lock());
         self.news.notify_one();
     }

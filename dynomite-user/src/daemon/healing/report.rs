@@ -1,16 +1,16 @@
 //! How far other replicas are behind, as far as this node knows: for `/info` and `/metrics`. And how far the repair of an operator is.
 
-use super::Healer;
-use crate::admin::Repair;
+use super::HealerThread;
+use crate::admin::ComparisonJob;
 use crate::cluster::environment::Environment as _;
-use crate::control::Lack;
-use crate::control::jobs::{Kind, Progress};
+use crate::control::MissingData;
+use crate::control::jobs::{JobKind, JobProgress};
 use crate::control::write_pause::Place;
 use crate::moment::epoch_millis;
 use crate::stats::Stat;
 use crate::stats::render::{Section, Sections};
 
-impl Healer {
+impl HealerThread {
     pub(super) fn describe(&self) -> Vec<serde_json::Value> {
         let now = epoch_millis();
         let replicas = self.cluster.control.hints().places(now).into_iter().map(|(place, backlog)| {
@@ -42,9 +42,9 @@ impl Healer {
     /// The thread has done what it could.
     pub(super) fn end_job(&self) {
         let control = &self.cluster.control;
-        if control.jobs().is_cancelled(Kind::Compare) {
+        if control.jobs().is_cancelled(JobKind::Compare) {
             self.tasks.lock().repair = None;
-            if control.lacks(Lack::Keys) {
+            if control.lacks(MissingData::Keys) {
                 tracing::warn!(
                     "copying was cancelled: this node lacks keys and is not read; `dynomite admin rebuild` continues"
                 );
@@ -55,23 +55,24 @@ impl Healer {
 
     /// Begins to copy the keys that this node has gained. A job that runs already goes on with that.
     pub(super) fn fetch(&self) {
-        let want = || self.want(|wanted| wanted.repair = Some(Repair::Rebuild));
-        let begun = self.cluster.control.jobs().begin(Kind::Compare, "fetch", epoch_millis(), self.progress(), || {
-            want();
-            Ok(())
-        });
+        let want = || self.want(|wanted| wanted.repair = Some(ComparisonJob::Rebuild));
+        let begun =
+            self.cluster.control.jobs().begin(JobKind::Compare, "fetch", epoch_millis(), self.progress(), || {
+                want();
+                Ok(())
+            });
         if begun.is_err() {
             want();
         }
     }
 
-    fn progress(&self) -> Progress {
+    fn progress(&self) -> JobProgress {
         let stats = &self.cluster.stats;
-        Progress { compared: stats.get(Stat::keys_compared), differing: stats.get(Stat::keys_differing) }
+        JobProgress { compared: stats.get(Stat::keys_compared), differing: stats.get(Stat::keys_differing) }
     }
 }
 
-impl Sections for Healer {
+impl Sections for HealerThread {
     fn sections(&self) -> Vec<Section> {
         let (now, topology, hints) = (epoch_millis(), self.cluster.shown().clone(), self.cluster.control.hints());
         let places = hints.places(now);

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{Kernel, State};
+use super::{Kernel, KernelState};
 use crate::always;
 use crate::kernel::LocalSettings;
 use crate::kernel::probe::{self, Off};
@@ -10,7 +10,7 @@ use crate::kernel::probe::{self, Off};
 impl Kernel {
     /// Returns the settings of the local route, or why it is off. It stays on while nothing can be routed for a while, because a
     /// client's socket is found only when it connects.
-    pub(super) fn local_settings(&self, state: &State) -> Result<LocalSettings, String> {
+    pub(super) fn local_settings(&self, state: &KernelState) -> Result<LocalSettings, String> {
         let [(_, requests), (_, replies)] = probe::local_parts(&state.proven);
         requests.map_err(Off::to_string)?;
         if state.is_switched_off {
@@ -20,7 +20,7 @@ impl Kernel {
         Ok(LocalSettings { listen, replies: replies.is_ok(), hot_keys: self.control.versions().is_some() })
     }
 
-    pub(super) fn log_local(&self, state: &State) {
+    pub(super) fn log_local(&self, state: &KernelState) {
         if self.config.kernel.wants_local_clients() {
             match self.why_not_local(state) {
                 (Some(why), _) => always!("local route: off, {why}"),
@@ -31,7 +31,7 @@ impl Kernel {
     }
 
     /// Returns its part of the document at `/kernel`.
-    pub(super) fn describe_local(&self, state: &State) -> serde_json::Value {
+    pub(super) fn describe_local(&self, state: &KernelState) -> serde_json::Value {
         let (requests, replies) = self.why_not_local(state);
         json!({
             "on": requests.is_none(),
@@ -43,7 +43,7 @@ impl Kernel {
     }
 
     /// Returns why requests go over TCP, and why replies do.
-    fn why_not_local(&self, state: &State) -> (Option<String>, Option<String>) {
+    fn why_not_local(&self, state: &KernelState) -> (Option<String>, Option<String>) {
         let requests = self.local_settings(state).err();
         let [_, (_, replies)] = probe::local_parts(&state.proven);
         (requests.clone(), requests.or_else(|| replies.err().map(Off::to_string)))

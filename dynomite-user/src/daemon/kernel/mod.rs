@@ -20,11 +20,11 @@ use super::members;
 use crate::admin::KernelSwitch;
 use crate::always;
 use crate::cluster::resolver::Resolver;
-use crate::config::{Address, Config, KernelMode};
+use crate::config::{Config, ConfiguredAddress, KernelMode};
 use crate::control::{Control, NodeState};
 use crate::kernel::probe::{self, Off, Proven};
 use crate::kernel::program_log::ProgramLog;
-use crate::kernel::{Descriptors, FastPath, Language, Settings};
+use crate::kernel::{DatastoreProtocol, DescriptorLimit, FastPath, FastPathSettings};
 use crate::moment::Clock;
 use crate::net::worker;
 use crate::protocol::Protocol;
@@ -44,12 +44,12 @@ pub struct Kernel {
     guard_monitor: Option<Arc<GuardMonitor>>,
     workers: Mutex<Vec<worker::Mailbox>>,
     counting: Mutex<Counting>,
-    state: Mutex<State>,
+    state: Mutex<KernelState>,
     /// Requests a self-test at once.
     hurry: Notify,
 }
 
-struct State {
+struct KernelState {
     topology: Arc<Topology>,
     proven: Result<Proven, Off>,
     flow_budget: FlowBudget,
@@ -63,7 +63,7 @@ struct State {
     unroutable: Option<String>,
 }
 
-impl State {
+impl KernelState {
     fn path(&self) -> Option<Arc<FastPath>> {
         self.proven.as_ref().ok().map(|proven| proven.path.clone())
     }
@@ -73,7 +73,7 @@ impl State {
 const AGAIN: Duration = Duration::from_secs(5);
 
 /// Other parts of the daemon that this one uses.
-pub struct Around {
+pub struct KernelDependencies {
     pub control: Arc<Control>,
     pub topology: Arc<Topology>,
     pub resolver: Arc<Resolver>,
@@ -88,8 +88,8 @@ pub struct Around {
 impl Kernel {
     /// If the configuration requires the fast path, tests it before the node serves, and returns an error if it is not
     /// available. Otherwise `spawn` tests it while the node serves.
-    pub fn start(config: &Config, around: Around) -> anyhow::Result<Arc<Kernel>> {
-        let Around { control, topology, resolver, clock, stats, embedded, shared } = around;
+    pub fn start(config: &Config, around: KernelDependencies) -> anyhow::Result<Arc<Kernel>> {
+        let KernelDependencies { control, topology, resolver, clock, stats, embedded, shared } = around;
         // First, since it takes less time than to prove the fast path.
         let guard_monitor = GuardMonitor::start(config, &topology, &resolver);
         let wanted = &config.kernel;
@@ -108,8 +108,8 @@ impl Kernel {
         let kernel = Arc::new(Kernel {
             config: config.clone(),
             listen: match &config.listen {
-                Address::Tcp(listen) => listen.resolve().ok(),
-                Address::Unix { .. } => None,
+                ConfiguredAddress::Tcp(listen) => listen.resolve().ok(),
+                ConfiguredAddress::Unix { .. } => None,
             },
             control,
             clock,
@@ -117,7 +117,7 @@ impl Kernel {
             guard_monitor,
             workers: Mutex::default(),
             counting: Mutex::new(Counting::new(config.protocol, stats)),
-            state: Mutex::new(State {
+            state: Mutex::new(KernelState {
                 topology,
                 proven,
                 flow_budget,
@@ -199,7 +199,7 @@ impl Kernel {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, KernelState> {
         lock(&self.state)
     }
 
@@ -296,7 +296,7 @@ impl Kernel {
     }
 
     /// Logs the state of each part. Returns an error if the configuration requires a part that is unavailable.
-    fn log_state(&self, state: &State) -> anyhow::Result<()> {
+    fn log_state(&self, state: &KernelState) -> anyhow::Result<()> {
         let wanted = &self.config.kernel;
         let is_required = wanted.mode == KernelMode::Required;
         let wants_another = wanted.shortcut || self.guard_monitor.is_some();
@@ -334,7 +334,7 @@ impl Kernel {
     }
 
     /// As many flows as the datastore has room for.
-    fn update_flow_budget(&self, state: &mut State, connection_limit: Option<ConnectionLimit>) {
+    fn update_flow_budget(&self, state: &mut KernelState, connection_limit: Option<ConnectionLimit>) {
         let (Ok(proven), Some(connection_limit)) = (&state.proven, connection_limit) else { return };
         let flow_budget = FlowBudget::find(&self.config, connection_limit, self.shared);
         if flow_budget != state.flow_budget {
@@ -351,7 +351,7 @@ impl Kernel {
         self.publish(&mut state);
     }
 
-    fn publish(&self, state: &mut State) {
+    fn publish(&self, state: &mut KernelState) {
         let Ok(proven) = &state.proven else { return };
         let is_given_up = proven.path.shortcut_is_given_up();
         proven.path.switch_shortcut(proven.shortcut.is_ok() && !state.is_switched_off && !is_given_up);
@@ -375,7 +375,7 @@ impl Kernel {
     }
 
     /// Why each part is off, if it is.
-    fn why_off(&self, state: &State) -> [(&'static str, Option<String>); 2] {
+    fn why_off(&self, state: &KernelState) -> [(&'static str, Option<String>); 2] {
         probe::parts(&state.proven).map(|(part, proven)| {
             let why = match proven {
                 Err(off) => Some(off.to_string()),
@@ -441,7 +441,7 @@ fn datastore(config: &Config) -> Result<SocketAddr, Off> {
     if config.has_datastore_tls() {
         return Err(Off::NoTcp("the datastore uses TLS"));
     }
-    let descriptors = Descriptors::of_this_process();
+    let descriptors = DescriptorLimit::of_this_process();
     if descriptors.max() < DESCRIPTORS_MIN {
         let why = format!(
             "{DESCRIPTORS_MIN} open files are the least it is worth it for, and {} are allowed",
@@ -449,7 +449,7 @@ fn datastore(config: &Config) -> Result<SocketAddr, Off> {
         );
         return Err(Off::Configuration(why));
     }
-    let Address::Tcp(datastore) = &config.datastore.address else {
+    let ConfiguredAddress::Tcp(datastore) = &config.datastore.address else {
         return Err(Off::NoTcp("the datastore is reached over a unix socket"));
     };
     datastore.resolve().map_err(|error| Off::Configuration(format!("{datastore}: {error}")))
@@ -478,13 +478,13 @@ fn follow(words: Option<ProgramLog>) {
 /// The programs in the kernel, proven and aimed at the datastore.
 fn prove(config: &Config) -> Result<Proven, Off> {
     let datastore = datastore(config)?;
-    let settings = Settings {
+    let settings = FastPathSettings {
         datastore,
         language: match config.protocol {
-            Protocol::Resp => Language::Resp,
-            Protocol::Memcache => Language::Memcache,
+            Protocol::Resp => DatastoreProtocol::Resp,
+            Protocol::Memcache => DatastoreProtocol::Memcache,
         },
-        flows_max: (config.kernel.flows_max as u32).min(Descriptors::of_this_process().flows_max()),
+        flows_max: (config.kernel.flows_max as u32).min(DescriptorLimit::of_this_process().flows_max()),
         cgroup: Default::default(),
         local_clients: config.kernel.wants_local_clients(),
     };

@@ -7,7 +7,7 @@ use dynomite_common::reason::{Answers, Reason};
 use serde_json::json;
 
 use super::Kernel;
-use crate::kernel::choice::{Choice, Way};
+use crate::kernel::choice::{Choice, ServedBy};
 use crate::kernel::{FastPath, probe};
 use crate::protocol::commands::{Command, Kind};
 use crate::protocol::{Protocol, kernel_commands};
@@ -117,7 +117,7 @@ impl Kernel {
         });
         json!({
             "by": "measuring",
-            "answered_by": choice.way().map_or("not measured: few requests", Way::name),
+            "answered_by": choice.way().map_or("not measured: few requests", ServedBy::name),
             "measured": measured.collect::<Vec<_>>(),
         })
     }
@@ -200,7 +200,7 @@ impl Sections for Kernel {
             section.gauge(
                 "serves",
                 "1 while clients are left to the kernel, 0 while the daemon is faster",
-                (choice.way() != Some(Way::Daemon)).into(),
+                (choice.way() != Some(ServedBy::Daemon)).into(),
             );
             section.gauge(
                 "speed_percent",

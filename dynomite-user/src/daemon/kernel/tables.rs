@@ -7,13 +7,13 @@ use dynomite_common::token::Token;
 
 use crate::config::Config;
 use crate::control::{Control, NodeState};
-use crate::kernel::{Keys, Routing};
-use crate::protocol::commands::{Command, Keys as Places};
+use crate::kernel::{KernelRouting, OwnedKeys};
+use crate::protocol::commands::{Command, Keys};
 use crate::protocol::{Protocol, kernel_commands};
 use crate::ring::{PeerId, Topology};
 
 /// Returns the requests that the kernel may answer now, or the reason why it may answer none.
-pub(super) fn routing(config: &Config, control: &Control, topology: &Topology) -> Result<Routing, String> {
+pub(super) fn routing(config: &Config, control: &Control, topology: &Topology) -> Result<KernelRouting, String> {
     if control.state() != NodeState::Normal {
         return Err(format!("the node's state is {}", control.state()));
     }
@@ -26,7 +26,7 @@ pub(super) fn routing(config: &Config, control: &Control, topology: &Topology) -
     let alone = matches!(topology.datacenters(), [datacenter] if datacenter.racks.len() == 1);
     // Hot keys in memory are right only if the daemon sees every write.
     let writes = alone && control.versions().is_none();
-    Ok(Routing { keys: keys(config, topology)?, commands: commands(config.protocol, writes) })
+    Ok(KernelRouting { keys: keys(config, topology)?, commands: commands(config.protocol, writes) })
 }
 
 /// Returns the command table of the kernel. `alone`: keys have one replica, so the kernel may also send writes.
@@ -49,17 +49,17 @@ fn row(number: u32, command: &Command, alone: bool) -> Option<(Name, CommandRow)
     }
     let arity = u32::from(command.arity.unsigned_abs());
     let (args_min, args_max) = match command.keys {
-        Places::At(1) if command.arity < 0 => (arity, ARGS_MAX),
-        Places::At(1) => (arity, arity),
+        Keys::At(1) if command.arity < 0 => (arity, ARGS_MAX),
+        Keys::At(1) => (arity, arity),
         // Of many keys the kernel takes one.
-        Places::Range { first: 1, but_last: 0, step } => (1 + u32::from(step), 1 + u32::from(step)),
+        Keys::Range { first: 1, but_last: 0, step } => (1 + u32::from(step), 1 + u32::from(step)),
         _ => return None,
     };
     (args_min <= ARGS_MAX).then_some((Name::new(command.name)?, CommandRow { args_min, args_max, number }))
 }
 
 /// Which keys are this node's; None: all. An error: the kernel cannot tell.
-pub(super) fn keys(config: &Config, topology: &Topology) -> Result<Option<Keys>, String> {
+pub(super) fn keys(config: &Config, topology: &Topology) -> Result<Option<OwnedKeys>, String> {
     let own = topology.own();
     let racks = &topology.own_datacenter().racks;
     let rack = racks.iter().find(|rack| rack.name == own.rack).ok_or("this node is in no rack")?;
@@ -72,7 +72,7 @@ pub(super) fn keys(config: &Config, topology: &Topology) -> Result<Option<Keys>,
     if ranges.len() > RANGES_MAX {
         return Err(format!("more than {RANGES_MAX} token ranges"));
     }
-    Ok(Some(Keys { hash, tag: config.hash_tag.map(|tag| (tag.open, tag.close)), ranges }))
+    Ok(Some(OwnedKeys { hash, tag: config.hash_tag.map(|tag| (tag.open, tag.close)), ranges }))
 }
 
 /// The arcs below this node's tokens; the lowest token's goes on above the highest.
@@ -133,7 +133,7 @@ mod tests {
         }
     }
 
-    fn routing_of(text: &str) -> Result<Routing, String> {
+    fn routing_of(text: &str) -> Result<KernelRouting, String> {
         let config = crate::config::check(text).expect("valid").config;
         let topology = members::topology(&config).expect("a topology");
         let control = Control::new(config.read_consistency, config.write_consistency, false, NodeState::Normal);
@@ -143,7 +143,7 @@ mod tests {
     const ALONE: &str = "p:\n  listen: 127.0.0.1:8102\n  dyn_listen: 127.0.0.1:8101\n  tokens: 7\n  datacenter: d\n  rack: r\n  \
                          servers: 127.0.0.1:22122:1\n";
 
-    fn knows(routing: &Routing, name: &str) -> Option<(u32, u32)> {
+    fn knows(routing: &KernelRouting, name: &str) -> Option<(u32, u32)> {
         let row = routing.commands.iter().find(|(row, _)| Some(*row) == Name::new(name))?;
         Some((row.1.args_min, row.1.args_max))
     }

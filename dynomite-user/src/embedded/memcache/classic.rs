@@ -1,6 +1,6 @@
 //! The classic commands.
 
-use super::{Mode, NOT_NUMERIC, New, Store, Stored, TOO_LARGE, VERSION};
+use super::{MemcacheStore, NOT_NUMERIC, NewItem, StoreMode, Stored, TOO_LARGE, VERSION};
 use crate::protocol::memcache::commands::{self, Form, row};
 use crate::protocol::memcache::line::{signed, unsigned, write_number};
 use crate::protocol::request::Request;
@@ -13,7 +13,7 @@ fn time(word: Option<&&[u8]>) -> i64 {
     word.and_then(|word| signed(word)).unwrap_or(0)
 }
 
-impl Store {
+impl MemcacheStore {
     pub(super) fn classic(&mut self, request: &Request<'_>, words: &[&[u8]], data: &[u8], out: &mut Vec<u8>) {
         let key = request.key.unwrap_or_default();
         let say = |text: &str, out: &mut Vec<u8>| {
@@ -28,13 +28,13 @@ impl Store {
             }
             Form::Store | Form::Cas => {
                 let mode = match request.command.verb.0 {
-                    commands::ADD => Mode::Add,
-                    commands::REPLACE => Mode::Replace,
-                    commands::APPEND => Mode::Append,
-                    commands::PREPEND => Mode::Prepend,
-                    _ => Mode::Set,
+                    commands::ADD => StoreMode::Add,
+                    commands::REPLACE => StoreMode::Replace,
+                    commands::APPEND => StoreMode::Append,
+                    commands::PREPEND => StoreMode::Prepend,
+                    _ => StoreMode::Set,
                 };
-                let new = New {
+                let new = NewItem {
                     mode,
                     flags: number(words.get(2)) as u32,
                     expires_at: self.end(time(words.get(3))),

@@ -1,6 +1,6 @@
 //! The meta commands.
 
-use super::{Item, Mode, NOT_NUMERIC, New, Store, Stored, TOO_LARGE};
+use super::{Item, MemcacheStore, NOT_NUMERIC, NewItem, StoreMode, Stored, TOO_LARGE};
 use crate::protocol::memcache::line::{encode_base64, signed, unsigned, write_number};
 use crate::protocol::request::Request;
 
@@ -13,11 +13,11 @@ const OPAQUE_BYTES_MAX: usize = 32;
 const FLAGS_MAX: usize = 17;
 
 /// The flags of one request, in the order of the request.
-struct Flags<'a> {
+struct MetaFlags<'a> {
     words: &'a [&'a [u8]],
 }
 
-impl<'a> Flags<'a> {
+impl<'a> MetaFlags<'a> {
     fn has(&self, flag: u8) -> bool {
         self.words.iter().any(|word| word[0] == flag)
     }
@@ -67,13 +67,13 @@ impl<'a> Flags<'a> {
 }
 
 /// A reply under construction.
-struct Answer<'a> {
+struct MetaReply<'a> {
     out: &'a mut Vec<u8>,
     /// The key as the client sent it, and whether it is base64.
     key: &'a [u8],
 }
 
-impl Answer<'_> {
+impl MetaReply<'_> {
     fn part(&mut self, name: u8, text: &[u8]) {
         self.out.extend_from_slice(&[b' ', name]);
         self.out.extend_from_slice(text);
@@ -85,7 +85,7 @@ impl Answer<'_> {
     }
 
     /// Appends the parts that only repeat the request: key and opaque.
-    fn echo(&mut self, flags: &Flags<'_>, base64: bool) {
+    fn echo(&mut self, flags: &MetaFlags<'_>, base64: bool) {
         for word in flags.words {
             self.echo_one(word, base64);
         }
@@ -114,10 +114,10 @@ impl Answer<'_> {
     }
 }
 
-impl Store {
+impl MemcacheStore {
     pub(super) fn meta(&mut self, request: &Request<'_>, words: &[&[u8]], data: &[u8], out: &mut Vec<u8>) {
         let name = request.command.name;
-        let flags = Flags { words: words.get(if name == "ms" { 3 } else { 2 }..).unwrap_or_default() };
+        let flags = MetaFlags { words: words.get(if name == "ms" { 3 } else { 2 }..).unwrap_or_default() };
         let key = request.key.unwrap_or_default();
         if name != "me"
             && let Some(fault) = flags.fault(name == "ma", matches!(name, "md" | "ma"))
@@ -126,7 +126,7 @@ impl Store {
             out.extend_from_slice(fault.as_bytes());
             return out.extend_from_slice(b"\r\n");
         }
-        let answer = Answer { out, key: words[1] };
+        let answer = MetaReply { out, key: words[1] };
         match name {
             "ms" => self.meta_set(key, &flags, data, answer),
             "md" => self.meta_delete(key, &flags, answer),
@@ -136,15 +136,15 @@ impl Store {
         }
     }
 
-    fn meta_get(&mut self, key: &[u8], flags: &Flags<'_>, answer: Answer<'_>) {
+    fn meta_get(&mut self, key: &[u8], flags: &MetaFlags<'_>, answer: MetaReply<'_>) {
         let mut made = false;
         if self.live(key).is_none() {
             let Some(time) = flags.time(b'N') else {
                 answer.out.extend_from_slice(b"EN");
                 return finish(answer, flags, flags.has(b'b'), None);
             };
-            let new = New {
-                mode: Mode::Set,
+            let new = NewItem {
+                mode: StoreMode::Set,
                 flags: 0,
                 expires_at: self.end(time),
                 data: b"",
@@ -174,7 +174,7 @@ impl Store {
         let item = item.clone();
         // The encoding stored with the item decides, not that of this request.
         let encoded = encode_base64(key);
-        let answer = Answer { key: if item.base64 { &encoded } else { key }, ..answer };
+        let answer = MetaReply { key: if item.base64 { &encoded } else { key }, ..answer };
         tell(answer, flags, &item, Some((hit, now.saturating_sub(seen_at), left(&item))), |answer| {
             match (wins, told_before) {
                 (true, _) if item.stale => answer.out.extend_from_slice(b" X W"),
@@ -187,20 +187,20 @@ impl Store {
         });
     }
 
-    fn meta_set(&mut self, key: &[u8], flags: &Flags<'_>, data: &[u8], answer: Answer<'_>) {
+    fn meta_set(&mut self, key: &[u8], flags: &MetaFlags<'_>, data: &[u8], answer: MetaReply<'_>) {
         let mode = match flags.token(b'M') {
-            None => Mode::Set,
+            None => StoreMode::Set,
             Some([mode]) => match mode.to_ascii_uppercase() {
-                b'S' => Mode::Set,
-                b'E' => Mode::Add,
-                b'R' => Mode::Replace,
-                b'A' => Mode::Append,
-                b'P' => Mode::Prepend,
+                b'S' => StoreMode::Set,
+                b'E' => StoreMode::Add,
+                b'R' => StoreMode::Replace,
+                b'A' => StoreMode::Append,
+                b'P' => StoreMode::Prepend,
                 _ => return answer.out.extend_from_slice(b"CLIENT_ERROR invalid mode for ms M token\r\n"),
             },
             Some(_) => return answer.out.extend_from_slice(b"CLIENT_ERROR incorrect length for M token\r\n"),
         };
-        let new = New {
+        let new = NewItem {
             mode,
             flags: flags.number(b'F').unwrap_or(0) as u32,
             expires_at: self.end(flags.time(b'T').unwrap_or(0)),
@@ -222,7 +222,7 @@ impl Store {
         finish(answer, flags, flags.has(b'b'), Some(cas));
     }
 
-    fn meta_delete(&mut self, key: &[u8], flags: &Flags<'_>, answer: Answer<'_>) {
+    fn meta_delete(&mut self, key: &[u8], flags: &MetaFlags<'_>, answer: MetaReply<'_>) {
         let end = flags.time(b'T').map(|time| self.end(time));
         let cas = self.cas + 1;
         let code: &[u8] = match self.live(key) {
@@ -245,7 +245,7 @@ impl Store {
         finish(answer, flags, flags.has(b'b'), None);
     }
 
-    fn meta_arithmetic(&mut self, key: &[u8], flags: &Flags<'_>, answer: Answer<'_>) {
+    fn meta_arithmetic(&mut self, key: &[u8], flags: &MetaFlags<'_>, answer: MetaReply<'_>) {
         let down = match flags.token(b'M') {
             None | Some(b"I" | b"i" | b"+") => false,
             Some(b"D" | b"d" | b"-") => true,
@@ -260,8 +260,8 @@ impl Store {
                     return finish(answer, flags, base64, None);
                 };
                 let seed = flags.number(b'J').unwrap_or(0).to_string();
-                let new = New {
-                    mode: Mode::Add,
+                let new = NewItem {
+                    mode: StoreMode::Add,
                     flags: 0,
                     expires_at: self.end(time),
                     data: seed.as_bytes(),
@@ -292,7 +292,7 @@ impl Store {
         tell(answer, flags, &item, Some((false, 0, left)), |_| {});
     }
 
-    fn meta_debug(&mut self, key: &[u8], answer: Answer<'_>) {
+    fn meta_debug(&mut self, key: &[u8], answer: MetaReply<'_>) {
         let now = self.now;
         let Some(item) = self.live(key) else { return answer.out.extend_from_slice(b"EN\r\n") };
         let end = item.expires_at.map_or(-1, |at| at.saturating_sub(now) as i64);
@@ -310,7 +310,7 @@ impl Store {
 }
 
 /// Completes a reply without item data, except possibly its cas id.
-fn finish(mut answer: Answer<'_>, flags: &Flags<'_>, base64: bool, cas: Option<u64>) {
+fn finish(mut answer: MetaReply<'_>, flags: &MetaFlags<'_>, base64: bool, cas: Option<u64>) {
     match cas {
         None => answer.echo(flags, base64),
         Some(cas) => {
@@ -329,11 +329,11 @@ fn finish(mut answer: Answer<'_>, flags: &Flags<'_>, base64: bool, cas: Option<u
 /// Writes a complete reply about an item: the requested values in the order of the request, then `last`. Values that
 /// are not stored in the item: whether it was read before, when it was last read, and how long it still lives.
 fn tell(
-    mut answer: Answer<'_>,
-    flags: &Flags<'_>,
+    mut answer: MetaReply<'_>,
+    flags: &MetaFlags<'_>,
     item: &Item,
     known: Option<(bool, u64, Option<u64>)>,
-    last: impl FnOnce(&mut Answer<'_>),
+    last: impl FnOnce(&mut MetaReply<'_>),
 ) {
     let with_data = flags.has(b'v');
     match with_data {

@@ -43,7 +43,7 @@ struct Item {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Store {
+pub struct MemcacheStore {
     items: Dict<Item>,
     /// The last cas id that was assigned.
     cas: u64,
@@ -64,7 +64,7 @@ enum Stored {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Mode {
+enum StoreMode {
     Set,
     Add,
     Replace,
@@ -73,8 +73,8 @@ enum Mode {
 }
 
 /// An item to store, and the condition for storing it.
-struct New<'a> {
-    mode: Mode,
+struct NewItem<'a> {
+    mode: StoreMode,
     flags: u32,
     expires_at: Option<u64>,
     data: &'a [u8],
@@ -84,7 +84,7 @@ struct New<'a> {
     base64: bool,
 }
 
-impl Store {
+impl MemcacheStore {
     /// Executes one request and appends its reply, if memcached would send one.
     pub fn execute(&mut self, request: &Request<'_>, now_millis: u64, out: &mut Vec<u8>) {
         self.pass_time(now_millis / 1000);
@@ -155,7 +155,7 @@ impl Store {
     }
 
     /// Stores the item, or returns why not. On success its cas id is the last one assigned.
-    fn store(&mut self, key: &[u8], new: New<'_>) -> Stored {
+    fn store(&mut self, key: &[u8], new: NewItem<'_>) -> Stored {
         if new.data.len() + key.len() > ITEM_BYTES_MAX {
             // The old value must not survive a failed attempt to replace it.
             self.items.remove(key);
@@ -171,8 +171,8 @@ impl Store {
                 }
                 stale = true;
             }
-            (Some(_), None) if new.mode == Mode::Add => return Stored::No,
-            (None, None) if !matches!(new.mode, Mode::Set | Mode::Add) => return Stored::No,
+            (Some(_), None) if new.mode == StoreMode::Add => return Stored::No,
+            (None, None) if !matches!(new.mode, StoreMode::Set | StoreMode::Add) => return Stored::No,
             _ => {}
         }
         let mut item = Item {
@@ -186,9 +186,9 @@ impl Store {
             won: false,
             base64: new.base64,
         };
-        if let (Some(before), Mode::Append | Mode::Prepend) = (before, new.mode) {
+        if let (Some(before), StoreMode::Append | StoreMode::Prepend) = (before, new.mode) {
             let parts = match new.mode {
-                Mode::Append => [&before.data[..], new.data],
+                StoreMode::Append => [&before.data[..], new.data],
                 _ => [new.data, &before.data[..]],
             };
             item = Item { data: parts.concat(), flags: before.flags, expires_at: before.expires_at, ..item };

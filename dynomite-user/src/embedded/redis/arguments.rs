@@ -4,7 +4,7 @@ use super::error::{CommandError, CommandResult, NOT_INTEGER, NOT_POSITIVE, SYNTA
 use crate::embedded::number::{parse_float, parse_integer};
 use crate::protocol::resp::encode;
 
-pub type Arguments<'a> = &'a [&'a [u8]];
+pub type Argv<'a> = &'a [&'a [u8]];
 
 pub fn integer(argument: &[u8]) -> CommandResult<i64> {
     parse_integer(argument).ok_or(NOT_INTEGER)
@@ -32,11 +32,7 @@ pub fn range(start: i64, stop: i64, len: usize) -> (usize, usize) {
 }
 
 /// Parses `numkeys key…` from argument `at` on. Returns the keys and the index after them.
-pub fn counted_keys(
-    arguments: Arguments<'_>,
-    at: usize,
-    bad_count: CommandError,
-) -> CommandResult<(Arguments<'_>, usize)> {
+pub fn counted_keys(arguments: Argv<'_>, at: usize, bad_count: CommandError) -> CommandResult<(Argv<'_>, usize)> {
     let count = parse_integer(arguments[at]).filter(|&count| count > 0).ok_or(bad_count)?;
     let from = at + 1;
     let end = usize::try_from(count).ok().and_then(|count| count.checked_add(from)).ok_or(SYNTAX)?;

@@ -1,6 +1,6 @@
 //! Bit operations on strings. Bit 0 is the highest bit of the first byte.
 
-use super::arguments::{Arguments, count, integer, is, null};
+use super::arguments::{Argv, count, integer, is, null};
 use super::error::{CommandError, CommandResult, SYNTAX};
 use super::store::Store;
 use super::string::TEXT_BYTES_MAX;
@@ -29,7 +29,7 @@ fn put_bit(text: &mut [u8], at: usize, on: bool) {
     }
 }
 
-pub fn setbit(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn setbit(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let at = offset(arguments[2])?;
     let on = match arguments[3] {
         b"0" => false,
@@ -46,7 +46,7 @@ pub fn setbit(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) ->
     Ok(())
 }
 
-pub fn getbit(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn getbit(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let at = offset(arguments[2])?;
     let on = store.text(arguments[1])?.is_some_and(|text| bit(text, at));
     count(usize::from(on), out);
@@ -54,7 +54,7 @@ pub fn getbit(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) ->
 }
 
 /// Parses `start end [BYTE|BIT]` from argument `at` on. Returns the first bit and the one after the last.
-fn bit_range(arguments: Arguments<'_>, at: usize, text: &[u8]) -> CommandResult<(usize, usize)> {
+fn bit_range(arguments: Argv<'_>, at: usize, text: &[u8]) -> CommandResult<(usize, usize)> {
     let unit = match arguments.get(at + 2) {
         None => 8,
         Some(unit) if is(unit, "byte") => 8,
@@ -69,7 +69,7 @@ fn bit_range(arguments: Arguments<'_>, at: usize, text: &[u8]) -> CommandResult<
     Ok(if start > stop { (0, 0) } else { (start as usize * unit, (stop as usize + 1) * unit) })
 }
 
-pub fn bitcount(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn bitcount(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let Some(text) = store.text(arguments[1])? else { return Ok(count(0, out)) };
     let (from, to) = match arguments.len() {
         2 => (0, text.len() * 8),
@@ -84,12 +84,12 @@ pub fn bitcount(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) 
     Ok(())
 }
 
-fn is_backward(arguments: Arguments<'_>) -> CommandResult<bool> {
+fn is_backward(arguments: Argv<'_>) -> CommandResult<bool> {
     let (start, stop) = (integer(arguments[2])?, integer(arguments[3])?);
     Ok(start < 0 && stop < 0 && start > stop)
 }
 
-pub fn bitpos(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn bitpos(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let wanted = match integer(arguments[2])? {
         0 => false,
         1 => true,
@@ -118,7 +118,7 @@ pub fn bitpos(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) ->
     Ok(())
 }
 
-pub fn bitop(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn bitop(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let (operation, target, sources) = (arguments[1], arguments[2], &arguments[3..]);
     let operation: fn(u8, u8) -> u8 = match operation.to_ascii_lowercase().as_slice() {
         b"and" => |a, b| a & b,
@@ -234,15 +234,15 @@ impl Field {
     }
 }
 
-pub fn bitfield(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn bitfield(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     fields(store, arguments, false, out)
 }
 
-pub fn bitfield_ro(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn bitfield_ro(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     fields(store, arguments, true, out)
 }
 
-fn fields(store: &mut Store, arguments: Arguments<'_>, read_only: bool, out: &mut Vec<u8>) -> CommandResult {
+fn fields(store: &mut Store, arguments: Argv<'_>, read_only: bool, out: &mut Vec<u8>) -> CommandResult {
     let mut operations = Vec::new();
     let mut overflow = Overflow::Wrap;
     let mut at = 2;

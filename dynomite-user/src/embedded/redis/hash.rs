@@ -1,6 +1,6 @@
 //! Hashes.
 
-use super::arguments::{Arguments, bulk_or_null, count, integer, is, null, ok};
+use super::arguments::{Argv, bulk_or_null, count, integer, is, null, ok};
 use super::error::{CommandError, CommandResult, NOT_A_NUMBER, NOT_FLOAT, OUT_OF_RANGE, OVERFLOW, SYNTAX};
 use super::store::Store;
 use crate::embedded::dict::Dict;
@@ -8,14 +8,14 @@ use crate::embedded::number::{add_floats, parse_float, parse_integer};
 use crate::protocol::resp::encode;
 
 /// Sets all pairs and returns the number of new fields.
-fn put_all(store: &mut Store, arguments: Arguments<'_>) -> CommandResult<usize> {
+fn put_all(store: &mut Store, arguments: Argv<'_>) -> CommandResult<usize> {
     let hash = store.hash_or_new(arguments[1])?;
     let new = arguments[2..].chunks(2).filter(|pair| hash.insert(pair[0], pair[1].to_vec()).is_none()).count();
     store.changed(arguments[1]);
     Ok(new)
 }
 
-pub fn hset(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn hset(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     if arguments.len() % 2 == 1 {
         return Err(CommandError::arity("hset"));
     }
@@ -24,7 +24,7 @@ pub fn hset(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> C
     Ok(())
 }
 
-pub fn hmset(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn hmset(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     if arguments.len() % 2 == 1 {
         return Err(CommandError::arity("hmset"));
     }
@@ -33,7 +33,7 @@ pub fn hmset(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> 
     Ok(())
 }
 
-pub fn hsetnx(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn hsetnx(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let is_new = store.hash(arguments[1])?.is_none_or(|hash| !hash.contains(arguments[2]));
     if is_new {
         put_all(store, arguments)?;
@@ -42,13 +42,13 @@ pub fn hsetnx(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) ->
     Ok(())
 }
 
-pub fn hget(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn hget(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let value = store.hash(arguments[1])?.and_then(|hash| hash.get(arguments[2]));
     bulk_or_null(value.map(Vec::as_slice), out);
     Ok(())
 }
 
-pub fn hmget(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn hmget(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let hash = store.hash(arguments[1])?;
     encode::array_head(arguments.len() - 2, out);
     for field in &arguments[2..] {
@@ -57,7 +57,7 @@ pub fn hmget(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> 
     Ok(())
 }
 
-pub fn hdel(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn hdel(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let Some(hash) = store.hash_mut(arguments[1])? else { return Ok(count(0, out)) };
     let gone = arguments[2..].iter().filter(|field| hash.remove(field).is_some()).count();
     count(gone, out);
@@ -68,35 +68,35 @@ pub fn hdel(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> C
     Ok(())
 }
 
-pub fn hlen(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn hlen(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     count(store.hash(arguments[1])?.map_or(0, Dict::len), out);
     Ok(())
 }
 
-pub fn hstrlen(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn hstrlen(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     count(store.hash(arguments[1])?.and_then(|hash| hash.get(arguments[2])).map_or(0, Vec::len), out);
     Ok(())
 }
 
-pub fn hexists(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn hexists(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let here = store.hash(arguments[1])?.is_some_and(|hash| hash.contains(arguments[2]));
     count(usize::from(here), out);
     Ok(())
 }
 
-pub fn hkeys(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn hkeys(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     all(store, arguments, true, false, out)
 }
 
-pub fn hvals(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn hvals(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     all(store, arguments, false, true, out)
 }
 
-pub fn hgetall(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn hgetall(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     all(store, arguments, true, true, out)
 }
 
-fn all(store: &Store, arguments: Arguments<'_>, fields: bool, values: bool, out: &mut Vec<u8>) -> CommandResult {
+fn all(store: &Store, arguments: Argv<'_>, fields: bool, values: bool, out: &mut Vec<u8>) -> CommandResult {
     let hash = store.hash(arguments[1])?;
     let each = usize::from(fields) + usize::from(values);
     encode::array_head(hash.map_or(0, Dict::len) * each, out);
@@ -111,7 +111,7 @@ fn all(store: &Store, arguments: Arguments<'_>, fields: bool, values: bool, out:
     Ok(())
 }
 
-pub fn hincrby(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn hincrby(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let step = integer(arguments[3])?;
     let number = match store.hash(arguments[1])?.and_then(|hash| hash.get(arguments[2])) {
         Some(value) => parse_integer(value).ok_or(CommandError::of("ERR hash value is not an integer"))?,
@@ -124,7 +124,7 @@ pub fn hincrby(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -
     Ok(())
 }
 
-pub fn hincrbyfloat(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn hincrbyfloat(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let step = parse_float(arguments[3]).ok_or(NOT_FLOAT)?;
     let value = store.hash(arguments[1])?.and_then(|hash| hash.get(arguments[2])).map_or(&b"0"[..], Vec::as_slice);
     if parse_float(value).is_none() {
@@ -140,7 +140,7 @@ pub fn hincrbyfloat(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u
     Ok(())
 }
 
-pub fn hrandfield(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn hrandfield(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     if arguments.len() == 2 {
         let place = store.random() as u32;
         let field = store.hash(arguments[1])?.and_then(|hash| hash.near(place)).map(|(field, _)| field);
@@ -193,9 +193,9 @@ pub fn pick<T: Clone>(
     Ok(all)
 }
 
-pub fn hscan(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    let scan = super::keys::Scan::of(arguments, 2)?;
-    let Some(hash) = store.hash(arguments[1])? else { return Ok(super::keys::Scan::nothing(out)) };
+pub fn hscan(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    let scan = super::keys::ScanOptions::of(arguments, 2)?;
+    let Some(hash) = store.hash(arguments[1])? else { return Ok(super::keys::ScanOptions::nothing(out)) };
     scan.walk(hash, out, |field, value, found| {
         found.push(field.to_vec());
         found.push(value.clone());

@@ -1,56 +1,56 @@
 //! Commands on keys of any type: existence, expiry, renaming, listing.
 
-use super::arguments::{Arguments, bulk_or_null, count, integer, is, ok};
+use super::arguments::{Argv, bulk_or_null, count, integer, is, ok};
 use super::error::{CommandError, CommandResult, NO_KEY, SYNTAX};
 use super::store::Store;
 use crate::embedded::dict::Dict;
 use crate::embedded::number::parse_integer;
 use crate::protocol::resp::{encode, glob};
 
-pub fn del(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn del(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     count(arguments[1..].iter().filter(|key| store.remove(key).is_some()).count(), out);
     Ok(())
 }
 
-pub fn exists(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn exists(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     count(arguments[1..].iter().filter(|key| store.contains(key)).count(), out);
     Ok(())
 }
 
-pub fn type_of(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn type_of(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     encode::status(store.value(arguments[1]).map_or("none", super::value::Value::type_name), out);
     Ok(())
 }
 
 /// Unit and reference point of the four ways to give an expiry time.
 #[derive(Clone, Copy)]
-struct Clock {
+struct ExpiryUnit {
     unit: i64,
     absolute: bool,
 }
 
-const SECONDS: Clock = Clock { unit: 1000, absolute: false };
-const MILLIS: Clock = Clock { unit: 1, absolute: false };
-const EPOCH_SECONDS: Clock = Clock { unit: 1000, absolute: true };
-const EPOCH_MILLIS: Clock = Clock { unit: 1, absolute: true };
+const SECONDS: ExpiryUnit = ExpiryUnit { unit: 1000, absolute: false };
+const MILLIS: ExpiryUnit = ExpiryUnit { unit: 1, absolute: false };
+const EPOCH_SECONDS: ExpiryUnit = ExpiryUnit { unit: 1000, absolute: true };
+const EPOCH_MILLIS: ExpiryUnit = ExpiryUnit { unit: 1, absolute: true };
 
-pub fn expire(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn expire(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     end(store, arguments, SECONDS, "expire", out)
 }
 
-pub fn pexpire(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn pexpire(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     end(store, arguments, MILLIS, "pexpire", out)
 }
 
-pub fn expireat(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn expireat(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     end(store, arguments, EPOCH_SECONDS, "expireat", out)
 }
 
-pub fn pexpireat(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn pexpireat(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     end(store, arguments, EPOCH_MILLIS, "pexpireat", out)
 }
 
-fn end(store: &mut Store, arguments: Arguments<'_>, clock: Clock, name: &str, out: &mut Vec<u8>) -> CommandResult {
+fn end(store: &mut Store, arguments: Argv<'_>, clock: ExpiryUnit, name: &str, out: &mut Vec<u8>) -> CommandResult {
     let (mut new, mut old, mut later, mut sooner) = (false, false, false, false);
     for option in &arguments[3..] {
         match option.to_ascii_lowercase().as_slice() {
@@ -89,23 +89,23 @@ fn end(store: &mut Store, arguments: Arguments<'_>, clock: Clock, name: &str, ou
     Ok(())
 }
 
-pub fn ttl(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn ttl(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     left(store, arguments[1], SECONDS, out)
 }
 
-pub fn pttl(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn pttl(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     left(store, arguments[1], MILLIS, out)
 }
 
-pub fn expiretime(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn expiretime(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     left(store, arguments[1], EPOCH_SECONDS, out)
 }
 
-pub fn pexpiretime(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn pexpiretime(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     left(store, arguments[1], EPOCH_MILLIS, out)
 }
 
-fn left(store: &Store, key: &[u8], clock: Clock, out: &mut Vec<u8>) -> CommandResult {
+fn left(store: &Store, key: &[u8], clock: ExpiryUnit, out: &mut Vec<u8>) -> CommandResult {
     let answer = match store.entry(key).map(|entry| entry.expires_at) {
         None => -2,
         Some(None) => -1,
@@ -118,7 +118,7 @@ fn left(store: &Store, key: &[u8], clock: Clock, out: &mut Vec<u8>) -> CommandRe
     Ok(())
 }
 
-pub fn persist(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn persist(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let ends = store.entry(arguments[1]).is_some_and(|entry| entry.expires_at.is_some());
     if ends {
         store.set_expiry(arguments[1], None);
@@ -127,7 +127,7 @@ pub fn persist(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -
     Ok(())
 }
 
-pub fn rename(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn rename(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     if !store.contains(arguments[1]) {
         return Err(NO_KEY);
     }
@@ -136,7 +136,7 @@ pub fn rename(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) ->
     Ok(())
 }
 
-pub fn renamenx(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn renamenx(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     if !store.contains(arguments[1]) {
         return Err(NO_KEY);
     }
@@ -156,7 +156,7 @@ fn move_to(store: &mut Store, from: &[u8], to: &[u8]) {
     }
 }
 
-pub fn copy(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn copy(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let mut replace = false;
     let mut at = 3;
     while at < arguments.len() {
@@ -187,25 +187,25 @@ pub fn copy(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> C
     Ok(())
 }
 
-pub fn keys(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn keys(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let found = store.entries().keys().filter(|key| glob::matches(arguments[1], key));
     encode::array_head(found.clone().count(), out);
     found.for_each(|key| encode::bulk(key, out));
     Ok(())
 }
 
-pub fn randomkey(store: &mut Store, _: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn randomkey(store: &mut Store, _: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let place = store.random() as u32;
     bulk_or_null(store.entries().near(place).map(|(key, _)| key), out);
     Ok(())
 }
 
-pub fn dbsize(store: &mut Store, _: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn dbsize(store: &mut Store, _: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     count(store.entries().len(), out);
     Ok(())
 }
 
-pub fn flush(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn flush(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     match arguments {
         [_] => {}
         [_, how] if is(how, "async") || is(how, "sync") => {}
@@ -216,8 +216,8 @@ pub fn flush(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> 
     Ok(())
 }
 
-pub fn scan(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    let scan = Scan::of(arguments, 1)?;
+pub fn scan(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    let scan = ScanOptions::of(arguments, 1)?;
     scan.walk(store.entries(), out, |key, entry, found| {
         if scan.kind.as_deref().is_none_or(|kind| is(kind, entry.value.type_name())) {
             found.push(key.to_vec());
@@ -227,19 +227,19 @@ pub fn scan(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> C
 }
 
 /// The options of a SCAN command: `cursor [MATCH pattern] [COUNT n] [TYPE type]`.
-pub struct Scan {
+pub struct ScanOptions {
     cursor: u64,
     pattern: Option<Vec<u8>>,
     count: usize,
     kind: Option<Vec<u8>>,
 }
 
-impl Scan {
+impl ScanOptions {
     /// Parses them. Argument `at` is the cursor.
-    pub fn of(arguments: Arguments<'_>, at: usize) -> CommandResult<Scan> {
+    pub fn of(arguments: Argv<'_>, at: usize) -> CommandResult<ScanOptions> {
         let cursor = std::str::from_utf8(arguments[at]).ok().and_then(|text| text.parse().ok());
         let cursor = cursor.ok_or(CommandError::of("ERR invalid cursor"))?;
-        let mut scan = Scan { cursor, pattern: None, count: 10, kind: None };
+        let mut scan = ScanOptions { cursor, pattern: None, count: 10, kind: None };
         let options = &arguments[at + 1..];
         if options.len() % 2 == 1 {
             return Err(SYNTAX);
@@ -284,7 +284,7 @@ impl Scan {
     }
 }
 
-pub fn object(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn object(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     use super::value::Value;
     super::table::check_second(&[("encoding", 3), ("idletime", 3), ("refcount", 3)], arguments)?;
     match arguments[1].to_ascii_lowercase().as_slice() {

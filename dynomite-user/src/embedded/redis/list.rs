@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::arguments::{
-    Arguments, bulk_or_null, count, count_or_null, counted_keys, integer, is, null, null_array, ok, positive, range,
+    Argv, bulk_or_null, count, count_or_null, counted_keys, integer, is, null, null_array, ok, positive, range,
     timeout_millis,
 };
 use super::error::{CommandError, CommandResult, NO_KEY, SYNTAX};
@@ -14,52 +14,52 @@ use crate::protocol::resp::encode;
 type List = VecDeque<Vec<u8>>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum End {
+enum ListEnd {
     Left,
     Right,
 }
 
-impl End {
-    fn of(argument: &[u8]) -> CommandResult<End> {
+impl ListEnd {
+    fn of(argument: &[u8]) -> CommandResult<ListEnd> {
         match argument.to_ascii_lowercase().as_slice() {
-            b"left" => Ok(End::Left),
-            b"right" => Ok(End::Right),
+            b"left" => Ok(ListEnd::Left),
+            b"right" => Ok(ListEnd::Right),
             _ => Err(SYNTAX),
         }
     }
 
     fn push(self, list: &mut List, element: Vec<u8>) {
         match self {
-            End::Left => list.push_front(element),
-            End::Right => list.push_back(element),
+            ListEnd::Left => list.push_front(element),
+            ListEnd::Right => list.push_back(element),
         }
     }
 
     fn pop(self, list: &mut List) -> Option<Vec<u8>> {
         match self {
-            End::Left => list.pop_front(),
-            End::Right => list.pop_back(),
+            ListEnd::Left => list.pop_front(),
+            ListEnd::Right => list.pop_back(),
         }
     }
 }
 
-pub fn lpush(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    push(store, arguments, End::Left, out)
+pub fn lpush(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    push(store, arguments, ListEnd::Left, out)
 }
 
-pub fn rpush(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    push(store, arguments, End::Right, out)
+pub fn rpush(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    push(store, arguments, ListEnd::Right, out)
 }
 
-pub fn lpushx(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    push_if_there(store, arguments, End::Left, out)
+pub fn lpushx(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    push_if_there(store, arguments, ListEnd::Left, out)
 }
 
-pub fn rpushx(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    push_if_there(store, arguments, End::Right, out)
+pub fn rpushx(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    push_if_there(store, arguments, ListEnd::Right, out)
 }
 
-fn push(store: &mut Store, arguments: Arguments<'_>, end: End, out: &mut Vec<u8>) -> CommandResult {
+fn push(store: &mut Store, arguments: Argv<'_>, end: ListEnd, out: &mut Vec<u8>) -> CommandResult {
     let list = store.list_or_new(arguments[1])?;
     arguments[2..].iter().for_each(|element| end.push(list, element.to_vec()));
     count(list.len(), out);
@@ -67,22 +67,22 @@ fn push(store: &mut Store, arguments: Arguments<'_>, end: End, out: &mut Vec<u8>
     Ok(())
 }
 
-fn push_if_there(store: &mut Store, arguments: Arguments<'_>, end: End, out: &mut Vec<u8>) -> CommandResult {
+fn push_if_there(store: &mut Store, arguments: Argv<'_>, end: ListEnd, out: &mut Vec<u8>) -> CommandResult {
     match store.list(arguments[1])? {
         Some(_) => push(store, arguments, end, out),
         None => Ok(count(0, out)),
     }
 }
 
-pub fn lpop(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    pop(store, arguments, End::Left, "lpop", out)
+pub fn lpop(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    pop(store, arguments, ListEnd::Left, "lpop", out)
 }
 
-pub fn rpop(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    pop(store, arguments, End::Right, "rpop", out)
+pub fn rpop(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    pop(store, arguments, ListEnd::Right, "rpop", out)
 }
 
-fn pop(store: &mut Store, arguments: Arguments<'_>, end: End, name: &str, out: &mut Vec<u8>) -> CommandResult {
+fn pop(store: &mut Store, arguments: Argv<'_>, end: ListEnd, name: &str, out: &mut Vec<u8>) -> CommandResult {
     if arguments.len() > 3 {
         return Err(CommandError::arity(name));
     }
@@ -97,7 +97,7 @@ fn pop(store: &mut Store, arguments: Arguments<'_>, end: End, name: &str, out: &
 }
 
 /// Removes up to `wanted` elements from one end. Returns `None` if there is no list.
-fn take(store: &mut Store, key: &[u8], end: End, wanted: usize) -> CommandResult<Option<Vec<Vec<u8>>>> {
+fn take(store: &mut Store, key: &[u8], end: ListEnd, wanted: usize) -> CommandResult<Option<Vec<Vec<u8>>>> {
     let Some(list) = store.list_mut(key)? else { return Ok(None) };
     let taken: Vec<Vec<u8>> = (0..wanted.min(list.len())).filter_map(|_| end.pop(list)).collect();
     if !taken.is_empty() {
@@ -112,7 +112,7 @@ fn write_all(elements: &[Vec<u8>], out: &mut Vec<u8>) {
     elements.iter().for_each(|element| encode::bulk(element, out));
 }
 
-pub fn llen(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn llen(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     count(store.list(arguments[1])?.map_or(0, VecDeque::len), out);
     Ok(())
 }
@@ -124,14 +124,14 @@ fn index(argument: &[u8], len: usize) -> CommandResult<Option<usize>> {
     Ok(at.and_then(|at| usize::try_from(at).ok()).filter(|&at| at < len))
 }
 
-pub fn lindex(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn lindex(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let Some(list) = store.list(arguments[1])? else { return Ok(null(out)) };
     let element = index(arguments[2], list.len())?.map(|at| list[at].as_slice());
     bulk_or_null(element, out);
     Ok(())
 }
 
-pub fn lset(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn lset(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let list = store.list_mut(arguments[1])?.ok_or(NO_KEY)?;
     let at = index(arguments[2], list.len())?.ok_or(CommandError::of("ERR index out of range"))?;
     list[at] = arguments[3].to_vec();
@@ -140,7 +140,7 @@ pub fn lset(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> C
     Ok(())
 }
 
-pub fn lrange(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn lrange(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let (start, stop) = (integer(arguments[2])?, integer(arguments[3])?);
     let list = store.list(arguments[1])?;
     let (from, len) = range(start, stop, list.map_or(0, VecDeque::len));
@@ -149,7 +149,7 @@ pub fn lrange(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) ->
     Ok(())
 }
 
-pub fn ltrim(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn ltrim(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let (start, stop) = (integer(arguments[2])?, integer(arguments[3])?);
     if let Some(list) = store.list_mut(arguments[1])? {
         let (from, len) = range(start, stop, list.len());
@@ -162,7 +162,7 @@ pub fn ltrim(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> 
     Ok(())
 }
 
-pub fn lrem(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn lrem(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let wanted = integer(arguments[2])?;
     let Some(list) = store.list_mut(arguments[1])? else { return Ok(count(0, out)) };
     let max = if wanted == 0 { u64::MAX } else { wanted.unsigned_abs() };
@@ -187,7 +187,7 @@ pub fn lrem(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> C
     Ok(())
 }
 
-pub fn linsert(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn linsert(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let behind = match arguments[2].to_ascii_lowercase().as_slice() {
         b"before" => 0,
         b"after" => 1,
@@ -204,7 +204,7 @@ pub fn linsert(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -
     Ok(())
 }
 
-pub fn lpos(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn lpos(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let (mut rank, mut wanted, mut compared_max) = (1, None, 0);
     if arguments.len().is_multiple_of(2) {
         return Err(SYNTAX);
@@ -257,7 +257,13 @@ pub fn lpos(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> C
 }
 
 /// Moves an element. Returns false if the source is empty.
-fn shift(store: &mut Store, from: &[u8], to: &[u8], ends: (End, End), out: &mut Vec<u8>) -> CommandResult<bool> {
+fn shift(
+    store: &mut Store,
+    from: &[u8],
+    to: &[u8],
+    ends: (ListEnd, ListEnd),
+    out: &mut Vec<u8>,
+) -> CommandResult<bool> {
     if store.list(from)?.is_none() {
         return Ok(false);
     }
@@ -269,36 +275,36 @@ fn shift(store: &mut Store, from: &[u8], to: &[u8], ends: (End, End), out: &mut 
     Ok(true)
 }
 
-pub fn lmove(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    let ends = (End::of(arguments[3])?, End::of(arguments[4])?);
+pub fn lmove(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    let ends = (ListEnd::of(arguments[3])?, ListEnd::of(arguments[4])?);
     if !shift(store, arguments[1], arguments[2], ends, out)? {
         null(out);
     }
     Ok(())
 }
 
-pub fn rpoplpush(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    if !shift(store, arguments[1], arguments[2], (End::Right, End::Left), out)? {
+pub fn rpoplpush(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    if !shift(store, arguments[1], arguments[2], (ListEnd::Right, ListEnd::Left), out)? {
         null(out);
     }
     Ok(())
 }
 
-pub fn blmove(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    let ends = (End::of(arguments[3])?, End::of(arguments[4])?);
+pub fn blmove(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    let ends = (ListEnd::of(arguments[3])?, ListEnd::of(arguments[4])?);
     let timeout = timeout_millis(arguments[5])?;
     wait_to_shift(store, arguments, ends, timeout, out)
 }
 
-pub fn brpoplpush(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn brpoplpush(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let timeout = timeout_millis(arguments[3])?;
-    wait_to_shift(store, arguments, (End::Right, End::Left), timeout, out)
+    wait_to_shift(store, arguments, (ListEnd::Right, ListEnd::Left), timeout, out)
 }
 
 fn wait_to_shift(
     store: &mut Store,
-    arguments: Arguments<'_>,
-    ends: (End, End),
+    arguments: Argv<'_>,
+    ends: (ListEnd, ListEnd),
     timeout: u64,
     out: &mut Vec<u8>,
 ) -> CommandResult {
@@ -309,15 +315,15 @@ fn wait_to_shift(
     Ok(())
 }
 
-pub fn blpop(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    wait_to_pop(store, arguments, End::Left, out)
+pub fn blpop(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    wait_to_pop(store, arguments, ListEnd::Left, out)
 }
 
-pub fn brpop(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    wait_to_pop(store, arguments, End::Right, out)
+pub fn brpop(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    wait_to_pop(store, arguments, ListEnd::Right, out)
 }
 
-fn wait_to_pop(store: &mut Store, arguments: Arguments<'_>, end: End, out: &mut Vec<u8>) -> CommandResult {
+fn wait_to_pop(store: &mut Store, arguments: Argv<'_>, end: ListEnd, out: &mut Vec<u8>) -> CommandResult {
     let (timeout, keys) = arguments[1..].split_last().expect("arity");
     let timeout = timeout_millis(timeout)?;
     for key in keys {
@@ -333,14 +339,14 @@ fn wait_to_pop(store: &mut Store, arguments: Arguments<'_>, end: End, out: &mut 
     Ok(())
 }
 
-pub fn lmpop(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn lmpop(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     if pop_many(store, arguments, 1, out)?.is_some() {
         null_array(out);
     }
     Ok(())
 }
 
-pub fn blmpop(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn blmpop(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let timeout = timeout_millis(arguments[1])?;
     if let Some(keys) = pop_many(store, arguments, 2, out)? {
         store.stall(keys, timeout);
@@ -352,12 +358,12 @@ pub fn blmpop(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) ->
 /// Executes `numkeys key… LEFT|RIGHT [COUNT n]` from argument `at` on. Returns the keys if all of them are empty.
 fn pop_many<'a>(
     store: &mut Store,
-    arguments: Arguments<'a>,
+    arguments: Argv<'a>,
     at: usize,
     out: &mut Vec<u8>,
-) -> CommandResult<Option<Arguments<'a>>> {
+) -> CommandResult<Option<Argv<'a>>> {
     let (keys, at) = counted_keys(arguments, at, CommandError::of("ERR numkeys should be greater than 0"))?;
-    let end = End::of(arguments.get(at).ok_or(SYNTAX)?)?;
+    let end = ListEnd::of(arguments.get(at).ok_or(SYNTAX)?)?;
     let wanted = pop_count(&arguments[at + 1..])?;
     for key in keys {
         if let Some(taken) = take(store, key, end, wanted)? {
@@ -371,7 +377,7 @@ fn pop_many<'a>(
 }
 
 /// Parses `COUNT n`, or no options at all.
-pub fn pop_count(options: Arguments<'_>) -> CommandResult<usize> {
+pub fn pop_count(options: Argv<'_>) -> CommandResult<usize> {
     match options {
         [] => Ok(1),
         [word, wanted] if is(word, "count") => match parse_integer(wanted) {

@@ -26,13 +26,13 @@ mod value;
 mod zset;
 mod zset_combine;
 
-pub use script::Script;
-pub use sessions::{Executed, SessionId, Sessions};
+pub use script::NativeScript;
+pub use sessions::{AfterCommand, SessionId, Sessions};
 pub use store::Store;
 
 /// Returns the scripts that nodes send, for `Store::knowing`.
-pub fn scripts() -> &'static [Script] {
-    static SCRIPTS: LazyLock<Vec<Script>> =
+pub fn scripts() -> &'static [NativeScript] {
+    static SCRIPTS: LazyLock<Vec<NativeScript>> =
         LazyLock::new(|| repair::scripts().into_iter().chain(replay::scripts()).collect());
     &SCRIPTS
 }

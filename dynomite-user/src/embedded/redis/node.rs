@@ -1,6 +1,6 @@
 //! Commands about the datastore itself.
 
-use super::arguments::{Arguments, count, integer, is, ok};
+use super::arguments::{Argv, count, integer, is, ok};
 use super::error::{CommandError, CommandResult, SYNTAX};
 use super::store::Store;
 use super::table::{ROWS, check_second};
@@ -9,7 +9,7 @@ use crate::protocol::resp::{encode, glob};
 /// The Redis version that is emulated.
 const VERSION: &str = "7.0.15";
 
-pub fn ping(_: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn ping(_: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     match arguments {
         [_] => encode::status("PONG", out),
         [_, text] => encode::bulk(text, out),
@@ -18,19 +18,19 @@ pub fn ping(_: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> Comma
     Ok(())
 }
 
-pub fn echo(_: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn echo(_: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     encode::bulk(arguments[1], out);
     Ok(())
 }
 
-pub fn select(_: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn select(_: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     match integer(arguments[1])? {
         0 => Ok(ok(out)),
         _ => Err(CommandError::of("ERR DB index is out of range")),
     }
 }
 
-pub fn auth(_: &mut Store, arguments: Arguments<'_>, _: &mut Vec<u8>) -> CommandResult {
+pub fn auth(_: &mut Store, arguments: Argv<'_>, _: &mut Vec<u8>) -> CommandResult {
     if arguments.len() > 3 {
         return Err(SYNTAX);
     }
@@ -39,21 +39,21 @@ pub fn auth(_: &mut Store, arguments: Arguments<'_>, _: &mut Vec<u8>) -> Command
     ))
 }
 
-pub fn time(store: &mut Store, _: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn time(store: &mut Store, _: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     encode::array_head(2, out);
     encode::bulk((store.now_millis / 1000).to_string().as_bytes(), out);
     encode::bulk((store.now_millis % 1000 * 1000).to_string().as_bytes(), out);
     Ok(())
 }
 
-pub fn wait(_: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn wait(_: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     integer(arguments[1])?;
     integer(arguments[2])?;
     count(0, out);
     Ok(())
 }
 
-pub fn info(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn info(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let wanted = |section: &str| {
         let all = ["all", "everything", "default"];
         arguments.len() == 1
@@ -99,7 +99,7 @@ const SETTINGS: &[(&str, &str)] = &[
     ("timeout", "0"),
 ];
 
-pub fn config(_: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn config(_: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     check_second(&[("get", -3), ("resetstat", 2), ("set", -4)], arguments)?;
     if is(arguments[1], "resetstat") {
         return Ok(ok(out));
@@ -118,7 +118,7 @@ pub fn config(_: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> Com
     Ok(())
 }
 
-pub fn command(_: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn command(_: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     if arguments.len() > 1 {
         check_second(&[("count", 2), ("docs", -2), ("info", -2), ("list", -2)], arguments)?;
     }

@@ -6,29 +6,29 @@ mod write_times;
 
 use write_times::{NewerTimes, ScriptReply, WriteTimes, is_newer, number_of, too_late};
 
-use super::arguments::{Arguments, count, null, ok};
+use super::arguments::{Argv, count, null, ok};
 use super::error::{CommandError, CommandResult};
-use super::script::Script;
+use super::script::NativeScript;
 use super::store::Store;
 use crate::embedded::number::parse_integer;
 use crate::protocol::resp::encode;
-use crate::protocol::resp::repair::{REMEMBERED_MILLIS, Script as Name};
+use crate::protocol::resp::repair::{REMEMBERED_MILLIS, Script};
 
-pub fn scripts() -> [Script; Name::ALL.len()] {
-    Name::ALL.map(|name| Script {
+pub fn scripts() -> [NativeScript; Script::ALL.len()] {
+    Script::ALL.map(|name| NativeScript {
         text: name.text(),
         sha1: std::str::from_utf8(name.sha()).expect("digits are text"),
         run: match name {
-            Name::Get => get,
-            Name::GetField => get_field,
-            Name::Set => set,
-            Name::SetMany => set_many,
-            Name::Remove => remove,
-            Name::Put => put,
-            Name::RemoveFields => remove_fields,
-            Name::Run => run,
-            Name::Stamp => stamp,
-            Name::Clean => clean,
+            Script::Get => get,
+            Script::GetField => get_field,
+            Script::Set => set,
+            Script::SetMany => set_many,
+            Script::Remove => remove,
+            Script::Put => put,
+            Script::RemoveFields => remove_fields,
+            Script::Run => run,
+            Script::Stamp => stamp,
+            Script::Clean => clean,
         },
     })
 }
@@ -40,7 +40,7 @@ const FIELDS_MAX: usize = 500;
 /// Above this value Lua's numbers are not exact.
 const EXACT_MAX: u64 = 1 << 53;
 
-fn get(store: &mut Store, keys: Arguments<'_>, args: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+fn get(store: &mut Store, keys: Argv<'_>, args: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let (mut write_times, keys) = WriteTimes::of(store, keys)?;
     let key = word(keys, 0)?;
     let value = write_times.ask(&[word(args, 0)?, key]);
@@ -56,7 +56,7 @@ fn get(store: &mut Store, keys: Arguments<'_>, args: Arguments<'_>, out: &mut Ve
     write_times.held(key, status, time.as_deref(), &value, args.len() > 3, out)
 }
 
-fn get_field(store: &mut Store, keys: Arguments<'_>, args: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+fn get_field(store: &mut Store, keys: Argv<'_>, args: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let (mut write_times, keys) = WriteTimes::of(store, keys)?;
     let (key, field) = (word(keys, 0)?, word(args, 3)?);
     let value = write_times.ask(&[word(args, 0)?, key, field]);
@@ -86,7 +86,7 @@ fn get_field(store: &mut Store, keys: Arguments<'_>, args: Arguments<'_>, out: &
     write_times.held(key, status, time.as_deref(), &value, args.len() > 4, out)
 }
 
-fn set(store: &mut Store, keys: Arguments<'_>, args: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+fn set(store: &mut Store, keys: Argv<'_>, args: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let (mut write_times, keys) = WriteTimes::of(store, keys)?;
     let (key, condition, stamp) = (word(keys, 0)?, word(args, 1)?, word(args, 2)?);
     let time = number_of(stamp)?;
@@ -110,7 +110,7 @@ fn set(store: &mut Store, keys: Arguments<'_>, args: Arguments<'_>, out: &mut Ve
     Ok(reply.write(out))
 }
 
-fn set_many(store: &mut Store, keys: Arguments<'_>, args: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+fn set_many(store: &mut Store, keys: Argv<'_>, args: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let (mut write_times, keys) = WriteTimes::of(store, keys)?;
     let stamp = word(args, 2)?;
     let (time, mut late) = (number_of(stamp)?, NewerTimes::default());
@@ -133,7 +133,7 @@ fn set_many(store: &mut Store, keys: Arguments<'_>, args: Arguments<'_>, out: &m
     Ok(late.or(out, ok))
 }
 
-fn remove(store: &mut Store, keys: Arguments<'_>, args: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+fn remove(store: &mut Store, keys: Argv<'_>, args: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let (mut write_times, keys) = WriteTimes::of(store, keys)?;
     let (command, stamp) = (word(args, 0)?, word(args, 2)?);
     let (time, mut late, mut result) = (number_of(stamp)?, NewerTimes::default(), None);
@@ -166,7 +166,7 @@ fn remove(store: &mut Store, keys: Arguments<'_>, args: Arguments<'_>, out: &mut
 }
 
 /// An element is a member, a field and its value, or a score and its member.
-fn put(store: &mut Store, keys: Arguments<'_>, args: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+fn put(store: &mut Store, keys: Argv<'_>, args: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let (mut write_times, keys) = WriteTimes::of(store, keys)?;
     let (key, command, stamp) = (word(keys, 0)?, word(args, 0)?, word(args, 3)?);
     let (options, count) = (size_of(args, 1)?, size_of(args, 2)?);
@@ -243,7 +243,7 @@ fn put(store: &mut Store, keys: Arguments<'_>, args: Arguments<'_>, out: &mut Ve
     }))
 }
 
-fn remove_fields(store: &mut Store, keys: Arguments<'_>, args: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+fn remove_fields(store: &mut Store, keys: Argv<'_>, args: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let (mut write_times, keys) = WriteTimes::of(store, keys)?;
     let (key, command, stamp) = (word(keys, 0)?, word(args, 0)?, word(args, 2)?);
     let fields = args.get(3..3 + size_of(args, 1)?).ok_or(NOT_OURS)?;
@@ -288,7 +288,7 @@ fn remove_fields(store: &mut Store, keys: Arguments<'_>, args: Arguments<'_>, ou
 }
 
 /// The script gets a role for each key: `-` is read, `k` is changed, `o` is overwritten completely.
-fn run(store: &mut Store, keys: Arguments<'_>, args: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+fn run(store: &mut Store, keys: Argv<'_>, args: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let (mut write_times, keys) = WriteTimes::of(store, keys)?;
     let (roles, stamp, probe) = (word(args, 1)?, word(args, 2)?, word(args, 4)?);
     let fields = args.get(6..6 + size_of(args, 5)?).ok_or(NOT_OURS)?;
@@ -332,7 +332,7 @@ fn run(store: &mut Store, keys: Arguments<'_>, args: Arguments<'_>, out: &mut Ve
     Ok(reply.write(out))
 }
 
-fn stamp(store: &mut Store, keys: Arguments<'_>, args: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+fn stamp(store: &mut Store, keys: Argv<'_>, args: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let (mut write_times, keys) = WriteTimes::of(store, keys)?;
     let (first, second, stamp) = (write_times.first, write_times.second, word(args, 2)?);
     for key in keys {
@@ -347,7 +347,7 @@ fn stamp(store: &mut Store, keys: Arguments<'_>, args: Arguments<'_>, out: &mut 
     Ok(ok(out))
 }
 
-fn clean(store: &mut Store, keys: Arguments<'_>, args: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+fn clean(store: &mut Store, keys: Argv<'_>, args: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let (mut write_times, keys) = WriteTimes::of(store, keys)?;
     let (fields, time) = (size_of(args, 1)?, number_of(word(args, 2)?)?);
     let (_, of_fields) = write_times.kept_of(word(keys, 0)?);
@@ -365,11 +365,11 @@ fn clean(store: &mut Store, keys: Arguments<'_>, args: Arguments<'_>, out: &mut 
     Ok(count(cleaned, out))
 }
 
-fn word(words: Arguments<'_>, at: usize) -> CommandResult<&[u8]> {
+fn word(words: Argv<'_>, at: usize) -> CommandResult<&[u8]> {
     words.get(at).copied().ok_or(NOT_OURS)
 }
 
-fn size_of(words: Arguments<'_>, at: usize) -> CommandResult<usize> {
+fn size_of(words: Argv<'_>, at: usize) -> CommandResult<usize> {
     let size = parse_integer(word(words, at)?).and_then(|size| usize::try_from(size).ok());
     size.filter(|size| *size <= words.len()).ok_or(NOT_OURS)
 }

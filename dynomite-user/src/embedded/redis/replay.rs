@@ -1,33 +1,29 @@
 //! The scripts that repeat a pop on other replicas, as functions with the effects of the Lua texts in
 //! `protocol::resp::replay`.
 
-use super::arguments::{Arguments, count};
+use super::arguments::{Argv, count};
 use super::error::{CommandError, CommandResult};
-use super::script::Script;
+use super::script::NativeScript;
 use super::store::Store;
 use crate::protocol::resp::repair::sha;
 use crate::protocol::resp::replay::{MOVE_ELEMENT, REMOVE_ELEMENTS};
 
-type Run = fn(&mut Store, Arguments<'_>, Arguments<'_>, &mut Vec<u8>) -> CommandResult;
+type ScriptFunction = fn(&mut Store, Argv<'_>, Argv<'_>, &mut Vec<u8>) -> CommandResult;
 
-pub fn scripts() -> [Script; 2] {
-    let scripts: [(&'static str, Run); 2] = [(&REMOVE_ELEMENTS, remove_elements), (&MOVE_ELEMENT, move_element)];
+pub fn scripts() -> [NativeScript; 2] {
+    let scripts: [(&'static str, ScriptFunction); 2] =
+        [(&REMOVE_ELEMENTS, remove_elements), (&MOVE_ELEMENT, move_element)];
     scripts.map(|(text, run)| {
         let sha1 = String::from_utf8_lossy(&sha(text.as_bytes())).into_owned();
         // Called once in a process.
-        Script { text, sha1: sha1.leak(), run }
+        NativeScript { text, sha1: sha1.leak(), run }
     })
 }
 
 /// The error for a call that `protocol::resp::replay` did not create.
 const NOT_OURS: CommandError = CommandError::of("ERR wrong arguments for this script");
 
-fn remove_elements(
-    store: &mut Store,
-    keys: Arguments<'_>,
-    arguments: Arguments<'_>,
-    out: &mut Vec<u8>,
-) -> CommandResult {
+fn remove_elements(store: &mut Store, keys: Argv<'_>, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let ([list], [end, elements @ ..]) = (keys, arguments) else { return Err(NOT_OURS) };
     let mut removed = 0;
     for element in elements {
@@ -43,7 +39,7 @@ fn remove_elements(
     Ok(())
 }
 
-fn move_element(store: &mut Store, keys: Arguments<'_>, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+fn move_element(store: &mut Store, keys: Argv<'_>, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let ([source, destination], [end, push, element]) = (keys, arguments) else { return Err(NOT_OURS) };
     let mut pushed = Vec::new();
     store.call(&[push, destination, element], &mut pushed);

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::arguments::{Arguments, bulk_or_null, count, is, null_array, ok};
+use super::arguments::{Argv, bulk_or_null, count, is, null_array, ok};
 use super::error::{CommandError, CommandResult};
 use super::store::Store;
 use super::table;
@@ -16,7 +16,7 @@ pub struct SessionId(pub u64);
 
 /// The state of a connection after a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Executed {
+pub enum AfterCommand {
     /// The reply was written.
     Answered,
     /// The reply follows later. Execute nothing more of this session until `is_blocked` returns false.
@@ -31,7 +31,7 @@ pub type ReplySink<'a> = &'a mut dyn FnMut(SessionId, &[u8]);
 #[derive(Clone, Debug, Default)]
 pub struct Sessions {
     store: Store,
-    sessions: BTreeMap<SessionId, Session>,
+    sessions: BTreeMap<SessionId, EmbeddedSession>,
     last: u64,
     channels: BTreeMap<Vec<u8>, BTreeSet<SessionId>>,
     patterns: BTreeMap<Vec<u8>, BTreeSet<SessionId>>,
@@ -40,7 +40,7 @@ pub struct Sessions {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Session {
+struct EmbeddedSession {
     name: Vec<u8>,
     /// Commands queued since MULTI.
     queue: Option<Vec<Vec<Vec<u8>>>>,
@@ -62,7 +62,7 @@ struct Blocked {
     until: Option<u64>,
 }
 
-impl Session {
+impl EmbeddedSession {
     fn subscriptions(&self) -> usize {
         self.channels.len() + self.patterns.len()
     }
@@ -81,7 +81,7 @@ impl Sessions {
     pub fn connect(&mut self) -> SessionId {
         self.last += 1;
         let id = SessionId(self.last);
-        self.sessions.insert(id, Session::default());
+        self.sessions.insert(id, EmbeddedSession::default());
         id
     }
 
@@ -121,17 +121,17 @@ impl Sessions {
     pub fn execute(
         &mut self,
         id: SessionId,
-        arguments: Arguments<'_>,
+        arguments: Argv<'_>,
         now_millis: u64,
         sink: ReplySink<'_>,
-    ) -> Executed {
+    ) -> AfterCommand {
         self.store.pass_time(now_millis);
         self.notify_changes(sink);
         let mut out = Vec::new();
         let taken = self.take(id, arguments, sink, &mut out).unwrap_or_else(|CommandError(text)| {
             out.clear();
             encode::error(&text, &mut out);
-            Executed::Answered
+            AfterCommand::Answered
         });
         if !out.is_empty() {
             sink(id, &out);
@@ -143,12 +143,14 @@ impl Sessions {
     fn take(
         &mut self,
         id: SessionId,
-        arguments: Arguments<'_>,
+        arguments: Argv<'_>,
         sink: ReplySink<'_>,
         out: &mut Vec<u8>,
-    ) -> CommandResult<Executed> {
-        let Some(name) = arguments.first().map(|name| name.to_ascii_lowercase()) else { return Ok(Executed::Answered) };
-        let Some(session) = self.sessions.get_mut(&id) else { return Ok(Executed::Close) };
+    ) -> CommandResult<AfterCommand> {
+        let Some(name) = arguments.first().map(|name| name.to_ascii_lowercase()) else {
+            return Ok(AfterCommand::Answered);
+        };
+        let Some(session) = self.sessions.get_mut(&id) else { return Ok(AfterCommand::Close) };
         if session.subscriptions() > 0 && !WHILE_SUBSCRIBED.contains(&name.as_slice()) {
             let name = String::from_utf8_lossy(&name).replace(['\r', '\n'], " ");
             return Err(CommandError::text(format!(
@@ -161,7 +163,7 @@ impl Sessions {
                     let command = arguments.iter().map(|argument| argument.to_vec()).collect();
                     session.queue.get_or_insert_default().push(command);
                     encode::status("QUEUED", out);
-                    Ok(Executed::Answered)
+                    Ok(AfterCommand::Answered)
                 }
                 Err(fail) => {
                     session.broken = true;
@@ -192,12 +194,12 @@ impl Sessions {
             b"exec" => self.exec(id, sink, out)?,
             b"quit" => {
                 ok(out);
-                return Ok(Executed::Close);
+                return Ok(AfterCommand::Close);
             }
             b"reset" => {
                 self.forget(id);
                 self.unsubscribe_all(id);
-                self.sessions.insert(id, Session::default());
+                self.sessions.insert(id, EmbeddedSession::default());
                 encode::status("RESET", out);
             }
             _ => {
@@ -217,15 +219,15 @@ impl Sessions {
                         session.blocked = Some(blocked);
                         self.waiting.push(id);
                     }
-                    return Ok(Executed::Blocked);
+                    return Ok(AfterCommand::Blocked);
                 }
             }
         }
-        Ok(Executed::Answered)
+        Ok(AfterCommand::Answered)
     }
 
     /// Executes one command that is allowed in a transaction.
-    fn run(&mut self, id: SessionId, arguments: Arguments<'_>, sink: ReplySink<'_>, out: &mut Vec<u8>) {
+    fn run(&mut self, id: SessionId, arguments: Argv<'_>, sink: ReplySink<'_>, out: &mut Vec<u8>) {
         let start = out.len();
         let done = match arguments[0].to_ascii_lowercase().as_slice() {
             b"unwatch" => {
@@ -330,7 +332,7 @@ impl Sessions {
         self.sessions.get_mut(&id)?.blocked.take()
     }
 
-    fn subscribe(&mut self, id: SessionId, arguments: Arguments<'_>, by_pattern: bool, out: &mut Vec<u8>) {
+    fn subscribe(&mut self, id: SessionId, arguments: Argv<'_>, by_pattern: bool, out: &mut Vec<u8>) {
         for name in &arguments[1..] {
             let Some(session) = self.sessions.get_mut(&id) else { return };
             let (own, all, word) = match by_pattern {
@@ -343,7 +345,7 @@ impl Sessions {
         }
     }
 
-    fn unsubscribe(&mut self, id: SessionId, names: Arguments<'_>, by_pattern: bool, out: &mut Vec<u8>) {
+    fn unsubscribe(&mut self, id: SessionId, names: Argv<'_>, by_pattern: bool, out: &mut Vec<u8>) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
         let word = if by_pattern { "punsubscribe" } else { "unsubscribe" };
         let own = if by_pattern { &session.patterns } else { &session.channels };
@@ -394,7 +396,7 @@ impl Sessions {
         count(heard, out);
     }
 
-    fn pubsub(&self, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+    fn pubsub(&self, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
         table::check_second(&[("channels", -2), ("numpat", 2), ("numsub", -2)], arguments)?;
         match arguments[1].to_ascii_lowercase().as_slice() {
             b"channels" => {
@@ -415,7 +417,7 @@ impl Sessions {
         Ok(())
     }
 
-    fn client(&mut self, id: SessionId, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+    fn client(&mut self, id: SessionId, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
         let Some(session) = self.sessions.get_mut(&id) else { return Ok(()) };
         let rows = [("getname", 2), ("id", 2), ("no-evict", 3), ("no-touch", 3), ("setinfo", 4), ("setname", 3)];
         table::check_second(&rows, arguments)?;
@@ -465,7 +467,7 @@ const OF_SESSIONS: &[(&str, i16)] = &[
     ("watch", -2),
 ];
 
-fn check(arguments: Arguments<'_>) -> CommandResult {
+fn check(arguments: Argv<'_>) -> CommandResult {
     match OF_SESSIONS.iter().find(|(name, _)| is(arguments[0], name)) {
         Some((_, arity)) if table::takes(*arity, arguments.len()) => Ok(()),
         Some((name, _)) => Err(CommandError::arity(name)),
@@ -481,7 +483,7 @@ fn tell_subscription(word: &str, name: Option<&[u8]>, subscriptions: usize, out:
 }
 
 /// Only RESP2 is supported.
-fn hello(id: SessionId, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+fn hello(id: SessionId, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     match arguments.get(1).map(|version| parse_integer(version)) {
         None | Some(Some(2)) => {}
         Some(Some(_)) => return Err(CommandError::of("NOPROTO unsupported protocol version")),

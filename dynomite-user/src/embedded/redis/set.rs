@@ -1,6 +1,6 @@
 //! Sets.
 
-use super::arguments::{Arguments, bulk_or_null, count, counted_keys, integer, is, positive};
+use super::arguments::{Argv, bulk_or_null, count, counted_keys, integer, is, positive};
 use super::error::{CommandError, CommandResult, OUT_OF_RANGE, SYNTAX, WRONG_TYPE};
 use super::hash::pick;
 use super::store::Store;
@@ -11,7 +11,7 @@ use crate::protocol::resp::encode;
 
 type Set = Dict<()>;
 
-pub fn sadd(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn sadd(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let set = store.set_or_new(arguments[1])?;
     let new = arguments[2..].iter().filter(|member| set.insert(member, ()).is_none()).count();
     count(new, out);
@@ -21,7 +21,7 @@ pub fn sadd(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> C
     Ok(())
 }
 
-pub fn srem(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn srem(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let Some(set) = store.set_mut(arguments[1])? else { return Ok(count(0, out)) };
     let gone = arguments[2..].iter().filter(|member| set.remove(member).is_some()).count();
     count(gone, out);
@@ -32,13 +32,13 @@ pub fn srem(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> C
     Ok(())
 }
 
-pub fn sismember(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn sismember(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let here = store.set(arguments[1])?.is_some_and(|set| set.contains(arguments[2]));
     count(usize::from(here), out);
     Ok(())
 }
 
-pub fn smismember(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn smismember(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let set = store.set(arguments[1])?;
     encode::array_head(arguments.len() - 2, out);
     for member in &arguments[2..] {
@@ -47,19 +47,19 @@ pub fn smismember(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>
     Ok(())
 }
 
-pub fn scard(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn scard(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     count(store.set(arguments[1])?.map_or(0, Dict::len), out);
     Ok(())
 }
 
-pub fn smembers(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn smembers(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let set = store.set(arguments[1])?;
     encode::array_head(set.map_or(0, Dict::len), out);
     set.into_iter().flat_map(Dict::keys).for_each(|member| encode::bulk(member, out));
     Ok(())
 }
 
-pub fn spop(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn spop(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     if arguments.len() > 3 {
         return Err(SYNTAX);
     }
@@ -76,7 +76,7 @@ pub fn spop(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> C
     Ok(())
 }
 
-pub fn srandmember(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn srandmember(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     if arguments.len() > 3 {
         return Err(SYNTAX);
     }
@@ -109,7 +109,7 @@ fn write_picked(picked: &[Vec<u8>], as_array: bool, out: &mut Vec<u8>) {
     }
 }
 
-pub fn smove(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn smove(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let (from, to, member) = (arguments[1], arguments[2], arguments[3]);
     if store.set(from)?.is_none() {
         return Ok(count(0, out));
@@ -138,7 +138,7 @@ enum SetOperation {
 }
 
 /// Combines the sets. A missing set counts as an empty one.
-fn combine(store: &Store, keys: Arguments<'_>, how: SetOperation) -> CommandResult<Set> {
+fn combine(store: &Store, keys: Argv<'_>, how: SetOperation) -> CommandResult<Set> {
     // Types are checked first: a wrong type is an error even if the result is known to be empty.
     let sets: Vec<Option<&Set>> = keys.iter().map(|key| store.set(key)).collect::<CommandResult<_>>()?;
     let members = |set: &Option<&Set>| set.iter().flat_map(|set| set.keys().map(<[u8]>::to_vec)).collect::<Vec<_>>();
@@ -162,14 +162,14 @@ fn combine(store: &Store, keys: Arguments<'_>, how: SetOperation) -> CommandResu
     Ok(result)
 }
 
-fn tell(store: &Store, arguments: Arguments<'_>, how: SetOperation, out: &mut Vec<u8>) -> CommandResult {
+fn tell(store: &Store, arguments: Argv<'_>, how: SetOperation, out: &mut Vec<u8>) -> CommandResult {
     let set = combine(store, &arguments[1..], how)?;
     encode::array_head(set.len(), out);
     set.keys().for_each(|member| encode::bulk(member, out));
     Ok(())
 }
 
-fn keep(store: &mut Store, arguments: Arguments<'_>, how: SetOperation, out: &mut Vec<u8>) -> CommandResult {
+fn keep(store: &mut Store, arguments: Argv<'_>, how: SetOperation, out: &mut Vec<u8>) -> CommandResult {
     let set = combine(store, &arguments[2..], how)?;
     count(set.len(), out);
     if set.is_empty() {
@@ -180,31 +180,31 @@ fn keep(store: &mut Store, arguments: Arguments<'_>, how: SetOperation, out: &mu
     Ok(())
 }
 
-pub fn sinter(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn sinter(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     tell(store, arguments, SetOperation::Inter, out)
 }
 
-pub fn sunion(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn sunion(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     tell(store, arguments, SetOperation::Union, out)
 }
 
-pub fn sdiff(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn sdiff(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     tell(store, arguments, SetOperation::Diff, out)
 }
 
-pub fn sinterstore(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn sinterstore(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     keep(store, arguments, SetOperation::Inter, out)
 }
 
-pub fn sunionstore(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn sunionstore(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     keep(store, arguments, SetOperation::Union, out)
 }
 
-pub fn sdiffstore(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn sdiffstore(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     keep(store, arguments, SetOperation::Diff, out)
 }
 
-pub fn sintercard(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn sintercard(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let (keys, max) = card_options(arguments, CommandError::of("ERR numkeys should be greater than 0"))?;
     let len = combine(store, keys, SetOperation::Inter)?.len();
     count(len.min(max), out);
@@ -212,7 +212,7 @@ pub fn sintercard(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>
 }
 
 /// Parses `numkeys key… [LIMIT n]`. Returns the keys and the limit.
-pub fn card_options(arguments: Arguments<'_>, no_keys: CommandError) -> CommandResult<(Arguments<'_>, usize)> {
+pub fn card_options(arguments: Argv<'_>, no_keys: CommandError) -> CommandResult<(Argv<'_>, usize)> {
     let count = parse_integer(arguments[1]).filter(|&count| count > 0).ok_or(no_keys)?;
     if count > arguments.len() as i64 - 2 {
         return Err(CommandError::of("ERR Number of keys can't be greater than number of args"));
@@ -228,9 +228,9 @@ pub fn card_options(arguments: Arguments<'_>, no_keys: CommandError) -> CommandR
     Ok((keys, if max == 0 { usize::MAX } else { max as usize }))
 }
 
-pub fn sscan(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    let scan = super::keys::Scan::of(arguments, 2)?;
-    let Some(set) = store.set(arguments[1])? else { return Ok(super::keys::Scan::nothing(out)) };
+pub fn sscan(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    let scan = super::keys::ScanOptions::of(arguments, 2)?;
+    let Some(set) = store.set(arguments[1])? else { return Ok(super::keys::ScanOptions::nothing(out)) };
     scan.walk(set, out, |member, (), found| found.push(member.to_vec()));
     Ok(())
 }

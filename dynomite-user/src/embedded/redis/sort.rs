@@ -1,13 +1,13 @@
 //! SORT.
 
-use super::arguments::{Arguments, bulk_or_null, count, integer, is};
+use super::arguments::{Argv, bulk_or_null, count, integer, is};
 use super::error::{CommandError, CommandResult, SYNTAX, WRONG_TYPE};
 use super::store::Store;
 use super::value::Value;
 use crate::embedded::number::parse_float;
 use crate::protocol::resp::encode;
 
-struct Query<'a> {
+struct SortQuery<'a> {
     by: Option<&'a [u8]>,
     get: Vec<&'a [u8]>,
     offset: i64,
@@ -17,17 +17,17 @@ struct Query<'a> {
     target: Option<&'a [u8]>,
 }
 
-pub fn sort(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn sort(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     run(store, arguments, true, out)
 }
 
-pub fn sort_ro(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn sort_ro(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     run(store, arguments, false, out)
 }
 
-fn parse(arguments: Arguments<'_>, may_store: bool) -> CommandResult<Query<'_>> {
+fn parse(arguments: Argv<'_>, may_store: bool) -> CommandResult<SortQuery<'_>> {
     let mut query =
-        Query { by: None, get: Vec::new(), offset: 0, limit: -1, descending: false, as_text: false, target: None };
+        SortQuery { by: None, get: Vec::new(), offset: 0, limit: -1, descending: false, as_text: false, target: None };
     let mut at = 2;
     while at < arguments.len() {
         let option = arguments[at];
@@ -58,7 +58,7 @@ fn parse(arguments: Arguments<'_>, may_store: bool) -> CommandResult<Query<'_>> 
     Ok(query)
 }
 
-fn run(store: &mut Store, arguments: Arguments<'_>, may_store: bool, out: &mut Vec<u8>) -> CommandResult {
+fn run(store: &mut Store, arguments: Argv<'_>, may_store: bool, out: &mut Vec<u8>) -> CommandResult {
     let query = parse(arguments, may_store)?;
     let elements: Vec<Vec<u8>> = match store.value(arguments[1]) {
         None => Vec::new(),
@@ -93,7 +93,12 @@ fn run(store: &mut Store, arguments: Arguments<'_>, may_store: bool, out: &mut V
     Ok(())
 }
 
-fn order(store: &Store, elements: Vec<Vec<u8>>, query: &Query<'_>, is_sorted_set: bool) -> CommandResult<Vec<Vec<u8>>> {
+fn order(
+    store: &Store,
+    elements: Vec<Vec<u8>>,
+    query: &SortQuery<'_>,
+    is_sorted_set: bool,
+) -> CommandResult<Vec<Vec<u8>>> {
     // A BY pattern without a star disables sorting, but a sorted set can still be reversed.
     if query.by.is_some_and(|by| !by.contains(&b'*')) {
         let mut elements = elements;

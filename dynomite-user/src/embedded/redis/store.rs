@@ -3,16 +3,16 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use super::arguments::Arguments;
+use super::arguments::Argv;
 use super::error::{CommandError, CommandResult, WRONG_TYPE};
-use super::script::Script;
+use super::script::NativeScript;
 use super::table;
 use super::value::{SortedSet, Value};
 use crate::embedded::dict::Dict;
 use crate::protocol::resp::encode;
 
 #[derive(Clone, Debug)]
-pub struct Entry {
+pub struct StoredValue {
     pub value: Value,
     pub expires_at: Option<u64>,
 }
@@ -20,12 +20,12 @@ pub struct Entry {
 /// A Redis without its connections.
 #[derive(Clone, Debug)]
 pub struct Store {
-    entries: Dict<Entry>,
+    entries: Dict<StoredValue>,
     /// All expiry times of `entries`, earliest first.
     expiries: BTreeSet<(u64, Vec<u8>)>,
     pub(super) now_millis: u64,
     random: u64,
-    pub(super) scripts: &'static [Script],
+    pub(super) scripts: &'static [NativeScript],
     /// Digests of the scripts whose text was seen.
     pub(super) loaded: BTreeSet<&'static str>,
     /// Keys changed by the current command. Sessions that watch them or wait for them must be notified.
@@ -71,7 +71,7 @@ macro_rules! typed {
             /// Returns the collection, after creating an empty one if the key is missing. Call `changed` or
             /// `drop_if_empty` afterwards.
             pub(super) fn $make(&mut self, key: &[u8]) -> CommandResult<&mut $type> {
-                let entry = self.entries.get_or_insert_with(key, || Entry {
+                let entry = self.entries.get_or_insert_with(key, || StoredValue {
                     value: Value::$kind(<$type>::default()),
                     expires_at: None,
                 });
@@ -102,13 +102,13 @@ impl Store {
 
     /// Adds scripts that EVAL can run.
     #[must_use]
-    pub fn knowing(self, scripts: &'static [Script]) -> Store {
+    pub fn knowing(self, scripts: &'static [NativeScript]) -> Store {
         Store { scripts, ..self }
     }
 
     /// Executes one command as if there were a single connection, and appends its reply. A blocking command does not
     /// block: it replies as after its timeout.
-    pub fn execute(&mut self, arguments: Arguments<'_>, now_millis: u64, out: &mut Vec<u8>) {
+    pub fn execute(&mut self, arguments: Argv<'_>, now_millis: u64, out: &mut Vec<u8>) {
         self.pass_time(now_millis);
         self.changed.clear();
         self.stalled = None;
@@ -125,7 +125,7 @@ impl Store {
         }
     }
 
-    pub(super) fn run(&mut self, arguments: Arguments<'_>, out: &mut Vec<u8>) {
+    pub(super) fn run(&mut self, arguments: Argv<'_>, out: &mut Vec<u8>) {
         let start = out.len();
         if let Err(CommandError(text)) = table::call(self, arguments, out) {
             out.truncate(start);
@@ -141,7 +141,7 @@ impl Store {
         Sorted, SortedSet: sorted, sorted_or_new, sorted_mut;
     }
 
-    pub(super) fn entry(&self, key: &[u8]) -> Option<&Entry> {
+    pub(super) fn entry(&self, key: &[u8]) -> Option<&StoredValue> {
         self.entries.get(key)
     }
 
@@ -155,7 +155,7 @@ impl Store {
 
     /// Sets a key, replacing any old value. `None`: the key does not expire.
     pub(super) fn put(&mut self, key: &[u8], value: Value, expires_at: Option<u64>) {
-        let before = self.entries.insert(key, Entry { value, expires_at });
+        let before = self.entries.insert(key, StoredValue { value, expires_at });
         self.record_expiry(key, before.and_then(|entry| entry.expires_at), expires_at);
         self.changed(key);
     }
@@ -166,7 +166,7 @@ impl Store {
         self.put(key, Value::Text(text), expires_at);
     }
 
-    pub(super) fn remove(&mut self, key: &[u8]) -> Option<Entry> {
+    pub(super) fn remove(&mut self, key: &[u8]) -> Option<StoredValue> {
         let entry = self.entries.remove(key)?;
         self.record_expiry(key, entry.expires_at, None);
         self.changed(key);
@@ -205,7 +205,7 @@ impl Store {
         self.expiries.clear();
     }
 
-    pub(super) fn entries(&self) -> &Dict<Entry> {
+    pub(super) fn entries(&self) -> &Dict<StoredValue> {
         &self.entries
     }
 
@@ -217,7 +217,7 @@ impl Store {
         std::mem::take(&mut self.changed)
     }
 
-    pub(super) fn stall(&mut self, keys: Arguments<'_>, timeout_millis: u64) {
+    pub(super) fn stall(&mut self, keys: Argv<'_>, timeout_millis: u64) {
         self.stalled = Some(Stalled { keys: keys.iter().map(|key| key.to_vec()).collect(), timeout_millis });
     }
 

@@ -1,6 +1,6 @@
 //! Strings.
 
-use super::arguments::{Arguments, bulk_or_null, count, integer, is, null, ok, range};
+use super::arguments::{Argv, bulk_or_null, count, integer, is, null, ok, range};
 use super::error::{
     CommandError, CommandResult, NOT_A_NUMBER, NOT_FLOAT, NOT_INTEGER, OVERFLOW, SYNTAX, TOO_LONG, WRONG_TYPE,
 };
@@ -12,7 +12,7 @@ use crate::protocol::resp::encode;
 /// Redis' `proto-max-bulk-len`.
 pub const TEXT_BYTES_MAX: usize = 512 << 20;
 
-pub fn get(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn get(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     bulk_or_null(store.text(arguments[1])?.map(Vec::as_slice), out);
     Ok(())
 }
@@ -27,7 +27,7 @@ enum Ending {
 }
 
 /// Parses `EX 10`, `PX 10`, `EXAT …` or `PXAT …`. `at` is the index of the option; the number follows it.
-fn ending(store: &Store, arguments: Arguments<'_>, at: usize, name: &str) -> CommandResult<Option<u64>> {
+fn ending(store: &Store, arguments: Argv<'_>, at: usize, name: &str) -> CommandResult<Option<u64>> {
     let option = arguments[at];
     let (unit, from) = if is(option, "ex") {
         (1000, store.now_millis)
@@ -53,7 +53,7 @@ fn expires_at(number: i64, unit: i64, from: u64) -> Option<u64> {
     u64::try_from(at).ok()
 }
 
-pub fn set(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn set(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let (key, text) = (arguments[1], arguments[2]);
     let (mut only_new, mut only_old, mut tell) = (false, false, false);
     let mut end = Ending::Unchanged;
@@ -108,7 +108,7 @@ pub fn set(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> Co
     Ok(())
 }
 
-pub fn setnx(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn setnx(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let is_new = !store.contains(arguments[1]);
     if is_new {
         store.put(arguments[1], Value::Text(arguments[2].to_vec()), None);
@@ -117,15 +117,15 @@ pub fn setnx(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> 
     Ok(())
 }
 
-pub fn setex(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn setex(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     set_for(store, arguments, 1000, "setex", out)
 }
 
-pub fn psetex(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn psetex(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     set_for(store, arguments, 1, "psetex", out)
 }
 
-fn set_for(store: &mut Store, arguments: Arguments<'_>, unit: i64, name: &str, out: &mut Vec<u8>) -> CommandResult {
+fn set_for(store: &mut Store, arguments: Argv<'_>, unit: i64, name: &str, out: &mut Vec<u8>) -> CommandResult {
     let time =
         expires_at(integer(arguments[2])?, unit, store.now_millis).ok_or_else(|| CommandError::expire_time(name))?;
     store.put(arguments[1], Value::Text(arguments[3].to_vec()), Some(time));
@@ -133,19 +133,19 @@ fn set_for(store: &mut Store, arguments: Arguments<'_>, unit: i64, name: &str, o
     Ok(())
 }
 
-pub fn getset(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn getset(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     get(store, arguments, out)?;
     store.put(arguments[1], Value::Text(arguments[2].to_vec()), None);
     Ok(())
 }
 
-pub fn getdel(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn getdel(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     get(store, arguments, out)?;
     store.remove(arguments[1]);
     Ok(())
 }
 
-pub fn getex(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn getex(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let end = match arguments.len() {
         2 => Ending::Unchanged,
         3 if is(arguments[2], "persist") => Ending::Never,
@@ -168,7 +168,7 @@ pub fn getex(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> 
     Ok(())
 }
 
-pub fn mget(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn mget(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     encode::array_head(arguments.len() - 1, out);
     for key in &arguments[1..] {
         bulk_or_null(store.text(key).ok().flatten().map(Vec::as_slice), out);
@@ -176,7 +176,7 @@ pub fn mget(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> C
     Ok(())
 }
 
-pub fn mset(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn mset(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     if arguments.len().is_multiple_of(2) {
         return Err(CommandError::arity("mset"));
     }
@@ -185,7 +185,7 @@ pub fn mset(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> C
     Ok(())
 }
 
-pub fn msetnx(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn msetnx(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     if arguments.len().is_multiple_of(2) {
         return Err(CommandError::arity("msetnx"));
     }
@@ -197,13 +197,13 @@ pub fn msetnx(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) ->
     Ok(())
 }
 
-fn put_all(store: &mut Store, arguments: Arguments<'_>) {
+fn put_all(store: &mut Store, arguments: Argv<'_>) {
     for pair in arguments[1..].chunks(2) {
         store.put(pair[0], Value::Text(pair[1].to_vec()), None);
     }
 }
 
-pub fn append(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn append(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let (key, more) = (arguments[1], arguments[2]);
     if store.text(key)?.map_or(0, Vec::len) + more.len() > TEXT_BYTES_MAX {
         return Err(TOO_LONG);
@@ -215,12 +215,12 @@ pub fn append(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) ->
     Ok(())
 }
 
-pub fn strlen(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn strlen(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     count(store.text(arguments[1])?.map_or(0, Vec::len), out);
     Ok(())
 }
 
-pub fn setrange(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn setrange(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let (key, part) = (arguments[1], arguments[3]);
     let offset = integer(arguments[2])?;
     let offset = usize::try_from(offset).map_err(|_| CommandError::of("ERR offset is out of range"))?;
@@ -240,7 +240,7 @@ pub fn setrange(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) 
     Ok(())
 }
 
-pub fn getrange(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn getrange(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let (start, stop) = (integer(arguments[2])?, integer(arguments[3])?);
     let text = store.text(arguments[1])?.map_or(&b""[..], Vec::as_slice);
     // Two negative ends in the wrong order give an empty result, although the range would be clamped to the first byte.
@@ -255,19 +255,19 @@ fn clamped(start: i64, stop: i64, len: usize) -> (usize, usize) {
     range(start, stop, len)
 }
 
-pub fn incr(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn incr(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     add(store, arguments[1], 1, out)
 }
 
-pub fn decr(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn decr(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     add(store, arguments[1], -1, out)
 }
 
-pub fn incrby(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn incrby(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     add(store, arguments[1], integer(arguments[2])?, out)
 }
 
-pub fn decrby(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn decrby(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let step = integer(arguments[2])?.checked_neg().ok_or(CommandError::of("ERR decrement would overflow"))?;
     add(store, arguments[1], step, out)
 }
@@ -283,7 +283,7 @@ fn add(store: &mut Store, key: &[u8], step: i64, out: &mut Vec<u8>) -> CommandRe
     Ok(())
 }
 
-pub fn incrbyfloat(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn incrbyfloat(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let key = arguments[1];
     let text = store.text(key)?.map_or(&b"0"[..], Vec::as_slice);
     if parse_float(text).is_none() || parse_float(arguments[2]).is_none() {
@@ -296,7 +296,7 @@ pub fn incrbyfloat(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8
 }
 
 /// LCS: the longest common subsequence, its length, or the positions of its parts.
-pub fn lcs(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn lcs(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let text_of = |key| match store.value(key) {
         Some(Value::Text(text)) => Ok(text.as_slice()),
         Some(_) => Err(WRONG_TYPE.0),

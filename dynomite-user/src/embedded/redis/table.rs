@@ -1,22 +1,22 @@
 //! The command table: names, numbers of arguments, functions.
 
-use super::arguments::{Arguments, is};
+use super::arguments::{Argv, is};
 use super::error::{CommandError, CommandResult};
 use super::store::Store;
 use super::{bits, hash, keys, list, node, script, set, sort, string, zset, zset_combine};
 
-pub struct Row {
+pub struct EmbeddedCommand {
     /// Lower case.
     pub name: &'static str,
     /// Number of arguments including the name: `n` exactly, `-n` at least.
     pub arity: i16,
-    pub run: fn(&mut Store, Arguments<'_>, &mut Vec<u8>) -> CommandResult,
+    pub run: fn(&mut Store, Argv<'_>, &mut Vec<u8>) -> CommandResult,
 }
 
 macro_rules! rows {
     ($($name:literal $arity:literal $run:path,)*) => {
         /// Sorted by name.
-        pub static ROWS: &[Row] = &[$(Row { name: $name, arity: $arity, run: $run },)*];
+        pub static ROWS: &[EmbeddedCommand] = &[$(EmbeddedCommand { name: $name, arity: $arity, run: $run },)*];
     };
 }
 
@@ -180,7 +180,7 @@ rows! {
     "zunionstore" -4 zset_combine::zunionstore,
 }
 
-pub fn find(name: &[u8]) -> Option<&'static Row> {
+pub fn find(name: &[u8]) -> Option<&'static EmbeddedCommand> {
     let mut lower = [0; 24];
     let lower = lower.get_mut(..name.len())?;
     lower.copy_from_slice(name);
@@ -194,14 +194,14 @@ pub fn takes(arity: i16, arguments: usize) -> bool {
 }
 
 /// Checks a command before anything is executed.
-pub fn check(arguments: Arguments<'_>) -> CommandResult<&'static Row> {
+pub fn check(arguments: Argv<'_>) -> CommandResult<&'static EmbeddedCommand> {
     let Some(name) = arguments.first() else { return Err(CommandError::of("ERR empty command")) };
     let row = find(name).ok_or_else(|| unknown(arguments))?;
     if takes(row.arity, arguments.len()) { Ok(row) } else { Err(CommandError::arity(row.name)) }
 }
 
 /// The same for commands of two words.
-pub fn check_second(rows: &[(&str, i16)], arguments: Arguments<'_>) -> CommandResult {
+pub fn check_second(rows: &[(&str, i16)], arguments: Argv<'_>) -> CommandResult {
     let container = String::from_utf8_lossy(arguments[0]);
     match rows.iter().find(|(name, _)| is(arguments[1], name)) {
         Some((_, arity)) if takes(*arity, arguments.len()) => Ok(()),
@@ -218,13 +218,13 @@ fn clean(text: &[u8], max: usize) -> String {
     String::from_utf8_lossy(&text[..text.len().min(max)]).replace(['\r', '\n'], " ")
 }
 
-pub fn call(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn call(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let row = check(arguments)?;
     store.commands_processed += 1;
     (row.run)(store, arguments, out)
 }
 
-fn unknown(arguments: Arguments<'_>) -> CommandError {
+fn unknown(arguments: Argv<'_>) -> CommandError {
     let mut told = String::new();
     for argument in &arguments[1..] {
         if told.len() >= 128 {

@@ -1,7 +1,7 @@
 //! Commands on a single sorted set. `zset_combine` has those on several.
 
 use super::arguments::{
-    Arguments, bulk_or_null, count, count_or_null, counted_keys, integer, is, null, null_array, positive, range,
+    Argv, bulk_or_null, count, count_or_null, counted_keys, integer, is, null, null_array, positive, range,
     timeout_millis,
 };
 use super::error::{CommandError, CommandResult, NOT_FLOAT, OUT_OF_RANGE, SYNTAX};
@@ -45,7 +45,7 @@ struct Conditions {
     incr: bool,
 }
 
-pub fn zadd(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn zadd(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let mut conditions = Conditions::default();
     let mut at = 2;
     while at < arguments.len() {
@@ -119,7 +119,7 @@ pub fn zadd(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> C
     Ok(())
 }
 
-pub fn zincrby(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn zincrby(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let step = parse_float(arguments[2]).ok_or(NOT_FLOAT)?;
     let score = store.sorted(arguments[1])?.and_then(|sorted| sorted.score(arguments[3])).unwrap_or(0.0) + step;
     if score.is_nan() {
@@ -131,7 +131,7 @@ pub fn zincrby(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -
     Ok(())
 }
 
-pub fn zrem(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn zrem(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let Some(sorted) = store.sorted_mut(arguments[1])? else { return Ok(count(0, out)) };
     let gone = arguments[2..].iter().filter(|member| sorted.remove(member).is_some()).count();
     count(gone, out);
@@ -142,13 +142,13 @@ pub fn zrem(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> C
     Ok(())
 }
 
-pub fn zscore(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn zscore(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let score = store.sorted(arguments[1])?.and_then(|sorted| sorted.score(arguments[2]));
     score_or_null(score, out);
     Ok(())
 }
 
-pub fn zmscore(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn zmscore(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let sorted = store.sorted(arguments[1])?;
     encode::array_head(arguments.len() - 2, out);
     for member in &arguments[2..] {
@@ -158,18 +158,18 @@ pub fn zmscore(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -
     Ok(())
 }
 
-pub fn zcard(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn zcard(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     count(store.sorted(arguments[1])?.map_or(0, SortedSet::len), out);
     Ok(())
 }
 
-pub fn zrank(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn zrank(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let rank = store.sorted(arguments[1])?.and_then(|sorted| sorted.rank(arguments[2]));
     count_or_null(rank, out);
     Ok(())
 }
 
-pub fn zrevrank(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn zrevrank(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let sorted = store.sorted(arguments[1])?;
     let rank = sorted.and_then(|sorted| Some(sorted.len() - 1 - sorted.rank(arguments[2])?));
     count_or_null(rank, out);
@@ -178,7 +178,7 @@ pub fn zrevrank(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) 
 
 /// A range of members.
 #[derive(Clone, Debug)]
-enum Span {
+enum MemberRange {
     Ranks(i64, i64),
     /// The lowest and the highest score, each inclusive or exclusive.
     Scores {
@@ -217,23 +217,23 @@ fn byte_edge(argument: &[u8]) -> CommandResult<Edge> {
     }
 }
 
-impl Span {
-    fn scores(min: &[u8], max: &[u8]) -> CommandResult<Span> {
-        Ok(Span::Scores { min: score_edge(min)?, max: score_edge(max)? })
+impl MemberRange {
+    fn scores(min: &[u8], max: &[u8]) -> CommandResult<MemberRange> {
+        Ok(MemberRange::Scores { min: score_edge(min)?, max: score_edge(max)? })
     }
 
-    fn bytes(min: &[u8], max: &[u8]) -> CommandResult<Span> {
-        Ok(Span::Bytes { min: byte_edge(min)?, max: byte_edge(max)? })
+    fn bytes(min: &[u8], max: &[u8]) -> CommandResult<MemberRange> {
+        Ok(MemberRange::Bytes { min: byte_edge(min)?, max: byte_edge(max)? })
     }
 
-    fn ranks(start: &[u8], stop: &[u8]) -> CommandResult<Span> {
-        Ok(Span::Ranks(integer(start)?, integer(stop)?))
+    fn ranks(start: &[u8], stop: &[u8]) -> CommandResult<MemberRange> {
+        Ok(MemberRange::Ranks(integer(start)?, integer(stop)?))
     }
 
     /// Returns the members in the range, in the requested order.
     fn select(&self, sorted: &SortedSet, reverse: bool) -> Vec<Ranked> {
         match self {
-            Span::Ranks(start, stop) => {
+            MemberRange::Ranks(start, stop) => {
                 let (from, len) = range(*start, *stop, sorted.len());
                 let members = sorted.iter().cloned();
                 if reverse {
@@ -242,7 +242,7 @@ impl Span {
                     members.skip(from).take(len).collect()
                 }
             }
-            Span::Scores { min, max } => {
+            MemberRange::Scores { min, max } => {
                 let members = sorted
                     .at_least(min.0)
                     .skip_while(|ranked| !(min.1 || ranked.score > min.0))
@@ -250,7 +250,7 @@ impl Span {
                     .cloned();
                 turned(members.collect(), reverse)
             }
-            Span::Bytes { min, max } => {
+            MemberRange::Bytes { min, max } => {
                 let above = |member: &[u8]| match min {
                     Edge::First => true,
                     Edge::Last => false,
@@ -283,7 +283,7 @@ fn turned(mut members: Vec<Ranked>, reverse: bool) -> Vec<Ranked> {
 
 /// How the range commands differ: the type of their limits and the order.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum By {
+enum RangeKind {
     Rank,
     Score,
     Bytes,
@@ -291,18 +291,18 @@ enum By {
     Options,
 }
 
-struct Query {
-    span: Span,
+struct RangeQuery {
+    span: MemberRange,
     reverse: bool,
     offset: i64,
     limit: i64,
     with_scores: bool,
 }
 
-impl Query {
+impl RangeQuery {
     /// Parses `min max` and the options from argument `at` on.
-    fn of(arguments: Arguments<'_>, at: usize, by: By, reverse: bool, stores: bool) -> CommandResult<Query> {
-        let (mut by, mut reverse, says_itself) = (by, reverse, by == By::Options);
+    fn of(arguments: Argv<'_>, at: usize, by: RangeKind, reverse: bool, stores: bool) -> CommandResult<RangeQuery> {
+        let (mut by, mut reverse, says_itself) = (by, reverse, by == RangeKind::Options);
         let (mut offset, mut limit, mut with_scores) = (0, -1, false);
         let mut next = at + 2;
         while next < arguments.len() {
@@ -314,9 +314,9 @@ impl Query {
                 (offset, limit) = (integer(arguments[next + 1])?, integer(arguments[next + 2])?);
                 next += 2;
             } else if says_itself && is(option, "byscore") {
-                by = By::Score;
+                by = RangeKind::Score;
             } else if says_itself && is(option, "bylex") {
-                by = By::Bytes;
+                by = RangeKind::Bytes;
             } else if says_itself && is(option, "rev") {
                 reverse = true;
             } else {
@@ -324,13 +324,13 @@ impl Query {
             }
             next += 1;
         }
-        let by_rank = matches!(by, By::Rank | By::Options);
+        let by_rank = matches!(by, RangeKind::Rank | RangeKind::Options);
         if limit != -1 && by_rank {
             return Err(CommandError::of(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
             ));
         }
-        if with_scores && by == By::Bytes {
+        if with_scores && by == RangeKind::Bytes {
             return Err(CommandError::of("ERR syntax error, WITHSCORES not supported in combination with BYLEX"));
         }
         let (mut min, mut max) = (arguments[at], arguments[at + 1]);
@@ -338,11 +338,11 @@ impl Query {
             (min, max) = (max, min);
         }
         let span = match by {
-            By::Rank | By::Options => Span::ranks(min, max)?,
-            By::Score => Span::scores(min, max)?,
-            By::Bytes => Span::bytes(min, max)?,
+            RangeKind::Rank | RangeKind::Options => MemberRange::ranks(min, max)?,
+            RangeKind::Score => MemberRange::scores(min, max)?,
+            RangeKind::Bytes => MemberRange::bytes(min, max)?,
         };
-        Ok(Query { span, reverse, offset, limit, with_scores })
+        Ok(RangeQuery { span, reverse, offset, limit, with_scores })
     }
 
     fn select(&self, sorted: &SortedSet) -> Vec<Ranked> {
@@ -353,39 +353,39 @@ impl Query {
     }
 }
 
-fn tell(store: &Store, arguments: Arguments<'_>, by: By, reverse: bool, out: &mut Vec<u8>) -> CommandResult {
-    let query = Query::of(arguments, 2, by, reverse, false)?;
+fn tell(store: &Store, arguments: Argv<'_>, by: RangeKind, reverse: bool, out: &mut Vec<u8>) -> CommandResult {
+    let query = RangeQuery::of(arguments, 2, by, reverse, false)?;
     let members = store.sorted(arguments[1])?.map(|sorted| query.select(sorted)).unwrap_or_default();
     write_members(members.iter(), query.with_scores, out);
     Ok(())
 }
 
-pub fn zrange(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    tell(store, arguments, By::Options, false, out)
+pub fn zrange(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    tell(store, arguments, RangeKind::Options, false, out)
 }
 
-pub fn zrevrange(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    tell(store, arguments, By::Rank, true, out)
+pub fn zrevrange(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    tell(store, arguments, RangeKind::Rank, true, out)
 }
 
-pub fn zrangebyscore(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    tell(store, arguments, By::Score, false, out)
+pub fn zrangebyscore(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    tell(store, arguments, RangeKind::Score, false, out)
 }
 
-pub fn zrevrangebyscore(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    tell(store, arguments, By::Score, true, out)
+pub fn zrevrangebyscore(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    tell(store, arguments, RangeKind::Score, true, out)
 }
 
-pub fn zrangebylex(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    tell(store, arguments, By::Bytes, false, out)
+pub fn zrangebylex(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    tell(store, arguments, RangeKind::Bytes, false, out)
 }
 
-pub fn zrevrangebylex(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    tell(store, arguments, By::Bytes, true, out)
+pub fn zrevrangebylex(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    tell(store, arguments, RangeKind::Bytes, true, out)
 }
 
-pub fn zrangestore(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    let query = Query::of(arguments, 3, By::Options, false, true)?;
+pub fn zrangestore(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    let query = RangeQuery::of(arguments, 3, RangeKind::Options, false, true)?;
     let members = store.sorted(arguments[2])?.map(|sorted| query.select(sorted)).unwrap_or_default();
     keep(store, arguments[1], members.into_iter().map(|ranked| (ranked.member, ranked.score)).collect(), out);
     Ok(())
@@ -401,20 +401,20 @@ pub fn keep(store: &mut Store, target: &[u8], sorted: SortedSet, out: &mut Vec<u
     }
 }
 
-fn count_span(store: &Store, key: &[u8], span: &Span, out: &mut Vec<u8>) -> CommandResult {
+fn count_span(store: &Store, key: &[u8], span: &MemberRange, out: &mut Vec<u8>) -> CommandResult {
     count(store.sorted(key)?.map_or(0, |sorted| span.select(sorted, false).len()), out);
     Ok(())
 }
 
-pub fn zcount(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    count_span(store, arguments[1], &Span::scores(arguments[2], arguments[3])?, out)
+pub fn zcount(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    count_span(store, arguments[1], &MemberRange::scores(arguments[2], arguments[3])?, out)
 }
 
-pub fn zlexcount(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    count_span(store, arguments[1], &Span::bytes(arguments[2], arguments[3])?, out)
+pub fn zlexcount(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    count_span(store, arguments[1], &MemberRange::bytes(arguments[2], arguments[3])?, out)
 }
 
-fn remove_span(store: &mut Store, key: &[u8], span: &Span, out: &mut Vec<u8>) -> CommandResult {
+fn remove_span(store: &mut Store, key: &[u8], span: &MemberRange, out: &mut Vec<u8>) -> CommandResult {
     let Some(sorted) = store.sorted_mut(key)? else { return Ok(count(0, out)) };
     let gone = span.select(sorted, false);
     gone.iter().for_each(|ranked| _ = sorted.remove(&ranked.member));
@@ -426,32 +426,32 @@ fn remove_span(store: &mut Store, key: &[u8], span: &Span, out: &mut Vec<u8>) ->
     Ok(())
 }
 
-pub fn zremrangebyrank(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    remove_span(store, arguments[1], &Span::ranks(arguments[2], arguments[3])?, out)
+pub fn zremrangebyrank(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    remove_span(store, arguments[1], &MemberRange::ranks(arguments[2], arguments[3])?, out)
 }
 
-pub fn zremrangebyscore(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    remove_span(store, arguments[1], &Span::scores(arguments[2], arguments[3])?, out)
+pub fn zremrangebyscore(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    remove_span(store, arguments[1], &MemberRange::scores(arguments[2], arguments[3])?, out)
 }
 
-pub fn zremrangebylex(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    remove_span(store, arguments[1], &Span::bytes(arguments[2], arguments[3])?, out)
+pub fn zremrangebylex(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    remove_span(store, arguments[1], &MemberRange::bytes(arguments[2], arguments[3])?, out)
 }
 
 #[derive(Clone, Copy)]
-enum Lowest {
+enum PopEnd {
     Min,
     Max,
 }
 
 /// Removes up to `wanted` members from one end. Returns `None` if there is no set.
-fn take(store: &mut Store, key: &[u8], end: Lowest, wanted: usize) -> CommandResult<Option<Vec<Ranked>>> {
+fn take(store: &mut Store, key: &[u8], end: PopEnd, wanted: usize) -> CommandResult<Option<Vec<Ranked>>> {
     let Some(sorted) = store.sorted_mut(key)? else { return Ok(None) };
     let mut taken = Vec::new();
     while taken.len() < wanted {
         let next = match end {
-            Lowest::Min => sorted.pop_first(),
-            Lowest::Max => sorted.pop_last(),
+            PopEnd::Min => sorted.pop_first(),
+            PopEnd::Max => sorted.pop_last(),
         };
         let Some(next) = next else { break };
         taken.push(next);
@@ -463,15 +463,15 @@ fn take(store: &mut Store, key: &[u8], end: Lowest, wanted: usize) -> CommandRes
     Ok(Some(taken))
 }
 
-pub fn zpopmin(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    pop(store, arguments, Lowest::Min, out)
+pub fn zpopmin(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    pop(store, arguments, PopEnd::Min, out)
 }
 
-pub fn zpopmax(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    pop(store, arguments, Lowest::Max, out)
+pub fn zpopmax(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    pop(store, arguments, PopEnd::Max, out)
 }
 
-fn pop(store: &mut Store, arguments: Arguments<'_>, end: Lowest, out: &mut Vec<u8>) -> CommandResult {
+fn pop(store: &mut Store, arguments: Argv<'_>, end: PopEnd, out: &mut Vec<u8>) -> CommandResult {
     if arguments.len() > 3 {
         return Err(SYNTAX);
     }
@@ -481,15 +481,15 @@ fn pop(store: &mut Store, arguments: Arguments<'_>, end: Lowest, out: &mut Vec<u
     Ok(())
 }
 
-pub fn bzpopmin(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    wait_to_pop(store, arguments, Lowest::Min, out)
+pub fn bzpopmin(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    wait_to_pop(store, arguments, PopEnd::Min, out)
 }
 
-pub fn bzpopmax(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    wait_to_pop(store, arguments, Lowest::Max, out)
+pub fn bzpopmax(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    wait_to_pop(store, arguments, PopEnd::Max, out)
 }
 
-fn wait_to_pop(store: &mut Store, arguments: Arguments<'_>, end: Lowest, out: &mut Vec<u8>) -> CommandResult {
+fn wait_to_pop(store: &mut Store, arguments: Argv<'_>, end: PopEnd, out: &mut Vec<u8>) -> CommandResult {
     let (timeout, keys) = arguments[1..].split_last().expect("arity");
     let timeout = timeout_millis(timeout)?;
     for key in keys {
@@ -506,14 +506,14 @@ fn wait_to_pop(store: &mut Store, arguments: Arguments<'_>, end: Lowest, out: &m
     Ok(())
 }
 
-pub fn zmpop(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn zmpop(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     if pop_many(store, arguments, 1, out)?.is_some() {
         null_array(out);
     }
     Ok(())
 }
 
-pub fn bzmpop(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn bzmpop(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let timeout = timeout_millis(arguments[1])?;
     if let Some(keys) = pop_many(store, arguments, 2, out)? {
         store.stall(keys, timeout);
@@ -525,14 +525,14 @@ pub fn bzmpop(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) ->
 /// Executes `numkeys key… MIN|MAX [COUNT n]` from argument `at` on. Returns the keys if all of them are empty.
 fn pop_many<'a>(
     store: &mut Store,
-    arguments: Arguments<'a>,
+    arguments: Argv<'a>,
     at: usize,
     out: &mut Vec<u8>,
-) -> CommandResult<Option<Arguments<'a>>> {
+) -> CommandResult<Option<Argv<'a>>> {
     let (keys, at) = counted_keys(arguments, at, CommandError::of("ERR numkeys should be greater than 0"))?;
     let end = match arguments.get(at) {
-        Some(word) if is(word, "min") => Lowest::Min,
-        Some(word) if is(word, "max") => Lowest::Max,
+        Some(word) if is(word, "min") => PopEnd::Min,
+        Some(word) if is(word, "max") => PopEnd::Max,
         _ => return Err(SYNTAX),
     };
     let wanted = pop_count(&arguments[at + 1..])?;
@@ -552,7 +552,7 @@ fn pop_many<'a>(
     Ok(Some(keys))
 }
 
-pub fn zrandmember(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn zrandmember(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     if arguments.len() == 2 {
         let place = store.random() as u32;
         let member = store.sorted(arguments[1])?.and_then(|sorted| sorted.by_member().near(place));
@@ -579,9 +579,9 @@ pub fn zrandmember(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8
     Ok(())
 }
 
-pub fn zscan(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    let scan = super::keys::Scan::of(arguments, 2)?;
-    let Some(sorted) = store.sorted(arguments[1])? else { return Ok(super::keys::Scan::nothing(out)) };
+pub fn zscan(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    let scan = super::keys::ScanOptions::of(arguments, 2)?;
+    let Some(sorted) = store.sorted(arguments[1])? else { return Ok(super::keys::ScanOptions::nothing(out)) };
     scan.walk(sorted.by_member(), out, |member, score, found| {
         found.push(member.to_vec());
         found.push(format_float(*score).into_bytes());

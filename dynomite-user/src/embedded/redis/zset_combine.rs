@@ -1,6 +1,6 @@
 //! Union, intersection and difference of sorted sets, returned or stored.
 
-use super::arguments::{Arguments, count, counted_keys, is};
+use super::arguments::{Argv, count, counted_keys, is};
 use super::error::{CommandError, CommandResult, SYNTAX};
 use super::set::{card_options, scores};
 use super::store::Store;
@@ -10,7 +10,7 @@ use crate::embedded::dict::Dict;
 use crate::embedded::number::parse_float;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum SetOperation {
+enum SortedSetOperation {
     Union,
     Inter,
     Diff,
@@ -39,9 +39,9 @@ impl Aggregate {
 /// scores are requested.
 fn combine(
     store: &Store,
-    arguments: Arguments<'_>,
+    arguments: Argv<'_>,
     at: usize,
-    how: SetOperation,
+    how: SortedSetOperation,
     name: &str,
     stores: bool,
 ) -> CommandResult<(SortedSet, bool)> {
@@ -55,12 +55,12 @@ fn combine(
     let (mut weights, mut aggregate, mut with_scores) = (vec![1.0; keys.len()], Aggregate::Sum, false);
     while at < arguments.len() {
         let left = arguments.len() - at - 1;
-        if how != SetOperation::Diff && is(arguments[at], "weights") && left >= keys.len() {
+        if how != SortedSetOperation::Diff && is(arguments[at], "weights") && left >= keys.len() {
             for (weight, argument) in weights.iter_mut().zip(&arguments[at + 1..]) {
                 *weight = parse_float(argument).ok_or(CommandError::of("ERR weight value is not a float"))?;
             }
             at += keys.len();
-        } else if how != SetOperation::Diff && is(arguments[at], "aggregate") && left >= 1 {
+        } else if how != SortedSetOperation::Diff && is(arguments[at], "aggregate") && left >= 1 {
             aggregate = match arguments[at + 1].to_ascii_lowercase().as_slice() {
                 b"sum" => Aggregate::Sum,
                 b"min" => Aggregate::Min,
@@ -89,20 +89,20 @@ fn combine(
                     *before = aggregate.join(*before, score);
                     *seen += 1;
                 }
-                None if how == SetOperation::Union || place == 0 => _ = joined.insert(member, (score, 1)),
+                None if how == SortedSetOperation::Union || place == 0 => _ = joined.insert(member, (score, 1)),
                 None => {}
             }
         }
     }
     let stays = |seen: usize| match how {
-        SetOperation::Union => true,
-        SetOperation::Inter => seen == inputs.len(),
-        SetOperation::Diff => seen == 1,
+        SortedSetOperation::Union => true,
+        SortedSetOperation::Inter => seen == inputs.len(),
+        SortedSetOperation::Diff => seen == 1,
     };
     let first: &[(Vec<u8>, f64)] = inputs.first().map_or(&[], Vec::as_slice);
     let result = match how {
         // The scores of the first input, unchanged.
-        SetOperation::Diff => {
+        SortedSetOperation::Diff => {
             let left = |member: &[u8]| joined.get(member).is_some_and(|(_, seen)| stays(*seen));
             first.iter().filter(|(member, _)| left(member)).cloned().collect()
         }
@@ -111,43 +111,49 @@ fn combine(
     Ok((result, with_scores))
 }
 
-fn tell(store: &Store, arguments: Arguments<'_>, how: SetOperation, name: &str, out: &mut Vec<u8>) -> CommandResult {
+fn tell(store: &Store, arguments: Argv<'_>, how: SortedSetOperation, name: &str, out: &mut Vec<u8>) -> CommandResult {
     let (sorted, with_scores) = combine(store, arguments, 1, how, name, false)?;
     write_members(sorted.iter(), with_scores, out);
     Ok(())
 }
 
-fn put(store: &mut Store, arguments: Arguments<'_>, how: SetOperation, name: &str, out: &mut Vec<u8>) -> CommandResult {
+fn put(
+    store: &mut Store,
+    arguments: Argv<'_>,
+    how: SortedSetOperation,
+    name: &str,
+    out: &mut Vec<u8>,
+) -> CommandResult {
     let (sorted, _) = combine(store, arguments, 2, how, name, true)?;
     keep(store, arguments[1], sorted, out);
     Ok(())
 }
 
-pub fn zunion(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    tell(store, arguments, SetOperation::Union, "zunion", out)
+pub fn zunion(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    tell(store, arguments, SortedSetOperation::Union, "zunion", out)
 }
 
-pub fn zinter(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    tell(store, arguments, SetOperation::Inter, "zinter", out)
+pub fn zinter(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    tell(store, arguments, SortedSetOperation::Inter, "zinter", out)
 }
 
-pub fn zdiff(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    tell(store, arguments, SetOperation::Diff, "zdiff", out)
+pub fn zdiff(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    tell(store, arguments, SortedSetOperation::Diff, "zdiff", out)
 }
 
-pub fn zunionstore(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    put(store, arguments, SetOperation::Union, "zunionstore", out)
+pub fn zunionstore(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    put(store, arguments, SortedSetOperation::Union, "zunionstore", out)
 }
 
-pub fn zinterstore(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    put(store, arguments, SetOperation::Inter, "zinterstore", out)
+pub fn zinterstore(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    put(store, arguments, SortedSetOperation::Inter, "zinterstore", out)
 }
 
-pub fn zdiffstore(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
-    put(store, arguments, SetOperation::Diff, "zdiffstore", out)
+pub fn zdiffstore(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+    put(store, arguments, SortedSetOperation::Diff, "zdiffstore", out)
 }
 
-pub fn zintercard(store: &mut Store, arguments: Arguments<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub fn zintercard(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let (keys, max) =
         card_options(arguments, CommandError::of("ERR at least 1 input key is needed for 'zintercard' command"))?;
     let inputs: Vec<SortedSet> =

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::hot_cache::{Settings, Versions, Writes};
+use crate::hot_cache::{HotCacheSettings, Versions, WriteTracker};
 
 const LEASE: Duration = Duration::from_millis(500);
 
@@ -16,8 +16,8 @@ struct Worker {
 impl Worker {
     fn new(memory: usize) -> Worker {
         let versions = Arc::new(Versions::new(1));
-        let settings = Settings { memory, value_max: 100, lease: LEASE };
-        let cache = HotCache::new(Some(Shared { settings, versions: versions.clone() }));
+        let settings = HotCacheSettings { memory, value_max: 100, lease: LEASE };
+        let cache = HotCache::new(Some(SharedHotCache { settings, versions: versions.clone() }));
         Worker { cache, versions, now: Moment(1_000_000_000) }
     }
 
@@ -171,7 +171,7 @@ fn nothing_is_answered_without_reports() {
 fn lost_writes_end_although_nothing_can_be_kept_meanwhile() {
     let mut worker = Worker::new(1 << 20);
     worker.fill("k", &["$1|a|", ":-1|"]);
-    let mut writes = Writes::new(Some(worker.versions.clone()));
+    let mut writes = WriteTracker::new(Some(worker.versions.clone()));
     writes.begin(b"*1\r\n$8\r\nFLUSHALL\r\n", true);
     writes.lose();
     let is_kept = (0..20).any(|_| {
@@ -197,7 +197,7 @@ fn memory_is_bounded_and_keeps_what_is_used() {
         assert_eq!(worker.get("used"), "a", "{number}");
         worker.fill(&format!("other:{number}"), &[&value, ":-1|"]);
         assert!(worker.cache.bytes() <= MEMORY);
-        let bytes: usize = worker.cache.entries.values().map(Entry::bytes).sum();
+        let bytes: usize = worker.cache.entries.values().map(CacheEntry::bytes).sum();
         assert_eq!((worker.cache.bytes(), worker.cache.order.len()), (bytes, worker.cache.entries.len()));
     }
     assert!(worker.cache.entries.len() > 100);

@@ -11,11 +11,11 @@ use dynomite_common::gate::{Carry, Gate, ReplyHead, carry};
 use dynomite_common::limits::REPLY_BYTES_MAX;
 use proptest::prelude::*;
 
-use super::super::adoption_policy::{AdoptionPolicy, Seen};
-use super::super::busy::Crowd;
+use super::super::adoption_policy::{AdoptionPolicy, ReadKind};
+use super::super::busy::Concurrency;
 use super::super::flow::Owed;
 use super::super::turn::{Turn, Turns, View};
-use super::{Action, Adoption, Around, Event, Look, Relay};
+use super::{Action, Adoption, AdoptionContext, AdoptionEvent, FlowCheck, RelayState};
 use crate::moment::Moment;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,7 +81,7 @@ struct World {
     adoption: Adoption,
     flow: Option<Flow>,
     is_open: bool,
-    crowd: Crowd,
+    crowd: Concurrency,
     // The client.
     next: Request,
     answered: u64,
@@ -115,7 +115,7 @@ impl World {
             adoption: Adoption::default(),
             flow: None,
             is_open: true,
-            crowd: Crowd::Few,
+            crowd: Concurrency::Few,
             next: Request { number: 1, kind: Kind::Short, newest: 0 },
             answered: 0,
             half: None,
@@ -283,8 +283,8 @@ impl World {
 
     // The worker -------------------------------------------------------------------------------------------------
 
-    fn around(&self) -> Around {
-        Around {
+    fn around(&self) -> AdoptionContext {
+        AdoptionContext {
             now: self.now,
             version: self.is_open.then_some(2),
             crowd: self.crowd,
@@ -298,7 +298,7 @@ impl World {
             return;
         }
         if self.flow.as_ref().is_some_and(|flow| flow.is_lost && !flow.is_given_up()) {
-            self.step(Event::Lost);
+            self.step(AdoptionEvent::Lost);
         }
         if std::mem::take(&mut self.is_told) || !self.adoption.is_adopted() {
             self.serve();
@@ -306,7 +306,7 @@ impl World {
         self.flush();
     }
 
-    fn step(&mut self, event: Event) -> bool {
+    fn step(&mut self, event: AdoptionEvent) -> bool {
         let action = self.adoption.step(event, &self.around());
         self.perform(action)
     }
@@ -327,17 +327,17 @@ impl World {
                     is_lost: false,
                 };
                 self.flow = Some(flow);
-                self.step(Event::Dialled);
-                self.step(Event::Greeted)
+                self.step(AdoptionEvent::Dialled);
+                self.step(AdoptionEvent::Greeted)
             }
-            Action::Adopt if !self.unread.is_empty() => self.step(Event::NotSilent),
+            Action::Adopt if !self.unread.is_empty() => self.step(AdoptionEvent::NotSilent),
             Action::Adopt => {
                 let flow = self.flow.as_mut().expect("dialled");
                 flow.turns = Some(Turns::new(self.read));
                 flow.slot.daemon.armed.set(Armed::Watching as u64);
                 self.adoptions += 1;
-                self.step(Event::Adopted);
-                self.step(Event::Replying { has_reply: true })
+                self.step(AdoptionEvent::Adopted);
+                self.step(AdoptionEvent::Replying { has_reply: true })
             }
             Action::Shut => {
                 self.flow.as_ref().expect("adopted").slot.daemon.armed.set(Armed::Watching as u64);
@@ -346,7 +346,7 @@ impl World {
             Action::Release => {
                 let flow = self.flow.as_ref().expect("adopted");
                 let (view, turns) = (View::read(&flow.slot), flow.turns.as_ref().expect("adopted"));
-                turns.all_here(&view) && flow.on_the_way.is_empty() && self.step(Event::Released)
+                turns.all_here(&view) && flow.on_the_way.is_empty() && self.step(AdoptionEvent::Released)
             }
             Action::Drop => {
                 let flow = self.flow.take().expect("dialled");
@@ -383,7 +383,7 @@ impl World {
             }
             Action::GiveUp(_) => {
                 let owed = self.give_up();
-                self.step(Event::GivenUp(owed))
+                self.step(AdoptionEvent::GivenUp(owed))
             }
             Action::Answer => {
                 let sent = self.sent.expect("a request that is not answered");
@@ -418,7 +418,7 @@ impl World {
         let is_quiet = turns.quiet(&View::read(&flow.slot));
         turns.give_up();
         let begun = flow.relay.take().is_some_and(|(_, parts)| parts > 0);
-        let is_quiet = is_quiet || self.adoption.relay == Relay::Queued;
+        let is_quiet = is_quiet || self.adoption.relay == RelayState::Queued;
         flow.unexecuted.clear();
         match (is_quiet, begun) {
             // A reply that is counted may not be complete.
@@ -443,7 +443,7 @@ impl World {
         while !self.is_reset {
             if self.adoption.is_adopted() {
                 let turn = self.turn();
-                self.step(Event::Turn(turn));
+                self.step(AdoptionEvent::Turn(turn));
                 if turn == Turn::Wait || turn == Turn::Relay || self.adoption.is_final() {
                     return;
                 }
@@ -474,12 +474,12 @@ impl World {
             self.taken.push_back(Taken { request: *first, reply: None });
         }
         let seen = match (halves.len(), halves[0].0.kind) {
-            (2, Kind::Short | Kind::Long) if self.taken.len() == 1 => Seen::Routable,
-            (2, _) if self.taken.len() == 1 => Seen::Other,
-            _ => Seen::Unfit,
+            (2, Kind::Short | Kind::Long) if self.taken.len() == 1 => ReadKind::Routable,
+            (2, _) if self.taken.len() == 1 => ReadKind::Other,
+            _ => ReadKind::Unfit,
         };
         let sent = self.flow.as_ref().map_or(0, |flow| flow.slot.route.sent.get());
-        self.step(Event::Decoded { seen, sent });
+        self.step(AdoptionEvent::Decoded { seen, sent });
     }
 
     fn relay(&mut self) {
@@ -491,14 +491,16 @@ impl World {
             flow.relay = None;
             self.outbox.push(reply);
         }
-        self.step(Event::Relayed { is_end });
+        self.step(AdoptionEvent::Relayed { is_end });
     }
 
     fn flush(&mut self) {
         let is_settled = self.taken.is_empty() && self.inbox.is_empty();
         let has_reply = !self.outbox.is_empty();
-        let tells =
-            is_settled && self.adoption.has_flow() && !self.is_reset && self.step(Event::Replying { has_reply });
+        let tells = is_settled
+            && self.adoption.has_flow()
+            && !self.is_reset
+            && self.step(AdoptionEvent::Replying { has_reply });
         for reply in std::mem::take(&mut self.outbox) {
             self.hear(reply);
         }
@@ -509,7 +511,7 @@ impl World {
             }
             flow.slot.daemon.armed.set(Armed::Open as u64);
         } else if self.adoption.has_flow() && !self.is_reset {
-            self.step(Event::Written);
+            self.step(AdoptionEvent::Written);
         }
     }
 
@@ -517,7 +519,7 @@ impl World {
         self.now = self.now + passed;
         let Some(flow) = self.flow.as_ref().filter(|_| !self.is_reset) else { return };
         let view = View::read(&flow.slot);
-        let look = Look {
+        let look = FlowCheck {
             view,
             is_owed: flow.turns.as_ref().is_some_and(|turns| !turns.quiet(&view)),
             is_write: false,
@@ -528,7 +530,7 @@ impl World {
             patience: Duration::from_secs(3600),
             others_after: Some(Duration::from_millis(100)),
         };
-        self.step(Event::Tick(look));
+        self.step(AdoptionEvent::Tick(look));
         self.flush();
     }
 
@@ -567,12 +569,13 @@ impl World {
             17 => self.tick(Duration::from_millis(100 + u64::from(how) * 20)),
             18 if how < 32 => self.is_open = !self.is_open,
             18 if how < 64 => {
-                self.crowd = [Crowd::Few, Crowd::Several, Crowd::Many, Crowd::ManyForLong][usize::from(how % 4)];
+                self.crowd = [Concurrency::Few, Concurrency::Several, Concurrency::Many, Concurrency::ManyForLong]
+                    [usize::from(how % 4)];
             }
             18 if how < 96 => self.hangs = !self.hangs,
             19 if how < 4 => self.arrive(true),
             19 if how < 8 => self.lose_datastore_connection(),
-            19 if how < 32 && self.flow.is_some() => _ = self.step(Event::Needed),
+            19 if how < 32 && self.flow.is_some() => _ = self.step(AdoptionEvent::Needed),
             _ => {}
         }
     }

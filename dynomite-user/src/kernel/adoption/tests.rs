@@ -2,9 +2,10 @@
 
 use super::*;
 
-const AROUND: Around = Around { now: Moment(1_000_000_000_000), version: Some(2), crowd: Crowd::Few, is_behind: false };
+const AROUND: AdoptionContext =
+    AdoptionContext { now: Moment(1_000_000_000_000), version: Some(2), crowd: Concurrency::Few, is_behind: false };
 
-const LOOK: Look = Look {
+const LOOK: FlowCheck = FlowCheck {
     view: View {
         passed: 0,
         routed: 0,
@@ -28,18 +29,18 @@ const LOOK: Look = Look {
     others_after: None,
 };
 
-const REPLY: Event = Event::Replying { has_reply: true };
+const REPLY: AdoptionEvent = AdoptionEvent::Replying { has_reply: true };
 
-fn later(seconds: u64) -> Around {
-    Around { now: AROUND.now + Duration::from_secs(seconds), ..AROUND }
+fn later(seconds: u64) -> AdoptionContext {
+    AdoptionContext { now: AROUND.now + Duration::from_secs(seconds), ..AROUND }
 }
 
 /// A client whose datastore connection is ready.
 fn greeted() -> Adoption {
     let mut client = Adoption { policy: AdoptionPolicy::willing(), ..Adoption::default() };
-    assert_eq!(client.step(Event::Decoded { seen: Seen::Routable, sent: 0 }, &AROUND), Action::Dial);
-    client.step(Event::Dialled, &AROUND);
-    client.step(Event::Greeted, &AROUND);
+    assert_eq!(client.step(AdoptionEvent::Decoded { seen: ReadKind::Routable, sent: 0 }, &AROUND), Action::Dial);
+    client.step(AdoptionEvent::Dialled, &AROUND);
+    client.step(AdoptionEvent::Greeted, &AROUND);
     client
 }
 
@@ -47,7 +48,7 @@ fn greeted() -> Adoption {
 fn adopted() -> Adoption {
     let mut client = greeted();
     assert_eq!(client.step(REPLY, &AROUND), Action::Adopt);
-    assert_eq!(client.step(Event::Adopted, &AROUND), Action::Unpoll);
+    assert_eq!(client.step(AdoptionEvent::Adopted, &AROUND), Action::Unpoll);
     assert_eq!(client.step(REPLY, &AROUND), Action::Open);
     client
 }
@@ -55,96 +56,96 @@ fn adopted() -> Adoption {
 #[test]
 fn a_client_is_adopted_right_before_a_reply() {
     let mut client = greeted();
-    assert_eq!(client.step(Event::Replying { has_reply: false }, &AROUND), Action::Nothing);
+    assert_eq!(client.step(AdoptionEvent::Replying { has_reply: false }, &AROUND), Action::Nothing);
     assert_eq!(client.step(REPLY, &AROUND), Action::Adopt);
     for _ in 0..REFUSED_MAX {
-        assert_eq!(client.step(Event::NotSilent, &AROUND), Action::Nothing);
+        assert_eq!(client.step(AdoptionEvent::NotSilent, &AROUND), Action::Nothing);
     }
-    assert_eq!(client.step(Event::NotSilent, &AROUND), Action::Drop);
+    assert_eq!(client.step(AdoptionEvent::NotSilent, &AROUND), Action::Drop);
 }
 
 #[test]
 fn a_flow_speaks_the_version_that_its_client_spoke_when_it_was_dialled() {
-    let changed = Around { version: Some(3), ..AROUND };
+    let changed = AdoptionContext { version: Some(3), ..AROUND };
     assert_eq!(greeted().step(REPLY, &changed), Action::Drop);
     assert_eq!(adopted().step(REPLY, &changed), Action::Shut);
-    assert_eq!(adopted().step(REPLY, &Around { version: None, ..AROUND }), Action::Shut);
+    assert_eq!(adopted().step(REPLY, &AdoptionContext { version: None, ..AROUND }), Action::Shut);
 }
 
 #[test]
 fn the_gate_stays_shut_while_the_datastore_is_behind() {
     let mut client = adopted();
-    assert_eq!(client.step(REPLY, &Around { is_behind: true, ..AROUND }), Action::Nothing);
+    assert_eq!(client.step(REPLY, &AdoptionContext { is_behind: true, ..AROUND }), Action::Nothing);
     assert_eq!(client.step(REPLY, &AROUND), Action::Open);
 }
 
 #[test]
 fn a_client_is_released_right_before_a_reply_or_in_silence() {
     let mut client = adopted();
-    assert_eq!(client.step(Event::Decoded { seen: Seen::Unfit, sent: 0 }, &AROUND), Action::Shut);
-    assert_eq!(client.step(Event::Tick(LOOK), &AROUND), Action::Nothing);
-    assert_eq!(client.step(Event::Replying { has_reply: false }, &AROUND), Action::Nothing);
+    assert_eq!(client.step(AdoptionEvent::Decoded { seen: ReadKind::Unfit, sent: 0 }, &AROUND), Action::Shut);
+    assert_eq!(client.step(AdoptionEvent::Tick(LOOK), &AROUND), Action::Nothing);
+    assert_eq!(client.step(AdoptionEvent::Replying { has_reply: false }, &AROUND), Action::Nothing);
     assert_eq!(client.step(REPLY, &AROUND), Action::Release);
-    assert_eq!(client.step(Event::Tick(LOOK), &later(2)), Action::Release);
-    assert_eq!(client.step(Event::Released, &later(2)), Action::Drop);
+    assert_eq!(client.step(AdoptionEvent::Tick(LOOK), &later(2)), Action::Release);
+    assert_eq!(client.step(AdoptionEvent::Released, &later(2)), Action::Drop);
     assert!(!client.has_flow());
 }
 
 #[test]
 fn a_client_that_asks_nothing_leaves() {
     let mut client = adopted();
-    assert_eq!(client.step(Event::Tick(LOOK), &later(59)), Action::Nothing);
-    assert_eq!(client.step(Event::Tick(LOOK), &later(61)), Action::Shut);
-    assert_eq!(client.step(Event::Tick(LOOK), &later(61)), Action::Release);
+    assert_eq!(client.step(AdoptionEvent::Tick(LOOK), &later(59)), Action::Nothing);
+    assert_eq!(client.step(AdoptionEvent::Tick(LOOK), &later(61)), Action::Shut);
+    assert_eq!(client.step(AdoptionEvent::Tick(LOOK), &later(61)), Action::Release);
 }
 
 /// The action for a request that the datastore has not answered within the time limit.
-fn check_owed(look: Look, relays: bool, expected: Action) {
+fn check_owed(look: FlowCheck, relays: bool, expected: Action) {
     let mut client = adopted();
     if relays {
-        assert_eq!(client.step(Event::Turn(Turn::Relay), &AROUND), Action::Relay);
+        assert_eq!(client.step(AdoptionEvent::Turn(Turn::Relay), &AROUND), Action::Relay);
     }
-    let look = Look { is_owed: true, ..look };
-    assert_eq!(client.step(Event::Tick(look), &later(4)), Action::Nothing);
-    assert_eq!(client.step(Event::Tick(look), &later(6)), expected, "{look:?}");
+    let look = FlowCheck { is_owed: true, ..look };
+    assert_eq!(client.step(AdoptionEvent::Tick(look), &later(4)), Action::Nothing);
+    assert_eq!(client.step(AdoptionEvent::Tick(look), &later(6)), expected, "{look:?}");
 }
 
 #[test]
 fn a_datastore_that_does_not_answer_is_given_up() {
-    let lively = Look { answered_at: later(6).now, ..LOOK };
+    let lively = FlowCheck { answered_at: later(6).now, ..LOOK };
     // If the datastore answers other requests meanwhile, the kernel has lost the request or its reply.
     check_owed(lively, false, Action::GiveUp(GiveUp::LostByKernel));
     check_owed(LOOK, false, Action::GiveUp(GiveUp::Late));
     // CLIENT PAUSE WRITE: reads are answered.
-    check_owed(Look { is_write: true, ..lively }, false, Action::GiveUp(GiveUp::Late));
+    check_owed(FlowCheck { is_write: true, ..lively }, false, Action::GiveUp(GiveUp::Late));
     // In the middle of a long reply.
     check_owed(lively, true, Action::GiveUp(GiveUp::Late));
-    check_owed(Look { is_backed_up: true, ..lively }, true, Action::Nothing);
+    check_owed(FlowCheck { is_backed_up: true, ..lively }, true, Action::Nothing);
 }
 
 #[test]
 fn another_replica_is_asked_when_the_datastore_answers_nobody() {
     let check = |look, milliseconds, expected| {
         let now = AROUND.now + Duration::from_millis(milliseconds);
-        let look = Look { is_owed: true, others_after: Some(Duration::from_millis(100)), ..look };
-        assert_eq!(adopted().step(Event::Tick(look), &Around { now, ..AROUND }), expected, "{look:?}");
+        let look = FlowCheck { is_owed: true, others_after: Some(Duration::from_millis(100)), ..look };
+        assert_eq!(adopted().step(AdoptionEvent::Tick(look), &AdoptionContext { now, ..AROUND }), expected, "{look:?}");
     };
     let stalled = Action::GiveUp(GiveUp::Stalled);
     check(LOOK, 99, Action::Nothing);
     check(LOOK, 100, stalled);
     // It answers others: if it is asked for a write or in the middle of a reply, the client must wait.
-    check(Look { answered_at: AROUND.now + Duration::from_millis(300), ..LOOK }, 300, Action::Nothing);
-    check(Look { answered_at: AROUND.now + Duration::from_millis(200), ..LOOK }, 300, stalled);
-    check(Look { is_write: true, ..LOOK }, 300, Action::Nothing);
-    check(Look { view: View { rest: 7, ..LOOK.view }, ..LOOK }, 300, Action::Nothing);
+    check(FlowCheck { answered_at: AROUND.now + Duration::from_millis(300), ..LOOK }, 300, Action::Nothing);
+    check(FlowCheck { answered_at: AROUND.now + Duration::from_millis(200), ..LOOK }, 300, stalled);
+    check(FlowCheck { is_write: true, ..LOOK }, 300, Action::Nothing);
+    check(FlowCheck { view: View { rest: 7, ..LOOK.view }, ..LOOK }, 300, Action::Nothing);
 }
 
 #[test]
 fn what_a_client_is_owed_when_its_datastore_connection_is_lost() {
     let check = |owed, action| {
         let mut client = adopted();
-        assert_eq!(client.step(Event::Lost, &AROUND), Action::GiveUp(GiveUp::Lost));
-        assert_eq!(client.step(Event::GivenUp(owed), &AROUND), action);
+        assert_eq!(client.step(AdoptionEvent::Lost, &AROUND), Action::GiveUp(GiveUp::Lost));
+        assert_eq!(client.step(AdoptionEvent::GivenUp(owed), &AROUND), action);
         if action == Action::Serve {
             assert_eq!(client.step(REPLY, &AROUND), Action::Release);
         }
@@ -152,58 +153,58 @@ fn what_a_client_is_owed_when_its_datastore_connection_is_lost() {
     check(Owed::Nothing, Action::Serve);
     check(Owed::OneAnswer, Action::Answer);
     check(Owed::Rest, Action::Reset { why: Reset::Spoiled, when_delivered: false });
-    assert_eq!(greeted().step(Event::Lost, &AROUND), Action::Drop);
+    assert_eq!(greeted().step(AdoptionEvent::Lost, &AROUND), Action::Drop);
 }
 
 #[test]
 fn nobody_is_moved_when_many_ask() {
-    let busy = Around { crowd: Crowd::Many, ..AROUND };
-    let for_long = Around { crowd: Crowd::ManyForLong, ..AROUND };
+    let busy = AdoptionContext { crowd: Concurrency::Many, ..AROUND };
+    let for_long = AdoptionContext { crowd: Concurrency::ManyForLong, ..AROUND };
     assert_eq!(greeted().step(REPLY, &busy), Action::Nothing);
     assert_eq!(greeted().step(REPLY, &for_long), Action::Drop);
     let mut client = adopted();
-    assert_eq!(client.step(Event::Tick(LOOK), &busy), Action::Shut);
+    assert_eq!(client.step(AdoptionEvent::Tick(LOOK), &busy), Action::Shut);
     for _ in 0..100 {
-        assert_eq!(client.step(Event::Decoded { seen: Seen::Other, sent: 0 }, &busy), Action::Nothing);
+        assert_eq!(client.step(AdoptionEvent::Decoded { seen: ReadKind::Other, sent: 0 }, &busy), Action::Nothing);
         assert_eq!(client.step(REPLY, &busy), Action::Nothing);
     }
     assert_eq!(client.step(REPLY, &AROUND), Action::Open);
     // With many clients for a long time, passing all data through the kernel has a cost.
-    assert_eq!(client.step(Event::Tick(LOOK), &for_long), Action::Shut);
+    assert_eq!(client.step(AdoptionEvent::Tick(LOOK), &for_long), Action::Shut);
     assert_eq!(client.step(REPLY, &busy), Action::Release);
     // That was not this client's fault: it may come again as soon as there are few.
-    assert_eq!(client.step(Event::Released, &for_long), Action::Drop);
+    assert_eq!(client.step(AdoptionEvent::Released, &for_long), Action::Drop);
     for _ in 0..15 {
-        assert_eq!(client.step(Event::Decoded { seen: Seen::Routable, sent: 0 }, &AROUND), Action::Nothing);
+        assert_eq!(client.step(AdoptionEvent::Decoded { seen: ReadKind::Routable, sent: 0 }, &AROUND), Action::Nothing);
     }
-    assert_eq!(client.step(Event::Decoded { seen: Seen::Routable, sent: 0 }, &AROUND), Action::Dial);
+    assert_eq!(client.step(AdoptionEvent::Decoded { seen: ReadKind::Routable, sent: 0 }, &AROUND), Action::Dial);
 }
 
 #[test]
 fn with_several_clients_everything_stays_as_it_is() {
-    let several = Around { crowd: Crowd::Several, ..AROUND };
+    let several = AdoptionContext { crowd: Concurrency::Several, ..AROUND };
     let mut client = Adoption { policy: AdoptionPolicy::willing(), ..Adoption::default() };
-    assert_eq!(client.step(Event::Decoded { seen: Seen::Routable, sent: 0 }, &several), Action::Nothing);
+    assert_eq!(client.step(AdoptionEvent::Decoded { seen: ReadKind::Routable, sent: 0 }, &several), Action::Nothing);
     let mut client = greeted();
     assert_eq!(client.step(REPLY, &several), Action::Nothing);
     assert_eq!(client.step(REPLY, &AROUND), Action::Adopt);
     let mut client = adopted();
-    assert_eq!(client.step(Event::Tick(LOOK), &several), Action::Nothing);
+    assert_eq!(client.step(AdoptionEvent::Tick(LOOK), &several), Action::Nothing);
     assert_eq!(client.step(REPLY, &several), Action::Open);
 }
 
 #[test]
 fn a_client_that_has_ended_is_never_answered_by_the_kernel_again() {
     let mut client = adopted();
-    assert_eq!(client.step(Event::End, &AROUND), Action::Shut);
+    assert_eq!(client.step(AdoptionEvent::End, &AROUND), Action::Shut);
     assert_eq!(client.step(REPLY, &AROUND), Action::Nothing);
     assert!(client.is_final() && client.has_ended());
-    assert_eq!(client.step(Event::Turn(Turn::Overlap { bytes: 7 }), &AROUND), Action::DropOverlap { bytes: 7 });
+    assert_eq!(client.step(AdoptionEvent::Turn(Turn::Overlap { bytes: 7 }), &AROUND), Action::DropOverlap { bytes: 7 });
     assert!(client.is_final() && !client.has_ended());
 }
 
 #[test]
 fn flows_leave_when_others_need_their_room() {
-    assert_eq!(greeted().step(Event::Needed, &AROUND), Action::Drop);
-    assert_eq!(adopted().step(Event::Needed, &AROUND), Action::Release);
+    assert_eq!(greeted().step(AdoptionEvent::Needed, &AROUND), Action::Drop);
+    assert_eq!(adopted().step(AdoptionEvent::Needed, &AROUND), Action::Release);
 }

@@ -6,8 +6,8 @@ use std::net::Shutdown;
 
 use dynomite_common::local::Queue;
 
-use super::{Flow, Language, Progress, Stage};
-use crate::kernel::adoption::Version;
+use super::{DatastoreProtocol, Flow, FlowProgress, FlowStage};
+use crate::kernel::adoption::ProtocolVersion;
 use crate::kernel::local::ClientEnd;
 
 /// The state of the client's end, as far as the kernel's programs have seen it.
@@ -22,7 +22,7 @@ pub enum LocalUse {
 
 impl Flow {
     /// Lets the client's requests skip TCP. Call it right after `adopt`.
-    pub fn add_client_end(&mut self, ClientEnd(cookie): ClientEnd, version: Version) {
+    pub fn add_client_end(&mut self, ClientEnd(cookie): ClientEnd, version: ProtocolVersion) {
         let local = &self.slot_state().local;
         local.cookie.set(cookie);
         local.version.set(version.into());
@@ -81,13 +81,13 @@ impl Flow {
         }
         self.shut();
         // Checked again behind the closed gate.
-        if !matches!(&self.stage, Stage::Adopted(adopted) if !adopted.turns.is_given_up()) || !self.is_quiet() {
+        if !matches!(&self.stage, FlowStage::Adopted(adopted) if !adopted.turns.is_given_up()) || !self.is_quiet() {
             return;
         }
         self.slot_state().local.is_confirming.set(1);
         let question: &[u8] = match self.path.language() {
-            Language::Resp => b"*1\r\n$4\r\nPING\r\n",
-            Language::Memcache => b"version\r\n",
+            DatastoreProtocol::Resp => b"*1\r\n$4\r\nPING\r\n",
+            DatastoreProtocol::Memcache => b"version\r\n",
         };
         if self.datastore.write_all(question).is_err() {
             // The next event reports the loss.
@@ -96,21 +96,21 @@ impl Flow {
     }
 
     /// Reads the confirmation. Any line is one, an error too.
-    pub(super) fn read_confirmation(&mut self) -> io::Result<Progress> {
+    pub(super) fn read_confirmation(&mut self) -> io::Result<FlowProgress> {
         let mut line = [0; 256];
         loop {
             match self.datastore.read(&mut line) {
                 Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
                 Ok(count) if line[count - 1] == b'\n' => break,
                 Ok(_) => {}
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(Progress::Same),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(FlowProgress::Same),
                 Err(error) => return Err(error),
             }
         }
         self.slot_state().local.is_confirming.set(0);
         // The end of the connection may have come with the same event.
         Ok(match self.on_event() {
-            Progress::Same => Progress::Confirmed,
+            FlowProgress::Same => FlowProgress::Confirmed,
             other => other,
         })
     }

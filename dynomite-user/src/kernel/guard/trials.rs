@@ -20,9 +20,9 @@ const TIME_MAX: Duration = Duration::from_micros(100);
 const SYN: u8 = 2;
 const ACK: u8 = 16;
 
-type Try = fn(&Guard) -> io::Result<()>;
+type GuardTrial = fn(&Guard) -> io::Result<()>;
 
-const TRIALS: [(&str, Try); 5] = [
+const TRIALS: [(&str, GuardTrial); 5] = [
     ("strangers at the peer port are dropped, members are not", strangers),
     ("nor do fragments and headers hide strangers", hidden),
     ("other ports and other packets pass", others),

@@ -9,20 +9,20 @@ use dynomite_common::hot::REPLY_BYTES_MAX;
 use dynomite_common::local::STREAK_MIN;
 use socket2::SockRef;
 
-use super::super::{LocalSettings, LocalUse, Progress, Released, lock};
-use super::{Fault, Line, Outcome, PATIENCE, Rig, bulk, get, hold, set, until, wait_readable};
+use super::super::{FlowProgress, LocalSettings, LocalUse, Released, lock};
+use super::{PATIENCE, Rig, TrialError, TrialFlow, TrialResult, bulk, get, hold, set, until, wait_readable};
 
-pub type Try = (&'static str, fn(&Rig) -> Outcome);
+pub type LocalTrial = (&'static str, fn(&Rig) -> TrialResult);
 
 /// With these, requests skip TCP.
-pub const REQUESTS: &[Try] = &[
+pub const REQUESTS: &[LocalTrial] = &[
     ("local: requests skip TCP", requests),
     ("local: a socket in blocking mode is left alone", blocking),
     ("local: the client sees FIN and RST", ends),
 ];
 
 /// With these, replies do, too.
-pub const REPLIES: &[Try] = &[
+pub const REPLIES: &[LocalTrial] = &[
     ("local: poll, FIONREAD and MSG_PEEK see a reply", replies),
     ("local: the daemon waits until a reply is read", order),
     ("local: a reply is read before FIN", reply_before_fin),
@@ -32,7 +32,7 @@ pub const REPLIES: &[Try] = &[
 const VALUE: &[u8] = b"$5\r\nvalue\r\n";
 
 /// Returns an adopted client whose socket is in non-blocking mode.
-fn line(rig: &Rig, replies: bool) -> Result<Line, Fault> {
+fn line(rig: &Rig, replies: bool) -> Result<TrialFlow, TrialError> {
     let path = rig.handle.path();
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let listen = listener.local_addr()?;
@@ -47,11 +47,11 @@ fn line(rig: &Rig, replies: bool) -> Result<Line, Fault> {
     flow.adopt(node.as_fd(), 0)?;
     flow.add_client_end(end, 2);
     flow.answered();
-    Ok(Line { client, node, flow, store })
+    Ok(TrialFlow { client, node, flow, store })
 }
 
 /// Returns a client with a local reply that it has not read.
-fn line_with_reply(rig: &Rig) -> Result<Line, Fault> {
+fn line_with_reply(rig: &Rig) -> Result<TrialFlow, TrialError> {
     let mut line = line(rig, true)?;
     // A message that crosses a page goes over TCP.
     for _ in 0..4 * STREAK_MIN {
@@ -62,16 +62,16 @@ fn line_with_reply(rig: &Rig) -> Result<Line, Fault> {
         }
         line.receives(VALUE)?;
     }
-    Err(Fault::from("programs cannot tell how a client writes (that needs Linux 5.15)"))
+    Err(TrialError::from("programs cannot tell how a client writes (that needs Linux 5.15)"))
 }
 
-fn confirm(line: &mut Line) -> Outcome {
+fn confirm(line: &mut TrialFlow) -> TrialResult {
     line.store.read_exact(&mut [0; b"*1\r\n$4\r\nPING\r\n".len()])?;
     line.store.write_all(b"+PONG\r\n")?;
-    until("the confirmation does not arrive", || Ok(matches!(line.flow.on_event(), Progress::Confirmed)))
+    until("the confirmation does not arrive", || Ok(matches!(line.flow.on_event(), FlowProgress::Confirmed)))
 }
 
-fn requests(rig: &Rig) -> Outcome {
+fn requests(rig: &Rig) -> TrialResult {
     let mut line = line(rig, false)?;
     for _ in 0..50 {
         line.routed(&get("key"), VALUE)?;
@@ -84,22 +84,22 @@ fn requests(rig: &Rig) -> Outcome {
     Ok(())
 }
 
-fn blocking(rig: &Rig) -> Outcome {
+fn blocking(rig: &Rig) -> TrialResult {
     let mut line = line(rig, false)?;
     line.client.set_nonblocking(false)?;
     line.routed(&get("key"), VALUE)?;
     hold!(line.flow.local_use() == LocalUse::Blocking, "the mode was not noticed");
     until("the client is not released", || Ok(line.flow.release(line.node.as_fd()) == Released::Yes))?;
-    let Line { mut client, flow, .. } = line;
+    let TrialFlow { mut client, flow, .. } = line;
     drop(flow);
     client.write_all(&get("key"))?;
     hold!(rig.times(super::Reason::LocalRemoved) > 0, "the socket stays in the map");
     Ok(())
 }
 
-fn ends(rig: &Rig) -> Outcome {
+fn ends(rig: &Rig) -> TrialResult {
     for (linger, expected) in [(None, Ok(0)), (Some(Duration::ZERO), Err(ErrorKind::ConnectionReset))] {
-        let Line { mut client, node, .. } = line(rig, false)?;
+        let TrialFlow { mut client, node, .. } = line(rig, false)?;
         SockRef::from(&node).set_linger(linger)?;
         drop(node);
         wait_readable(&client)?;
@@ -109,7 +109,7 @@ fn ends(rig: &Rig) -> Outcome {
     Ok(())
 }
 
-fn replies(rig: &Rig) -> Outcome {
+fn replies(rig: &Rig) -> TrialResult {
     let mut line = line_with_reply(rig)?;
     wait_readable(&line.client)?;
     let counted = rustix::io::ioctl_fionread(&line.client)?;
@@ -120,7 +120,7 @@ fn replies(rig: &Rig) -> Outcome {
     VALUE.chunks(1).try_for_each(|byte| line.receives(byte))
 }
 
-fn order(rig: &Rig) -> Outcome {
+fn order(rig: &Rig) -> TrialResult {
     let mut line = line_with_reply(rig)?;
     line.client.write_all(&set("key", "value"))?;
     line.passed(&set("key", "value"))?;
@@ -133,7 +133,7 @@ fn order(rig: &Rig) -> Outcome {
     line.routed(&get("key"), VALUE)
 }
 
-fn reply_before_fin(rig: &Rig) -> Outcome {
+fn reply_before_fin(rig: &Rig) -> TrialResult {
     let mut line = line_with_reply(rig)?;
     line.client.shutdown(Shutdown::Write)?;
     hold!(!line.flow.may_send(false), "the daemon may close before the confirmation");
@@ -146,7 +146,7 @@ fn reply_before_fin(rig: &Rig) -> Outcome {
     Ok(())
 }
 
-fn hot_keys(rig: &Rig) -> Outcome {
+fn hot_keys(rig: &Rig) -> TrialResult {
     let local = rig.handle.path().loaded.local.as_ref().ok_or("not loaded")?;
     let mut table = lock(&local.hot_table);
     let table = table.as_mut().ok_or("the table is in use")?;

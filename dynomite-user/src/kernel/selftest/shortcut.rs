@@ -12,11 +12,11 @@ use dynomite_common::pair::End;
 use socket2::SockRef;
 
 use super::super::{FastPath, Shortcut};
-use super::{Fault, Outcome, PATIENCE, SIGHT, UNSEEN, hold, until, until_within, wait_readable};
+use super::{PATIENCE, SIGHT, TrialError, TrialResult, UNSEEN, hold, until, until_within, wait_readable};
 
-pub type Try = (&'static str, fn(&Rig) -> Outcome);
+pub type ShortcutTrial = (&'static str, fn(&ShortcutRig) -> TrialResult);
 
-pub const TRIALS: &[Try] = &[
+pub const TRIALS: &[ShortcutTrial] = &[
     ("shortcut: to and fro", echo),
     ("shortcut: 1 MB both ways at once", large),
     ("shortcut: a daemon that does not read", stalled),
@@ -26,7 +26,7 @@ pub const TRIALS: &[Try] = &[
     ("shortcut: 1 000 frames in order", mixed),
 ];
 
-pub struct Rig {
+pub struct ShortcutRig {
     path: Arc<FastPath>,
     store: TcpListener,
     /// Source of the frames' content. It repeats after a prime number of bytes, so that misplaced data is recognized.
@@ -36,18 +36,18 @@ pub struct Rig {
 /// More than may be unread; the rest fits into the socket buffers.
 const FLOOD: usize = SHORTCUT_BYTES_MAX as usize + (2 << 20);
 
-impl Rig {
-    pub fn new(path: Arc<FastPath>, store: TcpListener) -> Rig {
+impl ShortcutRig {
+    pub fn new(path: Arc<FastPath>, store: TcpListener) -> ShortcutRig {
         const PERIOD: usize = 65_521;
         let mut state = 1_u32;
         let period = (0..PERIOD).map(|_| {
             state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
             (state >> 24) as u8
         });
-        Rig { path, store, bytes: period.collect::<Vec<u8>>().repeat(FLOOD.div_ceil(PERIOD)) }
+        ShortcutRig { path, store, bytes: period.collect::<Vec<u8>>().repeat(FLOOD.div_ceil(PERIOD)) }
     }
 
-    fn line(&self) -> Result<Line, Fault> {
+    fn line(&self) -> Result<TrialShortcut, TrialError> {
         let to = self.store.local_addr()?;
         let (socket, mut shortcut) = Shortcut::announce(&self.path, to)?;
         match socket.connect(&to.into()) {
@@ -67,24 +67,24 @@ impl Rig {
             end.set_read_timeout(Some(PATIENCE))?;
             end.set_write_timeout(Some(PATIENCE))?;
         }
-        Ok(Line { own, shortcut, store })
+        Ok(TrialShortcut { own, shortcut, store })
     }
 }
 
 /// The daemon's end of a shared connection, its shortcut, and the datastore's end.
-struct Line {
+struct TrialShortcut {
     own: TcpStream,
     shortcut: Shortcut,
     store: TcpStream,
 }
 
-impl Line {
-    fn asks(&mut self, bytes: &[u8]) -> Outcome {
+impl TrialShortcut {
+    fn asks(&mut self, bytes: &[u8]) -> TrialResult {
         self.own.write_all(bytes)?;
         receives(&mut self.store, bytes)
     }
 
-    fn answers(&mut self, asked: usize, bytes: &[u8]) -> Outcome {
+    fn answers(&mut self, asked: usize, bytes: &[u8]) -> TrialResult {
         self.store.write_all(bytes)?;
         wait_readable(&self.own)?;
         receives(&mut self.own, bytes)?;
@@ -99,21 +99,21 @@ impl Line {
     }
 }
 
-fn receives(end: &mut TcpStream, bytes: &[u8]) -> Outcome {
+fn receives(end: &mut TcpStream, bytes: &[u8]) -> TrialResult {
     let mut got = vec![0; bytes.len()];
     end.read_exact(&mut got)?;
     same(&got, bytes)
 }
 
-fn same(got: &[u8], bytes: &[u8]) -> Outcome {
+fn same(got: &[u8], bytes: &[u8]) -> TrialResult {
     if got == bytes {
         return Ok(());
     }
     let first = got.iter().zip(bytes).position(|(got, byte)| got != byte);
-    Err(Fault::from(format!("byte {} of {} is another one", first.unwrap_or(0), bytes.len())))
+    Err(TrialError::from(format!("byte {} of {} is another one", first.unwrap_or(0), bytes.len())))
 }
 
-fn echo(rig: &Rig) -> Outcome {
+fn echo(rig: &ShortcutRig) -> TrialResult {
     let mut line = rig.line()?;
     for round in 0..200 {
         line.asks(&rig.bytes[round..round + 100])?;
@@ -124,11 +124,11 @@ fn echo(rig: &Rig) -> Outcome {
     Ok(())
 }
 
-fn large(rig: &Rig) -> Outcome {
+fn large(rig: &ShortcutRig) -> TrialResult {
     let mut line = rig.line()?;
     let (up, down) = (&rig.bytes[1..1 << 20], &rig.bytes[2..1 << 20]);
     let ends = (line.own.try_clone()?, line.store.try_clone()?);
-    std::thread::scope(|scope| -> Outcome {
+    std::thread::scope(|scope| -> TrialResult {
         let (mut own, mut store) = ends;
         let threads = [
             scope.spawn(move || Ok(own.write_all(up)?)),
@@ -150,7 +150,7 @@ fn large(rig: &Rig) -> Outcome {
 }
 
 /// Unread replies are stored up to a limit. What follows over TCP is read after them.
-fn stalled(rig: &Rig) -> Outcome {
+fn stalled(rig: &ShortcutRig) -> TrialResult {
     let mut line = rig.line()?;
     line.store.set_nonblocking(true)?;
     let mut taken = 0;
@@ -168,7 +168,7 @@ fn stalled(rig: &Rig) -> Outcome {
     line.own.set_nonblocking(true)?;
     let (mut space, mut read) = (vec![0; 128 << 10], 0);
     until("all is read", || match line.own.read(&mut space) {
-        Ok(0) => Err(Fault::from("the connection ended")),
+        Ok(0) => Err(TrialError::from("the connection ended")),
         Ok(count) => {
             same(&space[..count], &rig.bytes[read..read + count])?;
             read += count;
@@ -194,7 +194,7 @@ fn stalled(rig: &Rig) -> Outcome {
 }
 
 /// Requests are held back while any is unanswered, then use TCP, and later the shortcut again.
-fn switched(rig: &Rig) -> Outcome {
+fn switched(rig: &ShortcutRig) -> TrialResult {
     let mut line = rig.line()?;
     for round in 0..20 {
         let before = line.straight();
@@ -221,9 +221,9 @@ fn switched(rig: &Rig) -> Outcome {
     Ok(())
 }
 
-fn half_closed(rig: &Rig) -> Outcome {
+fn half_closed(rig: &ShortcutRig) -> TrialResult {
     for from_store in [false, true] {
-        let Line { own, shortcut: _shortcut, store } = rig.line()?;
+        let TrialShortcut { own, shortcut: _shortcut, store } = rig.line()?;
         let (mut speaker, mut hearer) = if from_store { (store, own) } else { (own, store) };
         speaker.write_all(b"the last words")?;
         speaker.shutdown(Shutdown::Write)?;
@@ -238,10 +238,10 @@ fn half_closed(rig: &Rig) -> Outcome {
     Ok(())
 }
 
-fn reset(rig: &Rig) -> Outcome {
+fn reset(rig: &ShortcutRig) -> TrialResult {
     for from_store in [false, true] {
         for parked in [false, true] {
-            let Line { own, shortcut: _shortcut, store } = rig.line()?;
+            let TrialShortcut { own, shortcut: _shortcut, store } = rig.line()?;
             let (mut gone, mut left) = if from_store { (store, own) } else { (own, store) };
             if parked {
                 gone.write_all(b"nobody has read this")?;
@@ -266,15 +266,15 @@ fn reset(rig: &Rig) -> Outcome {
 }
 
 /// Frames of all lengths, with several requests outstanding, while the shortcut is switched on and off.
-fn mixed(rig: &Rig) -> Outcome {
+fn mixed(rig: &ShortcutRig) -> TrialResult {
     const ROUNDS: usize = 100;
     const FRAMES: usize = 10;
     const LENS: [usize; 7] = [1, 100, 16_384, 3, 40_000, 1_500, 20_000];
-    let Line { mut own, mut shortcut, mut store } = rig.line()?;
+    let TrialShortcut { mut own, mut shortcut, mut store } = rig.line()?;
     let asked = |at: usize| &rig.bytes[at..at + LENS[at % 7]];
     let answered = |at: usize| &rig.bytes[2 * at..2 * at + LENS[at % 5]];
-    std::thread::scope(|scope| -> Outcome {
-        let datastore = scope.spawn(move || -> Outcome {
+    std::thread::scope(|scope| -> TrialResult {
+        let datastore = scope.spawn(move || -> TrialResult {
             for at in 0..ROUNDS * FRAMES {
                 receives(&mut store, asked(at))?;
                 store.write_all(answered(at))?;

@@ -11,17 +11,17 @@ use dynomite_common::limits::REPLY_BYTES_MAX;
 use dynomite_common::token::{self, Token};
 use socket2::SockRef;
 
-use super::super::Language::{self, Memcache, Resp};
-use super::super::{Keys, Owed, Progress, Refused, Released, Routing, Turn, sys};
+use super::super::DatastoreProtocol::{self, Memcache, Resp};
+use super::super::{AdoptError, FlowProgress, KernelRouting, Owed, OwnedKeys, Released, Turn, sys};
 use super::{
-    Fault, GLANCE, Line, Outcome, PATIENCE, Rig, answer_all, bulk, commands, get, hold, is_readable, set, until,
-    wait_readable, words,
+    GLANCE, PATIENCE, Rig, TrialError, TrialFlow, TrialResult, answer_all, bulk, commands, get, hold, is_readable, set,
+    until, wait_readable, words,
 };
 
 /// The protocol, the name and the function of a test.
-pub type Try = (Language, &'static str, fn(&Rig) -> Outcome);
+pub type FlowTrial = (DatastoreProtocol, &'static str, fn(&Rig) -> TrialResult);
 
-pub const TRIALS: &[Try] = &[
+pub const TRIALS: &[FlowTrial] = &[
     (Resp, "one request, one reply", echo),
     (Resp, "requests that pass wake the daemon", pass),
     (Resp, "bytes that came before adoption", before),
@@ -44,7 +44,7 @@ pub const TRIALS: &[Try] = &[
     (Memcache, "memcached: a reply of 1 MB is relayed", memcache_relay),
 ];
 
-fn echo(rig: &Rig) -> Outcome {
+fn echo(rig: &Rig) -> TrialResult {
     let mut line = rig.line()?;
     for _ in 0..100 {
         line.routed(&get("key"), b"$5\r\nvalue\r\n")?;
@@ -56,7 +56,7 @@ fn echo(rig: &Rig) -> Outcome {
     Ok(())
 }
 
-fn pass(rig: &Rig) -> Outcome {
+fn pass(rig: &Rig) -> TrialResult {
     let mut line = rig.line()?;
     for _ in 0..100 {
         line.routed(&get("key"), b"$5\r\nvalue\r\n")?;
@@ -70,22 +70,22 @@ fn pass(rig: &Rig) -> Outcome {
     Ok(())
 }
 
-fn before(rig: &Rig) -> Outcome {
+fn before(rig: &Rig) -> TrialResult {
     let (mut client, node) = Rig::pair()?;
     let (mut flow, store) = rig.flow()?;
     client.write_all(&get("early"))?;
     until("TCP counts", || Ok(sys::traffic(node.as_fd())?.received > 0))?;
     let refused = flow.adopt(node.as_fd(), 0);
-    hold!(matches!(refused, Err(Refused::Busy)), "adopted with bytes unread: {refused:?}");
+    hold!(matches!(refused, Err(AdoptError::Busy)), "adopted with bytes unread: {refused:?}");
     let mut space = [0; 64];
     let count = (&node).read(&mut space)?;
     flow.adopt(node.as_fd(), count as u64)?;
-    let mut line = Line { client, node, flow, store };
+    let mut line = TrialFlow { client, node, flow, store };
     line.answers(b"$-1\r\n")?;
     line.routed(&get("late"), b"$1\r\n1\r\n")
 }
 
-fn several(rig: &Rig) -> Outcome {
+fn several(rig: &Rig) -> TrialResult {
     let mut line = rig.line()?;
     // Two requests in one segment go to the daemon. So does one that arrives while the daemon has them.
     let two = [get("a"), get("b")].concat();
@@ -109,7 +109,7 @@ fn several(rig: &Rig) -> Outcome {
     line.routed(&get("g"), b"$1\r\ng\r\n")
 }
 
-fn pieces(rig: &Rig) -> Outcome {
+fn pieces(rig: &Rig) -> TrialResult {
     let mut line = rig.line()?;
     let request = get("key");
     line.client.write_all(&request[..9])?;
@@ -120,7 +120,7 @@ fn pieces(rig: &Rig) -> Outcome {
     line.routed(&request, b"$1\r\n2\r\n")
 }
 
-fn dribble(rig: &Rig) -> Outcome {
+fn dribble(rig: &Rig) -> TrialResult {
     let mut line = rig.line()?;
     line.asks(&get("key"))?;
     for byte in *b"$3\r\nfoo\r\n" {
@@ -132,7 +132,7 @@ fn dribble(rig: &Rig) -> Outcome {
     line.routed(&get("key"), b"$1\r\n1\r\n")
 }
 
-fn long_reply(rig: &Rig) -> Outcome {
+fn long_reply(rig: &Rig) -> TrialResult {
     let mut line = rig.line()?;
     let whole = bulk(&"x".repeat(REPLY_BYTES_MAX as usize - 10));
     for parts in [1, 2, 5, 60] {
@@ -148,18 +148,18 @@ fn long_reply(rig: &Rig) -> Outcome {
     Ok(())
 }
 
-fn relay(rig: &Rig) -> Outcome {
+fn relay(rig: &Rig) -> TrialResult {
     relayed(rig, &get("key"), &bulk(&"y".repeat(1 << 20)), b"$1\r\n1\r\n")
 }
 
 /// The daemon forwards the long reply `whole` several times, and the kernel a short one in between.
-fn relayed(rig: &Rig, request: &[u8], whole: &[u8], short: &[u8]) -> Outcome {
+fn relayed(rig: &Rig, request: &[u8], whole: &[u8], short: &[u8]) -> TrialResult {
     let mut line = rig.line()?;
     for _ in 0..3 {
         line.asks(request)?;
         let (mut store, mut client) = (line.store.try_clone()?, line.client.try_clone()?);
         let mut got = vec![0; whole.len()];
-        std::thread::scope(|scope| -> Outcome {
+        std::thread::scope(|scope| -> TrialResult {
             let writer = scope.spawn(|| store.write_all(whole));
             let reader = scope.spawn(|| client.read_exact(&mut got));
             rig.event(&line.flow)?;
@@ -177,7 +177,7 @@ fn relayed(rig: &Rig, request: &[u8], whole: &[u8], short: &[u8]) -> Outcome {
     Ok(())
 }
 
-fn memcache_echo(rig: &Rig) -> Outcome {
+fn memcache_echo(rig: &Rig) -> TrialResult {
     let mut line = rig.line()?;
     for _ in 0..100 {
         line.routed(b"get key\r\n", b"VALUE key 0 5\r\nvalue\r\nEND\r\n")?;
@@ -193,7 +193,7 @@ fn memcache_echo(rig: &Rig) -> Outcome {
     Ok(())
 }
 
-fn memcache_relay(rig: &Rig) -> Outcome {
+fn memcache_relay(rig: &Rig) -> TrialResult {
     let text = "z".repeat(1 << 20);
     let whole = format!("VALUE key 7 {}\r\n{text}\r\nEND\r\n", text.len());
     relayed(rig, b"get key\r\n", whole.as_bytes(), b"END\r\n")
@@ -201,7 +201,7 @@ fn memcache_relay(rig: &Rig) -> Outcome {
 
 /// The client does not read its replies. The datastore's writes must never block; when there is no more space, requests
 /// go to the daemon.
-fn stalled(rig: &Rig) -> Outcome {
+fn stalled(rig: &Rig) -> TrialResult {
     let mut line = rig.line()?;
     SockRef::from(&line.client).set_recv_buffer_size(64 << 10)?;
     let reply = bulk(&"z".repeat(40_000));
@@ -250,7 +250,7 @@ fn stalled(rig: &Rig) -> Outcome {
 
 /// The kernel may move a part of a reply into the client's socket and take the rest back, for want of room or memory. The daemon
 /// writes the rest on, and nothing comes in between.
-fn cut(rig: &Rig) -> Outcome {
+fn cut(rig: &Rig) -> TrialResult {
     let reply = bulk(&"c".repeat(60_000));
     for is_lost in [false, false, true] {
         let mut line = rig.line()?;
@@ -296,14 +296,14 @@ fn cut(rig: &Rig) -> Outcome {
     Ok(())
 }
 
-fn half_closed(rig: &Rig) -> Outcome {
+fn half_closed(rig: &Rig) -> TrialResult {
     let mut line = rig.line()?;
     line.asks(&get("key"))?;
     line.client.shutdown(Shutdown::Write)?;
     wait_readable(&line.node)?;
     until("the end is read", || match line.node.read(&mut [0; 16]) {
         Ok(0) => Ok(true),
-        Ok(count) => Err(Fault::from(format!("{count} bytes where there should be an end"))),
+        Ok(count) => Err(TrialError::from(format!("{count} bytes where there should be an end"))),
         Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(false),
         Err(error) => Err(error.into()),
     })?;
@@ -318,7 +318,7 @@ fn half_closed(rig: &Rig) -> Outcome {
     Ok(())
 }
 
-fn node_half_closed(rig: &Rig) -> Outcome {
+fn node_half_closed(rig: &Rig) -> TrialResult {
     let mut line = rig.line()?;
     line.routed(&get("key"), b"$1\r\n1\r\n")?;
     line.node.shutdown(Shutdown::Write)?;
@@ -326,17 +326,17 @@ fn node_half_closed(rig: &Rig) -> Outcome {
     Ok(())
 }
 
-fn reset(rig: &Rig) -> Outcome {
+fn reset(rig: &Rig) -> TrialResult {
     let mut line = rig.line()?;
     line.asks(&get("key"))?;
     SockRef::from(&line.client).set_linger(Some(Duration::ZERO))?;
-    let Line { client, mut node, flow, mut store } = line;
+    let TrialFlow { client, mut node, flow, mut store } = line;
     drop(client);
     wait_readable(&node)?;
     // After a reset, an adopted socket may return "would block" forever, so the state is checked.
     until("the reset is seen", || match node.read(&mut [0; 16]) {
         Ok(0) => Ok(true),
-        Ok(_) => Err(Fault::from("bytes after a reset")),
+        Ok(_) => Err(TrialError::from("bytes after a reset")),
         Err(error) if error.kind() == ErrorKind::WouldBlock => {
             Ok(node.take_error()?.is_some() || sys::traffic(node.as_fd())?.state != 1)
         }
@@ -350,7 +350,7 @@ fn reset(rig: &Rig) -> Outcome {
     })
 }
 
-fn datastore_gone(rig: &Rig) -> Outcome {
+fn datastore_gone(rig: &Rig) -> TrialResult {
     for begun in [false, true] {
         let mut line = rig.line()?;
         line.asks(&get("key"))?;
@@ -359,10 +359,10 @@ fn datastore_gone(rig: &Rig) -> Outcome {
             line.receives(b"$100\r\n")?;
         }
         SockRef::from(&line.store).set_linger(Some(Duration::ZERO))?;
-        let Line { client, node, mut flow, store } = line;
+        let TrialFlow { client, node, mut flow, store } = line;
         drop(store);
         wait_readable(&flow)?;
-        until("the loss is seen", || Ok(matches!(flow.on_event(), Progress::Lost(_))))?;
+        until("the loss is seen", || Ok(matches!(flow.on_event(), FlowProgress::Lost(_))))?;
         let owed = flow.give_up(node.as_fd());
         hold!(owed == if begun { Owed::Rest } else { Owed::OneAnswer }, "{owed:?}");
         if !begun {
@@ -381,7 +381,7 @@ fn datastore_gone(rig: &Rig) -> Outcome {
     Ok(())
 }
 
-fn release(rig: &Rig) -> Outcome {
+fn release(rig: &Rig) -> TrialResult {
     let mut line = rig.line()?;
     line.routed(&get("key"), b"$1\r\n1\r\n")?;
     // With an unanswered request, as when the daemon releases a client.
@@ -414,22 +414,22 @@ fn release(rig: &Rig) -> Outcome {
 /// A client that writes continuously is adopted and released repeatedly. Every byte must arrive once and in order. A
 /// segment that arrives at the wrong moment may interrupt a release, and this client is reset. If that happens often,
 /// the kernel is not suitable.
-fn release_busy(rig: &Rig) -> Outcome {
+fn release_busy(rig: &Rig) -> TrialResult {
     for _ in 0..3 {
         if release_whole(rig)? {
             return Ok(());
         }
     }
-    Err(Fault::from("torn again and again"))
+    Err(TrialError::from("torn again and again"))
 }
 
 /// Returns false if a release was interrupted.
-fn release_whole(rig: &Rig) -> Result<bool, Fault> {
+fn release_whole(rig: &Rig) -> Result<bool, TrialError> {
     const TOTAL: usize = 1 << 20;
     const ROUNDS: u32 = 5;
     let (client, node) = Rig::pair()?;
     let byte_at = |at: usize| (at % 251) as u8;
-    std::thread::scope(|scope| -> Result<bool, Fault> {
+    std::thread::scope(|scope| -> Result<bool, TrialError> {
         let writer = scope.spawn(move || -> io::Result<TcpStream> {
             let mut client = client;
             let all: Vec<u8> = (0..TOTAL).map(byte_at).collect();
@@ -447,7 +447,7 @@ fn release_whole(rig: &Rig) -> Result<bool, Fault> {
             hold!(Instant::now() < give_up_at, "{read} bytes read");
             loop {
                 match node.read(&mut space) {
-                    Ok(0) => return Err(Fault::from("the connection ended")),
+                    Ok(0) => return Err(TrialError::from("the connection ended")),
                     Ok(count) => {
                         for (place, &byte) in space[..count].iter().enumerate() {
                             hold!(byte == byte_at(read + place), "byte {} is {byte}", read + place);
@@ -465,7 +465,7 @@ fn release_whole(rig: &Rig) -> Result<bool, Fault> {
                         flow.answered();
                         rounds += 1;
                     }
-                    Err(Refused::Busy) => {}
+                    Err(AdoptError::Busy) => {}
                     Err(error) => return Err(error.into()),
                 }
             } else if flow.is_adopted() {
@@ -484,7 +484,7 @@ fn release_whole(rig: &Rig) -> Result<bool, Fault> {
 }
 
 /// After `publish` has returned, nothing is answered by the old rules.
-fn table(rig: &Rig) -> Outcome {
+fn table(rig: &Rig) -> TrialResult {
     let mut line = rig.line()?;
     line.routed(&get("key"), b"$1\r\n1\r\n")?;
     let path = rig.handle.path();
@@ -494,8 +494,8 @@ fn table(rig: &Rig) -> Outcome {
     line.answers(b"$-1\r\n")?;
     let Token(token) = token::murmur(&b"mine"[..]);
     let one = |token| vec![TokenRange { first: token, last: token }];
-    let keys = |ranges| Some(Keys { hash: KernelHash::Murmur, tag: Some((b'{', b'}')), ranges });
-    path.publish(Some(&Routing { keys: keys(one(token)), commands: commands() }));
+    let keys = |ranges| Some(OwnedKeys { hash: KernelHash::Murmur, tag: Some((b'{', b'}')), ranges });
+    path.publish(Some(&KernelRouting { keys: keys(one(token)), commands: commands() }));
     for key in ["mine", "your{mine}", "{mine}{yours}"] {
         line.routed(&get(key), b"$1\r\n2\r\n")?;
     }
@@ -504,18 +504,18 @@ fn table(rig: &Rig) -> Outcome {
         line.passed(&get(key))?;
         line.answers(b"$-1\r\n")?;
     }
-    path.publish(Some(&Routing { keys: None, commands: commands() }));
+    path.publish(Some(&KernelRouting { keys: None, commands: commands() }));
     line.routed(&get("yours"), b"$1\r\n3\r\n")
 }
 
 /// A mixture of all cases with checked order. Datastore and daemon reply with the number in the request.
-fn mixed(rig: &Rig) -> Outcome {
+fn mixed(rig: &Rig) -> TrialResult {
     let mut line = rig.line()?;
     let mut store = line.store.try_clone()?;
     let (mut asked, mut random) = (0_u32, 1_u32);
     let mut client = line.client.try_clone()?;
     let (client_end, store_end) = (line.client.try_clone()?, line.store.try_clone()?);
-    std::thread::scope(|scope| -> Outcome {
+    std::thread::scope(|scope| -> TrialResult {
         // The datastore answers each GET with a value derived from its key.
         scope.spawn(move || {
             let mut space = [0; 4096];
@@ -530,7 +530,7 @@ fn mixed(rig: &Rig) -> Outcome {
         // The daemon answers in the same way what the kernel passes to it.
         let node = &mut line.node;
         let flow = &mut line.flow;
-        let daemon = scope.spawn(move || -> Outcome {
+        let daemon = scope.spawn(move || -> TrialResult {
             let mut inbox = Vec::new();
             let mut space = vec![0; 1 << 14];
             let mut waiting = false;
@@ -574,7 +574,7 @@ fn mixed(rig: &Rig) -> Outcome {
                         }
                     }
                     Turn::Wait => waiting = true,
-                    other => return Err(Fault::from(format!("{other:?}"))),
+                    other => return Err(TrialError::from(format!("{other:?}"))),
                 }
                 if flow.view() != seen {
                     (seen, seen_at) = (flow.view(), Instant::now());
@@ -590,7 +590,7 @@ fn mixed(rig: &Rig) -> Outcome {
             }
         });
         // The client sends single requests, bursts and partial requests.
-        let mut ask = || -> Outcome {
+        let mut ask = || -> TrialResult {
             while asked < 1000 {
                 random ^= random << 13;
                 random ^= random >> 17;

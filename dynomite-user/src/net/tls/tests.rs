@@ -86,7 +86,7 @@ fn all_bytes_arrive_in_order_and_a_short_read_has_taken_all() {
             Ok(count) => {
                 received.extend_from_slice(&buffer[..count]);
                 // Nothing may be left inside, for which no event would come.
-                if let State::Tls(connection) = &mut to.state
+                if let TlsState::Tls(connection) = &mut to.state
                     && count < room
                 {
                     assert_eq!(connection.process_new_packets().expect("sound").plaintext_bytes_to_read(), 0);

@@ -6,12 +6,12 @@ use std::time::Duration;
 use mio::Interest;
 
 use super::{
-    Client, ClientId, Coordinator, Decoder, HOUSEKEEPING, Io, Listener, Moment, PollToken, Requester, Role, Stat,
+    Client, ClientId, Coordinator, Decoder, HOUSEKEEPING, Io, ListenSocket, Moment, PollToken, Requester, Role, Stat,
     Stream, Worker, write_error,
 };
 use crate::connection::buffer::write_now;
-use crate::connection::descriptors::{Lease, Purpose};
-use crate::connection::unproven::Entry;
+use crate::connection::descriptors::{DescriptorUse, Lease};
+use crate::connection::unproven::UnprovenConnection;
 
 /// A connecting peer sends data at once, except for C Dynomite. Its nodes are known by their addresses, and their silent connections
 /// are closed only to make room.
@@ -96,7 +96,7 @@ impl Worker {
         entry.insert(Client::new(stream, token, decoder, role, lease, now));
         let id = ClientId(index as u32);
         self.coordinator.connect(id, requester, now);
-        let is_unproven = |entry: &Entry| is_unproven(&self.io, &self.coordinator, entry);
+        let is_unproven = |entry: &UnprovenConnection| is_unproven(&self.io, &self.coordinator, entry);
         match requester {
             Requester::Client => self.unproven_clients.add(index, now, is_unproven),
             Requester::Peer if address.is_some_and(|address| self.io.peers.peer_registry.has_address(address)) => {
@@ -112,7 +112,7 @@ impl Worker {
             self.io.limited_log.client_refused(self.io.now);
             return self.refuse_client(stream);
         }
-        let Some(lease) = self.lease(Purpose::Client) else {
+        let Some(lease) = self.lease(DescriptorUse::Client) else {
             self.control.release_client();
             self.io.limited_log.no_descriptor(self.io.now);
             return self.refuse_client(stream);
@@ -138,12 +138,12 @@ impl Worker {
 
     /// Returns a descriptor for an accepted connection. If none is left, closes the newest connection that has not sent
     /// a valid request.
-    pub(in crate::net) fn lease(&mut self, purpose: Purpose) -> Option<Lease> {
+    pub(in crate::net) fn lease(&mut self, purpose: DescriptorUse) -> Option<Lease> {
         loop {
             if let Some(lease) = self.io.descriptors.take(purpose) {
                 return Some(lease);
             }
-            let is_unproven = |entry: &Entry| is_unproven(&self.io, &self.coordinator, entry);
+            let is_unproven = |entry: &UnprovenConnection| is_unproven(&self.io, &self.coordinator, entry);
             if let Some(silent) = self.silent_members.excess(SILENT_MEMBERS_KEPT, is_unproven) {
                 self.io.limited_log.no_descriptor(self.io.now);
                 self.drop_to_make_room(silent);
@@ -156,8 +156,8 @@ impl Worker {
         }
     }
 
-    fn newest_silent_peer(&mut self) -> Option<Entry> {
-        let is_unproven = |entry: &Entry| is_unproven(&self.io, &self.coordinator, entry);
+    fn newest_silent_peer(&mut self) -> Option<UnprovenConnection> {
+        let is_unproven = |entry: &UnprovenConnection| is_unproven(&self.io, &self.coordinator, entry);
         let newest = [self.unproven_peers.newest(is_unproven), self.silent_members.newest(is_unproven)];
         newest.into_iter().flatten().max_by_key(|entry| entry.accepted_at)
     }
@@ -172,7 +172,7 @@ impl Worker {
         silent.is_some()
     }
 
-    fn drop_to_make_room(&mut self, unproven: Entry) {
+    fn drop_to_make_room(&mut self, unproven: UnprovenConnection) {
         self.stats.bump(Stat::unproven_connections_closed);
         self.drop_client(unproven.index, Stat::client_err);
     }
@@ -190,7 +190,7 @@ impl Worker {
         self.drop_slow_handshakes();
         let now = self.io.now;
         loop {
-            let is_unproven = |entry: &Entry| is_unproven(&self.io, &self.coordinator, entry);
+            let is_unproven = |entry: &UnprovenConnection| is_unproven(&self.io, &self.coordinator, entry);
             let timeout = self.settings.first_request_timeout;
             let client = match timeout.is_zero() {
                 true => None,
@@ -205,13 +205,13 @@ impl Worker {
 }
 
 /// Returns true if this connection has not sent a valid request yet, and the password if there is one.
-fn is_unproven(io: &Io, coordinator: &Coordinator, entry: &Entry) -> bool {
+fn is_unproven(io: &Io, coordinator: &Coordinator, entry: &UnprovenConnection) -> bool {
     let client = io.clients.get(entry.index).filter(|client| client.accepted_at == entry.accepted_at);
     client.is_some_and(|client| !client.is_proven || coordinator.is_unauthenticated(ClientId(entry.index as u32)))
 }
 
 /// Returns the next waiting connection. If there are too many open files, the next attempt is at `accept_at`.
-fn next(listener: &Listener, accept_at: &mut Option<Moment>, io: &Io) -> Option<Stream> {
+fn next(listener: &ListenSocket, accept_at: &mut Option<Moment>, io: &Io) -> Option<Stream> {
     listener.accept().unwrap_or_else(|error| {
         io.limited_log.cannot_accept(&error, io.now);
         *accept_at = Some(io.now + HOUSEKEEPING);

@@ -18,11 +18,11 @@ use crate::connection::peer_server::Role;
 use crate::connection::perform;
 use crate::connection::transport::PollToken;
 use crate::coordinator::ClientId;
-use crate::kernel::adoption::{Action, Adoption, Around, Event, Look, Version};
-use crate::kernel::adoption_policy::Seen;
-use crate::kernel::busy::{self, Busy, Crowd};
-use crate::kernel::choice::{Measuring, Way};
-use crate::kernel::{Descriptors, FastPathHandle, Flow, Progress, Refused, Released, Turn, push};
+use crate::kernel::adoption::{Action, Adoption, AdoptionContext, AdoptionEvent, FlowCheck, ProtocolVersion};
+use crate::kernel::adoption_policy::ReadKind;
+use crate::kernel::busy::{self, Busy, Concurrency};
+use crate::kernel::choice::{Measuring, ServedBy};
+use crate::kernel::{AdoptError, DescriptorLimit, FastPathHandle, Flow, FlowProgress, Released, Turn, push};
 use crate::net::stream::Stream;
 use crate::protocol::commands::{Command, Routing};
 use crate::protocol::resp::encode;
@@ -77,11 +77,11 @@ impl WorkerFastPath {
         }
     }
 
-    fn crowd(&self) -> Crowd {
+    fn crowd(&self) -> Concurrency {
         match self.measuring.as_ref().and_then(|measuring| measuring.way) {
             None => self.busy.crowd(),
-            Some(Way::Kernel) => Crowd::Few,
-            Some(Way::Daemon) => Crowd::ManyForLong,
+            Some(ServedBy::Kernel) => Concurrency::Few,
+            Some(ServedBy::Daemon) => Concurrency::ManyForLong,
         }
     }
 
@@ -103,7 +103,7 @@ impl ClientAdoption {
 }
 
 /// Converts the version of a client's protocol to a number for `kernel::adoption`.
-fn number(version: encode::Version) -> Version {
+fn number(version: encode::Version) -> ProtocolVersion {
     match version {
         encode::Version::Resp2 => 2,
         encode::Version::Resp3 => 3,
@@ -128,26 +128,26 @@ impl Worker {
 
     /// Passes an event to a client's adoption, and executes the resulting actions. Returns true if the kernel must be
     /// notified after everything is written.
-    fn step(&mut self, index: usize, event: Event) -> bool {
+    fn step(&mut self, index: usize, event: AdoptionEvent) -> bool {
         let Some(around) = self.around(index) else { return false };
         let Some(client) = self.io.clients.get_mut(index) else { return false };
         let action = client.adoption.state.step(event, &around);
         self.act(index, action)
     }
 
-    fn around(&self, index: usize) -> Option<Around> {
+    fn around(&self, index: usize) -> Option<AdoptionContext> {
         let fast = self.fast_path.as_ref()?;
         let client = self.io.clients.get(index)?;
         let is_plain = client.private.is_none() && matches!(client.stream, Stream::Tcp(_));
         let may_answer = fast.handle.path().is_open() && is_plain;
         let version = if may_answer { self.coordinator.kernel_may_answer(ClientId(index as u32)) } else { None };
-        let crowd = if client.adoption.skips_tcp(fast.handle.path()) { Crowd::Few } else { fast.crowd() };
-        Some(Around {
+        let crowd = if client.adoption.skips_tcp(fast.handle.path()) { Concurrency::Few } else { fast.crowd() };
+        Some(AdoptionContext {
             now: self.io.now,
             version: version.map(number),
             // As if there were many: the daemon asks other replicas until ours answers again, and flows stay.
             crowd: match self.coordinator.avoids_own_datastore() {
-                true => crowd.max(Crowd::Many),
+                true => crowd.max(Concurrency::Many),
                 false => crowd,
             },
             is_behind: self.coordinator.is_parking() || self.io.is_behind(index),
@@ -187,21 +187,21 @@ impl Worker {
         let seen = match command {
             Some(command) if requests == 1 && is_whole && bytes <= SMALL_BYTES => match command.routing {
                 // All others may change the state of the connection.
-                Routing::Node if !matches!(command.name, "ping" | "echo") => Seen::Unfit,
-                Routing::Stateful(_) => Seen::Unfit,
+                Routing::Node if !matches!(command.name, "ping" | "echo") => ReadKind::Unfit,
+                Routing::Stateful(_) => ReadKind::Unfit,
                 // The kernel knows the command and passed it to the daemon for another reason.
-                _ if client.adoption.is_adopted() => Seen::Other,
+                _ if client.adoption.is_adopted() => ReadKind::Other,
                 _ if command.fast
                     || command.fast_alone && fast.routes_writes && self.coordinator.topology().is_alone() =>
                 {
-                    Seen::Routable
+                    ReadKind::Routable
                 }
-                _ => Seen::Other,
+                _ => ReadKind::Other,
             },
-            _ => Seen::Unfit,
+            _ => ReadKind::Unfit,
         };
         let sent = client.adoption.flow.as_ref().map_or(0, |flow| flow.view().sent);
-        self.step(index, Event::Decoded { seen, sent });
+        self.step(index, AdoptionEvent::Decoded { seen, sent });
     }
 
     /// Clients that have received all their replies are no longer counted as busy.
@@ -228,7 +228,7 @@ impl Worker {
             match client.inbox.read_from(&mut client.stream) {
                 Ok((0, _)) => {
                     client.readable = false;
-                    self.step(index, Event::End);
+                    self.step(index, AdoptionEvent::End);
                     self.take_turn(index);
                     return;
                 }
@@ -267,7 +267,7 @@ impl Worker {
         let Some(client) = self.io.clients.get_mut(index) else { return false };
         let Some(flow) = client.adoption.flow.as_mut().filter(|flow| flow.is_adopted()) else { return true };
         let turn = flow.turn(client.stream.as_fd());
-        self.step(index, Event::Turn(turn));
+        self.step(index, AdoptionEvent::Turn(turn));
         if !matches!(turn, Turn::Act | Turn::Overlap { .. }) {
             return false;
         }
@@ -291,7 +291,7 @@ impl Worker {
         is_answered
             && client.inbox.is_empty()
             && !client.state.is_closing()
-            && self.step(index, Event::Replying { has_reply })
+            && self.step(index, AdoptionEvent::Replying { has_reply })
     }
 
     /// So many bytes were put into a client's socket.
@@ -312,7 +312,7 @@ impl Worker {
 
     /// A client's outbox is empty.
     pub(super) fn after_flush(&mut self, index: usize) {
-        self.step(index, Event::Written);
+        self.step(index, AdoptionEvent::Written);
     }
 
     /// The mailbox of the kernel's events.
@@ -336,11 +336,11 @@ impl Worker {
         let Some(client) = self.io.clients.get_mut(index) else { return };
         let Some(flow) = &mut client.adoption.flow else { return };
         match flow.on_event() {
-            Progress::Same => {}
-            Progress::Ready => _ = self.step(index, Event::Greeted),
-            Progress::Confirmed => self.serve_again(index),
-            Progress::Speaks if client.adoption.state.is_relaying() => self.relay(index),
-            Progress::Speaks => {
+            FlowProgress::Same => {}
+            FlowProgress::Ready => _ = self.step(index, AdoptionEvent::Greeted),
+            FlowProgress::Confirmed => self.serve_again(index),
+            FlowProgress::Speaks if client.adoption.state.is_relaying() => self.relay(index),
+            FlowProgress::Speaks => {
                 // A reply to be relayed may be here before its event.
                 if flow.turn(client.stream.as_fd()) == Turn::Relay {
                     self.serve_adopted(index);
@@ -348,7 +348,7 @@ impl Worker {
                     self.lose_flow(index, "it speaks unasked");
                 }
             }
-            Progress::Lost(error) => self.lose_flow(index, &error.to_string()),
+            FlowProgress::Lost(error) => self.lose_flow(index, &error.to_string()),
         }
     }
 
@@ -359,13 +359,13 @@ impl Worker {
             |index: &usize| self.io.clients.get(*index).is_some_and(|client| client.adoption.state.may_leave());
         let leaving: Vec<usize> = fast.slots.values().copied().filter(may_leave).take(SHED_FLOWS).collect();
         for index in leaving {
-            self.step(index, Event::Needed);
+            self.step(index, AdoptionEvent::Needed);
         }
     }
 
     /// Called after a connection was accepted: flows make room for the next one when descriptors are few.
     pub(super) fn make_room(&mut self, accepted: &Stream) {
-        let taken = Descriptors::taken(accepted);
+        let taken = DescriptorLimit::taken(accepted);
         if self.fast_path.as_ref().is_some_and(|fast| fast.handle.path().descriptors().run_out(taken)) {
             self.shed_flows();
         }
@@ -406,7 +406,7 @@ impl Worker {
             let report = measuring.report((replies, bytes), all, self.io.now);
             measuring.way = fast.handle.choose(report, fast.busy.crowd(), self.io.now);
         }
-        if before < Crowd::Many && fast.crowd() >= Crowd::Many {
+        if before < Concurrency::Many && fast.crowd() >= Concurrency::Many {
             fast.handle.path().counts().crowded();
         }
         if replies > 0 {
@@ -416,17 +416,17 @@ impl Worker {
         for index in indices {
             self.check_local(index);
             if let Some(look) = self.look(index) {
-                self.step(index, Event::Tick(look));
+                self.step(index, AdoptionEvent::Tick(look));
             }
         }
     }
 
-    fn look(&self, index: usize) -> Option<Look> {
+    fn look(&self, index: usize) -> Option<FlowCheck> {
         let client = self.io.clients.get(index)?;
         let flow = client.adoption.flow.as_ref()?;
         // A confirmation has no deadline while the client waits for nothing.
         let is_owed = if flow.is_confirming() { client.adoption.output_waits } else { !flow.is_quiet() };
-        Some(Look {
+        Some(FlowCheck {
             view: flow.view(),
             is_owed,
             is_write: is_owed && self.is_write(flow.last_command()),
@@ -518,9 +518,9 @@ impl Worker {
     }
 
     /// Dials a datastore connection for a client that fits.
-    fn dial_flow(&mut self, index: usize) -> Event {
+    fn dial_flow(&mut self, index: usize) -> AdoptionEvent {
         let (Some(fast), Some(client)) = (&mut self.fast_path, self.io.clients.get_mut(index)) else {
-            return Event::Refused;
+            return AdoptionEvent::Refused;
         };
         let mut greetings: Vec<&[u8]> = self.settings.io.greeting.iter().map(Vec::as_slice).collect();
         if self.coordinator.kernel_may_answer(ClientId(index as u32)) == Some(encode::Version::Resp3) {
@@ -531,31 +531,31 @@ impl Worker {
         let path = fast.handle.path();
         let taken = self.control.clients() as u64 + u64::from(path.flows_now());
         let dialled = match path.descriptors().are_few(taken) {
-            true => Err(Refused::Descriptors),
+            true => Err(AdoptError::Descriptors),
             false => fast.handle.dial(&greetings),
         };
         let flow = dialled.and_then(|mut flow| {
             let interest = Interest::READABLE | Interest::WRITABLE;
             let token = PollToken::Kernel(index).token();
-            self.io.registry.register(flow.source(), token, interest).map_err(Refused::System)?;
+            self.io.registry.register(flow.source(), token, interest).map_err(AdoptError::System)?;
             Ok(flow)
         });
         match flow {
             Ok(flow) => {
                 fast.slots.insert(flow.slot(), index);
                 client.adoption.flow = Some(Box::new(flow));
-                Event::Dialled
+                AdoptionEvent::Dialled
             }
             Err(error) => self.refuse(&error),
         }
     }
 
-    fn refuse(&self, error: &Refused) -> Event {
+    fn refuse(&self, error: &AdoptError) -> AdoptionEvent {
         tracing::debug!(%error, "a client stays with the daemon");
         if let Some(fast) = &self.fast_path {
             fast.handle.path().counts().refused();
         }
-        Event::Refused
+        AdoptionEvent::Refused
     }
 
     fn adopt(&mut self, index: usize) -> bool {
@@ -567,11 +567,11 @@ impl Worker {
                     flow.add_client_end(end, client.adoption.state.version());
                     self.claim_hot_table();
                 }
-                self.step(index, Event::Adopted);
-                Event::Replying { has_reply: true }
+                self.step(index, AdoptionEvent::Adopted);
+                AdoptionEvent::Replying { has_reply: true }
             }
-            Err(Refused::Busy) => Event::NotSilent,
-            Err(Refused::Torn) => Event::Torn,
+            Err(AdoptError::Busy) => AdoptionEvent::NotSilent,
+            Err(AdoptError::Torn) => AdoptionEvent::Torn,
             Err(error) => self.refuse(&error),
         };
         self.step(index, event)
@@ -587,12 +587,12 @@ impl Worker {
                 if let Some(fast) = &self.fast_path {
                     client.adoption.finish_leaving(fast.handle.path());
                 }
-                self.step(index, Event::Released);
+                self.step(index, AdoptionEvent::Released);
             }
             // The kernel continues to pass everything. Unread data is the reason, and will be read soon; otherwise the
             // next check tries again.
             Released::NotYet => {}
-            Released::Torn => _ = self.step(index, Event::Torn),
+            Released::Torn => _ = self.step(index, AdoptionEvent::Torn),
         }
     }
 
@@ -655,7 +655,7 @@ impl Worker {
         self.scratch = scratch;
         if let Some(is_end) = relayed {
             self.io.mark_client(index);
-            self.step(index, Event::Relayed { is_end });
+            self.step(index, AdoptionEvent::Relayed { is_end });
         }
         if let Some(error) = failure {
             self.lose_flow(index, &error.to_string());

@@ -2,10 +2,10 @@
 
 use mio::Registry;
 
-use super::{Client, ClientAdoption, EventLoop, Listeners, Unconfirmed, Worker, WorkerFastPath};
+use super::{Client, ClientAdoption, EventLoop, Listeners, PendingConfirmation, Worker, WorkerFastPath};
 use crate::connection::buffer::Pool;
 use crate::connection::worker::Host;
-use crate::kernel::{More, push};
+use crate::kernel::{Corked, push};
 use crate::net::relay;
 use crate::net::stream::{Address, Stream};
 use crate::protocol::commands::Command;
@@ -13,7 +13,7 @@ use crate::protocol::commands::Command;
 impl Host for EventLoop {
     type Listeners = Listeners;
     type FastPath = WorkerFastPath;
-    type Unconfirmed = Unconfirmed;
+    type Unconfirmed = PendingConfirmation;
 
     fn on_housekeeping(worker: &mut Worker) {
         worker.drop_unproven();
@@ -70,7 +70,7 @@ impl Host for EventLoop {
     }
 
     fn flush_held(client: &mut Client, registry: &Registry, pool: &mut Pool) -> std::io::Result<bool> {
-        let all = client.outbox.flush(&mut More(&client.stream), pool)?;
+        let all = client.outbox.flush(&mut Corked(&client.stream), pool)?;
         if !all {
             push(&client.stream)?;
         }

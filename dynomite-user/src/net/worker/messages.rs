@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use mio::Waker;
 
-use super::{Settings, Worker};
+use super::{Worker, WorkerSettings};
 use crate::control::PeerVerb;
 use crate::kernel::{FastPath, FastPathHandle};
-use crate::net::listener::Port;
+use crate::net::listener::ListenerRole;
 use crate::ring::Topology;
 
 /// A message from the control thread to a worker.
@@ -21,11 +21,11 @@ pub enum ControlMessage {
     /// Start to serve clients: some may already be waiting.
     Accept,
     /// Send copies of the listening sockets.
-    Sockets(tokio::sync::mpsc::UnboundedSender<(Port, OwnedFd)>),
-    /// Another process accepts all connections from now on. The worker drops `Unconfirmed` when peers use that one.
-    StopAccepting(Unconfirmed),
+    Sockets(tokio::sync::mpsc::UnboundedSender<(ListenerRole, OwnedFd)>),
+    /// Another process accepts all connections from now on. The worker drops `PendingConfirmation` when peers use that one.
+    StopAccepting(PendingConfirmation),
     /// Drop this value, which shows that the worker runs.
-    Answer(Unconfirmed),
+    Answer(PendingConfirmation),
     /// Take no more clients, finish what is asked, then stop; at the latest after this long.
     Drain(Duration),
     /// The node's state has changed: what waited for that goes on.
@@ -37,15 +37,15 @@ pub enum ControlMessage {
     /// The datastore is at another address now.
     Datastore(SocketAddr),
     /// Other settings, of which connections that exist keep what they were made with.
-    Settings(Box<Settings>),
-    /// Another topology. The worker drops `Unconfirmed` when the kernel may answer clients by it.
-    Topology(Arc<Topology>, Unconfirmed),
+    Settings(Box<WorkerSettings>),
+    /// Another topology. The worker drops `PendingConfirmation` when the kernel may answer clients by it.
+    Topology(Arc<Topology>, PendingConfirmation),
     /// A fast path that was unavailable at the start.
     Kernel(FastPathHandle),
 }
 
 /// Held by a worker until it has confirmed a message. The sender sees when all copies are dropped.
-pub type Unconfirmed = tokio::sync::mpsc::Sender<()>;
+pub type PendingConfirmation = tokio::sync::mpsc::Sender<()>;
 
 /// Sends messages to a worker, from any thread.
 #[derive(Clone)]
@@ -77,15 +77,15 @@ pub(super) fn fast_path_handle(path: &Arc<FastPath>, waker: &Arc<Waker>) -> Fast
 }
 
 /// A worker with all its resources but without a thread.
-pub struct Built {
+pub struct PreparedWorker {
     pub(super) number: usize,
     pub(super) worker: Worker,
     pub(super) mailbox: Mailbox,
 }
 
-impl Built {
+impl PreparedWorker {
     pub fn start(self) -> io::Result<Handle> {
-        let Built { number, mut worker, mailbox } = self;
+        let PreparedWorker { number, mut worker, mailbox } = self;
         let thread = std::thread::Builder::new().name(format!("worker-{number}")).spawn(move || worker.run())?;
         Ok(Handle { mailbox, thread })
     }
@@ -145,11 +145,14 @@ impl Worker {
         }
     }
 
-    pub(super) fn send_sockets(&self, to: &tokio::sync::mpsc::UnboundedSender<(Port, OwnedFd)>) {
+    pub(super) fn send_sockets(&self, to: &tokio::sync::mpsc::UnboundedSender<(ListenerRole, OwnedFd)>) {
         let clients = self.listeners.clients.iter();
-        let clients =
-            clients.map(|(listener, tls)| (if tls.is_some() { Port::TlsClients } else { Port::Clients }, listener));
-        for (port, listener) in clients.chain(self.listeners.peers.iter().map(|listener| (Port::Peers, listener))) {
+        let clients = clients.map(|(listener, tls)| {
+            (if tls.is_some() { ListenerRole::TlsClients } else { ListenerRole::Clients }, listener)
+        });
+        for (port, listener) in
+            clients.chain(self.listeners.peers.iter().map(|listener| (ListenerRole::Peers, listener)))
+        {
             match listener.share() {
                 // The control thread waits for it.
                 Ok(socket) => _ = to.send((port, socket)),

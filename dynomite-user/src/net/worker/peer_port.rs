@@ -1,7 +1,7 @@
 //! Accepts connections of peers, and starts their encryption.
 
 use super::Worker;
-use crate::connection::descriptors::Purpose;
+use crate::connection::descriptors::DescriptorUse;
 use crate::connection::peer_server::{PeerServer, Role};
 use crate::connection::peer_status::PeerDirectory;
 use crate::coordinator::Requester;
@@ -15,7 +15,7 @@ impl Worker {
             self.stats.bump(Stat::peer_connections_refused);
             return;
         }
-        let Some(lease) = self.lease(Purpose::Other) else {
+        let Some(lease) = self.lease(DescriptorUse::Other) else {
             self.stats.bump(Stat::peer_connections_refused);
             return self.io.limited_log.no_descriptor(self.io.now);
         };

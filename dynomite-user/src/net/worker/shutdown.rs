@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use mio::Events;
 
-use super::{Client, Unconfirmed, Worker};
+use super::{Client, PendingConfirmation, Worker};
 use crate::connection::peer_server::Role;
 use crate::coordinator::ClientId;
 use crate::moment::Moment;
@@ -21,13 +21,13 @@ const LOOK_AGAIN: Duration = Duration::from_millis(2);
 pub(super) struct Farewell {
     until: Moment,
     /// Dropped when they do.
-    _unconfirmed: Option<Unconfirmed>,
+    _unconfirmed: Option<PendingConfirmation>,
 }
 
 impl Worker {
     /// Asks every peer to send nothing more on its connections to this process. It finishes what it has sent, closes the connection,
     /// and opens another one. C nodes do not know that message, and go on.
-    pub(super) fn ask_peers_to_leave(&mut self, unconfirmed: Option<Unconfirmed>) {
+    pub(super) fn ask_peers_to_leave(&mut self, unconfirmed: Option<PendingConfirmation>) {
         for (index, client) in &mut self.io.clients {
             if let Role::Peer(peer) = &client.role
                 && let Some(message) = peer.farewell()

@@ -1,12 +1,12 @@
 //! The command table of memcached.
 //! Owns: properties that only this protocol has. The decoder, `rewrite`, the reply scanner and `quiet` read them here.
 
-use crate::protocol::commands::{Across, Command, Keys, Kind, Needs, Routing, Tally, Verb};
+use crate::protocol::commands::{Across, Command, CommandFamily, Keys, Kind, Needs, Routing, Verb};
 use crate::protocol::reply::Expect;
 
 /// A command with the properties that only this protocol needs.
 #[derive(Debug)]
-pub struct Row {
+pub struct MemcacheCommand {
     pub command: Command,
     /// The form of its command line, for decoding and rewriting.
     pub form: Form,
@@ -57,8 +57,15 @@ impl Form {
     }
 }
 
-impl Row {
-    const fn new(verb: u16, name: &'static str, form: Form, words: (u32, u32), kind: Kind, expect: Expect) -> Row {
+impl MemcacheCommand {
+    const fn new(
+        verb: u16,
+        name: &'static str,
+        form: Form,
+        words: (u32, u32),
+        kind: Kind,
+        expect: Expect,
+    ) -> MemcacheCommand {
         let keys = match form {
             Form::Get => Keys::Range { first: 1, but_last: 0, step: 1 },
             Form::GetAndTouch => Keys::Range { first: 2, but_last: 0, step: 1 },
@@ -70,7 +77,7 @@ impl Row {
             Form::Flush => Across::Ok,
             _ => Across::OneOwner,
         };
-        Row {
+        MemcacheCommand {
             command: Command { verb: Verb(verb), kind, across, ..Command::read(name, -(words.0 as i16 + 1), keys) },
             form,
             words,
@@ -78,29 +85,29 @@ impl Row {
         }
     }
 
-    const fn routed(self, routing: Routing) -> Row {
-        Row { command: self.command.routing(routing), ..self }
+    const fn routed(self, routing: Routing) -> MemcacheCommand {
+        MemcacheCommand { command: self.command.routing(routing), ..self }
     }
 
-    const fn needs(self, needs: Needs) -> Row {
-        Row { command: self.command.needs(needs), ..self }
+    const fn needs(self, needs: Needs) -> MemcacheCommand {
+        MemcacheCommand { command: self.command.needs(needs), ..self }
     }
 
     /// The number of words after the name that a C peer's parser accepts.
-    const fn c_peer(self, words: u8) -> Row {
-        Row { command: self.command.c(words, words as u32), ..self }
+    const fn c_peer(self, words: u8) -> MemcacheCommand {
+        MemcacheCommand { command: self.command.c(words, words as u32), ..self }
     }
 
-    const fn tally(self, tally: Tally) -> Row {
-        Row { command: self.command.tally(tally), ..self }
+    const fn tally(self, tally: CommandFamily) -> MemcacheCommand {
+        MemcacheCommand { command: self.command.tally(tally), ..self }
     }
 
-    const fn answered_by_leader(self) -> Row {
-        Row { command: self.command.answered_by_leader(), ..self }
+    const fn answered_by_leader(self) -> MemcacheCommand {
+        MemcacheCommand { command: self.command.answered_by_leader(), ..self }
     }
 
-    const fn fast(self) -> Row {
-        Row { command: self.command.fast(), ..self }
+    const fn fast(self) -> MemcacheCommand {
+        MemcacheCommand { command: self.command.fast(), ..self }
     }
 }
 
@@ -110,44 +117,70 @@ use Kind::{Read, Write};
 const MANY: u32 = u32::MAX;
 
 /// The index of each row is its verb.
-pub static ROWS: [Row; COUNT] = [
+pub static ROWS: [MemcacheCommand; COUNT] = [
     // A C peer crashes on any `get` or `gets`, so it is never sent one.
-    Row::new(GET, "get", Form::Get, (1, MANY), Read, Values).fast().tally(Tally::Get),
+    MemcacheCommand::new(GET, "get", Form::Get, (1, MANY), Read, Values).fast().tally(CommandFamily::Get),
     // Each replica has its own cas ids, so a later `cas` can only be compared at the same replica.
-    Row::new(GETS, "gets", Form::Get, (1, MANY), Read, Values).routed(Routing::OwnRack).tally(Tally::Get),
-    Row::new(GAT, "gat", Form::GetAndTouch, (1, MANY), Write, Values).tally(Tally::Get),
-    Row::new(GATS, "gats", Form::GetAndTouch, (1, MANY), Write, Values).tally(Tally::Get),
-    Row::new(SET, "set", Form::Store, (4, 5), Write, Line).c_peer(4).tally(Tally::Set),
-    Row::new(ADD, "add", Form::Store, (4, 5), Write, Line).c_peer(4).tally(Tally::Set).answered_by_leader(),
-    Row::new(REPLACE, "replace", Form::Store, (4, 5), Write, Line).c_peer(4).tally(Tally::Set),
-    Row::new(APPEND, "append", Form::Store, (4, 5), Write, Line).c_peer(4).tally(Tally::Set),
-    Row::new(PREPEND, "prepend", Form::Store, (4, 5), Write, Line).c_peer(4).tally(Tally::Set),
-    Row::new(CAS, "cas", Form::Cas, (5, 6), Write, Line).c_peer(5).needs(Needs::OneReplica).tally(Tally::Set),
-    Row::new(INCR, "incr", Form::Arithmetic, (2, 3), Write, Line).c_peer(2).tally(Tally::IncrDecr).answered_by_leader(),
-    Row::new(DECR, "decr", Form::Arithmetic, (2, 3), Write, Line).c_peer(2).tally(Tally::IncrDecr).answered_by_leader(),
-    Row::new(TOUCH, "touch", Form::Touch, (2, 3), Write, Line).c_peer(2),
-    Row::new(DELETE, "delete", Form::Delete, (1, 3), Write, Line).c_peer(1).tally(Tally::Del),
-    Row::new(MG, "mg", Form::Meta, (1, MANY), Read, Meta).tally(Tally::Get),
+    MemcacheCommand::new(GETS, "gets", Form::Get, (1, MANY), Read, Values)
+        .routed(Routing::OwnRack)
+        .tally(CommandFamily::Get),
+    MemcacheCommand::new(GAT, "gat", Form::GetAndTouch, (1, MANY), Write, Values).tally(CommandFamily::Get),
+    MemcacheCommand::new(GATS, "gats", Form::GetAndTouch, (1, MANY), Write, Values).tally(CommandFamily::Get),
+    MemcacheCommand::new(SET, "set", Form::Store, (4, 5), Write, Line).c_peer(4).tally(CommandFamily::Set),
+    MemcacheCommand::new(ADD, "add", Form::Store, (4, 5), Write, Line)
+        .c_peer(4)
+        .tally(CommandFamily::Set)
+        .answered_by_leader(),
+    MemcacheCommand::new(REPLACE, "replace", Form::Store, (4, 5), Write, Line).c_peer(4).tally(CommandFamily::Set),
+    MemcacheCommand::new(APPEND, "append", Form::Store, (4, 5), Write, Line).c_peer(4).tally(CommandFamily::Set),
+    MemcacheCommand::new(PREPEND, "prepend", Form::Store, (4, 5), Write, Line).c_peer(4).tally(CommandFamily::Set),
+    MemcacheCommand::new(CAS, "cas", Form::Cas, (5, 6), Write, Line)
+        .c_peer(5)
+        .needs(Needs::OneReplica)
+        .tally(CommandFamily::Set),
+    MemcacheCommand::new(INCR, "incr", Form::Arithmetic, (2, 3), Write, Line)
+        .c_peer(2)
+        .tally(CommandFamily::IncrDecr)
+        .answered_by_leader(),
+    MemcacheCommand::new(DECR, "decr", Form::Arithmetic, (2, 3), Write, Line)
+        .c_peer(2)
+        .tally(CommandFamily::IncrDecr)
+        .answered_by_leader(),
+    MemcacheCommand::new(TOUCH, "touch", Form::Touch, (2, 3), Write, Line).c_peer(2),
+    MemcacheCommand::new(DELETE, "delete", Form::Delete, (1, 3), Write, Line).c_peer(1).tally(CommandFamily::Del),
+    MemcacheCommand::new(MG, "mg", Form::Meta, (1, MANY), Read, Meta).tally(CommandFamily::Get),
     // An `mg` that asks for values that differ between replicas: cas id, hits, access time, remaining time.
-    Row::new(MG_OWN, "mg", Form::Meta, (1, MANY), Read, Meta).routed(Routing::OwnRack).tally(Tally::Get),
+    MemcacheCommand::new(MG_OWN, "mg", Form::Meta, (1, MANY), Read, Meta)
+        .routed(Routing::OwnRack)
+        .tally(CommandFamily::Get),
     // An `mg` that changes the item: touch, vivify, recache.
-    Row::new(MG_WRITE, "mg", Form::Meta, (1, MANY), Write, Meta).tally(Tally::Get),
-    Row::new(MS, "ms", Form::MetaStore, (1, MANY), Write, Meta).tally(Tally::Set),
-    Row::new(MD, "md", Form::Meta, (1, MANY), Write, Meta).tally(Tally::Del),
-    Row::new(MA, "ma", Form::Meta, (1, MANY), Write, Meta).tally(Tally::IncrDecr).answered_by_leader(),
+    MemcacheCommand::new(MG_WRITE, "mg", Form::Meta, (1, MANY), Write, Meta).tally(CommandFamily::Get),
+    MemcacheCommand::new(MS, "ms", Form::MetaStore, (1, MANY), Write, Meta).tally(CommandFamily::Set),
+    MemcacheCommand::new(MD, "md", Form::Meta, (1, MANY), Write, Meta).tally(CommandFamily::Del),
+    MemcacheCommand::new(MA, "ma", Form::Meta, (1, MANY), Write, Meta)
+        .tally(CommandFamily::IncrDecr)
+        .answered_by_leader(),
     // `ms`, `md` and `ma` that compare a cas unique.
-    Row::new(MS_CAS, "ms", Form::MetaStore, (1, MANY), Write, Meta).needs(Needs::OneReplica).tally(Tally::Set),
-    Row::new(MD_CAS, "md", Form::Meta, (1, MANY), Write, Meta).needs(Needs::OneReplica).tally(Tally::Del),
-    Row::new(MA_CAS, "ma", Form::Meta, (1, MANY), Write, Meta).needs(Needs::OneReplica).tally(Tally::IncrDecr),
-    Row::new(ME, "me", Form::MetaDebug, (0, MANY), Read, Meta).routed(Routing::OwnRack),
+    MemcacheCommand::new(MS_CAS, "ms", Form::MetaStore, (1, MANY), Write, Meta)
+        .needs(Needs::OneReplica)
+        .tally(CommandFamily::Set),
+    MemcacheCommand::new(MD_CAS, "md", Form::Meta, (1, MANY), Write, Meta)
+        .needs(Needs::OneReplica)
+        .tally(CommandFamily::Del),
+    MemcacheCommand::new(MA_CAS, "ma", Form::Meta, (1, MANY), Write, Meta)
+        .needs(Needs::OneReplica)
+        .tally(CommandFamily::IncrDecr),
+    MemcacheCommand::new(ME, "me", Form::MetaDebug, (0, MANY), Read, Meta).routed(Routing::OwnRack),
     // The barrier: answered in order, after everything before it.
-    Row::new(MN, "mn", Form::Bare, (0, MANY), Read, Meta).routed(Routing::Node),
-    Row::new(VERSION, "version", Form::Bare, (0, MANY), Read, Line).routed(Routing::Local),
+    MemcacheCommand::new(MN, "mn", Form::Bare, (0, MANY), Read, Meta).routed(Routing::Node),
+    MemcacheCommand::new(VERSION, "version", Form::Bare, (0, MANY), Read, Line).routed(Routing::Local),
     steers(VERBOSITY, "verbosity", "verbosity is not served through Dynomite, ask the datastore itself"),
-    Row::new(STATS, "stats", Form::Open, (0, MANY), Read, Stats).routed(Routing::Local),
-    Row::new(FLUSH_ALL, "flush_all", Form::Flush, (0, 2), Write, Line).routed(Routing::EveryOwner),
+    MemcacheCommand::new(STATS, "stats", Form::Open, (0, MANY), Read, Stats).routed(Routing::Local),
+    MemcacheCommand::new(FLUSH_ALL, "flush_all", Form::Flush, (0, 2), Write, Line).routed(Routing::EveryOwner),
     steers(CACHE_MEMLIMIT, "cache_memlimit", "cache_memlimit is not served through Dynomite, ask the datastore itself"),
-    Row::new(QUIT, "quit", Form::Bare, (0, MANY), Read, Line).routed(Routing::Node).tally(Tally::Other),
+    MemcacheCommand::new(QUIT, "quit", Form::Bare, (0, MANY), Read, Line)
+        .routed(Routing::Node)
+        .tally(CommandFamily::Other),
     refused(SHUTDOWN, "shutdown", "shutdown not enabled"),
     // These control a single memcached process or turn the connection into a log, which is impossible on a shared
     // connection.
@@ -159,13 +192,13 @@ pub static ROWS: [Row; COUNT] = [
     refused(REFRESH_CERTS, "refresh_certs", "refresh_certs is not served through Dynomite, ask the datastore itself"),
 ];
 
-const fn refused(verb: u16, name: &'static str, why: &'static str) -> Row {
-    Row::new(verb, name, Form::Bare, (0, MANY), Read, Line).routed(Routing::Refused(why))
+const fn refused(verb: u16, name: &'static str, why: &'static str) -> MemcacheCommand {
+    MemcacheCommand::new(verb, name, Form::Bare, (0, MANY), Read, Line).routed(Routing::Refused(why))
 }
 
 /// Like `refused`, for a command that may end in `noreply`.
-const fn steers(verb: u16, name: &'static str, why: &'static str) -> Row {
-    Row::new(verb, name, Form::Setting, (1, 2), Read, Line).routed(Routing::Refused(why))
+const fn steers(verb: u16, name: &'static str, why: &'static str) -> MemcacheCommand {
+    MemcacheCommand::new(verb, name, Form::Setting, (1, 2), Read, Line).routed(Routing::Refused(why))
 }
 
 macro_rules! verbs {
@@ -188,12 +221,12 @@ verbs! {
 }
 
 /// Returns the row of a command of this protocol.
-pub fn row(command: &Command) -> &'static Row {
+pub fn row(command: &Command) -> &'static MemcacheCommand {
     &ROWS[usize::from(command.verb.0)]
 }
 
 /// Returns the row for a name. Names must be in lower case, as for memcached.
-pub fn find(name: &[u8]) -> Option<&'static Row> {
+pub fn find(name: &[u8]) -> Option<&'static MemcacheCommand> {
     macro_rules! by_word {
         ($($verb:ident $spelled:literal)*) => {{
             mod words {

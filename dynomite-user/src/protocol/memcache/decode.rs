@@ -7,9 +7,9 @@
 //! here.
 
 use super::KEY_BYTES_MAX;
-use super::commands::{self, Form, Row};
+use super::commands::{self, Form, MemcacheCommand};
 use super::line::{Words, signed, unsigned, word_len};
-use super::tokens::{Key, LineTokens};
+use super::tokens::{KeyLocation, LineTokens};
 use crate::protocol::Protocol;
 use crate::protocol::commands::Routing;
 use crate::protocol::request::{Decoded, Limits, Request};
@@ -43,7 +43,7 @@ const DATA_END: &[u8] = b"\r\n";
 /// Decodes requests at the start of an inbox. Each byte of an incomplete line is read only once.
 #[derive(Debug)]
 pub struct Decoder {
-    state: State,
+    state: DecoderState,
     /// The first byte was checked: this is not the binary protocol.
     is_text: bool,
     /// The key of the last request, if it was base64.
@@ -51,7 +51,7 @@ pub struct Decoder {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum State {
+enum DecoderState {
     /// At the start of a request. The first `searched` bytes contain no line end.
     Line { searched: usize },
     /// The line is complete and valid. `whole` is the length of the request with its data.
@@ -61,10 +61,10 @@ enum State {
 }
 
 /// Result of parsing a line.
-enum Line {
+enum ParsedLine {
     Request {
-        row: &'static Row,
-        key: Key,
+        row: &'static MemcacheCommand,
+        key: KeyLocation,
         quiet: bool,
         verbatim: bool,
         data: Option<u64>,
@@ -82,7 +82,7 @@ enum Line {
 
 impl Default for Decoder {
     fn default() -> Decoder {
-        Decoder { state: State::Line { searched: 0 }, is_text: false, key: [0; KEY_BYTES_MAX] }
+        Decoder { state: DecoderState::Line { searched: 0 }, is_text: false, key: [0; KEY_BYTES_MAX] }
     }
 }
 
@@ -95,15 +95,15 @@ impl Decoder {
             }
         }
         match self.state {
-            State::Line { searched: 0 } => {
+            DecoderState::Line { searched: 0 } => {
                 if let Some(decoded) = single_get(inbox, limits) {
                     return decoded;
                 }
             }
-            State::Line { .. } => {}
-            State::Data { whole } if inbox.len() < whole => return Decoded::Incomplete { need: whole },
-            State::Data { .. } => self.state = State::Line { searched: 0 },
-            State::Drop { left, answer } => return self.drop_data(inbox.len(), left, answer),
+            DecoderState::Line { .. } => {}
+            DecoderState::Data { whole } if inbox.len() < whole => return Decoded::Incomplete { need: whole },
+            DecoderState::Data { .. } => self.state = DecoderState::Line { searched: 0 },
+            DecoderState::Drop { left, answer } => return self.drop_data(inbox.len(), left, answer),
         }
         let end = match self.line_end(inbox, limits) {
             Ok(end) => end,
@@ -118,13 +118,13 @@ impl Decoder {
             return refused(head, Some(LONG_LINE));
         }
         match parsed {
-            Line::Http => Decoded::Broken { error: Vec::new() },
-            Line::NotServed(why) => {
+            ParsedLine::Http => Decoded::Broken { error: Vec::new() },
+            ParsedLine::NotServed(why) => {
                 Decoded::Refused { consumed: head, error: format!("CLIENT_ERROR {why}\r\n").into_bytes() }
             }
-            Line::Refused { answer, data: None } => refused(head, answer),
-            Line::Refused { answer, data: Some(data) } => self.drop_data(inbox.len(), whole(head, data), answer),
-            Line::Request { row, key, quiet, verbatim, data } => {
+            ParsedLine::Refused { answer, data: None } => refused(head, answer),
+            ParsedLine::Refused { answer, data: Some(data) } => self.drop_data(inbox.len(), whole(head, data), answer),
+            ParsedLine::Request { row, key, quiet, verbatim, data } => {
                 let consumed = match data {
                     None => head,
                     Some(data) => {
@@ -134,7 +134,7 @@ impl Decoder {
                             return self.drop_data(inbox.len(), whole, answer);
                         }
                         if inbox.len() < whole {
-                            self.state = State::Data { whole };
+                            self.state = DecoderState::Data { whole };
                             return Decoded::Incomplete { need: whole };
                         }
                         if &inbox[whole - DATA_END.len()..whole] != DATA_END {
@@ -152,9 +152,9 @@ impl Decoder {
                         command: &row.command,
                         args,
                         key: match key {
-                            Key::None => None,
-                            Key::At(from, to) => Some(&inbox[from..to]),
-                            Key::Decoded(len) => Some(&self.key[..len]),
+                            KeyLocation::None => None,
+                            KeyLocation::At(from, to) => Some(&inbox[from..to]),
+                            KeyLocation::Decoded(len) => Some(&self.key[..len]),
                         },
                         quiet,
                         protocol: Protocol::Memcache,
@@ -166,24 +166,24 @@ impl Decoder {
 
     /// Returns the position of the line's `\n`.
     fn line_end(&mut self, inbox: &[u8], limits: &Limits) -> Result<usize, Decoded<'static>> {
-        let State::Line { searched } = self.state else { unreachable!("other states were left before") };
+        let DecoderState::Line { searched } = self.state else { unreachable!("other states were left before") };
         let unsearched = inbox.get(searched..).unwrap_or_default();
         let found = memchr::memchr(b'\n', unsearched).map(|at| searched + at);
         let known = found.unwrap_or(inbox.len());
         if known >= limits.line_bytes_max.min(LINE_BYTES_MAX) && known >= line_bytes_max(inbox, limits) {
             return Err(Decoded::Broken { error: LONG_LINE.to_vec() });
         }
-        self.state = State::Line { searched: if found.is_some() { 0 } else { known } };
+        self.state = DecoderState::Line { searched: if found.is_some() { 0 } else { known } };
         found.ok_or(Decoded::Incomplete { need: inbox.len() + 1 })
     }
 
     /// Drops the available part of `left` bytes, and answers when all have arrived.
     fn drop_data(&mut self, here: usize, left: usize, answer: Option<&'static [u8]>) -> Decoded<'static> {
         if left <= here {
-            self.state = State::Line { searched: 0 };
+            self.state = DecoderState::Line { searched: 0 };
             return refused(left, answer);
         }
-        self.state = State::Drop { left: left - here, answer };
+        self.state = DecoderState::Drop { left: left - here, answer };
         if here == 0 { Decoded::Incomplete { need: 1 } } else { Decoded::Skip { consumed: here } }
     }
 }
@@ -238,12 +238,12 @@ fn single_get<'a>(inbox: &'a [u8], limits: &Limits) -> Option<Decoded<'a>> {
     })
 }
 
-fn parse(line: &[u8], scratch: &mut [u8; KEY_BYTES_MAX], args: &mut u32) -> Line {
+fn parse(line: &[u8], scratch: &mut [u8; KEY_BYTES_MAX], args: &mut u32) -> ParsedLine {
     // memcached stops reading at a zero byte, C Dynomite at a carriage return. They would see other keys than this
     // decoder.
     let Some(words) = LineTokens::of(line) else { return refuse(BAD_LINE, false) };
     let Some(row) = words.get(0).and_then(commands::find) else {
-        return if words.last.starts_with(b"HTTP/") { Line::Http } else { refuse(ERROR, false) };
+        return if words.last.starts_with(b"HTTP/") { ParsedLine::Http } else { refuse(ERROR, false) };
     };
     let count = words.count - 1;
     *args = words.count;
@@ -251,7 +251,7 @@ fn parse(line: &[u8], scratch: &mut [u8; KEY_BYTES_MAX], args: &mut u32) -> Line
         // The error of a memcached that was started without `-A`.
         Routing::Refused(_) if row.command.verb.0 == commands::SHUTDOWN => return refuse(SHUTDOWN, false),
         Routing::Refused(_) if row.form.may_be_quiet() && words.last == b"noreply" => return refuse(ERROR, true),
-        Routing::Refused(why) => return Line::NotServed(why),
+        Routing::Refused(why) => return ParsedLine::NotServed(why),
         _ => {}
     }
     if count < row.words.0 || count > row.words.1 {
@@ -259,12 +259,12 @@ fn parse(line: &[u8], scratch: &mut [u8; KEY_BYTES_MAX], args: &mut u32) -> Line
     }
     // A key may have the name `noreply`, too.
     let quiet = row.form.may_be_quiet() && words.last == b"noreply" && (row.form != Form::Delete || count > 1);
-    let request = |key, verbatim, data| Line::Request { row, key, quiet, verbatim, data };
+    let request = |key, verbatim, data| ParsedLine::Request { row, key, quiet, verbatim, data };
     match row.form {
-        Form::Open | Form::Bare | Form::Setting => request(Key::None, true, None),
+        Form::Open | Form::Bare | Form::Setting => request(KeyLocation::None, true, None),
         Form::Flush => match words.get(1).filter(|_| count > u32::from(quiet)) {
             Some(delay) if signed(delay).is_none() => refuse(BAD_EXPTIME, quiet),
-            _ => request(Key::None, count < 2, None),
+            _ => request(KeyLocation::None, count < 2, None),
         },
         Form::Get if words.longest > KEY_BYTES_MAX => refuse(BAD_LINE, false),
         Form::Get => request(words.key(1), true, None),
@@ -302,8 +302,8 @@ fn parse(line: &[u8], scratch: &mut [u8; KEY_BYTES_MAX], args: &mut u32) -> Line
     }
 }
 
-fn refuse(answer: &'static [u8], quiet: bool) -> Line {
-    Line::Refused { answer: (!quiet).then_some(answer), data: None }
+fn refuse(answer: &'static [u8], quiet: bool) -> ParsedLine {
+    ParsedLine::Refused { answer: (!quiet).then_some(answer), data: None }
 }
 
 /// `delete <key>`, possibly with `noreply` and the time argument of old clients.
@@ -341,7 +341,7 @@ fn store(words: &LineTokens<'_>, form: Form) -> Option<(bool, u64)> {
 
 /// The flags of a meta command that matter for routing.
 #[derive(Default)]
-struct Flags {
+struct RoutingFlags {
     count: usize,
     quiet: usize,
     base64: bool,
@@ -353,8 +353,8 @@ struct Flags {
     compares: bool,
 }
 
-fn flags<'a>(words: impl Iterator<Item = &'a [u8]>) -> Flags {
-    let mut flags = Flags::default();
+fn flags<'a>(words: impl Iterator<Item = &'a [u8]>) -> RoutingFlags {
+    let mut flags = RoutingFlags::default();
     for word in words {
         flags.count += 1;
         match word[0] {
@@ -369,7 +369,7 @@ fn flags<'a>(words: impl Iterator<Item = &'a [u8]>) -> Flags {
     flags
 }
 
-fn meta(words: &LineTokens<'_>, row: &'static Row, scratch: &mut [u8; KEY_BYTES_MAX]) -> Line {
+fn meta(words: &LineTokens<'_>, row: &'static MemcacheCommand, scratch: &mut [u8; KEY_BYTES_MAX]) -> ParsedLine {
     let flags = flags(words.from(2));
     let is_get = row.command.verb.0 == commands::MG;
     // `md` and `ma` have a single error text for all mistakes.
@@ -387,17 +387,17 @@ fn meta(words: &LineTokens<'_>, row: &'static Row, scratch: &mut [u8; KEY_BYTES_
         commands::MA if flags.compares => &commands::ROWS[usize::from(commands::MA_CAS)],
         _ => row,
     };
-    Line::Request { row, key, quiet: flags.quiet == 1, verbatim: true, data: None }
+    ParsedLine::Request { row, key, quiet: flags.quiet == 1, verbatim: true, data: None }
 }
 
-fn meta_store(words: &LineTokens<'_>, row: &'static Row, scratch: &mut [u8; KEY_BYTES_MAX]) -> Line {
+fn meta_store(words: &LineTokens<'_>, row: &'static MemcacheCommand, scratch: &mut [u8; KEY_BYTES_MAX]) -> ParsedLine {
     let data = words.get(2).and_then(unsigned).filter(|&data| data <= DATA_BYTES_MAX);
     let Some(data) = data else { return refuse(BAD_LINE, false) };
     let flags = flags(words.from(3));
     if flags.count > STORE_FLAGS_MAX {
         return refuse(MANY_FLAGS, false);
     }
-    let refuse = |answer| Line::Refused { answer: Some(answer), data: Some(data) };
+    let refuse = |answer| ParsedLine::Refused { answer: Some(answer), data: Some(data) };
     if flags.quiet > 1 {
         return refuse(DUPLICATE);
     }
@@ -405,7 +405,7 @@ fn meta_store(words: &LineTokens<'_>, row: &'static Row, scratch: &mut [u8; KEY_
         return refuse(BAD_KEY);
     };
     let row = if flags.compares { &commands::ROWS[usize::from(commands::MS_CAS)] } else { row };
-    Line::Request { row, key, quiet: flags.quiet == 1, verbatim: true, data: Some(data) }
+    ParsedLine::Request { row, key, quiet: flags.quiet == 1, verbatim: true, data: Some(data) }
 }
 
 #[cfg(test)]

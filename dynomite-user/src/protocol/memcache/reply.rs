@@ -30,7 +30,7 @@ pub struct ReplyScanner {
 }
 
 /// The effect of a line on the reply that contains it.
-enum Said {
+enum LineEffect {
     /// It is the last line.
     End {
         is_error: bool,
@@ -74,13 +74,13 @@ impl ReplyScanner {
                 return Scanned::Broken;
             }
             match said(expect, line, start == 0) {
-                Said::End { is_error } => return self.found(end + 1, is_error),
-                Said::More => self.at = end + 1,
-                Said::Block(bytes) if bytes <= DATA_BYTES_MAX => {
+                LineEffect::End { is_error } => return self.found(end + 1, is_error),
+                LineEffect::More => self.at = end + 1,
+                LineEffect::Block(bytes) if bytes <= DATA_BYTES_MAX => {
                     self.at = end + 1 + bytes as usize + 2;
                     self.block = true;
                 }
-                Said::LastBlock(bytes) if bytes <= DATA_BYTES_MAX => {
+                LineEffect::LastBlock(bytes) if bytes <= DATA_BYTES_MAX => {
                     self.at = end + 1 + bytes as usize + 2;
                     (self.block, self.last) = (true, true);
                 }
@@ -104,30 +104,34 @@ impl ReplyScanner {
     }
 }
 
-fn said(expect: Expect, line: &[u8], is_first: bool) -> Said {
-    let end = |is_good: bool| if is_good { Said::End { is_error: false } } else { Said::Nonsense };
+fn said(expect: Expect, line: &[u8], is_first: bool) -> LineEffect {
+    let end = |is_good: bool| if is_good { LineEffect::End { is_error: false } } else { LineEffect::Nonsense };
     if is_error(line) {
-        return Said::End { is_error: true };
+        return LineEffect::End { is_error: true };
     }
     match expect {
         Expect::Line => end(is_answer(line)),
         Expect::Values => match line.strip_prefix(b"VALUE ") {
-            Some(words) => Words::of_line(words).nth(2).and_then(unsigned).map_or(Said::Nonsense, Said::Block),
+            Some(words) => {
+                Words::of_line(words).nth(2).and_then(unsigned).map_or(LineEffect::Nonsense, LineEffect::Block)
+            }
             None => end(line == b"END"),
         },
         Expect::Stats => match line {
-            b"END" => Said::End { is_error: false },
-            b"OK" | b"RESET" if is_first => Said::End { is_error: false },
-            _ => Said::More,
+            b"END" => LineEffect::End { is_error: false },
+            b"OK" | b"RESET" if is_first => LineEffect::End { is_error: false },
+            _ => LineEffect::More,
         },
         Expect::Meta => match line.get(..2) {
-            Some(b"VA") => Words::of_line(&line[2..]).next().and_then(unsigned).map_or(Said::Nonsense, Said::LastBlock),
+            Some(b"VA") => {
+                Words::of_line(&line[2..]).next().and_then(unsigned).map_or(LineEffect::Nonsense, LineEffect::LastBlock)
+            }
             Some(b"HD" | b"EN" | b"NF" | b"NS" | b"EX" | b"ME" | b"MN") => {
                 end(line.get(2).is_none_or(|&byte| byte == b' '))
             }
-            _ => Said::Nonsense,
+            _ => LineEffect::Nonsense,
         },
-        _ => Said::Nonsense,
+        _ => LineEffect::Nonsense,
     }
 }
 

@@ -5,7 +5,7 @@
 //! and `quiet` suppresses the replies that memcached would not have sent. Optional and unusual spellings (LF alone, a
 //! leading `+`, `delete key 0`) are converted to the form that C Dynomite's parser accepts.
 
-use super::commands::{Form, Row, row};
+use super::commands::{Form, MemcacheCommand, row};
 use super::line::{Words, signed, split_line, unsigned, write_number};
 use crate::protocol::request::Request;
 
@@ -28,10 +28,12 @@ pub fn rewrite(request: &Request<'_>, out: &mut Vec<u8>) {
             out.push(b' ');
         }
         match number_at(row.form, place) {
-            Number::None => out.extend_from_slice(word),
-            Number::Plain => write_number(unsigned(word).unwrap_or(0), out),
-            Number::Flags => write_number(u64::from(unsigned(word).unwrap_or(0) as u32), out),
-            Number::Time => write_number(signed(word).map_or(0, |time| u64::try_from(time).unwrap_or(LONG_AGO)), out),
+            NumberKind::None => out.extend_from_slice(word),
+            NumberKind::Plain => write_number(unsigned(word).unwrap_or(0), out),
+            NumberKind::Flags => write_number(u64::from(unsigned(word).unwrap_or(0) as u32), out),
+            NumberKind::Time => {
+                write_number(signed(word).map_or(0, |time| u64::try_from(time).unwrap_or(LONG_AGO)), out)
+            }
         }
     }
     out.extend_from_slice(b"\r\n");
@@ -39,7 +41,7 @@ pub fn rewrite(request: &Request<'_>, out: &mut Vec<u8>) {
 }
 
 /// Returns how many words of the line to keep, without `noreply`.
-fn words_kept(row: &Row, request: &Request<'_>) -> usize {
+fn words_kept(row: &MemcacheCommand, request: &Request<'_>) -> usize {
     match row.form {
         Form::Store | Form::Cas | Form::Arithmetic | Form::Touch | Form::Delete => row.words.0 as usize + 1,
         // A single word may be `noreply`. After a delay, the second word is `noreply` or ignored by memcached.
@@ -63,7 +65,7 @@ fn first_flag(form: Form) -> usize {
     }
 }
 
-enum Number {
+enum NumberKind {
     None,
     Plain,
     /// memcached accepts 64 bits and stores 32. Older versions may refuse larger values.
@@ -71,12 +73,12 @@ enum Number {
     Time,
 }
 
-fn number_at(form: Form, place: usize) -> Number {
+fn number_at(form: Form, place: usize) -> NumberKind {
     match (form, place) {
-        (Form::Store | Form::Cas, 2) => Number::Flags,
-        (Form::Store | Form::Cas, 4 | 5) | (Form::Arithmetic, 2) => Number::Plain,
-        (Form::Store | Form::Cas, 3) | (Form::Touch, 2) => Number::Time,
-        _ => Number::None,
+        (Form::Store | Form::Cas, 2) => NumberKind::Flags,
+        (Form::Store | Form::Cas, 4 | 5) | (Form::Arithmetic, 2) => NumberKind::Plain,
+        (Form::Store | Form::Cas, 3) | (Form::Touch, 2) => NumberKind::Time,
+        _ => NumberKind::None,
     }
 }
 

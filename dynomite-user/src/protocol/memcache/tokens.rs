@@ -18,7 +18,7 @@ pub struct LineTokens<'a> {
 }
 
 /// The location of a request's key.
-pub enum Key {
+pub enum KeyLocation {
     None,
     /// Start and end in the line.
     At(usize, usize),
@@ -76,14 +76,14 @@ impl<'a> LineTokens<'a> {
         self.get(1).is_some_and(|key| key.len() <= KEY_BYTES_MAX)
     }
 
-    pub fn key(&self, place: usize) -> Key {
+    pub fn key(&self, place: usize) -> KeyLocation {
         let (from, to) = self.places[place];
-        Key::At(from as usize, to as usize)
+        KeyLocation::At(from as usize, to as usize)
     }
 
     /// Decodes the first argument into `scratch`.
-    pub fn key_in_base64(&self, scratch: &mut [u8; KEY_BYTES_MAX]) -> Option<Key> {
-        decode_base64(self.get(1)?, scratch).map(Key::Decoded)
+    pub fn key_in_base64(&self, scratch: &mut [u8; KEY_BYTES_MAX]) -> Option<KeyLocation> {
+        decode_base64(self.get(1)?, scratch).map(KeyLocation::Decoded)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The requesting end of a connection between nodes: writes requests and matches replies to them.
 //! Owns: the outstanding requests and the position in an incomplete reply. Knows nothing of: sockets, time.
 
-use super::decode::{Scan, next_head, scan};
+use super::decode::{MessageScan, next_head, scan};
 use super::encode;
 use super::header::{Message, VERSION, VERSION_RESP3};
 use super::matching::Matcher;
@@ -80,9 +80,9 @@ impl<T> PeerClientCodec<T> {
     /// Decodes the next reply. Requests that were skipped by the peer are passed to `lost`, oldest first.
     pub fn decode<'a>(&mut self, inbox: &'a [u8], mut lost: impl FnMut(T)) -> DecodedReply<'a, T> {
         let (header, head) = match scan(inbox) {
-            Scan::Incomplete => return DecodedReply::Incomplete { need: inbox.len() + 1 },
-            Scan::Garbage { len } => return DecodedReply::Garbage { consumed: len },
-            Scan::Head { header, len } => (header, len),
+            MessageScan::Incomplete => return DecodedReply::Incomplete { need: inbox.len() + 1 },
+            MessageScan::Garbage { len } => return DecodedReply::Garbage { consumed: len },
+            MessageScan::Head { header, len } => (header, len),
         };
         if header.is_encrypted() {
             return DecodedReply::Broken;

@@ -10,7 +10,7 @@ use super::header::{DATA_BYTES_MAX, GOSSIP_BYTES_MAX, HEAD_BYTES_MAX, Header, MA
 
 /// The message at the start of an inbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scan<'a> {
+pub enum MessageScan<'a> {
     /// The first `len` bytes are a head. The payload follows.
     Head { header: Header<'a>, len: usize },
     /// The first `len` bytes belong to no message. Count them, drop them and scan again.
@@ -20,15 +20,15 @@ pub enum Scan<'a> {
 }
 
 /// Scans for a head at the start of `inbox`.
-pub fn scan(inbox: &[u8]) -> Scan<'_> {
+pub fn scan(inbox: &[u8]) -> MessageScan<'_> {
     let blanks = inbox.iter().take(3).take_while(|byte| **byte == b' ').count();
     let start = &inbox[blanks..];
     if start.len() < MAGIC.len() {
-        if MAGIC.starts_with(start) { Scan::Incomplete } else { garbage(inbox, blanks) }
+        if MAGIC.starts_with(start) { MessageScan::Incomplete } else { garbage(inbox, blanks) }
     } else if start.starts_with(MAGIC) {
         match read(&start[..start.len().min(HEAD_BYTES_MAX)]) {
-            Ok((header, len)) => Scan::Head { header, len: blanks + len },
-            Err(Fail::Cut) if start.len() < HEAD_BYTES_MAX => Scan::Incomplete,
+            Ok((header, len)) => MessageScan::Head { header, len: blanks + len },
+            Err(Fail::Cut) if start.len() < HEAD_BYTES_MAX => MessageScan::Incomplete,
             Err(_) => garbage(inbox, blanks + 1),
         }
     } else {
@@ -70,14 +70,14 @@ pub(super) fn next_head(rest: &[u8]) -> Option<bool> {
         return Some(false);
     }
     match scan(rest) {
-        Scan::Head { .. } => Some(true),
-        Scan::Garbage { .. } => Some(false),
-        Scan::Incomplete => None,
+        MessageScan::Head { .. } => Some(true),
+        MessageScan::Garbage { .. } => Some(false),
+        MessageScan::Incomplete => None,
     }
 }
 
 /// Returns everything up to the next possible start of a head at or after `from`, including the blanks before it.
-fn garbage(inbox: &[u8], from: usize) -> Scan<'_> {
+fn garbage(inbox: &[u8], from: usize) -> MessageScan<'_> {
     let next = memmem::find(&inbox[from..], MAGIC).map_or_else(
         || {
             // The magic number may be cut off at the end of the inbox.
@@ -86,7 +86,7 @@ fn garbage(inbox: &[u8], from: usize) -> Scan<'_> {
         },
         |at| from + at,
     );
-    Scan::Garbage { len: next - blanks_before(inbox, next) }
+    MessageScan::Garbage { len: next - blanks_before(inbox, next) }
 }
 
 /// Returns how many of the three blanks before a head are present before `at`.
@@ -134,7 +134,7 @@ fn expect(bytes: &[u8], at: &mut usize, byte: u8) -> Result<(), Fail> {
     Ok(())
 }
 
-struct Number {
+struct HeaderNumber {
     /// Modulo 2^64.
     value: u64,
     last_digit: u8,
@@ -142,7 +142,7 @@ struct Number {
 
 /// Parses one or more digits and the byte after them.
 #[inline]
-fn number(bytes: &[u8], at: &mut usize, end: u8) -> Result<Number, Fail> {
+fn number(bytes: &[u8], at: &mut usize, end: u8) -> Result<HeaderNumber, Fail> {
     let mut value = 0_u64;
     let mut last_digit = None;
     loop {
@@ -154,7 +154,7 @@ fn number(bytes: &[u8], at: &mut usize, end: u8) -> Result<Number, Fail> {
             }
             Some(&byte) if byte == end => {
                 *at += 1;
-                return last_digit.map(|last_digit| Number { value, last_digit }).ok_or(Fail::Wrong);
+                return last_digit.map(|last_digit| HeaderNumber { value, last_digit }).ok_or(Fail::Wrong);
             }
             Some(_) => return Err(Fail::Wrong),
             None => return Err(Fail::Cut),
@@ -243,9 +243,9 @@ mod tests {
         check(too_long.as_bytes(), &format!("{bytes} bytes"));
         let data =
             |len: usize| [format!("$2014$ 7 3 0 1 1 *{len} ").as_bytes(), &b"x".repeat(len), b" *4\r\n+a\r\n"].concat();
-        assert!(matches!(scan(&data(512)), Scan::Head { .. }));
-        assert!(matches!(scan(&data(513)), Scan::Garbage { .. }));
-        assert!(matches!(scan(b"$2014$ 7 3 0 1 1 *18446744073709551615 x"), Scan::Garbage { .. }));
+        assert!(matches!(scan(&data(512)), MessageScan::Head { .. }));
+        assert!(matches!(scan(&data(513)), MessageScan::Garbage { .. }));
+        assert!(matches!(scan(b"$2014$ 7 3 0 1 1 *18446744073709551615 x"), MessageScan::Garbage { .. }));
     }
 
     #[test]

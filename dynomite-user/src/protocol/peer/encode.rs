@@ -68,7 +68,7 @@ fn write_number(mut number: u64, out: &mut Vec<u8>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::peer::decode::{Scan, scan};
+    use crate::protocol::peer::decode::{MessageScan, scan};
 
     /// Compared with bytes recorded between C nodes: ours differ only in the version, and the decoder reads the
     /// recorded ones correctly.
@@ -77,7 +77,7 @@ mod tests {
         write(message, id, same_datacenter, payload, &mut out);
         let ours = bytes.escape_ascii().to_string().replacen(" 0 1 ", " 0 2 ", 1);
         assert_eq!(out.escape_ascii().to_string(), ours);
-        let Scan::Head { header, len } = scan(bytes) else { panic!("no head") };
+        let MessageScan::Head { header, len } = scan(bytes) else { panic!("no head") };
         assert_eq!((header.message, header.id, header.same_datacenter), (message, id, same_datacenter));
         assert_eq!((header.flags, header.version, header.payload_len), (0, 1, payload.len() as u64));
         assert_eq!(&bytes[len..], payload);

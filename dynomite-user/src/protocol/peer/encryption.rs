@@ -11,7 +11,7 @@ use aws_lc_rs::cipher::{
 };
 use aws_lc_rs::iv::FixedLength;
 
-use super::decode::{Scan, scan};
+use super::decode::{MessageScan, scan};
 use super::header::{HEAD_BYTES_MAX, Header, MAGIC, Message};
 
 /// Drawn by the requesting end for each connection. C nodes use the first half only, as key and as initialization vector.
@@ -30,13 +30,13 @@ pub trait SharedKey: Debug + Send + Sync {
 
 /// Settings that all connections share.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct CipherSettings {
     pub shared_key: Arc<dyn SharedKey>,
     /// The size of a buffer (`mbuf_size`), by which C nodes cut the payload. The same on all nodes.
     pub buffer_bytes: usize,
 }
 
-impl Settings {
+impl CipherSettings {
     /// The longest part of a payload that is encrypted by itself.
     fn segment(&self) -> usize {
         self.buffer_bytes - 64
@@ -95,7 +95,7 @@ impl Cipher {
 
 /// Where a stream of messages is.
 #[derive(Default)]
-struct Position {
+struct StreamPosition {
     /// Bytes that are not handled yet: a part of a head, or of a segment.
     held: Vec<u8>,
     /// How much of the payload follows, including what is held.
@@ -104,20 +104,20 @@ struct Position {
 
 /// One connection, in both directions.
 pub struct Encryption {
-    settings: Settings,
+    settings: CipherSettings,
     /// `None`: nothing was encrypted yet.
     cipher: Option<Cipher>,
     /// The encrypted session key, until the first message is written.
     introduction: Option<Vec<u8>>,
-    written: Position,
-    read: Position,
-    received: Received,
+    written: StreamPosition,
+    read: StreamPosition,
+    received: ReceivedForm,
     /// The head of the message whose first segment is not decrypted yet. Only then its length is known.
     opened: Option<Opened>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Received {
+enum ReceivedForm {
     Nothing,
     /// The other end does not encrypt.
     Plain,
@@ -135,20 +135,20 @@ struct Opened {
 
 impl Encryption {
     /// The requesting end, with a random key. `None`: the shared key cannot be used.
-    pub fn requester(settings: Settings, key: &SessionKey) -> Option<Encryption> {
+    pub fn requester(settings: CipherSettings, key: &SessionKey) -> Option<Encryption> {
         let introduction = Some(settings.shared_key.encrypt(key)?);
         Some(Encryption { cipher: Some(Cipher::new(key)?), introduction, ..Encryption::responder(settings) })
     }
 
     /// The answering end. It encrypts if the other one does.
-    pub fn responder(settings: Settings) -> Encryption {
+    pub fn responder(settings: CipherSettings) -> Encryption {
         Encryption {
             settings,
             cipher: None,
             introduction: None,
-            written: Position::default(),
-            read: Position::default(),
-            received: Received::Nothing,
+            written: StreamPosition::default(),
+            read: StreamPosition::default(),
+            received: ReceivedForm::Nothing,
             opened: None,
         }
     }
@@ -156,7 +156,7 @@ impl Encryption {
     /// Appends the encrypted form of our messages, which may be cut anywhere.
     pub fn encrypt(&mut self, mut plain: &[u8], out: &mut Vec<u8>) {
         let Some(cipher) = &self.cipher else { return out.extend_from_slice(plain) };
-        let Position { held, payload_left } = &mut self.written;
+        let StreamPosition { held, payload_left } = &mut self.written;
         while !plain.is_empty() {
             if *payload_left > 0 {
                 let segment = self.settings.segment().min(*payload_left);
@@ -174,7 +174,7 @@ impl Encryption {
             let end = plain.iter().position(|byte| *byte == b'\n').map_or(plain.len(), |at| at + 1);
             held.extend_from_slice(&plain[..end]);
             plain = &plain[end..];
-            if let Scan::Head { header, .. } = scan(held) {
+            if let MessageScan::Head { header, .. } = scan(held) {
                 let len = header.payload_len as usize;
                 let (whole, last) = (len / self.settings.segment(), len % self.settings.segment());
                 let encrypted = whole * padded(self.settings.segment()) + if last > 0 { padded(last) } else { 0 };
@@ -189,7 +189,7 @@ impl Encryption {
     /// Appends what the other end has written, with heads as if it had not been encrypted.
     pub fn decrypt(&mut self, mut bytes: &[u8], out: &mut Vec<u8>) -> Result<(), Malformed> {
         while !bytes.is_empty() {
-            if self.received == Received::Plain {
+            if self.received == ReceivedForm::Plain {
                 out.extend_from_slice(bytes);
                 return Ok(());
             }
@@ -200,27 +200,29 @@ impl Encryption {
                 self.read.held.extend_from_slice(&bytes[..taken]);
                 let held = std::mem::take(&mut self.read.held);
                 match scan(&held) {
-                    Scan::Incomplete => {
+                    MessageScan::Incomplete => {
                         self.read.held = held;
                         return Ok(());
                     }
-                    Scan::Head { header, len } if header.is_encrypted() => {
+                    MessageScan::Head { header, len } if header.is_encrypted() => {
                         self.open(&header)?;
                         bytes = &bytes[len - before..];
                     }
                     // Every message is encrypted, or none.
-                    Scan::Head { .. } | Scan::Garbage { .. } if self.received == Received::Encrypted => {
+                    MessageScan::Head { .. } | MessageScan::Garbage { .. }
+                        if self.received == ReceivedForm::Encrypted =>
+                    {
                         return Err(Malformed("a message is not encrypted, but those before it were"));
                     }
-                    Scan::Head { .. } | Scan::Garbage { .. } => {
-                        self.received = Received::Plain;
+                    MessageScan::Head { .. } | MessageScan::Garbage { .. } => {
+                        self.received = ReceivedForm::Plain;
                         out.extend_from_slice(&held);
                         bytes = &bytes[taken..];
                     }
                 }
                 continue;
             }
-            let Position { held, payload_left } = &mut self.read;
+            let StreamPosition { held, payload_left } = &mut self.read;
             let segment = padded(self.settings.segment()).min(*payload_left);
             let (taken, rest) = bytes.split_at(bytes.len().min(segment - held.len()));
             held.extend_from_slice(taken);
@@ -253,7 +255,7 @@ impl Encryption {
         if self.cipher.is_none() {
             return Err(NO_KEY);
         }
-        self.received = Received::Encrypted;
+        self.received = ReceivedForm::Encrypted;
         self.opened = Some(Opened::of(header));
         self.read.payload_left =
             usize::try_from(header.payload_len).ok().filter(|len| *len > 0).ok_or(Malformed("a message is empty"))?;
@@ -307,8 +309,8 @@ mod tests {
         0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0,
     ];
 
-    fn settings() -> Settings {
-        Settings { shared_key: Arc::new(Plain(7)), buffer_bytes: 16384 }
+    fn settings() -> CipherSettings {
+        CipherSettings { shared_key: Arc::new(Plain(7)), buffer_bytes: 16384 }
     }
 
     /// Cuts bytes into pieces of these sizes, again and again.
@@ -362,7 +364,7 @@ mod tests {
     fn long_payloads_are_cut() {
         let mut requester = Encryption::requester(settings(), &KEY).expect("a key");
         let sent = encrypted(&mut requester, &messages(&[&[b'x'; 40_032]]));
-        let Scan::Head { header, len } = scan(&sent) else { panic!("no head") };
+        let MessageScan::Head { header, len } = scan(&sent) else { panic!("no head") };
         assert_eq!((header.payload_len, sent.len() - len), (40_080, 40_080));
     }
 
@@ -382,7 +384,7 @@ mod tests {
                 cut(&sent, &pieces).for_each(|piece| ends.1.decrypt(piece, &mut received).expect("valid"));
                 let mut rest = received.as_slice();
                 for payload in &payloads {
-                    let Scan::Head { header, len } = scan(rest) else { panic!("no head") };
+                    let MessageScan::Head { header, len } = scan(rest) else { panic!("no head") };
                     prop_assert!(!header.is_encrypted() && header.payload_len as usize >= payload.len());
                     prop_assert_eq!(&rest[len..len + payload.len()], payload.as_slice());
                     rest = &rest[len + payload.len()..];
@@ -410,7 +412,7 @@ mod tests {
         let sent = encrypted(&mut requester, &messages(&[b"+OK\r\n", b"+OK\r\n"]));
         let mut damaged = sent.clone();
         *damaged.last_mut().expect("bytes") ^= 1;
-        let other = Settings { shared_key: Arc::new(Plain(8)), ..settings() };
+        let other = CipherSettings { shared_key: Arc::new(Plain(8)), ..settings() };
         let after = memchr::memmem::rfind(&sent, b"   $").expect("the second message");
         let with_plain = [&sent[..], &messages(&[b"+OK\r\n"])].concat();
         for (settings, bytes, wanted) in [

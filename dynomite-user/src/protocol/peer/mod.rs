@@ -14,7 +14,7 @@ pub mod server_codec;
 mod testing;
 
 pub use client_codec::{DecodedReply, PeerClientCodec};
-pub use decode::{GossipScan, Scan, gossip, scan};
+pub use decode::{GossipScan, MessageScan, gossip, scan};
 pub use header::{Header, Message};
 pub use matching::{Matcher, RequestId, Responder};
 pub use server_codec::{DecodedRequest, PeerServerCodec};

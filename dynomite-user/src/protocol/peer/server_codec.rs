@@ -2,7 +2,7 @@
 //! Owns: the position in an incomplete request. Knows nothing of: sockets, owners, replies. The `Responder` handles
 //! replies; it is a separate value, so a request can be answered while its bytes are still borrowed from here.
 
-use super::decode::{GossipScan, Scan, gossip, next_head, scan};
+use super::decode::{GossipScan, MessageScan, gossip, next_head, scan};
 use super::encode::write;
 use super::header::Message;
 use super::matching::RequestId;
@@ -70,9 +70,9 @@ impl PeerServerCodec {
 
     pub fn decode<'a>(&'a mut self, inbox: &'a [u8], limits: &Limits) -> DecodedRequest<'a> {
         let (header, head) = match scan(inbox) {
-            Scan::Incomplete => return DecodedRequest::Incomplete { need: inbox.len() + 1 },
-            Scan::Garbage { len } => return DecodedRequest::Garbage { consumed: len },
-            Scan::Head { header, len } => (header, len),
+            MessageScan::Incomplete => return DecodedRequest::Incomplete { need: inbox.len() + 1 },
+            MessageScan::Garbage { len } => return DecodedRequest::Garbage { consumed: len },
+            MessageScan::Head { header, len } => (header, len),
         };
         self.is_ours = header.is_ours();
         if header.is_encrypted() {

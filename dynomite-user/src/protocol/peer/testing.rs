@@ -35,9 +35,9 @@ pub fn walk(pieces: &[&[u8]]) -> Vec<String> {
 /// Returns how many bytes to drop, and their text unless they are garbage.
 fn step(inbox: &[u8]) -> Option<(usize, Option<String>)> {
     let (header, len) = match scan(inbox) {
-        Scan::Incomplete => return None,
-        Scan::Garbage { len } => return Some((len, None)),
-        Scan::Head { header, len } => (header, len),
+        MessageScan::Incomplete => return None,
+        MessageScan::Garbage { len } => return Some((len, None)),
+        MessageScan::Head { header, len } => (header, len),
     };
     let near = if header.same_datacenter { "near" } else { "far" };
     let encrypted = if header.is_encrypted() { " encrypted" } else { "" };

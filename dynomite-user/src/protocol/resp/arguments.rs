@@ -2,7 +2,7 @@
 //! Owns: a position in the frame. The decoder has checked the frame before. An invalid frame ends the iteration early;
 //! it never panics.
 
-use super::head::{Head, number};
+use super::head::{ValueHead, number};
 
 #[derive(Clone, Debug)]
 pub struct Arguments<'a> {
@@ -14,7 +14,7 @@ impl<'a> Arguments<'a> {
     #[inline]
     pub fn of(frame: &'a [u8]) -> Arguments<'a> {
         let at = match number(frame, 1) {
-            Head::Number { next, .. } => next,
+            ValueHead::Number { next, .. } => next,
             _ => frame.len(),
         };
         Arguments { frame, at }
@@ -27,7 +27,7 @@ impl<'a> Iterator for Arguments<'a> {
     #[inline]
     fn next(&mut self) -> Option<&'a [u8]> {
         match number(self.frame, self.at + 1) {
-            Head::Number { value, next } => {
+            ValueHead::Number { value, next } => {
                 let end = next.checked_add(usize::try_from(value).ok()?)?;
                 let argument = self.frame.get(next..end)?;
                 self.at = end + 2;

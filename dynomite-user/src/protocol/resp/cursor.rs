@@ -8,7 +8,7 @@
 
 use super::arguments::Arguments;
 use super::encode;
-use super::head::{Head, number};
+use super::head::{ValueHead, number};
 use crate::protocol::request::Request;
 
 const OWNER_BITS: u32 = 12;
@@ -93,13 +93,13 @@ pub fn scanned_keys(reply: &[u8]) -> Option<(&[u8], impl Iterator<Item = &[u8]>)
 
 /// Splits a reply into the datastore's cursor and the rest.
 fn split_cursor(reply: &[u8]) -> Option<(u64, &[u8])> {
-    let Head::Number { value: 2, next } = number(reply, 1) else { return None };
+    let ValueHead::Number { value: 2, next } = number(reply, 1) else { return None };
     let cursor = Arguments::of(reply).next().filter(|_| reply.starts_with(b"*"))?;
     let inner: u64 = std::str::from_utf8(cursor).ok()?.parse().ok()?;
     // The upper bits must be free. No hash table is that large.
     (inner >> (64 - BITS) == 0).then_some(())?;
     match number(reply, next + 1) {
-        Head::Number { next, .. } => Some((inner, reply.get(next + cursor.len() + 2..)?)),
+        ValueHead::Number { next, .. } => Some((inner, reply.get(next + cursor.len() + 2..)?)),
         _ => None,
     }
 }

@@ -7,8 +7,8 @@
 
 use super::arguments::Arguments;
 use super::commands::{COMMANDS, CONTAINERS, find};
-use super::head::{Head, number};
-use super::lookup::{Found, lookup, lookup_second};
+use super::head::{ValueHead, number};
+use super::lookup::{FirstWord, lookup, lookup_second};
 use super::{errors, inline};
 use crate::protocol::Protocol;
 use crate::protocol::commands::{Command, Keys, Routing};
@@ -35,7 +35,7 @@ pub struct Decoder {
 const INLINE_KEPT_BYTES: usize = 4 << 10;
 
 /// Result of parsing an inbox.
-enum Walked {
+enum FrameScan {
     /// The frame ends before this byte.
     Whole(usize),
     Incomplete(usize),
@@ -54,58 +54,60 @@ impl Decoder {
             None => return Decoded::Incomplete { need: 1 },
         }
         match self.walk(inbox, limits) {
-            Walked::Whole(len) => {
+            FrameScan::Whole(len) => {
                 self.at = 0;
                 parse_request(&inbox[..len], self.args, len)
             }
-            Walked::Incomplete(need) => Decoded::Incomplete { need },
-            Walked::Nothing(consumed) => Decoded::Skip { consumed },
-            Walked::Broken(error) => Decoded::Broken { error },
+            FrameScan::Incomplete(need) => Decoded::Incomplete { need },
+            FrameScan::Nothing(consumed) => Decoded::Skip { consumed },
+            FrameScan::Broken(error) => Decoded::Broken { error },
         }
     }
 
     #[inline]
-    fn walk(&mut self, inbox: &[u8], limits: &Limits) -> Walked {
+    fn walk(&mut self, inbox: &[u8], limits: &Limits) -> FrameScan {
         let (mut at, mut left) = (self.at, self.left);
         if at == 0 {
             match number(inbox, 1) {
-                Head::Number { value, next } if value <= 0 => return Walked::Nothing(next),
-                Head::Number { value, next } if value <= i64::from(limits.arguments_max) => {
+                ValueHead::Number { value, next } if value <= 0 => return FrameScan::Nothing(next),
+                ValueHead::Number { value, next } if value <= i64::from(limits.arguments_max) => {
                     (at, left) = (next, value as u32);
                     self.args = left;
                 }
-                Head::Number { value, .. } => return Walked::Broken(errors::too_many_arguments(value, limits)),
-                Head::Incomplete => return Walked::Incomplete(inbox.len() + 1),
-                Head::Invalid => return Walked::Broken(errors::protocol("invalid multibulk length")),
+                ValueHead::Number { value, .. } => return FrameScan::Broken(errors::too_many_arguments(value, limits)),
+                ValueHead::Incomplete => return FrameScan::Incomplete(inbox.len() + 1),
+                ValueHead::Invalid => return FrameScan::Broken(errors::protocol("invalid multibulk length")),
             }
         }
         let need = loop {
             if left == 0 {
-                return Walked::Whole(at);
+                return FrameScan::Whole(at);
             }
             match inbox.get(at) {
                 Some(b'$') => {}
-                Some(&byte) => return Walked::Broken(errors::not_a_bulk(byte)),
+                Some(&byte) => return FrameScan::Broken(errors::not_a_bulk(byte)),
                 None => break inbox.len() + 1,
             }
             let (len, start) = match number(inbox, at + 1) {
-                Head::Number { value: value @ 0..=ARGUMENT_BYTES_MAX, next } => (value as usize, next),
-                Head::Incomplete => break inbox.len() + 1,
-                Head::Number { .. } | Head::Invalid => return Walked::Broken(errors::protocol("invalid bulk length")),
+                ValueHead::Number { value: value @ 0..=ARGUMENT_BYTES_MAX, next } => (value as usize, next),
+                ValueHead::Incomplete => break inbox.len() + 1,
+                ValueHead::Number { .. } | ValueHead::Invalid => {
+                    return FrameScan::Broken(errors::protocol("invalid bulk length"));
+                }
             };
             let end = start + len + 2;
             match inbox.get(start + len..end) {
                 Some(b"\r\n") if end <= limits.request_bytes_max => {}
-                Some(b"\r\n") => return Walked::Broken(errors::too_long(limits)),
-                Some(_) => return Walked::Broken(errors::protocol("expected CR LF behind an argument")),
+                Some(b"\r\n") => return FrameScan::Broken(errors::too_long(limits)),
+                Some(_) => return FrameScan::Broken(errors::protocol("expected CR LF behind an argument")),
                 None if end <= limits.request_bytes_max => break end,
-                None => return Walked::Broken(errors::too_long(limits)),
+                None => return FrameScan::Broken(errors::too_long(limits)),
             }
             at = end;
             left -= 1;
         };
         (self.at, self.left) = (at, left);
-        Walked::Incomplete(need)
+        FrameScan::Incomplete(need)
     }
 
     /// Parses an inline command: one line of words.
@@ -160,8 +162,8 @@ fn request(frame: &[u8], args: u32) -> Result<Request<'_>, Unserved> {
     let mut arguments = Arguments::of(frame);
     let name = arguments.next().unwrap_or_default();
     let command = match lookup(name) {
-        Some(Found::Row(row)) => row,
-        Some(Found::Container(container)) => subcommand(container, args, arguments.clone().next())?,
+        Some(FirstWord::Row(row)) => row,
+        Some(FirstWord::Container(container)) => subcommand(container, args, arguments.clone().next())?,
         None => return Err(unknown(name, arguments)),
     };
     if !arity_matches(command, args) {

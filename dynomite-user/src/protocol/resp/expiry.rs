@@ -8,20 +8,20 @@ use crate::protocol::request::Request;
 
 /// The first version of Redis that supports the new request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Version(pub u8, pub u8);
+pub struct MinimumRedis(pub u8, pub u8);
 
 /// A request with a time to live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lifetime {
     pub millis: u64,
-    pub since: Version,
+    pub since: MinimumRedis,
     /// The position of the time among the arguments.
     at: usize,
-    form: Form,
+    form: ExpiryForm,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Form {
+enum ExpiryForm {
     /// EXPIRE, PEXPIRE.
     Expire,
     /// SETEX, PSETEX.
@@ -36,16 +36,16 @@ const MILLIS_MAX: u64 = 1000 * 365 * 24 * 60 * 60 * 1000;
 
 /// Returns `None` if the request has no time to live, or an invalid one, which the datastore rejects.
 pub fn lifetime(request: &Request<'_>) -> Option<Lifetime> {
-    const ALWAYS: Version = Version(2, 6);
+    const ALWAYS: MinimumRedis = MinimumRedis(2, 6);
     let (at, unit, since, form) = match request.command.name {
         "set" if request.args > 4 => option(request, 3)?,
         "getex" if request.args > 3 => option(request, 2)?,
-        "expire" => (2, 1000, ALWAYS, Form::Expire),
-        "pexpire" => (2, 1, ALWAYS, Form::Expire),
-        "setex" => (2, 1000, Version(6, 2), Form::SetEx),
-        "psetex" => (2, 1, Version(6, 2), Form::SetEx),
+        "expire" => (2, 1000, ALWAYS, ExpiryForm::Expire),
+        "pexpire" => (2, 1, ALWAYS, ExpiryForm::Expire),
+        "setex" => (2, 1000, MinimumRedis(6, 2), ExpiryForm::SetEx),
+        "psetex" => (2, 1, MinimumRedis(6, 2), ExpiryForm::SetEx),
         "restore" if !request.arguments().skip(4).any(|word| word.eq_ignore_ascii_case(b"absttl")) => {
-            (2, 1, Version(5, 0), Form::Restore)
+            (2, 1, MinimumRedis(5, 0), ExpiryForm::Restore)
         }
         _ => return None,
     };
@@ -55,7 +55,7 @@ pub fn lifetime(request: &Request<'_>) -> Option<Lifetime> {
 }
 
 /// Finds the time after EX or PX.
-fn option(request: &Request<'_>, from: usize) -> Option<(usize, u64, Version, Form)> {
+fn option(request: &Request<'_>, from: usize) -> Option<(usize, u64, MinimumRedis, ExpiryForm)> {
     let mut options = request.arguments().enumerate().skip(from);
     options.find_map(|(at, option)| {
         let unit = match option {
@@ -63,7 +63,7 @@ fn option(request: &Request<'_>, from: usize) -> Option<(usize, u64, Version, Fo
             option if option.eq_ignore_ascii_case(b"px") => 1,
             _ => return None,
         };
-        Some((at + 1, unit, Version(6, 2), Form::Option))
+        Some((at + 1, unit, MinimumRedis(6, 2), ExpiryForm::Option))
     })
 }
 
@@ -71,23 +71,23 @@ fn option(request: &Request<'_>, from: usize) -> Option<(usize, u64, Version, Fo
 pub fn write(request: &Request<'_>, lifetime: Lifetime, expires_at: u64, out: &mut Vec<u8>) {
     let Lifetime { at, form, .. } = lifetime;
     let expires_at = expires_at.to_string();
-    let args = request.args as usize + usize::from(matches!(form, Form::SetEx | Form::Restore));
+    let args = request.args as usize + usize::from(matches!(form, ExpiryForm::SetEx | ExpiryForm::Restore));
     encode::array_head(args, out);
     for (place, argument) in request.arguments().enumerate() {
         match form {
-            Form::Expire if place == 0 => encode::bulk(b"PEXPIREAT", out),
-            Form::SetEx if place == 0 => encode::bulk(b"SET", out),
+            ExpiryForm::Expire if place == 0 => encode::bulk(b"PEXPIREAT", out),
+            ExpiryForm::SetEx if place == 0 => encode::bulk(b"SET", out),
             // The value comes first.
-            Form::SetEx if place == at => {}
-            Form::Option if place + 1 == at => encode::bulk(b"PXAT", out),
+            ExpiryForm::SetEx if place == at => {}
+            ExpiryForm::Option if place + 1 == at => encode::bulk(b"PXAT", out),
             _ if place == at => encode::bulk(expires_at.as_bytes(), out),
             _ => encode::bulk(argument, out),
         }
     }
     match form {
-        Form::SetEx => [b"PXAT", expires_at.as_bytes()].iter().for_each(|word| encode::bulk(word, out)),
-        Form::Restore => encode::bulk(b"ABSTTL", out),
-        Form::Expire | Form::Option => {}
+        ExpiryForm::SetEx => [b"PXAT", expires_at.as_bytes()].iter().for_each(|word| encode::bulk(word, out)),
+        ExpiryForm::Restore => encode::bulk(b"ABSTTL", out),
+        ExpiryForm::Expire | ExpiryForm::Option => {}
     }
 }
 

@@ -3,7 +3,7 @@
 //! A datastore that gets an element just before it learns that the waiting client has disconnected gives it to that client.
 
 use super::encode;
-use super::head::{Head, number};
+use super::head::{ValueHead, number};
 use crate::protocol::request::Request;
 
 /// Writes the command that undoes `request`, which had this reply. Returns false if nothing is lost: it has taken nothing, or has moved
@@ -39,8 +39,8 @@ fn parts(reply: &[u8]) -> Option<Vec<&[u8]>> {
     let (mut parts, mut at) = (Vec::new(), 0);
     while let Some(kind) = reply.get(at) {
         match (kind, number(reply, at + 1)) {
-            (b'*', Head::Number { value: 0.., next }) => at = next,
-            (b'$', Head::Number { value, next }) => {
+            (b'*', ValueHead::Number { value: 0.., next }) => at = next,
+            (b'$', ValueHead::Number { value, next }) => {
                 let end = next.checked_add(usize::try_from(value).ok()?)?;
                 parts.push(reply.get(next..end)?);
                 at = end + 2;

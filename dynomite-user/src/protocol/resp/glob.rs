@@ -27,7 +27,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
 }
 
 /// A pattern for a single byte.
-enum One<'a> {
+enum BytePattern<'a> {
     Any,
     Byte(u8),
     /// The content of brackets.
@@ -37,12 +37,12 @@ enum One<'a> {
     },
 }
 
-impl One<'_> {
+impl BytePattern<'_> {
     fn fits(&self, byte: u8) -> bool {
         match *self {
-            One::Any => true,
-            One::Byte(expected) => byte == expected,
-            One::Class { mut set, negated } => {
+            BytePattern::Any => true,
+            BytePattern::Byte(expected) => byte == expected,
+            BytePattern::Class { mut set, negated } => {
                 let mut found = false;
                 loop {
                     set = match set {
@@ -67,11 +67,11 @@ impl One<'_> {
 }
 
 /// Splits off the first element of a pattern, which must not be a star.
-fn one(pattern: &[u8]) -> Option<(One<'_>, &[u8])> {
+fn one(pattern: &[u8]) -> Option<(BytePattern<'_>, &[u8])> {
     Some(match pattern {
         [] => return None,
-        [b'?', rest @ ..] => (One::Any, rest),
-        [b'\\', escaped, rest @ ..] => (One::Byte(*escaped), rest),
+        [b'?', rest @ ..] => (BytePattern::Any, rest),
+        [b'\\', escaped, rest @ ..] => (BytePattern::Byte(*escaped), rest),
         [b'[', inside @ ..] => {
             let (negated, inside) = match inside {
                 [b'^', inside @ ..] => (true, inside),
@@ -83,9 +83,9 @@ fn one(pattern: &[u8]) -> Option<(One<'_>, &[u8])> {
                 end += if inside[end] == b'\\' { 2 } else { 1 };
             }
             let end = end.min(inside.len());
-            (One::Class { set: &inside[..end], negated }, inside.get(end + 1..).unwrap_or_default())
+            (BytePattern::Class { set: &inside[..end], negated }, inside.get(end + 1..).unwrap_or_default())
         }
-        [byte, rest @ ..] => (One::Byte(*byte), rest),
+        [byte, rest @ ..] => (BytePattern::Byte(*byte), rest),
     })
 }
 

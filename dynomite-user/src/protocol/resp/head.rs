@@ -3,7 +3,7 @@
 
 /// The content after a type byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Head {
+pub enum ValueHead {
     /// The number, and the position after its line end.
     Number { value: i64, next: usize },
     /// The line end has not arrived yet.
@@ -14,7 +14,7 @@ pub enum Head {
 
 /// Parses the number that starts at `at`.
 #[inline(always)]
-pub fn number(bytes: &[u8], at: usize) -> Head {
+pub fn number(bytes: &[u8], at: usize) -> ValueHead {
     const CRLF: u16 = u16::from_le_bytes(*b"\r\n");
     // Most headers have one to three digits, and usually eight bytes are available: one load and few comparisons are
     // enough.
@@ -24,14 +24,14 @@ pub fn number(bytes: &[u8], at: usize) -> Head {
         let ends = |place: u32| (word >> (8 * place)) as u16 == CRLF;
         let (first, second, third) = (digit(0), digit(1), digit(2));
         if ends(1) && first <= 9 {
-            return Head::Number { value: first as i64, next: at + 3 };
+            return ValueHead::Number { value: first as i64, next: at + 3 };
         }
         let leading = first.wrapping_sub(1) <= 8;
         if ends(2) && leading && second <= 9 {
-            return Head::Number { value: (first * 10 + second) as i64, next: at + 4 };
+            return ValueHead::Number { value: (first * 10 + second) as i64, next: at + 4 };
         }
         if ends(3) && leading && second <= 9 && third <= 9 {
-            return Head::Number { value: (first * 100 + second * 10 + third) as i64, next: at + 5 };
+            return ValueHead::Number { value: (first * 100 + second * 10 + third) as i64, next: at + 5 };
         }
     }
     any_number(bytes, at)
@@ -41,18 +41,22 @@ pub fn number(bytes: &[u8], at: usize) -> Head {
 const DIGITS_MAX: usize = 20;
 
 #[inline(never)]
-fn any_number(bytes: &[u8], at: usize) -> Head {
+fn any_number(bytes: &[u8], at: usize) -> ValueHead {
     let rest = bytes.get(at..).unwrap_or_default();
     let line = &rest[..rest.len().min(DIGITS_MAX + 2)];
     let Some(len) = line.iter().position(|&byte| byte == b'\r') else {
         let is_number = |&byte: &u8| byte.is_ascii_digit() || byte == b'-';
-        return if line.len() <= DIGITS_MAX && line.iter().all(is_number) { Head::Incomplete } else { Head::Invalid };
+        return if line.len() <= DIGITS_MAX && line.iter().all(is_number) {
+            ValueHead::Incomplete
+        } else {
+            ValueHead::Invalid
+        };
     };
-    let Some(value) = canonical(&line[..len]) else { return Head::Invalid };
+    let Some(value) = canonical(&line[..len]) else { return ValueHead::Invalid };
     match rest.get(len + 1) {
-        Some(b'\n') => Head::Number { value, next: at + len + 2 },
-        Some(_) => Head::Invalid,
-        None => Head::Incomplete,
+        Some(b'\n') => ValueHead::Number { value, next: at + len + 2 },
+        Some(_) => ValueHead::Invalid,
+        None => ValueHead::Incomplete,
     }
 }
 
@@ -80,9 +84,9 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(text: &str, expected: Head) {
+    fn check(text: &str, expected: ValueHead) {
         assert_eq!(number(text.as_bytes(), 0), expected, "{text:?} at the end of the inbox");
-        if expected != Head::Incomplete {
+        if expected != ValueHead::Incomplete {
             assert_eq!(number(format!("{text}........").as_bytes(), 0), expected, "{text:?} with more behind it");
         }
     }
@@ -91,19 +95,19 @@ mod tests {
     fn one_spelling_each() {
         for value in [0, 1, 9, 10, 36, 99, 100, 999, 1000, 1 << 20, 536_870_912, i64::MAX, -1, -5, i64::MIN] {
             let text = format!("{value}\r\n");
-            check(&text, Head::Number { value, next: text.len() });
+            check(&text, ValueHead::Number { value, next: text.len() });
             for cut in 1..text.len() {
-                check(&text[..cut], Head::Incomplete);
+                check(&text[..cut], ValueHead::Incomplete);
             }
         }
-        check("", Head::Incomplete);
+        check("", ValueHead::Incomplete);
         for odd in
             ["00\r\n", "03\r\n", "+3\r\n", "-0\r\n", "-\r\n", "\r\n", " 1\r\n", "1 \r\n", "1\n..", "1\rX", "12a\r\n"]
         {
-            check(odd, Head::Invalid);
+            check(odd, ValueHead::Invalid);
         }
-        check("9223372036854775808\r\n", Head::Invalid);
-        check("111111111111111111111111", Head::Invalid);
-        check("x", Head::Invalid);
+        check("9223372036854775808\r\n", ValueHead::Invalid);
+        check("111111111111111111111111", ValueHead::Invalid);
+        check("x", ValueHead::Invalid);
     }
 }

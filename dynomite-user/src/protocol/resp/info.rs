@@ -2,7 +2,7 @@
 //! Owns: where sections begin and end, and which lines are different behind a node.
 
 /// A line of a section.
-pub type Line = (&'static str, String);
+pub type InfoLine = (&'static str, String);
 
 /// Returns true if these arguments of INFO ask for the section of the node.
 pub fn wants_node<'a>(mut sections: impl Iterator<Item = &'a [u8]>) -> bool {
@@ -21,7 +21,7 @@ pub fn text_of(frame: &[u8]) -> Option<&[u8]> {
     if is_verbatim { text.get(4..) } else { Some(text) }
 }
 
-pub fn section(title: &str, lines: &[Line], out: &mut Vec<u8>) {
+pub fn section(title: &str, lines: &[InfoLine], out: &mut Vec<u8>) {
     out.extend_from_slice(format!("# {title}\r\n").as_bytes());
     for (name, value) in lines {
         out.extend_from_slice(format!("{name}:{value}\r\n").as_bytes());
@@ -49,7 +49,7 @@ pub fn as_served(info: &[u8], is_cluster: bool, database: u32) -> Vec<u8> {
 const CLIENTS: &[u8] = b"# Clients\r\n";
 
 /// Replaces the section of clients, which are the node's own connections there, and appends that of the node.
-pub fn merge(info: &[u8], clients: &[Line], node: Option<&[Line]>) -> Vec<u8> {
+pub fn merge(info: &[u8], clients: &[InfoLine], node: Option<&[InfoLine]>) -> Vec<u8> {
     let mut merged = Vec::with_capacity(info.len() + 1024);
     match memchr::memmem::find(info, CLIENTS) {
         Some(at) => {

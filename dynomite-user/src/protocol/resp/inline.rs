@@ -10,7 +10,7 @@ pub struct Unbalanced;
 
 /// Converts the words of `line` to a frame in `array` and returns their number. If it is 0, `array` must not be used.
 pub fn to_array(line: &[u8], array: &mut Vec<u8>) -> Result<u32, Unbalanced> {
-    let mut words = Words { rest: line };
+    let mut words = InlineWords { rest: line };
     let mut word = Vec::new();
     let mut count = 0;
     array.clear();
@@ -28,11 +28,11 @@ pub fn to_array(line: &[u8], array: &mut Vec<u8>) -> Result<u32, Unbalanced> {
     Ok(count)
 }
 
-struct Words<'a> {
+struct InlineWords<'a> {
     rest: &'a [u8],
 }
 
-impl Words<'_> {
+impl InlineWords<'_> {
     fn next_into(&mut self, word: &mut Vec<u8>) -> Result<bool, Unbalanced> {
         word.clear();
         self.rest = &self.rest[self.rest.iter().take_while(|&&byte| is_blank(byte)).count()..];

@@ -5,7 +5,7 @@ use super::commands::{COMMANDS, CONTAINERS, find};
 use super::encode::{self, Version};
 use super::{facts, glob};
 use crate::protocol::commands::{Across, Command, Keys, Kind, Needs, Routing};
-use crate::protocol::request::{Arguments, Decoded, Limits, Request};
+use crate::protocol::request::{Decoded, Limits, Request, RequestArguments};
 
 /// Answers `command` and its subcommands.
 pub fn answer(request: &Request<'_>, version: Version, out: &mut Vec<u8>) {
@@ -54,7 +54,7 @@ pub fn help(container: &str, out: &mut Vec<u8>) {
 }
 
 /// A command of one word, or the first word of several commands.
-enum Entry {
+enum CommandGroup {
     Row(&'static Command),
     Container(&'static str),
 }
@@ -65,24 +65,24 @@ fn rows() -> impl Iterator<Item = &'static Command> {
 }
 
 /// Returns the commands without subcommands and without variants for options.
-fn tops() -> impl Iterator<Item = Entry> {
+fn tops() -> impl Iterator<Item = CommandGroup> {
     let rows = rows().filter(|row| !row.name.contains(' ') && !CONTAINERS.contains(&row.name));
-    rows.map(Entry::Row).chain(CONTAINERS.iter().map(|name| Entry::Container(name)))
+    rows.map(CommandGroup::Row).chain(CONTAINERS.iter().map(|name| CommandGroup::Container(name)))
 }
 
 fn subcommands(container: &str) -> impl Iterator<Item = &'static Command> {
     COMMANDS.iter().filter(move |row| row.name.strip_prefix(container).is_some_and(|rest| rest.starts_with(' ')))
 }
 
-fn named(name: &[u8]) -> Option<Entry> {
+fn named(name: &[u8]) -> Option<CommandGroup> {
     let container = CONTAINERS.iter().find(|container| container.as_bytes().eq_ignore_ascii_case(name));
     if let Some(container) = container {
-        return Some(Entry::Container(container));
+        return Some(CommandGroup::Container(container));
     }
     // The words are separated by a bar, not by a blank. Variants for options are excluded.
     let row = find(name).filter(|_| !name.contains(&b' '))?;
     let first = row.name.split(' ').next()?;
-    (first == row.name || CONTAINERS.contains(&first)).then_some(Entry::Row(row))
+    (first == row.name || CONTAINERS.contains(&first)).then_some(CommandGroup::Row(row))
 }
 
 fn all(version: Version, out: &mut Vec<u8>) {
@@ -91,10 +91,10 @@ fn all(version: Version, out: &mut Vec<u8>) {
 }
 
 /// Writes the ten fields of COMMAND INFO.
-fn describe(entry: &Entry, version: Version, out: &mut Vec<u8>) {
+fn describe(entry: &CommandGroup, version: Version, out: &mut Vec<u8>) {
     encode::array_head(10, out);
     match *entry {
-        Entry::Row(row) => {
+        CommandGroup::Row(row) => {
             encode::bulk(shown(row).as_bytes(), out);
             encode::integer(row.arity.into(), out);
             set(&facts::flags(row).collect::<Vec<_>>(), version, out);
@@ -104,7 +104,7 @@ fn describe(entry: &Entry, version: Version, out: &mut Vec<u8>) {
             specs(row, version, out);
             encode::array_head(0, out);
         }
-        Entry::Container(name) => {
+        CommandGroup::Container(name) => {
             encode::bulk(name.as_bytes(), out);
             encode::integer(find(name.as_bytes()).map_or(-2, |row| row.arity).into(), out);
             // COMMAND is also a command without a subcommand.
@@ -115,7 +115,7 @@ fn describe(entry: &Entry, version: Version, out: &mut Vec<u8>) {
             set(&facts::tips(name).collect::<Vec<_>>(), version, out);
             set(&[], version, out);
             encode::array_head(subcommands(name).count(), out);
-            subcommands(name).for_each(|row| describe(&Entry::Row(row), version, out));
+            subcommands(name).for_each(|row| describe(&CommandGroup::Row(row), version, out));
         }
     }
 }
@@ -325,12 +325,12 @@ pub fn access(request: &Request<'_>, number: usize) -> Vec<&'static str> {
 
 /// COMMAND DOCS: only what is particular to Dynomite; Redis' manual has the rest.
 fn docs<'a>(names: impl Iterator<Item = &'a [u8]>, count: usize, version: Version, out: &mut Vec<u8>) {
-    let entries: Vec<Entry> = if count == 0 { tops().collect() } else { names.filter_map(named).collect() };
+    let entries: Vec<CommandGroup> = if count == 0 { tops().collect() } else { names.filter_map(named).collect() };
     encode::map_head(entries.len(), version, out);
     for entry in entries {
         match entry {
-            Entry::Row(row) => doc(row, version, out),
-            Entry::Container(name) => {
+            CommandGroup::Row(row) => doc(row, version, out),
+            CommandGroup::Container(name) => {
                 encode::bulk(name.as_bytes(), out);
                 encode::map_head(3, version, out);
                 let first = subcommands(name).next();
@@ -438,7 +438,7 @@ fn list<'a>(mut options: impl Iterator<Item = &'a [u8]>, out: &mut Vec<u8>) {
 }
 
 /// COMMAND GETKEYS: returns the keys of the request in the remaining arguments.
-fn keys(arguments: Arguments<'_>, say: impl Fn(&Request<'_>, usize, &[u8], &mut Vec<u8>), out: &mut Vec<u8>) {
+fn keys(arguments: RequestArguments<'_>, say: impl Fn(&Request<'_>, usize, &[u8], &mut Vec<u8>), out: &mut Vec<u8>) {
     let mut frame = Vec::new();
     encode::array_head(arguments.clone().count(), &mut frame);
     arguments.for_each(|argument| encode::bulk(argument, &mut frame));

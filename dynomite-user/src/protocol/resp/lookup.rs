@@ -15,21 +15,21 @@ pub const CONTAINERS: &[&str] = &[
 pub fn find(name: &[u8]) -> Option<&'static Command> {
     let bar = |byte: &u8| if *byte == b'|' { b' ' } else { *byte };
     match lookup(name) {
-        Some(Found::Row(row)) => Some(row),
-        Some(Found::Container(at)) => row(CONTAINERS[at]),
+        Some(FirstWord::Row(row)) => Some(row),
+        Some(FirstWord::Container(at)) => row(CONTAINERS[at]),
         None => row(std::str::from_utf8(&name.iter().map(bar).collect::<Vec<u8>>()).ok()?),
     }
 }
 
 /// The meaning of a request's first word.
-pub(super) enum Found {
+pub(super) enum FirstWord {
     Row(&'static Command),
     /// Index into `CONTAINERS`: the second word selects the command.
     Container(usize),
 }
 
 #[inline]
-pub(super) fn lookup(name: &[u8]) -> Option<Found> {
+pub(super) fn lookup(name: &[u8]) -> Option<FirstWord> {
     let (slot, word) = place(name);
     let mut at = slot;
     loop {
@@ -44,8 +44,8 @@ pub(super) fn lookup(name: &[u8]) -> Option<Found> {
             };
             if name.len() <= 8 || spelled.as_bytes().eq_ignore_ascii_case(name) {
                 return Some(match entry.what {
-                    CONTAINER.. => Found::Container((entry.what - CONTAINER) as usize),
-                    row => Found::Row(&COMMANDS[row as usize]),
+                    CONTAINER.. => FirstWord::Container((entry.what - CONTAINER) as usize),
+                    row => FirstWord::Row(&COMMANDS[row as usize]),
                 });
             }
         }
@@ -73,7 +73,7 @@ const SLOTS: usize = 1024;
 const CONTAINER: u16 = 1 << 15;
 
 #[derive(Clone, Copy)]
-struct Entry {
+struct LookupEntry {
     /// The first eight bytes in lower case, little-endian, padded with zeros.
     word: u64,
     /// Length of the name; 0 marks a free slot.
@@ -82,10 +82,10 @@ struct Entry {
     what: u16,
 }
 
-static INDEX: [Entry; SLOTS] = index();
+static INDEX: [LookupEntry; SLOTS] = index();
 
-const fn index() -> [Entry; SLOTS] {
-    let mut index = [Entry { word: 0, len: 0, what: 0 }; SLOTS];
+const fn index() -> [LookupEntry; SLOTS] {
+    let mut index = [LookupEntry { word: 0, len: 0, what: 0 }; SLOTS];
     let mut at = 0;
     while at < ROWS.len() + CONTAINERS.len() {
         let (name, what) = match at < ROWS.len() {
@@ -100,7 +100,7 @@ const fn index() -> [Entry; SLOTS] {
         while index[slot].len != 0 {
             slot = (slot + 1) % SLOTS;
         }
-        index[slot] = Entry { word, len: name.len() as u8, what };
+        index[slot] = LookupEntry { word, len: name.len() as u8, what };
     }
     index
 }
@@ -184,12 +184,12 @@ mod tests {
             }
             let (first, second) = row.name.split_once(' ').unwrap_or((row.name, ""));
             match lookup(first.to_uppercase().as_bytes()) {
-                Some(Found::Row(found)) => assert_eq!(found.name, first),
-                Some(Found::Container(at)) if !second.is_empty() => {
+                Some(FirstWord::Row(found)) => assert_eq!(found.name, first),
+                Some(FirstWord::Container(at)) if !second.is_empty() => {
                     let found = lookup_second(at, second.to_uppercase().as_bytes());
                     assert_eq!(found.map(|found| found.verb), Some(row.verb));
                 }
-                Some(Found::Container(_)) => assert_eq!(row.name, "command"),
+                Some(FirstWord::Container(_)) => assert_eq!(row.name, "command"),
                 None => panic!("{} is not in the index", row.name),
             }
         }

@@ -22,10 +22,10 @@ use smallvec::SmallVec;
 
 use super::arguments::Arguments;
 use super::encode;
-use super::head::{Head, number};
+use super::head::{ValueHead, number};
 use crate::protocol::Protocol;
 use crate::protocol::request::Request;
-use rules::{Fields, Roles, Rule, Run};
+use rules::{Fields, Roles, Rule, ScriptRun};
 pub(super) use scripts::lean;
 pub use scripts::{REMEMBERED_MILLIS, Script, Sha, sha};
 
@@ -49,7 +49,7 @@ pub struct Rewrite {
 }
 
 /// The arguments of a call. Few calls have more.
-type Words<'a> = SmallVec<[&'a [u8]; 16]>;
+type CallArguments<'a> = SmallVec<[&'a [u8]; 16]>;
 
 impl Rewrite {
     /// `None`: the request is sent unchanged, and no time is recorded.
@@ -121,9 +121,9 @@ impl Rewrite {
         let time = Digits::of(time);
         let name = request.command.name.split(' ').next().unwrap_or_default().to_uppercase();
         let (name, rest) = (name.as_bytes(), request.arguments().skip(1));
-        let keys: Words<'_> = request.keys().collect();
+        let keys: CallArguments<'_> = request.keys().collect();
         let args = request.args as usize;
-        let call = |script, words: Words<'_>| Call::new(script, &keys, &words, buffer);
+        let call = |script, words: CallArguments<'_>| Call::new(script, &keys, &words, buffer);
         match self.rule {
             Rule::Get => call(Script::Get, words([name, b"0", time.text()], [])),
             Rule::GetField => call(Script::GetField, words([name, b"1", time.text()], rest.skip(1))),
@@ -158,7 +158,7 @@ impl Rewrite {
     }
 }
 
-fn words<'a, const N: usize>(head: [&'a [u8]; N], rest: impl IntoIterator<Item = &'a [u8]>) -> Words<'a> {
+fn words<'a, const N: usize>(head: [&'a [u8]; N], rest: impl IntoIterator<Item = &'a [u8]>) -> CallArguments<'a> {
     head.into_iter().chain(rest).collect()
 }
 
@@ -192,10 +192,10 @@ fn roles(roles: Roles, keys: usize) -> SmallVec<[u8; 16]> {
     letters
 }
 
-fn fields<'a>(run: Run, request: &Request<'a>) -> (&'static str, Words<'a>) {
+fn fields<'a>(run: ScriptRun, request: &Request<'a>) -> (&'static str, CallArguments<'a>) {
     let one = |argument: Option<&'a [u8]>| argument.into_iter().collect();
     match run.fields {
-        Fields::None => ("", Words::new()),
+        Fields::None => ("", CallArguments::new()),
         Fields::At { probe, at } => (probe, one(request.argument(at))),
         Fields::Last { probe } => (probe, one(request.arguments().last())),
         // The arguments are groups of three; the remainder are options.
@@ -250,7 +250,7 @@ impl Call {
     /// Appends the call with the script's text, which works on every datastore.
     pub fn write_text(&self, out: &mut Vec<u8>) {
         let arguments = match number(&self.frame, 1) {
-            Head::Number { value, .. } => usize::try_from(value).unwrap_or_default(),
+            ValueHead::Number { value, .. } => usize::try_from(value).unwrap_or_default(),
             _ => 0,
         };
         out.reserve(self.script.text().len() + self.frame.len());
@@ -265,7 +265,7 @@ impl Call {
     }
 
     pub fn set_time(&mut self, time: u64) {
-        let Head::Number { value, next } = number(&self.frame, self.time_at + 1) else { return };
+        let ValueHead::Number { value, next } = number(&self.frame, self.time_at + 1) else { return };
         let end = next + usize::try_from(value).unwrap_or_default() + 2;
         let mut argument = Vec::new();
         encode::bulk(Digits::of(time).text(), &mut argument);
@@ -275,13 +275,13 @@ impl Call {
     /// Returns the same read with two more elements in its reply: the key's remaining time to live in milliseconds, and
     /// the time at which it was last changed by a command that depends on the old value.
     pub fn with_more(&self) -> Call {
-        let mut words: Words<'_> = self.words().collect();
+        let mut words: CallArguments<'_> = self.words().collect();
         words.push(b"more");
         Call::new(self.script, &self.keys(), &words, Vec::new())
     }
 
     /// Returns the write that gives another replica the answer `held`. `None`: there is nothing to write.
-    pub fn write_of(&self, held: &Held<'_>) -> Option<Call> {
+    pub fn write_of(&self, held: &TimedValue<'_>) -> Option<Call> {
         let time = Digits::of(held.time);
         let keys = self.keys();
         let command = self.words().next()?;
@@ -293,22 +293,22 @@ impl Call {
             _ => set,
         };
         let (script, words) = match (held.status, field) {
-            (Status::Unknown, _) => return None,
-            (Status::Exists, None) => {
+            (KeyStatus::Unknown, _) => return None,
+            (KeyStatus::Exists, None) => {
                 let lives = [&b"PX"[..], ttl.text()].into_iter().filter(|_| held.ttl.is_some());
                 (Script::Set, words([b"SET", b"0", time.text(), held.bulk()?], lives))
             }
-            (Status::Removed | Status::Gone, None) => (Script::Remove, words([b"DEL", b"0", time.text()], [])),
-            (Status::Exists, Some(field)) => {
+            (KeyStatus::Removed | KeyStatus::Gone, None) => (Script::Remove, words([b"DEL", b"0", time.text()], [])),
+            (KeyStatus::Exists, Some(field)) => {
                 let head = [name(&b"HSET"[..], b"SADD", b"ZADD"), b"0", b"1", time.text(), ttl.text()];
-                let element: Words<'_> = match command {
+                let element: CallArguments<'_> = match command {
                     b"HGET" => words([field, held.bulk()?], []),
                     b"ZSCORE" => words([held.bulk()?, field], []),
                     _ => words([field], []),
                 };
                 (Script::Put, words(head, element))
             }
-            (Status::Removed | Status::Gone, Some(field)) => {
+            (KeyStatus::Removed | KeyStatus::Gone, Some(field)) => {
                 let name = name(&b"HDEL"[..], b"SREM", b"ZREM");
                 (Script::RemoveFields, words([name, b"1", time.text(), field], []))
             }
@@ -318,7 +318,7 @@ impl Call {
 
     /// Returns the call that deletes the record of this removal.
     pub fn cleanup(&self) -> Call {
-        let mut words: Words<'_> = SmallVec::from_slice(&[&b"CLEAN"[..]]);
+        let mut words: CallArguments<'_> = SmallVec::from_slice(&[&b"CLEAN"[..]]);
         words.extend(self.words().skip(1));
         Call::new(Script::Clean, &self.keys(), &words, Vec::new())
     }
@@ -327,7 +327,7 @@ impl Call {
         self.frame
     }
 
-    fn keys(&self) -> Words<'_> {
+    fn keys(&self) -> CallArguments<'_> {
         let count = self.all_keys().saturating_sub(2);
         Arguments::of(&self.frame).skip(3).take(count).collect()
     }
@@ -354,7 +354,7 @@ fn time_place(script: Script) -> usize {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Status {
+pub enum KeyStatus {
     Exists,
     Removed,
     /// The key expired or was evicted. The time is that of its last write.
@@ -365,8 +365,8 @@ pub enum Status {
 
 /// A replica's answer to a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Held<'a> {
-    pub status: Status,
+pub struct TimedValue<'a> {
+    pub status: KeyStatus,
     pub time: u64,
     /// The reply to the client's own request.
     pub value: &'a [u8],
@@ -377,9 +377,9 @@ pub struct Held<'a> {
     pub changed: u64,
 }
 
-impl<'a> Held<'a> {
+impl<'a> TimedValue<'a> {
     /// `None` for errors and for other replies.
-    pub fn of(reply: &'a [u8]) -> Option<Held<'a>> {
+    pub fn of(reply: &'a [u8]) -> Option<TimedValue<'a>> {
         let (count, status, rest) = tagged(reply)?;
         let (time, rest) = element(rest)?;
         let (value, rest) = element(rest)?;
@@ -394,16 +394,16 @@ impl<'a> Held<'a> {
             }
             _ => return None,
         };
-        let unknown = Held { status: Status::Unknown, time: 0, value, ttl, changed };
+        let unknown = TimedValue { status: KeyStatus::Unknown, time: 0, value, ttl, changed };
         let status = match status {
-            b'E' => Status::Exists,
-            b'R' => Status::Removed,
-            b'G' => Status::Gone,
+            b'E' => KeyStatus::Exists,
+            b'R' => KeyStatus::Removed,
+            b'G' => KeyStatus::Gone,
             b'X' => return Some(unknown),
             _ => return None,
         };
         match bulk(time).and_then(parse) {
-            Some(time) => Some(Held { status, time, ..unknown }),
+            Some(time) => Some(TimedValue { status, time, ..unknown }),
             // An invalid time counts as none.
             None => Some(unknown),
         }
@@ -443,7 +443,7 @@ pub fn is_unknown_script(reply: &[u8]) -> bool {
 /// Returns the reply to the client's own request.
 pub fn plain<'a>(rewrite: Rewrite, reply: &'a [u8], scratch: &'a mut Vec<u8>) -> &'a [u8] {
     if rewrite.is_read() {
-        return Held::of(reply).map_or(reply, |held| held.value);
+        return TimedValue::of(reply).map_or(reply, |held| held.value);
     }
     match bulk(reply) {
         Some(digits) if rewrite.is_integer => {
@@ -471,8 +471,8 @@ fn tagged(reply: &[u8]) -> Option<(i64, u8, &[u8])> {
 fn element(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let end = match bytes.first()? {
         b'$' => match number(bytes, 1) {
-            Head::Number { value, next } if value < 0 => next,
-            Head::Number { value, next } => next.checked_add(usize::try_from(value).ok()?)?.checked_add(2)?,
+            ValueHead::Number { value, next } if value < 0 => next,
+            ValueHead::Number { value, next } => next.checked_add(usize::try_from(value).ok()?)?.checked_add(2)?,
             _ => return None,
         },
         b':' | b'+' => memchr::memchr(b'\n', bytes)? + 1,
@@ -484,7 +484,7 @@ fn element(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 /// Returns the content of a string.
 fn bulk(element: &[u8]) -> Option<&[u8]> {
     match (element.first()?, number(element, 1)) {
-        (b'$', Head::Number { value, next }) => element.get(next..next.checked_add(usize::try_from(value).ok()?)?),
+        (b'$', ValueHead::Number { value, next }) => element.get(next..next.checked_add(usize::try_from(value).ok()?)?),
         _ => None,
     }
 }

@@ -12,7 +12,7 @@ mod conditional;
 use std::sync::LazyLock;
 
 use super::encode;
-use super::head::{Head, number};
+use super::head::{ValueHead, number};
 use super::repair::lean;
 use super::transaction;
 use crate::protocol::commands::Leader;
@@ -121,14 +121,14 @@ pub fn replay(request: &Request<'_>, reply_frame: &[u8], out: &mut Vec<u8>) -> O
         out.extend_from_slice(if has_run { request.frame } else { b"" });
         return has_run.then(|| b"+OK\r\n".to_vec());
     }
-    let reply = Part::of(reply_frame)?;
+    let reply = ReplyElement::of(reply_frame)?;
     let (name, key) = (request.command.name, request.key?);
     match name {
         "copy" | "hsetnx" | "lpushx" | "msetnx" | "renamenx" | "rpushx" | "set" | "setnx" => {
             conditional::replay(request, reply_frame, out)
         }
         "getdel" => {
-            let Part::Text(value) = reply else { return None };
+            let ReplyElement::Text(value) = reply else { return None };
             write([b"EVAL", REMOVE_VALUE.as_bytes(), b"1", key, value].into_iter(), 5, out);
             Some(b":1\r\n".to_vec())
         }
@@ -147,7 +147,7 @@ pub fn replay(request: &Request<'_>, reply_frame: &[u8], out: &mut Vec<u8>) -> O
         }
         "xreadgroup" | "xreadgroup block" | "xclaim" | "xautoclaim" => replay_claim(request, &reply, out),
         "lmove" | "blmove" | "rpoplpush" | "brpoplpush" => {
-            let Part::Text(element) = reply else { return None };
+            let ReplyElement::Text(element) = reply else { return None };
             let words: Vec<&[u8]> = request.arguments().collect();
             let is =
                 |at: usize, word: &str| words.get(at).is_some_and(|text| text.eq_ignore_ascii_case(word.as_bytes()));
@@ -176,7 +176,7 @@ pub fn replay(request: &Request<'_>, reply_frame: &[u8], out: &mut Vec<u8>) -> O
 /// Returns how much a replica has found of what a replayed command removes, according to its reply.
 pub fn found(reply: &[u8]) -> Option<i64> {
     match (reply.first(), number(reply, 1)) {
-        (Some(b':'), Head::Number { value, .. }) => Some(value),
+        (Some(b':'), ValueHead::Number { value, .. }) => Some(value),
         _ => None,
     }
 }
@@ -243,8 +243,8 @@ fn replay_removal(request: &Request<'_>, key: &[u8], taken: &[&[u8]], out: &mut 
     Some(answer)
 }
 
-fn replay_xadd(request: &Request<'_>, reply: &Part<'_>, out: &mut Vec<u8>) -> Option<Vec<u8>> {
-    let (&Part::Text(id), (at, _), key) = (reply, xadd_id(request)?, request.key?) else { return None };
+fn replay_xadd(request: &Request<'_>, reply: &ReplyElement<'_>, out: &mut Vec<u8>) -> Option<Vec<u8>> {
+    let (&ReplyElement::Text(id), (at, _), key) = (reply, xadd_id(request)?, request.key?) else { return None };
     // A replica without the stream must create it.
     let is_option = |argument: &&[u8]| !argument.eq_ignore_ascii_case(b"nomkstream");
     let options: Vec<&[u8]> = request.arguments().take(at).skip(2).filter(is_option).collect();
@@ -259,22 +259,22 @@ fn replay_xadd(request: &Request<'_>, reply: &Part<'_>, out: &mut Vec<u8>) -> Op
 }
 
 /// Entries that a consumer of a group has got. A consumer that only reads again what it has changes nothing.
-fn replay_claim(request: &Request<'_>, reply: &Part<'_>, out: &mut Vec<u8>) -> Option<Vec<u8>> {
+fn replay_claim(request: &Request<'_>, reply: &ReplyElement<'_>, out: &mut Vec<u8>) -> Option<Vec<u8>> {
     let words: Vec<&[u8]> = request.arguments().collect();
     let mut streams: Vec<(&[u8], Vec<&[u8]>)> = Vec::new();
     let mut needs_no_ack: &[u8] = b"0";
     match (request.command.name, reply) {
         ("xclaim", entries) => streams.push((request.key?, entries.ids())),
-        ("xautoclaim", Part::List(parts)) => streams.push((request.key?, parts.get(1)?.ids())),
-        (_, Part::List(parts)) => {
+        ("xautoclaim", ReplyElement::List(parts)) => streams.push((request.key?, parts.get(1)?.ids())),
+        (_, ReplyElement::List(parts)) => {
             let first = stream_options(words.iter().copied()).streams? + 1;
             let (keys, from) = words.get(first..)?.split_at((words.len() - first) / 2);
             if words[4..first].iter().any(|word| word.eq_ignore_ascii_case(b"noack")) {
                 needs_no_ack = b"1";
             }
             for part in parts {
-                let Part::List(stream) = part else { return None };
-                let [Part::Text(key), entries] = &stream[..] else { return None };
+                let ReplyElement::List(stream) = part else { return None };
+                let [ReplyElement::Text(key), entries] = &stream[..] else { return None };
                 if keys.iter().zip(from).any(|(one, from)| one == key && *from == b">") {
                     streams.push((key, entries.ids()));
                 }
@@ -302,55 +302,55 @@ fn replay_claim(request: &Request<'_>, reply: &Part<'_>, out: &mut Vec<u8>) -> O
 }
 
 /// A part of a reply. Nulls, numbers and statuses are of no interest.
-enum Part<'a> {
+enum ReplyElement<'a> {
     Text(&'a [u8]),
-    List(Vec<Part<'a>>),
+    List(Vec<ReplyElement<'a>>),
     Other,
 }
 
-impl<'a> Part<'a> {
-    fn of(reply: &'a [u8]) -> Option<Part<'a>> {
-        Part::read(reply, &mut 0)
+impl<'a> ReplyElement<'a> {
+    fn of(reply: &'a [u8]) -> Option<ReplyElement<'a>> {
+        ReplyElement::read(reply, &mut 0)
     }
 
-    fn read(reply: &'a [u8], at: &mut usize) -> Option<Part<'a>> {
+    fn read(reply: &'a [u8], at: &mut usize) -> Option<ReplyElement<'a>> {
         let kind = *reply.get(*at)?;
-        let Head::Number { value, next } = number(reply, *at + 1) else {
+        let ValueHead::Number { value, next } = number(reply, *at + 1) else {
             let line = reply[*at..].iter().position(|&byte| byte == b'\n')?;
             *at += line + 1;
-            return Some(Part::Other);
+            return Some(ReplyElement::Other);
         };
         *at = next;
-        let Ok(size) = usize::try_from(value) else { return Some(Part::Other) };
+        let Ok(size) = usize::try_from(value) else { return Some(ReplyElement::Other) };
         match kind {
             b'$' => {
                 let text = reply.get(next..next.checked_add(size)?)?;
                 *at = next + size + 2;
-                Some(Part::Text(text))
+                Some(ReplyElement::Text(text))
             }
-            b'*' => (0..size).map(|_| Part::read(reply, at)).collect::<Option<_>>().map(Part::List),
-            _ => Some(Part::Other),
+            b'*' => (0..size).map(|_| ReplyElement::read(reply, at)).collect::<Option<_>>().map(ReplyElement::List),
+            _ => Some(ReplyElement::Other),
         }
     }
 
     fn collect_texts(&self, texts: &mut Vec<&'a [u8]>) {
         match self {
-            Part::Text(text) => texts.push(text),
-            Part::List(parts) => parts.iter().for_each(|part| part.collect_texts(texts)),
-            Part::Other => {}
+            ReplyElement::Text(text) => texts.push(text),
+            ReplyElement::List(parts) => parts.iter().for_each(|part| part.collect_texts(texts)),
+            ReplyElement::Other => {}
         }
     }
 
     /// Returns the ids of a list of entries, each with its fields or as an id alone.
     fn ids(&self) -> Vec<&'a [u8]> {
-        let Part::List(entries) = self else { return Vec::new() };
-        let id = |entry: &Part<'a>| match entry {
-            Part::Text(id) => Some(*id),
-            Part::List(parts) => match parts.first() {
-                Some(Part::Text(id)) => Some(*id),
+        let ReplyElement::List(entries) = self else { return Vec::new() };
+        let id = |entry: &ReplyElement<'a>| match entry {
+            ReplyElement::Text(id) => Some(*id),
+            ReplyElement::List(parts) => match parts.first() {
+                Some(ReplyElement::Text(id)) => Some(*id),
                 _ => None,
             },
-            Part::Other => None,
+            ReplyElement::Other => None,
         };
         entries.iter().filter_map(id).collect()
     }

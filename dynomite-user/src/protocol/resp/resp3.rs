@@ -3,7 +3,7 @@
 //! and stored with it.
 
 use super::encode;
-use super::head::{Head, number};
+use super::head::{ValueHead, number};
 use crate::protocol::keys;
 use crate::protocol::request::Request;
 
@@ -173,7 +173,7 @@ fn increments(request: &Request) -> bool {
 /// Appends the RESP3 form of one complete RESP2 reply. Invalid replies are passed on unchanged.
 pub fn convert(shape: Shape, reply: &[u8], out: &mut Vec<u8>) {
     let len = out.len();
-    if (Reader { reply, at: 0 }).element(&shape, out).is_none() {
+    if (ReplyReader { reply, at: 0 }).element(&shape, out).is_none() {
         out.truncate(len);
         out.extend_from_slice(reply);
     }
@@ -181,7 +181,7 @@ pub fn convert(shape: Shape, reply: &[u8], out: &mut Vec<u8>) {
 
 /// Converts the reply to EXEC. Each element has the shape of its command.
 pub fn convert_each(shapes: &[Shape], reply: &[u8], out: &mut Vec<u8>) {
-    let (len, mut reader) = (out.len(), Reader { reply, at: 0 });
+    let (len, mut reader) = (out.len(), ReplyReader { reply, at: 0 });
     let mut elements = || {
         reader.array().filter(|&elements| elements == shapes.len())?;
         encode::array_head(shapes.len(), out);
@@ -196,12 +196,12 @@ pub fn convert_each(shapes: &[Shape], reply: &[u8], out: &mut Vec<u8>) {
 
 /// A position in a reply. Every method reads one element and appends its converted form, or does neither and returns
 /// `None`.
-struct Reader<'a> {
+struct ReplyReader<'a> {
     reply: &'a [u8],
     at: usize,
 }
 
-impl Reader<'_> {
+impl ReplyReader<'_> {
     fn element(&mut self, shape: &Shape, out: &mut Vec<u8>) -> Option<()> {
         let (at, len) = (self.at, out.len());
         if let Some(()) = self.shaped(shape, out) {
@@ -283,7 +283,7 @@ impl Reader<'_> {
             left -= 1;
             match *self.reply.get(self.at)? {
                 kind @ (b'$' | b'*') => {
-                    let Head::Number { value, next } = number(self.reply, self.at + 1) else { return None };
+                    let ValueHead::Number { value, next } = number(self.reply, self.at + 1) else { return None };
                     if value < 0 {
                         out.extend_from_slice(&self.reply[from..self.at]);
                         out.extend_from_slice(b"_\r\n");
@@ -296,7 +296,7 @@ impl Reader<'_> {
                     }
                 }
                 kind @ (b'%' | b'~' | b'>' | b'=' | b'!') => {
-                    let Head::Number { value, next } = number(self.reply, self.at + 1) else { return None };
+                    let ValueHead::Number { value, next } = number(self.reply, self.at + 1) else { return None };
                     let value = usize::try_from(value).ok()?;
                     match kind {
                         b'=' | b'!' => self.at = self.past(next.checked_add(value)?)?,
@@ -323,14 +323,14 @@ impl Reader<'_> {
         self.bulk()?;
         out.extend_from_slice(&self.reply[from..self.at]);
         match number(self.reply, from + 1) {
-            Head::Number { next, .. } => self.reply.get(next..self.at - 2),
+            ValueHead::Number { next, .. } => self.reply.get(next..self.at - 2),
             _ => None,
         }
     }
 
     fn bulk(&mut self) -> Option<&[u8]> {
         match (self.reply.get(self.at)?, number(self.reply, self.at + 1)) {
-            (b'$', Head::Number { value, next }) => {
+            (b'$', ValueHead::Number { value, next }) => {
                 let end = next.checked_add(usize::try_from(value).ok()?)?;
                 self.at = self.past(end)?;
                 self.reply.get(next..end)
@@ -342,7 +342,7 @@ impl Reader<'_> {
     /// Reads an array's header and returns the number of elements.
     fn array(&mut self) -> Option<usize> {
         match (self.reply.get(self.at)?, number(self.reply, self.at + 1)) {
-            (b'*', Head::Number { value, next }) => {
+            (b'*', ValueHead::Number { value, next }) => {
                 let elements = usize::try_from(value).ok()?;
                 self.at = next;
                 Some(elements)

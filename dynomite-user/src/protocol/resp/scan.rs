@@ -4,7 +4,7 @@
 //! Supports all of RESP2 and RESP3 with any nesting: only the total number of missing elements is counted, so the depth
 //! does not matter. Each byte is read at most once, and the content of bulk strings not at all.
 
-use super::head::{Head, number};
+use super::head::{ValueHead, number};
 use crate::protocol::reply::Scanned;
 
 /// Maximum length of a bulk string: more than Redis stores, with room for replies of modules.
@@ -48,7 +48,7 @@ impl ReplyScanner {
         // Most replies are one complete bulk string.
         if self.at == 0
             && let [b'$', ..] = inbox
-            && let Head::Number { value: value @ 0..=BULK_BYTES_MAX, next } = number(inbox, 1)
+            && let ValueHead::Number { value: value @ 0..=BULK_BYTES_MAX, next } = number(inbox, 1)
             && let Some(b"\r\n") = inbox.get(next + value as usize..next + value as usize + 2)
         {
             return Scanned::Reply { len: next + value as usize + 2, is_error: false };
@@ -101,7 +101,7 @@ impl ReplyScanner {
     pub fn pass_over(&mut self, inbox: &[u8]) -> usize {
         if let Some(b'$' | b'=' | b'!') = inbox.get(self.at)
             && self.left > 0
-            && let Head::Number { value: value @ 0..=BULK_BYTES_MAX, next } = number(inbox, self.at + 1)
+            && let ValueHead::Number { value: value @ 0..=BULK_BYTES_MAX, next } = number(inbox, self.at + 1)
         {
             self.at = next + value as usize + 2;
             self.left -= 1;
@@ -115,20 +115,20 @@ impl ReplyScanner {
     fn element(&mut self, kind: u8, inbox: &[u8]) -> Element {
         match kind {
             b'$' | b'=' | b'!' => match number(inbox, self.at + 1) {
-                Head::Number { value: value @ 0..=BULK_BYTES_MAX, next } => bulk(inbox, next + value as usize),
-                Head::Number { value: -1, next } if kind == b'$' => Element::Ends(next),
+                ValueHead::Number { value: value @ 0..=BULK_BYTES_MAX, next } => bulk(inbox, next + value as usize),
+                ValueHead::Number { value: -1, next } if kind == b'$' => Element::Ends(next),
                 other => headless(other, inbox),
             },
             b'*' | b'~' | b'>' | b'%' | b'|' => match number(inbox, self.at + 1) {
-                Head::Number { value: value @ 0..=ELEMENTS_MAX, next } => {
+                ValueHead::Number { value: value @ 0..=ELEMENTS_MAX, next } => {
                     let each = if matches!(kind, b'%' | b'|') { 2 } else { 1 };
                     Element::Opens { next, elements: each * value as u64 }
                 }
-                Head::Number { value: -1, next } if kind == b'*' => Element::Ends(next),
+                ValueHead::Number { value: -1, next } if kind == b'*' => Element::Ends(next),
                 other => headless(other, inbox),
             },
             b':' => match number(inbox, self.at + 1) {
-                Head::Number { next, .. } => Element::Ends(next),
+                ValueHead::Number { next, .. } => Element::Ends(next),
                 other => headless(other, inbox),
             },
             b'+' | b'-' | b',' | b'(' => self.line(inbox),
@@ -161,9 +161,9 @@ fn bulk(inbox: &[u8], end: usize) -> Element {
     }
 }
 
-fn headless(head: Head, inbox: &[u8]) -> Element {
+fn headless(head: ValueHead, inbox: &[u8]) -> Element {
     match head {
-        Head::Incomplete => Element::Incomplete(inbox.len() + 1),
+        ValueHead::Incomplete => Element::Incomplete(inbox.len() + 1),
         _ => Element::Broken,
     }
 }

@@ -3,11 +3,11 @@
 
 use super::acl::Users;
 use super::head::canonical;
-use crate::protocol::request::{Arguments, Request};
+use crate::protocol::request::{Request, RequestArguments};
 
 /// The properties by which a client is selected.
 #[derive(Clone, Copy, Debug)]
-pub struct Candidate<'a> {
+pub struct ClientProperties<'a> {
     pub id: u64,
     pub is_subscribed: bool,
     pub user: &'a str,
@@ -18,9 +18,9 @@ pub struct Candidate<'a> {
 /// The conditions that a client must meet. A condition that is `None` always holds.
 #[derive(Clone, Debug, Default)]
 pub struct Selection<'a> {
-    ids: Option<Arguments<'a>>,
+    ids: Option<RequestArguments<'a>>,
     id: Option<u64>,
-    kind: Option<Kind>,
+    kind: Option<ClientType>,
     user: Option<&'a [u8]>,
     address: Option<&'a [u8]>,
     local_address: Option<&'a [u8]>,
@@ -30,7 +30,7 @@ pub struct Selection<'a> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum ClientType {
     Normal,
     Subscribed,
     /// Masters and replicas. They never connect to a node.
@@ -100,12 +100,12 @@ impl<'a> Selection<'a> {
         Ok(selection)
     }
 
-    pub fn wants(&self, client: &Candidate<'_>) -> bool {
+    pub fn wants(&self, client: &ClientProperties<'_>) -> bool {
         let is_kind = match self.kind {
             None => true,
-            Some(Kind::Normal) => !client.is_subscribed,
-            Some(Kind::Subscribed) => client.is_subscribed,
-            Some(Kind::Replication) => false,
+            Some(ClientType::Normal) => !client.is_subscribed,
+            Some(ClientType::Subscribed) => client.is_subscribed,
+            Some(ClientType::Replication) => false,
         };
         is_kind
             && self.id.is_none_or(|id| id == client.id)
@@ -117,11 +117,11 @@ impl<'a> Selection<'a> {
     }
 }
 
-fn kind(value: &[u8]) -> Result<Kind, String> {
+fn kind(value: &[u8]) -> Result<ClientType, String> {
     match value.to_ascii_lowercase().as_slice() {
-        b"normal" => Ok(Kind::Normal),
-        b"pubsub" => Ok(Kind::Subscribed),
-        b"master" | b"replica" | b"slave" => Ok(Kind::Replication),
+        b"normal" => Ok(ClientType::Normal),
+        b"pubsub" => Ok(ClientType::Subscribed),
+        b"master" | b"replica" | b"slave" => Ok(ClientType::Replication),
         _ => Err(format!("ERR Unknown client type '{}'", shown(value))),
     }
 }
@@ -151,7 +151,13 @@ mod tests {
         let clients = [(7, false, "a:1"), (8, true, "b:1"), (9, false, "b:2")];
         let found = selection.map(|selection| {
             let wants = |&(id, is_subscribed, address): &(u64, bool, &str)| {
-                selection.wants(&Candidate { id, is_subscribed, user: "default", address, local_address: "here:1" })
+                selection.wants(&ClientProperties {
+                    id,
+                    is_subscribed,
+                    user: "default",
+                    address,
+                    local_address: "here:1",
+                })
             };
             clients.iter().filter(|client| wants(client)).map(|client| client.0).collect::<Vec<u64>>()
         });

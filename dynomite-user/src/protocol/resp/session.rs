@@ -12,7 +12,7 @@ use super::encode::{self, Version};
 use super::head::canonical;
 use super::introspection;
 use super::selection::Selection;
-use super::state::Summary;
+use super::state::StateSummary;
 use crate::protocol::commands::Command;
 use crate::protocol::request::Request;
 
@@ -74,7 +74,7 @@ pub struct ClientFacts<'a> {
     pub local_address: &'a dyn Display,
     pub age_seconds: u64,
     pub idle_seconds: u64,
-    pub begun: Summary,
+    pub begun: StateSummary,
     pub sizes: Sizes,
     pub totals: Totals,
     /// The last command of the client.
@@ -83,7 +83,7 @@ pub struct ClientFacts<'a> {
 
 /// Why a request is not served.
 #[derive(Clone, Copy, Debug)]
-pub enum Refused<'a> {
+pub enum SessionRefusal<'a> {
     NotAuthenticated,
     /// The client's user may not send it.
     Denied(Denied<'a>),
@@ -93,7 +93,7 @@ pub enum Refused<'a> {
 
 /// The result of a request.
 #[derive(Debug)]
-pub enum Answer<'a> {
+pub enum SessionResult<'a> {
     /// The reply was written.
     Said,
     /// The reply was written: the user or the password is wrong.
@@ -176,21 +176,21 @@ impl Session {
 
     /// Returns why the client may not send this request. Check every request before it is processed.
     #[inline]
-    pub fn refusal<'a>(&self, request: &Request<'a>) -> Option<Refused<'a>> {
+    pub fn refusal<'a>(&self, request: &Request<'a>) -> Option<SessionRefusal<'a>> {
         match self.is_authenticated && !self.user.is_limited() {
             true => None,
             false => self.refusal_of_limited(request),
         }
     }
 
-    fn refusal_of_limited<'a>(&self, request: &Request<'a>) -> Option<Refused<'a>> {
+    fn refusal_of_limited<'a>(&self, request: &Request<'a>) -> Option<SessionRefusal<'a>> {
         if acl::is_always_permitted(request.command) {
             return None;
         }
         match () {
-            () if !self.is_authenticated => Some(Refused::NotAuthenticated),
-            () if self.user.is_revoked() => Some(Refused::Revoked),
-            () => self.user.check(request).err().map(Refused::Denied),
+            () if !self.is_authenticated => Some(SessionRefusal::NotAuthenticated),
+            () if self.user.is_revoked() => Some(SessionRefusal::Revoked),
+            () => self.user.check(request).err().map(SessionRefusal::Denied),
         }
     }
 
@@ -205,10 +205,10 @@ impl Session {
     }
 
     /// Answers a command of `Routing::Node`.
-    pub fn answer<'a>(&mut self, request: &Request<'a>, facts: &NodeFacts<'_>, out: &mut Vec<u8>) -> Answer<'a> {
-        if let Some(Refused::NotAuthenticated) = self.refusal(request) {
+    pub fn answer<'a>(&mut self, request: &Request<'a>, facts: &NodeFacts<'_>, out: &mut Vec<u8>) -> SessionResult<'a> {
+        if let Some(SessionRefusal::NotAuthenticated) = self.refusal(request) {
             Session::no_auth(out);
-            return Answer::Said;
+            return SessionResult::Said;
         }
         let argument = |at| request.argument(at).unwrap_or_default();
         let version = self.version;
@@ -228,18 +228,18 @@ impl Session {
             "auth" => return self.auth(request, facts, out),
             "quit" => {
                 encode::status("OK", out);
-                return Answer::Close;
+                return SessionResult::Close;
             }
             "reset" => {
                 *self = Session::new(self.id, facts.users);
                 encode::status("RESET", out);
-                return Answer::Reset;
+                return SessionResult::Reset;
             }
             "acl whoami" => encode::bulk(self.user.name().as_bytes(), out),
-            "acl load" => return Answer::LoadUsers,
+            "acl load" => return SessionResult::LoadUsers,
             "acl help" => introspection::help("acl", out),
             name if name.starts_with("acl ") => acl::answer::answer(request, facts.users, version, out),
-            "dyno_config:conn_consistency" => return Answer::Level(argument(1)),
+            "dyno_config:conn_consistency" => return SessionResult::Level(argument(1)),
             name @ ("dyno_hints" | "dyno_write_pause") => {
                 encode::error(&format!("ERR '{name}' is a command between nodes"), out);
             }
@@ -257,9 +257,9 @@ impl Session {
             "client no-evict" => switch(&mut self.no_evict, argument(2), out),
             "client no-touch" => switch(&mut self.no_touch, argument(2), out),
             "client reply" => match argument(2).to_ascii_lowercase().as_slice() {
-                b"on" => return Answer::Mute(Mute::Nothing),
-                b"off" => return Answer::Mute(Mute::Everything),
-                b"skip" => return Answer::Mute(Mute::Next),
+                b"on" => return SessionResult::Mute(Mute::Nothing),
+                b"off" => return SessionResult::Mute(Mute::Everything),
+                b"skip" => return SessionResult::Mute(Mute::Next),
                 _ => encode::error(SYNTAX, out),
             },
             "client getredir" => encode::integer(-1, out),
@@ -273,13 +273,13 @@ impl Session {
                 encode::bulk(b"prefixes", out);
                 encode::array_head(0, out);
             }
-            "client info" => return Answer::Clients(Selection::one(self.id)),
+            "client info" => return SessionResult::Clients(Selection::one(self.id)),
             "client list" => match Selection::of_list(request) {
-                Ok(selection) => return Answer::Clients(selection),
+                Ok(selection) => return SessionResult::Clients(selection),
                 Err(error) => encode::error(&error, out),
             },
             "client kill" => match Selection::of_kill(request, self.id, facts.users) {
-                Ok(selection) => return Answer::Kill(selection),
+                Ok(selection) => return SessionResult::Kill(selection),
                 Err(error) => encode::error(&error, out),
             },
             "client unblock" => match unblock(request) {
@@ -290,13 +290,13 @@ impl Session {
             "command help" => introspection::help("command", out),
             _ => introspection::answer(request, version, out),
         }
-        Answer::Said
+        SessionResult::Said
     }
 
-    fn hello(&mut self, request: &Request<'_>, facts: &NodeFacts<'_>, out: &mut Vec<u8>) -> Answer<'static> {
+    fn hello(&mut self, request: &Request<'_>, facts: &NodeFacts<'_>, out: &mut Vec<u8>) -> SessionResult<'static> {
         let mut refuse = |text: &str| {
             encode::error(text, out);
-            Answer::Said
+            SessionResult::Said
         };
         let mut arguments = request.arguments().skip(1);
         let version = match arguments.next().map(canonical) {
@@ -324,7 +324,7 @@ impl Session {
             && !self.log_in(user, password, facts)
         {
             refuse(WRONGPASS);
-            return Answer::WrongPassword;
+            return SessionResult::WrongPassword;
         }
         if !self.is_authenticated {
             return refuse(
@@ -355,16 +355,16 @@ impl Session {
         }
         encode::bulk(b"modules", out);
         encode::array_head(0, out);
-        Answer::Said
+        SessionResult::Said
     }
 
-    fn auth(&mut self, request: &Request<'_>, facts: &NodeFacts<'_>, out: &mut Vec<u8>) -> Answer<'static> {
+    fn auth(&mut self, request: &Request<'_>, facts: &NodeFacts<'_>, out: &mut Vec<u8>) -> SessionResult<'static> {
         let (user, password) = match request.args {
             2 => (acl::DEFAULT.as_bytes(), request.argument(1).unwrap_or_default()),
             3 => (request.argument(1).unwrap_or_default(), request.argument(2).unwrap_or_default()),
             _ => {
                 encode::error(SYNTAX, out);
-                return Answer::Said;
+                return SessionResult::Said;
             }
         };
         if request.args == 2 && facts.users.of_new_clients().needs_no_password() {
@@ -373,14 +373,14 @@ impl Session {
                  configuration is correct?",
                 out,
             );
-            return Answer::Said;
+            return SessionResult::Said;
         }
         if !self.log_in(user, password, facts) {
             encode::error(WRONGPASS, out);
-            return Answer::WrongPassword;
+            return SessionResult::WrongPassword;
         }
         encode::status("OK", out);
-        Answer::Said
+        SessionResult::Said
     }
 
     /// Makes the client this user if the password is right.
@@ -421,7 +421,7 @@ impl Session {
         let _ = write!(text, "id={} addr={} laddr={} fd=-1 name=", self.id, facts.address, facts.local_address);
         text.extend_from_slice(&self.name);
         let (age, idle) = (facts.age_seconds, facts.idle_seconds);
-        let Summary { channels, patterns, shard_channels, .. } = begun;
+        let StateSummary { channels, patterns, shard_channels, .. } = begun;
         let resp = if self.version == Version::Resp3 { 3 } else { 2 };
         let Sizes { unread, unsent, queued } = facts.sizes;
         let (total, events) = (unread + unsent + queued, if unsent > 0 { "rw" } else { "r" });
@@ -446,7 +446,7 @@ impl Session {
     }
 }
 
-fn unblock(request: &Request<'_>) -> Result<Answer<'static>, String> {
+fn unblock(request: &Request<'_>) -> Result<SessionResult<'static>, String> {
     if request.args > 4 {
         let spelled = String::from_utf8_lossy(request.argument(1).unwrap_or_default());
         return Err(format!("ERR unknown subcommand or wrong number of arguments for '{spelled}'. Try CLIENT HELP."));
@@ -459,7 +459,7 @@ fn unblock(request: &Request<'_>) -> Result<Answer<'static>, String> {
         Some(_) => return Err("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR".into()),
     };
     // No client has a negative number.
-    Ok(Answer::Unblock { id: id.try_into().unwrap_or(0), with_error })
+    Ok(SessionResult::Unblock { id: id.try_into().unwrap_or(0), with_error })
 }
 
 fn switch(flag: &mut bool, word: &[u8], out: &mut Vec<u8>) {
@@ -504,15 +504,15 @@ mod tests {
             let mut out = Vec::new();
             let facts = NodeFacts { users: &self.users, epoch_micros: 1_700_000_000_000_123, is_cluster: false };
             let more = match self.session.answer(&request, &facts, &mut out) {
-                Answer::Said | Answer::WrongPassword => String::new(),
-                Answer::LoadUsers => "(load users)".into(),
-                Answer::Close => "(close)".into(),
-                Answer::Reset => "(reset)".into(),
-                Answer::Level(level) => format!("(level {})", level.escape_ascii()),
-                Answer::Mute(mute) => format!("(mute {mute:?})"),
-                Answer::Clients(_) => "(clients)".into(),
-                Answer::Kill(_) => "(kill)".into(),
-                Answer::Unblock { id, with_error } => format!("(unblock {id} {with_error})"),
+                SessionResult::Said | SessionResult::WrongPassword => String::new(),
+                SessionResult::LoadUsers => "(load users)".into(),
+                SessionResult::Close => "(close)".into(),
+                SessionResult::Reset => "(reset)".into(),
+                SessionResult::Level(level) => format!("(level {})", level.escape_ascii()),
+                SessionResult::Mute(mute) => format!("(mute {mute:?})"),
+                SessionResult::Clients(_) => "(clients)".into(),
+                SessionResult::Kill(_) => "(kill)".into(),
+                SessionResult::Unblock { id, with_error } => format!("(unblock {id} {with_error})"),
             };
             String::from_utf8(out).unwrap().replace("\r\n", "|") + &more
         }
@@ -631,7 +631,7 @@ mod tests {
             age_seconds: 3,
             idle_seconds: 1,
             command: crate::protocol::resp::commands::find(b"client list"),
-            begun: Summary { channels: 2, queued: Some(3), ..Summary::default() },
+            begun: StateSummary { channels: 2, queued: Some(3), ..StateSummary::default() },
             sizes: Sizes { unread: 7, unsent: 10, queued: 30 },
             totals: Totals { bytes_in: 28, bytes_out: 14, requests: 2 },
         };

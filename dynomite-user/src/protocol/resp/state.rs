@@ -1,6 +1,6 @@
 //! The state of a client's connection: an open transaction, watched keys, subscriptions, a refused database.
 //! Owns: the effect of each command in each state, with the error texts of Redis 7.0. Knows nothing of: sockets, other
-//! clients, where requests are executed. The coordinator carries out each `Step`.
+//! clients, where requests are executed. The coordinator carries out each `NextStep`.
 //!
 //! | state | effect |
 //! |---|---|
@@ -24,10 +24,10 @@ use crate::protocol::request::Request;
 
 /// The state of one client's connection. It takes one word of memory for a client without any state.
 #[derive(Debug, Default)]
-pub struct State(Option<Box<Begun>>);
+pub struct ConnectionState(Option<Box<ActiveState>>);
 
 #[derive(Debug, Default)]
-struct Begun {
+struct ActiveState {
     transaction: Option<Transaction>,
     watch: Watch,
     subscriptions: Subscriptions,
@@ -48,7 +48,7 @@ enum Watch {
 
 /// How the coordinator continues with a request.
 #[derive(Debug)]
-pub enum Step {
+pub enum NextStep {
     /// The state does not affect the request. It is served as for any client.
     Serve,
     /// All earlier requests must be answered first. Then the request is handed in again.
@@ -76,7 +76,7 @@ pub struct Transaction {
     pub token: Option<Token>,
 }
 
-impl Summary {
+impl StateSummary {
     pub fn is_subscribed(&self) -> bool {
         self.channels + self.patterns + self.shard_channels > 0
     }
@@ -132,7 +132,7 @@ struct Unconfirmed {
 
 /// The state as CLIENT LIST shows it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Summary {
+pub struct StateSummary {
     pub channels: u32,
     pub patterns: u32,
     pub shard_channels: u32,
@@ -149,7 +149,7 @@ const OUT_OF_RANGE: &str = "ERR DB index is out of range: Dynomite serves one da
 const ELSEWHERE: &str =
     "ERR Dynomite: nothing is executed, the database that was selected is not served; SELECT 0 ends this";
 
-impl State {
+impl ConnectionState {
     /// Returns true if there is no state. Then only requests with `Routing::Stateful` need `step`.
     #[inline]
     pub fn is_idle(&self) -> bool {
@@ -158,7 +158,7 @@ impl State {
 
     /// Decides how to continue with a request. `is_quiet`: all earlier requests are answered. Errors and other direct
     /// answers are written to `reply`.
-    pub fn step(&mut self, request: &Request<'_>, version: Version, is_quiet: bool, reply: &mut Vec<u8>) -> Step {
+    pub fn step(&mut self, request: &Request<'_>, version: Version, is_quiet: bool, reply: &mut Vec<u8>) -> NextStep {
         let stateful = match request.command.routing {
             Routing::Stateful(stateful) => Some(stateful),
             _ => None,
@@ -175,11 +175,11 @@ impl State {
         version: Version,
         is_quiet: bool,
         reply: &mut Vec<u8>,
-    ) -> Step {
+    ) -> NextStep {
         let begun = self.0.get_or_insert_default();
         let is_subscribing = matches!(stateful, Some(Stateful::Subscribe(_) | Stateful::Unsubscribe(_)));
         if !begun.subscriptions.unconfirmed.is_empty() && !is_subscribing {
-            return Step::Wait;
+            return NextStep::Wait;
         }
         if version == Version::Resp2 && begun.subscriptions.is_any() && !is_subscribing {
             // Redis ends the watch when it refuses an EXEC, whatever the reason.
@@ -194,14 +194,14 @@ impl State {
                 Some(Stateful::Watch) => say("ERR WATCH inside MULTI is not allowed", reply),
                 Some(Stateful::Exec) if transaction.is_aborted => begun.abort(ABORTED, reply),
                 Some(Stateful::Exec) if begun.watch == Watch::Lost => begun.abort(WATCH_LOST, reply),
-                Some(Stateful::Exec) if begun.watch == Watch::Keys && !is_quiet => Step::Wait,
+                Some(Stateful::Exec) if begun.watch == Watch::Keys && !is_quiet => NextStep::Wait,
                 Some(Stateful::Exec) => begun.execute(),
                 Some(Stateful::Discard) => {
                     begun.end_transaction();
                     ok(reply)
                 }
-                _ if matches!(request.command.name, "quit" | "reset") => Step::Serve,
-                _ => Step::Enqueue,
+                _ if matches!(request.command.name, "quit" | "reset") => NextStep::Serve,
+                _ => NextStep::Enqueue,
             };
         }
         match stateful {
@@ -218,15 +218,15 @@ impl State {
             }
             Some(Stateful::Unsubscribe(_)) if !begun.subscriptions.are_begun() => {
                 confirm_nothing(request, version, reply);
-                Step::Reply
+                NextStep::Reply
             }
             _ if begun.is_elsewhere && request.command.routing != Routing::Node && !is_subscribing => {
                 say(ELSEWHERE, reply)
             }
-            None => Step::Serve,
+            None => NextStep::Serve,
             // A request on the private connection must not overtake requests on the shared one.
-            Some(_) if !is_quiet && begun.subscriptions.unconfirmed.is_empty() => Step::Wait,
-            Some(_) => Step::Private,
+            Some(_) if !is_quiet && begun.subscriptions.unconfirmed.is_empty() => NextStep::Wait,
+            Some(_) => NextStep::Private,
         }
     }
 
@@ -349,13 +349,13 @@ impl State {
         subscriptions.is_any()
     }
 
-    pub fn summary(&self) -> Summary {
-        let Some(begun) = &self.0 else { return Summary::default() };
+    pub fn summary(&self) -> StateSummary {
+        let Some(begun) = &self.0 else { return StateSummary::default() };
         let [channels, patterns, shard_channels] = begun.subscriptions.counts;
         let queued = begun.transaction.as_ref().map(|transaction| transaction.shapes.len() as u32);
         let queued_bytes = begun.transaction.as_ref().map_or(0, |open| open.frames.len().saturating_sub(MULTI.len()));
         let is_watching = begun.watch != Watch::Nothing;
-        Summary { channels, patterns, shard_channels, queued, queued_bytes, is_watching }
+        StateSummary { channels, patterns, shard_channels, queued, queued_bytes, is_watching }
     }
 
     /// Frees the state if nothing is left of it.
@@ -371,27 +371,27 @@ impl State {
     }
 }
 
-impl Begun {
+impl ActiveState {
     fn end_transaction(&mut self) -> Option<Transaction> {
         self.watch = Watch::Nothing;
         self.transaction.take()
     }
 
-    fn abort(&mut self, error: &str, reply: &mut Vec<u8>) -> Step {
+    fn abort(&mut self, error: &str, reply: &mut Vec<u8>) -> NextStep {
         self.end_transaction();
         say(error, reply)
     }
 
-    fn execute(&mut self) -> Step {
+    fn execute(&mut self) -> NextStep {
         let is_watched = self.watch == Watch::Keys;
         match self.end_transaction() {
-            Some(transaction) => Step::Execute { transaction, is_watched },
-            None => Step::Serve,
+            Some(transaction) => NextStep::Execute { transaction, is_watched },
+            None => NextStep::Serve,
         }
     }
 
     /// There is only database 0. Others get the error that Redis gives for a number beyond its limit.
-    fn select(&mut self, database: &[u8], reply: &mut Vec<u8>) -> Step {
+    fn select(&mut self, database: &[u8], reply: &mut Vec<u8>) -> NextStep {
         match canonical(database) {
             Some(0) => {
                 self.is_elsewhere = false;
@@ -461,15 +461,15 @@ fn confirmation(frame: &[u8]) -> Option<(Topic, u32)> {
 }
 
 /// Handles a request of a subscribed RESP2 client, which could not distinguish other replies from messages.
-fn while_subscribed(request: &Request<'_>, reply: &mut Vec<u8>) -> Step {
+fn while_subscribed(request: &Request<'_>, reply: &mut Vec<u8>) -> NextStep {
     match request.command.name {
-        "quit" | "reset" => Step::Serve,
+        "quit" | "reset" => NextStep::Serve,
         "ping" if request.args > 2 => say("ERR wrong number of arguments for 'ping' command", reply),
         "ping" => {
             encode::array_head(2, reply);
             encode::bulk(b"pong", reply);
             encode::bulk(request.argument(1).unwrap_or_default(), reply);
-            Step::Reply
+            NextStep::Reply
         }
         _ => {
             let name = request.command.full_name();
@@ -502,14 +502,14 @@ fn is_another_database(database: &[u8]) -> bool {
     canonical(database).is_some_and(|database| (1..=i64::from(i32::MAX)).contains(&database))
 }
 
-fn ok(reply: &mut Vec<u8>) -> Step {
+fn ok(reply: &mut Vec<u8>) -> NextStep {
     encode::status("OK", reply);
-    Step::Reply
+    NextStep::Reply
 }
 
-fn say(error: &str, reply: &mut Vec<u8>) -> Step {
+fn say(error: &str, reply: &mut Vec<u8>) -> NextStep {
     encode::error(error, reply);
-    Step::Reply
+    NextStep::Reply
 }
 
 #[cfg(test)]
@@ -521,7 +521,7 @@ mod tests {
     /// A client's connection. In texts `|` stands for CR LF.
     #[derive(Default)]
     struct Connection {
-        state: State,
+        state: ConnectionState,
         version: Version,
         is_quiet: bool,
     }
@@ -540,18 +540,18 @@ mod tests {
                 other => panic!("{line}: {other:?}"),
             };
             match self.state.step(&request, self.version, self.is_quiet, &mut reply) {
-                Step::Reply => return text(&reply),
-                Step::Serve => "serve",
-                Step::Wait => "wait",
-                Step::Private => {
+                NextStep::Reply => return text(&reply),
+                NextStep::Serve => "serve",
+                NextStep::Wait => "wait",
+                NextStep::Private => {
                     self.state.begin(&request);
                     "private"
                 }
-                Step::Enqueue => {
+                NextStep::Enqueue => {
                     self.state.enqueue(&request, &mut reply);
                     return text(&reply);
                 }
-                Step::Execute { transaction, is_watched } => {
+                NextStep::Execute { transaction, is_watched } => {
                     let replies = transaction.replies();
                     return format!("{replies} {is_watched}: {}", text(&transaction.into_frames().0));
                 }

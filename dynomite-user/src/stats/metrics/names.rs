@@ -15,7 +15,7 @@ pub struct Metric {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shown {
+pub enum Visibility {
     Always,
     /// While there are other nodes.
     WithPeers,
@@ -29,10 +29,10 @@ macro_rules! metrics {
     };
 }
 
-pub const GROUPS: &[(Shown, &[Metric])] = &[
-    (Shown::Always, CORE),
-    (Shown::WithPeers, OF_CLUSTERS),
-    (Shown::Later(&[]), EVENTS),
+pub const GROUPS: &[(Visibility, &[Metric])] = &[
+    (Visibility::Always, CORE),
+    (Visibility::WithPeers, OF_CLUSTERS),
+    (Visibility::Later(&[]), EVENTS),
     (AFTER_HEALING, OF_HEALING),
     (WITH_TLS, OF_TLS),
 ];
@@ -121,7 +121,7 @@ const EVENTS: &[Metric] = metrics! {
 };
 
 /// Copying and comparing come and go, and what they have done stays.
-const AFTER_HEALING: Shown = Shown::Later(&[Stat::keys_healed, Stat::heal_failures, Stat::compared_at]);
+const AFTER_HEALING: Visibility = Visibility::Later(&[Stat::keys_healed, Stat::heal_failures, Stat::compared_at]);
 
 const OF_HEALING: &[Metric] = metrics! {
     "healing" "1 while keys are copied from, or compared with, a replica", "what":
@@ -129,7 +129,7 @@ const OF_HEALING: &[Metric] = metrics! {
 };
 
 /// Gauges that tell nothing without TLS.
-const WITH_TLS: Shown = Shown::Later(&[Stat::tls_handshakes, Stat::tls_handshakes_failed]);
+const WITH_TLS: Visibility = Visibility::Later(&[Stat::tls_handshakes, Stat::tls_handshakes_failed]);
 
 const OF_TLS: &[Metric] = metrics! {
     "tls_handshakes_total" "TLS handshakes of accepted connections", "result":

@@ -9,8 +9,8 @@ use crate::tls::testing::{Authority, Issued};
 
 const POLICY: Policy = Policy { secures_links: true, migration: Migration::Require, verify_name: true };
 
-fn member(host: &str, token: u32) -> Member {
-    Member::new(host, "dc1", "r1", [token])
+fn member(host: &str, token: u32) -> MemberNames {
+    MemberNames::new(host, "dc1", "r1", [token])
 }
 
 /// A node with this certificate, that trusts the authority and knows two members.
@@ -50,7 +50,7 @@ fn shake(mut client: Connection, mut server: Connection) -> Result<(), String> {
 }
 
 /// `from` connects to `to`, which it knows as this member.
-fn connect(from: &Arc<PeerTls>, to: &Arc<PeerTls>, member: Member) -> Result<(), String> {
+fn connect(from: &Arc<PeerTls>, to: &Arc<PeerTls>, member: MemberNames) -> Result<(), String> {
     let client = ToMember { tls: from.clone(), member }.connect().expect("valid");
     shake(client.into(), ServerConnection::new(to.server()).expect("valid").into())
 }

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::*;
 
-fn sample(at: u64, peers: usize) -> Sample {
+fn sample(at: u64, peers: usize) -> Snapshot {
     let peer = |number: usize| {
         json!({
             "address": format!("10.0.0.{number}:8101"), "datacenter": "dc1", "rack": "rack1", "state": "NORMAL",
@@ -24,7 +24,7 @@ fn sample(at: u64, peers: usize) -> Sample {
         "hot_keys": [{ "key": "user:1", "requests_per_second": 4000.0, "share": 0.33 }],
         "slow_log": [{ "age_seconds": 5, "duration_seconds": 0.25, "command": "eval", "key": "jobs", "request_bytes": 100, "reply_bytes": 5 }],
     });
-    Sample::of(document).expect("a document")
+    Snapshot::of(document).expect("a document")
 }
 
 fn history(peers: usize) -> History {

@@ -16,7 +16,7 @@
 
 use smallvec::SmallVec;
 
-use super::{Comparison, Count, Gather, Verdict, Vote};
+use super::{Comparison, DatacenterResult, Gather, Vote, VoteCount};
 
 #[derive(Clone, Debug, Default)]
 pub struct Leaders {
@@ -32,36 +32,36 @@ impl Gather {
     }
 
     /// Returns true if the most common reply is no answer without the leader's. All replicas answer with the same status.
-    pub(super) fn needs_leader(&self, datacenter: u8, count: &Count) -> bool {
+    pub(super) fn needs_leader(&self, datacenter: u8, count: &VoteCount) -> bool {
         let kept = self.kept.get(usize::from(count.most_kept));
         let depends = kept.is_some_and(|kept| !kept.is_error && self.bytes.get(kept.start) != Some(&b'+'));
         self.leaders.is_awaited && datacenter == 0 && depends
     }
 
     /// Returns the result of a datacenter without a majority for one reply. `None`: too few replicas have executed the write.
-    pub(super) fn by_leader(&self, datacenter: u8, count: &Count) -> Option<Verdict> {
+    pub(super) fn by_leader(&self, datacenter: u8, count: &VoteCount) -> Option<DatacenterResult> {
         let (quorum, may_agree) = (count.quorum(), count.pending > 0 && count.most + count.pending >= count.quorum());
         if self.leaders.numbers.is_empty() || !matches!(self.comparison, Comparison::Whole) {
             return None;
         }
         if count.good < quorum {
-            return (count.pending > 0 && count.good + count.pending >= quorum).then_some(Verdict::Pending);
+            return (count.pending > 0 && count.good + count.pending >= quorum).then_some(DatacenterResult::Pending);
         }
         if may_agree && !self.leaders.is_awaited {
-            return Some(Verdict::Pending);
+            return Some(DatacenterResult::Pending);
         }
         let leaders = self.leaders.numbers.iter().filter(|_| datacenter == 0);
         for vote in leaders.filter_map(|number| self.votes.get(usize::from(*number))) {
             match *vote {
                 Vote::Answered(kept) if !self.kept[usize::from(kept)].is_error => {
-                    return Some(Verdict::Won { kept, agreed: true });
+                    return Some(DatacenterResult::Won { kept, agreed: true });
                 }
-                Vote::Waiting => return Some(Verdict::Pending),
+                Vote::Waiting => return Some(DatacenterResult::Pending),
                 _ => {}
             }
         }
         match self.first_good(datacenter) {
-            Verdict::Won { kept, .. } => Some(Verdict::Won { kept, agreed: true }),
+            DatacenterResult::Won { kept, .. } => Some(DatacenterResult::Won { kept, agreed: true }),
             verdict => Some(verdict),
         }
     }

@@ -2,12 +2,12 @@
 
 use smallvec::SmallVec;
 
-use super::{Answer, Comparison, Decision, Gather, Kept, Outcome, Vote};
+use super::{Comparison, Gather, GatherState, Outcome, StoredReply, Vote, WinningReply};
 use crate::coordinator::plan::route::{Need, TargetRole};
 
 /// The counted votes of one datacenter.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Count {
+pub(super) struct VoteCount {
     pub racks: usize,
     /// Replies without an error.
     pub good: usize,
@@ -24,7 +24,7 @@ pub(super) struct Count {
     pub most_numbers_kept: Option<u8>,
 }
 
-impl Count {
+impl VoteCount {
     pub fn quorum(&self) -> usize {
         self.racks / 2 + 1
     }
@@ -35,7 +35,10 @@ impl Gather {
     /// answer so far. `None`: it is another case.
     pub(super) fn decide_unanimous(&mut self) -> Option<Outcome> {
         let is_by_majority = self.leaders.numbers.is_empty() && !matches!(self.comparison, Comparison::ByTime(_));
-        if self.plan.need == Need::One || !is_by_majority || !matches!(self.kept[..], [Kept { is_error: false, .. }]) {
+        if self.plan.need == Need::One
+            || !is_by_majority
+            || !matches!(self.kept[..], [StoredReply { is_error: false, .. }])
+        {
             return None;
         }
         let mut answered = 0;
@@ -49,12 +52,12 @@ impl Gather {
         if answered <= self.votes.len() / 2 {
             return Some(Outcome::Pending);
         }
-        self.decision = Decision::Won(Some(0));
-        Some(Outcome::Won { answer: Answer::Current, agreed: true })
+        self.decision = GatherState::Won(Some(0));
+        Some(Outcome::Won { answer: WinningReply::Current, agreed: true })
     }
 
-    pub(super) fn count(&self, datacenter: u8) -> Count {
-        let mut count = Count::default();
+    pub(super) fn count(&self, datacenter: u8) -> VoteCount {
+        let mut count = VoteCount::default();
         let mut votes: SmallVec<[usize; 8]> = smallvec::smallvec![0; self.kept.len()];
         let (mut overtaken, mut overtaken_kept) = (0, 0);
         for (at, target) in self.plan.targets.iter().enumerate() {
@@ -74,7 +77,7 @@ impl Gather {
                 Vote::Unasked | Vote::Dropped | Vote::Failed(_) => {}
             }
         }
-        let is_number = |kept: &Kept| self.bytes[kept.start..kept.end].starts_with(b":");
+        let is_number = |kept: &StoredReply| self.bytes[kept.start..kept.end].starts_with(b":");
         for (kept, &given) in votes.iter().enumerate().filter(|(kept, _)| is_number(&self.kept[*kept])) {
             count.numbers += given;
             if count.most_numbers_kept.is_none_or(|most| votes[usize::from(most)] < given) {
@@ -95,11 +98,11 @@ impl Gather {
         match count {
             _ if overtaken == 0 => {}
             // Another replica may still send the reply with which these agree.
-            Count { most: 0, pending: 1.., .. } => count.pending += overtaken,
-            Count { most: 0, .. } => {
+            VoteCount { most: 0, pending: 1.., .. } => count.pending += overtaken,
+            VoteCount { most: 0, .. } => {
                 (count.good, count.most, count.most_kept) = (overtaken, overtaken, overtaken_kept);
             }
-            Count { numbers, .. } => {
+            VoteCount { numbers, .. } => {
                 count.good += overtaken;
                 count.most += overtaken;
                 count.numbers += if numbers > 0 { overtaken } else { 0 };

@@ -1,6 +1,6 @@
 //! Asks other replicas in place of slow ones.
 
-use super::{Decision, Gather, Outcome, Vote};
+use super::{Gather, GatherState, Outcome, Vote};
 use crate::coordinator::plan::route::{Need, TargetRole};
 use crate::protocol::reply::Fault;
 use crate::ring::PeerId;
@@ -9,7 +9,7 @@ impl Gather {
     /// The replicas are slow: returns a standby to ask. A single replica counts as failed then, unless it still
     /// answers.
     pub fn hedge(&mut self) -> Outcome {
-        if self.decision != Decision::Open {
+        if self.decision != GatherState::Open {
             return Outcome::Pending;
         }
         if self.plan.need == Need::One {
@@ -33,7 +33,7 @@ impl Gather {
     /// `Need::One`: the first target is slow. From now on the reply of any target is taken.
     pub fn take_any(&mut self) -> Outcome {
         self.takes_any = true;
-        if self.decision == Decision::Open { self.decide(None) } else { Outcome::Pending }
+        if self.decision == GatherState::Open { self.decide(None) } else { Outcome::Pending }
     }
 
     /// Returns the standby of the first target that has not answered.

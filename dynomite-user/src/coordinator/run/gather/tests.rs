@@ -78,8 +78,8 @@ impl Scene {
             Outcome::Ask(index) => format!("ask {}", self.names[usize::from(index)]),
             Outcome::Won { answer, agreed } => {
                 let frame = match answer {
-                    Answer::Current => this,
-                    Answer::Stored => self.gather.winner().unwrap().frame,
+                    WinningReply::Current => this,
+                    WinningReply::Stored => self.gather.winner().unwrap().frame,
                 };
                 format!("won {}{}", text(frame), if agreed { "" } else { " at odds" })
             }

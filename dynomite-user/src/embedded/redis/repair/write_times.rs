@@ -3,7 +3,7 @@
 
 use super::NOT_OURS;
 use crate::embedded::number::{parse_float, parse_integer};
-use crate::embedded::redis::arguments::{Arguments, null};
+use crate::embedded::redis::arguments::{Argv, null};
 use crate::embedded::redis::error::{CommandError, CommandResult};
 use crate::embedded::redis::store::Store;
 use crate::protocol::resp::encode;
@@ -29,14 +29,14 @@ impl<'a> WriteTimes<'a> {
     }
 
     /// Runs a command and returns its reply, even if it is an error.
-    pub fn ask(&mut self, command: Arguments<'_>) -> ScriptReply {
+    pub fn ask(&mut self, command: Argv<'_>) -> ScriptReply {
         let mut frame = Vec::new();
         self.store.call(command, &mut frame);
         ScriptReply(frame)
     }
 
     /// Runs a command. Its error ends the script.
-    pub fn call(&mut self, command: Arguments<'_>) -> CommandResult<ScriptReply> {
+    pub fn call(&mut self, command: Argv<'_>) -> CommandResult<ScriptReply> {
         let told = self.ask(command);
         match told.0.strip_prefix(b"-") {
             Some(text) => Err(CommandError::text(String::from_utf8_lossy(text.trim_ascii_end()).into_owned())),

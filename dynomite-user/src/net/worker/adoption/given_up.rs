@@ -8,7 +8,7 @@ use socket2::SockRef;
 
 use super::Worker;
 use crate::coordinator::ClientId;
-use crate::kernel::adoption::{Event, GiveUp};
+use crate::kernel::adoption::{AdoptionEvent, GiveUp};
 use crate::kernel::{Flow, Reset};
 use crate::protocol::codec::Decoder;
 use crate::protocol::commands::Kind;
@@ -31,7 +31,7 @@ impl Worker {
         {
             fast.handle.path().counts().refused();
         }
-        self.step(index, Event::Lost);
+        self.step(index, AdoptionEvent::Lost);
     }
 
     /// The daemon must answer the client's outstanding request.
@@ -59,7 +59,7 @@ impl Worker {
         let Some(client) = self.io.clients.get_mut(index) else { return };
         let Some(flow) = &mut client.adoption.flow else { return };
         let owed = flow.give_up(client.stream.as_fd());
-        self.step(index, Event::GivenUp(owed));
+        self.step(index, AdoptionEvent::GivenUp(owed));
     }
 
     /// Answers the one request that the kernel has sent and the datastore has not answered.

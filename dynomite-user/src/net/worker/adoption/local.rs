@@ -4,7 +4,7 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 
 use super::{ClientAdoption, Worker, WorkerFastPath, number};
-use crate::kernel::adoption::Event;
+use crate::kernel::adoption::AdoptionEvent;
 use crate::kernel::hot::{HotTable, SAMPLE_ONE_IN, Sample};
 use crate::kernel::{ClientEnd, FastPath, LocalUse};
 use crate::moment::Moment;
@@ -135,7 +135,7 @@ impl Worker {
             self.io.mark_client(index);
         }
         if local_use == LocalUse::Blocking {
-            self.step(index, Event::Unfit);
+            self.step(index, AdoptionEvent::Unfit);
         }
     }
 

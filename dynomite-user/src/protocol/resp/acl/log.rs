@@ -13,7 +13,7 @@ const SAME_MICROS: u64 = 60_000_000;
 const SHOWN: i64 = 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct AclDenial {
     reason: &'static str,
     is_in_transaction: bool,
     /// The command, the key or the channel.
@@ -21,9 +21,9 @@ pub struct Refusal {
     user: Vec<u8>,
 }
 
-impl Refusal {
+impl AclDenial {
     /// A wrong password in AUTH or HELLO.
-    pub fn of_login(request: &Request<'_>) -> Refusal {
+    pub fn of_login(request: &Request<'_>) -> AclDenial {
         let words: Vec<&[u8]> = request.arguments().collect();
         let user = match words[..] {
             [_, user, _] if request.command.name == "auth" => user,
@@ -33,22 +33,22 @@ impl Refusal {
             }
         };
         let object = request.command.name.as_bytes().to_vec();
-        Refusal { reason: "auth", is_in_transaction: false, object, user: user.to_vec() }
+        AclDenial { reason: "auth", is_in_transaction: false, object, user: user.to_vec() }
     }
 
-    pub fn of_request(denied: &Denied<'_>, name: &str, is_in_transaction: bool, user: &str) -> Refusal {
+    pub fn of_request(denied: &Denied<'_>, name: &str, is_in_transaction: bool, user: &str) -> AclDenial {
         let (reason, object) = match denied {
             Denied::Key(key, _) => ("key", key.to_vec()),
             Denied::Channel(channel, _) => ("channel", channel.to_vec()),
             Denied::Command(command) => ("command", command.full_name().into_bytes()),
             Denied::Sort(_) | Denied::Script => ("command", name.as_bytes().to_vec()),
         };
-        Refusal { reason, is_in_transaction, object, user: user.as_bytes().to_vec() }
+        AclDenial { reason, is_in_transaction, object, user: user.as_bytes().to_vec() }
     }
 }
 
-struct Entry {
-    refusal: Refusal,
+struct AclLogEntry {
+    refusal: AclDenial,
     count: i64,
     /// Of the last one, in microseconds.
     at: u64,
@@ -58,17 +58,17 @@ struct Entry {
 /// The newest first.
 #[derive(Default)]
 pub struct RefusalLog {
-    entries: VecDeque<Entry>,
+    entries: VecDeque<AclLogEntry>,
 }
 
 impl RefusalLog {
     /// `client`: its line in CLIENT LIST. `now`: in microseconds.
-    pub fn note(&mut self, refusal: Refusal, client: Vec<u8>, now: u64) {
-        let is_same = |entry: &Entry| entry.refusal == refusal && entry.at + SAME_MICROS > now;
+    pub fn note(&mut self, refusal: AclDenial, client: Vec<u8>, now: u64) {
+        let is_same = |entry: &AclLogEntry| entry.refusal == refusal && entry.at + SAME_MICROS > now;
         let before = self.entries.iter().position(is_same).and_then(|at| self.entries.remove(at));
         let count = before.map_or(0, |entry| entry.count) + 1;
         self.entries.truncate(ENTRIES_MAX - 1);
-        self.entries.push_front(Entry { refusal, count, at: now, client });
+        self.entries.push_front(AclLogEntry { refusal, count, at: now, client });
     }
 
     /// Answers ACL LOG with its arguments.
@@ -91,7 +91,7 @@ impl RefusalLog {
         let shown = usize::try_from(shown).unwrap_or(0).min(self.entries.len());
         encode::array_head(shown, out);
         for entry in self.entries.iter().take(shown) {
-            let Refusal { reason, is_in_transaction, object, user } = &entry.refusal;
+            let AclDenial { reason, is_in_transaction, object, user } = &entry.refusal;
             let context: &[u8] = if *is_in_transaction { b"multi" } else { b"toplevel" };
             let age = format!("{:.3}", now.saturating_sub(entry.at) as f64 / 1e6);
             encode::map_head(7, version, out);
@@ -136,11 +136,11 @@ mod tests {
             ("auth wrong", "default", 2),
             ("auth u x", "u", 3),
         ] {
-            let refusal = with_request(line, Refusal::of_login);
+            let refusal = with_request(line, AclDenial::of_login);
             assert_eq!(refusal.user, user.as_bytes(), "{line}");
             log.note(refusal, b"id=1".to_vec(), seconds * 1_000_000);
         }
-        let key = Refusal::of_request(&Denied::Key(b"k", 0), "get", true, "u");
+        let key = AclDenial::of_request(&Denied::Key(b"k", 0), "get", true, "u");
         log.note(key, b"id=2".to_vec(), 4_000_000);
         let mut ask = |line: &str| {
             let mut out = Vec::new();

@@ -39,7 +39,7 @@ pub struct Users {
 
 /// Settings about users, beside their rules.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Terms<'a> {
+pub struct AclSettings<'a> {
     /// The password of the user `default`, if no rules name this user.
     pub password: Option<&'a str>,
     /// Users that may not do everything may run scripts. The datastore runs these with all rights.
@@ -86,7 +86,7 @@ impl Users {
     }
 
     /// Parses an ACL file. The error has every invalid line.
-    pub fn parse(text: &str, terms: Terms<'_>) -> Result<Users, Vec<InvalidLine>> {
+    pub fn parse(text: &str, terms: AclSettings<'_>) -> Result<Users, Vec<InvalidLine>> {
         let (mut users, mut invalid) = (Users::open(terms.password), Vec::new());
         let mut lines = BTreeMap::new();
         for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty()) {

@@ -5,13 +5,13 @@ use crate::protocol::request::{Decoded, Limits};
 use crate::protocol::resp::decode::Decoder;
 
 fn parse(text: &str) -> Users {
-    Users::parse(text, Terms::default()).unwrap_or_else(|invalid| panic!("{text}: {invalid:?}"))
+    Users::parse(text, AclSettings::default()).unwrap_or_else(|invalid| panic!("{text}: {invalid:?}"))
 }
 
 /// Checks the error of one line.
 #[track_caller]
 fn check_invalid(line: &str, why: &str) {
-    let invalid = Users::parse(line, Terms::default()).expect_err(line);
+    let invalid = Users::parse(line, AclSettings::default()).expect_err(line);
     assert_eq!(invalid, [InvalidLine { number: 1, why: why.to_owned() }], "{line}");
 }
 
@@ -75,7 +75,7 @@ fn invalid_lines() {
     check_invalid("user a (on)", "a word is no rule; a password begins with >");
     check_invalid("user a #12", "the hash of a password must have 64 lowercase hexadecimal digits");
     check_invalid("user a <secret", "a password to remove is not there before");
-    let twice = Users::parse("user a on\n\nuser a off\nuser b foo", Terms::default()).expect_err("twice");
+    let twice = Users::parse("user a on\n\nuser a off\nuser b foo", AclSettings::default()).expect_err("twice");
     let shown: Vec<String> = twice.iter().map(|line| format!("{}: {}", line.number, line.why)).collect();
     assert_eq!(shown, ["3: the user 'a' is already in line 1", "4: a word is no rule; a password begins with >"]);
 }
@@ -88,7 +88,7 @@ fn passwords() {
     assert!(!may("a", "three") && !may("a", "") && !may("b", "one") && !may("nosuch", "one") && !may("default", ""));
     // The user that Redis has if the file has none.
     for (password, is_open) in [(None, true), (Some("secret"), false)] {
-        let users = Users::parse("user a on", Terms { password, ..Terms::default() }).expect("valid");
+        let users = Users::parse("user a on", AclSettings { password, ..AclSettings::default() }).expect("valid");
         assert_eq!(users.is_open(), is_open);
         assert!(users.log_in(b"default", b"secret").is_some());
     }

@@ -29,13 +29,13 @@ pub(super) enum Rule {
     Put,
     RemoveFields,
     /// Runs the command in a script and records the time.
-    Run(Run),
+    Run(ScriptRun),
     /// Sent unchanged. A second script records the time.
     Follow,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Run {
+pub(super) struct ScriptRun {
     pub roles: Roles,
     /// A reply of 0 or below means that nothing was changed.
     pub quiet: bool,
@@ -73,9 +73,9 @@ pub(super) enum Fields {
     Thirds,
 }
 
-const RUN: Run = Run { roles: Roles::Change, quiet: false, fields: Fields::None };
-const QUIET: Run = Run { quiet: true, ..RUN };
-const INTO_FIRST: Run = Run { roles: Roles::OverwriteFirst, ..RUN };
+const RUN: ScriptRun = ScriptRun { roles: Roles::Change, quiet: false, fields: Fields::None };
+const QUIET: ScriptRun = ScriptRun { quiet: true, ..RUN };
+const INTO_FIRST: ScriptRun = ScriptRun { roles: Roles::OverwriteFirst, ..RUN };
 const HASH_FIELD: Fields = Fields::At { probe: "HEXISTS", at: 2 };
 
 #[rustfmt::skip]
@@ -109,23 +109,23 @@ const RULES: &[(&str, Rule)] = &[
     ("incr", Rule::Run(RUN)),
     ("incrby", Rule::Run(RUN)),
     ("incrbyfloat", Rule::Run(RUN)),
-    ("msetnx", Rule::Run(Run { roles: Roles::Overwrite, ..QUIET })),
+    ("msetnx", Rule::Run(ScriptRun { roles: Roles::Overwrite, ..QUIET })),
     ("pfadd", Rule::Run(QUIET)),
     ("pfmerge", Rule::Run(INTO_FIRST)),
     ("setbit", Rule::Run(RUN)),
     ("setrange", Rule::Run(RUN)),
     // Hashes, sets, sorted sets
-    ("geoadd", Rule::Run(Run { fields: Fields::Thirds, ..RUN })),
-    ("hincrby", Rule::Run(Run { fields: HASH_FIELD, ..RUN })),
-    ("hincrbyfloat", Rule::Run(Run { fields: HASH_FIELD, ..RUN })),
-    ("hsetnx", Rule::Run(Run { fields: HASH_FIELD, ..QUIET })),
-    ("smove", Rule::Run(Run { fields: Fields::Last { probe: "SISMEMBER" }, ..QUIET })),
+    ("geoadd", Rule::Run(ScriptRun { fields: Fields::Thirds, ..RUN })),
+    ("hincrby", Rule::Run(ScriptRun { fields: HASH_FIELD, ..RUN })),
+    ("hincrbyfloat", Rule::Run(ScriptRun { fields: HASH_FIELD, ..RUN })),
+    ("hsetnx", Rule::Run(ScriptRun { fields: HASH_FIELD, ..QUIET })),
+    ("smove", Rule::Run(ScriptRun { fields: Fields::Last { probe: "SISMEMBER" }, ..QUIET })),
     ("spop", Rule::Run(RUN)),
     ("sdiffstore", Rule::Run(INTO_FIRST)),
     ("sinterstore", Rule::Run(INTO_FIRST)),
     ("sunionstore", Rule::Run(INTO_FIRST)),
     ("zdiffstore", Rule::Run(INTO_FIRST)),
-    ("zincrby", Rule::Run(Run { fields: Fields::Last { probe: "ZSCORE" }, ..RUN })),
+    ("zincrby", Rule::Run(ScriptRun { fields: Fields::Last { probe: "ZSCORE" }, ..RUN })),
     ("zinterstore", Rule::Run(INTO_FIRST)),
     ("zpopmax", Rule::Run(RUN)),
     ("zpopmin", Rule::Run(RUN)),
@@ -148,16 +148,16 @@ const RULES: &[(&str, Rule)] = &[
     ("rpush", Rule::Run(RUN)),
     ("rpushx", Rule::Run(QUIET)),
     // Keys of any type
-    ("copy", Rule::Run(Run { roles: Roles::OverwriteLast, ..QUIET })),
+    ("copy", Rule::Run(ScriptRun { roles: Roles::OverwriteLast, ..QUIET })),
     ("expire", Rule::Run(QUIET)),
     ("expireat", Rule::Run(QUIET)),
     ("persist", Rule::Run(QUIET)),
     ("pexpire", Rule::Run(QUIET)),
     ("pexpireat", Rule::Run(QUIET)),
-    ("rename", Rule::Run(Run { roles: Roles::Rename, ..RUN })),
-    ("renamenx", Rule::Run(Run { roles: Roles::Rename, ..QUIET })),
-    ("restore", Rule::Run(Run { roles: Roles::Overwrite, ..RUN })),
-    ("sort store", Rule::Run(Run { roles: Roles::OverwriteLast, ..RUN })),
+    ("rename", Rule::Run(ScriptRun { roles: Roles::Rename, ..RUN })),
+    ("renamenx", Rule::Run(ScriptRun { roles: Roles::Rename, ..QUIET })),
+    ("restore", Rule::Run(ScriptRun { roles: Roles::Overwrite, ..RUN })),
+    ("sort store", Rule::Run(ScriptRun { roles: Roles::OverwriteLast, ..RUN })),
 ];
 
 /// The rule for each row of the command table.
@@ -194,7 +194,11 @@ pub(super) fn rule_of(request: &Request<'_>) -> Option<Rule> {
                 _ => return None,
             }
             let increments = option(2, "incr") && request.arguments().skip(2).take(options).any(is_incr);
-            Some(if increments { Rule::Run(Run { fields: Fields::Last { probe: "ZSCORE" }, ..RUN }) } else { rule })
+            Some(if increments {
+                Rule::Run(ScriptRun { fields: Fields::Last { probe: "ZSCORE" }, ..RUN })
+            } else {
+                rule
+            })
         }
         Rule::Put if request.command.name != "sadd" && !request.args.is_multiple_of(2) => None,
         rule => Some(rule),

@@ -129,13 +129,13 @@ fn more_arguments_than_a_script_can_run() {
 
 #[test]
 fn answers() {
-    let check = |reply: &str, expected: Option<(Status, u64, &str, Option<u64>)>| {
-        let held = Held::of(reply.as_bytes());
+    let check = |reply: &str, expected: Option<(KeyStatus, u64, &str, Option<u64>)>| {
+        let held = TimedValue::of(reply.as_bytes());
         assert!(held.is_none_or(|held| held.changed == if reply.starts_with("*5") { 16 } else { 0 }), "{reply}");
         let told = held.map(|held| (held.status, held.time, std::str::from_utf8(held.value).unwrap(), held.ttl));
         assert_eq!(told, expected, "{reply}");
     };
-    let (exists, removed, unknown) = (Status::Exists, Status::Removed, Status::Unknown);
+    let (exists, removed, unknown) = (KeyStatus::Exists, KeyStatus::Removed, KeyStatus::Unknown);
     check("*3\r\n$1\r\nE\r\n$2\r\n17\r\n$1\r\nv\r\n", Some((exists, 17, "$1\r\nv\r\n", None)));
     check("*3\r\n$1\r\nR\r\n$2\r\n17\r\n$-1\r\n", Some((removed, 17, "$-1\r\n", None)));
     check("*3\r\n$1\r\nX\r\n:0\r\n$-1\r\n", Some((unknown, 0, "$-1\r\n", None)));
@@ -204,7 +204,7 @@ fn replies_as_clients_know_them() {
 fn repairs() {
     let check = |line: &str, reply: &str, expected: &str| {
         let read = call(line).unwrap();
-        let held = Held::of(reply.as_bytes()).unwrap();
+        let held = TimedValue::of(reply.as_bytes()).unwrap();
         assert_eq!(read.write_of(&held).as_ref().map(told).unwrap_or_default(), expected, "{line}");
     };
     let exists = "*3\r\n$1\r\nE\r\n$2\r\n17\r\n$1\r\nv\r\n";
@@ -234,7 +234,7 @@ fn reads_that_ask_for_more_and_removals_that_are_forgotten() {
 proptest! {
     #[test]
     fn no_reply_panics(reply in prop::collection::vec(prop::sample::select(&b"*$:+-34EROX0129\r\n"[..]), 0..60)) {
-        let held = Held::of(&reply);
+        let held = TimedValue::of(&reply);
         too_late(&reply);
         if let Some(held) = held {
             call("hget h f").unwrap().write_of(&held);
@@ -242,6 +242,6 @@ proptest! {
         }
         let mut framed = b"*3\r\n$1\r\nE\r\n".to_vec();
         framed.extend_from_slice(&reply);
-        Held::of(&framed);
+        TimedValue::of(&framed);
     }
 }
