@@ -1,4 +1,4 @@
-//! Dynomite: a Dynamo layer over single-server datastores. The modules are in the order in which a request passes them.
+//! Dynomite: a Dynamo layer over single-server datastores. ARCHITECTURE.md follows a request through the modules.
 
 #[expect(clippy::disallowed_methods, reason = "shell: it asks the clock")]
 pub mod admin;
@@ -10,6 +10,7 @@ pub mod coordinator;
 #[expect(clippy::disallowed_methods, reason = "shell: it asks the clock")]
 pub mod daemon;
 pub mod embedded;
+pub mod event_loop;
 pub mod healing;
 pub mod hot_cache;
 pub mod http;

@@ -190,7 +190,7 @@ fn priority(metadata: &Metadata<'_>) -> u8 {
     }
 }
 
-/// `[2026-01-31 12:00:00.123] net::worker:42 message`, in local time, or the same as JSON.
+/// `[2026-01-31 12:00:00.123] event_loop:42 message`, in local time, or the same as JSON.
 struct Lines {
     is_json: Arc<AtomicBool>,
     has_priorities: bool,

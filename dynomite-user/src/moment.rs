@@ -27,7 +27,7 @@ impl Sub<Duration> for Moment {
     }
 }
 
-/// The monotonic clock of the process. Only `net` and `daemon` read it.
+/// The monotonic clock of the process. Only `event_loop` and `daemon` read it.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     start: Instant,

@@ -61,7 +61,7 @@ pub fn others(args: &Args, datastore: &Datastore, places: &mut Vec<Server>) -> R
     }
     match &args.c_dynomite {
         Some(program) => {
-            places.push(Server::node("C Dynomite", NodeOptions::before(datastore).of_c(absolute(program))))
+            places.push(Server::node("C Dynomite", NodeOptions::before(datastore).of_c(absolute(program))));
         }
         None => eprintln!("no --c-dynomite: not compared"),
     }

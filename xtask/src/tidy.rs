@@ -28,6 +28,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
             "crate::ring",
             "crate::coordinator",
             "crate::net",
+            "crate::event_loop",
             "crate::config",
             "tokio::",
             "mio::",
@@ -42,6 +43,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
             "crate::protocol",
             "crate::coordinator",
             "crate::net",
+            "crate::event_loop",
             "crate::config",
             "tokio::",
             "mio::",
@@ -54,7 +56,10 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
     ("dynomite-user/src/coordinator", REQUEST_RULES),
     ("dynomite-user/src/connection", REQUEST_RULES),
     ("dynomite-user/src/hot_cache", REQUEST_RULES),
-    ("dynomite-user/src/cluster", &["crate::net", "crate::kernel", "crate::coordinator", "crate::daemon", "mio::"]),
+    (
+        "dynomite-user/src/cluster",
+        &["crate::net", "crate::event_loop", "crate::kernel", "crate::coordinator", "crate::daemon", "mio::"],
+    ),
     ("dynomite-user/src/cluster/membership.rs", MEMBER_RULES),
     ("dynomite-user/src/cluster/gossip", MEMBER_RULES),
     ("dynomite-user/src/cluster/fill", MEMBER_RULES),
@@ -63,6 +68,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
         "dynomite-user/src/embedded",
         &[
             "crate::net",
+            "crate::event_loop",
             "crate::config",
             "crate::coordinator",
             "tokio::",
@@ -74,22 +80,43 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
         ],
     ),
     ("dynomite-user/src/kernel", &["crate::protocol", "crate::coordinator"]),
-    ("dynomite-user/src/net", &["crate::config", "dynomite_common::abi"]),
+    (
+        "dynomite-user/src/net",
+        &["crate::config", "crate::coordinator", "crate::kernel", "crate::cluster", "crate::event_loop"],
+    ),
+    ("dynomite-user/src/event_loop", &["crate::config", "crate::daemon", "dynomite_common::abi"]),
     (
         "dynomite-user/src/tls",
-        &["crate::net", "crate::config", "crate::ring", "crate::coordinator", "TcpStream", "mio::", "tokio::"],
+        &[
+            "crate::net",
+            "crate::event_loop",
+            "crate::config",
+            "crate::ring",
+            "crate::coordinator",
+            "TcpStream",
+            "mio::",
+            "tokio::",
+        ],
     ),
     ("dynomite-user/src/admin", &["crate::config", "crate::protocol", "mio::"]),
     ("dynomite-user/src/config", &["TcpStream", "TcpListener", "UdpSocket", "mio::", "tokio::"]),
     (
         "dynomite-user/src/stats",
-        &["crate::net", "crate::coordinator", "crate::protocol", "Instant::now", "SystemTime::now"],
+        &[
+            "crate::net",
+            "crate::event_loop",
+            "crate::coordinator",
+            "crate::protocol",
+            "Instant::now",
+            "SystemTime::now",
+        ],
     ),
 ];
 
 /// The rules for requests and connections: pure, and played by the simulation.
 const REQUEST_RULES: &[&str] = &[
     "crate::net",
+    "crate::event_loop",
     "crate::kernel",
     "crate::config",
     "tokio::",
@@ -229,7 +256,7 @@ mod tests {
     #[test]
     fn rules_are_found_where_they_hold() {
         check("dynomite-user/src/ring/hash.rs", "//! Head.\nuse crate::net::x;\n", &["crate::net"]);
-        check("dynomite-user/src/net/worker.rs", "//! Head.\nuse crate::net::x;\n", &[]);
+        check("dynomite-user/src/net/stream.rs", "//! Head.\nuse crate::net::x;\n", &[]);
         check("dynomite-user/src/coordinator/mod.rs", "//! Head.\nlet now = Instant::now();\n", &["Instant::now"]);
         check("dynomite-user/src/coordinator/mod.rs", "//! Head.\n// never Instant::now() here\n", &[]);
         check("dynomite-user/src/net/mod.rs", concat!("//! Head.\nuns", "afe { x() }\n"), &["not allowed"]);

@@ -247,9 +247,9 @@ mod tests {
     use super::*;
     use crate::admin::admin;
     use crate::admin::routes::tests::ask;
+    use crate::cluster::peer_registry::PeerRegistry;
     use crate::connection::peer_status::PeerDirectory;
     use crate::control::Change;
-    use crate::net::peer_registry::PeerRegistry;
     use crate::ring::topology::Node;
     use crate::stats::{Stat, Stats};
 

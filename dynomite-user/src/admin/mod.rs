@@ -29,12 +29,12 @@ use dynomite_common::token::Token;
 use tokio::sync::oneshot;
 
 use crate::cluster::gossip::release::Release;
+use crate::cluster::peer_registry::PeerRegistry;
 use crate::control::settings::Difference;
 use crate::control::{Control, NodeState};
 pub use crate::healing::healer::ComparisonJob;
 pub use crate::healing::pass::RackName;
 use crate::log::Log;
-use crate::net::peer_registry::PeerRegistry;
 use crate::ring::{PeerId, Topology};
 use crate::stats::render::{NodeIdentity, ProcessStats, Section, Sections};
 use crate::stats::{Registry, Stat, Stats};

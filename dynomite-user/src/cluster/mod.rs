@@ -1,6 +1,7 @@
 //! The members of the cluster, and how they become known.
 //! In reading order: `seeds` names nodes, `gossip` is what nodes tell each other, `membership` decides who is a member, `publish` lets
 //! a change take effect, `resolver` looks up names. `advertise`: the address that this node announces. `member_calls` asks all members at once.
+//! `peer_registry` has the address and the status of each peer.
 
 pub mod advertise;
 pub mod environment;
@@ -9,6 +10,7 @@ pub mod gossip;
 pub mod inbox;
 pub mod member_calls;
 pub mod membership;
+pub mod peer_registry;
 pub mod publish;
 pub mod resolver;
 pub mod seeds;

@@ -111,11 +111,11 @@ impl Checker {
             (OptionKind::Map(_), YamlNode::Map(entries)) => self.entries(entries, config, OptionTable::Inside(row)),
             (OptionKind::Map(_), YamlNode::Empty) => {}
             (OptionKind::Map(_), _) => {
-                self.refused(entry.line, row.name, ValueError::of("must have its keys below it"))
+                self.refused(entry.line, row.name, ValueError::of("must have its keys below it"));
             }
             (kind, YamlNode::Empty) if kind.is_list() => {}
             (_, YamlNode::Empty) => {
-                self.refused(entry.line, row.name, ValueError::of("has an invalid value: it is empty"))
+                self.refused(entry.line, row.name, ValueError::of("has an invalid value: it is empty"));
             }
             (_, YamlNode::Scalar(scalar)) => self.scalar(scalar, row, config),
             (kind, YamlNode::List(list)) => {
@@ -139,7 +139,7 @@ impl Checker {
                 }
             }
             (_, YamlNode::Map(_)) => {
-                self.refused(entry.line, row.name, ValueError::of("has an invalid mapping \"key:\""))
+                self.refused(entry.line, row.name, ValueError::of("has an invalid mapping \"key:\""));
             }
         }
     }

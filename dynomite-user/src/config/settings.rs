@@ -41,7 +41,7 @@ fn each(visit: &mut impl FnMut(&str, &'static OptionRow)) {
     for row in options::rows() {
         match row.kind {
             OptionKind::Map(inner) => {
-                inner.iter().for_each(|inner| visit(&format!("{}.{}", row.name, inner.name), inner))
+                inner.iter().for_each(|inner| visit(&format!("{}.{}", row.name, inner.name), inner));
             }
             OptionKind::Obsolete => {}
             _ => visit(row.name, row),

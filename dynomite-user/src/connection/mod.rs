@@ -1,4 +1,4 @@
-//! The connections of a worker, without sockets and without a clock. `net` runs this code on sockets; unit tests and the simulation run
+//! The connections of a worker, without sockets and without a clock. `event_loop` runs this code on sockets; unit tests and the simulation run
 //! it on `memory`. `transport` is the interface to both.
 //!
 //! - `worker`: the steps of a wake-up. Start here. `perform` queues what the coordinator sends.

@@ -1,4 +1,4 @@
-//! The interface between connections and the network. `net` implements it with sockets, `memory` with buffers.
+//! The interface between connections and the network. `event_loop` implements it with sockets, `memory` with buffers.
 //!
 //! Bytes pass through `Read` and `Write` instead of being returned as values, so that they go between a socket and the buffer in which
 //! they are parsed without another copy.

@@ -1,4 +1,4 @@
-//! The effects of the coordinator. `net` performs them; simulation and tests record them.
+//! The effects of the coordinator. `connection` performs them; unit tests record them.
 
 use std::time::Duration;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use crate::net::worker::{ControlMessage, Mailbox};
+use crate::event_loop::{ControlMessage, Mailbox};
 
 /// Interval for the line that `systemctl status` shows.
 const STATUS_PERIOD: Duration = Duration::from_secs(10);

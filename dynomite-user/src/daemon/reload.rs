@@ -13,8 +13,8 @@ use crate::admin::{AccessControl, AccessRules, Authority, LegacyChanges, Names, 
 use crate::config::{Config, LoadedConfig, LogFormat, Seed, StatsLegacy};
 use crate::control::Control;
 use crate::control::settings::{Difference, Setting, differences};
+use crate::event_loop::{ControlMessage, Mailbox};
 use crate::log::{LineFormat, Log};
-use crate::net::worker::{ControlMessage, Mailbox};
 use crate::tls::operators::OperatorTls;
 
 /// Reads the file and the command line again. Returns every problem, with its place in the file.

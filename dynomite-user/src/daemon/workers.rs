@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 
+use super::embedded_server;
 use super::handover::Takeover;
 use super::kernel::Kernel;
 use super::{Components, certificates, datastore_name};
 use crate::admin;
 use crate::cluster::inbox::GossipInbox;
+use crate::cluster::peer_registry::PeerRegistry;
 use crate::config::{Config, ConfiguredAddress, HostPort, KernelMode, PeerAllow, ReadFailover, Seed};
 use crate::connection::descriptors::{Descriptors, ReservedDescriptors};
 use crate::connection::rate_limited_log::RateLimitedLog;
@@ -19,12 +21,11 @@ use crate::connection::{lifecycle, peer, perform};
 use crate::control::Change;
 use crate::coordinator;
 use crate::coordinator::plan::route::RouteSettings;
+use crate::event_loop;
 use crate::moment::Clock;
-use crate::net::embedded;
 use crate::net::listener::{ListenSocket, ListenerRole, SocketFile};
 use crate::net::open_files;
-use crate::net::peer_registry::PeerRegistry;
-use crate::net::{stream, worker};
+use crate::net::stream;
 use crate::protocol::Protocol;
 use crate::protocol::peer::encryption;
 use crate::protocol::request::Limits;
@@ -38,7 +39,7 @@ use crate::tls::peers::PeerTls;
 use crate::tls::{Connector, Reload};
 
 pub struct Workers {
-    handles: Vec<worker::Handle>,
+    handles: Vec<event_loop::Handle>,
     limited_log: Arc<RateLimitedLog>,
     /// The datastore's name and where it led at the start, if it is to be followed.
     datastore: Option<(HostPort, SocketAddr)>,
@@ -91,9 +92,9 @@ impl Workers {
         let peer_listeners = bind(ListenerRole::Peers, &stream::Address::Tcp(address))
             .with_context(|| format!("dyn_listen: cannot listen at {}", config.dyn_listen))?;
         let datastore = match parts.options.embedded_datastore {
-            true => {
-                stream::Address::Tcp(embedded::start(config.protocol).context("the embedded datastore cannot listen")?)
-            }
+            true => stream::Address::Tcp(
+                embedded_server::start(config.protocol).context("the embedded datastore cannot listen")?,
+            ),
             false => resolve(&config.datastore.address)
                 .with_context(|| format!("servers: cannot resolve {}", config.datastore.address))?,
         };
@@ -123,7 +124,7 @@ impl Workers {
         let limited_log: Arc<RateLimitedLog> = Arc::default();
         let topology = Arc::new(parts.topology.clone());
         parts.registry.control().set(Stat::topology_epoch, topology.epoch());
-        let shared = worker::WorkerShared {
+        let shared = event_loop::WorkerShared {
             clock,
             control: parts.control.clone(),
             topology,
@@ -140,25 +141,27 @@ impl Workers {
             let tls = tls_listeners.pop().into_iter().flatten();
             let tls = tls.map(|listener| (listener, certificates.clients.clone()));
             let clients = clients.into_iter().map(|listener| (listener, None)).chain(tls).collect();
-            let listeners = worker::Listeners { clients, peers };
-            worker::build(number, settings.clone(), listeners, shared.clone(), stats)
+            let listeners = event_loop::Listeners { clients, peers };
+            event_loop::build(number, settings.clone(), listeners, shared.clone(), stats)
                 .with_context(|| format!("cannot start worker {number}"))
         });
-        let built = built.collect::<anyhow::Result<Vec<worker::PreparedWorker>>>()?;
-        let handles =
-            built.into_iter().map(worker::PreparedWorker::start).collect::<std::io::Result<Vec<worker::Handle>>>();
+        let built = built.collect::<anyhow::Result<Vec<event_loop::PreparedWorker>>>()?;
+        let handles = built
+            .into_iter()
+            .map(event_loop::PreparedWorker::start)
+            .collect::<std::io::Result<Vec<event_loop::Handle>>>();
         let handles = handles.context("cannot start the workers' threads")?;
-        let mailboxes: Vec<worker::Mailbox> = handles.iter().map(|handle| handle.mailbox.clone()).collect();
+        let mailboxes: Vec<event_loop::Mailbox> = handles.iter().map(|handle| handle.mailbox.clone()).collect();
         if let Some(kernel) = &parts.kernel {
             kernel.set_workers(mailboxes.clone());
         }
         parts.control.listen(move |change| {
             mailboxes.iter().for_each(|mailbox| match change {
-                Change::State(_) | Change::WritePause => mailbox.send(worker::ControlMessage::State),
+                Change::State(_) | Change::WritePause => mailbox.send(event_loop::ControlMessage::State),
                 Change::Peer { verb, name } => {
-                    mailbox.send(worker::ControlMessage::Peer { verb: *verb, name: name.clone() });
+                    mailbox.send(event_loop::ControlMessage::Peer { verb: *verb, name: name.clone() });
                 }
-                Change::Clients(ids) => mailbox.send(worker::ControlMessage::Close(ids.clone())),
+                Change::Clients(ids) => mailbox.send(event_loop::ControlMessage::Close(ids.clone())),
                 // Levels are read where they are used. `drain` handles draining, because it needs a time limit.
                 Change::Levels
                 | Change::Users
@@ -172,7 +175,7 @@ impl Workers {
         Ok(Workers { handles, limited_log, datastore: followed, certificates, source, socket_file })
     }
 
-    pub fn mailboxes(&self) -> Vec<worker::Mailbox> {
+    pub fn mailboxes(&self) -> Vec<event_loop::Mailbox> {
         self.handles.iter().map(|handle| handle.mailbox.clone()).collect()
     }
 
@@ -181,7 +184,7 @@ impl Workers {
         let mailboxes = self.mailboxes();
         async move {
             let _ = tokio::time::timeout(PEERS_PATIENCE, peer_registry.settled()).await;
-            mailboxes.iter().for_each(|mailbox| mailbox.send(worker::ControlMessage::Accept));
+            mailboxes.iter().for_each(|mailbox| mailbox.send(event_loop::ControlMessage::Accept));
         }
     }
 
@@ -196,7 +199,7 @@ impl Workers {
                 // Before any client writes to the new one: the kernel would go on reading from the old one.
                 kernel.datastore_moved(to);
                 for mailbox in &mailboxes {
-                    mailbox.send(worker::ControlMessage::Datastore(to));
+                    mailbox.send(event_loop::ControlMessage::Datastore(to));
                 }
             };
             datastore_name::follow(name, address, is_away, moved).await;
@@ -221,7 +224,7 @@ impl Workers {
     /// Returns copies of all listening sockets.
     pub async fn sockets(&self) -> Vec<(ListenerRole, OwnedFd)> {
         let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
-        self.handles.iter().for_each(|handle| handle.mailbox.send(worker::ControlMessage::Sockets(sender.clone())));
+        self.handles.iter().for_each(|handle| handle.mailbox.send(event_loop::ControlMessage::Sockets(sender.clone())));
         drop(sender);
         let mut sockets = Vec::new();
         while let Some(socket) = receiver.recv().await {
@@ -234,7 +237,7 @@ impl Workers {
     pub async fn stop_accepting(&self) {
         let (unconfirmed, mut confirmed) = tokio::sync::mpsc::channel(1);
         for handle in &self.handles {
-            handle.mailbox.send(worker::ControlMessage::StopAccepting(unconfirmed.clone()));
+            handle.mailbox.send(event_loop::ControlMessage::StopAccepting(unconfirmed.clone()));
         }
         drop(unconfirmed);
         // Nothing is ever sent: it ends when every worker has dropped its end.
@@ -244,7 +247,7 @@ impl Workers {
     /// Accepts no more clients, waits until all requests are answered, and ends the threads, within `patience`.
     pub fn drain(self, patience: Duration) {
         for handle in &self.handles {
-            handle.mailbox.send(worker::ControlMessage::Drain(patience));
+            handle.mailbox.send(event_loop::ControlMessage::Drain(patience));
         }
         for handle in self.handles {
             // A panic was already reported. The other threads must still end.
@@ -288,13 +291,13 @@ pub struct SettingsSource {
 }
 
 impl SettingsSource {
-    pub fn settings(&self, config: &Config) -> worker::WorkerSettings {
+    pub fn settings(&self, config: &Config) -> event_loop::WorkerSettings {
         settings(config, self)
     }
 }
 
 /// Returns the settings for a worker of `connection::memory`: the daemon's defaults, changed by these lines of a pool's configuration.
-pub fn in_memory_settings(options: &[&str]) -> worker::WorkerSettings {
+pub fn in_memory_settings(options: &[&str]) -> event_loop::WorkerSettings {
     let pool =
         ["pool:", "listen: 127.0.0.1:8102", "dyn_listen: 127.0.0.1:8101", "tokens: 0", "servers: 127.0.0.1:6379:1"];
     let config = crate::config::check(&[&pool, options].concat().join("\n  ")).expect("valid options").config;
@@ -303,7 +306,7 @@ pub fn in_memory_settings(options: &[&str]) -> worker::WorkerSettings {
         .settings(&config)
 }
 
-fn settings(config: &Config, source: &SettingsSource) -> worker::WorkerSettings {
+fn settings(config: &Config, source: &SettingsSource) -> event_loop::WorkerSettings {
     let SettingsSource { workers, admin_operation, datastore, certificates } = source;
     let (workers, admin_operation) = (*workers, *admin_operation);
     // Loads the scripts in advance, so that all pipelined requests can use digests.
@@ -311,7 +314,7 @@ fn settings(config: &Config, source: &SettingsSource) -> worker::WorkerSettings 
         Protocol::Resp if config.read_repairs_enabled => Script::ALL.map(Script::load).to_vec(),
         _ => Vec::new(),
     };
-    worker::WorkerSettings {
+    event_loop::WorkerSettings {
         protocol: config.protocol,
         io: perform::IoSettings {
             protocol: config.protocol,

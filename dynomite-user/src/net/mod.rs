@@ -1,12 +1,9 @@
-//! Sockets: listeners, streams and their encryption, and the event loop of a worker. `connection` decides what is done with them.
+//! Sockets: listeners, streams and their encryption, and a relay between two streams.
+//! Knows nothing of: workers, the coordinator, the kernel's programs.
 
 mod c_encryption;
-pub mod embedded;
 pub mod listener;
 pub mod open_files;
-pub mod peer_registry;
 pub mod relay;
 pub mod stream;
 mod tls;
-mod transport;
-pub mod worker;

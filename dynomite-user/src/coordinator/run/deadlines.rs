@@ -26,7 +26,7 @@
 //! | 50 ms | B's datastore has loaded its data. The client writes `SET k 2` through B; B and C acknowledge it. |
 //! | 900 ms | The network heals, TCP delivers `SET k 1` to C. Of the two replicas that held 2 one is left. |
 //!
-//! Nor is it enough to reset links that have been silent for long, as `net` does: a client has its error before that.
+//! Nor is it enough to reset links that have been silent for long, as `connection` does: a client has its error before that.
 //!
 //! A request that a datastore has received cannot be called back: one that hangs executes it when it goes on, behind or before what
 //! came over other connections. A write that was acknowledged is not withdrawn from the replicas that have yet to get it; of

@@ -22,11 +22,11 @@ use crate::always;
 use crate::cluster::resolver::Resolver;
 use crate::config::{Config, ConfiguredAddress, KernelMode};
 use crate::control::{Control, NodeState};
+use crate::event_loop;
 use crate::kernel::probe::{self, Off, Proven};
 use crate::kernel::program_log::ProgramLog;
 use crate::kernel::{DatastoreProtocol, DescriptorLimit, FastPath, FastPathSettings};
 use crate::moment::Clock;
-use crate::net::worker;
 use crate::protocol::Protocol;
 use crate::ring::Topology;
 use crate::stats::Stats;
@@ -42,7 +42,7 @@ pub struct Kernel {
     /// Connections to the datastore that clients share.
     shared: usize,
     guard_monitor: Option<Arc<GuardMonitor>>,
-    workers: Mutex<Vec<worker::Mailbox>>,
+    workers: Mutex<Vec<event_loop::Mailbox>>,
     counting: Mutex<Counting>,
     state: Mutex<KernelState>,
     /// Requests a self-test at once.
@@ -147,7 +147,7 @@ impl Kernel {
     }
 
     /// Registers the workers, which get a fast path that becomes available later.
-    pub fn set_workers(&self, workers: Vec<worker::Mailbox>) {
+    pub fn set_workers(&self, workers: Vec<event_loop::Mailbox>) {
         *lock(&self.workers) = workers;
     }
 

@@ -32,7 +32,7 @@ pub fn rewrite(request: &Request<'_>, out: &mut Vec<u8>) {
             NumberKind::Plain => write_number(unsigned(word).unwrap_or(0), out),
             NumberKind::Flags => write_number(u64::from(unsigned(word).unwrap_or(0) as u32), out),
             NumberKind::Time => {
-                write_number(signed(word).map_or(0, |time| u64::try_from(time).unwrap_or(LONG_AGO)), out)
+                write_number(signed(word).map_or(0, |time| u64::try_from(time).unwrap_or(LONG_AGO)), out);
             }
         }
     }

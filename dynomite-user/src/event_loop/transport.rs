@@ -9,12 +9,12 @@ use mio::event::Event;
 use mio::{Registry, Token};
 use rustix::event::epoll::{self, EventData, EventFlags};
 
-use super::peer_registry::PeerRegistry;
-use super::stream::Stream;
-use super::worker::{ClientAdoption, EventLoop};
+use super::{ClientAdoption, EventLoop};
+use crate::cluster::peer_registry::PeerRegistry;
 use crate::connection::transport::{self, Address, Dial, Interest, PollToken, Readiness, Socket, Transport};
 use crate::kernel::{FastPath, Shortcut};
 use crate::moment::{Moment, epoch_micros};
+use crate::net::stream::Stream;
 use crate::tls::reason;
 
 const READ_WRITE: mio::Interest = mio::Interest::READABLE.add(mio::Interest::WRITABLE);

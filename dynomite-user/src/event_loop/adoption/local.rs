@@ -87,7 +87,7 @@ impl WorkerFastPath {
 
 impl Worker {
     /// Returns true if a client's output would overtake a local reply, or hide behind one. It is flushed again later.
-    pub(in crate::net::worker) fn output_must_wait(&mut self, index: usize) -> bool {
+    pub(in crate::event_loop) fn output_must_wait(&mut self, index: usize) -> bool {
         let (Some(fast), Some(client)) = (&mut self.fast_path, self.io.clients.get_mut(index)) else { return false };
         let has_bytes = !client.outbox.is_empty();
         let flow = client.adoption.flow.as_mut().filter(|_| has_bytes || client.state.is_closing());
@@ -99,7 +99,7 @@ impl Worker {
         must_wait
     }
 
-    pub(in crate::net::worker) fn retry_waiting_output(&mut self) {
+    pub(in crate::event_loop) fn retry_waiting_output(&mut self) {
         let now = self.io.now;
         let Some(fast) = self.fast_path.as_mut().filter(|fast| fast.wakes_at().is_some_and(|at| at <= now)) else {
             return;

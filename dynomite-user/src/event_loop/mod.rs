@@ -1,4 +1,5 @@
 //! The event loop of a worker: waits for sockets and for the control thread, and passes their events to `connection::worker`.
+//! It joins the sockets of `net`, the decisions of `connection` and the flows of `kernel`.
 //! Owns: the poll, the listeners and the clock.
 
 mod accept;
@@ -7,6 +8,7 @@ mod host;
 mod messages;
 mod peer_port;
 mod shutdown;
+mod transport;
 
 use std::io;
 use std::sync::Arc;
@@ -16,10 +18,8 @@ use std::time::Duration;
 use mio::event::Event;
 use mio::{Events, Poll, Waker};
 
-use super::listener::ListenSocket;
-use super::peer_registry::PeerRegistry;
-use super::stream::Stream;
 use crate::cluster::inbox::GossipInbox;
+use crate::cluster::peer_registry::PeerRegistry;
 use crate::connection;
 use crate::connection::descriptors::Descriptors;
 use crate::connection::peer_server::Role;
@@ -31,6 +31,8 @@ use crate::control::Control;
 use crate::coordinator::{ClientId, Coordinator, Requester};
 use crate::kernel::FastPath;
 use crate::moment::{Clock, Moment};
+use crate::net::listener::ListenSocket;
+use crate::net::stream::Stream;
 use crate::protocol::codec::Decoder;
 use crate::protocol::reply::write_error;
 use crate::ring::Topology;

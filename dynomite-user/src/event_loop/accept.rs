@@ -74,7 +74,7 @@ impl Worker {
     }
 
     /// Registers the connection. Returns `None` if it was closed already.
-    pub(in crate::net) fn enter(
+    pub(super) fn enter(
         &mut self,
         mut stream: Stream,
         decoder: Option<Decoder>,
@@ -138,7 +138,7 @@ impl Worker {
 
     /// Returns a descriptor for an accepted connection. If none is left, closes the newest connection that has not sent
     /// a valid request.
-    pub(in crate::net) fn lease(&mut self, purpose: DescriptorUse) -> Option<Lease> {
+    pub(super) fn lease(&mut self, purpose: DescriptorUse) -> Option<Lease> {
         loop {
             if let Some(lease) = self.io.descriptors.take(purpose) {
                 return Some(lease);
@@ -163,7 +163,7 @@ impl Worker {
     }
 
     /// Returns true if one more peer may connect. The newest connection that has sent nothing is closed for it if necessary.
-    pub(in crate::net) fn has_room_for_peer(&mut self) -> bool {
+    pub(super) fn has_room_for_peer(&mut self) -> bool {
         if self.peers_in < self.settings.peers_in_max {
             return true;
         }

@@ -9,11 +9,11 @@ use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Token};
 use slab::Slab;
 
-use super::stream::Stream;
 use crate::connection::buffer::{Inbox, Outbox, Pool};
 use crate::embedded::memcache;
 use crate::embedded::redis::{AfterCommand, SessionId, Sessions, Store, scripts};
 use crate::moment::epoch_millis;
+use crate::net::stream::Stream;
 use crate::protocol::Protocol;
 use crate::protocol::codec::Decoder;
 use crate::protocol::request::{Decoded, Limits, Request};

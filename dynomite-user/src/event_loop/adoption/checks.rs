@@ -1,0 +1,129 @@
+//! Checks of all flows of a worker: their counters, stalls, and the descriptors that they take.
+
+use std::time::Duration;
+
+use super::{ClientAdoption, Worker};
+use crate::connection::backpressure::WAITING_BYTES_MAX;
+use crate::coordinator::ClientId;
+use crate::kernel::DescriptorLimit;
+use crate::kernel::adoption::{AdoptionEvent, FlowCheck};
+use crate::kernel::busy::Concurrency;
+use crate::net::stream::Stream;
+use crate::protocol::resp::session::Totals;
+use crate::stats::Stat;
+
+/// The number of flows that are released at once when descriptors run out. The number of the next accepted descriptor
+/// is low and does not show the shortage.
+const SHED_FLOWS: usize = 16;
+
+impl Worker {
+    /// Checks flows regularly: those that stall, are unused, or should be released.
+    pub(in crate::event_loop) fn watch_flows(&mut self) {
+        let Some(fast) = &mut self.fast_path else { return };
+        let indices: Vec<usize> = fast.slots.values().copied().collect();
+        let (mut waited, mut replies, mut bytes) = (Duration::ZERO, 0, 0);
+        for &index in &indices {
+            let Some(client) = self.io.clients.get_mut(index) else { continue };
+            let skips_tcp = client.adoption.skips_tcp(fast.handle.path());
+            let ClientAdoption { state, flow: Some(flow), counted_in, .. } = &mut client.adoption else { continue };
+            let view = flow.view();
+            let answered = state.answered(&view);
+            let traffic = Totals { bytes_in: 0, bytes_out: answered.1, requests: answered.0 };
+            self.coordinator.note_traffic(ClientId(index as u32), traffic);
+            self.coordinator.note_answered_by_kernel(
+                ClientId(index as u32),
+                (flow.last_command(), answered.0),
+                self.io.now,
+            );
+            if skips_tcp {
+                continue;
+            }
+            waited += state.waited(&view);
+            (replies, bytes) = (replies + answered.0, bytes + answered.1);
+            if let Some(measuring) = fast.measuring.as_mut().filter(|_| answered.0 > 0) {
+                measuring.count(counted_in);
+            }
+        }
+        let average = fast.handle.share_average(fast.busy.check(waited, self.io.now));
+        let before = fast.crowd();
+        fast.busy.judge(average, self.io.now);
+        if let Some(measuring) = &mut fast.measuring {
+            let all = (self.stats.get(Stat::client_replies), self.stats.get(Stat::client_bytes_out));
+            let report = measuring.report((replies, bytes), all, self.io.now);
+            measuring.way = fast.handle.choose(report, fast.busy.crowd(), self.io.now);
+        }
+        if before < Concurrency::Many && fast.crowd() >= Concurrency::Many {
+            fast.handle.path().counts().crowded();
+        }
+        if replies > 0 {
+            fast.handle.path().saw_answer(self.io.now);
+        }
+        self.fill_hot_table();
+        for index in indices {
+            self.check_local(index);
+            if let Some(look) = self.look(index) {
+                self.step(index, AdoptionEvent::Tick(look));
+            }
+        }
+    }
+
+    fn look(&self, index: usize) -> Option<FlowCheck> {
+        let client = self.io.clients.get(index)?;
+        let flow = client.adoption.flow.as_ref()?;
+        // A confirmation has no deadline while the client waits for nothing.
+        let is_owed = if flow.is_confirming() { client.adoption.output_waits } else { !flow.is_quiet() };
+        Some(FlowCheck {
+            view: flow.view(),
+            is_owed,
+            is_write: is_owed && self.is_write(flow.last_command()),
+            is_backed_up: client.outbox.len() > WAITING_BYTES_MAX,
+            has_unread: client.readable || flow.has_unread() || !client.inbox.is_empty() && !client.state.is_held(),
+            is_polled: !client.is_watched_by_kernel(),
+            answered_at: self.fast_path.as_ref()?.handle.path().answered_at(),
+            patience: self.settings.timeout * u32::from(self.control.timeout_factor()),
+            // Giving up would reset the connection.
+            others_after: self.coordinator.asks_others_after().filter(|_| !flow.is_unconfirmed()),
+        })
+    }
+
+    /// Some flows leave their descriptors to others, who need them more.
+    pub(in crate::event_loop) fn shed_flows(&mut self) {
+        let Some(fast) = &self.fast_path else { return };
+        let may_leave =
+            |index: &usize| self.io.clients.get(*index).is_some_and(|client| client.adoption.state.may_leave());
+        let leaving: Vec<usize> = fast.slots.values().copied().filter(may_leave).take(SHED_FLOWS).collect();
+        for index in leaving {
+            self.step(index, AdoptionEvent::Needed);
+        }
+    }
+
+    /// Called after a connection was accepted: flows make room for the next one when descriptors are few.
+    pub(in crate::event_loop) fn make_room(&mut self, accepted: &Stream) {
+        let taken = DescriptorLimit::taken(accepted);
+        if self.fast_path.as_ref().is_some_and(|fast| fast.handle.path().descriptors().run_out(taken)) {
+            self.shed_flows();
+        }
+    }
+
+    /// Confirms a new topology once the kernel serves no client whose reads need several replicas by it.
+    pub(in crate::event_loop) fn confirm_topology(&mut self) {
+        let is_forbidden = |index: &usize| {
+            let is_adopted = self.io.clients.get(*index).is_some_and(|client| client.adoption.is_adopted());
+            is_adopted && self.coordinator.kernel_may_answer(ClientId(*index as u32)).is_none()
+        };
+        if !self.unconfirmed.is_empty()
+            && !self.fast_path.as_ref().is_some_and(|fast| fast.slots.values().any(is_forbidden))
+        {
+            self.unconfirmed.clear();
+        }
+    }
+
+    /// Does the datastore owe nothing that the kernel asked it?
+    pub(in crate::event_loop) fn flows_are_quiet(&self) -> bool {
+        let Some(fast) = &self.fast_path else { return true };
+        let mut clients = fast.slots.values().filter_map(|&index| self.io.clients.get(index));
+        clients.all(|client| {
+            !client.adoption.state.is_relaying() && client.adoption.flow.as_ref().is_none_or(|flow| flow.is_quiet())
+        })
+    }
+}

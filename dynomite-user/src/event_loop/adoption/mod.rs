@@ -1,0 +1,346 @@
+//! The worker's side of clients that the kernel answers: reports events to `kernel::adoption`, whose results `actions` executes.
+//! Owns: which flow belongs to which client. Decides only how a request is classified.
+
+mod actions;
+mod checks;
+mod given_up;
+mod local;
+
+use std::collections::HashMap;
+use std::io;
+use std::os::fd::AsFd;
+
+use super::{READS_PER_WAKEUP, Worker};
+use crate::connection::peer_server::Role;
+use crate::coordinator::ClientId;
+use crate::kernel::adoption::{Adoption, AdoptionContext, AdoptionEvent, ProtocolVersion};
+use crate::kernel::adoption_policy::ReadKind;
+use crate::kernel::busy::{self, Busy, Concurrency};
+use crate::kernel::choice::{Measuring, ServedBy};
+use crate::kernel::{FastPathHandle, Flow, FlowProgress, Turn, push};
+use crate::net::stream::Stream;
+use crate::protocol::commands::{Command, Routing};
+use crate::protocol::resp::encode;
+use crate::stats::Stat;
+use local::{Locality, WorkerLocal};
+
+/// A worker's part of the fast path.
+pub struct WorkerFastPath {
+    handle: FastPathHandle,
+    /// Slot → client.
+    slots: HashMap<u32, usize>,
+    events: Vec<u32>,
+    busy: Busy,
+    measuring: Option<Measuring>,
+    local: WorkerLocal,
+    /// False with hot keys in memory.
+    routes_writes: bool,
+}
+
+/// A client's part.
+#[derive(Default)]
+pub struct ClientAdoption {
+    state: Adoption,
+    flow: Option<Box<Flow>>,
+    /// True if it is counted in `WorkerFastPath::busy`.
+    is_waiting: bool,
+    /// Is it counted in `Measuring::clients`? The number of the report, plus one.
+    counted_in: u32,
+    locality: Locality,
+    /// See `Worker::output_must_wait`.
+    output_waits: bool,
+}
+
+/// A request larger than this is none for the kernel, which looks at the first 512 bytes.
+const SMALL_BYTES: usize = 512;
+impl WorkerFastPath {
+    /// Without `busy_max`, it is measured who answers faster.
+    fn new(handle: FastPathHandle, busy_max: Option<usize>, routes_writes: bool) -> WorkerFastPath {
+        WorkerFastPath {
+            handle,
+            slots: HashMap::new(),
+            local: WorkerLocal::default(),
+            routes_writes,
+            events: Vec::new(),
+            busy: Busy::new(busy_max.unwrap_or(busy::EXPECTED_MAX)),
+            measuring: busy_max.is_none().then(Measuring::default),
+        }
+    }
+
+    fn crowd(&self) -> Concurrency {
+        match self.measuring.as_ref().and_then(|measuring| measuring.way) {
+            None => self.busy.crowd(),
+            Some(ServedBy::Kernel) => Concurrency::Few,
+            Some(ServedBy::Daemon) => Concurrency::ManyForLong,
+        }
+    }
+
+    /// Is there anything to be looked after now and then?
+    pub fn has_flows(&self) -> bool {
+        !self.slots.is_empty() || self.expects_samples()
+    }
+}
+
+impl ClientAdoption {
+    pub fn is_adopted(&self) -> bool {
+        self.state.is_adopted()
+    }
+
+    /// Are replies to be held until the flush, which is when the kernel is notified of them?
+    pub fn has_flow(&self) -> bool {
+        self.flow.is_some()
+    }
+}
+
+/// Converts the version of a client's protocol to a number for `kernel::adoption`.
+fn number(version: encode::Version) -> ProtocolVersion {
+    match version {
+        encode::Version::Resp2 => 2,
+        encode::Version::Resp3 => 3,
+    }
+}
+
+impl Worker {
+    pub(super) fn set_fast_path(&mut self, handle: FastPathHandle) {
+        self.io.kernel = Some(handle.share());
+        self.fast_path =
+            Some(WorkerFastPath::new(handle, self.settings.busy_clients_max, self.control.versions().is_none()));
+    }
+
+    /// Called at the start of a wake-up.
+    pub(super) fn count_busy(&mut self) {
+        if let Some(fast) = &mut self.fast_path {
+            fast.busy.pass(self.io.now);
+        }
+    }
+
+    /// Passes an event to a client's adoption, and executes the resulting actions. Returns true if the kernel must be
+    /// notified after everything is written.
+    fn step(&mut self, index: usize, event: AdoptionEvent) -> bool {
+        let Some(around) = self.around(index) else { return false };
+        let Some(client) = self.io.clients.get_mut(index) else { return false };
+        let action = client.adoption.state.step(event, &around);
+        self.act(index, action)
+    }
+
+    fn around(&self, index: usize) -> Option<AdoptionContext> {
+        let fast = self.fast_path.as_ref()?;
+        let client = self.io.clients.get(index)?;
+        let is_plain = client.private.is_none() && matches!(client.stream, Stream::Tcp(_));
+        let may_answer = fast.handle.path().is_open() && is_plain;
+        let version = if may_answer { self.coordinator.kernel_may_answer(ClientId(index as u32)) } else { None };
+        let crowd = if client.adoption.skips_tcp(fast.handle.path()) { Concurrency::Few } else { fast.crowd() };
+        Some(AdoptionContext {
+            now: self.io.now,
+            version: version.map(number),
+            // As if there were many: the daemon asks other replicas until ours answers again, and flows stay.
+            crowd: match self.coordinator.avoids_own_datastore() {
+                true => crowd.max(Concurrency::Many),
+                false => crowd,
+            },
+            is_behind: self.coordinator.is_parking() || self.io.is_behind(index),
+        })
+    }
+
+    /// A read from a client was handled: `requests` are unanswered, the last of them a `command`.
+    pub(super) fn note_read(
+        &mut self,
+        index: usize,
+        requests: usize,
+        command: Option<&'static Command>,
+        is_whole: bool,
+        bytes: usize,
+    ) {
+        let (Some(fast), Some(client)) = (&mut self.fast_path, self.io.clients.get_mut(index)) else { return };
+        if !matches!(client.role, Role::Client) {
+            return;
+        }
+        let id = ClientId(index as u32);
+        client.adoption.find_locality(fast.handle.path(), &client.stream);
+        let subscribes =
+            |command: &Command| matches!(command.name, "subscribe" | "psubscribe" | "ssubscribe" | "monitor");
+        if matches!(client.adoption.locality, Locality::Local(_))
+            && (command.is_some_and(subscribes) || self.coordinator.is_blocked(id))
+        {
+            client.adoption.leave_local_route(fast.handle.path());
+        }
+        // A client that is blocked (BLPOP) may wait for hours, and nobody works for it.
+        let is_waiting = self.coordinator.outstanding(id) > 0 && !self.coordinator.is_blocked(id);
+        if is_waiting && !std::mem::replace(&mut client.adoption.is_waiting, true) {
+            fast.busy.begin();
+        }
+        if let Some(measuring) = &mut fast.measuring {
+            measuring.count(&mut client.adoption.counted_in);
+        }
+        let seen = match command {
+            Some(command) if requests == 1 && is_whole && bytes <= SMALL_BYTES => match command.routing {
+                // All others may change the state of the connection.
+                Routing::Node if !matches!(command.name, "ping" | "echo") => ReadKind::Unfit,
+                Routing::Stateful(_) => ReadKind::Unfit,
+                // The kernel knows the command and passed it to the daemon for another reason.
+                _ if client.adoption.is_adopted() => ReadKind::Other,
+                _ if command.fast
+                    || command.fast_alone && fast.routes_writes && self.coordinator.topology().is_alone() =>
+                {
+                    ReadKind::Routable
+                }
+                _ => ReadKind::Other,
+            },
+            _ => ReadKind::Unfit,
+        };
+        let sent = client.adoption.flow.as_ref().map_or(0, |flow| flow.view().sent);
+        self.step(index, AdoptionEvent::Decoded { seen, sent });
+    }
+
+    /// Clients that have received all their replies are no longer counted as busy.
+    pub(super) fn note_answered(&mut self, index: usize) {
+        let (Some(fast), Some(client)) = (&mut self.fast_path, self.io.clients.get_mut(index)) else { return };
+        if client.adoption.is_waiting && self.coordinator.outstanding(ClientId(index as u32)) == 0 {
+            client.adoption.is_waiting = false;
+            fast.busy.end();
+        }
+    }
+
+    /// Reads an adopted client, and handles what came when it is the daemon's turn.
+    pub(super) fn serve_adopted(&mut self, index: usize) {
+        for _ in 0..READS_PER_WAKEUP {
+            if !self.take_turn(index) {
+                return;
+            }
+            let may_read = self.may_read(index);
+            let Some(client) = self.io.clients.get_mut(index) else { return };
+            if !client.readable || !may_read || !client.adoption.is_adopted() {
+                return;
+            }
+            client.inbox.make_room(client.need, &mut self.io.pool);
+            match client.inbox.read_from(&mut client.stream) {
+                Ok((0, _)) => {
+                    client.readable = false;
+                    self.step(index, AdoptionEvent::End);
+                    self.take_turn(index);
+                    return;
+                }
+                Ok((count, filled)) => {
+                    client.readable = filled || client.read_closed;
+                    client.received += count as u64;
+                    self.stats.add(Stat::client_bytes_in, count as u64);
+                    if let Some(flow) = self.flow(index) {
+                        flow.on_read(count);
+                    }
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    let closed = client.read_closed;
+                    (client.readable, client.read_closed) = (false, false);
+                    client.inbox.settle(&mut self.io.pool);
+                    if closed && Flow::is_dead(client.stream.as_fd()) {
+                        self.drop_client(index, Stat::client_err);
+                    }
+                    return;
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "client lost");
+                    self.drop_client(index, Stat::client_err);
+                    return;
+                }
+            }
+        }
+        if self.take_turn(index) {
+            self.io.queue_client(index);
+        }
+    }
+
+    /// Handles data read from an adopted client if it is the daemon's turn. Returns false if the client must not be
+    /// read now.
+    fn take_turn(&mut self, index: usize) -> bool {
+        let Some(client) = self.io.clients.get_mut(index) else { return false };
+        let Some(flow) = client.adoption.flow.as_mut().filter(|flow| flow.is_adopted()) else { return true };
+        let turn = flow.turn(client.stream.as_fd());
+        self.step(index, AdoptionEvent::Turn(turn));
+        if !matches!(turn, Turn::Act | Turn::Overlap { .. }) {
+            return false;
+        }
+        // The flush notifies the kernel, releases the client, or resets it, even if there is nothing to write.
+        self.io.mark_client(index);
+        if let Some(client) = self.io.clients.get_mut(index).filter(|client| client.adoption.state.is_final()) {
+            client.state.ignore_input();
+            if client.adoption.state.has_ended() {
+                self.coordinator.close_when_answered(ClientId(index as u32), &mut self.io);
+            }
+        }
+        true
+    }
+
+    /// A client is adopted or released just before its replies are written, because it is silent until then. Returns
+    /// true if the kernel must be notified after everything is written.
+    pub(super) fn before_flush(&mut self, index: usize) -> bool {
+        let is_answered = self.coordinator.outstanding(ClientId(index as u32)) == 0;
+        let Some(client) = self.io.clients.get(index) else { return false };
+        let has_reply = !client.outbox.is_empty();
+        is_answered
+            && client.inbox.is_empty()
+            && !client.state.is_closing()
+            && self.step(index, AdoptionEvent::Replying { has_reply })
+    }
+
+    /// So many bytes were put into a client's socket.
+    pub(super) fn note_written(&mut self, index: usize, bytes: usize) {
+        if let Some(flow) = self.flow(index) {
+            flow.on_written(bytes);
+        }
+    }
+
+    /// All replies of an adopted client are in its socket, the last bytes not sent yet.
+    pub(super) fn confirm_replies(&mut self, index: usize) {
+        let Some(client) = self.io.clients.get_mut(index) else { return };
+        if let Some(flow) = &mut client.adoption.flow {
+            flow.answered();
+        }
+        let _ = push(&client.stream);
+    }
+
+    /// A client's outbox is empty.
+    pub(super) fn after_flush(&mut self, index: usize) {
+        self.step(index, AdoptionEvent::Written);
+    }
+
+    /// The mailbox of the kernel's events.
+    pub(super) fn take_kernel_events(&mut self) {
+        let Some(fast) = &mut self.fast_path else { return };
+        let mut events = std::mem::take(&mut fast.events);
+        fast.handle.take_events(&mut events);
+        for slot in events.drain(..) {
+            if let Some(&index) = self.fast_path.as_ref().and_then(|fast| fast.slots.get(&slot)) {
+                self.poll(index);
+                self.serve_adopted(index);
+            }
+        }
+        if let Some(fast) = &mut self.fast_path {
+            fast.events = events;
+        }
+    }
+
+    /// Something happened on a flow's datastore connection.
+    pub(super) fn on_flow(&mut self, index: usize) {
+        let Some(client) = self.io.clients.get_mut(index) else { return };
+        let Some(flow) = &mut client.adoption.flow else { return };
+        match flow.on_event() {
+            FlowProgress::Same => {}
+            FlowProgress::Ready => _ = self.step(index, AdoptionEvent::Greeted),
+            FlowProgress::Confirmed => self.serve_again(index),
+            FlowProgress::Speaks if client.adoption.state.is_relaying() => self.relay(index),
+            FlowProgress::Speaks => {
+                // A reply to be relayed may be here before its event.
+                if flow.turn(client.stream.as_fd()) == Turn::Relay {
+                    self.serve_adopted(index);
+                } else {
+                    self.lose_flow(index, "it speaks unasked");
+                }
+            }
+            FlowProgress::Lost(error) => self.lose_flow(index, &error.to_string()),
+        }
+    }
+
+    fn flow(&mut self, index: usize) -> Option<&mut Flow> {
+        self.io.clients.get_mut(index)?.adoption.flow.as_deref_mut()
+    }
+}
