@@ -54,6 +54,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
         ],
     ),
     ("dynomite-user/src/coordinator", REQUEST_RULES),
+    ("dynomite-user/src/coordinator/run", &["impl Coordinator", "coordinator::dispatch"]),
     ("dynomite-user/src/connection", REQUEST_RULES),
     ("dynomite-user/src/hot_cache", REQUEST_RULES),
     (

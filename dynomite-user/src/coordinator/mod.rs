@@ -1,7 +1,10 @@
 //! Handles requests from the plan to the reply. Pure: no sockets, no clock; effects go to an `Effects`.
-//! Owns: the requests in progress. `on_request` shows the steps of a request, `on_reply` those of a reply.
+//! The folders are the steps: `clients`, `dispatch` (with `split`), `plan`, `run` (with `repair`).
+//! `on_request` shows the steps of a request, `on_reply` those of a reply.
 
 pub mod clients;
+mod context;
+mod dispatch;
 pub mod effects;
 pub mod plan;
 mod repair;
@@ -25,14 +28,13 @@ pub use effects::{Ask, ClientId, Dialect, Effects, Leg, Outgoing, SendError};
 use plan::clocks::Clocks;
 pub use plan::consistency::ConsistencyLevel;
 use plan::route::{Origin, RouteSettings};
-use plan::suspects::{Standing, Suspects};
-use repair::{Repair, RepairState};
-use run::in_flight::{InFlight, Ticket};
+use run::in_flight::Ticket;
 use run::local_datastore::LocalDatastore;
-use run::{ReplyTransform, RequestState, Work};
+use run::{ReplyTransform, Work};
 
 use crate::control::Control;
 use crate::control::write_pause::PauseScope;
+use crate::coordinator::run::Flight;
 use crate::hot_cache::HotCache;
 use crate::moment::Moment;
 use crate::protocol::Protocol;
@@ -83,12 +85,7 @@ pub struct Coordinator {
     topology: Arc<Topology>,
     stats: Arc<Stats>,
     clients: Vec<Option<ClientState>>,
-    in_flight: InFlight<RequestState>,
-    local_datastore: LocalDatastore,
-    suspects: Suspects,
-    repair_state: RepairState,
-    /// Number of `Work::Early`.
-    early: usize,
+    flight: Flight,
     /// Hash and length of the scripts that are in `Control::scripts`.
     scripts_seen: HashSet<(Token, usize)>,
     /// Whether scripts with these digests only read.
@@ -114,18 +111,15 @@ impl Coordinator {
         Coordinator {
             clocks: Clocks::new(settings.compares_clocks && !topology.is_alone(), control.clone()),
             settings,
-            local_datastore: LocalDatastore::new(control.clone(), stats.clone()),
+            flight: Flight::new(LocalDatastore::new(control.clone(), stats.clone())),
             hot_cache: HotCache::new(control.hot_cache().cloned()),
             control,
             topology,
             stats,
             clients: Vec::new(),
-            in_flight: InFlight::default(),
-            suspects: Suspects::default(),
-            repair_state: RepairState::default(),
+
             paused_until: None,
             pause_scope: Default::default(),
-            early: 0,
             scripts_seen: HashSet::new(),
             digests_read: HashMap::new(),
             buffers: BufferPool::default(),
@@ -136,7 +130,7 @@ impl Coordinator {
 
     /// Requests that are under way; probes of replicas are not.
     pub fn in_flight(&self) -> usize {
-        self.in_flight.len() - self.suspects.len()
+        self.flight.tickets.len() - self.flight.suspects.len()
     }
 
     pub fn topology(&self) -> &Arc<Topology> {
@@ -198,7 +192,7 @@ impl Coordinator {
             let text = format!("'{}' is for the node that a client is connected to", request.command.name);
             return self.refuse(client, request, &text, effects);
         }
-        if self.in_flight.len() >= self.settings.outstanding_max {
+        if self.flight.tickets.len() >= self.settings.outstanding_max {
             self.stats.bump(Stat::client_shed);
             return self.refuse(client, request, Fault::Busy.text(), effects);
         }
@@ -265,44 +259,26 @@ impl Coordinator {
         if reply.is_error {
             self.note_timeout_at_peer(leg, reply, now);
         }
-        let entry = self.in_flight.get_mut(ticket).map(|entry| (&mut entry.work, entry.kind));
-        match entry {
-            None | Some((Work::Fragments(_) | Work::Early(_), _)) => self.stats.bump(Stat::late_replies),
-            Some((Work::Single { .. }, _)) => self.close(ticket, reply, now, effects),
-            Some((Work::Probe(peer), _)) => {
+        match self.flight.tickets.get(ticket).map(|entry| &entry.work) {
+            None | Some(Work::Fragments(_) | Work::Early(_)) => self.stats.bump(Stat::late_replies),
+            Some(Work::Single { .. }) => self.close(ticket, reply, now, effects),
+            Some(Work::Probe(peer)) => {
                 let peer = *peer;
                 self.on_probe_answered(ticket, peer, reply, now);
             }
-            Some((Work::Transaction(_) | Work::Unblocked(_) | Work::Private(_), _)) => {
+            Some(Work::Transaction(_) | Work::Unblocked(_) | Work::Private(_)) => {
                 self.on_stateful_reply(ticket, reply, now, effects);
             }
-            Some((Work::Background(_), _)) => self.on_background(ticket, replica, Some(reply), now, effects),
-            Some((Work::FanOut(fan), kind)) => {
-                let reply = fan.unwrap_reply(replica, reply);
-                if fan.needs_script_text(replica, reply, &mut self.repair_state.known) {
-                    return self.ask_by_text(ticket, replica, now, effects);
-                }
-                let unanswering = fan.unanswering(replica, reply);
-                if let Some((peer, lag)) = fan.lag(replica, kind, now) {
-                    effects.lagged(peer, lag);
-                }
-                if kind == Kind::Write
-                    && let Some(outcome) = fan.on_write_answered(replica, reply, &self.stats, effects)
-                {
-                    return self.on_outcome(ticket, outcome, None, now, effects);
-                }
-                let (outcome, reply) = Repair::on_reply(fan, replica, reply, &self.repair_state);
-                self.on_outcome(ticket, outcome, Some(reply), now, effects);
-                if let Some(peer) = unanswering {
-                    self.suspect(peer, Standing::Stalled, now);
-                }
+            Some(Work::Background(_)) => {
+                self.with_flight(now, effects, |flight, cx| flight.on_background(ticket, replica, Some(reply), cx));
             }
+            Some(Work::FanOut(_)) => self.run(now, effects, |flight, cx| flight.on_reply(ticket, replica, reply, cx)),
         }
     }
 
     /// Handles a reply that is already in RESP3, like its client. It needs no conversion.
     pub fn on_resp3_reply(&mut self, leg: Leg, reply: Reply<'_>, now: Moment, effects: &mut impl Effects) {
-        if let Some(entry) = self.in_flight.get_mut(Ticket::of_leg(leg).0) {
+        if let Some(entry) = self.flight.tickets.get_mut(Ticket::of_leg(leg).0) {
             if !matches!(entry.transform, ReplyTransform::Info { .. }) {
                 entry.transform = ReplyTransform::AsIs;
             }
@@ -316,39 +292,47 @@ impl Coordinator {
     /// Handles a target that will not reply.
     pub fn on_lost(&mut self, leg: Leg, fault: Fault, now: Moment, effects: &mut impl Effects) {
         let (ticket, replica) = Ticket::of_leg(leg);
-        let entry = self.in_flight.get_mut(ticket).map(|entry| (&mut entry.work, entry.kind));
-        match entry {
-            None | Some((Work::Fragments(_) | Work::Early(_), _)) => {}
-            Some((Work::Single { .. } | Work::Transaction(_) | Work::Unblocked(_) | Work::Private(_), _)) => {
+        match self.flight.tickets.get(ticket).map(|entry| &entry.work) {
+            None | Some(Work::Fragments(_) | Work::Early(_)) => {}
+            Some(Work::Single { .. } | Work::Transaction(_) | Work::Unblocked(_) | Work::Private(_)) => {
                 self.fail(ticket, fault, now, effects);
             }
-            Some((Work::Probe(peer), _)) => self.suspects.lose_probe(*peer),
-            Some((Work::Background(_), _)) => self.on_background(ticket, replica, None, now, effects),
-            Some((Work::FanOut(fan), kind)) => {
-                let outcome = fan.on_fault(replica, fault, kind, &self.stats, effects);
-                self.on_outcome(ticket, outcome, None, now, effects);
+            Some(Work::Probe(peer)) => self.flight.suspects.lose_probe(*peer),
+            Some(Work::Background(_)) => {
+                self.with_flight(now, effects, |flight, cx| flight.on_background(ticket, replica, None, cx));
             }
+            Some(Work::FanOut(_)) => self.run(now, effects, |flight, cx| flight.on_lost(ticket, replica, fault, cx)),
         }
     }
 
     /// Fails all requests whose deadline has passed.
     pub fn on_wake(&mut self, now: Moment, effects: &mut impl Effects) {
-        self.run_deferred(now, effects);
+        if self.flight.repair_state.wakes_at().is_some() {
+            self.with_flight(now, effects, Flight::run_deferred);
+        }
         self.end_pause(now, effects);
         self.ask_clocks(now, effects);
-        while let Some(ticket) = self.in_flight.expired(now) {
-            let Some(entry) = self.in_flight.get_mut(ticket) else { return };
+        while let Some(ticket) = self.flight.tickets.expired(now) {
+            let Some(entry) = self.flight.tickets.get_mut(ticket) else { return };
             match &mut entry.work {
-                Work::Single { .. } => self.on_single_deadline(ticket, now, effects),
-                Work::Background(_) => self.on_background_deadline(ticket),
+                Work::Single { .. } => {
+                    if let Some(fault) =
+                        self.with_flight(now, effects, |flight, cx| flight.on_single_deadline(ticket, cx))
+                    {
+                        self.fail(ticket, fault, now, effects);
+                    }
+                }
+                Work::Background(_) => {
+                    self.with_flight(now, effects, |flight, cx| flight.on_background_deadline(ticket, cx));
+                }
                 Work::Early(_) => self.send_again(ticket, now, effects),
                 Work::Transaction(_) | Work::Unblocked(_) => {
-                    let fault = self.count_timeout(PeerId::SELF, effects);
+                    let fault = self.with_flight(now, effects, |_, cx| cx.count_timeout(PeerId::SELF));
                     self.fail(ticket, fault, now, effects);
                 }
                 Work::Private(_) => self.on_private_deadline(ticket, now, effects),
                 Work::Fragments(_) => self.fail(ticket, Fault::DatastoreUnavailable, now, effects),
-                Work::FanOut(_) => self.on_fan_timer(ticket, now, effects),
+                Work::FanOut(_) => self.run(now, effects, |flight, cx| flight.on_fan_timer(ticket, cx)),
                 Work::Probe(peer) => {
                     let peer = *peer;
                     self.on_probe_due(ticket, peer, now, effects);
@@ -358,8 +342,8 @@ impl Coordinator {
     }
 
     pub fn wakes_at(&self) -> Option<Moment> {
-        let (repairs, clocks) = (self.repair_state.wakes_at(), self.clocks.wakes_at());
-        self.in_flight.next_deadline().into_iter().chain(repairs).chain(clocks).chain(self.paused_until).min()
+        let (repairs, clocks) = (self.flight.repair_state.wakes_at(), self.clocks.wakes_at());
+        self.flight.tickets.next_deadline().into_iter().chain(repairs).chain(clocks).chain(self.paused_until).min()
     }
 
     fn count(&self, request: &Request<'_>) {

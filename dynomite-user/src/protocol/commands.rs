@@ -235,7 +235,7 @@ pub enum Topic {
 }
 
 /// Whether one replica of the key, the leader, decides a command, because replicas get the writes of different nodes in
-/// different orders: see `coordinator::run::leader`.
+/// different orders: see `coordinator::dispatch::leader`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leader {
     Needless,

@@ -1,6 +1,6 @@
 //! Blocking commands in a cluster (BLPOP and others).
 //!
-//! The replica that executes pops before the others (`run::leader`) executes these as well. So all clients that wait for an
+//! The replica that executes pops before the others (`dispatch::leader`) executes these as well. So all clients that wait for an
 //! element of one list wait at one datastore, which serves them in their order, and no element is given to two of them.
 //! When one has got something, the other replicas get a command with the same effect.
 //!
@@ -15,12 +15,13 @@ use smallvec::SmallVec;
 
 use crate::coordinator::clients::private::Private;
 use crate::coordinator::clients::{Requester, client_mut};
+use crate::coordinator::dispatch::leader::{LeaderRequest, led_mut};
 use crate::coordinator::effects::{ClientId, Effects, Outgoing};
 use crate::coordinator::plan::consistency::ConsistencyLevel;
 use crate::coordinator::plan::route::{Origin, Plan, Target};
 use crate::coordinator::plan::suspects::Standing;
 use crate::coordinator::run::in_flight::{NO_DEADLINE, Ticket};
-use crate::coordinator::run::leader::{LeaderRequest, led_mut, request_of};
+use crate::coordinator::run::request_of;
 use crate::coordinator::run::{ReplyTo, ReplyTransform, RequestState, Work, fault_of};
 use crate::coordinator::split::fragments::Join;
 use crate::coordinator::{Admission, Coordinator};
@@ -28,6 +29,7 @@ use crate::moment::Moment;
 use crate::protocol::commands::{Kind, Leader};
 use crate::protocol::reply::{Expect, Fault, Reply};
 use crate::protocol::request::Request;
+use crate::protocol::resp::repair::Rewrite;
 use crate::protocol::resp::session::Mute;
 use crate::protocol::resp::state::{EXEC, MULTI};
 use crate::protocol::resp::{give_back, transaction};
@@ -115,7 +117,7 @@ impl Coordinator {
             true => Plan::of(Target::vote(PeerId::SELF, 0)),
             false => self.plan(&request, request.key.map(|key| self.token(key)), level, Origin::Client, effects),
         };
-        let repair = self.rewrite(&request, &plan, level, effects);
+        let repair = self.prepare_repair(Rewrite::of, &request, &plan, level, effects);
         self.dispatch(&request, plan, repair, self.fragment_context(None, 0, client, level), now, effects);
     }
 
@@ -160,7 +162,7 @@ impl Coordinator {
             return Admission::Accepted;
         };
         // It writes nothing while it waits, so a pause of all writes does not wait for it.
-        if let Some(entry) = self.in_flight.get_mut(parent) {
+        if let Some(entry) = self.flight.tickets.get_mut(parent) {
             entry.kind = Kind::Read;
         }
         if let Some(state) = client_mut(&mut self.clients, client) {
@@ -213,7 +215,7 @@ impl Coordinator {
         }
         let ticket = state.reply_queue.next_ticket().filter(|_| state.is_blocked);
         let watched = state.watched_token().filter(|_| state.reply_queue.is_empty());
-        let waiting = ticket.and_then(|ticket| led_mut(&mut self.in_flight, ticket)).and_then(|led| {
+        let waiting = ticket.and_then(|ticket| led_mut(&mut self.flight.tickets, ticket)).and_then(|led| {
             let request = request_of(led.frame()).filter(|request| request.command.leader == Leader::Executes)?;
             request.key.map(|key| self.settings.hash.token(HashTag::of(self.settings.hash_tag, key)))
         });
@@ -221,7 +223,7 @@ impl Coordinator {
         let replicas = snitch::near(&self.topology, token).filter(|peer| !self.is_c(*peer, client.0, effects));
         let candidates = self.candidates(replicas.map(|peer| Target::vote(peer, 0)).collect(), token, effects);
         let leaves = candidates.first().is_some_and(|leader| leader.peer != replica);
-        if leaves && let Some(led) = ticket.and_then(|ticket| led_mut(&mut self.in_flight, ticket)) {
+        if leaves && let Some(led) = ticket.and_then(|ticket| led_mut(&mut self.flight.tickets, ticket)) {
             led.move_to(candidates);
         }
         leaves
@@ -243,7 +245,7 @@ impl Coordinator {
         // A client that sends nothing more may have disconnected. It gets what is there, but must not consume an element that is
         // added later. In a transaction no command blocks. It takes the way of other requests, behind what the client itself has added.
         if state.has_ended {
-            if let Some(led) = led_mut(&mut self.in_flight, parent) {
+            if let Some(led) = led_mut(&mut self.flight.tickets, parent) {
                 led.is_transaction = true;
             }
             let frames = [MULTI, frame, EXEC].concat();
@@ -261,7 +263,7 @@ impl Coordinator {
             started: now,
             work: Work::Private(Private::Other),
         };
-        let ticket = self.in_flight.open(entry, NO_DEADLINE, now);
+        let ticket = self.flight.tickets.open(entry, NO_DEADLINE, now);
         let outgoing = Outgoing { leg: ticket.leg(0), frame, expect: Expect::Resp, is_write: false };
         if let Err(error) = effects.to_replica(client, replica, outgoing) {
             self.fail(ticket, fault_of(error, replica), now, effects);

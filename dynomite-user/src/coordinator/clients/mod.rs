@@ -4,6 +4,7 @@ pub mod activity;
 pub mod blocking;
 pub mod cluster_commands;
 pub mod console;
+pub mod delivery;
 pub mod hint_requests;
 pub mod node_commands;
 pub mod operator_commands;
@@ -20,9 +21,9 @@ use dynomite_common::token::Token;
 
 use crate::coordinator::clients::activity::Activity;
 use crate::coordinator::clients::reply_queue::ReplyQueue;
+use crate::coordinator::dispatch::leader::AtLeader;
 use crate::coordinator::effects::{ClientId, Effects};
 use crate::coordinator::plan::consistency::ConsistencyLevel;
-use crate::coordinator::run::leader::AtLeader;
 use crate::coordinator::run::{ReplyTo, ReplyTransform};
 use crate::coordinator::{Admission, Coordinator};
 use crate::moment::Moment;
@@ -134,7 +135,7 @@ impl Coordinator {
             self.control.delegated().remove(&gone.session.id());
         }
         for ticket in gone.reply_queue.abandon() {
-            if let Some(entry) = self.in_flight.get_mut(ticket) {
+            if let Some(entry) = self.flight.tickets.get_mut(ticket) {
                 entry.reply_to = ReplyTo::Nobody;
             }
         }

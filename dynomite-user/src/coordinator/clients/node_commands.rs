@@ -9,6 +9,7 @@ use crate::coordinator::clients::cluster_commands::is_about_cluster;
 use crate::coordinator::clients::{ClientState, client_mut};
 use crate::coordinator::effects::{Ask, ClientId, Effects, Outgoing};
 use crate::coordinator::plan::consistency::ConsistencyLevel;
+use crate::coordinator::run::deadlines::timeout_for;
 use crate::coordinator::run::{ReplyTo, ReplyTransform, RequestState, Work, fault_of, send};
 use crate::coordinator::{Admission, Coordinator, Requester};
 use crate::moment::Moment;
@@ -371,7 +372,7 @@ impl Coordinator {
         let words: [&[u8]; 4] = [b"CLIENT", b"UNBLOCK", id.as_bytes(), how];
         encode::array_head(words.len(), &mut frame);
         words.iter().for_each(|word| encode::bulk(word, &mut frame));
-        let (class, timeout) = self.patience_with(Kind::Read, false, at != PeerId::SELF);
+        let (class, timeout) = timeout_for(&self.settings, &self.control, Kind::Read, false, at != PeerId::SELF);
         let entry = RequestState {
             reply_to,
             transform: ReplyTransform::AsIs,
@@ -379,10 +380,10 @@ impl Coordinator {
             started: now,
             work: Work::Single { peer: at, lane, token: None },
         };
-        let ticket = self.open(entry, class, now + timeout);
+        let ticket = self.flight.open(entry, class, now + timeout, &mut self.clients);
         let expect = if at == PeerId::SELF { Expect::Urgent } else { Expect::Resp };
         let outgoing = Outgoing { leg: ticket.leg(0), frame: &frame, expect, is_write: false };
-        if let Err(error) = send(&mut self.local_datastore, (at, Ask::Execute), lane, outgoing, effects) {
+        if let Err(error) = send(&mut self.flight.local_datastore, (at, Ask::Execute), lane, outgoing, effects) {
             self.fail(ticket, fault_of(error, at), now, effects);
         }
         self.buffers.keep(frame);

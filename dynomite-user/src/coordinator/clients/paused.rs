@@ -89,7 +89,7 @@ impl Coordinator {
         if self.control.write_pause().is_on() {
             let (_, scope) = self.control.write_pause().scope();
             let waiting =
-                self.in_flight.iter().filter(|entry| entry.kind == Kind::Write && self.may_write(entry, &scope));
+                self.flight.tickets.iter().filter(|entry| entry.kind == Kind::Write && self.may_write(entry, &scope));
             self.control.write_pause().report(reported, (waiting.count() + queued) as u64);
         }
     }

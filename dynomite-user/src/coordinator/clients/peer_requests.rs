@@ -32,7 +32,7 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) {
-        if self.in_flight.len() >= self.settings.outstanding_max {
+        if self.flight.tickets.len() >= self.settings.outstanding_max {
             self.stats.bump(Stat::client_shed);
             return self.refuse_peer(client, Fault::Busy.text(), effects);
         }
@@ -95,7 +95,7 @@ impl Coordinator {
 
     /// Returns true if a request is waiting for this reply.
     pub fn awaits(&self, leg: Leg) -> bool {
-        self.in_flight.get(Ticket::of_leg(leg).0).is_some()
+        self.flight.tickets.get(Ticket::of_leg(leg).0).is_some()
     }
 
     /// Replies to a peer with an error, in order.

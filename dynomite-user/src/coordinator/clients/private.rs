@@ -6,9 +6,11 @@
 //! earlier ones are answered, and the client is not read until it is answered. Only subscriptions are pipelined.
 
 use crate::coordinator::clients::{client_mut, transform_of};
+use crate::coordinator::effects::Ask;
 use crate::coordinator::effects::{ClientId, Effects, Outgoing};
 use crate::coordinator::run::deadlines::CLASS_DATASTORE;
 use crate::coordinator::run::in_flight::{NO_DEADLINE, Ticket};
+use crate::coordinator::run::send;
 use crate::coordinator::run::{ReplyTo, ReplyTransform, RequestState, Work, fault_of};
 use crate::coordinator::{Admission, Coordinator};
 use crate::moment::Moment;
@@ -111,8 +113,8 @@ impl Coordinator {
         }
         let serves = match stateful {
             Stateful::Unsubscribe(_) => true,
-            Stateful::Subscribe(_) => self.local_datastore.serves_without_keys(),
-            _ => self.local_datastore.serves(Kind::Read) && self.local_datastore.serves(Kind::Write),
+            Stateful::Subscribe(_) => self.flight.local_datastore.serves_without_keys(),
+            _ => self.flight.local_datastore.serves(Kind::Read) && self.flight.local_datastore.serves(Kind::Write),
         };
         let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
         if !serves {
@@ -180,13 +182,15 @@ impl Coordinator {
         let (reply_to, transform, kind) = (ReplyTo::Client(place), ReplyTransform::AsIs, request.command.kind);
         let entry =
             RequestState { reply_to, transform, kind, started: now, work: Work::Unblocked(request.frame.to_vec()) };
-        let ticket = self.in_flight.open(entry, CLASS_DATASTORE, deadline);
+        let ticket = self.flight.tickets.open(entry, CLASS_DATASTORE, deadline);
         state.reply_queue.set_ticket(place, ticket);
         state.resume_when_quiet = true;
         let frames = [MULTI, request.frame, EXEC].concat();
         let expect = Expect::Last { replies: 3, version };
         let outgoing = Outgoing { leg: ticket.leg(0), frame: &frames, expect, is_write: true };
-        if let Err(error) = self.local_datastore.ask(client.0, outgoing, effects) {
+        if let Err(error) =
+            send(&mut self.flight.local_datastore, (PeerId::SELF, Ask::Execute), client.0, outgoing, effects)
+        {
             self.fail(ticket, fault_of(error, PeerId::SELF), now, effects);
         }
     }
@@ -199,7 +203,7 @@ impl Coordinator {
         let place = state.reply_queue.take(client);
         let entry =
             RequestState { reply_to: ReplyTo::Client(place), transform, kind, started: now, work: Work::Private(work) };
-        let ticket = self.in_flight.open(entry, class, deadline);
+        let ticket = self.flight.tickets.open(entry, class, deadline);
         state.reply_queue.set_ticket(place, ticket);
         if expect == Expect::Pushes {
             state.reply_queue.unmute(place);
@@ -254,7 +258,7 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) {
-        let Some(entry) = self.in_flight.get_mut(ticket) else { return };
+        let Some(entry) = self.flight.tickets.get_mut(ticket) else { return };
         let reply_to = entry.reply_to;
         match &mut entry.work {
             Work::Private(Private::Watch) => {
@@ -316,7 +320,7 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) {
-        let reply_to = self.in_flight.get(ticket).map(|entry| entry.reply_to);
+        let reply_to = self.flight.tickets.get(ticket).map(|entry| entry.reply_to);
         self.fail(ticket, Fault::DatastoreUnavailable, now, effects);
         if let Some(ReplyTo::Client(place)) = reply_to {
             effects.drop_private(place.client);
@@ -358,7 +362,7 @@ impl Coordinator {
         let was_subscribed = state.begun.on_private_lost();
         // Subscriptions that are not confirmed.
         while let Some(ticket) = client_mut(&mut self.clients, client).and_then(|state| state.reply_queue.next_ticket())
-            && let Some(RequestState { work: Work::Private(_), .. }) = self.in_flight.get(ticket)
+            && let Some(RequestState { work: Work::Private(_), .. }) = self.flight.tickets.get(ticket)
         {
             self.fail(ticket, Fault::DatastoreUnavailable, now, effects);
         }

@@ -1,6 +1,6 @@
 //! Transactions. The commands between MULTI and EXEC wait in the node, and are sent to the datastore in one piece.
 //!
-//! In a cluster one replica executes a transaction first, as it does with commands that choose something (`run::leader`), and
+//! In a cluster one replica executes a transaction first, as it does with commands that choose something (`dispatch::leader`), and
 //! the client gets its replies. The others get one with the same effects (`protocol::resp::transaction`). So each of them
 //! executes all or nothing, and none does if the first one refuses.
 
@@ -9,12 +9,15 @@ use smallvec::SmallVec;
 
 use crate::coordinator::clients::client_mut;
 use crate::coordinator::clients::private::{Private, UNWATCH};
+use crate::coordinator::dispatch::leader::LeaderRequest;
+use crate::coordinator::effects::Ask;
 use crate::coordinator::effects::{ClientId, Effects, Outgoing};
 use crate::coordinator::plan::consistency::ConsistencyLevel;
 use crate::coordinator::plan::route::{Origin, Target};
 use crate::coordinator::run::deadlines::CLASS_DATASTORE;
 use crate::coordinator::run::in_flight::{NO_DEADLINE, Ticket};
-use crate::coordinator::run::leader::{LeaderRequest, request_of};
+use crate::coordinator::run::request_of;
+use crate::coordinator::run::send;
 use crate::coordinator::run::{ReplyTo, ReplyTransform, RequestState, Work, fault_of};
 use crate::coordinator::split::fragments::{Fragments, Join};
 use crate::coordinator::{Admission, Coordinator};
@@ -122,7 +125,7 @@ impl Coordinator {
         let (reply_to, work) = (ReplyTo::Client(place), Work::Transaction(shapes));
         let entry = RequestState { reply_to, transform: ReplyTransform::AsIs, kind: Kind::Write, started: now, work };
         // The requests to the replicas have deadlines.
-        let ticket = self.open(entry, NO_DEADLINE, now);
+        let ticket = self.flight.open(entry, NO_DEADLINE, now, &mut self.clients);
         if plan.targets.len() < 2 && transaction::messages(&frame).is_empty() {
             let context = self.fragment_context(Some(ticket), 0, client, level);
             self.dispatch(&request, plan, None, context, now, effects);
@@ -143,7 +146,7 @@ impl Coordinator {
             started: now,
             work: Work::Fragments(Box::new(fragments)),
         };
-        self.in_flight.open(entry, NO_DEADLINE, now)
+        self.flight.tickets.open(entry, NO_DEADLINE, now)
     }
 
     /// Watches keys in a cluster. The replica that executes transactions first does it, on a connection of the client's own. So of
@@ -224,7 +227,7 @@ impl Coordinator {
         let entry = RequestState { reply_to, transform: ReplyTransform::AsIs, kind: Kind::Write, started: now, work };
         state.resume_when_quiet = true;
         let replica = state.watched_at;
-        let ticket = self.open(entry, CLASS_DATASTORE, deadline);
+        let ticket = self.flight.open(entry, CLASS_DATASTORE, deadline, &mut self.clients);
         let outgoing = Outgoing { leg: ticket.leg(0), frame, expect, is_write: true };
         if let Err(error) = effects.to_replica(client, replica, outgoing) {
             self.on_replica_lost(client);
@@ -262,7 +265,7 @@ impl Coordinator {
         let place = state.reply_queue.take(client);
         let reply_to = ReplyTo::Client(place);
         let entry = RequestState { reply_to, transform: ReplyTransform::AsIs, kind: Kind::Write, started: now, work };
-        let ticket = self.in_flight.open(entry, CLASS_DATASTORE, deadline);
+        let ticket = self.flight.tickets.open(entry, CLASS_DATASTORE, deadline);
         state.reply_queue.set_ticket(place, ticket);
         let outgoing = Outgoing { leg: ticket.leg(0), frame: &frames, expect, is_write: true };
         let sent = match is_watched {
@@ -270,7 +273,7 @@ impl Coordinator {
                 state.resume_when_quiet = true;
                 effects.to_private(client, version, outgoing)
             }
-            false => self.local_datastore.ask(client.0, outgoing, effects),
+            false => send(&mut self.flight.local_datastore, (PeerId::SELF, Ask::Execute), client.0, outgoing, effects),
         };
         if let Err(error) = sent {
             self.fail(ticket, fault_of(error, PeerId::SELF), now, effects);
@@ -286,7 +289,7 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) {
-        let Some(RequestState { work, reply_to, .. }) = self.in_flight.get_mut(ticket) else { return };
+        let Some(RequestState { work, reply_to, .. }) = self.flight.tickets.get_mut(ticket) else { return };
         let Work::Private(Private::Guarded { by, frame, shapes }) = work else { return };
         let (by, frame, shapes) = (*by, std::mem::take(frame), std::mem::take(shapes));
         *work = Work::Transaction(shapes);
@@ -294,7 +297,7 @@ impl Coordinator {
         let client = if let ReplyTo::Client(place) = reply_to { Some(place.client) } else { None };
         let state = client.and_then(|client| client_mut(&mut self.clients, client));
         let level = state.map_or(ConsistencyLevel::DcOne, |state| state.level_of(Kind::Write));
-        self.in_flight.postpone(ticket, NO_DEADLINE, now);
+        self.flight.tickets.postpone(ticket, NO_DEADLINE, now);
         let by = SmallVec::from_slice(&[Target::vote(by, 0)]);
         let led = self.open_led(
             ticket,

@@ -15,10 +15,10 @@ use smallvec::SmallVec;
 
 use crate::control::Control;
 use crate::coordinator::Coordinator;
+use crate::coordinator::dispatch::RequestContext;
 use crate::coordinator::effects::Effects;
 use crate::coordinator::plan::consistency::ConsistencyLevel;
 use crate::coordinator::plan::route::{Plan, Target};
-use crate::coordinator::run::fan_out::RequestContext;
 use crate::coordinator::run::{ReplyTo, ReplyTransform};
 use crate::moment::Moment;
 use crate::protocol::Protocol;

@@ -5,7 +5,7 @@
 use crate::coordinator::Coordinator;
 use crate::coordinator::effects::{ClientId, Effects};
 use crate::coordinator::plan::route::Origin;
-use crate::coordinator::run::leader::request_of;
+use crate::coordinator::run::request_of;
 use crate::moment::Moment;
 use crate::protocol::Protocol;
 use crate::protocol::request::Request;

@@ -16,7 +16,7 @@ use crate::coordinator::clients::client_mut;
 use crate::coordinator::effects::{ClientId, Effects};
 use crate::coordinator::plan::consistency::ConsistencyLevel;
 use crate::coordinator::plan::route::{self, Origin};
-use crate::coordinator::run::leader::request_of;
+use crate::coordinator::run::request_of;
 use crate::moment::Moment;
 use crate::protocol::commands::{Keys, Routing};
 use crate::protocol::request::Request;

@@ -5,9 +5,12 @@
 use std::time::Duration;
 
 use crate::coordinator::Coordinator;
+use crate::coordinator::context::Context;
 use crate::coordinator::effects::{Ask, Effects, Leg, Outgoing};
+use crate::coordinator::run::Flight;
 use crate::coordinator::run::deadlines::{CLASS_PROBE, HEDGE_AFTER, STALLED_AFTER};
 use crate::coordinator::run::in_flight::Ticket;
+use crate::coordinator::run::send;
 use crate::coordinator::run::{ReplyTo, ReplyTransform, RequestState, Work};
 use crate::moment::Moment;
 use crate::protocol::Protocol;
@@ -120,12 +123,21 @@ impl Suspects {
 impl Coordinator {
     /// Returns true if clients that wait at this replica should wait elsewhere.
     pub fn is_hung(&self, peer: PeerId) -> bool {
-        self.suspects.standing(peer) == Standing::Hung
+        self.flight.suspects.standing(peer) == Standing::Hung
+    }
+
+    /// After this time without an answer of this node's datastore, another replica is asked for what one can read in no time.
+    /// `None`: there is no other one.
+    pub fn asks_others_after(&self) -> Option<Duration> {
+        let route = &self.settings.route;
+        let is_near = !route.reads_stay && self.topology.own_datacenter().racks.len() > 1;
+        let is_far = route.remote_reads && self.topology.datacenters().len() > 1;
+        (is_near || is_far).then_some(STALLED_AFTER)
     }
 
     /// Returns true if other replicas are asked before this node's datastore, which answered late or not at all.
     pub fn avoids_own_datastore(&self) -> bool {
-        self.suspects.standing(PeerId::SELF) >= Standing::Stalled && self.asks_others_after().is_some()
+        self.flight.suspects.standing(PeerId::SELF) >= Standing::Stalled && self.asks_others_after().is_some()
     }
 
     /// This node's datastore does not answer what the kernel has asked it.
@@ -142,34 +154,19 @@ impl Coordinator {
         effects: &impl Effects,
     ) -> bool {
         // A datastore that lacks data takes writes, but would answer an INCR with an old number.
-        let may_serve = peer != PeerId::SELF || self.local_datastore.serves(kind) && !self.control.catches_up();
-        may_serve && effects.is_up(peer) && self.suspects.standing(peer) <= at_worst
+        let may_serve = peer != PeerId::SELF || self.flight.local_datastore.serves(kind) && !self.control.catches_up();
+        may_serve && effects.is_up(peer) && self.flight.suspects.standing(peer) <= at_worst
     }
 
-    /// Lowers a replica's standing; it is probed from now on. Those of other datacenters are not judged: while a link there is
-    /// slow, writes that took another one would overtake those that are in it.
-    pub(in crate::coordinator) fn suspect(&mut self, peer: PeerId, standing: Standing, now: Moment) {
-        let is_judged = self.topology.is_near(peer) && !self.topology.is_alone();
-        if !is_judged || !self.suspects.lower(peer, standing) {
-            return;
-        }
-        self.stats.bump(Stat::replicas_avoided);
-        let work = Work::Probe(peer);
-        let entry = RequestState {
-            reply_to: ReplyTo::Nobody,
-            transform: ReplyTransform::AsIs,
-            kind: Kind::Read,
-            started: now,
-            work,
-        };
-        self.in_flight.open(entry, CLASS_PROBE, now + PROBE_EVERY);
+    fn suspect(&mut self, peer: PeerId, standing: Standing, now: Moment) {
+        self.with_flight(now, &mut (), |flight, cx| flight.suspect(peer, standing, cx));
     }
 
     /// Lowers the standing of a peer that replies that its datastore has not answered in time. That reply comes shortly before this node's
     /// own deadline, and means the same.
     pub(in crate::coordinator) fn note_timeout_at_peer(&mut self, leg: Leg, reply: Reply<'_>, now: Moment) {
         let (ticket, number) = Ticket::of_leg(leg);
-        let Some(entry) = self.in_flight.get(ticket) else { return };
+        let Some(entry) = self.flight.tickets.get(ticket) else { return };
         let peer = match &entry.work {
             Work::Single { peer, .. } => Some(*peer),
             Work::FanOut(fan) => fan.unanswering(number, reply),
@@ -191,11 +188,11 @@ impl Coordinator {
         effects: &mut impl Effects,
     ) {
         if peer != PeerId::SELF && self.topology.node(peer).is_none() {
-            self.suspects.forget(peer);
+            self.flight.suspects.forget(peer);
             return self.end_probes(ticket);
         }
-        self.in_flight.postpone(ticket, CLASS_PROBE, now + PROBE_EVERY);
-        if !effects.is_up(peer) || !self.suspects.begin_probe(peer, now) {
+        self.flight.tickets.postpone(ticket, CLASS_PROBE, now + PROBE_EVERY);
+        if !effects.is_up(peer) || !self.flight.suspects.begin_probe(peer, now) {
             return;
         }
         let (frame, expect): (&[u8], _) = match self.settings.protocol {
@@ -203,12 +200,9 @@ impl Coordinator {
             Protocol::Memcache => (b"get dyn_o_mite:probe\r\n", Expect::Values),
         };
         let outgoing = Outgoing { leg: ticket.leg(0), frame, expect, is_write: false };
-        let sent = match peer {
-            PeerId::SELF => self.local_datastore.ask(0, outgoing, effects),
-            peer => effects.to_peer(peer, Ask::Execute, 0, outgoing),
-        };
+        let sent = send(&mut self.flight.local_datastore, (peer, Ask::Execute), 0, outgoing, effects);
         if sent.is_err() {
-            self.suspects.lose_probe(peer);
+            self.flight.suspects.lose_probe(peer);
         }
     }
 
@@ -220,15 +214,36 @@ impl Coordinator {
         now: Moment,
     ) {
         if Fault::of_node(&reply).is_some() {
-            self.suspects.lose_probe(peer);
-        } else if self.suspects.end_probe(peer, now) {
+            self.flight.suspects.lose_probe(peer);
+        } else if self.flight.suspects.end_probe(peer, now) {
             self.end_probes(ticket);
         }
     }
 
     fn end_probes(&mut self, ticket: Ticket) {
-        self.in_flight.close(ticket);
+        self.flight.tickets.close(ticket);
         self.stats.sub(Stat::replicas_avoided, 1);
+    }
+}
+
+impl Flight {
+    /// Lowers a replica's standing; it is probed from now on. Those of other datacenters are not judged: while a link there is
+    /// slow, writes that took another one would overtake those that are in it.
+    pub fn suspect<E>(&mut self, peer: PeerId, standing: Standing, cx: &Context<'_, E>) {
+        let is_judged = cx.topology.is_near(peer) && !cx.topology.is_alone();
+        if !is_judged || !self.suspects.lower(peer, standing) {
+            return;
+        }
+        cx.stats.bump(Stat::replicas_avoided);
+        let work = Work::Probe(peer);
+        let entry = RequestState {
+            reply_to: ReplyTo::Nobody,
+            transform: ReplyTransform::AsIs,
+            kind: Kind::Read,
+            started: cx.now,
+            work,
+        };
+        self.tickets.open(entry, CLASS_PROBE, cx.now + PROBE_EVERY);
     }
 }
 
@@ -246,7 +261,7 @@ mod tests {
         client.ask("get k");
         client.at(100);
         client.answer(1, "+A");
-        assert_eq!(client.coordinator.suspects.len(), 1);
+        assert_eq!(client.coordinator.flight.suspects.len(), 1);
         client
     }
 
@@ -286,7 +301,10 @@ mod tests {
         assert_eq!(probe(&mut client, 850), 1);
         answer(&mut client, "$-1");
         assert_eq!(reads(&mut client), "get k");
-        assert_eq!((client.coordinator.suspects.len(), client.coordinator.stats.get(Stat::replicas_avoided)), (0, 0));
+        assert_eq!(
+            (client.coordinator.flight.suspects.len(), client.coordinator.stats.get(Stat::replicas_avoided)),
+            (0, 0)
+        );
     }
 
     #[test]
@@ -323,7 +341,7 @@ mod tests {
         client.at(20);
         client.ask("get k");
         client.at(40);
-        assert_eq!(client.coordinator.suspects.len(), 3);
+        assert_eq!(client.coordinator.flight.suspects.len(), 3);
         assert_eq!(client.ask("get k"), "get k | 1:get k");
     }
 

@@ -1,11 +1,15 @@
 //! Timestamps, the choice of the newest reply, and the requests that repairs cause.
 
+use std::time::Duration;
+
 use super::*;
-use crate::coordinator::Requester;
 use crate::coordinator::effects::{ClientId, Leg};
 use crate::coordinator::plan::route::RouteSettings;
 use crate::coordinator::testing::{self, Recorder};
+use crate::coordinator::{ConsistencyLevel, Coordinator, Requester};
+use crate::protocol::reply::Fault;
 use crate::protocol::resp::encode;
+use crate::stats::Stat;
 
 /// A write that is repeated must not overwrite a later write of this node.
 #[test]
@@ -48,7 +52,7 @@ fn writes_of_one_batch_keep_their_order_when_they_are_sent_again() {
     world.asked.splice(..0, again);
     assert_eq!(world.all(b"+OK\r\n"), "=+OK | =+OK");
     world.ends(&[(Stat::write_retries, 2), (Stat::quorum_lost, 0)]);
-    assert!(world.coordinator.repair_state.writing.keys.is_empty());
+    assert!(world.coordinator.flight.repair_state.writing.keys.is_empty());
     // The second write was accepted as it was. The first one, repeated, would overwrite it.
     let (mut world, again) = begun();
     assert_eq!(world.reply(1, b"+OK\r\n"), "");
@@ -89,7 +93,7 @@ fn a_write_that_a_later_one_of_ours_came_before_is_done() {
         world.asked = later;
         assert_eq!(world.all(answer.as_bytes()), format!("={done}"));
         world.ends(&[(Stat::write_retries, 0), (Stat::quorum_lost, 0), (Stat::quorum_mismatches, 0)]);
-        assert!(world.coordinator.repair_state.writing.keys.is_empty());
+        assert!(world.coordinator.flight.repair_state.writing.keys.is_empty());
     }
     // Its reply is unknown because it was never executed.
     world.ask("hset h f 1");
@@ -114,7 +118,7 @@ fn times_of_writes_under_way() {
         world.ask(&format!("set k {value}"));
     }
     let given = |world: &World| {
-        let writes = world.coordinator.repair_state.writing.keys.values().flat_map(|writes| &writes.asked);
+        let writes = world.coordinator.flight.repair_state.writing.keys.values().flat_map(|writes| &writes.asked);
         writes.map(|write| (write.first, write.count)).collect::<Vec<_>>()
     };
     assert_eq!(given(&world), [(1000, 1), (1001, 1), (1002, 1)]);
@@ -212,7 +216,9 @@ impl World {
         coordinator.control.set_read_repairs(true);
         coordinator.connect(CLIENT, Requester::Client, Moment(0));
         for peer in 0..9 {
-            Script::ALL.into_iter().for_each(|script| coordinator.repair_state.known.learn(PeerId(peer), script));
+            Script::ALL
+                .into_iter()
+                .for_each(|script| coordinator.flight.repair_state.known.learn(PeerId(peer), script));
         }
         World { coordinator, recorder: Recorder::default(), asked: Vec::new(), now: Moment(0) }
     }
@@ -285,7 +291,7 @@ impl World {
     #[track_caller]
     fn ends(&self, stats: &[(Stat, u64)]) {
         assert_eq!(self.coordinator.in_flight(), 0, "something is still outstanding");
-        assert_eq!(self.coordinator.repair_state.background_tasks, 0);
+        assert_eq!(self.coordinator.flight.repair_state.background_tasks, 0);
         for (stat, count) in stats {
             assert_eq!(self.coordinator.stats.get(*stat), *count, "{stat:?}");
         }
@@ -336,7 +342,7 @@ fn the_newest_value_is_returned_and_sent_to_the_other_replicas() {
     assert_eq!(world.ask("get k"), format!("{get} | 1:{get} | 2:{get}"));
     assert_eq!(world.reply(1, &answer("E4old")), "");
     // Two replies are enough, and their times show which is newer.
-    assert_eq!(world.reply(2, &answer("E5new")), "=$3\r\nnew | 2:Get 3 k +- GET 0 1000 more");
+    assert_eq!(world.reply(2, &answer("E5new")), "2:Get 3 k +- GET 0 1000 more | =$3\r\nnew");
     assert_eq!(world.reply(2, &more("E5new", 250, 0)), "1:Set 3 k +- SET 0 5 new PX 250");
     // Our own reply arrives late and differs as well.
     assert_eq!(world.reply(0, &answer("E3older")), "2:Get 3 k +- GET 0 1000 more");
@@ -396,7 +402,7 @@ fn a_datacenter_that_missed_a_write_gets_it() {
             world.ask("get k");
             assert_eq!([0, 1].map(|who| world.reply(who, &answer(near))), ["", ""]);
             assert_eq!(world.reply(2, &answer(far)), "");
-            let told = format!("=$3\r\nnew | {source}Get 3 k +- GET 0 1000 more");
+            let told = format!("{source}Get 3 k +- GET 0 1000 more | =$3\r\nnew");
             assert_eq!(world.reply(3, &answer(far)), told, "{near} here, {far} there");
             let set = set.map(|who| format!("{who}Set 3 k +- SET 0 5 new")).join(" | ");
             assert_eq!(world.all(&more("E5new", -1, 0)), set);
@@ -419,7 +425,7 @@ fn of_two_racks_one_that_has_nothing_gets_what_the_other_has() {
         let mut world = two();
         world.ask(read);
         world.reply(0, &answer("E5v"));
-        assert_eq!(world.reply(1, &answer("X")), format!("=$1\r\nv | {get}"));
+        assert_eq!(world.reply(1, &answer("X")), format!("{get} | =$1\r\nv"));
         assert_eq!(world.reply(0, &more("E5v", -1, 0)), put);
         world.all(b"+OK\r\n");
         world.ends(&[(Stat::read_repairs, 1)]);
@@ -435,7 +441,7 @@ fn of_two_racks_one_that_has_nothing_gets_what_the_other_has() {
     let mut world = two();
     world.ask("get k");
     world.reply(0, &answer("E5v"));
-    assert_eq!(world.reply(1, &answer("G5")), "=$1\r\nv | Get 3 k +- GET 0 1000 more");
+    assert_eq!(world.reply(1, &answer("G5")), "Get 3 k +- GET 0 1000 more | =$1\r\nv");
     assert_eq!(world.reply(0, &more("E5v", 300, 0)), "");
     world.ends(&[(Stat::read_repairs, 0), (Stat::read_repairs_failed, 0)]);
 }
@@ -446,7 +452,7 @@ fn what_has_expired_is_removed_where_it_has_not() {
     let mut world = World::quorum();
     world.ask("get k");
     world.reply(0, &answer("E5v"));
-    assert_eq!(world.reply(1, &answer("G6")), "=$-1 | 1:Get 3 k +- GET 0 1000 more");
+    assert_eq!(world.reply(1, &answer("G6")), "1:Get 3 k +- GET 0 1000 more | =$-1");
     assert_eq!(world.reply(2, &answer("G6")), "");
     assert_eq!(world.reply(1, &more("G6", -2, 0)), "Remove 3 k -+ DEL 0 6");
     world.all(b":1\r\n");
@@ -478,7 +484,7 @@ fn a_read_modify_write_is_repaired_when_it_has_settled() {
     let mut world = World::quorum();
     world.ask("get k");
     world.reply(0, &answer("E900six"));
-    assert_eq!(world.reply(1, &answer("E4five")), "=$3\r\nsix | Get 3 k +- GET 0 1000 more");
+    assert_eq!(world.reply(1, &answer("E4five")), "Get 3 k +- GET 0 1000 more | =$3\r\nsix");
     assert_eq!(world.reply(0, &more("E900six", -1, 900)), "");
     assert_eq!(world.reply(2, &answer("E4five")), "Get 3 k +- GET 0 1000 more");
     assert_eq!(world.reply(0, &more("E900six", -1, 900)), "");
@@ -584,7 +590,7 @@ fn a_replica_without_the_script_gets_its_text() {
 #[test]
 fn scripts_that_were_not_seen_to_run_go_as_text() {
     let mut world = World::new("a/r1:0 a/r2:0", ConsistencyLevel::DcQuorum);
-    world.coordinator.repair_state.known = LoadedScripts::default();
+    world.coordinator.flight.repair_state.known = LoadedScripts::default();
     let (set, get) = ("Set 3 k +- SET 0 1000 v", "Get 3 k +- GET 0 1000");
     assert_eq!(world.ask("set k v"), format!("EVAL {set} | 1:EVAL {set}"));
     world.all(b"+OK\r\n");

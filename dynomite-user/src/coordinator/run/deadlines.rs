@@ -36,10 +36,14 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use crate::coordinator::Coordinator;
+use crate::control::Control;
+use crate::coordinator::CoordinatorSettings;
+use crate::coordinator::context::Context;
 use crate::coordinator::effects::Effects;
 use crate::coordinator::plan::route::{Need, Plan, TargetRole};
 use crate::coordinator::plan::suspects::Standing;
+use crate::coordinator::run::Flight;
+use crate::coordinator::run::Step;
 use crate::coordinator::run::fan_out::FanOut;
 use crate::coordinator::run::gather::Outcome;
 use crate::coordinator::run::in_flight::Ticket;
@@ -92,6 +96,30 @@ pub(in crate::coordinator) struct Schedule {
 }
 
 impl Schedule {
+    /// Returns the timers of a request that is sent now.
+    pub(in crate::coordinator) fn of(kind: Kind, fan: &FanOut, cx: &Context<'_, impl Effects>) -> Schedule {
+        let (plan, has_deferred) = (fan.gather.plan(), fan.gather.has_deferred());
+        let (class, timeout) = cx.timeout_of(kind, plan);
+        let votes = || plan.targets.iter().filter(|target| target.role == TargetRole::Vote);
+        let timer = match (plan.need, kind) {
+            (Need::One, Kind::Write) if votes().nth(1).is_some() => Timer::Hedge,
+            (Need::One, _) if has_deferred => {
+                if fan.is_quick {
+                    Timer::Stalled
+                } else {
+                    Timer::Failover
+                }
+            }
+            (_, _) if has_deferred => Timer::Hedge,
+            _ => Timer::Deadline,
+        };
+        match fan.repeats.is_first() {
+            true => Schedule { timer, class, half: cx.now + timeout / 2, deadline: cx.now + timeout },
+            // The client has waited since the first time.
+            false => Schedule { timer, class, ..fan.schedule },
+        }
+    }
+
     /// May the request be asked once more?
     pub fn has_time(&self, now: Moment) -> bool {
         now < self.half
@@ -108,194 +136,180 @@ impl Schedule {
     }
 }
 
-impl Coordinator {
-    /// After this time without an answer of this node's datastore, another replica is asked for what one can read in no time.
-    /// `None`: there is no other one.
-    pub fn asks_others_after(&self) -> Option<Duration> {
-        let route = &self.settings.route;
-        let is_near = !route.reads_stay && self.topology.own_datacenter().racks.len() > 1;
-        let is_far = route.remote_reads && self.topology.datacenters().len() > 1;
-        (is_near || is_far).then_some(STALLED_AFTER)
-    }
-
-    /// When a request that is sent now is to be looked at, though no answer comes.
-    pub(in crate::coordinator) fn schedule(&self, kind: Kind, fan: &FanOut, now: Moment) -> Schedule {
-        let (plan, has_deferred) = (fan.gather.plan(), fan.gather.has_deferred());
-        let (class, timeout) = self.patience(kind, plan);
-        let votes = || plan.targets.iter().filter(|target| target.role == TargetRole::Vote);
-        let timer = match (plan.need, kind) {
-            (Need::One, Kind::Write) if votes().nth(1).is_some() => Timer::Hedge,
-            (Need::One, _) if has_deferred => {
-                if fan.is_quick {
-                    Timer::Stalled
-                } else {
-                    Timer::Failover
-                }
-            }
-            (_, _) if has_deferred => Timer::Hedge,
-            _ => Timer::Deadline,
-        };
-        match fan.repeats.is_first() {
-            true => Schedule { timer, class, half: now + timeout / 2, deadline: now + timeout },
-            // The client has waited since the first time.
-            false => Schedule { timer, class, ..fan.schedule },
-        }
-    }
-
-    /// How long the farthest of those whose answer counts may take.
-    fn patience(&self, kind: Kind, plan: &Plan) -> (u8, Duration) {
-        let mut voters = plan.targets.iter().filter(|target| target.role == TargetRole::Vote);
-        let is_far = voters.any(|target| target.datacenter != 0);
-        let is_near = plan.targets.iter().any(|target| target.peer != PeerId::SELF);
-        self.patience_with(kind, is_far, is_near)
-    }
-
-    /// The same of who is asked: somebody in another datacenter, or a peer in ours, or our own datastore alone.
-    pub(in crate::coordinator) fn patience_with(&self, kind: Kind, is_far: bool, is_near: bool) -> (u8, Duration) {
-        let factor = u32::from(self.control.timeout_factor());
-        let timeout = self.settings.timeout;
-        let (class, timeout) = if is_far {
-            (if kind == Kind::Read { CLASS_FAR_READ } else { CLASS_FAR_WRITE }, timeout + Duration::from_secs(5))
-        } else if is_near {
-            (if kind == Kind::Read { CLASS_NEAR_READ } else { CLASS_NEAR_WRITE }, timeout + Duration::from_millis(200))
-        } else {
-            (CLASS_DATASTORE, timeout)
-        };
-        (class, timeout * factor)
-    }
-
+impl Flight {
     /// The timer of a request to several replicas has run out.
-    pub(in crate::coordinator) fn on_fan_timer(&mut self, ticket: Ticket, now: Moment, effects: &mut impl Effects) {
-        let Some(RequestState { work: Work::FanOut(fan), kind, .. }) = self.in_flight.get_mut(ticket) else { return };
+    pub fn on_fan_timer(&mut self, ticket: Ticket, cx: &mut Context<'_, impl Effects>) -> Step<'static> {
+        let Some(RequestState { work: Work::FanOut(fan), kind, .. }) = self.tickets.get_mut(ticket) else {
+            return Step::Waiting;
+        };
         match (fan.schedule.timer, *kind) {
-            (Timer::Hedge, Kind::Write) => self.take_any(ticket, now, effects),
-            (Timer::Hedge, Kind::Read) => self.ask_standbys(ticket, now, effects),
-            (Timer::Stalled | Timer::Failover, _) => self.ask_next(ticket, now, effects),
-            (Timer::Deadline, _) => self.on_fan_deadline(ticket, now, effects),
+            (Timer::Hedge, Kind::Write) => self.take_any(ticket, cx),
+            (Timer::Hedge, Kind::Read) => self.ask_standbys(ticket, cx),
+            (Timer::Stalled | Timer::Failover, _) => self.ask_next(ticket, cx),
+            (Timer::Deadline, _) => self.on_fan_deadline(ticket, cx),
         }
     }
 
-    fn set_timer(&mut self, ticket: Ticket, timer: Timer, now: Moment) {
-        let Some(RequestState { work: Work::FanOut(fan), .. }) = self.in_flight.get_mut(ticket) else { return };
+    fn set_timer(&mut self, ticket: Ticket, timer: Timer, cx: &mut Context<'_, impl Effects>) {
+        let Some((fan, _)) = self.fan(ticket) else { return };
         fan.schedule.timer = timer;
-        let (class, at) = fan.schedule.due(now);
-        self.in_flight.postpone(ticket, class, at);
+        let (class, at) = fan.schedule.due(cx.now);
+        self.tickets.postpone(ticket, class, at);
     }
 
     /// A write at `dc_one` waited for the preferred replica: from now on every replica's answer is as good.
-    fn take_any(&mut self, ticket: Ticket, now: Moment, effects: &mut impl Effects) {
-        self.set_timer(ticket, Timer::Deadline, now);
-        self.suspect_waiting(ticket, Standing::Slow, now);
-        let Some(RequestState { work: Work::FanOut(fan), .. }) = self.in_flight.get_mut(ticket) else { return };
+    fn take_any(&mut self, ticket: Ticket, cx: &mut Context<'_, impl Effects>) -> Step<'static> {
+        self.set_timer(ticket, Timer::Deadline, cx);
+        self.suspect_waiting(ticket, Standing::Slow, cx);
+        let Some((fan, _)) = self.fan(ticket) else {
+            return Step::Waiting;
+        };
         let outcome = fan.gather.take_any();
-        self.on_outcome(ticket, outcome, None, now, effects);
+        self.on_outcome(ticket, outcome, None, cx)
     }
 
     /// A quorum's read asks everybody.
-    fn ask_standbys(&mut self, ticket: Ticket, now: Moment, effects: &mut impl Effects) {
-        self.set_timer(ticket, Timer::Deadline, now);
-        self.suspect_waiting(ticket, Standing::Slow, now);
-        while let Some(RequestState { work: Work::FanOut(fan), .. }) = self.in_flight.get_mut(ticket)
+    fn ask_standbys(&mut self, ticket: Ticket, cx: &mut Context<'_, impl Effects>) -> Step<'static> {
+        self.set_timer(ticket, Timer::Deadline, cx);
+        self.suspect_waiting(ticket, Standing::Slow, cx);
+        let mut step = Step::Waiting;
+        while let Some((fan, _)) = self.fan(ticket)
             && let outcome @ Outcome::Ask(_) = fan.gather.hedge()
         {
-            self.on_outcome(ticket, outcome, None, now, effects);
+            step = step.or(self.on_outcome(ticket, outcome, None, cx));
         }
+        step
     }
 
     /// Another replica is asked in place of the one that does not answer, whose answer is taken if it comes first.
-    fn ask_next(&mut self, ticket: Ticket, now: Moment, effects: &mut impl Effects) {
-        let Some(late) = self.suspect_waiting(ticket, Standing::Stalled, now) else { return };
-        let Some(RequestState { work: Work::FanOut(fan), reply_to, .. }) = self.in_flight.get_mut(ticket) else {
-            return;
+    fn ask_next(&mut self, ticket: Ticket, cx: &mut Context<'_, impl Effects>) -> Step<'static> {
+        let Some(late) = self.suspect_waiting(ticket, Standing::Stalled, cx) else { return Step::Waiting };
+        let Some(RequestState { work: Work::FanOut(fan), reply_to, .. }) = self.tickets.get_mut(ticket) else {
+            return Step::Waiting;
         };
         let (is_early, reply_to) = (fan.schedule.timer == Timer::Stalled, *reply_to);
         // If all replicas are overloaded, twice as many requests would not help. And the next replica may already have
         // executed a later write of the same client, whose value this read must not return.
         let next = fan.gather.next_standby();
         let is_stalled = next.is_some_and(|peer| self.suspects.standing(peer) >= Standing::Stalled);
-        if is_early && (is_stalled || !self.may_come_late(reply_to)) {
-            return self.set_timer(ticket, Timer::Failover, now);
+        if is_early && (is_stalled || !self.may_come_late(reply_to, cx)) {
+            self.set_timer(ticket, Timer::Failover, cx);
+            return Step::Waiting;
         }
-        let Some(RequestState { work: Work::FanOut(fan), .. }) = self.in_flight.get_mut(ticket) else { return };
+        let Some((fan, _)) = self.fan(ticket) else {
+            return Step::Waiting;
+        };
         let outcome = fan.gather.hedge();
-        let is_last = !is_early || !fan.gather.has_deferred() || fan.schedule.half <= now + STALLED_AFTER;
-        self.set_timer(ticket, if is_last { Timer::Deadline } else { Timer::Stalled }, now);
+        let is_last = !is_early || !fan.gather.has_deferred() || fan.schedule.half <= cx.now + STALLED_AFTER;
+        self.set_timer(ticket, if is_last { Timer::Deadline } else { Timer::Stalled }, cx);
         if let Outcome::Ask(_) = outcome {
-            late.iter().for_each(|peer| effects.count(*peer, PeerStat::timeouts));
-            self.on_outcome(ticket, outcome, None, now, effects);
+            late.iter().for_each(|peer| cx.effects.count(*peer, PeerStat::timeouts));
+            return self.on_outcome(ticket, outcome, None, cx);
         }
+        Step::Waiting
     }
 
     /// Lowers the standing of the replicas whose answers count and are not there.
-    fn suspect_waiting(&mut self, ticket: Ticket, standing: Standing, now: Moment) -> Option<SmallVec<[PeerId; 8]>> {
-        let Some(RequestState { work: Work::FanOut(fan), .. }) = self.in_flight.get_mut(ticket) else { return None };
+    fn suspect_waiting(
+        &mut self,
+        ticket: Ticket,
+        standing: Standing,
+        cx: &mut Context<'_, impl Effects>,
+    ) -> Option<SmallVec<[PeerId; 8]>> {
+        let (fan, _) = self.fan(ticket)?;
         let plan = fan.gather.plan();
         let late = fan.gather.waiting().filter(|number| plan.role_of(usize::from(*number)) == TargetRole::Vote);
         let late: SmallVec<[PeerId; 8]> = late.map(|number| plan.targets[usize::from(number)].peer).collect();
-        late.iter().for_each(|peer| self.suspect(*peer, standing, now));
+        late.iter().for_each(|peer| self.suspect(*peer, standing, cx));
         Some(late)
     }
 
     /// Ends the wait for replicas that have not answered.
-    fn on_fan_deadline(&mut self, ticket: Ticket, now: Moment, effects: &mut impl Effects) {
-        let Some(RequestState { work: Work::FanOut(fan), kind, reply_to, .. }) = self.in_flight.get_mut(ticket) else {
-            return;
+    fn on_fan_deadline(&mut self, ticket: Ticket, cx: &mut Context<'_, impl Effects>) -> Step<'static> {
+        let Some(RequestState { work: Work::FanOut(fan), kind, reply_to, .. }) = self.tickets.get_mut(ticket) else {
+            return Step::Waiting;
         };
         let is_write = *kind == Kind::Write;
         let is_awaited = !matches!(reply_to, ReplyTo::Nobody);
         let late = fan.gather.waiting().map(|number| (number, fan.gather.plan().targets[usize::from(number)].peer));
         let late: SmallVec<[(u8, PeerId); 8]> = late.collect();
         for (number, _) in late.iter().filter(|_| is_write) {
-            missed::count_target(fan.written(), *number, MissedWrite::timeout, &self.stats, effects);
+            missed::count_target(fan.written(), *number, MissedWrite::timeout, cx.stats, cx.effects);
         }
         let outcome = fan.gather.on_deadline();
         // With times a replica knows what is older.
         let is_withdrawn = is_write && is_awaited && outcome == Outcome::Lost && fan.repair.is_none();
         let lane = fan.lane;
         for (_, peer) in &late {
-            self.count_timeout(*peer, effects);
-            self.suspect(*peer, Standing::Hung, now);
+            cx.count_timeout(*peer);
+            self.suspect(*peer, Standing::Hung, cx);
             if is_withdrawn {
-                effects.withdraw(*peer, lane);
+                cx.effects.withdraw(*peer, lane);
             }
         }
-        self.on_outcome(ticket, outcome, None, now, effects);
-        self.drop_fan(ticket, now);
+        let step = self.on_outcome(ticket, outcome, None, cx);
+        self.drop_fan(ticket, cx);
+        step
     }
 
-    /// The only replica that was asked has not answered.
-    pub(in crate::coordinator) fn on_single_deadline(
-        &mut self,
-        ticket: Ticket,
-        now: Moment,
-        effects: &mut impl Effects,
-    ) {
-        let Some(RequestState { work: Work::Single { peer, lane, .. }, kind, .. }) = self.in_flight.get_mut(ticket)
+    /// The only replica that was asked has not answered. Returns the error for the receiver.
+    pub fn on_single_deadline(&mut self, ticket: Ticket, cx: &mut Context<'_, impl Effects>) -> Option<Fault> {
+        let Some(RequestState { work: Work::Single { peer, lane, .. }, kind, .. }) = self.tickets.get_mut(ticket)
         else {
-            return;
+            return None;
         };
         let (peer, lane, is_write) = (*peer, *lane, *kind == Kind::Write);
-        let fault = self.count_timeout(peer, effects);
-        self.suspect(peer, Standing::Hung, now);
+        let fault = cx.count_timeout(peer);
+        self.suspect(peer, Standing::Hung, cx);
         if is_write {
-            effects.withdraw(peer, lane);
+            cx.effects.withdraw(peer, lane);
         }
-        self.fail(ticket, fault, now, effects);
+        Some(fault)
+    }
+}
+
+impl<E: Effects> Context<'_, E> {
+    /// How long the farthest of those whose answer counts may take.
+    fn timeout_of(&self, kind: Kind, plan: &Plan) -> (u8, Duration) {
+        let mut voters = plan.targets.iter().filter(|target| target.role == TargetRole::Vote);
+        let is_far = voters.any(|target| target.datacenter != 0);
+        let is_near = plan.targets.iter().any(|target| target.peer != PeerId::SELF);
+        timeout_for(self.settings, self.control, kind, is_far, is_near)
     }
 
-    pub(in crate::coordinator) fn count_timeout(&self, peer: PeerId, effects: &mut impl Effects) -> Fault {
+    pub(in crate::coordinator) fn count_timeout(&mut self, peer: PeerId) -> Fault {
         if peer == PeerId::SELF {
             self.stats.bump(Stat::datastore_timeouts);
             self.stats.bump(Stat::server_timedout_requests);
             return Fault::DatastoreUnavailable;
         }
-        effects.count(peer, PeerStat::timeouts);
+        self.effects.count(peer, PeerStat::timeouts);
         match self.topology.is_near(peer) {
             true => self.stats.bump(Stat::peer_timedout_requests),
             false => self.stats.bump(Stat::remote_peer_timedout_requests),
         }
         Fault::PeerLost
     }
+}
+
+/// Returns deadline class and timeout for a target in another datacenter (`is_far`), a peer in this one (`is_near`), or the local datastore.
+pub(in crate::coordinator) fn timeout_for(
+    settings: &CoordinatorSettings,
+    control: &Control,
+    kind: Kind,
+    is_far: bool,
+    is_near: bool,
+) -> (u8, Duration) {
+    let factor = u32::from(control.timeout_factor());
+    let timeout = settings.timeout;
+    let (class, timeout) = if is_far {
+        (if kind == Kind::Read { CLASS_FAR_READ } else { CLASS_FAR_WRITE }, timeout + Duration::from_secs(5))
+    } else if is_near {
+        (if kind == Kind::Read { CLASS_NEAR_READ } else { CLASS_NEAR_WRITE }, timeout + Duration::from_millis(200))
+    } else {
+        (CLASS_DATASTORE, timeout)
+    };
+    (class, timeout * factor)
 }
 
 #[cfg(test)]

@@ -17,24 +17,21 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use crate::coordinator::Coordinator;
-use crate::coordinator::effects::{ClientId, Effects};
-use crate::coordinator::plan::consistency::ConsistencyLevel;
-use crate::coordinator::plan::route::{Plan, Target};
+use crate::coordinator::context::Context;
+use crate::coordinator::effects::Effects;
+use crate::coordinator::plan::route::Target;
+use crate::coordinator::run::Flight;
 use crate::coordinator::run::deadlines::CLASS_EARLY;
-use crate::coordinator::run::in_flight::{NO_DEADLINE, Ticket};
-use crate::coordinator::run::leader::request_of;
+use crate::coordinator::run::request_of;
 use crate::coordinator::run::{ReplyTo, ReplyTransform, RequestState, Work};
-use crate::moment::Moment;
 use crate::protocol::commands::Kind;
 use crate::protocol::reply::Reply;
 use crate::protocol::request::Request;
 use crate::protocol::resp::replay;
-use crate::stats::Stat;
 
 /// A write from another node arrives within this time, unless a machine is overloaded.
-const DELAY: Duration = Duration::from_millis(50);
-const TRIES: u8 = 40;
+pub(in crate::coordinator) const DELAY: Duration = Duration::from_millis(50);
+pub(in crate::coordinator) const TRIES: u8 = 40;
 /// Beyond this number commands are not sent again.
 const EARLY_MAX: usize = 8192;
 
@@ -63,23 +60,23 @@ impl RemovalCheck {
 
 /// A command that one replica will get again.
 pub(in crate::coordinator) struct EarlyReplay {
-    frame: Vec<u8>,
-    target: Target,
-    lane: u32,
-    expected: i64,
-    tries: u8,
+    pub frame: Vec<u8>,
+    pub target: Target,
+    pub lane: u32,
+    pub expected: i64,
+    pub tries: u8,
     /// XACKs for entries that the replica may not have given to their consumer yet. They follow the command.
-    acknowledged: Vec<Vec<u8>>,
+    pub acknowledged: Vec<Vec<u8>>,
 }
 
-impl Coordinator {
+impl Flight {
     /// All replicas have answered a replayed command.
-    pub(in crate::coordinator) fn send_again_later(
+    pub fn send_again_later(
         &mut self,
         finds: RemovalCheck,
         frame: &[u8],
         lane: u32,
-        now: Moment,
+        cx: &mut Context<'_, impl Effects>,
     ) {
         for target in finds.early {
             if self.early >= EARLY_MAX {
@@ -99,17 +96,17 @@ impl Coordinator {
                 transform: ReplyTransform::AsIs,
                 // Most replicas find something at the next attempt; a pause of all writes must not wait for the others.
                 kind: Kind::Read,
-                started: now,
+                started: cx.now,
                 work: Work::Early(Box::new(early)),
             };
             self.early += 1;
-            self.in_flight.open(entry, CLASS_EARLY, now + DELAY);
+            self.tickets.open(entry, CLASS_EARLY, cx.now + DELAY);
         }
     }
 
     /// A client acknowledges entries of a stream.
-    pub(in crate::coordinator) fn acknowledge_early(&mut self, request: &Request<'_>) {
-        for entry in self.in_flight.iter_mut() {
+    pub fn acknowledge_early(&mut self, request: &Request<'_>) {
+        for entry in self.tickets.iter_mut() {
             let (frame, acknowledged) = match &mut entry.work {
                 Work::Early(early) => (&early.frame, &mut early.acknowledged),
                 Work::FanOut(fan) if fan.finds.expected > 0 => (&fan.frame, &mut fan.finds.acknowledged),
@@ -120,46 +117,12 @@ impl Coordinator {
             }
         }
     }
-
-    /// The pause is over.
-    pub(in crate::coordinator) fn send_again(&mut self, ticket: Ticket, now: Moment, effects: &mut impl Effects) {
-        self.in_flight.postpone(ticket, NO_DEADLINE, now);
-        let Some(RequestState { work: Work::Early(early), .. }) = self.in_flight.get_mut(ticket) else { return };
-        early.tries += 1;
-        let (frame, target, lane) = (early.frame.clone(), early.target, early.lane);
-        self.stats.bump(Stat::replays_repeated);
-        let context = self.fragment_context(Some(ticket), 0, ClientId(lane), ConsistencyLevel::DcOne);
-        if let Some(request) = request_of(&frame) {
-            self.dispatch(&request, Plan::of(target), None, context, now, effects);
-        }
-    }
-
-    pub(in crate::coordinator) fn on_sent_again(
-        &mut self,
-        ticket: Ticket,
-        reply: Reply<'_>,
-        now: Moment,
-        effects: &mut impl Effects,
-    ) {
-        let Some(RequestState { work: Work::Early(early), .. }) = self.in_flight.get_mut(ticket) else { return };
-        let is_early = replay::found(reply.frame).is_some_and(|found| found < early.expected);
-        if is_early && early.tries < TRIES {
-            return self.in_flight.postpone(ticket, CLASS_EARLY, now + DELAY);
-        }
-        self.early -= 1;
-        let Some(RequestState { work: Work::Early(early), .. }) = self.in_flight.close(ticket) else { return };
-        for frame in early.acknowledged {
-            let context = self.fragment_context(None, 0, ClientId(early.lane), ConsistencyLevel::DcOne);
-            if let Some(request) = request_of(&frame) {
-                self.dispatch(&request, Plan::of(early.target), None, context, now, effects);
-            }
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::coordinator::plan::consistency::ConsistencyLevel;
     use crate::coordinator::testing::Dialogue;
 
     const TOPOLOGY: &str = "a/r1:2 a/r2:2 a/r3:2";

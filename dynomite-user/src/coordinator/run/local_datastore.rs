@@ -129,7 +129,7 @@ fn access(state: NodeState, is_write: bool) -> LocalAccess {
 impl Coordinator {
     /// Call this when the node's state has changed or the datastore is back.
     pub fn on_state(&mut self, now: Moment, effects: &mut impl Effects) {
-        self.local_datastore.release(effects);
+        self.flight.local_datastore.release(effects);
         // The datastore may have got other data in between.
         self.hot_cache.clear();
         self.end_pause(now, effects);
@@ -137,7 +137,7 @@ impl Coordinator {
 
     /// Returns true if writes are waiting for `on_state`.
     pub fn is_parking(&self) -> bool {
-        self.local_datastore.is_parking()
+        self.flight.local_datastore.is_parking()
     }
 }
 

@@ -1,43 +1,76 @@
 //! A request in progress: sent to its targets, their replies counted, its deadline kept.
+//! Owns: the tickets, in `Flight`. Knows nothing of: the coordinator, which lends it a `Context` and delivers the `Step` that it returns.
 
 pub mod deadlines;
 pub mod early;
 pub mod explain;
 pub mod fan_out;
-pub mod from_memory;
 pub mod gather;
 pub mod in_flight;
-pub mod leader;
 pub mod local_datastore;
-pub mod messages;
 pub mod missed;
+pub mod outcome;
 pub mod per_element;
 pub mod repeat;
-pub mod single;
+
+use std::borrow::Cow;
 
 use dynomite_common::token::Token;
 
-use crate::coordinator::Coordinator;
+use crate::coordinator::clients::ClientState;
+use crate::coordinator::clients::client_mut;
 use crate::coordinator::clients::private::Private;
+use crate::coordinator::clients::reply_queue::BufferPool;
 use crate::coordinator::clients::reply_queue::ReplyPosition;
-use crate::coordinator::clients::{Requester, client_mut};
 use crate::coordinator::effects::{Ask, Dialect, Effects, Outgoing, SendError};
+use crate::coordinator::plan::suspects::Suspects;
 use crate::coordinator::repair::BackgroundTask;
+use crate::coordinator::repair::RepairState;
 use crate::coordinator::run::early::EarlyReplay;
 use crate::coordinator::run::fan_out::FanOut;
+use crate::coordinator::run::in_flight::InFlight;
 use crate::coordinator::run::in_flight::Ticket;
 use crate::coordinator::run::local_datastore::LocalDatastore;
 use crate::coordinator::split::fragments::Fragments;
 use crate::moment::Moment;
+use crate::protocol::Protocol;
 use crate::protocol::commands::Kind;
 use crate::protocol::memcache::QuietMode;
-use crate::protocol::reply::{Expect, Fault, Reply, write_error};
+use crate::protocol::reply::{Expect, Fault};
+use crate::protocol::request::Request;
+use crate::protocol::resp::arguments::Arguments;
+use crate::protocol::resp::commands::find;
 use crate::protocol::resp::encode::Version;
-use crate::protocol::resp::info;
-use crate::protocol::resp::resp3::{self, Shape};
+use crate::protocol::resp::resp3::Shape;
 use crate::protocol::resp::transaction;
 use crate::ring::PeerId;
-use crate::stats::Stat;
+
+/// The requests in progress of one worker.
+pub(in crate::coordinator) struct Flight {
+    pub tickets: InFlight<RequestState>,
+    pub local_datastore: LocalDatastore,
+    pub suspects: Suspects,
+    pub repair_state: RepairState,
+    /// Number of `Work::Early`.
+    pub early: usize,
+}
+
+/// The result of an event for the receiver of a request.
+#[must_use]
+pub(in crate::coordinator) enum Step<'a> {
+    /// There is nothing to deliver now.
+    Waiting,
+    /// The final reply. It borrows the reply that decided the request, or owns a buffer of the pool.
+    Answer { delivery: Delivery, frame: Cow<'a, [u8]>, is_error: bool },
+}
+
+/// The receiver of a fan-out's reply, its conversion, and since when the receiver has been waiting.
+#[derive(Clone, Copy)]
+pub(in crate::coordinator) struct Delivery {
+    pub reply_to: ReplyTo,
+    pub transform: ReplyTransform,
+    pub started: Moment,
+}
 
 /// The receiver of a reply.
 #[derive(Clone, Copy, Debug)]
@@ -102,112 +135,75 @@ pub(in crate::coordinator) enum Work {
     Probe(PeerId),
 }
 
-impl Coordinator {
-    /// Opens a ticket and assigns it to the client's place in the reply queue.
-    pub(in crate::coordinator) fn open(&mut self, entry: RequestState, class: u8, deadline: Moment) -> Ticket {
+impl Flight {
+    pub fn new(local_datastore: LocalDatastore) -> Flight {
+        Flight {
+            tickets: InFlight::default(),
+            local_datastore,
+            suspects: Suspects::default(),
+            repair_state: RepairState::default(),
+            early: 0,
+        }
+    }
+
+    /// Opens a ticket and assigns it to the client's position in the reply queue.
+    pub fn open(
+        &mut self,
+        entry: RequestState,
+        class: u8,
+        deadline: Moment,
+        clients: &mut [Option<ClientState>],
+    ) -> Ticket {
         let reply_to = entry.reply_to;
-        let ticket = self.in_flight.open(entry, class, deadline);
-        if let ReplyTo::Client(place) = reply_to
-            && let Some(state) = client_mut(&mut self.clients, place.client)
+        let ticket = self.tickets.open(entry, class, deadline);
+        if let ReplyTo::Client(position) = reply_to
+            && let Some(state) = client_mut(clients, position.client)
         {
-            state.reply_queue.set_ticket(place, ticket);
+            state.reply_queue.set_ticket(position, ticket);
         }
         ticket
     }
 
-    pub(in crate::coordinator) fn fail(
-        &mut self,
-        ticket: Ticket,
-        fault: Fault,
-        now: Moment,
-        effects: &mut impl Effects,
-    ) {
-        let mut error = std::mem::take(&mut self.scratch);
-        error.clear();
-        write_error(self.settings.protocol, fault.text(), &mut error);
-        // `deliver` counts errors for peers.
-        if !self.is_for_peer(ticket) {
-            self.stats.bump(Stat::forward_error);
-        }
-        self.close(ticket, Reply { frame: &error, is_error: true }, now, effects);
-        self.scratch = error;
-    }
-
-    fn is_for_peer(&self, ticket: Ticket) -> bool {
-        let Some(ReplyTo::Client(place)) = self.in_flight.get(ticket).map(|entry| entry.reply_to) else { return false };
-        let state = self.clients.get(place.client.0 as usize).and_then(Option::as_ref);
-        state.is_some_and(|state| state.requester != Requester::Client)
-    }
-
-    /// Closes the ticket and delivers the reply.
-    pub(in crate::coordinator) fn close(
-        &mut self,
-        ticket: Ticket,
-        reply: Reply<'_>,
-        now: Moment,
-        effects: &mut impl Effects,
-    ) {
-        if let Some(entry) = self.in_flight.close(ticket) {
-            self.deliver(entry.reply_to, entry.transform, entry.started, reply, now, effects);
+    /// Returns the fan-out of a ticket that is still open.
+    pub fn fan(&mut self, ticket: Ticket) -> Option<(&mut FanOut, Kind)> {
+        match self.tickets.get_mut(ticket)? {
+            RequestState { work: Work::FanOut(fan), kind, .. } => Some((fan, *kind)),
+            _ => None,
         }
     }
+}
 
-    pub(in crate::coordinator) fn deliver(
-        &mut self,
-        reply_to: ReplyTo,
-        transform: ReplyTransform,
-        started: Moment,
-        reply: Reply<'_>,
-        now: Moment,
-        effects: &mut impl Effects,
-    ) {
-        let place = match reply_to {
-            ReplyTo::Client(place) => place,
-            ReplyTo::Fragment { parent, number } => return self.on_fragment(parent, number, reply, now, effects),
-            ReplyTo::Clock(peer) => return self.on_clock(peer, reply, started, now),
-            ReplyTo::Nobody => return,
-        };
-        let Some(client) = client_mut(&mut self.clients, place.client) else { return };
-        let micros = u64::try_from(now.since(started).as_micros()).unwrap_or(u64::MAX);
-        let requester = (place.client, client.requester);
-        if let Some(info) = client.reply_queue.info(place) {
-            info.answered(requester, micros, &reply, &self.stats, &*effects);
-        }
-        if client.requester != Requester::Client {
-            self.stats.add(Stat::peer_forward_error, u64::from(reply.is_error));
-        }
-        match transform {
-            ReplyTransform::AsIs => client.reply_queue.settle(place, reply.frame, &mut self.buffers, effects),
-            ReplyTransform::Quiet(quiet_mode) if quiet_mode.hides(reply.frame) => {
-                client.reply_queue.settle(place, b"", &mut self.buffers, effects);
+impl RequestState {
+    /// Takes the receiver out of the ticket, so that it is answered only once.
+    pub fn take_delivery(&mut self) -> Delivery {
+        let reply_to = std::mem::replace(&mut self.reply_to, ReplyTo::Nobody);
+        Delivery { reply_to, transform: self.transform, started: self.started }
+    }
+}
+
+impl<'a> Step<'a> {
+    /// Combines two steps of one request. At most one of them has its receiver: see `take_delivery`.
+    pub fn or(self, later: Step<'a>) -> Step<'a> {
+        debug_assert!(!(self.has_receiver() && later.has_receiver()), "a request is answered once");
+        if self.has_receiver() || matches!(later, Step::Waiting) { self } else { later }
+    }
+
+    /// Returns the same step without a borrowed reply.
+    pub fn detach(self, buffers: &mut BufferPool) -> Step<'static> {
+        let has_receiver = self.has_receiver();
+        match self {
+            Step::Answer { delivery, frame: Cow::Owned(frame), is_error } => {
+                Step::Answer { delivery, frame: frame.into(), is_error }
             }
-            ReplyTransform::Quiet(_) => client.reply_queue.settle(place, reply.frame, &mut self.buffers, effects),
-            ReplyTransform::Info { is_cluster, with_node } => {
-                let mut converted = self.buffers.empty();
-                match info::text_of(reply.frame) {
-                    Some(text) => {
-                        let node = self.control.console().info();
-                        let text = info::as_served(text, is_cluster, self.settings.database);
-                        let text = info::merge(&text, &node.clients, with_node.then_some(&node.node));
-                        client.session.write_text(&text, &mut converted);
-                    }
-                    None => converted.extend_from_slice(reply.frame),
-                }
-                client.reply_queue.settle(place, &converted, &mut self.buffers, effects);
-                self.buffers.keep(converted);
+            Step::Answer { delivery, frame, is_error } if has_receiver => {
+                Step::Answer { delivery, frame: buffers.copy_of(&frame).into(), is_error }
             }
-            ReplyTransform::Resp3(shape) => {
-                let mut converted = self.buffers.empty();
-                resp3::convert(shape, reply.frame, &mut converted);
-                client.reply_queue.settle(place, &converted, &mut self.buffers, effects);
-                self.buffers.keep(converted);
-            }
+            _ => Step::Waiting,
         }
-        if client.reply_queue.is_empty() && client.resume_when_quiet {
-            client.resume_when_quiet = false;
-            client.is_blocked = false;
-            effects.resume(place.client);
-        }
+    }
+
+    fn has_receiver(&self) -> bool {
+        matches!(self, Step::Answer { delivery, .. } if !matches!(delivery.reply_to, ReplyTo::Nobody))
     }
 }
 
@@ -243,4 +239,13 @@ pub(in crate::coordinator) fn fault_of(error: SendError, peer: PeerId) -> Fault 
         SendError::Down if peer == PeerId::SELF => Fault::DatastoreUnavailable,
         SendError::Down => Fault::PeerNotConnected,
     }
+}
+
+/// Decodes a frame that this node has encoded.
+pub(in crate::coordinator) fn request_of(frame: &[u8]) -> Option<Request<'_>> {
+    let mut words = Arguments::of(frame);
+    let (args, command) = (words.clone().count() as u32, find(words.next()?)?);
+    let key = words.next();
+    let request = Request { frame, verbatim: true, command, args, key, quiet: false, protocol: Protocol::Resp };
+    Some(Request { key: request.keys().next(), ..request })
 }

@@ -2,14 +2,16 @@
 //! and the replicas agree a moment later.
 //! Owns: when that may help. Knows nothing of: the request.
 
-use crate::coordinator::Coordinator;
 use crate::coordinator::clients::client_mut;
 use crate::coordinator::clients::reply_queue::ReplyPosition;
+use crate::coordinator::context::Context;
 use crate::coordinator::effects::Effects;
 use crate::coordinator::plan::route::Need;
-use crate::coordinator::run::fan_out::{Delivery, FanOut};
+use crate::coordinator::run::Flight;
+use crate::coordinator::run::ReplyTo;
+use crate::coordinator::run::Step;
+use crate::coordinator::run::fan_out::FanOut;
 use crate::coordinator::run::in_flight::Ticket;
-use crate::coordinator::run::{ReplyTo, RequestState, Work};
 use crate::moment::Moment;
 use crate::protocol::commands::Kind;
 use crate::stats::Stat;
@@ -40,46 +42,38 @@ impl Repeats {
     }
 }
 
-impl Coordinator {
-    /// Asks the replicas of a read that is lost once more. `false`: the client gets its error.
-    pub(in crate::coordinator) fn repeat(&mut self, ticket: Ticket, now: Moment, effects: &mut impl Effects) -> bool {
-        let Some(RequestState { work: Work::FanOut(fan), kind: Kind::Read, reply_to, .. }) =
-            self.in_flight.get_mut(ticket)
-        else {
-            return false;
-        };
-        let (reply_to, buffer) = (*reply_to, self.buffers.empty());
-        let Some(again) = repeated(fan, buffer, now) else { return false };
-        if !self.may_come_late(reply_to) {
-            return false;
+impl Flight {
+    /// Asks the replicas of a read that is lost once more. `None`: the client gets its error.
+    pub fn repeat(&mut self, ticket: Ticket, cx: &mut Context<'_, impl Effects>) -> Option<Step<'static>> {
+        let (fan, Kind::Read) = self.fan(ticket)? else { return None };
+        let again = repeated(fan, cx.buffers.empty(), cx.now)?;
+        if !self.may_come_late(self.tickets.get(ticket)?.reply_to, cx) {
+            return None;
         }
-        let Some(entry) = self.in_flight.get_mut(ticket) else { return false };
-        entry.reply_to = ReplyTo::Nobody;
-        let (transform, started) = (entry.transform, entry.started);
-        self.stats.bump(Stat::reads_repeated);
-        self.open_fan(again, Delivery { reply_to, transform, started }, Kind::Read, now, effects);
-        true
+        let delivery = self.tickets.get_mut(ticket)?.take_delivery();
+        cx.stats.bump(Stat::reads_repeated);
+        Some(self.open_fan(again, delivery, Kind::Read, cx))
     }
 
     /// May what is asked for this client now be asked behind its later requests? They must not be for the same keys: it would
     /// get the later value first.
-    pub(in crate::coordinator) fn may_come_late(&mut self, reply_to: ReplyTo) -> bool {
+    pub fn may_come_late(&self, reply_to: ReplyTo, cx: &mut Context<'_, impl Effects>) -> bool {
         let place: ReplyPosition = match reply_to {
             ReplyTo::Client(place) => place,
-            ReplyTo::Fragment { parent, .. } => match self.in_flight.get(parent).map(|entry| entry.reply_to) {
+            ReplyTo::Fragment { parent, .. } => match self.tickets.get(parent).map(|entry| entry.reply_to) {
                 Some(ReplyTo::Client(place)) => place,
                 _ => return false,
             },
             ReplyTo::Nobody | ReplyTo::Clock(_) => return false,
         };
-        client_mut(&mut self.clients, place.client).is_some_and(|client| client.reply_queue.is_apart(place))
+        client_mut(cx.clients, place.client).is_some_and(|client| client.reply_queue.is_apart(place))
     }
 }
 
 /// The same request to everybody, if enough have answered it and only differ.
 fn repeated(fan: &mut FanOut, buffer: Vec<u8>, now: Moment) -> Option<FanOut> {
     let is_at_odds = fan.gather.plan().need == Need::SafeQuorum && fan.gather.is_at_odds();
-    if !is_at_odds || fan.repair.is_some() || !fan.schedule.has_time(now) {
+    if !is_at_odds || !fan.schedule.has_time(now) {
         return None;
     }
     let repeats = fan.repeats.next(fan.gather.fingerprint())?;

@@ -127,7 +127,7 @@ impl Coordinator {
             self.dispatch(request, route::Plan::of(*target), None, context, now, effects);
         }
         let Some(parent) = parent else { return };
-        if let Some(flush) = flush_mut(&mut self.in_flight, parent) {
+        if let Some(flush) = flush_mut(&mut self.flight.tickets, parent) {
             flush.is_asking = false;
         }
         self.end_flush(parent, now, effects);
@@ -142,7 +142,7 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) {
-        let Some(flush) = flush_mut(&mut self.in_flight, parent) else { return };
+        let Some(flush) = flush_mut(&mut self.flight.tickets, parent) else { return };
         flush.on_reply(fragment, reply);
         if let Some(fault) = Fault::of_reply(&reply) {
             flush.count_missed(fragment, fault, &self.stats, effects);
@@ -152,11 +152,11 @@ impl Coordinator {
 
     /// Replies to the client if the outcome is known.
     fn end_flush(&mut self, parent: Ticket, now: Moment, effects: &mut impl Effects) {
-        if !flush_mut(&mut self.in_flight, parent).is_some_and(|flush| flush.is_decided()) {
+        if !flush_mut(&mut self.flight.tickets, parent).is_some_and(|flush| flush.is_decided()) {
             return;
         }
         let Some(RequestState { work: Work::Fragments(fragments), reply_to, transform, started, .. }) =
-            self.in_flight.close(parent)
+            self.flight.tickets.close(parent)
         else {
             return;
         };

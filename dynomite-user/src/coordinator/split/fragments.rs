@@ -4,12 +4,12 @@
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::clients::{client_mut, transform_of};
+use crate::coordinator::dispatch::RequestContext;
+use crate::coordinator::dispatch::leader::LeaderRequest;
 use crate::coordinator::effects::{ClientId, Effects};
 use crate::coordinator::plan::consistency::ConsistencyLevel;
 use crate::coordinator::plan::route::{self, Origin, Plan};
-use crate::coordinator::run::fan_out::RequestContext;
 use crate::coordinator::run::in_flight::{InFlight, NO_DEADLINE, Ticket};
-use crate::coordinator::run::leader::LeaderRequest;
 use crate::coordinator::run::{ReplyTo, ReplyTransform, RequestState, Work};
 use crate::coordinator::split::flush::Flush;
 use crate::coordinator::split::owner_scan::OwnerScan;
@@ -19,6 +19,7 @@ use crate::protocol::commands::{Keys, Kind};
 use crate::protocol::merge::Merge;
 use crate::protocol::reply::{Fault, Reply};
 use crate::protocol::request::Request;
+use crate::protocol::resp::repair::Rewrite;
 use crate::protocol::{c_peer, split};
 use crate::ring::hash::HashTag;
 use crate::ring::together::{Reach, together};
@@ -95,7 +96,7 @@ impl Coordinator {
             let fragment = fragment.request();
             let token = fragment.key.map(|key| self.token(key));
             let mut plan = self.plan(&fragment, token, level, Origin::Client, effects);
-            let repair = self.rewrite(&fragment, &plan, level, effects);
+            let repair = self.prepare_repair(Rewrite::of, &fragment, &plan, level, effects);
             self.adapt_rewritten(&fragment, repair.as_deref(), &mut plan, client.0, effects).map(|()| (plan, repair))
         });
         let plans = match plans.collect::<Result<Vec<_>, String>>() {
@@ -154,7 +155,7 @@ impl Coordinator {
             work: Work::Fragments(Box::new(Fragments { join, replies: vec![Vec::new(); count], missing: count })),
         };
         // Every fragment has a deadline, and with the last of them the whole request ends.
-        let ticket = self.in_flight.open(entry, NO_DEADLINE, now);
+        let ticket = self.flight.tickets.open(entry, NO_DEADLINE, now);
         state.reply_queue.set_ticket(place, ticket);
         Some(ticket)
     }
@@ -179,7 +180,7 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) {
-        let fragments = match self.in_flight.get_mut(parent).map(|entry| &mut entry.work) {
+        let fragments = match self.flight.tickets.get_mut(parent).map(|entry| &mut entry.work) {
             Some(Work::Fragments(fragments)) => fragments,
             Some(Work::Transaction(_)) => return self.on_stateful_reply(parent, reply, now, effects),
             Some(Work::Early(_)) => return self.on_sent_again(parent, reply, now, effects),
@@ -202,7 +203,7 @@ impl Coordinator {
         if fragments.missing > 0 {
             return;
         }
-        let Some(entry) = self.in_flight.close(parent) else { return };
+        let Some(entry) = self.flight.tickets.close(parent) else { return };
         let Work::Fragments(fragments) = entry.work else { return };
         let mut whole = self.buffers.empty();
         let replies: Vec<&[u8]> = fragments.replies.iter().map(Vec::as_slice).collect();

@@ -258,7 +258,7 @@ impl Coordinator {
     }
 
     fn ask_share(&mut self, parent: Ticket, number: u32, now: Moment, effects: &mut impl Effects) {
-        let Some(scan) = scan_mut(&mut self.in_flight, parent) else { return };
+        let Some(scan) = scan_mut(&mut self.flight.tickets, parent) else { return };
         let Some(fragment) = number.checked_sub(scan.first) else { return };
         let Some(target) = scan.target(fragment as usize) else { return };
         let (whole, lane) = (scan.frame.clone(), scan.lane);
@@ -293,11 +293,11 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) {
-        let Some(RequestState { work: Work::Fragments(fragments), .. }) = self.in_flight.get_mut(parent) else {
+        let Some(RequestState { work: Work::Fragments(fragments), .. }) = self.flight.tickets.get_mut(parent) else {
             return;
         };
         let Join::OwnerScan(scan) = &mut fragments.join else { return };
-        let (own, suspects) = (&self.local_datastore, &self.suspects);
+        let (own, suspects) = (&self.flight.local_datastore, &self.flight.suspects);
         let is_prompt = |peer| suspects.standing(peer) < Standing::Stalled;
         let health = |peer| effects.is_up(peer) && is_prompt(peer) && (peer != PeerId::SELF || own.serves(Kind::Read));
         let numbers = match scan.fail((number - scan.first) as usize, &health) {
@@ -323,7 +323,7 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) {
-        let Some(scan) = scan_mut(&mut self.in_flight, parent) else { return };
+        let Some(scan) = scan_mut(&mut self.flight.tickets, parent) else { return };
         let details = if scan.racks.len() > 1 { " (no rack could answer for all keys)" } else { "" };
         let mut error = self.buffers.empty();
         match fault {

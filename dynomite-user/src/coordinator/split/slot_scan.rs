@@ -12,7 +12,7 @@ use crate::coordinator::plan::consistency::ConsistencyLevel;
 use crate::coordinator::plan::route::{Plan, Target};
 use crate::coordinator::run::ReplyTo;
 use crate::coordinator::run::in_flight::Ticket;
-use crate::coordinator::run::leader::request_of;
+use crate::coordinator::run::request_of;
 use crate::coordinator::split::fragments::{Join, join_mut};
 use crate::moment::Moment;
 use crate::protocol::reply::Reply;
@@ -98,7 +98,7 @@ impl Coordinator {
     }
 
     fn scan_slot(&mut self, parent: Ticket, cursor: &[u8], now: Moment, effects: &mut impl Effects) {
-        let Some(Join::Slot(scan)) = join_mut(&mut self.in_flight, parent) else { return };
+        let Some(Join::Slot(scan)) = join_mut(&mut self.flight.tickets, parent) else { return };
         let lane = scan.lane;
         let mut frame = self.buffers.empty();
         encode::array_head(4, &mut frame);
@@ -120,8 +120,9 @@ impl Coordinator {
     ) {
         let Some((cursor, keys)) = scanned_keys(reply.frame) else { return self.close(parent, reply, now, effects) };
         let (hash, tag) = (self.settings.hash, self.settings.hash_tag);
-        let is_given_up = self.in_flight.get(parent).is_some_and(|entry| matches!(entry.reply_to, ReplyTo::Nobody));
-        let Some(Join::Slot(scan)) = join_mut(&mut self.in_flight, parent) else { return };
+        let is_given_up =
+            self.flight.tickets.get(parent).is_some_and(|entry| matches!(entry.reply_to, ReplyTo::Nobody));
+        let Some(Join::Slot(scan)) = join_mut(&mut self.flight.tickets, parent) else { return };
         let slot = scan.slot;
         let is_there = |key: &&[u8]| slot_of(hash.token(crate::ring::hash::HashTag::of(tag, key))) == slot;
         keys.filter(is_there).for_each(|key| scan.add(key));

@@ -5,6 +5,7 @@ use crate::coordinator::Requester;
 use crate::coordinator::plan::route::RouteSettings;
 use crate::coordinator::run::deadlines::HEDGE_AFTER;
 use crate::coordinator::testing::{Recorder, ask_in, coordinator};
+use crate::coordinator::{ClientId, Coordinator};
 use std::time::Duration;
 
 fn asked(level: ConsistencyLevel, line: &str, down: &[u32]) -> (Coordinator, Recorder) {

@@ -118,8 +118,8 @@ impl Coordinator {
             && state.reply_queue.mute == Mute::Nothing
             && state.begun.is_idle()
             && (state.read_level == ConsistencyLevel::DcOne || self.topology.has_one_copy())
-            && self.local_datastore.serves(Kind::Read)
-            && !self.local_datastore.is_parking()
+            && self.flight.local_datastore.serves(Kind::Read)
+            && !self.flight.local_datastore.is_parking()
             && !self.control.repairs_reads()
     }
 

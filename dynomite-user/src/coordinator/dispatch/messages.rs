@@ -6,7 +6,7 @@ use crate::coordinator::Coordinator;
 use crate::coordinator::effects::{ClientId, Effects};
 use crate::coordinator::plan::consistency::ConsistencyLevel;
 use crate::coordinator::plan::route::{Origin, Plan, TargetRole};
-use crate::coordinator::run::leader::request_of;
+use crate::coordinator::run::request_of;
 use crate::moment::Moment;
 use crate::ring::PeerId;
 use crate::stats::PeerStat;

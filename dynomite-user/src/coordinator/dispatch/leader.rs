@@ -18,15 +18,17 @@ use dynomite_common::token::Token;
 use smallvec::SmallVec;
 
 use crate::coordinator::clients::client_mut;
+use crate::coordinator::dispatch::RequestContext;
 use crate::coordinator::effects::{ClientId, Effects};
 use crate::coordinator::plan::consistency::ConsistencyLevel;
 use crate::coordinator::plan::route::{Need, Origin, Plan, Target, TargetRole};
 use crate::coordinator::plan::suspects::Standing;
 use crate::coordinator::run::RequestState;
-use crate::coordinator::run::fan_out::RequestContext;
+use crate::coordinator::run::fan_out::PriorExecution;
 use crate::coordinator::run::gather::Leaders;
 use crate::coordinator::run::in_flight::{InFlight, Ticket};
 use crate::coordinator::run::missed;
+use crate::coordinator::run::request_of;
 use crate::coordinator::split::fragments::{Join, join_mut};
 use crate::coordinator::{Coordinator, CoordinatorSettings};
 use crate::moment::Moment;
@@ -34,7 +36,6 @@ use crate::protocol::Protocol;
 use crate::protocol::commands::{Kind, Routing, Stateful, Verb};
 use crate::protocol::reply::{Fault, Reply};
 use crate::protocol::request::Request;
-use crate::protocol::resp::arguments::Arguments;
 use crate::protocol::resp::commands::find;
 use crate::protocol::resp::repair::Rewrite;
 use crate::protocol::resp::{replay, transaction};
@@ -129,13 +130,6 @@ pub(in crate::coordinator) struct Executed<'a> {
     pub in_doubt: &'a [PeerId],
 }
 
-/// The same with the numbers of the targets.
-pub(in crate::coordinator) struct PriorExecution {
-    pub by: u8,
-    pub vote: Vec<u8>,
-    pub in_doubt: SmallVec<[u8; 2]>,
-}
-
 impl Executed<'_> {
     pub fn begun_in(&self, plan: &Plan) -> Option<PriorExecution> {
         let number = |peer: PeerId| {
@@ -224,7 +218,7 @@ impl Coordinator {
         // By name, so that every node has the same order.
         let place = datacenters.iter().filter(|datacenter| datacenter.name < datacenters[0].name).count();
         let count = datacenters.len();
-        let Some(led) = led_mut(&mut self.in_flight, parent) else { return };
+        let Some(led) = led_mut(&mut self.flight.tickets, parent) else { return };
         let Some(target) = led.candidates.get(led.tried).copied() else { return };
         led.tried += 1;
         if led.is_blocking {
@@ -244,7 +238,7 @@ impl Coordinator {
 
     /// Sends a blocking command to the same replica again. See `wait_at` for what is different then.
     fn wait_at_same(&mut self, parent: Ticket, now: Moment, effects: &mut impl Effects) {
-        if let Some(led) = led_mut(&mut self.in_flight, parent) {
+        if let Some(led) = led_mut(&mut self.flight.tickets, parent) {
             led.tried -= 1;
         }
         self.ask_leader(parent, now, effects);
@@ -259,7 +253,7 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) {
-        let Some(led) = led_mut(&mut self.in_flight, parent) else { return };
+        let Some(led) = led_mut(&mut self.flight.tickets, parent) else { return };
         if number != FIRST {
             let leaders = std::mem::take(&mut led.reply);
             let reply = if reply.is_error { reply } else { Reply { frame: &leaders, is_error: false } };
@@ -301,7 +295,7 @@ impl Coordinator {
                 return;
             }
         }
-        let Some(led) = led_mut(&mut self.in_flight, parent) else { return };
+        let Some(led) = led_mut(&mut self.flight.tickets, parent) else { return };
         let (client, level, mut frame) = (led.client, led.level, self.buffers.empty());
         let Some(request) = request_of(&led.frame) else { return };
         let has_effect = !reply.is_error || replay::is_script(&request);
@@ -331,7 +325,7 @@ impl Coordinator {
 
     /// Sends every other replica a command with the same effect. `vote` is the reply that the leader would give to it.
     fn replay(&mut self, parent: Ticket, frame: &[u8], vote: &[u8], now: Moment, effects: &mut impl Effects) {
-        let Some(led) = led_mut(&mut self.in_flight, parent) else { return };
+        let Some(led) = led_mut(&mut self.flight.tickets, parent) else { return };
         let (client, level, leader) = (led.client, led.level, led.candidates[led.tried - 1].peer);
         let in_doubt = led.in_doubt.clone();
         let Some(request) = request_of(frame) else { return };
@@ -345,7 +339,7 @@ impl Coordinator {
             let reply = Reply { frame: vote, is_error: false };
             return self.deliver(context.reply_to, context.transform, now, reply, now, effects);
         }
-        let repair = self.rewrite_as(Rewrite::of_replayed, &request, &plan, level, effects);
+        let repair = self.prepare_repair(Rewrite::of_replayed, &request, &plan, level, effects);
         self.dispatch(&request, plan, repair, context, now, effects);
     }
 
@@ -402,15 +396,6 @@ pub(in crate::coordinator) fn led_mut(
 
 fn token_of(settings: &CoordinatorSettings, key: &[u8]) -> u32 {
     settings.hash.token(HashTag::of(settings.hash_tag, key)).0
-}
-
-/// Decodes a frame that this node has encoded.
-pub(in crate::coordinator) fn request_of(frame: &[u8]) -> Option<Request<'_>> {
-    let mut words = Arguments::of(frame);
-    let (args, command) = (words.clone().count() as u32, find(words.next()?)?);
-    let key = words.next();
-    let request = Request { frame, verbatim: true, command, args, key, quiet: false, protocol: Protocol::Resp };
-    Some(Request { key: request.keys().next(), ..request })
 }
 
 #[cfg(test)]

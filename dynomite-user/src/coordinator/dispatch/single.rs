@@ -3,10 +3,11 @@
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::clients::{Requester, client_mut, transform_of};
+use crate::coordinator::dispatch::RequestContext;
 use crate::coordinator::effects::{ClientId, Dialect, Effects, Outgoing, SendError};
 use crate::coordinator::plan::compat::FrameForC;
 use crate::coordinator::plan::route::Target;
-use crate::coordinator::run::fan_out::RequestContext;
+use crate::coordinator::run::deadlines::timeout_for;
 use crate::coordinator::run::{ReplyTo, RequestState, Work, dialect_of, fault_of, send};
 use crate::moment::Moment;
 use crate::protocol::commands::{Kind, Routing};
@@ -71,19 +72,25 @@ impl Coordinator {
         if target.peer == PeerId::SELF && kind == Kind::Write {
             self.note_order(ClientId(lane), request, false, now, effects);
         }
-        let (class, timeout) = self.patience_with(kind, target.datacenter != 0, target.peer != PeerId::SELF);
+        let (class, timeout) =
+            timeout_for(&self.settings, &self.control, kind, target.datacenter != 0, target.peer != PeerId::SELF);
         // Only for a pause of writes.
         let has_one_key = kind == Kind::Write && !self.topology.is_alone() && !request.has_many_keys();
         let token = request.key.filter(|_| has_one_key).map(|key| self.token(key));
         let work = Work::Single { peer: target.peer, lane, token };
-        let ticket = self.open(RequestState { reply_to, transform, kind, started: now, work }, class, now + timeout);
+        let ticket = self.flight.open(
+            RequestState { reply_to, transform, kind, started: now, work },
+            class,
+            now + timeout,
+            &mut self.clients,
+        );
         let needs_no_keys = matches!(request.command.routing, Routing::Local | Routing::EveryNode)
             && (target.peer, kind) == (PeerId::SELF, Kind::Read)
-            && self.local_datastore.serves_without_keys();
+            && self.flight.local_datastore.serves_without_keys();
         // The write will wait for another state of this node. A peer has other replicas and must not wait for this one.
         let is_stored = target.peer == PeerId::SELF
             && !needs_no_keys
-            && !self.local_datastore.serves(kind)
+            && !self.flight.local_datastore.serves(kind)
             && matches!(reply_to, ReplyTo::Client(place)
                 if client_mut(&mut self.clients, place.client).is_some_and(|state| state.requester == Requester::Peer));
         let sent = with_frame(&mut self.scratch, request, |frame| {
@@ -97,7 +104,7 @@ impl Coordinator {
                 // Also sent in states in which no other command reaches the datastore.
                 Routing::Operator => effects.to_datastore(lane, outgoing),
                 _ if needs_no_keys => effects.to_datastore(lane, outgoing),
-                _ => send(&mut self.local_datastore, (target.peer, target.ask), lane, outgoing, effects),
+                _ => send(&mut self.flight.local_datastore, (target.peer, target.ask), lane, outgoing, effects),
             }
         });
         let sent = sent.and(if is_stored { Err(SendError::Forbidden) } else { Ok(()) });
