@@ -290,13 +290,14 @@ impl Control {
         }
     }
 
-    /// The cluster knows this node, which ends the state JOINING. Any other state was set by an operator and stays.
-    pub fn joined(&self) {
-        let (joining, normal) = (NodeState::Joining as u8, NodeState::Normal as u8);
-        if self.state.compare_exchange(joining, normal, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
-            tracing::info!("node state {} -> {}", NodeState::Joining, NodeState::Normal);
-            self.notify(&Change::State(NodeState::Normal));
+    /// Sets the state `to` if it is still `from`, so that a state which an operator has set meanwhile stays. Returns true if it was set.
+    pub fn change_state(&self, from: NodeState, to: NodeState) -> bool {
+        let is_set = self.state.compare_exchange(from as u8, to as u8, Ordering::Relaxed, Ordering::Relaxed).is_ok();
+        if is_set {
+            tracing::info!("node state {from} -> {to}");
+            self.notify(&Change::State(to));
         }
+        is_set
     }
 
     pub fn write_pause(&self) -> &WritePause {
@@ -629,12 +630,12 @@ mod tests {
     }
 
     #[test]
-    fn only_joining_ends_by_itself() {
+    fn a_state_that_was_set_meanwhile_stays() {
         let control = control();
-        control.joined();
+        control.change_state(NodeState::Joining, NodeState::Normal);
         assert_eq!(control.state(), NodeState::Normal);
         control.set_state(NodeState::Standby);
-        control.joined();
+        control.change_state(NodeState::Joining, NodeState::Normal);
         assert_eq!(control.state(), NodeState::Standby);
     }
 

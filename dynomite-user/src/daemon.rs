@@ -125,6 +125,7 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
         // Until the replaced process has ended, the fast path is its own.
         config.kernel.mode = KernelMode::Auto;
     }
+    let seeds_of_file = config.seeds.len();
     let mut provider = Provider::of(&config, &environment).map_err(anyhow::Error::msg)?;
     if let Some(provider) = &mut provider {
         match provider.start() {
@@ -137,8 +138,8 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
         anyhow!("these nodes do not form a valid ring: {}", problems.join("; "))
     })?;
     let workers = workers_of(&config);
-    // Without gossip nothing else would end the state JOINING. `Filler::begin` ends STANDBY.
-    let state = if Filler::fills_at_start(&config, &options) { NodeState::Standby } else { NodeState::Normal };
+    // `Filler::begin` ends JOINING.
+    let state = if Filler::fills_at_start(&config, &options) { NodeState::Joining } else { NodeState::Normal };
     let control = Control::new(config.read_consistency, config.write_consistency, config.read_repairs_enabled, state);
     let users = config.load_users().map_err(|error| anyhow!("acl_file: {error}"))?;
     let source = config.clone();
@@ -222,7 +223,7 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
         unlisted: Mutex::default(),
         clock,
     });
-    let seed_lists = cluster.spawn(&runtime, received);
+    let seed_lists = cluster.spawn(&runtime, received, &parts.config.seeds[seeds_of_file..]);
     let notifier = Arc::new(Notifier::of_environment());
     let open = running.open_when_settled(peer_registry.clone());
     let predecessors = PredecessorLinks::new(parts.control.clone(), clock);
@@ -312,7 +313,13 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
         log: parts.options.log.clone(),
         started,
         // The kernel's section brings the counts of what the kernel answers up to date, so the commands come after it.
-        sections: vec![peer_registry.clone(), kernel.clone(), healer.clone(), Arc::new(command_counts)],
+        sections: vec![
+            peer_registry.clone(),
+            cluster.clone(),
+            kernel.clone(),
+            healer.clone(),
+            Arc::new(command_counts),
+        ],
         peer_registry: Some(peer_registry.clone()),
         kernel: Some(kernel.clone()),
         join: Some(filler),

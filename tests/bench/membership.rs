@@ -65,7 +65,9 @@ fn table_memory() -> Result<f64> {
             is_own: false,
             release: None,
         };
-        member.membership.on_gossip((0..TABLE_MEMBERS).map(announce).collect(), 1, &Seen(&sides, 0));
+        for witness in [0, 1].map(|number| gossip::node(number, number)) {
+            member.membership.on_table(&witness, (0..TABLE_MEMBERS).map(announce).collect(), 1, &Seen(&sides, 0));
+        }
         ensure!(member.membership.topology().nodes().count() == TABLE_MEMBERS, "members are missing");
     }
     Ok((own_memory()? - before) * 1e3 / cluster.members.len() as f64)

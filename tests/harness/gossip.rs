@@ -17,6 +17,8 @@ use crate::Random;
 
 /// Bytes of an exchange beside the table: the asking node's entry twice, and the headers.
 const EXCHANGE_BYTES: usize = 250;
+/// Claims that a node checks in a round.
+const CLAIMS_MAX: usize = 8;
 const ROUNDS_MAX: u64 = 100;
 
 /// The side of a partition on which each node is. `None`: it is dead.
@@ -27,7 +29,7 @@ pub struct Seen<'a>(pub &'a Sides, pub usize);
 
 impl Observed for Seen<'_> {
     fn is_up(&self, peer: &Node) -> bool {
-        self.0[self.1].is_some() && self.0[self.1] == self.0[number(&peer.host)]
+        self.0[self.1].is_some() && self.0.get(self.1) == self.0.get(number(&peer.host))
     }
     fn can_be_asked(&self, peer: &Node) -> bool {
         self.is_up(peer)
@@ -65,6 +67,8 @@ pub struct Member {
     pub state: NodeState,
     /// Changes each entry of another node that this one sends.
     pub lie: fn(&mut GossipEntry),
+    /// Nodes that it adds to its table.
+    pub invented: Vec<Node>,
     rounds: Rounds,
 }
 
@@ -93,10 +97,11 @@ impl Simulation {
     pub fn add(&mut self, place: usize) {
         let (own, seed) = (node(self.members.len(), place), usize::from(place == 0));
         let address = (own.host.clone(), own.port);
-        let membership =
+        let mut membership =
             Membership::new(Arc::new(Topology::build(own, vec![node(seed, seed)]).expect("a ring")), address);
+        membership.confirm_seeds(Vec::new());
         let rounds = Rounds::new(Duration::from_secs(1), Moment(0));
-        self.members.push(Member { membership, state: NodeState::Normal, lie: |_| {}, rounds });
+        self.members.push(Member { membership, state: NodeState::Normal, lie: |_| {}, invented: Vec::new(), rounds });
         self.sides.push(Some(0));
     }
 
@@ -105,33 +110,41 @@ impl Simulation {
         self.now += 1;
         for asking in 0..self.members.len() {
             let Member { membership, rounds, .. } = &mut self.members[asking];
-            let peers: Vec<usize> = membership.topology().nodes().skip(1).map(|(_, node)| number(&node.host)).collect();
+            let peers: Vec<Node> = membership.topology().nodes().skip(1).map(|(_, node)| node.clone()).collect();
             for index in rounds.begin(peers.len(), self.random.bits(), Moment(0)).asked {
-                self.exchange(asking, peers[index]);
+                self.exchange(asking, &peers[index], false);
+            }
+            for _ in 0..CLAIMS_MAX {
+                let Some(node) = self.members[asking].membership.take_to_confirm(1, self.now).pop() else { break };
+                self.exchange(asking, &node, true);
             }
             for node in self.members[asking].membership.take_to_ask() {
-                self.exchange(asking, number(&node.host));
+                self.exchange(asking, &node, false);
             }
         }
     }
 
-    fn exchange(&mut self, asking: usize, asked: usize) {
-        let is_connected = self.sides[asking].is_some() && self.sides[asking] == self.sides[asked];
-        if is_connected && self.random.below(100) >= self.loss_percent {
-            self.pull(asking, asked);
+    fn exchange(&mut self, asking: usize, asked: &Node, is_claim: bool) {
+        if Seen(&self.sides, asking).is_up(asked) && self.random.below(100) >= self.loss_percent {
+            self.pull(asking, asked, is_claim);
             // It has introduced itself.
-            if self.members[asked].membership.topology().find(&node(asking, 0).host, 8101).is_none() {
-                self.pull(asked, asking);
+            let (own, asked) = (self.members[asking].membership.topology().own().clone(), number(&asked.host));
+            if self.members[asked].membership.topology().find(&own.host, own.port).is_none() {
+                self.pull(asked, &own, false);
             }
+        } else if is_claim {
+            self.members[asking].membership.on_claim_failed(asked, self.now, &Seen(&self.sides, asking));
         }
     }
 
-    fn pull(&mut self, to: usize, from: usize) {
-        let Member { membership, state, lie, .. } = &self.members[from];
+    fn pull(&mut self, to: usize, asked: &Node, is_claim: bool) {
+        let from = number(&asked.host);
+        let Member { membership, state, lie, invented, .. } = &self.members[from];
         let release = Some(Release::own([true; 3]));
         let own = GossipEntry { stamp: self.now, state: *state, release, ..entry(membership.topology().own()) };
         let mut table = membership.entries(own, &Seen(&self.sides, from));
         table[1..].iter_mut().for_each(lie);
+        table.extend(invented.iter().map(|node| GossipEntry { stamp: self.now, ..entry(node) }));
         let payloads = write(&table, GossipFormat::Native);
         self.bytes += EXCHANGE_BYTES + payloads.iter().map(Vec::len).sum::<usize>();
         let announce = |(at, GossipEntry { datacenter, rack, tokens, stamp, state, host, release, .. })| {
@@ -142,7 +155,8 @@ impl Simulation {
         let heard =
             payloads.iter().flat_map(|payload| parse(payload, GossipFormat::Native).0).enumerate().map(announce);
         let membership = &mut self.members[to].membership;
-        membership.on_gossip(heard.collect(), self.now, &Seen(&self.sides, to));
+        let take = if is_claim { Membership::on_claim_answered } else { Membership::on_table };
+        take(membership, asked, heard.collect(), self.now, &Seen(&self.sides, to));
         if membership.own_refusal().is_some() {
             self.sides[to] = None;
         }
@@ -232,7 +246,14 @@ mod tests {
                 let place = 2 + random.below(6);
                 match random.below(3) {
                     0 => cluster.sides.iter_mut().flatten().for_each(|side| *side = random.below(2) as u8),
-                    1 => cluster.members[holders[place]].state = random.pick(&[NodeState::Standby, NodeState::Normal]),
+                    1 => {
+                        cluster.members[holders[place]].state = random.pick(&[
+                            NodeState::Joining,
+                            NodeState::Standby,
+                            NodeState::Leaving,
+                            NodeState::Normal,
+                        ]);
+                    }
                     _ => {
                         cluster.sides[std::mem::replace(&mut holders[place], cluster.members.len())] = None;
                         cluster.add(place);
@@ -267,6 +288,43 @@ mod tests {
             for _ in 0..5 {
                 cluster.round();
                 assert!(cluster.agrees() && epochs(&cluster) == before, "lie {number}");
+            }
+        }
+    }
+
+    #[test]
+    fn invented_nodes_get_no_range() {
+        for (nodes, seed) in (2..7).flat_map(|nodes| (0..5).map(move |seed| (nodes, seed))) {
+            let mut cluster = settled(nodes, seed);
+            cluster.members[0].invented = vec![node(90, 90)];
+            for (at, member) in cluster.members.iter_mut().enumerate() {
+                member.membership.on_seeds(vec![node(90, 90), node(91, 91)], cluster.now, &Seen(&cluster.sides, at));
+            }
+            // The liar is their only seed.
+            (nodes..nodes + 2).for_each(|place| cluster.add(place));
+            (0..10).for_each(|_| cluster.round());
+            assert!(cluster.agrees(), "{nodes} nodes, seed {seed}");
+        }
+    }
+
+    #[test]
+    fn an_invented_node_does_not_replace_a_member_that_is_down() {
+        let mut cluster = settled(4, 0);
+        let before = epochs(&cluster);
+        (cluster.sides[3], cluster.members[0].invented) = (None, vec![node(90, 3)]);
+        (0..5).for_each(|_| cluster.round());
+        assert_eq!(epochs(&cluster), before);
+    }
+
+    #[test]
+    fn nodes_that_start_learn_of_members_that_are_down() {
+        for (nodes, alive, new) in [(2, 1, 1), (4, 1, 1), (4, 1, 3), (3, 2, 1), (12, 2, 2), (12, 11, 1), (14, 1, 2)] {
+            let mut cluster = settled(nodes, 0);
+            cluster.sides[alive..].fill(None);
+            (nodes..nodes + new).for_each(|place| cluster.add(place));
+            (0..4).for_each(|_| cluster.round());
+            for member in &cluster.members[nodes..] {
+                assert_eq!(member.membership.topology().nodes().count(), nodes + new, "{alive} of {nodes}, {new} new");
             }
         }
     }

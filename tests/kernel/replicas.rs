@@ -1,9 +1,11 @@
 //! A read that the kernel has sent to a datastore that does not answer: other racks have the key, and answer it.
+//! And a read of a key that has got another owner.
 
 use std::time::{Duration, Instant};
 
-use dynomite_tests::cluster::{Cluster, Member, Shape};
-use dynomite_tests::{Client, until};
+use dynomite_common::token::murmur;
+use dynomite_tests::cluster::{Cluster, Member, Placement, Shape, settings};
+use dynomite_tests::{Client, Datastore, Host, Node, until};
 
 use crate::{FORCED, adopted_by, count, verdicts};
 
@@ -68,4 +70,33 @@ fn another_rack_answers_when_memcached_does_not() {
         ["set k 0 0 5\r\nvalue\r\n", "STORED\r\n"],
         ["get k\r\n", "VALUE k 0 5\r\nvalue\r\nEND\r\n"],
     );
+}
+
+/// The whole way from gossip to the kernel's tables. `owners` has the race between tables and requests.
+#[test]
+fn a_key_that_has_moved_is_not_answered_by_its_old_owner() {
+    let _alone = crate::alone();
+    let shape = Shape::redis(1, 1, 1).line("enable_gossip: true").line("workers: 1");
+    let (Some(_), Some(cluster)) = (crate::cgroup(), Cluster::start(shape.clone().line(FORCED))) else { return };
+    let (old, Some(datastore)) = (&cluster.members[0], Datastore::redis()) else { return };
+    let mut keys = ["a", "b"];
+    keys.sort_by_key(|key| murmur(key.as_bytes()));
+    let [moves, stays] = keys.map(|key| format!("GET {key}"));
+    cluster.datastores()[0].ask("MSET a old b old");
+    datastore.client().ask("MSET a new b new");
+    let mut reader = adopted_by(&old.node, "*2\r\n$3\r\nGET\r\n$1\r\na\r\n", "$3\r\nold\r\n");
+    let until_routed = |reader: &mut Client, line: &str| {
+        let routed = verdicts(&old.node, "routed");
+        until("the kernel routes it", || reader.ask(line).text() == "old" && verdicts(&old.node, "routed") > routed);
+    };
+    until_routed(&mut reader, &moves);
+
+    let place = Placement { host: Host::fresh(), token: murmur(keys[0].as_bytes()).0, ..old.place.clone() };
+    let _new = Node::start_unchecked(settings(&shape, &place, &[place.clone(), old.place.clone()], Some(&datastore)));
+    // The first request of a connection is routed by a worker.
+    until("a worker knows the new owner", || old.node.client().ask(&moves).text() == "new");
+    for _ in 0..5 {
+        assert_eq!(reader.ask(&moves).text(), "new");
+        until_routed(&mut reader, &stays);
+    }
 }

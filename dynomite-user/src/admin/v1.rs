@@ -389,5 +389,7 @@ pub fn clean_up(admin: &Admin, _: &HttpRequest) -> Handled {
 
 pub fn leave(admin: &Admin, request: &HttpRequest) -> Handled {
     actions::leave(admin, &required(request, "when")?.to_ascii_lowercase())?;
-    done(json!({ "left": true }))
+    done(
+        json!({ "started": true, "state": admin.control.state().name(), "next": "stop this node when its state is LEFT" }),
+    )
 }

@@ -46,9 +46,12 @@ const ELSEWHERE: [IpAddr; 2] =
 
 /// Returns a node as it stands in dyn_seeds.
 pub fn entry(host: &str, port: u16, node: &Node) -> String {
-    // In a text the last token is the one that C nodes know.
-    let tokens: Vec<String> = node.tokens.iter().rev().map(|token| token.0.to_string()).collect();
-    format!("{host}:{port}:{}:{}:{}", node.rack, node.datacenter, tokens.join(","))
+    format!("{host}:{port}:{}:{}:{}", node.rack, node.datacenter, tokens(node))
+}
+
+/// Returns a node's tokens as they stand in a configuration. The last one is the one that C nodes know.
+pub fn tokens(node: &Node) -> String {
+    node.tokens.iter().rev().map(|token| token.0.to_string()).collect::<Vec<_>>().join(",")
 }
 
 /// Returns the address from which this machine would send to another. Nothing is sent.

@@ -22,7 +22,7 @@ pub struct PeerView {
     pub is_up: bool,
     /// Some link to it works, or one worked a moment ago.
     pub has_links: bool,
-    /// Its state is NORMAL, and it lacks no writes as far as this node knows.
+    /// Its state is NORMAL or LEAVING, and it lacks no writes as far as this node knows.
     pub is_normal: bool,
     /// It is C Dynomite.
     pub is_c: bool,

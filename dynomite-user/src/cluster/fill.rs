@@ -1,7 +1,7 @@
 //! How a datastore is filled from a replica of the same range: what may be the source, and when the node may take writes itself.
 //! Owns: these decisions. Pure; `daemon::fill` acts on them.
 //!
-//! The datastore becomes a Redis replica of the source's. Meanwhile the node is in the state STANDBY, so others send it no writes: they
+//! The datastore becomes a Redis replica of the source's. Meanwhile the node is in the state JOINING, so others send it no writes: they
 //! arrive through the source. At some point, the cut, this changes.
 //!
 //! **Why the cut needs care.** Each write goes to the source and to the new node on different ways. If the new node just left the
@@ -28,7 +28,12 @@
 //! again as a replica. Nobody reads from it or counts on it until all have confirmed, so nothing is lost by that.
 //!
 //! A member that cannot be reached misses the pause. It cannot send writes to the new node either: these are missed, as always when
-//! nodes do not reach each other. C nodes cannot pause, so they must not be among the members.
+//! nodes do not reach each other. C nodes cannot pause: the cut is exact only for the writes that our nodes coordinate.
+//!
+//! **Why the source is in another rack.** A failed cut is harmless because the source gets every write before and after it, so the copy can
+//! be thrown away. The previous owner in the same rack does not: a member that misses the pause would write `k` there, the others to the
+//! new owner, both would acknowledge, and neither copy would be complete. With one rack the kernel also sends writes to the datastore,
+//! and no pause holds those. So a cluster with one rack refuses such a change.
 
 #[cfg(test)]
 pub mod simulation;

@@ -13,6 +13,8 @@ const WAITING_MAX: usize = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GossipKind {
+    /// No message: a host has connected that may be a C node.
+    Connected,
     TableOfC,
     /// The entry of one of our nodes. `has_news`: it should be asked for its table.
     Introduction {

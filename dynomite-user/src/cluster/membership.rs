@@ -6,7 +6,9 @@
 //!
 //! Each node says from time to time what its state is, and stamps this with its own clock. Others pass it on. The highest stamp
 //! counts, so old news that is still on its way cannot undo newer ones. The node's own answer counts more than any stamp: see `hearsay`.
+//! A node that only others have named is no member yet: see `claims`.
 
+mod claims;
 mod decisions;
 mod hearsay;
 mod own_place;
@@ -16,6 +18,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 use std::sync::Arc;
 
+use claims::Claims;
 pub use decisions::OperatorDecision;
 use own_place::OwnPlace;
 
@@ -99,6 +102,11 @@ pub enum ClaimRefusal {
     Own {
         address: String,
     },
+    /// No node at this address has confirmed the place, and too few members know it.
+    Unconfirmed {
+        address: String,
+        named_by: String,
+    },
     Invalid(TopologyError),
 }
 
@@ -118,6 +126,10 @@ impl fmt::Display for ClaimRefusal {
             ClaimRefusal::Own { address } => {
                 write!(f, "{address} is this node itself, listed with another datacenter, rack or token than its own")
             }
+            ClaimRefusal::Unconfirmed { address, named_by } => write!(
+                f,
+                "{address}, which {named_by} names, has not confirmed its rack and tokens: it gets no range until it does"
+            ),
             ClaimRefusal::Invalid(problem) => write!(f, "{problem}"),
         }
     }
@@ -139,6 +151,7 @@ pub struct Membership {
     /// Nodes that are to be asked about what others say of them.
     to_ask: Vec<Node>,
     own_place: OwnPlace,
+    claims: Claims,
 }
 
 impl Membership {
@@ -154,6 +167,7 @@ impl Membership {
             waiting: Vec::new(),
             to_ask: Vec::new(),
             own_place: OwnPlace::default(),
+            claims: Claims::default(),
         }
     }
 
@@ -170,13 +184,19 @@ impl Membership {
     }
 
     /// Returns the nodes that have left and may come back: those that the configuration or the list of seeds still has. They may
-    /// connect, and are members again when they say so.
+    /// connect, and are members again when they say so. The same holds for nodes that have not confirmed their places.
     pub fn expected(&self) -> Vec<Node> {
         let is_listed = |node: &Node| {
             let is_same = |seed: &Node| (&seed.host, seed.port) == (&node.host, node.port);
             self.configured.find(&node.host, node.port).is_some() || self.seeds.iter().any(is_same)
         };
-        self.left.iter().map(|(node, _)| node).filter(|node| is_listed(node)).cloned().collect()
+        self.left
+            .iter()
+            .map(|(node, _)| node)
+            .filter(|node| is_listed(node))
+            .chain(self.unconfirmed())
+            .cloned()
+            .collect()
     }
 
     /// Takes a complete list of seeds. New nodes are added, or replace the node that had their token; nodes that are missing in
@@ -202,6 +222,7 @@ impl Membership {
             let followed = match self.rival(&node, observed) {
                 Some(refusal) => Err(refusal),
                 None if self.speaks_for_itself(&node, observed) => Ok(ClaimResult::Yes),
+                None if self.holds_back_seed(&node, now, observed) => Ok(ClaimResult::Later),
                 None => {
                     let record = PeerRecord { source: MemberOrigin::Seeds, stamp: now, ..CONFIGURED };
                     self.follow(&node, record, observed)
@@ -216,6 +237,7 @@ impl Membership {
                 }
             }
         }
+        refusals.extend(self.review_claims(now, observed));
         refusals
     }
 
@@ -236,34 +258,34 @@ impl Membership {
     pub fn entries(&self, own: GossipEntry, observed: &impl Observed) -> Vec<GossipEntry> {
         let others = self.topology.nodes().skip(1).map(|(id, node)| {
             let PeerRecord { state, stamp, release, .. } = self.record(id);
-            let state = if observed.is_up(node) { state } else { NodeState::Down };
+            let state = match observed.is_up(node) {
+                true => state,
+                false if stamp == 0 && self.claims.is_provisional(node) => NodeState::Init,
+                false => NodeState::Down,
+            };
             GossipEntry { stamp, state, release, ..entry(node) }
         });
         let left =
             self.left.iter().map(|(node, stamp)| GossipEntry { stamp: *stamp, state: NodeState::Left, ..entry(node) });
-        std::iter::once(own).chain(others).chain(left).collect()
+        std::iter::once(own).chain(others).chain(left).chain(self.claims.entries()).collect()
     }
 
-    /// Takes what another node says of the members. `now`: seconds since 1970. Who may say something is decided by the caller.
-    pub fn on_gossip(
-        &mut self,
-        mut announcements: Vec<Announcement>,
-        now: u64,
-        observed: &impl Observed,
-    ) -> Vec<ClaimRefusal> {
+    /// Follows the announcements that `on_table` has let through. `now`: seconds since 1970.
+    fn merge(&mut self, mut announcements: Vec<Announcement>, now: u64, observed: &impl Observed) -> Vec<ClaimRefusal> {
         self.count_vote(&announcements, observed);
         announcements.retain(|heard| !self.is_hearsay(heard, observed));
         let (gone, mut heard): (Vec<_>, Vec<_>) =
             announcements.into_iter().partition(|heard| heard.state == NodeState::Left);
         gone.into_iter().for_each(|heard| self.hear_of_leaving(heard, now, observed));
-        // Other nodes may still send the entry of a node that has left.
-        let is_old = |heard: &Announcement| {
-            let address = (&heard.node.host, heard.node.port);
-            self.left.iter().any(|(node, stamp)| (&node.host, node.port) == address && heard.stamp <= *stamp)
-        };
-        heard.retain(|heard| !is_old(heard));
+        heard.retain(|heard| !self.has_left(heard));
         let heard = self.add_unknown(heard, now);
         heard.into_iter().filter_map(|announcement| self.hear(announcement, now, observed).err()).collect()
+    }
+
+    /// Returns true for an old entry of a node that has left, which others may still send.
+    fn has_left(&self, heard: &Announcement) -> bool {
+        let address = (&heard.node.host, heard.node.port);
+        self.left.iter().any(|(node, stamp)| (&node.host, node.port) == address && heard.stamp <= *stamp)
     }
 
     /// A node leaves when it says so itself. Others are believed only while it cannot be reached, so that none can remove another one
@@ -452,7 +474,7 @@ fn record_of(heard: &Announcement, now: u64) -> PeerRecord {
 
 enum ClaimResult {
     Yes,
-    /// The host's name has no address yet, so it may be another name of the node that is known.
+    /// The host's name has no address yet, so it may be another name of the node that is known. Or the node has not confirmed its place.
     Later,
 }
 

@@ -94,7 +94,12 @@ impl PeerRegistry {
 
     /// Returns true if it is the address of a peer.
     pub fn has_address(&self, ip: IpAddr) -> bool {
-        lock(&self.peers).values().any(|peer| lock(&peer.address).is_some_and(|address| address.ip() == ip))
+        self.at_address(ip).is_some()
+    }
+
+    /// Returns a peer with this address.
+    pub fn at_address(&self, ip: IpAddr) -> Option<Arc<PeerStatus>> {
+        lock(&self.peers).values().find(|peer| lock(&peer.address).is_some_and(|address| address.ip() == ip)).cloned()
     }
 
     /// Returns true if a connection from this address may be that of a member. On loopback all nodes have the same address.

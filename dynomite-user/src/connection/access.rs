@@ -13,9 +13,9 @@ pub enum PeerAccess {
 /// Returns the access to the datastore of a node in this state.
 pub fn access(state: NodeState, is_write: bool) -> PeerAccess {
     match (state, is_write) {
-        (NodeState::Standby | NodeState::Left, _) => PeerAccess::Refuses,
-        (NodeState::Joining | NodeState::WritesOnly | NodeState::Resuming, false) => PeerAccess::Refuses,
-        (NodeState::Joining | NodeState::WritesOnly, true) => PeerAccess::Stores,
+        (NodeState::Joining | NodeState::Standby | NodeState::Left, _) => PeerAccess::Refuses,
+        (NodeState::WritesOnly | NodeState::Resuming, false) => PeerAccess::Refuses,
+        (NodeState::WritesOnly, true) => PeerAccess::Stores,
         _ => PeerAccess::Serves,
     }
 }
@@ -29,7 +29,8 @@ mod tests {
         use PeerAccess::{Refuses, Serves, Stores};
         for (state, read, write) in [
             (NodeState::Normal, Serves, Serves),
-            (NodeState::Joining, Refuses, Stores),
+            (NodeState::Leaving, Serves, Serves),
+            (NodeState::Joining, Refuses, Refuses),
             (NodeState::Standby, Refuses, Refuses),
             (NodeState::WritesOnly, Refuses, Stores),
             (NodeState::Resuming, Refuses, Serves),

@@ -10,6 +10,7 @@ use super::access::{PeerAccess, access};
 use super::rate_limited_log::{Condition, LoggedFault};
 use super::transport::Address;
 use crate::cluster::environment::PeerView;
+use crate::cluster::gossip::release::Release;
 use crate::control::NodeState;
 use crate::moment::Moment;
 use crate::ring::topology::Node;
@@ -63,6 +64,8 @@ pub struct PeerStatus {
     stalls: AtomicU32,
     /// The state that the peer reports.
     state: AtomicU8,
+    /// The version and features that it has announced.
+    pub(crate) release: Mutex<Option<Release>>,
     /// The peer has said so in its last reply.
     is_datastore_away: AtomicBool,
     /// It was away, and copies what it has missed. It says so in its greeting, so this is known without gossip.
@@ -104,6 +107,7 @@ impl PeerStatus {
             stalls: AtomicU32::new(0),
             state: AtomicU8::new(NodeState::Normal as u8),
             is_datastore_away: AtomicBool::new(false),
+            release: Mutex::default(),
             is_behind: AtomicBool::new(false),
             counts: Mutex::default(),
         }
@@ -244,7 +248,11 @@ impl PeerStatus {
         if self.is_behind() && !is_write {
             return PeerAccess::Refuses;
         }
-        access(self.state(), is_write)
+        match self.state() {
+            // It queues requests until it has joined.
+            NodeState::Joining if self.is_c() => access(NodeState::WritesOnly, is_write),
+            state => access(state, is_write),
+        }
     }
 
     pub fn is_behind(&self) -> bool {
@@ -264,7 +272,7 @@ impl PeerStatus {
         PeerView {
             is_up: self.is_up(),
             has_links: self.has_links(),
-            is_normal: self.state() == NodeState::Normal && !self.is_behind(),
+            is_normal: self.state().is_complete() && !self.is_behind(),
             is_c: self.is_c(),
         }
     }

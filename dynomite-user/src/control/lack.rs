@@ -23,7 +23,7 @@ impl Control {
     /// The datastore lacks data, which are copied from other racks.
     pub fn lack(&self, what: MissingData) {
         self.lacks.fetch_or(what as u8, Ordering::Relaxed);
-        if self.state() == NodeState::Normal {
+        if self.state().is_complete() {
             self.set_state(NodeState::Resuming);
         }
     }
@@ -59,7 +59,7 @@ impl Control {
         let state = self.state();
         !self.is_leaving()
             && !self.jobs.is_cancelled(JobKind::Compare)
-            && (state == NodeState::Normal || state == NodeState::Resuming && self.lacks_anything())
+            && (state.is_complete() || state == NodeState::Resuming && self.lacks_anything())
     }
 }
 

@@ -6,14 +6,18 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum NodeState {
+    /// In gossip: a node that the sender has only heard of.
     Init = 0,
-    /// No reads and no writes, while the datastore is being warmed up.
+    /// No reads and no writes, by order of an operator.
     Standby = 1,
     /// Reads are refused, writes are stored.
     WritesOnly = 2,
     /// Reads are refused, stored writes are executed.
     Resuming = 3,
     Normal = 4,
+    /// It serves as in NORMAL until no other node needs its data or hints. C nodes do not know this state.
+    Leaving = 6,
+    /// Its datastore is being filled, and gets writes only from its source. A C node has this state until it receives gossip.
     Joining = 7,
     Down = 8,
     /// It is no member any more. C nodes do not know this state.
@@ -23,12 +27,13 @@ pub enum NodeState {
 }
 
 impl NodeState {
-    pub const ALL: [NodeState; 10] = [
+    pub const ALL: [NodeState; 11] = [
         NodeState::Init,
         NodeState::Standby,
         NodeState::WritesOnly,
         NodeState::Resuming,
         NodeState::Normal,
+        NodeState::Leaving,
         NodeState::Joining,
         NodeState::Down,
         NodeState::Left,
@@ -43,11 +48,26 @@ impl NodeState {
             NodeState::WritesOnly => "WRITES_ONLY",
             NodeState::Resuming => "RESUMING",
             NodeState::Normal => "NORMAL",
+            NodeState::Leaving => "LEAVING",
             NodeState::Joining => "JOINING",
             NodeState::Down => "DOWN",
             NodeState::Left => "LEFT",
             NodeState::Reset => "RESET",
             NodeState::Unknown => "Unknown",
+        }
+    }
+
+    /// Returns true if the datastore has its data, and may be the source of a copy.
+    pub fn is_complete(self) -> bool {
+        matches!(self, NodeState::Normal | NodeState::Leaving)
+    }
+
+    /// Returns the nearest state that C nodes know.
+    pub fn for_c(self) -> NodeState {
+        match self {
+            NodeState::Leaving => NodeState::Normal,
+            NodeState::Left => NodeState::Down,
+            state => state,
         }
     }
 

@@ -2,9 +2,10 @@
 //! Owns: the task of the control thread that does both, one after the other. `cluster::membership` decides, `cluster::publish`
 //! has the order.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use dynomite_common::token::Token;
@@ -24,15 +25,16 @@ use crate::cluster::resolver::Resolver;
 use crate::cluster::seeds::environment;
 use crate::config::{Config, Seed};
 use crate::connection::access::PeerAccess;
-use crate::connection::peer_status::PeerStatus;
+use crate::connection::peer_status::{PeerStatus, lock};
 use crate::connection::peers::member;
 use crate::control::write_pause::Place;
 use crate::control::{Change, Control, MissingData, NodeState};
 use crate::event_loop::{ControlMessage, Mailbox};
 use crate::moment::{Clock, epoch_millis};
 use crate::ring::hash::HashTag;
-use crate::ring::topology::Node;
+use crate::ring::topology::{NODES_MAX, Node};
 use crate::ring::{PeerId, Topology};
+use crate::stats::render::{Section, Sections};
 use crate::stats::{Stat, Stats};
 use crate::tls::peers::PeerTls;
 
@@ -77,22 +79,22 @@ pub struct ClusterChannels {
     has_place: AtomicBool,
     is_refused: Notify,
     replaced: Mutex<Option<Node>>,
-    releases: Mutex<BTreeMap<PeerId, Option<Release>>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    is_listed: AtomicBool,
+    /// Hosts that have connected to the peer port, and may be C nodes.
+    callers: Mutex<BTreeSet<IpAddr>>,
+    unconfirmed: AtomicUsize,
 }
 
 /// Takes complete lists of seeds from a seed provider, from any thread.
 pub type SeedLists = mpsc::Sender<Vec<Seed>>;
 
 impl Cluster {
-    /// Starts to follow the cluster's members. `received`: the other end of `inbox`.
+    /// Starts to follow the cluster's members. `received`: the other end of `inbox`. `provided`: the first list of the seed provider.
     pub fn spawn(
         self: &Arc<Self>,
         runtime: &tokio::runtime::Runtime,
         received: mpsc::Receiver<ReceivedGossip>,
+        provided: &[Seed],
     ) -> SeedLists {
         let (seed_lists, receiver) = mpsc::channel(SEED_LISTS_MAX);
         let weak = Arc::downgrade(self);
@@ -101,17 +103,21 @@ impl Cluster {
                 cluster.show();
             }
         });
-        runtime.spawn(self.clone().run(receiver, received));
+        let advertised = advertise::address(&self.config, &environment);
+        let mut membership = Membership::new(self.shown().clone(), (advertised.host, advertised.port));
+        if self.inbox.is_some() {
+            membership.confirm_seeds(provided.iter().map(|seed| members::node(&self.config, seed)).collect());
+        }
+        runtime.spawn(self.clone().run(membership, receiver, received));
         seed_lists
     }
 
     async fn run(
         self: Arc<Self>,
+        mut membership: Membership,
         mut seed_lists: mpsc::Receiver<Vec<Seed>>,
         mut received: mpsc::Receiver<ReceivedGossip>,
     ) {
-        let advertised = advertise::address(&self.config, &environment);
-        let mut membership = Membership::new(self.shown().clone(), (advertised.host, advertised.port));
         let mut gossip = Gossip::new(self.clone());
         let mut in_use = membership.topology().epoch();
         let mut expected = Vec::new();
@@ -169,12 +175,13 @@ impl Cluster {
             }
             if let Some(refusal) = membership.own_refusal() {
                 tracing::error!("this node is a duplicate and stops: {refusal}");
-                return self.news.is_refused.notify_one();
+                return self.refuse();
             }
             gossip.go_on(&mut membership);
             *lock(&self.news.replaced) = membership.replaced().cloned();
             let topology = membership.topology().clone();
-            *lock(&self.news.releases) = topology.nodes().map(|(id, _)| (id, membership.record(id).release)).collect();
+            self.news.is_listed.store(membership.is_listed(), Ordering::Relaxed);
+            self.news.unconfirmed.store(membership.unconfirmed().len(), Ordering::Relaxed);
             // At the start a node knows few others, and owns too much.
             let is_changed = topology.epoch() != in_use;
             let gaining = match is_changed && started.elapsed() > SETTLED && self.can_fetch(&topology) {
@@ -192,6 +199,15 @@ impl Cluster {
             if !gaining.is_empty() {
                 gossip.add_gaining(&gaining, &membership);
                 self.set_peer_states(&membership, &gossip);
+            }
+            if is_changed
+                && started.elapsed() > SETTLED
+                && topology.has_one_copy()
+                && topology.nodes().count() > self.shown().nodes().count()
+            {
+                tracing::warn!(
+                    "a new node of the only rack has its range without the keys, which stay at their previous owner; `dynomite admin leave force` there gives it back"
+                );
             }
             if is_changed && publish(&*self, &topology).await {
                 if gains {
@@ -217,7 +233,9 @@ impl Cluster {
     fn set_peer_states<'m>(&self, membership: &'m Membership, gossip: &Gossip) -> Vec<(&'m Node, Arc<PeerStatus>)> {
         let set = |(id, node): (PeerId, &'m Node)| {
             let peer = self.peer_registry.find(&node.host, node.port)?;
-            peer.set_state(gossip.gaining.state(id, membership.record(id).state));
+            let record = membership.record(id);
+            peer.set_state(gossip.gaining.state(id, record.state));
+            *lock(&peer.release) = record.release;
             Some((node, peer))
         };
         membership.topology().nodes().skip(1).filter_map(set).collect()
@@ -225,13 +243,25 @@ impl Cluster {
 
     /// Returns true if another rack has the keys that this node may lack. C nodes do not take part in copying them.
     pub fn can_fetch(&self, topology: &Topology) -> bool {
-        let is_c =
-            |(_, node): (_, &Node)| self.peer_registry.find(&node.host, node.port).is_some_and(|peer| peer.is_c());
-        if topology.nodes().skip(1).any(is_c) {
-            return false;
+        self.has_redis && self.inbox.is_some() && !topology.has_one_copy() && !self.has_c_member(topology)
+    }
+
+    pub fn has_c_member(&self, topology: &Topology) -> bool {
+        let mut peers = topology.nodes().skip(1).filter_map(|(_, node)| self.peer_registry.find(&node.host, node.port));
+        peers.any(|peer| peer.is_c())
+    }
+
+    pub fn note_caller(&self, ip: IpAddr) {
+        let mut callers = lock(&self.news.callers);
+        if callers.len() < NODES_MAX {
+            callers.insert(ip);
         }
-        let racks = topology.datacenters().iter().map(|datacenter| datacenter.racks.len()).sum::<usize>();
-        self.has_redis && self.inbox.is_some() && racks > 1
+    }
+
+    /// Returns true if this C node has connected, and so knows this node.
+    pub fn has_called(&self, peer: &PeerStatus) -> bool {
+        let address = *lock(&peer.address);
+        address.is_some_and(|address| lock(&self.news.callers).contains(&address.ip()))
     }
 
     /// Lets an operator's decision take effect. The others learn of it by gossip.
@@ -244,9 +274,9 @@ impl Cluster {
         let (decisions, before) = (std::mem::take(&mut *lock(&self.news.decisions)), membership.topology().clone());
         let refusals =
             decisions.into_iter().filter_map(|one| membership.decide(one, epoch_seconds(), self).err()).collect();
-        let tokens = &membership.topology().own().tokens;
-        if *tokens != before.own().tokens {
-            let text = tokens.iter().rev().map(|token| token.0.to_string()).collect::<Vec<_>>().join(",");
+        let own = membership.topology().own();
+        if own.tokens != before.own().tokens {
+            let text = advertise::tokens(own);
             tracing::warn!("this node has the tokens {text} now: write `tokens: '{text}'` into its configuration");
         }
         refusals
@@ -260,11 +290,25 @@ impl Cluster {
     /// Returns true while gossip may still show that another node has this node's place. The hints for the place would be that node's.
     pub fn may_be_duplicate(&self) -> bool {
         let topology = self.shown().clone();
-        !self.news.has_place.load(Ordering::Relaxed)
-            && topology.nodes().skip(1).any(|(_, node)| self.can_be_asked(node))
+        !self.has_place() && topology.nodes().skip(1).any(|(_, node)| self.can_be_asked(node))
     }
 
-    /// Returns when this node has turned out to be a duplicate.
+    /// Returns true once this node has asked for the members, and none of them has its place.
+    pub fn has_place(&self) -> bool {
+        self.news.has_place.load(Ordering::Relaxed)
+    }
+
+    /// Returns true if the table of a member has had this node's place.
+    pub fn is_listed(&self) -> bool {
+        self.news.is_listed.load(Ordering::Relaxed)
+    }
+
+    /// Stops this node, because it cannot be a member.
+    pub fn refuse(&self) {
+        self.news.is_refused.notify_one();
+    }
+
+    /// Returns when `refuse` was called.
     pub async fn refused(&self) {
         self.news.is_refused.notified().await;
     }
@@ -279,7 +323,18 @@ impl Cluster {
         if let Some(tls) = &self.tls {
             tls.set_expected(expected.iter().map(member));
         }
-        if let Ok(admitted) = topology.with_all(expected.to_vec()) {
+        // The guard looks only at addresses. The places of these nodes may contradict those of members, so they get free ones.
+        let own = topology.own();
+        let free = (0..).map(Token).filter(|token| topology.holder(&own.datacenter, &own.rack, *token).is_none());
+        let addresses: BTreeSet<(&String, u16)> = expected.iter().map(|node| (&node.host, node.port)).collect();
+        let new = addresses.into_iter().filter(|(host, port)| topology.find(host, *port).is_none());
+        let nodes = new.zip(free).map(|((host, port), token)| Node {
+            host: host.clone(),
+            port,
+            tokens: vec![token],
+            ..own.clone()
+        });
+        if let Ok(admitted) = topology.with_all(nodes.collect()) {
             self.kernel.set_members(&admitted);
         }
     }
@@ -351,7 +406,11 @@ pub fn epoch_seconds() -> u64 {
 
 impl Ring for Cluster {
     fn release(&self, peer: PeerId) -> Option<Release> {
-        if peer == PeerId::SELF { Some(self.own_release()) } else { *lock(&self.news.releases).get(&peer)? }
+        if peer == PeerId::SELF {
+            return Some(self.own_release());
+        }
+        let node = self.shown().node(peer)?.clone();
+        *lock(&self.peer_registry.find(&node.host, node.port)?.release)
     }
 
     fn topology(&self) -> Arc<Topology> {
@@ -360,6 +419,17 @@ impl Ring for Cluster {
 
     fn token(&self, key: &[u8]) -> Token {
         self.config.hash.token(HashTag::of(self.config.hash_tag, key))
+    }
+}
+
+impl Sections for Cluster {
+    fn sections(&self) -> Vec<Section> {
+        let mut section = Section::new("membership");
+        section.gauge("state", "1 for the state of this node", 1);
+        section.labelled("state", self.control.state().name());
+        let unconfirmed = self.news.unconfirmed.load(Ordering::Relaxed) as u64;
+        section.gauge("unconfirmed", "nodes that others name, and that have no range yet", unconfirmed);
+        vec![section]
     }
 }
 

@@ -1,6 +1,8 @@
 //! Exchanges gossip with other nodes, over connections of its own to their peer ports.
 //! Owns: which exchanges are in progress. `cluster::gossip` says how an exchange goes and what is believed.
 
+mod greeting;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io;
@@ -11,6 +13,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 use super::cluster::{Cluster, epoch_seconds, is_at as is_at_place};
+use super::conversation::Conversation;
 use super::members;
 use super::peer_call::{Callee, Duplex};
 use crate::cluster::gossip::gaining::Gaining;
@@ -30,6 +33,8 @@ const REPLY_PATIENCE: Duration = Duration::from_secs(1);
 /// Maximum number of exchanges at the same time, and how many of them may be with nodes that are no members.
 const EXCHANGES_MAX: usize = 64;
 const INTRODUCED_MAX: usize = 8;
+/// Maximum number of claims that are checked at the same time.
+const CLAIMED_MAX: usize = 8;
 /// More than any message of a table.
 const INBOX_BYTES_MAX: usize = 64 << 10;
 
@@ -42,6 +47,8 @@ pub struct Gossip {
     /// The addresses of the nodes that are being asked, and how many of them are no members.
     asked: BTreeSet<(String, u16)>,
     introduced: usize,
+    claimed: usize,
+    greeted: greeting::Greeted,
     /// Members that are asked as soon as an exchange has ended, and whether there is news for them.
     waiting: BTreeMap<(String, u16), (Node, bool)>,
     /// A member has replied with its table.
@@ -58,8 +65,8 @@ enum GossipTarget {
     Member(Node),
     /// It has introduced itself with this entry, from this address.
     Introduced(GossipEntry, Option<IpAddr>),
-    /// A C node may be starting at this address, and has garbled its entry. It says nothing more until it has received gossip.
-    Unnamed(IpAddr),
+    /// Another node or the seed provider has named it.
+    Claimed(Node),
 }
 
 pub struct Exchanged {
@@ -79,6 +86,8 @@ impl Gossip {
             exchanges: JoinSet::new(),
             asked: BTreeSet::new(),
             introduced: 0,
+            claimed: 0,
+            greeted: BTreeMap::new(),
             waiting: BTreeMap::new(),
             has_table: false,
             said: (0, NodeState::Unknown),
@@ -147,12 +156,15 @@ impl Gossip {
         for (node, has_news) in std::mem::take(&mut self.waiting).into_values().chain(wanted) {
             self.ask(GossipTarget::Member(node), has_news, membership);
         }
+        for node in membership.take_to_confirm(CLAIMED_MAX - self.claimed, epoch_seconds()) {
+            self.ask(GossipTarget::Claimed(node), false, membership);
+        }
     }
 
     /// Returns true if this node has asked whether another one has its place, and none has.
     pub fn has_place(&self, membership: &Membership) -> bool {
         let has_asked = self.cluster.stats.get(Stat::gossip_exchanges) > 0 && self.exchanges.is_empty();
-        has_asked || self.has_table && !membership.is_outvoted()
+        has_asked || self.has_table && !membership.is_outvoted() && !membership.is_confirming()
     }
 
     /// The members have changed.
@@ -174,33 +186,37 @@ impl Gossip {
     }
 
     fn entries(&mut self, membership: &Membership) -> Vec<GossipEntry> {
+        membership.entries(self.own_entry(membership), &*self.cluster)
+    }
+
+    fn own_entry(&mut self, membership: &Membership) -> GossipEntry {
         let state = self.cluster.control.state();
         // Two states within one second need different stamps.
         let next = self.said.0 + u64::from(self.said.1 != state);
         self.said = (epoch_seconds().max(next), state);
         let (host, port) = membership.advertised().clone();
-        let own = GossipEntry {
+        GossipEntry {
             stamp: self.said.0,
             state,
             host,
             port: Some(port),
             release: Some(self.cluster.own_release()),
             ..entry(membership.topology().own())
-        };
-        membership.entries(own, &*self.cluster)
+        }
     }
 
     /// Begins an exchange, or lets it wait if there are too many or one with this node. `has_news`: it should ask this node, too.
     fn ask(&mut self, contact: GossipTarget, has_news: bool, membership: &Membership) {
         let node = match &contact {
-            GossipTarget::Member(node) => node.clone(),
+            GossipTarget::Member(node) | GossipTarget::Claimed(node) => node.clone(),
             GossipTarget::Introduced(entry, _) => members::announcement(&self.cluster.config, entry.clone()).node,
-            GossipTarget::Unnamed(address) => Node { host: address.to_string(), ..members::own(&self.cluster.config) },
         };
         let address = (node.host.clone(), node.port);
         let is_member = matches!(contact, GossipTarget::Member(_));
+        let (is_introduced, is_claimed) =
+            (matches!(contact, GossipTarget::Introduced(..)), matches!(contact, GossipTarget::Claimed(_)));
         if self.exchanges.len() >= EXCHANGES_MAX
-            || !is_member && self.introduced >= INTRODUCED_MAX
+            || is_introduced && self.introduced >= INTRODUCED_MAX
             || !self.asked.insert(address.clone())
         {
             // The exchange under way may have missed the news.
@@ -209,13 +225,14 @@ impl Gossip {
             }
             return;
         }
-        self.introduced += usize::from(!is_member);
+        self.introduced += usize::from(is_introduced);
+        self.claimed += usize::from(is_claimed);
         self.cluster.stats.bump(Stat::gossip_exchanges);
         let entries = self.entries(membership);
         // Our nodes ask for what they want to know, so the table is only for C nodes.
         let peer = self.cluster.peer_registry.find(&node.host, node.port);
-        let is_unnamed = matches!(contact, GossipTarget::Unnamed(_));
-        let told = if is_unnamed || peer.is_some_and(|peer| peer.is_ours()) { &entries[..1] } else { &entries[..] };
+        // A C node that replaces another must not get its predecessor's entry: it would take that address for its own.
+        let told = if !is_member || peer.is_some_and(|peer| peer.is_ours()) { &entries[..1] } else { &entries[..] };
         let request = GossipRequest {
             is_near: node.datacenter == self.cluster.config.datacenter,
             table: write(&self.for_c(told), GossipFormat::CDynomite),
@@ -225,6 +242,11 @@ impl Gossip {
         let callee = Callee::new(&self.cluster, node);
         self.exchanges.spawn_blocking(move || {
             let answer = callee.call(REPLY_PATIENCE, |stream| talk(stream, &request)).map(|(_, table)| table);
+            let answer = match answer {
+                // Any server may be silent. A C node answers a request.
+                Ok(None) if is_claimed => Conversation::with_node(&callee, request.is_near).map(|_| None),
+                answer => answer,
+            };
             Exchanged { address, contact, answer }
         });
     }
@@ -232,42 +254,42 @@ impl Gossip {
     /// C nodes know others by their IPv4 addresses, and take another spelling for another node.
     fn for_c(&self, entries: &[GossipEntry]) -> Vec<GossipEntry> {
         let (own, others) = entries.split_at(1);
-        // They have no word for a node that has left.
-        let own = own.iter().cloned().map(|entry| GossipEntry {
-            state: if entry.state == NodeState::Left { NodeState::Down } else { entry.state },
-            ..entry
-        });
-        let addressed = others.iter().filter(|entry| entry.state != NodeState::Left).map(|entry| {
+        let addressed = others.iter().filter(|entry| entry.is_member()).map(|entry| {
             let address = self.cluster.resolver.addresses(&entry.host).into_iter().find(IpAddr::is_ipv4);
             GossipEntry {
                 host: address.map_or_else(|| entry.host.clone(), |address| address.to_string()),
                 ..entry.clone()
             }
         });
-        own.chain(addressed).collect()
+        own.iter().cloned().chain(addressed).collect()
     }
 
     pub fn on_exchanged(&mut self, exchanged: Exchanged, membership: &mut Membership) -> Option<Vec<ClaimRefusal>> {
         let Exchanged { address, contact, answer } = exchanged;
         self.asked.remove(&address);
-        self.introduced -= usize::from(!matches!(contact, GossipTarget::Member(_)));
+        self.introduced -= usize::from(matches!(contact, GossipTarget::Introduced(..)));
+        self.claimed -= usize::from(matches!(contact, GossipTarget::Claimed(_)));
         let answer = match answer {
             Ok(answer) => answer,
             Err(error) => {
                 tracing::debug!("gossip with {}:{}: {error}", address.0, address.1);
                 self.cluster.stats.bump(Stat::gossip_failures);
-                return None;
+                let GossipTarget::Claimed(node) = contact else { return None };
+                return Some(membership.on_claim_failed(&node, epoch_seconds(), &*self.cluster));
             }
         };
         match (contact, answer) {
-            (GossipTarget::Unnamed(_), _) => None,
-            (GossipTarget::Member(_), answer) => {
+            (GossipTarget::Claimed(node), answer) => {
+                let table = self.announcements(answer.unwrap_or_default(), true);
+                Some(membership.on_claim_answered(&node, table, epoch_seconds(), &*self.cluster))
+            }
+            (GossipTarget::Member(node), answer) => {
                 self.rounds.answered();
                 if let (Some(table), Some(peer)) = (&answer, membership.topology().find(&address.0, address.1)) {
                     self.gaining.on_table(peer, table, membership.topology());
                 }
                 self.has_table |= answer.is_some();
-                answer.map(|entries| self.believe(entries, true, membership))
+                answer.map(|entries| self.believe(&node, entries, true, membership))
             }
             (GossipTarget::Introduced(introduced, sender), answer) => {
                 let is_same = |entry: &GossipEntry| {
@@ -283,7 +305,10 @@ impl Gossip {
                     None => None,
                 };
                 match proven {
-                    Some(entries) => Some(self.believe(entries, true, membership)),
+                    Some(entries) => {
+                        let node = members::announcement(&self.cluster.config, introduced).node;
+                        Some(self.believe(&node, entries, true, membership))
+                    }
                     None => {
                         self.cluster.stats.bump(Stat::gossip_refused);
                         None
@@ -293,19 +318,38 @@ impl Gossip {
         }
     }
 
+    fn believe(
+        &self,
+        from: &Node,
+        entries: Vec<GossipEntry>,
+        speaks: bool,
+        membership: &mut Membership,
+    ) -> Vec<ClaimRefusal> {
+        membership.on_table(from, self.announcements(entries, speaks), epoch_seconds(), &*self.cluster)
+    }
+
+    fn member_at(&self, ip: IpAddr, membership: &Membership) -> Option<Node> {
+        let (peer, topology) = (self.cluster.peer_registry.at_address(ip)?, membership.topology());
+        topology.node(topology.find(&peer.host, peer.port)?).cloned()
+    }
+
     /// `speaks`: the first entry is that of the node that was asked.
-    fn believe(&self, entries: Vec<GossipEntry>, speaks: bool, membership: &mut Membership) -> Vec<ClaimRefusal> {
+    fn announcements(&self, entries: Vec<GossipEntry>, speaks: bool) -> Vec<Announcement> {
         let announce = |(number, entry)| Announcement {
             is_own: speaks && number == 0,
             ..members::announcement(&self.cluster.config, entry)
         };
-        let announcements = entries.into_iter().enumerate().map(announce);
-        membership.on_gossip(announcements.collect(), epoch_seconds(), &*self.cluster)
+        entries.into_iter().enumerate().map(announce).collect()
     }
 
     /// Another node has sent something over a connection that it made.
     pub fn on_received(&mut self, received: ReceivedGossip, membership: &mut Membership) -> Option<Vec<ClaimRefusal>> {
         let ReceivedGossip { payload, kind, sender } = received;
+        if kind == GossipKind::Connected {
+            self.cluster.note_caller(sender?);
+            self.greet(sender?, membership);
+            return None;
+        }
         let spelling = if kind == GossipKind::TableOfC { GossipFormat::CDynomite } else { GossipFormat::Native };
         let (mut entries, refused) = parse(&payload, spelling);
         self.cluster.stats.add(Stat::gossip_refused, refused as u64);
@@ -316,20 +360,22 @@ impl Gossip {
             }
             return None;
         }
-        if sender.is_some_and(|sender| self.cluster.peer_registry.has_address(sender)) {
+        if let (true, Some(sender)) = (entries.is_empty(), sender) {
+            // A garbled announcement.
+            self.greet(sender, membership);
+            return None;
+        }
+        if let Some(member) = sender.and_then(|sender| self.member_at(sender, membership)) {
             let joining: Vec<Node> = (entries.iter().filter(|entry| entry.state == NodeState::Joining))
                 .filter_map(|entry| membership.topology().nodes().skip(1).find(|(_, node)| is_of(entry, node)))
                 .map(|(_, node)| node.clone())
                 .collect();
-            let refusals = self.believe(entries, false, membership);
+            let refusals = self.believe(&member, entries, false, membership);
             // A C node serves nothing until it has received gossip.
             joining.into_iter().for_each(|node| self.ask(GossipTarget::Member(node), false, membership));
             return Some(refusals);
         }
         let all = entries.len();
-        if let (0, Some(sender)) = (all, sender) {
-            self.ask(GossipTarget::Unnamed(sender), false, membership);
-        }
         match entries.into_iter().find(|entry| is_at(entry, sender)) {
             Some(own) => self.on_introduction(own, false, sender, membership),
             None => self.cluster.stats.add(Stat::gossip_refused, all as u64),

@@ -1,6 +1,7 @@
 //! Accepts connections of peers, and starts their encryption.
 
 use super::Worker;
+use crate::cluster::inbox::{GossipKind, ReceivedGossip};
 use crate::connection::descriptors::DescriptorUse;
 use crate::connection::peer_server::{PeerServer, Role};
 use crate::connection::peer_status::PeerDirectory;
@@ -20,6 +21,11 @@ impl Worker {
             return self.io.limited_log.no_descriptor(self.io.now);
         };
         let Some(stream) = self.secure_peer(stream) else { return };
+        if let (Some(inbox), Some(ip)) = (&self.inbox, stream.peer_ip())
+            && !self.io.peers.peer_registry.at_address(ip).is_some_and(|peer| peer.is_ours())
+        {
+            inbox.put(ReceivedGossip { payload: Vec::new(), kind: GossipKind::Connected, sender: Some(ip) });
+        }
         let role = Role::Peer(Box::new(PeerServer::new(PeerServerCodec::new(self.settings.protocol))));
         if self.enter(stream, None, role, Requester::Peer, lease).is_none() {
             return;

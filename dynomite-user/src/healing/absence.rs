@@ -102,6 +102,10 @@ pub fn end(environment: &dyn Environment, mut heal: impl FnMut() -> Result<(), S
     let (control, stats) = (environment.control(), environment.stats());
     let (mut failing_since, mut healed, mut missed_max, mut delay) = (None::<Moment>, 0, 0, RETRY);
     while control.lacks(MissingData::Writes) && control.may_heal() {
+        // The node stays RESUMING until it has the keys of its range, so writes would be paused in vain. A later round goes on.
+        if control.lacks(MissingData::Keys) {
+            return;
+        }
         // Its data may take long to load. Until then nobody can read it.
         if environment.datastore().and_then(|mut own| own.ask(&["DBSIZE"])).is_err() {
             environment.sleep(RETRY * 5);

@@ -11,7 +11,6 @@ use super::hints::MissedAt;
 use super::pass::named;
 use crate::cluster::environment::Environment;
 use crate::connection::conversation::Conversation;
-use crate::control::NodeState;
 use crate::control::write_pause::Place;
 use crate::ring::{PeerId, snitch};
 use crate::stats::Stat;
@@ -114,7 +113,7 @@ pub fn source(environment: &dyn Environment, key: &[u8], target: PeerId) -> Opti
     };
     // C nodes do not pass on the commands that tell a time to live.
     let is_read = |peer: PeerId| match topology.node(peer).map(|node| environment.peer(node)) {
-        _ if peer == PeerId::SELF => control.state() == NodeState::Normal,
+        _ if peer == PeerId::SELF => control.state().is_complete(),
         view => view.is_some_and(|view| view.is_up && view.is_normal && !view.is_c),
     };
     let all: Vec<PeerId> = snitch::near(&topology, token).chain(snitch::far(&topology, token).flatten()).collect();

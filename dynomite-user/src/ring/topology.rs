@@ -366,7 +366,8 @@ impl Topology {
 
     /// Returns true if each key has a single replica.
     pub fn has_one_copy(&self) -> bool {
-        matches!(self.datacenters(), [datacenter] if datacenter.racks.len() == 1)
+        // A datacenter whose nodes have all left stays in the list.
+        self.datacenters().iter().map(|datacenter| datacenter.racks.len()).sum::<usize>() == 1
     }
 
     /// The member with this address.

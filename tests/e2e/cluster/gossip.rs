@@ -95,6 +95,21 @@ fn a_node_leaves_and_may_come_back() {
     until("it is back", || others.iter().all(|member| seen(&member.node) == (3, 2)));
 }
 
+#[test]
+fn a_leaving_node_serves_until_the_others_have_their_data() {
+    let cluster = Cluster::start(Shape::embedded(1, 2, 1).line("enable_gossip: true")).expect("embedded datastores");
+    let (leaving, other) = (&cluster.members[0].node, &cluster.members[1].node);
+    assert_eq!(leaving.client().ask("SET k v"), Value::ok());
+    other.get("/state/resuming");
+    until("it knows that the other one copies", || leaving.get("/cluster_describe").contains("RESUMING"));
+    assert_eq!(leaving.get("/leave/now"), "OK\r\n");
+    until("the other one knows it", || other.get("/cluster_describe").contains("LEAVING"));
+    assert!(leaving.get("/metrics").contains("state=\"LEAVING\"} 1"));
+    assert_eq!(other.client().ask("GET k").text(), "v");
+    other.get("/state/normal");
+    until("it has left", || seen(other) == (1, 0));
+}
+
 /// Its address stays, and the files of the others still have the old token.
 #[test]
 fn a_node_with_another_token_is_followed() {
@@ -188,11 +203,15 @@ fn gossip_is_exchanged_with_c_nodes() {
     say(4, now + 1);
     until("it has joined", || seen(&ours) == (3, 2));
 
-    // One that starts may send a head alone, and waits for gossip then.
+    // One that starts only connects. It must get gossip before it announces itself.
     let starting = FakePeer::start(Host::fresh(), answer);
     let mut link = Client::connect_from(starting.host.0, ours.peer_address());
-    link.send(b"   $2014$ 0 7 0 1 1 *1 a *33\r\n");
     until("it is told of this node", || !starting.gossip().is_empty());
+    // The announcement may be a head alone.
+    until("it is told again", || {
+        link.send(b"   $2014$ 0 7 0 1 1 *1 a *33\r\n");
+        starting.gossip().len() > 1
+    });
 
     // An operator's state wins over any gossip.
     ours.get("/state/standby");

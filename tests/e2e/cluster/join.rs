@@ -130,7 +130,7 @@ fn check_filling(cluster: &mut Cluster, emptied: usize) {
         let joining = &cluster.members[emptied].node;
         assert_eq!(joining.get("/join"), "OK\r\n");
         assert!(joining.get("/join").contains("being filled already"));
-        until("it is not read", || joining.get("/state/get_state") == "State: STANDBY\n");
+        until("it is not read", || joining.get("/state/get_state") == "State: JOINING\n");
         let has_joined = holds_within(Duration::from_secs(30), || is_normal(joining));
         assert!(has_joined, "{}", joining.log());
         println!("writes were paused for {} µs", joining.stat("write_pause_micros"));
@@ -444,6 +444,51 @@ fn a_node_replaces_a_dead_neighbour_and_a_dead_node_is_removed() {
         let other = &cluster.members[2 - asked].node;
         until("the other rack knows it", || !other.get("/v1/ring").contains(&format!("{host}:")));
     }
+}
+
+#[test]
+fn a_node_with_the_tokens_of_a_dead_one_is_filled_by_replace() {
+    let Some(mut cluster) = Cluster::start(Shape::redis(1, 2, 1).line("enable_gossip: true")) else { return };
+    set_keys(&cluster, 200);
+    assert_eq!(cluster.datastores()[0].ask("CONFIG SET repl-diskless-sync-delay 0"), Value::ok());
+    cluster.members[1].node.kill();
+    let ([seed, dead], Some(datastore)) = (&cluster.members[..], Datastore::redis()) else { return };
+    until("it is down", || seed.node.stat("peers_down") == 1);
+    let place = Placement { host: Host::fresh(), ..dead.place.clone() };
+    let node = Node::start(settings(&cluster.shape, &place, &[place.clone(), seed.place.clone()], Some(&datastore)));
+    until("it is accepted", || node.post(&format!("/v1/replace?node={}", dead.place.host.0)).contains("true"));
+    until("the other one knows its state", || seed.node.get("/cluster_describe").contains("JOINING"));
+    until_job(&node, "join", "done");
+    assert_eq!(datastore.client().ask("DBSIZE"), Value::Integer(200));
+}
+
+#[test]
+fn the_only_rack_is_not_changed_without_its_keys() {
+    let Some(cluster) = Cluster::start(Shape::redis(1, 1, 2).line("enable_gossip: true")) else { return };
+    set_keys(&cluster, 200);
+    let epochs = || cluster.members.iter().map(|member| member.node.stat("topology_epoch")).collect::<Vec<_>>();
+    let (before, first) = (epochs(), &cluster.members[0]);
+    let Some(mut new) = newcomer(&cluster, Placement { token: 1 << 30, ..first.place.clone() }, "workers: 1") else {
+        return;
+    };
+    for command in ["join", "move?tokens=7", "leave?when=now", "cleanup"] {
+        assert!(first.node.post(&format!("/v1/{command}")).contains("this cluster has one rack"), "{command}");
+    }
+    let is_refused = || new.node.log().contains("this cluster has one rack");
+    assert!(holds_within(Duration::from_secs(30), is_refused), "{}", new.node.log());
+    assert_eq!((new.node.ended(), epochs()), (Some(1), before));
+}
+
+/// The first step of changing a cluster with one rack.
+#[test]
+fn a_second_rack_is_filled_without_a_failed_pause() {
+    let Some(cluster) = Cluster::start(Shape::redis(1, 1, 2).line("enable_gossip: true")) else { return };
+    set_keys(&cluster, 200);
+    let place = Placement { rack: 1, ..cluster.members[0].place.clone() };
+    let Some(new) = newcomer(&cluster, place, "workers: 1") else { return };
+    until("it is filled", || new.node.try_stat("fills") == Some(1) && is_normal(&new.node));
+    assert!(!new.node.log().contains("is read although"), "{}", new.node.log());
+    assert_eq!(new.datastore.expect("it has one").client().ask("DBSIZE"), Value::Integer(200));
 }
 
 #[test]

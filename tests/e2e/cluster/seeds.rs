@@ -64,6 +64,29 @@ fn a_node_that_is_added_to_the_file_becomes_a_member() {
 }
 
 #[test]
+fn with_gossip_a_listed_node_has_no_range_until_it_answers() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (path, nodes) = (directory.path().join("seeds"), strangers(3));
+    let start = |number: usize| {
+        let settings = nodes[number].1.clone().line("enable_gossip: true").line("peer_allow: members");
+        Node::start(
+            settings.line("dyn_seed_provider: file_provider").line(&format!("dyn_seed_file: {}", path.display())),
+        )
+    };
+    let entries: Vec<String> = nodes.iter().map(|(place, _)| format!("{}\n", place.seed())).collect();
+    fs::write(&path, &entries[0]).expect("written");
+    let first = start(0);
+    fs::write(&path, entries.concat()).expect("written");
+    until("both are reported", || count_in_log(&first, "has not confirmed") == 2);
+    until_peers(&first, 0);
+    // Its first list has the third node, which the running member does not know.
+    let second = start(1);
+    [&first, &second].into_iter().for_each(|node| until_peers(node, 1));
+    let third = start(2);
+    [&first, &second, &third].into_iter().for_each(|node| until_peers(node, 2));
+}
+
+#[test]
 fn a_node_that_florida_names_becomes_a_member() {
     let nodes = strangers(2);
     let web = WebServer::start("HTTP/1.0 503 Service Unavailable\r\n\r\n");

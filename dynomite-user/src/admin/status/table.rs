@@ -229,14 +229,15 @@ impl MemberRow {
             Some("STANDBY") => 'S',
             Some("WRITES_ONLY") => 'W',
             Some("RESUMING") => 'R',
-            Some("LEFT") => 'L',
+            Some("LEAVING") => 'L',
+            Some("LEFT") => 'X',
             _ => '?',
         };
         format!("{up}{state}")
     }
 }
 
-const LEGEND: &str = "U up, D down; N normal, J joining, S standby, W writes only, R resuming, L left; ? and -: its stats port does not answer\n";
+const LEGEND: &str = "U up, D down; N normal, J joining, S standby, W writes only, R resuming, L leaving, X left; ? and -: its stats port does not answer\n";
 const TITLES: [&str; 12] = [
     "--",
     "ADDRESS",

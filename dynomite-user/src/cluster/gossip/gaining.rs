@@ -39,8 +39,7 @@ impl Gaining {
     pub fn on_table(&mut self, peer: PeerId, table: &[GossipEntry], topology: &Topology) {
         let Some(node) = topology.node(peer).filter(|_| self.0.contains_key(&peer)) else { return };
         let rack = (&node.datacenter, &node.rack);
-        let theirs =
-            table.iter().filter(|entry| (&entry.datacenter, &entry.rack) == rack && entry.state != NodeState::Left);
+        let theirs = table.iter().filter(|entry| (&entry.datacenter, &entry.rack) == rack && entry.is_member());
         let ours = topology.nodes().filter(|(_, other)| (&other.datacenter, &other.rack) == rack);
         let theirs: BTreeSet<&Token> = theirs.flat_map(|entry| &entry.tokens).collect();
         if theirs == ours.flat_map(|(_, other)| &other.tokens).collect() {
@@ -50,7 +49,7 @@ impl Gaining {
 
     /// Returns the state by which requests are routed to a peer.
     pub fn state(&self, peer: PeerId, announced: NodeState) -> NodeState {
-        if announced == NodeState::Normal && self.0.contains_key(&peer) { NodeState::Resuming } else { announced }
+        if announced.is_complete() && self.0.contains_key(&peer) { NodeState::Resuming } else { announced }
     }
 }
 

@@ -17,6 +17,7 @@
 //! requests can only use what this node reaches. So there is no vote about a failure, no member is lost by a partition, and a node
 //! that lies about others can not take them out of service. Therefore a detector of failures of its own (SWIM) would add
 //! messages and no knowledge. Nor is another state or place of a member that works: that member is asked itself.
+//! A node that only others name is asked as well before it gets a range: see `membership::claims`.
 //! ARCHITECTURE.md compares this with the libraries.
 
 pub mod gaining;

@@ -22,7 +22,8 @@ pub struct GossipEntry {
     pub rack: String,
     /// The first one is the one that C nodes know.
     pub tokens: Vec<Token>,
-    /// When the node said this of itself, in seconds since 1970 by its own clock. 0: no gossip has come from it.
+    /// The incarnation number, which only the node itself raises: when it said this, in seconds since 1970 by its own clock. It grows with
+    /// every change of state, and over a restart without a file. 0: no gossip has come from it.
     pub stamp: u64,
     pub state: NodeState,
     pub host: String,
@@ -32,6 +33,13 @@ pub struct GossipEntry {
     pub clients: Option<(String, u16)>,
     /// C nodes do not send it.
     pub release: Option<Release>,
+}
+
+impl GossipEntry {
+    /// Returns true if the node has a range in the sender's ring.
+    pub fn is_member(&self) -> bool {
+        !matches!(self.state, NodeState::Left | NodeState::Init)
+    }
 }
 
 /// C nodes need the whole message in one buffer of 16 KB.
@@ -81,7 +89,8 @@ fn parse_entry(text: &str, spelling: GossipFormat) -> Option<GossipEntry> {
         _ => (state, None),
     };
     let state = NodeState::from_number(number(state)?.try_into().ok()?);
-    let is_valid = [datacenter, rack].into_iter().all(is_name) && is_host(host) && state != NodeState::Unknown;
+    let is_known = state != NodeState::Unknown && (spelling == GossipFormat::Native || state == state.for_c());
+    let is_valid = [datacenter, rack].into_iter().all(is_name) && is_host(host) && is_known;
     is_valid
         .then(|| GossipEntry {
             datacenter: datacenter.to_owned(),
@@ -149,7 +158,8 @@ fn write_entry(entry: &GossipEntry, spelling: GossipFormat) -> String {
     };
     let release =
         release.filter(|_| spelling == GossipFormat::Native).map_or_else(String::new, |release| format!("/{release}"));
-    format!("{datacenter}${rack}${},{stamp},{}{release},{address}", tokens.join("+"), *state as u8)
+    let state = if spelling == GossipFormat::CDynomite { state.for_c() } else { *state };
+    format!("{datacenter}${rack}${},{stamp},{}{release},{address}", tokens.join("+"), state as u8)
 }
 
 #[cfg(test)]
@@ -214,6 +224,13 @@ mod tests {
         let (entries, _) = parse(text.as_bytes(), GossipFormat::Native);
         assert_eq!(entries[1].host, "fd00::2");
         assert_eq!(write(&entries, GossipFormat::CDynomite), [b"d$r$1,7,4,10.0.0.1|d$r$3,7,1,fd00::2"]);
+    }
+
+    #[test]
+    fn c_nodes_get_only_states_that_they_know() {
+        let (entries, _) = parse(b"d$r$1,7,6,h:1|d$r$2,7,7,i:1|d$r$3,7,9,j:1", GossipFormat::Native);
+        assert_eq!(write(&entries, GossipFormat::CDynomite), [b"d$r$1,7,4,h|d$r$2,7,7,i|d$r$3,7,8,j"]);
+        check("d$r$1,7,6,h|d$r$3,7,9,j", GossipFormat::CDynomite, "", 2);
     }
 
     #[test]

@@ -18,6 +18,7 @@ pub(super) struct OwnPlace {
     /// The last other node that a table had here.
     replaced: Option<Node>,
     refusal: Option<ClaimRefusal>,
+    is_listed: bool,
 }
 
 impl Membership {
@@ -31,6 +32,11 @@ impl Membership {
         self.own_place.replaced.as_ref()
     }
 
+    /// Returns true if the table of a member has had this node's place.
+    pub fn is_listed(&self) -> bool {
+        self.own_place.is_listed
+    }
+
     /// Returns true if most members name another node for this node's place.
     pub fn is_outvoted(&self) -> bool {
         let votes = &self.own_place.votes;
@@ -41,6 +47,7 @@ impl Membership {
         let is_here = |heard: &Announcement| shares_place(self.topology.own(), &heard.node);
         let Some(voter) = table.first().filter(|first| first.is_own && !is_here(first)) else { return };
         let is_against = table.iter().any(|heard| is_here(heard) && works(heard) && self.is_other(heard, observed));
+        self.own_place.is_listed |= table.iter().any(is_here);
         let (votes, voter) = (&mut self.own_place.votes, address(&voter.node));
         votes.retain(|(known, _)| *known != voter);
         votes.insert(0, (voter, is_against));

@@ -113,7 +113,7 @@ fn check_gossip(steps: &[(&str, &'static [&'static str], &str, usize)]) -> Membe
         let (stamp, is_own) = (stamp.trim_end_matches('!'), stamp.ends_with('!'));
         let heard =
             Announcement { node, release: None, is_complete: true, state, stamp: stamp.parse().unwrap(), is_own };
-        let refusals = membership.on_gossip(vec![heard], 100, &Up(up));
+        let refusals = membership.merge(vec![heard], 100, &Up(up));
         assert_eq!((hosts(&membership).as_str(), refusals.len()), (*expected, *refused), "{text}: {refusals:?}");
     }
     membership
@@ -145,7 +145,7 @@ fn a_node_says_where_its_clients_reach_it() {
         let node = Node { clients, ..seeds(&format!("{PEER}=a/s:1")).remove(0) };
         let heard =
             Announcement { node, release: None, is_complete: true, state: NodeState::Normal, stamp, is_own: false };
-        assert!(membership.on_gossip(vec![heard], 100, &Up(&[PEER])).is_empty());
+        assert!(membership.merge(vec![heard], 100, &Up(&[PEER])).is_empty());
         let topology = membership.topology();
         (topology.epoch(), topology.node(PeerId(1)).and_then(|node| node.clients.clone()).map(|(_, port)| port))
     };
@@ -219,7 +219,7 @@ fn c_nodes_send_no_port() {
         let node = Node { port: 9, ..seeds(&format!("{host}=a/s:1")).remove(0) };
         let heard =
             Announcement { node, release: None, is_complete: false, state: NodeState::Joining, stamp, is_own: false };
-        assert!(membership.on_gossip(vec![heard], 100, &Up(&[])).is_empty());
+        assert!(membership.merge(vec![heard], 100, &Up(&[])).is_empty());
         (hosts(&membership), membership.topology().nodes().nth(1).map(|(_, node)| node.port))
     };
     assert_eq!(say(PEER, 5), (PEER.to_owned(), Some(8101)));

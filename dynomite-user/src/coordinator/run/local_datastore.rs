@@ -1,7 +1,7 @@
 //! Access to the local datastore, for clients and peers, as the node's state allows it.
 //! Owns: writes that wait for another state. Knows nothing of: who sent a request, and whether the sender still waits.
 //!
-//! A node in the state STANDBY is being warmed up and serves nothing. WRITES_ONLY stores the writes, RESUMING executes
+//! A node in the state JOINING or STANDBY serves nothing. WRITES_ONLY stores the writes, RESUMING executes
 //! them in order, and reads are refused until NORMAL. A stored write is executed even if its client has timed out,
 //! because the other replicas have executed it.
 
@@ -118,9 +118,8 @@ impl LocalDatastore {
 
 fn access(state: NodeState, is_write: bool) -> LocalAccess {
     match (state, is_write) {
-        (NodeState::Standby | NodeState::Left, _) | (NodeState::WritesOnly | NodeState::Resuming, false) => {
-            LocalAccess::Refuse
-        }
+        (NodeState::Joining | NodeState::Standby | NodeState::Left, _)
+        | (NodeState::WritesOnly | NodeState::Resuming, false) => LocalAccess::Refuse,
         (NodeState::WritesOnly, true) => LocalAccess::Park,
         _ => LocalAccess::Serve,
     }
@@ -182,7 +181,8 @@ mod tests {
 
     #[test]
     fn most_states_serve() {
-        check("r1 w1 JOINING r2 w2 DOWN r3 w3 INIT r4 RESET w4", "r1 w1 r2 w2 r3 w3 r4 w4");
+        check("r1 w1 LEAVING r2 w2 DOWN r3 w3 INIT r4 RESET w4", "r1 w1 r2 w2 r3 w3 r4 w4");
+        check("JOINING r1 w1 LEFT r2 w2", "-r1 -w1 -r2 -w2");
     }
 
     #[test]

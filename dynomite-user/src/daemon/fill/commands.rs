@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::Filler;
+use super::{Filler, leave};
 use crate::admin::MembershipActions;
 use crate::cluster::fill::sources;
 use crate::cluster::membership::{Observed as _, OperatorDecision};
@@ -20,6 +20,9 @@ use crate::ring::PeerId;
 use crate::ring::topology::Node;
 use crate::stats::Stat;
 
+/// `cluster::fill` has the reason.
+pub(super) const ONE_RACK: &str = "keys are copied only from other racks, and this cluster has one rack; add a second one for the time of the change (docs/operating.md, \"A cluster with one rack\")";
+
 impl MembershipActions for Filler {
     fn start(self: Arc<Self>) -> Result<u64, String> {
         if self.is_embedded {
@@ -29,6 +32,9 @@ impl MembershipActions for Filler {
             return Err("the other nodes must know the state of this one: it needs enable_gossip: true".to_owned());
         }
         let (topology, has_redis) = (self.cluster.shown().clone(), self.cluster.has_redis);
+        if topology.has_one_copy() {
+            return Err(ONE_RACK.to_owned());
+        }
         if !has_redis && !can_wait(&*self.cluster) {
             return Err("another rack of this datacenter must answer reads meanwhile, and no member may be C Dynomite"
                 .to_owned());
@@ -52,6 +58,10 @@ impl MembershipActions for Filler {
     fn clean_up(self: Arc<Self>) -> Result<u64, String> {
         if self.cluster.config.protocol != Protocol::Resp || self.is_embedded {
             return Err("only a Redis datastore can be cleaned up".to_owned());
+        }
+        let topology = self.cluster.shown().clone();
+        if topology.has_one_copy() && !topology.is_alone() {
+            return Err(format!("this datastore may have the only copy of keys that others own: {ONE_RACK}"));
         }
         if self.is_running.swap(true, Ordering::Relaxed) {
             return Err("the datastore is being filled or cleaned up".to_owned());
@@ -102,16 +112,20 @@ impl MembershipActions for Filler {
         let is_neighbour = |node: &&Node| node.datacenter == own.datacenter && node.rack == own.rack;
         let is_read = |node: &&Node| {
             let peer = self.cluster.peer_registry.find(&node.host, node.port);
-            peer.is_some_and(|peer| peer.is_up() && peer.state() == NodeState::Normal)
+            topology.has_one_copy() || peer.is_some_and(|peer| peer.is_up() && peer.state().is_complete())
         };
         let mut neighbours = topology.nodes().skip(1).map(|(_, node)| node).filter(is_neighbour);
         // Where another rack has the keys, the neighbours copy them from there.
         let is_safe = is_forced || self.cluster.can_fetch(&topology);
         if let Some(node) = neighbours.find(is_read).filter(|_| !is_safe) {
+            let why = if topology.has_one_copy() { ONE_RACK } else { "copying them needs Redis, and no C node" };
             return Err(format!(
-                "{}:{} and others of rack {} would get the range of this node without its keys: `leave force` does it all the same",
+                "{}:{} and others of rack {} would get the range of this node without its keys: {why}; `leave force` does it all the same",
                 node.host, node.port, own.rack
             ));
+        }
+        if !is_forced {
+            return leave::begin(self.cluster.clone());
         }
         self.cluster.control.set_state(NodeState::Left);
         Ok(())
@@ -145,8 +159,14 @@ impl Filler {
 
     fn may_move(&self) -> Result<(), String> {
         let topology = self.cluster.shown().clone();
+        if topology.has_one_copy() {
+            return Err(ONE_RACK.to_owned());
+        }
         if !self.cluster.can_fetch(&topology) {
-            return Err("the keys of other tokens come from other racks: this needs Redis, enable_gossip: true and a second rack".to_owned());
+            return Err(
+                "the keys of other tokens come from other racks: this needs Redis, enable_gossip: true and no C node"
+                    .to_owned(),
+            );
         }
         if self.cluster.control.state() != NodeState::Normal {
             return Err(format!("this node is in the state {}, not NORMAL", self.cluster.control.state()));

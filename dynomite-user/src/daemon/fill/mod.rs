@@ -2,13 +2,16 @@
 //! Owns: the thread that does this, one step after the other. `cluster::fill` says why the steps are right.
 //!
 //! In reading order: `fill` looks for a source and follows it, `cut` ends that. `progress` has what is shown. `cleanup` deletes what other nodes
-//! own. `commands` has what operators ask for, `by_keys` the ways without a replication.
+//! own. `commands` has what operators ask for, `by_keys` the ways without a replication. `startup` decides whether a
+//! node fills at its start, `leave` when it may go.
 
 mod by_keys;
 mod cleanup;
 mod commands;
 pub mod credentials;
+mod leave;
 mod progress;
+mod startup;
 mod tunnel;
 
 use std::collections::BTreeSet;
@@ -18,23 +21,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use super::RunOptions;
 use super::cluster::Cluster;
 use super::conversation::Conversation;
 use super::peer_call::Callee;
-use crate::admin::MembershipActions;
 use crate::cluster::environment::Environment;
 use crate::cluster::fill::{
     FillDecision, LIMIT, QUIET_PATIENCE, Quiet, Replication, SourceCandidate, all_are, keeps_its_data, keys_in,
     sources, value_of,
 };
 use crate::cluster::member_calls::{CalledMember, Pause, call_members, pause, remove_hints};
-use crate::config::{Config, ConfiguredAddress, HostPort};
+use crate::config::{ConfiguredAddress, HostPort};
 use crate::control::NodeState;
 use crate::control::write_pause::{PauseScope, PauseStatus, PauseStep, Place};
-use crate::healing::pass::other_racks;
 use crate::moment::{Clock, Moment};
-use crate::protocol::Protocol;
 use crate::ring::topology::Node;
 use crate::stats::{Registry, Stat, Stats};
 use credentials::Credentials;
@@ -51,8 +50,6 @@ const LAG_MAX: Duration = Duration::from_millis(20);
 const STREAM_PATIENCE: Duration = Duration::from_secs(10);
 /// How long the datastore may take for the writes that were kept for it.
 const RESUME_PATIENCE: Duration = Duration::from_secs(5);
-/// How long a node with an empty datastore looks for replicas before it serves all the same.
-const SOURCES_PATIENCE: Duration = Duration::from_secs(5);
 /// If the members have not changed for so long, all are known: gossip has had some rounds.
 const MEMBERS_SETTLED: Duration = Duration::from_secs(2);
 /// If all replicas wait to be filled for so long, one goes on with its data: the first to notice. The others are filled from it.
@@ -106,79 +103,6 @@ impl From<String> for FillError {
 }
 
 impl Filler {
-    /// Returns true if the node must not be read before it is known whether its datastore is empty.
-    pub fn fills_at_start(config: &Config, options: &RunOptions) -> bool {
-        config.fill_empty_datastore
-            && config.enable_gossip
-            && config.protocol == Protocol::Resp
-            && !options.embedded_datastore
-    }
-
-    /// Looks at the datastore after a start, and fills it if it is empty or was being filled when the node was stopped.
-    pub fn begin(self: &Arc<Self>, fills_empty: bool) {
-        if self.is_embedded || self.cluster.config.protocol != Protocol::Resp || self.cluster.inbox.is_none() {
-            return;
-        }
-        let filler = self.clone();
-        let look = move || {
-            // A datastore that is not there yet is not read either.
-            let (is_unfinished, is_empty) = loop {
-                match filler.look_at_datastore() {
-                    Ok(found) => break found,
-                    Err(_) if filler.cluster.control.is_draining() => return,
-                    Err(_) => std::thread::sleep(PERIOD),
-                }
-            };
-            let control = &filler.cluster.control;
-            if is_unfinished {
-                tracing::warn!("the datastore was being filled when this node was stopped: continuing");
-                control.set_state(NodeState::Standby);
-            } else if !fills_empty || control.state() != NodeState::Standby {
-                return;
-            } else if !is_empty || !filler.has_full_source() {
-                let lacks = control.lacks_anything();
-                return control.set_state(if lacks { NodeState::Resuming } else { NodeState::Normal });
-            }
-            while let Err(why) = filler.clone().start() {
-                tracing::debug!("filling cannot begin yet: {why}");
-                std::thread::sleep(RETRY_FIRST);
-            }
-        };
-        let _ = std::thread::Builder::new().name("fill".to_owned()).spawn(look);
-    }
-
-    /// Returns whether the datastore was being filled, and whether it is empty.
-    fn look_at_datastore(&self) -> io::Result<(bool, bool)> {
-        let mut own = self.own_datastore()?;
-        let is_replica = Replication::parse(&own.ask(&["INFO", "replication"])?).is_replica;
-        let is_unfinished = is_replica || own.ask(&["EXISTS", &self.unfinished()])? == "1";
-        Ok((is_unfinished, own.ask(&["DBSIZE"])? == "0"))
-    }
-
-    /// Returns true if a replica has data. In a new cluster none has.
-    fn has_full_source(&self) -> bool {
-        let started = Instant::now();
-        while started.elapsed() < SOURCES_PATIENCE {
-            let topology = self.cluster.shown().clone();
-            let nodes =
-                other_racks(&topology).into_iter().flatten().filter_map(|peer| Some((topology.node(peer)?, peer)));
-            let size = |(node, peer): (&Node, _)| {
-                Conversation::with_node(&Callee::new(&self.cluster, node.clone()), topology.is_near(peer))?
-                    .ask(&["DBSIZE"])
-            };
-            let sizes: Vec<io::Result<String>> = nodes.map(size).collect();
-            if sizes.iter().any(|size| size.as_ref().is_ok_and(|size| size != "0")) {
-                return true;
-            }
-            if !sizes.is_empty() && sizes.iter().all(Result::is_ok) {
-                return false;
-            }
-            std::thread::sleep(PERIOD);
-        }
-        tracing::warn!("no replica of this datastore was found within {SOURCES_PATIENCE:?}: it stays empty");
-        false
-    }
-
     /// Returns true if all keys were looked at.
     fn report_clean_up(&self) -> bool {
         let done = self.clean_up_now();
@@ -217,7 +141,8 @@ impl Filler {
         self.await_nearest();
         let (started, mut pause, mut reported) = (Instant::now(), RETRY_FIRST, String::new());
         // A node that is read goes on as it is if there is nothing to fill it from.
-        let mut has_begun = self.cluster.control.state() == NodeState::Standby;
+        self.cluster.control.change_state(NodeState::Standby, NodeState::Joining);
+        let mut has_begun = self.cluster.control.state() == NodeState::Joining;
         loop {
             match self.fill(&mut has_begun) {
                 Ok(has_more) => {
@@ -242,6 +167,7 @@ impl Filler {
                         |error| format!("; its datastore still follows the source: {error}"),
                         |_| String::new(),
                     );
+                    self.cluster.control.change_state(NodeState::Joining, NodeState::Standby);
                     let how = if self.is_cancelled() { "cancelled in" } else { "ended by" };
                     tracing::warn!("filling was {how} the state {state}: this node may miss data{ended}");
                     return false;
@@ -277,13 +203,13 @@ impl Filler {
         }
     }
 
-    /// Returns true if the datastore has keys now that are not for this node. `has_begun`: the node is in the state STANDBY for it.
+    /// Returns true if the datastore has keys now that are not for this node. `has_begun`: the node is in the state JOINING for it.
     fn fill(&self, has_begun: &mut bool) -> Result<bool, FillError> {
         let control = &self.cluster.control;
         self.check_cancelled()?;
         let mut own = self.own_datastore().map_err(|error| format!("this node's datastore: {error}"))?;
         let topology = self.cluster.shown().clone();
-        if *has_begun && control.state() != NodeState::Standby {
+        if *has_begun && control.state() != NodeState::Joining {
             return Err(FillError::Stopped(control.state()));
         }
         if sources(&topology).is_empty() && self.cluster.can_fetch(&topology) {
@@ -316,9 +242,9 @@ impl Filler {
             return Err(FillError::Retry(format!("{} has the same datastore as this node", source.name)));
         }
         match control.state() {
-            NodeState::Standby => {}
+            NodeState::Joining => {}
             state if *has_begun => return Err(FillError::Stopped(state)),
-            _ => control.set_state(NodeState::Standby),
+            _ => control.set_state(NodeState::Joining),
         }
         *has_begun = true;
         if Replication::parse(&own.ask(&["INFO", "replication"]).map_err(of_own)?).source
@@ -333,7 +259,7 @@ impl Filler {
         let (mut progress, mut away_since) = (FillProgress::begin(), None);
         loop {
             self.check_cancelled()?;
-            if control.state() != NodeState::Standby {
+            if control.state() != NodeState::Joining {
                 return Err(FillError::Stopped(control.state()));
             }
             let info = own.ask(&["INFO"]).map_err(of_own)?;
@@ -358,6 +284,7 @@ impl Filler {
         // The writes that came meanwhile follow as fast as they can.
         source.tunnel.iter().for_each(Tunnel::lift_limit);
         self.confirm(&mut source)?;
+        self.await_c_nodes();
         // Writes are to be paused only for a moment. After the copy the stream begins with a delay, and much may have come meanwhile.
         while catch_up(&mut own, &mut source, STREAM_PATIENCE)? > LAG_MAX && !self.is_cancelled() {}
         self.check_cancelled()?;
@@ -391,13 +318,33 @@ impl Filler {
         }
     }
 
+    /// Waits until all C nodes send writes to this node. They follow gossip only in their next round. One that has nothing to send may not connect.
+    fn await_c_nodes(&self) {
+        let (started, topology) = (Instant::now(), self.cluster.shown().clone());
+        let patience = self.cluster.config.gossip_interval * 2 + MEMBERS_SETTLED;
+        for peer in
+            topology.nodes().skip(1).filter_map(|(_, node)| self.cluster.peer_registry.find(&node.host, node.port))
+        {
+            while peer.is_c() && !self.cluster.has_called(&peer) && !self.is_cancelled() {
+                if started.elapsed() > patience {
+                    tracing::warn!(
+                        "the C node {} has not connected: if it does not know this node and its port, its writes do not arrive here",
+                        peer.id()
+                    );
+                    break;
+                }
+                std::thread::sleep(PERIOD);
+            }
+        }
+    }
+
     /// Returns true if every possible source is itself waiting to be filled.
     fn all_sources_wait(&self) -> bool {
         let topology = self.cluster.shown().clone();
         let nodes: Vec<&Node> = sources(&topology).into_iter().filter_map(|found| topology.node(found.peer)).collect();
         let waits = |node: &&Node| {
             let peer = self.cluster.peer_registry.find(&node.host, node.port);
-            peer.is_some_and(|peer| peer.is_up() && peer.state() == NodeState::Standby)
+            peer.is_some_and(|peer| peer.is_up() && matches!(peer.state(), NodeState::Joining | NodeState::Standby))
         };
         !nodes.is_empty() && nodes.iter().all(waits)
     }
@@ -422,14 +369,18 @@ impl Filler {
     fn source(&self) -> Result<FillSource, String> {
         let topology = self.cluster.shown().clone();
         let (mut problems, mut empty) = (Vec::new(), None);
-        for (node, found) in
-            sources(&topology).into_iter().filter_map(|found| Some((topology.node(found.peer)?, found)))
-        {
+        let mut candidates: Vec<_> =
+            sources(&topology).into_iter().filter_map(|found| Some((topology.node(found.peer)?, found))).collect();
+        candidates.sort_by_key(|(node, found)| (found.is_far, self.cluster.peer(node).is_c));
+        for (node, found) in candidates {
             let name = format!("{}:{}", node.host, node.port);
             let peer = self.cluster.peer_registry.find(&node.host, node.port);
-            let is_good = peer.is_some_and(|peer| peer.is_up() && !peer.is_c() && peer.state() == NodeState::Normal);
+            // A C node passes requests of another datacenter on to the owners of their keys.
+            let is_good =
+                peer.is_some_and(|peer| peer.is_up() && !(peer.is_c() && found.is_far) && peer.state().is_complete());
             if !is_good {
-                problems.push(format!("{name} is not up, not in the state NORMAL, or C Dynomite"));
+                problems
+                    .push(format!("{name} is not up, not in the state NORMAL, or C Dynomite in another datacenter"));
                 continue;
             }
             match self.reach(node, &name, found) {
@@ -459,7 +410,9 @@ impl Filler {
         let mut hosts: BTreeSet<String> =
             self.cluster.resolver.addresses(&node.host).iter().map(ToString::to_string).collect();
         // Not every datastore answers this.
-        if let Ok(bound) = through.ask(&["CONFIG", "GET", "bind"]) {
+        if !through.is_c()
+            && let Ok(bound) = through.ask(&["CONFIG", "GET", "bind"])
+        {
             let addresses = bound.split_whitespace().map(|word| word.trim_start_matches('-'));
             hosts.extend(
                 addresses
@@ -475,7 +428,7 @@ impl Filler {
         };
         let (name, has_more, config) = (name.to_owned(), found.has_more, &self.cluster.config);
         // A limited transfer must pass through the nodes.
-        let rate = if config.has_datastore_tls() { 0 } else { config.fill_bytes_per_second };
+        let rate = if config.has_datastore_tls() || through.is_c() { 0 } else { config.fill_bytes_per_second };
         if let Some(host) = hosts.iter().find(|host| rate == 0 && is_there(host, &port)) {
             return Ok(FillSource {
                 place: Place::of(node),
@@ -488,6 +441,11 @@ impl Filler {
                 has_more,
                 keys,
             });
+        }
+        if through.is_c() {
+            return Err(format!(
+                "the datastore of {name}, a C node, cannot be reached at port {port}: see its `bind`, `protected-mode` and password"
+            ));
         }
         // By default Redis listens for its own machine only.
         let callee = Callee::new(&self.cluster, node.clone());
@@ -514,7 +472,7 @@ impl Filler {
     /// Lets the datastore leave its source, and this node take writes, at one moment for all members.
     fn cut(&self, own: &mut Conversation, source: &mut FillSource) -> Result<(), String> {
         let (control, topology) = (&self.cluster.control, self.cluster.shown().clone());
-        let mut members = call_members(&*self.cluster, false)?;
+        let mut members = call_members(&*self.cluster, true)?;
         // It comes back with the stream, so this datastore has it, too.
         source.node.ask(&["SET", &self.unfinished(), "1"]).map_err(|error| format!("{}: {error}", source.name))?;
         let id = RandomState::new().hash_one(Instant::now()).max(1);
@@ -523,10 +481,10 @@ impl Filler {
         if let Err(why) = &done {
             // Everybody may write again at once.
             let _ = self.ask_all(id, PauseStep::Cancel, &mut members);
-            control.set_state(NodeState::Standby);
+            control.set_state(NodeState::Joining);
             tracing::debug!("writes were paused without success for {:?}: {why}", started.elapsed());
         } else if self.cluster.shown().epoch() != topology.epoch() {
-            control.set_state(NodeState::Standby);
+            control.set_state(NodeState::Joining);
             return Err("a member was added or removed in the meantime".to_owned());
         }
         let pause = started.elapsed();
@@ -542,6 +500,11 @@ impl Filler {
         let _ = source.node.ask(&["DEL", &self.unfinished()]);
         control.set_state(NodeState::Normal);
         tracing::info!("writes were paused for {pause:?}");
+        if self.cluster.has_c_member(&topology) {
+            tracing::warn!(
+                "C nodes cannot pause: writes of their clients in that time may be missing here, or applied twice; see `dynomite admin repair from=RACK`"
+            );
+        }
         Ok(())
     }
 

@@ -1,0 +1,132 @@
+//! Decides at the start of a node whether its datastore is filled.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::commands::ONE_RACK;
+use super::{Filler, PERIOD, RETRY_FIRST};
+use crate::admin::MembershipActions as _;
+use crate::cluster::environment::Environment;
+use crate::cluster::fill::{Replication, keys_in};
+use crate::config::Config;
+use crate::control::NodeState;
+use crate::daemon::RunOptions;
+use crate::healing::pass::other_racks;
+use crate::protocol::Protocol;
+use crate::ring::PeerId;
+
+/// How long a node with an empty datastore looks for replicas before it serves all the same.
+const SOURCES_PATIENCE: Duration = Duration::from_secs(5);
+
+/// Where the keys of this node's range are.
+enum KeyLocation {
+    Nowhere,
+    AtReplicas,
+    /// Other nodes of the only rack own the range, and may have keys in it.
+    AtNeighbours,
+}
+
+impl Filler {
+    /// Returns true if the node must not be read before it is known whether its datastore is empty.
+    pub fn fills_at_start(config: &Config, options: &RunOptions) -> bool {
+        config.fill_empty_datastore
+            && config.enable_gossip
+            && config.protocol == Protocol::Resp
+            && !options.embedded_datastore
+    }
+
+    /// Looks at the datastore after a start, and fills it if it is empty or was being filled when the node was stopped.
+    pub fn begin(self: &Arc<Self>, fills_empty: bool) {
+        if self.is_embedded || self.cluster.config.protocol != Protocol::Resp || self.cluster.inbox.is_none() {
+            return;
+        }
+        let filler = self.clone();
+        let look = move || {
+            // A datastore that is not there yet is not read either.
+            let (is_unfinished, is_empty) = loop {
+                match filler.look_at_datastore() {
+                    Ok(found) => break found,
+                    Err(_) if filler.cluster.control.is_draining() => return,
+                    Err(_) => std::thread::sleep(PERIOD),
+                }
+            };
+            let control = &filler.cluster.control;
+            if is_unfinished {
+                tracing::warn!("the datastore was being filled when this node was stopped: continuing");
+                control.set_state(NodeState::Joining);
+            } else if !fills_empty || control.state() != NodeState::Joining {
+                return;
+            } else {
+                match if is_empty { filler.find_keys() } else { KeyLocation::Nowhere } {
+                    _ if control.state() != NodeState::Joining => return,
+                    KeyLocation::AtReplicas => {}
+                    KeyLocation::Nowhere => {
+                        let lacks = control.lacks_anything();
+                        return control.set_state(if lacks { NodeState::Resuming } else { NodeState::Normal });
+                    }
+                    KeyLocation::AtNeighbours => {
+                        tracing::error!(
+                            "this node cannot join and stops; the ring is unchanged: {ONE_RACK}. Without fill_empty_datastore it takes its range without the keys"
+                        );
+                        return filler.cluster.refuse();
+                    }
+                }
+            }
+            while control.state() == NodeState::Joining
+                && let Err(why) = filler.clone().start()
+            {
+                tracing::debug!("filling cannot begin yet: {why}");
+                std::thread::sleep(RETRY_FIRST);
+            }
+        };
+        let _ = std::thread::Builder::new().name("fill".to_owned()).spawn(look);
+    }
+
+    /// Returns whether the datastore was being filled, and whether it is empty.
+    fn look_at_datastore(&self) -> io::Result<(bool, bool)> {
+        let mut own = self.own_datastore()?;
+        let is_replica = Replication::parse(&own.ask(&["INFO", "replication"])?).is_replica;
+        let is_unfinished = is_replica || own.ask(&["EXISTS", &self.unfinished()])? == "1";
+        Ok((is_unfinished, own.ask(&["DBSIZE"])? == "0"))
+    }
+
+    /// Looks for nodes that have data. In a new cluster none has.
+    fn find_keys(&self) -> KeyLocation {
+        let (started, environment): (_, &dyn Environment) = (Instant::now(), &*self.cluster);
+        loop {
+            let (knows_members, topology) = (self.cluster.has_place(), environment.topology());
+            let divides_rack = topology.has_one_copy() && !self.cluster.is_listed();
+            let peers: Vec<PeerId> = match divides_rack {
+                true => topology.nodes().skip(1).map(|(peer, _)| peer).collect(),
+                false => other_racks(&topology).into_iter().flatten().collect(),
+            };
+            let is_empty = |peer| {
+                let mut node = environment.node(peer, topology.node(peer)?).ok()?;
+                // C nodes do not know DBSIZE. Ours refuse it while they lack data, unlike INFO.
+                Some(if node.is_c() {
+                    keys_in(&node.ask(&["INFO", "keyspace"]).ok()?) == 0
+                } else {
+                    node.ask(&["DBSIZE"]).ok()? == "0"
+                })
+            };
+            let answers: Vec<Option<bool>> = peers.into_iter().map(is_empty).collect();
+            let (has_keys, is_late) = (answers.contains(&Some(false)), started.elapsed() >= SOURCES_PATIENCE);
+            match has_keys {
+                true if !divides_rack => return KeyLocation::AtReplicas,
+                // Until then another rack may become known.
+                true if is_late => return KeyLocation::AtNeighbours,
+                false if knows_members && !answers.is_empty() && !answers.contains(&None) => {
+                    return KeyLocation::Nowhere;
+                }
+                false if is_late => {
+                    tracing::warn!(
+                        "no replica of this datastore was found within {SOURCES_PATIENCE:?}: it stays empty"
+                    );
+                    return KeyLocation::Nowhere;
+                }
+                _ => std::thread::sleep(PERIOD),
+            }
+        }
+    }
+}
