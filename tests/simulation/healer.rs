@@ -1,35 +1,36 @@
-//! The healer of a simulated node: the code of the daemon, in a thread of its own. It runs only while the world waits for it, so a seed is
-//! still a story.
-//! Owns: the exchange between that thread and the world.
+//! The healer of a simulated node: the code of the daemon, in a coroutine. It runs only while the world waits for it, so a seed always gives
+//! the same run.
+//! Owns: the exchange between that coroutine and the world.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use dynomite_common::token::Token;
 use dynomite_user::cluster::environment::{Environment, HealingSettings, PeerView};
-use dynomite_user::connection::conversation::{Conversation, greet_node};
+use dynomite_user::connection::conversation::{Conversation, send_greeting};
 use dynomite_user::control::{Change, Control};
+use dynomite_user::healing::absence;
 use dynomite_user::healing::healer::{self, ComparisonJob, PERIOD, PendingTasks, Tasks};
 use dynomite_user::moment::Moment;
 use dynomite_user::protocol::Protocol;
 use dynomite_user::ring::topology::Node;
 use dynomite_user::ring::{HashKind, PeerId, Topology};
 use dynomite_user::stats::{Stat, Stats};
+use generator::{Generator, Gn};
 
 use crate::network::{ConnId, Notice};
-use crate::node::{NetworkRequest, Target, epoch_micros};
+use crate::node::{self, NetworkRequest, Target, epoch_micros};
 
 /// As in the daemon: for each read, and to connect.
 const PATIENCE: Duration = Duration::from_secs(2);
+const STACK_WORDS: usize = 32 << 10;
 
-/// The call in which the thread waits.
+/// The call in which the coroutine waits.
 enum Call {
-    Dial(Target),
+    Dial(Vec<Target>),
     Read(ConnId),
     Sleep(Duration),
     /// Until there is a task, or for this time.
@@ -39,13 +40,10 @@ enum Call {
 enum Answer {
     Done,
     /// `None`: refused, or not in time.
-    Connected(Option<ConnId>),
+    Connected(Vec<Option<ConnId>>),
     /// Empty: closed. `None`: nothing has come in time.
     Bytes(Option<Vec<u8>>),
 }
-
-/// The wishes of the thread since the last call, and the call in which it waits now.
-type Turn = (Vec<NetworkRequest>, Call);
 
 /// The parts that both sides use. Only one of them runs at any time.
 struct Shared {
@@ -54,15 +52,31 @@ struct Shared {
     views: Mutex<Vec<PeerView>>,
     tasks: Tasks,
     stats: Arc<Stats>,
-    has_conflict: AtomicBool,
     /// Why it had to try again the last time.
     failure: Mutex<String>,
+    /// Those of the coroutine since its last call.
+    wishes: Mutex<Vec<NetworkRequest>>,
+    answer: Mutex<Option<Answer>>,
+}
+
+impl Shared {
+    /// Suspends the coroutine. Returns `None` if the node's process has ended.
+    fn call(&self, call: Call) -> Option<Answer> {
+        #[expect(deprecated, reason = "the other way needs a reference to the coroutine, which a stream cannot keep")]
+        generator::yield_with(Some(call));
+        lock(&self.answer).take()
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("nothing panics while it is locked")
 }
 
 enum Waits {
     Until(Moment),
     ForTask(Moment),
-    ToConnect(Option<ConnId>, Moment),
+    /// Each connection, and whether it was established once that is known.
+    ToConnect(Vec<(ConnId, Option<bool>)>, Moment),
     ToRead(ConnId, Moment),
 }
 
@@ -74,9 +88,7 @@ pub struct Healer {
     waits: Waits,
     /// Bytes that have arrived and were not read. `true`: the connection is closed behind them.
     inboxes: BTreeMap<ConnId, (Vec<u8>, bool)>,
-    answers: Option<Sender<Answer>>,
-    turns: Receiver<Turn>,
-    thread: Option<JoinHandle<()>>,
+    coroutine: Generator<'static, (), Option<Call>>,
 }
 
 /// Settings that all healers of a cluster share.
@@ -94,16 +106,15 @@ impl Healer {
         habits: HealerSettings,
         now: Moment,
     ) -> Healer {
-        let (answers, receiver) = channel();
-        let (sender, turns) = channel();
         let shared = Arc::new(Shared {
             now: AtomicU64::new(now.0),
             skew: AtomicI64::new(skew),
             views: Mutex::new(vec![PeerView::default(); topology.ids()]),
             tasks: Tasks::default(),
             stats: Stats::alone(),
-            has_conflict: AtomicBool::new(false),
             failure: Mutex::default(),
+            wishes: Mutex::default(),
+            answer: Mutex::default(),
         });
         shared.tasks.lock().heals = true;
         let weak = Arc::downgrade(&shared);
@@ -116,30 +127,17 @@ impl Healer {
                 }
             }
         });
-        let port = Arc::new(Mutex::new(Port { calls: sender, answers: receiver, deeds: Vec::new() }));
-        let site = Site {
-            shared: shared.clone(),
-            control: control.clone(),
-            topology,
-            habits,
-            port,
-            random: AtomicU64::new(seed),
-        };
-        let thread = std::thread::spawn(move || run(&site));
-        let waits = match turns.recv() {
-            Ok((_, Call::Sleep(time))) => Waits::Until(now + time),
+        let site =
+            Site { shared: shared.clone(), control: control.clone(), topology, habits, random: AtomicU64::new(seed) };
+        let mut coroutine = Gn::new_opt(STACK_WORDS, move || {
+            run(&site);
+            None
+        });
+        let waits = match coroutine.resume().flatten() {
+            Some(Call::Sleep(time)) => Waits::Until(now + time),
             _ => unreachable!("it begins with a pause"),
         };
-        Healer {
-            life,
-            control,
-            shared,
-            waits,
-            inboxes: BTreeMap::new(),
-            answers: Some(answers),
-            turns,
-            thread: Some(thread),
-        }
+        Healer { life, control, shared, waits, inboxes: BTreeMap::new(), coroutine }
     }
 
     /// Returns the time at which `wake` must be called.
@@ -150,67 +148,54 @@ impl Healer {
         }
     }
 
-    pub fn wake(&mut self, views: Vec<PeerView>, now: Moment) -> Vec<NetworkRequest> {
-        let answer = match self.waits {
+    pub fn wake(&mut self, node: &node::Node, now: Moment) -> Vec<NetworkRequest> {
+        let answer = match &self.waits {
             Waits::Until(_) | Waits::ForTask(_) => Answer::Done,
-            Waits::ToConnect(..) => Answer::Connected(None),
+            Waits::ToConnect(dialled, _) => {
+                Answer::Connected(dialled.iter().map(|(conn, is_up)| (*is_up)?.then_some(*conn)).collect())
+            }
             Waits::ToRead(..) => Answer::Bytes(None),
         };
-        self.go_on(answer, views, now)
+        self.go_on(answer, node, now)
     }
 
     /// The connection for `Wish::Dial` is being established.
     pub fn dialled(&mut self, conn: ConnId) {
-        if let Waits::ToConnect(number, _) = &mut self.waits {
-            *number = Some(conn);
+        if let Waits::ToConnect(dialled, _) = &mut self.waits {
+            dialled.push((conn, None));
         }
     }
 
-    pub fn on_notice(
-        &mut self,
-        conn: ConnId,
-        notice: Notice,
-        views: Vec<PeerView>,
-        now: Moment,
-    ) -> Vec<NetworkRequest> {
-        let is_awaited = match self.waits {
-            Waits::ToConnect(awaited, _) => awaited == Some(conn),
-            Waits::ToRead(awaited, _) => awaited == conn,
-            _ => false,
-        };
+    pub fn on_notice(&mut self, conn: ConnId, notice: Notice, node: &node::Node, now: Moment) -> Vec<NetworkRequest> {
+        if let Waits::ToConnect(dialled, _) = &mut self.waits
+            && let Some((_, is_up)) = dialled.iter_mut().find(|dialled| **dialled == (conn, None))
+        {
+            *is_up = Some(matches!(notice, Notice::Connected));
+            return if dialled.iter().all(|(_, is_up)| is_up.is_some()) { self.wake(node, now) } else { Vec::new() };
+        }
+        let (inbox, is_closed) = self.inboxes.entry(conn).or_default();
         match notice {
-            Notice::Connected if is_awaited => {
-                self.inboxes.insert(conn, Default::default());
-                self.go_on(Answer::Connected(Some(conn)), views, now)
-            }
-            Notice::Connected => vec![NetworkRequest::Close(conn)],
-            Notice::Refused if is_awaited => self.go_on(Answer::Connected(None), views, now),
-            Notice::Bytes(bytes) if is_awaited => self.go_on(Answer::Bytes(Some(bytes)), views, now),
-            Notice::Bytes(bytes) => {
-                self.inboxes.entry(conn).or_default().0.extend(bytes);
-                Vec::new()
-            }
-            _ => {
-                self.inboxes.entry(conn).or_default().1 = true;
-                match (is_awaited, &self.waits) {
-                    (true, Waits::ToConnect(..)) => self.go_on(Answer::Connected(None), views, now),
-                    (true, _) => self.go_on(Answer::Bytes(Some(Vec::new())), views, now),
-                    _ => Vec::new(),
-                }
-            }
+            Notice::Connected => return vec![NetworkRequest::Close(conn)],
+            Notice::Bytes(bytes) => inbox.extend(bytes),
+            _ => *is_closed = true,
         }
+        if !matches!(self.waits, Waits::ToRead(awaited, _) if awaited == conn) {
+            return Vec::new();
+        }
+        let bytes = std::mem::take(inbox);
+        self.go_on(Answer::Bytes(Some(bytes)), node, now)
     }
 
-    /// Lets the thread run until it waits again.
-    fn go_on(&mut self, mut answer: Answer, views: Vec<PeerView>, now: Moment) -> Vec<NetworkRequest> {
+    /// Lets the coroutine run until it waits again.
+    fn go_on(&mut self, mut answer: Answer, node: &node::Node, now: Moment) -> Vec<NetworkRequest> {
         self.shared.now.store(now.0, Ordering::Relaxed);
-        *self.shared.views.lock().expect("nothing panics while it is locked") = views;
+        *lock(&self.shared.views) = node.views();
         let mut wishes = Vec::new();
         loop {
-            let sent = self.answers.as_ref().map(|answers| answers.send(answer));
-            let (Some(Ok(())), Ok((deeds, call))) = (sent, self.turns.recv()) else { panic!("a healer has ended") };
-            for deed in deeds {
-                match deed {
+            *lock(&self.shared.answer) = Some(answer);
+            let call = self.coroutine.resume().flatten().expect("a healer runs as long as its node");
+            for wish in lock(&self.shared.wishes).drain(..) {
+                match wish {
                     // It is lost if the other end has closed the connection.
                     NetworkRequest::Send(conn, _)
                         if self.inboxes.get(&conn).is_some_and(|(_, is_closed)| *is_closed) =>
@@ -220,14 +205,15 @@ impl Healer {
                     NetworkRequest::Close(conn) => _ = self.inboxes.remove(&conn),
                     _ => {}
                 }
-                wishes.push(deed);
+                wishes.push(wish);
             }
             self.waits = match call {
                 Call::Sleep(time) => Waits::Until(now + time),
                 Call::Rest(time) => Waits::ForTask(now + time),
-                Call::Dial(target) => {
-                    wishes.push(NetworkRequest::Dial(target));
-                    Waits::ToConnect(None, now + PATIENCE)
+                Call::Dial(targets) => {
+                    let until = if targets.is_empty() { now } else { now + PATIENCE };
+                    wishes.extend(targets.into_iter().map(NetworkRequest::Dial));
+                    Waits::ToConnect(Vec::new(), until)
                 }
                 Call::Read(conn) => match self.inboxes.get_mut(&conn) {
                     Some((bytes, is_closed)) if !bytes.is_empty() || *is_closed => {
@@ -254,13 +240,13 @@ impl Healer {
         matches!(self.waits, Waits::ForTask(_)) && *self.shared.tasks.lock() == PendingTasks::default()
     }
 
-    /// Returns true if it has met a key of which all replicas had missed writes.
+    /// Returns true if it has met a key of which all replicas had missed writes, and differed.
     pub fn has_conflict(&self) -> bool {
-        self.shared.has_conflict.load(Ordering::Relaxed)
+        self.stat(Stat::heal_conflicts) > 0
     }
 
     pub fn failure(&self) -> String {
-        self.shared.failure.lock().expect("nothing panics while it is locked").clone()
+        lock(&self.shared.failure).clone()
     }
 
     pub fn stat(&self, stat: Stat) -> u64 {
@@ -270,25 +256,25 @@ impl Healer {
 
 impl Drop for Healer {
     fn drop(&mut self) {
-        // From now on every call fails, and the thread ends.
+        // From now on every call fails, and the coroutine ends.
         self.control.drain();
-        self.answers = None;
-        if let Some(thread) = self.thread.take() {
-            let _ = thread.join();
-        }
+        while self.coroutine.resume().is_some() {}
     }
 }
 
-// The thread ---------------------------------------------------------------------------------------------------------
+// The coroutine ------------------------------------------------------------------------------------------------------
 
 fn run(site: &Site) {
     // As in the daemon, the links to other nodes come first.
     site.sleep(PERIOD * 2);
     let mut healer = healer::Healer::new(site.now());
+    let mut was_cut_off = false;
     while !site.control.is_leaving() {
-        site.call(Call::Rest(PERIOD));
+        site.shared.call(Call::Rest(PERIOD));
+        let is_cut_off = absence::is_cut_off(site);
+        site.shared.tasks.lock().is_back |= std::mem::replace(&mut was_cut_off, is_cut_off) && !is_cut_off;
         if let Err(why) = healer.round(site, &site.shared.tasks) {
-            *site.shared.failure.lock().expect("nothing panics while it is locked") = why;
+            *lock(&site.shared.failure) = why;
             site.sleep(PERIOD);
         }
     }
@@ -299,43 +285,20 @@ struct Site {
     control: Arc<Control>,
     topology: Arc<Topology>,
     habits: HealerSettings,
-    port: Arc<Mutex<Port>>,
     random: AtomicU64,
-}
-
-struct Port {
-    calls: Sender<Turn>,
-    answers: Receiver<Answer>,
-    deeds: Vec<NetworkRequest>,
-}
-
-impl Port {
-    /// Returns `None` if the node's process has ended.
-    fn call(&mut self, call: Call) -> Option<Answer> {
-        let deeds = std::mem::take(&mut self.deeds);
-        self.calls.send((deeds, call)).ok()?;
-        self.answers.recv().ok()
-    }
 }
 
 struct Stream {
     conn: ConnId,
-    port: Arc<Mutex<Port>>,
+    shared: Arc<Shared>,
     /// Bytes that were received and not read.
     inbox: Vec<u8>,
-}
-
-impl Stream {
-    fn port(&self) -> MutexGuard<'_, Port> {
-        self.port.lock().expect("nothing panics while it is locked")
-    }
 }
 
 impl Read for Stream {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.inbox.is_empty() {
-            let answer = self.port().call(Call::Read(self.conn));
-            match answer {
+            match self.shared.call(Call::Read(self.conn)) {
                 Some(Answer::Bytes(Some(bytes))) => self.inbox = bytes,
                 Some(_) => return Err(io::ErrorKind::TimedOut.into()),
                 None => return Err(io::ErrorKind::ConnectionAborted.into()),
@@ -350,8 +313,7 @@ impl Read for Stream {
 
 impl Write for Stream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let conn = self.conn;
-        self.port().deeds.push(NetworkRequest::Send(conn, bytes.to_vec()));
+        lock(&self.shared.wishes).push(NetworkRequest::Send(self.conn, bytes.to_vec()));
         Ok(bytes.len())
     }
 
@@ -362,21 +324,20 @@ impl Write for Stream {
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        let conn = self.conn;
-        self.port().deeds.push(NetworkRequest::Close(conn));
+        lock(&self.shared.wishes).push(NetworkRequest::Close(self.conn));
     }
 }
 
 impl Site {
-    fn call(&self, call: Call) -> Option<Answer> {
-        self.port.lock().expect("nothing panics while it is locked").call(call)
-    }
-
-    fn dial(&self, target: Target) -> io::Result<Stream> {
-        match self.call(Call::Dial(target)) {
-            Some(Answer::Connected(Some(conn))) => Ok(Stream { conn, port: self.port.clone(), inbox: Vec::new() }),
-            _ => Err(io::ErrorKind::ConnectionRefused.into()),
-        }
+    /// Connects to all targets at the same time.
+    fn dial(&self, targets: Vec<Target>) -> Vec<io::Result<Stream>> {
+        let count = targets.len();
+        let conns = match self.shared.call(Call::Dial(targets)) {
+            Some(Answer::Connected(conns)) => conns,
+            _ => vec![None; count],
+        };
+        let stream = |conn| Stream { conn, shared: self.shared.clone(), inbox: Vec::new() };
+        conns.into_iter().map(|conn| conn.map(stream).ok_or(io::ErrorKind::ConnectionRefused.into())).collect()
     }
 }
 
@@ -404,22 +365,27 @@ impl Environment for Site {
 
     fn peer(&self, node: &Node) -> PeerView {
         let id = self.topology.nodes().find(|(_, known)| known.host == node.host).map(|(id, _)| id);
-        let views = self.shared.views.lock().expect("nothing panics while it is locked");
+        let views = lock(&self.shared.views);
         id.and_then(|id| views.get(id.0 as usize).copied()).unwrap_or_default()
     }
 
     fn datastore(&self) -> io::Result<Conversation> {
-        Ok(Conversation::of_datastore(Box::new(self.dial(Target::Datastore)?), Protocol::Resp))
+        Ok(Conversation::of_datastore(Box::new(self.dial(vec![Target::Datastore]).remove(0)?), Protocol::Resp))
     }
 
     fn nodes(&self, nodes: &[(PeerId, &Node)]) -> Vec<io::Result<Conversation>> {
-        let connect = |(id, _): &(PeerId, &Node)| {
-            let is_near = self.topology.is_near(*id);
-            let mut stream = self.dial(Target::Peer(*id))?;
-            let codec = greet_node(&mut stream, Protocol::Resp, is_near)?;
-            Ok(Conversation::of_node(Box::new(stream), codec))
+        let streams = self.dial(nodes.iter().map(|(id, _)| Target::Peer(*id)).collect());
+        let greet = |(stream, (id, _)): (io::Result<Stream>, &(PeerId, &Node))| {
+            let mut stream = stream?;
+            Ok((send_greeting(&mut stream, Protocol::Resp, self.topology.is_near(*id))?, stream))
         };
-        nodes.iter().map(connect).collect()
+        let greeted: Vec<io::Result<_>> = streams.into_iter().zip(nodes).map(greet).collect();
+        let conversations = greeted.into_iter().map(|greeted| {
+            let (codec, mut stream) = greeted?;
+            let codec = codec.receive_greeting(&mut stream)?;
+            Ok(Conversation::of_node(Box::new(stream), codec))
+        });
+        conversations.collect()
     }
 
     fn now(&self) -> Moment {
@@ -430,12 +396,8 @@ impl Environment for Site {
         epoch_micros(self.now(), self.shared.skew.load(Ordering::Relaxed)) / 1000
     }
 
-    fn found_conflict(&self) {
-        self.shared.has_conflict.store(true, Ordering::Relaxed);
-    }
-
     fn sleep(&self, time: Duration) {
-        self.call(Call::Sleep(time));
+        self.shared.call(Call::Sleep(time));
     }
 
     fn random(&self) -> u64 {

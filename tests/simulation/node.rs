@@ -88,7 +88,7 @@ impl Node {
         let is_changed = Arc::new(AtomicBool::new(false));
         let flag = is_changed.clone();
         control.listen(move |change| {
-            if matches!(change, Change::State(_) | Change::WritePause) {
+            if matches!(change, Change::State(_) | Change::WritePause | Change::Learn(_)) {
                 flag.store(true, Ordering::Relaxed);
             }
         });
@@ -100,7 +100,8 @@ impl Node {
             topology.clone(),
             control.clone(),
         );
-        let peers = topology.nodes().map(|(_, node)| worker.io.peers.peer_registry.status_of(node)).collect();
+        let peers: Vec<_> = topology.nodes().map(|(_, node)| worker.io.peers.peer_registry.status_of(node)).collect();
+        follow_returning_peers(&control, topology, peers.clone());
         let (streams, conns, dialling) = Default::default();
         Node {
             life,
@@ -276,6 +277,21 @@ impl Node {
         let io = &self.worker.io;
         io.datastores[0].link.life().is_up() && io.peers.links.iter().all(|(_, link)| link.is_up())
     }
+}
+
+/// Notes when a peer begins to copy what it has missed, and when it has that. In the daemon the control thread does this.
+fn follow_returning_peers(control: &Arc<Control>, topology: Arc<Topology>, peers: Vec<Arc<PeerStatus>>) {
+    let weak = Arc::downgrade(control);
+    control.listen(move |change| {
+        let (Change::CatchesUp(place) | Change::Learn(place)) = change else { return };
+        let peer = &peers[topology.holder(&place.datacenter, &place.rack, place.token).expect("a member").0 as usize];
+        if matches!(change, Change::CatchesUp(_)) {
+            peer.set_behind(true);
+        } else if let Some(control) = weak.upgrade().filter(|_| peer.is_up() && peer.state() == NodeState::Normal) {
+            peer.set_behind(false);
+            control.write_pause().learned(place);
+        }
+    });
 }
 
 /// Returns microseconds since 1970 on a clock with this error.

@@ -10,7 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dynomite_tests::random::Random;
+use dynomite_user::control::{MissingData, NodeState};
 use dynomite_user::coordinator::CoordinatorSettings;
+use dynomite_user::healing::absence::others_serve;
 use dynomite_user::healing::hint_log;
 use dynomite_user::moment::Moment;
 use dynomite_user::ring::{Node as RingNode, PeerId, Topology};
@@ -90,6 +92,8 @@ struct World {
     phase: Phase,
     /// When the nodes next learn of each other's state.
     spread_at: Moment,
+    /// The states that they have learned the last time.
+    states: Vec<Option<NodeState>>,
     /// A node was killed, and perhaps its file was lost: it has forgotten which writes others have missed.
     has_lost_hints: bool,
     /// Number of replicas that had to be equal to others, and of keys that are not because nobody knows the right content.
@@ -251,7 +255,7 @@ impl World {
             if let (Some(node), Some(healer)) = (&member.node, &mut member.healer)
                 && healer.wakes_at() <= self.now
             {
-                let wishes = healer.wake(node.views(), self.now);
+                let wishes = healer.wake(node, self.now);
                 self.after_healer(number, wishes);
                 return Ok(());
             }
@@ -295,7 +299,7 @@ impl World {
                 if let Member { node: Some(node), healer: Some(healer), .. } = &mut self.members[number]
                     && healer.life == life
                 {
-                    let wishes = healer.on_notice(conn, notice, node.views(), self.now);
+                    let wishes = healer.on_notice(conn, notice, node, self.now);
                     self.after_healer(number, wishes);
                 }
                 Ok(())
@@ -344,6 +348,10 @@ impl World {
         self.oracle.is_lossy |= self.members[number].healer.as_ref().is_some_and(Healer::has_conflict);
         self.grant(Holder::Healer(number, life), wishes);
         if let Some(node) = &mut self.members[number].node {
+            // Gossip sends a new state at once.
+            if self.states[number] != Some(node.control.state()) {
+                self.spread_at = self.now;
+            }
             let wishes = node.look(self.now);
             self.grant(Holder::Node(number, life), wishes);
         }
@@ -409,6 +417,9 @@ impl World {
         let node =
             Node::start(life, skew, topology.clone(), settings, self.levels, (&member.hints, self.canary), self.now);
         member.hints = [hint_log::MAGIC, &node.control.hints().snapshot()].concat();
+        if life > 1 && heals && others_serve(&topology, |_| true) {
+            node.control.lack(MissingData::Writes);
+        }
         let life = (life, seed, skew);
         member.healer = heals.then(|| Healer::start(life, topology, node.control.clone(), habits, self.now));
         member.node = Some(node);

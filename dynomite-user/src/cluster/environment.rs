@@ -58,8 +58,6 @@ pub trait Environment: Sync {
     fn wall_millis(&self) -> u64;
     fn sleep(&self, time: Duration);
     fn random(&self) -> u64;
-    /// All replicas of a key have missed writes, so some are lost.
-    fn found_conflict(&self) {}
 }
 
 impl dyn Environment + '_ {

@@ -1,11 +1,14 @@
 //! Asks all members at once, on connections that belong to this alone. They block.
 //! Owns: who is asked, and the frame of a pause of writes. Knows nothing of: sockets.
 
+use std::io;
 use std::time::Duration;
 
 use super::environment::Environment;
 use crate::connection::conversation::Conversation;
 use crate::control::write_pause::{PauseScope, PauseStatus, PauseStep, Place};
+use crate::healing::catch_up::Key;
+use crate::healing::hints::Backlog;
 use crate::ring::PeerId;
 use crate::ring::topology::Node;
 
@@ -46,9 +49,41 @@ pub fn node_of(members: &mut [CalledMember], peer: PeerId) -> Result<&mut Conver
     member.map(|member| &mut member.node).ok_or_else(|| "a replica is unreachable".to_owned())
 }
 
+/// Sends a command to all members before it waits for any, and returns their replies. After an error the connections must not be used for
+/// anything but to cancel a pause.
+pub fn ask_all<T>(
+    members: &mut [CalledMember],
+    words: &[&[u8]],
+    receive: fn(&mut Conversation) -> io::Result<T>,
+) -> Result<Vec<T>, String> {
+    for CalledMember { name, node, .. } in &mut *members {
+        node.send_bytes(words).map_err(|error| format!("{name}: {error}"))?;
+    }
+    members
+        .iter_mut()
+        .map(|CalledMember { name, node, .. }| receive(node).map_err(|error| format!("{name}: {error}")))
+        .collect()
+}
+
 /// Returns the first words of a question about the hints for the node at this place. `token`: that of the place, as text.
 pub fn hints_question<'w>(place: &'w Place, token: &'w str, what: &'w str) -> Vec<&'w [u8]> {
     ["DYNO_HINTS", &place.datacenter, &place.rack, token, what].map(str::as_bytes).to_vec()
+}
+
+/// Returns what each member knows of a replica that has missed writes: how far it is behind, and at most `max` of the keys.
+pub fn list_hints(members: &mut [CalledMember], place: &Place, max: usize) -> Result<Vec<(Backlog, Vec<Key>)>, String> {
+    let (token, count) = (place.token.0.to_string(), max.to_string());
+    let mut words = hints_question(place, &token, "list");
+    words.push(count.as_bytes());
+    let replies = ask_all(members, &words, Conversation::receive_list)?;
+    let parse = |(member, mut listed): (&CalledMember, Vec<Vec<u8>>)| {
+        let keys = listed.split_off(Backlog::NUMBERS.min(listed.len()));
+        let numbers: Vec<u64> =
+            listed.iter().filter_map(|number| std::str::from_utf8(number).ok()?.parse().ok()).collect();
+        let numbers = numbers.try_into().map_err(|_| format!("{} sent an invalid reply about hints", member.name))?;
+        Ok((Backlog::of_numbers(numbers), keys.into_iter().map(Vec::into_boxed_slice).collect()))
+    };
+    members.iter().zip(replies).map(parse).collect()
 }
 
 /// The datastore of the node for which writes are paused has everything now that the one at `source` has. If that one has missed writes
@@ -59,13 +94,8 @@ pub fn remove_hints(
     source: &Place,
     members: &mut [CalledMember],
 ) -> Result<(), String> {
-    let token = source.token.0.to_string();
-    let words = [hints_question(source, &token, "list"), vec![b"0"]].concat();
-    let mut is_complete = environment.control().hints().backlog(source).is_empty();
-    for member in &mut *members {
-        let numbers = member.node.ask_list(&words).map_err(|error| format!("{}: {error}", member.name))?;
-        is_complete &= matches!(&numbers[..], [keys, _, _, unknown_at] if keys == b"0" && unknown_at == b"0");
-    }
+    let is_complete = environment.control().hints().backlog(source).is_empty()
+        && list_hints(members, source, 0)?.iter().all(|(backlog, _)| backlog.is_empty());
     if !is_complete {
         return Ok(());
     }
@@ -74,10 +104,7 @@ pub fn remove_hints(
     let (token, id) = (place.token.0.to_string(), id.to_string());
     let mut words = hints_question(place, &token, "remove_all");
     words.push(id.as_bytes());
-    for member in members {
-        member.node.ask_bytes(&words).map_err(|error| format!("{}: {error}", member.name))?;
-    }
-    Ok(())
+    ask_all(members, &words, Conversation::receive).map(drop)
 }
 
 /// A pause of writes, for the node at this place.
@@ -89,8 +116,13 @@ pub struct Pause {
     pub limit: Duration,
 }
 
-/// Begins a pause at one member, which is the same for all nodes that want one. Of several nodes only one gets on from there, and
-/// does not meet the others half-way.
+/// Returns the time between two questions to all members, if they have been asked the same for so long.
+pub fn round_pause(taken: Duration) -> Duration {
+    (taken / 8).clamp(Duration::from_micros(100), Duration::from_millis(20))
+}
+
+/// Begins a pause at one member, which is the same for all nodes that want one. Of several pauses that exclude each other only one
+/// gets past it, so they do not block each other at different members.
 pub fn begin_pause(
     environment: &dyn Environment,
     pause: &Pause,
@@ -117,10 +149,8 @@ fn ask_member(pause: &Pause, step: PauseStep, member: &mut CalledMember) -> Resu
     let (number, token, millis) = (id.to_string(), place.token.0.to_string(), limit.as_millis().to_string());
     let words = ["DYNO_WRITE_PAUSE", &number, &place.datacenter, &place.rack, &token, &millis, step.name()];
     let mut words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-    let tokens = scope.bytes();
-    if !scope.is_all() {
-        words.push(&tokens);
-    }
+    let scope = scope.bytes();
+    words.extend(scope.as_deref());
     member.node.send_bytes(&words).map_err(|error| format!("{}: {error}", member.name))
 }
 
@@ -136,8 +166,10 @@ pub fn pause(
     step: PauseStep,
     members: &mut [CalledMember],
 ) -> Result<Vec<PauseStatus>, String> {
-    members.iter_mut().try_for_each(|member| ask_member(pause, step, member))?;
+    // A member that fails must not keep the others paused.
+    let sent: Vec<_> = members.iter_mut().map(|member| ask_member(pause, step, member)).collect();
     let Pause { id, place, scope, limit } = pause;
     let own = environment.control().pause_writes(*id, place, scope, *limit, step, environment.now());
+    sent.into_iter().collect::<Result<(), String>>()?;
     members.iter_mut().map(answer_of).chain([Ok(own)]).collect()
 }

@@ -15,6 +15,7 @@ use crate::protocol::resp::encode;
 
 /// No reply is longer, whatever a key holds.
 const REPLY_BYTES_MAX: usize = 600 << 20;
+const READ_BYTES: usize = 16 << 10;
 
 pub trait Duplex: Read + Write + Send {}
 
@@ -33,7 +34,7 @@ pub fn question(protocol: Protocol) -> (&'static [u8], Expect) {
 
 pub struct Conversation {
     stream: Box<dyn Duplex>,
-    inbox: Vec<u8>,
+    inbox: ReplyBuffer,
     with: Counterpart,
     /// Unanswered writes to this node's own datastore.
     writes: WriteTracker,
@@ -72,7 +73,13 @@ impl Conversation {
     }
 
     fn new(stream: Box<dyn Duplex>, with: Counterpart) -> Conversation {
-        Conversation { stream, inbox: Vec::new(), with, writes: WriteTracker::default(), counted: VecDeque::new() }
+        Conversation {
+            stream,
+            inbox: ReplyBuffer::default(),
+            with,
+            writes: WriteTracker::default(),
+            counted: VecDeque::new(),
+        }
     }
 
     /// The conversation is with this node's own datastore, and changes keys that workers may have in memory.
@@ -98,6 +105,11 @@ impl Conversation {
         self.receive()
     }
 
+    /// Returns the number of keys in the datastore; `None`: it cannot be read.
+    pub fn key_count(&mut self) -> Option<u64> {
+        self.ask(&["DBSIZE"]).ok()?.parse().ok()
+    }
+
     /// Returns the next cursor and some keys.
     pub fn scan(&mut self, cursor: &[u8], count: &str) -> io::Result<(Vec<u8>, Vec<Vec<u8>>)> {
         self.send_bytes(&[b"SCAN", cursor, b"COUNT", count.as_bytes()])?;
@@ -115,7 +127,7 @@ impl Conversation {
     }
 
     fn encode(&mut self, words: &[&[u8]], out: &mut Vec<u8>) {
-        let mut request = Vec::new();
+        let mut request = Vec::with_capacity(words.iter().map(|word| word.len() + 16).sum());
         encode::command(words, &mut request);
         self.wrap(&request, Expect::Resp, out);
     }
@@ -184,7 +196,7 @@ impl Conversation {
 
     fn receive_of<T>(&mut self, expect: Expect, read: impl Fn(&[u8]) -> io::Result<T>) -> io::Result<T> {
         let Conversation { stream, inbox, with, writes, counted } = self;
-        let received = receive(&mut **stream, inbox, |inbox| match with {
+        let received = inbox.receive(&mut **stream, |inbox| match with {
             Counterpart::Node(codec) => codec.scan(inbox, &read),
             Counterpart::Datastore(scanner) => match scanner.scan(expect, inbox) {
                 Scanned::Reply { len, .. } => Ok(Some((len, read(&inbox[..len])))),
@@ -201,8 +213,13 @@ impl Conversation {
 
 /// Asks a node a question that any usable datastore answers. Returns the state of the connection behind it.
 pub fn greet_node(stream: &mut dyn Duplex, protocol: Protocol, is_near: bool) -> io::Result<NodeCodec> {
+    send_greeting(stream, protocol, is_near)?.receive_greeting(stream)
+}
+
+/// The first half of `greet_node`.
+pub fn send_greeting(stream: &mut dyn Duplex, protocol: Protocol, is_near: bool) -> io::Result<NodeCodec> {
     let mut codec = NodeCodec { codec: PeerClientCodec::new(protocol), is_near, is_c: false };
-    let (mut inbox, mut bytes) = (Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
     let (question, expect): (&[u8], _) = match protocol {
         Protocol::Resp => question(protocol),
         // C nodes do not know `version`, and a node that is being warmed takes only writes.
@@ -211,38 +228,63 @@ pub fn greet_node(stream: &mut dyn Duplex, protocol: Protocol, is_near: bool) ->
     codec.write(question, expect, &mut bytes);
     stream.write_all(&bytes)?;
     stream.flush()?;
-    receive(stream, &mut inbox, |inbox| codec.scan(inbox, &text_of))??;
     Ok(codec)
 }
 
 /// A reply in the inbox: the length to remove, and the reply.
 type FramedReply<T> = Option<(usize, io::Result<T>)>;
 
-/// The outer error: the conversation is lost. The inner one: the other end replied with an error.
-fn receive<T>(
-    stream: &mut dyn Duplex,
-    inbox: &mut Vec<u8>,
-    mut scan: impl FnMut(&[u8]) -> io::Result<FramedReply<T>>,
-) -> io::Result<io::Result<T>> {
-    let mut buffer = vec![0; 16 << 10];
-    loop {
-        if !inbox.is_empty()
-            && let Some((consumed, reply)) = scan(inbox)?
-        {
-            inbox.drain(..consumed);
-            return Ok(reply);
+#[derive(Default)]
+struct ReplyBuffer {
+    buffer: Vec<u8>,
+    /// The part of `buffer` that was received and not taken.
+    unread: std::ops::Range<usize>,
+    /// A reply did not arrive. It would be taken for that of the next request.
+    is_broken: bool,
+}
+
+impl ReplyBuffer {
+    /// The outer error: the conversation is lost. The inner one: the other end replied with an error.
+    fn receive<T>(
+        &mut self,
+        stream: &mut dyn Duplex,
+        mut scan: impl FnMut(&[u8]) -> io::Result<FramedReply<T>>,
+    ) -> io::Result<io::Result<T>> {
+        let ReplyBuffer { buffer, unread, is_broken } = self;
+        if std::mem::replace(is_broken, true) {
+            return Err(io::Error::other("an earlier reply did not arrive"));
         }
-        match stream.read(&mut buffer)? {
-            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-            count => inbox.extend_from_slice(&buffer[..count]),
-        }
-        if inbox.len() > REPLY_BYTES_MAX {
-            return Err(io::ErrorKind::InvalidData.into());
+        loop {
+            if unread.start < unread.end
+                && let Some((consumed, reply)) = scan(&buffer[unread.clone()])?
+            {
+                unread.start += consumed;
+                *is_broken = false;
+                return Ok(reply);
+            }
+            if unread.len() > REPLY_BYTES_MAX {
+                return Err(io::ErrorKind::InvalidData.into());
+            }
+            if unread.start > 0 {
+                buffer.copy_within(unread.clone(), 0);
+                *unread = 0..unread.len();
+            }
+            buffer.resize(unread.end + READ_BYTES, 0);
+            match stream.read(&mut buffer[unread.end..])? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                count => unread.end += count,
+            }
         }
     }
 }
 
 impl NodeCodec {
+    /// The second half of `greet_node`.
+    pub fn receive_greeting(mut self, stream: &mut dyn Duplex) -> io::Result<NodeCodec> {
+        ReplyBuffer::default().receive(stream, |inbox| self.scan(inbox, &text_of))??;
+        Ok(self)
+    }
+
     fn write(&mut self, request: &[u8], expect: Expect, out: &mut Vec<u8>) {
         self.codec.write_request(Message::Execute, self.is_near, request.len(), expect, (), out);
         out.extend_from_slice(request);
@@ -292,6 +334,32 @@ fn text_of(frame: &[u8]) -> io::Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Each read returns the next piece. `None`: it times out.
+    struct Pieces(VecDeque<Option<&'static [u8]>>);
+
+    impl Read for Pieces {
+        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+            self.0.pop_front().flatten().ok_or(io::ErrorKind::TimedOut)?.read(buffer)
+        }
+    }
+
+    impl Write for Pieces {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn a_late_reply_is_not_taken_for_that_of_the_next_request() {
+        let pieces = [Some(&b":1\r\n-no\r\n:"[..]), Some(b"2\r\n"), None, Some(b":3\r\n")];
+        let mut datastore = Conversation::of_datastore(Box::new(Pieces(pieces.into())), Protocol::Resp);
+        assert_eq!([(); 5].map(|()| datastore.key_count()), [Some(1), None, Some(2), None, None]);
+    }
 
     #[test]
     fn replies_as_text() {

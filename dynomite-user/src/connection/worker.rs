@@ -15,7 +15,7 @@ use super::transport::{PollToken, Readiness};
 use super::unproven::Unproven;
 use crate::cluster::inbox::GossipInbox;
 use crate::control::Control;
-use crate::control::write_pause::Reported;
+use crate::control::write_pause::{PauseScope, Reported};
 use crate::coordinator::{Coordinator, Effects as _};
 use crate::moment::Moment;
 use crate::ring::Topology;
@@ -232,15 +232,13 @@ impl<H: Host> Worker<H> {
         }
     }
 
-    /// For a pause of writes.
+    /// For a pause of writes. To be called before replies are written: a node that gets one may take it for the end of the write.
     fn report_writes(&self) {
-        if let Some(place) = self.control.write_pause().place() {
-            // Other writes go on if only those of some keys are paused. Then requests are counted by their keys.
-            let is_all = self.control.write_pause().scope().1.is_all();
-            let counts = |leg| is_all || !self.coordinator.awaits(leg);
-            let queued = self.io.queued_writes(self.coordinator.topology(), &place, counts);
-            self.coordinator.report_writes(&self.reported_writes, queued);
-        }
+        self.control.write_pause().report(&self.reported_writes, |place, scope| {
+            // If other writes go on, the coordinator knows which of its requests count.
+            let counts = |leg| *scope == PauseScope::All || !self.coordinator.awaits(leg);
+            self.io.queued_writes(self.coordinator.topology(), place, counts) + self.coordinator.writes_under_way(scope)
+        });
     }
 
     pub fn set_settings(&mut self, settings: WorkerSettings) {

@@ -4,6 +4,10 @@
 //!
 //! The other node asks again and again. The reply says how many writes are still under way here, then whether this node knows that the other
 //! one takes writes, and in the end whether the pause lasted until then. It ends by itself if nothing comes of it.
+//!
+//! Pauses of different keys are independent, so the nodes of a rack that was away copy at the same time. They form a group, which no pause
+//! joins once one of them is over. So there are always moments without any pause: for writes whose keys are not known, and for a pause of all
+//! writes to begin.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,6 +19,8 @@ use dynomite_common::token::Token;
 
 /// No pause lasts longer, whatever is asked for. Clients notice it as latency.
 pub const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// Pauses at the same time. Workers count their writes for each of them.
+const GROUP_MAX: usize = 16;
 
 /// The answer to the node that asks for a pause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +35,7 @@ pub enum PauseStatus {
     Ended,
     /// It ended by itself before, or was cancelled.
     Expired,
-    /// There is a pause for another node.
+    /// A pause for another node must end first.
     Busy,
 }
 
@@ -89,38 +95,67 @@ impl PauseStep {
 
 /// The writes that wait.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PauseScope {
-    /// The tokens of the keys, sorted. `None`: all writes.
-    tokens: Option<Arc<[Token]>>,
+pub enum PauseScope {
+    #[default]
+    All,
+    /// All writes of this node's own clients. Other datacenters go on, so the writes that peers send do not count as under way.
+    Clients,
+    /// Those of the keys with these tokens, which are sorted.
+    Keys(Arc<[Token]>),
 }
+
+/// The form in which nodes send `PauseScope::Clients`. No list of tokens has this length.
+const CLIENTS: &[u8] = b"clients";
 
 impl PauseScope {
     pub fn of(mut tokens: Vec<Token>) -> PauseScope {
         tokens.sort_unstable();
         tokens.dedup();
-        PauseScope { tokens: Some(tokens.into()) }
+        PauseScope::Keys(tokens.into())
     }
 
-    pub fn is_all(&self) -> bool {
-        self.tokens.is_none()
+    pub fn has_all_keys(&self) -> bool {
+        !matches!(self, PauseScope::Keys(_))
     }
 
     /// Returns true for a write of a key with this token. `None`: its keys are not known.
     pub fn covers(&self, token: Option<Token>) -> bool {
-        match (&self.tokens, token) {
-            (Some(tokens), Some(token)) => tokens.binary_search(&token).is_ok(),
+        match (self, token) {
+            (PauseScope::Keys(tokens), Some(token)) => tokens.binary_search(&token).is_ok(),
             _ => true,
         }
     }
 
-    /// The form in which nodes send the tokens: four bytes each, little-endian.
-    pub fn bytes(&self) -> Vec<u8> {
-        self.tokens.iter().flat_map(|tokens| tokens.iter()).flat_map(|token| token.0.to_le_bytes()).collect()
+    pub fn overlaps(&self, other: &PauseScope) -> bool {
+        match other {
+            PauseScope::Keys(tokens) if !self.has_all_keys() => tokens.iter().any(|token| self.covers(Some(*token))),
+            _ => true,
+        }
+    }
+
+    fn union(self, other: PauseScope) -> PauseScope {
+        match (self, other) {
+            (PauseScope::Keys(own), PauseScope::Keys(other)) => PauseScope::of([own, other].concat()),
+            _ => PauseScope::All,
+        }
+    }
+
+    /// The form in which nodes send it; `None` for `All`. A token takes four bytes, little-endian.
+    pub fn bytes(&self) -> Option<Vec<u8>> {
+        match self {
+            PauseScope::All => None,
+            PauseScope::Clients => Some(CLIENTS.to_vec()),
+            PauseScope::Keys(tokens) => Some(tokens.iter().flat_map(|token| token.0.to_le_bytes()).collect()),
+        }
     }
 
     pub fn parse(bytes: &[u8]) -> Option<PauseScope> {
-        let (tokens, rest) = bytes.as_chunks::<4>();
-        rest.is_empty().then(|| PauseScope::of(tokens.iter().map(|token| Token(u32::from_le_bytes(*token))).collect()))
+        match bytes.as_chunks::<4>() {
+            (tokens, []) => {
+                Some(PauseScope::of(tokens.iter().map(|token| Token(u32::from_le_bytes(*token))).collect()))
+            }
+            _ => (bytes == CLIENTS).then_some(PauseScope::Clients),
+        }
     }
 }
 
@@ -141,15 +176,33 @@ impl Place {
 
 #[derive(Default)]
 pub struct WritePause {
-    /// The pause that is on; 0: none. Workers read this for every write.
-    on: AtomicU64,
-    last: Mutex<LatestPause>,
+    /// Changes whenever a pause begins or ends; 0: none is on. Workers read this for every write.
+    version: AtomicU64,
+    group: Mutex<PauseGroup>,
     workers: Mutex<Vec<Arc<Reported>>>,
 }
 
-/// The newest pause.
+/// The newest pauses.
 #[derive(Default)]
-struct LatestPause {
+struct PauseGroup {
+    pauses: Vec<PauseState>,
+    /// The writes that wait in any of them.
+    scope: PauseScope,
+    changes: u64,
+}
+
+impl PauseGroup {
+    fn on(&self) -> impl Iterator<Item = &PauseState> {
+        self.pauses.iter().filter(|pause| pause.end.is_none())
+    }
+
+    fn admits(&self, scope: &PauseScope) -> bool {
+        self.pauses.len() < GROUP_MAX && self.on().count() == self.pauses.len() && !self.scope.overlaps(scope)
+    }
+}
+
+#[derive(Default)]
+struct PauseState {
     id: u64,
     /// The node that is to take writes.
     place: Place,
@@ -159,16 +212,13 @@ struct LatestPause {
     learns: bool,
     /// This node knows that the other one takes writes, and its workers see that.
     knows: bool,
-    has_ended: bool,
+    /// `Ended` or `Expired`, once it is over.
+    end: Option<PauseStatus>,
 }
 
-/// The number of writes that a worker reports during a pause.
+/// The report of a worker: the pauses in which it begins no writes, each with the number of its writes that are under way.
 #[derive(Default)]
-pub struct Reported {
-    /// The pause in which it begins no writes.
-    id: AtomicU64,
-    under_way: AtomicU64,
-}
+pub struct Reported(Mutex<Vec<(u64, usize)>>);
 
 impl WritePause {
     /// Returns the place in which another worker reports.
@@ -179,7 +229,7 @@ impl WritePause {
     }
 
     pub fn is_on(&self) -> bool {
-        self.on.load(Ordering::Acquire) != 0
+        self.version() != 0
     }
 
     /// Begins a pause of all writes, or returns how far this one is. The flag is true if the workers must be notified. `id` is not 0.
@@ -198,94 +248,116 @@ impl WritePause {
         step: PauseStep,
         now: Moment,
     ) -> (PauseStatus, bool) {
-        let mut last = lock(&self.last);
-        let has_expired = self.expire(&last, now);
-        if last.id == id {
-            last.learns |= step == PauseStep::Learn;
-            let ends = self.is_on()
-                && (step == PauseStep::Cancel || step == PauseStep::End && (last.knows || !last.scope.is_all()));
-            if ends {
-                last.has_ended = step == PauseStep::End;
-                self.on.store(0, Ordering::Release);
+        let mut group = lock(&self.group);
+        let has_expired = self.expire(&mut group, now);
+        if let Some(pause) = group.pauses.iter_mut().find(|pause| pause.id == id) {
+            pause.learns |= step == PauseStep::Learn;
+            let may_end =
+                step == PauseStep::Cancel || step == PauseStep::End && (pause.knows || !pause.scope.has_all_keys());
+            if pause.end.is_some() || !may_end {
+                return (self.status(pause), has_expired);
             }
-            return (self.status(&last), ends || has_expired);
+            let status =
+                *pause.end.insert(if step == PauseStep::End { PauseStatus::Ended } else { PauseStatus::Expired });
+            self.publish(&mut group);
+            return (status, true);
         }
         if step != PauseStep::Wait {
             return (PauseStatus::Expired, has_expired);
         }
-        if self.is_on() {
-            return (PauseStatus::Busy, false);
+        if !self.is_on() {
+            group.pauses.clear();
+        } else if !group.admits(scope) {
+            return (PauseStatus::Busy, has_expired);
         }
         let until = now + limit.min(PAUSE_MAX);
-        *last = LatestPause { id, place: place.clone(), scope: scope.clone(), until, ..LatestPause::default() };
-        self.on.store(id, Ordering::Release);
+        group.pauses.push(PauseState {
+            id,
+            place: place.clone(),
+            scope: scope.clone(),
+            until,
+            ..PauseState::default()
+        });
+        self.publish(&mut group);
         (PauseStatus::Begins, true)
     }
 
-    fn status(&self, last: &LatestPause) -> PauseStatus {
-        if !self.is_on() {
-            return if last.has_ended { PauseStatus::Ended } else { PauseStatus::Expired };
-        }
-        if last.knows {
-            return PauseStatus::Knows;
-        }
-        let workers = lock(&self.workers);
-        if workers.iter().any(|worker| worker.id.load(Ordering::Acquire) != last.id) {
-            return PauseStatus::Begins;
-        }
-        PauseStatus::Waits(workers.iter().map(|worker| worker.under_way.load(Ordering::Acquire)).sum())
+    /// Lets workers see that a pause has begun or ended.
+    fn publish(&self, group: &mut PauseGroup) {
+        let scope = group.on().map(|pause| pause.scope.clone()).reduce(PauseScope::union);
+        group.changes += 1;
+        self.version.store(if scope.is_some() { group.changes } else { 0 }, Ordering::Release);
+        group.scope = scope.unwrap_or_default();
     }
 
-    /// Returns true if the pause has ended now.
-    fn expire(&self, last: &LatestPause, now: Moment) -> bool {
-        let is_over = self.is_on() && last.until <= now;
-        if is_over {
-            self.on.store(0, Ordering::Release);
+    fn status(&self, pause: &PauseState) -> PauseStatus {
+        let under_way = |worker: &Arc<Reported>| Some(lock(&worker.0).iter().find(|(id, _)| *id == pause.id)?.1 as u64);
+        match pause.end {
+            Some(end) => end,
+            None if pause.knows => PauseStatus::Knows,
+            None => lock(&self.workers)
+                .iter()
+                .map(under_way)
+                .sum::<Option<u64>>()
+                .map_or(PauseStatus::Begins, PauseStatus::Waits),
         }
-        is_over
+    }
+
+    /// Returns true if a pause has ended now.
+    fn expire(&self, group: &mut PauseGroup, now: Moment) -> bool {
+        let mut has_expired = false;
+        for pause in group.pauses.iter_mut().filter(|pause| pause.end.is_none() && pause.until <= now) {
+            (pause.end, has_expired) = (Some(PauseStatus::Expired), true);
+        }
+        if has_expired {
+            self.publish(group);
+        }
+        has_expired
     }
 
     /// For a worker: returns when it must look again. `None`: there is no pause.
     pub fn until(&self, now: Moment) -> Option<Moment> {
-        if !self.is_on() {
-            return None;
-        }
-        let last = lock(&self.last);
-        self.expire(&last, now);
-        self.is_on().then_some(last.until)
+        let mut group = self.is_on().then(|| lock(&self.group))?;
+        self.expire(&mut group, now);
+        group.on().map(|pause| pause.until).min()
     }
 
-    /// The number of the pause that is on; 0: none.
-    pub fn id(&self) -> u64 {
-        self.on.load(Ordering::Acquire)
+    /// Returns true if this pause is on.
+    pub fn has(&self, id: u64) -> bool {
+        lock(&self.group).on().any(|pause| pause.id == id)
     }
 
-    /// Returns the writes that wait in the newest pause, and its number.
+    pub fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    /// Returns the version, and the writes that wait in it.
     pub fn scope(&self) -> (u64, PauseScope) {
-        let last = lock(&self.last);
-        (last.id, last.scope.clone())
+        let group = lock(&self.group);
+        (self.version(), group.scope.clone())
     }
 
-    /// For a worker: it begins no writes, and has so many under way.
-    pub fn report(&self, reported: &Reported, under_way: u64) {
-        reported.under_way.store(under_way, Ordering::Release);
-        reported.id.store(self.on.load(Ordering::Acquire), Ordering::Release);
-    }
-
-    /// Returns the place of the node for which writes are paused.
-    pub fn place(&self) -> Option<Place> {
-        self.is_on().then(|| lock(&self.last).place.clone())
+    /// For a worker: it begins no writes that are paused. `under_way` counts its writes for a pause, given the node that has asked for it.
+    pub fn report(&self, reported: &Reported, under_way: impl Fn(&Place, &PauseScope) -> usize) {
+        if self.is_on() {
+            let on: Vec<_> =
+                lock(&self.group).on().map(|pause| (pause.id, pause.place.clone(), pause.scope.clone())).collect();
+            let counts = on.iter().map(|(id, place, scope)| (*id, under_way(place, scope))).collect();
+            *lock(&reported.0) = counts;
+        }
     }
 
     /// Returns the place of the node that takes writes now, while this node pauses for it.
     pub fn awaited(&self) -> Option<Place> {
-        self.is_on().then(|| lock(&self.last)).filter(|last| last.learns && !last.knows).map(|last| last.place.clone())
+        let group = self.is_on().then(|| lock(&self.group))?;
+        group.on().find(|pause| pause.learns && !pause.knows).map(|pause| pause.place.clone())
     }
 
     /// This node knows that the awaited one takes writes, and its workers see that.
     pub fn learned(&self, place: &Place) {
-        let mut last = lock(&self.last);
-        last.knows |= self.is_on() && last.learns && last.place == *place;
+        for pause in &mut lock(&self.group).pauses {
+            pause.knows |= pause.learns && pause.place == *place;
+        }
     }
 }
 
@@ -312,11 +384,11 @@ mod tests {
         assert_eq!(pause.until(Moment(0)), None);
         assert_eq!(ask(7, "a"), (PauseStatus::Begins, true));
         assert_eq!(ask(8, "b"), (PauseStatus::Busy, false));
-        pause.report(&workers[0], 0);
+        pause.report(&workers[0], |_, _| 0);
         assert_eq!(ask(7, "a"), (PauseStatus::Begins, false));
-        pause.report(&workers[1], 3);
+        pause.report(&workers[1], |_, _| 3);
         assert_eq!(ask(7, "a"), (PauseStatus::Waits(3), false));
-        pause.report(&workers[1], 0);
+        pause.report(&workers[1], |_, _| 0);
         assert_eq!(ask(7, "a"), (PauseStatus::Waits(0), false));
         // The last report of the other node is older than the pause.
         pause.learned(&place("a"));
@@ -341,17 +413,43 @@ mod tests {
     fn writes_of_some_keys_are_paused() {
         let pause = WritePause::default();
         let scope = PauseScope::of([9, 2, 9].map(Token).to_vec());
-        assert_eq!(PauseScope::parse(&scope.bytes()), Some(scope.clone()));
-        assert_eq!((scope.bytes().len(), PauseScope::parse(b"12345")), (8, None));
+        for scope in [scope.clone(), PauseScope::Clients] {
+            assert_eq!(PauseScope::parse(&scope.bytes().unwrap()), Some(scope));
+        }
+        assert_eq!((scope.bytes().unwrap().len(), PauseScope::parse(b"12345")), (8, None));
         assert!(scope.covers(Some(Token(2))) && scope.covers(None) && !scope.covers(Some(Token(3))));
         assert!(
-            PauseScope::default().covers(Some(Token(3))) && PauseScope::parse(b"").is_some_and(|scope| !scope.is_all())
+            PauseScope::default().covers(Some(Token(3)))
+                && PauseScope::parse(b"").is_some_and(|scope| !scope.has_all_keys())
         );
         let ask = |step| pause.ask_for(7, &place("a"), &scope, LIMIT, step, Moment(0));
-        assert_eq!((ask(PauseStep::Wait), pause.scope()), ((PauseStatus::Begins, true), (7, scope.clone())));
+        assert_eq!((ask(PauseStep::Wait), pause.scope()), ((PauseStatus::Begins, true), (1, scope.clone())));
         assert_eq!(ask(PauseStep::Wait), (PauseStatus::Waits(0), false));
         assert_eq!(ask(PauseStep::End), (PauseStatus::Ended, true));
-        assert_eq!((ask(PauseStep::Wait), pause.id()), ((PauseStatus::Ended, false), 0));
+        assert_eq!((ask(PauseStep::Wait), pause.version()), ((PauseStatus::Ended, false), 0));
+    }
+
+    #[test]
+    fn pauses_of_different_keys_are_on_together_until_the_first_one_ends() {
+        let pause = WritePause::default();
+        let worker = pause.add_worker();
+        let of = |tokens: &[u32]| PauseScope::of(tokens.iter().copied().map(Token).collect());
+        let ask = |id, tokens: &[u32], step| pause.ask_for(id, &place("a"), &of(tokens), LIMIT, step, Moment(0)).0;
+        assert_eq!([ask(1, &[1], PauseStep::Wait), ask(2, &[2], PauseStep::Wait)], [PauseStatus::Begins; 2]);
+        assert_eq!((pause.scope().1, ask(3, &[2, 3], PauseStep::Wait)), (of(&[1, 2]), PauseStatus::Busy));
+        assert_eq!(pause.ask(3, &place("b"), LIMIT, PauseStep::Wait, Moment(0)).0, PauseStatus::Busy);
+        pause.report(&worker, |_, scope| usize::from(scope.covers(Some(Token(2)))));
+        assert_eq!(
+            [ask(1, &[1], PauseStep::Wait), ask(2, &[2], PauseStep::Wait)],
+            [PauseStatus::Waits(0), PauseStatus::Waits(1)]
+        );
+        assert_eq!(ask(1, &[1], PauseStep::End), PauseStatus::Ended);
+        assert_eq!((pause.scope().1, pause.has(1), pause.has(2)), (of(&[2]), false, true));
+        assert_eq!(ask(3, &[3], PauseStep::Wait), PauseStatus::Busy);
+        assert_eq!(
+            [ask(2, &[2], PauseStep::End), ask(3, &[3], PauseStep::Wait)],
+            [PauseStatus::Ended, PauseStatus::Begins]
+        );
     }
 
     #[test]

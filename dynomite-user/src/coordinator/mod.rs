@@ -93,6 +93,8 @@ pub struct Coordinator {
     clocks: Clocks,
     /// Writes of some clients wait until then, at the latest.
     paused_until: Option<Moment>,
+    /// The version of the write pauses for which they wait.
+    pause_version: u64,
     /// The newest pause of writes, by its number, and which writes wait.
     pause_scope: (u64, PauseScope),
     buffers: BufferPool,
@@ -119,6 +121,7 @@ impl Coordinator {
             clients: Vec::new(),
 
             paused_until: None,
+            pause_version: 0,
             pause_scope: Default::default(),
             scripts_seen: HashSet::new(),
             digests_read: HashMap::new(),

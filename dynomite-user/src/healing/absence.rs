@@ -20,8 +20,9 @@
 //! 1. A node starts in the state RESUMING: it takes writes, but is not read and leads nothing, also for its own clients. It says so in its reply to
 //!    the greeting that begins each link. So no node sends it a request before it knows that.
 //! 2. It asks all members for their hints, and copies these keys (`healing::catch_up`).
-//! 3. All members pause all writes. If none of them has got a new hint, the node has everything. Each member confirms that it knows this, and that
-//!    it has a link to the node. Then the writes go on.
+//! 3. The members of its datacenter pause the writes of their clients. If none of them has got a new hint, the node has everything. Each of them
+//!    confirms that it knows this, and that it has a link to the node. Then the writes go on. Other datacenters have leaders of their own, and
+//!    each question to them would make the pause longer.
 //!
 //! Step 3 needs the pause. If the members learned one after the other that R is complete, one of them would send `LPOP q` to R while another one
 //! still sends it to S, and both would get the same element. And without the confirmed links a member could go on writing to S and T alone.
@@ -34,31 +35,35 @@
 //! # When waiting is of no use
 //!
 //! A node goes on with what it has, and says so in its log, if no other replica in its datacenter can be read for some of its keys: because there is
-//! none, because all of them were started together and wait as well, or because they cannot be reached. C nodes do not know that a node is not to be
-//! read, so it does not wait if there are any.
+//! none, because all of them were started together and wait as well, or because they cannot be reached. It also goes on if
+//! copying or the pause fails again and again. C nodes do not know that a node is not to be read, so it does not wait if there are any.
 
 use std::time::Duration;
 
 use super::functions;
-use super::hints::Backlog;
 use super::session::HealingSession;
 use crate::cluster::environment::Environment;
-use crate::cluster::fill::{FillDecision, LIMIT, QUIET_PATIENCE, Quiet, all_are};
-use crate::cluster::member_calls::{CalledMember, Pause, begin_pause, call_members, hints_question, pause};
+use crate::cluster::fill::{FillDecision, LIMIT, Quiet, all_are};
+use crate::cluster::member_calls::{
+    CalledMember, Pause, ask_all, begin_pause, call_members, hints_question, list_hints, pause, round_pause,
+};
+use crate::connection::conversation::Conversation;
 use crate::control::MissingData;
-use crate::control::write_pause::{PauseScope, PauseStatus, PauseStep, Place};
+use crate::control::write_pause::{PAUSE_MAX, PauseScope, PauseStatus, PauseStep, Place};
 use crate::moment::Moment;
 use crate::ring::{PeerId, Topology};
 use crate::stats::Stat;
 
-/// Between two questions to all members during a pause of writes.
-const ROUND_PAUSE: Duration = Duration::from_micros(300);
+/// For each step of the pause. Writes that are under way may have to reach another continent.
+const STEP_PATIENCE: Duration = Duration::from_millis(500);
 /// Until the next attempt. Several nodes may have been started together.
 const RETRY: Duration = Duration::from_millis(40);
 /// After failures. Writes may have been paused in vain.
 const RETRY_MAX: Duration = Duration::from_secs(1);
 /// If copying fails for so long, the node is read all the same.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// The same after so many pauses that have failed: clients wait in each of them.
+const PAUSES_MAX: u32 = 4;
 
 /// Returns true if another rack of this datacenter can be read for every key of this node.
 pub fn others_serve(topology: &Topology, is_read: impl Fn(PeerId) -> bool) -> bool {
@@ -89,7 +94,7 @@ pub fn notice(environment: &dyn Environment) -> Result<(), String> {
     }
     let mut session = HealingSession::open(environment)?;
     let place = session.place.clone();
-    if session.ask_for_hints(&place, 0)?.iter().all(|(backlog, _)| backlog.is_empty()) {
+    if list_hints(&mut session.members, &place, 0)?.iter().all(|(backlog, _)| backlog.is_empty()) {
         return functions::copy(environment, &mut session.members, true);
     }
     tracing::warn!("this node was cut off from most others and has missed writes: it is not read until it has them");
@@ -100,7 +105,8 @@ pub fn notice(environment: &dyn Environment) -> Result<(), String> {
 /// If this node may lack writes, copies them (`heal`), and then lets the node be read. If that is not possible, it is read at once.
 pub fn end(environment: &dyn Environment, mut heal: impl FnMut() -> Result<(), String>) {
     let (control, stats) = (environment.control(), environment.stats());
-    let (mut failing_since, mut healed, mut missed_max, mut delay) = (None::<Moment>, 0, 0, RETRY);
+    let (mut failing_since, mut healed, mut delay) = (None::<Moment>, 0, RETRY);
+    let (mut missed_max, mut failed_pauses) = (0, 0);
     while control.lacks(MissingData::Writes) && control.may_heal() {
         // The node stays RESUMING until it has the keys of its range, so writes would be paused in vain. A later round goes on.
         if control.lacks(MissingData::Keys) {
@@ -117,25 +123,33 @@ pub fn end(environment: &dyn Environment, mut heal: impl FnMut() -> Result<(), S
             );
             break;
         }
-        let done = heal().and_then(|()| be_read(environment, missed_max));
+        let done = heal().map_err(Obstacle::Failed).and_then(|()| be_read(environment, missed_max));
         stats.set(Stat::healing, 0);
-        match done {
-            Ok(true) => return,
-            // Every replica misses a write now and then.
-            Ok(false) => (failing_since, missed_max, delay) = (None, missed_max * 2 + 1, RETRY),
-            Err(why) => {
-                tracing::debug!("this node is not read yet: {why}");
-                delay = (delay * 2).min(RETRY_MAX);
-                let now_healed = stats.get(Stat::keys_healed);
-                if std::mem::replace(&mut healed, now_healed) != now_healed {
-                    failing_since = None;
-                }
-                let now = environment.now();
-                if now.since(*failing_since.get_or_insert(now)) > PATIENCE {
-                    tracing::warn!("this node is read although it may lack writes that other replicas have: {why}");
-                    break;
-                }
+        let why = match done {
+            Ok(()) => return,
+            Err(Obstacle::Busy) => "writes are paused for other nodes".to_owned(),
+            Err(Obstacle::Missed(keys)) => {
+                // Every replica misses a write now and then.
+                (missed_max, delay) = (missed_max.saturating_mul(2) | 1, RETRY);
+                format!("it has missed writes of {keys} more keys")
             }
+            Err(Obstacle::Failed(why)) => {
+                delay = (delay * 2).min(RETRY_MAX);
+                why
+            }
+            Err(Obstacle::PauseFailed(why)) => {
+                (failed_pauses, delay) = (failed_pauses + 1, RETRY_MAX);
+                why
+            }
+        };
+        tracing::debug!("this node is not read yet: {why}");
+        let (now, now_healed) = (environment.now(), stats.get(Stat::keys_healed));
+        if std::mem::replace(&mut healed, now_healed) != now_healed {
+            failing_since = None;
+        }
+        if now.since(*failing_since.get_or_insert(now)) > PATIENCE || failed_pauses == PAUSES_MAX {
+            tracing::warn!("this node is read although it may lack writes that other replicas have: {why}");
+            break;
         }
         environment.sleep(delay.mul_f64(1.0 + environment.part()));
     }
@@ -152,26 +166,55 @@ pub fn can_wait(environment: &dyn Environment) -> bool {
     !has_c && others_serve(&topology, |peer| view(peer).is_up && view(peer).is_normal)
 }
 
-/// Lets all members know at one moment that this node has all writes. Returns false if it has missed more than `missed_max` meanwhile, or
-/// if another node pauses writes.
-fn be_read(environment: &dyn Environment, missed_max: usize) -> Result<bool, String> {
-    let mut members = call_members(environment, true)?;
-    let (place, id) = (Place::of(environment.topology().own()), environment.random().max(1));
-    let paused = Pause { id, place, scope: PauseScope::default(), limit: LIMIT };
+/// Why this node is not read yet.
+enum Obstacle {
+    /// Writes are paused for another node.
+    Busy,
+    /// It has missed writes of so many keys meanwhile.
+    Missed(usize),
+    Failed(String),
+    /// Clients have waited in vain.
+    PauseFailed(String),
+}
+
+impl From<String> for Obstacle {
+    fn from(why: String) -> Obstacle {
+        Obstacle::Failed(why)
+    }
+}
+
+/// Lets the members of this datacenter know at one moment that this node has all writes, except for `missed_max` keys.
+fn be_read(environment: &dyn Environment, missed_max: usize) -> Result<(), Obstacle> {
+    let (mut members, topology) = (call_members(environment, true)?, environment.topology());
+    let (place, id) = (Place::of(topology.own()), environment.random().max(1));
+    let paused = Pause { id, place, scope: PauseScope::Clients, limit: LIMIT };
     // Writes are not to wait for a link.
     for (member, reaches) in tell(&mut members, &paused.place, "reaches")? {
         if reaches != "1" {
-            return Err(format!("{member} has no link to this node yet"));
+            return Err(format!("{member} has no link to this node yet").into());
         }
     }
-    if begin_pause(environment, &paused, &mut members)? == PauseStatus::Busy {
-        return Ok(false);
+    check_hints(&mut members, &paused.place, missed_max)?;
+    members.retain(|member| topology.is_near(member.peer));
+    let started = environment.now();
+    while begin_pause(environment, &paused, &mut members)? == PauseStatus::Busy {
+        match environment.now().since(started) {
+            taken if taken < PAUSE_MAX => environment.sleep(round_pause(taken)),
+            _ => return Err(Obstacle::Busy),
+        }
     }
-    let done = be_read_under_pause(environment, &paused, &mut members, missed_max);
-    if !matches!(done, Ok(true)) {
+    be_read_under_pause(environment, &paused, &mut members, missed_max).map_err(|obstacle| {
         let _ = pause(environment, &paused, PauseStep::Cancel, &mut members);
-    }
-    done
+        if let Obstacle::Failed(why) = obstacle { Obstacle::PauseFailed(why) } else { obstacle }
+    })
+}
+
+fn check_hints(members: &mut [CalledMember], place: &Place, missed_max: usize) -> Result<(), Obstacle> {
+    list_hints(members, place, 0)?.into_iter().try_for_each(|(backlog, _)| match backlog.needs_rebuild() {
+        false if backlog.keys > missed_max => Err(Obstacle::Missed(backlog.keys)),
+        false => Ok(()),
+        true => Err("it has missed writes of unknown keys".to_owned().into()),
+    })
 }
 
 fn be_read_under_pause(
@@ -179,61 +222,46 @@ fn be_read_under_pause(
     paused: &Pause,
     members: &mut [CalledMember],
     missed_max: usize,
-) -> Result<bool, String> {
-    let (mut quiet, started) = (Quiet::default(), environment.now());
-    loop {
-        match quiet.on_round(&pause(environment, paused, PauseStep::Wait, members)?) {
-            FillDecision::Done => break,
-            FillDecision::Failed(_) => return Ok(false),
-            FillDecision::Wait if environment.now().since(started) > QUIET_PATIENCE => {
-                return Err("writes are under way for too long".to_owned());
-            }
-            FillDecision::Wait => environment.sleep(ROUND_PAUSE),
-        }
-    }
-    let token = paused.place.token.0.to_string();
-    let mut words = hints_question(&paused.place, &token, "list");
-    words.push(b"0");
-    for member in &mut *members {
-        let numbers = member.node.ask_list(&words).map_err(|error| format!("{}: {error}", member.name))?;
-        let number = |at: usize| std::str::from_utf8(numbers.get(at)?).ok()?.parse::<usize>().ok();
-        let (keys, unknown_at) = (number(0), number(Backlog::NUMBERS - 1));
-        if keys.is_none_or(|keys| keys > missed_max) || unknown_at != Some(0) {
-            return Ok(false);
-        }
-    }
+) -> Result<(), Obstacle> {
+    let mut quiet = Quiet::default();
+    ask_until_done(environment, (paused, PauseStep::Wait), members, |answers| quiet.on_round(answers))?;
+    check_hints(members, &paused.place, missed_max)?;
     if let Err(why) = functions::copy(environment, members, true) {
         tracing::warn!("this node may lack functions (FUNCTION LOAD) that others have: {why}");
     }
     // With gossip the members learn it from the state.
     environment.control().has(MissingData::Writes);
-    match teach(environment, paused, members) {
-        Ok(true) => {
-            pause(environment, paused, PauseStep::End, members)?;
-            tracing::info!("this node has all writes, and is read");
-            Ok(true)
-        }
-        failed => {
-            environment.control().lack(MissingData::Writes);
-            tell(members, &paused.place, "catches_up")?;
-            failed
-        }
+    let learned = ask_until_done(environment, (paused, PauseStep::Learn), members, |answers| {
+        environment.control().write_pause().learned(&paused.place);
+        all_are(PauseStatus::Knows, answers)
+    });
+    if learned.is_err() {
+        environment.control().lack(MissingData::Writes);
+        tell(members, &paused.place, "catches_up")?;
+        return learned;
     }
+    pause(environment, paused, PauseStep::End, members)?;
+    tracing::info!("this node has all writes, and is read");
+    Ok(())
 }
 
-/// Waits until all members know that this node has all writes, and have links to it.
-fn teach(environment: &dyn Environment, paused: &Pause, members: &mut [CalledMember]) -> Result<bool, String> {
+/// Asks all members for a step of the pause until `decide` is content with their answers.
+fn ask_until_done(
+    environment: &dyn Environment,
+    (paused, step): (&Pause, PauseStep),
+    members: &mut [CalledMember],
+    mut decide: impl FnMut(&[PauseStatus]) -> FillDecision,
+) -> Result<(), Obstacle> {
     let started = environment.now();
     loop {
-        let answers = pause(environment, paused, PauseStep::Learn, members)?;
-        environment.control().write_pause().learned(&paused.place);
-        match all_are(PauseStatus::Knows, &answers) {
-            FillDecision::Done => return Ok(true),
-            FillDecision::Failed(_) => return Ok(false),
-            FillDecision::Wait if environment.now().since(started) > QUIET_PATIENCE => {
-                return Err("a member does not learn that this node has all writes".to_owned());
-            }
-            FillDecision::Wait => environment.sleep(ROUND_PAUSE),
+        let answers = pause(environment, paused, step, members)?;
+        let taken = environment.now().since(started);
+        match decide(&answers) {
+            FillDecision::Done => return Ok(()),
+            FillDecision::Failed(number) if answers[number] == PauseStatus::Busy => return Err(Obstacle::Busy),
+            FillDecision::Wait if taken < STEP_PATIENCE => environment.sleep(round_pause(taken)),
+            _ if step == PauseStep::Wait => return Err("writes are under way for too long".to_owned().into()),
+            _ => return Err("a member does not learn that this node has all writes".to_owned().into()),
         }
     }
 }
@@ -241,12 +269,8 @@ fn teach(environment: &dyn Environment, paused: &Pause, members: &mut [CalledMem
 /// Tells all members something about the node at this place, or asks them. Returns their names and answers.
 fn tell(members: &mut [CalledMember], place: &Place, what: &str) -> Result<Vec<(String, String)>, String> {
     let token = place.token.0.to_string();
-    let mut answers = Vec::new();
-    for member in members {
-        let told = member.node.ask_bytes(&hints_question(place, &token, what));
-        answers.push((member.name.clone(), told.map_err(|error| format!("{}: {error}", member.name))?));
-    }
-    Ok(answers)
+    let answers = ask_all(members, &hints_question(place, &token, what), Conversation::receive)?;
+    Ok(members.iter().map(|member| member.name.clone()).zip(answers).collect())
 }
 
 #[cfg(test)]

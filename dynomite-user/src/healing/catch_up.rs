@@ -5,12 +5,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::compare::is_missing;
 use super::hints::MissedAt;
-use crate::cluster::fill::{FillDecision, Quiet, all_are};
+use crate::cluster::fill::{FillDecision, Quiet};
 use crate::control::write_pause::{PAUSE_MAX, PauseStatus, PauseStep};
 use crate::ring::PeerId;
 
 pub type Key = Box<[u8]>;
+/// In the form of `compare::SCRIPT`.
+pub type Digest = Vec<u8>;
 
 /// Writes of the keys wait no longer than this. Usually it is some milliseconds; between continents, each of about eight questions takes a
 /// fifth of a second.
@@ -45,8 +48,11 @@ pub trait BatchContext {
     fn behind(&mut self, keys: &[Key]) -> Result<Vec<StaleKey>, String>;
     /// Returns all replicas of a key, the nearest first.
     fn replicas(&self, key: &[u8]) -> Vec<Replica>;
-    /// Returns a digest of what this replica has under the key.
-    fn digest(&mut self, replica: PeerId, key: &Key) -> Result<Vec<u8>, String>;
+    /// Asks all these replicas at once. Returns for each of them a digest of each of its keys.
+    fn digests(&mut self, asked: &BTreeMap<PeerId, Vec<&[u8]>>) -> Result<Vec<Vec<Digest>>, String>;
+    /// All replicas of a key have missed writes, and these do not have the state that was chosen. They get a hint, since that for unknown keys
+    /// may be their only one.
+    fn overrule(&mut self, key: &Key, replicas: &[PeerId]);
     /// Gives the target the keys as the source has them. Keys that are missing there are deleted.
     fn copy(&mut self, source: PeerId, keys: &[&Key]) -> Result<(), String>;
     /// Lets all members remove their hints for these keys and the target.
@@ -105,25 +111,18 @@ fn under_pause(keys: &[Key], target: PeerId, around: &mut impl BatchContext) -> 
         let answers = around.pause(PauseStep::Wait)?;
         match quiet.on_round(&answers) {
             FillDecision::Done => break,
-            FillDecision::Failed(number) if answers[number] == PauseStatus::Busy => return Err(CatchUpError::Busy),
+            // The end of the previous pause may not have reached that member yet.
+            FillDecision::Failed(number) if answers[number] == PauseStatus::Busy => match around.wait() {
+                true => quiet = Quiet::default(),
+                false => return Err(CatchUpError::Busy),
+            },
             FillDecision::Failed(_) => return Err("a member did not pause writes long enough".to_owned().into()),
             FillDecision::Wait if around.wait() => {}
             FillDecision::Wait => return Err("writes of these keys are under way for too long".to_owned().into()),
         }
     }
-    let behind = around.behind(keys)?;
     let (mut healed, mut sources, mut done) = (Healed::default(), BTreeMap::<PeerId, Vec<&Key>>::new(), Vec::new());
-    for (number, key) in keys.iter().enumerate() {
-        let behind = behind.iter().filter(|behind| behind.key == number);
-        let behind: Vec<(PeerId, MissedAt)> = behind.map(|behind| (behind.replica, behind.at)).collect();
-        let replicas = around.replicas(key);
-        let origin = match origin(target, &replicas, &behind) {
-            KeySource::Unclear => {
-                let held: Result<Vec<_>, _> = replicas.iter().map(|replica| around.digest(replica.peer, key)).collect();
-                most_complete(target, &replicas, &behind, &held?)
-            }
-            origin => origin,
-        };
+    for (key, origin) in keys.iter().zip(origins(keys, target, around)?) {
         match origin {
             KeySource::Copy(source) => sources.entry(source).or_default().push(key),
             KeySource::Keep => {
@@ -139,12 +138,56 @@ fn under_pause(keys: &[Key], target: PeerId, around: &mut impl BatchContext) -> 
         done.extend(keys);
     }
     // If a member has gone on too early, the source and this node may have got a write in different moments.
-    match all_are(PauseStatus::Waits(0), &around.pause(PauseStep::Wait)?) {
-        FillDecision::Done => {}
-        _ => return Err("copying took longer than a member paused writes".to_owned().into()),
+    // No write of these keys has begun at a member that still pauses. What it counts now are late requests whose keys it does not know.
+    if !around.pause(PauseStep::Wait)?.iter().all(|status| matches!(status, PauseStatus::Waits(_))) {
+        return Err("copying took longer than a member paused writes".to_owned().into());
     }
     around.remove_hints(&done)?;
     Ok(healed)
+}
+
+/// Returns the keys that cannot be copied now. This needs no pause, so their writes do not wait in vain.
+pub fn postponed(keys: &[Key], target: PeerId, around: &mut impl BatchContext) -> Result<Vec<Key>, String> {
+    let keys = keys.iter().zip(behind_by_key(keys, around)?);
+    let postponed = keys.filter(|(key, behind)| origin(target, &around.replicas(key), behind) == KeySource::Postpone);
+    Ok(postponed.map(|(key, _)| key.clone()).collect())
+}
+
+/// Returns for each key the replicas that have missed writes, and when.
+fn behind_by_key(keys: &[Key], around: &mut impl BatchContext) -> Result<Vec<Vec<(PeerId, MissedAt)>>, String> {
+    let mut behind = vec![Vec::new(); keys.len()];
+    for StaleKey { key, replica, at } in around.behind(keys)? {
+        behind.get_mut(key).ok_or("a member sent an invalid reply")?.push((replica, at));
+    }
+    Ok(behind)
+}
+
+/// Chooses the source of each key. The number of questions does not depend on that of the keys, since writes wait meanwhile.
+fn origins(keys: &[Key], target: PeerId, around: &mut impl BatchContext) -> Result<Vec<KeySource>, String> {
+    let behind = behind_by_key(keys, around)?;
+    let (mut origins, mut unclear, mut asked) = (Vec::new(), Vec::new(), BTreeMap::<PeerId, Vec<&[u8]>>::new());
+    for (number, key) in keys.iter().enumerate() {
+        let replicas = around.replicas(key);
+        origins.push(origin(target, &replicas, &behind[number]));
+        if origins[number] == KeySource::Unclear {
+            replicas.iter().for_each(|replica| asked.entry(replica.peer).or_default().push(key));
+            unclear.push((number, replicas));
+        }
+    }
+    if unclear.is_empty() {
+        return Ok(origins);
+    }
+    let mut digests: BTreeMap<_, _> =
+        asked.keys().zip(around.digests(&asked)?.into_iter().map(Vec::into_iter)).collect();
+    for (number, replicas) in unclear {
+        let held: Vec<Digest> = replicas.iter().filter_map(|replica| digests.get_mut(&replica.peer)?.next()).collect();
+        let (best, wrong) = most_complete(&replicas, &behind[number], &held);
+        origins[number] = if wrong.contains(&target) { KeySource::Copy(best) } else { KeySource::Keep };
+        if !wrong.is_empty() {
+            around.overrule(&keys[number], &wrong);
+        }
+    }
+    Ok(origins)
 }
 
 fn missed_at(replica: &Replica, behind: &[(PeerId, MissedAt)]) -> MissedAt {
@@ -169,19 +212,18 @@ fn origin(target: PeerId, replicas: &[Replica], behind: &[(PeerId, MissedAt)]) -
 }
 
 /// All replicas have missed writes, or did not answer. Then the state that most of them have is taken, or else that of the replica whose
-/// last missed write is the oldest: it has got all later ones. `held`: the digest of each.
-fn most_complete(target: PeerId, replicas: &[Replica], behind: &[(PeerId, MissedAt)], held: &[Vec<u8>]) -> KeySource {
-    let votes = |digest: &Vec<u8>| held.iter().filter(|other| *other == digest).count();
-    let best = replicas
-        .iter()
-        .zip(held)
-        .min_by_key(|(replica, digest)| (std::cmp::Reverse(votes(digest)), missed_at(replica, behind), replica.rank));
-    match best {
-        Some((best, digest)) if held.iter().zip(replicas).all(|(other, own)| own.peer != target || other != digest) => {
-            KeySource::Copy(best.peer)
-        }
-        _ => KeySource::Keep,
-    }
+/// last missed write is the oldest: it has got all later ones. Replicas without the key are never a majority. `held`: the digest of each.
+/// Returns that replica, and those with another state.
+fn most_complete(replicas: &[Replica], behind: &[(PeerId, MissedAt)], held: &[Digest]) -> (PeerId, Vec<PeerId>) {
+    let votes = |digest: &Digest| match is_missing(digest) {
+        true => 1,
+        false => held.iter().filter(|other| *other == digest).count(),
+    };
+    let all = || replicas.iter().zip(held);
+    let (best, right) = all()
+        .min_by_key(|(replica, digest)| (std::cmp::Reverse(votes(digest)), missed_at(replica, behind), replica.rank))
+        .expect("a key without other replicas is kept");
+    (best.peer, all().filter(|(_, digest)| *digest != right).map(|(replica, _)| replica.peer).collect())
 }
 
 #[cfg(test)]
@@ -201,12 +243,11 @@ mod tests {
         let replicas: Vec<Replica> = [own].into_iter().chain(replicas.iter().enumerate().map(other)).collect();
         let behind: Vec<_> = behind.iter().map(|(peer, at)| (PeerId(*peer), MissedAt::new(*at, true))).collect();
         let found = match origin(PeerId::SELF, &replicas, &behind) {
-            KeySource::Unclear => most_complete(
-                PeerId::SELF,
-                &replicas,
-                &behind,
-                &held.bytes().map(|byte| vec![byte]).collect::<Vec<_>>(),
-            ),
+            KeySource::Unclear => {
+                let held: Vec<Digest> = held.bytes().map(|byte| vec![byte]).collect();
+                let (best, wrong) = most_complete(&replicas, &behind, &held);
+                if wrong.contains(&PeerId::SELF) { KeySource::Copy(best) } else { KeySource::Keep }
+            }
             origin => origin,
         };
         assert_eq!(found, expected, "{replicas:?} {behind:?}");
@@ -233,6 +274,9 @@ mod tests {
         check(&["1", "2"], &[(0, 5), (1, 3), (2, 7), (1, 6)], "abc", KeySource::Keep);
         check(&["1", "2"], &[(0, 5), (1, 3), (2, 7)], "abc", copy(1));
         check(&["1!", "2"], &[(0, 5), (1, 3), (2, 7)], "", KeySource::Postpone);
+        // Only node 2 has got the write that created the key.
+        check(&["1", "2"], &[(0, 5), (1, 5), (2, 3)], "@@a", copy(2));
+        check(&["1", "2"], &[(0, 3), (1, 3), (2, 5)], "@@a", KeySource::Keep);
         // All nodes must choose the same one.
         check(&["6", "7"], &[(0, 5), (1, 5), (2, 5)], "abc", KeySource::Keep);
         check(&["6", "4"], &[(0, 5), (1, 5), (2, 5)], "abc", copy(2));

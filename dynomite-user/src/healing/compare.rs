@@ -13,6 +13,11 @@ pub fn is_compared(key: &[u8]) -> bool {
     !OWN_KEYS.iter().any(|prefix| key.starts_with(prefix))
 }
 
+/// Returns true if there is no such key.
+pub fn is_missing(digest: &[u8]) -> bool {
+    digest.starts_with(b"@")
+}
+
 /// Returns true if equal digests do not prove equal content.
 pub fn is_partial(digest: &[u8]) -> bool {
     digest.starts_with(b"~")
@@ -68,6 +73,11 @@ pub fn compare<D: PartialEq>(held_at: &[(D, Option<&[u8]>)], right: Option<usize
     let Some(right) = right else { return KeyComparison::Undecided };
     let is_behind = |held: &Option<KeyState>| held.as_ref().is_some_and(|held| held.digest != *right);
     KeyComparison::Behind((0..all.len()).filter(|number| is_behind(&all[*number])).collect())
+}
+
+/// Returns true if two digests are of different content. The times of writes do not matter.
+pub fn differ(one: &[u8], other: &[u8]) -> bool {
+    one.split(|byte| *byte == b'@').next() != other.split(|byte| *byte == b'@').next()
 }
 
 /// Returns the state that was written last, if that is known.

@@ -1,27 +1,32 @@
 //! One batch of keys: the pause of their writes, and the copy of their content from other replicas.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dynomite_common::token::Token;
 
-use super::catch_up::{BatchContext, Key, LIMIT, Replica, StaleKey};
+use super::catch_up::{BatchContext, CatchUpError, Digest, Healed, Key, LIMIT, Replica, StaleKey, catch_up, postponed};
 use super::hints::MissedAt;
-use super::pass::{digests, in_order, named};
+use super::pass::{add_hints, in_order, named, receive_digests, request_digests};
 use crate::cluster::environment::Environment;
 use crate::cluster::fill::value_of;
-use crate::cluster::member_calls::{CalledMember, Pause, begin_pause, hints_question, node_of, pause};
+use crate::cluster::member_calls::{
+    CalledMember, Pause, ask_all, begin_pause, hints_question, node_of, pause, round_pause,
+};
 use crate::connection::conversation::Conversation;
 use crate::control::write_pause::{PauseScope, PauseStatus, PauseStep, Place};
 use crate::coordinator::clients::hint_requests::BEHIND_WORDS;
 use crate::moment::Moment;
 use crate::ring::{PeerId, Topology, snitch};
+use crate::stats::Stat;
 
 /// The pause is given up if writes are still under way after this time, and that of some questions to the farthest member.
 const PATIENCE: Duration = Duration::from_millis(300);
 const ROUNDS_MAX: u32 = 4;
-const ROUND_PAUSE: Duration = Duration::from_micros(300);
+/// A pause in which no write is under way needs so many rounds. There is no wait between them.
+const ROUNDS_MIN: usize = 3;
 /// In seconds. A node needs a moment to notice that its datastore was restarted, perhaps without its data.
 const UPTIME_MIN: u64 = 4;
 /// Keys whose content is in memory at the same time.
@@ -35,7 +40,7 @@ pub enum CopyTarget<'a> {
 }
 
 impl CopyTarget<'_> {
-    pub fn peer(&self) -> PeerId {
+    fn peer(&self) -> PeerId {
         if let CopyTarget::Other(peer, _) = self { *peer } else { PeerId::SELF }
     }
 }
@@ -48,11 +53,12 @@ pub struct Batch<'a> {
     target: CopyTarget<'a>,
     pause: Pause,
     started: Moment,
-    is_begun: bool,
-    /// How long a question to all members takes.
-    round_trip: Duration,
+    /// The nodes that can be read.
+    readable: Vec<PeerId>,
+    /// How long each question to all members took.
+    rounds: Vec<Duration>,
     /// How long the copying itself took.
-    pub copy_time: Duration,
+    copy_time: Duration,
 }
 
 impl<'a> Batch<'a> {
@@ -67,6 +73,11 @@ impl<'a> Batch<'a> {
         let scope = PauseScope::of(keys.iter().map(|key| environment.token(key)).collect());
         let pause = Pause { id: environment.random().max(1), place, scope, limit: LIMIT };
         let topology = environment.topology();
+        let is_normal = |peer: &PeerId| {
+            topology.node(*peer).map(|node| environment.peer(node)).is_some_and(|view| view.is_up && view.is_normal)
+        };
+        let others = members.iter().map(|member| member.peer).filter(is_normal);
+        let readable = others.chain([PeerId::SELF, target.peer()]).collect();
         Batch {
             environment,
             topology,
@@ -75,14 +86,35 @@ impl<'a> Batch<'a> {
             target,
             pause,
             started: environment.now(),
-            is_begun: false,
-            round_trip: Duration::ZERO,
+            readable,
+            rounds: Vec::new(),
             copy_time: Duration::ZERO,
         }
     }
 }
 
 impl Batch<'_> {
+    /// Copies the keys, if the pause can begin now.
+    pub fn run(&mut self, keys: &[Key]) -> Result<Healed, CatchUpError> {
+        match begin_pause(self.environment, &self.pause, self.members)? {
+            PauseStatus::Busy => Err(CatchUpError::Busy),
+            _ => catch_up(keys, self.target.peer(), self),
+        }
+    }
+
+    /// Returns the keys whose source cannot be read now.
+    pub fn postponed(&mut self, keys: &[Key]) -> Result<Vec<Key>, String> {
+        if self.topology.nodes().all(|(peer, _)| self.readable.contains(&peer)) {
+            return Ok(Vec::new());
+        }
+        postponed(keys, self.target.peer(), self)
+    }
+
+    /// Returns true if the copying was the smaller part of the pause, so that more keys would not make it much longer.
+    pub fn was_quick(&self) -> bool {
+        self.rounds.iter().min().is_some_and(|round| self.copy_time < *round * ROUNDS_MAX)
+    }
+
     fn conversation(&mut self, peer: PeerId) -> Result<&mut Conversation, String> {
         match &mut self.target {
             CopyTarget::Other(target, node) if *target == peer => Ok(node),
@@ -94,20 +126,20 @@ impl Batch<'_> {
 
 impl BatchContext for Batch<'_> {
     fn pause(&mut self, step: PauseStep) -> Result<Vec<PauseStatus>, String> {
-        if !std::mem::replace(&mut self.is_begun, true)
-            && begin_pause(self.environment, &self.pause, self.members)? == PauseStatus::Busy
-        {
-            return Ok(vec![PauseStatus::Busy]);
-        }
         let asked = self.environment.now();
         let answers = pause(self.environment, &self.pause, step, self.members);
-        self.round_trip = self.round_trip.max(self.environment.now().since(asked));
+        self.rounds.push(self.environment.now().since(asked));
         answers
     }
 
     fn wait(&mut self) -> bool {
-        self.environment.sleep(ROUND_PAUSE);
-        self.environment.now().since(self.started) < PATIENCE + self.round_trip * ROUNDS_MAX
+        if self.rounds.len() < ROUNDS_MIN {
+            return true;
+        }
+        let taken = self.environment.now().since(self.started);
+        self.environment.sleep(round_pause(taken));
+        let longest = self.rounds.iter().max().copied().unwrap_or_default();
+        taken < PATIENCE + longest * ROUNDS_MAX
     }
 
     fn behind(&mut self, keys: &[Key]) -> Result<Vec<StaleKey>, String> {
@@ -123,20 +155,11 @@ impl BatchContext for Batch<'_> {
         let token = target.token.0.to_string();
         let mut words = hints_question(target, &token, "behind");
         words.extend(keys.iter().map(|key| &**key));
-        // All members at once: writes are paused meanwhile.
-        for member in &mut *self.members {
-            member.node.send_bytes(&words).map_err(|error| format!("{}: {error}", member.name))?;
-        }
-        let mut answers = Vec::new();
-        for member in &mut *self.members {
-            let answer = member.node.receive_list().map_err(|error| format!("{}: {error}", member.name))?;
-            answers.extend(answer);
-        }
-        for words in answers.chunks_exact(BEHIND_WORDS) {
-            let text = |at: usize| String::from_utf8_lossy(&words[at]).into_owned();
+        let answers = ask_all(self.members, &words, Conversation::receive_list)?;
+        for words in answers.iter().flat_map(|answer| answer.chunks_exact(BEHIND_WORDS)) {
+            let text = |at: usize| String::from_utf8_lossy(&words[at]);
             let number = |at: usize| text(at).parse::<u64>().map_err(|_| "a member sent an invalid reply".to_owned());
-            let place = Place { datacenter: text(1), rack: text(2), token: Token(number(3)? as u32) };
-            if let Some(replica) = peer_at(&place) {
+            if let Some(replica) = self.topology.holder(&text(1), &text(2), Token(number(3)? as u32)) {
                 behind.push(StaleKey {
                     key: number(0)? as usize,
                     replica,
@@ -151,23 +174,25 @@ impl BatchContext for Batch<'_> {
         let token = self.environment.token(key);
         let order = in_order(&self.topology, token);
         let rank = |peer| order.iter().position(|other| *other == peer).unwrap_or_default();
-        let is_there = |peer: PeerId| {
-            let view = self.topology.node(peer).map(|node| self.environment.peer(node));
-            let is_normal = view.is_some_and(|peer| peer.is_up && peer.is_normal);
-            peer == PeerId::SELF
-                || peer == self.target.peer()
-                || is_normal && self.members.iter().any(|member| member.peer == peer)
-        };
         let near = snitch::near(&self.topology, token);
         let all = near.chain(snitch::far(&self.topology, token).flatten());
-        all.map(|peer| Replica { peer, is_there: is_there(peer), rank: rank(peer) }).collect()
+        all.map(|peer| Replica { peer, is_there: self.readable.contains(&peer), rank: rank(peer) }).collect()
     }
 
-    fn digest(&mut self, replica: PeerId, key: &Key) -> Result<Vec<u8>, String> {
-        self.environment.found_conflict();
+    fn digests(&mut self, asked: &BTreeMap<PeerId, Vec<&[u8]>>) -> Result<Vec<Vec<Digest>>, String> {
         let has_times = self.environment.settings().has_times;
-        let digests = digests(self.conversation(replica)?, &[key], has_times).map_err(|why| named(replica, &why))?;
-        Ok(digests.into_iter().next().unwrap_or_default())
+        for (replica, keys) in asked {
+            request_digests(self.conversation(*replica)?, keys, has_times).map_err(|why| named(*replica, &why))?;
+        }
+        let receive = |(replica, keys): (&PeerId, &Vec<&[u8]>)| {
+            receive_digests(self.conversation(*replica)?, keys, has_times).map_err(|why| named(*replica, &why))
+        };
+        asked.iter().map(receive).collect()
+    }
+
+    fn overrule(&mut self, key: &Key, replicas: &[PeerId]) {
+        self.environment.stats().bump(Stat::heal_conflicts);
+        add_hints(self.environment, key, replicas.iter().filter_map(|peer| self.topology.node(*peer)));
     }
 
     fn copy(&mut self, source: PeerId, keys: &[&Key]) -> Result<(), String> {
@@ -198,13 +223,7 @@ impl BatchContext for Batch<'_> {
         let mut words = hints_question(&self.pause.place, &token, "remove");
         words.push(id.as_bytes());
         words.extend(keys.iter().map(|key| &***key));
-        for member in &mut *self.members {
-            member.node.send_bytes(&words).map_err(|error| format!("{}: {error}", member.name))?;
-        }
-        for member in &mut *self.members {
-            member.node.receive().map_err(|error| format!("{}: {error}", member.name))?;
-        }
-        Ok(())
+        ask_all(self.members, &words, Conversation::receive).map(drop)
     }
 }
 

@@ -1,12 +1,13 @@
 //! The tasks of a node that keep replicas equal: it looks again and again whether it or another one has missed writes.
 //! Owns: the order of these tasks. `session` copies keys; `pass` compares them.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::absence;
 use super::functions;
-use super::hints::Missed;
+use super::hints::{Backlog, Missed, UnknownCause};
 use super::memcached;
 use super::missed::follow_owners;
 use super::pass::{Pass, RackName, URGENT_PERCENT, other_racks};
@@ -15,8 +16,7 @@ use super::restarts::{RestartCheck, Restarts};
 use super::session::HealingSession;
 use super::warming::Warmer;
 use crate::cluster::environment::Environment;
-use crate::cluster::member_calls::hints_question;
-use crate::connection::conversation::Conversation;
+use crate::cluster::member_calls::{hints_question, list_hints};
 use crate::control::MissingData;
 use crate::control::write_pause::Place;
 use crate::moment::Moment;
@@ -132,15 +132,17 @@ impl Healer {
             }
             absence::end(environment, || match self.is_unsure(environment, &own) {
                 true => HealingSession::open(environment)?.heal().map(drop),
-                false => heal(environment, &PendingTasks::default(), &mut self.lacks_sources),
+                false => heal(environment, tasks, &PendingTasks::default(), &mut self.lacks_sources),
             });
             while control.may_heal() && self.is_unsure(environment, &own) {
                 environment.sleep(UNSURE_PAUSE);
             }
         }
         if control.hints().take_damaged() {
-            let others = topology.nodes().skip(1).map(|(_, node)| (Arc::new(Place::of(node)), Missed::Everything));
-            control.hints().add(others, environment.wall_millis());
+            // A memcached is flushed instead of compared, so one replica is left out.
+            let nodes = topology.nodes().filter(|(peer, _)| has_redis || *peer != PeerId::SELF);
+            let missed = nodes.map(|(_, node)| (Arc::new(Place::of(node)), Missed::Unknown(UnknownCause::LostHints)));
+            control.hints().add(missed, environment.wall_millis());
         }
         let behind = control.hints().places(environment.wall_millis());
         for (place, _) in &behind {
@@ -156,7 +158,7 @@ impl Healer {
         if wanted == PendingTasks::default() || !control.may_heal() {
             return Ok(());
         }
-        let mut done = heal(environment, &wanted, &mut self.lacks_sources);
+        let mut done = heal(environment, tasks, &wanted, &mut self.lacks_sources);
         environment.stats().set(Stat::healing, 0);
         if let Some(repair) = &wanted.repair {
             done = done.and_then(|()| self.compare(environment, tasks, repair));
@@ -191,11 +193,9 @@ impl Healer {
     /// Compares all keys. Missed writes are healed meanwhile, and the regular comparison gives way to any other.
     fn compare(&mut self, environment: &dyn Environment, tasks: &Tasks, repair: &ComparisonJob) -> Result<(), String> {
         let pass = match repair {
-            ComparisonJob::Periodic => {
-                Pass { percent: environment.settings().compare_percent, is_urgent: false, is_dry: false, from: None }
-            }
+            ComparisonJob::Periodic => Pass { percent: environment.settings().compare_percent, ..Pass::default() },
             ComparisonJob::All { is_dry, from } => {
-                Pass { percent: URGENT_PERCENT, is_urgent: true, is_dry: *is_dry, from: from.as_ref() }
+                Pass { percent: URGENT_PERCENT, is_urgent: true, is_dry: *is_dry, restores: false, from: from.as_ref() }
             }
             ComparisonJob::Rebuild => return Ok(()),
         };
@@ -258,7 +258,7 @@ impl Healer {
             tracing::warn!("the datastore was restarted, or has no data: it is compared with other replicas");
         }
         if content != InitialContent::Complete {
-            hints.add([(Arc::new(own.clone()), Missed::Everything)], now);
+            hints.add([(Arc::new(own.clone()), Missed::Unknown(UnknownCause::LostData))], now);
         }
     }
 }
@@ -275,12 +275,11 @@ enum InitialContent {
 
 /// `is_first`: it is not known yet whether it was empty. Later it has the first writes of clients, as the others have.
 fn content(environment: &dyn Environment, is_first: bool) -> Result<InitialContent, String> {
-    let size = |node: &mut Conversation| node.ask(&["DBSIZE"]).ok()?.parse::<u64>().ok();
     let mut own = environment.datastore().map_err(|error| error.to_string())?;
     if own.ask(&["EXISTS", INCOMPLETE]).is_ok_and(|count| count == "1") {
         return Ok(InitialContent::Incomplete);
     }
-    if is_first && size(&mut own) != Some(0) {
+    if is_first && own.key_count() != Some(0) {
         return Ok(InitialContent::Complete);
     }
     // Keys of other ranges are no sign of a loss, unless no replica is reached.
@@ -288,17 +287,20 @@ fn content(environment: &dyn Environment, is_first: bool) -> Result<InitialConte
     let mut session = HealingSession::open(environment)?;
     let has_replica = session.members.iter().any(|member| replicas.contains(&member.peer));
     let others = session.members.iter_mut().filter(|member| !has_replica || replicas.contains(&member.peer));
-    let others: Vec<_> = others.map(|member| size(&mut member.node)).collect();
-    let most = if is_first { 0 } else { 2 * size(&mut own).unwrap_or(0) };
-    Ok(match others.iter().flatten().any(|size| *size > most) {
-        true => InitialContent::Incomplete,
-        false if others.contains(&None) || others.is_empty() && !is_first => InitialContent::Unknown,
-        false => InitialContent::Complete,
-    })
+    let others: Vec<_> = others.map(|member| (member.peer, member.node.key_count())).collect();
+    let most = if is_first { 0 } else { 2 * own.key_count().unwrap_or(0) };
+    for (peer, _) in others.iter().filter(|(_, count)| *count > Some(most)) {
+        if !has_replica || session.may_lack_keys_of(*peer).unwrap_or(true) {
+            return Ok(InitialContent::Incomplete);
+        }
+    }
+    let is_unknown = others.iter().any(|(_, count)| count.is_none()) || others.is_empty() && !is_first;
+    Ok(if is_unknown { InitialContent::Unknown } else { InitialContent::Complete })
 }
 
 fn heal(
     environment: &dyn Environment,
+    tasks: &Tasks,
     wanted: &PendingTasks,
     lacks_sources: &mut Option<Moment>,
 ) -> Result<(), String> {
@@ -312,7 +314,7 @@ fn heal(
     if keys >= MANY || keys > 0 && environment.control().lacks_anything() {
         tracing::info!("{keys} keys were copied from other replicas, because this node had missed writes");
     }
-    compare_if_unknown(&mut session, wanted.repair == Some(ComparisonJob::Rebuild), lacks_sources)?;
+    compare_if_unknown(&mut session, tasks, wanted.repair == Some(ComparisonJob::Rebuild), lacks_sources)?;
     match session.postponed.len() {
         0 => Ok(()),
         count => Err(format!("{count} keys are complete only at replicas that cannot be read now")),
@@ -322,34 +324,40 @@ fn heal(
 /// Other nodes know that this one has missed writes, but not of which keys.
 fn compare_if_unknown(
     session: &mut HealingSession<'_>,
+    tasks: &Tasks,
     is_asked: bool,
     lacks_sources: &mut Option<Moment>,
 ) -> Result<(), String> {
     let (environment, place) = (session.environment, session.place.clone());
-    let (control, hints) = (environment.control(), environment.control().hints());
-    let own = hints.backlog(&place).unknown_at;
-    let others: Vec<u64> = session.ask_for_hints(&place, 0)?.iter().map(|(backlog, _)| backlog.unknown_at).collect();
-    if !is_asked && own == 0 && others.iter().all(|at| *at == 0) {
+    let control = environment.control();
+    let (own, others) = (control.hints().backlog(&place), list_hints(&mut session.members, &place, 0)?);
+    let others = session.members.iter().zip(others).map(|(member, (backlog, _))| (member.peer, backlog));
+    let backlogs: BTreeMap<PeerId, Backlog> = others.chain([(PeerId::SELF, own)]).collect();
+    let cause = backlogs.values().filter_map(|backlog| backlog.cause).max();
+    if !is_asked && !backlogs.values().any(Backlog::needs_rebuild) {
+        if cause.is_some() {
+            tracing::warn!("a node has lost its hints: this node compares its keys with other replicas");
+            tasks.lock().repair.get_or_insert(ComparisonJob::All { is_dry: false, from: None });
+        }
         *lacks_sources = None;
-        control.has(MissingData::Lost);
-        return Ok(());
+        return remove_unknown(session, &backlogs);
     }
-    let is_told = others.iter().any(|at| *at != 0);
-    functions::copy(environment, &mut session.members, is_told)?;
+    let has_missed = cause == Some(UnknownCause::MissedWrites);
+    functions::copy(environment, &mut session.members, has_missed)?;
     if is_asked && !session.has_enough_sources()? {
         return Err("other replicas have far fewer keys than this one: nothing is replaced".to_owned());
     }
     // Others answer reads meanwhile. A datastore that lost its last writes still has what was deleted since, and a comparison with
     // fewer data must not delete more.
-    match own != 0 && session.has_complete_rack()? {
+    match own.needs_rebuild() && session.has_complete_rack()? {
         true => control.lack(MissingData::Lost),
         false => control.has(MissingData::Lost),
     }
     let started = environment.now();
     // A node that is not read until it has the keys should have them soon.
     let percent = if control.lacks_anything() { 100 } else { URGENT_PERCENT };
-    let pass = Pass { percent, is_urgent: true, is_dry: false, from: None };
-    let compared = session.compare_with_complete(pass, is_asked || is_told)?;
+    let pass = Pass { percent, is_urgent: true, ..Pass::default() };
+    let compared = session.compare_with_complete(pass, is_asked || has_missed)?;
     let lacks_for = environment.now().since(*lacks_sources.get_or_insert(started));
     match compared {
         Some(keys) => {
@@ -361,23 +369,32 @@ fn compare_if_unknown(
         }
         None if session.has_all() => {
             tracing::warn!("no replica is known to have all writes: this node compares its keys with all of them");
-            session.compare_all(pass, &mut || true)?;
+            session.compare_all(Pass { restores: !has_missed, ..pass }, &mut || true)?;
             session.heal()?;
         }
         // As after a power failure, when not all datastores are back.
-        None if !is_told => {
+        None if !has_missed => {
             tracing::warn!("no replica is known to have all writes: this node goes on with what its datastore has");
         }
         None => return Err("no replica is known to have all writes, and some are unreachable".to_owned()),
     }
     *lacks_sources = None;
     let _ = session.own.ask(&["DEL", INCOMPLETE]);
-    hints.remove_unknown(&place, own);
+    remove_unknown(session, &backlogs)
+}
+
+/// Removes the hints for unknown keys that these nodes had for this one.
+fn remove_unknown(session: &mut HealingSession<'_>, backlogs: &BTreeMap<PeerId, Backlog>) -> Result<(), String> {
+    let (control, place) = (session.environment.control(), &session.place);
+    let unknown_at = |peer| backlogs.get(&peer).map(|backlog| backlog.unknown_at).filter(|at| *at != 0);
+    if let Some(at) = unknown_at(PeerId::SELF) {
+        control.hints().remove_unknown(place, at);
+    }
     control.has(MissingData::Lost);
     let token = place.token.0.to_string();
-    for (member, at) in session.members.iter_mut().zip(others).filter(|(_, at)| *at != 0) {
-        let at = at.to_string();
-        let mut words = hints_question(&place, &token, "compared");
+    for member in &mut session.members {
+        let Some(at) = unknown_at(member.peer).map(|at| at.to_string()) else { continue };
+        let mut words = hints_question(place, &token, "compared");
         words.push(at.as_bytes());
         member.node.ask_bytes(&words).map_err(|error| format!("{}: {error}", member.name))?;
     }

@@ -5,32 +5,28 @@
 
 use dynomite_common::token::Token;
 
+use super::hints::UnknownCause;
 use crate::control::write_pause::Place;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A change of the hints for one replica. Times are in milliseconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HintRecord<'a> {
-    /// A replica has missed a write at this time, in milliseconds since 1970.
     Missed {
-        place: Place,
         key: &'a [u8],
         at: u64,
+        is_certain: bool,
     },
-    /// A replica has missed writes of unknown keys.
+    /// It may differ in unknown keys.
     Unknown {
-        place: Place,
         at: u64,
+        cause: UnknownCause,
     },
     Healed {
-        place: Place,
         key: &'a [u8],
     },
     /// It was compared: there are no unknown keys any more.
-    Known {
-        place: Place,
-    },
-    AllHealed {
-        place: Place,
-    },
+    Known,
+    AllHealed,
 }
 
 /// The start of a file.
@@ -38,13 +34,15 @@ pub const MAGIC: &[u8] = b"dynomite hints 1\n";
 /// Checksum and length.
 const HEAD: usize = 8;
 
-pub fn write(record: &HintRecord<'_>, out: &mut Vec<u8>) {
-    let (kind, place, key, at) = match record {
-        HintRecord::Missed { place, key, at } => (b'm', place, *key, *at),
-        HintRecord::Unknown { place, at } => (b'u', place, &b""[..], *at),
-        HintRecord::Healed { place, key } => (b'h', place, *key, 0),
-        HintRecord::Known { place } => (b'k', place, &b""[..], 0),
-        HintRecord::AllHealed { place } => (b'a', place, &b""[..], 0),
+pub fn write(place: &Place, record: HintRecord<'_>, out: &mut Vec<u8>) {
+    let (kind, key, at) = match record {
+        HintRecord::Missed { key, at, is_certain } => (if is_certain { b'm' } else { b'p' }, key, at),
+        HintRecord::Unknown { at, cause: UnknownCause::MissedWrites } => (b'u', &b""[..], at),
+        HintRecord::Unknown { at, cause: UnknownCause::LostData } => (b'd', &b""[..], at),
+        HintRecord::Unknown { at, cause: UnknownCause::LostHints } => (b'l', &b""[..], at),
+        HintRecord::Healed { key } => (b'h', key, 0),
+        HintRecord::Known => (b'k', &b""[..], 0),
+        HintRecord::AllHealed => (b'a', &b""[..], 0),
     };
     let start = out.len();
     out.extend_from_slice(&[0; HEAD]);
@@ -63,16 +61,16 @@ pub fn write(record: &HintRecord<'_>, out: &mut Vec<u8>) {
 }
 
 /// Passes all valid records to `take`. Returns the length up to which they are valid.
-pub fn read<'a>(saved: &'a [u8], mut take: impl FnMut(HintRecord<'a>)) -> usize {
+pub fn read<'a>(saved: &'a [u8], mut take: impl FnMut(&Place, HintRecord<'a>)) -> usize {
     let mut at = 0;
-    while let Some((record, next)) = one(saved, at) {
-        take(record);
+    while let Some((place, record, next)) = one(saved, at) {
+        take(&place, record);
         at = next;
     }
     at
 }
 
-fn one(saved: &[u8], at: usize) -> Option<(HintRecord<'_>, usize)> {
+fn one(saved: &[u8], at: usize) -> Option<(Place, HintRecord<'_>, usize)> {
     let number = |at: usize| Some(u32::from_le_bytes(saved.get(at..at + 4)?.try_into().ok()?));
     let (sum, length) = (number(at)?, number(at + 4)? as usize);
     let end = at + HEAD + length;
@@ -88,14 +86,16 @@ fn one(saved: &[u8], at: usize) -> Option<(HintRecord<'_>, usize)> {
     let place = Place { datacenter, rack, token: Token(u32::from_le_bytes(*token)) };
     let time = u64::from_le_bytes(*time);
     let record = match kind {
-        b'm' => HintRecord::Missed { place, key, at: time },
-        b'u' => HintRecord::Unknown { place, at: time },
-        b'h' => HintRecord::Healed { place, key },
-        b'k' => HintRecord::Known { place },
-        b'a' => HintRecord::AllHealed { place },
+        b'm' | b'p' => HintRecord::Missed { key, at: time, is_certain: *kind == b'm' },
+        b'u' => HintRecord::Unknown { at: time, cause: UnknownCause::MissedWrites },
+        b'd' => HintRecord::Unknown { at: time, cause: UnknownCause::LostData },
+        b'l' => HintRecord::Unknown { at: time, cause: UnknownCause::LostHints },
+        b'h' => HintRecord::Healed { key },
+        b'k' => HintRecord::Known,
+        b'a' => HintRecord::AllHealed,
         _ => return None,
     };
-    Some((record, end))
+    Some((place, record, end))
 }
 
 #[cfg(test)]
@@ -106,28 +106,31 @@ mod tests {
     fn a_damaged_file_is_read_up_to_the_damage() {
         let place = Place { datacenter: "dc".to_owned(), rack: "r".to_owned(), token: Token(0x0100_0002) };
         let records = [
-            HintRecord::Missed { place: place.clone(), key: b"k\0ey", at: 77 },
-            HintRecord::Unknown { place: place.clone(), at: 78 },
-            HintRecord::Healed { place: place.clone(), key: b"" },
-            HintRecord::AllHealed { place },
+            HintRecord::Missed { key: b"k\0ey", at: 77, is_certain: true },
+            HintRecord::Missed { key: b"k", at: 77, is_certain: false },
+            HintRecord::Unknown { at: 78, cause: UnknownCause::MissedWrites },
+            HintRecord::Unknown { at: 78, cause: UnknownCause::LostData },
+            HintRecord::Unknown { at: 78, cause: UnknownCause::LostHints },
+            HintRecord::Healed { key: b"" },
+            HintRecord::AllHealed,
         ];
         let mut saved = Vec::new();
         let ends: Vec<usize> = records
             .iter()
             .map(|record| {
-                write(record, &mut saved);
+                write(&place, *record, &mut saved);
                 saved.len()
             })
             .collect();
         let whole = |saved: &[u8]| {
             let mut count = 0;
-            let end = read(saved, |record| {
-                assert_eq!(record, records[count]);
+            let end = read(saved, |of, record| {
+                assert_eq!((of, record), (&place, records[count]));
                 count += 1;
             });
             (count, end)
         };
-        assert_eq!(whole(&saved), (4, saved.len()));
+        assert_eq!(whole(&saved), (records.len(), saved.len()));
         for length in 0..saved.len() {
             let expected = ends.iter().filter(|end| **end <= length).count();
             assert_eq!(whole(&saved[..length]).0, expected, "{length}");

@@ -16,8 +16,19 @@ const HINT_BYTES: usize = 64;
 pub enum Missed {
     /// `is_certain`: it has not executed the write. Otherwise it did not answer.
     Key { key: Box<[u8]>, is_certain: bool },
-    /// Anything may have changed: FLUSHALL, for example.
-    Everything,
+    /// Any key may differ.
+    Unknown(UnknownCause),
+}
+
+/// Why a replica may differ in unknown keys. Of several causes the last one in this list counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum UnknownCause {
+    /// This node has lost its file. Any replica may be the one that is behind, so the comparison takes what most of them have.
+    LostHints = 1,
+    /// Its datastore was restarted. The comparison deletes nothing then, so the hints for known keys are still needed.
+    LostData,
+    /// It has missed FLUSHALL or the like, or more than the limits allow.
+    MissedWrites,
 }
 
 /// When a replica has missed the last write of a key, in milliseconds since 1970; 0: never.
@@ -60,11 +71,28 @@ pub struct Backlog {
     pub since: u64,
     /// It has missed writes of unknown keys, the last ones at this time; 0: no. It must be compared with another replica.
     pub unknown_at: u64,
+    /// That of `unknown_at`.
+    pub cause: Option<UnknownCause>,
 }
 
 impl Backlog {
     /// In the reply to `dyno_hints … list`, the keys follow these.
-    pub const NUMBERS: usize = 4;
+    pub const NUMBERS: usize = 5;
+
+    pub fn numbers(&self) -> [u64; Backlog::NUMBERS] {
+        [self.keys as u64, self.bytes as u64, self.since, self.unknown_at, self.cause.map_or(0, |cause| cause as u64)]
+    }
+
+    pub fn of_numbers([keys, bytes, since, unknown_at, cause]: [u64; Backlog::NUMBERS]) -> Backlog {
+        let causes = [UnknownCause::LostHints, UnknownCause::LostData, UnknownCause::MissedWrites];
+        let cause = causes.into_iter().find(|known| *known as u64 == cause);
+        Backlog { keys: keys as usize, bytes: bytes as usize, since, unknown_at, cause }
+    }
+
+    /// Returns true if the replica must get all keys that differ from another one.
+    pub fn needs_rebuild(&self) -> bool {
+        self.cause > Some(UnknownCause::LostHints)
+    }
 
     pub fn is_empty(&self) -> bool {
         self.keys == 0 && self.unknown_at == 0
@@ -79,12 +107,13 @@ struct ReplicaHints {
 }
 
 impl ReplicaHints {
-    fn set_unknown(&mut self, now: u64) {
-        if self.backlog.is_empty() {
-            self.backlog.since = now;
-        }
-        (self.keys, self.backlog.keys, self.backlog.bytes) = (HashMap::new(), 0, 0);
-        self.backlog.unknown_at = now;
+    fn set_known(&mut self) {
+        (self.backlog.unknown_at, self.backlog.cause) = Default::default();
+    }
+
+    fn missed_at(&self, key: &[u8]) -> MissedAt {
+        let unknown = MissedAt::new(if self.backlog.needs_rebuild() { self.backlog.unknown_at } else { 0 }, true);
+        self.keys.get(key).map_or(unknown, |known| known.or(unknown))
     }
 
     fn remove(&mut self, key: &[u8]) -> bool {
@@ -116,9 +145,9 @@ pub struct HintCounts {
 struct Unsaved(Option<Vec<u8>>);
 
 impl Unsaved {
-    fn write(&mut self, record: &HintRecord<'_>) {
+    fn write(&mut self, place: &Place, record: HintRecord<'_>) {
         if let Some(bytes) = &mut self.0 {
-            hint_log::write(record, bytes);
+            hint_log::write(place, record, bytes);
         }
     }
 
@@ -171,7 +200,7 @@ impl Hints {
     pub fn load(&self, saved: &[u8]) -> bool {
         let mut book = self.lock();
         let records = saved.strip_prefix(hint_log::MAGIC);
-        let end = hint_log::read(records.unwrap_or_default(), |record| book.apply(record));
+        let end = hint_log::read(records.unwrap_or_default(), |place, record| book.apply(place, record));
         book.counts = HintCounts::default();
         book.unsaved.take();
         book.is_damaged = records.is_none_or(|records| end < records.len());
@@ -190,7 +219,10 @@ impl Hints {
             return;
         }
         for (place, missed) in missed {
-            book.add(&place, missed, now);
+            match missed {
+                Missed::Key { key, is_certain } => book.add_key(&place, key, is_certain, now),
+                Missed::Unknown(cause) => book.set_unknown(&place, cause, now),
+            }
         }
         self.news.notify_one();
     }
@@ -199,15 +231,11 @@ impl Hints {
     pub fn places(&self, now: u64) -> Vec<(Place, Backlog)> {
         let mut book = self.lock();
         let age_max = book.limits.age_max.as_millis() as u64;
-        let HintTable { replicas, counts, unsaved, .. } = &mut *book;
-        for replica in replicas.iter_mut().filter(|replica| replica.backlog.keys > 0) {
-            if now.saturating_sub(replica.backlog.since) > age_max {
-                counts.dropped += replica.backlog.keys as u64;
-                replica.set_unknown(now);
-                unsaved.write(&HintRecord::Unknown { place: replica.place.clone(), at: now });
-            }
-        }
-        let behind = replicas.iter().filter(|replica| !replica.backlog.is_empty());
+        let is_old =
+            |replica: &&ReplicaHints| replica.backlog.keys > 0 && now.saturating_sub(replica.backlog.since) > age_max;
+        let old: Vec<Place> = book.replicas.iter().filter(is_old).map(|replica| replica.place.clone()).collect();
+        old.iter().for_each(|place| book.set_unknown(place, UnknownCause::MissedWrites, now));
+        let behind = book.replicas.iter().filter(|replica| !replica.backlog.is_empty());
         behind.map(|replica| (replica.place.clone(), replica.backlog)).collect()
     }
 
@@ -224,11 +252,8 @@ impl Hints {
     /// Returns the replicas that have missed writes of this key.
     pub fn behind(&self, key: &[u8]) -> Vec<(Place, MissedAt)> {
         let book = self.lock();
-        let of = |replica: &ReplicaHints| {
-            let known = replica.keys.get(key).copied().unwrap_or_default();
-            Some(known.or(MissedAt::new(replica.backlog.unknown_at, true))).filter(|at| *at != MissedAt::default())
-        };
-        book.replicas.iter().filter_map(|replica| Some((replica.place.clone(), of(replica)?))).collect()
+        let all = book.replicas.iter().map(|replica| (&replica.place, replica.missed_at(key)));
+        all.filter(|(_, at)| *at != MissedAt::default()).map(|(place, at)| (place.clone(), at)).collect()
     }
 
     /// The replica has these keys now as the others have them.
@@ -239,7 +264,7 @@ impl Hints {
         for key in keys {
             if replica.remove(key) {
                 counts.healed += 1;
-                unsaved.write(&HintRecord::Healed { place: place.clone(), key });
+                unsaved.write(place, HintRecord::Healed { key });
             }
         }
         self.news.notify_one();
@@ -252,8 +277,8 @@ impl Hints {
         if replica.backlog.unknown_at != unknown_at {
             return;
         }
-        replica.backlog.unknown_at = 0;
-        book.unsaved.write(&HintRecord::Known { place: place.clone() });
+        replica.set_known();
+        book.unsaved.write(place, HintRecord::Known);
         self.news.notify_one();
     }
 
@@ -266,7 +291,7 @@ impl Hints {
         };
         book.counts.healed += backlog.keys as u64;
         book.forget(place);
-        book.unsaved.write(&HintRecord::AllHealed { place: place.clone() });
+        book.unsaved.write(place, HintRecord::AllHealed);
         self.news.notify_one();
     }
 
@@ -299,7 +324,7 @@ impl Hints {
     /// Keeps what `hand_over` has returned in another process.
     pub fn take_over(&self, all: &[u8]) {
         let mut book = self.lock();
-        hint_log::read(all, |record| book.apply(record));
+        hint_log::read(all, |place, record| book.apply(place, record));
         self.news.notify_one();
     }
 
@@ -314,15 +339,13 @@ impl Hints {
 }
 
 impl HintTable {
-    fn apply(&mut self, record: HintRecord<'_>) {
+    fn apply(&mut self, place: &Place, record: HintRecord<'_>) {
         match record {
-            HintRecord::Missed { place, key, at } => {
-                self.add(&place, Missed::Key { key: key.into(), is_certain: true }, at);
-            }
-            HintRecord::Unknown { place, at } => self.add(&place, Missed::Everything, at),
-            HintRecord::Healed { place, key } => _ = self.of(&place).remove(key),
-            HintRecord::Known { place } => self.of(&place).backlog.unknown_at = 0,
-            HintRecord::AllHealed { place } => self.forget(&place),
+            HintRecord::Missed { key, at, is_certain } => self.add_key(place, key.into(), is_certain, at),
+            HintRecord::Unknown { at, cause } => self.set_unknown(place, cause, at),
+            HintRecord::Healed { key } => _ = self.of(place).remove(key),
+            HintRecord::Known => self.of(place).set_known(),
+            HintRecord::AllHealed => self.forget(place),
         }
     }
 
@@ -330,13 +353,13 @@ impl HintTable {
         let mut out = Vec::new();
         for replica in &self.replicas {
             let place = &replica.place;
-            if replica.backlog.unknown_at != 0 {
+            if let Some(cause) = replica.backlog.cause {
                 let at = replica.backlog.unknown_at;
-                hint_log::write(&HintRecord::Unknown { place: place.clone(), at }, &mut out);
+                hint_log::write(place, HintRecord::Unknown { at, cause }, &mut out);
             }
             for (key, at) in &replica.keys {
-                let at = at.certainly.max(at.perhaps);
-                hint_log::write(&HintRecord::Missed { place: place.clone(), key, at }, &mut out);
+                let (at, is_certain) = (at.certainly.max(at.perhaps), at.certainly != 0);
+                hint_log::write(place, HintRecord::Missed { key, at, is_certain }, &mut out);
             }
         }
         self.unsaved.take();
@@ -359,8 +382,7 @@ impl HintTable {
         self.replicas.iter().map(|replica| replica.backlog.bytes).sum()
     }
 
-    fn add(&mut self, place: &Place, missed: Missed, now: u64) {
-        let Missed::Key { key, is_certain } = missed else { return self.give_up(place, now) };
+    fn add_key(&mut self, place: &Place, key: Box<[u8]>, is_certain: bool, now: u64) {
         let is_known = self.of(place).keys.contains_key(&key);
         // The file has the key already. The time matters only if all replicas miss writes.
         if !is_known {
@@ -368,14 +390,14 @@ impl HintTable {
             while self.bytes() + needed > self.limits.bytes_max {
                 let largest = self.replicas.iter().max_by_key(|replica| replica.backlog.bytes);
                 let largest = largest.filter(|largest| largest.backlog.bytes > 0).map(|largest| largest.place.clone());
-                self.give_up(largest.as_ref().unwrap_or(place), now);
+                self.set_unknown(largest.as_ref().unwrap_or(place), UnknownCause::MissedWrites, now);
                 if largest.is_none_or(|largest| largest == *place) {
                     self.counts.dropped += 1;
                     return;
                 }
             }
             self.counts.recorded += 1;
-            self.unsaved.write(&HintRecord::Missed { place: place.clone(), key: &key, at: now });
+            self.unsaved.write(place, HintRecord::Missed { key: &key, at: now, is_certain });
             self.of(place).backlog.bytes += needed;
         }
         let replica = self.of(place);
@@ -387,13 +409,17 @@ impl HintTable {
         replica.backlog.keys = replica.keys.len();
     }
 
-    /// From now on nobody knows which keys the replica has missed.
-    fn give_up(&mut self, place: &Place, now: u64) {
+    fn set_unknown(&mut self, place: &Place, cause: UnknownCause, now: u64) {
         let replica = self.of(place);
-        let dropped = replica.backlog.keys as u64;
-        replica.set_unknown(now);
-        self.counts.dropped += dropped;
-        self.unsaved.write(&HintRecord::Unknown { place: place.clone(), at: now });
+        if replica.backlog.is_empty() {
+            replica.backlog.since = now;
+        }
+        (replica.backlog.unknown_at, replica.backlog.cause) = (now, replica.backlog.cause.max(Some(cause)));
+        if cause == UnknownCause::MissedWrites {
+            (replica.backlog.keys, replica.backlog.bytes) = (0, 0);
+            self.counts.dropped += std::mem::take(&mut replica.keys).len() as u64;
+        }
+        self.unsaved.write(place, HintRecord::Unknown { at: now, cause });
     }
 
     fn forget(&mut self, place: &Place) {
@@ -423,7 +449,7 @@ mod tests {
         let hints = Hints::default();
         hints.add([(place("a"), key("k")), (place("a"), key("l")), (place("b"), key("k"))], 5);
         hints.add([(place("a"), key("k"))], 9);
-        let expected = Backlog { keys: 2, bytes: 2 * (1 + HINT_BYTES), since: 5, unknown_at: 0 };
+        let expected = Backlog { keys: 2, bytes: 2 * (1 + HINT_BYTES), since: 5, ..Backlog::default() };
         assert_eq!(hints.backlog(&place("a")), expected);
         assert_eq!(hints.behind(b"k"), [(place("a"), 9), (place("b"), 5)].map(of_time));
         assert_eq!((hints.some(&place("a"), 1).len(), hints.some(&place("a"), 9).len()), (1, 2));
@@ -455,7 +481,7 @@ mod tests {
         assert!(hints.places(1007).iter().all(|(_, backlog)| backlog.unknown_at == 0));
         assert!(hints.places(1008).iter().any(|(_, backlog)| backlog.unknown_at == 1008));
         hints.remove_all(&place("a"));
-        hints.add([(place("a"), Missed::Everything)], 2);
+        hints.add([(place("a"), Missed::Unknown(UnknownCause::MissedWrites))], 2);
         assert_eq!(hints.backlog(&place("a")).unknown_at, 2);
         let none = Hints::new(HintLimits { bytes_max: 0, ..limits });
         none.add([(place("a"), key("k"))], 0);
@@ -463,9 +489,28 @@ mod tests {
     }
 
     #[test]
-    fn what_was_saved_is_there_after_a_restart() {
+    fn known_keys_are_kept_when_data_or_hints_are_lost() {
         let hints = Hints::default();
-        hints.add([(place("a"), key("k")), (place("a"), key("l")), (place("b"), Missed::Everything)], 5);
+        hints.add([(place("a"), key("k")), (place("b"), key("k"))], 5);
+        hints.add(
+            [
+                (place("a"), Missed::Unknown(UnknownCause::LostData)),
+                (place("b"), Missed::Unknown(UnknownCause::LostHints)),
+            ],
+            9,
+        );
+        assert_eq!((hints.backlog(&place("a")).keys, hints.backlog(&place("b")).keys), (1, 1));
+        assert_eq!(hints.behind(b"other"), [of_time((place("a"), 9))]);
+        assert!(hints.places(9).iter().all(|(_, backlog)| Backlog::of_numbers(backlog.numbers()) == *backlog));
+    }
+
+    #[test]
+    fn saved_hints_are_loaded_after_a_restart() {
+        let hints = Hints::default();
+        hints.add(
+            [(place("a"), key("k")), (place("a"), key("l")), (place("b"), Missed::Unknown(UnknownCause::LostData))],
+            5,
+        );
         hints.add([(place("c"), key("k"))], 6);
         hints.remove(&place("a"), [&b"k"[..]]);
         hints.remove_all(&place("c"));

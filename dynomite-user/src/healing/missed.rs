@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use dynomite_common::token::Token;
 
-use super::hints::{Hints, Missed};
+use super::hints::{Hints, Missed, UnknownCause};
 use super::written::{Written, written};
 use crate::control::write_pause::Place;
 use crate::protocol::Protocol;
@@ -36,7 +36,7 @@ impl MissedWrites {
                 let missed = keys.map(|key| Missed::Key { key: (*key).into(), is_certain });
                 self.0.extend(missed.map(|missed| (peer, missed)));
             }
-            Written::Everything => self.0.push((peer, Missed::Everything)),
+            Written::Everything => self.0.push((peer, Missed::Unknown(UnknownCause::MissedWrites))),
             Written::Nothing => {}
         }
     }
@@ -72,12 +72,12 @@ pub fn follow_owners(hints: &Hints, (before, after): (&Topology, &Topology), tok
             let node = after.node(peer).filter(|node| node.datacenter == place.datacenter && node.rack == place.rack);
             node.map(|node| Arc::new(Place::of(node)))
         };
-        let unknown = after.nodes().filter(|_| backlog.unknown_at != 0).filter_map(|(peer, _)| in_rack(peer));
+        let unknown = after.nodes().filter_map(|(peer, _)| Some((in_rack(peer)?, Missed::Unknown(backlog.cause?))));
         let keys = hints.some(&place, usize::MAX).into_iter().filter_map(|key| {
             let owner = after.owners(token(&key)).find_map(|(_, _, owner)| in_rack(owner))?;
             Some((owner, Missed::Key { key, is_certain: true }))
         });
-        let moved: Vec<_> = unknown.map(|owner| (owner, Missed::Everything)).chain(keys).collect();
+        let moved: Vec<_> = unknown.chain(keys).collect();
         hints.add(moved, now);
         hints.remove_all(&place);
     }

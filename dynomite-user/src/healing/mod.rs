@@ -35,7 +35,7 @@
 //! R either: it keeps a hint for what it writes meanwhile, so the key is copied again. That is why R's own node does this, and no other.
 //!
 //! If every replica of a key has missed writes, or did not answer in time, the state that most of them have is taken. If there is none, it is that
-//! of the replica whose last missed write is the oldest, since it has got all later ones.
+//! of the replica whose last missed write is the oldest, since it has got all later ones. All replicas with another state get a hint.
 //!
 //! In reading order: `healer` has a node's tasks, `session` copies keys, with `copy` for each batch, `pass` compares them, and `rebuild`
 //! copies all that differ. `warming` fills a memcached. C nodes and

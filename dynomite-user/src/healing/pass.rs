@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use dynomite_common::token::Token;
 
-use super::catch_up::Key;
-use super::compare::{KeyComparison, command, compare, is_compared, shown};
+use super::catch_up::{Digest, Key};
+use super::compare::{KeyComparison, command, compare, differ, is_compared, is_missing, shown};
 use super::hints::Missed;
 use super::session::HealingSession;
+use crate::cluster::environment::Environment;
 use crate::cluster::fill::value_of;
-use crate::cluster::member_calls::node_of;
+use crate::cluster::member_calls::{list_hints, node_of};
 use crate::connection::conversation::Conversation;
 use crate::control::write_pause::Place;
 use crate::moment::Moment;
@@ -24,8 +25,11 @@ use crate::stats::Stat;
 /// Keys that are compared at once.
 pub(super) const STEP: &str = "500";
 /// A difference counts if it is still there after writes under way have arrived: so often and so long it is looked at again.
-const LOOKS: usize = 3;
+const LOOKS: usize = 2;
 const BETWEEN_LOOKS: Duration = Duration::from_millis(30);
+/// Differences are collected for so long, or up to this number, and then looked at together.
+const COLLECT_TIME: Duration = Duration::from_secs(1);
+const COLLECTED_MAX: usize = 500;
 /// Other tasks are looked for so often during a rest.
 const REST_STEP: Duration = Duration::from_millis(200);
 /// Keys that are named in the log because no replica is known to be right.
@@ -59,7 +63,7 @@ impl RackName {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pass<'a> {
     /// How much of the datastores' time it may take, in percent.
     pub percent: u32,
@@ -67,6 +71,8 @@ pub struct Pass<'a> {
     pub is_urgent: bool,
     /// Nothing is repaired.
     pub is_dry: bool,
+    /// This node's datastore has lost data, so it gets every key that it lacks, even if only one replica has it.
+    pub restores: bool,
     /// This rack is right wherever replicas differ.
     pub from: Option<&'a RackName>,
 }
@@ -90,8 +96,9 @@ impl HealingSession<'_> {
         let right = pass.from.map(|rack| self.nodes_of(rack, &topology)).transpose()?;
         let mut is_complete = self.compare_scanned(PeerId::SELF, pass, &mut found, meanwhile)?;
         if pass.is_urgent {
-            // Keys that the right rack lacks may be in any other.
-            let others = if right.is_some() { self.readable(&topology) } else { self.readable_rack(&topology) };
+            // Keys that the right rack lacks, or that were lost, may be in any other.
+            let others =
+                if right.is_some() || pass.restores { self.readable(&topology) } else { self.readable_rack(&topology) };
             for peer in others {
                 is_complete = is_complete && self.compare_scanned(peer, pass, &mut found, meanwhile)?;
             }
@@ -136,6 +143,7 @@ impl HealingSession<'_> {
         meanwhile: UrgentTasks<'_>,
     ) -> Result<bool, String> {
         let mut cursor = b"0".to_vec();
+        let (mut collected, mut judged_at) = (BTreeMap::<_, Vec<Key>>::new(), self.environment.now());
         while self.may_go_on() {
             let step = self.begin_step();
             let (next, keys) = self.node(from)?.scan(&cursor, STEP).map_err(|error| named(from, &error))?;
@@ -164,11 +172,18 @@ impl HealingSession<'_> {
             }
             found.compared += compared;
             self.environment.stats().add(Stat::keys_compared, compared as u64);
-            let mut differing = BTreeSet::new();
             for (pair, keys) in by_pair {
-                differing.extend(self.differing(pair, keys)?);
+                collected.entry(pair).or_default().extend(self.differing(pair, keys)?);
             }
-            self.judge(&differing, &topology, pass, found)?;
+            let is_full = collected.values().map(Vec::len).sum::<usize>() >= COLLECTED_MAX;
+            if is_full || next == b"0" || self.environment.now().since(judged_at) >= COLLECT_TIME {
+                let mut differing = BTreeSet::new();
+                for (pair, keys) in std::mem::take(&mut collected) {
+                    differing.extend(self.still_differing(pair, keys)?);
+                }
+                self.judge(&differing, &topology, pass, found)?;
+                judged_at = self.environment.now();
+            }
             if next == b"0" {
                 return Ok(true);
             }
@@ -180,22 +195,20 @@ impl HealingSession<'_> {
         Ok(false)
     }
 
-    /// Returns the keys of which two replicas have different content, also after some time.
-    fn differing(&mut self, pair: (PeerId, PeerId), mut keys: Vec<Key>) -> Result<Vec<Key>, String> {
-        for look in 0..LOOKS {
-            if keys.is_empty() {
-                break;
-            }
-            if look > 0 {
+    /// Returns the keys of which two replicas have different content.
+    fn differing(&mut self, pair: (PeerId, PeerId), keys: Vec<Key>) -> Result<Vec<Key>, String> {
+        let digests = self.digests(pair.0, &keys)?.into_iter().zip(self.digests(pair.1, &keys)?);
+        let differing = keys.into_iter().zip(digests).filter(|(_, (own, other))| differ(own, other));
+        Ok(differing.map(|(key, _)| key).collect())
+    }
+
+    /// The same, after writes that were under way have arrived.
+    fn still_differing(&mut self, pair: (PeerId, PeerId), mut keys: Vec<Key>) -> Result<Vec<Key>, String> {
+        for _ in 0..LOOKS {
+            if !keys.is_empty() {
                 self.environment.sleep(BETWEEN_LOOKS);
+                keys = self.differing(pair, keys)?;
             }
-            let (own, other) = (self.digests(pair.0, &keys)?, self.digests(pair.1, &keys)?);
-            let pairs = own.iter().zip(&other);
-            let differs: Vec<bool> = pairs
-                .map(|(own, other)| compare(&[(0, Some(own)), (0, Some(other))], None) != KeyComparison::Equal)
-                .collect();
-            let mut differs = differs.into_iter();
-            keys.retain(|_| differs.next().unwrap_or(false));
         }
         Ok(keys)
     }
@@ -211,17 +224,25 @@ impl HealingSession<'_> {
         let right = pass.from.map(|rack| rack.nodes(topology));
         // A key that several nodes have is found several times.
         let new: Vec<&Key> = keys.iter().filter(|key| !found.differing.contains(*key)).collect();
-        for key in new {
-            let replicas = in_order(topology, self.environment.token(key));
-            let one = std::slice::from_ref(key);
-            let held: Vec<Option<Vec<u8>>> =
-                replicas.iter().map(|peer| self.digests(*peer, one).ok()?.into_iter().next()).collect();
+        let replicas: Vec<_> = new.iter().map(|key| in_order(topology, self.environment.token(key))).collect();
+        let mut asked = BTreeMap::<PeerId, Vec<Key>>::new();
+        for (key, replicas) in new.iter().zip(&replicas) {
+            replicas.iter().for_each(|peer| asked.entry(*peer).or_default().push((*key).clone()));
+        }
+        let ask = |(peer, keys): (PeerId, Vec<Key>)| Some((peer, self.digests(peer, &keys).ok()?.into_iter()));
+        let mut digests: BTreeMap<_, _> = asked.into_iter().filter_map(ask).collect();
+        for (key, replicas) in new.into_iter().zip(replicas) {
+            let held: Vec<Option<Digest>> = replicas.iter().map(|peer| digests.get_mut(peer)?.next()).collect();
             let datacenter = |peer| topology.node(peer).map_or("", |node| &*node.datacenter);
             let held: Vec<_> =
                 replicas.iter().zip(&held).map(|(peer, held)| (datacenter(*peer), held.as_deref())).collect();
             let right = right.as_ref().and_then(|right| replicas.iter().position(|peer| right.contains(peer)));
+            let own = replicas.iter().position(|peer| *peer == PeerId::SELF).and_then(|own| held[own].1);
             match compare(&held, right) {
                 KeyComparison::Equal => continue,
+                KeyComparison::Undecided if pass.restores && own.is_some_and(is_missing) => {
+                    add_hints(self.environment, key, [topology.own()].into_iter());
+                }
                 KeyComparison::Undecided => {
                     found.undecided += 1;
                     if found.undecided <= NAMED_MAX {
@@ -234,9 +255,7 @@ impl HealingSession<'_> {
                 }
                 KeyComparison::Behind(behind) if !pass.is_dry => {
                     let nodes = behind.iter().filter_map(|number| topology.node(replicas[*number]));
-                    let missed = nodes
-                        .map(|node| (Arc::new(Place::of(node)), Missed::Key { key: key.clone(), is_certain: true }));
-                    self.environment.control().hints().add(missed, self.environment.wall_millis());
+                    add_hints(self.environment, key, nodes);
                 }
                 KeyComparison::Behind(_) => {}
             }
@@ -245,10 +264,21 @@ impl HealingSession<'_> {
         Ok(())
     }
 
-    pub(super) fn digests(&mut self, peer: PeerId, keys: &[Key]) -> Result<Vec<Vec<u8>>, String> {
+    pub(super) fn digests(&mut self, peer: PeerId, keys: &[Key]) -> Result<Vec<Digest>, String> {
         let has_times = self.environment.settings().has_times;
         let keys: Vec<&[u8]> = keys.iter().map(|key| &**key).collect();
-        digests(self.node(peer)?, &keys, has_times).map_err(|error| named(peer, &error))
+        let node = self.node(peer)?;
+        let digests = request_digests(node, &keys, has_times).and_then(|()| receive_digests(node, &keys, has_times));
+        digests.map_err(|error| named(peer, &error))
+    }
+
+    /// Returns false if a replica has few keys, and this node has all of them that are in its range.
+    pub(super) fn may_lack_keys_of(&mut self, peer: PeerId) -> Result<bool, String> {
+        let (next, keys) = self.node(peer)?.scan(b"0", STEP).map_err(|error| named(peer, &error))?;
+        let topology = self.environment.topology();
+        let is_own = |key: &Vec<u8>| in_order(&topology, self.environment.token(key)).contains(&PeerId::SELF);
+        let keys = keys.into_iter().filter(|key| is_compared(key) && is_own(key)).map(Key::from).collect();
+        Ok(next != b"0" || !self.still_differing((PeerId::SELF, peer), keys)?.is_empty())
     }
 
     pub(super) fn node(&mut self, peer: PeerId) -> Result<&mut Conversation, String> {
@@ -280,8 +310,9 @@ impl HealingSession<'_> {
         // Scripts of clients count, too.
         let used = self.busy().saturating_sub(before).min(self.environment.now().since(began));
         self.environment.stats().add(Stat::compare_micros, used.as_micros() as u64);
-        // All nodes make the regular comparison, so each datastore takes part in two of them.
-        let whole = if pass.is_urgent { 100 } else { 200 };
+        // All nodes make the regular comparison, so each datastore takes part in two of them. Reading requests and writing replies takes
+        // up to a third more than the time that it reports.
+        let whole = if pass.is_urgent { 100 } else { 270 };
         let mut left = used * (whole / pass.percent.clamp(1, 100) - 1);
         while meanwhile() && self.may_go_on() {
             if left.is_zero() {
@@ -332,10 +363,9 @@ impl HealingSession<'_> {
     }
 
     fn have_enough(&mut self, sources: &BTreeSet<PeerId>) -> Result<bool, String> {
-        let size = |node: &mut Conversation| node.ask(&["DBSIZE"]).ok()?.parse::<u64>().ok();
-        let own = size(&mut self.own).unwrap_or(0);
+        let own = self.own.key_count().unwrap_or(0);
         let members = self.members.iter_mut().filter(|member| sources.contains(&member.peer));
-        Ok(members.filter_map(|member| size(&mut member.node)).sum::<u64>() * 2 >= own)
+        Ok(members.filter_map(|member| member.node.key_count()).sum::<u64>() * 2 >= own)
     }
 
     fn is_complete(&mut self, topology: &Topology, peer: PeerId) -> Result<bool, String> {
@@ -347,24 +377,35 @@ impl HealingSession<'_> {
         }
         let place = Place::of(node);
         let own = self.environment.control().hints().backlog(&place);
-        let others = self.ask_for_hints(&place, 0)?;
+        let others = list_hints(&mut self.members, &place, 0)?;
         Ok(own.is_empty() && others.iter().all(|(backlog, _)| backlog.is_empty()))
     }
 }
 
-/// Returns a digest of each key. `node`: its datastore, directly or through its node.
-pub fn digests(node: &mut Conversation, keys: &[&[u8]], has_times: bool) -> io::Result<Vec<Vec<u8>>> {
-    let (mut all, mut count) = (Vec::new(), keys.len());
-    while all.len() < keys.len() {
-        let some = &keys[all.len()..keys.len().min(all.len() + count)];
-        let digests = node.ask_list(&command(some, &some.len().to_string(), has_times))?;
-        if digests.is_empty() || digests.len() > some.len() {
-            return Err(io::Error::other("the script that compares keys does not run"));
-        }
-        count = digests.len() * 2;
+/// Keeps a hint for each of these replicas, whose state of the key is wrong.
+pub fn add_hints<'a>(environment: &dyn Environment, key: &Key, replicas: impl Iterator<Item = &'a Node>) {
+    let missed = replicas.map(|node| (Arc::new(Place::of(node)), Missed::Key { key: key.clone(), is_certain: true }));
+    environment.control().hints().add(missed, environment.wall_millis());
+}
+
+/// Asks for a digest of each key; there is at least one. `node`: their datastore, directly or through its node.
+pub fn request_digests(node: &mut Conversation, keys: &[&[u8]], has_times: bool) -> io::Result<()> {
+    node.send_bytes(&command(keys, &keys.len().to_string(), has_times))
+}
+
+/// Returns the digests that were requested. If the keys are large, the rest is requested in parts.
+pub fn receive_digests(node: &mut Conversation, keys: &[&[u8]], has_times: bool) -> io::Result<Vec<Digest>> {
+    let mut all = Vec::new();
+    loop {
+        let digests = node.receive_list()?;
+        let count = digests.len();
         all.extend(digests);
+        match keys.get(all.len()..) {
+            Some([]) => return Ok(all),
+            Some(rest) if count > 0 => request_digests(node, &rest[..rest.len().min(count * 2)], has_times)?,
+            _ => return Err(io::Error::other("the script that compares keys does not run")),
+        }
     }
-    Ok(all)
 }
 
 /// Returns an error with where it comes from.

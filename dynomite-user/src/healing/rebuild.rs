@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::catch_up::Key;
-use super::compare::{KeyComparison, compare, expires, is_compared, is_partial, shown};
+use super::compare::{differ, expires, is_compared, is_partial, shown};
 use super::copy::string;
 use super::pass::{Pass, STEP, in_order, named};
 use super::session::HealingSession;
@@ -29,7 +29,7 @@ impl HealingSession<'_> {
         let Some(sources) = self.complete_rack(&topology)? else { return Ok(None) };
         // This node's own keys come first, while they are few.
         let scanned: Vec<PeerId> = deletes.then_some(PeerId::SELF).into_iter().chain(sources.iter().copied()).collect();
-        let size = |peer: &PeerId| self.node(*peer).ok()?.ask(&["DBSIZE"]).ok()?.parse::<u64>().ok();
+        let size = |peer: &PeerId| self.node(*peer).ok()?.key_count();
         let all = scanned.iter().filter_map(size).sum();
         let control = self.environment.control();
         if all > 0 && (control.lacks(MissingData::Keys) || control.lacks(MissingData::Lost)) {
@@ -85,7 +85,7 @@ impl HealingSession<'_> {
         let (own, theirs) = (self.digests(PeerId::SELF, &keys)?, self.digests(source, &keys)?);
         let (mut differing, mut partial, mut expiring) = (Vec::new(), Vec::new(), Vec::new());
         for (key, (own, theirs)) in keys.into_iter().zip(own.iter().zip(&theirs)) {
-            if compare(&[(0, Some(own)), (0, Some(theirs))], None) != KeyComparison::Equal {
+            if differ(own, theirs) {
                 differing.push(key);
             } else if !trusts_digests && is_partial(own) {
                 partial.push(key);

@@ -3,27 +3,25 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::catch_up::{CatchUpError, Healed, Key, catch_up};
+use super::catch_up::{CatchUpError, Healed, Key};
 use super::copy::{Batch, CopyTarget};
 use super::functions;
-use super::hints::Backlog;
 use crate::cluster::environment::Environment;
-use crate::cluster::member_calls::{CalledMember, call_members, hints_question};
+use crate::cluster::member_calls::{CalledMember, call_members, list_hints};
 use crate::connection::conversation::Conversation;
 use crate::control::write_pause::Place;
 use crate::ring::PeerId;
 use crate::stats::Stat;
 
 /// Keys that are copied at once. Their writes wait meanwhile, so there are fewer if copying takes long.
-const BATCH_FIRST: usize = 200;
+const BATCH_MAX: usize = 2000;
 /// With so few keys a batch takes as long as the questions to all members, whatever the keys hold.
 const BATCH_SMALL: usize = 100;
-const BATCH_MAX: usize = 2000;
-const COPY_TIME: Duration = Duration::from_millis(15);
 /// Keys that are asked for at once.
-const LISTED: usize = 5000;
-/// Two nodes that copy keys at the same time take turns.
-const BUSY_PAUSE_MAX: Duration = Duration::from_millis(30);
+const LISTED: usize = 2000;
+/// Two nodes that copy the same keys take turns. The time between two attempts grows with the time that a node has waited.
+const BUSY_PAUSE_MIN: Duration = Duration::from_millis(2);
+const BUSY_PAUSE_MAX: Duration = Duration::from_millis(200);
 
 fn connect(environment: &dyn Environment) -> Result<(Vec<CalledMember>, Conversation), String> {
     let members = call_members(environment, true)?;
@@ -47,7 +45,7 @@ pub struct HealingSession<'a> {
 impl<'a> HealingSession<'a> {
     pub fn open(environment: &'a dyn Environment) -> Result<HealingSession<'a>, String> {
         let (members, own) = connect(environment)?;
-        let (place, size) = (Place::of(environment.topology().own()), BATCH_FIRST);
+        let (place, size) = (Place::of(environment.topology().own()), BATCH_SMALL);
         Ok(HealingSession { environment, place, c_node: None, members, own, size, postponed: BTreeSet::new() })
     }
 
@@ -60,13 +58,16 @@ impl<'a> HealingSession<'a> {
     pub fn heal(&mut self) -> Result<usize, String> {
         let mut copied = 0;
         loop {
-            let keys = self.listed()?;
+            let mut keys = self.listed()?;
             if keys.is_empty() || !self.may_go_on() {
                 return Ok(copied);
             }
             if self.c_node.is_none() && keys.iter().any(|key| **key == *functions::HINT) {
                 functions::copy(self.environment, &mut self.members, true)?;
             }
+            let postponed = self.batch(&[]).postponed(&keys)?;
+            self.postponed.extend(postponed);
+            keys.retain(|key| !self.postponed.contains(key));
             copied += self.copy(&keys)?;
         }
     }
@@ -99,7 +100,7 @@ impl<'a> HealingSession<'a> {
 
     /// Gives this node's datastore these keys as other replicas have them. Returns how many were copied.
     pub fn copy(&mut self, mut keys: &[Key]) -> Result<usize, String> {
-        let mut copied = 0;
+        let (mut copied, mut busy_since) = (0, self.environment.now());
         while !keys.is_empty() && self.may_go_on() {
             // A member that has come back writes to the replica again, so it must pause as well.
             if self.lacks_a_member() {
@@ -107,27 +108,24 @@ impl<'a> HealingSession<'a> {
             }
             let (some, rest) = keys.split_at(self.size.min(keys.len()));
             let started = self.environment.now();
-            let target = match &mut self.c_node {
-                Some((peer, node)) => CopyTarget::Other(*peer, node),
-                None => CopyTarget::Own,
-            };
-            let (peer, place) = (target.peer(), self.place.clone());
-            let mut batch = Batch::new(self.environment, place, some, &mut self.members, &mut self.own, target);
-            let result = catch_up(some, peer, &mut batch);
-            let copy_time = batch.copy_time;
+            let mut batch = self.batch(some);
+            let result = batch.run(some);
+            let is_quick = batch.was_quick() || self.size < BATCH_SMALL;
             match result {
                 Ok(Healed { copied: number, postponed, .. }) => {
                     self.postponed.extend(postponed);
                     copied += number;
                     self.environment.stats().add(Stat::keys_healed, number as u64);
-                    let is_quick = copy_time < COPY_TIME || self.size < BATCH_SMALL;
-                    self.size = if is_quick { self.size * 2 } else { (self.size / 2).max(BATCH_SMALL) };
+                    self.size = if is_quick { self.size.max(some.len() * 2) } else { (self.size / 2).max(BATCH_SMALL) };
                     let pace = number as f64 / f64::from(self.environment.settings().keys_per_second);
                     let taken = self.environment.now().since(started);
                     self.environment.sleep(Duration::from_secs_f64(pace).saturating_sub(taken));
-                    keys = rest;
+                    (keys, busy_since) = (rest, self.environment.now());
                 }
-                Err(CatchUpError::Busy) => self.environment.sleep(BUSY_PAUSE_MAX.mul_f64(self.environment.part())),
+                Err(CatchUpError::Busy) => {
+                    let longest = BUSY_PAUSE_MAX.min(self.environment.now().since(busy_since) + BUSY_PAUSE_MIN);
+                    self.environment.sleep(longest.mul_f64(self.environment.part()));
+                }
                 // One of them may be large, or written all the time.
                 Err(CatchUpError::Failed(why)) if some.len() > 1 && self.c_node.is_none() => {
                     tracing::debug!("{} keys were not copied at once: {why}", some.len());
@@ -142,32 +140,21 @@ impl<'a> HealingSession<'a> {
         Ok(copied)
     }
 
+    fn batch(&mut self, keys: &[Key]) -> Batch<'_> {
+        let target = match &mut self.c_node {
+            Some((peer, node)) => CopyTarget::Other(*peer, node),
+            None => CopyTarget::Own,
+        };
+        Batch::new(self.environment, self.place.clone(), keys, &mut self.members, &mut self.own, target)
+    }
+
     /// Returns some keys for which there are hints, here or at another node.
     fn listed(&mut self) -> Result<Vec<Key>, String> {
         let max = LISTED + self.postponed.len();
         let mut keys: BTreeSet<Key> = self.environment.control().hints().some(&self.place, max).into_iter().collect();
-        for (_, listed) in self.ask_for_hints(&self.place.clone(), max)? {
+        for (_, listed) in list_hints(&mut self.members, &self.place, max)? {
             keys.extend(listed);
         }
         Ok(keys.into_iter().filter(|key| !self.postponed.contains(key)).take(LISTED).collect())
-    }
-
-    /// Returns what each member knows of a replica that has missed writes: how far it is behind, and some of the keys.
-    pub fn ask_for_hints(&mut self, place: &Place, max: usize) -> Result<Vec<(Backlog, Vec<Key>)>, String> {
-        let (token, count) = (place.token.0.to_string(), max.to_string());
-        let mut words = hints_question(place, &token, "list");
-        words.push(count.as_bytes());
-        let ask = |member: &mut CalledMember| {
-            let mut listed = member.node.ask_list(&words).map_err(|error| format!("{}: {error}", member.name))?;
-            let keys = listed.split_off(Backlog::NUMBERS.min(listed.len()));
-            let numbers: Vec<u64> =
-                listed.iter().filter_map(|number| std::str::from_utf8(number).ok()?.parse().ok()).collect();
-            let [count, bytes, since, unknown_at] = numbers[..] else {
-                return Err(format!("{} sent an invalid reply about hints", member.name));
-            };
-            let backlog = Backlog { keys: count as usize, bytes: bytes as usize, since, unknown_at };
-            Ok((backlog, keys.into_iter().map(Vec::into_boxed_slice).collect()))
-        };
-        self.members.iter_mut().map(ask).collect()
     }
 }

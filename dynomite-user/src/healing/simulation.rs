@@ -1,13 +1,13 @@
 //! Plays writes, replicas that are away, and the copying of keys in random orders. In the end every replica must have executed every write
 //! once, or have got the state of one that has.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use dynomite_common::token::Token;
 
-use super::catch_up::{BatchContext, Key, Replica, StaleKey, catch_up};
+use super::catch_up::{BatchContext, Digest, Key, Replica, StaleKey, catch_up};
 use super::hints::{Hints, Missed};
 use crate::cluster::fill::simulation::Random;
 use crate::control::write_pause::{PauseScope, PauseStatus, PauseStep, Place, Reported, WritePause};
@@ -154,7 +154,7 @@ impl World {
             (*is_awaited || self.mistake != Mistake::IgnoresQueued) && scope.covers(Some(Token(*key as u32)))
         };
         let writes: usize = node.sent.iter().map(|sent| sent.iter().filter(counts).count()).sum();
-        node.pause.report(&node.reported, writes as u64);
+        node.pause.report(&node.reported, |_, _| writes);
     }
 
     fn go_on(&mut self, steps: usize) {
@@ -282,10 +282,19 @@ impl BatchContext for Batch<'_> {
         (0..NODES).map(|distance| replica((self.own + distance) % NODES)).collect()
     }
 
-    fn digest(&mut self, replica: PeerId, key: &Key) -> Result<Vec<u8>, String> {
-        let mut state = self.world.nodes[(replica.0 as usize + self.own) % NODES].store[number(key)].clone();
-        state.sort_unstable();
-        Ok(state.iter().flat_map(|write| write.to_le_bytes()).collect())
+    fn digests(&mut self, asked: &BTreeMap<PeerId, Vec<&[u8]>>) -> Result<Vec<Vec<Digest>>, String> {
+        let digest = |replica: PeerId, key: &[u8]| {
+            let mut state = self.world.nodes[(replica.0 as usize + self.own) % NODES].store[number(key)].clone();
+            state.sort_unstable();
+            state.iter().flat_map(|write| write.to_le_bytes()).collect()
+        };
+        Ok(asked.iter().map(|(replica, keys)| keys.iter().map(|key| digest(*replica, key)).collect()).collect())
+    }
+
+    fn overrule(&mut self, key: &Key, replicas: &[PeerId]) {
+        for replica in replicas {
+            self.world.miss(self.own, (replica.0 as usize + self.own) % NODES, number(key), true);
+        }
     }
 
     fn copy(&mut self, source: PeerId, keys: &[&Key]) -> Result<(), String> {
@@ -300,7 +309,7 @@ impl BatchContext for Batch<'_> {
 
     fn remove_hints(&mut self, keys: &[&Key]) -> Result<(), String> {
         for node in &self.world.nodes {
-            if node.pause.id() == self.id {
+            if node.pause.has(self.id) {
                 node.hints.remove(&place(self.own), keys.iter().map(|key| &***key));
             }
         }

@@ -216,6 +216,7 @@ stats! {
         keys_compared, Counter, "keys compared with those of another replica";
         keys_differing, Counter, "of these, keys in which the replicas differed";
         keys_divergent, Gauge, "keys of this node's range that differed at the last comparison";
+        heal_conflicts, Counter, "keys of which all replicas had missed writes and differed, so that some writes were discarded";
         keys_undecided, Gauge, "keys of the last comparison that differ, and no replica is known to be right";
         hint_file_failures, Counter, "times hints could not be saved: they are in memory until that works again";
         writes_parked, Gauge, "writes held back until the node's state allows them";

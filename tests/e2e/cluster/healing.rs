@@ -143,6 +143,26 @@ fn hints_survive_a_killed_coordinator() {
     assert_eq!(datastores[1].ask("GET n0").text(), "5");
 }
 
+/// The lost hints may have been for any replica, also for the node's own datastore.
+#[test]
+fn a_node_that_has_lost_its_hints_does_not_overrule_the_other_replicas() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let shape = Shape::redis(1, 3, 1).line(&format!("hints_directory: {}", directory.path().display()));
+    let Some(mut cluster) = Cluster::start(shape) else { return };
+    cluster.members[0].node.kill();
+    let mut datastores = cluster.datastores();
+    for (datastore, values) in datastores.iter_mut().zip(["a old b new", "a new b old", "a new b new"]) {
+        assert_eq!(datastore.ask(&format!("MSET {values}")), Value::ok());
+    }
+    for file in std::fs::read_dir(directory.path()).expect("a directory").flatten() {
+        std::fs::write(file.path(), "").expect("a file");
+    }
+    cluster.members[0].node.restart();
+    let is_new =
+        |datastore: &mut Client| datastore.ask("MGET a b").elements().iter().all(|value| value.text() == "new");
+    until("all replicas have what most of them had", || datastores.iter_mut().all(is_new));
+}
+
 /// A program has changed datastores without their nodes.
 #[test]
 fn replicas_are_compared_and_the_odd_one_is_repaired() {

@@ -108,6 +108,7 @@ impl World {
         World {
             now: Moment(0),
             topology,
+            states: vec![None; members.len()],
             troubled: vec![vec![false; members.len()]; members.len()],
             network: Network::new(random.bits(), latency),
             random,

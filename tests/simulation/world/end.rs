@@ -234,9 +234,9 @@ impl World {
     pub(super) fn spread_states(&mut self, now: Moment) {
         self.spread_at = now + STEP;
         let state = |member: &Member| member.node.as_ref().map(|node| node.control.state());
-        let states: Vec<Option<NodeState>> = self.members.iter().map(state).collect();
+        self.states = self.members.iter().map(state).collect();
         for number in 0..self.members.len() {
-            for (other, state) in states.iter().enumerate().filter(|(other, _)| *other != number) {
+            for (other, state) in self.states.iter().enumerate().filter(|(other, _)| *other != number) {
                 let is_cut = self.network.is_cut(super::place(number), super::place(other));
                 if let (Some(node), Some(state), false) = (&mut self.members[number].node, state, is_cut) {
                     // A node numbers itself first, then the others in order.

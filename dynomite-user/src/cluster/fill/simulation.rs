@@ -167,7 +167,7 @@ impl World {
         let member = &self.members[number];
         if member.pause.is_on() {
             let writes = member.under_way.len() + member.to_filled.len();
-            member.pause.report(&member.reported, writes as u64);
+            member.pause.report(&member.reported, |_, _| writes);
         }
     }
 

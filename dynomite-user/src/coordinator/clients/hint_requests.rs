@@ -2,7 +2,7 @@
 //!
 //! `dyno_hints <datacenter> <rack> <token> <what> …`, where the place is that of the replica which has missed writes:
 //!
-//! - `list <count>`: how many keys there are, their bytes, since when, when writes of unknown keys were missed (0: never), and some of the keys
+//! - `list <count>`: how many keys there are, their bytes, since when, when writes of unknown keys were missed (0: never) and why, and some of the keys
 //! - `behind <key> …`: which replicas have missed writes of these keys, this one included: the key's number, the place, when
 //!   it certainly did, when it perhaps did
 //! - `remove <pause> <key> …`: the replica has these keys now. Only while this pause of writes is on
@@ -45,12 +45,12 @@ impl Coordinator {
         let place =
             Place { datacenter: text()?.to_owned(), rack: text()?.to_owned(), token: Token(text()?.parse().ok()?) };
         let (what, hints) = (text()?, self.control.hints());
-        let is_paused = |id: &str| id.parse().is_ok_and(|id: u64| id != 0 && id == self.control.write_pause().id());
+        let is_paused = |id: &str| id.parse().is_ok_and(|id| self.control.write_pause().has(id));
         match what {
             "list" => {
                 let count = text()?.parse().ok()?;
                 let (backlog, keys) = (hints.backlog(&place), hints.some(&place, KEYS_MAX.min(count)));
-                let numbers = [backlog.keys as u64, backlog.bytes as u64, backlog.since, backlog.unknown_at];
+                let numbers = backlog.numbers();
                 encode::array_head(numbers.len() + keys.len(), out);
                 numbers.iter().for_each(|number| encode::bulk(number.to_string().as_bytes(), out));
                 keys.iter().for_each(|key| encode::bulk(key, out));
@@ -130,8 +130,8 @@ mod tests {
             });
             assert_eq!(said, expected, "{line}");
         };
-        check("dyno_hints a r2 0 list 10", "=1 65 5 0 k");
-        check("dyno_hints a r9 0 list 10", "=0 0 0 0");
+        check("dyno_hints a r2 0 list 10", "=1 65 5 0 0 k");
+        check("dyno_hints a r9 0 list 10", "=0 0 0 0 0");
         // Without its own hints the replica would take itself for the most complete one, and keep its old values.
         check("dyno_hints a r2 0 behind x k", "=1 a r2 0 5 0 1 a r3 0 5 0");
         check("dyno_hints a r2 0 remove 7 k", "=:0");
@@ -144,7 +144,7 @@ mod tests {
             Moment(0),
         );
         check("dyno_hints a r2 0 remove 7 k", "=:1");
-        check("dyno_hints a r2 0 list 10", "=0 0 0 0");
+        check("dyno_hints a r2 0 list 10", "=0 0 0 0 0");
         check("dyno_hints a r3 0 remove_all 8", "=:0");
         check("dyno_hints a r3 0 remove_all 7", "=:1");
         check("dyno_hints a r3 0 compared 9", "=+OK");

@@ -378,7 +378,7 @@ impl Coordinator {
             transform: ReplyTransform::AsIs,
             kind: Kind::Read,
             started: now,
-            work: Work::Single { peer: at, lane, token: None },
+            work: Work::Single { peer: at, lane, tokens: Default::default() },
         };
         let ticket = self.flight.open(entry, class, now + timeout, &mut self.clients);
         let expect = if at == PeerId::SELF { Expect::Urgent } else { Expect::Resp };

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::control::write_pause::{PauseScope, PauseStep, Place, Reported};
+use crate::control::write_pause::{PauseScope, PauseStep, Place};
 use crate::coordinator::Coordinator;
 use crate::coordinator::clients::{Requester, client_mut};
 use crate::coordinator::effects::{ClientId, Effects};
@@ -43,18 +43,20 @@ impl Coordinator {
         let state = client_mut(&mut self.clients, client).filter(|state| state.requester == Requester::Client);
         let Some(state) = state else { return false };
         state.is_paused = true;
-        self.paused_until = Some(until);
+        if self.paused_until.replace(until).is_none() {
+            self.pause_version = self.control.write_pause().version();
+        }
         self.stats.bump(Stat::writes_paused);
         true
     }
 
     fn is_in_scope(&mut self, request: &Request<'_>) -> bool {
-        if self.pause_scope.0 != self.control.write_pause().id() {
+        if self.pause_scope.0 != self.control.write_pause().version() {
             self.pause_scope = self.control.write_pause().scope();
         }
         let scope = &self.pause_scope.1;
         // EXEC, for example: its commands have keys.
-        scope.is_all() || request.key.is_none() || request.keys().any(|key| scope.covers(Some(self.token(key))))
+        scope.has_all_keys() || request.key.is_none() || request.keys().any(|key| scope.covers(Some(self.token(key))))
     }
 
     /// Some clients may have to wait.
@@ -71,7 +73,9 @@ impl Coordinator {
             return;
         }
         self.paused_until = self.control.write_pause().until(now).max(of_clients);
-        if self.paused_until.is_some() {
+        // If other keys are paused now, the clients try again.
+        let version = self.control.write_pause().version();
+        if std::mem::replace(&mut self.pause_version, version) == version && self.paused_until.is_some() {
             return;
         }
         for (number, state) in self.clients.iter_mut().enumerate() {
@@ -83,30 +87,33 @@ impl Coordinator {
         }
     }
 
-    /// Says during a pause how many of its writes this worker has under way. `queued`: those that the datastore has not answered, even if
-    /// nothing waits for them any more. To be called before replies are written: whoever gets one may take it for the end.
-    pub fn report_writes(&self, reported: &Reported, queued: usize) {
-        if self.control.write_pause().is_on() {
-            let (_, scope) = self.control.write_pause().scope();
-            let waiting =
-                self.flight.tickets.iter().filter(|entry| entry.kind == Kind::Write && self.may_write(entry, &scope));
-            self.control.write_pause().report(reported, (waiting.count() + queued) as u64);
-        }
+    /// Returns how many requests in progress may change one of these keys.
+    pub fn writes_under_way(&self, scope: &PauseScope) -> usize {
+        self.flight.tickets.iter().filter(|entry| entry.kind == Kind::Write && self.may_write(entry, scope)).count()
     }
 
     /// Returns true if a write in progress may change one of these keys.
     fn may_write(&self, entry: &RequestState, scope: &PauseScope) -> bool {
-        if scope.is_all() {
+        if *scope == PauseScope::Clients {
+            let lane = match &entry.work {
+                Work::Single { lane, .. } => *lane,
+                Work::FanOut(fan) => fan.lane,
+                _ => return true,
+            };
+            return !matches!(self.clients.get(lane as usize), Some(Some(state)) if state.requester != Requester::Client);
+        }
+        if scope.has_all_keys() {
             return true;
         }
-        let writes = |frame: &[u8]| match written(frame, self.settings.protocol) {
-            Written::Keys(keys) => keys.into_iter().any(|key| scope.covers(Some(self.token(key)))),
-            Written::Everything => true,
-            Written::Nothing => false,
+        let keys = |frame: &[u8]| match written(frame, self.settings.protocol) {
+            Written::Keys(keys) => PauseScope::of(keys.into_iter().map(|key| self.token(key)).collect()),
+            Written::Everything => PauseScope::All,
+            Written::Nothing => PauseScope::of(Vec::new()),
         };
+        let writes = |frame: &[u8]| scope.overlaps(&keys(frame));
         match &entry.work {
-            Work::Single { token, .. } => scope.covers(*token),
-            Work::FanOut(fan) => writes(fan.written().1),
+            Work::Single { tokens, .. } => tokens.is_empty() || tokens.iter().any(|token| scope.covers(Some(*token))),
+            Work::FanOut(fan) => scope.overlaps(fan.keys.get_or_init(|| keys(fan.written().1))),
             Work::Background(background) => writes(background.request()),
             Work::Fragments(fragments) => match &fragments.join {
                 Join::Led(led) => writes(led.frame()),
@@ -119,7 +126,7 @@ impl Coordinator {
     }
 
     /// Another node asks for a pause, or how far it is: `dyno_write_pause <id> <datacenter> <rack> <token>
-    /// <milliseconds> <wait|learn|end|cancel> [tokens]`.
+    /// <milliseconds> <wait|learn|end|cancel> [scope]`.
     pub(in crate::coordinator) fn on_pause_request(
         &mut self,
         client: ClientId,
@@ -190,13 +197,15 @@ mod tests {
         assert_eq!(ask(&mut coordinator, "set k 1", 0).0, Admission::Accepted);
         let pause = "dyno_write_pause 7 a r3 0 100 wait";
         assert_eq!(ask_as_peer(&mut coordinator, pause), "=+begins");
-        coordinator.report_writes(&reported, 2);
+        control.write_pause().report(&reported, |_, scope| coordinator.writes_under_way(scope) + 2);
         // One request, and two frames in the datastore's queue.
         assert_eq!(ask_as_peer(&mut coordinator, pause), "=+waits 3");
         assert_eq!(ask(&mut coordinator, "set k 2", 0), (Admission::RetryLater, String::new()));
         assert_eq!(ask(&mut coordinator, "blpop k 0", 0).0, Admission::RetryLater);
         assert_eq!(ask(&mut coordinator, "get k", 0).0, Admission::Accepted);
-        assert_eq!(ask_as(&mut coordinator, OTHER_PEER, "set k 3"), "set k 3");
+        assert_eq!(ask_as(&mut coordinator, OTHER_PEER, "del k l"), "del k l");
+        let scopes = [PauseScope::All, PauseScope::Clients, PauseScope::of(Vec::new())];
+        assert_eq!(scopes.map(|scope| coordinator.writes_under_way(&scope)), [2, 1, 0]);
         assert!(ask_as_peer(&mut coordinator, "dyno_write_pause 0 a r3 0 1 wait").contains("invalid arguments"));
 
         let mut recorder = Recorder::default();

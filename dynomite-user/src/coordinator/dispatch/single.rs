@@ -1,6 +1,8 @@
 //! A request to one target, whose reply goes to the client as it is: every request of a node without a cluster, and
 //! those for the only owner of a key.
 
+use smallvec::SmallVec;
+
 use crate::coordinator::Coordinator;
 use crate::coordinator::clients::{Requester, client_mut, transform_of};
 use crate::coordinator::dispatch::RequestContext;
@@ -74,10 +76,14 @@ impl Coordinator {
         }
         let (class, timeout) =
             timeout_for(&self.settings, &self.control, kind, target.datacenter != 0, target.peer != PeerId::SELF);
-        // Only for a pause of writes.
-        let has_one_key = kind == Kind::Write && !self.topology.is_alone() && !request.has_many_keys();
-        let token = request.key.filter(|_| has_one_key).map(|key| self.token(key));
-        let work = Work::Single { peer: target.peer, lane, token };
+        let mut tokens = SmallVec::new();
+        if kind == Kind::Write && !self.topology.is_alone() {
+            match request.has_many_keys() {
+                true => tokens.extend(request.keys().map(|key| self.token(key))),
+                false => tokens.extend(request.key.map(|key| self.token(key))),
+            }
+        }
+        let work = Work::Single { peer: target.peer, lane, tokens };
         let ticket = self.flight.open(
             RequestState { reply_to, transform, kind, started: now, work },
             class,

@@ -1,8 +1,11 @@
 //! Sends a request to the targets of its plan. Next on the walk: `outcome`.
 //! Owns: the bytes of the request, as long as another replica may have to be asked.
 
+use std::cell::OnceCell;
+
 use smallvec::SmallVec;
 
+use crate::control::write_pause::PauseScope;
 use crate::coordinator::context::Context;
 use crate::coordinator::effects::{Ask, Dialect, Effects, Leg, Outgoing, SendError};
 use crate::coordinator::plan::compat::FrameForC;
@@ -51,6 +54,8 @@ pub(in crate::coordinator) struct FanOut {
     pub repeats: Repeats,
     /// The time of the client's reply.
     pub answered: Option<Moment>,
+    /// The keys of a write, once a pause of writes has asked for them.
+    pub keys: OnceCell<PauseScope>,
 }
 
 impl FanOut {
@@ -78,6 +83,7 @@ impl FanOut {
             applied: Applied::default(),
             repeats: Repeats::default(),
             answered: None,
+            keys: OnceCell::new(),
         }
     }
 
@@ -94,6 +100,7 @@ impl FanOut {
             finds: RemovalCheck::default(),
             repeats: Repeats::default(),
             answered: None,
+            keys: OnceCell::new(),
             ..*self
         }
     }
@@ -111,6 +118,7 @@ impl FanOut {
             finds: RemovalCheck::default(),
             repeats,
             answered: None,
+            keys: OnceCell::new(),
             ..*self
         }
     }

@@ -16,6 +16,7 @@ pub mod repeat;
 use std::borrow::Cow;
 
 use dynomite_common::token::Token;
+use smallvec::SmallVec;
 
 use crate::coordinator::clients::ClientState;
 use crate::coordinator::clients::client_mut;
@@ -114,8 +115,8 @@ pub(in crate::coordinator) enum Work {
     Single {
         peer: PeerId,
         lane: u32,
-        /// That of a write's only key.
-        token: Option<Token>,
+        /// Those of a write's keys, for a pause of writes. Empty if they are not known.
+        tokens: SmallVec<[Token; 4]>,
     },
     /// A blocking command that must not block: its frame. There is one leg, whose reply is a transaction's.
     Unblocked(Vec<u8>),

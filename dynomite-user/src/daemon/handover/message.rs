@@ -101,10 +101,11 @@ impl HandoverRequest {
                 join(&["switches", &state, &factor, &repairs, &pause, &reads], b"")
             }
             HandoverRequest::PauseWrites { id, place, scope, limit, step } => {
-                let numbers = [*id, limit.as_millis() as u64, u64::from(place.token.0), u64::from(scope.is_all())];
+                let numbers =
+                    [*id, limit.as_millis() as u64, u64::from(place.token.0), u64::from(*scope == PauseScope::All)];
                 let [id, limit, token, is_all] = numbers.map(|number| number.to_string());
                 let words = ["pause-writes", &id, step.name(), &limit, &place.datacenter, &place.rack, &token, &is_all];
-                join(&words, &scope.bytes())
+                join(&words, &scope.bytes().unwrap_or_default())
             }
             HandoverRequest::Users => join(&["users"], b""),
             HandoverRequest::Leave => join(&["leave"], b""),
@@ -197,7 +198,8 @@ mod tests {
             HandoverRequest::Serves(77),
             HandoverRequest::Report,
             HandoverRequest::Switches(switches),
-            pause(PauseScope::default()),
+            pause(PauseScope::All),
+            pause(PauseScope::Clients),
             pause(PauseScope::of(vec![Token(0), Token(256)])),
             HandoverRequest::Users,
             HandoverRequest::Leave,
