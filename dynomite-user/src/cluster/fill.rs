@@ -45,7 +45,7 @@ use dynomite_common::token::Token;
 use crate::control::write_pause::PauseStatus;
 use crate::ring::{PeerId, Topology};
 
-/// How long a member pauses writes at most.
+/// How long a member pauses writes at most, in a cluster with one datacenter.
 pub const LIMIT: Duration = Duration::from_secs(1);
 /// The pause is given up if writes are still under way after this time.
 pub const QUIET_PATIENCE: Duration = Duration::from_millis(300);

@@ -18,21 +18,18 @@ pub struct CalledMember {
     pub node: Conversation,
 }
 
-/// Calls every other member that can be reached. C nodes understand nothing of what is asked here: they are an error, or left out.
-pub fn call_members(environment: &dyn Environment, leaves_out_c: bool) -> Result<Vec<CalledMember>, String> {
+/// Calls every other member that can be reached. C nodes understand nothing of what is asked here: they are left out.
+pub fn call_members(environment: &dyn Environment) -> Result<Vec<CalledMember>, String> {
     let topology = environment.topology();
     let nodes: Vec<(PeerId, &Node)> =
-        topology.nodes().skip(1).filter(|(_, node)| !leaves_out_c || !environment.peer(node).is_c).collect();
+        topology.nodes().skip(1).filter(|(_, node)| !environment.peer(node).is_c).collect();
     let mut members = Vec::new();
     for ((id, node), called) in nodes.iter().zip(environment.nodes(&nodes)) {
         let name = format!("{}:{}", node.host, node.port);
         let peer = environment.peer(node);
         // At the start there may be no link yet that has shown it.
         if peer.is_c || called.as_ref().is_ok_and(Conversation::is_c) {
-            if leaves_out_c {
-                continue;
-            }
-            return Err(format!("{name} is C Dynomite, which cannot pause writes"));
+            continue;
         }
         match called {
             Ok(node) => members.push(CalledMember { peer: *id, name, node }),

@@ -185,7 +185,7 @@ impl From<String> for Obstacle {
 
 /// Lets the members of this datacenter know at one moment that this node has all writes, except for `missed_max` keys.
 fn be_read(environment: &dyn Environment, missed_max: usize) -> Result<(), Obstacle> {
-    let (mut members, topology) = (call_members(environment, true)?, environment.topology());
+    let (mut members, topology) = (call_members(environment)?, environment.topology());
     let (place, id) = (Place::of(topology.own()), environment.random().max(1));
     let paused = Pause { id, place, scope: PauseScope::Clients, limit: LIMIT };
     // Writes are not to wait for a link.

@@ -24,7 +24,7 @@ const BUSY_PAUSE_MIN: Duration = Duration::from_millis(2);
 const BUSY_PAUSE_MAX: Duration = Duration::from_millis(200);
 
 fn connect(environment: &dyn Environment) -> Result<(Vec<CalledMember>, Conversation), String> {
-    let members = call_members(environment, true)?;
+    let members = call_members(environment)?;
     let own = environment.datastore().map_err(|error| format!("this node's datastore: {error}"))?;
     Ok((members, own))
 }

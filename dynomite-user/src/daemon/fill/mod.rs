@@ -32,7 +32,7 @@ use crate::cluster::fill::{
 use crate::cluster::member_calls::{CalledMember, Pause, call_members, pause, remove_hints};
 use crate::config::{ConfiguredAddress, HostPort};
 use crate::control::NodeState;
-use crate::control::write_pause::{PauseScope, PauseStatus, PauseStep, Place};
+use crate::control::write_pause::{PAUSE_MAX, PauseScope, PauseStatus, PauseStep, Place};
 use crate::moment::{Clock, Moment};
 use crate::ring::topology::Node;
 use crate::stats::{Registry, Stat, Stats};
@@ -472,7 +472,7 @@ impl Filler {
     /// Lets the datastore leave its source, and this node take writes, at one moment for all members.
     fn cut(&self, own: &mut Conversation, source: &mut FillSource) -> Result<(), String> {
         let (control, topology) = (&self.cluster.control, self.cluster.shown().clone());
-        let mut members = call_members(&*self.cluster, true)?;
+        let mut members = call_members(&*self.cluster)?;
         // It comes back with the stream, so this datastore has it, too.
         source.node.ask(&["SET", &self.unfinished(), "1"]).map_err(|error| format!("{}: {error}", source.name))?;
         let id = RandomState::new().hash_one(Instant::now()).max(1);
@@ -516,19 +516,21 @@ impl Filler {
         source: &mut FillSource,
     ) -> Result<(), String> {
         let started = Instant::now();
-        let mut quiet = Quiet::default();
+        let (mut quiet, mut patience) = (Quiet::default(), None);
         loop {
             let answers = self.ask_all(id, PauseStep::Wait, members)?;
+            // Three rounds are needed in any case, and a member may be on another continent.
+            let patience = *patience.get_or_insert(QUIET_PATIENCE + started.elapsed() * 3);
             match quiet.on_round(&answers) {
                 FillDecision::Done => break,
                 // Another node copies some keys, which takes milliseconds.
                 FillDecision::Failed(number)
-                    if answers[number] == PauseStatus::Busy && started.elapsed() < QUIET_PATIENCE =>
+                    if answers[number] == PauseStatus::Busy && started.elapsed() < patience =>
                 {
                     std::thread::sleep(ROUND_PAUSE);
                 }
                 FillDecision::Failed(number) => return Err(ended(members, number)),
-                FillDecision::Wait if started.elapsed() > QUIET_PATIENCE => {
+                FillDecision::Wait if started.elapsed() > patience => {
                     let busy = answers.iter().position(|status| *status != PauseStatus::Waits(0)).unwrap_or(0);
                     return Err(format!(
                         "{} still has writes under way: {}",
@@ -565,7 +567,8 @@ impl Filler {
     }
 
     fn pause(&self, id: u64) -> Pause {
-        Pause { id, place: self.place(), scope: PauseScope::default(), limit: LIMIT }
+        let limit = if self.cluster.shown().datacenters().len() > 1 { PAUSE_MAX } else { LIMIT };
+        Pause { id, place: self.place(), scope: PauseScope::All, limit }
     }
 
     /// Returns the answers of all members, that of this node last.
