@@ -70,7 +70,8 @@ impl Store {
     pub fn ask(&mut self, words: &[&[u8]], now: Moment) -> Vec<u8> {
         let (mut reply, mut wrote, millis) = (Vec::new(), Vec::new(), now.0 / 1_000_000);
         if words[0].eq_ignore_ascii_case(b"INFO") {
-            let uptime = now.since(self.started_at).as_secs();
+            // The first process was started a minute before the nodes.
+            let uptime = now.since(self.started_at).as_secs() + if self.run == 0 { 60 } else { 0 };
             let text = format!("run_id:{}\r\nuptime_in_seconds:{uptime}\r\n", self.run);
             return format!("${}\r\n{text}\r\n", text.len()).into_bytes();
         }

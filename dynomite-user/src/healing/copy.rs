@@ -10,8 +10,8 @@ use dynomite_common::token::Token;
 use super::catch_up::{BatchContext, CatchUpError, Digest, Healed, Key, LIMIT, Replica, StaleKey, catch_up, postponed};
 use super::hints::MissedAt;
 use super::pass::{add_hints, in_order, named, receive_digests, request_digests};
+use super::restarts::uptime;
 use crate::cluster::environment::Environment;
-use crate::cluster::fill::value_of;
 use crate::cluster::member_calls::{
     CalledMember, Pause, ask_all, begin_pause, hints_question, node_of, pause, round_pause,
 };
@@ -198,10 +198,7 @@ impl BatchContext for Batch<'_> {
     fn copy(&mut self, source: PeerId, keys: &[&Key]) -> Result<(), String> {
         let has_times = self.environment.settings().has_times;
         let started = self.environment.now();
-        let info =
-            self.conversation(source)?.ask(&["INFO", "server"]).map_err(|error| format!("a replica: {error}"))?;
-        let uptime = value_of(&info, "uptime_in_seconds").and_then(|seconds| seconds.parse().ok()).unwrap_or(u64::MAX);
-        if uptime < UPTIME_MIN {
+        if uptime(self.conversation(source)?).map_err(|error| named(source, &error))? < UPTIME_MIN {
             return Err("the datastore of a replica has just been started".to_owned());
         }
         for chunk in keys.chunks(CHUNK) {

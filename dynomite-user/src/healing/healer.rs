@@ -12,7 +12,7 @@ use super::memcached;
 use super::missed::follow_owners;
 use super::pass::{Pass, RackName, URGENT_PERCENT, other_racks};
 use super::rebuild::INCOMPLETE;
-use super::restarts::{RestartCheck, Restarts};
+use super::restarts::{RestartCheck, Restarts, uptime};
 use super::session::HealingSession;
 use super::warming::Warmer;
 use crate::cluster::environment::Environment;
@@ -39,6 +39,10 @@ const SOURCES_PATIENCE: Duration = Duration::from_secs(30);
 /// How long a node with an empty datastore waits to learn whether the whole cluster is new, and how often it asks.
 const UNSURE_PATIENCE: Duration = Duration::from_secs(3);
 const UNSURE_PAUSE: Duration = Duration::from_millis(50);
+/// A datastore with a shorter uptime at the start of its node may have been restarted while the node was away.
+const RECENT_SECONDS: u64 = 600;
+/// Datastores whose uptimes differ by less were started together.
+const TOGETHER_SECONDS: u64 = 10;
 
 /// A comparison of this node's datastore with those of other replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -241,7 +245,14 @@ impl Healer {
         let (hints, now) = (environment.control().hints(), environment.wall_millis());
         let content = match (self.restarts.look(environment), self.unsure_since) {
             (Ok(RestartCheck::Restarted), _) => InitialContent::Incomplete,
-            (Ok(RestartCheck::First), _) => content(environment, true).unwrap_or(InitialContent::Complete),
+            (Ok(RestartCheck::First), _) => match content(environment, true) {
+                Ok(content) => content,
+                // The next look is the first one again.
+                Err(_) => {
+                    self.restarts = Restarts::default();
+                    return;
+                }
+            },
             (Ok(RestartCheck::Same), Some(since)) => {
                 match content(environment, false) {
                     Ok(InitialContent::Complete) => hints.remove_unknown(own, since),
@@ -267,7 +278,7 @@ impl Healer {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum InitialContent {
     Complete,
-    /// It was empty and that of another node was not, or a copy to it was interrupted.
+    /// It was empty or restarted and that of another node was not, or a copy to it was interrupted.
     Incomplete,
     /// It was empty, and other nodes are not read yet, as in a new cluster.
     Unknown,
@@ -280,7 +291,8 @@ fn content(environment: &dyn Environment, is_first: bool) -> Result<InitialConte
         return Ok(InitialContent::Incomplete);
     }
     if is_first && own.key_count() != Some(0) {
-        return Ok(InitialContent::Complete);
+        let is_restarted = is_restarted(environment, uptime(&mut own).map_err(|error| error.to_string())?)?;
+        return Ok(if is_restarted { InitialContent::Incomplete } else { InitialContent::Complete });
     }
     // Keys of other ranges are no sign of a loss, unless no replica is reached.
     let replicas: Vec<_> = other_racks(&environment.topology()).into_iter().flatten().collect();
@@ -296,6 +308,19 @@ fn content(environment: &dyn Environment, is_first: bool) -> Result<InitialConte
     }
     let is_unknown = others.iter().any(|(_, count)| count.is_none()) || others.is_empty() && !is_first;
     Ok(if is_unknown { InitialContent::Unknown } else { InitialContent::Complete })
+}
+
+/// Returns true if the datastore was started a short time ago, and that of a replica was running before, as after a reboot of this host. It
+/// may have an old snapshot then, or only the writes since this node's start.
+fn is_restarted(environment: &dyn Environment, own_uptime: u64) -> Result<bool, String> {
+    if own_uptime > RECENT_SECONDS {
+        return Ok(false);
+    }
+    let mut session = HealingSession::open(environment)?;
+    Ok(other_racks(&environment.topology()).into_iter().flatten().any(|peer| {
+        let theirs = session.node(peer).ok().and_then(|node| uptime(node).ok());
+        theirs > Some(own_uptime + TOGETHER_SECONDS) && session.may_lack_keys_of(peer).unwrap_or(true)
+    }))
 }
 
 fn heal(

@@ -6,6 +6,12 @@ use crate::cluster::environment::Environment;
 use crate::cluster::fill::value_of;
 use crate::connection::conversation::Conversation;
 
+/// Returns for how many seconds a datastore has been running; the largest number if it does not say.
+pub fn uptime(datastore: &mut Conversation) -> io::Result<u64> {
+    let info = datastore.ask(&["INFO", "server"])?;
+    Ok(value_of(&info, "uptime_in_seconds").and_then(|seconds| seconds.parse().ok()).unwrap_or(u64::MAX))
+}
+
 #[derive(Default)]
 pub struct Restarts {
     conversation: Option<Conversation>,
