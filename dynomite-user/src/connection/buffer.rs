@@ -13,8 +13,8 @@ pub struct Pool {
 
 /// Initial size of a buffer.
 const LENT_BYTES: usize = 16 << 10;
-/// A larger buffer is freed instead of returned to the pool.
-const KEPT_BYTES: usize = 64 << 10;
+/// A larger buffer is freed instead of returned to the pool. This holds the replies to a thousand small requests of a peer.
+const KEPT_BYTES: usize = 256 << 10;
 /// Maximum size of the pool: usually enough for all connections that are busy in one wake-up.
 const HELD_BYTES: usize = 2 << 20;
 
@@ -194,7 +194,16 @@ impl Outbox {
         &self.space[self.start..self.end]
     }
 
+    #[inline]
     pub fn push(&mut self, bytes: &[u8], pool: &mut Pool) {
+        let end = self.end + bytes.len();
+        let Some(room) = self.space.get_mut(self.end..end) else { return self.grow_and_push(bytes, pool) };
+        room.copy_from_slice(bytes);
+        self.end = end;
+    }
+
+    #[inline(never)]
+    fn grow_and_push(&mut self, bytes: &[u8], pool: &mut Pool) {
         if self.space.capacity() - self.end < bytes.len() {
             self.make_room(pool);
         }
@@ -205,6 +214,7 @@ impl Outbox {
     }
 
     /// Queues data. Large data is written to `sink` directly if nothing is queued before it, which avoids a copy.
+    #[inline(always)]
     pub fn write_or_push(&mut self, bytes: &[u8], sink: Option<&mut impl Write>, pool: &mut Pool) {
         let mut rest = bytes;
         if let Some(sink) = sink

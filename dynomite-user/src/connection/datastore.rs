@@ -363,7 +363,7 @@ impl<T: Transport> Datastore<T> {
             stats.record(Histogram::server_in_queue, waiting as u64);
             stats.record(Histogram::server_out_queue, self.queue.booked[ASKED]);
             if self.queue.waiting < waiting {
-                stats.record(Histogram::server_queue_wait, micros(now.since(oldest)));
+                stats.record(Histogram::server_queue_wait, now.micros_since(oldest));
             }
         }
         flushed
@@ -415,7 +415,7 @@ impl<T: Transport> Datastore<T> {
         if sent.leg.is_some() {
             stats.bump(responses);
             stats.add(response_bytes, reply_bytes as u64);
-            stats.record(Histogram::server_latency, micros(now.since(sent.at)));
+            stats.record(Histogram::server_latency, now.micros_since(sent.at));
         }
     }
 
@@ -516,10 +516,6 @@ impl<T: Transport> Datastore<T> {
 /// Returns the text of an error in a form suitable for a log.
 pub fn words_of(error: &[u8]) -> String {
     String::from_utf8_lossy(&error[..error.len().min(WORDS_MAX)]).trim_end().to_owned()
-}
-
-pub fn micros(duration: Duration) -> u64 {
-    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::buffer::Pool;
-use super::datastore::micros;
 use super::descriptors::{DescriptorUse, Descriptors, Lease};
 use super::link::Link;
 use super::peer_status::{PeerDirectory, PeerStatus};
@@ -327,7 +326,6 @@ impl<T: Transport> PeerLink<T> {
         self.counts.bump(PeerStat::in_queue);
         out.stats.bump(link_stats.waiting);
         out.stats.add(link_stats.waiting_bytes, bytes.into());
-        out.stats.record(link_stats.waiting_depth, self.queue.len() as u64);
     }
 
     /// Makes sure that bytes may be queued. Connects if an attempt is due.
@@ -400,21 +398,31 @@ impl<T: Transport> PeerLink<T> {
         self.pushed - self.link.outbox.len() as u64
     }
 
+    /// Moves the requests that were written from one gauge to the other. Lengths of queues are recorded once for each write.
     fn count_written(&mut self, now: Moment, stats: &Stats) {
         let (link_stats, sent) = (self.link_stats(), self.sent_bytes());
-        while let Some(queued) = self.queue.front().copied().filter(|queued| queued.end <= sent) {
-            self.queue.pop_front();
-            self.queue_released = self.queue_released.saturating_sub(1);
-            self.written += 1;
-            self.counts.sub(PeerStat::in_queue, 1);
-            self.counts.bump(PeerStat::out_queue);
-            stats.sub(link_stats.waiting, 1);
-            stats.sub(link_stats.waiting_bytes, queued.bytes.into());
-            stats.bump(link_stats.outstanding);
-            stats.add(link_stats.outstanding_bytes, queued.bytes.into());
-            stats.record(link_stats.queue_wait, micros(now.since(queued.at)));
-            stats.record(link_stats.outstanding_depth, (self.codec.outstanding() - self.queue.len()) as u64);
+        let count = self.queue.partition_point(|queued| queued.end <= sent);
+        if count == 0 {
+            return;
         }
+        stats.record(link_stats.waiting_depth, self.queue.len() as u64);
+        let (front, back) = self.queue.as_slices();
+        for part in [&front[..count.min(front.len())], &back[..count.saturating_sub(front.len())]] {
+            for batch in part.chunk_by(|one, next| one.at == next.at) {
+                stats.record_times(link_stats.queue_wait, now.micros_since(batch[0].at), batch.len() as u32);
+            }
+        }
+        let bytes = self.queue.drain(..count).map(|queued| u64::from(queued.bytes)).sum();
+        self.queue_released = self.queue_released.saturating_sub(count);
+        let count = count as u64;
+        self.written += count;
+        self.counts.sub(PeerStat::in_queue, count);
+        self.counts.add(PeerStat::out_queue, count);
+        stats.sub(link_stats.waiting, count);
+        stats.sub(link_stats.waiting_bytes, bytes);
+        stats.add(link_stats.outstanding, count);
+        stats.add(link_stats.outstanding_bytes, bytes);
+        stats.record(link_stats.outstanding_depth, self.codec.outstanding().saturating_sub(self.queue.len()) as u64);
     }
 
     /// Counts a request that was answered, or whose reply was skipped.
@@ -434,7 +442,7 @@ impl<T: Transport> PeerLink<T> {
             self.peer_status.set_datastore_away(!is_answer);
         }
         if let Some(reply) = reply {
-            let round_trip = micros(now.since(sent.at));
+            let round_trip = now.micros_since(sent.at);
             self.counts.record_latency(round_trip);
             stats.bump(Stat::peer_responses);
             stats.add(Stat::peer_response_bytes, reply.frame.len() as u64);

@@ -87,7 +87,6 @@ impl PeerServer {
         self.unanswered_bytes += u64::from(bytes);
         stats.bump(Stat::dnode_client_out_queue);
         stats.add(Stat::dnode_client_out_queue_bytes, bytes.into());
-        stats.record(Histogram::dnode_client_out_queue, self.unanswered.len() as u64);
     }
 
     /// Writes the head for the reply to the oldest request. Returns false if nothing must be sent.
@@ -219,6 +218,7 @@ impl<H: Host> Worker<H> {
             client.is_proven |= is_proven;
             if let Role::Peer(peer) = &mut client.role {
                 peer.codec = Some(codec);
+                self.stats.record(Histogram::dnode_client_out_queue, peer.unanswered.len() as u64);
             }
         }
         done
@@ -268,10 +268,9 @@ impl<H: Host> Worker<H> {
     }
 
     fn register_request(&mut self, index: usize, request_id: crate::protocol::peer::RequestId, bytes: usize) {
-        let stats = self.stats.clone();
-        if let Some(peer) = self.peer_mut(index) {
+        if let Some(Role::Peer(peer)) = self.io.clients.get_mut(index).map(|client| &mut client.role) {
             peer.responder.received(request_id);
-            peer.count_request(bytes, &stats);
+            peer.count_request(bytes, &self.stats);
         }
     }
 

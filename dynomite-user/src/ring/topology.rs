@@ -93,6 +93,8 @@ pub struct Topology {
     members: Vec<Arc<Member>>,
     /// Our own first, the others in the order in which they became known.
     datacenters: Vec<Datacenter>,
+    /// The number of members that have not left.
+    node_count: usize,
 }
 
 #[derive(Debug)]
@@ -129,7 +131,7 @@ impl Topology {
         let mut nodes = vec![own.clone()];
         let mut known = HashSet::new();
         nodes.extend(seeds.into_iter().filter(|seed| !is_own(seed) && known.insert(seed.clone())));
-        let topology = Topology { epoch: 0, members: Vec::new(), datacenters: Vec::new() };
+        let topology = Topology { epoch: 0, members: Vec::new(), datacenters: Vec::new(), node_count: 0 };
         topology.with_all(nodes)
     }
 
@@ -152,6 +154,7 @@ impl Topology {
         let mut next = self.clone();
         next.epoch += 1;
         next.members[old.0 as usize] = Arc::new(Member { node: member.node.clone(), left: true, ..*member });
+        next.node_count -= 1;
         next.rebuild_rack(member.datacenter, &member.node.rack);
         Ok(next)
     }
@@ -237,6 +240,7 @@ impl Topology {
                 touched.push((datacenter, node.rack.clone()));
             }
             next.members.push(Arc::new(Member { node, datacenter, left: false }));
+            next.node_count += 1;
         }
         for (datacenter, rack) in touched {
             next.rebuild_rack(datacenter, &rack);
@@ -361,7 +365,7 @@ impl Topology {
 
     /// Returns true if this is the only node of the cluster.
     pub fn is_alone(&self) -> bool {
-        self.present().nth(1).is_none()
+        self.node_count < 2
     }
 
     /// Returns true if each key has a single replica.

@@ -42,7 +42,7 @@ impl Coordinator {
             ReplyTo::Nobody => return,
         };
         let Some(client) = client_mut(&mut self.clients, place.client) else { return };
-        let micros = u64::try_from(now.since(started).as_micros()).unwrap_or(u64::MAX);
+        let micros = now.micros_since(started);
         let requester = (place.client, client.requester);
         if let Some(info) = client.reply_queue.info(place) {
             info.answered(requester, micros, &reply, &self.stats, &*effects);

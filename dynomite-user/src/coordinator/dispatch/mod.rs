@@ -57,6 +57,9 @@ impl Coordinator {
         if self.control.reads().is_wanted() && request.command.kind == Kind::Read && origin == Origin::Client {
             request.keys().for_each(|key| self.control.reads().note(key));
         }
+        if origin == Origin::Client && self.ask_only_replica(client, request, now, effects) {
+            return;
+        }
         if origin == Origin::Client && request.has_many_keys() && self.on_many_keys(client, request, now, effects) {
             return;
         }

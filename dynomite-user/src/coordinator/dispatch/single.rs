@@ -12,12 +12,14 @@ use crate::coordinator::plan::route::Target;
 use crate::coordinator::run::deadlines::timeout_for;
 use crate::coordinator::run::{ReplyTo, RequestState, Work, dialect_of, fault_of, send};
 use crate::moment::Moment;
+use crate::protocol::commands::Keys;
 use crate::protocol::commands::{Kind, Routing};
 use crate::protocol::reply::Expect;
 use crate::protocol::request::Request;
 use crate::protocol::resp::encode::Version;
 use crate::protocol::{Protocol, memcache};
 use crate::ring::PeerId;
+use crate::ring::snitch;
 
 impl Coordinator {
     /// Sends a request to the local datastore only.
@@ -46,6 +48,30 @@ impl Coordinator {
         let level = state.level_of(request.command.kind);
         let context = RequestContext { reply_to, transform, lane: client.0, level, executed: None };
         self.ask_one(request, Target::vote(PeerId::SELF, 0), context, expect, now, effects);
+    }
+
+    /// Sends a plain read of one key to its only replica, without a plan. Returns false for all other requests.
+    #[inline]
+    pub(super) fn ask_only_replica(
+        &mut self,
+        client: ClientId,
+        request: &Request<'_>,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) -> bool {
+        let command = request.command;
+        let is_plain =
+            matches!((command.kind, command.routing, command.keys), (Kind::Read, Routing::Normal, Keys::At(_)));
+        let Some(key) = request.key.filter(|_| is_plain && self.topology.has_one_copy()) else { return false };
+        let token = self.token(key);
+        let owner = snitch::near(&self.topology, token).next().filter(|owner| !self.is_c(*owner, client.0, effects));
+        let state = client_mut(&mut self.clients, client).filter(|state| state.watched_token().is_none());
+        let (Some(owner), Some(state)) = (owner, state) else { return false };
+        let reply_to = ReplyTo::Client(state.reply_queue.take_for(client, Some(token)));
+        let (transform, level) = (transform_of(request, &state.session), state.level_of(Kind::Read));
+        let context = RequestContext { reply_to, transform, lane: client.0, level, executed: None };
+        self.ask_one(request, Target::vote(owner, 0), context, request.expect(), now, effects);
+        true
     }
 
     /// Returns the kind of reply that a request in a cluster has. Replies are compared in RESP2 and then converted, but only the

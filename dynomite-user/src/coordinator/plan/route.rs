@@ -166,6 +166,14 @@ pub fn owner_sets(
     sets
 }
 
+/// Moves the targets that will probably answer before the others, keeping their order.
+fn healthy_first(targets: &mut [Target], health: &dyn Fn(PeerId) -> bool) {
+    // The last one stays last if all others are healthy.
+    if targets.iter().rev().skip(1).any(|target| !health(target.peer)) {
+        targets.sort_by_key(|target| !health(target.peer));
+    }
+}
+
 impl Plan {
     /// A plan with a single target.
     pub fn of(target: Target) -> Plan {
@@ -179,7 +187,7 @@ impl Plan {
         if self.need == Need::One || self.targets.iter().any(|target| target.datacenter != 0) {
             return;
         }
-        self.targets.sort_by_key(|target| !health(target.peer));
+        healthy_first(&mut self.targets, health);
         self.targets.iter_mut().skip(enough).for_each(|target| target.role = TargetRole::Standby);
     }
 
@@ -211,7 +219,7 @@ impl Plan {
             self.push(peer, Ask::Execute, 0, TargetRole::Vote);
         }
         if self.need == Need::One {
-            self.targets.sort_by_key(|target| !health(target.peer));
+            healthy_first(&mut self.targets, health);
         }
         if one_read {
             self.targets.iter_mut().skip(1).for_each(|target| target.role = TargetRole::Standby);
@@ -240,7 +248,7 @@ impl Plan {
             owners.for_each(|peer| self.push(peer, Ask::Forward, n + 1, TargetRole::Standby));
             let owners = &mut self.targets[start..];
             owners.iter_mut().skip(1).for_each(|target| target.is_failover = true);
-            owners.sort_by_key(|target| !health(target.peer));
+            healthy_first(owners, health);
             if let Some(first) = owners.first_mut() {
                 first.role = TargetRole::Copy;
             }

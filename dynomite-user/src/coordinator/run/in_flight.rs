@@ -87,6 +87,7 @@ impl<T> InFlight<T> {
         self.slots.iter_mut().filter_map(|slot| slot.value.as_mut())
     }
 
+    #[inline(always)]
     pub fn open(&mut self, value: T, class: u8, deadline: Moment) -> Ticket {
         let place = self.free.pop().unwrap_or_else(|| {
             self.slots.push(TicketEntry { generation: 0, deadline, class, before: NONE, after: NONE, value: None });
@@ -112,6 +113,7 @@ impl<T> InFlight<T> {
         if slot.generation == ticket.generation { slot.value.as_ref() } else { None }
     }
 
+    #[inline(always)]
     pub fn close(&mut self, ticket: Ticket) -> Option<T> {
         let slot = self.slots.get_mut(ticket.place as usize)?;
         if slot.generation != ticket.generation {

@@ -148,6 +148,7 @@ impl Flight {
     }
 
     /// Opens a ticket and assigns it to the client's position in the reply queue.
+    #[inline(always)]
     pub fn open(
         &mut self,
         entry: RequestState,

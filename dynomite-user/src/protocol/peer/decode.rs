@@ -6,7 +6,9 @@
 
 use memchr::memmem;
 
-use super::header::{DATA_BYTES_MAX, GOSSIP_BYTES_MAX, HEAD_BYTES_MAX, Header, MAGIC, Message};
+use super::header::{
+    DATA_BYTES_MAX, GOSSIP_BYTES_MAX, HEAD_BYTES_MAX, HEAD_START, Header, MAGIC, Message, short_fields,
+};
 
 /// The message at the start of an inbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +22,40 @@ pub enum MessageScan<'a> {
 }
 
 /// Scans for a head at the start of `inbox`.
+#[inline(always)]
 pub fn scan(inbox: &[u8]) -> MessageScan<'_> {
+    scan_short(inbox).unwrap_or_else(|| scan_any(inbox))
+}
+
+/// Parses a complete head with `short_fields`, as nearly all requests and replies have.
+#[inline(always)]
+fn scan_short(inbox: &[u8]) -> Option<MessageScan<'_>> {
+    let (id, rest) = leading_number(inbox[..inbox.len().min(HEAD_BYTES_MAX)].strip_prefix(HEAD_START)?)?;
+    let (fields, rest) = rest.split_first_chunk::<15>()?;
+    let digits = [fields[1], fields[5], fields[7]].map(|digit| u64::from(digit.wrapping_sub(b'0')));
+    let [message @ 0..10, version @ 0..10, same @ 0..10] = digits else { return None };
+    if *fields != short_fields([fields[1], fields[5], fields[7], fields[12]]) {
+        return None;
+    }
+    let (payload_len, rest) = leading_number(rest)?;
+    let len = inbox.len().min(HEAD_BYTES_MAX) - rest.strip_prefix(b"\r\n")?.len();
+    let (message, data) = (Message::of_number(message), &fields[12..13]);
+    let header = Header { id, message, flags: 0, version, same_datacenter: same != 0, data, payload_len };
+    Some(MessageScan::Head { header, len })
+}
+
+/// Parses one or more digits, modulo 2^64, and returns the bytes after them.
+#[inline(always)]
+fn leading_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    let (mut value, mut rest) = (0_u64, bytes);
+    while let [digit @ b'0'..=b'9', after @ ..] = rest {
+        (value, rest) = (value.wrapping_mul(10).wrapping_add(u64::from(digit - b'0')), after);
+    }
+    (rest.len() < bytes.len()).then_some((value, rest))
+}
+
+#[cold]
+fn scan_any(inbox: &[u8]) -> MessageScan<'_> {
     let blanks = inbox.iter().take(3).take_while(|byte| **byte == b' ').count();
     let start = &inbox[blanks..];
     if start.len() < MAGIC.len() {
@@ -69,7 +104,7 @@ pub(super) fn next_head(rest: &[u8]) -> Option<bool> {
     if start.len() >= MAGIC.len() && !start.starts_with(MAGIC) {
         return Some(false);
     }
-    match scan(rest) {
+    match scan_any(rest) {
         MessageScan::Head { .. } => Some(true),
         MessageScan::Garbage { .. } => Some(false),
         MessageScan::Incomplete => None,
@@ -173,6 +208,20 @@ mod tests {
     /// Checks the content of a complete inbox, in the notation of `testing::walk`.
     fn check(inbox: &[u8], expected: &str) {
         assert_eq!(testing::walk(&[inbox]).join(" | "), expected, "{}", inbox.escape_ascii());
+    }
+
+    #[test]
+    fn short_heads_are_parsed_like_all_others() {
+        let head = *b"   $2014$ 471 3 0 2 1 *1 d *14\r\n";
+        assert!(scan_short(&head).is_some());
+        for at in 0..head.len() {
+            assert_eq!(scan(&head[..at]), scan_any(&head[..at]));
+            for byte in 0..=u8::MAX {
+                let mut changed = head;
+                changed[at] = byte;
+                assert_eq!(scan(&changed), scan_any(&changed));
+            }
+        }
     }
 
     #[test]

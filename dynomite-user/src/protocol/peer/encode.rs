@@ -1,6 +1,6 @@
 //! Writes messages to other nodes in exactly the form that C Dynomite expects.
 
-use super::header::{MAGIC, Message, VERSION};
+use super::header::{HEAD_START, Message, VERSION, short_fields};
 
 /// Maximum length of a head without an encryption key.
 const HEAD_BYTES: usize = 80;
@@ -19,6 +19,7 @@ pub fn write_head(message: Message, id: u64, same_datacenter: bool, payload_len:
 }
 
 /// The same with other data than the letter that C Dynomite expects, or for a request whose reply is wanted in another version of RESP.
+#[inline(always)]
 pub fn write_head_with(
     data: &[u8],
     message: Message,
@@ -29,40 +30,48 @@ pub fn write_head_with(
     out: &mut Vec<u8>,
 ) {
     debug_assert!(payload_len > 0, "an empty payload is not seen");
-    out.extend_from_slice(b"   ");
-    out.extend_from_slice(MAGIC);
-    out.push(b' ');
+    out.extend_from_slice(HEAD_START);
     write_number(id, out);
-    out.push(b' ');
-    write_number(message.number(), out);
-    out.extend_from_slice(b" 0 ");
-    write_number(version, out);
-    out.extend_from_slice(if same_datacenter { b" 1 *" } else { b" 0 *" });
-    write_number(data.len() as u64, out);
-    out.push(b' ');
-    out.extend_from_slice(data);
-    out.extend_from_slice(b" *");
+    if let (&[data], message @ 0..10, 0..10) = (data, message.number(), version) {
+        let [message, version, same] = [message as u8, version as u8, same_datacenter.into()].map(|digit| b'0' + digit);
+        out.extend_from_slice(&short_fields([message, version, same, data]));
+    } else {
+        let (message, same) = (message.number(), u8::from(same_datacenter));
+        out.extend_from_slice(format!(" {message} 0 {version} {same} *{} ", data.len()).as_bytes());
+        out.extend_from_slice(data);
+        out.extend_from_slice(b" *");
+    }
     write_number(payload_len as u64, out);
     out.extend_from_slice(b"\r\n");
 }
 
-#[inline]
-fn write_number(mut number: u64, out: &mut Vec<u8>) {
-    // Most fields have one digit.
-    if number < 10 {
-        return out.push(b'0' + number as u8);
-    }
-    let mut digits = [0; 20];
-    let mut at = digits.len();
-    loop {
-        at -= 1;
-        digits[at] = b'0' + (number % 10) as u8;
-        number /= 10;
-        if number == 0 {
-            break;
+/// Appends a number in decimal.
+#[inline(always)]
+fn write_number(number: u64, out: &mut Vec<u8>) {
+    const EIGHT_DIGITS: u64 = 100_000_000;
+    match number / EIGHT_DIGITS {
+        0 => write_digits(number, 1, out),
+        high @ ..EIGHT_DIGITS => {
+            write_digits(high, 1, out);
+            write_digits(number % EIGHT_DIGITS, 8, out);
         }
+        _ => out.extend_from_slice(number.to_string().as_bytes()),
     }
-    out.extend_from_slice(&digits[at..]);
+}
+
+/// Appends a number below 10^8. It is split into halves, pairs and digits, which lie side by side in one register.
+#[inline(always)]
+fn write_digits(number: u64, digits_min: usize, out: &mut Vec<u8>) {
+    let halves = (number / 10_000) | (number % 10_000) << 32;
+    // For numbers this small, 10 486 / 2^20 is a hundredth and 103 / 2^10 a tenth.
+    let hundreds = ((halves * 10_486) >> 20) & 0x007f_0000_007f;
+    let pairs = hundreds | (halves - 100 * hundreds) << 16;
+    let tens = ((pairs * 103) >> 10) & 0x000f_000f_000f_000f;
+    let digits = tens | (pairs - 10 * tens) << 8;
+    let zeros = (digits.trailing_zeros() as usize / 8).min(8 - digits_min);
+    let end = out.len() + 8 - zeros;
+    out.extend_from_slice(&(digits >> (8 * zeros) | u64::from_le_bytes([b'0'; 8])).to_le_bytes());
+    out.truncate(end);
 }
 
 #[cfg(test)]
@@ -81,6 +90,19 @@ mod tests {
         assert_eq!((header.message, header.id, header.same_datacenter), (message, id, same_datacenter));
         assert_eq!((header.flags, header.version, header.payload_len), (0, 1, payload.len() as u64));
         assert_eq!(&bytes[len..], payload);
+    }
+
+    #[test]
+    fn numbers_of_every_length_are_written() {
+        let powers = (0..20).map(|exponent| 10_u64.pow(exponent));
+        for number in powers
+            .flat_map(|power| [power - 1, power, power + 7, u64::MAX / power])
+            .chain((0..10_000).map(|half| half * 10_001))
+        {
+            let mut out = b"x".to_vec();
+            write_number(number, &mut out);
+            assert_eq!(out, format!("x{number}").into_bytes());
+        }
     }
 
     #[test]

@@ -5,6 +5,8 @@
 
 /// The magic number at the start of a head. Nodes write three blanks before it but do not require them.
 pub const MAGIC: &[u8; 6] = b"$2014$";
+/// The bytes that nodes write before the id.
+pub const HEAD_START: &[u8; 10] = b"   $2014$ ";
 /// The version of RESP in which our nodes want the reply. C nodes write 1 and ignore this field, so it also identifies
 /// the sender.
 pub const VERSION: u64 = 2;
@@ -16,6 +18,12 @@ pub const HEAD_BYTES_MAX: usize = 1024;
 pub const DATA_BYTES_MAX: usize = 512;
 /// Twice as much as C nodes accept in one message.
 pub const GOSSIP_BYTES_MAX: usize = 32 << 10;
+
+/// Returns the bytes between the id and the payload length of a head without flags whose other fields have one character each.
+#[inline(always)]
+pub fn short_fields([message, version, same_datacenter, data]: [u8; 4]) -> [u8; 15] {
+    [b' ', message, b' ', b'0', b' ', version, b' ', same_datacenter, b' ', b'*', b'1', b' ', data, b' ', b'*']
+}
 
 /// The kind of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
