@@ -194,3 +194,21 @@ fn a_pipeline_keeps_its_order() {
     }
     assert!(node.stat("hot_key_hits") > hits + 300);
 }
+
+#[test]
+fn a_pipeline_that_begins_with_a_hot_key_is_answered_in_one_write() {
+    let Some(datastore) = Datastore::redis() else { return };
+    datastore.client().ask("MSET hot 1 cold 2");
+    let node = node(&datastore, LONG_LEASE);
+    let mut client = heat(&node, "hot");
+    until("a reply from memory and one of the datastore share a write", || {
+        (0..50).for_each(|_| _ = client.ask("GET hot"));
+        let counts = || ["hot_key_hits", "client_flushes"].map(|name| node.stat(name));
+        let before = counts();
+        client.send(&[words("GET hot"), words("TYPE cold")].concat());
+        assert_eq!([client.reply().text(), client.reply().text()], ["1", "string"]);
+        counts() == before.map(|count| count + 1)
+    });
+    client.send(&[words("GET hot"), words("BLPOP list 0")].concat());
+    assert_eq!(client.reply(), Value::bulk("1"));
+}

@@ -232,8 +232,9 @@ impl<T: Transport> Datastore<T> {
         let runs_script = runs_script(outgoing.frame);
         // A blocking command is no write for others, but it may write at any time.
         let may_write = outgoing.is_write || runs_script || self.owner.is_some();
-        let is_counted =
-            may_write && self.writes.begin(outgoing.frame, !matches!(outgoing.expect, Expect::Last { .. }));
+        let is_counted = may_write
+            && (self.owner.is_none() && self.writes.begin_for_all_keys()
+                || self.writes.begin(outgoing.frame, !matches!(outgoing.expect, Expect::Last { .. })));
         self.push(outgoing.frame, pool);
         self.sent.push_back(SentToDatastore {
             leg: Some(outgoing.leg),

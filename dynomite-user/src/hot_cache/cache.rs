@@ -7,6 +7,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
 use std::mem::size_of;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::SharedHotCache;
@@ -32,8 +33,9 @@ const RETRY: Duration = Duration::from_millis(100);
 const RETRY_REFUSED: Duration = Duration::from_secs(60);
 /// The datastore must have answered on this connection for so long before lost writes may count as executed.
 const PROVEN: Duration = Duration::from_secs(1);
-/// An entry that nobody asks for is removed after this time.
-const UNUSED: Duration = Duration::from_secs(10);
+/// An entry is removed if it had fewer than `REQUESTS_MIN` requests in this time. Refilling it costs eight requests a second.
+const UNUSED: Duration = Duration::from_secs(2);
+const REQUESTS_MIN: u32 = 32;
 /// A key that is no string, or too long, is looked at again after this time.
 const UNFIT: Duration = Duration::from_secs(10);
 /// An entry that has answered fewer requests until the key was written was not worth the two requests that filled it.
@@ -75,6 +77,9 @@ struct CacheEntry {
     is_asked_for: bool,
     not_before: Moment,
     used_at: Moment,
+    /// When it was last sampled as hot or completed `REQUESTS_MIN` requests, and the requests towards the next time.
+    hot_at: Moment,
+    requests: u32,
 }
 
 #[derive(Debug)]
@@ -199,8 +204,11 @@ impl HotCache {
         if self.candidates.roll(now) {
             self.remove_unused(now);
         }
-        if self.candidates.count(hash) && !self.entries.contains_key(&hash) {
-            self.admit(key, hash, now);
+        if self.candidates.count(hash) {
+            match self.entries.get_mut(&hash) {
+                Some(entry) => entry.hot_at = now,
+                None => self.admit(key, hash, now),
+            }
         }
     }
 
@@ -211,6 +219,10 @@ impl HotCache {
         let hash = versions.hash(key);
         let entry = self.entries.get_mut(&hash).filter(|entry| *entry.key == *key)?;
         entry.used_at = now;
+        entry.requests = entry.requests.saturating_add(1);
+        if entry.requests >= REQUESTS_MIN {
+            (entry.hot_at, entry.requests) = (now, 0);
+        }
         let is_valid = |content: &CachedContent| {
             versions.is_current(versions.place(hash), content.version)
                 && now < content.until
@@ -243,6 +255,7 @@ impl HotCache {
         if let Some(entry) = hash.and_then(|hash| self.entries.get_mut(&hash)) {
             let count = if entry.content.is_some() { &mut entry.hits } else { &mut entry.misses };
             *count = count.saturating_add(requests);
+            entry.requests = entry.requests.saturating_add(requests);
         }
     }
 
@@ -417,6 +430,7 @@ impl HotCache {
     /// The same, and the keys have no entries any more.
     pub fn forget(&mut self) {
         self.clear();
+        self.count_entries(-(self.entries.len() as isize));
         self.entries.clear();
         self.order.clear();
         self.wanted.clear();
@@ -453,10 +467,13 @@ impl HotCache {
             is_asked_for: false,
             not_before: now,
             used_at: now,
+            hot_at: now,
+            requests: 0,
         };
         self.bytes += entry.bytes();
         self.entries.insert(hash, entry);
         self.order.push(hash);
+        self.count_entries(1);
         self.make_room(hash);
     }
 
@@ -483,14 +500,21 @@ impl HotCache {
     fn remove(&mut self, hash: u64) {
         let Some(entry) = self.entries.remove(&hash) else { return };
         self.bytes -= entry.bytes();
+        self.count_entries(-1);
         self.order.swap_remove(entry.at);
         if let Some(moved) = self.order.get(entry.at).and_then(|hash| self.entries.get_mut(hash)) {
             moved.at = entry.at;
         }
     }
 
+    fn count_entries(&self, change: isize) {
+        if let Some(shared) = &self.shared {
+            shared.versions.entries.fetch_add(change as usize, Ordering::Relaxed);
+        }
+    }
+
     fn remove_unused(&mut self, now: Moment) {
-        let unused = |hash: &&u64| self.entries.get(hash).is_some_and(|entry| now.since(entry.used_at) > UNUSED);
+        let unused = |hash: &&u64| self.entries.get(hash).is_some_and(|entry| now.since(entry.hot_at) > UNUSED);
         let unused: Vec<u64> = self.order.iter().filter(unused).copied().collect();
         unused.into_iter().for_each(|hash| self.remove(hash));
     }

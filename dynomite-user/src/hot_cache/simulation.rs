@@ -201,7 +201,7 @@ impl World {
         let writes = &mut self.workers[number].line.writes;
         let is_counted = match self.mistake {
             Mistake::RemovesWhenAnswered => false,
-            _ => writes.begin(&frame(words), true),
+            _ => writes.begin_for_all_keys() || writes.begin(&frame(words), true),
         };
         if is_counted && self.mistake == Mistake::EndsAtOnce {
             writes.end();

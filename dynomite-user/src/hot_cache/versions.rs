@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -56,6 +56,8 @@ pub struct Versions {
     /// Writes on connections that were lost, and since when one of the workers knows.
     doubts: Mutex<VecDeque<(Option<Moment>, Touched)>>,
     has_doubts: AtomicBool,
+    /// The number of entries of all workers. It only selects how writes are counted: both ways are correct at any time.
+    pub(super) entries: AtomicUsize,
     on_change: OnceLock<OnChange>,
 }
 
@@ -88,6 +90,7 @@ impl Versions {
             everything: PaddedCount::default(),
             doubts: Mutex::default(),
             has_doubts: AtomicBool::new(false),
+            entries: AtomicUsize::new(0),
             on_change: OnceLock::new(),
         }
     }

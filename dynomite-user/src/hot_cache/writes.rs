@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use smallvec::{SmallVec, smallvec};
 
@@ -83,8 +84,8 @@ impl Touched {
 pub struct WriteTracker {
     /// `None`: nothing is kept in memory, so nothing is counted.
     versions: Option<Arc<Versions>>,
-    /// In the order of their replies.
-    under_way: VecDeque<Touched>,
+    /// In the order of their replies, each with the number of writes that count as one.
+    under_way: VecDeque<(Touched, u64)>,
 }
 
 impl WriteTracker {
@@ -102,22 +103,41 @@ impl WriteTracker {
             return false;
         }
         versions.begin(&touched);
-        self.under_way.push_back(touched);
+        self.under_way.push_back((touched, 1));
+        true
+    }
+
+    /// Replaces `begin` while no key is hot: consecutive writes count as one write of all keys, which needs no parsing and no shared
+    /// counter. Not for commands that may block. Returns false if `begin` must be called.
+    #[inline]
+    pub fn begin_for_all_keys(&mut self) -> bool {
+        let versions = self.versions.as_ref().filter(|versions| versions.entries.load(Ordering::Relaxed) == 0);
+        let Some(versions) = versions else { return false };
+        match self.under_way.back_mut() {
+            Some((Touched::Everything, writes)) => *writes += 1,
+            _ => {
+                versions.begin(&Touched::Everything);
+                self.under_way.push_back((Touched::Everything, 1));
+            }
+        }
         true
     }
 
     /// The oldest write is answered.
     #[inline]
     pub fn end(&mut self) {
-        if let (Some(versions), Some(touched)) = (&self.versions, self.under_way.pop_front()) {
-            versions.end(&touched);
+        let (Some(versions), Some((touched, writes))) = (&self.versions, self.under_way.front_mut()) else { return };
+        *writes -= 1;
+        if *writes == 0 {
+            versions.end(touched);
+            self.under_way.pop_front();
         }
     }
 
     /// The connection is lost.
     pub fn lose(&mut self) {
         if let Some(versions) = self.versions.as_ref().filter(|_| !self.under_way.is_empty()) {
-            versions.doubt(std::mem::take(&mut self.under_way).into_iter());
+            versions.doubt(std::mem::take(&mut self.under_way).into_iter().map(|(touched, _)| touched));
         }
     }
 }

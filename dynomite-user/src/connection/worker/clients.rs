@@ -9,6 +9,7 @@ use crate::connection::peer_server::Role;
 use crate::connection::read_state::ReadLimit;
 use crate::connection::transport::{Readiness, Socket};
 use crate::coordinator::{Admission, ClientId, Effects as _};
+use crate::protocol::commands::Routing;
 use crate::protocol::request::{Decoded, Limits};
 use crate::protocol::resp::session::Totals;
 use crate::stats::{Histogram, Stat};
@@ -177,6 +178,7 @@ impl<H: Host> Worker<H> {
         let outstanding = self.coordinator.outstanding(id);
         client.is_quiet = outstanding == 0;
         let (mut requests, mut command) = (0, None);
+        let (hits_before, mut may_defer) = (self.stats.get(Stat::hot_key_hits), !client.dirty);
         let mut done = 0;
         let requests_before = self.stats.get(Stat::client_requests);
         let mut need = 0;
@@ -184,6 +186,7 @@ impl<H: Host> Worker<H> {
             match decoder.decode(&bytes[done..], self.limits_of(id)) {
                 Decoded::Request { consumed, request } => {
                     (requests, command) = (requests + 1, Some(request.command));
+                    may_defer &= request.command.fast && matches!(request.command.routing, Routing::Normal);
                     self.io.trace = self.stats.trace_client(|| self.io.epoch_micros());
                     let taken = self.coordinator.on_request(id, &request, self.io.now, &mut self.io);
                     self.io.trace = None;
@@ -236,11 +239,23 @@ impl<H: Host> Worker<H> {
             client.need = need;
             client.is_proven |= requests > 0;
         }
+        if may_defer && self.stats.get(Stat::hot_key_hits) > hits_before && self.coordinator.outstanding(id) > 0 {
+            self.defer_flush(index);
+        }
         self.stats.record(Histogram::client_out_queue, self.coordinator.outstanding(id) as u64);
         let taken = self.stats.get(Stat::client_requests) - requests_before;
         self.coordinator.note_traffic(id, Totals { bytes_in: done as u64, bytes_out: 0, requests: taken });
         H::note_read(self, index, outstanding + requests, command, done == bytes.len(), bytes.len());
         done
+    }
+
+    /// Leaves replies from memory in the buffer until the next reply of their pipeline: a second write costs more than they have saved.
+    fn defer_flush(&mut self, index: usize) {
+        if let Some(client) = self.io.clients.get_mut(index).filter(|client| !H::has_flow(&client.adoption))
+            && self.io.dirty_clients.pop_if(|last| *last == index).is_some()
+        {
+            client.dirty = false;
+        }
     }
 
     /// Clients without a password yet may only send small requests.

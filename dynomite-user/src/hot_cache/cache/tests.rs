@@ -205,3 +205,32 @@ fn memory_is_bounded_and_keeps_what_is_used() {
     worker.cache.sample(b"new", worker.now);
     assert!(worker.cache.is_empty() && worker.cache.bytes() == 0);
 }
+
+#[test]
+fn a_key_that_is_read_rarely_loses_its_entry() {
+    for (per_second, is_kept) in [(5, false), (50, true)] {
+        let mut worker = Worker::new(1 << 20);
+        worker.heat("k");
+        for number in 0..5 * per_second {
+            worker.now = worker.now + Duration::from_secs(1) / per_second;
+            worker.get("k");
+            worker.cache.sample(&number.to_be_bytes(), worker.now);
+        }
+        assert_eq!(!worker.cache.is_empty(), is_kept, "{per_second}");
+        assert_eq!(WriteTracker::new(Some(worker.versions)).begin_for_all_keys(), !is_kept);
+    }
+}
+
+#[test]
+fn the_first_hot_key_waits_for_all_earlier_writes() {
+    let mut worker = Worker::new(1 << 20);
+    let mut writes = WriteTracker::new(Some(worker.versions.clone()));
+    assert!(writes.begin_for_all_keys() && writes.begin_for_all_keys());
+    worker.fill("k", &[]);
+    assert!(!writes.begin_for_all_keys());
+    for is_asked_for in [false, true] {
+        writes.end();
+        assert_eq!(worker.get("k"), "-");
+        assert_eq!(worker.asked().starts_with("GETRANGE"), is_asked_for);
+    }
+}
