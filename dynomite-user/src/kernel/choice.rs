@@ -6,6 +6,9 @@
 //! windows before and after it are measured, too, and say whether the load has changed meanwhile. The result belongs to a
 //! kind of load, and is used at once when that load comes back. The time until the next comparison follows from its cost: it
 //! must not take more than a hundredth of the throughput.
+//!
+//! If both ways answer equally many requests, as they do for clients that send at their own pace, the one that takes less
+//! processor time is chosen. That is the time of the whole machine, since clients, datastore and kernel threads share the work.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -45,6 +48,15 @@ pub struct LoadReport {
     /// Requests answered, by the kernel and by the daemon, and the bytes of their replies.
     pub requests: u64,
     pub bytes: u64,
+    /// The average number of busy processors of the machine, if it is known.
+    pub busy: Option<f64>,
+}
+
+/// The time for which the processors of the machine have been idle, in total.
+#[derive(Clone, Copy, Debug)]
+pub struct IdleTime {
+    pub processors: f64,
+    pub seconds: f64,
 }
 
 /// Collects what one worker reports.
@@ -55,6 +67,7 @@ pub struct Measuring {
     /// The number and time of the last report, and the worker's counters then.
     number: u32,
     reported_at: Moment,
+    idle: Option<IdleTime>,
     replies: u64,
     bytes: u64,
     /// Clients that have sent a request since then.
@@ -70,10 +83,19 @@ impl Measuring {
     }
 
     /// `in_kernel`: replies of the kernel since the last report, and their bytes. `in_daemon`: those of the daemon, in total.
-    pub fn report(&mut self, in_kernel: (u64, u64), in_daemon: (u64, u64), now: Moment) -> LoadReport {
+    pub fn report(
+        &mut self,
+        in_kernel: (u64, u64),
+        in_daemon: (u64, u64),
+        idle: Option<IdleTime>,
+        now: Moment,
+    ) -> LoadReport {
+        let took = now.since(self.reported_at);
+        let readings = std::mem::replace(&mut self.idle, idle).zip(idle);
         let report = LoadReport {
             worker: 0,
-            took: now.since(self.reported_at),
+            took,
+            busy: readings.map(|(before, idle)| idle.processors - (idle.seconds - before.seconds) / took.as_secs_f64()),
             clients: std::mem::take(&mut self.clients),
             requests: in_kernel.0 + in_daemon.0.wrapping_sub(self.replies),
             bytes: in_kernel.1 + in_daemon.1.wrapping_sub(self.bytes),
@@ -123,6 +145,8 @@ pub struct LoadHistory {
     recent: u32,
     /// The natural logarithm of how many times faster the kernel is. An average in which the last eight comparisons count most.
     gain: f64,
+    /// The same for the number of requests that are answered in the same processor time.
+    cpu_gain: Option<f64>,
     compare_at: Moment,
 }
 
@@ -132,7 +156,12 @@ impl LoadHistory {
         (self.comparisons > 0).then(|| self.gain.exp())
     }
 
-    fn learn(&mut self, gain: f64, load: Load, now: Moment) {
+    /// The processor time of a request with the kernel, divided by that with the daemon.
+    pub fn cpu_ratio(&self) -> Option<f64> {
+        self.cpu_gain.map(|gain| (-gain).exp())
+    }
+
+    fn learn(&mut self, gain: f64, cpu_gain: Option<f64>, load: Load, now: Moment) {
         let gain = gain.clamp(-GAIN_MAX, GAIN_MAX);
         if self.comparisons == 0 {
             // Otherwise a single disturbance in the first seconds would decide.
@@ -146,8 +175,12 @@ impl LoadHistory {
         // After a surprise, what is known still counts as much as the new result.
         let weight = self.recent.clamp(2, WEIGHT);
         self.gain += (gain - self.gain) / f64::from(weight);
-        if self.gain.abs() > MARGIN {
-            self.way = if self.gain > 0.0 { ServedBy::Kernel } else { ServedBy::Daemon };
+        if let Some(cpu_gain) = cpu_gain {
+            let average = self.cpu_gain.get_or_insert(0.0);
+            *average += (cpu_gain.clamp(-GAIN_MAX, GAIN_MAX) - *average) / f64::from(weight);
+        }
+        if let Some(gain) = [self.gain].into_iter().chain(self.cpu_gain).find(|gain| gain.abs() > MARGIN) {
+            self.way = if gain > 0.0 { ServedBy::Kernel } else { ServedBy::Daemon };
         }
         // A comparison has a price: the slower way serves for a while, and every client enters the kernel or leaves it.
         let loss = LENGTH.mul_f64(1.0 - (-self.gain.abs()).exp()) + ADOPTION * load.clients().1;
@@ -167,6 +200,8 @@ struct MeasurementWindow {
 #[derive(Clone, Copy, Debug, Default)]
 struct Sum {
     seconds: f64,
+    /// Processor time of the machine. NaN: not known.
+    cpu_seconds: f64,
     requests: u64,
     bytes: u64,
     /// The most clients of one report.
@@ -181,6 +216,8 @@ struct Measured {
     load: Load,
     /// Requests per second.
     rate: f64,
+    /// The average number of busy processors.
+    busy: f64,
     /// False if clients paused in between: then the rate says nothing about the way.
     is_steady: bool,
 }
@@ -191,6 +228,7 @@ impl MeasurementWindow {
         let first = Sum { slowest: rate, ..Sum::default() };
         let sum = self.workers.entry(report.worker).or_insert(first);
         sum.seconds += report.took.as_secs_f64();
+        sum.cpu_seconds += report.busy.unwrap_or(f64::NAN) * report.took.as_secs_f64();
         sum.requests += report.requests;
         sum.bytes += report.bytes;
         sum.clients = report.clients.max(sum.clients);
@@ -207,6 +245,7 @@ impl MeasurementWindow {
         Some(Measured {
             load: Load::of(total(|sum| sum.clients.into()), total(|sum| sum.bytes as f64) / requests),
             rate: total(|sum| sum.requests as f64 / sum.seconds),
+            busy: total(|sum| sum.cpu_seconds) / total(|sum| sum.seconds),
             is_steady: total(|sum| sum.slowest) > STEADY * total(|sum| sum.fastest),
         })
     }
@@ -241,6 +280,8 @@ const SETTLE: Duration = Duration::from_millis(120);
 const LENGTH: Duration = Duration::from_millis(350);
 /// With fewer requests in a window, the difference is small for everybody and cannot be measured.
 const REQUESTS_MIN: f64 = 100.0;
+/// Idle time is counted in hundredths of a second, which is too coarse for fewer busy processors than this.
+const BUSY_MIN: f64 = 0.5;
 /// Clients have paused if a worker's slowest report has less than this share of its fastest.
 const STEADY: f64 = 0.3;
 /// A load is forgotten after this time without it.
@@ -337,7 +378,7 @@ impl Choice {
             _ => {}
         }
         let guess = self.guess(measured.load).unwrap_or(expected);
-        let first = LoadHistory { way: guess, comparisons: 0, recent: 0, gain: 0.0, compare_at: now };
+        let first = LoadHistory { way: guess, comparisons: 0, recent: 0, gain: 0.0, cpu_gain: None, compare_at: now };
         let known = self.known.entry(measured.load).or_insert(first);
         if known.comparisons == 0 {
             // In its first moments a load may have looked like another one.
@@ -367,7 +408,10 @@ impl Choice {
             return;
         }
         let faster = (other.rate / (before.rate * after.rate).sqrt()).ln();
-        known.learn(if known.way == ServedBy::Kernel { -faster } else { faster }, before.load, now);
+        let cheaper = faster - (other.busy / (before.busy * after.busy).sqrt()).ln();
+        let is_known = [before, other, after].iter().all(|window| window.busy >= BUSY_MIN);
+        let sign = if known.way == ServedBy::Kernel { -1.0 } else { 1.0 };
+        known.learn(sign * faster, is_known.then_some(sign * cheaper), before.load, now);
         self.comparisons += 1;
     }
 }
@@ -384,6 +428,8 @@ mod tests {
         expected: ServedBy,
         now: Moment,
         noise: u64,
+        /// Busy processors with the kernel and with the daemon.
+        busy: Option<[f64; 2]>,
         /// Requests answered, and those that the better way would have answered.
         answered: f64,
         possible: f64,
@@ -396,6 +442,7 @@ mod tests {
                 expected: ServedBy::Kernel,
                 now: Moment(1),
                 noise: 7,
+                busy: None,
                 answered: 0.0,
                 possible: 0.0,
             }
@@ -415,12 +462,13 @@ mod tests {
                     ServedBy::Kernel => kernel,
                     ServedBy::Daemon => daemon,
                 };
+                let busy = self.busy.map(|busy| busy[usize::from(self.choice.way() == Some(ServedBy::Daemon))]);
                 self.answered += rate;
                 self.possible += kernel.max(daemon);
                 for worker in 0..2 {
                     let requests = (rate * self.noise(spread) / 20.0) as u64;
                     let report =
-                        LoadReport { worker, took: TICK, clients: clients / 2, requests, bytes: 100 * requests };
+                        LoadReport { worker, took: TICK, clients: clients / 2, requests, bytes: 100 * requests, busy };
                     self.choice.report(&report, self.expected, self.now);
                 }
             }
@@ -429,6 +477,21 @@ mod tests {
         fn known(&self, clients: u32) -> LoadHistory {
             let found = self.choice.known().find(|(load, _)| (load.clients().0..=load.clients().1).contains(&clients));
             found.unwrap_or_else(|| panic!("{clients}: {:?}", self.choice)).1
+        }
+    }
+
+    #[test]
+    fn processor_time_decides_between_equally_fast_ways() {
+        for (kernel, busy, way) in [
+            (50_000.0, [1.9, 1.6], ServedBy::Daemon),
+            (50_000.0, [1.6, 1.9], ServedBy::Kernel),
+            (55_000.0, [1.9, 1.2], ServedBy::Kernel),
+        ] {
+            for expected in [ServedBy::Kernel, ServedBy::Daemon] {
+                let mut machine = Machine { busy: Some(busy), expected, ..Machine::new() };
+                machine.serve(50, kernel, 50_000.0, 0.02, Duration::from_secs(60));
+                assert_eq!(machine.known(50).way, way, "{kernel} {busy:?}");
+            }
         }
     }
 

@@ -56,6 +56,7 @@ pub use load::LoadError;
 pub use local::{ClientEnd, LocalSettings};
 pub use shortcut::Shortcut;
 pub use sys::PausedReceive;
+pub use sys::idle_time;
 pub use turn::{Turn, View};
 
 use crate::moment::Moment;

@@ -111,6 +111,7 @@ impl Kernel {
                 "replies": load.size(),
                 "answered_by": known.way.name(),
                 "kernel_to_daemon": known.ratio().map(|ratio| (ratio * 100.0).round() / 100.0),
+                "cpu_kernel_to_daemon": known.cpu_ratio().map(|ratio| (ratio * 100.0).round() / 100.0),
                 "comparisons": known.comparisons,
                 "is_present": choice.load() == Some(load),
             })
@@ -206,6 +207,13 @@ impl Sections for Kernel {
                 "speed_percent",
                 "the kernel's throughput in percent of the daemon's, at the present load; 0: not measured",
                 percent,
+            );
+            let cpu =
+                present.and_then(|(_, known)| known.cpu_ratio()).map_or(0, |ratio| (ratio * 100.0).round() as u64);
+            section.gauge(
+                "cpu_percent",
+                "processor time of a request with the kernel in percent of that with the daemon; 0: not measured",
+                cpu,
             );
             section.counter("comparisons", "times that both ways were compared", choice.comparisons());
         }

@@ -49,7 +49,7 @@ impl Worker {
         fast.busy.judge(average, self.io.now);
         if let Some(measuring) = &mut fast.measuring {
             let all = (self.stats.get(Stat::client_replies), self.stats.get(Stat::client_bytes_out));
-            let report = measuring.report((replies, bytes), all, self.io.now);
+            let report = measuring.report((replies, bytes), all, crate::kernel::idle_time(), self.io.now);
             measuring.way = fast.handle.choose(report, fast.busy.crowd(), self.io.now);
         }
         if before < Concurrency::Many && fast.crowd() >= Concurrency::Many {
