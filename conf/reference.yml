@@ -131,6 +131,10 @@ dyn_o_mite:
   # 1 to 255
   datastore_connections: 1
 
+  # If `servers` is a loopback address and that Redis has a unix socket, too, shared connections use the socket.
+  # true or false
+  prefer_unix_socket: true
+
   # Connect to the datastore at the start, not at the first request.
   # true or false
   preconnect: true

@@ -25,6 +25,7 @@ pub mod reload;
 mod signals;
 #[cfg(feature = "otlp")]
 mod traces;
+mod unix_socket;
 mod workers;
 
 use std::io;

@@ -22,3 +22,4 @@ mod session;
 mod stateful;
 mod stats;
 mod traces;
+mod unix_socket;

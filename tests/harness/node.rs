@@ -107,6 +107,10 @@ impl NodeOptions {
             let mode = std::env::var("DYNOMITE_KERNEL").unwrap_or_else(|_| "off".into());
             yaml.push_str(&format!("  kernel: {{mode: {mode}}}\n"));
         }
+        // Tests count the connections and commands that a datastore gets.
+        if !given("prefer_unix_socket:") && !self.of_c {
+            yaml.push_str("  prefer_unix_socket: false\n");
+        }
         // Several workers even where the default is one, so that data shared between workers is always tested.
         if !given("workers:") && !self.of_c {
             yaml.push_str("  workers: 2\n");

@@ -74,6 +74,7 @@ pub struct Config {
     pub allow_dangerous_commands: bool,
     pub datastore_connections: usize,
     pub preconnect: bool,
+    pub prefer_unix_socket: bool,
     pub fill_empty_datastore: bool,
     /// 0: no limit.
     pub fill_bytes_per_second: u64,
@@ -243,6 +244,7 @@ impl Config {
             allow_dangerous_commands: false,
             datastore_connections: 0,
             preconnect: false,
+            prefer_unix_socket: false,
             fill_empty_datastore: false,
             fill_bytes_per_second: 0,
             warm_time: Duration::ZERO,

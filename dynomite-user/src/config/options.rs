@@ -213,6 +213,9 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "datastore_connections" Count(1, 255), Is("1"),
                 "Connections to the datastore, shared by all clients, of each worker.",
                 |config, value| config.datastore_connections = value.number();
+            "prefer_unix_socket" Flag, Is("true"),
+                "If `servers` is a loopback address and that Redis has a unix socket, too, shared connections use the socket.",
+                |config, value| config.prefer_unix_socket = value.flag();
             "preconnect" Flag, Is("true"),
                 "Connect to the datastore at the start, not at the first request.",
                 |config, value| config.preconnect = value.flag();

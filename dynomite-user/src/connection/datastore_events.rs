@@ -321,6 +321,7 @@ impl<H: Host> Worker<H> {
 
     /// Ends connection attempts that take too long, and connections that do not answer.
     pub(super) fn check_datastores(&mut self) {
+        self.io.move_to_unix_socket();
         self.follow_leaders();
         let (patience, now) = (datastore_patience(self.settings.timeout), self.io.now);
         let is_silent = self.io.datastores.iter().any(|(_, datastore)| datastore.is_stuck(SILENCE_MAX, now));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::buffer::{Inbox, Outbox, Pool};
 use super::lifecycle::{Lifecycle, LinkEnd, RetrySettings};
-use super::transport::{Address, Dial, Interest, PollToken, Socket, Transport};
+use super::transport::{Address, Dial, Interest, PollToken, Socket, Transport, UnixSocket};
 use crate::moment::Moment;
 use crate::protocol::peer::encryption;
 use crate::tls::Connector;
@@ -16,6 +16,8 @@ use crate::tls::Connector;
 pub struct Link<T: Transport> {
     /// `None`: not known yet. `point_at` sets it.
     address: Option<Address>,
+    /// Used by further connections, if it belongs to `address`.
+    pub unix_socket: Option<Arc<UnixSocket>>,
     token: PollToken,
     life: Lifecycle,
     /// See `Dial::user_timeout`.
@@ -56,6 +58,7 @@ impl<T: Transport> Link<T> {
             token,
             user_timeout: Some(settings.connect_timeout),
             life: Lifecycle::new(settings),
+            unix_socket: None,
             tls: None,
             c_encryption: None,
             is_plain_next: false,
@@ -133,6 +136,7 @@ impl<T: Transport> Link<T> {
         let Some(address) = &self.address else { return Err(io::Error::other("its address is not known")) };
         let stream = dial(&Dial {
             address,
+            unix_socket: self.unix_socket.as_deref().filter(|socket| *address == Address::Tcp(socket.instead_of)),
             token: self.token,
             user_timeout: self.user_timeout,
             tls: self.tls.as_deref().filter(|_| !self.is_plain_next),

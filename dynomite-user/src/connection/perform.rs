@@ -20,7 +20,7 @@ use super::peer::{self, SendContext};
 use super::peer_server::Role;
 use super::peers::{Peers, delegation_frame};
 use super::rate_limited_log::RateLimitedLog;
-use super::transport::{Address, PollToken, Socket, Transport};
+use super::transport::{Address, PollToken, Socket, Transport, UnixSocket};
 use crate::control::Control;
 use crate::control::write_pause::Place;
 use crate::coordinator::{Ask, ClientId, Dialect, Effects, Leg, Outgoing, SendError};
@@ -77,6 +77,8 @@ pub struct Io<T: Transport> {
     pub peers: Peers<T>,
     /// The fast path, for shared datastore connections; `None`: not available.
     pub kernel: Option<T::Kernel>,
+    /// The datastore's unix socket, for shared connections.
+    pub unix_socket: Option<Arc<UnixSocket>>,
     pub dirty_clients: Vec<usize>,
     pub dirty_datastores: Vec<usize>,
     /// Clients to check again without an event.
@@ -137,6 +139,7 @@ impl<T: Transport> Io<T> {
             pool: Pool::default(),
             now: Moment(0),
             kernel: None,
+            unix_socket: None,
             clients: Slab::new(),
             datastores: Slab::new(),
             dirty_clients: Vec::new(),

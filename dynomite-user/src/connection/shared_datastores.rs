@@ -1,6 +1,7 @@
 //! The connections to the local datastore that the clients of a worker share.
 //! Owns: which of them a request takes, and in which version of RESP it is answered there.
 
+use super::lifecycle::LinkEnd;
 use super::perform::{HELLO_3, Io, question};
 use super::transport::Transport;
 use crate::coordinator::{Outgoing, SendError};
@@ -59,6 +60,23 @@ impl<T: Transport> Io<T> {
     pub fn dial_datastores(&mut self) {
         for index in 0..self.shared_datastores() {
             self.ready_datastore(index);
+        }
+    }
+
+    /// Moves shared connections to the datastore's unix socket. Only those without requests move, so the order is kept.
+    pub fn move_to_unix_socket(&mut self) {
+        for index in 0..self.all_shared() {
+            let (scanner, datastore) = (self.scanner(), &mut self.datastores[index]);
+            if datastore.link.unix_socket == self.unix_socket || !datastore.sent.is_empty() || datastore.is_unproven() {
+                continue;
+            }
+            datastore.link.unix_socket = self.unix_socket.clone();
+            if datastore.link.life().is_connected() {
+                self.stats.sub(Stat::datastore_connections, 1);
+                datastore.forget(scanner, &self.stats);
+                datastore.link.lose(LinkEnd::Idle, &self.registry, self.now);
+                self.ready_datastore(index);
+            }
         }
     }
 

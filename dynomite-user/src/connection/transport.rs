@@ -121,9 +121,20 @@ pub trait ShortcutPath<T: Transport> {
     fn distrust_closed(_kernel: &T::Kernel, _now: Moment) {}
 }
 
+/// The unix socket of a server that is configured with a TCP address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnixSocket {
+    pub instead_of: SocketAddr,
+    pub path: PathBuf,
+    /// The server's process. The socket is not used if another one listens there.
+    pub pid: i32,
+}
+
 /// A request to open a connection.
 pub struct Dial<'a> {
     pub address: &'a Address,
+    /// Tried before `address`.
+    pub unix_socket: Option<&'a UnixSocket>,
     pub token: PollToken,
     /// The connection ends, without a reset, when data is not acknowledged for this long.
     pub user_timeout: Option<Duration>,

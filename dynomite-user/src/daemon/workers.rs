@@ -10,7 +10,7 @@ use anyhow::{Context as _, anyhow};
 use super::embedded_server;
 use super::handover::Takeover;
 use super::kernel::Kernel;
-use super::{Components, certificates, datastore_name};
+use super::{Components, certificates, datastore_name, unix_socket};
 use crate::admin;
 use crate::cluster::inbox::GossipInbox;
 use crate::cluster::peer_registry::PeerRegistry;
@@ -154,6 +154,22 @@ impl Workers {
         let mailboxes: Vec<event_loop::Mailbox> = handles.iter().map(|handle| handle.mailbox.clone()).collect();
         if let Some(kernel) = &parts.kernel {
             kernel.set_workers(mailboxes.clone());
+        }
+        if let stream::Address::Tcp(address) = source.datastore
+            && !parts.options.embedded_datastore
+            && unix_socket::is_wanted(config, address)
+        {
+            let (config, stats, mailboxes) = (config.clone(), parts.registry.clone(), mailboxes.clone());
+            let found = move |socket: Arc<_>| {
+                mailboxes
+                    .iter()
+                    .for_each(|mailbox| mailbox.send(event_loop::ControlMessage::UnixSocket(Arc::clone(&socket))));
+            };
+            let follow = move || unix_socket::follow(&config, address, &stats, found);
+            std::thread::Builder::new()
+                .name("unix-socket".to_owned())
+                .spawn(follow)
+                .context("cannot start a thread")?;
         }
         parts.control.listen(move |change| {
             mailboxes.iter().for_each(|mailbox| match change {

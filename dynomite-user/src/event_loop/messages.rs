@@ -10,6 +10,7 @@ use std::time::Duration;
 use mio::Waker;
 
 use super::{Worker, WorkerSettings};
+use crate::connection::transport::UnixSocket;
 use crate::control::PeerVerb;
 use crate::kernel::{FastPath, FastPathHandle};
 use crate::net::listener::ListenerRole;
@@ -36,6 +37,8 @@ pub enum ControlMessage {
     Peer { verb: PeerVerb, name: Option<String> },
     /// The datastore is at another address now.
     Datastore(SocketAddr),
+    /// The datastore has this unix socket, too.
+    UnixSocket(Arc<UnixSocket>),
     /// Other settings, of which connections that exist keep what they were made with.
     Settings(Box<WorkerSettings>),
     /// Another topology. The worker drops `PendingConfirmation` when the kernel may answer clients by it.
@@ -127,6 +130,7 @@ impl Worker {
                     self.renew_peer_links(reset);
                 }
                 Ok(ControlMessage::Datastore(address)) => self.move_datastore(address),
+                Ok(ControlMessage::UnixSocket(socket)) => self.io.unix_socket = Some(socket),
                 Ok(ControlMessage::Topology(topology, unconfirmed)) => {
                     let gone = self.io.peers.set_topology(&topology, &self.stats);
                     self.coordinator.set_topology(topology);

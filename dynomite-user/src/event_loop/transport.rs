@@ -38,6 +38,8 @@ impl Transport for EventLoop {
             && let Ok((socket, shortcut)) = Shortcut::announce(kernel, *address)
         {
             (Stream::dial_from(socket, *address, dial.user_timeout)?, Some(shortcut))
+        } else if let Some(Ok(stream)) = dial.unix_socket.map(Stream::dial_process) {
+            (stream, None)
         } else {
             (Stream::dial(dial.address, dial.user_timeout)?, None)
         };

@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use mio::event::Source;
 use mio::{Interest, Registry, Token};
+use nix::sys::socket::{getsockopt, sockopt};
 use rustls::{ClientConnection, ServerConfig};
 use socket2::{SockRef, Socket, TcpKeepalive};
 
 use super::c_encryption::EncryptedStream;
 use super::tls::TlsStream;
 pub use crate::connection::transport::Address;
+use crate::connection::transport::UnixSocket;
 use crate::protocol::peer::encryption;
 
 #[derive(Debug)]
@@ -135,7 +137,16 @@ impl Stream {
         }
     }
 
-    /// The same with a socket that is already bound.
+    /// Connects to the socket if the expected process listens there.
+    pub fn dial_process(socket: &UnixSocket) -> io::Result<Stream> {
+        let stream = mio::net::UnixStream::connect(&socket.path)?;
+        match getsockopt(&stream, sockopt::PeerCredentials)?.pid() == socket.pid {
+            true => Ok(Stream::Unix(stream)),
+            false => Err(io::Error::other("it belongs to another process, or to one in another PID namespace")),
+        }
+    }
+
+    /// Like `dial`, with a socket that is already bound.
     pub fn dial_from(socket: Socket, address: SocketAddr, user_timeout: Option<Duration>) -> io::Result<Stream> {
         match socket.connect(&address.into()) {
             Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => return Err(error),
