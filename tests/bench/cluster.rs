@@ -2,6 +2,7 @@
 //! same positions, in front of the same datastores.
 
 use anyhow::{Result, bail};
+use clap::ValueEnum;
 use dynomite_tests::cluster::{self, Shape};
 use dynomite_tests::node::serves;
 use dynomite_tests::{Client, Datastore, Kind, Node, NodeOptions, until};
@@ -9,16 +10,31 @@ use dynomite_user::ring::hash::HashKind;
 
 use crate::load::{KeyFilter, Load, Verb, any_key};
 use crate::places::{Server, absolute};
-use crate::suite::{self, Task};
+use crate::suite::{self, Claims, Task};
 use crate::{Args, machine, node};
+
+/// For pipelines that are forwarded, and for a quorum in proportion to `dc_one`.
+const CLAIMS: Claims = Claims { server: 1, rate_min: Some(0.6), cpu_max: None };
+
+#[derive(Clone, Copy, ValueEnum)]
+pub enum Part {
+    Forwarded,
+    Clients,
+    Racks,
+    Levels,
+    Twelve,
+}
 
 pub fn run(args: &Args) -> Result<()> {
     machine::raise_open_files()?;
-    forwarded(args)?;
-    cluster_clients(args)?;
-    replicated(args, "Three racks", &Shape::redis(1, 3, 1))?;
-    levels(args)?;
-    replicated(args, "Twelve nodes in three racks", &Shape::redis(1, 3, 4))
+    let parts = if args.part.is_empty() { Part::value_variants() } else { &args.part };
+    parts.iter().try_for_each(|part| match part {
+        Part::Forwarded => forwarded(args),
+        Part::Clients => cluster_clients(args),
+        Part::Racks => replicated(args, "Three racks", &Shape::redis(1, 3, 1)),
+        Part::Levels => levels(args),
+        Part::Twelve => replicated(args, "Twelve nodes in three racks", &Shape::redis(1, 3, 4)),
+    })
 }
 
 /// One rack of two nodes. A plain client asks the first one for all keys, and a client of Redis Cluster the owner of each.
@@ -65,7 +81,7 @@ fn forwarded(args: &Args) -> Result<()> {
     start(args, &shape, &datastores, &mut places, &mut rest);
     let slow = suite::pace(load(1, 1), &places[0])?;
     let mut tasks =
-        vec![Task::throughput(load(50, 16)), Task::throughput(load(50, 1)), Task::latency(load(1, 1), slow)];
+        vec![Task::Throughput(load(50, 16), CLAIMS), Task::throughput(load(50, 1)), Task::latency(load(1, 1), slow)];
     if args.quick {
         tasks.truncate(2);
     }
@@ -94,7 +110,7 @@ fn levels(args: &Args) -> Result<()> {
             ours(args, settings)
         }));
     }
-    let tasks = vec![Task::throughput(load(16)), Task::throughput(load(1))];
+    let tasks = vec![Task::Throughput(load(16), CLAIMS), Task::Throughput(load(1), CLAIMS)];
     suite::run(args, "Three racks, reads at two levels", &places, tasks)
 }
 

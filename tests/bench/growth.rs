@@ -24,8 +24,8 @@ const CLIENTS_MAX: usize = 100_000;
 const FILES_RESERVED: usize = 2_000;
 const NODES: [usize; 3] = [10, 100, 1_000];
 const KEYS: [usize; 3] = [10_000, 100_000, 1_000_000];
-/// From one address to one port, there are no more ports than this.
-const CLIENTS_PER_ADDRESS: usize = 20_000;
+/// The search for a free port becomes slow when half of the ports of an address are taken.
+const CLIENTS_PER_ADDRESS: usize = 10_000;
 const SEARCHES: u32 = 5_000_000;
 
 /// Values for sizes in ascending order.
@@ -50,7 +50,8 @@ impl Row {
 }
 
 pub fn run(args: &Args) -> Result<()> {
-    let ((counts, memory), hints, (search, topology)) = (clients(args)?, hints()?, owners()?);
+    // The smallest first: memory that was freed before would be used again and not be counted.
+    let ((search, topology), hints, (counts, memory)) = (owners()?, hints()?, clients(args)?);
     let rows = [
         Row { name: "idle clients: memory of the node", unit: "MB", sizes: counts, values: memory },
         Row { name: "nodes in a rack: search for the owner of a key", unit: "ns", sizes: NODES, values: search },
@@ -69,7 +70,7 @@ fn clients(args: &Args) -> Result<([usize; 3], [f64; 3])> {
     let counts = [most / 100, most / 10, most];
     let Some(datastore) = Datastore::redis() else { bail!("redis-server is needed") };
     let node = Node::start(node::ours(args, &datastore).line("kernel: {mode: off}"));
-    let mut clients: Vec<Client> = Vec::with_capacity(most);
+    let mut clients = Vec::with_capacity(most);
     let before = node.process().rss();
     let mut values = [0.0; 3];
     for (value, count) in values.iter_mut().zip(counts) {
@@ -78,7 +79,8 @@ fn clients(args: &Args) -> Result<([usize; 3], [f64; 3])> {
             let mut client = Client::connect_from(from, node.address());
             client.try_send(&words("GET nothing"))?;
             client.try_reply()?;
-            clients.push(client);
+            // Without its buffer, which would take gigabytes for all.
+            clients.push(client.stream().try_clone()?);
         }
         *value = node.process().rss().saturating_sub(before) as f64 / 1e6;
     }
@@ -98,6 +100,7 @@ fn owners() -> Result<([f64; 3], [f64; 3])> {
             black_box(snitch::near(&rings[0], Token(token)).count());
         }
         times[place] = started.elapsed().as_secs_f64() * 1e9 / f64::from(SEARCHES);
+        std::mem::forget(rings);
     }
     Ok((times, sizes))
 }

@@ -11,8 +11,8 @@ use dynomite_tests::need::target;
 use dynomite_tests::{Client, Datastore};
 use serde_json::json;
 
-use crate::interval::Sample;
-use crate::load::{Generator, Load, Verb};
+use crate::interval::{Claim, Sample};
+use crate::load::{Generator, KEYS, Load, Verb};
 use crate::places::Server;
 use crate::turns::{TURN, Turn, Turns};
 use crate::{Args, machine, node, report};
@@ -42,8 +42,10 @@ pub fn run(args: &Args) -> Result<()> {
     let mut loads: Vec<(&str, Load)> = [(1, 1), (8, 1), (50, 1), (50, 16)]
         .map(|(connections, pipeline)| ("one key", hot(connections, pipeline)))
         .into();
-    loads.extend([Verb::Get, Verb::Set].map(|verb| ("10 000 keys", Load::new(verb, 100, 50, 16))));
-    loads.push(("10 000 keys", Load::new(Verb::Get, 100, 50, 1)));
+    // Each of these is read some hundred times a second, which is just hot.
+    loads.push(("1 000 keys", Load::new(Verb::Get, 100, 50, 16)));
+    let cold = |verb, pipeline| Load { batches: 10 * KEYS / pipeline, ..Load::new(verb, 100, 50, pipeline) };
+    loads.splice(..0, [cold(Verb::Set, 16), cold(Verb::Get, 16), cold(Verb::Get, 1)].map(|load| ("10 000 keys", load)));
     let before = machine::load_average();
     let (mut table, mut numbers) = (String::new(), Vec::new());
     for (keys, load) in loads {
@@ -53,11 +55,22 @@ pub fn run(args: &Args) -> Result<()> {
         }
         let rounds = measure(args, load, &places)?;
         for (what, value) in [("", (|turn: &Turn| turn.0) as fn(&Turn) -> f64), (", CPU per request", |turn| turn.1)] {
-            let ratio = |one: usize, other: usize| {
-                let ratios = rounds.iter().map(|round| value(&round[one]) / value(&round[other])).collect();
-                Sample::new(ratios).expect("there are rounds").to_string()
+            let (to_direct, to_off) = match (keys, load.connections, load.pipeline, what.is_empty()) {
+                ("one key", 50, 16, true) => (Some(Claim::AtLeast(1.5)), None),
+                ("one key", 50, 1, false) => (Some(Claim::AtMost(1.0)), None),
+                ("10 000 keys", _, _, false) => (None, Some(Claim::AtMost(1.01))),
+                _ => (None, None),
             };
-            let line = format!("| {name}{what} | {} | {} | {} |\n", ratio(1, 0), ratio(2, 0), ratio(2, 1));
+            let ratio = |one: usize, other: usize, claim| {
+                let ratios = rounds.iter().map(|round| value(&round[one]) / value(&round[other])).collect();
+                Sample::new(ratios).expect("there are rounds").against(claim)
+            };
+            let line = format!(
+                "| {name}{what} | {} | {} | {} |\n",
+                ratio(1, 0, None),
+                ratio(2, 0, to_direct),
+                ratio(2, 1, to_off)
+            );
             eprint!("{line}");
             table += &line;
         }

@@ -15,6 +15,13 @@ pub enum Verdict {
     Open,
 }
 
+/// A claim about the median.
+#[derive(Clone, Copy, Debug)]
+pub enum Claim {
+    AtLeast(f64),
+    AtMost(f64),
+}
+
 impl Sample {
     /// `None` without values.
     pub fn new(mut values: Vec<f64>) -> Option<Sample> {
@@ -51,6 +58,24 @@ impl Sample {
             probability *= (count - place) as f64 / (place + 1) as f64;
         }
         None
+    }
+
+    /// Formats the median with the verdict. While the claim is open, only the interval of the median is given.
+    pub fn against(&self, claim: Option<Claim>) -> String {
+        let (verdict, claim) = match claim {
+            None => return self.to_string(),
+            Some(Claim::AtLeast(least)) => (self.is_at_least(least), format!("≥ {least}")),
+            Some(Claim::AtMost(most)) => {
+                let negated = Sample(self.0.iter().rev().map(|value| -value).collect());
+                (negated.is_at_least(-most), format!("≤ {most}"))
+            }
+        };
+        match (verdict, self.median_interval()) {
+            (Verdict::Holds, _) => format!("{self}: {claim} holds"),
+            (Verdict::Fails, _) => format!("{self}: {claim} **fails**"),
+            (Verdict::Open, Some((low, high))) => format!("{claim} is open: between {low:.2} and {high:.2}"),
+            (Verdict::Open, None) => format!("{claim} is open: too few rounds"),
+        }
     }
 
     pub fn is_at_least(&self, claimed: f64) -> Verdict {
@@ -99,6 +124,8 @@ mod tests {
         for (claimed, verdict) in [(1.5, Verdict::Holds), (5.0, Verdict::Open), (8.5, Verdict::Fails)] {
             assert_eq!(sample(9).is_at_least(claimed), verdict, "{claimed}");
         }
+        assert_eq!(sample(9).against(Some(Claim::AtMost(8.0))), "5.00 (3.00–7.00): ≤ 8 holds");
+        assert_eq!(sample(9).against(Some(Claim::AtMost(7.0))), "≤ 7 is open: between 2.00 and 8.00");
         assert_eq!(sample(3).is_at_least(0.0), Verdict::Open);
     }
 }

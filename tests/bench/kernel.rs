@@ -13,7 +13,7 @@ use dynomite_tests::until::holds_within;
 use dynomite_tests::{Datastore, Node, until};
 use serde_json::{Value, json};
 
-use crate::interval::{Sample, Verdict};
+use crate::interval::{Claim, Sample, Verdict};
 use crate::load::{Generator, Load, Verb};
 use crate::places::Server;
 use crate::turns::{TURN, Turn, Turns};
@@ -28,9 +28,9 @@ const CLAIMED: f64 = 0.97;
 const ROUNDS_MIN: usize = 9;
 const ROUNDS_MAX: usize = 101;
 /// How long a node may take to find out which way is faster for a load.
-const SETTLE_MAX: Duration = Duration::from_secs(6);
+const SETTLE_MAX: Duration = Duration::from_secs(10);
 /// It has found out after this many comparisons.
-const COMPARISONS: u64 = 2;
+const COMPARISONS: u64 = 4;
 
 const DIRECT: usize = 0;
 const OFF: usize = 1;
@@ -95,6 +95,7 @@ impl Row {
         if !settles(places[AUTO].as_node(), turns.generator(AUTO)?)? {
             eprintln!("{}: auto has not decided within {} s", load.name(), SETTLE_MAX.as_secs());
         }
+        let before = choice(places[AUTO].as_node());
         let mut row = Row { name: load.name(), requests: turns.requests, rounds: Vec::new() };
         let most = args.rounds.unwrap_or(if args.quick { ROUNDS_MIN } else { ROUNDS_MAX });
         while row.rounds.len() < ROUNDS_MIN.min(most) || row.rounds.len() < most && row.is_open() {
@@ -102,6 +103,7 @@ impl Row {
             row.rounds.push(round.context("a server fails")?);
         }
         eprintln!("{}", row.line(&places.iter().map(|place| place.name).collect::<Vec<_>>()));
+        eprintln!("  auto before: {before}\n  auto after: {}", choice(places[AUTO].as_node()));
         Ok(row)
     }
 
@@ -132,11 +134,7 @@ impl Row {
     /// The claim, with the ratio only if that decides it.
     fn claim(&self, names: &[&str], value: Quantity) -> String {
         let (better, share) = self.share(value);
-        match share.is_at_least(CLAIMED) {
-            Verdict::Holds => format!("{} of {}: holds", share, names[better]),
-            Verdict::Fails => format!("{} of {}: **fails**", share, names[better]),
-            Verdict::Open => format!("open after {} rounds", self.rounds.len()),
-        }
+        format!("of {}: {}", names[better], share.against(Some(Claim::AtLeast(CLAIMED))))
     }
 
     fn line(&self, names: &[&str]) -> String {
@@ -167,15 +165,19 @@ fn per_cpu(value: &Turn) -> f64 {
     1.0 / value.1
 }
 
+/// Returns the node's measurements of the present load.
+fn choice(node: Option<&Node>) -> Value {
+    let state: Value = node.and_then(|node| serde_json::from_str(&node.get("/kernel")).ok()).unwrap_or_default();
+    let mut measured = state["route"]["choice"]["measured"].as_array().into_iter().flatten();
+    measured.find(|load| load["is_present"] == true).cloned().unwrap_or_default()
+}
+
 /// Sends requests until the node has compared both ways for this load.
 fn settles(node: Option<&Node>, generator: &mut Generator) -> Result<bool> {
     let mut failure = None;
     let is_settled = holds_within(SETTLE_MAX, || {
         failure = generator.run(Duration::from_millis(500)).err();
-        let state: Value = node.and_then(|node| serde_json::from_str(&node.get("/kernel")).ok()).unwrap_or_default();
-        let measured = state["route"]["choice"]["measured"].as_array().cloned().unwrap_or_default();
-        let compared = |load: &Value| load["is_present"] == true && load["comparisons"].as_u64() >= Some(COMPARISONS);
-        failure.is_some() || measured.iter().any(compared)
+        failure.is_some() || choice(node)["comparisons"].as_u64() >= Some(COMPARISONS)
     });
     failure.map_or(Ok(is_settled), Err)
 }
@@ -184,7 +186,7 @@ fn table(names: &[&str], rows: &[Row], load_before: &str) -> String {
     let mut text = format!(
         "{}; load average {load_before} before, {} after. Servers take turns with a fixed number of requests over open connections. Each cell: the median, \
          and in proportion to the first server in the same round the median with its middle half. The last column: `auto` in proportion to the better of `off` and \
-         `forced`, in throughput and in requests for the same processor time, claimed to be at least {CLAIMED}; no figure is given where the 95 % interval of the median contains that.\n\n",
+         `forced`, in throughput and in requests for the same processor time, claimed to be at least {CLAIMED}; only the 95 % interval of the median is given where it contains that.\n\n",
         machine::describe(),
         machine::load_average(),
     );

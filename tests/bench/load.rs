@@ -17,8 +17,7 @@ use rustls::{ClientConnection, StreamOwned};
 use crate::places::Server;
 
 /// Number of keys. All of them are written before a measurement.
-const KEYS: usize = 10_000;
-/// Number of prepared batches. Each connection starts at a different one.
+pub const KEYS: usize = 10_000;
 const BATCHES: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +34,8 @@ pub struct Load {
     pub connections: usize,
     pub pipeline: usize,
     pub keys: KeyFilter,
+    /// Number of prepared batches of `pipeline` random keys; no other keys are asked for. Each connection starts at a different one.
+    pub batches: usize,
 }
 
 /// Selects the keys to use.
@@ -60,7 +61,7 @@ impl Done {
 
 impl Load {
     pub fn new(verb: Verb, value_bytes: usize, connections: usize, pipeline: usize) -> Load {
-        Load { verb, value_bytes, connections, pipeline, keys: any_key }
+        Load { verb, value_bytes, connections, pipeline, keys: any_key, batches: BATCHES }
     }
 
     pub fn name(&self) -> String {
@@ -228,21 +229,21 @@ impl Generator {
             [] => vec![(to.address, load.keys)],
             ref owners => owners.to_vec(),
         };
-        let mut batches: Vec<Vec<u8>> = Vec::with_capacity(owners.len() * BATCHES);
+        let mut batches: Vec<Vec<u8>> = Vec::with_capacity(owners.len() * load.batches);
         for (_, keys) in &owners {
             let keys = Load { keys: *keys, ..load }.keys();
             let batch = |_| {
                 let requests = (0..load.pipeline).flat_map(|_| load.request(&keys[random.below(keys.len())]));
                 requests.collect::<Vec<u8>>()
             };
-            batches.extend((0..BATCHES).map(batch));
+            batches.extend((0..load.batches).map(batch));
         }
         let mut connections = Vec::with_capacity(load.connections);
         for number in 0..load.connections {
             let owner = number % owners.len();
             let stream = Wire::connect(to, owners[owner].0)?;
             epoll::add(&epoll, &stream, EventData::new_u64(number as u64), EventFlags::IN)?;
-            let (batches, batch) = (owner * BATCHES, random.below(BATCHES));
+            let (batches, batch) = (owner * load.batches, random.below(load.batches));
             let connection =
                 Connection { stream, batches, batch, written: 0, read: 0, watched: false, wants_to_write: false };
             connections.push(connection);
@@ -353,7 +354,7 @@ impl Generator {
     fn begin(&mut self, number: usize) -> Result<()> {
         let watched = self.random.one_in(32);
         let connection = &mut self.connections[number];
-        connection.batch = (connection.batch + 1) % BATCHES;
+        connection.batch = (connection.batch + 1) % self.load.batches;
         (connection.written, connection.read, connection.watched) = (0, 0, watched);
         self.write(number)
     }

@@ -5,7 +5,7 @@ use dynomite_tests::Datastore;
 
 use crate::load::{Load, Verb};
 use crate::places::Server;
-use crate::suite::{self, Task};
+use crate::suite::{self, Claims, Task};
 use crate::{Args, hot_keys, machine, node};
 
 const LOCAL: &str = "kernel: {mode: required, local_clients: auto}";
@@ -15,11 +15,15 @@ pub fn run(args: &Args) -> Result<()> {
     let gets = [1, 8, 50, 200].map(|connections| Load::new(Verb::Get, 100, connections, 1));
     let others =
         [Load::new(Verb::Set, 100, 50, 1), Load::new(Verb::Get, 16 << 10, 50, 1), Load::new(Verb::Get, 100, 50, 16)];
-    compare(args, "The local route", "off", gets.into_iter().chain(others))?;
-    compare(args, "The local route, one hot key", "auto", gets.map(|load| Load { keys: hot_keys::one_key, ..load }))
+    let claimed =
+        gets.map(|load| Task::Throughput(load, Claims { server: 2, rate_min: Some(1.2), cpu_max: Some(0.8) }));
+    compare(args, "The local route", "off", claimed.into_iter().chain(others.map(Task::throughput)).collect())?;
+    let claims = Claims { server: 2, rate_min: None, cpu_max: Some(0.4) };
+    let hot = gets.map(|load| Task::Throughput(Load { keys: hot_keys::one_key, ..load }, claims));
+    compare(args, "The local route, one hot key", "auto", hot.into())
 }
 
-fn compare(args: &Args, title: &str, hot_keys: &str, loads: impl IntoIterator<Item = Load>) -> Result<()> {
+fn compare(args: &Args, title: &str, hot_keys: &str, tasks: Vec<Task>) -> Result<()> {
     let datastore = Datastore::redis().context("redis-server is needed")?;
     let node = |name, kernel| {
         let settings = node::ours(args, &datastore).line(kernel).line(&format!("hot_keys: {{mode: {hot_keys}}}"));
@@ -29,5 +33,5 @@ fn compare(args: &Args, title: &str, hot_keys: &str, loads: impl IntoIterator<It
     for value_bytes in [100, 16 << 10] {
         Load::new(Verb::Get, value_bytes, 1, 1).fill(datastore.address())?;
     }
-    suite::run(args, title, &places, loads.into_iter().map(Task::throughput).collect())
+    suite::run(args, title, &places, tasks)
 }

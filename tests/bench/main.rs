@@ -48,6 +48,9 @@ pub struct Args {
     /// Only measurements whose name contains one of these texts, e.g. `--only "GET 100 B" --only memory`
     #[arg(long)]
     only: Vec<String>,
+    /// Only these parts of `cluster`
+    #[arg(long, value_enum, value_delimiter = ',')]
+    part: Vec<cluster::Part>,
     /// Number of rounds; each one measures every server once
     #[arg(long)]
     rounds: Option<usize>,

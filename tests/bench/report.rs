@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use crate::interval::Sample;
+use crate::interval::{Claim, Sample};
 use crate::machine;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,13 +42,25 @@ pub struct Report {
     time: Duration,
     /// Load of the machine before the first measurement.
     busy: f64,
+    load_average: String,
+    /// For the name of a line and the number of a server.
+    pub claims: Vec<(String, usize, Claim)>,
     /// In the order of the first measurement.
     tasks: Vec<(String, Unit, Vec<Measured>)>,
 }
 
 impl Report {
     pub fn new(title: &str, places: Vec<&'static str>, rounds: usize, time: Duration, busy: f64) -> Report {
-        Report { title: title.to_string(), places, rounds, time, busy, tasks: Vec::new() }
+        Report {
+            title: title.to_string(),
+            places,
+            rounds,
+            time,
+            busy,
+            load_average: machine::load_average(),
+            claims: Vec::new(),
+            tasks: Vec::new(),
+        }
     }
 
     pub fn add(&mut self, measured: Measured) {
@@ -69,17 +81,22 @@ impl Report {
 
     pub fn table(&self) -> String {
         let mut text = format!(
-            "{}; {:.0} % busy with other work before, load average {} after. Medians of {} rounds in which servers take turns: with a fixed number of requests over open \
-             connections, or for {:.1} s where something else is measured. After the semicolon: in proportion to the first server in the same round, the median with its middle half.\n\n",
+            "{}; {:.0} % busy with other work before, load average {} before and {} after. Medians of {} rounds in which servers take turns: with a fixed number of requests over open \
+             connections, or for {:.1} s where something else is measured. After the semicolon: in proportion to the first server in the same round, the median with its middle half. \
+             Where a claim is open, the 95 % interval of the median is given instead.\n\n",
             machine::describe(),
             self.busy * 100.0,
+            self.load_average,
             machine::load_average(),
             self.rounds,
             self.time.as_secs_f64()
         );
         text.push_str(&format!("| load | {} |\n|---|{}\n", self.places.join(" | "), "---|".repeat(self.places.len())));
         for (name, unit, rounds) in &self.tasks {
-            let cells: Vec<String> = (0..self.places.len()).map(|place| cell(*unit, rounds, place)).collect();
+            let claim =
+                |place| self.claims.iter().find(|claim| claim.0 == *name && claim.1 == place).map(|claim| claim.2);
+            let cells: Vec<String> =
+                (0..self.places.len()).map(|place| cell(*unit, rounds, place, claim(place))).collect();
             text.push_str(&format!("| {name} | {} |\n", cells.join(" | ")));
         }
         text
@@ -131,22 +148,22 @@ fn put(document: &str, title: &str, body: &str) -> String {
     format!("{}\n\n{}", head.trim_end(), sections.join("\n"))
 }
 
-fn cell(unit: Unit, rounds: &[Measured], place: usize) -> String {
+fn cell(unit: Unit, rounds: &[Measured], place: usize, claim: Option<Claim>) -> String {
     let values: Vec<f64> = rounds.iter().filter_map(|round| round.values[place]).collect();
     if values.is_empty() {
         return "–".into();
     }
     let shown = unit.show(median(values));
     match ratio(rounds, place, 0) {
-        Some(ratio) if place != 0 => format!("{shown}; {ratio}"),
+        Some(ratio) if place != 0 => format!("{shown}; {}", ratio.against(claim)),
         _ => shown,
     }
 }
 
 /// The ratio of two places within a round: the median with its middle half.
-fn ratio(rounds: &[Measured], one: usize, other: usize) -> Option<String> {
+fn ratio(rounds: &[Measured], one: usize, other: usize) -> Option<Sample> {
     let ratios = rounds.iter().filter_map(|round| Some(round.values[one]? / round.values[other]?)).collect();
-    Sample::new(ratios).map(|sample| sample.to_string())
+    Sample::new(ratios)
 }
 
 pub fn median(mut values: Vec<f64>) -> f64 {

@@ -6,6 +6,7 @@ use anyhow::Result;
 use dynomite_tests::need::target;
 
 use crate::Args;
+use crate::interval::Claim;
 use crate::load::{Generator, Load};
 use crate::machine;
 use crate::places::Server;
@@ -17,8 +18,16 @@ type Measure = Box<dyn Fn(&Server, Duration) -> Result<Vec<Option<f64>>>>;
 /// One measurement.
 pub enum Task {
     /// Maximum throughput, and processor time per request.
-    Throughput(Load),
+    Throughput(Load, Claims),
     Other(Other),
+}
+
+/// The targets of one server, in proportion to the first one.
+#[derive(Clone, Copy, Default)]
+pub struct Claims {
+    pub server: usize,
+    pub rate_min: Option<f64>,
+    pub cpu_max: Option<f64>,
 }
 
 /// A line of the report, or several.
@@ -38,17 +47,17 @@ impl Task {
     pub fn once(self) -> Task {
         match self {
             Task::Other(other) => Task::Other(Other { once: true, ..other }),
-            Task::Throughput(_) => self,
+            Task::Throughput(..) => self,
         }
     }
 
     pub fn throughput(load: Load) -> Task {
-        Task::Throughput(load)
+        Task::Throughput(load, Claims::default())
     }
 
     fn names(&self) -> Vec<String> {
         match self {
-            Task::Throughput(load) => vec![load.name()],
+            Task::Throughput(load, _) => vec![load.name()],
             Task::Other(other) => other.lines.iter().map(|(name, _)| name.clone()).collect(),
         }
     }
@@ -91,7 +100,7 @@ pub fn pace(load: Load, place: &Server) -> Result<f64> {
 
 /// Runs every task on every server, round by round, and writes the report.
 pub fn run(args: &Args, title: &str, places: &[Server], mut tasks: Vec<Task>) -> Result<()> {
-    let rounds = args.rounds.unwrap_or(if args.quick { 5 } else { 11 });
+    let rounds = args.rounds.unwrap_or(if args.quick { 7 } else { 11 });
     // Many short measurements rather than a few long ones: disturbances by other programs last for seconds.
     let time = Duration::from_secs_f64(args.seconds.unwrap_or(0.3));
     let is_wanted = |name: &String| args.only.is_empty() || args.only.iter().any(|word| name.contains(word.as_str()));
@@ -104,7 +113,7 @@ pub fn run(args: &Args, title: &str, places: &[Server], mut tasks: Vec<Task>) ->
     let mut others = Vec::new();
     for task in tasks {
         match task {
-            Task::Throughput(load) => throughput(load, places, args.seconds, rounds, &mut report)?,
+            Task::Throughput(load, claims) => throughput(load, claims, places, args.seconds, rounds, &mut report)?,
             Task::Other(other) => others.push(other),
         }
     }
@@ -134,7 +143,17 @@ pub fn run(args: &Args, title: &str, places: &[Server], mut tasks: Vec<Task>) ->
 }
 
 /// Adds two lines to the report: requests per second, and processor time per request.
-fn throughput(load: Load, places: &[Server], seconds: Option<f64>, rounds: usize, report: &mut Report) -> Result<()> {
+fn throughput(
+    load: Load,
+    claims: Claims,
+    places: &[Server],
+    seconds: Option<f64>,
+    rounds: usize,
+    report: &mut Report,
+) -> Result<()> {
+    let name = format!("{}, CPU of all processes per request", load.name());
+    report.claims.extend(claims.rate_min.map(|least| (load.name(), claims.server, Claim::AtLeast(least))));
+    report.claims.extend(claims.cpu_max.map(|most| (name.clone(), claims.server, Claim::AtMost(most))));
     let mut turns = Turns::begin(load, places, seconds.map_or(TURN, Duration::from_secs_f64))?;
     for round in 0..rounds {
         let done = turns.round(load);
@@ -145,8 +164,7 @@ fn throughput(load: Load, places: &[Server], seconds: Option<f64>, rounds: usize
         let rates = Measured { name: load.name(), unit: Unit::PerSecond, values: rates };
         eprintln!("round {}: {}", round + 1, report.line(&rates));
         report.add(rates);
-        let name = format!("{}, CPU of all processes per request", load.name());
-        report.add(Measured { name, unit: Unit::Microseconds, values: cpu });
+        report.add(Measured { name: name.clone(), unit: Unit::Microseconds, values: cpu });
     }
     Ok(())
 }
