@@ -1,6 +1,8 @@
 //! All options of the configuration, one row each: name, type, default, description, and where its value is stored. The
 //! parser, the checks, the reference and the help read the row. To add an option, add a row and a field of `Config`.
 
+mod parsers;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -9,10 +11,9 @@ use super::value::{
     StatsLegacy, ValueError, Xdp, address, advertised, datastore, host_port, seed, tokens_of,
 };
 use super::{Config, Platform};
-use crate::coordinator::ConsistencyLevel;
 use crate::protocol::Protocol;
-use crate::ring::hash::HashKind;
 use crate::tls::peers::Migration;
+use parsers::{HASHES, LEVELS, choose, interface, level, mbuf_size};
 
 pub struct OptionRow {
     pub name: &'static str,
@@ -574,54 +575,6 @@ pub fn rows() -> impl Iterator<Item = &'static OptionRow> {
 /// Returns the name that the table has for a key of a file.
 pub fn main_name(key: &str) -> &str {
     if key == "stats_token_file" { "admin_token_file" } else { key }
-}
-
-const HASHES: &[&str] = &{
-    let mut names = [""; HashKind::NAMES.len()];
-    let mut index = 0;
-    while index < names.len() {
-        names[index] = HashKind::NAMES[index].0;
-        index += 1;
-    }
-    names
-};
-
-const LEVELS: &[&str] = &["dc_one", "dc_quorum", "dc_safe_quorum", "dc_each_safe_quorum"];
-
-fn level(key: &str, text: &str) -> Result<ConsistencyLevel, ValueError> {
-    text.parse().map_err(|_| {
-        ValueError::Whole(format!(
-            "directive \"{key}:\"must be one of 'DC_ONE' 'DC_QUORUM' 'DC_SAFE_QUORUM' 'DC_EACH_SAFE_QUORUM'"
-        ))
-    })
-}
-
-fn choose<T>(text: &str, parse: fn(&str) -> Option<T>, names: &[&str]) -> Result<T, ValueError> {
-    parse(text).ok_or_else(|| ValueError::of(format!("must be one of '{}'", names.join("' '"))))
-}
-
-/// Linux' limit without the final zero.
-const INTERFACE_BYTES_MAX: usize = 15;
-
-/// A repeated name counts once.
-fn interface(known: &mut Vec<String>, name: &str) -> Result<(), ValueError> {
-    if name.len() > INTERFACE_BYTES_MAX {
-        return Err(ValueError::of(format!(
-            "has '{name}': names of interfaces have at most {INTERFACE_BYTES_MAX} bytes"
-        )));
-    }
-    if !known.iter().any(|known| known == name) {
-        known.push(name.to_owned());
-    }
-    Ok(())
-}
-
-fn mbuf_size(bytes: u64) -> Result<usize, ValueError> {
-    if bytes.is_multiple_of(16) {
-        Ok(bytes as usize)
-    } else {
-        Err(ValueError::Whole("mbuf_size: mbuf size must be a multiple of 16".to_owned()))
-    }
 }
 
 impl OptionKind {

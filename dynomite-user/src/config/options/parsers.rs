@@ -1,0 +1,53 @@
+//! Parsers and lists of names for single rows of the options table.
+
+use crate::config::value::ValueError;
+use crate::coordinator::ConsistencyLevel;
+use crate::ring::hash::HashKind;
+
+pub const HASHES: &[&str] = &{
+    let mut names = [""; HashKind::NAMES.len()];
+    let mut index = 0;
+    while index < names.len() {
+        names[index] = HashKind::NAMES[index].0;
+        index += 1;
+    }
+    names
+};
+
+pub const LEVELS: &[&str] = &["dc_one", "dc_quorum", "dc_safe_quorum", "dc_each_safe_quorum"];
+
+pub fn level(key: &str, text: &str) -> Result<ConsistencyLevel, ValueError> {
+    text.parse().map_err(|_| {
+        ValueError::Whole(format!(
+            "directive \"{key}:\"must be one of 'DC_ONE' 'DC_QUORUM' 'DC_SAFE_QUORUM' 'DC_EACH_SAFE_QUORUM'"
+        ))
+    })
+}
+
+pub fn choose<T>(text: &str, parse: fn(&str) -> Option<T>, names: &[&str]) -> Result<T, ValueError> {
+    parse(text).ok_or_else(|| ValueError::of(format!("must be one of '{}'", names.join("' '"))))
+}
+
+/// Linux' limit without the final zero.
+const INTERFACE_BYTES_MAX: usize = 15;
+
+/// A repeated name counts once.
+pub fn interface(known: &mut Vec<String>, name: &str) -> Result<(), ValueError> {
+    if name.len() > INTERFACE_BYTES_MAX {
+        return Err(ValueError::of(format!(
+            "has '{name}': names of interfaces have at most {INTERFACE_BYTES_MAX} bytes"
+        )));
+    }
+    if !known.iter().any(|known| known == name) {
+        known.push(name.to_owned());
+    }
+    Ok(())
+}
+
+pub fn mbuf_size(bytes: u64) -> Result<usize, ValueError> {
+    if bytes.is_multiple_of(16) {
+        Ok(bytes as usize)
+    } else {
+        Err(ValueError::Whole("mbuf_size: mbuf size must be a multiple of 16".to_owned()))
+    }
+}
