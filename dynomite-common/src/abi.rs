@@ -100,12 +100,12 @@ pub struct TokenRange {
 /// The one element of the configuration map.
 #[repr(C)]
 #[derive(Debug)]
-pub struct Config {
+pub struct ProgramConfig {
     /// Odd: nothing is routed, and `table` may be written once no program is under way.
     pub generation: Count,
     pub table: Table,
 }
-const _: () = assert!(size_of::<Config>() == 8 + size_of::<Table>());
+const _: () = assert!(size_of::<ProgramConfig>() == 8 + size_of::<Table>());
 
 /// The keys of this node, and how the kernel computes their tokens.
 #[repr(C)]
@@ -141,7 +141,7 @@ impl Table {
     };
 }
 
-/// The hashes that a kernel program computes, as numbered in `Config::hash`.
+/// The hashes that a kernel program computes, as numbered in `ProgramConfig::hash`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u32)]
 pub enum KernelHash {
@@ -236,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_says_what_it_is_for() {
+    fn a_port_entry_encodes_its_use() {
         for port in
             [Port::Flow { slot: 0 }, Port::Flow { slot: 77 }, Port::Shortcut { pair: 0 }, Port::Shortcut { pair: 9 }]
         {

@@ -1,9 +1,9 @@
-//! A flow's slot: what route program, reply program and daemon tell each other about one adopted client.
+//! A flow's slot: the state of one adopted client that the route program, the reply program and the daemon share.
 //! It lives in a memory-mapped array, so the daemon looks without system calls. **Every field has one writer**, which
-//! is what keeps the protocol right on kernels without fetching atomics; who that is, is the struct it stands in.
+//! is what keeps the protocol right on kernels without fetching atomics; the struct that contains a field names its writer.
 //!
 //! Order between writers: additions are locked instructions, a full barrier on x86. Where a reader must not miss what
-//! a writer does while it decides, both sides add or fence first and load then (`Route::enter`, `Reply::complete`).
+//! a writer does while it decides, both sides add or fence first and load then (`RouteCounters::enter`, `ReplyCounters::complete`).
 
 use core::sync::atomic::AtomicU64;
 #[cfg(not(target_arch = "bpf"))]
@@ -11,7 +11,7 @@ use core::sync::atomic::Ordering;
 
 use crate::local::Local;
 
-/// One writer; anybody reads. Everything here is one of these, marks too.
+/// One writer, any number of readers. Everything here is one of these, marks too.
 #[derive(Debug, Default)]
 #[repr(transparent)]
 pub struct Count(AtomicU64);
@@ -58,7 +58,7 @@ impl Count {
 /// Written by the route program, under the client socket's lock; or by `local_request` while the route program has nothing to do.
 #[derive(Debug, Default)]
 #[repr(C, align(64))]
-pub struct Route {
+pub struct RouteCounters {
     /// 1 while the program runs.
     pub running: Count,
     /// Client bytes handed up to the daemon.
@@ -80,20 +80,20 @@ pub struct Route {
 /// Written by the reply program, under the datastore socket's lock.
 #[derive(Debug, Default)]
 #[repr(C, align(64))]
-pub struct Reply {
+pub struct ReplyCounters {
     /// 1 while the program runs.
     pub running: Count,
     /// Replies completely delivered to the client's socket.
     pub done: Count,
     /// Reply bytes delivered to the client's socket.
     pub out: Count,
-    /// Replies handed up to the daemon to be written on.
+    /// Replies handed up to the daemon to be relayed.
     pub relayed: Count,
     /// Bytes of the current reply that have not come yet.
     pub rest: Count,
     /// 1 once a reply was longer than announced.
     pub spoiled: Count,
-    /// Which of those relayed is the rest of a reply that was counted as delivered and is not: what `relayed` was with it.
+    /// The value of `relayed` for the last reply that was counted as delivered, but cut short.
     pub cut: Count,
     /// How long the client has waited for replies of the kernel, in nanoseconds. Divided by the time in which it grew, the sum
     /// over all clients is the number that were waiting at one time, on average.
@@ -106,26 +106,26 @@ pub struct Reply {
 pub struct Daemon {
     /// Client bytes, of those passed, that the daemon has taken and completely answered.
     pub acked: Count,
-    /// Replies, of those relayed, that the daemon has completely written on.
+    /// Replies, of those relayed, that the daemon has completely sent.
     pub relay_acked: Count,
     /// TCP sequence number of the first byte that the route program saw or will see.
     pub base_seq: Count,
-    /// TCP sequence number behind all that was written to the client, but for replies of the kernel's: with `Reply::out` added,
+    /// TCP sequence number behind all that was written to the client, but for replies of the kernel's: with `ReplyCounters::out` added,
     /// where its socket must be when every reply is completely in it.
     pub written_seq: Count,
     /// An `Armed`.
     pub armed: Count,
     /// Which flow this is, of all that had this slot.
     pub life: Count,
-    /// 1: the daemon's poll tells it of every segment. 0: it does not, and the route program says when it passes one.
+    /// 1: the daemon's poll reports every segment. 0: it does not, and the route program sends an event when it passes one.
     pub polls: Count,
 }
 
 /// Written by the adopt program.
 #[derive(Debug, Default)]
 #[repr(C, align(64))]
-pub struct Adopted {
-    /// 1 when the datastore's end of this flow's connection is in the map; 2 when the kernel would not have it.
+pub struct FlowAdopted {
+    /// 1 when the datastore's end of this flow's connection is in the map; 2 when the kernel refused it.
     pub datastore: Count,
 }
 
@@ -137,40 +137,41 @@ pub enum Armed {
     Off = 0,
     /// Passes everything and watches sequence numbers.
     Watching = 1,
-    /// Routes what it may.
+    /// Routes eligible requests.
     Open = 2,
 }
 
 #[derive(Debug, Default)]
 #[repr(C, align(64))]
 pub struct Slot {
-    pub route: Route,
-    pub reply: Reply,
+    pub route: RouteCounters,
+    pub reply: ReplyCounters,
     pub daemon: Daemon,
-    pub adopted: Adopted,
+    pub adopted: FlowAdopted,
     pub local: Local,
 }
 
 const _: () = assert!(size_of::<Slot>() == 384 && align_of::<Slot>() == 64);
-const _: () = assert!(size_of::<Route>() == 64 && size_of::<Reply>() == 64 && size_of::<Daemon>() == 64);
+const _: () =
+    assert!(size_of::<RouteCounters>() == 64 && size_of::<ReplyCounters>() == 64 && size_of::<Daemon>() == 64);
 
 impl Slot {
-    /// Is a program at work on it?
+    /// Returns true if a program is using it.
     #[cfg(not(target_arch = "bpf"))]
     pub fn is_in_hand(&self) -> bool {
         let Slot { route, reply, .. } = self;
         route.running.get() != 0 || reply.running.get() != 0
     }
 
-    /// Back to the beginning, for another flow. Only while no program can have this slot in hand.
+    /// Resets the slot for another flow. Only while no program can be using this slot.
     pub fn reset(&self, life: u64) {
         let Slot { route, reply, daemon, adopted, local } = self;
         local.reset();
-        let Route { running, passed, routed, sent, broken_at, broken, asked, asked_at } = route;
+        let RouteCounters { running, passed, routed, sent, broken_at, broken, asked, asked_at } = route;
         for count in [running, passed, routed, sent, broken_at, broken, asked, asked_at] {
             count.set(0);
         }
-        let Reply { running, done, out, relayed, rest, spoiled, cut, waited } = reply;
+        let ReplyCounters { running, done, out, relayed, rest, spoiled, cut, waited } = reply;
         for count in [running, done, out, relayed, rest, spoiled, cut, waited] {
             count.set(0);
         }
@@ -191,7 +192,7 @@ impl Slot {
     }
 }
 
-impl Route {
+impl RouteCounters {
     #[inline(always)]
     pub fn ask(&self, number: u32, key_len: u32, now: u64) {
         self.asked.set(u64::from(number) << 32 | u64::from(key_len));
@@ -238,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn reset_forgets_everything_but_the_life() {
+    fn reset_keeps_only_the_generation() {
         let slot = Slot::default();
         slot.route.passed.add(9);
         slot.reply.rest.set(4);

@@ -1,9 +1,9 @@
-//! A bounded look at an Ethernet frame: between whom a TCP segment goes, and with which flags.
-//! Owns: the way through tags and headers. Knows nothing of: ports that are ours. What it cannot read, it says so of.
+//! A bounded parser of Ethernet frames: the addresses, ports and flags of a TCP segment.
+//! Owns: the way through tags and headers. Knows nothing of: ports that are ours. It reports frames that it cannot parse.
 
 use crate::abi;
 
-/// Bytes of a frame, whoever holds them. None: they are not all within it.
+/// The bytes of a frame, in the kernel or in a test. None: they are not all within it.
 pub trait Frame {
     fn bytes<const N: usize>(&self, at: u32) -> Option<[u8; N]>;
 }
@@ -19,9 +19,9 @@ impl Frame for [u8] {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seen {
     Tcp(Segment),
-    /// Not TCP, so nobody's business here.
+    /// Not TCP, so the guard ignores it.
     Other,
-    /// Perhaps TCP, but its flags are not to be had, and why. Zeros are what was not seen.
+    /// Perhaps TCP, but its flags cannot be read, for this reason. Zeros are what was not seen.
     Unread(Unread, Segment),
 }
 
@@ -34,7 +34,7 @@ pub enum Unread {
     /// More tags or headers than are followed.
     TooDeep,
     /// A first fragment that ends before the flags, or one that begins in front of them (RFC 1858, RFC 3128): put together
-    /// with others it is a segment that nobody has looked at.
+    /// with others it is a segment that has not been checked.
     Tiny,
 }
 
@@ -50,7 +50,7 @@ pub struct Segment {
 
 /// A tag of the provider's, one of the customer's, and two more: Linux takes off any number of those without a VLAN.
 pub const TAGS_MAX: u32 = 4;
-/// Hop-by-hop, routing, fragment and destination options: who sends more of these means no good.
+/// Hop-by-hop, routing, fragment and destination options: legitimate packets have no more of these.
 pub const EXTENSIONS_MAX: u32 = 4;
 /// The last place where a header may begin: a verifier follows an index only so far.
 pub const HEADER_AT_MAX: u32 = 1024 - 64;
@@ -91,7 +91,7 @@ pub fn look<F: Frame + ?Sized>(frame: &F) -> Seen {
     }
 }
 
-/// Not even between whom it goes.
+/// Not even the addresses are known.
 #[inline(always)]
 fn nothing(why: Unread) -> Seen {
     Seen::Unread(why, Segment::default())
@@ -371,7 +371,7 @@ mod tests {
         assert_eq!(because, why, "{recipe:?}");
     }
 
-    /// Between whom, and to which port.
+    /// The addresses and the destination port.
     #[track_caller]
     fn part(recipe: &Recipe<'_>) -> (u8, u8, u32) {
         let Seen::Unread(_, part) = seen(recipe) else { panic!("{:?}: {recipe:?}", seen(recipe)) };
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_a_first_fragment_has_no_ports() {
+    fn later_fragments_have_no_ports() {
         for recipe in [four(), Recipe { extensions: &[(FRAGMENT, 8)], ..six() }] {
             is_ours(&Recipe { more: true, ..recipe.clone() });
             for (fragment_at, more) in [(2, true), (3, false), (0x1fff, false)] {
@@ -464,7 +464,7 @@ mod tests {
 
     /// A frame cut anywhere is unread, never something else than it was; and lengths that cannot be are not believed.
     #[test]
-    fn what_is_cut_or_false_is_unread() {
+    fn truncated_or_invalid_frames_are_unreadable() {
         #[track_caller]
         fn is_truncated(bytes: &[u8]) {
             assert!(matches!(look(bytes), Seen::Unread(Unread::Truncated, _)), "{:?} of {bytes:x?}", look(bytes));

@@ -77,14 +77,14 @@ pub enum ReplyHead {
 pub enum Carry {
     /// Redirect all of them to the client; so many of this reply are still to come.
     Redirect { rest: u64 },
-    /// Pass: a reply begins that the daemon writes on.
+    /// Pass: a reply begins that the daemon relays.
     RelayStart,
-    /// Pass: more of a reply that the daemon writes on.
+    /// Pass: more of a reply that the daemon relays.
     RelayPart,
     /// Pass: the answer to the daemon's own greeting.
     Unasked,
-    /// Pass: more than the reply has. The kernel has moved a part of it only, for want of room or memory, and the datastore
-    /// writes the rest again. The daemon writes that on.
+    /// Pass: more than the reply has. The kernel has moved a part of it only, for lack of room or memory, and the datastore
+    /// writes the rest again. The daemon relays that.
     Cut,
     /// Pass, and the flow is spoiled: more than the head announced.
     Overrun,
@@ -121,7 +121,7 @@ mod tests {
     const OPEN: Gate = Gate { armed: 2, passed: 30, acked: 30, sent: 5, done: 3, relayed: 2, relay_acked: 2 };
 
     #[test]
-    fn the_gate_opens_only_when_nothing_is_anywhere() {
+    fn the_gate_opens_only_when_nothing_is_outstanding() {
         let check = |gate: Gate, verdict| assert_eq!(gate.open(), verdict, "{gate:?}");
         check(OPEN, Ok(()));
         check(Gate { armed: 1, ..OPEN }, Err(Reason::Unarmed));

@@ -49,12 +49,12 @@ macro_rules! rulings {
 }
 
 rulings! {
-    Underway = 0, "underway", "part of a connection, whosever: the guard keeps no list of connections";
+    Underway = 0, "underway", "part of an established connection: the guard keeps no list of connections";
     Opens = 1, "opens", "a new connection";
     Spared = 2, "spared", "would be rejected, but comes from a member";
     Doubtful = 3, "doubtful", "a new connection to the peer port, while a member's name has no address yet";
     Fragment = 4, "fragment", "the rest of a packet whose ports were in its first fragment";
-    Truncated = 5, "truncated", "a header that ends before it should";
+    Truncated = 5, "truncated", "a truncated header";
 
     Tiny = 10, "tiny_fragment", "a fragment that hides TCP's flags, or could bring others";
     TooDeep = 11, "too_deep", "more tags or extension headers than are followed";
@@ -105,7 +105,7 @@ const _: () = assert!(size_of::<Listener>() == 20);
 
 impl Listener {
     #[inline(always)]
-    fn hears(&self, segment: &Segment) -> bool {
+    fn accepts(&self, segment: &Segment) -> bool {
         self.port == segment.destination_port && self.is_at(segment)
     }
 
@@ -192,11 +192,11 @@ impl Rules {
     fn class(&self, segment: &Segment) -> Option<Class> {
         if segment.destination_port == 0 {
             None
-        } else if self.listeners[Class::Client as usize].hears(segment) {
+        } else if self.listeners[Class::Client as usize].accepts(segment) {
             Some(Class::Client)
-        } else if self.listeners[Class::Peer as usize].hears(segment) {
+        } else if self.listeners[Class::Peer as usize].accepts(segment) {
             Some(Class::Peer)
-        } else if self.listeners[Class::Stats as usize].hears(segment) {
+        } else if self.listeners[Class::Stats as usize].accepts(segment) {
             Some(Class::Stats)
         } else {
             None
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn what_hides_its_flags_is_rejected_where_it_could_be_for_us() {
+    fn packets_with_hidden_flags_are_rejected_if_they_may_be_for_this_node() {
         let check = |why, source, destination, port, expected| {
             let part = Segment { source, destination, destination_port: port, flags: 0 };
             assert_eq!(judged(&rules(), Seen::Unread(why, part), true), expected, "{why:?} {part:?}");
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_comes_gets_a_ruling_that_its_class_knows() {
+    fn every_packet_gets_a_ruling_of_its_class() {
         for flags in 0..=255 {
             for port in [8101, 8102, 22222] {
                 for (source, within) in [(MEMBER, true), (MEMBER, false), (STRANGER, true), (STRANGER, false)] {
@@ -406,20 +406,20 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_hears_what_is_sent_to_it() {
-        let hears = |address, destination| {
+    fn a_listener_matches_packets_to_its_address_and_port() {
+        let accepts = |address, destination| {
             let segment = Segment { source: STRANGER, destination, destination_port: 1, flags: SYN };
-            Listener { address, port: 1 }.hears(&segment)
+            Listener { address, port: 1 }.accepts(&segment)
         };
         let six = [1, 2, 3, 4];
-        assert!(hears(OURS, OURS) && hears(six, six) && !hears(OURS, STRANGER) && !hears(six, OURS));
-        assert!(hears([0; 4], OURS) && hears([0; 4], six));
+        assert!(accepts(OURS, OURS) && hears(six, six) && !hears(OURS, STRANGER) && !hears(six, OURS));
+        assert!(accepts([0; 4], OURS) && hears([0; 4], six));
         let any4 = [0, 0, MAPPED, 0];
-        assert!(hears(any4, OURS) && !hears(any4, six));
+        assert!(accepts(any4, OURS) && !hears(any4, six));
     }
 
     #[test]
-    fn a_second_has_so_many_connections_and_then_another_begins() {
+    fn connections_are_counted_per_second() {
         const MILLISECOND: u64 = 1_000_000;
         let mut entry = 0;
         let mut count = |at: u64, rate| {

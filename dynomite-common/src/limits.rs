@@ -33,7 +33,7 @@ pub const LOCAL_CLIENTS_MAX: u32 = 16 * 1024;
 /// Shared datastore connections that take the shortcut, of all workers; a slot is 256 bytes.
 pub const SHORTCUTS_MAX: u32 = 1024;
 
-/// Bytes on one direction of a shortcut that are written and not read. What goes straight is not bounded by the receiver's
+/// Bytes on one direction of a shortcut that are written and not read. Data that bypasses TCP is not bounded by the receiver's
 /// buffer: a reader that stalls would have all of it parked in the kernel's memory. The daemon keeps its requests within
 /// this; replies beyond it go over TCP, which has limits of its own.
 pub const SHORTCUT_BYTES_MAX: u64 = 4 << 20;
@@ -55,7 +55,7 @@ pub const RANGES_MAX: usize = 32;
 /// Bytes of the ring buffer for events: 24 each with its head, so some 2 700 of them.
 pub const EVENTS_BYTES: u32 = 64 * 1024;
 
-/// Addresses of members. A cluster has hundreds of nodes at most; were there more, the guard would admit everybody.
+/// Addresses of members. A cluster has hundreds of nodes at most; with more, the guard would admit every host.
 pub const MEMBERS_MAX: u32 = 16 * 1024;
 
 /// Sources whose new connections are counted when there is a limit; the ones seen last are kept. Some 100 bytes each.

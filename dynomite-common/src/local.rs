@@ -42,6 +42,8 @@ pub struct LocalConfig {
     pub ip: [Count; 4],
     /// 1: replies may be local.
     pub replies: Count,
+    /// Their bytes.
+    pub reply_bytes: Count,
     /// 1: requests are sampled, and hot keys are answered (`hot`).
     pub hot_keys: Count,
 }
@@ -74,14 +76,20 @@ pub struct Local {
     pub is_blocking: Count,
     /// Requests in a row that skipped TCP.
     pub streak: Count,
-    /// The request whose reply may be local: `Route::sent` with it.
+    /// The request whose reply may be local: `RouteCounters::sent` with it.
     pub wanted: Count,
     /// Requests answered from the table of hot keys.
     pub hot_replies: Count,
+    /// The bytes of those replies.
+    pub hot_reply_bytes: Count,
+    /// The bytes of requests that skipped TCP.
+    pub request_bytes: Count,
 
     // Written by `reply`.
     /// Local replies of the datastore.
     pub replies: Count,
+    /// Their bytes.
+    pub reply_bytes: Count,
     /// 1 while the datastore's last write was a local reply.
     pub is_unconfirmed: Count,
 }
@@ -98,13 +106,17 @@ impl Local {
             streak,
             wanted,
             hot_replies,
+            hot_reply_bytes,
+            request_bytes,
+            reply_bytes,
             replies,
             is_unconfirmed,
         } = self;
         for count in [cookie, version, is_confirming, socket, is_blocking] {
             count.set(0);
         }
-        for count in [streak, wanted, hot_replies, replies, is_unconfirmed] {
+        for count in [streak, wanted, hot_replies, hot_reply_bytes, request_bytes, reply_bytes, replies, is_unconfirmed]
+        {
             count.set(0);
         }
     }

@@ -1,9 +1,9 @@
-//! A pair's slot: what the shortcut program and the daemon tell each other about one shared datastore connection, and when
+//! A pair's slot: what the shortcut program and the daemon share about one shared datastore connection, and when
 //! bytes may go straight from socket to socket.
 //!
 //! Bytes that go straight are read before bytes that came over TCP, whichever were written first. So a direction may fall
 //! back to TCP at any time, but goes straight again only when everything written is read: then the daemon begins a new
-//! *term*. It knows that moment without asking anybody: whatever was asked is answered.
+//! *term*. It can detect that moment itself: every request has been answered.
 
 use crate::flow::Count;
 use crate::limits::SHORTCUT_BYTES_MAX;
@@ -12,7 +12,7 @@ use crate::reason::Reason;
 /// One direction. Written by the shortcut program under the sending socket's lock.
 #[derive(Debug, Default)]
 #[repr(C, align(64))]
-pub struct Lane {
+pub struct PairDirection {
     /// Bytes that went straight.
     pub given: Count,
     /// The last term in which something had to go over TCP: until the next, everything does.
@@ -34,18 +34,18 @@ pub struct Terms {
 /// Written by the adopt program.
 #[derive(Debug, Default)]
 #[repr(C, align(64))]
-pub struct Adopted {
-    /// 1 when the datastore's end is in the map; 2 when the kernel would not have it.
+pub struct PairAdopted {
+    /// 1 when the datastore's end is in the map; 2 when the kernel refused it.
     pub datastore: Count,
 }
 
 #[derive(Debug, Default)]
 #[repr(C, align(64))]
 pub struct Pair {
-    pub to_datastore: Lane,
-    pub to_daemon: Lane,
+    pub to_datastore: PairDirection,
+    pub to_daemon: PairDirection,
     pub daemon: Terms,
-    pub adopted: Adopted,
+    pub adopted: PairAdopted,
 }
 const _: () = assert!(size_of::<Pair>() == 256 && align_of::<Pair>() == 64);
 
@@ -73,7 +73,7 @@ impl End {
 }
 
 impl Pair {
-    /// Back to the beginning, for another connection. Only while no program can have this slot in hand.
+    /// Resets the slot for another connection. Only while no program can be using this slot.
     pub fn reset(&self) {
         let Pair { to_datastore, to_daemon, daemon: Terms { term, answered, read }, adopted } = self;
         for count in [&to_datastore.given, &to_datastore.fell_in, &to_daemon.given, &to_daemon.fell_in] {
@@ -86,7 +86,7 @@ impl Pair {
 
     /// Returns the lane that `end` writes on, and how much of it the other end has read.
     #[inline(always)]
-    pub fn lane(&self, end: End) -> (&Lane, &Count) {
+    pub fn lane(&self, end: End) -> (&PairDirection, &Count) {
         match end {
             End::Daemon => (&self.to_datastore, &self.daemon.answered),
             End::Datastore => (&self.to_daemon, &self.daemon.read),
@@ -94,7 +94,7 @@ impl Pair {
     }
 }
 
-impl Lane {
+impl PairDirection {
     /// May `size` bytes more go straight? If not, then none until the next term.
     #[inline(always)]
     pub fn admit(&self, term: u64, taken: &Count, size: u64) -> Result<(), Reason> {
@@ -116,7 +116,7 @@ impl Lane {
 mod tests {
     use super::*;
 
-    fn admit(lane: &Lane, term: u64, taken: u64, size: u64) -> Result<(), Reason> {
+    fn admit(lane: &PairDirection, term: u64, taken: u64, size: u64) -> Result<(), Reason> {
         let count = Count::default();
         count.set(taken);
         let verdict = lane.admit(term, &count, size);
@@ -127,14 +127,14 @@ mod tests {
     }
 
     #[test]
-    fn nothing_goes_straight_outside_of_a_term() {
-        assert_eq!(admit(&Lane::default(), 0, 0, 1), Err(Reason::ShortClosed));
-        assert_eq!(admit(&Lane::default(), 1, 0, 1), Ok(()));
+    fn no_bytes_bypass_tcp_outside_of_a_term() {
+        assert_eq!(admit(&PairDirection::default(), 0, 0, 1), Err(Reason::ShortClosed));
+        assert_eq!(admit(&PairDirection::default(), 1, 0, 1), Ok(()));
     }
 
     #[test]
-    fn what_is_not_taken_is_bounded_and_a_lane_that_fell_stays_down() {
-        let lane = Lane::default();
+    fn unread_bytes_are_bounded_and_a_fallback_lasts_for_the_term() {
+        let lane = PairDirection::default();
         assert_eq!(admit(&lane, 1, 0, SHORTCUT_BYTES_MAX - 1), Ok(()));
         assert_eq!(admit(&lane, 1, 0, 1), Ok(()));
         assert_eq!(admit(&lane, 1, 0, 1), Err(Reason::ShortFull));
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pair_begins_anew() {
+    fn a_reset_clears_a_pair() {
         let pair = Pair::default();
         pair.lane(End::Daemon).0.given.add(3);
         pair.lane(End::Datastore).1.add(4);
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn ends_have_places_of_their_own() {
+    fn each_end_has_its_own_map_index() {
         assert_eq!([End::Daemon.place(0), End::Datastore.place(0), End::Daemon.place(1)], [0, 1, 2]);
         assert_eq!(End::Daemon.other().place(7), End::Datastore.place(7));
     }

@@ -7,12 +7,12 @@ use crate::gate::ReplyHead;
 use crate::limits::{ARGS_MAX, HEAD_BYTES, NAME_BYTES_MAX};
 use crate::reason::Reason;
 use crate::token::KERNEL_KEY_BYTES_MAX;
-use crate::verifier::{self, Forgotten};
+use crate::verifier::{self, Opaque};
 
 /// The first request of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Peek {
-    /// The segment is exactly one request of this name; the rest is in `State`.
+    /// The segment is exactly one request of this name; the rest is in `PeekState`.
     Sure(Name),
     /// Not all of a request is in the segment.
     Incomplete,
@@ -25,33 +25,33 @@ pub struct Head<'a> {
     bytes: &'a [u8; HEAD_BYTES],
     /// The segment's last two bytes.
     tail: [u8; 2],
-    state: &'a State,
+    state: &'a PeekState,
 }
 
 /// Working memory of a look, and what it found. All of it is forgotten by the verifier at every step.
 #[derive(Debug, Default)]
 #[repr(C)]
-pub struct State {
-    cursor: Forgotten,
+pub struct PeekState {
+    cursor: Opaque,
     /// The whole segment's length, and how many bytes of it the head holds.
-    len: Forgotten,
-    known: Forgotten,
-    number: Forgotten,
+    len: Opaque,
+    known: Opaque,
+    number: Opaque,
     /// With the name.
-    pub args: Forgotten,
+    pub args: Opaque,
     /// The key, as a place in the head: `key_at + key_len` is within it.
-    pub key_at: Forgotten,
-    pub key_len: Forgotten,
+    pub key_at: Opaque,
+    pub key_len: Opaque,
     zero: u32,
 }
-const _: () = assert!(size_of::<State>() == 32);
+const _: () = assert!(size_of::<PeekState>() == 32);
 
-type Looked<T> = Result<T, Peek>;
+type PeekResult<T> = Result<T, Peek>;
 
 impl<'a> Head<'a> {
     /// `tail` counts only when `len` is more than the head holds.
     #[inline(always)]
-    pub fn new(bytes: &'a [u8; HEAD_BYTES], len: u32, tail: [u8; 2], state: &'a State) -> Head<'a> {
+    pub fn new(bytes: &'a [u8; HEAD_BYTES], len: u32, tail: [u8; 2], state: &'a PeekState) -> Head<'a> {
         state.len.set(len);
         state.known.set(if len < HEAD_BYTES as u32 { len } else { HEAD_BYTES as u32 });
         state.cursor.set(0);
@@ -68,7 +68,7 @@ impl<'a> Head<'a> {
     }
 
     #[inline(always)]
-    fn look_resp(&self) -> Looked<Name> {
+    fn look_resp(&self) -> PeekResult<Name> {
         self.expect(b'*')?;
         let args = self.number()?;
         if args < 2 {
@@ -101,7 +101,7 @@ impl<'a> Head<'a> {
     }
 
     #[inline(always)]
-    fn look_memcache(&self) -> Looked<()> {
+    fn look_memcache(&self) -> PeekResult<()> {
         for letter in *b"get " {
             self.expect(letter)?;
         }
@@ -128,7 +128,7 @@ impl<'a> Head<'a> {
 
     /// `$n\r\n`, n letters made small, `\r\n`.
     #[inline(always)]
-    fn name(&self) -> Looked<Name> {
+    fn name(&self) -> PeekResult<Name> {
         let len = self.bulk()?;
         if len == 0 || len > NAME_BYTES_MAX {
             return Err(Peek::Unsure(Reason::NotEligible));
@@ -156,7 +156,7 @@ impl<'a> Head<'a> {
 
     /// `$n\r\n`, n bytes, `\r\n`, all of it in the head.
     #[inline(always)]
-    fn key(&self) -> Looked<()> {
+    fn key(&self) -> PeekResult<()> {
         let len = self.bulk()?;
         if len == 0 || len as usize > KERNEL_KEY_BYTES_MAX {
             return Err(Peek::Unsure(Reason::TooLong));
@@ -171,7 +171,7 @@ impl<'a> Head<'a> {
     }
 
     #[inline(always)]
-    fn byte(&self, at: u32) -> Looked<u8> {
+    fn byte(&self, at: u32) -> PeekResult<u8> {
         if at >= self.state.known.get() {
             return Err(if at >= self.state.len.get() { Peek::Incomplete } else { Peek::Unsure(Reason::TooLong) });
         }
@@ -179,7 +179,7 @@ impl<'a> Head<'a> {
     }
 
     #[inline(always)]
-    fn expect(&self, byte: u8) -> Looked<()> {
+    fn expect(&self, byte: u8) -> PeekResult<()> {
         let at = self.state.cursor.get();
         if self.byte(at)? != byte {
             return Err(Peek::Unsure(Reason::Unsure));
@@ -190,14 +190,14 @@ impl<'a> Head<'a> {
 
     /// `$n\r\n`: n.
     #[inline(always)]
-    fn bulk(&self) -> Looked<u32> {
+    fn bulk(&self) -> PeekResult<u32> {
         self.expect(b'$')?;
         self.number()
     }
 
     /// Digits and a line end. No sign and no leading zero: datastores differ about those.
     #[inline(always)]
-    fn number(&self) -> Looked<u32> {
+    fn number(&self) -> PeekResult<u32> {
         let mut at = self.state.cursor.get();
         let mut value = 0;
         for place in 0..DIGITS_MAX + 1 {
@@ -220,7 +220,7 @@ impl<'a> Head<'a> {
 
     /// Past `len` bytes and the line end behind them.
     #[inline(always)]
-    fn terminated(&self, len: u32) -> Looked<()> {
+    fn terminated(&self, len: u32) -> PeekResult<()> {
         let end = self.state.cursor.get() + len;
         if end + 2 > self.state.len.get() {
             return Err(Peek::Incomplete);
@@ -240,7 +240,7 @@ impl<'a> Head<'a> {
     }
 
     #[inline(always)]
-    fn ended(&self) -> Looked<()> {
+    fn ended(&self) -> PeekResult<()> {
         if self.state.cursor.get() != self.state.len.get() { Err(Peek::Unsure(Reason::Several)) } else { Ok(()) }
     }
 }
@@ -329,12 +329,12 @@ mod tests {
         look(segment, resp).0
     }
 
-    fn look(segment: &[u8], resp: bool) -> (Peek, State) {
+    fn look(segment: &[u8], resp: bool) -> (Peek, PeekState) {
         let mut bytes = [b'\n'; HEAD_BYTES];
         let known = segment.len().min(HEAD_BYTES);
         bytes[..known].copy_from_slice(&segment[..known]);
         let tail = *segment.last_chunk().unwrap_or(&[0, 0]);
-        let state = State::default();
+        let state = PeekState::default();
         let head = Head::new(&bytes, segment.len() as u32, tail, &state);
         let peek = if resp { head.resp() } else { head.memcache() };
         (peek, state)
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn oddities_go_to_the_daemon() {
+    fn unusual_input_goes_to_the_daemon() {
         let check = |bytes: &str, reason| assert_eq!(peek(bytes.as_bytes(), true), Peek::Unsure(reason), "{bytes:?}");
         check("PING\r\n", Reason::Unsure);
         check("*1\r\n$4\r\nPING\r\n", Reason::NotEligible);

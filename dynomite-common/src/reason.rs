@@ -26,35 +26,35 @@ macro_rules! reasons {
 
 reasons! {
     Routed = 0, "routed", "a request was served by the kernel; includes local_routed and local_hot";
-    NoFlow = 1, "no_flow", "a segment of a socket without a slot: it is just leaving";
+    NoFlow = 1, "no_flow", "a segment of a socket without a slot: it is being released";
     Unarmed = 2, "unarmed", "the daemon has not enabled the flow, or is closing it";
     Paused = 3, "paused", "topology or command table are being changed";
-    DaemonBusy = 4, "daemon_busy", "the daemon has not answered all that it took";
+    DaemonBusy = 4, "daemon_busy", "the daemon has unanswered requests of this client";
     Outstanding = 5, "outstanding", "the datastore has not answered the request before";
-    Relaying = 6, "relaying", "the daemon is writing a long reply on";
+    Relaying = 6, "relaying", "the daemon is relaying a long reply";
     NoRoom = 7, "no_room", "the client has not taken its replies: too little room in its send buffer";
     Incomplete = 8, "incomplete", "not a whole request in the segment";
     Several = 9, "several", "more than one request in the segment";
-    Unsure = 10, "unsure", "not a request as the kernel knows them";
+    Unsure = 10, "unsure", "a request that the kernel cannot parse";
     TooLong = 11, "too_long", "head, key or arguments longer than the kernel looks at";
     NotEligible = 12, "not_eligible", "not a command with one owner and a short reply";
     Arguments = 13, "arguments", "a known command with a wrong number of arguments";
     NotOwner = 14, "not_owner", "another node owns the key";
     Overlap = 15, "overlap", "a segment did not start where the last one ended; the flow is broken";
     DatastoreAway = 16, "datastore_away", "the flow's datastore connection is not in the map";
-    Unreadable = 17, "unreadable", "the kernel would not show the segment or its socket";
+    Unreadable = 17, "unreadable", "the kernel could not read the segment or its socket";
     Empty = 18, "empty", "a segment without bytes";
     Undelivered = 19, "undelivered", "an earlier reply is not completely in the client's socket";
     MemoryShort = 20, "memory_short", "TCP is short of memory: a reply could be cut short";
 
     Replied = 24, "replied", "a reply was completed on its way to the client";
     ReplyPart = 25, "reply_part", "a part of a reply went to the client";
-    Relayed = 26, "relayed", "a reply that the daemon has to write on: long, or its head was not understood";
+    Relayed = 26, "relayed", "a reply that the daemon must relay: long, or its head was not understood";
     RelayPart = 27, "relay_part", "more of a relayed reply";
     ClientAway = 28, "client_away", "a reply for a client that has left";
     Unasked = 29, "unasked", "bytes of the datastore that belong to no request";
     Overrun = 30, "overrun", "more bytes than the reply's head announced; the flow is broken";
-    ReplyCut = 32, "reply_cut", "the rest of a reply of which the client's socket took a part only: the daemon writes it on";
+    ReplyCut = 32, "reply_cut", "the rest of a reply of which the client's socket took a part only: the daemon relays it";
     ReplyNoFlow = 31, "reply_no_flow", "a datastore socket without a slot";
 
     Adopted = 36, "adopted", "a datastore's socket was put into its map";
@@ -67,7 +67,7 @@ reasons! {
     ShortFull = 45, "short_full", "more bytes on a shortcut than may be unread: over TCP, until all is read";
     ShortFallen = 46, "short_fallen", "a direction of a shortcut that has changed to TCP before";
     ShortAway = 47, "short_away", "the other end of a shared connection is gone";
-    ShortNoPair = 48, "short_no_pair", "a socket without a pair: it is just leaving";
+    ShortNoPair = 48, "short_no_pair", "a socket without a pair: it is being released";
 
     LocalConnected = 52, "local_connected", "a local client's socket was put into its map";
     LocalRefused = 53, "local_refused", "a local client's socket is in another program's map, or the map is full";

@@ -4,7 +4,7 @@
 //! Each hash is written once over `KeyBytes`. The daemon hands in a slice; a kernel program hands in a `Window`, whose
 //! loops are bounded by a constant and whose indices are masked, as the verifier wants to see them.
 
-use crate::verifier::{self, Forgotten};
+use crate::verifier::{self, Opaque};
 
 /// A position on the ring: the 32-bit hash of a key, or the end of the range that a node owns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -25,7 +25,7 @@ pub trait KeyBytes {
         self.len() == 0
     }
 
-    /// The same index, but unknown to a verifier (`verifier::Forgotten`): said where the ways out of a loop meet.
+    /// The same index, but unknown to a verifier (`verifier::Opaque`): said where the ways out of a loop meet.
     #[inline(always)]
     fn forget(&self, index: usize) -> usize {
         index
@@ -56,7 +56,7 @@ impl KeyBytes for &[u8] {
 pub const KERNEL_KEY_BYTES_MAX: usize = 256;
 
 /// A key inside a kernel program's scratch buffer. `N` is a power of two; bytes past its end wrap around, which is
-/// wrong but harmless: whoever makes a window has checked `start + len <= N`.
+/// wrong but harmless: the code that creates a window has checked `start + len <= N`.
 #[derive(Clone, Copy)]
 pub struct Window<'a, const N: usize> {
     bytes: &'a [u8; N],
@@ -67,9 +67,9 @@ pub struct Window<'a, const N: usize> {
 #[derive(Debug, Default)]
 #[repr(C)]
 pub struct KeyBounds {
-    start: Forgotten,
-    len: Forgotten,
-    index: Forgotten,
+    start: Opaque,
+    len: Opaque,
+    index: Opaque,
     zero: u32,
 }
 const _: () = assert!(size_of::<KeyBounds>() == 16);

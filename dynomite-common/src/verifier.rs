@@ -35,12 +35,12 @@ pub fn byte<const N: usize>(bytes: &[u8; N], at: u32) -> u8 {
 /// say, digits in the lengths of a request.
 #[derive(Debug, Default)]
 #[repr(transparent)]
-pub struct Forgotten(UnsafeCell<u32>);
+pub struct Opaque(UnsafeCell<u32>);
 
-impl Forgotten {
+impl Opaque {
     #[inline(always)]
     pub fn get(&self) -> u32 {
-        // SAFETY: ours to read; not Sync, so nobody writes meanwhile.
+        // SAFETY: ours to read; not Sync, so no other thread writes meanwhile.
         unsafe { self.0.get().read_volatile() }
     }
 
@@ -50,7 +50,7 @@ impl Forgotten {
         unsafe { self.0.get().write_volatile(value) }
     }
 
-    /// The same value, unknown.
+    /// Returns the same value, of which the verifier knows nothing.
     #[inline(always)]
     pub fn through(&self, value: u32) -> u32 {
         self.set(value);

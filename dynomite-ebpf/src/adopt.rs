@@ -40,7 +40,7 @@ fn catch(ctx: &SockOpsContext) -> Option<Reason> {
     match port {
         Port::Flow { slot: index } => {
             let slot = SLOTS.get(index)?;
-            // A slot takes one socket in its life: when that is gone, its port may be somebody else's.
+            // A slot takes one socket in its life: when that is gone, its port may belong to another socket.
             if slot.adopted.datastore.get() != 0 {
                 return Some(Reason::AdoptForeign);
             }

@@ -14,7 +14,7 @@ pub fn bump(reason: Reason, bytes: u64) {
     }
 }
 
-/// One more, with so many bytes.
+/// Counts one event and its bytes.
 #[inline(always)]
 pub fn add_to(tally: *mut Tally, bytes: u64) {
     // SAFETY: an element of a map, which outlives the program.

@@ -1,4 +1,4 @@
-//! xdp: packets to our ports, counted by class and ruling; what should not come in is dropped where that is wished for.
+//! xdp: packets to our ports, counted by class and ruling; rejected packets are dropped in enforcing mode.
 //! Everything else passes untouched.
 
 use aya_ebpf::bindings::xdp_action;
@@ -19,7 +19,7 @@ pub fn guard(ctx: XdpContext) -> u32 {
     if rules.mode == Mode::Off as u32 {
         return xdp_action::XDP_PASS;
     }
-    let seen = frame::look(&Packet(&ctx));
+    let seen = frame::look(&XdpPacket(&ctx));
     let Some((class, ruling)) = rules.judge(&seen, is_member, is_within) else { return xdp_action::XDP_PASS };
     count(&ctx, class, ruling);
     if !ruling.rejects() {
@@ -50,7 +50,7 @@ fn is_within(segment: &Segment, rate: u32) -> bool {
         },
         None => {
             let (first, within) = count_in_second(0, now, rate);
-            // Without room nobody is kept out.
+            // If the map is full, the packet is admitted.
             let _ = SOURCES.insert(&segment.source, &first, 0);
             within
         }
@@ -92,12 +92,12 @@ fn say(ctx: &XdpContext, source: &[u32; 4], ruling: Ruling) {
     }
 }
 
-struct Packet<'a>(&'a XdpContext);
+struct XdpPacket<'a>(&'a XdpContext);
 
-impl Frame for Packet<'_> {
+impl Frame for XdpPacket<'_> {
     #[inline(always)]
     fn bytes<const N: usize>(&self, at: u32) -> Option<[u8; N]> {
-        // `look` goes no further than this; a verifier has to be shown.
+        // `look` goes no further than this; the verifier needs the check.
         let at = self.0.data() + within::<1024>(at);
         if at + N > self.0.data_end() {
             return None;

@@ -103,14 +103,14 @@ pub fn sequence(ctx: &SkBuffContext) -> Option<u32> {
 
 /// A socket in the kernel's memory.
 #[derive(Clone, Copy)]
-pub struct Socket(*const u8);
+pub struct KernelSocket(*const u8);
 
 #[inline(always)]
-pub fn socket(ctx: &SkBuffContext) -> Option<Socket> {
-    field(ctx.as_ptr().cast(), &SKB_SK).map(Socket)
+pub fn socket(ctx: &SkBuffContext) -> Option<KernelSocket> {
+    field(ctx.as_ptr().cast(), &SKB_SK).map(KernelSocket)
 }
 
-impl Socket {
+impl KernelSocket {
     /// Its send buffer: the size, and how much of it is taken.
     #[inline(always)]
     pub fn send_buffer(self) -> Option<(i32, i32)> {
@@ -123,7 +123,7 @@ impl Socket {
         field(self.0, &TCP_WRITE_SEQ)
     }
 
-    /// Is TCP short of memory, of all there is or of what the socket's cgroup may have? Then the kernel may take less of a reply
+    /// Returns true if TCP is short of memory, globally or in the socket's cgroup. Then the kernel may take less of a reply
     /// than there is room for.
     #[inline(always)]
     pub fn is_short_of_memory(self) -> bool {
@@ -159,25 +159,25 @@ impl Socket {
 }
 
 #[inline(always)]
-pub fn socket_of_message(ctx: &SkMsgContext) -> Option<Socket> {
-    field(ctx.as_ptr().cast(), &MSG_SK).map(Socket)
+pub fn socket_of_message(ctx: &SkMsgContext) -> Option<KernelSocket> {
+    field(ctx.as_ptr().cast(), &MSG_SK).map(KernelSocket)
 }
 
 #[inline(always)]
-pub fn socket_of_ops(ctx: &SockOpsContext) -> Option<Socket> {
-    field(ctx.as_ptr().cast(), &OPS_SK).map(Socket)
+pub fn socket_of_ops(ctx: &SockOpsContext) -> Option<KernelSocket> {
+    field(ctx.as_ptr().cast(), &OPS_SK).map(KernelSocket)
 }
 
 /// Returns the state of a local client's queue. Its socket may have been freed, so the cookie is compared afterwards.
 #[inline(always)]
 pub fn queue_of(local: &Local) -> Queue {
-    let socket = Socket(local.socket.get() as *const u8);
+    let socket = KernelSocket(local.socket.get() as *const u8);
     let queue = socket.queue();
     if socket.cookie() == Some(local.cookie.get()) { queue } else { Queue::Closed }
 }
 
 /// For the local route.
-impl Socket {
+impl KernelSocket {
     #[inline(always)]
     pub fn address(self) -> u64 {
         self.0 as u64
@@ -285,7 +285,7 @@ pub fn next_seqs(ctx: &SockOpsContext) -> (u32, u32) {
 
 const AF_INET: u32 = 2;
 
-/// Does the socket stand in the daemon's network namespace? Ports and loopback addresses are the same in all of them.
+/// Is the socket in the daemon's network namespace? Ports and loopback addresses are the same in all of them.
 #[inline(always)]
 pub fn is_in_own_net(ctx: &SockOpsContext) -> bool {
     let own = constant(&OWN_NET_NUMBER);

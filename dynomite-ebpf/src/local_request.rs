@@ -1,6 +1,6 @@
 //! sk_msg: one request that a local client writes → into the datastore's socket, back as the reply for a hot key, or over TCP to
 //! `route`. The rules of order are in `dynomite_common::local`.
-//! Owns: its part of the slot's `Local`; `Route` and the working memory while `route` has nothing of this client.
+//! Owns: its part of the slot's `Local`; `RouteCounters` and the working memory while `route` has nothing of this client.
 
 use aya_ebpf::bindings::{BPF_F_INGRESS, BPF_RB_NO_WAKEUP, sk_action};
 use aya_ebpf::helpers::generated::bpf_get_prandom_u32;
@@ -15,7 +15,7 @@ use dynomite_common::reason::Reason;
 use dynomite_common::verifier::{byte, within};
 
 use crate::count::{self, bump};
-use crate::load::{self, Socket};
+use crate::load::{self, KernelSocket};
 use crate::maps::{
     CONFIG, DATASTORES, HOT_COUNTERS, HOT_ENTRIES, HOT_SAMPLES, HOT_SCRATCH, HotScratch, LOCAL_CONFIG, LOCAL_ENDS, SCRATCH,
 };
@@ -54,7 +54,7 @@ fn handle(ctx: &SkMsgContext) -> Option<Reason> {
 }
 
 #[inline(always)]
-fn decide(ctx: &SkMsgContext, socket: Socket, slot: &Slot, index: u32) -> Option<Reason> {
+fn decide(ctx: &SkMsgContext, socket: KernelSocket, slot: &Slot, index: u32) -> Option<Reason> {
     let len = ctx.size();
     if len > HEAD_BYTES as u32 || !load::is_contiguous(ctx) || !is_idle(socket, slot)? || socket.is_short_of_memory() {
         return None;
@@ -90,6 +90,7 @@ fn decide(ctx: &SkMsgContext, socket: Socket, slot: &Slot, index: u32) -> Option
     if is_reply_local && local.streak.get() >= STREAK_MIN {
         local.wanted.set(slot.route.sent.get() + 1);
     }
+    local.request_bytes.set(local.request_bytes.get() + u64::from(len));
     slot.route.sent.add(1);
     count::asked(number, u64::from(len));
     Some(Reason::LocalRouted)
@@ -98,7 +99,7 @@ fn decide(ctx: &SkMsgContext, socket: Socket, slot: &Slot, index: u32) -> Option
 /// Rule 1. The sequence numbers are compared twice: first to know that `route` starts nothing more, and again behind the open gate,
 /// when no reply is being counted any more.
 #[inline(always)]
-fn is_idle(socket: Socket, slot: &Slot) -> Option<bool> {
+fn is_idle(socket: KernelSocket, slot: &Slot) -> Option<bool> {
     let (write_seq, read_seq) = (socket.write_seq()?, socket.read_seq()?);
     Some(
         is_in_step(slot, write_seq, read_seq)
@@ -149,7 +150,10 @@ fn answer_hot(ctx: &SkMsgContext, slot: &Slot, hot: &HotScratch, len: u32) -> Op
     if !is_done {
         return Some(Reason::LocalFailed);
     }
-    slot.local.hot_replies.add(1);
+    let local = &slot.local;
+    local.request_bytes.set(local.request_bytes.get() + u64::from(request_len));
+    local.hot_reply_bytes.set(local.hot_reply_bytes.get() + u64::from(len));
+    local.hot_replies.add(1);
     Some(Reason::LocalHot)
 }
 

@@ -1,5 +1,5 @@
-//! The kernel half of the fast path: one object, a file per hook. What a request meets, in this order: `adopt` (once per
-//! datastore connection), `route`, the datastore, `reply`. `shortcut` and `guard` stand beside that way, and `pause_receive` at its ends.
+//! The kernel half of the fast path: one object, a file per hook. The programs that a request passes, in this order: `adopt` (once per
+//! datastore connection), `route`, the datastore, `reply`. `shortcut` and `guard` are independent; `pause_receive` runs at adoption and release.
 //! A client on this kernel meets `local_connect` once, and `local_request` before `route`.
 #![no_std]
 #![no_main]
@@ -17,7 +17,7 @@ mod maps;
 mod reply;
 mod route;
 mod shortcut;
-mod tell;
+mod notify;
 
 /// The kernel asks for it: helpers that read kernel memory are for GPL programs.
 #[unsafe(link_section = "license")]

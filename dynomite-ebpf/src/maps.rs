@@ -1,9 +1,9 @@
-//! Every map: who writes, who reads.
+//! Every map, with its writers and readers.
 
 use aya_ebpf::bindings::{BPF_F_MMAPABLE, BPF_F_NO_PREALLOC};
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::{Array, HashMap, LruHashMap, PerCpuArray, PerCpuHashMap, RingBuf, SockHash, SockMap};
-use dynomite_common::abi::{CommandRow, Config, Ip, Name};
+use dynomite_common::abi::{CommandRow, ProgramConfig, Ip, Name};
 use dynomite_common::flow::{Count, Slot};
 use dynomite_common::guard::{Cell, Rules, Ruling};
 use dynomite_common::hot::{self, Entry, Sample};
@@ -12,22 +12,22 @@ use dynomite_common::limits::{
 };
 use dynomite_common::local::LocalConfig;
 use dynomite_common::pair::Pair;
-use dynomite_common::peek::State;
+use dynomite_common::peek::PeekState;
 use dynomite_common::reason::{Answers, Reason, Tally};
 use dynomite_common::token::KeyBounds;
-use dynomite_common::verifier::Forgotten;
+use dynomite_common::verifier::Opaque;
 
-/// Flows by slot. Everybody reads; each field has one writer (`dynomite_common::flow`). The daemon maps it into memory
+/// Flows by slot. All programs and the daemon read; each field has one writer (`dynomite_common::flow`). The daemon maps it into memory
 /// and sets the real size at load.
 #[map]
 pub static SLOTS: Array<Slot> = Array::with_max_entries(FLOWS_DEFAULT, BPF_F_MMAPABLE);
 
 /// One element: written by the daemon, through memory; read by `adopt` and `route`.
 #[map]
-pub static CONFIG: Array<Config> = Array::with_max_entries(1, BPF_F_MMAPABLE);
+pub static CONFIG: Array<ProgramConfig> = Array::with_max_entries(1, BPF_F_MMAPABLE);
 
 /// A `Port` by local port of the daemon. Written by the daemon before it dials, through memory; read by `adopt`,
-/// `reply` and `shortcut`, to whom that port is the remote one.
+/// `reply` and `shortcut`, for which that port is the remote one.
 #[map]
 pub static PORTS: Array<u64> = Array::with_max_entries(1 << 16, BPF_F_MMAPABLE);
 
@@ -68,8 +68,8 @@ pub static TALLIES: PerCpuArray<Tally> = PerCpuArray::with_max_entries(Reason::C
 #[map]
 pub static ANSWERS: PerCpuArray<Answers> = PerCpuArray::with_max_entries(COMMANDS_MAX, 0);
 
-/// `Event`s for the daemon: a reply ended that it may be waiting for, or a segment was passed that its poll does not tell
-/// it of. Written by `reply` and `route`.
+/// `Event`s for the daemon: a reply ended that it may be waiting for, or a segment was passed that its poll does not
+/// report. Written by `reply` and `route`.
 #[map]
 pub static EVENTS: RingBuf = RingBuf::with_byte_size(EVENTS_BYTES, 0);
 
@@ -85,9 +85,9 @@ pub static SCRATCH: Array<Scratch> = Array::with_max_entries(FLOWS_DEFAULT, 0);
 #[repr(C)]
 pub struct Scratch {
     pub head: [u8; HEAD_BYTES],
-    pub look: State,
+    pub look: PeekState,
     pub place: KeyBounds,
-    pub token: Forgotten,
+    pub token: Opaque,
     pub zero: u32,
 }
 
@@ -149,6 +149,6 @@ pub static SOURCES: LruHashMap<Ip, u64> = LruHashMap::with_max_entries(SOURCES_M
 #[map]
 pub static GUARDED: PerCpuHashMap<Cell, Tally> = PerCpuHashMap::with_max_entries(CELLS_MAX, 0);
 
-/// When `guard` last said something, by ruling.
+/// When `guard` last logged a packet, by ruling.
 #[map]
 pub static SAID: Array<u64> = Array::with_max_entries(Ruling::COUNT, 0);

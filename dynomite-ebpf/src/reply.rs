@@ -1,5 +1,5 @@
 //! sk_msg: what the datastore writes to a flow's connection → straight out of the client's socket, or to the daemon.
-//! Owns: `Reply` of the flow's slot.
+//! Owns: `ReplyCounters` of the flow's slot.
 
 use aya_ebpf::bindings::{BPF_F_INGRESS, sk_action};
 use aya_ebpf::macros::sk_msg;
@@ -15,7 +15,7 @@ use dynomite_common::verifier::within;
 use crate::count::{answered, bump};
 use crate::load;
 use crate::maps::{CLIENTS, CONFIG, LOCAL_ENDS, PORTS, SLOTS};
-use crate::tell::tell;
+use crate::notify::notify;
 
 #[sk_msg]
 pub fn reply(ctx: SkMsgContext) -> u32 {
@@ -54,6 +54,7 @@ fn deliver(ctx: &SkMsgContext, slot: &Slot, index: u32, size: u64) -> Reason {
         Carry::Redirect { rest } => {
             if slot.local.socket.get() != 0 && slot.reply.rest.get() == 0 {
                 if rest == 0 && deliver_locally(ctx, slot) {
+                    slot.local.reply_bytes.set(slot.local.reply_bytes.get() + size);
                     answered(slot.route.number(), 1, size);
                     complete(slot, index);
                     return Reason::LocalReplied;
@@ -82,12 +83,12 @@ fn deliver(ctx: &SkMsgContext, slot: &Slot, index: u32, size: u64) -> Reason {
         Carry::Unasked => Reason::Unasked,
         Carry::Cut => {
             take_back(slot);
-            tell(slot, index);
+            notify(slot, index);
             Reason::ReplyCut
         }
         Carry::Overrun => {
             slot.reply.spoiled.set(1);
-            tell(slot, index);
+            notify(slot, index);
             Reason::Overrun
         }
     }
@@ -98,7 +99,7 @@ fn start_relay(slot: &Slot, index: u32) -> Reason {
     count_wait(slot);
     slot.reply.relayed.add(1);
     answered(slot.route.number(), 1, 0);
-    tell(slot, index);
+    notify(slot, index);
     Reason::Relayed
 }
 
@@ -134,14 +135,14 @@ fn take_back(slot: &Slot) {
     }
 }
 
-/// Counted first, looked second: the daemon adds to what it waits for in the other order, so one of the two sees the other.
+/// Counts first, then checks: the daemon adds to what it waits for in the other order, so one of the two sees the other.
 #[inline(always)]
 fn complete(slot: &Slot, index: u32) {
     // Before the reply is counted, for then the next request may come.
     count_wait(slot);
     slot.reply.done.add(1);
     if Gate::read(slot).open().is_err() {
-        tell(slot, index);
+        notify(slot, index);
     }
 }
 

@@ -1,5 +1,5 @@
 //! sk_skb: one request of an adopted client → straight into the datastore's own socket, or up to the daemon.
-//! Owns: `Route` of the flow's slot. Next on the walk: the datastore, then `reply`.
+//! Owns: `RouteCounters` of the flow's slot. Next on the walk: the datastore, then `reply`.
 
 use aya_ebpf::bindings::{BPF_F_INGRESS, sk_action};
 use aya_ebpf::macros::stream_verdict;
@@ -15,7 +15,7 @@ use dynomite_common::token::{self, Token, Window};
 use crate::count::{self, bump};
 use crate::load;
 use crate::maps::{COMMANDS, CONFIG, DATASTORES, FLOWS, SCRATCH, SLOTS, Scratch};
-use crate::tell::tell;
+use crate::notify::notify;
 
 #[stream_verdict]
 pub fn route(ctx: SkBuffContext) -> u32 {
@@ -34,10 +34,10 @@ pub fn route(ctx: SkBuffContext) -> u32 {
     let reason = match decide(&ctx, slot, index, len) {
         Ok(()) => Reason::Routed,
         Err(reason) => {
-            // Counted first, looked second: the daemon says that its poll does not tell it, and then looks at the count.
+            // Count first, then check the flag: the daemon clears the flag first, and then reads the count.
             slot.route.passed.add(u64::from(len));
             if slot.daemon.polls.get() == 0 {
-                tell(slot, index);
+                notify(slot, index);
             }
             reason
         }
@@ -91,7 +91,7 @@ fn decide(ctx: &SkBuffContext, slot: &Slot, index: u32, len: u32) -> Result<(), 
 
 #[inline(always)]
 pub fn flow(cookie: u64) -> Option<(u32, &'static Slot)> {
-    // SAFETY: the value is one word; nobody frees it under a running program.
+    // SAFETY: the value is one word; it is not freed while a program runs.
     let index = *unsafe { FLOWS.get(&cookie) }?;
     Some((index, SLOTS.get(index)?))
 }

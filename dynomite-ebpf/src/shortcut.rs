@@ -1,5 +1,5 @@
 //! sk_msg: what daemon and datastore write to each other on a shared connection → straight to the other end, past TCP.
-//! Owns: the `Lane`s of the pair's slot.
+//! Owns: the `PairDirection`s of the pair's slot.
 
 use aya_ebpf::bindings::{BPF_F_INGRESS, sk_action};
 use aya_ebpf::macros::sk_msg;

@@ -4,6 +4,7 @@
 //! that need immediate action.
 
 pub mod client_pause;
+mod cluster_view;
 pub mod console;
 pub mod jobs;
 mod lack;
@@ -31,7 +32,9 @@ use crate::hot_cache::{self, Versions};
 use crate::moment::Moment;
 use crate::protocol::resp::acl::Users;
 use crate::protocol::resp::acl::log::RefusalLog;
+use crate::ring::Topology;
 use client_pause::ClientPause;
+pub use cluster_view::{ClusterView, DatacenterView, NodeView, RackView};
 use console::ConsoleSlot;
 use jobs::Jobs;
 pub use lack::MissingData;
@@ -469,6 +472,11 @@ impl Control {
         self.hot_cache.get().map(|shared| shared.versions.clone())
     }
 
+    /// Returns true if writes may bypass the daemon: keys have one replica, and no hot keys are kept in memory.
+    pub fn kernel_may_write(&self, topology: &Topology) -> bool {
+        topology.has_one_copy() && self.hot_cache.get().is_none()
+    }
+
     pub fn client_pause(&self) -> &ClientPause {
         &self.client_pause
     }
@@ -530,52 +538,6 @@ impl Control {
 fn level(cell: &AtomicU8) -> ConsistencyLevel {
     let number = cell.load(Ordering::Relaxed);
     ConsistencyLevel::ALL.into_iter().find(|level| *level as u8 == number).unwrap_or_default()
-}
-
-/// The known nodes in the order of the output.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ClusterView {
-    pub datacenters: Vec<DatacenterView>,
-    /// The same nodes as entries of dyn_seeds, this node first.
-    pub entries: Vec<String>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DatacenterView {
-    pub name: String,
-    pub racks: Vec<RackView>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RackView {
-    pub name: String,
-    pub nodes: Vec<NodeView>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeView {
-    pub name: String,
-    pub host: String,
-    pub port: u16,
-    /// The first token.
-    pub token: u32,
-}
-
-impl ClusterView {
-    /// Adds a node, and its datacenter and rack if they are new. Datacenters are in the order of their first node,
-    /// racks are sorted by name.
-    pub fn add(&mut self, datacenter: &str, rack: &str, node: NodeView) {
-        let at = self.datacenters.iter().position(|known| known.name == datacenter).unwrap_or_else(|| {
-            self.datacenters.push(DatacenterView { name: datacenter.to_owned(), racks: Vec::new() });
-            self.datacenters.len() - 1
-        });
-        let racks = &mut self.datacenters[at].racks;
-        let at = racks.binary_search_by(|known| known.name.as_str().cmp(rack)).unwrap_or_else(|at| {
-            racks.insert(at, RackView { name: rack.to_owned(), nodes: Vec::new() });
-            at
-        });
-        racks[at].nodes.push(node);
-    }
 }
 
 #[cfg(test)]

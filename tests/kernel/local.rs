@@ -197,6 +197,25 @@ fn a_client_that_waits_for_nothing_outlasts_a_datastore_that_hangs() {
 }
 
 #[test]
+fn client_list_counts_the_bytes_that_skip_tcp() {
+    let _alone = crate::alone();
+    let Some((_datastore, node)) = node_with_local_replies(&[]) else { return };
+    let mut client = Client::connect_nonblocking(node.address());
+    ask_until(&node, &mut client, "GET nothing", "local_replied");
+    let mut operator = node.client();
+    until("the totals include local replies", || {
+        let list = operator.ask("CLIENT LIST");
+        let total = |name: &str| -> Option<usize> {
+            let line = list.text().lines().find(|line| line.contains(" cmd=get "))?.to_owned();
+            line.split(' ').find_map(|field| field.strip_prefix(name))?.parse().ok()
+        };
+        let Some(requests) = total("tot-cmds=").filter(|requests| *requests >= 100) else { return false };
+        total("tot-net-in=") == Some(requests * words("GET nothing").len())
+            && total("tot-net-out=") == Some(requests * NIL.len())
+    });
+}
+
+#[test]
 fn a_subscriber_has_an_ordinary_socket() {
     let _alone = crate::alone();
     let Some((_datastore, node)) = crate::node(&[LOCAL]) else { return };

@@ -1,4 +1,4 @@
-//! The daemon's own self-test, as it runs before the first client.
+//! The daemon's own self-test, with all trials.
 
 use dynomite_tests::netns::Netns;
 use dynomite_user::kernel::{DatastoreProtocol, FastPath, FastPathSettings, selftest};
@@ -13,7 +13,9 @@ fn check() {
         local_clients: false,
     };
     let path = FastPath::start(&settings).unwrap_or_else(|error| panic!("{error}"));
-    let trials = [selftest::run(&path), selftest::run_shortcut(&path)].concat();
+    let trials =
+        [selftest::run(&path, selftest::Coverage::Full), selftest::run_shortcut(&path, selftest::Coverage::Full)]
+            .concat();
     let faults: Vec<_> = trials.iter().filter_map(|trial| Some((trial.name, trial.fault.as_ref()?))).collect();
     println!("{:?}", path.walked());
     for trial in &trials {

@@ -8,11 +8,12 @@ use smallvec::SmallVec;
 use super::buffer::{Inbox, Outbox, Pool, read_once};
 use super::descriptors::Lease;
 use super::peer_server::Role;
-use super::read_state::ReadState;
+use super::read_state::{ReadState, SocketInput};
 use super::transport::{Interest, PollToken, Socket, Transport};
 use crate::moment::Moment;
 use crate::protocol::codec::Decoder;
 use crate::ring::PeerId;
+use crate::stats::Stat;
 
 pub struct Client<T: Transport> {
     pub stream: T::Stream,
@@ -25,26 +26,17 @@ pub struct Client<T: Transport> {
     pub decoder: Option<Decoder>,
     /// Number of bytes that the request at the start of the inbox needs to be complete.
     pub need: usize,
-    /// The socket may contain unread data for which no event will come.
-    pub readable: bool,
-    /// The other end has closed its sending direction or the connection. Read on to find out which.
-    pub read_closed: bool,
+    pub input: SocketInput,
     pub state: ReadState,
-    /// The client must read replies before more of its requests are read. The worker checks this regularly, since there
-    /// may be no event.
-    pub must_read: bool,
-    /// In the list of connections to flush at the end of this wake-up.
-    pub dirty: bool,
-    /// In the list of connections to check again without an event.
-    pub queued: bool,
+    pub lists: WorkLists,
     /// The node is stopping, and has ended its direction of the connection.
     pub is_half_closed: bool,
-    /// The client has sent invalid data, so its disconnect counts as an error.
-    pub broken: bool,
-    waits_to_write: bool,
-    /// The kernel handles the client's data and sends an event for the rest. The poll reports only the end of the
-    /// connection.
-    is_watched_by_kernel: bool,
+    /// The counter for an orderly close: `client_err` once the client has sent invalid data.
+    pub closes_as: Stat,
+    /// The events that the poll reports now.
+    interest: Interest,
+    /// The same while no output waits. `End` if the kernel handles the client's data: the poll would report it even when it is redirected.
+    read_interest: Interest,
     /// It has sent a complete valid request.
     pub is_proven: bool,
     pub accepted_at: Moment,
@@ -64,6 +56,34 @@ pub struct Client<T: Transport> {
     pub is_quiet: bool,
     /// The state of the client in the fast path.
     pub adoption: T::Adoption,
+}
+
+/// A worker's list of clients that need attention without an event.
+#[derive(Clone, Copy)]
+pub enum WorkList {
+    /// To be flushed at the end of this wake-up.
+    Flush = 1,
+    /// To be read again.
+    Serve = 2,
+    /// Not read until they have read their replies; checked regularly.
+    UnreadReplies = 4,
+}
+
+/// The lists that contain a client, so that it is in each at most once.
+#[derive(Default)]
+pub struct WorkLists(u8);
+
+impl WorkLists {
+    /// Returns true if the client was not in the list yet.
+    pub fn insert(&mut self, list: WorkList) -> bool {
+        let is_new = self.0 & list as u8 == 0;
+        self.0 |= list as u8;
+        is_new
+    }
+
+    pub fn remove(&mut self, list: WorkList) {
+        self.0 &= !(list as u8);
+    }
 }
 
 /// Result of one read.
@@ -93,16 +113,13 @@ impl<T: Transport> Client<T> {
             outbox: Outbox::default(),
             decoder,
             need: 0,
-            readable: false,
-            read_closed: false,
+            input: SocketInput::Empty,
             state: ReadState::default(),
-            must_read: false,
-            dirty: false,
-            queued: false,
+            lists: WorkLists::default(),
             is_half_closed: false,
-            broken: false,
-            waits_to_write: false,
-            is_watched_by_kernel: false,
+            closes_as: Stat::client_eof,
+            interest: Interest::Read,
+            read_interest: Interest::Read,
             is_proven: false,
             accepted_at: now,
             _lease: lease,
@@ -136,7 +153,7 @@ impl<T: Transport> Client<T> {
 
     /// Queues data; see `Outbox::write_or_push`.
     pub fn push(&mut self, bytes: &[u8], pool: &mut Pool) {
-        let may_write = !self.waits_to_write && !T::has_flow(&self.adoption);
+        let may_write = !self.waits_to_write() && !T::has_flow(&self.adoption);
         self.outbox.write_or_push(bytes, may_write.then_some(&mut self.stream), pool);
     }
 
@@ -148,33 +165,28 @@ impl<T: Transport> Client<T> {
     }
 
     pub fn wait_to_write(&mut self, wait: bool, registry: &T::Registry) -> std::io::Result<()> {
-        if wait != self.waits_to_write {
-            self.waits_to_write = wait;
-            self.listen(registry)?;
-        }
-        Ok(())
+        if wait == self.waits_to_write() { Ok(()) } else { self.listen(wait, registry) }
     }
 
     /// After this call there may be data for which no event will come.
     pub fn watch_by_kernel(&mut self, is_watched: bool, registry: &T::Registry) -> std::io::Result<()> {
-        if is_watched != self.is_watched_by_kernel {
-            self.is_watched_by_kernel = is_watched;
-            self.listen(registry)?;
+        if is_watched == self.is_watched_by_kernel() {
+            return Ok(());
         }
-        Ok(())
+        self.read_interest = if is_watched { Interest::End } else { Interest::Read };
+        self.listen(self.waits_to_write(), registry)
     }
 
     pub fn is_watched_by_kernel(&self) -> bool {
-        self.is_watched_by_kernel
+        self.read_interest == Interest::End
     }
 
-    fn listen(&mut self, registry: &T::Registry) -> std::io::Result<()> {
-        let interest = match (self.waits_to_write, self.is_watched_by_kernel) {
-            (true, _) => Interest::ReadWrite,
-            // The kernel reports readable data even if its program sends the data elsewhere.
-            (false, true) => Interest::End,
-            (false, false) => Interest::Read,
-        };
-        T::watch(registry, &mut self.stream, self.token, interest)
+    fn waits_to_write(&self) -> bool {
+        self.interest == Interest::ReadWrite
+    }
+
+    fn listen(&mut self, waits_to_write: bool, registry: &T::Registry) -> std::io::Result<()> {
+        self.interest = if waits_to_write { Interest::ReadWrite } else { self.read_interest };
+        T::watch(registry, &mut self.stream, self.token, self.interest)
     }
 }

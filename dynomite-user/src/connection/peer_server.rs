@@ -279,7 +279,7 @@ impl<H: Host> Worker<H> {
         self.stats.bump(Stat::peer_protocol_errors);
         if let Some(client) = self.io.clients.get_mut(index) {
             client.state.ignore_input();
-            client.broken = true;
+            client.closes_as = Stat::client_err;
         }
         self.coordinator.close_when_answered(ClientId(index as u32), &mut self.io);
     }

@@ -21,6 +21,7 @@ use super::peer_server::Role;
 use super::peers::{Peers, delegation_frame};
 use super::rate_limited_log::RateLimitedLog;
 use super::transport::{Address, PollToken, Socket, Transport, UnixSocket};
+use crate::connection::client::WorkList;
 use crate::control::Control;
 use crate::control::write_pause::Place;
 use crate::coordinator::{Ask, ClientId, Dialect, Effects, Leg, Outgoing, SendError};
@@ -244,18 +245,16 @@ impl<T: Transport> Io<T> {
 
     pub fn queue_client(&mut self, index: usize) {
         if let Some(client) = self.clients.get_mut(index)
-            && !client.queued
+            && client.lists.insert(WorkList::Serve)
         {
-            client.queued = true;
             self.queued_clients.push(index);
         }
     }
 
     pub fn mark_client(&mut self, index: usize) {
         if let Some(client) = self.clients.get_mut(index)
-            && !client.dirty
+            && client.lists.insert(WorkList::Flush)
         {
-            client.dirty = true;
             self.dirty_clients.push(index);
         }
     }
@@ -397,8 +396,7 @@ impl<T: Transport> Io<T> {
             self.stats.bump(stat);
         }
         connection.push(reply, &mut self.pool);
-        if !connection.dirty {
-            connection.dirty = true;
+        if connection.lists.insert(WorkList::Flush) {
             self.dirty_clients.push(number);
         }
     }

@@ -42,6 +42,44 @@ pub enum ReadLimit {
     UnreadReplies,
 }
 
+/// The input that a socket may still hold. The poll reports changes only, so no event will come for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SocketInput {
+    Empty,
+    Data,
+    /// The other end has closed its sending direction or the connection. Reading on shows which.
+    DataAndEnd,
+    /// The same, and nothing is left to read.
+    Ended,
+}
+
+impl SocketInput {
+    pub fn is_readable(self) -> bool {
+        matches!(self, SocketInput::Data | SocketInput::DataAndEnd)
+    }
+
+    pub fn has_end(self) -> bool {
+        matches!(self, SocketInput::DataAndEnd | SocketInput::Ended)
+    }
+
+    pub fn expect_data(&mut self) {
+        self.on_read(true);
+    }
+
+    /// A read has returned data. Unless it has filled the buffer, only the end can be left.
+    pub fn on_read(&mut self, filled: bool) {
+        *self = match (self.has_end(), filled) {
+            (true, _) => SocketInput::DataAndEnd,
+            (false, true) => SocketInput::Data,
+            (false, false) => SocketInput::Empty,
+        };
+    }
+
+    pub fn on_drained(&mut self) {
+        *self = if self.has_end() { SocketInput::Ended } else { SocketInput::Empty };
+    }
+}
+
 impl ReadState {
     /// Returns the limit that the client has reached with this many bytes of unread replies.
     pub fn check_limits(&mut self, unread_bytes: usize, has_too_many_requests: bool, now: Moment) -> Option<ReadLimit> {
@@ -111,6 +149,16 @@ impl ReadState {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_short_read_empties_the_socket_except_for_its_end() {
+        use SocketInput::{Data, DataAndEnd, Empty};
+        for (mut input, filled, expected) in [(Data, true, Data), (Data, false, Empty), (DataAndEnd, false, DataAndEnd)]
+        {
+            input.on_read(filled);
+            assert_eq!(input, expected);
+        }
+    }
 
     #[test]
     fn a_connection_never_returns_to_an_earlier_phase() {

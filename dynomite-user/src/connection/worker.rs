@@ -14,6 +14,7 @@ use super::perform::{self, Io};
 use super::transport::{PollToken, Readiness};
 use super::unproven::Unproven;
 use crate::cluster::inbox::GossipInbox;
+use crate::connection::client::WorkList;
 use crate::control::Control;
 use crate::control::write_pause::{PauseScope, Reported};
 use crate::coordinator::{Coordinator, Effects as _};
@@ -195,7 +196,7 @@ impl<H: Host> Worker<H> {
         for index in std::mem::take(&mut self.unread) {
             if let Some(client) = self.io.clients.get_mut(index) {
                 // Its socket may be writable again before an event reports it.
-                client.must_read = false;
+                client.lists.remove(WorkList::UnreadReplies);
                 self.io.mark_client(index);
                 self.io.queue_client(index);
             }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use mio::Events;
 
 use super::{Client, PendingConfirmation, Worker};
+use crate::connection::client::WorkList;
 use crate::connection::peer_server::Role;
 use crate::coordinator::ClientId;
 use crate::moment::Moment;
@@ -33,7 +34,7 @@ impl Worker {
                 && let Some(message) = peer.farewell()
             {
                 client.push(&message, &mut self.io.pool);
-                if !std::mem::replace(&mut client.dirty, true) {
+                if client.lists.insert(WorkList::Flush) {
                     self.io.dirty_clients.push(index);
                 }
             }

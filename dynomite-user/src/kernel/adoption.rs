@@ -19,6 +19,7 @@ use super::adoption_policy::{AdoptionPolicy, ReadKind};
 use super::busy::Concurrency;
 use super::counts::Reset;
 use super::flow::Owed;
+use super::turn::FlowTraffic;
 use super::turn::{Turn, View};
 use crate::moment::Moment;
 
@@ -77,8 +78,7 @@ struct Marks {
     sum: u64,
     sent: u64,
     passed: u64,
-    done: u64,
-    out: u64,
+    traffic: FlowTraffic,
     waited: u64,
     /// `sent` at the last `Event::Decoded`.
     at_decode: u64,
@@ -267,9 +267,15 @@ impl Adoption {
         self.relay == RelayState::Reading
     }
 
-    /// Returns the number of replies of the kernel since the last check, and their bytes.
-    pub fn answered(&self, view: &View) -> (u64, u64) {
-        (view.done.saturating_sub(self.seen.done), view.out.saturating_sub(self.seen.out))
+    /// Returns the traffic that the kernel has handled since the last check.
+    pub fn traffic(&self, view: &View) -> FlowTraffic {
+        let (now, before) = (FlowTraffic::of(view), self.seen.traffic);
+        FlowTraffic {
+            replies: now.replies.saturating_sub(before.replies),
+            datastore_replies: now.datastore_replies.saturating_sub(before.datastore_replies),
+            bytes_in: now.bytes_in.saturating_sub(before.bytes_in),
+            bytes_out: now.bytes_out.saturating_sub(before.bytes_out),
+        }
     }
 
     /// Returns how long the client has waited for replies of the kernel since the last check.
@@ -492,7 +498,14 @@ impl Adoption {
 impl Marks {
     fn of(view: &View) -> Marks {
         let &View { passed, routed, sent, done, out, relayed, waited, .. } = view;
-        Marks { sum: passed + routed + sent + done + out + relayed, sent, passed, done, out, waited, at_decode: 0 }
+        Marks {
+            sum: passed + routed + sent + done + out + relayed,
+            sent,
+            passed,
+            traffic: FlowTraffic::of(view),
+            waited,
+            at_decode: 0,
+        }
     }
 }
 

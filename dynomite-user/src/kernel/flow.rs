@@ -16,6 +16,7 @@ use dynomite_common::limits::{HEAD_BYTES, SEND_BUFFER_BYTES};
 use mio::net::TcpStream;
 use socket2::SockRef;
 
+use super::cork::push;
 use super::relay::{Relay, RelayProgress, ReplyFormat};
 use super::sys;
 use super::turn::{Turn, Turns, View};
@@ -588,27 +589,6 @@ fn is_refusal(language: DatastoreProtocol, answer: &[u8]) -> bool {
         DatastoreProtocol::Resp => answer.starts_with(b"-"),
         DatastoreProtocol::Memcache => !answer.starts_with(b"VERSION"),
     }
-}
-
-/// Writes to an adopted client without sending the last bytes yet. The last reply takes three steps: write it here,
-/// call `Flow::answered`, call `push`. The order of replies is fixed once they are in the socket, so the kernel may
-/// continue then. If it were notified after the client can read the reply, the next request, microseconds later, would find
-/// the gate still closed and go to the daemon.
-pub struct Corked<T>(pub T);
-
-impl<T: AsFd> Write for Corked<T> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        SockRef::from(&self.0).send_with_flags(bytes, libc::MSG_MORE | libc::MSG_NOSIGNAL)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        push(&self.0)
-    }
-}
-
-/// Sends the bytes that `Corked` has held back.
-pub fn push(client: &impl AsFd) -> io::Result<()> {
-    SockRef::from(client).set_tcp_nodelay(true)
 }
 
 const ESTABLISHED: u8 = 1;

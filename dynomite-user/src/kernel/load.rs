@@ -14,7 +14,7 @@ use aya::programs::links::CgroupAttachMode;
 use aya::programs::sock_ops::SockOpsLink;
 use aya::programs::{ProgramError, SkMsg, SkSkb, SockOps, SocketFilter};
 use aya::{Ebpf, EbpfLoader, VerifierLogLevel};
-use dynomite_common::abi::{CommandRow, Config, Name, map, program};
+use dynomite_common::abi::{CommandRow, Name, ProgramConfig, map, program};
 use dynomite_common::flow::{Count, Slot};
 use dynomite_common::limits::{COMMANDS_MAX, HEAD_BYTES, SHORTCUTS_MAX};
 use dynomite_common::pair::Pair;
@@ -124,7 +124,7 @@ pub struct LoadedPrograms {
     pub(super) local: Option<LocalRoute>,
     /// Why the kernel rejects the local route. Taken by the first one who reports it.
     pub local_error: Mutex<Option<LoadError>>,
-    config: Mapping<Config>,
+    config: Mapping<ProgramConfig>,
     pause_receive: OwnedFd,
     maps: Mutex<Maps>,
     /// The attachment of `adopt`.
@@ -134,7 +134,7 @@ pub struct LoadedPrograms {
 }
 
 /// Size of the route program's working memory for one slot: the beginning of a request, then what was found in it.
-const SCRATCH_BYTES: usize = HEAD_BYTES + size_of::<peek::State>() + size_of::<KeyBounds>() + 2 * size_of::<u32>();
+const SCRATCH_BYTES: usize = HEAD_BYTES + size_of::<peek::PeekState>() + size_of::<KeyBounds>() + 2 * size_of::<u32>();
 
 /// The maps that workers change by system calls, at adoption and release.
 pub struct Maps {
@@ -223,7 +223,7 @@ impl LoadedPrograms {
         let slots = shared(&mut object, map::SLOTS, flows_max as usize)?;
         let ports = shared(&mut object, map::PORTS, 1 << 16)?;
         let pairs = shared(&mut object, map::PAIRS, SHORTCUTS_MAX as usize)?;
-        let config: Mapping<Config> = shared(&mut object, map::CONFIG, 1)?;
+        let config: Mapping<ProgramConfig> = shared(&mut object, map::CONFIG, 1)?;
         config[0].generation.set(1);
 
         let route: &mut SkSkb = get(&mut object, program::ROUTE)?;
@@ -277,7 +277,7 @@ impl LoadedPrograms {
         PausedReceive::new(socket, self.pause_receive.as_fd())
     }
 
-    pub fn config(&self) -> &Mapping<Config> {
+    pub fn config(&self) -> &Mapping<ProgramConfig> {
         &self.config
     }
 

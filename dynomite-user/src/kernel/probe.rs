@@ -16,7 +16,7 @@ use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
 
 use super::guard::Guard;
-use super::selftest::{self, Trial};
+use super::selftest::{self, Coverage, Trial};
 use super::{DatastoreProtocol, FastPath, FastPathSettings, FlowProgress, LoadError, sys};
 
 /// Why the fast path, or a part of it, is not available.
@@ -158,6 +158,7 @@ pub fn start(
     cgroup: Option<PathBuf>,
     greetings: &[&[u8]],
     wants_shortcut: bool,
+    coverage: Coverage,
 ) -> Result<Proven, Off> {
     is_proven(std::env::consts::ARCH)?;
     let missing = missing_capabilities(&fs::read_to_string("/proc/self/status").unwrap_or_default());
@@ -178,10 +179,10 @@ pub fn start(
     can_load()?;
     lift_memory_limit();
     let path = FastPath::start(&settings).map_err(because)?;
-    let route = passed(selftest::run(&path));
+    let route = passed(selftest::run(&path, coverage));
     let shortcut = match path.shortcut_refused() {
         _ if !wants_shortcut => Err(Off::Unwanted("kernel.shortcut is false")),
-        Ok(()) => passed(selftest::run_shortcut(&path)),
+        Ok(()) => passed(selftest::run_shortcut(&path, coverage)),
         Err(error) => Err(because(error)),
     };
     let local_error = super::lock(&path.loaded.local_error).take();
@@ -275,7 +276,7 @@ pub fn check(meant: Option<SocketAddr>, cgroup: Option<PathBuf>, local_clients: 
     }
     // The artificial datastore is in the cgroup of this process.
     let own = cgroup2(&fs::read_to_string("/proc/self/mounts").unwrap_or_default());
-    start(settings, own.or(cgroup), &[], true)
+    start(settings, own.or(cgroup), &[], true, Coverage::Full)
 }
 
 /// Checks that a real connection to the datastore is seen. `None`: unknown, because the datastore does not answer yet.

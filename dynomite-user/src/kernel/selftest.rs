@@ -2,6 +2,7 @@
 //! handle wrongly, on artificial loopback connections.
 //! Owns: both ends of these connections. Knows nothing of: the real datastore.
 
+mod extended;
 mod local;
 mod shortcut;
 mod trials;
@@ -22,6 +23,21 @@ use super::{
     AdoptError, Corked, DatastoreProtocol, FastPath, FastPathHandle, Flow, FlowProgress, KernelRouting, Turn, push,
     slots,
 };
+
+/// The tests to run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Coverage {
+    /// At a start: those that decide whether replies are correct on this kernel.
+    Essential,
+    /// For `kernel-check`, and before a part that has failed is enabled again.
+    Full,
+}
+
+impl Coverage {
+    fn select<T>(self, essential: &'static [T], extended: &'static [T]) -> impl Iterator<Item = &'static T> {
+        essential.iter().chain(if self == Coverage::Full { extended } else { &[] })
+    }
+}
 
 /// One test and its result.
 #[derive(Clone, Debug)]
@@ -89,8 +105,8 @@ const SIGHT: Duration = Duration::from_secs(3);
 const GLANCE: Duration = Duration::from_millis(200);
 
 /// Runs the tests of `route` up to the first failure.
-pub fn run(path: &Arc<FastPath>) -> Vec<Trial> {
-    run_with_flows(path, trials::TRIALS.iter().copied())
+pub fn run(path: &Arc<FastPath>, coverage: Coverage) -> Vec<Trial> {
+    run_with_flows(path, coverage.select(trials::TRIALS, extended::TRIALS).copied())
 }
 
 /// Runs the tests of the local route for requests, or those for replies, up to the first failure.
@@ -126,7 +142,7 @@ fn run_with_flows(path: &Arc<FastPath>, all: impl Iterator<Item = trials::FlowTr
 }
 
 /// Runs the tests of the shortcut up to the first failure.
-pub fn run_shortcut(path: &Arc<FastPath>) -> Vec<Trial> {
+pub fn run_shortcut(path: &Arc<FastPath>, coverage: Coverage) -> Vec<Trial> {
     let aimed = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|store| {
         path.aim(store.local_addr()?, DatastoreProtocol::Resp)?;
         Ok(store)
@@ -136,7 +152,7 @@ pub fn run_shortcut(path: &Arc<FastPath>) -> Vec<Trial> {
         Err(error) => return vec![unable(&error)],
     };
     let rig = &shortcut::ShortcutRig::new(Arc::clone(path), store);
-    let trials = each(shortcut::TRIALS.iter().map(|(name, trial)| {
+    let trials = each(coverage.select(shortcut::TRIALS, shortcut::EXTENDED).map(|(name, trial)| {
         let trial = move || {
             path.switch_shortcut(true);
             trial(rig)

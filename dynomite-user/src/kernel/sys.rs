@@ -10,7 +10,7 @@ use std::ptr::{self, NonNull};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use dynomite_common::abi::{Config, Table};
+use dynomite_common::abi::{ProgramConfig, Table};
 
 /// A memory-mapped array map. Its elements contain only atomics (or are written through `Mapping<Config>::write`), so a
 /// shared reference is sufficient.
@@ -58,7 +58,7 @@ impl<T> Drop for Mapping<T> {
     }
 }
 
-impl Mapping<Config> {
+impl Mapping<ProgramConfig> {
     /// The caller ensures that no program reads the table now (odd generation, no program running).
     pub fn write(&self, table: Table) {
         // SAFETY: inside the mapping. Only one thread of the daemon writes, and the kernel does not read now.

@@ -21,6 +21,37 @@ pub struct View {
     pub cut: u64,
     /// Nanoseconds for which the client has waited for replies of the kernel.
     pub waited: u64,
+    pub local: LocalTotals,
+}
+
+/// Traffic that has skipped TCP, and so is in neither `View::routed` nor `View::out`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LocalTotals {
+    pub bytes_in: u64,
+    pub bytes_out: u64,
+    /// Replies from the table of hot keys. They are in `View::done`.
+    pub hot_replies: u64,
+}
+
+/// The requests of a flow that the kernel has answered, over TCP or not.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FlowTraffic {
+    pub replies: u64,
+    /// Without hot keys: only these show that the datastore works.
+    pub datastore_replies: u64,
+    pub bytes_in: u64,
+    pub bytes_out: u64,
+}
+
+impl FlowTraffic {
+    pub fn of(view: &View) -> FlowTraffic {
+        FlowTraffic {
+            replies: view.done,
+            datastore_replies: view.done - view.local.hot_replies,
+            bytes_in: view.routed + view.local.bytes_in,
+            bytes_out: view.out + view.local.bytes_out,
+        }
+    }
 }
 
 impl View {
@@ -34,7 +65,22 @@ impl View {
         let waited = slot.reply.waited.get();
         // A request for a hot key is answered at once.
         let hot = slot.local.hot_replies.get();
-        View { passed, routed, sent: sent + hot, done: done + hot, out, rest, relayed, broken_at, spoiled, cut, waited }
+        let bytes_out = slot.local.reply_bytes.get() + slot.local.hot_reply_bytes.get();
+        let local = LocalTotals { bytes_in: slot.local.request_bytes.get(), bytes_out, hot_replies: hot };
+        View {
+            passed,
+            routed,
+            sent: sent + hot,
+            done: done + hot,
+            out,
+            rest,
+            relayed,
+            broken_at,
+            spoiled,
+            cut,
+            waited,
+            local,
+        }
     }
 }
 
@@ -187,6 +233,7 @@ mod tests {
         spoiled: false,
         cut: 0,
         waited: 0,
+        local: LocalTotals { bytes_in: 0, bytes_out: 0, hot_replies: 0 },
     };
 
     /// A client with 1 000 bytes read before the adoption and 100 after it, and two forwarded replies.

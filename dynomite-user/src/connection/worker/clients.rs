@@ -5,8 +5,10 @@ use std::io;
 
 use super::{Host, READS_PER_WAKEUP, Worker};
 use crate::connection::client::Read;
+use crate::connection::client::WorkList;
 use crate::connection::peer_server::Role;
 use crate::connection::read_state::ReadLimit;
+use crate::connection::read_state::SocketInput;
 use crate::connection::transport::{Readiness, Socket};
 use crate::coordinator::{Admission, ClientId, Effects as _};
 use crate::protocol::commands::Routing;
@@ -36,11 +38,11 @@ impl<H: Host> Worker<H> {
         // for a client that the kernel serves.
         let is_end = client.is_watched_by_kernel() && !event.is_writable;
         if event.is_read_closed || event.is_error || is_end {
-            client.read_closed = true;
+            client.input = SocketInput::DataAndEnd;
             self.coordinator.input_ended(ClientId(index as u32));
         }
-        if event.is_readable || client.read_closed {
-            client.readable = true;
+        if event.is_readable || client.input.has_end() {
+            client.input.expect_data();
             self.serve(index);
         }
         if event.is_writable {
@@ -66,7 +68,7 @@ impl<H: Host> Worker<H> {
         for read in 0..READS_PER_WAKEUP {
             let may_read = self.may_read(index);
             let Some(client) = self.io.clients.get_mut(index) else { return };
-            if !client.readable || !may_read {
+            if !client.input.is_readable() || !may_read {
                 return;
             }
             if client.stream.is_handshaking() && !self.shake_hands(index) {
@@ -76,7 +78,7 @@ impl<H: Host> Worker<H> {
             // After a read that filled the buffer there is more data.
             match client.read(&mut self.scratch, read > 0, &mut self.io.pool) {
                 Ok(Read { count: 0, .. }) => {
-                    client.readable = false;
+                    client.input.on_drained();
                     client.state.ignore_input();
                     self.coordinator.close_when_answered(ClientId(index as u32), &mut self.io);
                     return;
@@ -84,7 +86,7 @@ impl<H: Host> Worker<H> {
                 Ok(Read { count, filled, in_scratch }) => {
                     // After a partial read the socket is empty, unless the other end has closed the connection: then
                     // read on to see this.
-                    client.readable = filled || client.read_closed;
+                    client.input.on_read(filled);
                     client.received += count as u64;
                     self.stats.add(client.role.bytes_in(), count as u64);
                     match in_scratch {
@@ -93,12 +95,12 @@ impl<H: Host> Worker<H> {
                     }
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    (client.readable, client.read_closed) = (false, false);
+                    client.input = SocketInput::Empty;
                     return;
                 }
                 // The datastore may be about to answer, and what it gives must be put back.
                 Err(_) if self.coordinator.is_blocked(ClientId(index as u32)) => {
-                    (client.readable, client.read_closed) = (false, true);
+                    client.input = SocketInput::Ended;
                     client.state.ignore_input();
                     self.coordinator.close_when_answered(ClientId(index as u32), &mut self.io);
                     return;
@@ -126,8 +128,7 @@ impl<H: Host> Worker<H> {
         };
         let has_too_many = self.coordinator.outstanding(ClientId(index as u32)) >= outstanding_max;
         let limit = client.state.check_limits(client.outbox.len(), has_too_many, self.io.now);
-        if limit == Some(ReadLimit::UnreadReplies) && !client.must_read {
-            client.must_read = true;
+        if limit == Some(ReadLimit::UnreadReplies) && client.lists.insert(WorkList::UnreadReplies) {
             self.unread.push(index);
         }
         limit.is_none()
@@ -224,7 +225,7 @@ impl<H: Host> Worker<H> {
                     self.coordinator.on_refused(id, &error, &mut self.io);
                     self.coordinator.close_when_answered(id, &mut self.io);
                     if let Some(client) = self.io.clients.get_mut(index) {
-                        client.broken = true;
+                        client.closes_as = Stat::client_err;
                     }
                     done = bytes.len();
                 }
@@ -275,7 +276,7 @@ impl<H: Host> Worker<H> {
         let queued = std::mem::take(&mut self.io.queued_clients);
         for &index in &queued {
             if let Some(client) = self.io.clients.get_mut(index) {
-                client.queued = false;
+                client.lists.remove(WorkList::Serve);
                 self.serve(index);
             }
         }
@@ -313,7 +314,7 @@ impl<H: Host> Worker<H> {
 
     pub(super) fn flush_client(&mut self, index: usize) {
         let Some(client) = self.io.clients.get_mut(index) else { return };
-        client.dirty = false;
+        client.lists.remove(WorkList::Flush);
         self.stats.bump(Stat::client_flushes);
         let has_flow = H::has_flow(&client.adoption);
         let must_wait = has_flow && H::output_must_wait(self, index);
@@ -344,7 +345,7 @@ impl<H: Host> Worker<H> {
                 if self.coordinator.awaits_receipt(ClientId(index as u32)) {
                     return self.await_receipt(index);
                 }
-                let why = if client.broken { Stat::client_err } else { Stat::client_eof };
+                let why = client.closes_as;
                 self.drop_client(index, why);
             }
             Ok(all) => {

@@ -26,7 +26,7 @@ impl<H: Host> Worker<H> {
         let Some(client) = self.io.clients.get_mut(index) else { return };
         if !client.state.is_held()
             || !self.coordinator.is_blocked(id)
-            || !(client.read_closed || self.drain_until.is_some())
+            || !(client.input.has_end() || self.drain_until.is_some())
         {
             return;
         }

@@ -62,7 +62,7 @@ impl<H: Host> Worker<H> {
                 return true;
             }
             Ok(false) => {
-                client.readable = false;
+                client.input.on_drained();
                 let (accepted_at, is_begun_now) = (client.accepted_at, is_first && client.stream.has_received());
                 if client.stream.has_unsent() {
                     self.io.mark_client(index);

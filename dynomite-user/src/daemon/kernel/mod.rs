@@ -25,6 +25,7 @@ use crate::control::{Control, NodeState};
 use crate::event_loop;
 use crate::kernel::probe::{self, Off, Proven};
 use crate::kernel::program_log::ProgramLog;
+use crate::kernel::selftest::Coverage;
 use crate::kernel::{DatastoreProtocol, DescriptorLimit, FastPath, FastPathSettings};
 use crate::moment::Clock;
 use crate::protocol::Protocol;
@@ -490,7 +491,8 @@ fn prove(config: &Config) -> Result<Proven, Off> {
     };
     let greeting = super::workers::greeting(config);
     let greeting: Vec<&[u8]> = greeting.iter().map(Vec::as_slice).collect();
-    let mut proven = probe::start(settings, config.kernel.cgroup.clone(), &greeting, config.kernel.shortcut)?;
+    let mut proven =
+        probe::start(settings, config.kernel.cgroup.clone(), &greeting, config.kernel.shortcut, Coverage::Essential)?;
     if config.kernel.flows_max == 0 {
         proven.route = Err(Off::Unwanted("kernel.flows_max is 0"));
     }

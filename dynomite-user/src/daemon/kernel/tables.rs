@@ -23,17 +23,15 @@ pub(super) fn routing(config: &Config, control: &Control, topology: &Topology) -
     if control.repairs_reads() {
         return Err("reads are repaired".into());
     }
-    let alone = matches!(topology.datacenters(), [datacenter] if datacenter.racks.len() == 1);
-    // Hot keys in memory are right only if the daemon sees every write.
-    let writes = alone && control.versions().is_none();
+    let writes = control.kernel_may_write(topology);
     Ok(KernelRouting { keys: keys(config, topology)?, commands: commands(config.protocol, writes) })
 }
 
-/// Returns the command table of the kernel. `alone`: keys have one replica, so the kernel may also send writes.
-pub fn commands(protocol: Protocol, alone: bool) -> Vec<(Name, CommandRow)> {
+/// Returns the command table of the kernel. `writes`: see `Control::kernel_may_write`.
+pub fn commands(protocol: Protocol, writes: bool) -> Vec<(Name, CommandRow)> {
     match protocol {
         Protocol::Resp => {
-            kernel_commands(protocol).filter_map(|(number, command)| row(number, command, alone)).collect()
+            kernel_commands(protocol).filter_map(|(number, command)| row(number, command, writes)).collect()
         }
         Protocol::Memcache => {
             let row = CommandRow { args_min: 2, args_max: 2, number: 0 };
@@ -43,8 +41,8 @@ pub fn commands(protocol: Protocol, alone: bool) -> Vec<(Name, CommandRow)> {
 }
 
 /// Of one command, if the kernel may answer it.
-fn row(number: u32, command: &Command, alone: bool) -> Option<(Name, CommandRow)> {
-    if !(command.fast || alone) {
+fn row(number: u32, command: &Command, writes: bool) -> Option<(Name, CommandRow)> {
+    if !(command.fast || writes) {
         return None;
     }
     let arity = u32::from(command.arity.unsigned_abs());

@@ -155,7 +155,7 @@ impl Worker {
             tracing::warn!(%error, "a client cannot be polled any more and is closed");
             client.state.close();
         }
-        client.readable = true;
+        client.input.expect_data();
         drop(flow);
         // Requests that it held back are looked at again.
         self.io.queue_client(index);
@@ -217,7 +217,7 @@ impl Worker {
         if !client.adoption.flow.as_ref().is_some_and(|flow| flow.has_unread()) {
             return;
         }
-        client.readable = true;
+        client.input.expect_data();
         let is_polled = client.watch_by_kernel(false, &self.io.registry).is_ok();
         if let Some(flow) = self.flow(index) {
             flow.polls(is_polled);
@@ -234,7 +234,7 @@ impl Worker {
         flow.polls(is_polled);
         // Segments that came before the kernel knew.
         if flow.has_unread() {
-            client.readable = true;
+            client.input.expect_data();
             self.io.queue_client(index);
         }
     }

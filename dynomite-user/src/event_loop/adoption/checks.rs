@@ -22,25 +22,28 @@ impl Worker {
         let Some(fast) = &mut self.fast_path else { return };
         let indices: Vec<usize> = fast.slots.values().copied().collect();
         let (mut waited, mut replies, mut bytes) = (Duration::ZERO, 0, 0);
+        let mut datastore_replies = 0;
         for &index in &indices {
             let Some(client) = self.io.clients.get_mut(index) else { continue };
             let skips_tcp = client.adoption.skips_tcp(fast.handle.path());
             let ClientAdoption { state, flow: Some(flow), counted_in, .. } = &mut client.adoption else { continue };
             let view = flow.view();
-            let answered = state.answered(&view);
-            let traffic = Totals { bytes_in: 0, bytes_out: answered.1, requests: answered.0 };
+            let answered = state.traffic(&view);
+            datastore_replies += answered.datastore_replies;
+            let traffic =
+                Totals { bytes_in: answered.bytes_in, bytes_out: answered.bytes_out, requests: answered.replies };
             self.coordinator.note_traffic(ClientId(index as u32), traffic);
             self.coordinator.note_answered_by_kernel(
                 ClientId(index as u32),
-                (flow.last_command(), answered.0),
+                (flow.last_command(), answered.replies),
                 self.io.now,
             );
             if skips_tcp {
                 continue;
             }
             waited += state.waited(&view);
-            (replies, bytes) = (replies + answered.0, bytes + answered.1);
-            if let Some(measuring) = fast.measuring.as_mut().filter(|_| answered.0 > 0) {
+            (replies, bytes) = (replies + answered.replies, bytes + answered.bytes_out);
+            if let Some(measuring) = fast.measuring.as_mut().filter(|_| answered.replies > 0) {
                 measuring.count(counted_in);
             }
         }
@@ -55,7 +58,7 @@ impl Worker {
         if before < Concurrency::Many && fast.crowd() >= Concurrency::Many {
             fast.handle.path().counts().crowded();
         }
-        if replies > 0 {
+        if datastore_replies > 0 {
             fast.handle.path().saw_answer(self.io.now);
         }
         self.fill_hot_table();
@@ -77,7 +80,9 @@ impl Worker {
             is_owed,
             is_write: is_owed && self.is_write(flow.last_command()),
             is_backed_up: client.outbox.len() > WAITING_BYTES_MAX,
-            has_unread: client.readable || flow.has_unread() || !client.inbox.is_empty() && !client.state.is_held(),
+            has_unread: client.input.is_readable()
+                || flow.has_unread()
+                || !client.inbox.is_empty() && !client.state.is_held(),
             is_polled: !client.is_watched_by_kernel(),
             answered_at: self.fast_path.as_ref()?.handle.path().answered_at(),
             patience: self.settings.timeout * u32::from(self.control.timeout_factor()),

@@ -124,7 +124,7 @@ impl Worker {
             return;
         };
         // An idle client is not to be reset when the datastore closes the connection.
-        if flow.is_unconfirmed() && state.answered(&flow.view()).0 == 0 {
+        if flow.is_unconfirmed() && state.traffic(&flow.view()).replies == 0 {
             flow.confirm();
         }
         let local_use = flow.local_use();

@@ -12,6 +12,7 @@ use std::os::fd::AsFd;
 
 use super::{READS_PER_WAKEUP, Worker};
 use crate::connection::peer_server::Role;
+use crate::connection::read_state::SocketInput;
 use crate::coordinator::ClientId;
 use crate::kernel::adoption::{Adoption, AdoptionContext, AdoptionEvent, ProtocolVersion};
 use crate::kernel::adoption_policy::ReadKind;
@@ -19,7 +20,7 @@ use crate::kernel::busy::{self, Busy, Concurrency};
 use crate::kernel::choice::{Measuring, ServedBy};
 use crate::kernel::{FastPathHandle, Flow, FlowProgress, Turn, push};
 use crate::net::stream::Stream;
-use crate::protocol::commands::{Command, Routing};
+use crate::protocol::commands::{Command, Routing, Stateful};
 use crate::protocol::resp::encode;
 use crate::stats::Stat;
 use local::{Locality, WorkerLocal};
@@ -33,8 +34,6 @@ pub struct WorkerFastPath {
     busy: Busy,
     measuring: Option<Measuring>,
     local: WorkerLocal,
-    /// False with hot keys in memory.
-    routes_writes: bool,
 }
 
 /// A client's part.
@@ -55,12 +54,11 @@ pub struct ClientAdoption {
 const SMALL_BYTES: usize = 512;
 impl WorkerFastPath {
     /// Without `busy_max`, it is measured who answers faster.
-    fn new(handle: FastPathHandle, busy_max: Option<usize>, routes_writes: bool) -> WorkerFastPath {
+    fn new(handle: FastPathHandle, busy_max: Option<usize>) -> WorkerFastPath {
         WorkerFastPath {
             handle,
             slots: HashMap::new(),
             local: WorkerLocal::default(),
-            routes_writes,
             events: Vec::new(),
             busy: Busy::new(busy_max.unwrap_or(busy::EXPECTED_MAX)),
             measuring: busy_max.is_none().then(Measuring::default),
@@ -103,8 +101,7 @@ fn number(version: encode::Version) -> ProtocolVersion {
 impl Worker {
     pub(super) fn set_fast_path(&mut self, handle: FastPathHandle) {
         self.io.kernel = Some(handle.share());
-        self.fast_path =
-            Some(WorkerFastPath::new(handle, self.settings.busy_clients_max, self.control.versions().is_none()));
+        self.fast_path = Some(WorkerFastPath::new(handle, self.settings.busy_clients_max));
     }
 
     /// Called at the start of a wake-up.
@@ -157,8 +154,7 @@ impl Worker {
         }
         let id = ClientId(index as u32);
         client.adoption.find_locality(fast.handle.path(), &client.stream);
-        let subscribes =
-            |command: &Command| matches!(command.name, "subscribe" | "psubscribe" | "ssubscribe" | "monitor");
+        let subscribes = |command: &Command| matches!(command.routing, Routing::Stateful(Stateful::Subscribe(_)));
         if matches!(client.adoption.locality, Locality::Local(_))
             && (command.is_some_and(subscribes) || self.coordinator.is_blocked(id))
         {
@@ -172,6 +168,9 @@ impl Worker {
         if let Some(measuring) = &mut fast.measuring {
             measuring.count(&mut client.adoption.counted_in);
         }
+        // In a ring most writes may belong to other nodes, so they are no reason to adopt a client.
+        let topology = self.coordinator.topology();
+        let adopts_writers = || topology.is_alone() && self.control.kernel_may_write(topology);
         let seen = match command {
             Some(command) if requests == 1 && is_whole && bytes <= SMALL_BYTES => match command.routing {
                 // All others may change the state of the connection.
@@ -179,11 +178,7 @@ impl Worker {
                 Routing::Stateful(_) => ReadKind::Unfit,
                 // The kernel knows the command and passed it to the daemon for another reason.
                 _ if client.adoption.is_adopted() => ReadKind::Other,
-                _ if command.fast
-                    || command.fast_alone && fast.routes_writes && self.coordinator.topology().is_alone() =>
-                {
-                    ReadKind::Routable
-                }
+                _ if command.fast || command.fast_alone && adopts_writers() => ReadKind::Routable,
                 _ => ReadKind::Other,
             },
             _ => ReadKind::Unfit,
@@ -209,19 +204,19 @@ impl Worker {
             }
             let may_read = self.may_read(index);
             let Some(client) = self.io.clients.get_mut(index) else { return };
-            if !client.readable || !may_read || !client.adoption.is_adopted() {
+            if !client.input.is_readable() || !may_read || !client.adoption.is_adopted() {
                 return;
             }
             client.inbox.make_room(client.need, &mut self.io.pool);
             match client.inbox.read_from(&mut client.stream) {
                 Ok((0, _)) => {
-                    client.readable = false;
+                    client.input.on_drained();
                     self.step(index, AdoptionEvent::End);
                     self.take_turn(index);
                     return;
                 }
                 Ok((count, filled)) => {
-                    client.readable = filled || client.read_closed;
+                    client.input.on_read(filled);
                     client.received += count as u64;
                     self.stats.add(Stat::client_bytes_in, count as u64);
                     if let Some(flow) = self.flow(index) {
@@ -229,8 +224,8 @@ impl Worker {
                     }
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    let closed = client.read_closed;
-                    (client.readable, client.read_closed) = (false, false);
+                    let closed = client.input.has_end();
+                    client.input = SocketInput::Empty;
                     client.inbox.settle(&mut self.io.pool);
                     if closed && Flow::is_dead(client.stream.as_fd()) {
                         self.drop_client(index, Stat::client_err);

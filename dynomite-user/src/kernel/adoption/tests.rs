@@ -1,6 +1,7 @@
 //! Tests each rule of an adoption separately: events → the last action.
 
 use super::*;
+use crate::kernel::turn::LocalTotals;
 
 const AROUND: AdoptionContext =
     AdoptionContext { now: Moment(1_000_000_000_000), version: Some(2), crowd: Concurrency::Few, is_behind: false };
@@ -18,6 +19,7 @@ const LOOK: FlowCheck = FlowCheck {
         spoiled: false,
         cut: 0,
         waited: 0,
+        local: LocalTotals { bytes_in: 0, bytes_out: 0, hot_replies: 0 },
     },
     is_owed: false,
     is_write: false,
@@ -207,4 +209,12 @@ fn a_client_that_has_ended_is_never_answered_by_the_kernel_again() {
 fn flows_leave_when_others_need_their_room() {
     assert_eq!(greeted().step(AdoptionEvent::Needed, &AROUND), Action::Drop);
     assert_eq!(adopted().step(AdoptionEvent::Needed, &AROUND), Action::Release);
+}
+
+#[test]
+fn local_replies_show_that_the_datastore_works_and_hot_keys_do_not() {
+    let local = LocalTotals { bytes_in: 60, bytes_out: 15, hot_replies: 3 };
+    let view = View { routed: 20, done: 5, out: 5, local, ..LOOK.view };
+    let traffic = Adoption::default().traffic(&view);
+    assert_eq!(traffic, FlowTraffic { replies: 5, datastore_replies: 2, bytes_in: 80, bytes_out: 20 });
 }

@@ -17,14 +17,16 @@ use super::{PATIENCE, SIGHT, TrialError, TrialResult, UNSEEN, hold, until, until
 pub type ShortcutTrial = (&'static str, fn(&ShortcutRig) -> TrialResult);
 
 pub const TRIALS: &[ShortcutTrial] = &[
-    ("shortcut: to and fro", echo),
+    ("shortcut: one request, one reply", echo),
     ("shortcut: 1 MB both ways at once", large),
     ("shortcut: a daemon that does not read", stalled),
     ("shortcut: switched off and on under way", switched),
-    ("shortcut: each end has said all", half_closed),
+    ("shortcut: each end half-closes", half_closed),
     ("shortcut: each end resets", reset),
-    ("shortcut: 1 000 frames in order", mixed),
 ];
+
+/// The tests that a start leaves out.
+pub const EXTENDED: &[ShortcutTrial] = &[("shortcut: 1 000 frames in order", mixed)];
 
 pub struct ShortcutRig {
     path: Arc<FastPath>,

@@ -1,4 +1,4 @@
-//! tell(slot): the daemon is to look at a flow.
+//! Sends the daemon an event that asks it to check a flow.
 
 use dynomite_common::event::Event;
 use dynomite_common::flow::Slot;
@@ -6,8 +6,8 @@ use dynomite_common::flow::Slot;
 use crate::maps::EVENTS;
 
 #[inline(always)]
-pub fn tell(slot: &Slot, index: u32) {
+pub fn notify(slot: &Slot, index: u32) {
     let event = Event { slot: u64::from(index), life: slot.daemon.life.get() };
-    // A full ring loses nothing but time: the daemon looks at every flow now and then.
+    // A full ring only causes a delay: the daemon also checks every flow periodically.
     let _ = EVENTS.output::<Event>(event, 0);
 }
