@@ -1,7 +1,8 @@
 //! `cargo xtask dependencies`: are all dependencies used, and may each of them be one? `deny.toml` has the rules.
-//! The two programs that know are not part of Rust: what is not installed is not checked, and is named.
+//! The two programs that check this are installed below `target/tools` if they are missing.
 
-use std::process::Output;
+use std::path::PathBuf;
+use std::process::{Command, Output};
 
 use anyhow::{Context, Result, bail};
 
@@ -22,19 +23,19 @@ pub fn run(_: Args) -> Result<()> {
 /// Fails for a dependency that is unused or not allowed. Returns what was not checked, to be put behind a verdict.
 pub fn check() -> Result<String> {
     let mut unchecked = Vec::new();
-    if shell::find("cargo-machete").is_some() {
-        shell::run(shell::cargo().args(["machete"]))?;
-    } else {
-        unchecked.push("unused dependencies (cargo install cargo-machete)".to_owned());
-    }
-    if shell::find("cargo-deny").is_some() {
-        for manifest in MANIFESTS {
-            let deny = ["deny", "--manifest-path", manifest, "check", "--hide-inclusion-graph"];
-            shell::run(shell::cargo().args(deny).args(["bans", "licenses", "sources"]))?;
-            unchecked.extend(advisories(&shell::cargo().args(deny).arg("advisories").output()?, manifest)?);
-        }
-    } else {
-        unchecked.push("licences, bans and advisories (cargo install cargo-deny)".to_owned());
+    shell::run(Command::new(tool("cargo-machete", "0.9.1")?).current_dir(shell::root()).env_remove("CARGO").arg("."))?;
+    let program = tool("cargo-deny", "0.19.0")?;
+    for manifest in MANIFESTS {
+        let deny = |checks: &[&str]| {
+            let mut command = Command::new(&program);
+            command
+                .current_dir(shell::root())
+                .args(["--manifest-path", manifest, "check", "--hide-inclusion-graph"])
+                .args(checks);
+            command
+        };
+        shell::run(&mut deny(&["bans", "licenses", "sources"]))?;
+        unchecked.extend(advisories(&deny(&["advisories"]).output()?, manifest)?);
     }
     for what in &unchecked {
         println!("NOT CHECKED: {what}");
@@ -42,9 +43,30 @@ pub fn check() -> Result<String> {
     Ok(if unchecked.is_empty() { String::new() } else { format!(", but not {}", unchecked.join(", nor ")) })
 }
 
+/// Finds or installs a program. The build of conda-forge takes seconds to install; compiling it takes minutes.
+fn tool(name: &str, version: &str) -> Result<PathBuf> {
+    let prefix = shell::target().join("tools").join(format!("{name}-{version}"));
+    let program = shell::find(name).unwrap_or_else(|| prefix.join("bin").join(name));
+    if !program.exists() && shell::find("micromamba").is_some() {
+        let mut command = shell::program("micromamba");
+        command
+            .args(["create", "--quiet", "--yes", "--override-channels", "--channel=conda-forge", "--prefix"])
+            .arg(&prefix);
+        if let Err(error) = shell::run(command.arg(format!("{name}={version}"))) {
+            eprintln!("{error:#}");
+        }
+    }
+    if !program.exists() {
+        shell::run(
+            shell::cargo().args(["install", name, "--locked", "--debug", "--version", version, "--root"]).arg(&prefix),
+        )?;
+    }
+    Ok(program)
+}
+
 /// The list of advisories is fetched each time. A machine that cannot reach it checks everything else.
 fn advisories(output: &Output, manifest: &str) -> Result<Option<String>> {
-    let words = String::from_utf8(output.stderr.clone()).context("cargo deny speaks text")?;
+    let words = String::from_utf8(output.stderr.clone()).context("the output of cargo-deny is not UTF-8")?;
     if output.status.success() {
         return Ok(None);
     }

@@ -2,6 +2,7 @@
 //! Owns: the tables below. Each rule is a row. If a rule prevents better code, change the row and explain why.
 
 mod links;
+mod names;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -148,12 +149,14 @@ const VAGUE: &[&str] = &["Who", "Whoever", "Whom", "Whose", "What", "Whatever", 
 pub fn run(_: Args) -> Result<()> {
     let mut problems = Vec::new();
     let (mut count, mut documents) = (0, BTreeMap::new());
+    let mut type_names = names::TypeNames::default();
     for path in files()? {
         let Ok(text) = fs::read_to_string(shell::root().join(&path)) else { continue };
         count += 1;
         words(&path, &text, &mut problems);
         if path.extension().is_some_and(|extension| extension == "rs") {
             source(&path, &text, &mut problems);
+            type_names.check(&path, &text, &mut problems);
             if has_star_import(&path, &text) {
                 problems.push(format!("{}: imports super::*: name what the file needs", path.display()));
             }
@@ -228,7 +231,7 @@ fn vague(text: &str) -> impl Iterator<Item = (usize, &'static str)> {
 
 /// Returns true if the file imports everything from its parent, other than in tests.
 fn has_star_import(path: &Path, text: &str) -> bool {
-    let is_test = path.starts_with("tests") || path.ends_with("tests.rs") || path.ends_with("testing.rs");
+    let is_test = path.iter().any(|part| part == "tests") || path.ends_with("tests.rs") || path.ends_with("testing.rs");
     // An import inside of `mod tests` is indented.
     !is_test && text.lines().any(|line| line.starts_with("use super::*;"))
 }

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use dynomite_common::abi::{CommandRow, Name};
 use dynomite_common::limits::HEAD_BYTES;
-use dynomite_common::peek::{Head, Peek, State};
+use dynomite_common::peek::{Head, Peek, PeekState};
 use dynomite_user::daemon::kernel;
 use dynomite_user::protocol::request::{Decoded, Limits, Request};
 use dynomite_user::protocol::{Protocol, memcache, resp};
@@ -36,7 +36,7 @@ fn check(segment: &[u8], protocol: Protocol, rows: &Rows, decoded: Decoded<'_>) 
     let known = segment.len().min(HEAD_BYTES);
     bytes[..known].copy_from_slice(&segment[..known]);
     let tail = segment.last_chunk().copied().unwrap_or_default();
-    let state = State::default();
+    let state = PeekState::default();
     let head = Head::new(&bytes, segment.len() as u32, tail, &state);
     let peeked = if protocol == Protocol::Resp { head.resp() } else { head.memcache() };
     let Peek::Sure(name) = peeked else { return };

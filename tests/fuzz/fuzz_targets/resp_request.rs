@@ -31,7 +31,7 @@ fn walk(stream: &[u8], piece: usize) -> Vec<String> {
                 }
                 Decoded::Refused { consumed, error } => {
                     assert!(error.starts_with(b"-") && error.ends_with(b"\r\n"));
-                    assert_eq!(error.iter().filter(|byte| **byte == b'\n').count(), 1);
+                    assert_eq!(error.split(|byte| *byte == b'\n').count() - 1, 1);
                     said.push(error.escape_ascii().to_string());
                     consumed
                 }
