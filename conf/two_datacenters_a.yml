@@ -16,7 +16,7 @@ dyn_o_mite:
   # Answered from this datacenter; writes go to the other one too, without waiting for it.
   read_consistency: dc_one
   write_consistency: dc_one
-  # Asks the other datacenter for a read when nobody here can answer it.
+  # Asks the other datacenter for a read when no local replica can answer it.
   read_failover: datacenters
   # A link far away carries more with several connections.
   remote_peer_connections: 3

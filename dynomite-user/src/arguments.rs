@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_stand_together_and_may_be_cut_short() {
+    fn flags_may_be_combined_and_abbreviated() {
         let flags = |line: &str| {
             let it = valid(line);
             let all = [it.help, it.version, it.describe_stats, it.test_conf, it.daemonize, it.gossip];

@@ -559,7 +559,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_clients_than_may_be() {
+    fn the_client_limit_is_enforced() {
         let control = control();
         let admit_client = |max: usize| (0..10).filter(|_| control.admit_client(max)).count();
         assert_eq!(admit_client(3), 3);
@@ -580,14 +580,14 @@ mod tests {
     #[test]
     fn listeners_are_notified_of_changes_once() {
         let control = control();
-        let heard = Arc::new(Mutex::new(Vec::new()));
-        let log = heard.clone();
+        let incoming = Arc::new(Mutex::new(Vec::new()));
+        let log = incoming.clone();
         control.listen(move |change| log.lock().unwrap().push(change.clone()));
         control.set_state(NodeState::Normal);
         control.set_state(NodeState::Normal);
         control.drain();
         control.drain();
-        assert_eq!(*heard.lock().unwrap(), [Change::State(NodeState::Normal), Change::Drain]);
+        assert_eq!(*incoming.lock().unwrap(), [Change::State(NodeState::Normal), Change::Drain]);
         assert_eq!(control.state(), NodeState::Normal);
     }
 
@@ -602,7 +602,7 @@ mod tests {
     }
 
     #[test]
-    fn states_survive_their_number() {
+    fn states_convert_to_numbers_and_back() {
         assert!(NodeState::ALL.into_iter().all(|state| NodeState::from_number(state as u8) == state));
         assert_eq!(NodeState::from_number(5), NodeState::Unknown);
     }

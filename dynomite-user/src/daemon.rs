@@ -75,7 +75,7 @@ use workers::Workers;
 /// Interval for resetting the histograms, so that old peaks do not hide new ones.
 const HISTOGRAMS_RESET: Duration = Duration::from_secs(5 * 60);
 /// Stopping takes as long as the slowest request may take, plus this time.
-const DRAIN_PATIENCE: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Settings from the command line.
 pub struct RunOptions {
@@ -380,11 +380,11 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
 
     drop(running.socket_file.take());
     parts.control.drain();
-    let patience = parts.config.timeout * u32::from(parts.control.timeout_factor()) + DRAIN_PATIENCE;
+    let patience = parts.config.timeout * u32::from(parts.control.timeout_factor()) + DRAIN_TIMEOUT;
     let drained = runtime.block_on(async {
         tokio::select! {
             () = async {
-                let others = tokio::task::spawn_blocking(move || predecessors.end(patience + DRAIN_PATIENCE));
+                let others = tokio::task::spawn_blocking(move || predecessors.end(patience + DRAIN_TIMEOUT));
                 let _ = tokio::task::spawn_blocking(move || running.drain(patience)).await;
                 let _ = others.await;
             } => true,
@@ -407,13 +407,13 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
 }
 
 /// How long a service manager and a replaced process wait for the datastore. After that the node serves without it.
-const DATASTORE_PATIENCE: Duration = Duration::from_secs(5);
+const DATASTORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long clients that connect during the start wait until it is known whether this node has missed writes. After that other replicas
 /// answer reads for it.
-const ABSENCE_PATIENCE: Duration = Duration::from_secs(1);
+const ABSENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Serves clients when `open` is done, and says so to those who wait for it.
+/// Serves clients when `open` is done, and reports readiness.
 fn open_to_clients(
     open: impl Future<Output = ()> + Send + 'static,
     parts: &Components,
@@ -428,7 +428,7 @@ fn open_to_clients(
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
-        let _ = tokio::time::timeout(ABSENCE_PATIENCE, has_writes).await;
+        let _ = tokio::time::timeout(ABSENCE_TIMEOUT, has_writes).await;
         let has_datastore = async {
             while preconnects && registry.total(Stat::datastore_connections) == 0 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -437,11 +437,11 @@ fn open_to_clients(
         // The replaced process serves meanwhile.
         let is_awaited = take_over.is_some();
         if is_awaited {
-            let _ = tokio::time::timeout(DATASTORE_PATIENCE, has_datastore).await;
+            let _ = tokio::time::timeout(DATASTORE_TIMEOUT, has_datastore).await;
             open.await;
         } else {
             open.await;
-            let _ = tokio::time::timeout(DATASTORE_PATIENCE, has_datastore).await;
+            let _ = tokio::time::timeout(DATASTORE_TIMEOUT, has_datastore).await;
         }
         if let Some(Err(error)) = take_over.map(|take_over| take_over()) {
             tracing::warn!("the replaced process cannot be asked: {error}");
@@ -451,7 +451,7 @@ fn open_to_clients(
     }
 }
 
-/// Resets the histograms now and then.
+/// Resets the histograms periodically.
 async fn clockwork(registry: Arc<Registry>) {
     let mut reset = tokio::time::interval(HISTOGRAMS_RESET);
     reset.tick().await; // the first one is at once

@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_are_none() {
+    fn invalid_answers_are_rejected() {
         check("HTTP/1.1 404 Not Found\r\n\r\nno", Err("the answer is 'HTTP/1.1 404 Not Found'"));
         check("", Err("the answer is not HTTP"));
         check("a:1|b:2", Err("the answer is not HTTP"));
@@ -196,7 +196,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_harm(body_bytes in proptest::collection::vec(any::<u8>(), 0..200), chunked: bool, has_ended: bool) {
+        fn no_input_causes_a_panic(body_bytes in proptest::collection::vec(any::<u8>(), 0..200), chunked: bool, has_ended: bool) {
             let coding = if chunked { "Transfer-Encoding: chunked\r\n" } else { "" };
             let mut answer = format!("HTTP/1.1 200 OK\r\n{coding}\r\n").into_bytes();
             answer.extend(&body_bytes);

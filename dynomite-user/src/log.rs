@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_one_line() {
+    fn a_line_contains_no_line_break() {
         let mut line = "a\nb\r\u{1b}[31m".to_owned();
         finish(&mut line);
         assert_eq!(line, "a\\nb\\r\\u{1b}[31m\n");

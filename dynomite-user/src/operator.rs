@@ -20,7 +20,7 @@ const ADMIN_TOKEN: &str = "DYNOMITE_ADMIN_TOKEN";
 pub const NOTES: &str = "--json prints the answer as JSON. drain --wait returns when the node has ended.\n\
                          Exit codes: 0 done, 1 refused by the node, 2 wrong command, argument or configuration, 3 no answer.";
 
-/// The node has refused the request, or could not obey.
+/// The node has refused the request, or could not execute it.
 const REFUSED: u8 = 1;
 /// There is no such command, argument or configuration.
 const MISUSED: u8 = 2;
@@ -133,11 +133,11 @@ pub fn top(arguments: &CommandLine) -> anyhow::Result<ExitCode> {
 
 /// Returns what the running node of this configuration would do with it. Empty: nothing, or no such node answers.
 pub fn differences(loaded: &LoadedConfig) -> Vec<String> {
-    const PATIENCE: Duration = Duration::from_millis(500);
+    const TIMEOUT: Duration = Duration::from_millis(500);
     let listen = &loaded.config.stats_listen;
     let host = if listen.is_wildcard() { "127.0.0.1" } else { &listen.host };
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return Vec::new() };
-    let asked = async { tokio::time::timeout(PATIENCE, client::ask(host, listen.port, "/v1/config")).await };
+    let asked = async { tokio::time::timeout(TIMEOUT, client::ask(host, listen.port, "/v1/config")).await };
     let Ok(Ok(answer)) = runtime.block_on(asked) else { return Vec::new() };
     let running: Vec<serde_json::Value> = serde_json::from_str(&answer.text()).unwrap_or_default();
     let settings = loaded.settings();

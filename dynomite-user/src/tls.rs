@@ -1,5 +1,5 @@
-//! TLS: certificates and keys from files, and who must have which certificate.
-//! Owns: the settings of new connections, made anew when a file changes. Knows nothing of: sockets (`net::tls` is one
+//! TLS: certificates and keys from files, and the certificate that each party must have.
+//! Owns: the settings of new connections, rebuilt when a file changes. Knows nothing of: sockets (`net::tls` is one
 //! connection), config.
 
 pub mod clients;
@@ -31,11 +31,11 @@ pub trait Connector: Debug + Send + Sync {
     }
 }
 
-/// Settings that are made anew when a file changes.
+/// Settings that are rebuilt when a file changes.
 pub trait Reload: Send + Sync {
     fn files(&self) -> &dyn Watched;
 
-    /// Those to whom the certificate is shown.
+    /// The parties to which the certificate is presented.
     fn audience(&self) -> &'static str;
 
     fn refresh(&self) -> FileChange {

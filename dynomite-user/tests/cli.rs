@@ -131,7 +131,7 @@ fn ask(address: SocketAddr, path: &str) -> Option<String> {
 }
 
 #[test]
-fn what_is_printed_ends_well() {
+fn options_that_only_print_exit_successfully() {
     check(&["-h"], 0, &["This is dynomite-", "Usage: dynomite ", "--conf-file"]);
     check(&["-?"], 0, &["Usage: dynomite "]);
     check(&["--help"], 0, &["Usage: dynomite "]);
@@ -142,7 +142,7 @@ fn what_is_printed_ends_well() {
 }
 
 #[test]
-fn bad_options_end_with_one() {
+fn bad_options_cause_exit_code_one() {
     check(&["-z"], 1, &["dynomite: invalid option -- 'z'\n", "Usage: dynomite "]);
     check(&["--zeta"], 1, &["dynomite: invalid option -- 'zeta'\n"]);
     check(&["-c"], 1, &["dynomite: option -c requires a file name\n"]);
@@ -257,7 +257,7 @@ fn an_invalid_configuration_does_not_start() {
 }
 
 #[test]
-fn a_port_that_is_taken_ends_with_one() {
+fn a_port_in_use_causes_exit_code_one() {
     let node = Node::new("");
     let _taken = TcpListener::bind(node.stats).expect("bound");
     let output = node.command("").stderr(Stdio::piped()).output().expect("started");
@@ -290,7 +290,7 @@ fn signals_reach_a_running_node() {
 }
 
 #[test]
-fn every_way_to_stop_ends_well() {
+fn every_way_to_stop_exits_cleanly() {
     for signal in [Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM] {
         let node = Node::new("");
         let mut running = node.start("");
@@ -350,7 +350,7 @@ fn places_where_no_socket_can_be_are_refused() {
 }
 
 #[test]
-fn a_daemon_goes_on_alone() {
+fn a_daemonized_node_outlives_its_parent() {
     let node = Node::new("");
     let status = node.command("-d -p pid -o log").status().expect("started");
     assert_eq!(status.code(), Some(0));
@@ -410,7 +410,7 @@ fn options_show_on_the_stats_port() {
 /// `dynomite …
 /// head -1`: the reader may close the pipe early.
 #[test]
-fn nobody_listens_any_more() {
+fn a_closed_standard_output_is_handled() {
     let node = Node::new("");
     for line in ["hash foo", "hash foo -c conf.yml", "kernel-check"] {
         let (reader, writer) = std::io::pipe().expect("a pipe");

@@ -3,7 +3,7 @@
 dyn_o_mite:
   # Clients connect here, as they would to Redis.
   listen: 127.0.0.1:8102
-  # Other nodes connect here. Whoever reaches it may do everything: let only members in, or use peer_tls.
+  # Other nodes connect here. Any host that reaches it may do everything: let only members in, or use peer_tls.
   dyn_listen: 127.0.0.1:8101
   peer_allow: members
   # For `dynomite admin`, Prometheus, and a browser at http://127.0.0.1:22222/ui

@@ -58,7 +58,7 @@ fn random_commands() {
 }
 
 #[test]
-fn stories() {
+fn event_sequences() {
     let Some(memcached) = Datastore::memcached() else { return };
     let (mut memcached, mut store) = (memcached.client(), MemcacheStore::default());
     for line in STORIES.lines().filter(|line| !line.is_empty()) {

@@ -230,7 +230,7 @@ fn walks_find_the_same() {
 }
 
 #[test]
-fn what_is_random_has_the_right_shape() {
+fn random_replies_have_the_right_shape() {
     let Some(redis) = redis(&["--databases", "1"]) else { return };
     let mut redis = redis.client();
     let mut store = Store::default();

@@ -111,10 +111,10 @@ fn comparable(name: &[u8], reply: &[u8]) -> String {
 }
 
 /// `[E 5 v]`: arrays in brackets, `nil`, numbers and strings unchanged.
-fn told(value: &Value) -> String {
+fn rendered(value: &Value) -> String {
     match value {
         Value::Null => "nil".into(),
-        Value::Array(elements) => format!("[{}]", elements.iter().map(told).collect::<Vec<_>>().join(" ")),
+        Value::Array(elements) => format!("[{}]", elements.iter().map(rendered).collect::<Vec<_>>().join(" ")),
         Value::Integer(number) => number.to_string(),
         Value::Error(text) => text.split(' ').next().unwrap_or_default().to_owned(),
         value => value.text(),
@@ -132,7 +132,7 @@ fn check(stamping: &mut Stamping, steps: &[(&str, &str)]) {
             Err(_) => stamping.ask(&resp::request(line.split(' '))),
         };
         let (reply, _) = Value::parse(&reply).unwrap();
-        assert_eq!(told(&reply), *expected, "{line}, in {steps:?}");
+        assert_eq!(rendered(&reply), *expected, "{line}, in {steps:?}");
     }
 }
 
@@ -354,7 +354,7 @@ fn changes() {
 }
 
 #[test]
-fn removals_are_forgotten_when_told_and_not_before_their_time() {
+fn removal_records_are_deleted_on_request_and_not_early() {
     let Some(redis) = Datastore::redis() else { return };
     let ours = &mut Stamping::of(&redis);
     let cleanup = |line: &str, time: u64| {
@@ -365,8 +365,8 @@ fn removals_are_forgotten_when_told_and_not_before_their_time() {
     check(ours, &[("5 del a b c", "0"), ("7 del c", "0"), ("5 hdel h f g", "0"), ("8 hdel h g", "0")]);
     assert_eq!(ours.run(&cleanup("del a b c", 5)), b":2\r\n");
     assert_eq!(ours.run(&cleanup("hdel h f g", 5)), b":1\r\n");
-    assert_eq!(told(&ours.client.ask("zrange ._rem-set 0 -1")), "[c]");
-    assert_eq!(told(&ours.client.ask("zrange ._rem-set_h 0 -1")), "[g]");
+    assert_eq!(rendered(&ours.client.ask("zrange ._rem-set 0 -1")), "[c]");
+    assert_eq!(rendered(&ours.client.ask("zrange ._rem-set_h 0 -1")), "[g]");
     assert!((1..=24 * 60 * 60).contains(&ours.client.ask("ttl ._rem-set_h").integer().unwrap()), "removed fields");
 }
 
@@ -399,7 +399,7 @@ fn more() {
     for time in 600_001..600_009 {
         run(&mut ours, "set k 1", time);
     }
-    assert_eq!(told(&ours.client.ask("zrange ._run-set 0 -1")), "[h]", "those of the last ten minutes");
+    assert_eq!(rendered(&ours.client.ask("zrange ._run-set 0 -1")), "[h]", "those of the last ten minutes");
 }
 
 /// Times of expired keys are found and removed without a request for these keys.
@@ -547,8 +547,8 @@ fn clients_notice_nothing() {
 /// Sets and hashes are returned in any order.
 fn sorted(value: &Value) -> Vec<String> {
     let mut words: Vec<_> = match value {
-        Value::Array(elements) => elements.iter().map(told).collect(),
-        value => vec![told(value)],
+        Value::Array(elements) => elements.iter().map(rendered).collect(),
+        value => vec![rendered(value)],
     };
     words.sort();
     words

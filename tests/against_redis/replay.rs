@@ -28,7 +28,7 @@ fn ask(client: &mut Client, frame: &[u8]) -> Value {
 }
 
 #[test]
-fn members_taken_by_chance_are_gone_everywhere() {
+fn randomly_popped_members_are_removed_everywhere() {
     let (Some(redis), Some(other)) = (Datastore::redis(), Datastore::redis()) else { return };
     let (mut first, mut second) = (redis.client(), other.client());
     for client in [&mut first, &mut second] {

@@ -138,7 +138,7 @@ fn commands_are_described_as_redis_does() {
 }
 
 #[test]
-fn keys_are_told_with_what_is_done_to_them() {
+fn keys_are_reported_with_their_access_flags() {
     let Some(redis) = super::redis(&[]) else { return };
     let mut both = Both::connect(&redis, None);
     let mut random = Random::from_seed(random::seed());

@@ -117,7 +117,7 @@ fn keys_are_where_redis_finds_them() {
 
 /// Commands that the kernel may serve have a reply of one element, whatever the arguments.
 #[test]
-fn fast_commands_say_one_thing() {
+fn fast_commands_have_replies_of_one_element() {
     let Some(redis) = super::redis(&[]) else { return };
     let mut client = redis.client();
     let mut random = Random::from_seed(random::seed());

@@ -20,7 +20,7 @@ fn start(users: &str, lines: &[&str]) -> (Node, PathBuf, TempDir) {
 }
 
 #[test]
-fn users_do_what_they_may() {
+fn users_are_limited_to_their_permissions() {
     let users = "user default on nopass resetkeys -@all +ping\nuser app on >secret ~app:* +@all -@dangerous\nuser admin on >root ~* &* +@all\n";
     let (node, path, _directory) = start(users, &[]);
     let error = |text: &str| Value::Error(text.to_owned());

@@ -62,7 +62,7 @@ fn malformed_requests_are_answered_as_redis_answers() {
         check(&redis, &node, input);
         assert_eq!(neighbour.ask("PING").text(), "PONG");
     }
-    // Lines without an end, longer than anybody needs.
+    // Lines without an end, longer than any valid request.
     check(&redis, &node, &[b"PING ".as_slice(), &vec![b'x'; 70_000]].concat());
     check(&redis, &node, &vec![0; 100_000]);
     until("nobody stays but the neighbour", || node.stat("client_connections") == 1);
@@ -116,7 +116,7 @@ fn half_closed_clients_get_what_is_outstanding() {
 }
 
 #[test]
-fn ten_thousand_come_and_go() {
+fn ten_thousand_connect_and_disconnect() {
     let Some(datastore) = Datastore::redis() else { return };
     let node = Node::before(&datastore);
     let mut neighbour = node.client();
@@ -181,7 +181,7 @@ fn malformed_memcached_commands_are_answered_and_cost_nothing() {
 }
 
 #[test]
-fn garbage_on_any_port_ends_nothing_but_itself() {
+fn garbage_on_any_port_closes_only_its_connection() {
     let node = Node::start(NodeOptions::embedded(Kind::Redis));
     let mut neighbour = node.client();
     let mut random = dynomite_tests::Random::from_seed(dynomite_tests::random::seed());

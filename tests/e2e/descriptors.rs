@@ -51,7 +51,7 @@ fn clients_do_not_keep_a_node_from_its_datastore() {
 
 /// At each port in turn: silent connections, and connections that send invalid requests.
 #[test]
-fn connections_that_say_nothing_valid_make_room() {
+fn connections_without_a_valid_request_are_closed_to_make_room() {
     let Some(mut cluster) = Cluster::start(Shape::redis(1, 2, 1).line("workers: 1")) else { return };
     let (settings, _directory) = limited(cluster.members[0].node.settings.clone(), 200);
     cluster.members[0].node.settings = settings;
@@ -85,7 +85,7 @@ fn connections_that_say_nothing_valid_make_room() {
     assert!(greet(&mut first), "a client that has said something stays");
 }
 
-/// Nodes of C Dynomite may be silent for long, so nobody knows whether these are useless.
+/// Nodes of C Dynomite may be silent for long, so it is unknown whether these are useless.
 #[test]
 fn silent_connections_from_a_members_address_make_room() {
     let Some(mut cluster) = Cluster::start(Shape::redis(1, 2, 1).line("workers: 1")) else { return };
@@ -107,7 +107,7 @@ fn silent_connections_from_a_members_address_make_room() {
 }
 
 #[test]
-fn a_client_that_says_nothing_is_closed_after_a_time() {
+fn a_silent_client_is_closed_after_a_timeout() {
     let node = Node::start(NodeOptions::embedded(Kind::Redis).line("first_request_timeout: 300"));
     let (mut silent, mut other) = (node.client(), node.client());
     assert!(greet(&mut other));
@@ -156,7 +156,7 @@ fn links_do_not_grow_with_workers() {
 }
 
 #[test]
-fn a_node_that_cannot_have_enough_does_not_start() {
+fn a_node_without_enough_descriptors_does_not_start() {
     let (settings, _directory) = limited(NodeOptions::embedded(Kind::Redis).line("workers: 20"), 100);
     let mut node = Node::start_unchecked(settings);
     assert_eq!(node.ended(), Some(1));

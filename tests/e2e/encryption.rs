@@ -1,4 +1,4 @@
-//! Clusters whose nodes talk TLS, and who is kept out of them.
+//! Clusters whose nodes talk TLS, and the connections that they refuse.
 
 use std::fs;
 use std::path::Path;
@@ -143,7 +143,7 @@ fn a_node_that_has_left_comes_back() {
 const GREETING: &[u8] = b"   $2014$ 1 3 0 1 1 *1 d *14\r\n*1\r\n$4\r\nPING\r\n";
 
 #[test]
-fn plaintext_is_refused_and_the_slow_delay_nobody() {
+fn plaintext_is_refused_and_slow_handshakes_delay_no_client() {
     let certificates = Certificates::new();
     let shape = Shape::embedded(1, 2, 1).line("secure_server_option: all");
     let cluster = start(shape, |settings, place| settings.line(&certificates.line(place)));

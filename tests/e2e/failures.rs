@@ -166,7 +166,7 @@ fn a_node_may_be_started_before_its_datastore() {
 }
 
 #[test]
-fn a_stalled_datastore_times_out_and_its_late_replies_are_nobodys() {
+fn a_stalled_datastore_times_out_and_its_late_replies_are_dropped() {
     let Some(datastore) = Datastore::redis() else { return };
     let node = Node::start(NodeOptions::before(&datastore).line("timeout: 300").line("server_retry_timeout: 100"));
     let mut client = node.client();
@@ -212,7 +212,7 @@ fn one_late_reply_fails_one_request_and_not_its_neighbours() {
 }
 
 #[test]
-fn a_datastore_that_talks_nonsense_is_left_and_tried_again() {
+fn a_datastore_that_sends_invalid_replies_is_reconnected() {
     let fake = Fake::start(|words| match words.get(1).map(String::as_str) {
         Some("nonsense") => Answer::Reply(b"what?\r\n".to_vec()),
         Some("half") => Answer::HangUp(b"$100\r\nhalf of".to_vec()),

@@ -6,7 +6,7 @@ use dynomite_tests::resp::{request, words};
 use dynomite_tests::{Client, Datastore, Kind, Node, NodeOptions, Value, until};
 
 #[test]
-fn a_client_too_many_is_told_or_closed_and_the_others_stay() {
+fn a_client_over_the_limit_is_refused_and_the_others_stay() {
     let Some(datastore) = Datastore::redis() else { return };
     let node = Node::start(NodeOptions::before(&datastore).line("client_connections: 5"));
     until("the harness' own client is gone", || node.stat("client_connections") == 0);
@@ -103,13 +103,13 @@ fn a_reply_too_large_fails_its_request_alone() {
     let lists = ["LRANGE list", "GETRANGE k5000"].map(|ask| asks(ask).collect::<Vec<u8>>()).concat();
     let values: Vec<u8> = sizes.iter().flat_map(|size| words(&format!("GET k{size}"))).collect();
     client.send(&[words("ECHO before"), values, lists].concat());
-    let told = |client: &mut Client| match client.reply() {
+    let reported = |client: &mut Client| match client.reply() {
         Value::Bulk(value) if value.len() > 100 => value.len().to_string(),
         other => other.text(),
     };
     let error = "ERR Dynomite: The reply is longer than reply_bytes_max";
     for expected in ["before", "4087", error, error, error, error, error, "behind", error, "behind"] {
-        assert_eq!(told(&mut client), expected);
+        assert_eq!(reported(&mut client), expected);
     }
     assert_eq!(node.stat("reply_too_large"), 6);
     assert_eq!(node.stat("datastore_connects"), connects, "no connection was closed");
@@ -165,7 +165,7 @@ fn more_requests_than_may_be_outstanding_are_answered_in_time() {
 }
 
 #[test]
-fn what_the_datastore_queue_cannot_hold_is_refused() {
+fn requests_beyond_the_datastore_queue_are_refused() {
     let Some(datastore) = Datastore::redis() else { return };
     let settings = NodeOptions::before(&datastore).line("datastore_queue_bytes_max: 65536").line("timeout: 20000");
     let node = Node::start(settings);

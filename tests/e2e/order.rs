@@ -17,13 +17,13 @@ fn many_clients_get_their_own_replies_in_order() {
 }
 
 #[test]
-fn also_over_several_datastore_connections_and_workers() {
+fn order_holds_with_several_datastore_connections_and_workers() {
     let Some(datastore) = Datastore::redis() else { return };
     check(NodeOptions::before(&datastore).line("datastore_connections: 3").line("workers: 3"));
 }
 
 #[test]
-fn also_before_the_embedded_datastore() {
+fn order_holds_with_the_embedded_datastore() {
     let node = Node::start(NodeOptions::embedded(Kind::Redis));
     // The embedded datastore has no scripts.
     let workload = Workload { time: random::seconds(2), scripts: false, ..Workload::new(random::seed()) };

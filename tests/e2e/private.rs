@@ -133,7 +133,7 @@ fn a_client_may_be_blocked_longer_than_any_timeout() {
 }
 
 #[test]
-fn a_blocked_client_that_hangs_up_takes_nothing_with_it() {
+fn a_blocked_client_that_disconnects_consumes_no_element() {
     let Some(datastore) = Datastore::redis() else { return };
     let node = Node::before(&datastore);
     let mut other = node.client();
@@ -150,7 +150,7 @@ fn a_blocked_client_that_hangs_up_takes_nothing_with_it() {
 
 /// The datastore must learn of the end before it gets the next request.
 #[test]
-fn what_is_pushed_right_after_a_blocked_client_has_ended_is_kept() {
+fn an_element_pushed_right_after_a_blocked_client_has_ended_is_kept() {
     let Some(datastore) = Datastore::redis() else { return };
     let node = Node::start(NodeOptions::before(&datastore).line("workers: 1"));
     let mut other = node.client();
@@ -374,7 +374,7 @@ fn a_script_that_does_not_end_can_be_ended_from_every_worker() {
 
 /// Redis answers BUSY on all connections but the script's, so that one must not be shared with others.
 #[test]
-fn a_long_script_makes_nobody_wait() {
+fn a_long_script_does_not_delay_other_clients() {
     let Some(datastore) = Datastore::start_with(Kind::Redis, &["--busy-reply-threshold", "50"]) else { return };
     let node = Node::before(&datastore);
     let mut others: Vec<Client> = (0..8).map(|_| node.client()).collect();
@@ -442,7 +442,7 @@ fn reset_forgets_everything() {
 }
 
 #[test]
-fn connections_of_ones_own_are_given_back() {
+fn private_connections_are_released() {
     let Some(datastore) = Datastore::redis() else { return };
     let node = Node::before(&datastore);
     let connected = |expected: &dyn Fn(usize) -> bool| {

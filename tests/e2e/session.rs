@@ -4,7 +4,7 @@ use dynomite_tests::resp::words;
 use dynomite_tests::{Datastore, Kind, Node, NodeOptions, Value};
 
 #[test]
-fn hello_says_who_answers_and_switches_the_protocol() {
+fn hello_describes_the_server_and_switches_the_protocol() {
     let Some(datastore) = Datastore::redis() else { return };
     let node = Node::before(&datastore);
     let mut client = node.client();

@@ -8,7 +8,7 @@ use dynomite_tests::resp::{request, words};
 use dynomite_tests::{Answer, Client, Datastore, Fake, Kind, Node, NodeOptions, exposition, until};
 
 #[test]
-fn what_happened_is_counted() {
+fn events_are_counted() {
     let Some(datastore) = Datastore::redis() else { return };
     let node = Node::before(&datastore);
     until("the harness' own client is gone", || node.stat("client_connections") == 0);
@@ -65,7 +65,7 @@ fn requests_and_replies_come_to_the_same() {
     listener.reply();
     let requests = requests + 3;
     until("pushes are no replies", || since() == [requests, requests, 3, 0, 1]);
-    // The client disconnects before the reply: the datastore is told, and answers that it has nothing.
+    // The client disconnects before the reply: the datastore is notified, and answers that it has nothing.
     let mut gone = node.client();
     gone.send(&words("BLPOP none 0"));
     until("it waits", || node.stat("alloc_msgs") == 1);
@@ -74,7 +74,7 @@ fn requests_and_replies_come_to_the_same() {
 }
 
 #[test]
-fn what_waits_for_the_datastore_is_shown() {
+fn the_datastore_queue_is_reported() {
     let goes_on = Arc::new(AtomicBool::new(false));
     let fake = Fake::start({
         let goes_on = goes_on.clone();
@@ -146,7 +146,7 @@ fn commands_are_counted_by_their_names() {
 }
 
 #[test]
-fn idle_visitors_hold_up_nobody() {
+fn idle_connections_delay_no_request() {
     let Some(datastore) = Datastore::redis() else { return };
     let node = Node::before(&datastore);
     let idle: Vec<Client> = (0..200).map(|_| Client::connect(node.stats_address())).collect();

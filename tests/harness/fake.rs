@@ -67,13 +67,13 @@ fn serve(mut stream: TcpStream, answer: &(impl Fn(&[String]) -> Answer + ?Sized)
             inbox.drain(..len);
             let words: Vec<String> = request.elements().iter().map(Value::text).collect();
             // The node, and a test that waits for the node, may check whether the datastore is available.
-            let told = match words.first() {
+            let reported = match words.first() {
                 Some(word) if word.eq_ignore_ascii_case("ping") => Answer::Reply(b"+PONG\r\n".to_vec()),
                 // The node asks whether transactions are allowed.
                 Some(word) if word == "MULTI" || word == "DISCARD" => Answer::Reply(b"+OK\r\n".to_vec()),
                 _ => answer(&words),
             };
-            let (bytes, goes_on) = match told {
+            let (bytes, goes_on) = match reported {
                 Answer::Reply(bytes) => (bytes, true),
                 Answer::After(time, bytes) => {
                     std::thread::sleep(time);

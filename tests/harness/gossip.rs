@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn all_know_all_after_a_few_rounds() {
+    fn every_node_knows_every_member_after_a_few_rounds() {
         for (nodes, percent, rounds_max) in [(3, 0, 3), (6, 0, 3), (50, 0, 6), (50, 30, 10), (100, 10, 10)] {
             for seed in 0..if nodes < 50 { 10 } else { 1 } {
                 let rounds = Simulation::start(nodes, percent, seed).settle();

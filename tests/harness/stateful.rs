@@ -106,7 +106,7 @@ pub fn run(node: &Node, behind: &Datastore, alone: &Datastore, time: Duration, c
         }
         other.ask("FLUSHALL");
         other_alone.ask("FLUSHALL");
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         let (mut through, mut direct) = (connect(node), Direct::connect(alone));
         let mut is_queueing = false;
         for _ in 0..1 + random.below(PIPELINES) {
@@ -118,23 +118,23 @@ pub fn run(node: &Node, behind: &Datastore, alone: &Datastore, time: Duration, c
             let bytes: Vec<u8> = lines.iter().flat_map(|line| words(line)).collect();
             let mut cuts: Vec<usize> = (0..random.below(4)).map(|_| random.below(bytes.len())).collect();
             cuts.sort_unstable();
-            told.push(format!("{lines:?}"));
+            reported.push(format!("{lines:?}"));
             let expected = Heard::of(&direct.ask(&bytes));
             through.send_cut(&bytes, &cuts);
             let got = Heard::from(&mut through, &expected);
-            assert_eq!(got.in_order(), expected.in_order(), "the last of\n{}", told.join("\n"));
+            assert_eq!(got.in_order(), expected.in_order(), "the last of\n{}", reported.join("\n"));
             if random.one_in(2) {
                 let line = random.pick(OTHERS);
-                told.push(format!("another client: {line}"));
-                assert_eq!(other.ask(line), other_alone.ask(line), "the last of\n{}", told.join("\n"));
+                reported.push(format!("another client: {line}"));
+                assert_eq!(other.ask(line), other_alone.ask(line), "the last of\n{}", reported.join("\n"));
                 // The messages that it causes.
                 let expected = Heard::of(&direct.ask(b""));
                 let got = Heard::from(&mut through, &expected);
-                assert_eq!(got, expected, "the last of\n{}", told.join("\n"));
+                assert_eq!(got, expected, "the last of\n{}", reported.join("\n"));
             }
         }
         through.send(&words("QUIT"));
-        assert_eq!(through.rest(), b"+OK\r\n", "there is more than there should be, behind\n{}", told.join("\n"));
+        assert_eq!(through.rest(), b"+OK\r\n", "there is more than there should be, behind\n{}", reported.join("\n"));
     }
     println!("{clients} clients");
 }

@@ -140,7 +140,7 @@ fn a_client_may_take_its_time_with_a_long_reply() {
 
 /// Redis' own FAILOVER does this: writes are delayed while reads are answered.
 #[test]
-fn writes_that_wait_are_not_held_against_the_kernel() {
+fn waiting_writes_do_not_disable_the_fast_path() {
     let _alone = crate::alone();
     let Some((datastore, node)) = node(&["timeout: 300"]) else { return };
     let mut reader = adopted(&node);

@@ -51,7 +51,7 @@ fn kernel_check(cgroup: &Path) -> String {
 }
 
 #[test]
-fn a_cgroup_of_the_datastore_alone() {
+fn the_datastore_may_have_its_own_cgroup() {
     let _alone = crate::alone();
     let Some(root) = crate::cgroup() else { return };
     let own = fs::read_to_string("/proc/self/cgroup").expect("it is there");

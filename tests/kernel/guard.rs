@@ -301,7 +301,7 @@ fn strangers_are_dropped_generically() {
 }
 
 #[test]
-fn somebody_elses_program_stays() {
+fn a_foreign_program_is_not_replaced() {
     let Some(cable) = Cable::new() else { return };
     let (first, second) = (guard(Mode::Observe, 0), guard(Mode::Observe, 0));
     for place in [XdpMode::Native, XdpMode::Generic] {
@@ -487,7 +487,7 @@ const OPTIONS: &[u8] = &[0, 1, 4, 0, 0, 0, 0];
 
 /// In whichever way Linux accepts a SYN, one from a stranger is rejected and one from a member is not.
 #[test]
-fn strangers_do_not_come_in_pieces() {
+fn strangers_cannot_pass_in_fragments() {
     let Some(cable) = Cable::new() else { return };
     let guard = guard(Mode::Observe, 0);
     cable.attach(&guard, None).unwrap_or_else(|error| panic!("{error}"));
@@ -545,7 +545,7 @@ fn is_taken(cable: &Cable) -> bool {
 }
 
 #[test]
-fn a_node_guards_and_lets_go_when_it_ends() {
+fn the_guard_is_detached_when_the_node_stops() {
     let Some(cable) = Cable::new() else { return };
     for ends in [|node: &mut Node| assert_eq!(node.stop(), Some(0)), |node: &mut Node| node.kill()] {
         let mut node = Node::start(node(&cable, "mode: auto, interface: [eth0, eth7], guard: enforce"));

@@ -48,7 +48,7 @@ fn a_datastore_that_does_not_answer_costs_an_error_after_the_timeout() {
 }
 
 #[test]
-fn a_client_that_resets_is_no_loss_of_the_datastore() {
+fn a_client_reset_is_not_counted_as_a_datastore_failure() {
     let _alone = crate::alone();
     let Some((_datastore, node)) = node(&[]) else { return };
     for _ in 0..20 {

@@ -231,7 +231,7 @@ fn switch(node: &Node, is_over: &AtomicBool) {
 }
 
 #[test]
-fn replies_are_those_of_a_model_whatever_the_habit() {
+fn replies_match_the_model_for_every_request_pattern() {
     let _alone = crate::alone();
     let Some((_datastore, node)) = crate::node(&[PATIENT]) else { return };
     check(Kind::Redis, &[&node], 12, 6, |_| {});
@@ -239,7 +239,7 @@ fn replies_are_those_of_a_model_whatever_the_habit() {
 
 /// The daemon answers all clients while there are many, the kernel while there are few.
 #[test]
-fn also_while_few_become_many_and_few_again() {
+fn order_holds_while_the_number_of_clients_changes() {
     let _alone = crate::alone();
     let Some((_datastore, node)) = crate::node(&["kernel: {mode: required}", PATIENT]) else { return };
     let crowd = |is_over: &AtomicBool| {
@@ -262,7 +262,7 @@ fn also_while_few_become_many_and_few_again() {
 }
 
 #[test]
-fn also_over_one_worker_and_few_flows() {
+fn order_holds_with_one_worker_and_few_flows() {
     let _alone = crate::alone();
     let lines = ["workers: 1", "datastore_connections: 1", PATIENT];
     let Some((_datastore, node)) = crate::node(&lines) else { return };
@@ -270,21 +270,21 @@ fn also_over_one_worker_and_few_flows() {
 }
 
 #[test]
-fn also_while_it_is_switched_off_and_on() {
+fn order_holds_while_the_fast_path_is_switched_off_and_on() {
     let _alone = crate::alone();
     let Some((_datastore, node)) = crate::node(&[PATIENT]) else { return };
     check(Kind::Redis, &[&node], 12, 6, |is_over| switch(&node, is_over));
 }
 
 #[test]
-fn also_before_memcached() {
+fn order_holds_with_memcached() {
     let _alone = crate::alone();
     let Some((_datastore, node)) = crate::node_before(Datastore::memcached(), &[PATIENT]) else { return };
     check(Kind::Memcached, &[&node], 12, 4, |is_over| switch(&node, is_over));
 }
 
 #[test]
-fn also_on_the_local_route() {
+fn order_holds_on_the_local_route() {
     let _alone = crate::alone();
     for (kind, hot_keys) in [(Kind::Redis, "off"), (Kind::Redis, "auto"), (Kind::Memcached, "off")] {
         let lines = [crate::local::LOCAL, PATIENT, &format!("hot_keys: {{mode: {hot_keys}}}")];
@@ -300,7 +300,7 @@ fn also_on_the_local_route() {
 
 /// Two of three keys belong to other nodes, so the kernel must not answer for them.
 #[test]
-fn also_in_a_ring_of_several_nodes() {
+fn order_holds_in_a_ring_of_several_nodes() {
     let _alone = crate::alone();
     if crate::cgroup().is_none() {
         return;

@@ -29,7 +29,7 @@ fn the_self_test_holds_on_this_kernel() {
     check();
 }
 
-/// Loopback interfaces have 64 KB segments, unless somebody has given them those of a network card.
+/// Loopback interfaces have 64 KB segments, unless they are configured with those of a network card.
 #[test]
 fn the_self_test_holds_with_short_segments() {
     let (Some(_), Some(netns)) = (crate::cgroup(), Netns::new()) else { return };

@@ -97,7 +97,7 @@ fn memcached_has_connections_for_others() {
 }
 
 #[test]
-fn a_datastore_that_comes_late_is_asked_then() {
+fn a_datastore_that_starts_late_is_used_once_it_listens() {
     let _alone = crate::alone();
     let (Some(_), Some(mut datastore)) = (crate::cgroup(), Datastore::redis()) else { return };
     datastore.kill();
@@ -110,7 +110,7 @@ fn a_datastore_that_comes_late_is_asked_then() {
 }
 
 #[test]
-fn a_datastore_that_keeps_it_to_itself_gets_few_flows() {
+fn a_datastore_with_an_unknown_connection_limit_gets_few_flows() {
     let _alone = crate::alone();
     let silent = Datastore::start_with(Kind::Redis, &["--rename-command", "CONFIG", ""]);
     let (Some(_), Some(datastore)) = (crate::cgroup(), silent) else { return };

@@ -107,7 +107,7 @@ fn shortcut_with_large_values_both_ways() {
 }
 
 #[test]
-fn shortcut_parks_little_before_a_datastore_that_stands_still() {
+fn shortcut_buffers_little_for_a_stalled_datastore() {
     let _alone = crate::alone();
     let Some((datastore, node)) = node(&["workers: 1", "timeout: 20000"]) else { return };
     let values: Vec<Vec<u8>> = (0..40).map(|number| vec![number; 500_000]).collect();
@@ -282,7 +282,7 @@ fn shortcut_of_a_killed_node_leaves_nothing_behind() {
 }
 
 #[test]
-fn shortcut_is_taken_by_who_wants_it_alone() {
+fn shortcut_is_used_only_if_configured() {
     let _alone = crate::alone();
     let Some(_) = crate::cgroup() else { return };
     let Some(datastore) = Datastore::redis() else { return };

@@ -15,7 +15,7 @@ fn start(datastore: &Datastore, mode: &str, lines: &[&str]) -> Node {
 }
 
 #[test]
-fn nothing_to_be_routed_is_said_and_not_started_where_it_is_required() {
+fn an_unroutable_configuration_is_logged_and_fails_in_required_mode() {
     let _alone = crate::alone();
     let (Some(_), Some(datastore)) = (crate::cgroup(), Datastore::redis()) else { return };
     let of_two = ["hash: md5", "rack: r", "datacenter: d", "dyn_seeds:\n  - 127.0.0.2:8101:r:d:7"];
@@ -36,7 +36,7 @@ fn nothing_to_be_routed_is_said_and_not_started_where_it_is_required() {
 }
 
 #[test]
-fn who_comes_second_takes_over() {
+fn a_second_node_takes_over() {
     let _alone = crate::alone();
     let (Some(_), Some(datastore)) = (crate::cgroup(), Datastore::redis()) else { return };
     let node = || Node::start(NodeOptions::before(&datastore).line("kernel: {busy_clients_max: 1000000}"));

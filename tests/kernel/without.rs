@@ -140,7 +140,7 @@ fn is_root() -> bool {
 }
 
 #[test]
-fn nobody_is_told_which_capabilities_are_missing() {
+fn an_unprivileged_user_sees_which_capabilities_are_missing() {
     if !is_root() {
         return;
     }
@@ -203,7 +203,7 @@ fn too_little_memory_may_be_locked() {
 
 /// As in a container: root, with every capability, of a user namespace alone.
 #[test]
-fn roots_of_user_namespaces_are_not_roots() {
+fn root_in_a_user_namespace_is_not_privileged() {
     if need("unshare").is_none() {
         return;
     }

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn what_run_needs_is_found() {
+    fn the_options_that_run_needs_are_found() {
         let start = "dyn_o_mite:\n  listen: 127.0.0.1:8102\n";
         check(
             &format!("{start}  servers:\n  - 127.0.0.1:6379:1 redis\n"),

@@ -9,7 +9,7 @@ use crate::stats::render;
 
 const OK: &str = "OK\r\n";
 
-/// So many peers are listed when a name is none of theirs.
+/// The number of peers that are listed when a name matches no peer.
 const PEERS_LISTED_MAX: usize = 100;
 
 fn text(body: impl Into<String>) -> Result<HttpReply, AccessDenial> {
@@ -388,20 +388,20 @@ mod tests {
 
     /// Returns the orders for peers that the control thread received while `act` ran.
     fn commanded(admin: &Arc<Admin>, act: impl FnOnce()) -> Vec<(PeerVerb, Option<String>)> {
-        let heard = Arc::new(Mutex::new(Vec::new()));
-        let log = heard.clone();
+        let incoming = Arc::new(Mutex::new(Vec::new()));
+        let log = incoming.clone();
         admin.control.listen(move |change| {
             let Change::Peer { verb, name } = change else { panic!("{change:?}") };
             log.lock().unwrap().push((*verb, name.clone()));
         });
         act();
-        std::mem::take(&mut heard.lock().unwrap())
+        std::mem::take(&mut incoming.lock().unwrap())
     }
 
     #[test]
     fn peers_are_commanded_by_name_or_all() {
         let admin = Arc::new(admin());
-        let heard = commanded(&admin, || {
+        let incoming = commanded(&admin, || {
             for path in ["/peer/down/127.0.0.2", "/peer/reset/all", "/peer/up/a/b"] {
                 assert_eq!(get(&admin, path).text(), OK);
             }
@@ -410,7 +410,10 @@ mod tests {
             }
         });
         let name = |name: &str| Some(name.to_owned());
-        assert_eq!(heard, [(PeerVerb::Down, name("127.0.0.2")), (PeerVerb::Reset, None), (PeerVerb::Up, name("a/b"))]);
+        assert_eq!(
+            incoming,
+            [(PeerVerb::Down, name("127.0.0.2")), (PeerVerb::Reset, None), (PeerVerb::Up, name("a/b"))]
+        );
     }
 
     #[test]
@@ -421,7 +424,7 @@ mod tests {
             let answer = get(&admin, "/peer/reset/nobody");
             assert_eq!((answer.status.as_u16(), answer.text()), (404, body));
         };
-        let heard = commanded(&admin, || {
+        let incoming = commanded(&admin, || {
             refused("refused: 'nobody' is none of the 0 peers:\r\n");
             for (host, port) in [("127.0.0.2", 8101), ("127.0.0.2", 8201), ("b", 8101)] {
                 peer_registry.status_of(&peer(host, port));
@@ -432,7 +435,7 @@ mod tests {
             }
         });
         let down = |name: &str| (PeerVerb::Down, Some(name.to_owned()));
-        assert_eq!(heard, ["127.0.0.2:8101", "127.0.0.2:8201", "127.0.0.2:8201", "b:8101"].map(down));
+        assert_eq!(incoming, ["127.0.0.2:8101", "127.0.0.2:8201", "127.0.0.2:8201", "b:8101"].map(down));
     }
 
     #[test]

@@ -14,8 +14,8 @@ use super::routes::{Effect, HttpRoute, Parameter, ROUTES};
 use crate::http::{self, FetchedDocument};
 
 /// An answer may have to wait for other nodes, for files that are read, or for a new process, which has a minute to come to serve.
-const PATIENCE: Duration = Duration::from_secs(90);
-const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(90);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 const V1: &str = "/v1/";
@@ -171,7 +171,7 @@ pub async fn until_ended(host: &str, port: u16) {
 
 pub async fn ask(host: &str, port: u16, path: &str) -> Result<FetchedDocument, String> {
     let question = AdminCall { method: "GET", path: path.to_owned() };
-    tokio::time::timeout(CONNECT_PATIENCE, ask_as(host, port, &question, &Operator::default()))
+    tokio::time::timeout(CONNECT_TIMEOUT, ask_as(host, port, &question, &Operator::default()))
         .await
         .map_err(|_| "no complete answer in time".to_owned())?
 }
@@ -184,7 +184,7 @@ async fn ask_as(host: &str, port: u16, question: &AdminCall, operator: &Operator
     let length = if *method == "POST" { "Content-Length: 0\r\n" } else { "" };
     let request = format!("{method} {path} HTTP/1.0\r\nHost: localhost\r\n{length}{authorization}\r\n");
     let late = |_| "no complete answer in time".to_owned();
-    let stream = tokio::time::timeout(CONNECT_PATIENCE, http::connect(host, port)).await.map_err(late)??;
+    let stream = tokio::time::timeout(CONNECT_TIMEOUT, http::connect(host, port)).await.map_err(late)??;
     let exchange = async {
         let Some(tls) = &operator.tls else {
             return http::exchange(stream, request.as_bytes(), ANSWER_BYTES_MAX).await;
@@ -193,7 +193,7 @@ async fn ask_as(host: &str, port: u16, question: &AdminCall, operator: &Operator
         let stream = TlsConnector::from(tls.clone()).connect(name, stream).await.map_err(|error| error.to_string())?;
         http::exchange(stream, request.as_bytes(), ANSWER_BYTES_MAX).await
     };
-    tokio::time::timeout(PATIENCE, exchange).await.map_err(late)?
+    tokio::time::timeout(TIMEOUT, exchange).await.map_err(late)?
 }
 
 #[cfg(test)]

@@ -35,14 +35,14 @@ pub const CONNECTIONS_MAX: usize = 32;
 /// For the first request of a connection, and for the body of each.
 const REQUEST_PATIENCE: Duration = Duration::from_secs(5);
 /// A handler may wait for workers or read files.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(60);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Between two requests of a connection. Longer than the usual interval of a scraper.
-const IDLE_PATIENCE: Duration = Duration::from_secs(75);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 /// A connection that was idle for a shorter time may still be sending its answer, or may just have been made.
 const IDLE_AT_LEAST: Duration = Duration::from_millis(20);
 /// Time and size limits for reading what a client still sends after the last answer. Closing a connection with unread data
 /// would reset it, and the client might lose the answer.
-const REST_PATIENCE: Duration = Duration::from_secs(1);
+const REST_TIMEOUT: Duration = Duration::from_secs(1);
 const REST_BYTES_MAX: usize = 1 << 20;
 /// Pause after a failed accept, usually because of too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -85,8 +85,8 @@ impl HttpActivity {
         let (phase, elapsed) = self.now();
         let patience = match phase {
             HttpPhase::New => REQUEST_PATIENCE,
-            HttpPhase::Receiving | HttpPhase::Answering => ANSWER_PATIENCE,
-            HttpPhase::Idle => IDLE_PATIENCE,
+            HttpPhase::Receiving | HttpPhase::Answering => ANSWER_TIMEOUT,
+            HttpPhase::Idle => IDLE_TIMEOUT,
         };
         patience.saturating_sub(elapsed)
     }
@@ -206,7 +206,7 @@ async fn talk(
 async fn close(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
     stream.shutdown().await?;
     let mut rest = [0; 4096];
-    let _ = timeout(REST_PATIENCE, async {
+    let _ = timeout(REST_TIMEOUT, async {
         let mut taken = 0;
         while taken < REST_BYTES_MAX {
             match stream.read(&mut rest).await {
@@ -228,7 +228,7 @@ async fn respond(
     admin.stats.bump(Stat::admin_requests);
     admin.stats.bump(Stat::stats_count);
     let (head, body) = request.into_parts();
-    // Every HTTP/1.1 client sends a Host. What comes without one is written by hand, and read until the end, as with C Dynomite.
+    // Every HTTP/1.1 client sends a Host. A request without one is written by hand, and read until the end, as with C Dynomite.
     let is_by_hand = !head.headers.contains_key(HOST);
     let body = timeout(REQUEST_PATIENCE, Limited::new(body, BODY_BYTES_MAX).collect()).await;
     activity.enter(HttpPhase::Answering);

@@ -1,5 +1,5 @@
 //! The stats port: documents about the node, and an operator's switches.
-//! Owns: what a path does and says, and who may ask. Runs on the control thread. In reading order: `http` (connections),
+//! Owns: the action and reply of each path, and access control. Runs on the control thread. In reading order: `http` (connections),
 //! `request` (what was asked), `routes` (the table of paths), `visitor` (requests that a web page may have sent), `authority` (who
 //! may change something), `v1` and `actions` (what the paths do). `client` and `status` ask the ports of this and other nodes.
 
@@ -57,9 +57,9 @@ pub trait MembershipActions: Send + Sync {
     fn relocate(&self, tokens: &str) -> Result<(), String>;
     /// Gives this node the tokens and the keys of the member at this address, which is away.
     fn replace(self: Arc<Self>, name: &str) -> Result<(), String>;
-    /// Tells all others that the member at this address, which is away, is none any more.
+    /// Announces that the unreachable member at this address is removed.
     fn remove(&self, name: &str) -> Result<(), String>;
-    /// Tells all others that this node is no member any more. `is_forced`: also if its neighbours would miss data.
+    /// Announces that this node leaves the cluster. `is_forced`: also if its neighbours would miss data.
     fn leave(&self, is_forced: bool) -> Result<(), String>;
 }
 
@@ -67,7 +67,7 @@ pub trait MembershipActions: Send + Sync {
 pub trait Ring: Send + Sync {
     fn topology(&self) -> Arc<Topology>;
     fn token(&self, key: &[u8]) -> Token;
-    /// Returns the version and features of a node, if gossip has told them.
+    /// Returns the version and features of a node, if they are known from gossip.
     fn release(&self, peer: PeerId) -> Option<Release>;
 }
 
@@ -138,12 +138,12 @@ pub struct Admin {
 }
 
 /// How long a node that was just started waits for its peers before it asks for clients. Writes above `dc_one` would fail.
-const LINKS_PATIENCE: Duration = Duration::from_secs(2);
+const LINKS_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Admin {
     /// Why clients should go to other nodes for now. Empty: they should come.
     pub fn not_ready(&self) -> Vec<&'static str> {
-        let is_new = self.started.elapsed() < LINKS_PATIENCE;
+        let is_new = self.started.elapsed() < LINKS_TIMEOUT;
         let lacks_links = || self.peer_registry.as_ref().is_some_and(|registry| registry.lacks_links());
         let reasons = [
             (is_new && lacks_links(), "the node was just started, and not all peers are connected"),

@@ -154,7 +154,7 @@ pub fn overview(admin: &Admin, request: &HttpRequest) -> Handled {
             "datastore_up": !admin.is_datastore_away(),
             "uptime_seconds": process.uptime_secs,
         },
-        // They only grow: whoever asks twice knows the rates.
+        // They only grow, so two samples give the rates.
         "counters": {
             "requests": count(Stat::client_requests),
             "kernel": answered_by_kernel(&sections),

@@ -107,7 +107,7 @@ const LEVELS: &str = "dc_one|dc_quorum|dc_safe_quorum|dc_each_safe_quorum";
 pub const SEEDS_PATH: &str = "/REST/v1/admin/get_seeds";
 
 pub static ROUTES: &[HttpRoute] = &[
-    read("/v1/server", "this node: version, process, place, and whether clients should come", v1::server),
+    read("/v1/server", "this node: version, process, place, and readiness", v1::server),
     HttpRoute {
         parameters: &[optional("option", "OPTION")],
         ..read(
@@ -154,18 +154,23 @@ pub static ROUTES: &[HttpRoute] = &[
         parameters: &[optional("kind", "all|slow|large_request|large_reply")],
         ..read("/v1/slow-log", "requests that took long or were large, the newest first", monitoring::slow_log)
     },
-    read("/v1/overview", "what the page at /ui and `dynomite top` show", monitoring::overview),
+    read("/v1/overview", "the data shown by the page at /ui and by `dynomite top`", monitoring::overview),
     read("/v1/state", "whether this node's datastore is read and written", v1::state),
-    change("/v1/state", &[required("state", "standby|writes_only|resuming|normal")], "another state", v1::set_state),
+    change(
+        "/v1/state",
+        &[required("state", "standby|writes_only|resuming|normal")],
+        "set the node's state",
+        v1::set_state,
+    ),
     read("/v1/consistency", "the levels that new connections start with", v1::consistency),
     change(
         "/v1/consistency",
         &[optional("read", LEVELS), optional("write", LEVELS)],
-        "other levels for connections that are made from now on",
+        "set the levels for new connections",
         v1::set_consistency,
     ),
     read("/v1/read-repairs", "whether replicas that a read finds out of date are corrected", v1::read_repairs),
-    change("/v1/read-repairs", &[required("repairs", "on|off")], "switches that", v1::set_read_repairs),
+    change("/v1/read-repairs", &[required("repairs", "on|off")], "switch read repair on or off", v1::set_read_repairs),
     read("/v1/timeout-factor", "the factor by which every timeout is multiplied", v1::timeout_factor),
     change("/v1/timeout-factor", &[required("factor", "1-10")], "multiplies every timeout", v1::set_timeout_factor),
     read("/v1/log-level", "the log level", v1::log_level),
@@ -176,7 +181,12 @@ pub static ROUTES: &[HttpRoute] = &[
         v1::set_log_level,
     ),
     read("/v1/kernel", "the fast path: which parts are on, and why others are off", v1::kernel),
-    change("/v1/kernel", &[required("mode", "on|off")], "the fast path; the guard stays as it is", v1::set_kernel),
+    change(
+        "/v1/kernel",
+        &[required("mode", "on|off")],
+        "switch the fast path on or off; the guard is not affected",
+        v1::set_kernel,
+    ),
     change("/v1/reset-histograms", &[], "reset the histograms of latencies and sizes", v1::reset_histograms),
     change("/v1/join", &[], "fill this node's datastore from a replica, then read from it and write to it", v1::join),
     read("/v1/hints", "which replicas have missed writes, as far as this node knows", v1::hints),
@@ -191,7 +201,7 @@ pub static ROUTES: &[HttpRoute] = &[
         "long tasks (join, cleanup, repair, rebuild; fetch after move, replace and leave) and how far they are, the newest first",
         v1::jobs,
     ),
-    change("/v1/jobs", &[required("action", "cancel"), required("job", "ID")], "ends it", v1::cancel_job),
+    change("/v1/jobs", &[required("action", "cancel"), required("job", "ID")], "cancel this job", v1::cancel_job),
     change("/v1/rebuild", &[], "replace all of this node's keys that differ from other replicas", v1::rebuild),
     change(
         "/v1/move",
@@ -208,7 +218,7 @@ pub static ROUTES: &[HttpRoute] = &[
     change(
         "/v1/remove",
         &[required("node", "ADDRESS")],
-        "a member that is away is none any more; its neighbours get its range",
+        "remove an unreachable member; its neighbours get its range",
         v1::remove,
     ),
     change("/v1/cleanup", &[], "delete the keys that other nodes of this rack own and have", v1::clean_up),
@@ -223,7 +233,7 @@ pub static ROUTES: &[HttpRoute] = &[
     read("/ui", "a page that shows this node and its cluster, for browsers", monitoring::page),
     legacy_read("/help", "this list", actions::help),
     legacy_read("/ping", "OK while the process lives", actions::ping),
-    legacy_read("/healthz", "the same, by the name that probes expect", actions::ping),
+    legacy_read("/healthz", "OK while the process runs, for liveness probes", actions::ping),
     legacy_read("/readyz", "OK while clients should be sent here, else 503 and the reasons", actions::ready),
     legacy_read("/cluster_describe", "every known node with its place, token and state, as JSON", actions::cluster),
     legacy_read(
@@ -345,7 +355,7 @@ impl HttpReply {
 pub const TEXT: &str = "text/plain; charset=utf-8";
 pub const JSON: &str = "application/json; charset=utf-8";
 
-/// Why a path was found and not obeyed.
+/// Why a request for a known path was denied.
 #[derive(Debug, PartialEq, Eq)]
 pub enum AccessDenial {
     /// The argument behind the path, or a parameter, is not one that the table allows.
@@ -373,7 +383,7 @@ impl HttpError {
 
 pub async fn answer(admin: &Arc<Admin>, request: HttpRequest, from: RequestChannel) -> HttpReply {
     let is_json = request.path.starts_with("/v1");
-    match obey(admin, request, from).await {
+    match execute(admin, request, from).await {
         Ok(answer) => answer,
         Err(HttpError { status, why, headers }) => {
             let answer = match is_json {
@@ -388,7 +398,7 @@ pub async fn answer(admin: &Arc<Admin>, request: HttpRequest, from: RequestChann
     }
 }
 
-async fn obey(admin: &Arc<Admin>, request: HttpRequest, from: RequestChannel) -> Result<HttpReply, HttpError> {
+async fn execute(admin: &Arc<Admin>, request: HttpRequest, from: RequestChannel) -> Result<HttpReply, HttpError> {
     let found = find(&request.path, &request.method);
     let is_change = found.is_some_and(|(route, _)| route.effect == Effect::Change);
     let (headers, rules) = (Headers::of(&request), admin.access.rules());

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use serde_json::{Map, Value};
 
-/// Returns the text for a document. What is no JSON stays as it is.
+/// Returns the text for a document. Text that is not JSON is left unchanged.
 pub fn readable(document: &str) -> String {
     let Ok(value) = serde_json::from_str::<Value>(document) else { return document.to_owned() };
     match &value {

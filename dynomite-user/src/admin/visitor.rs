@@ -82,7 +82,7 @@ impl Headers {
     }
 
     /// Could a page of another site have sent this? Browsers send `Sec-Fetch-Site` only to addresses that they trust (HTTPS
-    /// and this machine); to others they tell no more than that they are a browser.
+    /// and this machine); to others they reveal no more than that they are a browser.
     fn is_of_a_page(&self) -> bool {
         match (&self.origin, self.fetch_site.as_deref()) {
             (Some(_), _) => true,

@@ -1,5 +1,5 @@
 //! The YAML file → settings of each part; every problem at once.
-//! Owns: `Config`, a plain struct that the daemon takes apart. Knows nothing of: sockets, and who uses which setting.
+//! Owns: `Config`, a plain struct that the daemon takes apart. Knows nothing of: sockets, and which part uses which setting.
 //! In reading order: `options` (the table of keys), `parse` (YAML → keys and texts), `value` (texts → values), `check`
 //! (all of it → `Config`, or every problem; `nodes`: this node against the others), `lookup` (hosts and files), `reference` (the table → conf/reference.yml),
 //! `settings` (what is in use, and what a reload changes).
@@ -183,7 +183,7 @@ pub struct KernelOptions {
     /// Zero: no limit.
     pub guard_syn_rate: u32,
     pub flows_max: usize,
-    /// `None`: it is measured who is faster.
+    /// `None`: the faster way is found by measuring.
     pub busy_clients_max: Option<usize>,
     pub shortcut: bool,
     pub local_clients: LocalClients,

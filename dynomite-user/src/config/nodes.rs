@@ -1,5 +1,5 @@
 //! Checks this node's addresses and position against those of the other nodes in the file.
-//! Owns: which values must differ, and which should be alike. Knows nothing of: YAML.
+//! Owns: which values must differ, and which should be equal. Knows nothing of: YAML.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -148,13 +148,13 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "Peers connect here. Unless the environment names another, the host is also how the others know this node.",
                 |config, value| config.dyn_listen = host_port(value.text())?;
             "stats_listen" HostPort, Is("0.0.0.0:22222"),
-                "HTTP: /info, /metrics, /help and the operator's switches. Without admin_token or stats_tls, who reaches it may use them.",
+                "HTTP: /info, /metrics, /help and the operator's switches. Without admin_token or stats_tls, any host that reaches it may use them.",
                 |config, value| config.stats_listen = host_port(value.text())?;
             "stats_names" Words, Absent("[node1.example.com]"), live stats_names,
                 "More names that URLs may have for stats_listen. Addresses, names without a dot and this host's own names always work.",
                 |config, value| config.stats_names.push(value.text().to_owned());
             "admin_token" Secret, Absent("${ADMIN_TOKEN}"), live admin_token,
-                "Whatever changes something at stats_listen needs this token. ${NAME}: the value of an environment variable.",
+                "Every request that changes something at stats_listen needs this token. ${NAME}: the value of an environment variable.",
                 |config, value| config.admin_token = Some(value.text().to_owned());
             "admin_token_file" Path, Absent("/etc/dynomite/admin_token"), live admin_token_file,
                 "The same, in the only line of a file. stats_token_file is another name for it.",
@@ -162,7 +162,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "stats_tls" Map(STATS_TLS), Absent(""),
                 "stats_listen takes HTTPS, too. Changes then need it, and a certificate or admin_token. Files that change are read again.";
             "stats_legacy" Choice(StatsLegacy::NAMES), Is("local"), live stats_legacy,
-                "C Dynomite's paths that change something, such as GET /state/standby: any: from every host, local: from this machine or with admin_token, off: not at all. What is below /v1 stays.",
+                "C Dynomite's paths that change something, such as GET /state/standby: any: from every host, local: from this machine or with admin_token, off: not at all. Paths below /v1 are not affected.",
                 |config, value| config.stats_legacy = choose(value.text(), StatsLegacy::parse, StatsLegacy::NAMES)?;
             "drain_seconds" Count(0, 3600), Is("0"), live drain_time,
                 "How long a node serves on after it was asked to stop. /readyz answers 503 meanwhile, so that load balancers send clients elsewhere.",
@@ -312,10 +312,10 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "How many replicas must answer a write. All replicas get it, whatever the level.",
                 |config, value| config.write_consistency = level("write_consistency", value.text())?;
             "read_repairs_enabled" Flag, Is("false"), live read_repairs_enabled,
-                "Mend replicas that a read found out of date. Needs both levels above dc_one, and Redis.",
+                "Repair replicas that a read found out of date. Needs both levels above dc_one, and Redis.",
                 |config, value| config.read_repairs_enabled = value.flag();
             "read_failover" Choice(ReadFailover::NAMES), Is("racks"), live read_failover,
-                "Who else is asked for a dc_one read when the owner in this rack is away.",
+                "Which other replicas are asked for a dc_one read when the owner in this rack is away.",
                 |config, value| config.read_failover = choose(value.text(), ReadFailover::parse, ReadFailover::NAMES)?;
         },
     ),
@@ -332,13 +332,13 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "Requests a second on one connection to another datacenter. 0: no limit.",
                 |config, value| config.conn_msg_rate = value.number();
             "enable_gossip" Flag, Is("false"),
-                "Tell other nodes who is in the cluster, and learn it from them. dyn_seeds are then the first ones to ask.",
+                "Exchange the list of members with other nodes. dyn_seeds are then the first ones to ask.",
                 |config, value| config.enable_gossip = value.flag();
             "gos_interval" Millis(1, MAX), Is("30000"),
                 "The pause between two rounds of gossip, and between two questions to dyn_seed_provider, at least a second. Changes are passed on at once.",
                 |config, value| config.gossip_interval = value.millis();
             "peer_allow" Choice(PeerAllow::NAMES), Is("any"),
-                "Who may connect to dyn_listen without a certificate: any host, as with C Dynomite, or only the addresses of members. See docs/access.md.",
+                "Which hosts may connect to dyn_listen without a certificate: any host, as with C Dynomite, or only the addresses of members. See docs/access.md.",
                 |config, value| config.peer_allow = choose(value.text(), PeerAllow::parse, PeerAllow::NAMES)?;
             "secure_server_option" Choice(Secure::NAMES), Is("none"),
                 "Links that are encrypted: none, those to other racks and datacenters (rack), to other datacenters (datacenter), or all. The same on all nodes. With peer_tls they use TLS, else C Dynomite's encryption.",
@@ -525,7 +525,7 @@ pub const STATS_TLS: &[OptionRow] = rows! {
         "PEM: the key of that certificate, without a password.",
         |config, value| config.stats_tls.key = Some(value.text().into());
     "ca" Path, Absent("/etc/dynomite/operators-ca.crt"),
-        "PEM: whoever has a certificate of this CA may change the node. dynomite admin trusts nodes with one.",
+        "PEM: a client with a certificate of this CA may change the node. dynomite admin trusts nodes with one.",
         |config, value| config.stats_tls.ca = Some(value.text().into());
 };
 

@@ -54,7 +54,7 @@ fn the_defaults_are_the_documented_ones() {
 }
 
 #[test]
-fn false_and_zero_are_what_they_say() {
+fn false_and_zero_are_not_treated_as_unset() {
     let config = config("preconnect: false\nauto_eject_hosts: false\nconn_msg_rate: 0\nclient_connections: 0");
     assert!(!config.preconnect && !config.auto_eject_hosts);
     assert_eq!((config.conn_msg_rate, config.client_connections), (0, 0));
@@ -279,7 +279,7 @@ fn a_node_is_not_its_own_datastore() {
 }
 
 #[test]
-fn what_is_encrypted() {
+fn the_messages_that_are_encrypted() {
     let seeds =
         "datacenter: d\nrack: r\ndyn_seeds:\n- 127.0.0.2:8101:r:d:9\n- 127.0.0.3:8101:s:d:9\n- 127.0.0.4:8101:s:e:9";
     let without = |option: &str, links: &str| {

@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_reads_nothing_is_read_on_until_it_reads() {
+    fn a_client_that_reads_no_replies_is_not_paused_until_it_starts_reading() {
         let mut pressure = Backpressure::default();
         let now = Moment(0) + Duration::from_secs(100);
         assert!(pressure.admits(0, now));

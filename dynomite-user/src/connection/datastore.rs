@@ -121,12 +121,12 @@ impl UnwrittenFrames {
 /// A datastore that is not ready yet (it loads its data) is greeted again after this time.
 const GREETING_PAUSE: Duration = Duration::from_secs(1);
 /// A script that takes longer is a long one.
-const SCRIPT_PATIENCE: Duration = Duration::from_millis(10);
+const SCRIPT_TIMEOUT: Duration = Duration::from_millis(10);
 /// Some servers send long error texts.
 const WORDS_MAX: usize = 160;
 
 /// How long a datastore may take to react to the end of a connection, by a reply or by closing it.
-const END_PATIENCE: Duration = Duration::from_secs(1);
+const END_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum number of outstanding requests on one connection.
 pub const SENT_MAX: usize = 1 << 20;
@@ -457,7 +457,7 @@ impl<T: Transport> Datastore<T> {
     /// Returns true if the datastore is busy with a script that was sent on this connection. Requests behind it wait, but on
     /// another connection they are answered with BUSY. Replies to requests before it are also held back.
     pub fn waits_for_script(&self, now: Moment) -> bool {
-        self.heard_at + SCRIPT_PATIENCE <= now && self.sent.iter().any(|sent| sent.runs_script)
+        self.heard_at + SCRIPT_TIMEOUT <= now && self.sent.iter().any(|sent| sent.runs_script)
     }
 
     /// Returns true if it is connected without a valid reply so far, and a greeting is due.
@@ -504,7 +504,7 @@ impl<T: Transport> Datastore<T> {
 
     /// Returns true if the datastore neither replied nor closed the connection after its client disconnected.
     pub fn ignores_end(&self, now: Moment) -> bool {
-        self.is_ending() && self.ended_at.is_some_and(|at| at + END_PATIENCE <= now)
+        self.is_ending() && self.ended_at.is_some_and(|at| at + END_TIMEOUT <= now)
     }
 
     /// Returns true if there are outstanding requests and nothing has arrived for this long. A single client may be blocked for any

@@ -9,7 +9,7 @@ use super::buffer::Inbox;
 use super::datastore::{Datastore, ReplyOf, SentToDatastore};
 use super::lifecycle::LinkEnd;
 use super::link::LinkProgress;
-use super::silence::datastore_patience;
+use super::silence::datastore_time_limit;
 use super::transport::{Address, Readiness, ShortcutPath};
 use super::worker::{Host, Worker};
 use crate::coordinator::Effects as _;
@@ -323,7 +323,7 @@ impl<H: Host> Worker<H> {
     pub(super) fn check_datastores(&mut self) {
         self.io.move_to_unix_socket();
         self.follow_leaders();
-        let (patience, now) = (datastore_patience(self.settings.timeout), self.io.now);
+        let (patience, now) = (datastore_time_limit(self.settings.timeout), self.io.now);
         let is_silent = self.io.datastores.iter().any(|(_, datastore)| datastore.is_stuck(SILENCE_MAX, now));
         self.stats.set(Stat::datastore_silent, is_silent.into());
         self.count_refusals();

@@ -106,7 +106,7 @@ impl Descriptors {
         self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok().map(|_| Lease(self.clone()))
     }
 
-    /// Returns true if none is left for anybody.
+    /// Returns true if none is left for any purpose.
     pub fn are_gone(&self) -> bool {
         self.taken.load(Ordering::Relaxed) >= self.free_max
     }
@@ -131,7 +131,7 @@ mod tests {
     };
 
     #[test]
-    fn clients_leave_some_to_others() {
+    fn clients_cannot_take_all_descriptors() {
         let descriptors = Descriptors::new(ALONE.kept() + 80, &ALONE);
         let take = |purpose| std::iter::from_fn(|| descriptors.take(purpose)).collect::<Vec<Lease>>();
         let clients = take(DescriptorUse::Client);
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn no_limit_is_one_that_nobody_reaches() {
+    fn no_limit_equals_an_unreachable_limit() {
         let descriptors = Descriptors::new(usize::MAX, &ALONE);
         assert!(descriptors.take(DescriptorUse::Client).is_some() && !descriptors.are_few());
         assert_eq!(ALONE.advice(usize::MAX), Ok(None));

@@ -181,14 +181,14 @@ mod tests {
     }
 
     #[test]
-    fn delays_grow_and_one_that_cannot_be_connected_is_never_left_alone_for_long() {
+    fn delays_grow_but_stay_short_while_connecting_fails() {
         check("xxxxxx", &[50, 100, 200, 300, 300, 300]);
         check("xxf", &[50, 100, 10_000]);
         check("fffx", &[50, 100, 10_000, 300]);
     }
 
     #[test]
-    fn a_good_answer_forgets_failures() {
+    fn a_valid_reply_resets_the_failure_count() {
         check("xxFxF", &[50, 100, 50, 100, 50]);
     }
 
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dial_may_take_so_long() {
+    fn a_dial_times_out() {
         let mut link = Lifecycle::new(SETTINGS);
         assert!(!link.is_late(Moment(0)) && link.dials(Moment(0)));
         let end = Moment(0) + SETTINGS.connect_timeout;

@@ -19,7 +19,7 @@ use super::perform::PING;
 use super::transport::{Socket, Transport};
 
 use super::lifecycle::{self, LinkEnd};
-use super::silence::peer_patience;
+use super::silence::peer_time_limit;
 use super::throttle::Throttle;
 use crate::coordinator::clients::peer_requests::{PONG, PONG_BEHIND};
 use crate::coordinator::{Ask, Dialect, Leg, Outgoing, SendError};
@@ -177,7 +177,7 @@ const OUTSTANDING_MAX: usize = 16_000;
 /// Without requests, a host that is cut off is found this long after its last reply, plus the time that `is_stuck` allows.
 const PROOF_PERIOD: Duration = Duration::from_secs(2);
 /// How long one of our nodes may take to answer a test, besides the way.
-const PROOF_PATIENCE: Duration = Duration::from_millis(1500);
+const PROOF_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// A link that is not permanent is closed after this time without requests, and sooner if few descriptors are left.
 const UNUSED_MAX: Duration = Duration::from_secs(300);
@@ -344,7 +344,7 @@ impl<T: Transport> PeerLink<T> {
         }
         self.link.point_at(address);
         if self.peer_status.has_links() {
-            // An attempt in vain would cost the request that waits for this link.
+            // A failed attempt would fail the request that waits for this link.
             self.link.set_plain(self.peer_status.is_plain());
         }
         if !self.link.ready(out.registry, out.now) {
@@ -582,10 +582,10 @@ impl<T: Transport> PeerLink<T> {
         let is_asked = self.codec.outstanding() > 0 && self.link.life().is_connected();
         // One of our nodes answers a test itself, without its datastore.
         let timeout = match self.stage {
-            PeerLinkStage::Up(Dialect::Native) if self.is_proving => timeout.min(PROOF_PATIENCE),
+            PeerLinkStage::Up(Dialect::Native) if self.is_proving => timeout.min(PROOF_TIMEOUT),
             _ => timeout,
         };
-        is_asked && self.heard_at + peer_patience(timeout, self.is_near) <= now
+        is_asked && self.heard_at + peer_time_limit(timeout, self.is_near) <= now
     }
 
     pub fn count_stuck(&self, stats: &Stats) {

@@ -148,13 +148,13 @@ impl<H: Host> Worker<H> {
                 done = bytes.len();
                 break;
             }
-            let heard = codec.decode(&bytes[done..], &self.settings.limits);
-            let is_garbage = matches!(heard, DecodedRequest::Garbage { .. });
+            let incoming = codec.decode(&bytes[done..], &self.settings.limits);
+            let is_garbage = matches!(incoming, DecodedRequest::Garbage { .. });
             is_proven |= matches!(
-                heard,
+                incoming,
                 DecodedRequest::Request { .. } | DecodedRequest::Refused { .. } | DecodedRequest::Gossip { .. }
             );
-            match heard {
+            match incoming {
                 DecodedRequest::Request { consumed, request_id, message, wants_resp3, request, trace } => {
                     self.register_request(index, request_id, request.frame.len());
                     self.coordinator.set_peer_version(id, wants_resp3);

@@ -75,7 +75,7 @@ pub struct PeerStatus {
 }
 
 /// Nodes that are started together are not available at once: failures are not logged for this time.
-const START_PATIENCE: Duration = Duration::from_secs(1);
+const START_TIMEOUT: Duration = Duration::from_secs(1);
 
 const NO_TRY: u8 = 0;
 const AWAITED: u8 = 1;
@@ -160,7 +160,7 @@ impl PeerStatus {
         self.is_expected.store(false, Ordering::Relaxed);
         let _ = self.missed_at.compare_exchange(0, now.0, Ordering::Relaxed, Ordering::Relaxed);
         let is_starting =
-            self.condition.is_unknown() && now < Moment(self.missed_at.load(Ordering::Relaxed)) + START_PATIENCE;
+            self.condition.is_unknown() && now < Moment(self.missed_at.load(Ordering::Relaxed)) + START_TIMEOUT;
         if self.links_up.load(Ordering::Relaxed) == 0 && !is_starting && self.condition.is_due(LoggedFault::Away, now) {
             tracing::warn!("the peer at {} is unreachable: {why}; reconnecting", self.id());
         }

@@ -310,7 +310,7 @@ impl<T: Transport> Io<T> {
         Ok(index)
     }
 
-    /// Tells the datastore that no more data will be sent on a client's own connections. This is written at once: an element
+    /// Signals to the datastore that no more data will be sent on a client's own connections. This is written at once: an element
     /// that another client adds a moment later must not reach the blocked one.
     pub fn end_private(&mut self, client: usize) {
         let Some(client) = self.clients.get(client) else { return };

@@ -43,7 +43,7 @@ impl<T: Transport> Io<T> {
         if let Some(client) = self.clients.get(lane as usize)
             && let Some(&(index, frames)) = client.last_frames.iter().find(|(index, _)| *index == client.last_datastore)
             && !self.datastores[index].has_answered(frames)
-            // Unless it got an error instead of an answer. What it asks now is answered with BUSY, and overtakes nothing.
+            // Unless it got an error instead of an answer. Its next request is answered with BUSY, and overtakes nothing.
             && !(client.is_quiet && waits(index))
         {
             return index;

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_at_once_then_one_at_a_time() {
+    fn a_burst_of_one_second_passes_and_then_the_rate_applies() {
         let mut throttle = Throttle::new(100).unwrap();
         let now = Moment(5 * SECOND);
         assert_eq!((0..1000).filter(|_| throttle.take(now)).count(), 100);
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_as_are_asked_for_in_the_long_run() {
+    fn the_average_rate_matches_the_configured_one() {
         let mut throttle = Throttle::new(50_000).unwrap();
         let sent =
             (0..20_000_u64).map(|n| Moment(n * 500_000)).map(|now| (0..1000).filter(|_| throttle.take(now)).count());

@@ -25,7 +25,7 @@ const WINDOW: Duration = Duration::from_secs(60);
 /// Maximum number of addresses that are remembered. Beyond it the one that failed first is forgotten.
 const SOURCES_MAX: usize = 10_000;
 
-/// Returns the address of a client without its port. Whoever has one IPv6 address usually has the 2⁶⁴ around it.
+/// Returns the address of a client without its port. A host with one IPv6 address usually has the 2⁶⁴ around it.
 fn source(address: &str) -> Option<IpAddr> {
     match address.parse::<SocketAddr>().ok()?.ip().to_canonical() {
         IpAddr::V6(ip) => Some(Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into()),

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_difference_says_what_is_to_be_done_and_no_secrets() {
+    fn a_config_difference_names_the_action_and_hides_secrets() {
         let setting = |name: &str, value: &str, is_secret, is_live| {
             Setting::new(name, value.to_owned(), SettingOrigin::File, is_secret, is_live)
         };

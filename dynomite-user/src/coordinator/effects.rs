@@ -60,7 +60,7 @@ pub trait Effects {
     fn to_datastore(&mut self, lane: u32, outgoing: Outgoing<'_>) -> Result<(), SendError>;
     /// Queues a frame for a peer. Frames with the same `lane` keep their order.
     fn to_peer(&mut self, peer: PeerId, ask: Ask, lane: u32, outgoing: Outgoing<'_>) -> Result<(), SendError>;
-    /// The client is about to be told that what was sent to a peer on this lane, and is not answered, has failed: nothing of it
+    /// The client is about to get an error saying that what was sent to a peer on this lane, and is not answered, has failed: nothing of it
     /// may reach the peer behind the error. `on_lost` follows for everything else that was asked on the same link.
     fn withdraw(&mut self, _peer: PeerId, _lane: u32) {}
     /// Queues a frame on the client's private datastore connection, which is dialled if necessary. A new connection uses this

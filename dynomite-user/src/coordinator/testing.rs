@@ -122,7 +122,7 @@ pub struct Recorder {
     /// In order: frames to the datastore, frames to peers (after `1:` or `1>`), and replies to clients (after `=`).
     pub said: Vec<String>,
     /// The bytes sent to clients.
-    pub told: Vec<u8>,
+    pub client_output: Vec<u8>,
     /// The legs of the frames, in the same order.
     pub legs: Vec<Leg>,
     pub datastore_is_down: bool,
@@ -145,7 +145,7 @@ impl Default for Recorder {
     fn default() -> Recorder {
         Recorder {
             said: Vec::new(),
-            told: Vec::new(),
+            client_output: Vec::new(),
             legs: Vec::new(),
             datastore_is_down: false,
             down: Vec::new(),
@@ -220,7 +220,7 @@ impl Effects for Recorder {
     }
 
     fn to_client(&mut self, _: ClientId, reply: &[u8]) {
-        self.told.extend_from_slice(reply);
+        self.client_output.extend_from_slice(reply);
         self.said.push(format!("={}", text(reply)));
     }
 

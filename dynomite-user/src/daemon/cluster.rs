@@ -39,7 +39,7 @@ use crate::stats::{Stat, Stats};
 use crate::tls::peers::PeerTls;
 
 /// How long workers may take to change to another topology, until it is published again.
-const WORKERS_PATIENCE: Duration = Duration::from_secs(5);
+const WORKERS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval for looking again at claims that had to wait, and for stamping the own entry.
 const TICK: Duration = Duration::from_secs(1);
 /// After a start all members are known by then.
@@ -153,7 +153,7 @@ impl Cluster {
                     None
                 }
                 () = state_changes.notified() => {
-                    gossip.tell_everybody(&membership);
+                    gossip.announce_to_all(&membership);
                     None
                 }
                 () = self.news.is_decided.notified() => {
@@ -194,7 +194,7 @@ impl Cluster {
                 self.control.lack(MissingData::Keys);
             }
             if is_decided {
-                gossip.tell_everybody(&membership);
+                gossip.announce_to_all(&membership);
             }
             if !gaining.is_empty() {
                 gossip.add_gaining(&gaining, &membership);
@@ -445,7 +445,7 @@ impl Consumers for Cluster {
         }
         drop(unconfirmed);
         // Nothing is ever sent: it ends when all senders are dropped.
-        let is_confirmed = tokio::time::timeout(WORKERS_PATIENCE, confirmed.recv()).await.is_ok();
+        let is_confirmed = tokio::time::timeout(WORKERS_TIMEOUT, confirmed.recv()).await.is_ok();
         if !is_confirmed {
             tracing::warn!("not all workers use the new members yet: the fast path waits for them");
         }

@@ -14,14 +14,14 @@ use crate::daemon::workers::greeting;
 use crate::tls::{self, Connector as _};
 
 /// For each read and write. A datastore that has much to do may take its time.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Conversation {
     /// Connects to this node's datastore, or to another one that wants the same login.
     pub fn with_datastore(config: &Config, address: &ConfiguredAddress) -> io::Result<Conversation> {
         let stream: Box<dyn Duplex> = match address {
             ConfiguredAddress::Tcp(address) => {
-                let stream = connect(&address.resolve()?, PATIENCE)?;
+                let stream = connect(&address.resolve()?, TIMEOUT)?;
                 match config.has_datastore_tls() {
                     false => Box::new(stream),
                     true => {
@@ -34,8 +34,8 @@ impl Conversation {
             }
             ConfiguredAddress::Unix(path) => {
                 let stream = UnixStream::connect(path)?;
-                stream.set_read_timeout(Some(PATIENCE))?;
-                stream.set_write_timeout(Some(PATIENCE))?;
+                stream.set_read_timeout(Some(TIMEOUT))?;
+                stream.set_write_timeout(Some(TIMEOUT))?;
                 Box::new(stream)
             }
         };
@@ -45,7 +45,7 @@ impl Conversation {
     }
 
     pub fn with_node(callee: &Callee, is_near: bool) -> io::Result<Conversation> {
-        let (stream, codec) = callee.call(PATIENCE, |stream| greet_node(stream, callee.protocol, is_near))?;
+        let (stream, codec) = callee.call(TIMEOUT, |stream| greet_node(stream, callee.protocol, is_near))?;
         Ok(Conversation::of_node(stream, codec))
     }
 }

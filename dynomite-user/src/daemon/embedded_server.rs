@@ -89,7 +89,7 @@ impl Server {
                 if error.kind() == io::ErrorKind::Interrupted {
                     continue;
                 }
-                tracing::error!(%error, "the embedded datastore ends");
+                tracing::error!(%error, "the embedded datastore has stopped");
                 return;
             }
             for event in &events {

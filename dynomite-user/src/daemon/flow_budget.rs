@@ -32,7 +32,7 @@ pub enum ConnectionLimit {
 /// Limit for flows if the datastore does not say how many connections it accepts: a quarter of memcached's default.
 const FLOWS_UNTOLD: u32 = 256;
 /// The datastore is on this host, so it answers quickly or not at all.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 impl FlowBudget {
     /// `shared`: number of other connections to the datastore.
@@ -84,13 +84,13 @@ pub fn ask(datastore: SocketAddr, protocol: Protocol, greeting: &[Vec<u8>]) -> C
 }
 
 fn asked(datastore: SocketAddr, protocol: Protocol, greeting: &[Vec<u8>]) -> io::Result<ConnectionLimit> {
-    let give_up_at = Instant::now() + PATIENCE;
-    let mut stream = TcpStream::connect_timeout(&datastore, PATIENCE)?;
+    let give_up_at = Instant::now() + TIMEOUT;
+    let mut stream = TcpStream::connect_timeout(&datastore, TIMEOUT)?;
     let question: &[u8] = match protocol {
         Protocol::Resp => b"*3\r\n$6\r\nCONFIG\r\n$3\r\nGET\r\n$10\r\nmaxclients\r\n",
         Protocol::Memcache => b"stats\r\n",
     };
-    stream.set_write_timeout(Some(PATIENCE))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
     stream.write_all(&[&greeting.concat(), question].concat())?;
     let mut answer = Vec::new();
     let mut space = [0; 4096];
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flows_leave_most_to_others() {
+    fn flows_take_a_minority_of_the_descriptors() {
         let check = |(wanted, descriptors, connection_limit), flows, why: &str| {
             let flow_budget = FlowBudget::within(wanted, DescriptorLimit::of(descriptors), connection_limit, 2);
             assert_eq!((flow_budget.flows, flow_budget.why.unwrap_or_default().as_str()), (flows, why));

@@ -29,7 +29,7 @@ use crate::ring::topology::{NODES_MAX, Node};
 use crate::stats::Stat;
 
 /// A node that has not replied after this time is C Dynomite, which never does.
-const REPLY_PATIENCE: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of exchanges at the same time, and how many of them may be with nodes that are no members.
 const EXCHANGES_MAX: usize = 64;
 const INTRODUCED_MAX: usize = 8;
@@ -114,7 +114,7 @@ impl Gossip {
     }
 
     /// The state of this node has changed, so it is sent to all others at once.
-    pub fn tell_everybody(&mut self, membership: &Membership) {
+    pub fn announce_to_all(&mut self, membership: &Membership) {
         if self.cluster.inbox.is_none() {
             return;
         }
@@ -241,7 +241,7 @@ impl Gossip {
         };
         let callee = Callee::new(&self.cluster, node);
         self.exchanges.spawn_blocking(move || {
-            let answer = callee.call(REPLY_PATIENCE, |stream| talk(stream, &request)).map(|(_, table)| table);
+            let answer = callee.call(REPLY_TIMEOUT, |stream| talk(stream, &request)).map(|(_, table)| table);
             let answer = match answer {
                 // Any server may be silent. A C node answers a request.
                 Ok(None) if is_claimed => Conversation::with_node(&callee, request.is_near).map(|_| None),

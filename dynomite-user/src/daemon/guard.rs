@@ -24,7 +24,7 @@ const WATCH_PERIOD: Duration = Duration::from_secs(1);
 
 /// State of the configured interfaces. There is no `GuardMonitor` if none is configured.
 pub struct GuardMonitor {
-    wish: GuardMode,
+    wanted_mode: GuardMode,
     place: Option<XdpMode>,
     guard: Result<Guard, Off>,
     interfaces: Mutex<Vec<Interface>>,
@@ -56,7 +56,7 @@ impl GuardMonitor {
             return None;
         }
         let mut guard_monitor = GuardMonitor {
-            wish: kernel.guard,
+            wanted_mode: kernel.guard,
             place: match kernel.xdp {
                 Xdp::Native => Some(XdpMode::Native),
                 Xdp::Generic => Some(XdpMode::Generic),
@@ -153,9 +153,15 @@ impl GuardMonitor {
             match (before, &attached) {
                 (Ok(_), Err(error)) => tracing::warn!("guard: lost {name}: {error}"),
                 (Ok(_), Ok(place)) => {
-                    tracing::warn!("guard: lost {name}, and {}s there again, {}", self.wish.name(), place.name());
+                    tracing::warn!(
+                        "guard: lost {name}, and {}s there again, {}",
+                        self.wanted_mode.name(),
+                        place.name()
+                    );
                 }
-                (Err(_), Ok(place)) => tracing::info!("guard: {}s at {name}, {}", self.wish.name(), place.name()),
+                (Err(_), Ok(place)) => {
+                    tracing::info!("guard: {}s at {name}, {}", self.wanted_mode.name(), place.name())
+                }
                 (Err(before), Err(error)) if before != error.to_string() => {
                     tracing::warn!("guard: not at {name}: {error}");
                 }
@@ -192,7 +198,7 @@ impl GuardMonitor {
     pub fn describe(&self) -> serde_json::Value {
         let members = self.members();
         json!({
-            "guard": self.wish.name(),
+            "guard": self.wanted_mode.name(),
             "why": self.guard.as_ref().err().map(ToString::to_string),
             "members": members.addresses,
             "members_known": members.are_known,
@@ -229,11 +235,11 @@ impl GuardMonitor {
             }
         };
         all("guard_packets", "packets to our ports", |count| count.tally.times);
-        all("guard_bytes", "bytes of these", |count| count.tally.bytes);
+        all("guard_bytes", "bytes of the segments and replies with this verdict", |count| count.tally.bytes);
     }
 
     fn verdict(&self, rejects: bool) -> &'static str {
-        match (rejects, self.wish) {
+        match (rejects, self.wanted_mode) {
             (false, _) => "pass",
             // In enforcing mode the packet would be dropped.
             (true, GuardMode::Observe) => "reject",

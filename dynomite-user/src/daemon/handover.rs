@@ -47,7 +47,7 @@ const PREDECESSOR: u8 = 100;
 /// The answer of the new process when it serves.
 const SERVES: u8 = 1;
 /// A node may wait for a seed provider and test the kernel before it serves.
-const START_PATIENCE: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The sockets of a process that is being replaced by this one.
 pub struct Takeover {
@@ -66,7 +66,7 @@ impl Takeover {
         let other = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
         // The other process must see when this one closes the socket.
         nix::unistd::dup2_stdin(File::open("/dev/null")?)?;
-        other.set_read_timeout(Some(START_PATIENCE))?;
+        other.set_read_timeout(Some(START_TIMEOUT))?;
         let (mut sockets, mut predecessors) = (Vec::new(), Vec::new());
         loop {
             let (number, received) = receive(&other)?;
@@ -122,7 +122,7 @@ fn send(to: &UnixStream, number: u8, sockets: &[BorrowedFd<'_>]) -> io::Result<(
 /// A new process that does not serve yet.
 pub struct Starting {
     pid: i32,
-    /// `None`: it is the child of whoever watches the node.
+    /// `None`: it is the child of the node's supervisor.
     child: Option<Child>,
     link: UnixStream,
 }
@@ -136,7 +136,7 @@ pub struct Successor {
 }
 
 impl Starting {
-    /// Starts this program again with the same arguments. `is_watched`: somebody waits for the end of this process, and passes signals on
+    /// Starts this program again with the same arguments. `is_watched`: a supervisor waits for the end of this process, and passes signals on
     /// to the new one by it.
     /// `switched`: see `switches`.
     pub fn begin(is_watched: bool, switched: &str) -> Result<Starting, String> {
@@ -169,7 +169,7 @@ impl Starting {
     /// Ends `wait` from another thread.
     pub fn canceller(&self) -> Result<impl FnOnce() + Send + use<>, String> {
         let link = self.link.try_clone().map_err(|error| error.to_string())?;
-        // If it has been closed already, nobody waits.
+        // If it has been closed already, no process is waiting.
         Ok(move || _ = link.shutdown(Shutdown::Both))
     }
 
@@ -180,8 +180,8 @@ impl Starting {
         predecessors: &[&UnixStream],
     ) -> Result<Successor, String> {
         let talk = || -> io::Result<()> {
-            self.link.set_read_timeout(Some(START_PATIENCE))?;
-            self.link.set_write_timeout(Some(START_PATIENCE))?;
+            self.link.set_read_timeout(Some(START_TIMEOUT))?;
+            self.link.set_write_timeout(Some(START_TIMEOUT))?;
             let pass = |number: u8, sockets: Vec<BorrowedFd<'_>>| {
                 sockets.chunks(SOCKETS_PER_MESSAGE).try_for_each(|some| send(&self.link, number, some))
             };

@@ -29,7 +29,7 @@ pub fn shared(config: &Config, workers: usize, options: &RunOptions) -> Option<S
 pub async fn wait_for_replaced(control: Arc<Control>, handover_time: Duration) {
     const LOOK_AGAIN: Duration = Duration::from_secs(1);
     /// Until then this process has taken over, or never will.
-    const START_PATIENCE: Duration = Duration::from_secs(120);
+    const START_TIMEOUT: Duration = Duration::from_secs(120);
     let Some(versions) = control.versions() else { return };
     versions.begin_rest();
     let mut waited = Duration::ZERO;
@@ -37,7 +37,7 @@ pub async fn wait_for_replaced(control: Arc<Control>, handover_time: Duration) {
         tokio::time::sleep(LOOK_AGAIN).await;
         waited += LOOK_AGAIN;
         let has_others = !control.predecessors().are_known() || control.predecessors().clients() > 0;
-        if !has_others || waited > handover_time + START_PATIENCE {
+        if !has_others || waited > handover_time + START_TIMEOUT {
             break;
         }
     }

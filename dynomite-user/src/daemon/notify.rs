@@ -1,4 +1,4 @@
-//! Tells systemd how the node is (sd_notify): ready, reloading, stopping, what it does, and that its workers still run.
+//! Reports the node's status to systemd (sd_notify): ready, reloading, stopping, what it does, and that its workers still run.
 //! Owns: the messages and when they are due. Does nothing if no service manager started the node.
 
 use std::os::linux::net::SocketAddrExt as _;

@@ -16,7 +16,7 @@ use crate::ring::topology::Node;
 use crate::tls::Connector;
 use crate::tls::peers::ToMember;
 
-const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node to call.
 pub struct Callee {
@@ -70,7 +70,7 @@ impl Callee {
 
 /// `patience`: for each read and write.
 pub fn connect(address: &SocketAddr, patience: Duration) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(address, CONNECT_PATIENCE)?;
+    let stream = TcpStream::connect_timeout(address, CONNECT_TIMEOUT)?;
     stream.set_read_timeout(Some(patience))?;
     stream.set_write_timeout(Some(patience))?;
     stream.set_nodelay(true)?;

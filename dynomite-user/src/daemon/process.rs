@@ -83,7 +83,7 @@ impl Process {
         }
     }
 
-    /// Obeys until the node is to end.
+    /// Handles signals and operator requests until the node must stop.
     pub async fn until_end(&mut self, running: &Workers) -> ExitCause {
         loop {
             match self.next().await {

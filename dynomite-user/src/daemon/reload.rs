@@ -37,7 +37,7 @@ pub struct Reloader {
 
 pub struct InUse {
     pub config: Config,
-    /// The options as the file had them when they were taken over. What an operator has changed since stays until the file changes.
+    /// The options as the file had them when they were taken over. A value changed at run time stays until the file changes.
     pub file: Vec<Setting>,
 }
 
@@ -70,7 +70,7 @@ impl Reloader {
         self.workers.iter().for_each(|worker| worker.send(ControlMessage::Settings(Box::new(settings.clone()))));
         // Only full if lists come faster than they are read, and then the next reload does it.
         if has("dyn_seeds") && self.seed_lists.try_send(config.seeds.clone()).is_err() {
-            tracing::warn!("dyn_seeds cannot be taken over now: reload again");
+            tracing::warn!("dyn_seeds cannot be applied now: reload again");
         }
     }
 }
@@ -82,7 +82,7 @@ pub fn log_format(config: &Config) -> LineFormat {
     }
 }
 
-/// Returns who may use the stats port.
+/// Returns the access rules of the stats port.
 pub fn rules(config: &Config, host_name: &str, tls: Option<Arc<OperatorTls>>) -> AccessRules {
     AccessRules {
         names: Names::new(members::own_names(config, host_name)),

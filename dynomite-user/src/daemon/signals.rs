@@ -51,7 +51,7 @@ impl Signals {
     /// Handles signals until one of them is an order.
     pub async fn next(&mut self, log: &Log) -> ProcessRequest {
         loop {
-            let (number, name, wish) = tokio::select! {
+            let (number, name, action) = tokio::select! {
                 _ = self.interrupt.recv() => (libc::SIGINT, "SIGINT", SignalAction::Stop),
                 _ = self.terminate.recv() => (libc::SIGTERM, "SIGTERM", SignalAction::Stop),
                 _ = self.quit.recv() => (libc::SIGQUIT, "SIGQUIT", SignalAction::Stop),
@@ -63,14 +63,14 @@ impl Signals {
             };
             if let (Some(successor), Ok(signal)) = (&self.successor, Number::try_from(number)) {
                 let _ = kill(Pid::from_raw(successor.load(Ordering::Relaxed)), signal);
-                if let SignalAction::Reload = wish {
+                if let SignalAction::Reload = action {
                     // This process still writes to it.
                     let _ = log.reopen();
                 }
                 continue;
             }
-            always!("signal {number} ({name}) received{}", wish.suffix());
-            match wish {
+            always!("signal {number} ({name}) received{}", action.suffix());
+            match action {
                 SignalAction::Stop => return ProcessRequest::Stop,
                 SignalAction::Restart => return ProcessRequest::Restart(None),
                 SignalAction::Nothing => {}

@@ -1,5 +1,5 @@
 //! Sends traces to an OpenTelemetry collector: OTLP over HTTP, as JSON, every two seconds.
-//! Owns: the document, whose attributes are those of OpenTelemetry's conventions for databases. What the collector does not take
+//! Owns: the document, whose attributes are those of OpenTelemetry's conventions for databases. Data that the collector does not take
 //! is dropped: requests never wait for it.
 
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::stats::render::NodeIdentity;
 use crate::stats::spans::Span;
 
 const INTERVAL: Duration = Duration::from_secs(2);
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 pub struct Exporter {
@@ -37,8 +37,8 @@ impl Exporter {
             }
             let result = self.send(&spans).await;
             match &result {
-                Err(why) if !is_refused => tracing::warn!("traces: {} does not take them: {why}", self.collector),
-                Ok(()) if is_refused => tracing::info!("traces: {} takes them again", self.collector),
+                Err(why) if !is_refused => tracing::warn!("traces: the export to {} fails: {why}", self.collector),
+                Ok(()) if is_refused => tracing::info!("traces: the export to {} works again", self.collector),
                 _ => {}
             }
             is_refused = result.is_err();
@@ -52,7 +52,7 @@ impl Exporter {
             "POST {path} HTTP/1.1\r\nHost: {host}:{port}\r\nContent-Type: application/json\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
             body.len()
         );
-        http::ask(host, *port, request.as_bytes(), ANSWER_BYTES_MAX, PATIENCE).await?.good().map(|_| ())
+        http::ask(host, *port, request.as_bytes(), ANSWER_BYTES_MAX, TIMEOUT).await?.good().map(|_| ())
     }
 
     fn document(&self, spans: &[Span]) -> Value {

@@ -58,9 +58,9 @@ const PRIVATE_MAX: usize = 4096;
 const PEER_RETRY_FIRST: Duration = Duration::from_millis(100);
 const PEER_RETRY_MAX: Duration = Duration::from_secs(2);
 /// Enough for a handshake around the world with one lost packet.
-const PEER_CONNECT_PATIENCE: Duration = Duration::from_secs(2);
+const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long clients that connect during the start wait for peers that do not answer at all.
-const PEERS_PATIENCE: Duration = Duration::from_secs(1);
+const PEERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of connections from peers per worker. Each worker of a peer has a few.
 const PEERS_IN_MAX: usize = 16 << 10;
 
@@ -199,7 +199,7 @@ impl Workers {
     pub fn open_when_settled(&self, peer_registry: Arc<PeerRegistry>) -> impl Future<Output = ()> + Send + 'static {
         let mailboxes = self.mailboxes();
         async move {
-            let _ = tokio::time::timeout(PEERS_PATIENCE, peer_registry.settled()).await;
+            let _ = tokio::time::timeout(PEERS_TIMEOUT, peer_registry.settled()).await;
             mailboxes.iter().for_each(|mailbox| mailbox.send(event_loop::ControlMessage::Accept));
         }
     }
@@ -359,7 +359,7 @@ fn settings(config: &Config, source: &SettingsSource) -> event_loop::WorkerSetti
                     retry_max: PEER_RETRY_MAX,
                     eject_after: None,
                     retry_ejected: PEER_RETRY_MAX,
-                    connect_timeout: config.timeout.max(PEER_CONNECT_PATIENCE),
+                    connect_timeout: config.timeout.max(PEER_CONNECT_TIMEOUT),
                 },
                 queue_max: config.peer_queue_bytes_max,
                 far_messages_per_second: config.conn_msg_rate,

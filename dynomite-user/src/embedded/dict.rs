@@ -119,7 +119,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_map(steps in prop::collection::vec((0u8..4, 0u16..40), 0..200)) {
+        fn it_behaves_like_a_standard_map(steps in prop::collection::vec((0u8..4, 0u16..40), 0..200)) {
             let (mut dict, mut model) = (Dict::default(), BTreeMap::new());
             for (kind, key) in steps {
                 let bytes = key.to_be_bytes();
@@ -138,7 +138,7 @@ mod tests {
         }
 
         #[test]
-        fn a_scan_hands_out_what_stays(
+        fn a_scan_returns_every_key_that_is_not_removed(
             staying in prop::collection::btree_set(0u16..200, 0..50),
             passing in prop::collection::vec(200u16..400, 0..50),
             count in 1usize..20,

@@ -110,10 +110,10 @@ impl Worker {
     pub(super) fn handle_control_messages(&mut self) {
         loop {
             match self.host.messages.try_recv() {
-                Ok(ControlMessage::Drain(patience)) => {
+                Ok(ControlMessage::Drain(time_limit)) => {
                     self.accept_waiting();
                     self.stop_accepting();
-                    self.start_draining(patience);
+                    self.start_draining(time_limit);
                     self.ask_peers_to_leave(None);
                 }
                 Ok(ControlMessage::Sockets(to)) => self.send_sockets(&to),

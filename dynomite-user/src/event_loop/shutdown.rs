@@ -13,9 +13,9 @@ use crate::coordinator::ClientId;
 use crate::moment::Moment;
 
 /// How long peers may take to finish what they have asked. They need a round trip.
-const PEERS_PATIENCE: Duration = Duration::from_secs(1);
+const PEERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long clients that are still sending may take to see the end of their connection.
-const CLIENTS_PATIENCE: Duration = Duration::from_millis(100);
+const CLIENTS_TIMEOUT: Duration = Duration::from_millis(100);
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
 
 /// Peers that were asked to use other connections.
@@ -39,7 +39,7 @@ impl Worker {
                 }
             }
         }
-        self.host.farewell = Some(Farewell { until: self.io.now + PEERS_PATIENCE, _unconfirmed: unconfirmed });
+        self.host.farewell = Some(Farewell { until: self.io.now + PEERS_TIMEOUT, _unconfirmed: unconfirmed });
     }
 
     /// Returns true if no peer will send anything more, or it was asked too long ago.
@@ -77,7 +77,7 @@ impl Worker {
             let _ = client.flush(&self.io.registry, &mut self.io.pool);
         }
         open.retain_mut(|client| client.is_half_closed || client.stream.shutdown_write().is_ok());
-        let until = self.host.clock.now() + CLIENTS_PATIENCE;
+        let until = self.host.clock.now() + CLIENTS_TIMEOUT;
         let mut events = Events::with_capacity(64);
         loop {
             open.retain_mut(|client| {

@@ -1,7 +1,7 @@
 //! The entries of one worker, and the conversation in which the datastore fills them.
 //! Owns: which keys have an entry, what an entry holds, and when it is asked for again.
 //!
-//! An entry is filled by two requests on one connection, for the value and for the time to live. Whatever changes the key between them,
+//! An entry is filled by two requests on one connection, for the value and for the time to live. If anything changes the key between them,
 //! or after them, is reported on the same connection, so the order of frames there says what the entry is worth.
 
 use std::collections::{HashMap, VecDeque};
@@ -25,7 +25,7 @@ pub enum Text<'a> {
     Reply(&'a [u8], usize),
 }
 
-/// Tells the datastore to report changes of the keys that this connection reads.
+/// Asks the datastore to report changes of the keys that this connection reads.
 const GREETING: [&[u8]; 2] =
     [b"*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n", b"*3\r\n$6\r\nCLIENT\r\n$8\r\nTRACKING\r\n$2\r\nON\r\n"];
 /// Pause after the connection was lost, and after the datastore has refused to report changes.
@@ -259,7 +259,7 @@ impl HotCache {
         }
     }
 
-    /// Returns for how long a value that `get` has returned stays valid if nobody writes it.
+    /// Returns for how long a value that `get` has returned stays valid if it is not written.
     pub fn lifetime(&self, key: &[u8], now: Moment, epoch_micros: u64) -> Option<Duration> {
         let content = self.entries.get(&self.shared.as_ref()?.versions.hash(key))?.content.as_ref()?;
         Some(content.until.since(now).min(Duration::from_micros(content.expires_at.saturating_sub(epoch_micros))))

@@ -85,7 +85,7 @@ struct World {
     /// Requests on lost connections that the datastore has received.
     late: Vec<(Request, Moment)>,
     history: Vec<Vec<Change>>,
-    /// How many changes of each key somebody knows, up to the last one that went through the node.
+    /// How many changes of each key have been observed, up to the last one that went through the node.
     known: [usize; KEYS],
     count: u64,
     hits: u64,
@@ -365,7 +365,7 @@ fn answers_from_memory_keep_the_promise() {
 }
 
 #[test]
-fn mistakes_are_found() {
+fn planted_bugs_are_found() {
     use Mistake::{EndsAtOnce, ForgetsLost, IgnoresExpiry, RemovesWhenAnswered, TrustsForever};
     for mistake in [RemovesWhenAnswered, EndsAtOnce, ForgetsLost, IgnoresExpiry, TrustsForever] {
         let is_found = (1..3000).any(|seed| !World::new(seed, mistake).play());

@@ -1,4 +1,4 @@
-//! Counts writes by the hash of their keys. All threads that write to the datastore share the table; nobody takes a lock for a write.
+//! Counts writes by the hash of their keys. All threads that write to the datastore share the table; a write takes no lock.
 //! Owns: the numbers, and the writes that may or may not be executed yet. `hot_cache` says what they prove.
 
 use std::collections::VecDeque;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::writes::Touched;
 use crate::moment::Moment;
 
-/// Half a megabyte. At 50 000 writes of different keys a second, an entry is asked for again about every second in vain.
+/// Half a megabyte. At 50 000 writes of different keys a second, an entry is asked for again about every second without need.
 const PLACES: usize = 1 << 16;
 /// A datastore that has answered other requests for so long has executed or lost what was sent on connections that are closed.
 pub const DOUBT: Duration = Duration::from_secs(10);

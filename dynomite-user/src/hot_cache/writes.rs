@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_request_may_change() {
+    fn the_keys_that_a_request_may_change() {
         check("set k v", "k");
         check("INCR k", "k");
         check("get k", "");

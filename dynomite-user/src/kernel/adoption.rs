@@ -153,7 +153,7 @@ pub struct FlowCheck {
     /// The time of the last reply on any flow's datastore connection.
     pub answered_at: Moment,
     /// How long a flow may stand still.
-    pub patience: Duration,
+    pub time_limit: Duration,
     /// After this time without a reply of the datastore, another replica is asked. `None`: no other one has the key.
     pub others_after: Option<Duration>,
 }
@@ -163,7 +163,7 @@ pub struct FlowCheck {
 pub enum GiveUp {
     /// It was lost.
     Lost,
-    /// The datastore answers nobody, and another replica may have the key.
+    /// The datastore answers no client, and another replica may have the key.
     Stalled,
     /// The datastore has not answered in time.
     Late,
@@ -283,16 +283,16 @@ impl Adoption {
         Duration::from_nanos(view.waited.saturating_sub(self.seen.waited))
     }
 
-    pub fn step(&mut self, event: AdoptionEvent, around: &AdoptionContext) -> Action {
+    pub fn step(&mut self, event: AdoptionEvent, context: &AdoptionContext) -> Action {
         match event {
-            AdoptionEvent::Decoded { seen, sent } => self.on_decoded(seen, sent, around),
+            AdoptionEvent::Decoded { seen, sent } => self.on_decoded(seen, sent, context),
             AdoptionEvent::Dialled => {
                 self.phase = AdoptionPhase::Dialing;
-                self.version = around.version.unwrap_or_default();
-                self.moved_at = around.now;
+                self.version = context.version.unwrap_or_default();
+                self.moved_at = context.now;
                 Action::Nothing
             }
-            AdoptionEvent::Refused => self.end(around),
+            AdoptionEvent::Refused => self.end(context),
             AdoptionEvent::Greeted => {
                 if self.phase == AdoptionPhase::Dialing {
                     self.phase = AdoptionPhase::Greeted { refused: 0 };
@@ -301,14 +301,14 @@ impl Adoption {
             }
             AdoptionEvent::Lost => match self.phase {
                 AdoptionPhase::Daemon => Action::Nothing,
-                AdoptionPhase::Dialing | AdoptionPhase::Greeted { .. } => self.end(around),
+                AdoptionPhase::Dialing | AdoptionPhase::Greeted { .. } => self.end(context),
                 _ => Action::GiveUp(GiveUp::Lost),
             },
-            AdoptionEvent::Replying { has_reply } => self.on_reply(has_reply, around),
+            AdoptionEvent::Replying { has_reply } => self.on_reply(has_reply, context),
             AdoptionEvent::Adopted => {
                 self.phase = AdoptionPhase::Routing;
-                self.moved_at = around.now;
-                self.policy.adopted(around.now);
+                self.moved_at = context.now;
+                self.policy.adopted(context.now);
                 Action::Unpoll
             }
             AdoptionEvent::NotSilent => match self.phase {
@@ -316,9 +316,9 @@ impl Adoption {
                     self.phase = AdoptionPhase::Greeted { refused: refused + 1 };
                     Action::Nothing
                 }
-                _ => self.end(around),
+                _ => self.end(context),
             },
-            AdoptionEvent::Released => self.end(around),
+            AdoptionEvent::Released => self.end(context),
             AdoptionEvent::Torn => Action::Reset { why: Reset::Torn, when_delivered: false },
             AdoptionEvent::Turn(turn) => self.on_turn(turn),
             AdoptionEvent::End => {
@@ -328,7 +328,7 @@ impl Adoption {
                 Action::Shut
             }
             AdoptionEvent::Relayed { is_end } => {
-                self.moved_at = around.now;
+                self.moved_at = context.now;
                 if is_end {
                     self.relay = RelayState::Queued;
                 }
@@ -347,7 +347,7 @@ impl Adoption {
             },
             AdoptionEvent::GivenUp(owed) => self.on_given_up(owed),
             AdoptionEvent::Needed => match self.phase {
-                AdoptionPhase::Dialing | AdoptionPhase::Greeted { .. } => self.end(around),
+                AdoptionPhase::Dialing | AdoptionPhase::Greeted { .. } => self.end(context),
                 AdoptionPhase::Routing => {
                     self.phase = AdoptionPhase::Leaving;
                     Action::Release
@@ -355,46 +355,46 @@ impl Adoption {
                 _ => Action::Nothing,
             },
             AdoptionEvent::Unfit => self.leave(),
-            AdoptionEvent::Tick(look) => self.on_tick(&look, around),
+            AdoptionEvent::Tick(look) => self.on_tick(&look, context),
         }
     }
 
-    fn on_decoded(&mut self, seen: ReadKind, sent: u64, around: &AdoptionContext) -> Action {
+    fn on_decoded(&mut self, seen: ReadKind, sent: u64, context: &AdoptionContext) -> Action {
         let routed = sent - std::mem::replace(&mut self.seen.at_decode, sent);
         // While the daemon should serve all clients, the requests that reach it do not show how the client behaves.
-        if !(around.crowd >= Concurrency::Many && self.is_adopted() && seen == ReadKind::Other) {
+        if !(context.crowd >= Concurrency::Many && self.is_adopted() && seen == ReadKind::Other) {
             self.policy.on_read(seen, routed);
         }
         match self.phase {
             AdoptionPhase::Daemon
-                if around.version.is_some()
-                    && around.crowd == Concurrency::Few
-                    && self.policy.may_adopt(around.now) =>
+                if context.version.is_some()
+                    && context.crowd == Concurrency::Few
+                    && self.policy.may_adopt(context.now) =>
             {
                 Action::Dial
             }
-            AdoptionPhase::Routing if around.version != Some(self.version) || self.policy.should_release() => {
+            AdoptionPhase::Routing if context.version != Some(self.version) || self.policy.should_release() => {
                 self.leave()
             }
             _ => Action::Nothing,
         }
     }
 
-    fn on_reply(&mut self, has_reply: bool, around: &AdoptionContext) -> Action {
+    fn on_reply(&mut self, has_reply: bool, context: &AdoptionContext) -> Action {
         match self.phase {
             _ if self.relay != RelayState::None => Action::Nothing,
             AdoptionPhase::Greeted { .. } if has_reply => {
-                let fits = around.version == Some(self.version) && self.policy.may_adopt(around.now);
-                match around.crowd {
+                let fits = context.version == Some(self.version) && self.policy.may_adopt(context.now);
+                match context.crowd {
                     Concurrency::Few if fits => Action::Adopt,
                     Concurrency::Several | Concurrency::Many if fits => Action::Nothing,
-                    _ => self.end(around),
+                    _ => self.end(context),
                 }
             }
-            AdoptionPhase::Routing if around.version != Some(self.version) => self.leave(),
+            AdoptionPhase::Routing if context.version != Some(self.version) => self.leave(),
             // A write that another replica has confirmed may not have reached this node's datastore yet; a request from
             // the kernel would overtake it.
-            AdoptionPhase::Routing if around.crowd < Concurrency::Many && !around.is_behind => Action::Open,
+            AdoptionPhase::Routing if context.crowd < Concurrency::Many && !context.is_behind => Action::Open,
             AdoptionPhase::Leaving if has_reply => Action::Release,
             _ => Action::Nothing,
         }
@@ -429,27 +429,27 @@ impl Adoption {
         }
     }
 
-    fn on_tick(&mut self, look: &FlowCheck, around: &AdoptionContext) -> Action {
+    fn on_tick(&mut self, look: &FlowCheck, context: &AdoptionContext) -> Action {
         let seen = Marks { at_decode: self.seen.at_decode, ..Marks::of(&look.view) };
         let before = std::mem::replace(&mut self.seen, seen);
         // If the client does not read, the datastore is not the cause.
         if self.seen.sum != before.sum || self.relay != RelayState::None && look.is_backed_up {
-            self.moved_at = around.now;
+            self.moved_at = context.now;
         }
-        let still = around.now.since(self.moved_at);
-        let is_late = still > look.patience;
-        // Only a datastore that answers nobody: if it answers others, the reason is in the kernel, and must be noticed.
-        let is_stalled = |after| still >= after && around.now.since(look.answered_at) >= after;
+        let still = context.now.since(self.moved_at);
+        let is_late = still > look.time_limit;
+        // Only a datastore that answers no client: if it answers others, the reason is in the kernel, and must be noticed.
+        let is_stalled = |after| still >= after && context.now.since(look.answered_at) >= after;
         let is_unanswered = self.relay == RelayState::None && look.view.rest == 0 && !look.is_write;
         match self.phase {
             AdoptionPhase::Daemon => Action::Nothing,
-            AdoptionPhase::Dialing | AdoptionPhase::Greeted { .. } if is_late || around.version.is_none() => {
-                self.end(around)
+            AdoptionPhase::Dialing | AdoptionPhase::Greeted { .. } if is_late || context.version.is_none() => {
+                self.end(context)
             }
             AdoptionPhase::Dialing | AdoptionPhase::Greeted { .. } => Action::Nothing,
             _ if look.is_owed && is_late => {
                 // A datastore that hangs does not answer other requests either.
-                let answers_others = look.answered_at.since(self.moved_at) > look.patience / 2;
+                let answers_others = look.answered_at.since(self.moved_at) > look.time_limit / 2;
                 let is_suspect = answers_others && self.relay == RelayState::None && !look.is_write;
                 Action::GiveUp(if is_suspect { GiveUp::LostByKernel } else { GiveUp::Late })
             }
@@ -459,13 +459,13 @@ impl Adoption {
             _ if self.relay != RelayState::None => Action::Nothing,
             // The wait for a client that does not read its replies is limited.
             AdoptionPhase::Overlapped => Action::Reset { why: Reset::Overlap, when_delivered: !is_late },
-            AdoptionPhase::Routing if around.version != Some(self.version) || still > IDLE => self.leave(),
-            AdoptionPhase::Routing if around.crowd == Concurrency::ManyForLong => self.leave(),
+            AdoptionPhase::Routing if context.version != Some(self.version) || still > IDLE => self.leave(),
+            AdoptionPhase::Routing if context.crowd == Concurrency::ManyForLong => self.leave(),
             // Unread data is handled first: the socket stays in the map while it has data.
             AdoptionPhase::Leaving if still > SILENCE && !look.has_unread => Action::Release,
             // In case an event was lost.
             _ if look.has_unread || self.phase == AdoptionPhase::Ended => Action::Serve,
-            AdoptionPhase::Routing if around.crowd == Concurrency::Many => Action::Shut,
+            AdoptionPhase::Routing if context.crowd == Concurrency::Many => Action::Shut,
             AdoptionPhase::Routing
                 if look.is_polled && self.seen.sent > before.sent && self.seen.passed == before.passed =>
             {
@@ -484,9 +484,9 @@ impl Adoption {
     }
 
     /// The flow has ended.
-    fn end(&mut self, around: &AdoptionContext) -> Action {
-        self.policy.released(around.now);
-        if around.crowd >= Concurrency::Many {
+    fn end(&mut self, context: &AdoptionContext) -> Action {
+        self.policy.released(context.now);
+        if context.crowd >= Concurrency::Many {
             self.policy.reset_delay();
         }
         let had_flow = self.has_flow();

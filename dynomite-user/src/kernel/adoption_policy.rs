@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_one_at_a_time_gets_in() {
+    fn a_client_without_pipelines_is_adopted() {
         check("", false);
         check(&"r".repeat(15), false);
         check(&"r".repeat(16), true);
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_in_stays_while_the_kernel_has_work() {
+    fn a_client_stays_adopted_while_the_kernel_routes_its_requests() {
         let mut policy = AdoptionPolicy::default();
         policy.adopted(Moment(1));
         for _ in 0..100 {

@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn many_are_noticed_before_they_could_be_adopted() {
+    fn high_concurrency_is_detected_before_adoption() {
         let mut worker = Worker::new(5);
         assert!(worker.is(Concurrency::Few));
         (0..6).for_each(|_| worker.busy.begin());
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn many_that_are_answered_quickly_are_still_many() {
+    fn quick_replies_do_not_hide_high_concurrency() {
         let mut worker = Worker::new(5);
         worker.in_daemon(8, TICK);
         assert!(worker.busy.average < 5.0 && worker.is(Concurrency::Several), "{:?}", worker.busy);
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn many_in_the_kernel_are_seen_within_a_second() {
+    fn high_concurrency_of_adopted_clients_is_detected_within_a_second() {
         let mut worker = Worker::new(5);
         worker.in_kernel(4.9, 100 * TICK);
         assert!(worker.is(Concurrency::Few));
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn with_no_limit_there_are_never_many() {
+    fn without_a_limit_concurrency_is_never_high() {
         let mut worker = Worker::new(1 << 20);
         worker.in_daemon(5000, 10 * TICK);
         assert!(worker.is(Concurrency::Few));

@@ -278,7 +278,7 @@ pub struct Choice {
 const SETTLE: Duration = Duration::from_millis(120);
 /// The length of a window.
 const LENGTH: Duration = Duration::from_millis(350);
-/// With fewer requests in a window, the difference is small for everybody and cannot be measured.
+/// With fewer requests in a window, the difference is small and cannot be measured.
 const REQUESTS_MIN: f64 = 100.0;
 /// Idle time is counted in hundredths of a second, which is too coarse for fewer busy processors than this.
 const BUSY_MIN: f64 = 0.5;

@@ -1,6 +1,6 @@
 //! Limits the file descriptors that flows may use. Clients, peers and the stats port need descriptors more, and a
 //! client without a flow is still served.
-//! Owns: the limits. Knows nothing of: who uses which descriptor.
+//! Owns: the limits. Knows nothing of: the use of each descriptor.
 
 use std::os::fd::{AsFd, AsRawFd};
 

@@ -132,7 +132,7 @@ pub enum FlowProgress {
     /// Connected, greeted and known to the kernel: the client can be adopted when it is quiet.
     Ready,
     /// The datastore of an adopted flow has sent data: call `turn`.
-    Speaks,
+    HasData,
     /// The last local reply has arrived: see `may_send`.
     Confirmed,
     /// The connection is lost. Drop the flow, or call `give_up` if the client is adopted.
@@ -234,7 +234,7 @@ impl Flow {
                 Ok(0) => FlowProgress::Lost(ErrorKind::UnexpectedEof.into()),
                 // An idle connection receives nothing except its end.
                 Ok(_) if matches!(self.stage, FlowStage::Ready) => FlowProgress::Lost(ErrorKind::InvalidData.into()),
-                Ok(_) => FlowProgress::Speaks,
+                Ok(_) => FlowProgress::HasData,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => match self.datastore.take_error() {
                     Ok(None) => FlowProgress::Same,
                     Ok(Some(error)) | Err(error) => FlowProgress::Lost(error),
@@ -445,7 +445,7 @@ impl Flow {
         }
     }
 
-    /// Tells the kernel whether the daemon is woken for every segment. If not, the kernel sends an event when it passes
+    /// Records for the kernel whether the daemon is woken for every segment. If not, the kernel sends an event when it passes
     /// one. Check `has_unread` for data that was passed before.
     pub fn polls(&self, polls: bool) {
         self.slot_state().daemon.polls.set(polls.into());

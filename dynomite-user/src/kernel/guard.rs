@@ -118,7 +118,7 @@ pub struct Guard {
 }
 
 struct GuardMaps {
-    told: Rules,
+    published: Rules,
     rules: Array<MapData, Rules>,
     members: HashMap<MapData, [u32; 4], u32>,
     counts: PerCpuHashMap<MapData, Cell, Tally>,
@@ -146,7 +146,7 @@ impl Guard {
         let program: &mut Xdp = get(&mut object, program::GUARD)?;
         program.load().map_err(|error| refused(program::GUARD, &error))?;
         let maps = GuardMaps {
-            told: Rules::default(),
+            published: Rules::default(),
             rules: take(&mut object, map::RULES)?,
             members: take(&mut object, map::MEMBERS)?,
             counts: take(&mut object, map::GUARDED)?,
@@ -315,8 +315,8 @@ impl Guard {
 
 impl GuardMaps {
     fn change_rules(&mut self, change: impl FnOnce(&mut Rules)) -> io::Result<()> {
-        change(&mut self.told);
-        self.rules.set(0, self.told, 0).map_err(io::Error::other)
+        change(&mut self.published);
+        self.rules.set(0, self.published, 0).map_err(io::Error::other)
     }
 
     /// Creates counters for an interface.

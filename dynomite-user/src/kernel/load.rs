@@ -119,10 +119,10 @@ pub struct LoadedPrograms {
     pub slots: Mapping<Slot>,
     pub ports: Mapping<Count>,
     pub pairs: Mapping<Pair>,
-    /// Why the kernel rejects the shortcut program. Taken by the first one who reports it.
+    /// Why the kernel rejects the shortcut program. Taken by the first caller that reports it.
     pub shortcut: Mutex<Result<(), LoadError>>,
     pub(super) local: Option<LocalRoute>,
-    /// Why the kernel rejects the local route. Taken by the first one who reports it.
+    /// Why the kernel rejects the local route. Taken by the first caller that reports it.
     pub local_error: Mutex<Option<LoadError>>,
     config: Mapping<ProgramConfig>,
     pause_receive: OwnedFd,

@@ -543,7 +543,7 @@ impl FastPathHandle {
         (self.path.waiting.fetch_add(change, Ordering::Relaxed) + change) as f64 / 1e3
     }
 
-    /// Reports what this worker has answered. Returns who answers from now on, or `None` if nothing is known of this load.
+    /// Reports what this worker has answered. Returns whether kernel or daemon answers from now on, or `None` if nothing is known of this load.
     pub fn choose(&self, report: LoadReport, crowd: Concurrency, now: Moment) -> Option<ServedBy> {
         let expected = if crowd >= Concurrency::Many { ServedBy::Daemon } else { ServedBy::Kernel };
         let mut choice = lock(&self.path.choice);

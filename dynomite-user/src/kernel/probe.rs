@@ -126,7 +126,7 @@ const LOAD_LIMIT: Duration = Duration::from_secs(10);
 /// Does the kernel still load programs? Asked once: a kernel that is stuck stays so.
 pub fn can_load() -> Result<(), Off> {
     static ANSWERS: OnceLock<bool> = OnceLock::new();
-    // Without a child process nothing is known, and loading itself will tell.
+    // Without a child process nothing is known, and loading itself will show it.
     match ANSWERS.get_or_init(|| sys::answers_loading(LOAD_LIMIT).unwrap_or(true)) {
         true => Ok(()),
         false => Err(Off::Stuck),
@@ -282,12 +282,12 @@ pub fn check(meant: Option<SocketAddr>, cgroup: Option<PathBuf>, local_clients: 
 /// Checks that a real connection to the datastore is seen. `None`: unknown, because the datastore does not answer yet.
 fn sees_datastore(path: &Arc<FastPath>, greetings: &[&[u8]]) -> Option<bool> {
     // A connection is seen immediately, and the node should start soon even without the fast path.
-    const PATIENCE: Duration = Duration::from_secs(1);
+    const TIMEOUT: Duration = Duration::from_secs(1);
     path.publish(Some(&super::KernelRouting { keys: None, commands: Vec::new() }));
     let flow = path.join(Box::new(|| {})).dial(greetings);
     path.publish(None);
     let mut flow = flow.ok()?;
-    let give_up_at = Instant::now() + PATIENCE;
+    let give_up_at = Instant::now() + TIMEOUT;
     loop {
         match flow.on_event() {
             FlowProgress::Ready => return Some(true),

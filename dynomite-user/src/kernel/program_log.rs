@@ -28,7 +28,7 @@ pub fn if_possible<T>(load: impl Fn(u8) -> Result<T, LoadError>) -> Result<T, Lo
     match load(LOUD) {
         Err(LoadError::Refused { program, words }) => {
             let silent = load(SILENT)?;
-            tracing::warn!("the kernel's program {program} will not say anything in this log: {words}");
+            tracing::warn!("messages of the kernel program {program} cannot be logged: {words}");
             Ok(silent)
         }
         other => other,

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_end_where_they_end() {
+    fn the_end_of_each_reply_is_found() {
         for reply in [
             "+OK\r\n",
             "-ERR no\r\n",
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_single_reply_is_refused() {
+    fn input_that_is_not_one_reply_is_refused() {
         for bad in ["*1\r\n", "foo\r\n", "$x\r\n", "%1\r\n"] {
             assert_eq!(Relay::new(ReplyFormat::Resp).feed(bad.as_bytes()), RelayProgress::Broken, "{bad:?}");
         }

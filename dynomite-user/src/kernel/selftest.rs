@@ -98,11 +98,11 @@ macro_rules! hold {
 use hold;
 
 /// A test that takes longer hangs. A machine that is busy at the start is slow but not broken.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// A socket is seen when it is established or never, and the node should start soon even without the fast path.
-const SIGHT: Duration = Duration::from_secs(3);
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval at which the daemon checks its flows without an event.
-const GLANCE: Duration = Duration::from_millis(200);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs the tests of `route` up to the first failure.
 pub fn run(path: &Arc<FastPath>, coverage: Coverage) -> Vec<Trial> {
@@ -122,14 +122,14 @@ fn run_with_flows(path: &Arc<FastPath>, all: impl Iterator<Item = trials::FlowTr
         Ok(store) => store,
         Err(error) => return vec![unable(&error)],
     };
-    let (wake, heard) = channel();
+    let (wake, wakeups) = channel();
     let handle = path.join(Box::new(move || _ = wake.send(())));
-    let rig = &Rig { handle, store, heard };
+    let rig = &Rig { handle, store, wakeups };
     // The self-test has its own slots.
     let flows_max = path.flows_max();
     path.allow_flows(slots::SPARE);
     let mut trials = each(all.map(|(language, name, trial)| {
-        let trial = move || rig.speak(language).and_then(|()| trial(rig));
+        let trial = move || rig.set_protocol(language).and_then(|()| trial(rig));
         (name, trial)
     }));
     path.publish(None);
@@ -184,7 +184,7 @@ fn each(all: impl Iterator<Item = (&'static str, impl FnOnce() -> TrialResult)>)
 struct Rig {
     handle: FastPathHandle,
     store: TcpListener,
-    heard: Receiver<()>,
+    wakeups: Receiver<()>,
 }
 
 /// A client, the node's end of its connection, the flow, and the datastore's end.
@@ -197,7 +197,7 @@ struct TrialFlow {
 
 impl Rig {
     /// Sets the protocol of clients and datastore, with all keys local.
-    fn speak(&self, language: DatastoreProtocol) -> TrialResult {
+    fn set_protocol(&self, language: DatastoreProtocol) -> TrialResult {
         let path = self.handle.path();
         path.aim(self.store.local_addr()?, language)?;
         path.publish(Some(&KernelRouting { keys: None, commands: commands() }));
@@ -213,8 +213,8 @@ impl Rig {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let client = TcpStream::connect(listener.local_addr()?)?;
         let (node, _) = listener.accept()?;
-        client.set_read_timeout(Some(PATIENCE))?;
-        client.set_write_timeout(Some(PATIENCE))?;
+        client.set_read_timeout(Some(TIMEOUT))?;
+        client.set_write_timeout(Some(TIMEOUT))?;
         client.set_nodelay(true)?;
         node.set_nodelay(true)?;
         node.set_nonblocking(true)?;
@@ -225,13 +225,13 @@ impl Rig {
     fn flow(&self) -> Result<(Flow, TcpStream), TrialError> {
         let mut flow = self.handle.dial(&[])?;
         let (store, _) = self.store.accept()?;
-        store.set_read_timeout(Some(PATIENCE))?;
-        store.set_write_timeout(Some(PATIENCE))?;
+        store.set_read_timeout(Some(TIMEOUT))?;
+        store.set_write_timeout(Some(TIMEOUT))?;
         store.set_nodelay(true)?;
-        until_within(SIGHT, UNSEEN, || match flow.on_event() {
+        until_within(ATTACH_TIMEOUT, UNSEEN, || match flow.on_event() {
             FlowProgress::Ready => Ok(true),
             FlowProgress::Lost(error) => Err(error.into()),
-            FlowProgress::Same | FlowProgress::Speaks | FlowProgress::Confirmed => Ok(false),
+            FlowProgress::Same | FlowProgress::HasData | FlowProgress::Confirmed => Ok(false),
         })?;
         Ok((flow, store))
     }
@@ -246,7 +246,7 @@ impl Rig {
 
     /// Waits for an event of this flow.
     fn event(&self, flow: &Flow) -> TrialResult {
-        let give_up_at = Instant::now() + PATIENCE;
+        let give_up_at = Instant::now() + TIMEOUT;
         loop {
             let mut slots = Vec::new();
             self.handle.take_events(&mut slots);
@@ -254,7 +254,7 @@ impl Rig {
                 return Ok(());
             }
             hold!(Instant::now() < give_up_at, "no event came");
-            let _ = self.heard.recv_timeout(Duration::from_millis(100));
+            let _ = self.wakeups.recv_timeout(Duration::from_millis(100));
         }
     }
 }
@@ -287,7 +287,7 @@ impl TrialFlow {
                 Ok(count) => at += count,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    hold!(is_readable(&self.client, PATIENCE)?, "no reply came");
+                    hold!(is_readable(&self.client, TIMEOUT)?, "no reply came");
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -346,7 +346,7 @@ impl TrialFlow {
     /// Forwards a long reply completely.
     fn relays(&mut self) -> TrialResult {
         let mut space = vec![0; 1 << 16];
-        let give_up_at = Instant::now() + PATIENCE;
+        let give_up_at = Instant::now() + TIMEOUT;
         loop {
             hold!(Instant::now() < give_up_at, "the relayed reply does not end");
             let Some((count, is_end)) = self.flow.relay(&mut space)? else {
@@ -372,7 +372,7 @@ impl TrialFlow {
     }
 }
 
-/// Writes all replies, and tells the kernel before the client can have read the last one.
+/// Writes all replies, and notifies the kernel before the client can have read the last one.
 fn answer_all(node: &TcpStream, flow: &mut Flow, reply: &[u8]) -> TrialResult {
     let mut at = 0;
     while at < reply.len() {
@@ -386,7 +386,7 @@ fn answer_all(node: &TcpStream, flow: &mut Flow, reply: &[u8]) -> TrialResult {
 }
 
 fn wait_readable(socket: &impl AsFd) -> TrialResult {
-    hold!(is_readable(socket, PATIENCE)?, "nothing woke the daemon");
+    hold!(is_readable(socket, TIMEOUT)?, "nothing woke the daemon");
     Ok(())
 }
 
@@ -420,7 +420,7 @@ const UNSEEN: &str = "the datastore's socket was not seen by the adopt program";
 
 #[track_caller]
 fn until(what: &'static str, condition: impl FnMut() -> Result<bool, TrialError>) -> TrialResult {
-    until_within(PATIENCE, what, condition)
+    until_within(TIMEOUT, what, condition)
 }
 
 #[track_caller]

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slot_rests_before_it_is_used_again() {
+    fn a_slot_is_reused_only_after_a_delay() {
         let mut slots = Slots::new(2);
         assert_eq!(slots.take(2), Some((0, 1)));
         assert_eq!(slots.take(2), Some((1, 2)));

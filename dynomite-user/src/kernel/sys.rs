@@ -164,7 +164,7 @@ pub fn force_receive_buffer(socket: BorrowedFd<'_>, bytes: u32) -> io::Result<()
 }
 
 /// Does the kernel load a program of two instructions within this time, or refuse to? One whose BPF part is stuck does
-/// neither, and whoever asks sleeps until the machine is restarted, whatever signals come. So a child process asks.
+/// neither, and the calling process sleeps until the machine is restarted, whatever signals come. So a child process asks.
 pub fn answers_loading(limit: Duration) -> io::Result<bool> {
     const PROG_LOAD: libc::c_int = 5;
     const SOCKET_FILTER: u32 = 1;
@@ -203,12 +203,12 @@ pub fn answers_loading(limit: Duration) -> io::Result<bool> {
         // SAFETY: no status is asked for.
         match unsafe { libc::waitpid(child, ptr::null_mut(), libc::WNOHANG) } {
             0 if Instant::now() > give_up_at => {
-                // SAFETY: our own child, which nobody has waited for.
+                // SAFETY: our own child, which has not been reaped.
                 unsafe { libc::kill(child, libc::SIGKILL) };
                 return Ok(false);
             }
             0 => std::thread::sleep(pause),
-            // Ended, or somebody else has waited for it.
+            // Ended, or already reaped.
             _ => return Ok(true),
         }
         pause = (pause * 2).min(Duration::from_millis(10));
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_counted_acknowledged_or_not() {
+    fn written_bytes_are_counted_before_they_are_acknowledged() {
         let (mut client, mut node) = pair();
         let before = written(client.as_fd()).unwrap();
         for round in 1..50 {

@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_told_once() {
+    fn answers_are_reported_once() {
         let mut turns = turns();
         assert_eq!(turns.on_answered(), Some(100));
         assert_eq!(turns.on_answered(), None);
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_leaves_with_all_its_bytes() {
+    fn a_release_loses_no_bytes() {
         assert!(turns().all_here(&QUIET));
         assert_eq!(turns().received(&QUIET), 1600);
         assert!(!turns().all_here(&View { passed: 101, ..QUIET }));

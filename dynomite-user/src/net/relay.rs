@@ -19,7 +19,7 @@ use crate::tls::Connector;
 /// Sent when this node has reached its datastore. All following bytes are exchanged by the two datastores.
 const READY: &[u8] = b"+OK\r\n";
 /// For connecting, and for the other node's `READY`.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// Datastores that may replicate that of this node through it at the same time.
 const RELAYS_MAX: usize = 4;
 const BUFFER_BYTES: usize = 128 << 10;
@@ -32,7 +32,7 @@ static RELAYS: AtomicUsize = AtomicUsize::new(0);
 
 /// Connects, with TLS if there is a connector. Blocks, as everything here.
 fn connect(address: &Address, tls: Option<&dyn Connector>) -> io::Result<Stream> {
-    let mut stream = Stream::dial(address, Some(PATIENCE))?;
+    let mut stream = Stream::dial(address, Some(TIMEOUT))?;
     if let Some(tls) = tls {
         stream = stream.connect_tls(tls.connect().map_err(io::Error::other)?);
     }
@@ -48,8 +48,8 @@ fn until<T>(stream: &mut Stream, mut act: impl FnMut(&mut Stream) -> io::Result<
         match act(stream) {
             Ok(Some(result)) => break Ok(result),
             Err(error) if error.kind() != ErrorKind::WouldBlock => break Err(error),
-            _ if clock.now().since(Moment(0)) > PATIENCE => break Err(ErrorKind::TimedOut.into()),
-            _ => poll.poll(&mut events, Some(PATIENCE))?,
+            _ if clock.now().since(Moment(0)) > TIMEOUT => break Err(ErrorKind::TimedOut.into()),
+            _ => poll.poll(&mut events, Some(TIMEOUT))?,
         }
     };
     poll.registry().deregister(stream)?;
@@ -111,7 +111,7 @@ pub fn ask(
     relay([datastore, stream], Commands::default(), limit)
 }
 
-/// Copies in both directions until one end closes. What the first one sends must be commands of a replica.
+/// Copies in both directions until one end closes. Data from the first one must be commands of a replica.
 fn relay(mut ends: [Stream; 2], mut commands: Commands, limit: &AtomicU64) -> io::Result<()> {
     let (mut poll, mut events, mut buffer) = (Poll::new()?, Events::with_capacity(4), vec![0; BUFFER_BYTES]);
     for (number, end) in ends.iter_mut().enumerate() {
@@ -213,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_limit_makes_pauses() {
+    fn a_rate_limit_inserts_pauses() {
         assert_eq!(delay_after(BUFFER_BYTES, 0), Duration::ZERO);
         assert_eq!(delay_after(1000, 10_000), Duration::from_millis(100));
         assert_eq!(delay_after(BUFFER_BYTES, 1), Duration::from_secs(1));

@@ -193,7 +193,7 @@ impl TlsStream {
                 match connection.process_new_packets() {
                     Ok(state) => self.has_ended |= state.peer_has_closed(),
                     Err(error) => {
-                        // Tells the other end why, if it still listens.
+                        // Sends the reason to the other end, if it still listens.
                         let _ = connection.write_tls(&mut self.socket);
                         self.failure = Some(invalid(error));
                         return Ok(Some((done, false)));

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_it_takes_inside_a_script() {
+    fn the_script_form_of_commands() {
         let check = |line: &str, expected: Option<&str>| {
             let mut decoder = Decoder::default();
             let line = format!("{line}\r\n");

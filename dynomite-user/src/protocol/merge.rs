@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_an_error_too() {
+    fn a_mismatch_is_an_error_too() {
         let error = "-ERR Dynomite: Replies of several owners do not fit together|";
         check("del a b", &["*2|$3|del|$1|a|", "*2|$3|del|$1|b|"], &[":1|", "+OK|"], error);
         let fragments = ["*2|$4|mget|$1|a|", "*2|$4|mget|$1|b|"];
@@ -335,7 +335,7 @@ mod tests {
     proptest! {
         /// Four datastores behind split and merge give the same replies as a single one.
         #[test]
-        fn taken_apart_and_joined_is_as_if_whole(
+        fn split_and_merge_equal_the_unsplit_request(
             requests in prop::collection::vec(
                 (prop::sample::select(&["mget", "MSET", "del", "exists", "Touch", "unlink"][..]),
                  prop::collection::vec((0u8..12, "\\PC{0,6}"), 1..8)),

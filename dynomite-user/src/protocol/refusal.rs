@@ -1,4 +1,4 @@
-//! Errors that tell of a datastore, not of the request: it loads its data, is busy with a script, is read-only, is full.
+//! Errors about the state of a datastore, not about the request: it loads its data, is busy with a script, is read-only, is full.
 //! Owns: the words by which they are known. Such a datastore has not executed the request; another replica may.
 
 /// Why a datastore did not execute a request that it could have executed at another time.

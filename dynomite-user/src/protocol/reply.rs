@@ -67,7 +67,7 @@ impl Fault {
         }
     }
 
-    /// Returns why a reply is no answer to its request, if it is none: the replica did not execute it.
+    /// Returns the fault if the replica did not execute the request.
     pub fn of_reply(reply: &Reply<'_>) -> Option<Fault> {
         if !reply.is_error {
             return None;

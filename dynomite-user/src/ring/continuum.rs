@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_wire_shows() {
+    fn bytes_on_the_wire() {
         // The peer whose token equals the key's hash owns the key. With a token one below, the key wraps to the other
         // node.
         let foo = 3_303_027_599;

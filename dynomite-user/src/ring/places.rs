@@ -63,12 +63,12 @@ impl Rack {
         self.continuum.len() == other.continuum.len() && tokens(self) == tokens(other) && shape(self) == shape(other)
     }
 
-    /// Calls `tell` with the owner of every range and the owner's number.
-    fn numbered(&self, mut tell: impl FnMut(PeerId, usize)) {
+    /// Calls `visit` with the owner of every range and the owner's number.
+    fn numbered(&self, mut visit: impl FnMut(PeerId, usize)) {
         let mut numbers: HashMap<PeerId, usize> = HashMap::new();
         for (_, owner) in self.continuum.entries() {
             let next = numbers.len();
-            tell(owner, *numbers.entry(owner).or_insert(next));
+            visit(owner, *numbers.entry(owner).or_insert(next));
         }
     }
 }
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn racks_are_counted_alike_wherever_one_stands() {
+    fn racks_have_the_same_numbers_at_every_node() {
         for text in ["a/r1:9 a/r2:9 b/x:9 a/r3:9", "b/x:9 a/r3:9 a/r1:9 a/r2:9"] {
             let topology = sketch(text);
             let names: Vec<_> = topology.places().into_iter().map(|place| name(&topology, place)).collect();

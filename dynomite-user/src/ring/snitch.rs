@@ -39,7 +39,7 @@ mod tests {
     }
 
     #[test]
-    fn our_rack_then_those_behind_it() {
+    fn the_local_rack_comes_first_and_then_the_following_ones() {
         check("a/r2:9 a/r1:9 a/r3:9 a/r4:9", "0 2 3 1");
         check("a/r1:9 a/r1:1", "0");
         check("a/r1:1 a/r1:9", "1");

@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_that_are_none() {
+    fn invalid_tokens_are_rejected() {
         check("12a", 0, false);
         check(" 5", 0, false);
         check("+5", 0, false);

@@ -150,8 +150,8 @@ const fn of(
 
 histograms! {
     latency_read, Microseconds, of("latency_seconds", "class", "read"), "from a client's request to its reply; what the kernel answers is not measured";
-    latency_write, Microseconds, of("latency_seconds", "class", "write"), "the same for writes";
-    latency_blocking, Microseconds, of("latency_seconds", "class", "blocking"), "the same for commands that wait for others (BLPOP)";
+    latency_write, Microseconds, of("latency_seconds", "class", "write"), "from a client's write to its reply";
+    latency_blocking, Microseconds, of("latency_seconds", "class", "blocking"), "from a client's blocking command (BLPOP) to its reply";
     payload_size, Bytes, alone("write_size_bytes"), "size of client write requests";
     reply_size, Bytes, alone("reply_size_bytes"), "size of replies to clients";
     cross_region_rtt, Microseconds, None, "from a request to a peer of another datacenter to its reply";
@@ -366,7 +366,7 @@ mod tests {
         }
 
         #[test]
-        fn what_metrics_show_is_exact_and_stays(values in proptest::collection::vec((0u64..40_000_000, 1u32..9), 0..20)) {
+        fn metrics_are_exact_and_survive_a_reset(values in proptest::collection::vec((0u64..40_000_000, 1u32..9), 0..20)) {
             for unit in [Unit::Microseconds, Unit::Bytes] {
                 let buckets = Buckets::new();
                 for (epoch, (value, times)) in values.iter().enumerate() {

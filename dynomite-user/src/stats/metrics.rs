@@ -1,6 +1,6 @@
 //! Renders `/metrics`, in Prometheus' text format or as OpenMetrics.
 //! Owns: the names of the metrics. `/info` has a name for every number; here, stats that differ in one respect are one
-//! metric with a label. Units are seconds, bytes and ratios. What says nothing yet is left out, so that a scrape of an idle
+//! metric with a label. Units are seconds, bytes and ratios. A metric without data is left out, so that a scrape of an idle
 //! node stays small: `names` has the rules.
 //! Knows nothing of: HTTP, clocks, where the sections' numbers come from.
 
@@ -215,7 +215,7 @@ impl Exposition {
             // A peer's datacenter and rack are shown once.
             if Some(entry.name) != first {
                 let subject = labels.first().map_or("", |(label, _)| label);
-                labels.retain(|(label, _)| *label == subject || !super::render::tells_more(subject, label));
+                labels.retain(|(label, _)| *label == subject || !super::render::adds_information(subject, label));
             }
             if let Some(group) = &entry.group {
                 labels.push((group.label, group.value));

@@ -2,7 +2,7 @@
 //!
 //! A worker holds its `Arc<Stats>` and counts with plain loads and stores. No other thread writes there, so no locked
 //! instruction is needed, and each set starts on its own cache lines. Readers go through the `Registry`.
-//! Knows nothing of: sockets, time, who reads.
+//! Knows nothing of: sockets, time, readers.
 
 pub mod histogram;
 pub mod hot_keys;
@@ -155,7 +155,7 @@ impl Stats {
 
     /// Goes on with the trace of the peer that asks.
     pub fn trace_peer(&self, parent: SpanContext, epoch_micros: u64) -> Option<Traced> {
-        // Without an exporter nobody would take the spans.
+        // Without an exporter the spans would never be removed.
         if self.thresholds.traced_one_in() == 0 { None } else { self.spans.begin(Some(parent), epoch_micros) }
     }
 

@@ -54,13 +54,13 @@ impl PeerStat {
 // requests = replies + errors + in_queue + out_queue.
 stats! {
     requests, Counter, "requests meant for this peer, sent or not";
-    replies, Counter, "its replies; an error that its datastore gave is one";
+    replies, Counter, "replies of this peer, including errors of its datastore";
     errors, Counter, "requests without a reply: no link, queue full, link lost, or it could not answer";
     timeouts, Counter, "requests without a reply at their deadline; it may come yet";
     missed_writes, Counter, "writes that this peer did not apply or confirm, unlike others";
     skipped_messages, Counter, "messages (PUBLISH) that were not sent to it, because it runs C Dynomite";
-    late_writes, Counter, "writes that it confirmed after their client had been answered";
-    replication_lag_micros, Counter, "how long after: the sum for all of these writes, in microseconds";
+    late_writes, Counter, "writes that this peer confirmed after their client had been answered";
+    replication_lag_micros, Counter, "total delay of the writes that this peer confirmed after their client had been answered, in microseconds";
     in_queue, Gauge, "requests waiting to be sent to this peer";
     out_queue, Gauge, "requests that await this peer's reply";
 }

@@ -108,7 +108,7 @@ impl Section {
     /// A counter that is one series of `events` in `/metrics`, from the first event on.
     pub fn event(&mut self, name: &'static str, help: &'static str, value: u64) {
         self.counter(name, help, value);
-        self.grouped(Group { name: "events", help: "what happened so often", label: "event", value: name });
+        self.grouped(Group { name: "events", help: "the number of events of this kind", label: "event", value: name });
         self.rare();
     }
 
@@ -229,7 +229,7 @@ pub fn info(registry: &Registry, identity: &NodeIdentity, process: &ProcessStats
     for section in sections {
         let _ = write!(out, ",\n{}: {{", quoted(section.name));
         for (index, entry) in section.entries.iter().enumerate() {
-            let label = told_apart_by(&entry.labels);
+            let label = distinguishing_label(&entry.labels);
             let name = |figure: &str| quoted(&format!("{}{figure}{label}", entry.name));
             out.push_str(if index == 0 { "" } else { ",\n" });
             let _ = match &entry.value {
@@ -249,13 +249,13 @@ pub fn info(registry: &Registry, identity: &NodeIdentity, process: &ProcessStats
     out
 }
 
-fn told_apart_by(labels: &[(&str, String)]) -> String {
+fn distinguishing_label(labels: &[(&str, String)]) -> String {
     let subject = labels.first().map_or("", |(label, _)| label);
-    labels.iter().filter(|(label, _)| !tells_more(subject, label)).map(|(_, value)| format!("_{value}")).collect()
+    labels.iter().filter(|(label, _)| !adds_information(subject, label)).map(|(_, value)| format!("_{value}")).collect()
 }
 
 /// Returns true if a label only gives details of another one: `peer_rack` of `peer`.
-pub(super) fn tells_more(subject: &str, label: &str) -> bool {
+pub(super) fn adds_information(subject: &str, label: &str) -> bool {
     label.strip_prefix(subject).is_some_and(|rest| rest.starts_with('_'))
 }
 
@@ -314,7 +314,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_document_starts_breaks_and_nests_as_ever() {
+    fn the_document_keeps_the_layout_of_c_dynomite() {
         let document = sample();
         let start = "{\"service\":\"dynomite\",\"source\":\"node-host\",\"version\":\"1.2.3\",\"uptime\":7,\n\
                      \"timestamp\":1795332002,\n\"rack\":\"rackA\",\"dc\":\"dc1\",\"latency_max\":1106,\n\

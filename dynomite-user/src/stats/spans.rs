@@ -1,4 +1,4 @@
-//! Traces of a few requests: when each began and ended, at which node, and for whom.
+//! Traces of a few requests: when each began and ended, at which node, and for which requester.
 //! Owns: which requests are traced, the ids, and up to 1024 spans until they are exported. A worker writes, the control thread
 //! takes them. Knows nothing of: clocks, exporters.
 
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_in_so_many_is_traced() {
+    fn requests_are_traced_at_the_sample_rate() {
         let spans = Spans::default();
         assert_eq!((0..100).filter(|_| spans.is_next(10)).count(), 10);
         assert!(!(0..100).any(|_| spans.is_next(0)));
@@ -139,8 +139,8 @@ mod tests {
     fn spans_keep_their_trace_over_nodes() {
         let (here, there) = (Spans::default(), Spans::default());
         let client = here.begin(None, 1).expect("a span");
-        let told = SpanContext::of_text(&client.context.to_text()).expect("a context");
-        let peer = there.begin(Some(told), 2).expect("a span");
+        let reported = SpanContext::of_text(&client.context.to_text()).expect("a context");
+        let peer = there.begin(Some(reported), 2).expect("a span");
         there.end(peer.number, "get", 10, 5, None);
         here.end(client.number, "get", 20, 15, Some("ERR"));
         let (of_client, of_peer) = (here.take(), there.take());

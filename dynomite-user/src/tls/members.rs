@@ -92,7 +92,7 @@ fn check_name(certificate: &CertificateDer<'_>, members: &[MemberNames], wanted:
 /// Checks a node that connects to us.
 #[derive(Debug)]
 pub struct AnyMember {
-    /// Checks who signed the certificate, and its time.
+    /// Checks the certificate's issuer and validity period.
     pub chain: Arc<dyn ClientCertVerifier>,
     /// `None`: the certificate may have any name.
     pub members: Option<Arc<CertifiedMembers>>,
@@ -146,12 +146,12 @@ pub struct OneMember {
     pub algorithms: WebPkiSupportedAlgorithms,
     /// `None`: the certificate may have any name.
     pub member: Option<MemberNames>,
-    /// A certificate that is accepted whoever signed it.
+    /// A certificate that is accepted regardless of its issuer.
     pub trusted: Option<CertificateDer<'static>>,
 }
 
 impl OneMember {
-    /// Checks who signed the certificate, and its time.
+    /// Checks the certificate's issuer and validity period.
     pub fn is_signed(
         &self,
         certificate: &CertificateDer<'_>,

@@ -77,7 +77,7 @@ pub fn plain(presented: &[String]) -> String {
         Some(value.trim_end_matches(')').trim_matches('"').to_owned())
     };
     match presented.iter().filter_map(value).collect::<Vec<_>>().as_slice() {
-        [] => "nobody (it has no subject alternative name)".to_owned(),
+        [] => "no name (it has no subject alternative name)".to_owned(),
         names => names.join(", "),
     }
 }

@@ -60,7 +60,7 @@ impl Snapshot {
         self.at(path).as_array().map_or(&[], Vec::as_slice)
     }
 
-    /// Returns how much a counter grew per second. A node that was started anew begins at 0.
+    /// Returns how much a counter grew per second. A node that was restarted begins at 0.
     pub fn rate(&self, before: &Snapshot, counter: &str) -> f64 {
         let path = format!("/counters/{counter}");
         let seconds = self.since(before);
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_are_of_the_time_between() {
+    fn percentiles_cover_the_interval_between_samples() {
         let before = sample(1, 0, 0, [1000, 0, 0, 0]);
         let read = |sample: &Snapshot| sample.latencies(&before)[0].values;
         assert_eq!(read(&sample(2, 0, 0, [1000, 98, 2, 0])), Some([0.0003, 0.0006, 0.0006]));
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peers_latency_is_of_the_time_between() {
+    fn peer_latency_covers_the_interval_between_samples() {
         let with_peer = |latency: &[u64]| {
             let mut sample = sample(1, 0, 0, [0; 4]);
             sample.document["peers"] =

@@ -1,4 +1,4 @@
-// ioredis with its default settings: node ioredis.js HOST PORT. Whatever goes wrong throws.
+// ioredis with its default settings: node ioredis.js HOST PORT. Every failure throws.
 const assert = require("node:assert");
 const { Redis } = require("ioredis");
 

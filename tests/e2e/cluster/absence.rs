@@ -69,7 +69,7 @@ fn a_client_that_watches_keys_sees_what_is_compared() {
         assert_eq!(client.ask("WATCH c"), Value::ok());
         assert_eq!(client.ask("GET c").text(), value);
     }
-    // The datastores differ now, so that the reply shows who has answered.
+    // The datastores differ now, so that the reply shows which replica has answered.
     until("the last one is read", || cluster.members[2].node.get("/state/get_state").contains("NORMAL"));
     for (number, datastore) in datastores.iter_mut().enumerate() {
         assert_eq!(datastore.ask(&format!("SET c {number}")), Value::ok());

@@ -40,7 +40,7 @@ fn one_worker(shape: Shape) -> Shape {
 }
 
 #[test]
-fn what_is_sent() {
+fn the_frames_that_are_sent() {
     let shape = one_worker(Shape::redis(2, 2, 1));
     let Some(mixed) = start(shape, like_c) else { return };
     let mut client = mixed.node.client();
@@ -165,7 +165,7 @@ fn an_answer_that_never_comes_fails_its_request_alone() {
 }
 
 #[test]
-fn answers_that_nobody_asked_for_are_dropped() {
+fn unsolicited_replies_are_dropped() {
     let twice = |asked: &Message| {
         let ids = [asked.id, asked.id, u64::MAX, 0];
         PeerAnswer::Raw(ids.iter().flat_map(|id| message(5, *id, asked.same_datacenter, b"$3\r\nfoo\r\n")).collect())

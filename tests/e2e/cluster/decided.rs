@@ -132,7 +132,7 @@ fn a_key_expires_everywhere_at_the_same_time() {
         assert!(time > 0, "{line}");
         // The replies to a client that reads the time at a safe level.
         for (read, least) in [("TTL k", 70), ("PTTL k", 70_000), ("PEXPIRETIME k", time)] {
-            assert!(client.ask(read).integer().is_some_and(|told| told >= least), "{line}, {read}");
+            assert!(client.ask(read).integer().is_some_and(|reported| reported >= least), "{line}, {read}");
         }
     }
     client.ask("SET k v PX 300");
@@ -141,7 +141,7 @@ fn a_key_expires_everywhere_at_the_same_time() {
 
 /// The replies of replicas to these always differ: at a safe level they would never agree.
 #[test]
-fn one_replica_answers_what_is_left_to_chance() {
+fn one_replica_answers_random_reads() {
     let Some(cluster) = start(1, "dc_safe_quorum") else { return };
     let mut client = cluster.client(1);
     for line in ["SADD s a b c d e f g h", "HSET h a 1 b 2 c 3 d 4 e 5", "ZADD z 1 a 2 b 3 c 4 d 5 e", "SET k v"] {

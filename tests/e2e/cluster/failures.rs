@@ -68,7 +68,7 @@ fn a_datastore_that_dies_and_comes_back_is_not_missed_at_quorum() {
 }
 
 #[test]
-fn a_node_that_stalls_holds_up_nobody_at_quorum() {
+fn a_stalled_node_delays_no_quorum_request() {
     let Some(mut cluster) = Cluster::start(quorum(Shape::redis(1, 3, 1))) else { return };
     let load = under_load(&mut cluster, &[0, 1], |cluster, load| {
         cluster.members[2].node.process().pause();
@@ -90,7 +90,7 @@ fn a_node_that_stalls_holds_up_nobody_at_quorum() {
 }
 
 #[test]
-fn another_rack_stands_in_at_dc_one() {
+fn reads_fail_over_to_another_rack_at_dc_one() {
     let Some(mut cluster) = Cluster::start(Shape::redis(1, 2, 2).line("timeout: 1000")) else { return };
     // All requests go through one node of the first rack; its neighbour there dies.
     let load = under_load(&mut cluster, &[0], |cluster, load| {

@@ -162,7 +162,7 @@ fn forged_gossip_changes_nothing_and_is_counted() {
     let garbage = nodes[0].stat("peer_garbage_bytes");
     Client::connect(nodes[0].peer_address()).send(&gossip(&"x".repeat(100_000)));
     until("it is dropped", || nodes[0].stat("peer_garbage_bytes") >= garbage + 100_000);
-    // An introduction: there is nobody at this address.
+    // An introduction: there is no node at this address.
     let failures = nodes[0].stat("gossip_failures");
     let entry = format!("dc0$rack9$5,4102444800,4,{elsewhere}:{PEER_PORT}");
     let introduction = format!("   $2014$ 0 9 0 2 1 *1 a *{}\r\n{entry}", entry.len());

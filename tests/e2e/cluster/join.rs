@@ -146,7 +146,7 @@ fn check_filling(cluster: &mut Cluster, emptied: usize) {
 fn filling_goes_on_after_a_kill() {
     let Some(mut cluster) = cluster(1, 3, 2, "dc_one") else { return };
     for mut datastore in cluster.datastores().into_iter().take(2) {
-        // Copies begin after a second, so that there is time to kill somebody.
+        // Copies begin after a second, so that there is time to kill a node.
         assert_eq!(datastore.ask("CONFIG SET repl-diskless-sync-delay 1"), Value::ok());
     }
     under_load(&mut cluster, &[1], 2, |cluster| {

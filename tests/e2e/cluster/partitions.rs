@@ -87,7 +87,7 @@ fn a_datacenter_that_is_cut_off_goes_on_by_itself() {
     }
 }
 
-/// A node is cut off and its client told that a write failed; the client writes through another node. When the network is
+/// A node is cut off and its client gets an error for a write; the client writes through another node. When the network is
 /// back TCP would deliver the first write behind the second.
 #[test]
 fn a_write_that_failed_does_not_come_behind_a_later_one() {

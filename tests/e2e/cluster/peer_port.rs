@@ -64,7 +64,7 @@ fn memcached_requests_as_c_nodes_write_them() {
 }
 
 #[test]
-fn what_cannot_be_done_is_answered_and_the_next_is_done() {
+fn a_refused_request_does_not_affect_the_next_one() {
     let Some(datastore) = Datastore::redis() else { return };
     let node = Node::before(&datastore);
     let mut peer = connect(&node);
@@ -85,7 +85,7 @@ fn what_cannot_be_done_is_answered_and_the_next_is_done() {
 }
 
 #[test]
-fn bytes_that_are_no_messages_harm_nobody() {
+fn invalid_bytes_affect_no_other_connection() {
     let Some(datastore) = Datastore::redis() else { return };
     let node = Node::start(NodeOptions::before(&datastore).line("workers: 1"));
     let (mut client, mut peer) = (node.client(), connect(&node));
@@ -236,7 +236,7 @@ fn many_requests_of_many_peers_are_answered_in_order() {
 }
 
 #[test]
-fn a_peer_that_does_not_read_is_dropped_and_nobody_else() {
+fn only_the_peer_that_does_not_read_is_dropped() {
     let Some(datastore) = Datastore::redis() else { return };
     let node = Node::start(NodeOptions::before(&datastore).line("peer_queue_bytes_max: 1048576").line("workers: 1"));
     let mut client = node.client();

@@ -40,13 +40,13 @@ fn behind_its_back(cluster: &mut Cluster, lines: &[&str]) {
 /// Reads through the cluster until the last rack's datastore, asked directly, has the expected value. Every read on the
 /// way must already return the right value.
 #[track_caller]
-fn converges(cluster: &Cluster, read: &str, told: &Value, look: &str, expected: impl Fn(&Value) -> bool) {
+fn converges(cluster: &Cluster, read: &str, reported: &Value, look: &str, expected: impl Fn(&Value) -> bool) {
     let mut clients: Vec<_> = (0..3).map(|member| cluster.client(member)).collect();
     let mut datastore = cluster.members[2].datastore.as_ref().unwrap().client();
     until(&format!("{look} after {read}"), || {
         // The node that was down has the outdated value locally and must ask the others all the same.
         for client in &mut clients {
-            assert_eq!(client.ask(read), *told, "{read}");
+            assert_eq!(client.ask(read), *reported, "{read}");
         }
         expected(&datastore.ask(look))
     });
@@ -105,7 +105,7 @@ fn replicas_converge_after_reads() {
 }
 
 #[test]
-fn what_was_removed_does_not_come_back() {
+fn a_removed_key_does_not_come_back() {
     let Some(mut cluster) = start() else { return };
     let mut client = cluster.client(0);
     for n in 0..50 {
@@ -179,7 +179,7 @@ fn a_datacenter_that_was_away_gets_what_it_missed() {
     away.iter().for_each(|member| cluster.members[*member].node.restart());
     cluster.until_connected();
     let mut clients = [cluster.client(0), cluster.client(3)];
-    for (read, told) in [
+    for (read, reported) in [
         ("GET k", Value::bulk("new")),
         ("GET k2", Value::bulk("new")),
         ("HGET h f", Value::bulk("new")),
@@ -191,9 +191,9 @@ fn a_datacenter_that_was_away_gets_what_it_missed() {
                 // One rack of the datacenter may be repaired a moment before the other: they do not agree then.
                 let reply = client.ask(read);
                 let is_between = reply.is_error() && reply.text().contains("different ways");
-                assert!(reply == told || is_between, "{read}: {reply:?}");
+                assert!(reply == reported || is_between, "{read}: {reply:?}");
             }
-            datastores.iter_mut().all(|datastore| datastore.ask(read) == told)
+            datastores.iter_mut().all(|datastore| datastore.ask(read) == reported)
         });
     }
 }
@@ -280,8 +280,8 @@ fn clients_notice_nothing() {
             };
             client.send(&frame);
             direct.send(&frame);
-            let (told, expected) = (in_order(client.reply()), in_order(direct.reply()));
-            assert_eq!(told, expected, "{}", frame.escape_ascii());
+            let (reported, expected) = (in_order(client.reply()), in_order(direct.reply()));
+            assert_eq!(reported, expected, "{}", frame.escape_ascii());
         }
     }
 }

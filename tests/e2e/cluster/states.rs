@@ -151,7 +151,7 @@ fn admin_mode_makes_no_links_and_deletes_own_keys() {
     assert_eq!(client.ask("GET foo").text(), "ERR Peer: Peer Node is not connected");
 }
 
-/// Without gossip the other nodes do not know the state, and ask in vain. In neither case does a request wait for the timeout.
+/// Without gossip the other nodes do not know the state, and their requests are refused. In neither case does a request wait for the timeout.
 #[test]
 fn a_quorum_does_not_wait_for_a_node_that_stores_writes_or_stands_by() {
     for gossip in [true, false] {

@@ -171,7 +171,7 @@ fn keys_of_different_owners_are_refused_by_the_commands_name() {
 }
 
 #[test]
-fn a_level_is_a_connections_own_and_new_ones_get_what_the_operator_said() {
+fn levels_are_per_connection_and_new_connections_get_the_current_default() {
     let Some(mut cluster) = Cluster::start(Shape::redis(1, 3, 1).line("timeout: 1000")) else { return };
     let mut before = cluster.client(0);
     assert_eq!(before.ask("SET k v"), Value::ok());

@@ -135,7 +135,7 @@ fn limits_act_after_a_reload() {
 }
 
 #[test]
-fn what_cannot_be_taken_over_changes_nothing() {
+fn an_invalid_change_has_no_effect() {
     let mut node = Node::start(NodeOptions::embedded(Kind::Redis));
     node.settings.lines = vec!["timeout: soon".to_owned(), "read_consistency: dc_quorum".to_owned()];
     node.write_configuration();

@@ -1,4 +1,4 @@
-//! Another process takes over while clients work: nobody is refused, nothing is lost, and nothing is executed twice.
+//! Another process takes over while clients work: no client is refused, nothing is lost, and nothing is executed twice.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -18,7 +18,7 @@ fn until_more(load: &Load) {
 }
 
 #[test]
-fn nobody_is_refused_while_a_node_is_restarted() {
+fn no_client_is_refused_while_a_node_is_restarted() {
     let Some(datastore) = Datastore::redis() else { return };
     let mut node = Node::start(NodeOptions::before(&datastore).line("handover_seconds: 600"));
     let loads = [("steady", 4, 1, false), ("pipelines", 4, 50, false), ("new", 4, 2, true)]
@@ -197,7 +197,7 @@ fn an_operator_finds_everything_as_it_was() {
     assert!(node.get("/set_consistency/read/dc_safe_quorum").starts_with("OK"));
     node.replace().expect("another process serves");
     assert!(node.get("/get_consistency").contains("Read Consistency: DC_SAFE_QUORUM"));
-    // The replaced process does what the new one is told.
+    // Commands to the new process also apply to the replaced one.
     std::fs::write(&path, users).expect("written");
     assert_eq!(node.client().ask("ACL LOAD"), Value::ok());
     assert!(old.is_closed(), "its user is gone");

@@ -71,7 +71,7 @@ fn readiness_turns_before_sockets_close() {
     assert_eq!(node.client().ask("PING").text(), "PONG", "clients are served on");
     node.process().signal(Signal::SIGTERM);
     assert_eq!(node.ended(), Some(0));
-    // The second order is obeyed at once.
+    // The second request takes effect at once.
     let mut node = Node::start(NodeOptions::before(&datastore).line("drain_seconds: 600"));
     node.process().signal(Signal::SIGTERM);
     until("it is not ready", || node.http("GET", "/readyz", "").0 == 503);

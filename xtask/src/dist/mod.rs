@@ -182,7 +182,7 @@ fn lint(package: &Path) -> Result<()> {
         println!("NOT CHECKED: the package (apt-get install lintian)");
         return Ok(());
     }
-    // Root is asked to be somebody else, for a reason that does not matter for a package that was just built.
+    // It warns against running as root, for a reason that does not matter for a package that was just built.
     shell::run(shell::program("lintian").args(["--allow-root", "--fail-on", "error,warning"]).arg(package))
 }
 

@@ -138,7 +138,7 @@ fn a_page_in_a_browser_switches_nothing() {
 }
 
 #[test]
-fn changes_by_get_need_more_than_a_way_to_the_port() {
+fn changes_by_get_need_authorization() {
     let check = |legacy_changes, method: &str, is_local, status: u16| {
         let admin = admin();
         admin.access.set(AccessRules { legacy_changes, ..AccessRules::default() });

@@ -186,7 +186,7 @@ fn tokens_of(entry: &str) -> Option<(&str, Vec<u32>)> {
     Some((parts.nth(2)?, tokens))
 }
 
-/// Returns for how many seconds each member has been behind the others. `None`: nobody says.
+/// Returns for how many seconds each member has been behind the others. `None`: unknown.
 fn lags(members: &[MemberRow]) -> Vec<Option<u64>> {
     let reports: Vec<&NodeReport> = members.iter().filter_map(|member| member.report.as_ref()).collect();
     let lag = |member: &MemberRow| {

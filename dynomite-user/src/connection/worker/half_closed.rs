@@ -15,7 +15,7 @@ use crate::stats::Stat;
 /// How long the datastore may take to unblock a client.
 const UNBLOCKING: Duration = Duration::from_millis(100);
 /// The answer to what was sent comes within a round trip.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 impl<H: Host> Worker<H> {
     /// A client that disconnects while it is blocked (BLPOP) must not consume an element later, and one that only stops
@@ -55,7 +55,7 @@ impl<H: Host> Worker<H> {
         if !matches!(client.stream.take_error(), Ok(None)) {
             return self.drop_client(index, Stat::client_err);
         }
-        client.state.await_receipt(self.io.now + PATIENCE);
+        client.state.await_receipt(self.io.now + TIMEOUT);
         self.unreceived.push(index);
     }
 

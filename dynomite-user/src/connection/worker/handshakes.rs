@@ -25,7 +25,7 @@ pub(crate) struct Handshakes {
 /// About four milliseconds with certificates of the slower kind (RSA).
 const PER_WAKEUP: usize = 8;
 /// Enough for a few round trips around the world, with lost packets.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of unfinished handshakes of one worker.
 const BEGUN_MAX: usize = 1000;
 
@@ -74,7 +74,7 @@ impl<H: Host> Worker<H> {
                     }
                 }
             }
-            // Nothing was sent: somebody looked whether the port is open.
+            // Nothing was sent: this was a check whether the port is open.
             Err(error) if error.kind() == ErrorKind::UnexpectedEof && !client.stream.has_received() => {
                 self.drop_client(index, Stat::client_eof);
             }
@@ -107,7 +107,7 @@ impl<H: Host> Worker<H> {
 
     pub(crate) fn drop_slow_handshakes(&mut self) {
         let now = self.io.now;
-        while let Some(slow) = self.handshakes.begun.expired(PATIENCE, now, |entry| is_begun(&self.io, entry)) {
+        while let Some(slow) = self.handshakes.begun.expired(TIMEOUT, now, |entry| is_begun(&self.io, entry)) {
             self.give_up_handshake(slow.index);
         }
     }

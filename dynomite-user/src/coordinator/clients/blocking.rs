@@ -50,8 +50,8 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) -> bool {
-        if self.has_waited_in_vain(client, reply) {
-            self.end_in_vain(client, ticket, now, effects);
+        if self.is_abandoned_wait(client, reply) {
+            self.end_abandoned_wait(client, ticket, now, effects);
             return false;
         }
         self.note_taken(client, frame, reply);
@@ -78,7 +78,7 @@ impl Coordinator {
 
     /// Returns true if a client that sends nothing more got nothing. As with a direct connection to the datastore, its connection
     /// ends without a reply.
-    pub(in crate::coordinator) fn has_waited_in_vain(&self, client: ClientId, reply: Reply<'_>) -> bool {
+    pub(in crate::coordinator) fn is_abandoned_wait(&self, client: ClientId, reply: Reply<'_>) -> bool {
         self.has_ended(client) && matches!(reply.frame, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
     }
 
@@ -91,9 +91,9 @@ impl Coordinator {
         self.clients.get(client.0 as usize).and_then(Option::as_ref).is_some_and(|state| state.has_ended)
     }
 
-    /// Ends the connection of such a client. What it has sent behind the blocking command is not executed: a datastore would not have
+    /// Ends the connection of such a client. Input after the blocking command is not executed: a datastore would not have
     /// read it before it noticed that the client has disconnected.
-    fn end_in_vain(&mut self, client: ClientId, ticket: Ticket, now: Moment, effects: &mut impl Effects) {
+    fn end_abandoned_wait(&mut self, client: ClientId, ticket: Ticket, now: Moment, effects: &mut impl Effects) {
         if let Some(state) = client_mut(&mut self.clients, client) {
             state.reply_queue.close(client, effects);
         }
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_client_has_not_received_is_put_back() {
+    fn an_undelivered_element_is_put_back() {
         let put_back = "LPUSH foo v | 1:LPUSH foo v | 2:LPUSH foo v";
         for (is_sent, has_ended, given_back) in
             [(true, false, ""), (false, false, put_back), (true, true, put_back), (false, true, put_back)]
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_behind_a_wait_in_vain_is_executed() {
+    fn requests_behind_an_abandoned_wait_are_not_executed() {
         for topology in [TOPOLOGY, "a/r1:0"] {
             let mut client = Dialogue::new(topology, ConsistencyLevel::DcOne);
             client.ask("blpop foo 0");
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_waited_for_is_refused() {
+    fn unsupported_blocking_commands_are_refused() {
         let mut client = Dialogue::new("a/r1:2147483648 a/r1:4294967295 a/r2:0", ConsistencyLevel::DcOne);
         let why = "=-ERR Dynomite: Keys of 'blpop' belong to different nodes; a hash_tag keeps them together";
         assert_eq!(client.ask("blpop foo bar 0"), why);

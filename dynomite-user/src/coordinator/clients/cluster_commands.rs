@@ -288,17 +288,17 @@ mod tests {
     fn slots_have_their_owners_as_seen_from_this_rack() {
         let mut client = dialogue();
         assert_eq!(client.ask("cluster keyslot foo"), "=:12182");
-        client.recorder.told.clear();
+        client.recorder.client_output.clear();
         client.ask("cluster slots");
-        let told = String::from_utf8_lossy(&client.recorder.told).replace("\r\n", " ");
-        assert!(told.starts_with("*2 *4 :0 :8191 *4 $4 here :0 $40 "), "{told}");
-        assert!(told.contains("*4 :8192 :16383 *4 $9 127.0.0.2 :0 "), "{told}");
+        let client_output = String::from_utf8_lossy(&client.recorder.client_output).replace("\r\n", " ");
+        assert!(client_output.starts_with("*2 *4 :0 :8191 *4 $4 here :0 $40 "), "{client_output}");
+        assert!(client_output.contains("*4 :8192 :16383 *4 $9 127.0.0.2 :0 "), "{client_output}");
         // The node of the other rack takes the place of one that is away.
         client.recorder.down = vec![1];
-        client.recorder.told.clear();
+        client.recorder.client_output.clear();
         client.ask("cluster slots");
-        let told = String::from_utf8_lossy(&client.recorder.told).replace("\r\n", " ");
-        assert!(told.contains("*3 :8192 :16383 *4 $9 127.0.0.3 :0 "), "{told}");
+        let client_output = String::from_utf8_lossy(&client.recorder.client_output).replace("\r\n", " ");
+        assert!(client_output.contains("*3 :8192 :16383 *4 $9 127.0.0.3 :0 "), "{client_output}");
         assert!(client.ask("cluster info").contains("cluster_state:ok"));
     }
 
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_say_who_they_are() {
+    fn nodes_identify_themselves() {
         let mut client = dialogue();
         let id = client.ask("cluster myid").split_whitespace().last().expect("an id").to_owned();
         let text = client.ask("cluster nodes");
@@ -343,7 +343,7 @@ mod tests {
         let mut client = dialogue();
         assert_eq!(client.ask("info cluster"), "info cluster");
         client.answer(0, "$32\r\n# Cluster\r\ncluster_enabled:0\r\n\r\n");
-        assert!(String::from_utf8_lossy(&client.recorder.told).contains("cluster_enabled:1"));
+        assert!(String::from_utf8_lossy(&client.recorder.client_output).contains("cluster_enabled:1"));
     }
 
     #[test]

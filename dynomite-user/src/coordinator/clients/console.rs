@@ -1,5 +1,5 @@
 //! Redis' own commands about the node itself: INFO, SLOWLOG, LATENCY HISTOGRAM, CONFIG GET and CONFIG SET of `dynomite.*`, CLIENT PAUSE.
-//! Owns: which of these requests are the node's, and who may change something.
+//! Owns: which of these requests are the node's, and which clients may change something.
 
 use std::time::Duration;
 
@@ -150,7 +150,7 @@ impl Coordinator {
         effects: &mut impl Effects,
     ) {
         let mut reply = self.buffers.empty();
-        // Without users everybody is the same one. Then it takes a login on this machine.
+        // Without users all clients have the same rights. Then it takes a login on this machine.
         let may = !self.control.users().is_open() || is_of_this_machine(client, effects);
         let done = match request.command.name {
             _ if !may => {

@@ -195,7 +195,7 @@ impl Coordinator {
         (is_plain && one_is_enough).then(|| state.session.version())
     }
 
-    /// The client sends nothing more. What it has sent is still handled.
+    /// The client sends nothing more. Its earlier requests are still handled.
     pub fn input_ended(&mut self, client: ClientId) {
         if let Some(state) = client_mut(&mut self.clients, client) {
             state.has_ended = true;

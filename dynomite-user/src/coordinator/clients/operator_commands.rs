@@ -1,5 +1,5 @@
 //! Commands that make the datastore drop its data (REPLICAOF): for the operator, not for clients.
-//! Owns: who may send them, and when. An operator uses them to fill a datastore from another one while the node does
+//! Owns: which clients may send them, and when. An operator uses them to fill a datastore from another one while the node does
 //! not serve it.
 
 use crate::control::NodeState;
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_makes_no_replica_of_the_datastore() {
+    fn a_client_cannot_send_replicaof() {
         check(NodeState::Normal, "10.0.0.9:5000", false, false);
         check(NodeState::Normal, "127.0.0.1:5000", false, false);
         check(NodeState::Resuming, "127.0.0.1:5000", false, false);

@@ -89,7 +89,7 @@ impl Coordinator {
     /// Sets the version of RESP in which a peer wants the reply to its next request.
     pub fn set_peer_version(&mut self, client: ClientId, wants_resp3: bool) {
         if let Some(state) = client_mut(&mut self.clients, client) {
-            state.session.speak(if wants_resp3 { Version::Resp3 } else { Version::Resp2 });
+            state.session.set_version(if wants_resp3 { Version::Resp3 } else { Version::Resp2 });
         }
     }
 
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn what_never_reaches_the_datastore() {
+    fn requests_that_never_reach_the_datastore() {
         for origin in [Origin::Execute, Origin::Forward] {
             check(origin, "ping", "=+PONG");
             check(origin, "quit", "=-ERR 'quit' is for the node that a client is connected to");

@@ -167,7 +167,7 @@ impl Coordinator {
 
     /// Sends a blocking command of a client that sends nothing more. The client may have disconnected, so the command must not
     /// consume an element that is added later; but a client that reads on gets what is there. In a transaction no command
-    /// blocks. What follows is executed only if the command got something: see `end_in_vain`.
+    /// blocks. Later requests are executed only if the command got something: see `end_abandoned_wait`.
     fn ask_without_blocking(
         &mut self,
         client: ClientId,
@@ -446,8 +446,8 @@ mod tests {
                 c.on_push(CLIENT, b"*3\r\n$7\r\nmessage\r\n$1\r\na\r\n$1\r\nm\r\n", Moment(1), r);
                 c.on_private_lost(CLIENT, Moment(1), r);
             };
-            let told = format!("={kind} a");
-            check(&mut coordinator, false, line, made, &[&asked, &told, "=message a m", "close"]);
+            let client_output = format!("={kind} a");
+            check(&mut coordinator, false, line, made, &[&asked, &client_output, "=message a m", "close"]);
         }
     }
 

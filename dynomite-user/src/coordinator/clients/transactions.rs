@@ -356,13 +356,13 @@ mod tests {
         );
         assert!(far.starts_with("2>dyno_transaction 4 *1") && !far.contains("GET"), "{far}");
         client.answer(1, "*2\r\n:7\r\n:0");
-        assert!(client.recorder.told.ends_with(b"*3\r\n:1\r\n$-1\r\n$1\r\nx\r\n"));
+        assert!(client.recorder.client_output.ends_with(b"*3\r\n:1\r\n$-1\r\n$1\r\nx\r\n"));
         client.answer(2, "*2\r\n:1\r\n:1");
         assert_eq!(client.coordinator.in_flight(), 0);
     }
 
     #[test]
-    fn what_the_first_replica_refuses_is_executed_nowhere() {
+    fn a_request_that_the_leader_refuses_is_executed_nowhere() {
         let mut client = Dialogue::new("a/r1:0 a/r2:0", ConsistencyLevel::DcOne);
         assert_eq!(["MULTI", "INCR a", "EXEC"].map(|line| client.ask(line))[2], "MULTI INCR a EXEC");
         let aborted = "-EXECABORT Transaction discarded because of previous errors.";
@@ -387,7 +387,7 @@ mod tests {
             if is_executed {
                 client.answer(2, reply);
             }
-            assert!(client.recorder.told.ends_with(format!("{reply}\r\n").as_bytes()), "{reply}");
+            assert!(client.recorder.client_output.ends_with(format!("{reply}\r\n").as_bytes()), "{reply}");
             assert_eq!(client.coordinator.in_flight(), 0);
         }
     }

@@ -92,7 +92,7 @@ impl Coordinator {
         is_answered
     }
 
-    /// Returns the reply to a GET for the kernel's table, and for how long it stays valid if nobody writes the key. The kernel
+    /// Returns the reply to a GET for the kernel's table, and for how long it stays valid if the key is not written. The kernel
     /// has seen about so many `requests` for it.
     pub fn reply_in_memory(
         &mut self,

@@ -284,7 +284,7 @@ impl Coordinator {
             let (client, frame) = (led.client, self.buffers.copy_of(&led.frame));
             if led.is_transaction {
                 reply.frame = reply.frame.strip_prefix(b"*1\r\n").unwrap_or(reply.frame);
-            } else if self.has_waited_in_vain(client, reply) && self.has_written(client) {
+            } else if self.is_abandoned_wait(client, reply) && self.has_written(client) {
                 // On its own connection the command may have overtaken what the client itself has added.
                 self.buffers.keep(frame);
                 return self.wait_at_same(parent, now, effects);
@@ -603,7 +603,7 @@ mod tests {
 
     /// With read repair, the records must be the same on all replicas, including the leader.
     #[test]
-    fn with_read_repair_the_leader_is_told_as_well() {
+    fn with_read_repair_the_leader_records_the_time_too() {
         let mut world = World::new(THREE, ConsistencyLevel::DcQuorum);
         world.coordinator.control.set_read_repairs(true);
         assert_eq!(world.ask("spop foo").1, "2:spop foo");

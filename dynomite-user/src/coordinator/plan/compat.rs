@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn one_answer_is_asked_of_who_can_give_it() {
+    fn a_single_reply_is_requested_from_an_available_replica() {
         check(&[1, 2], "dc_one", "lpos l x", "lpos l x");
         let mut coordinator = coordinator("a/r1:4294967295 a/r1:2147483648 a/r2:0 a/r3:0", RouteSettings::default());
         coordinator.connect(ClientId(0), Requester::Client, Moment(0));

@@ -2,7 +2,7 @@
 //! Owns: noticing them, at the replica that executes them first, the leader.
 //!
 //! The leader's datastore executes them one after the other. But each is sent to the other replicas by the node that began it, so these may get two
-//! of them in the other order, and differ for good:
+//! of them in the other order, and differ permanently:
 //!
 //! | | leader | another replica |
 //! |---|---|---|
@@ -11,7 +11,7 @@
 //! | Q has its reply, and sends the effect to the other replica | 2 | 2 |
 //! | P does the same | 2 | **1** |
 //!
-//! So the leader's node remembers for each key who executed something last, and when. The effect of a request reaches the other replicas within its
+//! So the leader's node remembers for each key which sender executed something last, and when. The effect of a request reaches the other replicas within its
 //! time limit, or its node keeps a hint. Only if another node's request follows within that time can the order be another one. Then the leader's node
 //! itself keeps hints for the other replicas, and they copy the key from the leader (`healing`): that waits until all writes of the key have arrived,
 //! so they are equal then. Requests on one connection arrive everywhere in their order, and need nothing of this.

@@ -25,7 +25,7 @@ pub struct RouteQuery {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     Client,
-    /// REQ of a peer: use our own datastore, whoever owns the key.
+    /// REQ of a peer: use our own datastore, whichever node owns the key.
     Execute,
     /// REQ_FORWARD from another datacenter: send it to all racks of ours and return one reply.
     Forward,
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_at_dc_one_waits_for_who_is_likely_to_answer() {
+    fn a_write_at_dc_one_waits_for_a_responsive_replica() {
         check(THREE_RACKS, "write down=0", "one: 2 1 0");
     }
 
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn spares_take_over_a_part() {
+    fn standbys_take_over_a_role() {
         let topology = sketch(TWO_DATACENTERS);
         let query = RouteQuery { kind: Kind::Write, routing: Routing::Normal, token: Some(Token(5)) };
         let one = ConsistencyLevel::DcOne;

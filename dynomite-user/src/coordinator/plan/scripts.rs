@@ -88,14 +88,14 @@ fn without_writes(request: &Request<'_>) -> Vec<u8> {
 }
 
 impl Coordinator {
-    /// Returns the token that says who gets a request. A script that declares no keys may write any: where the nodes of all racks
+    /// Returns the token that selects the targets of a request. A script that declares no keys may write any: where the nodes of all racks
     /// have all keys, it goes to all of them.
     pub(in crate::coordinator) fn routing_token(&self, request: &Request<'_>) -> Option<Token> {
         let is_for_all = || replay::is_script(request) && self.topology.has_single_node_racks();
         request.key.map(|key| self.token(key)).or_else(|| is_for_all().then_some(Token(0)))
     }
 
-    /// Handles a client's script that declares no keys, where racks have several nodes: nobody knows the owners of what it writes. So
+    /// Handles a client's script that declares no keys, where racks have several nodes: the owners of the keys that it writes are unknown. So
     /// this node's datastore executes it, and refuses writes. Returns false for other requests.
     pub(in crate::coordinator) fn on_keyless_script(
         &mut self,
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_goes_as_the_text_it_stands_for() {
+    fn a_digest_is_sent_as_its_script_text() {
         let by_digest = format!("evalsha {} 1 k", SHA.to_uppercase());
         let none = "=-NOSCRIPT No matching script. Please use EVAL.";
         let mut coordinator = coordinator("a/r1:0 a/r2:0", RouteSettings::default());
@@ -288,7 +288,7 @@ mod tests {
     fn an_enveloped_reply_is_unwrapped() {
         // `bar` is stored on node 1 only.
         let mut coordinator = coordinator("a/r1:4294967295 a/r1:2147483648", RouteSettings::default());
-        let mut told = |reply: &str| {
+        let mut client_output = |reply: &str| {
             let recorder = testing::Recorder { c_nodes: vec![1], ..testing::Recorder::default() };
             let line = "eval 'return 1' 1 bar";
             let recorder = testing::ask_in(&mut coordinator, recorder, line, |coordinator, request, recorder| {
@@ -300,10 +300,10 @@ mod tests {
             });
             recorder.said.join(" | ")
         };
-        assert_eq!(told("*1\r\n$4\r\n*0\r\n\r\n"), "=");
-        assert_eq!(told(":1\r\n"), "=:1");
-        assert_eq!(told("-ERR x\r\n"), "=-ERR x");
-        assert_eq!(told("$4\r\n*0\r\n\r\n"), "=$4\r\n*0");
+        assert_eq!(client_output("*1\r\n$4\r\n*0\r\n\r\n"), "=");
+        assert_eq!(client_output(":1\r\n"), "=:1");
+        assert_eq!(client_output("-ERR x\r\n"), "=-ERR x");
+        assert_eq!(client_output("$4\r\n*0\r\n\r\n"), "=$4\r\n*0");
     }
 
     #[test]

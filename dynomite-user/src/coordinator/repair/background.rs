@@ -115,7 +115,7 @@ impl Flight {
         }
         background.missing = background.targets.len();
         let is_far = background.targets.iter().any(|(peer, _)| *peer != PeerId::SELF && !cx.topology.is_near(*peer));
-        let (class, patience) = timeout_for(cx.settings, cx.control, Kind::Write, is_far, true);
+        let (class, time_limit) = timeout_for(cx.settings, cx.control, Kind::Write, is_far, true);
         let count = background.targets.len();
         let entry = RequestState {
             reply_to: ReplyTo::Nobody,
@@ -124,7 +124,7 @@ impl Flight {
             started: cx.now,
             work: Work::Background(Box::new(background)),
         };
-        let ticket = self.tickets.open(entry, class, cx.now + patience);
+        let ticket = self.tickets.open(entry, class, cx.now + time_limit);
         self.repair_state.background_tasks += 1;
         for number in 0..count {
             self.send_background(ticket, number as u8, cx);

@@ -63,7 +63,7 @@ fn the_newest_is_taken() {
 }
 
 #[test]
-fn of_one_time_the_majority_is_taken_or_the_same_by_everybody() {
+fn equal_times_are_decided_by_majority_or_deterministically() {
     check_newest("E5a E5b", None, Some("E5b"));
     check_newest("E5b E5a", None, Some("E5b"));
     check_newest("E5a E5a E5b", Some("E5a"), Some("E5a"));
@@ -73,7 +73,7 @@ fn of_one_time_the_majority_is_taken_or_the_same_by_everybody() {
 
 /// A key expires, or is evicted, on one replica before the others.
 #[test]
-fn what_has_expired_is_newer_than_older_values_alone() {
+fn an_expired_value_beats_only_older_values() {
     check_newest("G5 E5a", Some("E5a"), Some("E5a"));
     check_newest("G5 G5 E5a", Some("E5a"), Some("E5a"));
     check_newest("G6 E5a E5a", Some("G6"), Some("G6"));
@@ -111,9 +111,9 @@ impl World {
     }
 
     /// Describes the effects. Scripts have their names, and times are relative to the clock.
-    fn told(&mut self) -> String {
+    fn client_output(&mut self) -> String {
         let mut legs = self.recorder.legs.drain(..);
-        let mut told = Vec::new();
+        let mut client_output = Vec::new();
         for line in self.recorder.said.drain(..) {
             if !line.starts_with('=') {
                 let who = line.split_once([':', '>']).and_then(|(who, _)| who.parse().ok()).unwrap_or(0);
@@ -125,12 +125,12 @@ impl World {
             });
             let line = words.collect::<Vec<_>>().join(" ").replace("EVALSHA ", "");
             let text = wire::Script::ALL.into_iter().find(|script| line.contains(&format!("EVAL {} ", script.text())));
-            told.push(match text {
+            client_output.push(match text {
                 Some(script) => line.replace(script.text(), &format!("{script:?}")),
                 None => line,
             });
         }
-        told.join(" | ").replace("._add-set ._rem-set", "+-").replace("._rem-set ._add-set", "-+")
+        client_output.join(" | ").replace("._add-set ._rem-set", "+-").replace("._rem-set ._add-set", "-+")
     }
 
     fn ask(&mut self, line: &str) -> String {
@@ -139,7 +139,7 @@ impl World {
         self.recorder = testing::ask_in(&mut self.coordinator, recorder, line, |coordinator, request, recorder| {
             coordinator.on_request(client, request, now, recorder);
         });
-        self.told()
+        self.client_output()
     }
 
     fn reply(&mut self, who: u32, frame: &[u8]) -> String {
@@ -147,28 +147,30 @@ impl World {
         let (_, leg) = self.asked.remove(at);
         let reply = Reply { frame, is_error: frame.starts_with(b"-") };
         self.coordinator.on_reply(leg, reply, self.now, &mut self.recorder);
-        self.told()
+        self.client_output()
     }
 
     fn lose(&mut self, who: u32) -> String {
         let at = self.asked.iter().position(|(asked, _)| *asked == who).expect("nobody was asked");
         let (_, leg) = self.asked.remove(at);
         self.coordinator.on_lost(leg, Fault::PeerLost, self.now, &mut self.recorder);
-        self.told()
+        self.client_output()
     }
 
     /// All replicas that were asked send this reply.
     fn all(&mut self, frame: &[u8]) -> String {
         let count = self.asked.len();
-        let told: Vec<_> =
-            (0..count).map(|_| self.reply(self.asked[0].0, frame)).filter(|told| !told.is_empty()).collect();
-        told.join(" | ")
+        let client_output: Vec<_> = (0..count)
+            .map(|_| self.reply(self.asked[0].0, frame))
+            .filter(|client_output| !client_output.is_empty())
+            .collect();
+        client_output.join(" | ")
     }
 
     fn wait(&mut self, seconds: u64) -> String {
         self.now = self.now + Duration::from_secs(seconds);
         self.coordinator.on_wake(self.now, &mut self.recorder);
-        self.told()
+        self.client_output()
     }
 
     #[track_caller]
@@ -196,7 +198,7 @@ fn late(time: u64) -> Vec<u8> {
 }
 
 #[test]
-fn a_write_is_stamped_and_answered_as_ever() {
+fn a_write_gets_a_timestamp_and_its_usual_reply() {
     let mut world = World::quorum();
     let set = "Set 3 k +- SET 0 1000 v";
     assert_eq!(world.ask("set k v"), format!("{set} | 1:{set} | 2:{set}"));
@@ -213,8 +215,8 @@ fn a_write_is_stamped_and_answered_as_ever() {
 fn requests_of_one_batch_have_times_of_their_own() {
     let mut world = World::quorum();
     for (line, time) in [("set k 1", 1000), ("append k 2", 1001), ("del k", 1002), ("mset j 1 k 2", 1003)] {
-        let told = world.ask(line);
-        assert!(told.contains(&format!(" {time}")), "{told}");
+        let client_output = world.ask(line);
+        assert!(client_output.contains(&format!(" {time}")), "{client_output}");
     }
 }
 
@@ -264,11 +266,11 @@ fn a_replica_without_the_key_gets_the_value_of_the_majority() {
     assert_eq!(world.reply(1, &answer("X")), "=$-1");
     assert_eq!(world.reply(2, &answer("E5v")), "", "its removal was forgotten, or it alone was written");
     // Only replicas that have a value get the removal.
-    for (answered, told) in [("X", ""), ("Xold", "Get 3 j +- GET 0 1000 more")] {
+    for (answered, client_output) in [("X", ""), ("Xold", "Get 3 j +- GET 0 1000 more")] {
         world.ask("get j");
         world.reply(0, &answer("R5"));
         world.reply(1, &answer("R5"));
-        assert_eq!(world.reply(2, &answer(answered)), told);
+        assert_eq!(world.reply(2, &answer(answered)), client_output);
     }
     assert_eq!(world.reply(0, &more("R5", -2, 0)), "2:Remove 3 j -+ DEL 0 5");
     world.all(b":1\r\n");
@@ -285,8 +287,8 @@ fn a_datacenter_that_missed_a_write_gets_it() {
             world.ask("get k");
             assert_eq!([0, 1].map(|who| world.reply(who, &answer(near))), ["", ""]);
             assert_eq!(world.reply(2, &answer(far)), "");
-            let told = format!("{source}Get 3 k +- GET 0 1000 more | =$3\r\nnew");
-            assert_eq!(world.reply(3, &answer(far)), told, "{near} here, {far} there");
+            let client_output = format!("{source}Get 3 k +- GET 0 1000 more | =$3\r\nnew");
+            assert_eq!(world.reply(3, &answer(far)), client_output, "{near} here, {far} there");
             let set = set.map(|who| format!("{who}Set 3 k +- SET 0 5 new")).join(" | ");
             assert_eq!(world.all(&more("E5new", -1, 0)), set);
             world.all(b"+OK\r\n");
@@ -331,7 +333,7 @@ fn of_two_racks_one_that_has_nothing_gets_what_the_other_has() {
 
 /// A replica that missed EXPIRE would keep the value forever.
 #[test]
-fn what_has_expired_is_removed_where_it_has_not() {
+fn an_expired_key_is_removed_at_other_replicas() {
     let mut world = World::quorum();
     world.ask("get k");
     world.reply(0, &answer("E5v"));
@@ -385,7 +387,7 @@ fn a_read_modify_write_is_repaired_when_it_has_settled() {
 }
 
 #[test]
-fn one_time_and_two_values_are_looked_at_twice() {
+fn different_values_with_equal_times_are_read_again() {
     let mut world = World::quorum();
     world.ask("get k");
     world.reply(0, &answer("E5five"));
@@ -432,7 +434,7 @@ fn a_write_that_comes_too_late_is_sent_again() {
 }
 
 #[test]
-fn not_for_ever() {
+fn retries_of_a_write_are_limited() {
     let mut world = World::quorum();
     world.ask("set k v");
     for round in 1..u64::from(TRIES_MAX) {
@@ -496,8 +498,8 @@ fn c_nodes_and_other_datacenters_get_the_text() {
     assert!(world.ask("getex k ex 5").contains("1:EVAL Run 3 k +- GETEX"));
     let mut world = World::quorum();
     world.recorder.c_nodes = vec![1];
-    let told = world.ask(&format!("set {} v", "k".repeat(20_000)));
-    assert!(told.starts_with("=-ERR Dynomite: 'set' was not sent"), "{told}");
+    let client_output = world.ask(&format!("set {} v", "k".repeat(20_000)));
+    assert!(client_output.starts_with("=-ERR Dynomite: 'set' was not sent"), "{client_output}");
 }
 
 #[test]
@@ -573,8 +575,8 @@ fn keys_of_several_owners() {
 
 #[test]
 fn nothing_is_rewritten_where_nothing_can_be_repaired() {
-    for (topology, told) in [("a/r1:0", "get bar"), ("a/r1:4294967295 a/r1:2147483648", "1:get bar")] {
-        assert_eq!(World::new(topology, ConsistencyLevel::DcQuorum).ask("get bar"), told);
+    for (topology, client_output) in [("a/r1:0", "get bar"), ("a/r1:4294967295 a/r1:2147483648", "1:get bar")] {
+        assert_eq!(World::new(topology, ConsistencyLevel::DcQuorum).ask("get bar"), client_output);
     }
     assert_eq!(World::new("a/r1:0 a/r2:0", ConsistencyLevel::DcOne).ask("set k v"), "set k v | 1:set k v");
     let mut world = World::quorum();

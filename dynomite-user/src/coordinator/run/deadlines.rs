@@ -4,14 +4,14 @@
 //!
 //! # A write that failed must not come back
 //!
-//! A client that is told that its write failed writes again, perhaps through another node. The failed write must not reach a
+//! A client whose write has failed writes again, perhaps through another node. The failed write must not reach a
 //! replica behind the new one: it would replace a value that was acknowledged. Without read repair a replica knows no order
 //! but that of arrival, and TCP goes on sending what could not be delivered for as long as its connection exists. So:
 //!
 //! 1. **A write's error waits for every replica that was asked**, also for those in other datacenters: until they have
 //!    answered, have failed, or the deadline passes (`Gather::waiting_for_all`).
 //! 2. **At the deadline the links of those that are still silent are reset, and only then is the error sent**
-//!    (`Effects::withdraw`). A reset discards what the other machine has not received, and tells it to leave unread what
+//!    (`Effects::withdraw`). A reset discards what the other machine has not received, and makes it leave unread what
 //!    its process has not read.
 //!
 //! After that nothing of the write is on its way to a node. A packet that left just before the reset arrives before anything
@@ -168,7 +168,7 @@ impl Flight {
         self.on_outcome(ticket, outcome, None, cx)
     }
 
-    /// A quorum's read asks everybody.
+    /// A quorum read asks all remaining replicas.
     fn ask_standbys(&mut self, ticket: Ticket, cx: &mut Context<'_, impl Effects>) -> Step<'static> {
         self.set_timer(ticket, Timer::Deadline, cx);
         self.suspect_waiting(ticket, Standing::Slow, cx);

@@ -129,7 +129,7 @@ mod tests {
 
     /// The third rack is the leader for the key `foo`.
     #[test]
-    fn what_comes_later_is_removed_then() {
+    fn an_element_that_arrives_late_is_removed_then() {
         let mut client = Dialogue::new(TOPOLOGY, ConsistencyLevel::DcOne);
         client.ask("rpoplpush foo l");
         let replayed = client.answer(0, "$1\r\nx");

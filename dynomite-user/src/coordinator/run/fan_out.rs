@@ -90,7 +90,7 @@ impl FanOut {
     /// Returns the same request for the same targets in a new form. No target has been asked yet.
     pub fn again(&self, repair: Repair, buffer: Vec<u8>) -> FanOut {
         FanOut {
-            gather: self.gather.anew(buffer),
+            gather: self.gather.restarted(buffer),
             frame: Vec::new(),
             for_c: FrameForC::Unknown,
             enveloped: SmallVec::new(),
@@ -108,7 +108,7 @@ impl FanOut {
     /// Returns the same request for all targets, including standbys. It takes the frame, so this one cannot send any more.
     pub fn repeated(&mut self, repeats: Repeats, buffer: Vec<u8>) -> FanOut {
         FanOut {
-            gather: self.gather.anew_of_all(buffer),
+            gather: self.gather.restarted_with_standbys(buffer),
             frame: std::mem::take(&mut self.frame),
             for_c: std::mem::take(&mut self.for_c),
             enveloped: SmallVec::new(),
@@ -188,13 +188,13 @@ impl FanOut {
         let plan = self.gather.plan();
         let is_copy =
             plan.targets.get(usize::from(number)).is_some() && plan.role_of(usize::from(number)) == TargetRole::Copy;
-        // Another rack of its datacenter takes the write in its stead.
-        let is_stood_in_for = is_copy && matches!(outcome, Outcome::Ask(_));
-        if kind == Kind::Write && !is_stood_in_for {
+        // Another rack of its datacenter takes the write instead.
+        let has_failover = is_copy && matches!(outcome, Outcome::Ask(_));
+        if kind == Kind::Write && !has_failover {
             missed::count_target(self.written(), number, missed::reason(fault), stats, effects);
         }
         let is_far = plan.targets.get(usize::from(number)).is_some_and(|target| target.datacenter != 0);
-        stats.add(Stat::remote_peer_dropped_requests, (is_copy && is_far && !is_stood_in_for).into());
+        stats.add(Stat::remote_peer_dropped_requests, (is_copy && is_far && !has_failover).into());
         outcome
     }
 
@@ -299,8 +299,8 @@ impl Flight {
                 Ok(()) => cx.stats.add(Stat::remote_peer_failover_requests, target.is_failover.into()),
                 Err(error) => {
                     let plan = fan.gather.plan();
-                    let is_stood_in_for = plan.need == route::Need::One && plan.standby_of(at).is_some();
-                    let stands_alone = target.role == TargetRole::Vote && !is_stood_in_for;
+                    let has_failover = plan.need == route::Need::One && plan.standby_of(at).is_some();
+                    let stands_alone = target.role == TargetRole::Vote && !has_failover;
                     failed.push((stands_alone, number, fault_of(error, target.peer)));
                 }
             }

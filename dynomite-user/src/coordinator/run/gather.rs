@@ -74,7 +74,7 @@ pub struct Gather {
     bytes: Vec<u8>,
     comparison: Comparison,
     decision: GatherState,
-    /// It is lost only when nobody who was asked may answer yet.
+    /// It is lost only when no reply is outstanding.
     waits_for_all: bool,
     /// `Need::One`: any answer will do, not only the first target's.
     takes_any: bool,
@@ -164,27 +164,27 @@ impl Gather {
     }
 
     /// Returns the same plan before any target was asked.
-    pub fn anew(&self, bytes: Vec<u8>) -> Gather {
+    pub fn restarted(&self, bytes: Vec<u8>) -> Gather {
         let (waits_for_all, leaders) = (self.waits_for_all, self.leaders.clone());
         Gather { waits_for_all, leaders, ..Gather::new(self.plan.clone(), self.comparison, bytes) }
     }
 
     /// The same for all of the plan's targets at once.
-    pub fn anew_of_all(&self, bytes: Vec<u8>) -> Gather {
+    pub fn restarted_with_standbys(&self, bytes: Vec<u8>) -> Gather {
         let mut plan = self.plan.clone();
         plan.targets.iter_mut().for_each(|target| target.role = TargetRole::Vote);
         Gather::new(plan, self.comparison, bytes)
     }
 
     /// Have enough replicas answered well, and only not agreed?
-    pub fn is_at_odds(&self) -> bool {
+    pub fn has_disagreement(&self) -> bool {
         self.datacenters().all(|datacenter| {
             let count = self.count(datacenter);
             count.good >= count.quorum()
         })
     }
 
-    /// The same for the same answers, whoever gave them.
+    /// Equal for equal replies, regardless of which replicas gave them.
     pub fn fingerprint(&self) -> u64 {
         let hash = |kept: &StoredReply| {
             let mut hasher = DefaultHasher::new();
@@ -297,8 +297,8 @@ impl Gather {
 
     /// Returns a standby to ask if the replicas asked so far cannot form a quorum any more.
     pub fn continue_asking(&mut self) -> Outcome {
-        let is_at_odds = self.kept.len() > 1 || self.votes.iter().any(|vote| matches!(vote, Vote::Failed(_)));
-        if is_at_odds && self.plan.need != Need::One && self.has_deferred() {
+        let has_disagreement = self.kept.len() > 1 || self.votes.iter().any(|vote| matches!(vote, Vote::Failed(_)));
+        if has_disagreement && self.plan.need != Need::One && self.has_deferred() {
             let count = self.count(0);
             if count.most + count.pending - count.unasked < count.quorum() {
                 return self.hedge();

@@ -1,5 +1,5 @@
 //! Access to the local datastore, for clients and peers, as the node's state allows it.
-//! Owns: writes that wait for another state. Knows nothing of: who sent a request, and whether the sender still waits.
+//! Owns: writes that wait for another state. Knows nothing of: the sender of a request, and whether the sender still waits.
 //!
 //! A node in the state JOINING or STANDBY serves nothing. WRITES_ONLY stores the writes, RESUMING executes
 //! them in order, and reads are refused until NORMAL. A stored write is executed even if its client has timed out,

@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_compared_is_not() {
+    fn incomparable_data_is_not_compared() {
         check(2, "a,b a", None, None);
         check(2, "a,b x", None, None);
         check(1, "x", None, None);

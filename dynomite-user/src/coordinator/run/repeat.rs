@@ -27,7 +27,7 @@ pub(in crate::coordinator) struct Repeats {
 
 /// A writer that never pauses gets in between about every fifth time.
 const REPEATS_MAX: u8 = 12;
-/// Replicas that differ for good give the same answers each time. (The first repetition may overtake the write.)
+/// Replicas that differ permanently give the same answers each time. (The first repetition may overtake the write.)
 const ALIKE_MAX: u8 = 2;
 
 impl Repeats {
@@ -70,10 +70,10 @@ impl Flight {
     }
 }
 
-/// The same request to everybody, if enough have answered it and only differ.
+/// Returns the same request for all replicas, if enough have replied and only their values differ.
 fn repeated(fan: &mut FanOut, buffer: Vec<u8>, now: Moment) -> Option<FanOut> {
-    let is_at_odds = fan.gather.plan().need == Need::SafeQuorum && fan.gather.is_at_odds();
-    if !is_at_odds || !fan.schedule.has_time(now) {
+    let has_disagreement = fan.gather.plan().need == Need::SafeQuorum && fan.gather.has_disagreement();
+    if !has_disagreement || !fan.schedule.has_time(now) {
         return None;
     }
     let repeats = fan.repeats.next(fan.gather.fingerprint())?;
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_that_differ_for_good_are_an_error() {
+    fn replicas_that_keep_differing_cause_an_error() {
         let mut client = asked();
         let mut said = client.answer(2, "+C");
         for round in 1..=2 {

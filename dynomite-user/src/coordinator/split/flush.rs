@@ -195,7 +195,7 @@ mod tests {
     /// Returns the reply to FLUSHALL. The nodes answer one after the other: `0` is node 0's OK, `1!` a failure of node
     /// 1. Nodes in `down` cannot be asked.
     #[track_caller]
-    fn check(topology: &str, level: &str, down: &[u32], answers: &str, told: &str) {
+    fn check(topology: &str, level: &str, down: &[u32], answers: &str, client_output: &str) {
         let mut coordinator = coordinator(topology, RouteSettings::default());
         coordinator.control.set_write_consistency(level.parse().unwrap());
         coordinator.connect(ClientId(0), Requester::Client, Moment(0));
@@ -221,7 +221,7 @@ mod tests {
             }
         }
         let said: Vec<&str> = recorder.said.iter().filter(|line| is_told(line)).map(|line| &line[1..]).collect();
-        assert_eq!(said.join(" "), told, "{level} {answers}");
+        assert_eq!(said.join(" "), client_output, "{level} {answers}");
         coordinator.on_wake(Moment(0) + Duration::from_secs(60), &mut recorder);
         assert_eq!(coordinator.in_flight(), 0);
         assert_eq!(recorder.said.iter().filter(|line| is_told(line)).count(), 1);

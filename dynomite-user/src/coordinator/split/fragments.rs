@@ -246,7 +246,7 @@ mod tests {
             for (leg, reply) in replies.iter().enumerate() {
                 client.answer(leg, reply);
             }
-            assert_eq!(String::from_utf8_lossy(&client.recorder.told).trim_end(), expected, "{line}");
+            assert_eq!(String::from_utf8_lossy(&client.recorder.client_output).trim_end(), expected, "{line}");
         }
     }
 }

@@ -130,7 +130,7 @@ impl OwnerScan {
             ScanMerge::All(_) => 0..self.owners(place).len(),
             ScanMerge::Step(cursor) => {
                 *cursor = match before {
-                    Some(before) => before.anew().ok_or(WANDERING)?,
+                    Some(before) => before.restarted().ok_or(WANDERING)?,
                     None => Cursor::START,
                 };
                 0..1
@@ -390,7 +390,7 @@ mod tests {
                 self.coordinator.on_reply(leg, reply, Moment(0), &mut recorder);
             }
             assert_eq!(self.coordinator.in_flight(), 0, "{line}");
-            (asked, String::from_utf8_lossy(&recorder.told).replace("\r\n", "|"))
+            (asked, String::from_utf8_lossy(&recorder.client_output).replace("\r\n", "|"))
         }
 
         /// A SCAN returns the key in its first step, and the end in its second.
@@ -411,25 +411,25 @@ mod tests {
         /// Makes one step. Returns the nodes that were asked, the keys, and the next cursor.
         #[track_caller]
         fn scan(&mut self, cursor: &str) -> (Vec<u32>, String, String) {
-            let (asked, told) = self.ask(&format!("scan {cursor}"));
-            let words: Vec<&str> = told.split('|').collect();
-            assert_eq!(words[0], "*2", "{told}");
+            let (asked, client_output) = self.ask(&format!("scan {cursor}"));
+            let words: Vec<&str> = client_output.split('|').collect();
+            assert_eq!(words[0], "*2", "{client_output}");
             (asked, words.get(5).copied().unwrap_or_default().to_owned(), words[2].to_owned())
         }
     }
 
     #[track_caller]
-    fn check(topology: &str, setup: impl FnOnce(&mut World), line: &str, asked: &[u32], told: &str) {
+    fn check(topology: &str, setup: impl FnOnce(&mut World), line: &str, asked: &[u32], client_output: &str) {
         let mut world = World::new(topology, RouteSettings::default());
         setup(&mut world);
-        assert_eq!(world.ask(line), (asked.to_vec(), told.to_owned()), "{topology} {line}");
+        assert_eq!(world.ask(line), (asked.to_vec(), client_output.to_owned()), "{topology} {line}");
     }
 
     const ALIKE: &str = "a/r1:9 a/r1:99 a/r2:9 a/r2:99";
     const UNLIKE: &str = "a/r1:9 a/r1:99 a/r2:50 a/r2:99 a/r3:1";
 
     #[test]
-    fn an_owner_is_stood_in_for_where_racks_are_alike() {
+    fn an_owner_fails_over_where_racks_have_equal_ranges() {
         check(ALIKE, |_| (), "dbsize", &[0, 1], ":11|");
         check(ALIKE, |world| world.dead = vec![1], "dbsize", &[0, 1, 3], ":1001|");
         check(ALIKE, |world| world.dead = vec![0, 3], "keys *", &[0, 1, 2], "*2|$2|k2|$2|k1|");
@@ -440,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn all_begins_anew_where_racks_are_cut_differently() {
+    fn the_scan_restarts_where_racks_have_different_ranges() {
         check(UNLIKE, |world| world.dead = vec![1], "dbsize", &[0, 1, 2, 3], ":1100|");
         check(UNLIKE, |world| world.dead = vec![0, 3], "dbsize", &[0, 1, 2, 3, 4], ":10000|");
         check(UNLIKE, |world| world.down = vec![0, 3], "keys *", &[4], "*1|$2|k4|");
@@ -479,11 +479,11 @@ mod tests {
         let (mut cursor, mut keys) = ("0".to_owned(), Vec::new());
         for step in 0..40 {
             before(step, &mut world);
-            let (_, told) = world.ask(&format!("scan {cursor}"));
-            if told.starts_with('-') {
-                return Err(told);
+            let (_, client_output) = world.ask(&format!("scan {cursor}"));
+            if client_output.starts_with('-') {
+                return Err(client_output);
             }
-            let words: Vec<&str> = told.split('|').collect();
+            let words: Vec<&str> = client_output.split('|').collect();
             keys.extend(words.get(5).filter(|key| !key.is_empty()).map(|key| (*key).to_owned()));
             cursor = words[2].to_owned();
             if cursor == "0" {
@@ -513,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_begins_anew_where_racks_are_cut_differently_but_not_for_ever() {
+    fn a_scan_restarts_a_limited_number_of_times_where_racks_have_different_ranges() {
         assert_eq!(scan(UNLIKE, |_, world| world.dead = vec![1]), Ok("k0 k2 k3".to_owned()));
         assert_eq!(scan(UNLIKE, |_, world| world.dead = vec![1, 3]), Ok("k0 k2 k4".to_owned()));
         let two = "a/r1:9 a/r1:99 a/r2:50 a/r2:99";

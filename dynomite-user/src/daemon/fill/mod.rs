@@ -47,9 +47,9 @@ const ROUND_PAUSE: Duration = Duration::from_millis(1);
 /// The datastore may be so far behind its source when writes are paused.
 const LAG_MAX: Duration = Duration::from_millis(20);
 /// The stream of a source that has much to do may be late.
-const STREAM_PATIENCE: Duration = Duration::from_secs(10);
+const STREAM_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the datastore may take for the writes that were kept for it.
-const RESUME_PATIENCE: Duration = Duration::from_secs(5);
+const RESUME_TIMEOUT: Duration = Duration::from_secs(5);
 /// If the members have not changed for so long, all are known: gossip has had some rounds.
 const MEMBERS_SETTLED: Duration = Duration::from_secs(2);
 /// If all replicas wait to be filled for so long, one goes on with its data: the first to notice. The others are filled from it.
@@ -266,7 +266,7 @@ impl Filler {
             if Replication::parse(&info).follows {
                 break;
             }
-            // The source's node tells whether the source is there: its datastore may take long to prepare the copy.
+            // The source's node reports whether the source is reachable: its datastore may take long to prepare the copy.
             match source.node.ask(&["INFO"]) {
                 Ok(info_of_source) => {
                     away_since = None;
@@ -286,7 +286,7 @@ impl Filler {
         self.confirm(&mut source)?;
         self.await_c_nodes();
         // Writes are to be paused only for a moment. After the copy the stream begins with a delay, and much may have come meanwhile.
-        while catch_up(&mut own, &mut source, STREAM_PATIENCE)? > LAG_MAX && !self.is_cancelled() {}
+        while catch_up(&mut own, &mut source, STREAM_TIMEOUT)? > LAG_MAX && !self.is_cancelled() {}
         self.check_cancelled()?;
         self.cut(&mut own, &mut source)?;
         Ok(source.has_more)
@@ -479,7 +479,7 @@ impl Filler {
         let started = Instant::now();
         let done = self.pause_and_leave(id, &mut members, own, source);
         if let Err(why) = &done {
-            // Everybody may write again at once.
+            // All nodes may write again at once.
             let _ = self.ask_all(id, PauseStep::Cancel, &mut members);
             control.set_state(NodeState::Joining);
             tracing::debug!("writes were paused without success for {:?}: {why}", started.elapsed());
@@ -493,7 +493,7 @@ impl Filler {
         // Stored writes are executed before anything is read. Until then they exist only in this process.
         control.set_state(NodeState::Resuming);
         let resumed = Instant::now();
-        while self.registry.total(Stat::writes_parked) > 0 && resumed.elapsed() < RESUME_PATIENCE {
+        while self.registry.total(Stat::writes_parked) > 0 && resumed.elapsed() < RESUME_TIMEOUT {
             std::thread::sleep(ROUND_PAUSE);
         }
         let _ = own.ask(&["DEL", &self.unfinished()]);

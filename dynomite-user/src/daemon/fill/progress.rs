@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn receiving_is_half_of_it_and_loading_the_other() {
+    fn receiving_and_loading_each_count_as_half_of_the_progress() {
         let check = |own: &str, expected: [u64; 5]| {
             let source = "used_memory_dataset:4000\r\ndb0:keys=100,expires=0,avg_ttl=0\r\n";
             let CopiedAmount { percent, bytes, keys, keys_per_second, seconds_left, .. } =

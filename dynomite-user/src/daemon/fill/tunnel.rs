@@ -1,5 +1,5 @@
 //! A port of this node behind which is the datastore of another node, for a datastore that cannot reach that itself.
-//! Owns: the port, for as long as it is needed, and who may use it.
+//! Owns: the port, for as long as it is needed, and access to it.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::{Gossip, REPLY_PATIENCE};
+use super::{Gossip, REPLY_TIMEOUT};
 use crate::cluster::gossip::text::{GossipFormat, write};
 use crate::cluster::membership::Membership;
 use crate::daemon::members;
@@ -40,7 +40,7 @@ impl Gossip {
         let callee = Callee::new(&self.cluster, self.member_at(ip, membership).unwrap_or_else(unknown));
         // Most hosts are no C nodes, so a failure means nothing.
         tokio::task::spawn_blocking(move || {
-            let _ = callee.call(REPLY_PATIENCE, |stream| stream.write_all(&message).and_then(|()| stream.flush()));
+            let _ = callee.call(REPLY_TIMEOUT, |stream| stream.write_all(&message).and_then(|()| stream.flush()));
         });
     }
 }

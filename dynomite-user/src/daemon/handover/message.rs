@@ -45,7 +45,7 @@ pub struct PredecessorReport {
     pub clients: usize,
     /// It has clients, or hints that were not fetched. Otherwise it is only a `Parent`.
     pub serves: bool,
-    /// This process was started by somebody who waits for its end. It stays until the node ends.
+    /// This process was started by a supervisor that waits for its end. It stays until the node ends.
     pub is_parent: bool,
     /// The file of hints is not written any more.
     pub leaves_file: bool,

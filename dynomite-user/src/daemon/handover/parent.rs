@@ -1,4 +1,4 @@
-//! The rest of a replaced process whose end somebody waits for: a container runtime, a supervisor, a shell. They take the
+//! The rest of a replaced process whose end another process waits for: a container runtime, a supervisor, a shell. They take the
 //! end of the process that they have started for the end of the node. In a container it is process 1, and everything ends with it.
 //! Owns: passing signals on to the process that serves, and returning how that one ended.
 

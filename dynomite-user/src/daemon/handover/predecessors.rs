@@ -19,7 +19,7 @@ const PERIOD: Duration = Duration::from_millis(200);
 /// The same while the node waits for their end.
 const PERIOD_AT_END: Duration = Duration::from_millis(10);
 /// A process that does not answer within this time hangs.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct PredecessorLinks {
     links: Mutex<Vec<PredecessorLink>>,
@@ -30,17 +30,17 @@ pub struct PredecessorLinks {
 pub struct PredecessorLink {
     pub socket: UnixStream,
     /// The last message to it: the switches, and until when clients wait.
-    told: Option<(Switches, Moment)>,
+    last_sent: Option<(Switches, Moment)>,
     report: PredecessorReport,
 }
 
 impl PredecessorLink {
     fn new(socket: UnixStream) -> io::Result<PredecessorLink> {
-        socket.set_read_timeout(Some(PATIENCE))?;
-        socket.set_write_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
+        socket.set_write_timeout(Some(TIMEOUT))?;
         Ok(PredecessorLink {
             socket,
-            told: None,
+            last_sent: None,
             report: PredecessorReport { serves: true, ..PredecessorReport::default() },
         })
     }
@@ -102,7 +102,7 @@ impl PredecessorLinks {
         self.links.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The same, unless a new process is being started, which takes long: that one will tell them.
+    /// The same, unless a new process is being started, which takes long: that one will notify them.
     fn lock_soon(&self) -> Option<MutexGuard<'_, Vec<PredecessorLink>>> {
         let started = Instant::now();
         loop {
@@ -178,10 +178,10 @@ impl PredecessorLinks {
             client_pause: Duration::ZERO,
             pauses_reads: control.client_pause().until(false).is_some(),
         };
-        if link.told == Some((switches, until)) || !link.report.serves {
+        if link.last_sent == Some((switches, until)) || !link.report.serves {
             return Ok(());
         }
-        link.told = Some((switches, until));
+        link.last_sent = Some((switches, until));
         link.ask(&HandoverRequest::Switches(Switches { client_pause: until.since(now), ..switches })).map(drop)
     }
 

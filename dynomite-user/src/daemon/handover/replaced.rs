@@ -16,7 +16,7 @@ use crate::control::Control;
 use crate::moment::{Clock, epoch_millis};
 
 /// How long the other process may take to fetch the last hints.
-const HINTS_PATIENCE: Duration = Duration::from_secs(2);
+const HINTS_TIMEOUT: Duration = Duration::from_secs(2);
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
 
 pub struct Replaced {
@@ -34,7 +34,7 @@ pub struct Replaced {
 }
 
 impl Replaced {
-    /// `link`: leads to the process that serves now, which has this id. `is_parent`: somebody waits for the end of this one.
+    /// `link`: leads to the process that serves now, which has this id. `is_parent`: a supervisor waits for the end of this one.
     pub fn start(
         link: UnixStream,
         successor: i32,
@@ -134,7 +134,7 @@ impl Replaced {
 
     /// Waits until the other process has the last hints. To be called when all clients have left.
     pub fn settle(&self) {
-        let until = self.clock.now() + HINTS_PATIENCE;
+        let until = self.clock.now() + HINTS_TIMEOUT;
         let is_settled =
             || self.has_ended.load(Ordering::Relaxed) || self.control.hints().places(epoch_millis()).is_empty();
         while !is_settled() && self.clock.now() < until {

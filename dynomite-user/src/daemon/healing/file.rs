@@ -1,5 +1,5 @@
 //! The file of the hints: they survive the end of this process.
-//! Owns: the file, and when it is written. What is added reaches the system within milliseconds and the disk within a second.
+//! Owns: the file, and when it is written. A new record reaches the system within milliseconds and the disk within a second.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -18,7 +18,7 @@ use crate::stats::{Stat, Stats};
 const SYNC_PERIOD: Duration = Duration::from_secs(1);
 /// After a failure, until it is tried again.
 const RETRY: Duration = Duration::from_secs(10);
-/// The file is written anew if most of it is about keys that are healed.
+/// The file is rewritten if most of it is about keys that are healed.
 const BYTES_MIN: u64 = 1 << 20;
 const BYTES_PER_HINT_BYTE: u64 = 4;
 
@@ -45,7 +45,7 @@ pub fn keep(config: &Config, control: &Arc<Control>, stats: Arc<Stats>) -> io::R
         // Errors show when the file is created.
         let _ = fs::create_dir_all(directory);
     }
-    let mut file = Saved::write_anew(&path, hints);
+    let mut file = Saved::rewrite_file(&path, hints);
     let control = control.clone();
     let run = move || {
         let mut is_failing = false;
@@ -71,7 +71,7 @@ pub fn keep(config: &Config, control: &Arc<Control>, stats: Arc<Stats>) -> io::R
                     let _ = OpenOptions::new().write(true).truncate(true).open(&path);
                     std::thread::sleep(if is_last { Duration::ZERO } else { RETRY });
                     // Hints that could not be written are part of the next file.
-                    file = Saved::write_anew(&path, control.hints());
+                    file = Saved::rewrite_file(&path, control.hints());
                 }
             }
             if is_last {
@@ -104,7 +104,7 @@ struct Saved {
 
 impl Saved {
     /// Replaces the file by one with all hints.
-    fn write_anew(path: &Path, hints: &Hints) -> io::Result<Saved> {
+    fn rewrite_file(path: &Path, hints: &Hints) -> io::Result<Saved> {
         let new = path.with_extension("new");
         let mut file = OpenOptions::new().create(true).write(true).truncate(true).open(&new)?;
         let all = [hint_log::MAGIC, &hints.snapshot()].concat();
@@ -127,7 +127,7 @@ impl Saved {
             (self.synced, self.is_synced) = (Instant::now(), true);
         }
         if self.bytes > BYTES_MIN.max(hints.bytes() as u64 * BYTES_PER_HINT_BYTE) {
-            *self = Saved::write_anew(&self.path, hints)?;
+            *self = Saved::rewrite_file(&self.path, hints)?;
         }
         Ok(())
     }
@@ -144,7 +144,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("hints");
         let (hints, place) = (Hints::default(), Arc::new(Place { token: Token(1), ..Place::default() }));
-        let mut saved = Saved::write_anew(&path, &hints).unwrap();
+        let mut saved = Saved::rewrite_file(&path, &hints).unwrap();
         let keys: Vec<Vec<u8>> =
             (0..9000).map(|number| format!("a rather long key {number:0100}").into_bytes()).collect();
         let missed = |key: &[u8]| (place.clone(), Missed::Key { key: key.into(), is_certain: true });

@@ -17,7 +17,7 @@ use crate::healing::healer::{self, PERIOD, PendingTasks, Tasks};
 /// How often it looks whether it reaches the other nodes.
 const LINKS_PERIOD: Duration = Duration::from_millis(100);
 /// How long the links to other nodes may take after the start.
-const LINKS_PATIENCE: Duration = Duration::from_secs(2);
+const LINKS_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct HealerThread {
     cluster: Arc<Cluster>,
@@ -90,7 +90,7 @@ impl HealerThread {
         let started = Instant::now();
         let control = &self.cluster.control;
         let is_ready = || self.cluster.peer_registry.is_settled() && !self.cluster.may_be_duplicate();
-        while started.elapsed() < LINKS_PATIENCE && !is_ready() && !control.is_leaving() {
+        while started.elapsed() < LINKS_TIMEOUT && !is_ready() && !control.is_leaving() {
             std::thread::sleep(LINKS_PERIOD / 10);
         }
         let mut rounds = healer::Healer::new(self.cluster.clock.now());

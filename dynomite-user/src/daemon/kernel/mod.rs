@@ -70,7 +70,7 @@ impl KernelState {
     }
 }
 
-/// So often what could not be had is asked for again.
+/// The interval at which unavailable parts are tried again.
 const AGAIN: Duration = Duration::from_secs(5);
 
 /// Other parts of the daemon that this one uses.

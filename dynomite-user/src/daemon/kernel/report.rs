@@ -168,10 +168,10 @@ impl Sections for Kernel {
         let mut section = Section::new("kernel");
         let state = self.state();
         let [(_, route), (_, shortcut)] = self.why_off(&state);
-        section.gauge("route_on", "1 when the kernel answers what it can", route.is_none().into());
-        section.text("route_why", "why it does not", route.unwrap_or_default());
-        section.gauge("shortcut_on", "1 when shared datastore connections go past TCP", shortcut.is_none().into());
-        section.text("shortcut_why", "why they do not", shortcut.unwrap_or_default());
+        section.gauge("route_on", "1 when the fast path is on", route.is_none().into());
+        section.text("route_why", "why the fast path is off", route.unwrap_or_default());
+        section.gauge("shortcut_on", "1 when shared datastore connections bypass TCP", shortcut.is_none().into());
+        section.text("shortcut_why", "why the shortcut is off", shortcut.unwrap_or_default());
         section.rare();
         if self.config.kernel.wants_local_clients() {
             section.gauge(
@@ -190,9 +190,9 @@ impl Sections for Kernel {
         }
         let Ok(proven) = &state.proven else { return vec![section] };
         self.counting().count(&proven.path);
-        section.gauge("shortcuts_now", "datastore connections that do just now", proven.path.shortcuts_now());
-        section.gauge("flows_now", "clients in the kernel, and on their way there", proven.path.flows_now().into());
-        section.gauge("flows_max", "clients that may be there", state.flow_budget.flows.into());
+        section.gauge("shortcuts_now", "datastore connections that currently bypass TCP", proven.path.shortcuts_now());
+        section.gauge("flows_now", "clients that are adopted or being adopted", proven.path.flows_now().into());
+        section.gauge("flows_max", "maximum number of adopted clients", state.flow_budget.flows.into());
         if self.config.kernel.busy_clients_max.is_none() {
             let choice = proven.path.choice();
             let present = choice.load().and_then(|load| choice.known().find(|(known, _)| *known == load));
@@ -222,11 +222,11 @@ impl Sections for Kernel {
         }
         let tallies = proven.path.tallies();
         for (reason, tally) in &tallies {
-            section.counter("verdicts", "what the kernel's programs did with segments and replies", tally.times);
+            section.counter("verdicts", "verdicts of the kernel's programs on segments and replies", tally.times);
             section.labelled("reason", reason.name());
         }
         for (reason, tally) in &tallies {
-            section.counter("verdict_bytes", "bytes of these", tally.bytes);
+            section.counter("verdict_bytes", "bytes of the segments and replies with this verdict", tally.bytes);
             section.labelled("reason", reason.name());
         }
         vec![section]

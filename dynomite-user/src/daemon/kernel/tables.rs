@@ -56,7 +56,7 @@ fn row(number: u32, command: &Command, writes: bool) -> Option<(Name, CommandRow
     (args_min <= ARGS_MAX).then_some((Name::new(command.name)?, CommandRow { args_min, args_max, number }))
 }
 
-/// Which keys are this node's; None: all. An error: the kernel cannot tell.
+/// Which keys are this node's; None: all. An error: the kernel cannot determine the owner.
 pub(super) fn keys(config: &Config, topology: &Topology) -> Result<Option<OwnedKeys>, String> {
     let own = topology.own();
     let racks = &topology.own_datacenter().racks;
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_several_nodes_are_told_apart_by_their_hash() {
+    fn the_hash_selects_the_keys_of_this_node() {
         let two = format!("{ALONE}  hash_tag: \"{{}}\"\n  dyn_seeds:\n  - 127.0.0.2:8101:r:d:2147483648\n");
         let keys = routing_of(&two).unwrap().keys.expect("ranges");
         assert_eq!((keys.hash, keys.tag, keys.ranges.len()), (KernelHash::Murmur, Some((b'{', b'}')), 2));

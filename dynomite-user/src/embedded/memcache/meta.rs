@@ -175,7 +175,7 @@ impl MemcacheStore {
         // The encoding stored with the item decides, not that of this request.
         let encoded = encode_base64(key);
         let answer = MetaReply { key: if item.base64 { &encoded } else { key }, ..answer };
-        tell(answer, flags, &item, Some((hit, now.saturating_sub(seen_at), left(&item))), |answer| {
+        write_result(answer, flags, &item, Some((hit, now.saturating_sub(seen_at), left(&item))), |answer| {
             match (wins, told_before) {
                 (true, _) if item.stale => answer.out.extend_from_slice(b" X W"),
                 (true, _) => answer.out.extend_from_slice(b" W"),
@@ -289,7 +289,7 @@ impl MemcacheStore {
         let Some(mut item) = self.items.get(key).cloned() else { return };
         item.base64 |= base64;
         let left = item.expires_at.map(|at| at.saturating_sub(now));
-        tell(answer, flags, &item, Some((false, 0, left)), |_| {});
+        write_result(answer, flags, &item, Some((false, 0, left)), |_| {});
     }
 
     fn meta_debug(&mut self, key: &[u8], answer: MetaReply<'_>) {
@@ -328,7 +328,7 @@ fn finish(mut answer: MetaReply<'_>, flags: &MetaFlags<'_>, base64: bool, cas: O
 
 /// Writes a complete reply about an item: the requested values in the order of the request, then `last`. Values that
 /// are not stored in the item: whether it was read before, when it was last read, and how long it still lives.
-fn tell(
+fn write_result(
     mut answer: MetaReply<'_>,
     flags: &MetaFlags<'_>,
     item: &Item,

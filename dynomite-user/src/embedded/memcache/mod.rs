@@ -36,7 +36,7 @@ struct Item {
     /// It was read since it was stored.
     hit: bool,
     stale: bool,
-    /// One client was already told to recompute it.
+    /// One client was already asked to recompute it.
     won: bool,
     /// The key was stored in base64 and is returned in base64.
     base64: bool,

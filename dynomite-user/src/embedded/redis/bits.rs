@@ -291,7 +291,7 @@ fn fields(store: &mut Store, arguments: Argv<'_>, read_only: bool, out: &mut Vec
     encode::array_head(operations.len(), out);
     for (field, offset, operation, overflow) in operations {
         let before = field.read(&text, offset);
-        let (told, value) = match operation {
+        let (reported, value) = match operation {
             Operation::Get => (Some(before), None),
             Operation::Set(value) => {
                 // A negative number that is written into an unsigned field becomes a large one.
@@ -304,8 +304,8 @@ fn fields(store: &mut Store, arguments: Argv<'_>, read_only: bool, out: &mut Vec
                 (value, value)
             }
         };
-        match told {
-            Some(told) => encode::integer(told, out),
+        match reported {
+            Some(reported) => encode::integer(reported, out),
             None => null(out),
         }
         if let Some(value) = value {

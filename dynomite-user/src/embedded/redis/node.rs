@@ -82,9 +82,9 @@ pub fn info(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> Comman
             },
         ),
     ];
-    let told: Vec<String> =
+    let reported: Vec<String> =
         sections.iter().filter(|(name, _)| wanted(name)).map(|(name, lines)| format!("# {name}\r\n{lines}")).collect();
-    encode::bulk(told.join("\r\n").as_bytes(), out);
+    encode::bulk(reported.join("\r\n").as_bytes(), out);
     Ok(())
 }
 

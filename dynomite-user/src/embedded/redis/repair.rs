@@ -207,12 +207,12 @@ fn put(store: &mut Store, keys: Argv<'_>, args: Argv<'_>, out: &mut Vec<u8>) -> 
         if names.is_empty() {
             continue;
         }
-        let told = write_times.ask(&call);
-        if told.is_error() {
-            return Ok(told.write(out));
+        let reported = write_times.ask(&call);
+        if reported.is_error() {
+            return Ok(reported.write(out));
         }
-        sum += told.number().unwrap_or_default();
-        reply = Some(told);
+        sum += reported.number().unwrap_or_default();
+        reply = Some(reported);
         for (name, was_dropped, before) in names {
             if options == 0 || write_times.score(key, name)? != before {
                 write_times.call(&[b"ZADD", &added, stamp, name])?;

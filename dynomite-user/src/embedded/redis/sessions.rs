@@ -341,7 +341,7 @@ impl Sessions {
             };
             own.insert(name.to_vec());
             all.entry(name.to_vec()).or_default().insert(id);
-            tell_subscription(word, Some(name), session.subscriptions(), out);
+            write_subscription(word, Some(name), session.subscriptions(), out);
         }
     }
 
@@ -354,7 +354,7 @@ impl Sessions {
             names => names.iter().map(|name| name.to_vec()).collect(),
         };
         if names.is_empty() {
-            return tell_subscription(word, None, session.subscriptions(), out);
+            return write_subscription(word, None, session.subscriptions(), out);
         }
         for name in names {
             let (own, all) = match by_pattern {
@@ -368,7 +368,7 @@ impl Sessions {
                     all.remove(&name);
                 }
             }
-            tell_subscription(word, Some(&name), session.subscriptions(), out);
+            write_subscription(word, Some(&name), session.subscriptions(), out);
         }
     }
 
@@ -475,7 +475,7 @@ fn check(arguments: Argv<'_>) -> CommandResult {
     }
 }
 
-fn tell_subscription(word: &str, name: Option<&[u8]>, subscriptions: usize, out: &mut Vec<u8>) {
+fn write_subscription(word: &str, name: Option<&[u8]>, subscriptions: usize, out: &mut Vec<u8>) {
     encode::array_head(3, out);
     encode::bulk(word.as_bytes(), out);
     bulk_or_null(name, out);

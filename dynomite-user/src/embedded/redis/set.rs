@@ -162,7 +162,7 @@ fn combine(store: &Store, keys: Argv<'_>, how: SetOperation) -> CommandResult<Se
     Ok(result)
 }
 
-fn tell(store: &Store, arguments: Argv<'_>, how: SetOperation, out: &mut Vec<u8>) -> CommandResult {
+fn write_result(store: &Store, arguments: Argv<'_>, how: SetOperation, out: &mut Vec<u8>) -> CommandResult {
     let set = combine(store, &arguments[1..], how)?;
     encode::array_head(set.len(), out);
     set.keys().for_each(|member| encode::bulk(member, out));
@@ -181,15 +181,15 @@ fn keep(store: &mut Store, arguments: Argv<'_>, how: SetOperation, out: &mut Vec
 }
 
 pub fn sinter(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
-    tell(store, arguments, SetOperation::Inter, out)
+    write_result(store, arguments, SetOperation::Inter, out)
 }
 
 pub fn sunion(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
-    tell(store, arguments, SetOperation::Union, out)
+    write_result(store, arguments, SetOperation::Union, out)
 }
 
 pub fn sdiff(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
-    tell(store, arguments, SetOperation::Diff, out)
+    write_result(store, arguments, SetOperation::Diff, out)
 }
 
 pub fn sinterstore(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {

@@ -72,7 +72,7 @@ fn run(store: &mut Store, arguments: Argv<'_>, may_store: bool, out: &mut Vec<u8
     let offset = usize::try_from(query.offset).unwrap_or(0);
     let limit = usize::try_from(query.limit).unwrap_or(usize::MAX);
     let elements = elements.into_iter().skip(offset).take(limit);
-    let told: Vec<Option<Vec<u8>>> = if query.get.is_empty() {
+    let reported: Vec<Option<Vec<u8>>> = if query.get.is_empty() {
         elements.map(Some).collect()
     } else {
         elements
@@ -80,15 +80,15 @@ fn run(store: &mut Store, arguments: Argv<'_>, may_store: bool, out: &mut Vec<u8
             .collect()
     };
     let Some(target) = query.target else {
-        encode::array_head(told.len(), out);
-        told.iter().for_each(|element| bulk_or_null(element.as_deref(), out));
+        encode::array_head(reported.len(), out);
+        reported.iter().for_each(|element| bulk_or_null(element.as_deref(), out));
         return Ok(());
     };
-    count(told.len(), out);
-    if told.is_empty() {
+    count(reported.len(), out);
+    if reported.is_empty() {
         store.remove(target);
     } else {
-        store.put(target, Value::List(told.into_iter().map(Option::unwrap_or_default).collect()), None);
+        store.put(target, Value::List(reported.into_iter().map(Option::unwrap_or_default).collect()), None);
     }
     Ok(())
 }

@@ -55,7 +55,7 @@ fn expires_at(number: i64, unit: i64, from: u64) -> Option<u64> {
 
 pub fn set(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let (key, text) = (arguments[1], arguments[2]);
-    let (mut only_new, mut only_old, mut tell) = (false, false, false);
+    let (mut only_new, mut only_old, mut write_result) = (false, false, false);
     let mut end = Ending::Unchanged;
     let mut bad_time = None;
     let mut at = 3;
@@ -66,7 +66,7 @@ pub fn set(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> Command
         } else if is(option, "xx") && !only_new {
             only_old = true;
         } else if is(option, "get") {
-            tell = true;
+            write_result = true;
         } else if is(option, "keepttl") && end == Ending::Unchanged {
             end = Ending::Keep;
         } else if end == Ending::Unchanged && ["ex", "px", "exat", "pxat"].iter().any(|word| is(option, word)) {
@@ -88,11 +88,11 @@ pub fn set(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> Command
     if let Some(fail) = bad_time {
         return Err(fail);
     }
-    if tell {
+    if write_result {
         get(store, arguments, out)?;
     }
     if (only_new && store.contains(key)) || (only_old && !store.contains(key)) {
-        if !tell {
+        if !write_result {
             null(out);
         }
         return Ok(());
@@ -102,7 +102,7 @@ pub fn set(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> Command
         Ending::Keep => store.put_text_in_place(key, text.to_vec()),
         _ => store.put(key, Value::Text(text.to_vec()), None),
     }
-    if !tell {
+    if !write_result {
         ok(out);
     }
     Ok(())

@@ -225,14 +225,17 @@ pub fn call(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> Comman
 }
 
 fn unknown(arguments: Argv<'_>) -> CommandError {
-    let mut told = String::new();
+    let mut reported = String::new();
     for argument in &arguments[1..] {
-        if told.len() >= 128 {
+        if reported.len() >= 128 {
             break;
         }
-        told += &format!("'{}' ", clean(argument, 128 - told.len()));
+        reported += &format!("'{}' ", clean(argument, 128 - reported.len()));
     }
-    CommandError::text(format!("ERR unknown command '{}', with args beginning with: {told}", clean(arguments[0], 128)))
+    CommandError::text(format!(
+        "ERR unknown command '{}', with args beginning with: {reported}",
+        clean(arguments[0], 128)
+    ))
 }
 
 #[cfg(test)]

@@ -75,7 +75,7 @@ pub fn zadd(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> Comman
     }
     let scores: Vec<f64> =
         pairs.chunks(2).map(|pair| parse_float(pair[0]).ok_or(NOT_FLOAT)).collect::<CommandResult<_>>()?;
-    let (key, mut added, mut updated, mut told) = (arguments[1], 0, 0, None);
+    let (key, mut added, mut updated, mut reported) = (arguments[1], 0, 0, None);
     if store.sorted(key)?.is_none() && conditions.old {
         return Ok(if conditions.incr { null(out) } else { count(0, out) });
     }
@@ -104,14 +104,14 @@ pub fn zadd(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> Comman
             if before != Some(score) {
                 sorted.insert(pair[1], score);
             }
-            told = Some(score);
+            reported = Some(score);
         }
     }
     if added + updated > 0 {
         store.changed(key);
     }
     store.drop_if_empty(key);
-    match (conditions.incr, told) {
+    match (conditions.incr, reported) {
         (true, Some(score)) => write_score(score, out),
         (true, None) => null(out),
         (false, _) => count(if conditions.changed { added + updated } else { added }, out),
@@ -353,7 +353,7 @@ impl RangeQuery {
     }
 }
 
-fn tell(store: &Store, arguments: Argv<'_>, by: RangeKind, reverse: bool, out: &mut Vec<u8>) -> CommandResult {
+fn write_result(store: &Store, arguments: Argv<'_>, by: RangeKind, reverse: bool, out: &mut Vec<u8>) -> CommandResult {
     let query = RangeQuery::of(arguments, 2, by, reverse, false)?;
     let members = store.sorted(arguments[1])?.map(|sorted| query.select(sorted)).unwrap_or_default();
     write_members(members.iter(), query.with_scores, out);
@@ -361,27 +361,27 @@ fn tell(store: &Store, arguments: Argv<'_>, by: RangeKind, reverse: bool, out: &
 }
 
 pub fn zrange(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
-    tell(store, arguments, RangeKind::Options, false, out)
+    write_result(store, arguments, RangeKind::Options, false, out)
 }
 
 pub fn zrevrange(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
-    tell(store, arguments, RangeKind::Rank, true, out)
+    write_result(store, arguments, RangeKind::Rank, true, out)
 }
 
 pub fn zrangebyscore(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
-    tell(store, arguments, RangeKind::Score, false, out)
+    write_result(store, arguments, RangeKind::Score, false, out)
 }
 
 pub fn zrevrangebyscore(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
-    tell(store, arguments, RangeKind::Score, true, out)
+    write_result(store, arguments, RangeKind::Score, true, out)
 }
 
 pub fn zrangebylex(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
-    tell(store, arguments, RangeKind::Bytes, false, out)
+    write_result(store, arguments, RangeKind::Bytes, false, out)
 }
 
 pub fn zrevrangebylex(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
-    tell(store, arguments, RangeKind::Bytes, true, out)
+    write_result(store, arguments, RangeKind::Bytes, true, out)
 }
 
 pub fn zrangestore(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {

@@ -111,7 +111,13 @@ fn combine(
     Ok((result, with_scores))
 }
 
-fn tell(store: &Store, arguments: Argv<'_>, how: SortedSetOperation, name: &str, out: &mut Vec<u8>) -> CommandResult {
+fn write_result(
+    store: &Store,
+    arguments: Argv<'_>,
+    how: SortedSetOperation,
+    name: &str,
+    out: &mut Vec<u8>,
+) -> CommandResult {
     let (sorted, with_scores) = combine(store, arguments, 1, how, name, false)?;
     write_members(sorted.iter(), with_scores, out);
     Ok(())
@@ -130,15 +136,15 @@ fn put(
 }
 
 pub fn zunion(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
-    tell(store, arguments, SortedSetOperation::Union, "zunion", out)
+    write_result(store, arguments, SortedSetOperation::Union, "zunion", out)
 }
 
 pub fn zinter(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
-    tell(store, arguments, SortedSetOperation::Inter, "zinter", out)
+    write_result(store, arguments, SortedSetOperation::Inter, "zinter", out)
 }
 
 pub fn zdiff(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
-    tell(store, arguments, SortedSetOperation::Diff, "zdiff", out)
+    write_result(store, arguments, SortedSetOperation::Diff, "zdiff", out)
 }
 
 pub fn zunionstore(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {

@@ -85,13 +85,13 @@ impl Worker {
                 || !client.inbox.is_empty() && !client.state.is_held(),
             is_polled: !client.is_watched_by_kernel(),
             answered_at: self.fast_path.as_ref()?.handle.path().answered_at(),
-            patience: self.settings.timeout * u32::from(self.control.timeout_factor()),
+            time_limit: self.settings.timeout * u32::from(self.control.timeout_factor()),
             // Giving up would reset the connection.
             others_after: self.coordinator.asks_others_after().filter(|_| !flow.is_unconfirmed()),
         })
     }
 
-    /// Some flows leave their descriptors to others, who need them more.
+    /// Releases some flows to free their descriptors for new connections.
     pub(in crate::event_loop) fn shed_flows(&mut self) {
         let Some(fast) = &self.fast_path else { return };
         let may_leave =

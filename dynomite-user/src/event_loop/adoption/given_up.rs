@@ -46,7 +46,7 @@ impl Worker {
         let Some(fast) = &self.fast_path else { return };
         match why {
             GiveUp::Lost => {}
-            GiveUp::Stalled => self.io.limited_log.flow_lost(&"the datastore answers nobody", self.io.now),
+            GiveUp::Stalled => self.io.limited_log.flow_lost(&"the datastore does not answer any client", self.io.now),
             GiveUp::Late | GiveUp::LostByKernel => {
                 fast.handle.path().counts().tripped();
                 self.stats.bump(Stat::server_timedout);

@@ -50,10 +50,10 @@ pub struct ClientAdoption {
     output_waits: bool,
 }
 
-/// A request larger than this is none for the kernel, which looks at the first 512 bytes.
+/// The kernel does not route larger requests: it parses only the first 512 bytes.
 const SMALL_BYTES: usize = 512;
 impl WorkerFastPath {
-    /// Without `busy_max`, it is measured who answers faster.
+    /// Without `busy_max`, measurements decide between kernel and daemon.
     fn new(handle: FastPathHandle, busy_max: Option<usize>) -> WorkerFastPath {
         WorkerFastPath {
             handle,
@@ -73,7 +73,7 @@ impl WorkerFastPath {
         }
     }
 
-    /// Is there anything to be looked after now and then?
+    /// Returns true if periodic checks are needed.
     pub fn has_flows(&self) -> bool {
         !self.slots.is_empty() || self.expects_samples()
     }
@@ -114,13 +114,13 @@ impl Worker {
     /// Passes an event to a client's adoption, and executes the resulting actions. Returns true if the kernel must be
     /// notified after everything is written.
     fn step(&mut self, index: usize, event: AdoptionEvent) -> bool {
-        let Some(around) = self.around(index) else { return false };
+        let Some(context) = self.context(index) else { return false };
         let Some(client) = self.io.clients.get_mut(index) else { return false };
-        let action = client.adoption.state.step(event, &around);
+        let action = client.adoption.state.step(event, &context);
         self.act(index, action)
     }
 
-    fn around(&self, index: usize) -> Option<AdoptionContext> {
+    fn context(&self, index: usize) -> Option<AdoptionContext> {
         let fast = self.fast_path.as_ref()?;
         let client = self.io.clients.get(index)?;
         let is_plain = client.private.is_none() && matches!(client.stream, Stream::Tcp(_));
@@ -160,7 +160,7 @@ impl Worker {
         {
             client.adoption.leave_local_route(fast.handle.path());
         }
-        // A client that is blocked (BLPOP) may wait for hours, and nobody works for it.
+        // A client that is blocked (BLPOP) may wait for hours, and causes no load.
         let is_waiting = self.coordinator.outstanding(id) > 0 && !self.coordinator.is_blocked(id);
         if is_waiting && !std::mem::replace(&mut client.adoption.is_waiting, true) {
             fast.busy.begin();
@@ -322,13 +322,13 @@ impl Worker {
             FlowProgress::Same => {}
             FlowProgress::Ready => _ = self.step(index, AdoptionEvent::Greeted),
             FlowProgress::Confirmed => self.serve_again(index),
-            FlowProgress::Speaks if client.adoption.state.is_relaying() => self.relay(index),
-            FlowProgress::Speaks => {
+            FlowProgress::HasData if client.adoption.state.is_relaying() => self.relay(index),
+            FlowProgress::HasData => {
                 // A reply to be relayed may be here before its event.
                 if flow.turn(client.stream.as_fd()) == Turn::Relay {
                     self.serve_adopted(index);
                 } else {
-                    self.lose_flow(index, "it speaks unasked");
+                    self.lose_flow(index, "the datastore sent data without a request");
                 }
             }
             FlowProgress::Lost(error) => self.lose_flow(index, &error.to_string()),

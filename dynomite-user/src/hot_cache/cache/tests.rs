@@ -98,7 +98,7 @@ fn check(frames: &[&str], expected: &str) {
 }
 
 #[test]
-fn what_the_datastore_says_about_a_key() {
+fn datastore_replies_about_a_key() {
     check(&["$0||", ":-2|"], "nil");
     check(&["$0||", ":-1|"], "");
     check(&["$1|v|", ":-2|"], "nil");

@@ -100,7 +100,7 @@ struct World {
     // The datastore, and the daemon's requests to it for this client.
     stored: u64,
     shared: VecDeque<Request>,
-    /// It answers nobody.
+    /// It answers no client.
     hangs: bool,
     adoptions: u32,
     routed: u64,
@@ -283,7 +283,7 @@ impl World {
 
     // The worker -------------------------------------------------------------------------------------------------
 
-    fn around(&self) -> AdoptionContext {
+    fn context(&self) -> AdoptionContext {
         AdoptionContext {
             now: self.now,
             version: self.is_open.then_some(2),
@@ -307,7 +307,7 @@ impl World {
     }
 
     fn step(&mut self, event: AdoptionEvent) -> bool {
-        let action = self.adoption.step(event, &self.around());
+        let action = self.adoption.step(event, &self.context());
         self.perform(action)
     }
 
@@ -527,7 +527,7 @@ impl World {
             has_unread: !self.unread.is_empty() || !self.inbox.is_empty(),
             is_polled: true,
             answered_at: if self.hangs { Moment(0) } else { self.now },
-            patience: Duration::from_secs(3600),
+            time_limit: Duration::from_secs(3600),
             others_after: Some(Duration::from_millis(100)),
         };
         self.step(AdoptionEvent::Tick(look));

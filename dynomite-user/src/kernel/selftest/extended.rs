@@ -12,7 +12,8 @@ use super::super::DatastoreProtocol::{Memcache, Resp};
 use super::super::{KernelRouting, OwnedKeys, Turn};
 use super::trials::{FlowTrial, echo, pass, relayed};
 use super::{
-    GLANCE, PATIENCE, Rig, TrialError, TrialResult, answer_all, bulk, commands, get, hold, is_readable, until, words,
+    CHECK_INTERVAL, Rig, TIMEOUT, TrialError, TrialResult, answer_all, bulk, commands, get, hold, is_readable, until,
+    words,
 };
 
 pub const TRIALS: &[FlowTrial] = &[
@@ -170,13 +171,13 @@ fn mixed(rig: &Rig) -> TrialResult {
                 if flow.view() != seen {
                     (seen, seen_at) = (flow.view(), Instant::now());
                 }
-                hold!(seen_at.elapsed() < PATIENCE, "nothing moves: {seen}, {} bytes incomplete", inbox.len());
+                hold!(seen_at.elapsed() < TIMEOUT, "nothing moves: {seen}, {} bytes incomplete", inbox.len());
                 if waiting {
                     waiting = false;
                     std::thread::yield_now();
                 } else {
                     // The kernel may serve everything for a while. The daemon checks its flows regularly.
-                    is_readable(node, GLANCE)?;
+                    is_readable(node, CHECK_INTERVAL)?;
                 }
             }
         });
@@ -209,12 +210,12 @@ fn mixed(rig: &Rig) -> TrialResult {
             }
             Ok(())
         };
-        let heard = ask();
+        let wakeups = ask();
         client_end.shutdown(Shutdown::Write)?;
         store_end.shutdown(Shutdown::Both)?;
         // The daemon's error comes first, because a client without a reply does not know the reason.
         daemon.join().map_err(|_| "the daemon's thread died")??;
-        heard
+        wakeups
     })?;
     let view = line.flow.view();
     // How many are sent alone and whole depends on the lengths of segments and on how busy the machine is.

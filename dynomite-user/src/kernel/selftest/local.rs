@@ -10,7 +10,7 @@ use dynomite_common::local::STREAK_MIN;
 use socket2::SockRef;
 
 use super::super::{FlowProgress, LocalSettings, LocalUse, Released, lock};
-use super::{PATIENCE, Rig, TrialError, TrialFlow, TrialResult, bulk, get, hold, set, until, wait_readable};
+use super::{Rig, TIMEOUT, TrialError, TrialFlow, TrialResult, bulk, get, hold, set, until, wait_readable};
 
 pub type LocalTrial = (&'static str, fn(&Rig) -> TrialResult);
 
@@ -159,7 +159,7 @@ fn hot_keys(rig: &Rig) -> TrialResult {
     })?;
     for len in (0..=9).chain([100, REPLY_BYTES_MAX - 9]) {
         let reply = bulk(&"0123456789".repeat(103)[..len]);
-        table.publish(&samples[0], 7, || Some((&reply, PATIENCE)));
+        table.publish(&samples[0], 7, || Some((&reply, TIMEOUT)));
         until("the table does not answer", || {
             let before = rig.times(super::Reason::LocalHot);
             hold!(line.client.write(&request)? == request.len(), "write returns another length");

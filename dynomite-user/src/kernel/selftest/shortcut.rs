@@ -12,7 +12,7 @@ use dynomite_common::pair::End;
 use socket2::SockRef;
 
 use super::super::{FastPath, Shortcut};
-use super::{PATIENCE, SIGHT, TrialError, TrialResult, UNSEEN, hold, until, until_within, wait_readable};
+use super::{ATTACH_TIMEOUT, TIMEOUT, TrialError, TrialResult, UNSEEN, hold, until, until_within, wait_readable};
 
 pub type ShortcutTrial = (&'static str, fn(&ShortcutRig) -> TrialResult);
 
@@ -59,15 +59,15 @@ impl ShortcutRig {
         let (store, _) = self.store.accept()?;
         let own = TcpStream::from(socket);
         until("connected", || Ok(own.peer_addr().is_ok()))?;
-        until_within(SIGHT, UNSEEN, || Ok(shortcut.is_adopted()))?;
+        until_within(ATTACH_TIMEOUT, UNSEEN, || Ok(shortcut.is_adopted()))?;
         shortcut.join(own.as_fd());
         shortcut.settle(false);
         hold!(shortcut.is_straight(), "no shortcut although both ends are there");
         for end in [&own, &store] {
             end.set_nonblocking(false)?;
             end.set_nodelay(true)?;
-            end.set_read_timeout(Some(PATIENCE))?;
-            end.set_write_timeout(Some(PATIENCE))?;
+            end.set_read_timeout(Some(TIMEOUT))?;
+            end.set_write_timeout(Some(TIMEOUT))?;
         }
         Ok(TrialShortcut { own, shortcut, store })
     }
@@ -151,7 +151,7 @@ fn large(rig: &ShortcutRig) -> TrialResult {
     line.answers(3, b"on")
 }
 
-/// Unread replies are stored up to a limit. What follows over TCP is read after them.
+/// Unread replies are stored up to a limit. Data that follows over TCP is read after them.
 fn stalled(rig: &ShortcutRig) -> TrialResult {
     let mut line = rig.line()?;
     line.store.set_nonblocking(true)?;
@@ -175,7 +175,7 @@ fn stalled(rig: &ShortcutRig) -> TrialResult {
             same(&space[..count], &rig.bytes[read..read + count])?;
             read += count;
             let is_told = line.shortcut.on_read(count) || count == space.len();
-            hold!(is_told || read == taken, "nobody would read on after {read} bytes");
+            hold!(is_told || read == taken, "reading would stall after {read} bytes");
             Ok(read == taken)
         }
         Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(false),
@@ -246,7 +246,7 @@ fn reset(rig: &ShortcutRig) -> TrialResult {
             let TrialShortcut { own, shortcut: _shortcut, store } = rig.line()?;
             let (mut gone, mut left) = if from_store { (store, own) } else { (own, store) };
             if parked {
-                gone.write_all(b"nobody has read this")?;
+                gone.write_all(b"this data was never read")?;
             }
             SockRef::from(&gone).set_linger(Some(Duration::ZERO))?;
             drop(gone);

@@ -11,7 +11,7 @@ use socket2::SockRef;
 
 use super::super::DatastoreProtocol::{self, Resp};
 use super::super::{AdoptError, FlowProgress, Owed, Released, Turn, sys};
-use super::{PATIENCE, Rig, TrialError, TrialFlow, TrialResult, bulk, get, hold, set, until, wait_readable, words};
+use super::{Rig, TIMEOUT, TrialError, TrialFlow, TrialResult, bulk, get, hold, set, until, wait_readable, words};
 
 /// The protocol, the name and the function of a test.
 pub type FlowTrial = (DatastoreProtocol, &'static str, fn(&Rig) -> TrialResult);
@@ -167,7 +167,7 @@ fn stalled(rig: &Rig) -> TrialResult {
     })
 }
 
-/// The kernel may move a part of a reply into the client's socket and take the rest back, for want of room or memory. The daemon
+/// The kernel may move a part of a reply into the client's socket and take the rest back, for lack of room or memory. The daemon
 /// writes the rest on, and nothing comes in between.
 fn cut(rig: &Rig) -> TrialResult {
     let reply = bulk(&"c".repeat(60_000));
@@ -205,13 +205,13 @@ fn cut(rig: &Rig) -> TrialResult {
         line.answers(b"$-1\r\n")?;
         line.routed(&get("key"), b"$1\r\n2\r\n")?;
     }
-    // A datastore that speaks unasked has no rest to write.
+    // A datastore that sends data without a request has no rest to write.
     let mut line = rig.line()?;
     line.routed(&get("key"), b"$1\r\n1\r\n")?;
     line.store.write_all(b"+what?\r\n")?;
     rig.event(&line.flow)?;
     let turn = line.turn();
-    hold!(turn == Turn::Reset, "{turn:?} when the datastore speaks unasked");
+    hold!(turn == Turn::Reset, "{turn:?} when the datastore sends data without a request");
     Ok(())
 }
 
@@ -326,7 +326,7 @@ fn release(rig: &Rig) -> TrialResult {
     line.client.write_all(b"native")?;
     wait_readable(&line.node)?;
     let mut space = [0; 64];
-    hold!(line.node.read(&mut space)? == 6, "what came after the release is lost");
+    hold!(line.node.read(&mut space)? == 6, "data sent after the release is lost");
     Ok(())
 }
 
@@ -361,7 +361,7 @@ fn release_whole(rig: &Rig) -> Result<bool, TrialError> {
         let (mut read, mut rounds) = (0_usize, 0);
         let mut space = vec![0; 1 << 14];
         let (mut flow, mut store) = rig.flow()?;
-        let give_up_at = Instant::now() + 4 * PATIENCE;
+        let give_up_at = Instant::now() + 4 * TIMEOUT;
         while read < TOTAL {
             hold!(Instant::now() < give_up_at, "{read} bytes read");
             loop {

@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_parted_by_blanks() {
+    fn words_are_separated_by_spaces() {
         let check = |line: &str, words: &[&str]| {
             let found: Vec<&[u8]> = Words::of_line(line.as_bytes()).collect();
             assert_eq!(found, words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>(), "{line:?}");

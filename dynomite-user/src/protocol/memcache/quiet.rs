@@ -50,13 +50,13 @@ mod tests {
     use super::*;
     use crate::protocol::request::{Decoded, Limits};
 
-    fn check(sent: &str, hidden: &[&str], told: &[&str]) {
+    fn check(sent: &str, hidden: &[&str], rendered: &[&str]) {
         let mut decoder = Decoder::default();
         let Decoded::Request { request, .. } = decoder.decode(sent.as_bytes(), &Limits::default()) else {
             panic!("{sent:?}")
         };
         let quiet_mode = QuietMode::of(&request);
-        for (replies, hides) in [(hidden, true), (told, false)] {
+        for (replies, hides) in [(hidden, true), (rendered, false)] {
             for reply in replies {
                 assert_eq!(quiet_mode.hides(reply.as_bytes()), hides, "{sent:?} {reply:?}");
             }
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn memcached_keeps_quiet_about() {
+    fn memcached_suppresses_the_replies_of_quiet_commands() {
         check("get a\r\n", &[], &["END\r\n"]);
         check("set a 0 0 0 noreply\r\n\r\n", &["STORED\r\n", "SERVER_ERROR object too large for cache\r\n"], &[]);
         check("delete a noreply\r\n", &["DELETED\r\n", "NOT_FOUND\r\n"], &[]);

@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_reply_that_is_passed_over_next_to_nothing_is_kept() {
+    fn a_skipped_reply_is_not_buffered() {
         let mut scanner = ReplyScanner::default();
         let mut kept = b"VALUE a 0 100000\r\n".to_vec();
         for _ in 0..10 {

@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sent() {
+    fn the_frames_that_are_sent() {
         let mut codec = PeerClientCodec::new(Protocol::Resp);
         let mut out = Vec::new();
         codec.write_request(Message::Execute, true, 22, Expect::Resp, (), &mut out);
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_farewell_stands_between_replies() {
+    fn a_farewell_is_decoded_between_replies() {
         check(
             Protocol::Resp,
             Expect::Resp,
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_that_are_lost_or_nobodys() {
+    fn lost_and_unmatched_replies() {
         check(
             Protocol::Resp,
             Expect::Resp,

@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nodes_tolerate() {
+    fn tolerated_deviations() {
         // No blanks before the head, no star before the data length, several digits for the datacenter flag, extra
         // words before the star.
         check(b"$2014$ 2 3 0 1 1 *1 d *4\r\n+a\r\n", "2 Execute near d *4: +a");
@@ -327,7 +327,7 @@ mod tests {
         }
 
         #[test]
-        fn nothing_panics_and_everything_moves_on(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+        fn decoding_never_panics_and_always_advances(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
             testing::walk(&[&bytes]);
         }
     }

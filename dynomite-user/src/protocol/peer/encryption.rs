@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_decrypted_is_an_error() {
+    fn undecryptable_data_is_an_error() {
         let mut requester = Encryption::requester(settings(), &KEY).expect("a key");
         let sent = encrypted(&mut requester, &messages(&[b"+OK\r\n", b"+OK\r\n"]));
         let mut damaged = sent.clone();

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_nobody_waits_for() {
+    fn unexpected_replies() {
         check(2, &[1, 1, 2], "1 ? 2", 1);
         check(2, &[0, 1, 2], "? 1 2", 1);
         check(1, &[1, 1], "1 ?", 1);
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_from_the_future_harms_nobody() {
+    fn an_id_that_was_never_sent_affects_no_request() {
         check(2, &[u64::MAX, 9, 1, 2], "? ? 1 2", 2);
     }
 

@@ -140,7 +140,7 @@ mod tests {
     fn check(bytes: &[u8], expected: &[&str], replies: &str) {
         for step in [bytes.len(), 1] {
             let mut codec = PeerServerCodec::new(Protocol::Resp);
-            let (mut heard, mut inbox, mut garbage) = (Vec::new(), Vec::new(), 0);
+            let (mut incoming, mut inbox, mut garbage) = (Vec::new(), Vec::new(), 0);
             let mut questions = Vec::new();
             'all: for piece in bytes.chunks(step) {
                 inbox.extend_from_slice(piece);
@@ -151,11 +151,11 @@ mod tests {
                             break;
                         }
                         DecodedRequest::Delegation { .. } | DecodedRequest::Replication => {
-                            heard.push("delegation".to_owned());
+                            incoming.push("delegation".to_owned());
                             break 'all;
                         }
                         DecodedRequest::Encrypted => {
-                            heard.push("encrypted".to_owned());
+                            incoming.push("encrypted".to_owned());
                             break;
                         }
                         DecodedRequest::Garbage { consumed } => {
@@ -171,7 +171,7 @@ mod tests {
                         }
                         DecodedRequest::Broken { request_id, error } => {
                             questions.push(request_id);
-                            heard.push(format!("broken {}", error.escape_ascii()));
+                            incoming.push(format!("broken {}", error.escape_ascii()));
                             break 'all;
                         }
                         DecodedRequest::Request { consumed, request_id, message, wants_resp3, request, .. } => {
@@ -181,12 +181,12 @@ mod tests {
                             (consumed, Some(format!("{message:?} {} {key}{resp3}", request.command.name)))
                         }
                     };
-                    heard.extend(text);
+                    incoming.extend(text);
                     inbox.drain(..consumed);
                 }
             }
-            heard.push(format!("{garbage} garbage"));
-            assert_eq!(heard, expected, "in steps of {step}");
+            incoming.push(format!("{garbage} garbage"));
+            assert_eq!(incoming, expected, "in steps of {step}");
             let (mut responder, mut out) = (Responder::default(), Vec::new());
             questions.iter().for_each(|request_id| responder.received(*request_id));
             (0..questions.len()).for_each(|n| responder.answer(format!(":{n}\r\n").as_bytes(), &mut out));

@@ -35,7 +35,7 @@ impl Cursor {
     pub const START: Cursor = Cursor { place: 0, owner: 0, inner: 0, restarts: 0 };
 
     /// Returns the start of a new scan in another rack. `None`: there were too many restarts.
-    pub fn anew(self) -> Option<Cursor> {
+    pub fn restarted(self) -> Option<Cursor> {
         let restarts = self.restarts + 1;
         (restarts < 1 << RESTART_BITS).then_some(Cursor { restarts, ..Cursor::START })
     }
@@ -146,8 +146,9 @@ mod tests {
     }
 
     #[test]
-    fn a_walk_begins_anew_a_few_times() {
-        let again = |cursor: &Cursor| Cursor { place: 240, owner: OWNERS_MAX - 1, inner: 1 << 41, ..*cursor }.anew();
+    fn a_scan_restarts_a_limited_number_of_times() {
+        let again =
+            |cursor: &Cursor| Cursor { place: 240, owner: OWNERS_MAX - 1, inner: 1 << 41, ..*cursor }.restarted();
         let walks: Vec<_> = std::iter::successors(Some(Cursor::START), again).collect();
         assert_eq!(walks.len(), 4);
         for walk in walks {

@@ -243,8 +243,8 @@ mod tests {
     use super::*;
 
     /// Feeds `input` in pieces that end at `cuts`, and describes the results.
-    fn told(input: &[u8], cuts: &[usize], limits: &Limits) -> String {
-        let (mut decoder, mut told, mut at) = (Decoder::default(), Vec::new(), 0);
+    fn rendered(input: &[u8], cuts: &[usize], limits: &Limits) -> String {
+        let (mut decoder, mut rendered, mut at) = (Decoder::default(), Vec::new(), 0);
         let mut needed = 0;
         for &held in cuts.iter().chain([&input.len()]) {
             while at < held {
@@ -271,8 +271,8 @@ mod tests {
                         error.trim_ascii_end().escape_ascii().to_string()
                     }
                     Decoded::Broken { error } => {
-                        told.push(format!("!{}", error.trim_ascii_end().escape_ascii()));
-                        return told.join(" ");
+                        rendered.push(format!("!{}", error.trim_ascii_end().escape_ascii()));
+                        return rendered.join(" ");
                     }
                     Decoded::Skip { consumed } => {
                         assert!(consumed > 0);
@@ -280,18 +280,18 @@ mod tests {
                         continue;
                     }
                 };
-                told.push(said);
+                rendered.push(said);
             }
         }
         if at < input.len() {
-            told.push("…".into());
+            rendered.push("…".into());
         }
-        told.join(" ")
+        rendered.join(" ")
     }
 
     #[track_caller]
     fn check(input: &str, expected: &str) {
-        assert_eq!(told(input.as_bytes(), &[], &Limits::default()), expected, "{input:?}");
+        assert_eq!(rendered(input.as_bytes(), &[], &Limits::default()), expected, "{input:?}");
     }
 
     #[test]
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses_is_refused_in_its_words() {
+    fn invalid_requests_get_the_error_texts_of_redis() {
         check(
             "foo a b\r\nping\r\n",
             "-ERR unknown command \\'foo\\', with args beginning with: \\'a\\' \\'b\\' ping()[]",
@@ -357,7 +357,7 @@ mod tests {
     fn errors_name_the_limit() {
         let limits = Limits { request_bytes_max: 64, arguments_max: 4, ..Limits::default() };
         let check =
-            |input: &str, expected: &str| assert_eq!(told(input.as_bytes(), &[], &limits), expected, "{input:?}");
+            |input: &str, expected: &str| assert_eq!(rendered(input.as_bytes(), &[], &limits), expected, "{input:?}");
         let of_a_limit = [errors::too_long(&limits), errors::too_many_arguments(5, &limits), errors::too_long_line()];
         assert!(of_a_limit.iter().all(|error| errors::is_of_a_limit(error)));
         assert!(!errors::is_of_a_limit(&errors::unknown_command(b"too big inline request", std::iter::empty())));
@@ -386,7 +386,7 @@ mod tests {
         for row in COMMANDS.iter().filter(|row| matches!(row.routing, Routing::Refused(_))) {
             let words = usize::from(row.arity.unsigned_abs()) - row.name.split(' ').count();
             let line = format!("{}{}\r\n", row.name, " x".repeat(words));
-            let answer = told(line.as_bytes(), &[], &Limits::default());
+            let answer = rendered(line.as_bytes(), &[], &Limits::default());
             assert!(
                 answer.starts_with("-ERR ") && answer.ends_with(&format!(": \\'{}\\'", row.name.replace(' ', "|"))),
                 "{answer}"
@@ -410,15 +410,19 @@ mod tests {
     #[test]
     fn every_single_and_double_cut_decodes_the_same() {
         let limits = Limits::default();
-        let whole = told(PIPELINE.as_bytes(), &[], &limits);
+        let whole = rendered(PIPELINE.as_bytes(), &[], &limits);
         assert_eq!(whole.matches("](").count() + whole.matches(")[").count(), 6, "{whole}");
         for first in 0..PIPELINE.len() {
             for second in first..PIPELINE.len() {
-                assert_eq!(told(PIPELINE.as_bytes(), &[first, second], &limits), whole, "cut at {first} and {second}");
+                assert_eq!(
+                    rendered(PIPELINE.as_bytes(), &[first, second], &limits),
+                    whole,
+                    "cut at {first} and {second}"
+                );
             }
         }
         let everywhere: Vec<usize> = (0..PIPELINE.len()).collect();
-        assert_eq!(told(PIPELINE.as_bytes(), &everywhere, &limits), whole);
+        assert_eq!(rendered(PIPELINE.as_bytes(), &everywhere, &limits), whole);
     }
 
     #[test]
@@ -441,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_value_says_what_it_needs() {
+    fn an_incomplete_value_reports_the_bytes_it_needs() {
         let mut decoder = Decoder::default();
         let head = b"*3\r\n$3\r\nset\r\n$1\r\nk\r\n$536870912\r\nabc";
         let Decoded::Incomplete { need } = decoder.decode(head, &Limits::default()) else { panic!() };
@@ -479,12 +483,12 @@ mod tests {
             let limits = Limits::default();
             let mut cuts: Vec<usize> = cuts.into_iter().map(|cut| cut % (input.len() + 1)).collect();
             cuts.sort_unstable();
-            prop_assert_eq!(told(&input, &cuts, &limits), told(&input, &[], &limits));
+            prop_assert_eq!(rendered(&input, &cuts, &limits), rendered(&input, &[], &limits));
         }
 
         #[test]
         fn arbitrary_bytes_never_panic(input in prop::collection::vec(any::<u8>(), 0..200)) {
-            told(&input, &[], &Limits::UNAUTHENTICATED);
+            rendered(&input, &[], &Limits::UNAUTHENTICATED);
         }
     }
 }

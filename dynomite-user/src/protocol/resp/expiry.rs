@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_none_or_a_wrong_one_stays_as_it_is() {
+    fn requests_without_a_valid_expiry_are_unchanged() {
         for line in [
             "set k v",
             "set k v exat 5",

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_taken_is_put_back() {
+    fn a_taken_element_is_put_back() {
         check("blpop a b 0", "*2|$1|b|$1|x|", "LPUSH b x");
         check("brpop a 0", "*2|$1|a|$0||", "RPUSH a ");
         check("blmpop 0 2 a b left count 2", "*2|$1|b|*2|$1|x|$1|y|", "LPUSH b y x");

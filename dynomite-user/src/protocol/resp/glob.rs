@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn many_stars_end_soon() {
+    fn patterns_with_many_stars_match_quickly() {
         let text = b"a".repeat(20_000);
         assert!(!matches(b"*a*a*a*a*a*a*a*a*b", &text));
     }

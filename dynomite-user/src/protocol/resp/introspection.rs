@@ -316,7 +316,7 @@ pub fn access(request: &Request<'_>, number: usize) -> Vec<&'static str> {
     match request.command.name {
         "set" if !says("get") => vec!["OW", "update"],
         "bitfield" if !says("set") && !says("incrby") => vec!["RO", "access"],
-        // These flags say that there is more than the table of commands can tell.
+        // These flags say that there is more than the table of commands can express.
         _ => facts::access(request.command, number)
             .filter(|flag| !matches!(*flag, "variable_flags" | "incomplete"))
             .collect(),

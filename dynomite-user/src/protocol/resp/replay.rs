@@ -47,7 +47,7 @@ pub fn is_script(request: &Request<'_>) -> bool {
     matches!(request.command.name, "eval" | "evalsha" | "fcall")
 }
 
-/// Returns true if replicas differ after they got two such requests, or their effects, in different orders. What a leader only takes away can be
+/// Returns true if replicas differ after they got two such requests, or their effects, in different orders. Data that a leader only removes can be
 /// removed in any order.
 pub fn depends_on_order(request: &Request<'_>) -> bool {
     is_script(request) || matches!(request.command.name, transaction::NAME | "lmove" | "rpoplpush")
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn members_taken_by_chance() {
+    fn randomly_popped_members() {
         check("spop s", "spop s", "$1|a|", "SREM s a", ":1|");
         check("spop s", "spop s", "$-1|", "", "");
         check("spop s 3", "spop s 3", "*2|$1|a|$1|b|", "SREM s a b", ":2|");

@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn another_form_than_foreseen_changes_in_its_nulls_alone() {
+    fn an_unexpected_shape_only_has_its_nulls_converted() {
         check("xread streams a 0", "*1\r\n*3\r\n:1\r\n$-1\r\n:3\r\n", "*1\r\n*3\r\n:1\r\n_\r\n:3\r\n");
         check("hgetall h", "*1\r\n$-1\r\n", "*1\r\n_\r\n");
         check("zscore z a", "*1\r\n:1\r\n", "*1\r\n:1\r\n");

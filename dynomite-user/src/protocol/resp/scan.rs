@@ -184,41 +184,41 @@ mod tests {
     use super::*;
 
     /// Feeds `input` in pieces that end at `cuts`. Returns the length of each reply, `!` after errors, `broken` or `…`.
-    fn told(input: &[u8], cuts: &[usize]) -> String {
-        let (mut scanner, mut told, mut at) = (ReplyScanner::default(), Vec::new(), 0);
+    fn rendered(input: &[u8], cuts: &[usize]) -> String {
+        let (mut scanner, mut rendered, mut at) = (ReplyScanner::default(), Vec::new(), 0);
         for &held in cuts.iter().chain([&input.len()]) {
             while at < held {
                 match scanner.scan(&input[at..held]) {
                     Scanned::Reply { len, is_error } => {
                         assert!(len > 0 && at + len <= held);
                         at += len;
-                        told.push(format!("{len}{}", if is_error { "!" } else { "" }));
+                        rendered.push(format!("{len}{}", if is_error { "!" } else { "" }));
                     }
                     Scanned::Incomplete { need } => {
                         assert!(need > held - at);
                         break;
                     }
                     Scanned::Broken => {
-                        told.push("broken".into());
-                        return told.join(" ");
+                        rendered.push("broken".into());
+                        return rendered.join(" ");
                     }
                 }
             }
         }
         if at < input.len() {
-            told.push("…".into());
+            rendered.push("…".into());
         }
-        told.join(" ")
+        rendered.join(" ")
     }
 
     #[track_caller]
     fn check(input: &str, expected: &str) {
         let input = input.as_bytes();
-        assert_eq!(told(input, &[]), expected, "{}", input.escape_ascii());
+        assert_eq!(rendered(input, &[]), expected, "{}", input.escape_ascii());
         let everywhere: Vec<usize> = (0..input.len()).collect();
-        assert_eq!(told(input, &everywhere), expected, "{} byte by byte", input.escape_ascii());
+        assert_eq!(rendered(input, &everywhere), expected, "{} byte by byte", input.escape_ascii());
         for cut in everywhere {
-            assert_eq!(told(input, &[cut]), expected, "{} cut at {cut}", input.escape_ascii());
+            assert_eq!(rendered(input, &[cut]), expected, "{} cut at {cut}", input.escape_ascii());
         }
     }
 
@@ -277,12 +277,12 @@ mod tests {
             "$2147483648\r\n",
             "*1\r\n\r\n",
         ] {
-            assert!(told(broken.as_bytes(), &[]).contains("broken"), "{broken:?}");
+            assert!(rendered(broken.as_bytes(), &[]).contains("broken"), "{broken:?}");
         }
     }
 
     #[test]
-    fn a_long_value_says_what_it_needs() {
+    fn an_incomplete_value_reports_the_bytes_it_needs() {
         assert_eq!(
             ReplyScanner::default().scan(b"$536870912\r\nabc"),
             Scanned::Incomplete { need: 12 + (512 << 20) + 2 }
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_reply_that_is_passed_over_next_to_nothing_is_kept() {
+    fn a_skipped_reply_is_not_buffered() {
         let mut scanner = ReplyScanner::default();
         let head = b"*2\r\n$1000000\r\nabc";
         assert_eq!(scanner.scan(head), Scanned::Incomplete { need: 4 + 10 + 1_000_000 + 2 });
@@ -388,7 +388,7 @@ mod tests {
             let input = replies.concat().into_bytes();
             let mut cuts: Vec<usize> = cuts.into_iter().map(|cut| cut % (input.len() + 1)).collect();
             cuts.sort_unstable();
-            let found = told(&input, &cuts).replace('!', "");
+            let found = rendered(&input, &cuts).replace('!', "");
             let lengths: Vec<_> = replies.iter().map(String::len).collect();
             prop_assert_eq!(found, lengths.iter().map(usize::to_string).collect::<Vec<_>>().join(" "));
             prop_assert_eq!(passed_over(&input, &cuts), lengths);
@@ -398,7 +398,7 @@ mod tests {
         fn arbitrary_bytes_never_panic(input in prop::collection::vec(any::<u8>(), 0..100), kind in 0usize..14) {
             let input = [&b"$*+-:_#,(=!~%|"[kind..kind + 1], &input].concat();
             let everywhere: Vec<usize> = (0..input.len()).collect();
-            prop_assert_eq!(told(&input, &everywhere), told(&input, &[]));
+            prop_assert_eq!(rendered(&input, &everywhere), rendered(&input, &[]));
         }
     }
 }

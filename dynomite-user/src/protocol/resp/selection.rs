@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn those_to_be_killed() {
+    fn client_kill_selects_clients() {
         check("client kill b:2", Ok(&[9]));
         check("client kill b:1", Ok(&[8]));
         check("client kill skipme yes", Ok(&[7, 9]));

@@ -157,7 +157,7 @@ impl Session {
     }
 
     /// Sets the version of a peer, whose requests come from many clients.
-    pub fn speak(&mut self, version: Version) {
+    pub fn set_version(&mut self, version: Version) {
         self.version = version;
     }
 

@@ -1,5 +1,5 @@
 //! Streams that are trimmed about (`XADD key MAXLEN ~ 1000`). Redis then removes only whole pieces of a stream. Where entries of several
-//! nodes arrived in another order, the pieces differ, and replicas would keep different entries for good. So `~` becomes `=`, which is
+//! nodes arrived in another order, the pieces differ, and replicas would keep different entries permanently. So `~` becomes `=`, which is
 //! one of the results that `~` allows.
 //! Owns: the syntax of such requests.
 

@@ -115,7 +115,7 @@ const EVENTS: &[Metric] = metrics! {
         "replay_repeated" replays_repeated, "late_reply" stragglers, "relative_expiry" relative_expiries,
         "link_reset" links_reset;
     "reads_failed_over_total" "reads sent elsewhere because the first choice failed or was slow", "": "" reads_failed_over;
-    "reads_failed_over_datacenter_total" "of these, sent to another datacenter", "": "" reads_failed_over_dc;
+    "reads_failed_over_datacenter_total" "reads that failed over to another datacenter", "": "" reads_failed_over_dc;
     "members_refused_total" "nodes that were not taken as members", "reason":
         "place_taken" members_refused, "no_seed" seeds_refused;
 };
@@ -128,7 +128,7 @@ const OF_HEALING: &[Metric] = metrics! {
         "copying" healing, "comparing" comparing;
 };
 
-/// Gauges that tell nothing without TLS.
+/// Gauges that have no meaning without TLS.
 const WITH_TLS: Visibility = Visibility::Later(&[Stat::tls_handshakes, Stat::tls_handshakes_failed]);
 
 const OF_TLS: &[Metric] = metrics! {
@@ -155,7 +155,7 @@ pub const GAUGES_LATER: &[(Stat, &[Stat])] = &[
     (Stat::datastore_own_connections, &[Stat::client_requests]),
 ];
 
-/// Not in `/metrics`: always 0, the sum of what `dynomite_peers_…` tells of each peer, nearly the same as another one, or
+/// Not in `/metrics`: always 0, the sum of what `dynomite_peers_…` reports for each peer, nearly the same as another one, or
 /// of use to developers alone.
 pub const HIDDEN: &[Stat] = &[
     Stat::datastore_refuses,

@@ -1,4 +1,4 @@
-//! Handshakes between two nodes in memory: who is let in, and what each end says of a refusal.
+//! Handshakes between two nodes in memory: which are accepted, and what each end says of a refusal.
 
 use std::fs;
 

@@ -68,7 +68,7 @@ fn writes_of_one_batch_keep_their_order_when_they_are_sent_again() {
 
 /// A repair by another node may deliver a later write before an earlier one arrives.
 #[test]
-fn a_write_that_a_later_one_of_ours_came_before_is_done() {
+fn a_write_overtaken_by_a_later_local_write_succeeds() {
     let mut world = World::quorum();
     for (early, later, done) in
         [("set k v", "set k w", "+OK"), ("mset k 1 l 1", "mset k 2 l 2", "+OK"), ("hset h f 1", "hset h f 2", ":0")]
@@ -91,8 +91,8 @@ fn a_write_that_a_later_one_of_ours_came_before_is_done() {
     world.ask("hset h f 2");
     world.reply(0, &late(1001));
     world.reply(1, &late(1001));
-    let told = world.reply(2, &late(1001));
-    assert!(told.starts_with("=-ERR Dynomite: Failed to achieve Quorum: newer writes"), "{told}");
+    let client_output = world.reply(2, &late(1001));
+    assert!(client_output.starts_with("=-ERR Dynomite: Failed to achieve Quorum: newer writes"), "{client_output}");
     // Another node has written one of its keys.
     let mut world = World::quorum();
     world.ask("mset k 1 l 1");

@@ -25,7 +25,7 @@ fn said(recorder: &mut Recorder) -> String {
 
 /// Checks the nodes asked for `get k` at DC_QUORUM, those asked after the hedge delay, and the result of the given
 /// replies.
-fn check(down: &[u32], first: &str, hedged: &str, answers: &[(usize, &str)], told: &str) {
+fn check(down: &[u32], first: &str, hedged: &str, answers: &[(usize, &str)], client_output: &str) {
     let (mut coordinator, mut recorder) = asked(ConsistencyLevel::DcQuorum, "get k", down);
     assert_eq!(said(&mut recorder), first);
     let hedge = Moment(0) + HEDGE_AFTER;
@@ -37,7 +37,7 @@ fn check(down: &[u32], first: &str, hedged: &str, answers: &[(usize, &str)], tol
         coordinator.on_reply(leg, Reply { frame: frame.as_bytes(), is_error: false }, hedge, &mut recorder);
     }
     coordinator.on_wake(Moment(0) + Duration::from_secs(9), &mut recorder);
-    assert_eq!((said(&mut recorder).as_str(), coordinator.in_flight()), (told, 0));
+    assert_eq!((said(&mut recorder).as_str(), coordinator.in_flight()), (client_output, 0));
 }
 
 #[test]
@@ -50,9 +50,9 @@ fn a_replica_beyond_the_quorum_is_asked_when_one_is_slow() {
 }
 
 #[test]
-fn an_error_says_who_may_yet_answer_and_everybody_who_is_missing() {
+fn an_error_names_pending_and_missing_replicas() {
     let level = ConsistencyLevel::DcQuorum;
-    let told = |topology: &str, down: &[u32]| {
+    let client_output = |topology: &str, down: &[u32]| {
         let mut coordinator = coordinator(topology, RouteSettings::default());
         coordinator.control.set_read_consistency(level);
         coordinator.connect(ClientId(0), Requester::Client, Moment(0));
@@ -64,11 +64,11 @@ fn an_error_says_who_may_yet_answer_and_everybody_who_is_missing() {
     };
     let words = "=-ERR Peer: Peer Node is not connected (DC_QUORUM needs";
     assert_eq!(
-        told("a/r1:0 a/r2:0 a/r3:0", &[1, 2]),
+        client_output("a/r1:0 a/r2:0 a/r3:0", &[1, 2]),
         format!("{words} 2 of 3 racks of a, 0 answered, 1 not yet; missing: r2 127.0.0.2:8101, r3 127.0.0.3:8101)")
     );
     assert_eq!(
-        told("a/r1:0 a/r2:0 a/r3:0 a/r4:0 a/r5:0", &[1, 2, 3, 4]),
+        client_output("a/r1:0 a/r2:0 a/r3:0 a/r4:0 a/r5:0", &[1, 2, 3, 4]),
         format!(
             "{words} 3 of 5 racks of a, 0 answered, 1 not yet; missing: r2 127.0.0.2:8101, r3 127.0.0.3:8101, \
              r4 127.0.0.4:8101, r5 127.0.0.5:8101)"

@@ -1,7 +1,7 @@
 //! Chooses the client's reply when replicas that have all executed a write answer differently.
 //!
 //! Nodes send their writes to the replicas independently of each other. If two clients increment a counter at once, one replica
-//! answers 5 and 6, another one 6 and 5. Both have executed both commands, so neither has failed, and a client that was told so would
+//! answers 5 and 6, another one 6 and 5. Both have executed both commands, so neither has failed, and a client that got an error would
 //! count twice. But which number is whose?
 //!
 //! - A replica gives each number to one command. So the replies of one replica, the leader, are right for all clients, and every
@@ -9,7 +9,7 @@
 //! - A majority for one number is not enough: while one client gets 6 from two of three replicas, another one for which they
 //!   all differ would get the leader's, which may be 6 as well. So the leader's reply is awaited (`is_awaited`), also by pushes: what
 //!   a client knows to be in a list is there for the next LPOP, which the leader executes.
-//! - Other replies only tell whether something was there (`HSET`, `DEL`). Then a majority is as good, and quicker when the leader is slow:
+//! - Other replies only show whether something was there (`HSET`, `DEL`). Then a majority is as good, and quicker when the leader is slow:
 //!   one of two clients that delete a key gets 1 from most replicas, the other one does not. The leader decides only if there is
 //!   no majority.
 //! - If the leader fails, the next candidate's reply is taken. A number may be given out twice at that moment.

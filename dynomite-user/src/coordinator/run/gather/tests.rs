@@ -208,7 +208,7 @@ fn check_elements(script: &str, expected: &str) {
 }
 
 #[test]
-fn one_takes_the_first_in_the_list() {
+fn dc_one_takes_the_first_in_the_list() {
     check("dc_one r1=A", "won A");
     check("dc_one r1=!WRONGTYPE", "won -WRONGTYPE");
     check("dc_one r1=-", "lost");
@@ -221,7 +221,7 @@ fn one_takes_the_first_in_the_list() {
 }
 
 #[test]
-fn one_reads_fail_over() {
+fn dc_one_reads_fail_over() {
     check("dc_one r1 (r2) (r3) : r1=A", "won A");
     check("dc_one r1 (r2) (r3) : r1=- r2=B", "ask r2, won B");
     check("dc_one r1 (r2) (r3) : r1=~ r2=~ r3=C", "ask r2, ask r3, won C");
@@ -318,7 +318,7 @@ fn errors_are_votes() {
     check("dc_quorum r1=!ERR_Peer:_Peer_Node_is_not_connected r2=!ERR_Peer:_Peer_Node_is_not_connected r3=A", "lost");
 }
 
-/// Errors that tell of the datastore.
+/// Errors about the state of the datastore.
 #[test]
 fn a_replica_that_did_not_execute_has_no_vote() {
     check("dc_one r1=!OOM r2=A", "won A");
@@ -369,7 +369,7 @@ fn each_datacenter_has_its_quorum() {
 }
 
 #[test]
-fn stragglers_tell_whether_they_differ() {
+fn stragglers_report_whether_they_differ() {
     check("dc_quorum r1=A r2=A r3=B", "won A, differs");
     check("dc_quorum r1=A r2=A r3=A", "won A");
     check("dc_quorum r1=A r2=A r3=-", "won A");
@@ -378,7 +378,7 @@ fn stragglers_tell_whether_they_differ() {
 }
 
 #[test]
-fn nobody_votes_twice() {
+fn no_replica_votes_twice() {
     check("dc_quorum r1 r2 r3 : r1=A r1=A r2=B r1=B r3=C", "won A at odds");
     check("dc_safe_quorum r1 r2 : r1=A r1=A", "");
     check("dc_one r1 r2 : r1=- r1=- r2=A", "won A");
@@ -505,7 +505,7 @@ proptest! {
 
     /// With any choice of standbys, the outcome is one that the rules allow for the replicas that were asked.
     #[test]
-    fn holding_back_changes_no_rule(
+    fn deferring_standbys_does_not_change_the_outcome(
         need in prop::sample::select(&[Need::Quorum, Need::SafeQuorum][..]),
         answers in prop::collection::vec(prop::option::weighted(0.7, prop::char::range('A', 'B')), 2..8),
         order in any::<u64>(),

@@ -37,10 +37,10 @@ impl<'a> WriteTimes<'a> {
 
     /// Runs a command. Its error ends the script.
     pub fn call(&mut self, command: Argv<'_>) -> CommandResult<ScriptReply> {
-        let told = self.ask(command);
-        match told.0.strip_prefix(b"-") {
+        let reported = self.ask(command);
+        match reported.0.strip_prefix(b"-") {
             Some(text) => Err(CommandError::text(String::from_utf8_lossy(text.trim_ascii_end()).into_owned())),
-            None => Ok(told),
+            None => Ok(reported),
         }
     }
 

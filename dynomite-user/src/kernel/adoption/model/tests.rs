@@ -35,8 +35,8 @@ fn most_of_a_calm_clients_reads_are_routed() {
 
 /// Stories that once went wrong.
 #[test]
-fn old_faults_stay_mended() {
-    let stories: [&[(u8, u8)]; 2] = [
+fn sequences_that_once_failed_pass() {
+    let event_sequences: [&[(u8, u8)]; 2] = [
         &[
             (121, 0),
             (112, 0),
@@ -66,7 +66,7 @@ fn old_faults_stay_mended() {
             (173, 0),
         ],
     ];
-    for story in stories {
+    for story in event_sequences {
         let mut world = World::new();
         story.iter().for_each(|(what, how)| world.happen(*what, *how));
         world.end();

@@ -16,7 +16,7 @@ fn transcript(bytes: &[u8], cuts: &[usize], limits: &Limits) -> Vec<String> {
                 Decoded::Request { consumed, request } => {
                     assert!(consumed >= request.frame.len());
                     assert!(inbox[..consumed].ends_with(request.frame), "blanks come before the frame");
-                    (consumed, tell(&request))
+                    (consumed, render(&request))
                 }
                 Decoded::Refused { consumed, error } => {
                     assert!(error.ends_with(b"\r\n"));
@@ -42,7 +42,7 @@ fn transcript(bytes: &[u8], cuts: &[usize], limits: &Limits) -> Vec<String> {
     found
 }
 
-fn tell(request: &Request<'_>) -> String {
+fn render(request: &Request<'_>) -> String {
     format!(
         "{}{} {} of {}: {}",
         if request.quiet { "quiet " } else { "" },
@@ -287,7 +287,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_forwarded_decodes_as_itself(bytes in nearly_requests()) {
+    fn a_forwarded_request_decodes_to_the_same_request(bytes in nearly_requests()) {
         let mut decoder = Decoder::default();
         if let Decoded::Request { request, .. } = decoder.decode(&bytes, &Limits::default()) {
             let mut forwarded = Vec::new();

@@ -119,7 +119,7 @@ impl Users {
         &self.by_name[DEFAULT]
     }
 
-    /// Returns the user if the password is right. The time that this takes tells nothing about the password, nor whether
+    /// Returns the user if the password is right. The time that this takes reveals nothing about the password, nor whether
     /// there is such a user.
     pub fn log_in(&self, name: &[u8], password: &[u8]) -> Option<&Arc<User>> {
         const NONE: &[Hash] = &[[0; SHA256_OUTPUT_LEN]];

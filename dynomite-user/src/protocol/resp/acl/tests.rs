@@ -95,7 +95,7 @@ fn passwords() {
 }
 
 #[test]
-fn what_is_denied_is_answered_as_redis_does() {
+fn denied_requests_get_the_errors_of_redis() {
     let users =
         parse("user a on ~a:* %R~r:* &news +@all -@dangerous\nuser b on ~* +get (~x +set)\nuser c on ~* &* +@all");
     let a = users.get(b"a").expect("a");

@@ -19,7 +19,7 @@ fn call(line: &str) -> Option<Call> {
 }
 
 /// Describes a call in words. `+` and `-` are the sets, and the script's name replaces its digest.
-fn told(call: &Call) -> String {
+fn rendered(call: &Call) -> String {
     let words: Vec<String> = Arguments::of(call.frame())
         .skip(2)
         .map(|word| match word {
@@ -35,7 +35,7 @@ fn told(call: &Call) -> String {
 #[track_caller]
 fn check(line: &str, expected: &str) {
     let call = call(line);
-    assert_eq!(call.as_ref().map(told).unwrap_or_default(), expected, "{line}");
+    assert_eq!(call.as_ref().map(rendered).unwrap_or_default(), expected, "{line}");
     let Some(mut call) = call else { return };
     assert_eq!(call.time(), 1234);
     // The complete frames, with digest and with text.
@@ -44,16 +44,16 @@ fn check(line: &str, expected: &str) {
     let args = Arguments::of(call.frame()).count();
     for frame in [call.frame(), &text] {
         let decoded = |request: &Request<'_>| (request.command.name, request.args as usize);
-        let told = match Decoder::default().decode(frame, &Limits::default()) {
+        let rendered = match Decoder::default().decode(frame, &Limits::default()) {
             Decoded::Request { consumed, request } if consumed == frame.len() => decoded(&request),
             other => panic!("{other:?}"),
         };
-        assert!(told == ("evalsha", args) || told == ("eval", args), "{told:?}");
+        assert!(rendered == ("evalsha", args) || rendered == ("eval", args), "{rendered:?}");
     }
     for time in [7, 999_999_999_999_999] {
         call.set_time(time);
         assert_eq!(call.time(), time);
-        assert_eq!(told(&call), expected.replace("1234", &time.to_string()));
+        assert_eq!(rendered(&call), expected.replace("1234", &time.to_string()));
     }
 }
 
@@ -93,7 +93,7 @@ fn fields_and_members() {
 }
 
 #[test]
-fn what_changes_a_key() {
+fn commands_that_change_a_key() {
     check("incr k", "Run 3 k + - INCR k 1234 0  0 k");
     check("expire k 5", "Run 3 k + - EXPIRE k 1234 1  0 k 5");
     check("rename a b", "Run 4 a b + - RENAME ko 1234 0  0 a b");
@@ -108,7 +108,7 @@ fn what_changes_a_key() {
 }
 
 #[test]
-fn what_stays_as_it_is() {
+fn input_that_is_left_unchanged() {
     for line in
         ["mget a b", "hgetall h", "ttl k", "getex k", "keys *", "flushall", "eval x 0", "script flush", "sort a"]
     {
@@ -132,8 +132,8 @@ fn answers() {
     let check = |reply: &str, expected: Option<(KeyStatus, u64, &str, Option<u64>)>| {
         let held = TimedValue::of(reply.as_bytes());
         assert!(held.is_none_or(|held| held.changed == if reply.starts_with("*5") { 16 } else { 0 }), "{reply}");
-        let told = held.map(|held| (held.status, held.time, std::str::from_utf8(held.value).unwrap(), held.ttl));
-        assert_eq!(told, expected, "{reply}");
+        let rendered = held.map(|held| (held.status, held.time, std::str::from_utf8(held.value).unwrap(), held.ttl));
+        assert_eq!(rendered, expected, "{reply}");
     };
     let (exists, removed, unknown) = (KeyStatus::Exists, KeyStatus::Removed, KeyStatus::Unknown);
     check("*3\r\n$1\r\nE\r\n$2\r\n17\r\n$1\r\nv\r\n", Some((exists, 17, "$1\r\nv\r\n", None)));
@@ -171,7 +171,7 @@ fn writes_that_came_too_late() {
 }
 
 #[test]
-fn what_says_ok_wherever_it_is_executed() {
+fn commands_that_reply_ok_at_every_replica() {
     let ok = ["set k v", "set k v ex 5 nx", "setex k 5 v", "psetex k 5 v", "mset a 1 b 2", "hmset h f v"];
     let other = ["set k v px 5 GET", "setnx k v", "getset k v", "hset h f v", "del k", "incr k"];
     for (lines, expected) in [(ok, true), (other, false)] {
@@ -205,7 +205,7 @@ fn repairs() {
     let check = |line: &str, reply: &str, expected: &str| {
         let read = call(line).unwrap();
         let held = TimedValue::of(reply.as_bytes()).unwrap();
-        assert_eq!(read.write_of(&held).as_ref().map(told).unwrap_or_default(), expected, "{line}");
+        assert_eq!(read.write_of(&held).as_ref().map(rendered).unwrap_or_default(), expected, "{line}");
     };
     let exists = "*3\r\n$1\r\nE\r\n$2\r\n17\r\n$1\r\nv\r\n";
     let lives = "*5\r\n$1\r\nE\r\n$2\r\n17\r\n$1\r\nv\r\n:250\r\n$1\r\n0\r\n";
@@ -225,10 +225,10 @@ fn repairs() {
 
 #[test]
 fn reads_that_ask_for_more_and_removals_that_are_forgotten() {
-    assert_eq!(told(&call("get k").unwrap().with_more()), "Get 3 k + - GET 0 1234 more");
-    assert_eq!(told(&call("hget h f").unwrap().with_more()), "GetField 3 h + - HGET 1 1234 f more");
-    assert_eq!(told(&call("del a b").unwrap().cleanup()), "Clean 4 a b + - CLEAN 0 1234");
-    assert_eq!(told(&call("hdel h f g").unwrap().cleanup()), "Clean 3 h + - CLEAN 2 1234 f g");
+    assert_eq!(rendered(&call("get k").unwrap().with_more()), "Get 3 k + - GET 0 1234 more");
+    assert_eq!(rendered(&call("hget h f").unwrap().with_more()), "GetField 3 h + - HGET 1 1234 f more");
+    assert_eq!(rendered(&call("del a b").unwrap().cleanup()), "Clean 4 a b + - CLEAN 0 1234");
+    assert_eq!(rendered(&call("hdel h f g").unwrap().cleanup()), "Clean 3 h + - CLEAN 2 1234 f g");
 }
 
 proptest! {

@@ -23,7 +23,7 @@ local function move(into, from, name, stamp)
   if there then redis.call('ZREM', from, name) end
 end
 -- As above, for what a command made of what it found. Its time is noted once more: until the command has run everywhere,
--- nobody may be sent what it made, lest it runs on that.
+-- its result must not be copied to a replica, where it could run again.
 local function changed(into, from, key, stamp)
   move(into, from, key, stamp)
   if not newer(score('._run-set', key), tonumber(stamp)) then redis.call('ZADD', '._run-set', stamp, key) end

@@ -103,7 +103,7 @@ fn a_password_is_asked_for() {
 }
 
 #[test]
-fn no_password_to_say() {
+fn auth_without_a_configured_password() {
     let mut client = Told::new(None);
     assert!(client.ask("auth x").starts_with("-ERR AUTH <password> called without any password configured"));
     client.check("auth default x", "+OK|");

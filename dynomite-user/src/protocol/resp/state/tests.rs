@@ -123,7 +123,7 @@ fn unsubscribing_without_subscriptions_is_confirmed() {
 }
 
 #[test]
-fn resp3_tells_messages_from_replies() {
+fn resp3_distinguishes_messages_from_replies() {
     quiet(Version::Resp3).check(&[
         ("subscribe a", "private"),
         ("get k", "wait"),
@@ -135,7 +135,7 @@ fn resp3_tells_messages_from_replies() {
 }
 
 #[test]
-fn what_is_wrong_in_a_transaction_aborts_it() {
+fn an_invalid_command_aborts_its_transaction() {
     let aborted = "-EXECABORT Transaction discarded because of previous errors.|";
     let mut connection = quiet(Version::Resp2);
     connection.check(&[

@@ -33,7 +33,7 @@ fn a_client_that_asks_one_thing_at_a_time_is_answered_by_the_kernel() {
 }
 
 #[test]
-fn what_the_kernel_answers_is_counted_like_everything_else() {
+fn kernel_replies_are_counted_like_all_others() {
     const NAMES: [&str; 16] = [
         "commands_get",
         "client_requests",
@@ -64,7 +64,7 @@ fn what_the_kernel_answers_is_counted_like_everything_else() {
         let relays = count(&node, "relays");
         for number in 1..=times {
             client.ask(line);
-            // The client may have a long reply a moment before the kernel is told that it is written on.
+            // The client may have a long reply a moment before the kernel is notified that it was relayed.
             until("the daemon is done", || line != "GET long" || count(&node, "relays") == relays + number);
         }
         assert_eq!(verdicts(&node, "routed"), routed + times, "{line}");
@@ -83,7 +83,7 @@ fn what_the_kernel_answers_is_counted_like_everything_else() {
 }
 
 #[test]
-fn a_ping_now_and_then_leaves_a_client_where_it_is() {
+fn an_occasional_ping_does_not_release_a_client() {
     let _alone = crate::alone();
     let Some((_datastore, node)) = node(&[]) else { return };
     let mut client = adopted(&node);
@@ -203,7 +203,7 @@ fn a_half_closed_client_gets_what_is_outstanding() {
 }
 
 #[test]
-fn a_client_comes_and_goes_with_its_habit() {
+fn adoption_follows_the_request_pattern_of_a_client() {
     let _alone = crate::alone();
     let Some((datastore, node)) = node(&[]) else { return };
     datastore.client().ask("SET key value");
@@ -249,7 +249,7 @@ fn a_thousand_clients_ask_once_and_reset() {
 }
 
 #[test]
-fn switched_off_everybody_is_let_go_unharmed() {
+fn switching_off_releases_every_client_without_errors() {
     let _alone = crate::alone();
     let Some((_datastore, node)) = node(&[]) else { return };
     let mut clients: Vec<_> = (0..20).map(|_| adopted(&node)).collect();
