@@ -31,14 +31,14 @@ dyn_o_mite:
   # Peers connect here. Unless the environment names another, the host is also how the others know this node.
   dyn_listen: 127.0.0.1:8101
 
-  # HTTP: /info, /metrics, /help and the operator's switches. Without admin_token or stats_tls, who reaches it may use them.
+  # HTTP: /info, /metrics, /help and the operator's switches. Without admin_token or stats_tls, any host that reaches it may use them.
   stats_listen: 0.0.0.0:22222
 
   # More names that URLs may have for stats_listen. Addresses, names without a dot and this host's own names always work.
   # Live
   # stats_names: [node1.example.com]
 
-  # Whatever changes something at stats_listen needs this token. ${NAME}: the value of an environment variable.
+  # Every request that changes something at stats_listen needs this token. ${NAME}: the value of an environment variable.
   # Live
   # admin_token: ${ADMIN_TOKEN}
 
@@ -55,10 +55,10 @@ dyn_o_mite:
     # PEM: the key of that certificate, without a password.
     # key: /etc/dynomite/node.key
 
-    # PEM: whoever has a certificate of this CA may change the node. dynomite admin trusts nodes with one.
+    # PEM: a client with a certificate of this CA may change the node. dynomite admin trusts nodes with one.
     # ca: /etc/dynomite/operators-ca.crt
 
-  # C Dynomite's paths that change something, such as GET /state/standby: any: from every host, local: from this machine or with admin_token, off: not at all. What is below /v1 stays.
+  # C Dynomite's paths that change something, such as GET /state/standby: any: from every host, local: from this machine or with admin_token, off: not at all. Paths below /v1 are not affected.
   # One of: any, local, off. Live
   stats_legacy: local
 
@@ -238,11 +238,11 @@ dyn_o_mite:
   # One of: dc_one, dc_quorum, dc_safe_quorum, dc_each_safe_quorum. Live
   write_consistency: dc_one
 
-  # Mend replicas that a read found out of date. Needs both levels above dc_one, and Redis.
+  # Repair replicas that a read found out of date. Needs both levels above dc_one, and Redis.
   # true or false. Live
   read_repairs_enabled: false
 
-  # Who else is asked for a dc_one read when the owner in this rack is away.
+  # Which other replicas are asked for a dc_one read when the owner in this rack is away.
   # One of: off, racks, datacenters. Live
   read_failover: racks
 
@@ -260,7 +260,7 @@ dyn_o_mite:
   # 0 to 2147483647
   conn_msg_rate: 50000
 
-  # Tell other nodes who is in the cluster, and learn it from them. dyn_seeds are then the first ones to ask.
+  # Exchange the list of members with other nodes. dyn_seeds are then the first ones to ask.
   # true or false
   enable_gossip: false
 
@@ -268,7 +268,7 @@ dyn_o_mite:
   # Milliseconds, 1 to 2147483647
   gos_interval: 30000
 
-  # Who may connect to dyn_listen without a certificate: any host, as with C Dynomite, or only the addresses of members. See docs/access.md.
+  # Which hosts may connect to dyn_listen without a certificate: any host, as with C Dynomite, or only the addresses of members. See docs/access.md.
   # One of: any, members
   peer_allow: any
 

@@ -46,7 +46,7 @@ use crate::admin::{self, AccessControl, Admin, Service};
 use crate::cluster::inbox::GossipInbox;
 use crate::cluster::peer_registry::PeerRegistry;
 use crate::cluster::resolver::Resolver;
-use crate::cluster::seeds::{PATIENCE_FIRST, Provider, environment};
+use crate::cluster::seeds::{Provider, TIMEOUT_FIRST, environment};
 use crate::config::{Config, HostPort, KernelMode, LoadedConfig};
 use crate::control::{Control, MissingData, NodeState};
 use crate::healing::absence::others_serve;
@@ -263,7 +263,7 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
             runtime.spawn(provider.follow(parts.registry.control(), seed_lists, first));
             let known = members::until_known(first_list, parts.config.clone(), parts.control.clone());
             runtime.spawn(async move {
-                if tokio::time::timeout(PATIENCE_FIRST, known).await.is_err() {
+                if tokio::time::timeout(TIMEOUT_FIRST, known).await.is_err() {
                     tracing::warn!(
                         "some nodes that the seed provider names are not known yet: clients are served without them"
                     );

@@ -159,7 +159,7 @@ impl Healer {
         self.go_on(answer, node, now)
     }
 
-    /// The connection for `Wish::Dial` is being established.
+    /// The connection for `NetworkRequest::Dial` is being established.
     pub fn dialled(&mut self, conn: ConnId) {
         if let Waits::ToConnect(dialled, _) = &mut self.waits {
             dialled.push((conn, None));

@@ -133,7 +133,7 @@ impl Node {
         self.finish()
     }
 
-    /// The connection for the oldest `Wish::Dial` is being established.
+    /// The connection for the oldest `NetworkRequest::Dial` is being established.
     pub fn dialled(&mut self, conn: ConnId) {
         let stream = self.dialling.pop_front().expect("it has dialled");
         self.pair(stream, conn);

@@ -96,7 +96,7 @@ struct World {
     states: Vec<Option<NodeState>>,
     /// A node was killed, and perhaps its file was lost: it has forgotten which writes others have missed.
     has_lost_hints: bool,
-    /// Number of replicas that had to be equal to others, and of keys that are not because nobody knows the right content.
+    /// Number of replicas that had to be equal to others, and of keys that are not because the right content is unknown.
     compared: u64,
     undecided: u64,
     events: u64,

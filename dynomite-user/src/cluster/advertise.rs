@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_of_redis_cluster_are_told_where_they_reach_a_node() {
+    fn cluster_clients_get_the_advertised_address() {
         let check_clients = |listen: &str, lines: &str, wanted: Option<&str>| {
             let text = format!(
                 "p:\n  listen: {listen}\n  dyn_listen: 10.0.0.1:8101\n  tokens: 7\n  servers: 127.0.0.1:1:1\n{lines}"

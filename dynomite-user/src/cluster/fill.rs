@@ -25,7 +25,7 @@
 //!
 //! **When something fails.** A pause ends by itself after `LIMIT`, whatever became of the new node. A member whose pause ended too early
 //! may have written to the source alone. It says so, and the new node forgets the writes that it kept, and begins
-//! again as a replica. Nobody reads from it or counts on it until all have confirmed, so nothing is lost by that.
+//! again as a replica. No node reads from it or relies on it until all have confirmed, so nothing is lost by that.
 //!
 //! A member that cannot be reached misses the pause. It cannot send writes to the new node either: these are missed, as always when
 //! nodes do not reach each other. C nodes cannot pause: the cut is exact only for the writes that our nodes coordinate.
@@ -129,7 +129,7 @@ pub fn all_are(wanted: PauseStatus, answers: &[PauseStatus]) -> FillDecision {
     }
 }
 
-/// Decides between two datastores that were made replicas of each other, because both nodes were told to join at the same time. Each waits for
+/// Decides between two datastores that were made replicas of each other, because both nodes were asked to join at the same time. Each waits for
 /// the other one. That with more keys keeps them, and the other one is filled from it.
 pub fn keeps_its_data(own: &str, theirs: &str) -> bool {
     let waits = |info: &str| {

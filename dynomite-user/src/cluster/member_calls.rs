@@ -1,5 +1,5 @@
 //! Asks all members at once, on connections that belong to this alone. They block.
-//! Owns: who is asked, and the frame of a pause of writes. Knows nothing of: sockets.
+//! Owns: which members are asked, and the frame of a pause of writes. Knows nothing of: sockets.
 
 use std::io;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Decides who is a member of the cluster.
+//! Decides which nodes are members of the cluster.
 //! Owns: the current topology, what is known of each node, and claims that cannot be followed yet. Pure.
 //!
 //! A node is known by its place: datacenter, rack and token. Another node at the same place has replaced it, or one of the two
@@ -209,7 +209,7 @@ impl Membership {
         self.follow_all(claims, now, observed)
     }
 
-    /// Looks again at claims that had to wait. To be called now and then.
+    /// Looks again at claims that had to wait. Call this periodically.
     pub fn retry(&mut self, now: u64, observed: &impl Observed) -> Vec<ClaimRefusal> {
         let claims = std::mem::take(&mut self.waiting);
         self.follow_all(claims, now, observed)
@@ -221,7 +221,7 @@ impl Membership {
         for node in claims {
             let followed = match self.rival(&node, observed) {
                 Some(refusal) => Err(refusal),
-                None if self.speaks_for_itself(&node, observed) => Ok(ClaimResult::Yes),
+                None if self.announces_itself(&node, observed) => Ok(ClaimResult::Yes),
                 None if self.holds_back_seed(&node, now, observed) => Ok(ClaimResult::Later),
                 None => {
                     let record = PeerRecord { source: MemberOrigin::Seeds, stamp: now, ..CONFIGURED };
@@ -273,29 +273,32 @@ impl Membership {
     /// Follows the announcements that `on_table` has let through. `now`: seconds since 1970.
     fn merge(&mut self, mut announcements: Vec<Announcement>, now: u64, observed: &impl Observed) -> Vec<ClaimRefusal> {
         self.count_vote(&announcements, observed);
-        announcements.retain(|heard| !self.is_hearsay(heard, observed));
-        let (gone, mut heard): (Vec<_>, Vec<_>) =
-            announcements.into_iter().partition(|heard| heard.state == NodeState::Left);
-        gone.into_iter().for_each(|heard| self.hear_of_leaving(heard, now, observed));
-        heard.retain(|heard| !self.has_left(heard));
-        let heard = self.add_unknown(heard, now);
-        heard.into_iter().filter_map(|announcement| self.hear(announcement, now, observed).err()).collect()
+        announcements.retain(|announced| !self.is_second_hand(announced, observed));
+        let (gone, mut announced): (Vec<_>, Vec<_>) =
+            announcements.into_iter().partition(|announced| announced.state == NodeState::Left);
+        gone.into_iter().for_each(|announced| self.on_leaving_announced(announced, now, observed));
+        announced.retain(|announced| !self.has_left(announced));
+        let announced = self.add_unknown(announced, now);
+        announced
+            .into_iter()
+            .filter_map(|announcement| self.on_announcement(announcement, now, observed).err())
+            .collect()
     }
 
     /// Returns true for an old entry of a node that has left, which others may still send.
-    fn has_left(&self, heard: &Announcement) -> bool {
-        let address = (&heard.node.host, heard.node.port);
-        self.left.iter().any(|(node, stamp)| (&node.host, node.port) == address && heard.stamp <= *stamp)
+    fn has_left(&self, announced: &Announcement) -> bool {
+        let address = (&announced.node.host, announced.node.port);
+        self.left.iter().any(|(node, stamp)| (&node.host, node.port) == address && announced.stamp <= *stamp)
     }
 
     /// A node leaves when it says so itself. Others are believed only while it cannot be reached, so that none can remove another one
     /// that works.
-    fn hear_of_leaving(&mut self, heard: Announcement, now: u64, observed: &impl Observed) {
-        let PeerRecord { stamp, .. } = record_of(&heard, now);
-        let node = heard.node;
+    fn on_leaving_announced(&mut self, announced: Announcement, now: u64, observed: &impl Observed) {
+        let PeerRecord { stamp, .. } = record_of(&announced, now);
+        let node = announced.node;
         let known = self.topology.find(&node.host, node.port);
         if let Some(id) = known {
-            let is_believed = heard.is_own || !observed.is_up(&node);
+            let is_believed = announced.is_own || !observed.is_up(&node);
             if id == PeerId::SELF || !is_believed || stamp <= self.record(id).stamp {
                 return;
             }
@@ -327,10 +330,10 @@ impl Membership {
         if unknown.is_empty() {
             return known;
         }
-        match self.topology.with_all(unknown.iter().map(|heard| heard.node.clone()).collect()) {
+        match self.topology.with_all(unknown.iter().map(|announced| announced.node.clone()).collect()) {
             Ok(next) => {
-                for (number, heard) in unknown.into_iter().enumerate() {
-                    self.records.insert(PeerId((first + number) as u32), record_of(&heard, now));
+                for (number, announced) in unknown.into_iter().enumerate() {
+                    self.records.insert(PeerId((first + number) as u32), record_of(&announced, now));
                 }
                 self.topology = Arc::new(next);
             }
@@ -340,12 +343,17 @@ impl Membership {
         known
     }
 
-    fn hear(&mut self, heard: Announcement, now: u64, observed: &impl Observed) -> Result<(), ClaimRefusal> {
-        let record = record_of(&heard, now);
-        if shares_place(self.topology.own(), &heard.node) {
-            return self.hear_of_own_place(heard, observed);
+    fn on_announcement(
+        &mut self,
+        announced: Announcement,
+        now: u64,
+        observed: &impl Observed,
+    ) -> Result<(), ClaimRefusal> {
+        let record = record_of(&announced, now);
+        if shares_place(self.topology.own(), &announced.node) {
+            return self.on_own_place_announced(announced, observed);
         }
-        let (stamp, Announcement { mut node, is_complete, state, is_own, .. }) = (record.stamp, heard);
+        let (stamp, Announcement { mut node, is_complete, state, is_own, .. }) = (record.stamp, announced);
         let holder = self.holder(&node).and_then(|id| Some((id, self.topology.node(id)?, self.record(id))));
         let Some((id, known, before)) = holder else {
             let moved = self.topology.find(&node.host, node.port).map(|id| self.record(id).stamp);
@@ -463,12 +471,12 @@ pub fn entry(node: &Node) -> GossipEntry {
     }
 }
 
-fn record_of(heard: &Announcement, now: u64) -> PeerRecord {
+fn record_of(announced: &Announcement, now: u64) -> PeerRecord {
     PeerRecord {
         source: MemberOrigin::Gossip,
-        state: if heard.state == NodeState::Down { NodeState::Normal } else { heard.state },
-        stamp: heard.stamp.min(now + SKEW_MAX),
-        release: heard.release,
+        state: if announced.state == NodeState::Down { NodeState::Normal } else { announced.state },
+        stamp: announced.stamp.min(now + SKEW_MAX),
+        release: announced.release,
     }
 }
 

@@ -1,5 +1,5 @@
 //! The members of the cluster, and how they become known.
-//! In reading order: `seeds` names nodes, `gossip` is what nodes tell each other, `membership` decides who is a member, `publish` lets
+//! In reading order: `seeds` names nodes, `gossip` exchanges them, `membership` decides who is a member, `publish` lets
 //! a change take effect, `resolver` looks up names. `advertise`: the address that this node announces. `member_calls` asks all members at once.
 //! `peer_registry` has the address and the status of each peer.
 

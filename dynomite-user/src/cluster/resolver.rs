@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 /// Time limit for one name.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between two lookups of a name that has no address, or whose address was not reached.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Interval for looking up all names again, because their addresses may change.
@@ -113,7 +113,7 @@ impl Resolver {
                 self.take(lookups.join_next().await);
             }
             lookups.spawn(async move {
-                let found = tokio::time::timeout(PATIENCE, tokio::net::lookup_host((host.as_str(), 0))).await;
+                let found = tokio::time::timeout(TIMEOUT, tokio::net::lookup_host((host.as_str(), 0))).await;
                 let addresses = found.ok().and_then(Result::ok).into_iter().flatten().map(|address| address.ip());
                 let addresses: Vec<IpAddr> = addresses.collect();
                 (host, addresses)
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_not_found_again_stays_where_it_was() {
+    fn a_failed_lookup_keeps_the_last_address() {
         let resolver = Resolver::default();
         let changes = Arc::new(Mutex::new(Vec::new()));
         let log = changes.clone();

@@ -11,14 +11,14 @@ const LOOKUP_PERIOD: Duration = Duration::from_secs(5);
 /// While it does not.
 const LOOKUP_PAUSE: Duration = Duration::from_secs(1);
 /// One look-up, of a resolver that may be away.
-const LOOKUP_PATIENCE: Duration = Duration::from_secs(5);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Calls `moved` with each new address, for as long as it is polled.
 pub async fn follow(name: HostPort, mut address: SocketAddr, is_away: impl Fn() -> bool, moved: impl Fn(SocketAddr)) {
     loop {
         tokio::time::sleep(if is_away() { LOOKUP_PAUSE } else { LOOKUP_PERIOD }).await;
         let lookup = tokio::net::lookup_host((name.host.as_str(), name.port));
-        let Ok(Ok(found)) = tokio::time::timeout(LOOKUP_PATIENCE, lookup).await else { continue };
+        let Ok(Ok(found)) = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await else { continue };
         if let Some(next) = next_address(address, found.collect(), is_away()) {
             tracing::warn!(
                 "the datastore's name {} leads to {next} now, and not to {address}: connecting there",

@@ -28,9 +28,9 @@
 //! still sends it to S, and both would get the same element. And without the confirmed links a member could go on writing to S and T alone.
 //! Clients that wait at the old leader (BLPOP) wait at the new one from then on.
 //!
-//! A node that has been cut off from more than half of the members does the same from step 2 when the links work again. It tells the others; until
-//! they know, for some tenths of a second, they may still ask it. Whoever was not cut off from so many goes on meanwhile: if both sides waited for
-//! each other, nobody would be read.
+//! A node that has been cut off from more than half of the members does the same from step 2 when the links work again. It notifies the others; until
+//! they know, for some tenths of a second, they may still ask it. A node that was not cut off from so many goes on meanwhile: if both sides waited for
+//! each other, no replica would be read.
 //!
 //! # When waiting is of no use
 //!
@@ -58,7 +58,7 @@ use crate::stats::Stat;
 const STEP_PATIENCE: Duration = Duration::from_millis(500);
 /// Until the next attempt. Several nodes may have been started together.
 const RETRY: Duration = Duration::from_millis(40);
-/// After failures. Writes may have been paused in vain.
+/// After failures. Writes may have been paused unnecessarily.
 const RETRY_MAX: Duration = Duration::from_secs(1);
 /// If copying fails for so long, the node is read all the same.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -112,7 +112,7 @@ pub fn end(environment: &dyn Environment, mut heal: impl FnMut() -> Result<(), S
         if control.lacks(MissingData::Keys) {
             return;
         }
-        // Its data may take long to load. Until then nobody can read it.
+        // Its data may take long to load. Until then it cannot be read.
         if environment.datastore().and_then(|mut own| own.ask(&["DBSIZE"])).is_err() {
             environment.sleep(RETRY * 5);
             continue;
@@ -266,7 +266,7 @@ fn ask_until_done(
     }
 }
 
-/// Tells all members something about the node at this place, or asks them. Returns their names and answers.
+/// Sends all members a statement or a question about the node at this place. Returns their names and answers.
 fn tell(members: &mut [CalledMember], place: &Place, what: &str) -> Result<Vec<(String, String)>, String> {
     let token = place.token.0.to_string();
     let answers = ask_all(members, &hints_question(place, &token, what), Conversation::receive)?;

@@ -31,13 +31,13 @@ pub const PERIOD: Duration = Duration::from_secs(1);
 const MANY: usize = 100;
 /// Between two comparisons of all keys.
 const COMPARE_PERIOD: Duration = Duration::from_secs(600);
-/// After the start. If the last process was killed, other replicas may lack the writes that were under way, and nobody has hints for them.
+/// After the start. If the last process was killed, other replicas may lack the writes that were under way, and no node has hints for them.
 const COMPARE_FIRST: Duration = Duration::from_secs(30);
 /// If no other replica is known to be complete for so long, as after a start of all datastores, most of them decide what is right.
-const SOURCES_PATIENCE: Duration = Duration::from_secs(30);
+const SOURCES_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a node with an empty datastore waits to learn whether the whole cluster is new, and how often it asks.
-const UNSURE_PATIENCE: Duration = Duration::from_secs(3);
+const UNSURE_TIMEOUT: Duration = Duration::from_secs(3);
 const UNSURE_PAUSE: Duration = Duration::from_millis(50);
 /// A datastore with a shorter uptime at the start of its node may have been restarted while the node was away.
 const RECENT_SECONDS: u64 = 600;
@@ -237,7 +237,7 @@ impl Healer {
             self.watch_datastore(environment, own);
         }
         self.unsure_since
-            .is_some_and(|since| Duration::from_millis(environment.wall_millis().abs_diff(since)) < UNSURE_PATIENCE)
+            .is_some_and(|since| Duration::from_millis(environment.wall_millis().abs_diff(since)) < UNSURE_TIMEOUT)
     }
 
     /// A datastore that was restarted may lack its last writes, or everything.
@@ -389,7 +389,7 @@ fn compare_if_unknown(
             let took = environment.now().since(started);
             tracing::info!("{keys} keys differed and were copied from another rack, in {took:?}");
         }
-        None if is_asked || lacks_for < SOURCES_PATIENCE => {
+        None if is_asked || lacks_for < SOURCES_TIMEOUT => {
             return Err("no other replica is known to have all writes".to_owned());
         }
         None if session.has_all() => {

@@ -308,7 +308,7 @@ impl Hints {
         book.unsaved.take()
     }
 
-    /// Returns everything in the form in which it is saved. What was unsaved is part of it.
+    /// Returns everything in the form in which it is saved. It includes the unsaved records.
     pub fn snapshot(&self) -> Vec<u8> {
         self.lock().snapshot()
     }

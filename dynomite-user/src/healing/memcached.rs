@@ -111,7 +111,7 @@ pub fn source(environment: &dyn Environment, key: &[u8], target: PeerId) -> Opti
         let place = topology.node(peer).map(Place::of);
         behind.iter().find(|(other, _)| Some(other) == place.as_ref()).map_or_else(MissedAt::default, |(_, at)| *at)
     };
-    // C nodes do not pass on the commands that tell a time to live.
+    // C nodes do not pass on the commands that return a time to live.
     let is_read = |peer: PeerId| match topology.node(peer).map(|node| environment.peer(node)) {
         _ if peer == PeerId::SELF => control.state().is_complete(),
         view => view.is_some_and(|view| view.is_up && view.is_normal && !view.is_c),

@@ -2,7 +2,7 @@
 //!
 //! A **hint** says that a replica has missed a write of a key. The node that coordinated the write keeps it (`hints`, and in a file:
 //! `hint_log`) until the replica is there again. The replica's own node then asks all nodes for their hints, and copies these keys from
-//! a replica that has them (`catch_up`). Hints are lost with a disk, and nobody sees what is written to a datastore behind its node's
+//! a replica that has them (`catch_up`). Hints are lost with a disk, and no node sees what is written to a datastore behind its node's
 //! back; so replicas also compare their keys from time to time (`compare`). A key that differs becomes a hint as well.
 //!
 //! # Why keys are copied, and writes are not repeated

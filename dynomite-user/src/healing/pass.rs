@@ -356,7 +356,7 @@ impl HealingSession<'_> {
         Ok(self.complete_rack(&topology)?.is_some())
     }
 
-    /// Returns false if the other racks have less than half of this node's keys: somebody may have lost them there.
+    /// Returns false if the other racks have less than half of this node's keys: they may have been lost there.
     pub fn has_enough_sources(&mut self) -> Result<bool, String> {
         let sources = self.readable_rack(&self.environment.topology());
         self.have_enough(&sources)

@@ -25,7 +25,7 @@ enum Mistake {
     None,
     /// Keys are copied while they are written.
     NoPause,
-    /// A write that nobody waits for any more may still arrive.
+    /// A write that no client waits for any more may still arrive.
     IgnoresQueued,
     /// A pause that ended too early is taken for one that lasted.
     IgnoresExpired,
@@ -110,7 +110,7 @@ impl World {
         self.nodes[from].hints.add([(Arc::new(place(to)), Missed::Key { key: name(key), is_certain })], now);
     }
 
-    /// The oldest write of a link is executed, or nobody waits for it any longer.
+    /// The oldest write of a link is executed, or no client waits for it any longer.
     fn deliver(&mut self, from: usize, to: usize) {
         // One replica is always complete.
         if to != 0 && self.random.below(8) == 0 {
@@ -325,7 +325,7 @@ fn every_replica_gets_every_write_once() {
 }
 
 #[test]
-fn mistakes_are_found() {
+fn planted_bugs_are_found() {
     use Mistake::{AnySource, IgnoresExpired, IgnoresQueued, NoPause};
     for mistake in [NoPause, IgnoresQueued, IgnoresExpired, AnySource] {
         let is_found = (1..3000).any(|seed| !World::new(seed, mistake).play());

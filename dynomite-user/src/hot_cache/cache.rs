@@ -41,7 +41,7 @@ const UNFIT: Duration = Duration::from_secs(10);
 /// An entry that has answered fewer requests until the key was written was not worth the two requests that filled it.
 const WORTH: u32 = 8;
 /// After how many requests at most such a key is tried again.
-const PATIENCE_MAX: u32 = 1024;
+const TIMEOUT_MAX: u32 = 1024;
 const ENTRIES_MAX: usize = 1 << 14;
 /// Entries of which the least useful one makes room.
 const COMPARED: usize = 8;
@@ -531,7 +531,7 @@ impl CacheEntry {
     /// requests that fill their entries.
     fn invalidate(&mut self) -> usize {
         let bytes = self.bytes();
-        self.patience = if self.hits < WORTH { (self.patience * 2).min(PATIENCE_MAX) } else { 1 };
+        self.patience = if self.hits < WORTH { (self.patience * 2).min(TIMEOUT_MAX) } else { 1 };
         (self.content, self.hits, self.misses) = (None, 0, 0);
         bytes - self.bytes()
     }

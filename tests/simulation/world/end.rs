@@ -44,7 +44,7 @@ impl World {
             return Ok(());
         }
         self.wait_for_healers()?;
-        // Of writes that were under way when a node was killed nobody has hints.
+        // There are no hints for writes that were under way when a node was killed.
         if self.has_lost_hints {
             for number in 0..self.members.len() {
                 if let Some(healer) = &self.members[number].healer {

@@ -172,7 +172,7 @@ impl World {
     }
 
     /// The member learns of the node that takes writes.
-    fn hear(&mut self, number: usize) {
+    fn on_received(&mut self, number: usize) {
         let member = &mut self.members[number];
         if let Some(place) = member.pause.awaited() {
             member.knows = true;
@@ -269,7 +269,7 @@ impl World {
                 2..6 => self.deliver(member, way),
                 6..8 => self.replicate(),
                 8..10 => self.report(member),
-                10 => self.hear(member),
+                10 => self.on_received(member),
                 11 => self.now = self.now + Duration::from_millis(2),
                 _ => self.go_on(),
             }
@@ -294,7 +294,7 @@ fn every_write_is_executed_once() {
 }
 
 #[test]
-fn mistakes_are_found() {
+fn planted_bugs_are_found() {
     for mistake in [Mistake::NoPause, Mistake::OneRound, Mistake::EndsEarly, Mistake::IgnoresExpired] {
         let is_found = (1..3000).any(|seed| !World::new(seed, mistake).play());
         assert!(is_found, "{mistake:?}");

@@ -19,14 +19,14 @@ use crate::moment::Moment;
 use crate::ring::{PeerId, Topology};
 
 /// A peer that still disagrees after this time has another configuration.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub struct Gaining(BTreeMap<PeerId, Moment>);
 
 impl Gaining {
     pub fn add(&mut self, peers: &BTreeSet<PeerId>, now: Moment) {
-        self.0.extend(peers.iter().filter(|peer| **peer != PeerId::SELF).map(|peer| (*peer, now + PATIENCE)));
+        self.0.extend(peers.iter().filter(|peer| **peer != PeerId::SELF).map(|peer| (*peer, now + TIMEOUT)));
     }
 
     /// Returns the peers that have not confirmed the change.
@@ -73,6 +73,6 @@ mod tests {
         assert_eq!(gaining.state(peer, NodeState::Normal), NodeState::Normal);
 
         gaining.add(&after.gaining_since(&before), Moment(0));
-        assert_eq!(gaining.unconfirmed(Moment(0) + PATIENCE), []);
+        assert_eq!(gaining.unconfirmed(Moment(0) + TIMEOUT), []);
     }
 }

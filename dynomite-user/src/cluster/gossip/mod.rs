@@ -1,5 +1,5 @@
-//! Gossip: how nodes tell each other who is a member, where, and in which state.
-//! In reading order: `text` has the messages, `rounds` decides whom to ask; `membership` decides what to believe. Pure.
+//! Gossip: how nodes exchange the list of members, with their places and states.
+//! In reading order: `text` has the messages, `rounds` decides which nodes to ask; `membership` decides what to believe. Pure.
 //!
 //! An exchange takes one connection to the peer port of another node:
 //!
@@ -8,7 +8,7 @@
 //! 3. GOSSIP_ACK: the sender introduces itself with its own entry.
 //!
 //! **What is believed.** A node believes a table only if it came over a connection that this node made itself, to the address of a
-//! member or seed. What arrives over other connections is at most a reason to ask: an introduction names an address, the node
+//! member or seed. A message that arrives over other connections is at most a reason to ask: an introduction names an address, the node
 //! there is asked, and is taken as a member only if it says the same of itself. So a forged message costs one connection and
 //! changes nothing. C nodes do not reply; their tables are believed if they come from the address of a member, and a C node that is
 //! not a member may speak for its own address alone.

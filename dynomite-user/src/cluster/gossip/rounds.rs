@@ -1,4 +1,4 @@
-//! Decides when a round of gossip begins, and whom it asks.
+//! Decides when a round of gossip begins, and which nodes it asks.
 //! Owns: the time of the next round. Knows nothing of: connections, what is said.
 
 use std::time::Duration;
@@ -8,7 +8,7 @@ use crate::moment::Moment;
 /// How many members are asked in a round. A change reaches all of n nodes in about log(n) rounds, and a few more than one make up for
 /// members that do not answer.
 const ASKED: usize = 3;
-/// While nobody has answered yet, a round begins this often, whatever the configured interval.
+/// While no node has answered yet, a round begins this often, whatever the configured interval.
 const IMPATIENCE: Duration = Duration::from_secs(1);
 /// News starts a round of its own after this time, so that several are sent together.
 const NEWS_PAUSE: Duration = Duration::from_millis(200);
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn rounds_are_frequent_until_somebody_answers() {
+    fn rounds_are_frequent_until_a_node_answers() {
         let mut rounds = Rounds::new(SECOND * 30, Moment(0));
         assert_eq!(rounds.next_at(), Moment(0));
         rounds.begin(1, 0, Moment(0));

@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn what_c_nodes_send() {
+    fn messages_of_c_nodes_are_parsed() {
         for text in [
             "dc1$rackA$100,1795332342,7,ec2-1-2-3-4.example.com",
             "dc1$rackA$100,1795332344,4,ec2-1-2-3-4.example.com|dc1$rackA$4294967295,1795332343,8,127.77.0.2",
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn ours_have_ports_and_all_tokens() {
+    fn native_entries_have_ports_and_all_tokens() {
         let clients = "d$r$1,7,4,10.0.0.1:8101/redis1:6379|d$r$3,7,1,fd00::2:8101/fd00::3:6379";
         check(clients, GossipFormat::Native, clients, 0);
         check("d$r$1,7,4,h:1/x|d$r$1,7,4,h:1/0.0.0.0:1|d$r$1,7,4,h:1/:1", GossipFormat::Native, "", 3);

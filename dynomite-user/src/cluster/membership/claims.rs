@@ -50,7 +50,7 @@ pub(super) struct Claims {
 }
 
 struct OpenClaim {
-    heard: Announcement,
+    announced: Announcement,
     /// The address of the first node that had it as a member. `None`: only the seed provider has named it.
     witness: Option<String>,
     /// For a claim of the first table: whether the last table of the node at an address has it.
@@ -76,19 +76,19 @@ impl Membership {
     ) -> Vec<ClaimRefusal> {
         let (witness, is_first) = (address(from), !self.claims.has_first_table);
         self.claims.has_first_table |= table.len() > 1;
-        for heard in table.iter_mut().filter(|heard| heard.is_own) {
-            heard.is_own = shares_place(from, &heard.node) || is_same_address(from, &heard.node, observed);
+        for announced in table.iter_mut().filter(|announced| announced.is_own) {
+            announced.is_own = shares_place(from, &announced.node) || is_same_address(from, &announced.node, observed);
         }
         self.note_opinions(&witness, &table);
         self.drop_provisional(&table, now, observed);
-        table.retain_mut(|heard| {
-            if heard.is_complete && heard.state == NodeState::Init || self.divides_only_rack(heard) {
+        table.retain_mut(|announced| {
+            if announced.is_complete && announced.state == NodeState::Init || self.divides_only_rack(announced) {
                 return false;
             }
-            if heard.is_own || !self.is_claim(heard, observed) {
+            if announced.is_own || !self.is_claim(announced, observed) {
                 return true;
             }
-            let Some(claim) = self.claims.add(heard, now) else { return false };
+            let Some(claim) = self.claims.add(announced, now) else { return false };
             if is_first {
                 claim.opinions = Some([(witness.clone(), true)].into());
             }
@@ -102,10 +102,10 @@ impl Membership {
     /// Returns at most `limit` nodes to ask now. Their answers go to `on_claim_answered` or `on_claim_failed`.
     pub fn take_to_confirm(&mut self, limit: usize, now: u64) -> Vec<Node> {
         let mut due: Vec<&mut OpenClaim> = self.claims.open.values_mut().filter(|claim| claim.ask_at <= now).collect();
-        due.sort_by_key(|claim| (claim.ask_at, claim.heard.state == NodeState::Down));
+        due.sort_by_key(|claim| (claim.ask_at, claim.announced.state == NodeState::Down));
         let take = |claim: &mut OpenClaim| {
             claim.ask_at = now + RETRY;
-            claim.heard.node.clone()
+            claim.announced.node.clone()
         };
         due.into_iter().take(limit).map(take).collect()
     }
@@ -128,7 +128,7 @@ impl Membership {
         }
         let mut refusals = Vec::new();
         if let Some(claim) = self.claims.open.remove(&key(node)) {
-            let own = table.first().unwrap_or(&claim.heard);
+            let own = table.first().unwrap_or(&claim.announced);
             let source = if claim.witness.is_some() { MemberOrigin::Gossip } else { MemberOrigin::Seeds };
             // It keeps the address at which it was reached.
             let confirmed = Node { tokens: own.node.tokens.clone(), ..node.clone() };
@@ -158,7 +158,7 @@ impl Membership {
     }
 
     pub fn unconfirmed(&self) -> impl ExactSizeIterator<Item = &Node> {
-        self.claims.open.values().map(|claim| &claim.heard.node)
+        self.claims.open.values().map(|claim| &claim.announced.node)
     }
 
     /// Returns true if the seed must confirm its place first.
@@ -176,8 +176,8 @@ impl Membership {
     pub(super) fn review_claims(&mut self, now: u64, observed: &impl Observed) -> Vec<ClaimRefusal> {
         let mut open = std::mem::take(&mut self.claims.open);
         open.retain(|_, claim| match claim.witness {
-            Some(_) => now < claim.named_at + LIFETIME && self.is_claim(&mut claim.heard, observed),
-            None => self.waiting.contains(&claim.heard.node) && self.would_add(&claim.heard.node, observed),
+            Some(_) => now < claim.named_at + LIFETIME && self.is_claim(&mut claim.announced, observed),
+            None => self.waiting.contains(&claim.announced.node) && self.would_add(&claim.announced.node, observed),
         });
         self.claims.open = open;
         if self.is_confirming() {
@@ -188,22 +188,22 @@ impl Membership {
             opinions.values().all(|has_it| *has_it) && !self.topology.nodes().skip(1).any(|(_, node)| is_awaited(node))
         };
         let accepted = self.claims.open.values().filter(|claim| claim.opinions.as_ref().is_some_and(is_unanimous));
-        let accepted: Vec<Announcement> = accepted.map(|claim| claim.heard.clone()).collect();
-        accepted.iter().for_each(|heard| drop(self.claims.open.remove(&key(&heard.node))));
+        let accepted: Vec<Announcement> = accepted.map(|claim| claim.announced.clone()).collect();
+        accepted.iter().for_each(|announced| drop(self.claims.open.remove(&key(&announced.node))));
         if accepted.is_empty() { Vec::new() } else { self.merge(accepted, now, observed) }
     }
 
     /// Returns true if following the announcement would add an address to the ring. Completes the port of a C node that replaces another.
-    fn is_claim(&self, heard: &mut Announcement, observed: &impl Observed) -> bool {
-        if let Some((id, known)) = self.holder(&heard.node).and_then(|id| Some((id, self.topology.node(id)?))) {
-            if !heard.is_complete {
-                heard.node.port = known.port;
+    fn is_claim(&self, announced: &mut Announcement, observed: &impl Observed) -> bool {
+        if let Some((id, known)) = self.holder(&announced.node).and_then(|id| Some((id, self.topology.node(id)?))) {
+            if !announced.is_complete {
+                announced.node.port = known.port;
             }
-            if heard.stamp <= self.record(id).stamp {
+            if announced.stamp <= self.record(id).stamp {
                 return false;
             }
         }
-        heard.state != NodeState::Left && self.would_add(&heard.node, observed) && !self.has_left(heard)
+        announced.state != NodeState::Left && self.would_add(&announced.node, observed) && !self.has_left(announced)
     }
 
     fn would_add(&self, node: &Node, observed: &impl Observed) -> bool {
@@ -214,11 +214,11 @@ impl Membership {
     }
 
     /// Returns true for a new node that waits for keys which only its neighbours have. It cannot get them (`cluster::fill`), so the range stays theirs.
-    fn divides_only_rack(&self, heard: &Announcement) -> bool {
-        let (node, own) = (&heard.node, self.topology.own());
-        heard.is_own
-            && heard.is_complete
-            && heard.state == NodeState::Joining
+    fn divides_only_rack(&self, announced: &Announcement) -> bool {
+        let (node, own) = (&announced.node, self.topology.own());
+        announced.is_own
+            && announced.is_complete
+            && announced.state == NodeState::Joining
             && self.topology.has_one_copy()
             && is_in_rack_of(own, node)
             && !shares_place(own, node)
@@ -229,7 +229,7 @@ impl Membership {
         let mut listed: Option<BTreeSet<ClaimKey>> = None;
         for (claimed, claim) in &mut self.claims.open {
             if let Some(opinions) = &mut claim.opinions {
-                let listed = listed.get_or_insert_with(|| table.iter().map(|heard| key(&heard.node)).collect());
+                let listed = listed.get_or_insert_with(|| table.iter().map(|announced| key(&announced.node)).collect());
                 opinions.insert(witness.to_owned(), listed.contains(claimed));
             }
         }
@@ -246,10 +246,9 @@ impl Membership {
         for node in std::mem::take(&mut self.claims.provisional) {
             let id = self.topology.find(&node.host, node.port);
             let Some(id) = id.filter(|id| self.record(*id).stamp == 0 && !observed.is_up(&node)) else { continue };
-            if table
-                .iter()
-                .any(|heard| shares_place(&node, &heard.node) || is_same_address(&node, &heard.node, observed))
-            {
+            if table.iter().any(|announced| {
+                shares_place(&node, &announced.node) || is_same_address(&node, &announced.node, observed)
+            }) {
                 self.claims.provisional.push(node);
             } else if let Ok(next) = self.topology.with_removed(id) {
                 self.topology = Arc::new(next);
@@ -268,17 +267,17 @@ impl Claims {
     /// Returns the entries for the claims of the first table.
     pub(super) fn entries(&self) -> impl Iterator<Item = GossipEntry> {
         let first = self.open.values().filter(|claim| claim.opinions.is_some());
-        first.map(|claim| GossipEntry { state: NodeState::Init, ..entry(&claim.heard.node) })
+        first.map(|claim| GossipEntry { state: NodeState::Init, ..entry(&claim.announced.node) })
     }
 
     /// Adds or renews a claim. `None`: there are too many.
-    fn add(&mut self, heard: &Announcement, now: u64) -> Option<&mut OpenClaim> {
-        let key = key(&heard.node);
+    fn add(&mut self, announced: &Announcement, now: u64) -> Option<&mut OpenClaim> {
+        let key = key(&announced.node);
         if self.open.len() >= NODES_MAX && !self.open.contains_key(&key) {
             return None;
         }
         let new = || OpenClaim {
-            heard: heard.clone(),
+            announced: announced.clone(),
             witness: None,
             opinions: None,
             named_at: now,

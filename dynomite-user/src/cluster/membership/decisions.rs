@@ -1,4 +1,4 @@
-//! Changes of the members that an operator has asked this node for. Other nodes hear of them by gossip.
+//! Changes of the members that an operator has asked this node for. Other nodes learn of them by gossip.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ impl Membership {
             let last = self.topology.find(&node.host, node.port).map_or(0, |id| self.record(id).stamp);
             let (state, stamp) = (NodeState::Left, now.max(last) + 1);
             let left = Announcement { node, is_complete: true, state, stamp, is_own: false, release: None };
-            self.hear_of_leaving(left, now, observed);
+            self.on_leaving_announced(left, now, observed);
         }
         match tokens.map(|tokens| self.topology.with_tokens(PeerId::SELF, tokens)) {
             Some(Ok(next)) => {

@@ -13,35 +13,35 @@ impl Membership {
     }
 
     /// Returns true if the announcement must not be followed.
-    pub(super) fn is_hearsay(&mut self, heard: &Announcement, observed: &impl Observed) -> bool {
-        let (node, holder) = (&heard.node, self.holder(&heard.node));
+    pub(super) fn is_second_hand(&mut self, announced: &Announcement, observed: &impl Observed) -> bool {
+        let (node, holder) = (&announced.node, self.holder(&announced.node));
         let is_meant = |known: &Node| {
-            (known.port == node.port || !heard.is_complete)
+            (known.port == node.port || !announced.is_complete)
                 && (known.host == node.host || observed.is_same_host(&known.host, &node.host))
         };
         let id = holder.filter(|id| self.topology.node(*id).is_some_and(is_meant));
         let id = id.or_else(|| self.topology.find(&node.host, node.port)).filter(|id| *id != PeerId::SELF);
         let Some((id, known)) = id.and_then(|id| Some((id, self.topology.node(id)?))) else { return false };
-        if heard.is_own || !observed.can_be_asked(known) {
+        if announced.is_own || !observed.can_be_asked(known) {
             return false;
         }
         let record = self.record(id);
         let differs = holder != Some(id)
-            || ![record.state, NodeState::Down].contains(&heard.state)
-            || heard.is_complete && node.tokens != known.tokens
+            || ![record.state, NodeState::Down].contains(&announced.state)
+            || announced.is_complete && node.tokens != known.tokens
             || node.clients.is_some() && node.clients != known.clients
-            || heard.release.zip(record.release).is_some_and(|(heard, known)| heard != known);
-        if differs && heard.stamp > record.stamp && !self.to_ask.contains(known) {
+            || announced.release.zip(record.release).is_some_and(|(announced, known)| announced != known);
+        if differs && announced.stamp > record.stamp && !self.to_ask.contains(known) {
             self.to_ask.push(known.clone());
         }
-        if record.release.is_none() && heard.release.is_some() {
-            self.records.insert(id, PeerRecord { release: heard.release, ..record });
+        if record.release.is_none() && announced.release.is_some() {
+            self.records.insert(id, PeerRecord { release: announced.release, ..record });
         }
         true
     }
 
-    /// Returns true if the seed has the address of a member that works and tells its place by gossip.
-    pub(super) fn speaks_for_itself(&mut self, seed: &Node, observed: &impl Observed) -> bool {
+    /// Returns true if the seed has the address of a member that works and announces its place by gossip.
+    pub(super) fn announces_itself(&mut self, seed: &Node, observed: &impl Observed) -> bool {
         let id = self.topology.find(&seed.host, seed.port).filter(|id| self.record(*id).release.is_some());
         let Some(known) = id.and_then(|id| self.topology.node(id)).filter(|known| observed.can_be_asked(known)) else {
             return false;

@@ -44,9 +44,10 @@ impl Membership {
     }
 
     pub(super) fn count_vote(&mut self, table: &[Announcement], observed: &impl Observed) {
-        let is_here = |heard: &Announcement| shares_place(self.topology.own(), &heard.node);
+        let is_here = |announced: &Announcement| shares_place(self.topology.own(), &announced.node);
         let Some(voter) = table.first().filter(|first| first.is_own && !is_here(first)) else { return };
-        let is_against = table.iter().any(|heard| is_here(heard) && works(heard) && self.is_other(heard, observed));
+        let is_against =
+            table.iter().any(|announced| is_here(announced) && works(announced) && self.is_other(announced, observed));
         self.own_place.is_listed |= table.iter().any(is_here);
         let (votes, voter) = (&mut self.own_place.votes, address(&voter.node));
         votes.retain(|(known, _)| *known != voter);
@@ -55,37 +56,37 @@ impl Membership {
     }
 
     /// Only this node describes itself. Another node with its token is a mistake that an operator should know of.
-    pub(super) fn hear_of_own_place(
+    pub(super) fn on_own_place_announced(
         &mut self,
-        heard: Announcement,
+        announced: Announcement,
         observed: &impl Observed,
     ) -> Result<(), ClaimRefusal> {
-        if !self.is_other(&heard, observed) {
+        if !self.is_other(&announced, observed) {
             return Ok(());
         }
-        self.own_place.replaced = Some(heard.node.clone());
-        if !works(&heard) {
+        self.own_place.replaced = Some(announced.node.clone());
+        if !works(&announced) {
             return Ok(());
         }
-        let (place, own, other) = (place(&heard.node), address(&self.as_advertised()), address(&heard.node));
+        let (place, own, other) = (place(&announced.node), address(&self.as_advertised()), address(&announced.node));
         if !self.is_outvoted() {
             return Err(ClaimRefusal::Taken { place, holder: own, claimant: other });
         }
         let refusal = ClaimRefusal::Taken { place, holder: other, claimant: own };
-        if heard.is_own {
+        if announced.is_own {
             self.own_place.refusal = Some(refusal.clone());
-        } else if self.to_ask.iter().all(|node| !shares_place(node, &heard.node)) {
-            self.to_ask.push(heard.node);
+        } else if self.to_ask.iter().all(|node| !shares_place(node, &announced.node)) {
+            self.to_ask.push(announced.node);
         }
         Err(refusal)
     }
 
-    fn is_other(&self, heard: &Announcement, observed: &impl Observed) -> bool {
+    fn is_other(&self, announced: &Announcement, observed: &impl Observed) -> bool {
         let own = self.as_advertised();
-        heard.is_complete
+        announced.is_complete
             && observed.is_found(&own.host)
-            && observed.is_found(&heard.node.host)
-            && !is_same_address(&own, &heard.node, observed)
+            && observed.is_found(&announced.node.host)
+            && !is_same_address(&own, &announced.node, observed)
     }
 
     fn as_advertised(&self) -> Node {
@@ -94,6 +95,6 @@ impl Membership {
     }
 }
 
-fn works(heard: &Announcement) -> bool {
-    !matches!(heard.state, NodeState::Down | NodeState::Left)
+fn works(announced: &Announcement) -> bool {
+    !matches!(announced.state, NodeState::Down | NodeState::Left)
 }

@@ -111,9 +111,9 @@ fn check_gossip(steps: &[(&str, &'static [&'static str], &str, usize)]) -> Membe
         let state = NodeState::ALL.into_iter().find(|known| known.name() == state).unwrap();
         let node = seeds(node).remove(0);
         let (stamp, is_own) = (stamp.trim_end_matches('!'), stamp.ends_with('!'));
-        let heard =
+        let announced =
             Announcement { node, release: None, is_complete: true, state, stamp: stamp.parse().unwrap(), is_own };
-        let refusals = membership.merge(vec![heard], 100, &Up(up));
+        let refusals = membership.merge(vec![announced], 100, &Up(up));
         assert_eq!((hosts(&membership).as_str(), refusals.len()), (*expected, *refused), "{text}: {refusals:?}");
     }
     membership
@@ -143,9 +143,9 @@ fn a_node_says_where_its_clients_reach_it() {
     let mut say = |port: Option<u16>, stamp| {
         let clients = port.map(|port| ("x".to_owned(), port));
         let node = Node { clients, ..seeds(&format!("{PEER}=a/s:1")).remove(0) };
-        let heard =
+        let announced =
             Announcement { node, release: None, is_complete: true, state: NodeState::Normal, stamp, is_own: false };
-        assert!(membership.merge(vec![heard], 100, &Up(&[PEER])).is_empty());
+        assert!(membership.merge(vec![announced], 100, &Up(&[PEER])).is_empty());
         let topology = membership.topology();
         (topology.epoch(), topology.node(PeerId(1)).and_then(|node| node.clients.clone()).map(|(_, port)| port))
     };
@@ -202,7 +202,7 @@ fn members_that_are_down_are_members_too() {
 }
 
 #[test]
-fn nobody_changes_this_node() {
+fn other_nodes_cannot_change_this_node() {
     let own = "127.0.0.1=a/r:1";
     check_gossip(&[
         (&format!("{own}@50,STANDBY"), &[], PEER, 0),
@@ -217,9 +217,9 @@ fn c_nodes_send_no_port() {
     let mut membership = Membership::new(Arc::new(sketch("a/r:1 a/s:1")), ("127.0.0.1".to_owned(), 8101));
     let mut say = |host: &str, stamp| {
         let node = Node { port: 9, ..seeds(&format!("{host}=a/s:1")).remove(0) };
-        let heard =
+        let announced =
             Announcement { node, release: None, is_complete: false, state: NodeState::Joining, stamp, is_own: false };
-        assert!(membership.merge(vec![heard], 100, &Up(&[])).is_empty());
+        assert!(membership.merge(vec![announced], 100, &Up(&[])).is_empty());
         (hosts(&membership), membership.topology().nodes().nth(1).map(|(_, node)| node.port))
     };
     assert_eq!(say(PEER, 5), (PEER.to_owned(), Some(8101)));

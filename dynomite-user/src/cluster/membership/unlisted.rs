@@ -6,7 +6,7 @@ use super::{MemberOrigin, Membership};
 use crate::ring::topology::Node;
 
 impl Membership {
-    /// Removes members that only the configuration had named, and returns them. What other nodes say of a member counts more: it has to leave
+    /// Removes members that only the configuration had named, and returns them. Gossip about a member counts more: it has to leave
     /// the whole cluster.
     pub fn unlist(&mut self, nodes: &[Node]) -> Vec<Node> {
         let mut removed = Vec::new();
@@ -38,13 +38,13 @@ mod tests {
     fn a_node_that_only_the_configuration_had_is_removed() {
         let mut membership = Membership::new(Arc::new(sketch("a/r:1 a/s:1 a/t:1")), ("127.0.0.1".to_owned(), 8101));
         let nodes: Vec<Node> = membership.topology().nodes().skip(1).map(|(_, node)| node.clone()).collect();
-        let heard = super::super::PeerRecord {
+        let announced = super::super::PeerRecord {
             source: MemberOrigin::Gossip,
             state: NodeState::Normal,
             stamp: 1,
             release: None,
         };
-        membership.records.insert(PeerId(2), heard);
+        membership.records.insert(PeerId(2), announced);
         assert_eq!(membership.unlist(&nodes), nodes[..1]);
         assert_eq!((membership.topology().nodes().count(), membership.unlist(&nodes)), (2, Vec::new()));
     }

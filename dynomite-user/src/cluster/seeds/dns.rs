@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn the_variables_say_what_to_ask() {
+    fn environment_variables_select_the_query() {
         let plain = dns(&[]).expect("defaults");
         assert_eq!((plain.name.as_str(), plain.kind, plain.server), ("_dynomite.ec2-internal", RecordType::Txt, None));
         let of_kind = |kind: &str| dns(&[("DYNOMITE_DNS_TYPE", kind)]).map(|dns| dns.kind);

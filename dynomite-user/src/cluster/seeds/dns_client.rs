@@ -16,10 +16,10 @@ use super::dns::{RecordType, Records, records};
 
 pub const PORT: u16 = 53;
 /// For one answer over UDP, which may be lost. Then every server is asked once more.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 const ROUNDS: usize = 2;
 /// For everything together.
-const PATIENCE_MAX: Duration = Duration::from_secs(10);
+const TIMEOUT_MAX: Duration = Duration::from_secs(10);
 const SERVERS_MAX: usize = 3;
 const SEARCH_MAX: usize = 16;
 
@@ -89,7 +89,7 @@ pub async fn ask(name: &str, kind: RecordType, server: Option<SocketAddr>) -> Re
         }
         Err("there are none".to_owned())
     };
-    timeout(PATIENCE_MAX, search).await.unwrap_or_else(|_| Err("the name servers do not answer".to_owned()))
+    timeout(TIMEOUT_MAX, search).await.unwrap_or_else(|_| Err("the name servers do not answer".to_owned()))
 }
 
 /// `None`: the name has no such records.
@@ -108,12 +108,12 @@ async fn ask_server(server: SocketAddr, name: &str, kind: RecordType) -> Result<
     // Its keys are random, so nobody can guess the number, nor the port that the kernel chooses.
     let id = RandomState::new().build_hasher().finish() as u16;
     let question = question(id, name, kind)?;
-    let over_udp = timeout(PATIENCE, ask_udp(server, &question, id)).await;
+    let over_udp = timeout(TIMEOUT, ask_udp(server, &question, id)).await;
     let packet = over_udp.map_err(|_| "no answer")?.map_err(|error| error.to_string())?;
     match read(&packet, id, kind)? {
         DnsReply::Records(found) => Ok(found),
         DnsReply::CutShort => {
-            let over_tcp = timeout(PATIENCE, ask_tcp(server, &question)).await;
+            let over_tcp = timeout(TIMEOUT, ask_tcp(server, &question)).await;
             let packet = over_tcp.map_err(|_| "no answer over TCP")?.map_err(|error| error.to_string())?;
             match read(&packet, id, kind)? {
                 DnsReply::Records(found) => Ok(found),
@@ -245,7 +245,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_harm(mut bytes in proptest::collection::vec(any::<u8>(), 0..300), place: usize, byte: u8) {
+        fn no_input_causes_a_panic(mut bytes in proptest::collection::vec(any::<u8>(), 0..300), place: usize, byte: u8) {
             for kind in [RecordType::Txt, RecordType::Srv, RecordType::A, RecordType::Aaaa] {
                 let _ = read(&bytes, 7, kind);
             }

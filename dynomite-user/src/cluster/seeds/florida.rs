@@ -9,7 +9,7 @@ use crate::admin::SEEDS_PATH;
 use crate::config::HostPort;
 use crate::http;
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Florida {
@@ -29,7 +29,7 @@ impl Florida {
 
     pub async fn ask(&self) -> Result<SeedReply, String> {
         let HostPort { host, port } = &self.server;
-        let answer = http::ask(host, *port, &self.request, list::BYTES_MAX, PATIENCE).await;
+        let answer = http::ask(host, *port, &self.request, list::BYTES_MAX, TIMEOUT).await;
         let list = answer
             .and_then(http::FetchedDocument::good)
             .and_then(|body| list::parse(&body))
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn the_variables_say_whom_to_ask() {
+    fn environment_variables_select_the_server() {
         let plain = florida(&[]).expect("defaults");
         assert_eq!(plain.server.to_string(), "127.0.0.1:8080");
         assert!(plain.request.starts_with(b"GET /REST/v1/admin/get_seeds HTTP/1.0\r\nHost: 127.0.0.1:8080\r\n"));

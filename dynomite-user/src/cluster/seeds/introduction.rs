@@ -14,9 +14,9 @@ use crate::admin::SEEDS_PATH;
 use crate::config::Seed;
 use crate::http;
 
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// For the name servers of this machine, if another one was asked.
-const LOOKUP_PATIENCE: Duration = Duration::from_secs(1);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 const AT_ONCE: usize = 64;
 /// The whole list is read, of which the first entry is the node's own.
 const BYTES_MAX: usize = list::BYTES_MAX;
@@ -38,7 +38,7 @@ impl Contact {
 
     /// Replaces a name that only `server` knows by its address. Later the node is looked up like any other host.
     async fn found(self, server: SocketAddr) -> Contact {
-        let lookup = tokio::time::timeout(LOOKUP_PATIENCE, tokio::net::lookup_host((self.host.as_str(), 0)));
+        let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host((self.host.as_str(), 0)));
         if lookup.await.is_ok_and(|found| found.is_ok_and(|mut addresses| addresses.next().is_some())) {
             return self;
         }
@@ -106,8 +106,8 @@ async fn ask_one(contact: &Contact, stats_port: u16) -> Result<(Seed, bool), Str
         let body = http::exchange(stream, request.as_bytes(), BYTES_MAX).await?.good()?;
         Ok((own_entry(&body, contact)?, is_here))
     };
-    let late = |_| Err(format!("no answer within {} s", PATIENCE.as_secs()));
-    tokio::time::timeout(PATIENCE, exchange).await.unwrap_or_else(late)
+    let late = |_| Err(format!("no answer within {} s", TIMEOUT.as_secs()));
+    tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or_else(late)
 }
 
 /// Nodes that were started with the same file take each other for themselves, so that each of them would be alone.
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_speaks_for_itself() {
+    fn a_nodes_own_announcement_takes_precedence() {
         let check = |body: &str, port, wanted: Result<&str, &str>| {
             let seed = own_entry(body.as_bytes(), &Contact { host: "n1".to_owned(), port, address: None });
             let shown =

@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_stand_behind_bars_or_in_lines() {
+    fn entries_are_separated_by_bars_or_newlines() {
         let two = ["a:1:r:d:7", "b:2:s:d:7"];
         let wanted = ["a:1 d/r 7", "b:2 d/s 7"];
         check(&two.join("|"), &wanted, &[]);
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_means_nothing_is_left_out_and_the_others_count() {
+    fn an_invalid_entry_is_skipped_and_the_others_count() {
         let format = "has an invalid format must match \"hostname:port:rack:dc:tokens [name]\"";
         check("v=spf1|a:1:r:d:7", &["a:1 d/r 7"], &[&format!("'v=spf1' {format}")]);
         check("a:1:r:d:7|\u{1b}[2J", &["a:1 d/r 7"], &[&format!("'\\u{{1b}}[2J' {format}")]);

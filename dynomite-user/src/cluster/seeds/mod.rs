@@ -1,4 +1,4 @@
-//! Seed providers: who else is in the cluster, from a source that may change while the node runs.
+//! Seed providers: the other nodes of the cluster, from a source that may change while the node runs.
 //! Owns: when a provider is asked, and what is said and counted about it. In reading order: `list` (text → seeds), `pace`,
 //! then the providers: `file`, `florida`, `dns` (`dns_client`, `introduction`). Next: the seeds are passed to the membership.
 //!
@@ -27,7 +27,7 @@ use crate::config::{Config, Seed, SeedProvider};
 use crate::stats::{Stat, Stats};
 
 /// How long a start may wait for the first list, and clients for the first complete one.
-pub const PATIENCE_FIRST: Duration = Duration::from_secs(3);
+pub const TIMEOUT_FIRST: Duration = Duration::from_secs(3);
 
 /// Reads a variable of the environment.
 pub type Variable<'a> = &'a dyn Fn(&str) -> Option<String>;
@@ -121,7 +121,7 @@ impl Provider {
     }
 
     /// Asks for the first list, which a node needs before it serves clients: they would write to it alone. Blocks for
-    /// `PATIENCE_FIRST` at most. The error says why there is none.
+    /// `TIMEOUT_FIRST` at most. The error says why there is none.
     pub fn start(&mut self) -> Result<Vec<Seed>, String> {
         let ask = async {
             loop {
@@ -133,10 +133,10 @@ impl Provider {
                 }
             }
         };
-        let late = |_| Err(format!("no list within {} s", PATIENCE_FIRST.as_secs()));
+        let late = |_| Err(format!("no list within {} s", TIMEOUT_FIRST.as_secs()));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let found = runtime.map_err(|error| error.to_string()).and_then(|runtime| {
-            runtime.block_on(async { tokio::time::timeout(PATIENCE_FIRST, ask).await.unwrap_or_else(late) })
+            runtime.block_on(async { tokio::time::timeout(TIMEOUT_FIRST, ask).await.unwrap_or_else(late) })
         });
         match found {
             Ok(answer) => Ok(self.first.insert(answer).list.seeds.clone()),
@@ -162,7 +162,7 @@ impl Provider {
                 }
                 Ok(Some(SeedReply { list, missing })) => {
                     stats.bump(Stat::seed_answers);
-                    // Only at the end of the process is there nobody who takes them.
+                    // The receiver is gone only when the process ends.
                     if known.as_ref() != Some(&list) {
                         self.count(&list, missing.as_deref(), &stats);
                         let _ = lists.send(list.seeds.clone()).await;

@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_are_not_there_yet_are_no_news_at_first() {
+    fn unreachable_nodes_are_not_reported_at_first() {
         let steps = [(1000, None), (2000, None), (4000, None), (8000, Some(ProviderNotice::Fails)), (16000, None)];
         let mut steps: Vec<_> = steps.iter().map(|(pause, news)| (Incomplete, *pause, *news)).collect();
         steps.push((Complete, 30000, Some(ProviderNotice::Works)));

@@ -17,7 +17,7 @@ use crate::protocol::Protocol;
 use crate::ring::PeerId;
 
 /// How long a node with an empty datastore looks for replicas before it serves all the same.
-const SOURCES_PATIENCE: Duration = Duration::from_secs(5);
+const SOURCES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Where the keys of this node's range are.
 enum KeyLocation {
@@ -111,7 +111,7 @@ impl Filler {
                 })
             };
             let answers: Vec<Option<bool>> = peers.into_iter().map(is_empty).collect();
-            let (has_keys, is_late) = (answers.contains(&Some(false)), started.elapsed() >= SOURCES_PATIENCE);
+            let (has_keys, is_late) = (answers.contains(&Some(false)), started.elapsed() >= SOURCES_TIMEOUT);
             match has_keys {
                 true if !divides_rack => return KeyLocation::AtReplicas,
                 // Until then another rack may become known.
@@ -120,9 +120,7 @@ impl Filler {
                     return KeyLocation::Nowhere;
                 }
                 false if is_late => {
-                    tracing::warn!(
-                        "no replica of this datastore was found within {SOURCES_PATIENCE:?}: it stays empty"
-                    );
+                    tracing::warn!("no replica of this datastore was found within {SOURCES_TIMEOUT:?}: it stays empty");
                     return KeyLocation::Nowhere;
                 }
                 _ => std::thread::sleep(PERIOD),

@@ -161,7 +161,7 @@ impl World {
         }
     }
 
-    fn hear(&mut self, reply: Reply) {
+    fn on_received(&mut self, reply: Reply) {
         assert!(!self.is_reset, "{reply:?} after a reset");
         assert_eq!(reply.number, self.answered + 1, "answers are out of order");
         self.answered = reply.number;
@@ -239,7 +239,7 @@ impl World {
         let reply = self.flow.as_mut().and_then(|flow| flow.on_the_way.pop_front());
         // A reset discards what the socket has not sent.
         if let Some(reply) = reply.filter(|_| !self.is_reset) {
-            self.hear(reply);
+            self.on_received(reply);
         }
     }
 
@@ -502,7 +502,7 @@ impl World {
             && !self.is_reset
             && self.step(AdoptionEvent::Replying { has_reply });
         for reply in std::mem::take(&mut self.outbox) {
-            self.hear(reply);
+            self.on_received(reply);
         }
         if tells {
             let flow = self.flow.as_mut().expect("adopted");
