@@ -129,7 +129,7 @@ pub fn end(environment: &dyn Environment, mut heal: impl FnMut() -> Result<(), S
             Ok(()) => return,
             Err(Obstacle::Busy) => "writes are paused for other nodes".to_owned(),
             Err(Obstacle::Missed(keys)) => {
-                // Every replica misses a write now and then.
+                // Every replica misses a write occasionally.
                 (missed_max, delay) = (missed_max.saturating_mul(2) | 1, RETRY);
                 format!("it has missed writes of {keys} more keys")
             }
