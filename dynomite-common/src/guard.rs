@@ -412,10 +412,10 @@ mod tests {
             Listener { address, port: 1 }.accepts(&segment)
         };
         let six = [1, 2, 3, 4];
-        assert!(accepts(OURS, OURS) && hears(six, six) && !hears(OURS, STRANGER) && !hears(six, OURS));
-        assert!(accepts([0; 4], OURS) && hears([0; 4], six));
+        assert!(accepts(OURS, OURS) && accepts(six, six) && !accepts(OURS, STRANGER) && !accepts(six, OURS));
+        assert!(accepts([0; 4], OURS) && accepts([0; 4], six));
         let any4 = [0, 0, MAPPED, 0];
-        assert!(accepts(any4, OURS) && !hears(any4, six));
+        assert!(accepts(any4, OURS) && !accepts(any4, six));
     }
 
     #[test]

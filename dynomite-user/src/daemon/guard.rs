@@ -160,7 +160,7 @@ impl GuardMonitor {
                     );
                 }
                 (Err(_), Ok(place)) => {
-                    tracing::info!("guard: {}s at {name}, {}", self.wanted_mode.name(), place.name())
+                    tracing::info!("guard: {}s at {name}, {}", self.wanted_mode.name(), place.name());
                 }
                 (Err(before), Err(error)) if before != error.to_string() => {
                     tracing::warn!("guard: not at {name}: {error}");
