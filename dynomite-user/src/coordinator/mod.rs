@@ -344,6 +344,19 @@ impl Coordinator {
         }
     }
 
+    /// Call this when the node's state has changed or the datastore is back.
+    pub fn on_state(&mut self, now: Moment, effects: &mut impl Effects) {
+        self.flight.local_datastore.release(effects);
+        // The datastore may have got other data in between.
+        self.hot_cache.clear();
+        self.end_pause(now, effects);
+    }
+
+    /// Returns true if writes are waiting for `on_state`.
+    pub fn is_parking(&self) -> bool {
+        self.flight.local_datastore.is_parking()
+    }
+
     pub fn wakes_at(&self) -> Option<Moment> {
         let (repairs, clocks) = (self.flight.repair_state.wakes_at(), self.clocks.wakes_at());
         self.flight.tickets.next_deadline().into_iter().chain(repairs).chain(clocks).chain(self.paused_until).min()

@@ -9,9 +9,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::control::{Control, NodeState};
-use crate::coordinator::Coordinator;
 use crate::coordinator::effects::{Effects, Leg, Outgoing, SendError};
-use crate::moment::Moment;
 use crate::protocol::commands::Kind;
 use crate::protocol::reply::Expect;
 use crate::stats::{Stat, Stats};
@@ -122,21 +120,6 @@ fn access(state: NodeState, is_write: bool) -> LocalAccess {
         | (NodeState::WritesOnly | NodeState::Resuming, false) => LocalAccess::Refuse,
         (NodeState::WritesOnly, true) => LocalAccess::Park,
         _ => LocalAccess::Serve,
-    }
-}
-
-impl Coordinator {
-    /// Call this when the node's state has changed or the datastore is back.
-    pub fn on_state(&mut self, now: Moment, effects: &mut impl Effects) {
-        self.flight.local_datastore.release(effects);
-        // The datastore may have got other data in between.
-        self.hot_cache.clear();
-        self.end_pause(now, effects);
-    }
-
-    /// Returns true if writes are waiting for `on_state`.
-    pub fn is_parking(&self) -> bool {
-        self.flight.local_datastore.is_parking()
     }
 }
 

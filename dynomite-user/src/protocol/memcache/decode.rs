@@ -9,7 +9,7 @@
 use super::KEY_BYTES_MAX;
 use super::commands::{self, Form, MemcacheCommand};
 use super::line::{Words, signed, unsigned, word_len};
-use super::tokens::{KeyLocation, LineTokens};
+use super::tokens::{KeyWord, LineTokens};
 use crate::protocol::Protocol;
 use crate::protocol::commands::Routing;
 use crate::protocol::request::{Decoded, Limits, Request};
@@ -64,7 +64,7 @@ enum DecoderState {
 enum ParsedLine {
     Request {
         row: &'static MemcacheCommand,
-        key: KeyLocation,
+        key: KeyWord,
         quiet: bool,
         verbatim: bool,
         data: Option<u64>,
@@ -152,9 +152,9 @@ impl Decoder {
                         command: &row.command,
                         args,
                         key: match key {
-                            KeyLocation::None => None,
-                            KeyLocation::At(from, to) => Some(&inbox[from..to]),
-                            KeyLocation::Decoded(len) => Some(&self.key[..len]),
+                            KeyWord::None => None,
+                            KeyWord::At(from, to) => Some(&inbox[from..to]),
+                            KeyWord::Decoded(len) => Some(&self.key[..len]),
                         },
                         quiet,
                         protocol: Protocol::Memcache,
@@ -261,10 +261,10 @@ fn parse(line: &[u8], scratch: &mut [u8; KEY_BYTES_MAX], args: &mut u32) -> Pars
     let quiet = row.form.may_be_quiet() && words.last == b"noreply" && (row.form != Form::Delete || count > 1);
     let request = |key, verbatim, data| ParsedLine::Request { row, key, quiet, verbatim, data };
     match row.form {
-        Form::Open | Form::Bare | Form::Setting => request(KeyLocation::None, true, None),
+        Form::Open | Form::Bare | Form::Setting => request(KeyWord::None, true, None),
         Form::Flush => match words.get(1).filter(|_| count > u32::from(quiet)) {
             Some(delay) if signed(delay).is_none() => refuse(BAD_EXPTIME, quiet),
-            _ => request(KeyLocation::None, count < 2, None),
+            _ => request(KeyWord::None, count < 2, None),
         },
         Form::Get if words.longest > KEY_BYTES_MAX => refuse(BAD_LINE, false),
         Form::Get => request(words.key(1), true, None),

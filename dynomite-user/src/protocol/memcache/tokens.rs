@@ -18,7 +18,7 @@ pub struct LineTokens<'a> {
 }
 
 /// The location of a request's key.
-pub enum KeyLocation {
+pub enum KeyWord {
     None,
     /// Start and end in the line.
     At(usize, usize),
@@ -76,14 +76,14 @@ impl<'a> LineTokens<'a> {
         self.get(1).is_some_and(|key| key.len() <= KEY_BYTES_MAX)
     }
 
-    pub fn key(&self, place: usize) -> KeyLocation {
+    pub fn key(&self, place: usize) -> KeyWord {
         let (from, to) = self.places[place];
-        KeyLocation::At(from as usize, to as usize)
+        KeyWord::At(from as usize, to as usize)
     }
 
     /// Decodes the first argument into `scratch`.
-    pub fn key_in_base64(&self, scratch: &mut [u8; KEY_BYTES_MAX]) -> Option<KeyLocation> {
-        decode_base64(self.get(1)?, scratch).map(KeyLocation::Decoded)
+    pub fn key_in_base64(&self, scratch: &mut [u8; KEY_BYTES_MAX]) -> Option<KeyWord> {
+        decode_base64(self.get(1)?, scratch).map(KeyWord::Decoded)
     }
 }
 
