@@ -74,9 +74,13 @@ pub enum WorkList {
 pub struct WorkLists(u8);
 
 impl WorkLists {
+    pub fn contains(&self, list: WorkList) -> bool {
+        self.0 & list as u8 != 0
+    }
+
     /// Returns true if the client was not in the list yet.
     pub fn insert(&mut self, list: WorkList) -> bool {
-        let is_new = self.0 & list as u8 == 0;
+        let is_new = !self.contains(list);
         self.0 |= list as u8;
         is_new
     }

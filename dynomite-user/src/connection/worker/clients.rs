@@ -179,7 +179,8 @@ impl<H: Host> Worker<H> {
         let outstanding = self.coordinator.outstanding(id);
         client.is_quiet = outstanding == 0;
         let (mut requests, mut command) = (0, None);
-        let (hits_before, mut may_defer) = (self.stats.get(Stat::hot_key_hits), !client.dirty);
+        let (hits_before, mut may_defer) =
+            (self.stats.get(Stat::hot_key_hits), !client.lists.contains(WorkList::Flush));
         let mut done = 0;
         let requests_before = self.stats.get(Stat::client_requests);
         let mut need = 0;
@@ -255,7 +256,7 @@ impl<H: Host> Worker<H> {
         if let Some(client) = self.io.clients.get_mut(index).filter(|client| !H::has_flow(&client.adoption))
             && self.io.dirty_clients.pop_if(|last| *last == index).is_some()
         {
-            client.dirty = false;
+            client.lists.remove(WorkList::Flush);
         }
     }
 

@@ -215,7 +215,7 @@ impl Sections for Kernel {
                 "processor time of a request with the kernel in percent of that with the daemon; 0: not measured",
                 cpu,
             );
-            section.counter("comparisons", "times that both ways were compared", choice.comparisons());
+            section.counter("comparisons", "comparisons of the kernel with the daemon", choice.comparisons());
         }
         for (name, value, help) in proven.path.counts().all() {
             section.event(name, help, value);
