@@ -392,6 +392,15 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
             () = process.until_insisted() => false,
         }
     });
+    let has_hint_file = hint_saver.lock().unwrap_or_else(PoisonError::into_inner).is_some();
+    if drained
+        && replaced.is_none()
+        && !has_hint_file
+        && cluster.has_redis
+        && let Err(why) = crate::healing::missed::pass_on(&*cluster)
+    {
+        tracing::warn!("the hints of this node are lost, because it has no hints_directory: {why}");
+    }
     drop(inside);
     // If draining was interrupted, it must not be waited for here either.
     runtime.shutdown_background();

@@ -31,6 +31,8 @@ const ROUNDS_MIN: usize = 3;
 const UPTIME_MIN: u64 = 4;
 /// Keys whose content is in memory at the same time.
 const CHUNK: usize = 250;
+/// If they turn out to be small, there are more in the next chunk, up to about this size.
+const CHUNK_BYTES: usize = 4 << 20;
 
 /// The replica that has missed writes.
 pub enum CopyTarget<'a> {
@@ -112,7 +114,8 @@ impl Batch<'_> {
 
     /// Returns true if the copying was the smaller part of the pause, so that more keys would not make it much longer.
     pub fn was_quick(&self) -> bool {
-        self.rounds.iter().min().is_some_and(|round| self.copy_time < *round * ROUNDS_MAX)
+        let doubled = self.environment.now().since(self.started) + self.copy_time;
+        doubled < LIMIT && self.rounds.iter().min().is_some_and(|round| self.copy_time < *round * ROUNDS_MAX)
     }
 
     fn conversation(&mut self, peer: PeerId) -> Result<&mut Conversation, String> {
@@ -201,9 +204,12 @@ impl BatchContext for Batch<'_> {
         if uptime(self.conversation(source)?).map_err(|error| named(source, &error))? < UPTIME_MIN {
             return Err("the datastore of a replica has just been started".to_owned());
         }
-        for chunk in keys.chunks(CHUNK) {
+        let (mut rest, mut size) = (keys, CHUNK);
+        while let Some(chunk @ [_, ..]) = rest.split_off(..size.min(rest.len())) {
             let entries =
                 read(self.conversation(source)?, chunk, has_times).map_err(|error| format!("a replica: {error}"))?;
+            let bytes: usize = entries.iter().flat_map(|entry| &entry.dump).map(Vec::len).sum();
+            size = (CHUNK_BYTES / (1 + bytes / chunk.len())).max(CHUNK);
             let written = match &mut self.target {
                 CopyTarget::Own => write(self.own, &entries, false),
                 CopyTarget::Other(_, node) => write(node, &entries, true),

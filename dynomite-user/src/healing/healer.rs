@@ -12,7 +12,7 @@ use super::memcached;
 use super::missed::follow_owners;
 use super::pass::{Pass, RackName, URGENT_PERCENT, other_racks};
 use super::rebuild::INCOMPLETE;
-use super::restarts::{RestartCheck, Restarts, uptime};
+use super::restarts::{RECENT_SECONDS, RestartCheck, Restarts, uptime};
 use super::session::HealingSession;
 use super::warming::Warmer;
 use crate::cluster::environment::Environment;
@@ -39,8 +39,6 @@ const SOURCES_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a node with an empty datastore waits to learn whether the whole cluster is new, and how often it asks.
 const UNSURE_TIMEOUT: Duration = Duration::from_secs(3);
 const UNSURE_PAUSE: Duration = Duration::from_millis(50);
-/// A datastore with a shorter uptime at the start of its node may have been restarted while the node was away.
-const RECENT_SECONDS: u64 = 600;
 /// Datastores whose uptimes differ by less were started together.
 const TOGETHER_SECONDS: u64 = 10;
 
@@ -359,7 +357,11 @@ fn compare_if_unknown(
     let others = session.members.iter().zip(others).map(|(member, (backlog, _))| (member.peer, backlog));
     let backlogs: BTreeMap<PeerId, Backlog> = others.chain([(PeerId::SELF, own)]).collect();
     let cause = backlogs.values().filter_map(|backlog| backlog.cause).max();
-    if !is_asked && !backlogs.values().any(Backlog::needs_rebuild) {
+    let needs_rebuild = is_asked || backlogs.values().any(Backlog::needs_rebuild);
+    // Hints that were lost while this node was away were most likely for it.
+    let is_suspect = cause.is_some() && control.lacks(MissingData::Writes);
+    let racks = if needs_rebuild || is_suspect { session.source_racks()? } else { Vec::new() };
+    if !needs_rebuild && racks.is_empty() {
         if cause.is_some() {
             tracing::warn!("a node has lost its hints: this node compares its keys with other replicas");
             tasks.lock().repair.get_or_insert(ComparisonJob::All { is_dry: false, from: None });
@@ -372,9 +374,8 @@ fn compare_if_unknown(
     if is_asked && !session.has_enough_sources()? {
         return Err("other replicas have far fewer keys than this one: nothing is replaced".to_owned());
     }
-    // Others answer reads meanwhile. A datastore that lost its last writes still has what was deleted since, and a comparison with
-    // fewer data must not delete more.
-    match own.needs_rebuild() && session.has_complete_rack()? {
+    // Others answer reads meanwhile.
+    match own.needs_rebuild() && !racks.is_empty() {
         true => control.lack(MissingData::Lost),
         false => control.has(MissingData::Lost),
     }
@@ -382,7 +383,8 @@ fn compare_if_unknown(
     // A node that is not read until it has the keys should have them soon.
     let percent = if control.lacks_anything() { 100 } else { URGENT_PERCENT };
     let pass = Pass { percent, is_urgent: true, ..Pass::default() };
-    let compared = session.compare_with_complete(pass, is_asked || has_missed)?;
+    let deletes = is_asked || has_missed || session.proves_deletions(&racks, own.needs_rebuild())?;
+    let compared = racks.into_iter().next().map_or(Ok(None), |rack| session.rebuild(rack, pass, deletes))?;
     let lacks_for = environment.now().since(*lacks_sources.get_or_insert(started));
     match compared {
         Some(keys) => {

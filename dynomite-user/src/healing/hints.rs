@@ -23,9 +23,9 @@ pub enum Missed {
 /// Why a replica may differ in unknown keys. Of several causes the last one in this list counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum UnknownCause {
-    /// This node has lost its file. Any replica may be the one that is behind, so the comparison takes what most of them have.
+    /// This node has lost its file. Any replica may be the one that is behind, so most of them decide, unless this one was away.
     LostHints = 1,
-    /// Its datastore was restarted. The comparison deletes nothing then, so the hints for known keys are still needed.
+    /// Its datastore was restarted. The comparison may delete nothing then, so the hints for known keys are still needed.
     LostData,
     /// It has missed FLUSHALL or the like, or more than the limits allow.
     MissedWrites,

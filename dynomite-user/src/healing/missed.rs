@@ -4,8 +4,11 @@ use std::sync::Arc;
 
 use dynomite_common::token::Token;
 
+use super::hint_log;
 use super::hints::{Hints, Missed, UnknownCause};
 use super::written::{Written, written};
+use crate::cluster::environment::Environment;
+use crate::cluster::member_calls::{call_members, hints_question};
 use crate::control::write_pause::Place;
 use crate::protocol::Protocol;
 use crate::protocol::resp::repair::holds_times;
@@ -81,6 +84,31 @@ pub fn follow_owners(hints: &Hints, (before, after): (&Topology, &Topology), tok
         hints.add(moved, now);
         hints.remove_all(&place);
     }
+}
+
+/// Gives all hints to another member, because this node stops and has no file for them.
+pub fn pass_on(environment: &dyn Environment) -> Result<(), String> {
+    /// The member serves no client while it takes one part.
+    const PART_BYTES: usize = 64 << 10;
+    let all = environment.control().hints().hand_over();
+    if all.is_empty() {
+        return Ok(());
+    }
+    let topology = environment.topology();
+    let mut members = call_members(environment)?;
+    let member =
+        members.iter_mut().min_by_key(|member| !topology.is_near(member.peer)).ok_or("no other node can be reached")?;
+    let place = Place::of(topology.own());
+    let (token, mut rest) = (place.token.0.to_string(), &all[..]);
+    while !rest.is_empty() {
+        let whole = hint_log::read(&rest[..PART_BYTES.min(rest.len())], |_, _| {});
+        let (part, behind) = rest.split_at(if whole == 0 { rest.len() } else { whole });
+        let words = [hints_question(&place, &token, "keep"), vec![part]].concat();
+        member.node.ask_bytes(&words).map_err(|error| format!("{}: {error}", member.name))?;
+        rest = behind;
+    }
+    tracing::info!("{} keeps the hints of this node now", member.name);
+    Ok(())
 }
 
 #[cfg(test)]

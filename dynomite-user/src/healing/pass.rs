@@ -14,7 +14,7 @@ use super::hints::Missed;
 use super::session::HealingSession;
 use crate::cluster::environment::Environment;
 use crate::cluster::fill::value_of;
-use crate::cluster::member_calls::{list_hints, node_of};
+use crate::cluster::member_calls::node_of;
 use crate::connection::conversation::Conversation;
 use crate::control::write_pause::Place;
 use crate::moment::Moment;
@@ -324,20 +324,6 @@ impl HealingSession<'_> {
         false
     }
 
-    /// Returns the nodes of another rack that have this node's keys, if no member has hints for any of them.
-    pub(super) fn complete_rack(&mut self, topology: &Topology) -> Result<Option<BTreeSet<PeerId>>, String> {
-        for nodes in other_racks(topology) {
-            let mut is_complete = !nodes.is_empty();
-            for peer in &nodes {
-                is_complete = is_complete && self.is_complete(topology, *peer)?;
-            }
-            if is_complete {
-                return Ok(Some(nodes));
-            }
-        }
-        Ok(None)
-    }
-
     /// Returns the nodes of the nearest other rack that have this node's keys and can be read.
     fn readable_rack(&self, topology: &Topology) -> BTreeSet<PeerId> {
         let readable = self.readable(topology);
@@ -346,14 +332,9 @@ impl HealingSession<'_> {
     }
 
     /// Returns all other nodes that have keys of this node and can be read.
-    fn readable(&self, topology: &Topology) -> BTreeSet<PeerId> {
+    pub(super) fn readable(&self, topology: &Topology) -> BTreeSet<PeerId> {
         let is_normal = |peer: PeerId| topology.node(peer).is_some_and(|node| self.environment.peer(node).is_normal);
         other_racks(topology).into_iter().flatten().filter(|peer| self.reaches(*peer) && is_normal(*peer)).collect()
-    }
-
-    pub fn has_complete_rack(&mut self) -> Result<bool, String> {
-        let topology = self.environment.topology();
-        Ok(self.complete_rack(&topology)?.is_some())
     }
 
     /// Returns false if the other racks have less than half of this node's keys: they may have been lost there.
@@ -362,23 +343,10 @@ impl HealingSession<'_> {
         self.have_enough(&sources)
     }
 
-    fn have_enough(&mut self, sources: &BTreeSet<PeerId>) -> Result<bool, String> {
+    pub(super) fn have_enough(&mut self, sources: &BTreeSet<PeerId>) -> Result<bool, String> {
         let own = self.own.key_count().unwrap_or(0);
         let members = self.members.iter_mut().filter(|member| sources.contains(&member.peer));
         Ok(members.filter_map(|member| member.node.key_count()).sum::<u64>() * 2 >= own)
-    }
-
-    fn is_complete(&mut self, topology: &Topology, peer: PeerId) -> Result<bool, String> {
-        let Some(node) = topology.node(peer).filter(|_| self.reaches(peer)) else {
-            return Ok(false);
-        };
-        if !self.environment.peer(node).is_normal {
-            return Ok(false);
-        }
-        let place = Place::of(node);
-        let own = self.environment.control().hints().backlog(&place);
-        let others = list_hints(&mut self.members, &place, 0)?;
-        Ok(own.is_empty() && others.iter().all(|(backlog, _)| backlog.is_empty()))
     }
 }
 

@@ -7,11 +7,14 @@ use std::time::Duration;
 use super::catch_up::Key;
 use super::compare::{differ, expires, is_compared, is_partial, shown};
 use super::copy::string;
-use super::pass::{Pass, STEP, in_order, named};
+use super::pass::{Pass, STEP, in_order, named, other_racks};
+use super::restarts::{RECENT_SECONDS, uptime};
 use super::session::HealingSession;
 use crate::cluster::environment::Environment;
+use crate::cluster::member_calls::list_hints;
 use crate::control::MissingData;
 use crate::control::jobs::JobKind;
+use crate::control::write_pause::Place;
 use crate::moment::Moment;
 use crate::ring::{PeerId, Topology};
 use crate::stats::Stat;
@@ -21,12 +24,60 @@ const EXPIRY_TOLERANCE: u64 = 1000;
 /// A key that the datastore has while it gets the keys that it lacks. A node that finds it at its start goes on with that.
 pub const INCOMPLETE: &str = "dyn_o_mite:incomplete";
 const LOG_PERIOD: Duration = Duration::from_secs(10);
+/// A rack for which there are more hints is no source.
+const HINTED_MAX: usize = 1000;
+
+/// Another rack from which this node can get all its keys.
+pub struct SourceRack {
+    /// Those that have keys of this node.
+    nodes: BTreeSet<PeerId>,
+    /// The few keys of which it has missed writes itself. It may need this node for them, so neither must wait for the other.
+    hinted: BTreeSet<Key>,
+}
 
 impl HealingSession<'_> {
-    /// Returns how many keys were copied, or `None` if no rack is complete now. `deletes`: also removes keys that it has not.
-    pub fn compare_with_complete(&mut self, pass: Pass<'_>, deletes: bool) -> Result<Option<usize>, String> {
-        let topology = self.environment.topology();
-        let Some(sources) = self.complete_rack(&topology)? else { return Ok(None) };
+    /// Returns the racks that can be a source, the nearest first.
+    pub fn source_racks(&mut self) -> Result<Vec<SourceRack>, String> {
+        let (topology, hints) = (self.environment.topology(), self.environment.control().hints());
+        let (readable, mut racks) = (self.readable(&topology), Vec::new());
+        for nodes in other_racks(&topology).into_iter().filter(|nodes| !nodes.is_empty() && nodes.is_subset(&readable))
+        {
+            let mut lists = Vec::new();
+            for place in nodes.iter().filter_map(|peer| topology.node(*peer)).map(Place::of) {
+                lists.extend(list_hints(&mut self.members, &place, HINTED_MAX)?);
+                lists.push((hints.backlog(&place), hints.some(&place, HINTED_MAX)));
+            }
+            if lists.iter().all(|(backlog, _)| !backlog.needs_rebuild() && backlog.keys <= HINTED_MAX) {
+                let is_own = |key: &Key| in_order(&topology, self.environment.token(key)).contains(&PeerId::SELF);
+                racks.push(SourceRack {
+                    nodes,
+                    hinted: lists.into_iter().flat_map(|(_, keys)| keys).filter(is_own).collect(),
+                });
+            }
+            // `proves_deletions` needs two.
+            if racks.len() == 2 {
+                break;
+            }
+        }
+        Ok(racks)
+    }
+
+    /// Returns true if keys that the first of these racks lacks were deleted, and not lost: it has most keys, and there is a second one, or
+    /// its datastores were running long before that of this node. `is_restarted`: otherwise that time does not matter.
+    pub fn proves_deletions(&mut self, racks: &[SourceRack], is_restarted: bool) -> Result<bool, String> {
+        let Some(SourceRack { nodes, .. }) = racks.first() else { return Ok(false) };
+        let mut uptime_of = |peer| uptime(self.node(peer)?).map_err(|error| named(peer, &error));
+        let long_before = uptime_of(PeerId::SELF)?.saturating_add(RECENT_SECONDS);
+        let mut is_older = true;
+        for peer in nodes {
+            is_older &= uptime_of(*peer)? > long_before;
+        }
+        Ok((racks.len() > 1 || is_older || !is_restarted) && self.have_enough(nodes)?)
+    }
+
+    /// Returns how many keys were copied, or `None` if some could not be. `deletes`: also removes keys that the rack does not have.
+    pub fn rebuild(&mut self, rack: SourceRack, pass: Pass<'_>, deletes: bool) -> Result<Option<usize>, String> {
+        let (SourceRack { nodes: sources, hinted }, topology) = (rack, self.environment.topology());
         // This node's own keys come first, while they are few.
         let scanned: Vec<PeerId> = deletes.then_some(PeerId::SELF).into_iter().chain(sources.iter().copied()).collect();
         let size = |peer: &PeerId| self.node(*peer).ok()?.key_count();
@@ -37,6 +88,7 @@ impl HealingSession<'_> {
             let _ = self.own.ask(&["SET", INCOMPLETE, "1"]);
         }
         let mut progress = RebuildProgress::begin(self.environment, all);
+        progress.copied += self.copy(&Vec::from_iter(hinted))?;
         for from in scanned {
             self.compare_keys_of(from, &sources, &topology, pass, &mut progress)?;
         }

@@ -6,6 +6,9 @@ use crate::cluster::environment::Environment;
 use crate::cluster::fill::value_of;
 use crate::connection::conversation::Conversation;
 
+/// A datastore with a shorter uptime may have been restarted by the same event as a node or another datastore.
+pub const RECENT_SECONDS: u64 = 600;
+
 /// Returns for how many seconds a datastore has been running; the largest number if it does not say.
 pub fn uptime(datastore: &mut Conversation) -> io::Result<u64> {
     let info = datastore.ask(&["INFO", "server"])?;

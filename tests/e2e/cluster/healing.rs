@@ -143,6 +143,55 @@ fn hints_survive_a_killed_coordinator() {
     assert_eq!(datastores[1].ask("GET n0").text(), "5");
 }
 
+#[test]
+fn deleted_keys_do_not_return_with_an_old_snapshot() {
+    let Some(mut cluster) = Cluster::start(Shape::redis(1, 3, 1)) else { return };
+    let has =
+        |cluster: &Cluster, keys| cluster.datastores().iter_mut().all(|one| one.ask("DBSIZE") == Value::Integer(keys));
+    let mut client = cluster.client(0);
+    assert_eq!(client.ask("MSET kept 1 deleted 1"), Value::ok());
+    until("all have the keys", || has(&cluster, 2));
+    assert_eq!([cluster.datastores()[2].ask("SAVE"), client.ask("DEL deleted")], [Value::ok(), Value::Integer(1)]);
+    until("all have deleted one", || has(&cluster, 1));
+    cluster.members[2].datastore.as_mut().expect("it has one").restart();
+    until("it is deleted again", || cluster.members[2].node.stat("keys_healed") > 0 && has(&cluster, 1));
+}
+
+/// The third replica misses a SET and a DEL. It must have both as soon as it is read, whatever `meanwhile` does to the node with the hints.
+fn check_return(shape: Shape, meanwhile: impl FnOnce(&mut Cluster)) {
+    let Some(mut cluster) = Cluster::start(shape) else { return };
+    let (mut client, mut datastore) = (cluster.client(0), cluster.datastores().remove(2));
+    assert_eq!(client.ask("MSET changed old deleted old"), Value::ok());
+    until("it has the keys", || datastore.ask("DBSIZE") == Value::Integer(2));
+    cluster.members[2].node.kill();
+    assert_eq!([client.ask("SET changed new"), client.ask("DEL deleted")], [Value::ok(), Value::Integer(1)]);
+    until("the writes are missed", || cluster.members[0].node.stat("writes_missed") >= 2);
+    drop(client);
+    meanwhile(&mut cluster);
+    cluster.members[2].node.restart();
+    until("it is read", || cluster.members[2].node.get("/state/get_state").contains("NORMAL"));
+    assert_eq!((&*datastore.ask("GET changed").text(), datastore.ask("GET deleted")), ("new", Value::Null));
+}
+
+#[test]
+fn a_node_without_a_file_passes_its_hints_on_when_it_stops() {
+    check_return(Shape::redis(1, 3, 1), |cluster| _ = cluster.members[0].node.stop());
+}
+
+#[test]
+fn a_replica_whose_hints_were_lost_is_rebuilt_before_it_is_read() {
+    let directory = tempfile::tempdir().expect("a directory");
+    check_return(Shape::redis(1, 3, 1).line(&format!("hints_directory: {}", directory.path().display())), |cluster| {
+        let node = &mut cluster.members[0].node;
+        node.kill();
+        let files = std::fs::read_dir(directory.path()).expect("a directory").flatten();
+        let own = files.min_by_key(std::fs::DirEntry::file_name).expect("a file");
+        std::fs::write(own.path(), "").expect("a file");
+        node.restart();
+        until("the loss is noticed", || node.get("/v1/hints").contains("true"));
+    });
+}
+
 /// The lost hints may have been for any replica, also for the node's own datastore.
 #[test]
 fn a_node_that_has_lost_its_hints_does_not_overrule_the_other_replicas() {

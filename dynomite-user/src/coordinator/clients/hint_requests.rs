@@ -8,6 +8,7 @@
 //! - `remove <pause> <key> …`: the replica has these keys now. Only while this pause of writes is on
 //! - `remove_all <pause>`: the same for all keys
 //! - `compared <time>`: it was compared after writes of unknown keys were missed at this time
+//! - `keep <records>`: the node at that place stops, and has no file for these hints (`healing::hint_log`)
 //! - `offer`: the asking node has hints for this one
 //! - `reaches`: whether the asked node has a link to that place
 //! - `catches_up`: the replica was away. It copies what it has missed, and is not read until then
@@ -84,6 +85,10 @@ impl Coordinator {
             }
             "compared" => {
                 hints.remove_unknown(&place, text()?.parse().ok()?);
+                encode::status("OK", out);
+            }
+            "keep" => {
+                hints.take_over(arguments.next()?);
                 encode::status("OK", out);
             }
             "offer" => {

@@ -33,9 +33,9 @@ impl HealerThread {
             return;
         }
         self.cluster.control.jobs().begin_round(|| {
-            let size = self.cluster.datastore().and_then(|mut datastore| datastore.ask(&["DBSIZE"]));
+            let count = self.cluster.datastore().ok().and_then(|mut datastore| datastore.key_count());
             // They are compared with a replica, and that one's with this node.
-            size.ok().and_then(|size| size.parse::<u64>().ok()).map_or(0, |keys| 2 * keys)
+            count.map_or(0, |keys| 2 * keys)
         });
     }
 
