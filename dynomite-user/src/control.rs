@@ -6,6 +6,7 @@
 pub mod client_pause;
 mod cluster_view;
 pub mod console;
+mod datastore_check;
 pub mod jobs;
 mod lack;
 mod logins;
@@ -134,6 +135,7 @@ pub struct Control {
     reads: Reads,
     /// See `lack`.
     lacks: AtomicU8,
+    pub datastore_check: datastore_check::DatastoreCheck,
     /// How often the datastore's data were replaced by those of a replica.
     fills: AtomicU64,
     listeners: Mutex<Vec<ChangeCallback>>,
@@ -173,6 +175,7 @@ impl Control {
             hints: Hints::default(),
             reads: Reads::default(),
             lacks: AtomicU8::new(0),
+            datastore_check: Default::default(),
             fills: AtomicU64::new(0),
             listeners: Mutex::default(),
             settings: Mutex::default(),

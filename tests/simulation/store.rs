@@ -72,7 +72,10 @@ impl Store {
         if words[0].eq_ignore_ascii_case(b"INFO") {
             // The first process was started a minute before the nodes.
             let uptime = now.since(self.started_at).as_secs() + if self.run == 0 { 60 } else { 0 };
-            let text = format!("run_id:{}\r\nuptime_in_seconds:{uptime}\r\n", self.run);
+            let text = match words {
+                [_, b"keyspace"] => format!("db0:keys={}\r\n", self.keys(now).len()),
+                _ => format!("run_id:{}\r\nuptime_in_seconds:{uptime}\r\n", self.run),
+            };
             return format!("${}\r\n{text}\r\n", text.len()).into_bytes();
         }
         if let Some(reply) = copying::execute(&mut self.data, words, millis, &mut wrote) {

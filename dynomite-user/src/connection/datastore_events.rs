@@ -31,6 +31,10 @@ impl<H: Host> Worker<H> {
             LinkProgress::Connected => {
                 self.stats.bump(Stat::datastore_connects);
                 self.stats.bump(Stat::datastore_connections);
+                if self.control.datastore_check.is_pending(self.io.now) {
+                    // That wakes the healer.
+                    self.control.offer_hints();
+                }
                 if !datastore.connected()
                     && let Some(path) = &self.io.kernel
                 {

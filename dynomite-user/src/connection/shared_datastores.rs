@@ -112,6 +112,9 @@ impl<T: Transport> Io<T> {
                 datastore.offer(DISCARD, Expect::Resp, self.now, &mut self.pool);
             }
             self.greet_datastore(index);
+            if let Some(control) = self.control.as_ref().filter(|_| index < self.shared_datastores()) {
+                control.datastore_check.require(self.now);
+            }
         }
         true
     }
@@ -123,11 +126,18 @@ impl<T: Transport> Io<T> {
         self.mark_datastore(index);
     }
 
+    /// Returns true if this connection may lead to a datastore that has lost its data unnoticed.
+    fn may_be_restarted(&self, index: usize) -> bool {
+        let check = self.control.as_ref().map(|control| &control.datastore_check).filter(|check| check.is_enabled());
+        // Other connections are dialled on demand, perhaps before the first one is back.
+        check.is_some_and(|check| check.is_pending(self.now) || index != 0 && self.datastores[0].link.life().is_down())
+    }
+
     pub(super) fn send_to_datastore(&mut self, index: usize, outgoing: Outgoing<'_>) -> Result<(), SendError> {
         if self.refuses_transactions && outgoing.frame.starts_with(MULTI) {
             return Err(SendError::NoTransactions);
         }
-        if !self.ready_datastore(index) {
+        if !self.ready_datastore(index) || self.may_be_restarted(index) {
             self.stats.bump(Stat::datastore_unreachable);
             return Err(SendError::Down);
         }

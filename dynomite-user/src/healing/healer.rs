@@ -16,7 +16,9 @@ use super::restarts::{RECENT_SECONDS, RestartCheck, Restarts, uptime};
 use super::session::HealingSession;
 use super::warming::Warmer;
 use crate::cluster::environment::Environment;
+use crate::cluster::fill::keys_in;
 use crate::cluster::member_calls::{hints_question, list_hints};
+use crate::connection::conversation::Conversation;
 use crate::control::MissingData;
 use crate::control::write_pause::Place;
 use crate::moment::Moment;
@@ -122,6 +124,7 @@ impl Healer {
         }
         if topology.is_alone() {
             control.has(MissingData::Writes);
+            control.datastore_check.set_enabled(false);
             return Ok(());
         }
         let (own, has_redis) = (Place::of(topology.own()), environment.settings().protocol == Protocol::Resp);
@@ -231,7 +234,7 @@ impl Healer {
 
     /// Asks again whether other datastores have keys. Returns true if it is worth waiting for the answer.
     fn is_unsure(&mut self, environment: &dyn Environment, own: &Place) -> bool {
-        if self.unsure_since.is_some() {
+        if self.unsure_since.is_some() || environment.control().datastore_check.is_pending(environment.now()) {
             self.watch_datastore(environment, own);
         }
         self.unsure_since
@@ -240,10 +243,16 @@ impl Healer {
 
     /// A datastore that was restarted may lack its last writes, or everything.
     fn watch_datastore(&mut self, environment: &dyn Environment, own: &Place) {
+        let check = &environment.control().datastore_check;
+        check.run(|| self.restarts.look(environment).map(|seen| self.on_datastore(environment, own, seen)).is_ok());
+        check.set_enabled(self.restarts.can_be_noticed() && absence::has_other_racks(environment));
+    }
+
+    fn on_datastore(&mut self, environment: &dyn Environment, own: &Place, seen: RestartCheck) {
         let (hints, now) = (environment.control().hints(), environment.wall_millis());
-        let content = match (self.restarts.look(environment), self.unsure_since) {
-            (Ok(RestartCheck::Restarted), _) => InitialContent::Incomplete,
-            (Ok(RestartCheck::First), _) => match content(environment, true) {
+        let content = match (seen, self.unsure_since) {
+            (RestartCheck::Restarted, _) => InitialContent::Incomplete,
+            (RestartCheck::First, _) => match content(environment, true) {
                 Ok(content) => content,
                 // The next look is the first one again.
                 Err(_) => {
@@ -251,7 +260,7 @@ impl Healer {
                     return;
                 }
             },
-            (Ok(RestartCheck::Same), Some(since)) => {
+            (RestartCheck::Same, Some(since)) => {
                 match content(environment, false) {
                     Ok(InitialContent::Complete) => hints.remove_unknown(own, since),
                     Ok(InitialContent::Unknown) | Err(_) if hints.backlog(own).unknown_at == since => return,
@@ -260,7 +269,7 @@ impl Healer {
                 self.unsure_since = None;
                 return;
             }
-            (Ok(RestartCheck::Same) | Err(_), _) => return,
+            (RestartCheck::Same, None) => return,
         };
         self.unsure_since = Some(now).filter(|_| content == InitialContent::Unknown && hints.backlog(own).is_empty());
         if content == InitialContent::Incomplete {
@@ -268,6 +277,11 @@ impl Healer {
         }
         if content != InitialContent::Complete {
             hints.add([(Arc::new(own.clone()), Missed::Unknown(UnknownCause::LostData))], now);
+        }
+        if seen == RestartCheck::Restarted
+            && let Err(why) = absence::notice_restart(environment)
+        {
+            tracing::debug!("not all nodes know that this one is not to be read: {why}");
         }
     }
 }
@@ -278,7 +292,7 @@ enum InitialContent {
     Complete,
     /// It was empty or restarted and that of another node was not, or a copy to it was interrupted.
     Incomplete,
-    /// It was empty, and other nodes are not read yet, as in a new cluster.
+    /// It was empty, and other replicas are not reached or not read yet, as in a new cluster.
     Unknown,
 }
 
@@ -288,23 +302,32 @@ fn content(environment: &dyn Environment, is_first: bool) -> Result<InitialConte
     if own.ask(&["EXISTS", INCOMPLETE]).is_ok_and(|count| count == "1") {
         return Ok(InitialContent::Incomplete);
     }
-    if is_first && own.key_count() != Some(0) {
-        let is_restarted = is_restarted(environment, uptime(&mut own).map_err(|error| error.to_string())?)?;
-        return Ok(if is_restarted { InitialContent::Incomplete } else { InitialContent::Complete });
+    let has_keys = own.key_count() != Some(0);
+    if has_keys && is_restarted(environment, uptime(&mut own).map_err(|error| error.to_string())?)? {
+        return Ok(InitialContent::Incomplete);
     }
-    // Keys of other ranges are no sign of a loss, unless no replica is reached.
+    if has_keys && is_first {
+        return Ok(InitialContent::Complete);
+    }
+    // Keys of other ranges are no sign of a loss, unless there is no replica.
     let replicas: Vec<_> = other_racks(&environment.topology()).into_iter().flatten().collect();
     let mut session = HealingSession::open(environment)?;
     let has_replica = session.members.iter().any(|member| replicas.contains(&member.peer));
-    let others = session.members.iter_mut().filter(|member| !has_replica || replicas.contains(&member.peer));
-    let others: Vec<_> = others.map(|member| (member.peer, member.node.key_count())).collect();
+    let others = session.members.iter_mut().filter(|member| replicas.is_empty() || replicas.contains(&member.peer));
     let most = if is_first { 0 } else { 2 * own.key_count().unwrap_or(0) };
+    // A node that is not read answers INFO. It may be waiting for this one.
+    let count = |node: &mut Conversation| {
+        node.key_count()
+            .or_else(|| Some(keys_in(&node.ask(&["INFO", "keyspace"]).ok()?)).filter(|count| *count <= most))
+    };
+    let others: Vec<_> = others.map(|member| (member.peer, count(&mut member.node))).collect();
     for (peer, _) in others.iter().filter(|(_, count)| *count > Some(most)) {
-        if !has_replica || session.may_lack_keys_of(*peer).unwrap_or(true) {
+        if replicas.is_empty() || session.may_lack_keys_of(*peer).unwrap_or(true) {
             return Ok(InitialContent::Incomplete);
         }
     }
-    let is_unknown = others.iter().any(|(_, count)| count.is_none()) || others.is_empty() && !is_first;
+    let is_unknown = others.iter().any(|(_, count)| count.is_none())
+        || !has_replica && !replicas.is_empty() && !absence::has_c(environment);
     Ok(if is_unknown { InitialContent::Unknown } else { InitialContent::Complete })
 }
 
@@ -317,7 +340,7 @@ fn is_restarted(environment: &dyn Environment, own_uptime: u64) -> Result<bool, 
     let mut session = HealingSession::open(environment)?;
     Ok(other_racks(&environment.topology()).into_iter().flatten().any(|peer| {
         let theirs = session.node(peer).ok().and_then(|node| uptime(node).ok());
-        theirs > Some(own_uptime + TOGETHER_SECONDS) && session.may_lack_keys_of(peer).unwrap_or(true)
+        theirs > Some(own_uptime + TOGETHER_SECONDS)
     }))
 }
 

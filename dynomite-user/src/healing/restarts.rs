@@ -32,12 +32,19 @@ pub enum RestartCheck {
 }
 
 impl Restarts {
+    /// Returns true if the datastore has said which process it is.
+    pub fn can_be_noticed(&self) -> bool {
+        self.run.is_some()
+    }
+
     pub fn look(&mut self, environment: &dyn Environment) -> io::Result<RestartCheck> {
-        let mut conversation = match self.conversation.take() {
-            Some(conversation) => conversation,
-            None => environment.datastore()?,
+        let ask =
+            |mut conversation: Conversation| conversation.ask(&["INFO", "server"]).map(|info| (conversation, info));
+        // The old connection may be to a process that has ended.
+        let (conversation, info) = match self.conversation.take().map(ask) {
+            Some(Ok(answered)) => answered,
+            _ => ask(environment.datastore()?)?,
         };
-        let info = conversation.ask(&["INFO", "server"])?;
         self.conversation = Some(conversation);
         let run = value_of(&info, "run_id").ok_or(io::ErrorKind::InvalidData)?;
         Ok(match self.run.replace(run) {

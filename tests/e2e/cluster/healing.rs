@@ -144,17 +144,31 @@ fn hints_survive_a_killed_coordinator() {
 }
 
 #[test]
+fn a_datastore_that_is_restarted_empty_grants_no_lock_that_is_taken() {
+    let Some(mut cluster) = Cluster::start(Shape::redis(1, 3, 1)) else { return };
+    let mut client = cluster.client(0);
+    let mut granted = || (0..30).filter(|key| client.ask(&format!("SET lock{key} owner NX")) == Value::ok()).count();
+    assert_eq!(granted(), 30);
+    until("all have the keys", || cluster.datastores().iter_mut().all(|one| one.ask("DBSIZE") == Value::Integer(30)));
+    cluster.members[2].datastore.as_mut().expect("it has one").restart();
+    until("it has the keys again", || {
+        assert_eq!(granted(), 0);
+        cluster.members[2].node.stat("keys_healed") >= 30
+    });
+}
+
+#[test]
 fn deleted_keys_do_not_return_with_an_old_snapshot() {
     let Some(mut cluster) = Cluster::start(Shape::redis(1, 3, 1)) else { return };
     let has =
         |cluster: &Cluster, keys| cluster.datastores().iter_mut().all(|one| one.ask("DBSIZE") == Value::Integer(keys));
     let mut client = cluster.client(0);
-    assert_eq!(client.ask("MSET kept 1 deleted 1"), Value::ok());
-    until("all have the keys", || has(&cluster, 2));
+    assert_eq!(client.ask("MSET a 1 b 1 c 1 deleted 1"), Value::ok());
+    until("all have the keys", || has(&cluster, 4));
     assert_eq!([cluster.datastores()[2].ask("SAVE"), client.ask("DEL deleted")], [Value::ok(), Value::Integer(1)]);
-    until("all have deleted one", || has(&cluster, 1));
+    until("all have deleted one", || has(&cluster, 3));
     cluster.members[2].datastore.as_mut().expect("it has one").restart();
-    until("it is deleted again", || cluster.members[2].node.stat("keys_healed") > 0 && has(&cluster, 1));
+    until("it is deleted again", || cluster.members[2].node.stat("keys_healed") > 0 && has(&cluster, 3));
 }
 
 /// The third replica misses a SET and a DEL. It must have both as soon as it is read, whatever `meanwhile` does to the node with the hints.
