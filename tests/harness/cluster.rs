@@ -121,6 +121,9 @@ impl Cluster {
             // One that was away is not read until it has what it has missed.
             until("a node is read", || !member.node.get("/state/get_state").contains("RESUMING"));
         }
+        for member in &self.members {
+            until("a node reads all others", || !member.node.get("/cluster_describe").contains("RESUMING"));
+        }
     }
 
     pub fn client(&self, member: usize) -> Client {

@@ -72,8 +72,8 @@ pub fn seeds(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
 /// For a peer: whether it is connected, and its state if it is not NORMAL. For this node: its state.
 fn state_of(admin: &Admin, node: &NodeView) -> &'static str {
     match admin.peer_registry.as_ref().and_then(|peer_registry| peer_registry.find(&node.host, node.port)) {
-        Some(peer) if peer.is_up() && peer.state() == NodeState::Normal => "UP",
-        Some(peer) if peer.is_up() => peer.state().name(),
+        Some(peer) if peer.is_up() && peer.effective_state() == NodeState::Normal => "UP",
+        Some(peer) if peer.is_up() => peer.effective_state().name(),
         Some(_) => "DOWN",
         None => admin.control.state().name(),
     }

@@ -223,7 +223,7 @@ fn peers(admin: &Admin, sections: &[Section]) -> Value {
             "address": address,
             "datacenter": fields.remove("datacenter"),
             "rack": fields.remove("rack"),
-            "state": peer.as_ref().map_or("-", |peer| peer.state().name()),
+            "state": peer.as_ref().map_or("-", |peer| peer.effective_state().name()),
             "up": is_up,
             "datastore_up": peer.as_ref().is_none_or(|peer| !peer.is_datastore_away()),
             "latency": latencies.get(address),

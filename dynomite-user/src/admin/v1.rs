@@ -119,7 +119,7 @@ pub(super) fn describe(admin: &Admin, id: PeerId, node: &Node) -> Map<String, Va
     let (state, is_up, is_datastore_away) = match &admin.peer_registry {
         _ if id == PeerId::SELF => (admin.control.state(), true, admin.is_datastore_away()),
         registry => match registry.as_ref().and_then(|registry| registry.find(&node.host, node.port)) {
-            Some(peer) => (peer.state(), peer.is_up(), peer.is_datastore_away()),
+            Some(peer) => (peer.effective_state(), peer.is_up(), peer.is_datastore_away()),
             None => (NodeState::Unknown, false, false),
         },
     };

@@ -225,6 +225,14 @@ impl PeerStatus {
         NodeState::from_number(self.state.load(Ordering::Relaxed))
     }
 
+    /// Returns the state by which this node routes. It knows from its links that a peer is not read, also without gossip.
+    pub fn effective_state(&self) -> NodeState {
+        match self.state() {
+            NodeState::Normal if self.is_behind() => NodeState::Resuming,
+            state => state,
+        }
+    }
+
     pub fn set_state(&self, state: NodeState) {
         let before = NodeState::from_number(self.state.swap(state as u8, Ordering::Relaxed));
         if before != state {
