@@ -18,6 +18,7 @@ mod healing;
 mod hot_keys;
 pub mod kernel;
 pub mod members;
+mod members_file;
 mod notify;
 mod peer_call;
 mod process;
@@ -67,6 +68,7 @@ use handover::parent::Parent;
 use handover::predecessors::{PredecessorEvent, PredecessorLinks};
 use healing::HealerThread;
 use kernel::Kernel;
+use members_file::MembersFile;
 use notify::Notifier;
 use process::{ExitCause, Process, ProcessRequest};
 use reload::{ConfigLoader, InUse, Reloader};
@@ -133,6 +135,10 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
             Ok(seeds) => members::add_seeds(&mut config, seeds),
             Err(why) => tracing::warn!("{why}; the node starts with the members of dyn_seeds"),
         }
+    }
+    let members_file = MembersFile::of(&config).filter(|_| provider.is_none());
+    if let Some(file) = &members_file {
+        members::add_seeds(&mut config, file.load());
     }
     let topology = members::topology(&config).map_err(|problems| {
         let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
@@ -222,6 +228,7 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
         has_redis: parts.config.protocol == Protocol::Resp && !parts.options.embedded_datastore,
         news: Default::default(),
         unlisted: Mutex::default(),
+        members_file,
         clock,
     });
     let seed_lists = cluster.spawn(&runtime, received, &parts.config.seeds[seeds_of_file..]);

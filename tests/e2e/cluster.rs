@@ -14,6 +14,7 @@ mod load;
 mod order;
 mod partitions;
 mod peer_port;
+mod rejoin;
 mod repair;
 mod replicas;
 mod replicas_that_fail;

@@ -14,6 +14,7 @@ use tokio::sync::{Notify, mpsc};
 use super::gossip::Gossip;
 use super::kernel::Kernel;
 use super::members;
+use super::members_file::MembersFile;
 use crate::admin::Ring;
 use crate::cluster::advertise;
 use crate::cluster::gossip::release::Release;
@@ -68,6 +69,7 @@ pub struct Cluster {
     pub news: ClusterChannels,
     /// Seeds that an operator has removed from the configuration. The next list of seeds takes them out of the ring.
     pub unlisted: Mutex<Vec<Seed>>,
+    pub members_file: Option<MembersFile>,
     pub clock: Clock,
 }
 
@@ -89,7 +91,8 @@ pub struct ClusterChannels {
 pub type SeedLists = mpsc::Sender<Vec<Seed>>;
 
 impl Cluster {
-    /// Starts to follow the cluster's members. `received`: the other end of `inbox`. `provided`: the first list of the seed provider.
+    /// Starts to follow the cluster's members. `received`: the other end of `inbox`. `provided`: the first list of the seed provider, or
+    /// the saved members.
     pub fn spawn(
         self: &Arc<Self>,
         runtime: &tokio::runtime::Runtime,
@@ -120,7 +123,7 @@ impl Cluster {
     ) {
         let mut gossip = Gossip::new(self.clone());
         let mut in_use = membership.topology().epoch();
-        let mut expected = Vec::new();
+        let (mut expected, mut is_range_checked) = (Vec::new(), false);
         let (mut reported, started) = (Vec::new(), Instant::now());
         let mut tick = tokio::time::interval(TICK);
         let state_changes = self.notified_of(|change| matches!(change, Change::State(_)));
@@ -225,8 +228,25 @@ impl Cluster {
             for (node, peer) in self.set_peer_states(&membership, &gossip) {
                 self.learn(node, &peer);
             }
+            if !is_range_checked && membership.had_other_range() && gossip.has_place(&membership) {
+                is_range_checked = self.fetch_range(&topology);
+            }
             self.news.has_place.fetch_or(gossip.has_place(&membership), Ordering::Relaxed);
         }
+    }
+
+    /// Copies the keys of a range that this node did not have before its start. Returns false if that must wait for another state.
+    fn fetch_range(&self, topology: &Topology) -> bool {
+        if !self.control.may_heal() {
+            // A fill brings them, too.
+            return self.stats.get(Stat::filling) > 0;
+        }
+        if self.can_fetch(topology) {
+            tracing::warn!("this node had left, or had other tokens: its keys are copied from other racks");
+            self.control.lack(MissingData::Keys);
+            self.control.fetch_gained();
+        }
+        true
     }
 
     /// Sets the states by which workers route. Returns the peers.
@@ -464,6 +484,9 @@ impl Consumers for Cluster {
     }
 
     fn change_view(&self, topology: &Arc<Topology>) {
+        if let Some(file) = &self.members_file {
+            file.save(topology);
+        }
         *self.shown() = topology.clone();
         self.show();
     }

@@ -55,7 +55,7 @@ pub mod missed;
 pub mod pass;
 mod rebuild;
 mod restarts;
-mod session;
+pub mod session;
 #[cfg(test)]
 mod simulation;
 pub mod warming;

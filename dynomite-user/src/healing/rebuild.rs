@@ -62,6 +62,11 @@ impl HealingSession<'_> {
         Ok(racks)
     }
 
+    /// Returns true if another rack has all writes of the keys of this node.
+    pub fn has_complete_rack(&mut self) -> Result<bool, String> {
+        Ok(self.source_racks()?.iter().any(|rack| rack.hinted.is_empty()))
+    }
+
     /// Returns true if keys that the first of these racks lacks were deleted, and not lost: it has most keys, and there is a second one, or
     /// its datastores were running long before that of this node. `is_restarted`: otherwise that time does not matter.
     pub fn proves_deletions(&mut self, racks: &[SourceRack], is_restarted: bool) -> Result<bool, String> {

@@ -19,6 +19,7 @@ pub(super) struct OwnPlace {
     replaced: Option<Node>,
     refusal: Option<ClaimRefusal>,
     is_listed: bool,
+    had_other_range: bool,
 }
 
 impl Membership {
@@ -37,6 +38,12 @@ impl Membership {
         self.own_place.is_listed
     }
 
+    /// Returns true if the first table after the start had this node with other tokens, or as one that has left. Writes for its range
+    /// went to other nodes then, and no member has hints for them.
+    pub fn had_other_range(&self) -> bool {
+        self.own_place.had_other_range
+    }
+
     /// Returns true if most members name another node for this node's place.
     pub fn is_outvoted(&self) -> bool {
         let votes = &self.own_place.votes;
@@ -48,6 +55,13 @@ impl Membership {
         let Some(voter) = table.first().filter(|first| first.is_own && !is_here(first)) else { return };
         let is_against =
             table.iter().any(|announced| is_here(announced) && works(announced) && self.is_other(announced, observed));
+        if self.own_place.votes.is_empty() {
+            let own = self.as_advertised();
+            let of_own = || table.iter().filter(|announced| is_same_address(&own, &announced.node, observed));
+            // An entry without a stamp is only that of a configuration.
+            self.own_place.had_other_range = of_own().any(|announced| announced.is_complete && announced.stamp > 0)
+                && of_own().all(|announced| announced.state == NodeState::Left || announced.node.tokens != own.tokens);
+        }
         self.own_place.is_listed |= table.iter().any(is_here);
         let (votes, voter) = (&mut self.own_place.votes, address(&voter.node));
         votes.retain(|(known, _)| *known != voter);

@@ -10,7 +10,7 @@ mod dns_client;
 mod file;
 pub mod florida;
 mod introduction;
-mod list;
+pub mod list;
 mod pace;
 
 use std::sync::Arc;

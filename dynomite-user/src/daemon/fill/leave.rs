@@ -7,13 +7,23 @@ use super::PERIOD;
 use crate::control::NodeState;
 use crate::control::write_pause::Place;
 use crate::daemon::cluster::Cluster;
+use crate::healing::pass::other_racks;
+use crate::healing::session::HealingSession;
+use crate::ring::PeerId;
+use crate::ring::topology::Node;
 
 /// Leaves now, or as soon as possible. Another state that is set meanwhile ends the attempt.
 pub(super) fn begin(cluster: Arc<Cluster>) -> Result<(), String> {
-    let Some(why) = obstacle(&cluster).filter(|_| cluster.control.state().is_complete()) else {
+    let state = cluster.control.state();
+    let Some(why) = obstacle(&cluster).filter(|_| state != NodeState::Left) else {
         cluster.control.set_state(NodeState::Left);
         return Ok(());
     };
+    if !state.is_complete() {
+        return Err(format!(
+            "{why}, and this node cannot wait for that in the state {state}; `leave force` does it all the same"
+        ));
+    }
     tracing::info!("this node leaves when it is no longer needed: {why}; `leave force` does not wait");
     if !cluster.control.change_state(NodeState::Normal, NodeState::Leaving) {
         return Ok(());
@@ -28,7 +38,7 @@ pub(super) fn begin(cluster: Arc<Cluster>) -> Result<(), String> {
 
 fn finish(cluster: &Cluster) {
     let control = &cluster.control;
-    while control.state() == NodeState::Leaving && obstacle(cluster).is_some() {
+    while control.state() == NodeState::Leaving && (obstacle(cluster).is_some() || has_last_copy(cluster)) {
         std::thread::sleep(PERIOD);
     }
     if !control.change_state(NodeState::Leaving, NodeState::Left) && control.state() != NodeState::Left {
@@ -36,16 +46,36 @@ fn finish(cluster: &Cluster) {
     }
 }
 
-/// Returns why this node is still needed. Members that are down or in STANDBY are not waited for.
+/// Returns true unless another rack has all writes for this node's range. Any member may have hints for a replica that was away.
+fn has_last_copy(cluster: &Cluster) -> bool {
+    let topology = cluster.shown().clone();
+    cluster.can_fetch(&topology)
+        && HealingSession::open(cluster).and_then(|mut session| session.has_complete_rack()) != Ok(true)
+}
+
+/// Returns why this node is still needed.
 fn obstacle(cluster: &Cluster) -> Option<String> {
     let topology = cluster.shown().clone();
-    topology.nodes().skip(1).find_map(|(_, node)| {
+    // `None`: it is down or in STANDBY.
+    let state = |node: &Node| {
         let peer = cluster.peer_registry.find(&node.host, node.port).filter(|peer| peer.is_up())?;
-        match peer.state() {
-            NodeState::Standby => None,
-            state if !state.is_complete() => Some(format!("{} is in the state {state}", peer.id())),
+        Some(peer.state()).filter(|state| *state != NodeState::Standby)
+    };
+    let (own, racks) = (topology.own(), other_racks(&topology));
+    let is_there = |peer: &PeerId| topology.node(*peer).and_then(state).is_some();
+    if !racks.is_empty() && !racks.iter().any(|rack| rack.iter().all(is_there)) {
+        return Some("in every other rack a replica of its keys is away".to_owned());
+    }
+    topology.nodes().skip(1).find_map(|(_, node)| {
+        let name = format!("{}:{}", node.host, node.port);
+        match state(node) {
+            Some(state) if !state.is_complete() => Some(format!("{name} is in the state {state}")),
+            // It would not notice that its range grows.
+            None if (&node.datacenter, &node.rack) == (&own.datacenter, &own.rack) && cluster.can_fetch(&topology) => {
+                Some(format!("{name} of the same rack is away"))
+            }
             _ if cluster.control.hints().backlog(&Place::of(node)).is_empty() => None,
-            _ => Some(format!("{} has missed writes", peer.id())),
+            _ => Some(format!("{name} has missed writes")),
         }
     })
 }

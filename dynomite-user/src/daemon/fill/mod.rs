@@ -9,6 +9,7 @@ mod by_keys;
 mod cleanup;
 mod commands;
 pub mod credentials;
+mod lag;
 mod leave;
 mod progress;
 mod startup;
@@ -595,24 +596,13 @@ fn run_of(info: &str) -> Option<String> {
     value_of(info, "run_id")
 }
 
-/// Waits until the datastore has executed everything that its source has executed by now. Returns how long that took.
+/// Waits until the datastore has executed everything that its source has executed by now. Returns how far it was behind.
 fn catch_up(own: &mut Conversation, source: &mut FillSource, patience: Duration) -> Result<Duration, String> {
-    let started = Instant::now();
     let ask = |conversation: &mut Conversation| {
         let info = conversation.ask(&["INFO", "replication"]).map_err(|error| error.to_string())?;
         Ok::<_, String>(Replication::parse(&info))
     };
-    let end = ask(&mut source.node)?.position;
-    loop {
-        let reached = ask(own)?;
-        if !reached.follows || started.elapsed() > patience {
-            return Err("the datastore does not keep up with its source".to_owned());
-        }
-        if reached.position >= end {
-            return Ok(started.elapsed());
-        }
-        std::thread::sleep(ROUND_PAUSE);
-    }
+    lag::await_position(ask(&mut source.node)?.position, patience, || ask(own))
 }
 
 fn name_of(members: &[CalledMember], number: usize) -> &str {

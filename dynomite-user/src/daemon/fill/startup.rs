@@ -1,5 +1,6 @@
 //! Decides at the start of a node whether its datastore is filled.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,9 +13,12 @@ use crate::cluster::fill::{Replication, keys_in};
 use crate::config::Config;
 use crate::control::NodeState;
 use crate::daemon::RunOptions;
+use crate::healing::hints::{Missed, UnknownCause};
 use crate::healing::pass::other_racks;
+use crate::moment::epoch_millis;
 use crate::protocol::Protocol;
 use crate::ring::PeerId;
+use crate::ring::topology::Node;
 
 /// How long a node with an empty datastore looks for replicas before it serves all the same.
 const SOURCES_TIMEOUT: Duration = Duration::from_secs(5);
@@ -22,6 +26,8 @@ const SOURCES_TIMEOUT: Duration = Duration::from_secs(5);
 /// Where the keys of this node's range are.
 enum KeyLocation {
     Nowhere,
+    /// Not all replicas have answered in time.
+    Unknown,
     AtReplicas,
     /// Other nodes of the only rack own the range, and may have keys in it.
     AtNeighbours,
@@ -61,9 +67,13 @@ impl Filler {
                 match if is_empty { filler.find_keys() } else { KeyLocation::Nowhere } {
                     _ if control.state() != NodeState::Joining => return,
                     KeyLocation::AtReplicas => {}
-                    KeyLocation::Nowhere => {
+                    location @ (KeyLocation::Nowhere | KeyLocation::Unknown) => {
                         let lacks = control.lacks_anything();
-                        return control.set_state(if lacks { NodeState::Resuming } else { NodeState::Normal });
+                        control.set_state(if lacks { NodeState::Resuming } else { NodeState::Normal });
+                        if matches!(location, KeyLocation::Unknown) {
+                            filler.await_replicas();
+                        }
+                        return;
                     }
                     KeyLocation::AtNeighbours => {
                         tracing::error!(
@@ -89,6 +99,41 @@ impl Filler {
         let is_replica = Replication::parse(&own.ask(&["INFO", "replication"])?).is_replica;
         let is_unfinished = is_replica || own.ask(&["EXISTS", &self.unfinished()])? == "1";
         Ok((is_unfinished, own.ask(&["DBSIZE"])? == "0"))
+    }
+
+    /// Has the datastore compared with the replicas if one that answers late has more keys. Clients may have written meanwhile, so it
+    /// must not be replaced as a whole.
+    fn await_replicas(&self) {
+        let (control, environment): (_, &dyn Environment) = (&self.cluster.control, &*self.cluster);
+        let mut answered = BTreeSet::new();
+        while !control.is_draining() {
+            std::thread::sleep(PERIOD);
+            let topology = environment.topology();
+            let has_more = |peer| {
+                let is_read = |node: &&Node| {
+                    let view = environment.peer(node);
+                    view.is_up && view.is_normal && !view.is_c
+                };
+                let theirs = environment.node(peer, topology.node(peer).filter(is_read)?).ok()?.key_count()?;
+                Some(theirs > self.own_datastore().ok()?.key_count()?)
+            };
+            let replicas: BTreeSet<PeerId> = other_racks(&topology).into_iter().flatten().collect();
+            for peer in &replicas - &answered {
+                match has_more(peer) {
+                    Some(true) => {
+                        tracing::warn!("a replica has keys that this datastore lacks: they are copied");
+                        let missed = (Arc::new(self.place()), Missed::Unknown(UnknownCause::LostData));
+                        control.hints().add([missed], epoch_millis());
+                        return control.offer_hints();
+                    }
+                    Some(false) => answered.extend([peer]),
+                    None => {}
+                }
+            }
+            if !replicas.is_empty() && replicas.is_subset(&answered) {
+                return;
+            }
+        }
     }
 
     /// Looks for nodes that have data. In a new cluster none has.
@@ -120,8 +165,10 @@ impl Filler {
                     return KeyLocation::Nowhere;
                 }
                 false if is_late => {
-                    tracing::warn!("no replica of this datastore was found within {SOURCES_TIMEOUT:?}: it stays empty");
-                    return KeyLocation::Nowhere;
+                    tracing::warn!(
+                        "no replica of this datastore was found within {SOURCES_TIMEOUT:?}: it stays empty until one answers"
+                    );
+                    return KeyLocation::Unknown;
                 }
                 _ => std::thread::sleep(PERIOD),
             }

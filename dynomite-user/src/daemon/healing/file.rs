@@ -28,7 +28,7 @@ const BYTES_PER_HINT_BYTE: u64 = 4;
 pub fn keep(config: &Config, control: &Arc<Control>, stats: Arc<Stats>) -> io::Result<Option<JoinHandle<()>>> {
     let hints = control.hints();
     hints.set_limits(HintLimits { bytes_max: config.hints_bytes_max, age_max: config.hints_age_max });
-    let Some(path) = path(config) else {
+    let Some(path) = state_path(config, "hints") else {
         hints.keep_in_memory();
         return Ok(None);
     };
@@ -82,15 +82,15 @@ pub fn keep(config: &Config, control: &Arc<Control>, stats: Arc<Stats>) -> io::R
     std::thread::Builder::new().name("hints".to_owned()).spawn(run).map(Some)
 }
 
-/// The name has the node's place, so several nodes may share a directory.
-fn path(config: &Config) -> Option<PathBuf> {
+/// Returns the path of a file in `hints_directory`. The name has the node's place, so several nodes may share a directory.
+pub fn state_path(config: &Config, prefix: &str) -> Option<PathBuf> {
     // systemd names it for a service with StateDirectory=.
     let of_service = || std::env::var_os("STATE_DIRECTORY").filter(|path| !path.is_empty()).map(PathBuf::from);
     let directory = config.hints_directory.clone().or_else(of_service)?;
     let token = config.tokens.first().copied().unwrap_or_default();
     let Place { datacenter, rack, token } =
         Place { datacenter: config.datacenter.clone(), rack: config.rack.clone(), token };
-    let name = format!("hints-{datacenter}-{rack}-{}", token.0).replace('/', "_");
+    let name = format!("{prefix}-{datacenter}-{rack}-{}", token.0).replace('/', "_");
     Some(directory.join(name))
 }
 

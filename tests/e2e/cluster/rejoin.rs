@@ -1,0 +1,87 @@
+//! Nodes that start or leave while others are down, and nodes that come back to another range.
+
+use std::time::Duration;
+
+use dynomite_tests::cluster::{places, settings};
+use dynomite_tests::until::holds_within;
+use dynomite_tests::{Cluster, Node, Shape, Value, until};
+
+const KEYS: usize = 50;
+
+fn gossiping(shape: Shape) -> Shape {
+    shape.line("enable_gossip: true").line("gos_interval: 1000")
+}
+
+fn has_state(node: &Node, state: &str) -> bool {
+    node.get("/state/get_state").contains(state)
+}
+
+fn set_keys(node: &Node) {
+    let mut client = node.client();
+    (0..KEYS).for_each(|key| assert_eq!(client.ask(&format!("SET k:{key} v")), Value::ok()));
+}
+
+/// The wait is shorter than the time until the first regular comparison.
+fn until_has_keys(cluster: &Cluster, member: usize) {
+    let (mut datastore, node) = (cluster.datastores().remove(member), &cluster.members[member].node);
+    let has_all = || datastore.ask("KEYS k:*").elements().len() == KEYS && has_state(node, "NORMAL");
+    assert!(holds_within(Duration::from_secs(20), has_all), "{}", node.log());
+}
+
+#[test]
+fn a_node_with_the_only_copy_of_writes_leaves_when_its_replica_has_them() {
+    let Some(mut cluster) = Cluster::start(gossiping(Shape::redis(1, 2, 1))) else { return };
+    cluster.members[1].node.kill();
+    let leaving = &cluster.members[0].node;
+    until("it is alone", || leaving.stat("peers_down") == 1 && has_state(leaving, "NORMAL"));
+    set_keys(leaving);
+    assert_eq!(leaving.get("/leave/now"), "OK\r\n");
+    assert!(has_state(leaving, "LEAVING"));
+    cluster.members[1].node.restart();
+    until_has_keys(&cluster, 1);
+    until("it has left", || has_state(&cluster.members[0].node, "LEFT"));
+}
+
+#[test]
+fn a_node_that_had_left_copies_its_keys() {
+    let Some(mut cluster) = Cluster::start(gossiping(Shape::redis(1, 2, 1))) else { return };
+    // An empty datastore is compared in any case.
+    assert_eq!(cluster.datastores()[1].ask("SET k:0 v"), Value::ok());
+    assert_eq!(cluster.members[1].node.get("/leave/force"), "OK\r\n");
+    let stays = &cluster.members[0].node;
+    until("it has left", || stays.get("/cluster_describe").matches("\"token\"").count() == 1);
+    set_keys(stays);
+    cluster.members[1].node.restart();
+    until_has_keys(&cluster, 1);
+}
+
+#[test]
+fn an_empty_node_is_filled_from_a_replica_that_starts_late() {
+    let Some(mut cluster) = Cluster::start(gossiping(Shape::redis(1, 2, 1))) else { return };
+    set_keys(&cluster.members[0].node);
+    (0..2).for_each(|member| until_has_keys(&cluster, member));
+    cluster.members.iter_mut().for_each(|member| member.node.kill());
+    assert_eq!(cluster.datastores()[1].ask("FLUSHALL"), Value::ok());
+    let empty = &mut cluster.members[1].node;
+    empty.settings.lines.push("fill_empty_datastore: true".to_owned());
+    empty.restart();
+    assert!(holds_within(Duration::from_secs(30), || has_state(empty, "NORMAL")), "{}", empty.log());
+    cluster.members[0].node.restart();
+    until_has_keys(&cluster, 1);
+}
+
+#[test]
+fn a_node_that_starts_before_its_seed_has_the_whole_ring() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let shape = gossiping(Shape::embedded(1, 1, 3)).line(&format!("hints_directory: {}", directory.path().display()));
+    let places = places(&shape);
+    let start = |(own, seed): (usize, usize)| {
+        Node::start(settings(&shape, &places[own], &[places[own].clone(), places[seed].clone()], None))
+    };
+    let mut nodes = [(0, 1), (1, 0), (2, 0)].map(start);
+    let members = |node: &Node| node.get("/cluster_describe").matches("\"token\"").count();
+    until("it knows all", || members(&nodes[2]) == 3);
+    nodes.iter_mut().for_each(Node::kill);
+    nodes[2].restart();
+    assert_eq!(members(&nodes[2]), 3);
+}
