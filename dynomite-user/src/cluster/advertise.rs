@@ -94,8 +94,8 @@ mod tests {
                 "p:\n  listen: {listen}\n  dyn_listen: 10.0.0.1:8101\n  tokens: 7\n  servers: 127.0.0.1:1:1\n{lines}"
             );
             let config = check(&text).unwrap_or_else(|problems| panic!("{text}: {problems:?}")).config;
-            let told = clients(&config, &|_| None).map(|(host, port)| format!("{host}:{port}"));
-            assert_eq!(told.as_deref(), wanted, "{text}");
+            let announced = clients(&config, &|_| None).map(|(host, port)| format!("{host}:{port}"));
+            assert_eq!(announced.as_deref(), wanted, "{text}");
         };
         check_clients("10.0.0.9:8102", "", None);
         check_clients("10.0.0.9:8102", "  hash: redis_cluster\n", Some("10.0.0.9:8102"));

@@ -87,7 +87,7 @@ pub struct Datastore<T: Transport> {
 struct UnwrittenFrames {
     waiting: usize,
     waiting_bytes: u64,
-    booked: [u64; GAUGES.len()],
+    reported: [u64; GAUGES.len()],
 }
 
 const GAUGES: [Stat; 4] = [Stat::in_queue, Stat::in_queue_bytes, Stat::out_queue, Stat::out_queue_bytes];
@@ -111,9 +111,9 @@ impl UnwrittenFrames {
     }
 
     fn set_gauges(&mut self, values: [u64; GAUGES.len()], stats: &Stats) {
-        for ((gauge, told), value) in GAUGES.into_iter().zip(&mut self.booked).zip(values) {
-            stats.add(gauge, value.wrapping_sub(*told));
-            *told = value;
+        for ((gauge, reported), value) in GAUGES.into_iter().zip(&mut self.reported).zip(values) {
+            stats.add(gauge, value.wrapping_sub(*reported));
+            *reported = value;
         }
     }
 }
@@ -362,7 +362,7 @@ impl<T: Transport> Datastore<T> {
         self.update_gauges(stats);
         if let Some(oldest) = oldest {
             stats.record(Histogram::server_in_queue, waiting as u64);
-            stats.record(Histogram::server_out_queue, self.queue.booked[ASKED]);
+            stats.record(Histogram::server_out_queue, self.queue.reported[ASKED]);
             if self.queue.waiting < waiting {
                 stats.record(Histogram::server_queue_wait, now.micros_since(oldest));
             }

@@ -232,10 +232,11 @@ impl Gossip {
         // Our nodes ask for what they want to know, so the table is only for C nodes.
         let peer = self.cluster.peer_registry.find(&node.host, node.port);
         // A C node that replaces another must not get its predecessor's entry: it would take that address for its own.
-        let told = if !is_member || peer.is_some_and(|peer| peer.is_ours()) { &entries[..1] } else { &entries[..] };
+        let announced =
+            if !is_member || peer.is_some_and(|peer| peer.is_ours()) { &entries[..1] } else { &entries[..] };
         let request = GossipRequest {
             is_near: node.datacenter == self.cluster.config.datacenter,
-            table: write(&self.for_c(told), GossipFormat::CDynomite),
+            table: write(&self.for_c(announced), GossipFormat::CDynomite),
             introduction: write(&entries[..1], GossipFormat::Native),
             has_news,
         };

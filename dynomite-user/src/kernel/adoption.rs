@@ -80,7 +80,7 @@ struct Marks {
     passed: u64,
     traffic: FlowTraffic,
     waited: u64,
-    /// `sent` at the last `Event::Decoded`.
+    /// `sent` at the last `AdoptionEvent::Decoded`.
     at_decode: u64,
 }
 

@@ -187,8 +187,9 @@ fn a_node_that_leaves_is_forgotten() {
         ("x=a/s:1@4,LEFT", &[], "", 0),
     ]);
     let own = entry(membership.topology().own());
-    let told: Vec<_> = membership.entries(own, &Up(&[])).into_iter().map(|entry| (entry.host, entry.state)).collect();
-    assert_eq!(told[1..], [(PEER.to_owned(), NodeState::Left), ("x".to_owned(), NodeState::Left)]);
+    let announced: Vec<_> =
+        membership.entries(own, &Up(&[])).into_iter().map(|entry| (entry.host, entry.state)).collect();
+    assert_eq!(announced[1..], [(PEER.to_owned(), NodeState::Left), ("x".to_owned(), NodeState::Left)]);
     // The other one was never configured.
     let expected: Vec<String> = membership.expected().into_iter().map(|node| node.host).collect();
     assert_eq!(expected, [PEER]);

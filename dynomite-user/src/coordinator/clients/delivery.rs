@@ -35,27 +35,27 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) {
-        let place = match reply_to {
-            ReplyTo::Client(place) => place,
+        let position = match reply_to {
+            ReplyTo::Client(position) => position,
             ReplyTo::Fragment { parent, number } => return self.on_fragment(parent, number, reply, now, effects),
             ReplyTo::Clock(peer) => return self.on_clock(peer, reply, started, now),
             ReplyTo::Nobody => return,
         };
-        let Some(client) = client_mut(&mut self.clients, place.client) else { return };
+        let Some(client) = client_mut(&mut self.clients, position.client) else { return };
         let micros = now.micros_since(started);
-        let requester = (place.client, client.requester);
-        if let Some(info) = client.reply_queue.info(place) {
+        let requester = (position.client, client.requester);
+        if let Some(info) = client.reply_queue.info(position) {
             info.answered(requester, micros, &reply, &self.stats, &*effects);
         }
         if client.requester != Requester::Client {
             self.stats.add(Stat::peer_forward_error, u64::from(reply.is_error));
         }
         match transform {
-            ReplyTransform::AsIs => client.reply_queue.settle(place, reply.frame, &mut self.buffers, effects),
+            ReplyTransform::AsIs => client.reply_queue.settle(position, reply.frame, &mut self.buffers, effects),
             ReplyTransform::Quiet(quiet_mode) if quiet_mode.hides(reply.frame) => {
-                client.reply_queue.settle(place, b"", &mut self.buffers, effects);
+                client.reply_queue.settle(position, b"", &mut self.buffers, effects);
             }
-            ReplyTransform::Quiet(_) => client.reply_queue.settle(place, reply.frame, &mut self.buffers, effects),
+            ReplyTransform::Quiet(_) => client.reply_queue.settle(position, reply.frame, &mut self.buffers, effects),
             ReplyTransform::Info { is_cluster, with_node } => {
                 let mut converted = self.buffers.empty();
                 match info::text_of(reply.frame) {
@@ -67,20 +67,20 @@ impl Coordinator {
                     }
                     None => converted.extend_from_slice(reply.frame),
                 }
-                client.reply_queue.settle(place, &converted, &mut self.buffers, effects);
+                client.reply_queue.settle(position, &converted, &mut self.buffers, effects);
                 self.buffers.keep(converted);
             }
             ReplyTransform::Resp3(shape) => {
                 let mut converted = self.buffers.empty();
                 resp3::convert(shape, reply.frame, &mut converted);
-                client.reply_queue.settle(place, &converted, &mut self.buffers, effects);
+                client.reply_queue.settle(position, &converted, &mut self.buffers, effects);
                 self.buffers.keep(converted);
             }
         }
         if client.reply_queue.is_empty() && client.resume_when_quiet {
             client.resume_when_quiet = false;
             client.is_blocked = false;
-            effects.resume(place.client);
+            effects.resume(position.client);
         }
     }
 
@@ -103,10 +103,10 @@ impl Coordinator {
     }
 
     fn is_for_peer(&self, ticket: Ticket) -> bool {
-        let Some(ReplyTo::Client(place)) = self.flight.tickets.get(ticket).map(|entry| entry.reply_to) else {
+        let Some(ReplyTo::Client(position)) = self.flight.tickets.get(ticket).map(|entry| entry.reply_to) else {
             return false;
         };
-        let state = self.clients.get(place.client.0 as usize).and_then(Option::as_ref);
+        let state = self.clients.get(position.client.0 as usize).and_then(Option::as_ref);
         state.is_some_and(|state| state.requester != Requester::Client)
     }
 }

@@ -210,8 +210,8 @@ impl Coordinator {
     /// Replies with a text that is already known. It is sent in order, after earlier replies.
     pub fn answer(&mut self, client: ClientId, reply: &[u8], effects: &mut impl Effects) {
         let Some(state) = client_mut(&mut self.clients, client) else { return };
-        let place = state.reply_queue.take(client);
-        state.reply_queue.settle(place, reply, &mut self.buffers, effects);
+        let position = state.reply_queue.take(client);
+        state.reply_queue.settle(position, reply, &mut self.buffers, effects);
     }
 
     /// Replies with an error, unless the client expects no reply.

@@ -308,7 +308,7 @@ impl Coordinator {
             if self.topology.is_alone() { here } else { info.replica_id }
         });
         match found {
-            Some(place) => self.unblock_at(place, client, with_error, now, effects),
+            Some(blocked_at) => self.unblock_at(blocked_at, client, with_error, now, effects),
             None => self.answer(client, b":0\r\n", effects),
         }
     }
@@ -332,7 +332,7 @@ impl Coordinator {
 
     fn unblock_at(
         &mut self,
-        place: (PeerId, i64),
+        blocked_at: (PeerId, i64),
         client: ClientId,
         with_error: bool,
         now: Moment,
@@ -341,21 +341,21 @@ impl Coordinator {
         let Some(state) = client_mut(&mut self.clients, client) else { return };
         let reply_to = ReplyTo::Client(state.reply_queue.take(client));
         let how = if with_error { b"ERROR" } else { &b"TIMEOUT"[..] };
-        self.ask_to_unblock(place, how, reply_to, client.0, now, effects);
+        self.ask_to_unblock(blocked_at, how, reply_to, client.0, now, effects);
     }
 
     /// Lets the datastore unblock a client that sends nothing more. Returns false if it must learn of the end from its
     /// connection. Then an element that it has just given to the client may be lost.
     pub fn unblock_ended(&mut self, client: ClientId, now: Moment, effects: &mut impl Effects) -> bool {
         let is_served_alone = self.is_served_alone(client);
-        let place = client_mut(&mut self.clients, client).and_then(|state| match is_served_alone {
+        let blocked_at = client_mut(&mut self.clients, client).and_then(|state| match is_served_alone {
             true => state.datastore_id.map(|id| (PeerId::SELF, id)),
             false => state.replica_id,
         });
-        if let Some(place) = place {
-            self.ask_to_unblock(place, b"TIMEOUT", ReplyTo::Nobody, client.0, now, effects);
+        if let Some(blocked_at) = blocked_at {
+            self.ask_to_unblock(blocked_at, b"TIMEOUT", ReplyTo::Nobody, client.0, now, effects);
         }
-        place.is_some()
+        blocked_at.is_some()
     }
 
     /// Sends CLIENT UNBLOCK to a datastore, to this node's on the connection for urgent requests.

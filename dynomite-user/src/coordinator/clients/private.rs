@@ -178,12 +178,12 @@ impl Coordinator {
         let deadline = now + self.datastore_timeout();
         let Some(state) = client_mut(&mut self.clients, client) else { return };
         let version = state.session.version();
-        let place = state.reply_queue.take(client);
-        let (reply_to, transform, kind) = (ReplyTo::Client(place), ReplyTransform::AsIs, request.command.kind);
+        let position = state.reply_queue.take(client);
+        let (reply_to, transform, kind) = (ReplyTo::Client(position), ReplyTransform::AsIs, request.command.kind);
         let entry =
             RequestState { reply_to, transform, kind, started: now, work: Work::Unblocked(request.frame.to_vec()) };
         let ticket = self.flight.tickets.open(entry, CLASS_DATASTORE, deadline);
-        state.reply_queue.set_ticket(place, ticket);
+        state.reply_queue.set_ticket(position, ticket);
         state.resume_when_quiet = true;
         let frames = [MULTI, request.frame, EXEC].concat();
         let expect = Expect::Last { replies: 3, version };
@@ -200,13 +200,18 @@ impl Coordinator {
         let PrivateRequest { frame, expect, class, kind, work, transform } = request;
         let deadline = now + self.datastore_timeout();
         let Some(state) = client_mut(&mut self.clients, client) else { return };
-        let place = state.reply_queue.take(client);
-        let entry =
-            RequestState { reply_to: ReplyTo::Client(place), transform, kind, started: now, work: Work::Private(work) };
+        let position = state.reply_queue.take(client);
+        let entry = RequestState {
+            reply_to: ReplyTo::Client(position),
+            transform,
+            kind,
+            started: now,
+            work: Work::Private(work),
+        };
         let ticket = self.flight.tickets.open(entry, class, deadline);
-        state.reply_queue.set_ticket(place, ticket);
+        state.reply_queue.set_ticket(position, ticket);
         if expect == Expect::Pushes {
-            state.reply_queue.unmute(place);
+            state.reply_queue.unmute(position);
         } else {
             state.resume_when_quiet = true;
         }
@@ -263,8 +268,8 @@ impl Coordinator {
         match &mut entry.work {
             Work::Private(Private::Watch) => {
                 if reply.is_error
-                    && let ReplyTo::Client(place) = reply_to
-                    && let Some(state) = client_mut(&mut self.clients, place.client)
+                    && let ReplyTo::Client(position) = reply_to
+                    && let Some(state) = client_mut(&mut self.clients, position.client)
                 {
                     state.begun.lose_watch();
                 }
@@ -272,8 +277,8 @@ impl Coordinator {
             }
             Work::Private(Private::Blocking(frame)) => {
                 let frame = std::mem::take(frame);
-                if let ReplyTo::Client(place) = reply_to
-                    && !self.end_wait(place.client, ticket, &frame, reply, now, effects)
+                if let ReplyTo::Client(position) = reply_to
+                    && !self.end_wait(position.client, ticket, &frame, reply, now, effects)
                 {
                     return;
                 }
@@ -287,7 +292,7 @@ impl Coordinator {
                 self.continue_elsewhere(ticket, reply, now, effects);
             }
             Work::Private(Private::Guarded { .. }) if reply.frame == b"*-1\r\n" => {
-                let client = if let ReplyTo::Client(place) = reply_to { Some(place.client) } else { None };
+                let client = if let ReplyTo::Client(position) = reply_to { Some(position.client) } else { None };
                 let state = client.and_then(|client| client_mut(&mut self.clients, client));
                 let is_resp3 = state.is_some_and(|state| state.session.version() == Version::Resp3);
                 let frame = if is_resp3 { b"_\r\n" } else { reply.frame };
@@ -302,8 +307,8 @@ impl Coordinator {
             Work::Unblocked(asked) => {
                 let asked = std::mem::take(asked);
                 let reply = Reply { frame: reply.frame.strip_prefix(b"*1\r\n").unwrap_or(reply.frame), ..reply };
-                if let ReplyTo::Client(place) = reply_to
-                    && !self.end_wait(place.client, ticket, &asked, reply, now, effects)
+                if let ReplyTo::Client(position) = reply_to
+                    && !self.end_wait(position.client, ticket, &asked, reply, now, effects)
                 {
                     return;
                 }
@@ -322,10 +327,10 @@ impl Coordinator {
     ) {
         let reply_to = self.flight.tickets.get(ticket).map(|entry| entry.reply_to);
         self.fail(ticket, Fault::DatastoreUnavailable, now, effects);
-        if let Some(ReplyTo::Client(place)) = reply_to {
-            effects.drop_private(place.client);
-            effects.drop_replica(place.client);
-            self.on_private_lost(place.client, now, effects);
+        if let Some(ReplyTo::Client(position)) = reply_to {
+            effects.drop_private(position.client);
+            effects.drop_replica(position.client);
+            self.on_private_lost(position.client, now, effects);
         }
     }
 

@@ -81,36 +81,36 @@ impl ReplyQueue {
         ReplyPosition { client, number }
     }
 
-    pub fn info(&mut self, place: ReplyPosition) -> Option<&RequestInfo> {
-        self.slot_mut(place).map(|slot| &slot.info)
+    pub fn info(&mut self, position: ReplyPosition) -> Option<&RequestInfo> {
+        self.slot_mut(position).map(|slot| &slot.info)
     }
 
     /// Are all requests behind this one for other keys?
-    pub fn is_apart(&self, place: ReplyPosition) -> bool {
-        let Some(at) = place.number.checked_sub(self.head) else { return false };
+    pub fn is_apart(&self, position: ReplyPosition) -> bool {
+        let Some(at) = position.number.checked_sub(self.head) else { return false };
         let mut from_here = self.slots.iter().skip(at as usize).map(|slot| slot.token);
         let Some(own) = from_here.next() else { return false };
         from_here.all(|token| own.is_some() && token.is_some() && token != own)
     }
 
-    pub fn set_ticket(&mut self, place: ReplyPosition, ticket: Ticket) {
+    pub fn set_ticket(&mut self, position: ReplyPosition, ticket: Ticket) {
         if let Some(QueuedReply { state: ReplyState::Waiting(slot) | ReplyState::Muted(slot), .. }) =
-            self.slot_mut(place)
+            self.slot_mut(position)
         {
             *slot = Some(ticket);
         }
     }
 
-    /// Delivers the reply at this place even if the client does not want replies. For confirmations of subscriptions.
-    pub fn unmute(&mut self, place: ReplyPosition) {
-        if let Some(slot) = self.slot_mut(place)
+    /// Delivers the reply at this position even if the client does not want replies. For confirmations of subscriptions.
+    pub fn unmute(&mut self, position: ReplyPosition) {
+        if let Some(slot) = self.slot_mut(position)
             && let ReplyState::Muted(ticket) = slot.state
         {
             slot.state = ReplyState::Waiting(ticket);
         }
     }
 
-    /// Returns the ticket of the first place.
+    /// Returns the ticket of the first position.
     pub fn next_ticket(&self) -> Option<Ticket> {
         match &self.slots.front()?.state {
             ReplyState::Waiting(ticket) | ReplyState::Muted(ticket) => *ticket,
@@ -119,24 +119,30 @@ impl ReplyQueue {
     }
 
     /// Sends `reply` if it is the next one, and all completed replies after it. Otherwise stores it.
-    pub fn settle(&mut self, place: ReplyPosition, reply: &[u8], buffers: &mut BufferPool, effects: &mut impl Effects) {
-        let is_next = place.number == self.head;
-        let Some(slot) = self.slot_mut(place) else { return };
+    pub fn settle(
+        &mut self,
+        position: ReplyPosition,
+        reply: &[u8],
+        buffers: &mut BufferPool,
+        effects: &mut impl Effects,
+    ) {
+        let is_next = position.number == self.head;
+        let Some(slot) = self.slot_mut(position) else { return };
         let reply = if matches!(slot.state, ReplyState::Muted(_)) { b"" } else { reply };
         if !is_next {
             slot.state = ReplyState::Ready(buffers.copy_of(reply));
             return;
         }
-        effects.to_client(place.client, reply);
+        effects.to_client(position.client, reply);
         self.pop();
         while let Some(QueuedReply { state: ReplyState::Ready(reply), .. }) = self.slots.front_mut() {
             let reply = std::mem::take(reply);
-            effects.to_client(place.client, &reply);
+            effects.to_client(position.client, &reply);
             buffers.keep(reply);
             self.pop();
         }
         if self.slots.is_empty() && self.closing {
-            effects.close(place.client);
+            effects.close(position.client);
         }
     }
 
@@ -156,8 +162,8 @@ impl ReplyQueue {
         })
     }
 
-    fn slot_mut(&mut self, place: ReplyPosition) -> Option<&mut QueuedReply> {
-        self.slots.get_mut(usize::try_from(place.number.checked_sub(self.head)?).ok()?)
+    fn slot_mut(&mut self, position: ReplyPosition) -> Option<&mut QueuedReply> {
+        self.slots.get_mut(usize::try_from(position.number.checked_sub(self.head)?).ok()?)
     }
 
     fn pop(&mut self) {

@@ -121,8 +121,8 @@ impl Coordinator {
             return Admission::Hold;
         }
         let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
-        let place = state.reply_queue.take(client);
-        let (reply_to, work) = (ReplyTo::Client(place), Work::Transaction(shapes));
+        let position = state.reply_queue.take(client);
+        let (reply_to, work) = (ReplyTo::Client(position), Work::Transaction(shapes));
         let entry = RequestState { reply_to, transform: ReplyTransform::AsIs, kind: Kind::Write, started: now, work };
         // The requests to the replicas have deadlines.
         let ticket = self.flight.open(entry, NO_DEADLINE, now, &mut self.clients);
@@ -222,8 +222,8 @@ impl Coordinator {
     ) {
         let deadline = now + self.datastore_timeout();
         let Some(state) = client_mut(&mut self.clients, client) else { return };
-        let place = state.reply_queue.take(client);
-        let (reply_to, work) = (ReplyTo::Client(place), Work::Private(work));
+        let position = state.reply_queue.take(client);
+        let (reply_to, work) = (ReplyTo::Client(position), Work::Private(work));
         let entry = RequestState { reply_to, transform: ReplyTransform::AsIs, kind: Kind::Write, started: now, work };
         state.resume_when_quiet = true;
         let replica = state.watched_at;
@@ -262,11 +262,11 @@ impl Coordinator {
         let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
         let shapes = if version == Version::Resp3 { shapes } else { Vec::new() };
         let work = if is_watched { Work::Private(Private::Transaction(shapes)) } else { Work::Transaction(shapes) };
-        let place = state.reply_queue.take(client);
-        let reply_to = ReplyTo::Client(place);
+        let position = state.reply_queue.take(client);
+        let reply_to = ReplyTo::Client(position);
         let entry = RequestState { reply_to, transform: ReplyTransform::AsIs, kind: Kind::Write, started: now, work };
         let ticket = self.flight.tickets.open(entry, CLASS_DATASTORE, deadline);
-        state.reply_queue.set_ticket(place, ticket);
+        state.reply_queue.set_ticket(position, ticket);
         let outgoing = Outgoing { leg: ticket.leg(0), frame: &frames, expect, is_write: true };
         let sent = match is_watched {
             true => {
@@ -294,7 +294,7 @@ impl Coordinator {
         let (by, frame, shapes) = (*by, std::mem::take(frame), std::mem::take(shapes));
         *work = Work::Transaction(shapes);
         // Without the client the other replicas still need it.
-        let client = if let ReplyTo::Client(place) = reply_to { Some(place.client) } else { None };
+        let client = if let ReplyTo::Client(position) = reply_to { Some(position.client) } else { None };
         let state = client.and_then(|client| client_mut(&mut self.clients, client));
         let level = state.map_or(ConsistencyLevel::DcOne, |state| state.level_of(Kind::Write));
         self.flight.tickets.postpone(ticket, NO_DEADLINE, now);

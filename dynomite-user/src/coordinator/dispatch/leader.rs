@@ -216,7 +216,7 @@ impl Coordinator {
     pub(in crate::coordinator) fn ask_leader(&mut self, parent: Ticket, now: Moment, effects: &mut impl Effects) {
         let datacenters = self.topology.datacenters();
         // By name, so that every node has the same order.
-        let place = datacenters.iter().filter(|datacenter| datacenter.name < datacenters[0].name).count();
+        let position = datacenters.iter().filter(|datacenter| datacenter.name < datacenters[0].name).count();
         let count = datacenters.len();
         let Some(led) = led_mut(&mut self.flight.tickets, parent) else { return };
         let Some(target) = led.candidates.get(led.tried).copied() else { return };
@@ -228,7 +228,7 @@ impl Coordinator {
         }
         let (client, mut frame) = (led.client, self.buffers.empty());
         let Some(request) = request_of(&led.frame) else { return };
-        replay::first(&request, place, count, &mut frame);
+        replay::first(&request, position, count, &mut frame);
         let context = self.fragment_context(Some(parent), FIRST as usize, client, ConsistencyLevel::DcOne);
         if let Some(request) = request_of(&frame) {
             self.dispatch(&request, Plan::of(target), None, context, now, effects);
@@ -264,8 +264,8 @@ impl Coordinator {
         // A transaction that is aborted has not been executed: the datastore may be out of memory.
         let fault = Fault::of_reply(&reply);
         let is_refused = fault.is_some() || reply.frame.starts_with(b"-EXECABORT");
-        // While a client waits nothing is written, and what is taken for one that is gone is put back. A hint would let the leader copy the key
-        // from a replica that is behind it, with elements that others have got.
+        // While a client waits nothing is written, and an element that was popped for a disconnected client is put back.
+        // A hint would let the leader copy the key from a replica that is behind it, with elements that others have got.
         if !led.is_blocking && fault.is_some_and(|fault| !fault.is_unsent()) {
             let silent = &led.candidates[led.tried - 1];
             missed::count(silent, MissedWrite::timeout, &led.frame, &self.stats, effects);

@@ -106,10 +106,10 @@ impl Coordinator {
             return;
         }
         let Some(state) = client_mut(&mut self.clients, client) else { return };
-        let place = state.reply_queue.take_for(client, token.filter(|_| !request.has_many_keys()));
+        let position = state.reply_queue.take_for(client, token.filter(|_| !request.has_many_keys()));
         let transform = transform_of(request, &state.session);
         let context =
-            RequestContext { reply_to: ReplyTo::Client(place), transform, lane: client.0, level, executed: None };
+            RequestContext { reply_to: ReplyTo::Client(position), transform, lane: client.0, level, executed: None };
         self.dispatch(request, plan, repair, context, now, effects);
     }
 

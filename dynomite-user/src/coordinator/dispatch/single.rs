@@ -123,8 +123,8 @@ impl Coordinator {
         let is_stored = target.peer == PeerId::SELF
             && !needs_no_keys
             && !self.flight.local_datastore.serves(kind)
-            && matches!(reply_to, ReplyTo::Client(place)
-                if client_mut(&mut self.clients, place.client).is_some_and(|state| state.requester == Requester::Peer));
+            && matches!(reply_to, ReplyTo::Client(position)
+                if client_mut(&mut self.clients, position.client).is_some_and(|state| state.requester == Requester::Peer));
         let sent = with_frame(&mut self.scratch, request, |frame| {
             let mut for_c = FrameForC::Unknown;
             let frame = match dialect_of(target.peer, lane, effects) {

@@ -10,7 +10,7 @@ const NONE: u32 = u32::MAX;
 /// entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ticket {
-    place: u32,
+    index: u32,
     generation: u32,
 }
 
@@ -20,13 +20,13 @@ const GENERATION_MASK: u32 = (1 << GENERATION_BITS) - 1;
 impl Ticket {
     /// Packs ticket and replica into one number: 32 bits for the index, 24 for the generation, 8 for the replica.
     pub fn leg(self, replica: u8) -> Leg {
-        Leg((u64::from(self.place) << 32) | (u64::from(self.generation & GENERATION_MASK) << 8) | u64::from(replica))
+        Leg((u64::from(self.index) << 32) | (u64::from(self.generation & GENERATION_MASK) << 8) | u64::from(replica))
     }
 
     pub fn of_leg(leg: Leg) -> (Ticket, u8) {
-        let place = (leg.0 >> 32) as u32;
+        let index = (leg.0 >> 32) as u32;
         let generation = (leg.0 >> 8) as u32 & GENERATION_MASK;
-        (Ticket { place, generation }, leg.0 as u8)
+        (Ticket { index, generation }, leg.0 as u8)
     }
 }
 
@@ -89,40 +89,40 @@ impl<T> InFlight<T> {
 
     #[inline(always)]
     pub fn open(&mut self, value: T, class: u8, deadline: Moment) -> Ticket {
-        let place = self.free.pop().unwrap_or_else(|| {
+        let index = self.free.pop().unwrap_or_else(|| {
             self.slots.push(TicketEntry { generation: 0, deadline, class, before: NONE, after: NONE, value: None });
             (self.slots.len() - 1) as u32
         });
-        let slot = &mut self.slots[place as usize];
+        let slot = &mut self.slots[index as usize];
         slot.value = Some(value);
         slot.deadline = deadline;
         slot.class = class;
-        let ticket = Ticket { place, generation: slot.generation };
+        let ticket = Ticket { index, generation: slot.generation };
         self.len += 1;
-        self.enqueue(place);
+        self.enqueue(index);
         ticket
     }
 
     pub fn get_mut(&mut self, ticket: Ticket) -> Option<&mut T> {
-        let slot = self.slots.get_mut(ticket.place as usize)?;
+        let slot = self.slots.get_mut(ticket.index as usize)?;
         if slot.generation == ticket.generation { slot.value.as_mut() } else { None }
     }
 
     pub fn get(&self, ticket: Ticket) -> Option<&T> {
-        let slot = self.slots.get(ticket.place as usize)?;
+        let slot = self.slots.get(ticket.index as usize)?;
         if slot.generation == ticket.generation { slot.value.as_ref() } else { None }
     }
 
     #[inline(always)]
     pub fn close(&mut self, ticket: Ticket) -> Option<T> {
-        let slot = self.slots.get_mut(ticket.place as usize)?;
+        let slot = self.slots.get_mut(ticket.index as usize)?;
         if slot.generation != ticket.generation {
             return None;
         }
         let value = slot.value.take()?;
         slot.generation = (slot.generation + 1) & GENERATION_MASK;
-        self.dequeue(ticket.place);
-        self.free.push(ticket.place);
+        self.dequeue(ticket.index);
+        self.free.push(ticket.index);
         self.len -= 1;
         Some(value)
     }
@@ -130,10 +130,10 @@ impl<T> InFlight<T> {
     /// Changes the deadline of an entry.
     pub fn postpone(&mut self, ticket: Ticket, class: u8, deadline: Moment) {
         if self.get(ticket).is_some() {
-            self.dequeue(ticket.place);
-            let slot = &mut self.slots[ticket.place as usize];
+            self.dequeue(ticket.index);
+            let slot = &mut self.slots[ticket.index as usize];
             (slot.class, slot.deadline) = (class, deadline);
-            self.enqueue(ticket.place);
+            self.enqueue(ticket.index);
         }
     }
 
@@ -141,7 +141,7 @@ impl<T> InFlight<T> {
     pub fn expired(&self, now: Moment) -> Option<Ticket> {
         self.deadline_lists.iter().find_map(|list| {
             let slot = self.slots.get(list.first as usize)?;
-            (slot.deadline <= now).then_some(Ticket { place: list.first, generation: slot.generation })
+            (slot.deadline <= now).then_some(Ticket { index: list.first, generation: slot.generation })
         })
     }
 
@@ -154,21 +154,21 @@ impl<T> InFlight<T> {
             .min()
     }
 
-    fn enqueue(&mut self, place: u32) {
-        let class = self.slots[place as usize].class;
+    fn enqueue(&mut self, index: u32) {
+        let class = self.slots[index as usize].class;
         let Some(list) = self.deadline_lists.get_mut(usize::from(class)) else { return };
-        let last = std::mem::replace(&mut list.last, place);
+        let last = std::mem::replace(&mut list.last, index);
         if last == NONE {
-            list.first = place;
+            list.first = index;
         } else {
-            self.slots[last as usize].after = place;
+            self.slots[last as usize].after = index;
         }
-        let slot = &mut self.slots[place as usize];
+        let slot = &mut self.slots[index as usize];
         (slot.before, slot.after) = (last, NONE);
     }
 
-    fn dequeue(&mut self, place: u32) {
-        let TicketEntry { class, before, after, .. } = self.slots[place as usize];
+    fn dequeue(&mut self, index: u32) {
+        let TicketEntry { class, before, after, .. } = self.slots[index as usize];
         let Some(list) = self.deadline_lists.get_mut(usize::from(class)) else { return };
         if before == NONE {
             list.first = after;
@@ -193,7 +193,7 @@ mod tests {
         let first = in_flight.open("first", 0, Moment(10));
         assert_eq!(in_flight.close(first), Some("first"));
         let second = in_flight.open("second", 0, Moment(20));
-        assert_eq!(first.place, second.place, "the place is used again");
+        assert_eq!(first.index, second.index, "the index is used again");
         assert_eq!(in_flight.get(first), None);
         assert_eq!(in_flight.close(first), None);
         assert_eq!(in_flight.get(second), Some(&"second"));
@@ -202,7 +202,7 @@ mod tests {
 
     #[test]
     fn a_leg_is_its_ticket_and_replica() {
-        let ticket = Ticket { place: 0xdead_beef, generation: 0xab_cdef };
+        let ticket = Ticket { index: 0xdead_beef, generation: 0xab_cdef };
         assert_eq!(Ticket::of_leg(ticket.leg(7)), (ticket, 7));
     }
 

@@ -1,5 +1,5 @@
 //! A request in progress: sent to its targets, their replies counted, its deadline kept.
-//! Owns: the tickets, in `Flight`. Knows nothing of: the coordinator, which lends it a `Context` and delivers the `Step` that it returns.
+//! Owns: the tickets, in `Flight`. Never calls the coordinator, which lends it a `Context` and delivers the `Step` that it returns.
 
 pub mod deadlines;
 pub mod early;
@@ -118,7 +118,7 @@ pub(in crate::coordinator) enum Work {
         /// Those of a write's keys, for a pause of writes. Empty if they are not known.
         tokens: SmallVec<[Token; 4]>,
     },
-    /// A blocking command that must not block: its frame. There is one leg, whose reply is a transaction's.
+    /// The frame of a blocking command that is sent inside a transaction, so that it returns at once. There is one leg.
     Unblocked(Vec<u8>),
     /// Several targets, or one with standbys.
     FanOut(Box<FanOut>),
@@ -209,7 +209,8 @@ impl<'a> Step<'a> {
     }
 }
 
-/// Sends a frame to one target: the only way from a request to a datastore or peer.
+/// Sends a frame to one target: the only way to a peer, and to the keys of the datastore. `ask_one` bypasses the node's state for
+/// commands of operators and those without keys.
 pub(in crate::coordinator) fn send(
     local_datastore: &mut LocalDatastore,
     (peer, ask): (PeerId, Ask),

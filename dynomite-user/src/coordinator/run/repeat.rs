@@ -58,15 +58,15 @@ impl Flight {
     /// May what is asked for this client now be asked behind its later requests? They must not be for the same keys: it would
     /// get the later value first.
     pub fn may_come_late(&self, reply_to: ReplyTo, cx: &mut Context<'_, impl Effects>) -> bool {
-        let place: ReplyPosition = match reply_to {
-            ReplyTo::Client(place) => place,
+        let position: ReplyPosition = match reply_to {
+            ReplyTo::Client(position) => position,
             ReplyTo::Fragment { parent, .. } => match self.tickets.get(parent).map(|entry| entry.reply_to) {
-                Some(ReplyTo::Client(place)) => place,
+                Some(ReplyTo::Client(position)) => position,
                 _ => return false,
             },
             ReplyTo::Nobody | ReplyTo::Clock(_) => return false,
         };
-        client_mut(cx.clients, place.client).is_some_and(|client| client.reply_queue.is_apart(place))
+        client_mut(cx.clients, position.client).is_some_and(|client| client.reply_queue.is_apart(position))
     }
 }
 

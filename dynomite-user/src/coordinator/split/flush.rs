@@ -205,13 +205,13 @@ mod tests {
         });
         let is_told = |line: &String| line.starts_with('=');
         let asked: Vec<String> = recorder.said.iter().filter(|line| !is_told(line)).cloned().collect();
-        let place = |number: &str| {
+        let position = |number: &str| {
             let by_name =
                 |line: &String| line.split(':').next().filter(|name| *name != "flushall").unwrap_or("0") == number;
             asked.iter().position(by_name).unwrap_or_else(|| panic!("{number} was not asked: {asked:?}"))
         };
         for answer in answers.split_whitespace() {
-            let leg = recorder.legs[place(answer.trim_end_matches('!'))];
+            let leg = recorder.legs[position(answer.trim_end_matches('!'))];
             match answer.ends_with('!') {
                 true => coordinator.on_lost(leg, Fault::PeerLost, Moment(0), &mut recorder),
                 false => {

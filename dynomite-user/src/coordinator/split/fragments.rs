@@ -146,9 +146,9 @@ impl Coordinator {
         now: Moment,
     ) -> Option<Ticket> {
         let state = client_mut(&mut self.clients, client)?;
-        let place = state.reply_queue.take(client);
+        let position = state.reply_queue.take(client);
         let entry = RequestState {
-            reply_to: ReplyTo::Client(place),
+            reply_to: ReplyTo::Client(position),
             transform: transform_of(request, &state.session),
             kind: request.command.kind,
             started: now,
@@ -156,7 +156,7 @@ impl Coordinator {
         };
         // Every fragment has a deadline, and with the last of them the whole request ends.
         let ticket = self.flight.tickets.open(entry, NO_DEADLINE, now);
-        state.reply_queue.set_ticket(place, ticket);
+        state.reply_queue.set_ticket(position, ticket);
         Some(ticket)
     }
 
@@ -193,11 +193,11 @@ impl Coordinator {
             Join::Merge(_) | Join::Nodes(_) | Join::OwnerScan(_) => {}
         }
         let first = if let Join::OwnerScan(scan) = &fragments.join { scan.first } else { 0 };
-        let Some(place) = number.checked_sub(first) else { return };
+        let Some(position) = number.checked_sub(first) else { return };
         if let (Join::OwnerScan(_), Some(fault)) = (&fragments.join, Fault::of_reply(&reply)) {
             return self.continue_scan(parent, number, (fault, reply), now, effects);
         }
-        let Some(slot) = fragments.replies.get_mut(place as usize) else { return };
+        let Some(slot) = fragments.replies.get_mut(position as usize) else { return };
         *slot = self.buffers.copy_of(reply.frame);
         fragments.missing -= 1;
         if fragments.missing > 0 {

@@ -378,22 +378,22 @@ impl Sessions {
     }
 
     fn publish(&mut self, channel: &[u8], message: &[u8], sink: ReplySink<'_>, out: &mut Vec<u8>) {
-        let mut heard = 0;
+        let mut receivers = 0;
         let mut frame = Vec::new();
         if let Some(subscribers) = self.channels.get(channel) {
             encode::array_head(3, &mut frame);
             [b"message", channel, message].iter().for_each(|part| encode::bulk(part, &mut frame));
             subscribers.iter().for_each(|id| sink(*id, &frame));
-            heard += subscribers.len();
+            receivers += subscribers.len();
         }
         for (pattern, subscribers) in self.patterns.iter().filter(|(pattern, _)| glob::matches(pattern, channel)) {
             frame.clear();
             encode::array_head(4, &mut frame);
             [b"pmessage", pattern.as_slice(), channel, message].iter().for_each(|part| encode::bulk(part, &mut frame));
             subscribers.iter().for_each(|id| sink(*id, &frame));
-            heard += subscribers.len();
+            receivers += subscribers.len();
         }
-        count(heard, out);
+        count(receivers, out);
     }
 
     fn pubsub(&self, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {

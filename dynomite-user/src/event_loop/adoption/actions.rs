@@ -177,7 +177,7 @@ impl Worker {
         self.io.queue_client(index);
     }
 
-    /// Writes on what the datastore says, as fast as the client takes it.
+    /// Relays the datastore's reply, as fast as the client reads it.
     pub(super) fn relay(&mut self, index: usize) {
         let mut scratch = std::mem::take(&mut self.scratch);
         let (mut relayed, mut failure) = (None, None);
