@@ -75,7 +75,7 @@ impl<T: Transport> Io<T> {
                 self.stats.sub(Stat::datastore_connections, 1);
                 datastore.forget(scanner, &self.stats);
                 datastore.link.lose(LinkEnd::Idle, &self.registry, self.now);
-                self.ready_datastore(index);
+                self.dial_if_down(index, true);
             }
         }
     }
@@ -91,6 +91,11 @@ impl<T: Transport> Io<T> {
 
     /// Prepares a connection for frames. A new connection starts with the greeting.
     pub fn ready_datastore(&mut self, index: usize) -> bool {
+        self.dial_if_down(index, false)
+    }
+
+    /// `is_same_process`: a new connection is known to lead to the process that the last one led to.
+    fn dial_if_down(&mut self, index: usize, is_same_process: bool) -> bool {
         let datastore = &mut self.datastores[index];
         let was_down = datastore.link.life().is_down();
         let (registry, greeting) = (&self.registry, &self.settings.greeting);
@@ -112,7 +117,9 @@ impl<T: Transport> Io<T> {
                 datastore.offer(DISCARD, Expect::Resp, self.now, &mut self.pool);
             }
             self.greet_datastore(index);
-            if let Some(control) = self.control.as_ref().filter(|_| index < self.shared_datastores()) {
+            if let Some(control) =
+                self.control.as_ref().filter(|_| index < self.shared_datastores() && !is_same_process)
+            {
                 control.datastore_check.require(self.now);
             }
         }

@@ -212,7 +212,8 @@ impl Healer {
         let started = environment.now();
         let mut worked = started;
         let found = session.compare_all(pass, &mut || {
-            if environment.now().since(worked) >= PERIOD {
+            let now = environment.now();
+            if now.since(worked) >= PERIOD || environment.control().datastore_check.is_pending(now) {
                 let heals = std::mem::take(&mut tasks.lock().heals);
                 // A failure is logged and tried again.
                 let _ = self.work(environment, tasks, PendingTasks { heals, ..PendingTasks::default() });
