@@ -29,6 +29,8 @@ pub struct Replaced {
     /// The thread that writes the file of hints.
     saver: Option<JoinHandle<()>>,
     is_parent: bool,
+    /// The other process knows `is_parent`, so it ends if this one is killed.
+    has_reported: AtomicBool,
     has_ended: AtomicBool,
     leave: Notify,
 }
@@ -52,6 +54,7 @@ impl Replaced {
             clock,
             saver,
             is_parent,
+            has_reported: AtomicBool::new(false),
             has_ended: AtomicBool::new(false),
             leave: Notify::new(),
         });
@@ -88,6 +91,7 @@ impl Replaced {
         match question {
             HandoverRequest::Serves(pid) => {
                 self.successor.store(pid, Ordering::Relaxed);
+                self.has_reported.store(true, Ordering::Relaxed);
                 return self.report().bytes();
             }
             HandoverRequest::Report => return self.report().bytes(),
@@ -132,11 +136,13 @@ impl Replaced {
         }
     }
 
-    /// Waits until the other process has the last hints. To be called when all clients have left.
+    /// Waits until the other process has a report and the last hints. To be called when all clients have left.
     pub fn settle(&self) {
         let until = self.clock.now() + HINTS_TIMEOUT;
-        let is_settled =
-            || self.has_ended.load(Ordering::Relaxed) || self.control.hints().places(epoch_millis()).is_empty();
+        let is_settled = || {
+            self.has_ended.load(Ordering::Relaxed)
+                || self.has_reported.load(Ordering::Relaxed) && self.control.hints().places(epoch_millis()).is_empty()
+        };
         while !is_settled() && self.clock.now() < until {
             std::thread::sleep(LOOK_AGAIN);
         }
