@@ -124,8 +124,8 @@ impl Pair {
     fn compare(&mut self, names: &[&str]) {
         let mut requests: Vec<(String, Words, Same)> = Vec::new();
         for name in names {
-            // An error in the pairs of these is reported by Redis at EXEC and by the node at once.
-            let transaction = self.random.one_in(60) && !matches!(*name, "mset" | "msetnx");
+            // An error in the pairs of MSET is reported by Redis at EXEC and by the node at once. ZRANK has the arity of Redis 7.2.
+            let transaction = self.random.one_in(60) && !matches!(*name, "mset" | "msetnx" | "zrank" | "zrevrank");
             if transaction {
                 requests.push(("multi".into(), vec![b"MULTI".to_vec()], Same::Exactly));
             }
