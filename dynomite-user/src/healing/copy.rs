@@ -29,6 +29,8 @@ const ROUNDS_MAX: u32 = 4;
 const ROUNDS_MIN: usize = 3;
 /// In seconds. A node needs a moment to notice that its datastore was restarted, perhaps without its data.
 const UPTIME_MIN: u64 = 4;
+/// The part of the pause that must be left for writing a chunk.
+const WRITE_TIME: Duration = Duration::from_millis(100);
 /// Keys whose content is in memory at the same time.
 const CHUNK: usize = 250;
 /// If they turn out to be small, there are more in the next chunk, up to about this size.
@@ -210,6 +212,10 @@ impl BatchContext for Batch<'_> {
                 read(self.conversation(source)?, chunk, has_times).map_err(|error| format!("a replica: {error}"))?;
             let bytes: usize = entries.iter().flat_map(|entry| &entry.dump).map(Vec::len).sum();
             size = (CHUNK_BYTES / (1 + bytes / chunk.len())).max(CHUNK);
+            // No member's pause ends before this. Afterwards the copy could replace a newer write until the key is copied again.
+            if self.environment.now().since(self.started) + WRITE_TIME > LIMIT {
+                return Err("copying took longer than a member paused writes".to_owned());
+            }
             let written = match &mut self.target {
                 CopyTarget::Own => write(self.own, &entries, false),
                 CopyTarget::Other(_, node) => write(node, &entries, true),
