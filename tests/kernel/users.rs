@@ -32,7 +32,8 @@ fn the_kernel_answers_only_users_that_may_ask() {
     assert_eq!(admin.ask("AUTH all p"), Value::ok());
     fs::write(&path, users).expect("written");
     assert_eq!(admin.ask("ACL LOAD"), Value::ok());
-    assert!(first.try_send(GET.as_bytes()).is_err() || first.try_reply().is_err(), "its user was changed");
+    // Workers close connections in their next wake-up.
+    until("its user is disconnected", || first.try_send(GET.as_bytes()).is_err() || first.try_reply().is_err());
 
     let before = count(&node, "flows_adopted");
     ask_often(&mut node.client(), "-NOAUTH Authentication required.\r\n");
