@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use dynomite_user::coordinator::ConsistencyLevel;
+
 use super::{MOVE_PAUSE, Member, Phase, World, place};
 use crate::faults::Fault;
 use crate::network::{Holder, MachineId, Port};
@@ -20,6 +22,8 @@ impl World {
                 self.has_lost_hints = true;
                 if !has_disk {
                     self.members[*node].hints = b"lost".to_vec();
+                    // Most replicas decide now, and they may all have missed a write that a single one has acknowledged.
+                    self.oracle.is_lossy |= self.levels.write == ConsistencyLevel::DcOne;
                 }
             }
             Fault::Partition { nodes, .. } => {
