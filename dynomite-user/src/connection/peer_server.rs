@@ -179,6 +179,7 @@ impl<H: Host> Worker<H> {
                     self.end_peer(index);
                 }
                 DecodedRequest::Gossip { consumed, id, message, is_ours, payload } => {
+                    self.stats.bump(Stat::gossip_received);
                     self.on_gossip(index, (message, id), is_ours, payload);
                     done += consumed;
                 }
@@ -293,7 +294,6 @@ impl<H: Host> Worker<H> {
 
     /// Replies to one of our nodes with the table of members. The control thread looks at everything else.
     fn on_gossip(&mut self, index: usize, (message, id): (Message, u64), is_ours: bool, payload: &[u8]) {
-        self.stats.bump(Stat::gossip_received);
         let (Some(inbox), Some(client)) = (&self.inbox, self.io.clients.get_mut(index)) else { return };
         let kind = match (message, is_ours) {
             (Message::Gossip, true) => {

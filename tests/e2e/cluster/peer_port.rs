@@ -48,6 +48,13 @@ fn requests_as_c_nodes_write_them() {
         b"   $2014$ 3 5 0 2 1 *1 d *9\r\n$3\r\nbar\r\n",
     );
     assert_eq!(node.stat("gossip_received"), 4);
+    // A message whose head arrives alone counts once.
+    let (mut peer, head, before) = (connect(&node), b"   $2014$ 0 7 0 1 1 *1 a *37\r\n", node.stat("peer_bytes_in"));
+    peer.send(head);
+    until("the head is read", || node.stat("peer_bytes_in") == before + head.len() as u64);
+    peer.send(&[b"dc1", &message(EXECUTE, 3, true, &words("GET foo"))[..]].concat());
+    assert_eq!(peer.message().payload.text(), "bar");
+    assert_eq!(node.stat("gossip_received"), 5);
     assert_eq!(node.stat("peer_garbage_bytes"), 0);
 }
 
