@@ -215,7 +215,8 @@ fn gossip_is_exchanged_with_c_nodes() {
 
     // An operator's state wins over any gossip.
     ours.get("/state/standby");
+    let heard = ours.stat("gossip_received");
     say(4, now + 2);
-    until("it was heard", || ours.stat("gossip_received") >= 4);
+    until("it was heard", || ours.stat("gossip_received") > heard);
     assert_eq!(ours.get("/state/get_state"), "State: STANDBY\n");
 }
