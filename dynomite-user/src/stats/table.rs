@@ -231,7 +231,7 @@ stats! {
         replays_repeated, Counter, "pops sent to a replica again, because it had not yet received the element";
         reads_repeated, Counter, "times a safe read was asked again because its replicas differed";
         writes_missed, Counter, "writes that one of several replicas did not apply or confirm; missed_writes_by_reason says why";
-        orders_in_doubt, Counter, "transactions and scripts that met others on the same keys, begun at another node: replicas copy these keys";
+        orders_in_doubt, Counter, "writes that replicas may have executed in different orders: they copy these keys";
         replicas_avoided, Gauge, "replicas that are asked last because they were slow lately; each worker counts its own";
         links_reset, Counter, "links to peers reset because a write on them failed without an answer";
         split_requests, Counter, "requests split over several owners";

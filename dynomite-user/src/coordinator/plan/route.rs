@@ -197,6 +197,10 @@ impl Plan {
         before.into_iter().find(|role| *role != TargetRole::Standby).unwrap_or(TargetRole::Vote)
     }
 
+    pub fn in_datacenter(&self, datacenter: u8) -> impl Iterator<Item = &Target> {
+        self.targets.iter().filter(move |target| target.datacenter == datacenter)
+    }
+
     /// Returns the standby for the target at `index`.
     pub fn standby_of(&self, index: usize) -> Option<usize> {
         self.targets.get(index + 1).filter(|next| next.role == TargetRole::Standby).map(|_| index + 1)

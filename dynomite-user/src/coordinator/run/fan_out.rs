@@ -296,7 +296,10 @@ impl Flight {
                 cx.effects,
             );
             match sent {
-                Ok(()) => cx.stats.add(Stat::remote_peer_failover_requests, target.is_failover.into()),
+                Ok(()) => {
+                    self.forwarders.on_sent(fan.gather.plan(), target, cx.now);
+                    cx.stats.add(Stat::remote_peer_failover_requests, target.is_failover.into());
+                }
                 Err(error) => {
                     let plan = fan.gather.plan();
                     let has_failover = plan.need == route::Need::One && plan.standby_of(at).is_some();
@@ -329,7 +332,9 @@ impl Flight {
         };
         let target = fan.gather.plan().targets[usize::from(number)];
         fan.send(target, ticket.leg(number), *kind, &mut self.local_datastore, &self.repair_state.known, cx.effects)
-            .map_err(|error| fan.on_fault(number, fault_of(error, target.peer), *kind, cx.stats, cx.effects))
+            .map_err(|error| fan.on_fault(number, fault_of(error, target.peer), *kind, cx.stats, cx.effects))?;
+        self.forwarders.on_sent(fan.gather.plan(), target, cx.now);
+        Ok(())
     }
 }
 

@@ -80,7 +80,7 @@ impl<T> InFlight<T> {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &T> {
-        self.slots.iter().filter_map(|slot| slot.value.as_ref())
+        self.slots.iter().filter_map(|slot| slot.value.as_ref()).take(self.len)
     }
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {

@@ -55,8 +55,7 @@ pub(in crate::coordinator) fn count_target(
     match target.ask {
         Ask::Execute => count(target, why, frame, stats, effects),
         Ask::Forward => {
-            let replicas = plan.targets.iter().filter(|other| other.datacenter == target.datacenter);
-            replicas.for_each(|replica| count(replica, why, frame, stats, effects));
+            plan.in_datacenter(target.datacenter).for_each(|replica| count(replica, why, frame, stats, effects));
         }
     }
 }

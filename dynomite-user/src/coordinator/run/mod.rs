@@ -5,6 +5,7 @@ pub mod deadlines;
 pub mod early;
 pub mod explain;
 pub mod fan_out;
+mod forwarders;
 pub mod gather;
 pub mod in_flight;
 pub mod local_datastore;
@@ -29,6 +30,7 @@ use crate::coordinator::repair::BackgroundTask;
 use crate::coordinator::repair::RepairState;
 use crate::coordinator::run::early::EarlyReplay;
 use crate::coordinator::run::fan_out::FanOut;
+use crate::coordinator::run::forwarders::Forwarders;
 use crate::coordinator::run::in_flight::InFlight;
 use crate::coordinator::run::in_flight::Ticket;
 use crate::coordinator::run::local_datastore::LocalDatastore;
@@ -51,6 +53,7 @@ pub(in crate::coordinator) struct Flight {
     pub tickets: InFlight<RequestState>,
     pub local_datastore: LocalDatastore,
     pub suspects: Suspects,
+    forwarders: Forwarders,
     pub repair_state: RepairState,
     /// Number of `Work::Early`.
     pub early: usize,
@@ -142,6 +145,7 @@ impl Flight {
             tickets: InFlight::default(),
             local_datastore,
             suspects: Suspects::default(),
+            forwarders: Forwarders::default(),
             repair_state: RepairState::default(),
             early: 0,
         }
@@ -210,7 +214,7 @@ impl<'a> Step<'a> {
 }
 
 /// Sends a frame to one target: the only way to a peer, and to the keys of the datastore. `ask_one` bypasses the node's state for
-/// commands of operators and those without keys.
+/// commands of operators, those without keys, and peers that copy keys.
 pub(in crate::coordinator) fn send(
     local_datastore: &mut LocalDatastore,
     (peer, ask): (PeerId, Ask),

@@ -26,16 +26,19 @@ impl Flight {
         reply: Reply<'a>,
         cx: &mut Context<'_, impl Effects>,
     ) -> Step<'a> {
-        let Some((fan, kind)) = self.fan(ticket) else { return Step::Waiting };
+        let Some(RequestState { work: Work::FanOut(fan), kind, started, .. }) = self.tickets.get_mut(ticket) else {
+            return Step::Waiting;
+        };
         let reply = fan.unwrap_reply(number, reply);
         let unanswering = fan.unanswering(number, reply);
         let step = if fan.repair.is_some() {
             self.observe(RepairEvent::Reply { ticket, number, reply }, cx)
-        } else if kind == Kind::Write
+        } else if *kind == Kind::Write
             && let Some(outcome) = fan.on_write_answered(number, reply, cx)
         {
             self.on_outcome(ticket, outcome, None, cx)
         } else {
+            self.forwarders.on_reply(fan.written(), number, *started, cx);
             let outcome = fan.gather.on_reply(number, reply);
             self.on_outcome(ticket, outcome, Some(reply), cx)
         };
