@@ -28,6 +28,8 @@ const WRITES_PER_SECOND: u32 = 20_000;
 /// Writes that a client sends at once, so that two processors have time left for the copying.
 const PIPELINE: u32 = 8;
 const PHASES: [&str; 3] = ["all are there", "one is away", "it gets what it has missed"];
+/// The length of the first phase.
+const BEFORE: Duration = Duration::from_secs(10);
 /// Until two datastores are equal.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Hints for the measurement of their cost.
@@ -39,7 +41,8 @@ type Latencies = [Vec<u32>; PHASES.len()];
 pub fn run(args: &Args) -> Result<()> {
     machine::raise_open_files()?;
     let away = Duration::from_secs_f64(args.seconds.unwrap_or(if args.quick { 5.0 } else { 60.0 }));
-    let shape = Shape::redis(1, 3, 1);
+    let directory = tempfile::tempdir()?;
+    let shape = Shape::redis(1, 3, 1).line(&format!("hints_directory: {}", directory.path().display()));
     let datastores: Option<Vec<Datastore>> = (0..3).map(|_| Datastore::redis()).collect();
     let datastores = datastores.context("redis-server is needed")?;
     let hosts = cluster::places(&shape);
@@ -63,29 +66,22 @@ pub fn run(args: &Args) -> Result<()> {
                 scope.spawn(move || write(Client::connect(address), seed, phase, is_over))
             })
             .collect();
-        std::thread::sleep(away.min(Duration::from_secs(5)));
+        std::thread::sleep(away.min(BEFORE));
         nodes[2].kill();
         phase.store(1, Ordering::Relaxed);
         std::thread::sleep(away);
         let missed = pending(&nodes[0]);
-        nodes[2].restart();
         phase.store(2, Ordering::Relaxed);
-        let (started, mut copying) = (Instant::now(), None);
+        let started = Instant::now();
+        nodes[2].restart();
         while pending(&nodes[0]) > 0 {
             if started.elapsed() > PATIENCE {
                 is_over.store(true, Ordering::Relaxed);
                 bail!("{} keys are still missing after {PATIENCE:?}", pending(&nodes[0]));
             }
-            if copying.is_none() && nodes[2].try_stat("keys_healed").is_some_and(|keys| keys > 0) {
-                copying = Some(Instant::now());
-            }
-            std::thread::sleep(Duration::from_millis(5));
+            std::thread::sleep(Duration::from_millis(50));
         }
-        let healed_in = Healed {
-            after: started.elapsed(),
-            copying: copying.map_or(started.elapsed(), |copying| copying.elapsed()),
-            keys: nodes[2].stat("keys_healed"),
-        };
+        let healed_in = Healed { after: started.elapsed(), keys: nodes[2].stat("keys_healed") };
         is_over.store(true, Ordering::Relaxed);
         let mut latencies = Latencies::default();
         for writer in writers {
@@ -127,7 +123,7 @@ pub fn run(args: &Args) -> Result<()> {
 
     let mut table =
         "| SET, INCR, LPUSH, HSET and EXPIRE of 16 clients × 8 deep, while | per second | p50 | p99 | p99.9 |\n|---|---|---|---|---|\n".to_owned();
-    let seconds = [away.min(Duration::from_secs(5)), away, healed_in.after].map(|time| time.as_secs_f64());
+    let seconds = [away.min(BEFORE), away, healed_in.after].map(|time| time.as_secs_f64());
     let mut rows = Vec::new();
     for ((name, mut micros), seconds) in PHASES.iter().zip(latencies).zip(seconds) {
         micros.sort_unstable();
@@ -136,7 +132,7 @@ pub fn run(args: &Args) -> Result<()> {
         table += &format!("| {name} | {rate:.0} | {p50} µs | {p99} µs | {p999} µs |\n");
         rows.push(json!({ "phase": name, "per_second": rate, "p50": p50, "p99": p99, "p999": p999 }));
     }
-    let copied_per_second = healed_in.keys as f64 / healed_in.copying.as_secs_f64();
+    let copied_per_second = healed_in.keys as f64 / healed_in.after.as_secs_f64();
     let compared_per_second = compared as f64 / compared_in.as_secs_f64();
     let hint_nanos = hint_cost();
     table += &format!(
@@ -172,8 +168,6 @@ pub fn run(args: &Args) -> Result<()> {
 struct Healed {
     /// Since the start of its node.
     after: Duration,
-    /// The copying alone.
-    copying: Duration,
     keys: u64,
 }
 
@@ -184,7 +178,8 @@ fn write(mut client: Client, seed: u64, phase: &AtomicU8, is_over: &AtomicBool) 
     let mut next = Instant::now();
     while !is_over.load(Ordering::Relaxed) {
         std::thread::sleep(next.saturating_duration_since(Instant::now()));
-        next = Instant::now().max(next + interval);
+        // With equal intervals, one stall would let all clients send at the same moments from then on.
+        next += interval.mul_f64(0.5 + random.below(1000) as f64 / 1000.0);
         let at = usize::from(phase.load(Ordering::Relaxed));
         let mut bytes = Vec::new();
         for _ in 0..PIPELINE {
