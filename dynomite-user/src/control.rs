@@ -135,6 +135,7 @@ pub struct Control {
     reads: Reads,
     /// See `lack`.
     lacks: AtomicU8,
+    has_exact_hints: AtomicBool,
     pub datastore_check: datastore_check::DatastoreCheck,
     /// How often the datastore's data were replaced by those of a replica.
     fills: AtomicU64,
@@ -175,6 +176,7 @@ impl Control {
             hints: Hints::default(),
             reads: Reads::default(),
             lacks: AtomicU8::new(0),
+            has_exact_hints: AtomicBool::new(false),
             datastore_check: Default::default(),
             fills: AtomicU64::new(0),
             listeners: Mutex::default(),

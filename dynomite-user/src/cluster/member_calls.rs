@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::environment::Environment;
 use crate::connection::conversation::Conversation;
-use crate::control::write_pause::{PauseScope, PauseStatus, PauseStep, Place};
+use crate::control::write_pause::{PAUSE_MAX, PauseScope, PauseStatus, PauseStep, Place};
 use crate::healing::catch_up::Key;
 use crate::healing::hints::Backlog;
 use crate::ring::PeerId;
@@ -67,6 +67,11 @@ pub fn hints_question<'w>(place: &'w Place, token: &'w str, what: &'w str) -> Ve
     ["DYNO_HINTS", &place.datacenter, &place.rack, token, what].map(str::as_bytes).to_vec()
 }
 
+/// Sends all members a statement or a question about the node at this place, and returns their answers.
+pub fn tell(members: &mut [CalledMember], place: &Place, what: &str) -> Result<Vec<String>, String> {
+    ask_all(members, &hints_question(place, &place.token.0.to_string(), what), Conversation::receive)
+}
+
 /// Returns what each member knows of a replica that has missed writes: how far it is behind, and at most `max` of the keys.
 pub fn list_hints(members: &mut [CalledMember], place: &Place, max: usize) -> Result<Vec<(Backlog, Vec<Key>)>, String> {
     let (token, count) = (place.token.0.to_string(), max.to_string());
@@ -111,6 +116,12 @@ pub struct Pause {
     pub place: Place,
     pub scope: PauseScope,
     pub limit: Duration,
+}
+
+/// Returns the limit for a pause in which keys are copied, if a question to all members takes `round_trip`. Such a pause has about nine
+/// questions.
+pub fn pause_limit(round_trip: Duration) -> Duration {
+    (round_trip * 16).clamp(Duration::from_secs(2), PAUSE_MAX)
 }
 
 /// Returns the time between two questions to all members, if they have been asked the same for so long.

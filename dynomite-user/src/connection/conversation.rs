@@ -142,20 +142,12 @@ impl Conversation {
         }
     }
 
-    /// Sends a command of memcached whose reply is one line, and returns that.
-    pub fn ask_line(&mut self, request: &[u8]) -> io::Result<String> {
+    /// Sends several commands of memcached, and returns the frames of their replies.
+    pub fn ask_memcached(&mut self, requests: &[Vec<u8>], expect: Expect) -> io::Result<Vec<Vec<u8>>> {
         let mut bytes = Vec::new();
-        self.wrap(request, Expect::Line, &mut bytes);
+        requests.iter().for_each(|request| self.wrap(request, expect, &mut bytes));
         self.write(&bytes)?;
-        self.receive_of(Expect::Line, |frame| Ok(String::from_utf8_lossy(frame).trim_end().to_owned()))
-    }
-
-    /// Sends a meta command of memcached, and returns its reply.
-    pub fn ask_meta(&mut self, request: &[u8]) -> io::Result<Vec<u8>> {
-        let mut bytes = Vec::new();
-        self.wrap(request, Expect::Meta, &mut bytes);
-        self.write(&bytes)?;
-        self.receive_of(Expect::Meta, |frame| Ok(frame.to_vec()))
+        requests.iter().map(|_| self.receive_of(expect, |frame| Ok(frame.to_vec()))).collect()
     }
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {

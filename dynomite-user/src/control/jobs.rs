@@ -163,11 +163,11 @@ impl Jobs {
     }
 
     /// The healer is about to look for something to do. `keys`: returns about how many there are.
-    pub fn begin_round(&self, keys: impl FnOnce() -> u64) {
+    pub fn begin_round(&self, before: JobProgress, keys: impl FnOnce() -> u64) {
         // It asks the datastore, which may hang. So the lock is taken afterwards.
         let keys = keys();
         if let Some(job) = current(&mut self.lock(), JobKind::Compare).filter(|job| job.phase == JobPhase::Waits) {
-            (job.phase, job.keys) = (JobPhase::Runs, keys);
+            (job.phase, job.before, job.keys) = (JobPhase::Runs, before, keys);
         }
     }
 
@@ -216,7 +216,7 @@ mod tests {
         // It came after the thread had looked.
         jobs.end_round(|| true, 6, none);
         assert_eq!(phase(), JobPhase::Waits);
-        jobs.begin_round(|| 100);
+        jobs.begin_round(JobProgress::default(), || 100);
         assert_eq!(begin("rebuild"), Err("job 1 (repair) is running: wait, or cancel it".to_owned()));
         jobs.end_round(|| true, 7, none);
         assert_eq!((phase(), jobs.all()[0].keys), (JobPhase::Runs, 100));
@@ -228,7 +228,7 @@ mod tests {
         assert_eq!((phase(), jobs.is_cancelled(JobKind::Compare)), (JobPhase::Cancelled, false));
         (0..20).for_each(|_| {
             begin("repair").expect("none runs");
-            jobs.begin_round(|| 0);
+            jobs.begin_round(JobProgress::default(), || 0);
             jobs.end_round(|| false, 9, none);
         });
         assert_eq!((jobs.all().len(), jobs.all()[0].id), (JOBS_MAX, 22));

@@ -22,6 +22,9 @@ pub enum MissingData {
 impl Control {
     /// The datastore lacks data, which are copied from other racks.
     pub fn lack(&self, what: MissingData) {
+        if !self.lacks(what) {
+            self.set_exact_hints(false);
+        }
         self.lacks.fetch_or(what as u8, Ordering::Relaxed);
         if self.state().is_complete() {
             self.set_state(NodeState::Resuming);
@@ -39,6 +42,17 @@ impl Control {
     /// Returns true if the node is not read because of that.
     pub fn catches_up(&self) -> bool {
         self.lacks_anything() && self.state() == NodeState::Resuming
+    }
+
+    /// Sets whether there are hints for everything that the datastore lacks.
+    pub fn set_exact_hints(&self, are_exact: bool) {
+        self.has_exact_hints.store(are_exact, Ordering::Relaxed);
+    }
+
+    /// Returns true if clients do not read this node, but other nodes may copy the keys for which it has no hint. Two nodes that were away may
+    /// need each other for that.
+    pub fn is_source_only(&self) -> bool {
+        self.catches_up() && !self.lacks(MissingData::Keys) && self.has_exact_hints.load(Ordering::Relaxed)
     }
 
     /// The datastore has these data now.

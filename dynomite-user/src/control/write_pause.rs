@@ -18,7 +18,7 @@ use crate::ring::topology::Node;
 use dynomite_common::token::Token;
 
 /// No pause lasts longer, whatever is asked for. Clients notice it as latency.
-pub const PAUSE_MAX: Duration = Duration::from_secs(2);
+pub const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Pauses at the same time. Workers count their writes for each of them.
 const GROUP_MAX: usize = 16;
 

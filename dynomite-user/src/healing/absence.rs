@@ -45,9 +45,8 @@ use super::session::HealingSession;
 use crate::cluster::environment::Environment;
 use crate::cluster::fill::{FillDecision, LIMIT, Quiet, all_are};
 use crate::cluster::member_calls::{
-    CalledMember, Pause, ask_all, begin_pause, call_members, hints_question, list_hints, pause, round_pause,
+    CalledMember, Pause, begin_pause, call_members, list_hints, pause, round_pause, tell,
 };
-use crate::connection::conversation::Conversation;
 use crate::control::MissingData;
 use crate::control::write_pause::{PAUSE_MAX, PauseScope, PauseStatus, PauseStep, Place};
 use crate::moment::Moment;
@@ -206,9 +205,9 @@ fn be_read(environment: &dyn Environment, missed_max: usize) -> Result<(), Obsta
     let (place, id) = (Place::of(topology.own()), environment.random().max(1));
     let paused = Pause { id, place, scope: PauseScope::Clients, limit: LIMIT };
     // Writes are not to wait for a link.
-    for (member, reaches) in tell(&mut members, &paused.place, "reaches")? {
+    for (reaches, member) in tell(&mut members, &paused.place, "reaches")?.iter().zip(&members) {
         if reaches != "1" {
-            return Err(format!("{member} has no link to this node yet").into());
+            return Err(format!("{} has no link to this node yet", member.name).into());
         }
     }
     check_hints(&mut members, &paused.place, missed_max)?;
@@ -281,13 +280,6 @@ fn ask_until_done(
             _ => return Err("a member does not learn that this node has all writes".to_owned().into()),
         }
     }
-}
-
-/// Sends all members a statement or a question about the node at this place. Returns their names and answers.
-fn tell(members: &mut [CalledMember], place: &Place, what: &str) -> Result<Vec<(String, String)>, String> {
-    let token = place.token.0.to_string();
-    let answers = ask_all(members, &hints_question(place, &token, what), Conversation::receive)?;
-    Ok(members.iter().map(|member| member.name.clone()).zip(answers).collect())
 }
 
 #[cfg(test)]

@@ -3,21 +3,16 @@
 //! Owns: the order of the steps, and the choice of the source. Knows nothing of: connections; the simulation runs it as well.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use super::compare::is_missing;
 use super::hints::MissedAt;
 use crate::cluster::fill::{FillDecision, Quiet};
-use crate::control::write_pause::{PAUSE_MAX, PauseStatus, PauseStep};
+use crate::control::write_pause::{PauseStatus, PauseStep};
 use crate::ring::PeerId;
 
 pub type Key = Box<[u8]>;
 /// In the form of `compare::SCRIPT`.
 pub type Digest = Vec<u8>;
-
-/// Writes of the keys wait no longer than this. Usually it is some milliseconds; between continents, each of about eight questions takes a
-/// fifth of a second.
-pub const LIMIT: Duration = PAUSE_MAX;
 
 /// A replica has missed writes of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use dynomite_common::token::Token;
 
-use super::catch_up::{BatchContext, CatchUpError, Digest, Healed, Key, LIMIT, Replica, StaleKey, catch_up, postponed};
+use super::catch_up::{BatchContext, CatchUpError, Digest, Healed, Key, Replica, StaleKey, catch_up, postponed};
 use super::hints::MissedAt;
 use super::pass::{add_hints, in_order, named, receive_digests, request_digests};
-use super::restarts::uptime;
+use super::restarts::uptime_in;
 use crate::cluster::environment::Environment;
 use crate::cluster::member_calls::{
     CalledMember, Pause, ask_all, begin_pause, hints_question, node_of, pause, round_pause,
 };
 use crate::connection::conversation::Conversation;
-use crate::control::write_pause::{PauseScope, PauseStatus, PauseStep, Place};
+use crate::control::write_pause::{PauseStatus, PauseStep, Place};
 use crate::coordinator::clients::hint_requests::BEHIND_WORDS;
 use crate::moment::Moment;
 use crate::ring::{PeerId, Topology, snitch};
@@ -44,7 +44,7 @@ pub enum CopyTarget<'a> {
 }
 
 impl CopyTarget<'_> {
-    fn peer(&self) -> PeerId {
+    pub fn peer(&self) -> PeerId {
         if let CopyTarget::Other(peer, _) = self { *peer } else { PeerId::SELF }
     }
 }
@@ -68,23 +68,15 @@ pub struct Batch<'a> {
 impl<'a> Batch<'a> {
     pub fn new(
         environment: &'a dyn Environment,
-        place: Place,
-        keys: &[Key],
+        pause: Pause,
+        readable: Vec<PeerId>,
         members: &'a mut [CalledMember],
         own: &'a mut Conversation,
         target: CopyTarget<'a>,
     ) -> Batch<'a> {
-        let scope = PauseScope::of(keys.iter().map(|key| environment.token(key)).collect());
-        let pause = Pause { id: environment.random().max(1), place, scope, limit: LIMIT };
-        let topology = environment.topology();
-        let is_normal = |peer: &PeerId| {
-            topology.node(*peer).map(|node| environment.peer(node)).is_some_and(|view| view.is_up && view.is_normal)
-        };
-        let others = members.iter().map(|member| member.peer).filter(is_normal);
-        let readable = others.chain([PeerId::SELF, target.peer()]).collect();
         Batch {
             environment,
-            topology,
+            topology: environment.topology(),
             members,
             own,
             target,
@@ -117,7 +109,7 @@ impl Batch<'_> {
     /// Returns true if the copying was the smaller part of the pause, so that more keys would not make it much longer.
     pub fn was_quick(&self) -> bool {
         let doubled = self.environment.now().since(self.started) + self.copy_time;
-        doubled < LIMIT && self.rounds.iter().min().is_some_and(|round| self.copy_time < *round * ROUNDS_MAX)
+        doubled < self.pause.limit && self.rounds.iter().min().is_some_and(|round| self.copy_time < *round * ROUNDS_MAX)
     }
 
     fn conversation(&mut self, peer: PeerId) -> Result<&mut Conversation, String> {
@@ -203,9 +195,6 @@ impl BatchContext for Batch<'_> {
     fn copy(&mut self, source: PeerId, keys: &[&Key]) -> Result<(), String> {
         let has_times = self.environment.settings().has_times;
         let started = self.environment.now();
-        if uptime(self.conversation(source)?).map_err(|error| named(source, &error))? < UPTIME_MIN {
-            return Err("the datastore of a replica has just been started".to_owned());
-        }
         let (mut rest, mut size) = (keys, CHUNK);
         while let Some(chunk @ [_, ..]) = rest.split_off(..size.min(rest.len())) {
             let entries =
@@ -213,7 +202,7 @@ impl BatchContext for Batch<'_> {
             let bytes: usize = entries.iter().flat_map(|entry| &entry.dump).map(Vec::len).sum();
             size = (CHUNK_BYTES / (1 + bytes / chunk.len())).max(CHUNK);
             // No member's pause ends before this. Afterwards the copy could replace a newer write until the key is copied again.
-            if self.environment.now().since(self.started) + WRITE_TIME > LIMIT {
+            if self.environment.now().since(self.started) + WRITE_TIME > self.pause.limit {
                 return Err("copying took longer than a member paused writes".to_owned());
             }
             let written = match &mut self.target {
@@ -266,8 +255,12 @@ fn read(source: &mut Conversation, keys: &[&Key], has_times: bool) -> io::Result
             commands.extend(TIMES.map(|set| vec![&b"ZSCORE"[..], set, key]));
         }
     }
+    commands.push(vec![b"INFO", b"server"]);
     let replies = source.ask_many(&commands)?;
-    let replies = replies.iter().map(|frame| string(frame)).collect::<io::Result<Vec<_>>>()?;
+    let mut replies = replies.iter().map(|frame| string(frame)).collect::<io::Result<Vec<_>>>()?;
+    if uptime_in(&String::from_utf8_lossy(&replies.pop().flatten().unwrap_or_default())) < UPTIME_MIN {
+        return Err(io::Error::other("its datastore has just been started"));
+    }
     let per_key = replies.len() / with_fields.len().max(1);
     let entries = with_fields.into_iter().zip(replies.chunks(per_key.max(1))).map(|(key, replies)| {
         let time_to_live = time_to_live(replies[1].as_deref());

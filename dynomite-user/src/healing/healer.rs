@@ -303,16 +303,24 @@ fn content(environment: &dyn Environment, is_first: bool) -> Result<InitialConte
     if own.ask(&["EXISTS", INCOMPLETE]).is_ok_and(|count| count == "1") {
         return Ok(InitialContent::Incomplete);
     }
-    let has_keys = own.key_count() != Some(0);
-    if has_keys && is_restarted(environment, uptime(&mut own).map_err(|error| error.to_string())?)? {
+    let (has_keys, own_uptime) = (own.key_count() != Some(0), uptime(&mut own).map_err(|error| error.to_string())?);
+    let is_recent = own_uptime <= RECENT_SECONDS;
+    if has_keys && is_first && !is_recent {
+        return Ok(InitialContent::Complete);
+    }
+    let replicas: Vec<_> = other_racks(&environment.topology()).into_iter().flatten().collect();
+    let mut session = HealingSession::open(environment)?;
+    // After a reboot of this host it may have an old snapshot, or only the writes since this node's start.
+    let was_running_before = |peer: &PeerId| {
+        session.node(*peer).ok().and_then(|node| uptime(node).ok()) > Some(own_uptime + TOGETHER_SECONDS)
+    };
+    if has_keys && is_recent && replicas.iter().any(was_running_before) {
         return Ok(InitialContent::Incomplete);
     }
     if has_keys && is_first {
         return Ok(InitialContent::Complete);
     }
     // Keys of other ranges are no sign of a loss, unless there is no replica.
-    let replicas: Vec<_> = other_racks(&environment.topology()).into_iter().flatten().collect();
-    let mut session = HealingSession::open(environment)?;
     let has_replica = session.members.iter().any(|member| replicas.contains(&member.peer));
     let others = session.members.iter_mut().filter(|member| replicas.is_empty() || replicas.contains(&member.peer));
     let most = if is_first { 0 } else { 2 * own.key_count().unwrap_or(0) };
@@ -330,19 +338,6 @@ fn content(environment: &dyn Environment, is_first: bool) -> Result<InitialConte
     let is_unknown = others.iter().any(|(_, count)| count.is_none())
         || !has_replica && !replicas.is_empty() && !absence::has_c(environment);
     Ok(if is_unknown { InitialContent::Unknown } else { InitialContent::Complete })
-}
-
-/// Returns true if the datastore was started a short time ago, and that of a replica was running before, as after a reboot of this host. It
-/// may have an old snapshot then, or only the writes since this node's start.
-fn is_restarted(environment: &dyn Environment, own_uptime: u64) -> Result<bool, String> {
-    if own_uptime > RECENT_SECONDS {
-        return Ok(false);
-    }
-    let mut session = HealingSession::open(environment)?;
-    Ok(other_racks(&environment.topology()).into_iter().flatten().any(|peer| {
-        let theirs = session.node(peer).ok().and_then(|node| uptime(node).ok());
-        theirs > Some(own_uptime + TOGETHER_SECONDS)
-    }))
 }
 
 fn heal(
@@ -382,6 +377,7 @@ fn compare_if_unknown(
     let backlogs: BTreeMap<PeerId, Backlog> = others.chain([(PeerId::SELF, own)]).collect();
     let cause = backlogs.values().filter_map(|backlog| backlog.cause).max();
     let needs_rebuild = is_asked || backlogs.values().any(Backlog::needs_rebuild);
+    control.set_exact_hints(!is_asked && cause != Some(UnknownCause::LostHints));
     // Hints that were lost while this node was away were most likely for it.
     let is_suspect = cause.is_some() && control.lacks(MissingData::Writes);
     let racks = if needs_rebuild || is_suspect { session.source_racks()? } else { Vec::new() };
@@ -399,7 +395,7 @@ fn compare_if_unknown(
         return Err("other replicas have far fewer keys than this one: nothing is replaced".to_owned());
     }
     // Others answer reads meanwhile.
-    match own.needs_rebuild() && !racks.is_empty() {
+    match own.needs_rebuild() && !racks.is_empty() && absence::can_wait(environment) {
         true => control.lack(MissingData::Lost),
         false => control.has(MissingData::Lost),
     }

@@ -43,6 +43,10 @@ impl MissedAt {
         if is_certain { MissedAt { certainly: at, perhaps: 0 } } else { MissedAt { certainly: 0, perhaps: at } }
     }
 
+    fn last(self) -> u64 {
+        self.certainly.max(self.perhaps)
+    }
+
     pub fn or(self, other: MissedAt) -> MissedAt {
         MissedAt { certainly: self.certainly.max(other.certainly), perhaps: self.perhaps.max(other.perhaps) }
     }
@@ -258,11 +262,25 @@ impl Hints {
 
     /// The replica has these keys now as the others have them.
     pub fn remove<'a>(&self, place: &Place, keys: impl IntoIterator<Item = &'a [u8]>) {
+        self.remove_if(place, keys, |_, _| true);
+    }
+
+    /// The same without a pause of writes: a hint stays if the replica has missed another write since it was compared at `since`.
+    pub fn remove_older<'a>(&self, place: &Place, keys: impl IntoIterator<Item = &'a [u8]>, since: u64) {
+        self.remove_if(place, keys, |replica, key| replica.missed_at(key).last() < since);
+    }
+
+    fn remove_if<'a>(
+        &self,
+        place: &Place,
+        keys: impl IntoIterator<Item = &'a [u8]>,
+        is_healed: impl Fn(&ReplicaHints, &[u8]) -> bool,
+    ) {
         let mut book = self.lock();
         let HintTable { replicas, counts, unsaved, .. } = &mut *book;
         let Some(replica) = replicas.iter_mut().find(|replica| replica.place == *place) else { return };
         for key in keys {
-            if replica.remove(key) {
+            if is_healed(replica, key) && replica.remove(key) {
                 counts.healed += 1;
                 unsaved.write(place, HintRecord::Healed { key });
             }
@@ -358,7 +376,7 @@ impl HintTable {
                 hint_log::write(place, HintRecord::Unknown { at, cause }, &mut out);
             }
             for (key, at) in &replica.keys {
-                let (at, is_certain) = (at.certainly.max(at.perhaps), at.certainly != 0);
+                let (at, is_certain) = (at.last(), at.certainly != 0);
                 hint_log::write(place, HintRecord::Missed { key, at, is_certain }, &mut out);
             }
         }
@@ -453,6 +471,8 @@ mod tests {
         assert_eq!(hints.backlog(&place("a")), expected);
         assert_eq!(hints.behind(b"k"), [(place("a"), 9), (place("b"), 5)].map(of_time));
         assert_eq!((hints.some(&place("a"), 1).len(), hints.some(&place("a"), 9).len()), (1, 2));
+        hints.remove_older(&place("a"), [&b"k"[..]], 9);
+        assert_eq!(hints.backlog(&place("a")), expected);
         hints.remove(&place("a"), [&b"k"[..], b"unknown"]);
         assert_eq!(hints.some(&place("a"), 9), [b"l"[..].into()]);
         hints.remove(&place("a"), [&b"l"[..]]);

@@ -12,10 +12,13 @@ use super::pass::named;
 use crate::cluster::environment::Environment;
 use crate::connection::conversation::Conversation;
 use crate::control::write_pause::Place;
+use crate::protocol::reply::Expect;
 use crate::ring::{PeerId, snitch};
 use crate::stats::Stat;
 
-const BATCH: usize = 500;
+const BATCH: usize = 2000;
+/// Items that are asked for at once. Each may have a megabyte.
+const CHUNK: usize = 32;
 /// A write may be on its way to one of the two.
 pub const SETTLED: Duration = Duration::from_millis(50);
 /// Items that are written all the time are never equal when they are looked at.
@@ -68,39 +71,83 @@ impl Replicas<'_> {
         })
     }
 
-    pub fn get(&mut self, peer: PeerId, key: &Key) -> Result<Option<FetchedItem>, String> {
-        get(self.at(peer)?, key).map_err(|error| named(peer, &error))
-    }
-
-    /// Replaces the item that is held, unless it has changed since. Returns true if it was replaced.
-    pub fn put(
+    /// Sends all requests before it waits for a reply.
+    fn ask<T>(
         &mut self,
         peer: PeerId,
-        key: &Key,
-        wanted: Option<&FetchedItem>,
-        held: Option<&FetchedItem>,
-    ) -> Result<bool, String> {
-        let now = self.environment.wall_millis() / 1000;
-        put(self.at(peer)?, key, wanted, held, now).map_err(|error| named(peer, &error))
+        (requests, expect): (&[Vec<u8>], Expect),
+        parse: fn(&[u8]) -> io::Result<T>,
+    ) -> Result<Vec<T>, String> {
+        let replies = self.at(peer)?.ask_memcached(requests, expect);
+        replies
+            .and_then(|replies| replies.iter().map(|reply| parse(reply)).collect())
+            .map_err(|error| named(peer, &error))
     }
 
-    /// Replaces or deletes whatever is held, with commands that C nodes know.
-    pub fn set(&mut self, peer: PeerId, key: &Key, wanted: Option<&FetchedItem>) -> Result<(), String> {
-        let request = match wanted {
-            None => request(&[b"delete", key], None),
-            Some(item) => {
-                let (expiry, length) =
-                    (item.expiry(self.environment.wall_millis() / 1000), item.data.len().to_string());
-                request(&[b"set", key, &item.flags, expiry.as_bytes(), length.as_bytes()], Some(&item.data))
+    fn get_all<'k>(
+        &mut self,
+        peer: PeerId,
+        keys: impl Iterator<Item = &'k Key>,
+    ) -> Result<Vec<Option<FetchedItem>>, String> {
+        let requests: Vec<_> = keys.map(|key| request(&[b"mg", key, b"f", b"t", b"c", b"v"], None)).collect();
+        self.ask(peer, (&requests, Expect::Meta), item_of)
+    }
+
+    pub fn get(&mut self, peer: PeerId, key: &Key) -> Result<Option<FetchedItem>, String> {
+        Ok(self.get_all(peer, [key].into_iter())?.pop().flatten())
+    }
+
+    /// Stores an item unless there is one. Returns true if it was stored.
+    pub fn add(&mut self, peer: PeerId, key: &Key, item: &FetchedItem) -> Result<bool, String> {
+        let request = conditional_write(key, Some(item), None, self.environment.wall_millis() / 1000);
+        Ok(self.ask(peer, (&[request], Expect::Meta), is_changed)? == [true])
+    }
+
+    pub fn delete(&mut self, peer: PeerId, key: &Key) -> Result<(), String> {
+        self.ask(peer, (&[plain_write(key, None, 0)], Expect::Line), is_changed).map(drop)
+    }
+
+    /// Copies the items that differ, and removes the hints of the others. Returns the first ones, which must be looked at again.
+    fn copy(
+        &mut self,
+        source: PeerId,
+        target: &StaleReplica<'_>,
+        items: &[StaleItem],
+    ) -> Result<Vec<StaleItem>, String> {
+        let (now, keys) = (self.environment.wall_millis(), || items.iter().map(|item| &item.key));
+        let wanted = self.get_all(source, keys())?;
+        let held = if target.is_c { vec![None; items.len()] } else { self.get_all(target.peer, keys())? };
+        let (mut equal, mut writes, mut written) = (Vec::new(), Vec::new(), Vec::new());
+        for (StaleItem { key, copied }, (wanted, held)) in items.iter().zip(wanted.iter().zip(&held)) {
+            let unique = Some(wanted.as_ref().map(|item| item.unique.clone()).unwrap_or_default());
+            // The item of a C node is equal if the source's has not changed since it was copied.
+            if if target.is_c { *copied == unique } else { FetchedItem::is_equal(wanted, held) } {
+                equal.push(&**key);
+                continue;
             }
-        };
-        self.command(peer, &request)
+            writes.push(match target.is_c {
+                true => plain_write(key, wanted.as_ref(), now / 1000),
+                false => conditional_write(key, wanted.as_ref(), held.as_ref(), now / 1000),
+            });
+            written.push(StaleItem { key: key.clone(), copied: unique });
+        }
+        self.environment.control().hints().remove_older(target.place, equal, now);
+        self.ask(target.peer, (&writes, if target.is_c { Expect::Line } else { Expect::Meta }), is_changed)?;
+        self.environment.stats().add(Stat::keys_healed, written.len() as u64);
+        Ok(written)
     }
+}
 
-    fn command(&mut self, peer: PeerId, request: &[u8]) -> Result<(), String> {
-        let reply = self.at(peer)?.ask_line(request).map_err(|error| named(peer, &error))?;
-        if matches!(reply.as_str(), "OK" | "STORED" | "DELETED" | "NOT_FOUND") { Ok(()) } else { Err(reply) }
-    }
+struct StaleReplica<'a> {
+    peer: PeerId,
+    place: &'a Place,
+    is_c: bool,
+}
+
+struct StaleItem {
+    key: Key,
+    /// The CAS value of the source's item when it was copied; empty if there was none.
+    copied: Option<Vec<u8>>,
 }
 
 /// Returns the nearest replica that can be read among those that have the most of the key's writes. That may be `target`.
@@ -131,39 +178,33 @@ pub fn heal(environment: &dyn Environment, place: &Place, is_read: bool) -> Resu
     // It has missed flush_all, or writes of unknown keys. An item that is missing is no harm in a cache, and an old one is.
     let unknown_at = hints.backlog(place).unknown_at;
     if unknown_at != 0 && !is_c {
-        replicas.command(target, b"flush_all\r\n")?;
+        replicas.ask(target, (&[request(&[b"flush_all"], None)], Expect::Line), is_changed)?;
         tracing::info!("{}:{} was flushed, because it had missed writes", place.datacenter, place.rack);
         hints.remove_unknown(place, unknown_at);
     }
     // Keys whose source cannot be read, or that are written all the time, wait for the next round.
     let all = if is_read { hints.some(place, usize::MAX) } else { Vec::new() };
-    let mut all = all.into_iter().filter_map(|key| Some((source(environment, &key, target)?, key, None)));
-    while !environment.control().is_leaving() {
-        let mut keys: Vec<(PeerId, Key, Option<Vec<u8>>)> = all.by_ref().take(BATCH).collect();
-        if keys.is_empty() {
-            break;
-        }
-        let pace = Duration::from_secs(keys.len() as u64) / environment.settings().keys_per_second.max(1);
-        for _ in 0..LOOKS {
-            for (source, key, copied) in std::mem::take(&mut keys) {
-                let wanted = if source == target { None } else { replicas.get(source, &key)? };
-                let unique = Some(wanted.as_ref().map(|item| item.unique.clone()).unwrap_or_default());
-                let held = if is_c || source == target { None } else { replicas.get(target, &key)? };
-                // The item of a C node is equal if the source's has not changed since it was copied.
-                if source == target || if is_c { copied == unique } else { FetchedItem::is_equal(&wanted, &held) } {
-                    hints.remove(place, [&*key]);
-                    continue;
-                }
-                match is_c {
-                    true => replicas.set(target, &key, wanted.as_ref())?,
-                    false => _ = replicas.put(target, &key, wanted.as_ref(), held.as_ref())?,
-                }
-                environment.stats().bump(Stat::keys_healed);
-                keys.push((source, key, unique));
+    let stale = StaleReplica { peer: target, place, is_c };
+    for batch in all.chunks(BATCH).take_while(|_| !environment.control().is_leaving()) {
+        let mut by_source = BTreeMap::<PeerId, Vec<StaleItem>>::new();
+        for key in batch {
+            match source(environment, key, target) {
+                Some(source) if source == target => hints.remove(place, [&**key]),
+                Some(source) => by_source.entry(source).or_default().push(StaleItem { key: key.clone(), copied: None }),
+                None => {}
             }
-            if keys.is_empty() {
+        }
+        for _ in 0..LOOKS {
+            for (source, items) in &mut by_source {
+                for chunk in std::mem::take(items).chunks(CHUNK) {
+                    items.extend(replicas.copy(*source, &stale, chunk)?);
+                }
+            }
+            let written: usize = by_source.values().map(Vec::len).sum();
+            if written == 0 {
                 break;
             }
+            let pace = Duration::from_secs(written as u64) / environment.settings().keys_per_second.max(1);
             environment.sleep(SETTLED.max(pace));
         }
     }
@@ -190,9 +231,9 @@ fn request(words: &[&[u8]], data: Option<&[u8]>) -> Vec<u8> {
     line
 }
 
-fn get(from: &mut Conversation, key: &Key) -> io::Result<Option<FetchedItem>> {
-    let reply = from.ask_meta(&request(&[b"mg", key, b"f", b"t", b"c", b"v"], None))?;
-    let end = memchr::memchr(b'\n', &reply).ok_or(io::ErrorKind::InvalidData)?;
+/// Parses the reply to `mg`.
+fn item_of(reply: &[u8]) -> io::Result<Option<FetchedItem>> {
+    let end = memchr::memchr(b'\n', reply).ok_or(io::ErrorKind::InvalidData)?;
     let line = String::from_utf8_lossy(&reply[..end]).into_owned();
     let mut words = line.split_whitespace();
     match words.next() {
@@ -210,27 +251,29 @@ fn get(from: &mut Conversation, key: &Key) -> io::Result<Option<FetchedItem>> {
     }
 }
 
-fn put(
-    to: &mut Conversation,
-    key: &Key,
-    wanted: Option<&FetchedItem>,
-    held: Option<&FetchedItem>,
-    now: u64,
-) -> io::Result<bool> {
+/// Returns a request that replaces the item that is held, unless it has changed since. `now`: seconds since 1970.
+fn conditional_write(key: &Key, wanted: Option<&FetchedItem>, held: Option<&FetchedItem>, now: u64) -> Vec<u8> {
     let unique = held.map(|held| [b"C", held.unique.as_slice()].concat());
     let unique: &[u8] = unique.as_deref().unwrap_or(b"ME");
-    let reply = match wanted {
-        None => to.ask_meta(&request(&[b"md", key, unique], None))?,
-        Some(item @ FetchedItem { flags, data, .. }) => {
-            let (length, flags) = (data.len().to_string(), [b"F", flags.as_slice()].concat());
-            let time = [b"T", item.expiry(now).as_bytes()].concat();
-            to.ask_meta(&request(&[b"ms", key, length.as_bytes(), &flags, &time, unique], Some(data)))?
-        }
-    };
-    match reply.get(..2) {
-        Some(b"HD") => Ok(true),
-        Some(b"NS" | b"EX" | b"NF") => Ok(false),
-        _ => Err(io::Error::other(String::from_utf8_lossy(&reply).trim_end().to_owned())),
+    let Some(item @ FetchedItem { flags, data, .. }) = wanted else { return request(&[b"md", key, unique], None) };
+    let (length, flags) = (data.len().to_string(), [b"F", flags.as_slice()].concat());
+    let time = [b"T", item.expiry(now).as_bytes()].concat();
+    request(&[b"ms", key, length.as_bytes(), &flags, &time, unique], Some(data))
+}
+
+/// Returns a request that replaces or deletes whatever is held. C nodes know these commands.
+fn plain_write(key: &Key, wanted: Option<&FetchedItem>, now: u64) -> Vec<u8> {
+    let Some(item) = wanted else { return request(&[b"delete", key], None) };
+    let (expiry, length) = (item.expiry(now), item.data.len().to_string());
+    request(&[b"set", key, &item.flags, expiry.as_bytes(), length.as_bytes()], Some(&item.data))
+}
+
+/// Parses the reply to a write.
+fn is_changed(reply: &[u8]) -> io::Result<bool> {
+    match reply.trim_ascii_end() {
+        b"HD" | b"OK" | b"STORED" | b"DELETED" => Ok(true),
+        b"NS" | b"EX" | b"NF" | b"NOT_FOUND" => Ok(false),
+        error => Err(io::Error::other(String::from_utf8_lossy(error).into_owned())),
     }
 }
 

@@ -103,7 +103,6 @@ impl HealingSession<'_> {
                 is_complete = is_complete && self.compare_scanned(peer, pass, &mut found, meanwhile)?;
             }
         }
-        self.environment.stats().add(Stat::keys_differing, found.differing.len() as u64);
         if is_complete {
             let stats = self.environment.stats();
             stats.set(Stat::keys_divergent, found.differing.len() as u64);
@@ -260,6 +259,7 @@ impl HealingSession<'_> {
                 KeyComparison::Behind(_) => {}
             }
             found.differing.insert(key.clone());
+            self.environment.stats().bump(Stat::keys_differing);
         }
         Ok(())
     }

@@ -11,8 +11,12 @@ pub const RECENT_SECONDS: u64 = 600;
 
 /// Returns for how many seconds a datastore has been running; the largest number if it does not say.
 pub fn uptime(datastore: &mut Conversation) -> io::Result<u64> {
-    let info = datastore.ask(&["INFO", "server"])?;
-    Ok(value_of(&info, "uptime_in_seconds").and_then(|seconds| seconds.parse().ok()).unwrap_or(u64::MAX))
+    Ok(uptime_in(&datastore.ask(&["INFO", "server"])?))
+}
+
+/// The same from the reply to INFO.
+pub fn uptime_in(info: &str) -> u64 {
+    value_of(info, "uptime_in_seconds").and_then(|seconds| seconds.parse().ok()).unwrap_or(u64::MAX)
 }
 
 #[derive(Default)]

@@ -7,9 +7,9 @@ use super::catch_up::{CatchUpError, Healed, Key};
 use super::copy::{Batch, CopyTarget};
 use super::functions;
 use crate::cluster::environment::Environment;
-use crate::cluster::member_calls::{CalledMember, call_members, list_hints};
+use crate::cluster::member_calls::{CalledMember, Pause, call_members, list_hints, pause_limit, tell};
 use crate::connection::conversation::Conversation;
-use crate::control::write_pause::Place;
+use crate::control::write_pause::{PauseScope, Place};
 use crate::ring::PeerId;
 use crate::stats::Stat;
 
@@ -23,12 +23,6 @@ const LISTED: usize = 2000;
 const BUSY_PAUSE_MIN: Duration = Duration::from_millis(2);
 const BUSY_PAUSE_MAX: Duration = Duration::from_millis(200);
 
-fn connect(environment: &dyn Environment) -> Result<(Vec<CalledMember>, Conversation), String> {
-    let members = call_members(environment)?;
-    let own = environment.datastore().map_err(|error| format!("this node's datastore: {error}"))?;
-    Ok((members, own))
-}
-
 pub struct HealingSession<'a> {
     pub environment: &'a dyn Environment,
     /// That of the replica that has missed writes.
@@ -37,6 +31,9 @@ pub struct HealingSession<'a> {
     c_node: Option<(PeerId, Conversation)>,
     pub members: Vec<CalledMember>,
     pub own: Conversation,
+    /// Members from which keys can be copied although clients do not read them.
+    unread_sources: Vec<PeerId>,
+    pause_limit: Duration,
     size: usize,
     /// Keys whose newest state cannot be reached now.
     pub postponed: BTreeSet<Key>,
@@ -44,9 +41,20 @@ pub struct HealingSession<'a> {
 
 impl<'a> HealingSession<'a> {
     pub fn open(environment: &'a dyn Environment) -> Result<HealingSession<'a>, String> {
-        let (members, own) = connect(environment)?;
-        let (place, size) = (Place::of(environment.topology().own()), BATCH_SMALL);
-        Ok(HealingSession { environment, place, c_node: None, members, own, size, postponed: BTreeSet::new() })
+        let (mut members, place) = (call_members(environment)?, Place::of(environment.topology().own()));
+        let asked = environment.now();
+        let answers = tell(&mut members, &place, "source")?.into_iter().zip(&members);
+        Ok(HealingSession {
+            environment,
+            place,
+            c_node: None,
+            pause_limit: pause_limit(environment.now().since(asked)),
+            unread_sources: answers.filter(|(answer, _)| answer == "1").map(|(_, member)| member.peer).collect(),
+            members,
+            own: environment.datastore().map_err(|error| format!("this node's datastore: {error}"))?,
+            size: BATCH_SMALL,
+            postponed: BTreeSet::new(),
+        })
     }
 
     /// Copies keys to a C node instead.
@@ -73,7 +81,8 @@ impl<'a> HealingSession<'a> {
     }
 
     pub fn reconnect(&mut self) -> Result<(), String> {
-        (self.members, self.own) = connect(self.environment)?;
+        HealingSession { members: self.members, own: self.own, unread_sources: self.unread_sources, .. } =
+            HealingSession::open(self.environment)?;
         Ok(())
     }
 
@@ -145,7 +154,17 @@ impl<'a> HealingSession<'a> {
             Some((peer, node)) => CopyTarget::Other(*peer, node),
             None => CopyTarget::Own,
         };
-        Batch::new(self.environment, self.place.clone(), keys, &mut self.members, &mut self.own, target)
+        let (environment, topology) = (self.environment, self.environment.topology());
+        let scope = PauseScope::of(keys.iter().map(|key| environment.token(key)).collect());
+        let pause =
+            Pause { id: environment.random().max(1), place: self.place.clone(), scope, limit: self.pause_limit };
+        let is_source = |peer: &PeerId| {
+            let view = topology.node(*peer).map(|node| environment.peer(node)).unwrap_or_default();
+            view.is_up && view.is_normal || self.unread_sources.contains(peer)
+        };
+        let others = self.members.iter().map(|member| member.peer).filter(is_source);
+        let readable = others.chain([PeerId::SELF, target.peer()]).collect();
+        Batch::new(environment, pause, readable, &mut self.members, &mut self.own, target)
     }
 
     /// Returns some keys for which there are hints, here or at another node.

@@ -103,7 +103,7 @@ impl Warmer {
                 continue;
             };
             unchecked.push(copy);
-            if !replicas.put(target, key, Some(&item), None)? {
+            if !replicas.add(target, key, &item)? {
                 unchecked.pop();
                 self.copied.insert(hash(target, key));
             }
@@ -114,7 +114,7 @@ impl Warmer {
                 environment.stats().bump(Stat::keys_warmed);
                 self.copied.insert(hash(target, key));
             } else {
-                replicas.set(target, key, None)?;
+                replicas.delete(target, key)?;
             }
             unchecked.pop();
         }

@@ -11,10 +11,12 @@
 //! - `keep <records>`: the node at that place stops, and has no file for these hints (`healing::hint_log`)
 //! - `offer`: the asking node has hints for this one
 //! - `reaches`: whether the asked node has a link to that place
+//! - `source`: this connection copies keys. Returns 1 if it may do so although the asked node is not read
 //! - `catches_up`: the replica was away. It copies what it has missed, and is not read until then
 
 use crate::control::write_pause::Place;
 use crate::coordinator::Coordinator;
+use crate::coordinator::clients::client_mut;
 use crate::coordinator::effects::{ClientId, Effects};
 use crate::protocol::request::Request;
 use crate::protocol::resp::encode;
@@ -33,14 +35,20 @@ impl Coordinator {
         effects: &mut impl Effects,
     ) {
         let mut reply = self.buffers.empty();
-        match self.answer_about_hints(request, effects, &mut reply) {
+        match self.answer_about_hints(client, request, effects, &mut reply) {
             Some(()) => self.answer(client, &reply, effects),
             None => self.refuse_peer(client, "invalid arguments for 'dyno_hints'", effects),
         }
         self.buffers.keep(reply);
     }
 
-    fn answer_about_hints(&self, request: &Request<'_>, effects: &impl Effects, out: &mut Vec<u8>) -> Option<()> {
+    fn answer_about_hints(
+        &mut self,
+        client: ClientId,
+        request: &Request<'_>,
+        effects: &impl Effects,
+        out: &mut Vec<u8>,
+    ) -> Option<()> {
         let mut arguments = request.arguments().skip(1);
         let mut text = || std::str::from_utf8(arguments.next()?).ok();
         let place =
@@ -99,6 +107,10 @@ impl Coordinator {
                 let peer = self.topology.holder(&place.datacenter, &place.rack, place.token);
                 encode::integer(i64::from(peer.is_some_and(|peer| effects.reaches(peer))), out);
             }
+            "source" => {
+                client_mut(&mut self.clients, client)?.copies_keys = true;
+                encode::integer(i64::from(self.control.is_source_only()), out);
+            }
             "catches_up" => {
                 self.control.note_catching_up(place);
                 encode::status("OK", out);
@@ -112,6 +124,7 @@ impl Coordinator {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::control::MissingData;
     use crate::control::write_pause::{PauseScope, PauseStep};
     use crate::coordinator::Requester;
     use crate::coordinator::plan::route::{Origin, RouteSettings};
@@ -120,6 +133,30 @@ mod tests {
     use crate::moment::Moment;
     use std::sync::Arc;
     use std::time::Duration;
+
+    #[test]
+    fn a_node_that_is_not_read_is_a_source_while_there_are_hints_for_all_that_it_lacks() {
+        let mut coordinator = coordinator("a/r1:0 a/r2:0", RouteSettings::default());
+        let control = coordinator.control.clone();
+        let mut is_read = |first: &str| {
+            coordinator.connect(ClientId(0), Requester::Peer, Moment(0));
+            let [_, said] = [first, "dump k"].map(|line| {
+                ask(&mut coordinator, &[], line, |coordinator, request, recorder| {
+                    coordinator.on_peer_request(ClientId(0), request, Origin::Execute, Moment(0), recorder);
+                })
+            });
+            said == "dump k"
+        };
+        let source = "dyno_hints a r2 0 source";
+        control.set_exact_hints(true);
+        control.lack(MissingData::Writes);
+        assert!(!is_read(source));
+        control.set_exact_hints(true);
+        assert!(is_read(source) && !is_read("ping"));
+        control.lack(MissingData::Keys);
+        control.set_exact_hints(true);
+        assert!(!is_read(source));
+    }
 
     #[test]
     fn another_node_asks_for_its_hints() {

@@ -73,6 +73,8 @@ pub(in crate::coordinator) struct ClientState {
     pub at_leader: Vec<AtLeader>,
     /// It has sent a write, which may not have reached all replicas.
     pub has_written: bool,
+    /// A peer that copies keys, and knows of which this node has missed writes.
+    pub copies_keys: bool,
     /// It sends nothing more.
     pub has_ended: bool,
     /// The request that puts back what was taken for it after that. Empty: nothing.
@@ -117,6 +119,7 @@ impl Coordinator {
             watched: Token(0),
             at_leader: Vec::new(),
             has_written: false,
+            copies_keys: false,
             has_ended: false,
             taken: Vec::new(),
             since: now,

@@ -116,12 +116,17 @@ impl Coordinator {
             now + timeout,
             &mut self.clients,
         );
-        let needs_no_keys = matches!(request.command.routing, Routing::Local | Routing::EveryNode)
-            && (target.peer, kind) == (PeerId::SELF, Kind::Read)
-            && self.flight.local_datastore.serves_without_keys();
+        let ignores_state = (target.peer, kind) == (PeerId::SELF, Kind::Read)
+            && match request.command.routing {
+                Routing::Local | Routing::EveryNode => self.flight.local_datastore.serves_without_keys(),
+                _ => {
+                    self.control.is_source_only()
+                        && client_mut(&mut self.clients, ClientId(lane)).is_some_and(|state| state.copies_keys)
+                }
+            };
         // The write will wait for another state of this node. A peer has other replicas and must not wait for this one.
         let is_stored = target.peer == PeerId::SELF
-            && !needs_no_keys
+            && !ignores_state
             && !self.flight.local_datastore.serves(kind)
             && matches!(reply_to, ReplyTo::Client(position)
                 if client_mut(&mut self.clients, position.client).is_some_and(|state| state.requester == Requester::Peer));
@@ -135,7 +140,7 @@ impl Coordinator {
             match request.command.routing {
                 // Also sent in states in which no other command reaches the datastore.
                 Routing::Operator => effects.to_datastore(lane, outgoing),
-                _ if needs_no_keys => effects.to_datastore(lane, outgoing),
+                _ if ignores_state => effects.to_datastore(lane, outgoing),
                 _ => send(&mut self.flight.local_datastore, (target.peer, target.ask), lane, outgoing, effects),
             }
         });

@@ -15,6 +15,8 @@ use crate::healing::hint_log;
 use crate::healing::hints::{HintLimits, Hints};
 use crate::stats::{Stat, Stats};
 
+/// Records are collected for so long, so that this thread does not wake up for each write of a client.
+const WRITE_PERIOD: Duration = Duration::from_millis(2);
 const SYNC_PERIOD: Duration = Duration::from_secs(1);
 /// After a failure, until it is tried again.
 const RETRY: Duration = Duration::from_secs(10);
@@ -121,6 +123,7 @@ impl Saved {
             self.file.write_all(&unsaved)?;
             self.bytes += unsaved.len() as u64;
             self.is_synced = false;
+            std::thread::sleep(WRITE_PERIOD);
         }
         if !self.is_synced && self.synced.elapsed() >= SYNC_PERIOD {
             self.file.sync_data()?;

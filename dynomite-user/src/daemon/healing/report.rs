@@ -32,7 +32,7 @@ impl HealerThread {
         if self.tasks.lock().repair.is_none() {
             return;
         }
-        self.cluster.control.jobs().begin_round(|| {
+        self.cluster.control.jobs().begin_round(self.progress(), || {
             let count = self.cluster.datastore().ok().and_then(|mut datastore| datastore.key_count());
             // They are compared with a replica, and that one's with this node.
             count.map_or(0, |keys| 2 * keys)
