@@ -7,6 +7,7 @@ pub mod client_pause;
 mod cluster_view;
 pub mod console;
 mod datastore_check;
+pub mod fence;
 pub mod jobs;
 mod lack;
 mod logins;
@@ -85,6 +86,8 @@ pub enum Change {
     Users,
     /// A pause of writes has begun or ended.
     WritePause,
+    /// The reasons for a fence have changed.
+    Fence,
     /// The node at this place takes writes now, and waits until this one knows that.
     Learn(Place),
     /// Other nodes know keys of which this one has missed writes.
@@ -144,6 +147,7 @@ pub struct Control {
     console: ConsoleSlot,
     hot_cache: OnceLock<hot_cache::SharedHotCache>,
     client_pause: ClientPause,
+    pub fence: fence::Fence,
     jobs: Jobs,
     cluster: Mutex<Arc<ClusterView>>,
 }
@@ -184,6 +188,7 @@ impl Control {
             console: ConsoleSlot::default(),
             hot_cache: OnceLock::new(),
             client_pause: ClientPause::default(),
+            fence: Default::default(),
             jobs: Jobs::default(),
             cluster: Mutex::default(),
         }

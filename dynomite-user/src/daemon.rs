@@ -44,12 +44,13 @@ use tokio::sync::oneshot;
 pub use workers::in_memory_settings;
 
 use crate::admin::{self, AccessControl, Admin, Service};
+use crate::cluster::gossip::discovery::MemberList;
 use crate::cluster::inbox::GossipInbox;
 use crate::cluster::peer_registry::PeerRegistry;
 use crate::cluster::resolver::Resolver;
 use crate::cluster::seeds::{Provider, TIMEOUT_FIRST, environment};
 use crate::config::{Config, HostPort, KernelMode, LoadedConfig};
-use crate::control::{Control, MissingData, NodeState};
+use crate::control::{Control, MissingData, NodeState, fence};
 use crate::healing::absence::others_serve;
 use crate::log::Log;
 use crate::moment::Clock;
@@ -140,6 +141,11 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
     if let Some(file) = &members_file {
         members::add_seeds(&mut config, file.load());
     }
+    let list = match &members_file {
+        _ if provider.is_some() => MemberList::Awaited,
+        Some(file) if file.exists() => MemberList::Loaded,
+        _ => MemberList::None,
+    };
     let topology = members::topology(&config).map_err(|problems| {
         let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
         anyhow!("these nodes do not form a valid ring: {}", problems.join("; "))
@@ -182,6 +188,9 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
     };
     registry.thresholds.trace(if config.trace_endpoint.is_some() { config.trace_one_in } else { 0 });
     let clock = Clock::start();
+    if config.enable_gossip && options.admin_operation == 0 {
+        control.change_fence(|fence| fence.unknown_since = Some(clock.now()));
+    }
     let kernel = Kernel::start(
         &config,
         kernel::KernelDependencies {
@@ -229,9 +238,10 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
         news: Default::default(),
         unlisted: Mutex::default(),
         members_file,
+        was_away: takeover.is_none(),
         clock,
     });
-    let seed_lists = cluster.spawn(&runtime, received, &parts.config.seeds[seeds_of_file..]);
+    let seed_lists = cluster.spawn(&runtime, received, &parts.config.seeds[seeds_of_file..], list);
     let notifier = Arc::new(Notifier::of_environment());
     let open = running.open_when_settled(peer_registry.clone());
     let predecessors = PredecessorLinks::new(parts.control.clone(), clock);
@@ -453,6 +463,12 @@ fn open_to_clients(
         // The replaced process serves meanwhile.
         let is_awaited = take_over.is_some();
         if is_awaited {
+            let knows_ring = async {
+                while !control.fence.knows_ring() {
+                    tokio::time::sleep(Duration::from_millis(2)).await;
+                }
+            };
+            let _ = tokio::time::timeout(fence::WAIT_MAX, knows_ring).await;
             let _ = tokio::time::timeout(DATASTORE_TIMEOUT, has_datastore).await;
             open.await;
         } else {

@@ -118,6 +118,7 @@ impl Cluster {
         }
         for member in &self.members {
             until("a node has found its datastore", || member.node.serves());
+            until("a node knows the ring", || !member.node.get("/readyz").contains("know the ring"));
             // One that was away is not read until it has what it has missed.
             until("a node is read", || !member.node.get("/state/get_state").contains("RESUMING"));
         }

@@ -148,7 +148,7 @@ pub fn set_state(admin: &Admin, argument: &str) -> Result<HttpReply, AccessDenia
         "normal" => NodeState::Normal,
         _ => return Err(AccessDenial::Argument),
     };
-    admin.control.set_state(state);
+    admin.control.order_state(state);
     text(OK)
 }
 

@@ -147,6 +147,7 @@ impl Admin {
         let lacks_links = || self.peer_registry.as_ref().is_some_and(|registry| registry.lacks_links());
         let reasons = [
             (is_new && lacks_links(), "the node was just started, and not all peers are connected"),
+            (!self.control.fence.knows_ring(), crate::control::fence::RING_UNKNOWN),
             (self.control.is_stopping(), "the node is about to stop"),
             (self.control.state() != NodeState::Normal, "the node's state is not NORMAL"),
             (self.is_datastore_away(), "the datastore is unreachable"),

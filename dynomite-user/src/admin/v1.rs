@@ -217,7 +217,7 @@ pub fn state(admin: &Admin, _: &HttpRequest) -> Handled {
 }
 
 pub fn set_state(admin: &Admin, request: &HttpRequest) -> Handled {
-    admin.control.set_state(match required(request, "state")?.to_ascii_lowercase().as_str() {
+    admin.control.order_state(match required(request, "state")?.to_ascii_lowercase().as_str() {
         "standby" => NodeState::Standby,
         "writes_only" => NodeState::WritesOnly,
         "resuming" => NodeState::Resuming,

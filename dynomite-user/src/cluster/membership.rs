@@ -22,6 +22,7 @@ use claims::Claims;
 pub use decisions::OperatorDecision;
 use own_place::OwnPlace;
 
+use super::gossip::discovery::RingKnowledge;
 use super::gossip::release::Release;
 use super::gossip::text::GossipEntry;
 use crate::control::NodeState;
@@ -468,6 +469,7 @@ pub fn entry(node: &Node) -> GossipEntry {
         port: Some(node.port),
         clients: node.clients.clone(),
         release: None,
+        knowledge: RingKnowledge::Known,
     }
 }
 

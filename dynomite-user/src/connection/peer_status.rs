@@ -48,6 +48,8 @@ pub struct PeerStatus {
     pub(crate) links_up: AtomicU32,
     /// It has closed its connections on purpose, because another process answers at its address. True until one is made, or cannot be.
     is_expected: AtomicBool,
+    /// Its last link was lost since `take_return`.
+    was_lost: AtomicBool,
     /// Number of connections on which the peer has identified itself as one of our nodes.
     pub(crate) links_ours: AtomicU32,
     /// The newest link is in plaintext.
@@ -98,6 +100,7 @@ impl PeerStatus {
             condition: Condition::default(),
             links_up: AtomicU32::new(0),
             is_expected: AtomicBool::new(false),
+            was_lost: AtomicBool::new(false),
             links_ours: AtomicU32::new(0),
             is_plain: AtomicBool::new(false),
             missed_at: AtomicU64::new(0),
@@ -151,8 +154,17 @@ impl PeerStatus {
 
     /// An established connection was lost.
     pub fn went_down(&self, was_ours: bool) {
-        self.links_up.fetch_sub(1, Ordering::Relaxed);
+        self.was_lost.fetch_or(self.links_up.fetch_sub(1, Ordering::Relaxed) == 1, Ordering::Relaxed);
         self.links_ours.fetch_sub(u32::from(was_ours), Ordering::Relaxed);
+    }
+
+    pub fn was_lost(&self) -> bool {
+        self.was_lost.load(Ordering::Relaxed)
+    }
+
+    /// Returns true once if it has a link again after it had lost all.
+    pub fn take_return(&self) -> bool {
+        self.links_up.load(Ordering::Acquire) > 0 && self.was_lost.swap(false, Ordering::Relaxed)
     }
 
     /// A link to it failed, or could not be established.

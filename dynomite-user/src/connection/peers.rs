@@ -18,7 +18,7 @@ use super::peer::{PeerLink, PeerSettings, SendContext};
 use super::peer_status::{PeerDirectory, PeerStatus};
 use super::perform::PING;
 use super::transport::{PollToken, Transport};
-use crate::control::PeerVerb;
+use crate::control::{NodeState, PeerVerb};
 use crate::coordinator::{Ask, Dialect, Leg, Outgoing, SendError};
 use crate::moment::Moment;
 use crate::protocol::Protocol;
@@ -281,6 +281,10 @@ impl<T: Transport> Peers<T> {
     /// The same for the links of all workers.
     pub fn reaches(&self, peer: PeerId) -> bool {
         self.peer(peer).is_some_and(|peer| peer.peer_status.is_up())
+    }
+
+    pub fn state_of(&self, peer: PeerId) -> NodeState {
+        self.peer(peer).map_or(NodeState::Unknown, |peer| peer.peer_status.state())
     }
 
     pub fn dialect(&self, peer: PeerId, lane: u32) -> Dialect {

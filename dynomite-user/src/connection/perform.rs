@@ -23,6 +23,7 @@ use super::rate_limited_log::RateLimitedLog;
 use super::transport::{Address, PollToken, Socket, Transport, UnixSocket};
 use crate::connection::client::WorkList;
 use crate::control::Control;
+use crate::control::NodeState;
 use crate::control::write_pause::Place;
 use crate::coordinator::{Ask, ClientId, Dialect, Effects, Leg, Outgoing, SendError};
 use crate::healing::missed::MissedWrites;
@@ -539,6 +540,10 @@ impl<T: Transport> Effects for Io<T> {
 
     fn reaches(&self, peer: PeerId) -> bool {
         self.peers.reaches(peer)
+    }
+
+    fn state_of(&self, peer: PeerId) -> NodeState {
+        self.peers.state_of(peer)
     }
 
     fn has_link(&self, peer: PeerId) -> bool {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::control::NodeState;
 use crate::protocol::reply::Expect;
 use crate::protocol::resp::encode::Version;
 use crate::ring::PeerId;
@@ -100,6 +101,10 @@ pub trait Effects {
     /// Returns true if any worker has a link to the peer, even if the peer is not to be asked now.
     fn reaches(&self, peer: PeerId) -> bool {
         self.is_up(peer)
+    }
+    /// Returns the state that the peer has announced.
+    fn state_of(&self, _peer: PeerId) -> NodeState {
+        NodeState::Normal
     }
     /// Returns the dialect of the connection that a frame of this lane would use.
     fn dialect(&self, _peer: PeerId, _lane: u32) -> Dialect {

@@ -179,6 +179,11 @@ impl Coordinator {
         if waits_for_leader || self.has_pause() && self.waits_for_pause(client, request, now) {
             return Admission::RetryLater;
         }
+        if self.control.fence.is_on()
+            && let Some(admission) = self.on_fence(client, request, now, effects)
+        {
+            return admission;
+        }
         let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
         if state.requester == Requester::Client
             && let Some(why) = state.session.refusal(request)

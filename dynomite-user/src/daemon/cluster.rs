@@ -2,6 +2,8 @@
 //! Owns: the task of the control thread that does both, one after the other. `cluster::membership` decides, `cluster::publish`
 //! has the order.
 
+mod ranges;
+
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -17,6 +19,7 @@ use super::members;
 use super::members_file::MembersFile;
 use crate::admin::Ring;
 use crate::cluster::advertise;
+use crate::cluster::gossip::discovery::{MemberList, RingKnowledge};
 use crate::cluster::gossip::release::Release;
 use crate::cluster::inbox::{GossipInbox, ReceivedGossip};
 use crate::cluster::membership::{ClaimRefusal, Membership, Observed, OperatorDecision};
@@ -70,6 +73,8 @@ pub struct Cluster {
     /// Seeds that an operator has removed from the configuration. The next list of seeds takes them out of the ring.
     pub unlisted: Mutex<Vec<Seed>>,
     pub members_file: Option<MembersFile>,
+    /// False: this process replaces one that served until now.
+    pub was_away: bool,
     pub clock: Clock,
 }
 
@@ -98,6 +103,7 @@ impl Cluster {
         runtime: &tokio::runtime::Runtime,
         received: mpsc::Receiver<ReceivedGossip>,
         provided: &[Seed],
+        list: MemberList,
     ) -> SeedLists {
         let (seed_lists, receiver) = mpsc::channel(SEED_LISTS_MAX);
         let weak = Arc::downgrade(self);
@@ -111,18 +117,20 @@ impl Cluster {
         if self.inbox.is_some() {
             membership.confirm_seeds(provided.iter().map(|seed| members::node(&self.config, seed)).collect());
         }
-        runtime.spawn(self.clone().run(membership, receiver, received));
+        runtime.spawn(self.clone().run(membership, list, receiver, received));
         seed_lists
     }
 
     async fn run(
         self: Arc<Self>,
         mut membership: Membership,
+        list: MemberList,
         mut seed_lists: mpsc::Receiver<Vec<Seed>>,
         mut received: mpsc::Receiver<ReceivedGossip>,
     ) {
-        let mut gossip = Gossip::new(self.clone());
-        let mut in_use = membership.topology().epoch();
+        let mut gossip = Gossip::new(self.clone(), list);
+        let first = membership.topology().clone();
+        let mut in_use = first.epoch();
         let (mut expected, mut is_range_checked) = (Vec::new(), false);
         let (mut reported, started) = (Vec::new(), Instant::now());
         let mut tick = tokio::time::interval(TICK);
@@ -137,6 +145,9 @@ impl Cluster {
         loop {
             let until_round = gossip.until_round();
             let mut is_decided = false;
+            // At the start a node knows few others, and owns too much.
+            let is_settled = gossip.knowledge == RingKnowledge::Known
+                && (started.elapsed() > SETTLED || gossip.discovery.is_confirmed(membership.topology()));
             let refusals = tokio::select! {
                 Some(seeds) = seed_lists.recv() => {
                     let nodes = |seeds: &[Seed]| seeds.iter().map(|seed| members::node(&self.config, seed)).collect::<Vec<_>>();
@@ -144,13 +155,20 @@ impl Cluster {
                     for node in membership.unlist(&nodes(&unlisted)) {
                         tracing::info!("{}:{} is no longer a member: it is not in dyn_seeds", node.host, node.port);
                     }
+                    if gossip.discovery.list == MemberList::Awaited && !seeds.is_empty() {
+                        gossip.discovery.list = MemberList::Loaded;
+                    }
                     let seeds = nodes(&seeds);
                     // To know whether two names lead to one host.
                     seeds.iter().for_each(|node| self.resolver.follow(&node.host));
                     Some(membership.on_seeds(seeds, epoch_seconds(), &*self))
                 }
                 Some(received) = received.recv() => gossip.on_received(received, &mut membership),
-                Some(exchanged) = gossip.exchanged() => gossip.on_exchanged(exchanged, &mut membership),
+                Some(exchanged) = gossip.exchanged() => {
+                    // The table of a peer that was restarted does not show that it has its keys.
+                    self.hint_gaining(&mut gossip, membership.topology());
+                    gossip.on_exchanged(exchanged, &mut membership)
+                }
                 () = tokio::time::sleep(until_round.unwrap_or_default()), if until_round.is_some() => {
                     gossip.begin_round(&membership);
                     None
@@ -169,7 +187,10 @@ impl Cluster {
                 }
                 _ = tick.tick() => {
                     gossip.update_reply(&membership);
+                    self.hint_gaining(&mut gossip, membership.topology());
+                    gossip.ask_returned(&membership);
                     gossip.ask_gaining(&membership);
+                    gossip.discover();
                     Some(membership.retry(epoch_seconds(), &*self))
                 }
             };
@@ -181,13 +202,13 @@ impl Cluster {
                 return self.refuse();
             }
             gossip.go_on(&mut membership);
+            let has_discovered = gossip.has_discovered(&membership);
             *lock(&self.news.replaced) = membership.replaced().cloned();
             let topology = membership.topology().clone();
             self.news.is_listed.store(membership.is_listed(), Ordering::Relaxed);
             self.news.unconfirmed.store(membership.unconfirmed().len(), Ordering::Relaxed);
-            // At the start a node knows few others, and owns too much.
             let is_changed = topology.epoch() != in_use;
-            let gaining = match is_changed && started.elapsed() > SETTLED && self.can_fetch(&topology) {
+            let gaining = match is_changed && (is_settled || is_decided) && self.can_fetch(&topology) {
                 true => topology.gaining_since(&self.shown()),
                 false => BTreeSet::new(),
             };
@@ -201,6 +222,7 @@ impl Cluster {
             }
             if !gaining.is_empty() {
                 gossip.add_gaining(&gaining, &membership);
+                self.hint_gaining(&mut gossip, &topology);
                 self.set_peer_states(&membership, &gossip);
             }
             if is_changed
@@ -232,21 +254,10 @@ impl Cluster {
                 is_range_checked = self.fetch_range(&topology);
             }
             self.news.has_place.fetch_or(gossip.has_place(&membership), Ordering::Relaxed);
+            if has_discovered && in_use == topology.epoch() {
+                self.end_discovery(&mut gossip, &membership, &first);
+            }
         }
-    }
-
-    /// Copies the keys of a range that this node did not have before its start. Returns false if that must wait for another state.
-    fn fetch_range(&self, topology: &Topology) -> bool {
-        if !self.control.may_heal() {
-            // A fill brings them, too.
-            return self.stats.get(Stat::filling) > 0;
-        }
-        if self.can_fetch(topology) {
-            tracing::warn!("this node had left, or had other tokens: its keys are copied from other racks");
-            self.control.lack(MissingData::Keys);
-            self.control.fetch_gained();
-        }
-        true
     }
 
     /// Sets the states by which workers route. Returns the peers.
@@ -484,7 +495,7 @@ impl Consumers for Cluster {
     }
 
     fn change_view(&self, topology: &Arc<Topology>) {
-        if let Some(file) = &self.members_file {
+        if let Some(file) = self.members_file.as_ref().filter(|_| self.control.fence.knows_ring()) {
             file.save(topology);
         }
         *self.shown() = topology.clone();

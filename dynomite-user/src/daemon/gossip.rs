@@ -1,6 +1,7 @@
 //! Exchanges gossip with other nodes, over connections of its own to their peer ports.
 //! Owns: which exchanges are in progress. `cluster::gossip` says how an exchange goes and what is believed.
 
+mod discovery;
 mod greeting;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +17,7 @@ use super::cluster::{Cluster, epoch_seconds, is_at as is_at_place};
 use super::conversation::Conversation;
 use super::members;
 use super::peer_call::{Callee, Duplex};
+use crate::cluster::gossip::discovery::{Discovery, MemberList, RingKnowledge};
 use crate::cluster::gossip::gaining::Gaining;
 use crate::cluster::gossip::rounds::{Round, Rounds};
 use crate::cluster::gossip::text::{GossipEntry, GossipFormat, parse, write};
@@ -43,6 +45,13 @@ pub struct Gossip {
     clock: Clock,
     rounds: Rounds,
     pub gaining: Gaining,
+    pub discovery: Discovery,
+    /// That of this node.
+    pub knowledge: RingKnowledge,
+    started: Moment,
+    first_table_at: Option<Moment>,
+    /// The log says that the ring is not known.
+    has_warned: bool,
     exchanges: JoinSet<Exchanged>,
     /// The addresses of the nodes that are being asked, and how many of them are no members.
     asked: BTreeSet<(String, u16)>,
@@ -76,9 +85,14 @@ pub struct Exchanged {
 }
 
 impl Gossip {
-    pub fn new(cluster: Arc<Cluster>) -> Gossip {
-        let clock = Clock::start();
+    pub fn new(cluster: Arc<Cluster>, list: MemberList) -> Gossip {
+        let (clock, discovery) = (cluster.clock, Discovery::new(&cluster.shown(), list));
         Gossip {
+            discovery,
+            knowledge: if cluster.control.fence.knows_ring() { RingKnowledge::Known } else { RingKnowledge::Starting },
+            started: clock.now(),
+            first_table_at: None,
+            has_warned: false,
             rounds: Rounds::new(cluster.config.gossip_interval, clock.now()),
             clock,
             cluster,
@@ -201,6 +215,7 @@ impl Gossip {
             host,
             port: Some(port),
             release: Some(self.cluster.own_release()),
+            knowledge: self.knowledge,
             ..entry(membership.topology().own())
         }
     }
@@ -279,6 +294,24 @@ impl Gossip {
                 return Some(membership.on_claim_failed(&node, epoch_seconds(), &*self.cluster));
             }
         };
+        let sender = answer.as_ref().and_then(|table| table.first()).cloned();
+        let refusals = self.on_answer(&address, contact, answer, membership);
+        if let Some(sender) = sender.filter(|_| refusals.is_some()) {
+            let holder = |token| membership.topology().holder(&sender.datacenter, &sender.rack, token);
+            self.discovery.on_table(sender.tokens.first().copied().and_then(holder), sender.knowledge);
+            self.first_table_at.get_or_insert(self.clock.now());
+        }
+        refusals
+    }
+
+    /// `None`: no table was believed.
+    fn on_answer(
+        &mut self,
+        address: &(String, u16),
+        contact: GossipTarget,
+        answer: MemberTable,
+        membership: &mut Membership,
+    ) -> Option<Vec<ClaimRefusal>> {
         match (contact, answer) {
             (GossipTarget::Claimed(node), answer) => {
                 let table = self.announcements(answer.unwrap_or_default(), true);

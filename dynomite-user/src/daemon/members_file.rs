@@ -1,5 +1,4 @@
-//! Saves the members that a node knows from gossip. If its seeds are down at its next start, it would otherwise take the ranges of its
-//! neighbours for its own, and acknowledge writes that no other node finds.
+//! Saves the members that a node knows from gossip. If its seeds are down at its next start, it would otherwise have to wait for them.
 //! Owns: the file. It has the format of `dyn_seed_file`, and counts like the first list of a seed provider: members correct it.
 
 use std::path::PathBuf;
@@ -23,6 +22,10 @@ impl MembersFile {
     pub fn of(config: &Config) -> Option<MembersFile> {
         let path = state_path(config, "members").filter(|_| config.enable_gossip)?;
         Some(MembersFile { path, configured: members::topology(config).ok()? })
+    }
+
+    pub fn exists(&self) -> bool {
+        self.path.exists()
     }
 
     pub fn load(&self) -> Vec<Seed> {

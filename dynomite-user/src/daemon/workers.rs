@@ -173,7 +173,9 @@ impl Workers {
         }
         parts.control.listen(move |change| {
             mailboxes.iter().for_each(|mailbox| match change {
-                Change::State(_) | Change::WritePause => mailbox.send(event_loop::ControlMessage::State),
+                Change::State(_) | Change::WritePause | Change::Fence => {
+                    mailbox.send(event_loop::ControlMessage::State);
+                }
                 Change::Peer { verb, name } => {
                     mailbox.send(event_loop::ControlMessage::Peer { verb: *verb, name: name.clone() });
                 }

@@ -16,6 +16,10 @@ fn has_state(node: &Node, state: &str) -> bool {
     node.get("/state/get_state").contains(state)
 }
 
+fn knows_ring(node: &Node) -> bool {
+    !node.get("/readyz").contains("know the ring")
+}
+
 fn set_keys(node: &Node) {
     let mut client = node.client();
     (0..KEYS).for_each(|key| assert_eq!(client.ask(&format!("SET k:{key} v")), Value::ok()));
@@ -57,7 +61,10 @@ fn a_node_that_had_left_copies_its_keys() {
 
 #[test]
 fn an_empty_node_is_filled_from_a_replica_that_starts_late() {
-    let Some(mut cluster) = Cluster::start(gossiping(Shape::redis(1, 2, 1))) else { return };
+    // With saved members it serves before any other node answers.
+    let directory = tempfile::tempdir().expect("a directory");
+    let shape = gossiping(Shape::redis(1, 2, 1)).line(&format!("hints_directory: {}", directory.path().display()));
+    let Some(mut cluster) = Cluster::start(shape) else { return };
     set_keys(&cluster.members[0].node);
     (0..2).for_each(|member| until_has_keys(&cluster, member));
     cluster.members.iter_mut().for_each(|member| member.node.kill());
@@ -80,8 +87,49 @@ fn a_node_that_starts_before_its_seed_has_the_whole_ring() {
     };
     let mut nodes = [(0, 1), (1, 0), (2, 0)].map(start);
     let members = |node: &Node| node.get("/cluster_describe").matches("\"token\"").count();
-    until("it knows all", || members(&nodes[2]) == 3);
+    until("it knows all", || members(&nodes[2]) == 3 && knows_ring(&nodes[2]));
     nodes.iter_mut().for_each(Node::kill);
     nodes[2].restart();
     assert_eq!(members(&nodes[2]), 3);
+    until("it serves", || knows_ring(&nodes[2]));
+}
+
+#[test]
+fn no_write_is_acknowledged_with_a_partial_ring() {
+    let shape = gossiping(Shape::embedded(1, 1, 3));
+    let places = places(&shape);
+    let start = |(own, seed): (usize, usize)| {
+        Node::start(settings(&shape, &places[own], &[places[own].clone(), places[seed].clone()], None))
+    };
+    // The seed of the second one answers, but waits for its own seed.
+    let early = [(1, 0), (2, 1)].map(start);
+    for mut client in early.iter().map(Node::client) {
+        assert_eq!(client.ask("MULTI"), Value::ok());
+        assert!(client.ask("SET k v").text().contains("does not know the ring"));
+        assert!(client.ask("EXEC").text().contains("EXECABORT"));
+    }
+    let seed = start((0, 1));
+    until("all serve", || early.iter().chain([&seed]).all(|node| knows_ring(node) && node.stat("peers_up") == 2));
+    set_keys(&early[1]);
+    (0..KEYS).for_each(|key| assert_eq!(seed.client().ask(&format!("GET k:{key}")).text(), "v"));
+
+    drop((early, seed));
+    let survivor = start((1, 0));
+    assert!(!knows_ring(&survivor));
+    survivor.get("/state/normal");
+    assert!(knows_ring(&survivor));
+}
+
+#[test]
+fn a_node_that_was_down_while_its_range_grew_is_read_when_it_has_the_keys() {
+    let Some(mut cluster) = Cluster::start(gossiping(Shape::redis(1, 2, 2))) else { return };
+    set_keys(&cluster.members[2].node);
+    cluster.members[..2].iter_mut().for_each(|member| member.node.kill());
+    let path = format!("/v1/remove?node={}", cluster.members[1].place.host.0);
+    until("it is removed", || cluster.members[2].node.post(&path).contains("true"));
+    until("both know it", || cluster.members[2..].iter().all(|member| member.node.log().contains("has 3 nodes now")));
+    cluster.members[0].node.restart();
+    let mut client = cluster.client(0);
+    (0..KEYS).for_each(|key| assert_eq!(client.ask(&format!("GET k:{key}")).text(), "v"));
+    until_has_keys(&cluster, 0);
 }

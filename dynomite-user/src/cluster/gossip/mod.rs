@@ -20,6 +20,7 @@
 //! A node that only others name is asked as well before it gets a range: see `membership::claims`.
 //! ARCHITECTURE.md compares this with the libraries.
 
+pub mod discovery;
 pub mod gaining;
 pub mod release;
 pub mod rounds;

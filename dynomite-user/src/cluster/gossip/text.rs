@@ -3,8 +3,10 @@
 //!
 //! C nodes know one token of a node and no port. Our nodes write `host:port`, and all tokens with `+` between them. A C node must never
 //! receive that, because it would take `host:port` for another host. If clients of Redis Cluster must know where they reach a node, that
-//! follows: `host:port/host:port`. The version and the features follow the state: `4/0.1.0+5`.
+//! follows: `host:port/host:port`. The version and the features follow the state: `4/0.1.0+5`. A sender that does not know the ring
+//! adds why: `4/0.1.0+5/starting`.
 
+use super::discovery::RingKnowledge;
 use super::release::Release;
 use crate::control::NodeState;
 use dynomite_common::token::Token;
@@ -33,6 +35,8 @@ pub struct GossipEntry {
     pub clients: Option<(String, u16)>,
     /// C nodes do not send it.
     pub release: Option<Release>,
+    /// Only in the sender's own entry.
+    pub knowledge: RingKnowledge,
 }
 
 impl GossipEntry {
@@ -48,6 +52,7 @@ pub const PAYLOAD_BYTES_MAX: usize = 16_000;
 const NAME_BYTES_MAX: usize = 255;
 /// Maximum number of tokens in one entry, so that it fits into a message.
 const TOKENS_MAX: usize = 1024;
+const SUFFIXES: &[(RingKnowledge, &str)] = &[(RingKnowledge::Starting, "/starting")];
 
 /// Returns the valid entries, and how many others there were.
 pub fn parse(payload: &[u8], spelling: GossipFormat) -> (Vec<GossipEntry>, usize) {
@@ -83,6 +88,8 @@ fn parse_entry(text: &str, spelling: GossipFormat) -> Option<GossipEntry> {
     let tokens: Option<Vec<Token>> =
         tokens.split('+').take(TOKENS_MAX + 1).map(|token| number(token)?.try_into().ok().map(Token)).collect();
     let tokens = tokens.filter(|tokens| tokens.len() <= TOKENS_MAX && (port.is_some() || tokens.len() == 1))?;
+    let suffixed = SUFFIXES.iter().find_map(|(knowledge, suffix)| Some((state.strip_suffix(suffix)?, *knowledge)));
+    let (state, knowledge) = suffixed.filter(|_| port.is_some()).unwrap_or((state, RingKnowledge::Known));
     let (state, release) = match state.split_once('/') {
         // Later versions may say more.
         Some((state, release)) if spelling == GossipFormat::Native => (state, Release::parse(release)),
@@ -102,6 +109,7 @@ fn parse_entry(text: &str, spelling: GossipFormat) -> Option<GossipEntry> {
             port,
             clients,
             release,
+            knowledge,
         })
         .and_then(|entry| Some(GossipEntry { stamp: number(stamp)?, ..entry }))
 }
@@ -146,7 +154,7 @@ pub fn write(entries: &[GossipEntry], spelling: GossipFormat) -> Vec<Vec<u8>> {
 }
 
 fn write_entry(entry: &GossipEntry, spelling: GossipFormat) -> String {
-    let GossipEntry { datacenter, rack, tokens, stamp, state, host, port, clients, release } = entry;
+    let GossipEntry { datacenter, rack, tokens, stamp, state, host, port, clients, release, knowledge } = entry;
     let known = if spelling == GossipFormat::CDynomite { 1 } else { tokens.len() };
     let tokens: Vec<String> = tokens.iter().take(known).map(|token| token.0.to_string()).collect();
     let address = match (spelling, port) {
@@ -159,7 +167,9 @@ fn write_entry(entry: &GossipEntry, spelling: GossipFormat) -> String {
     let release =
         release.filter(|_| spelling == GossipFormat::Native).map_or_else(String::new, |release| format!("/{release}"));
     let state = if spelling == GossipFormat::CDynomite { state.for_c() } else { *state };
-    format!("{datacenter}${rack}${},{stamp},{}{release},{address}", tokens.join("+"), state as u8)
+    let suffix = SUFFIXES.iter().find(|(known, _)| known == knowledge && spelling == GossipFormat::Native);
+    let suffix = suffix.map_or("", |(_, suffix)| suffix);
+    format!("{datacenter}${rack}${},{stamp},{}{release}{suffix},{address}", tokens.join("+"), state as u8)
 }
 
 #[cfg(test)]
@@ -245,6 +255,7 @@ mod tests {
             port: None,
             clients: None,
             release: None,
+            knowledge: RingKnowledge::Known,
         };
         let entries: Vec<GossipEntry> = (0..1000).map(entry).collect();
         let payloads = write(&entries, GossipFormat::CDynomite);

@@ -5,6 +5,7 @@ pub mod blocking;
 pub mod cluster_commands;
 pub mod console;
 pub mod delivery;
+mod fenced;
 pub mod hint_requests;
 pub mod node_commands;
 pub mod operator_commands;

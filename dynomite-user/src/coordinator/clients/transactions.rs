@@ -105,7 +105,11 @@ impl Coordinator {
         let Some(request) = request_of(&frame) else { return Admission::Accepted };
         let (at, token) = (state.watched_at, request.key.map(|key| self.token(key)));
         let mut plan = self.plan(&request, token, level, Origin::Client, effects);
-        if let Err(why) = self.adapt(&request, &mut plan, client.0, effects) {
+        let is_possible = match self.awaits_fill(&request, effects) {
+            true => Err(Fault::State.text().to_owned()),
+            false => self.adapt(&request, &mut plan, client.0, effects),
+        };
+        if let Err(why) = is_possible {
             let mut error = Vec::new();
             encode::error(&format!("EXECABORT {}", why.replace(transaction::NAME, "multi")), &mut error);
             self.answer(client, &error, effects);

@@ -27,7 +27,7 @@ use crate::coordinator::run::per_element;
 use crate::coordinator::run::{ReplyTo, ReplyTransform};
 use crate::moment::Moment;
 use crate::protocol::commands::Kind;
-use crate::protocol::reply::Expect;
+use crate::protocol::reply::{Expect, Fault};
 use crate::protocol::request::Request;
 use crate::protocol::resp::repair::Rewrite;
 use crate::protocol::resp::transaction;
@@ -58,6 +58,10 @@ impl Coordinator {
             request.keys().for_each(|key| self.control.reads().note(key));
         }
         if origin == Origin::Client && self.ask_only_replica(client, request, now, effects) {
+            return;
+        }
+        if origin == Origin::Client && self.awaits_fill(request, effects) {
+            self.refuse(client, request, Fault::State.text(), effects);
             return;
         }
         if origin == Origin::Client && request.has_many_keys() && self.on_many_keys(client, request, now, effects) {

@@ -70,7 +70,7 @@ fn obstacle(cluster: &Cluster) -> Option<String> {
         let name = format!("{}:{}", node.host, node.port);
         match state(node) {
             Some(state) if !state.is_complete() => Some(format!("{name} is in the state {state}")),
-            // It would not notice that its range grows.
+            // Its rack would lack the range until it is back.
             None if (&node.datacenter, &node.rack) == (&own.datacenter, &own.rack) && cluster.can_fetch(&topology) => {
                 Some(format!("{name} of the same rack is away"))
             }

@@ -138,6 +138,9 @@ impl Filler {
 
     /// Looks for nodes that have data. In a new cluster none has.
     fn find_keys(&self) -> KeyLocation {
+        while !self.cluster.control.fence.knows_ring() && !self.cluster.control.is_draining() {
+            std::thread::sleep(PERIOD / 10);
+        }
         let (started, environment): (_, &dyn Environment) = (Instant::now(), &*self.cluster);
         loop {
             let (knows_members, topology) = (self.cluster.has_place(), environment.topology());

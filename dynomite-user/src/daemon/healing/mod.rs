@@ -86,9 +86,13 @@ impl HealerThread {
     }
 
     fn run(&self) {
+        let control = &self.cluster.control;
+        // With a partial ring it would copy the wrong range, and then remove the hints.
+        while !control.fence.knows_ring() && !control.is_leaving() {
+            std::thread::sleep(LINKS_PERIOD / 10);
+        }
         // Until then it is not known which nodes are C nodes, which must not be asked.
         let started = Instant::now();
-        let control = &self.cluster.control;
         let is_ready = || self.cluster.peer_registry.is_settled() && !self.cluster.may_be_duplicate();
         while started.elapsed() < LINKS_TIMEOUT && !is_ready() && !control.is_leaving() {
             std::thread::sleep(LINKS_PERIOD / 10);

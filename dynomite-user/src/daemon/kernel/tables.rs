@@ -17,6 +17,9 @@ pub(super) fn routing(config: &Config, control: &Control, topology: &Topology) -
     if control.state() != NodeState::Normal {
         return Err(format!("the node's state is {}", control.state()));
     }
+    if let Some((_, why)) = control.fence.state().obstacle() {
+        return Err(why.into());
+    }
     if control.is_draining() {
         return Err("the node stops".into());
     }

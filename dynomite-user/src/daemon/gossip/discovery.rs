@@ -1,0 +1,54 @@
+//! The exchanges by which a node that has started learns the ring. `cluster::gossip::discovery` decides when it has.
+
+use super::{Gossip, GossipTarget};
+use crate::cluster::gossip::discovery::RingKnowledge;
+use crate::cluster::membership::Membership;
+use crate::control::fence::WAIT_MAX;
+use crate::stats::Stat;
+
+impl Gossip {
+    /// Returns true if this node has just learned the ring.
+    pub fn has_discovered(&self, membership: &Membership) -> bool {
+        let (cluster, topology) = (&self.cluster, membership.topology());
+        let has_tried = cluster.stats.get(Stat::gossip_exchanges) > 0 && self.exchanges.is_empty();
+        // An operator may have decided it. C nodes send no table on request.
+        self.knowledge != RingKnowledge::Known
+            && (cluster.control.fence.knows_ring()
+                || cluster.has_c_member(topology)
+                || self.has_checked(membership)
+                    && self.discovery.knows_ring(topology, self.clock.now().since(self.started), has_tried))
+    }
+
+    /// Returns true unless nodes are still being asked about what the first tables say of them.
+    fn has_checked(&self, membership: &Membership) -> bool {
+        let will_answer = |(host, port): &(String, u16)| {
+            self.cluster.peer_registry.find(host, *port).is_some_and(|peer| peer.is_ours())
+        };
+        // In a large cluster some exchange is always under way.
+        let is_late = self.first_table_at.is_some_and(|at| self.clock.now().since(at) > WAIT_MAX / 2);
+        !membership.is_confirming() && (is_late || !self.asked.iter().any(will_answer))
+    }
+
+    /// Asks again while the ring is not known. Call this every second.
+    pub fn discover(&mut self) {
+        if self.knowledge == RingKnowledge::Known {
+            return;
+        }
+        self.rounds.has_news(self.clock.now());
+        if self.clock.now().since(self.started) > WAIT_MAX && !std::mem::replace(&mut self.has_warned, true) {
+            tracing::warn!(
+                "no node that knows the ring has answered: requests for keys are refused until one does; `dynomite admin state normal` serves them with the members known so far"
+            );
+        }
+    }
+
+    /// Asks the peers whose links work again. They may have been restarted, and not know this node.
+    pub fn ask_returned(&mut self, membership: &Membership) {
+        for (_, node) in membership.topology().nodes().skip(1) {
+            let peer = self.cluster.peer_registry.find(&node.host, node.port);
+            if peer.is_some_and(|peer| peer.take_return() && peer.is_ours()) && self.cluster.inbox.is_some() {
+                self.ask(GossipTarget::Member(node.clone()), true, membership);
+            }
+        }
+    }
+}
