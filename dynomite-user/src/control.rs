@@ -15,6 +15,7 @@ mod node_state;
 mod peer_switches;
 pub mod predecessors;
 pub mod settings;
+pub mod transfer;
 pub mod write_pause;
 
 use std::collections::BTreeMap;

@@ -11,6 +11,7 @@ mod healing;
 mod join;
 mod links;
 mod load;
+mod one_rack;
 mod order;
 mod partitions;
 mod peer_port;

@@ -215,7 +215,7 @@ pub fn leave(admin: &Admin, argument: &str) -> Result<HttpReply, AccessDenial> {
         _ => return Err(AccessDenial::Argument),
     };
     let left =
-        admin.join.as_ref().map_or_else(|| Err("this node has no cluster".to_owned()), |join| join.leave(is_forced));
+        admin.join.clone().map_or_else(|| Err("this node has no cluster".to_owned()), |join| join.leave(is_forced));
     left.map_err(AccessDenial::Impossible)?;
     text(OK)
 }

@@ -54,13 +54,13 @@ pub trait MembershipActions: Send + Sync {
     /// Deletes the keys that other nodes of this rack own and have. Returns the id of the job at once.
     fn clean_up(self: Arc<Self>) -> Result<u64, String>;
     /// Gives this node these tokens, and the keys that belong to them.
-    fn relocate(&self, tokens: &str) -> Result<(), String>;
+    fn relocate(self: Arc<Self>, tokens: &str) -> Result<(), String>;
     /// Gives this node the tokens and the keys of the member at this address, which is away.
     fn replace(self: Arc<Self>, name: &str) -> Result<(), String>;
     /// Announces that the unreachable member at this address is removed.
     fn remove(&self, name: &str) -> Result<(), String>;
     /// Announces that this node leaves the cluster. `is_forced`: also if its neighbours would miss data.
-    fn leave(&self, is_forced: bool) -> Result<(), String>;
+    fn leave(self: Arc<Self>, is_forced: bool) -> Result<(), String>;
 }
 
 /// The ring, by which keys are placed. The daemon implements it.

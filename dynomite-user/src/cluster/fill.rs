@@ -32,8 +32,7 @@
 //!
 //! **Why the source is in another rack.** A failed cut is harmless because the source gets every write before and after it, so the copy can
 //! be thrown away. The previous owner in the same rack does not: a member that misses the pause would write `k` there, the others to the
-//! new owner, both would acknowledge, and neither copy would be complete. With one rack the kernel also sends writes to the datastore,
-//! and no pause holds those. So a cluster with one rack refuses such a change.
+//! new owner, both would acknowledge, and neither copy would be complete. A cluster with one rack therefore uses `transfer`.
 
 #[cfg(test)]
 pub mod simulation;

@@ -1,7 +1,7 @@
 //! The members of the cluster, and how they become known.
 //! In reading order: `seeds` names nodes, `gossip` exchanges them, `membership` decides who is a member, `publish` lets
 //! a change take effect, `resolver` looks up names. `advertise`: the address that this node announces. `member_calls` asks all members at once.
-//! `peer_registry` has the address and the status of each peer.
+//! `peer_registry` has the address and the status of each peer. `fill` and `transfer` say how a node gets the keys of its range.
 
 pub mod advertise;
 pub mod environment;
@@ -14,3 +14,4 @@ pub mod peer_registry;
 pub mod publish;
 pub mod resolver;
 pub mod seeds;
+pub mod transfer;

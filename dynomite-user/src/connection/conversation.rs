@@ -166,13 +166,17 @@ impl Conversation {
             self.encode(words, &mut frames);
         }
         self.write(&frames)?;
-        commands.iter().map(|_| self.receive_as(|frame| Ok(frame.to_vec()))).collect()
+        commands.iter().map(|_| self.receive_frame()).collect()
     }
 
     /// Returns the elements of an array of strings.
     pub fn ask_list(&mut self, words: &[&[u8]]) -> io::Result<Vec<Vec<u8>>> {
         self.send_bytes(words)?;
         self.receive_list()
+    }
+
+    pub fn receive_frame(&mut self) -> io::Result<Vec<u8>> {
+        self.receive_as(|frame| Ok(frame.to_vec()))
     }
 
     pub fn receive_list(&mut self) -> io::Result<Vec<Vec<u8>>> {

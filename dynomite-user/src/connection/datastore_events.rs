@@ -304,6 +304,10 @@ impl<H: Host> Worker<H> {
 
     /// Clients that wait at a replica (BLPOP), or watch keys there, leave it when another one executes commands first.
     pub(super) fn follow_leaders(&mut self) {
+        // The new owner may have no link yet.
+        if self.control.fence.is_switching() {
+            return;
+        }
         for index in 0..self.io.datastores.capacity() {
             let Some(replica) = self.io.replica_of(index) else { continue };
             let Some(client) = self.io.datastores.get(index).and_then(|datastore| datastore.owner) else { continue };
@@ -326,6 +330,13 @@ impl<H: Host> Worker<H> {
     /// Ends connection attempts that take too long, and connections that do not answer.
     pub(super) fn check_datastores(&mut self) {
         self.io.move_to_unix_socket();
+        // A client that waits at a node which has left goes to the new owner.
+        let is_switching = self.control.fence.is_switching();
+        if self.coordinator.topology().has_one_copy()
+            && self.io.datastores.iter().any(|(index, _)| self.io.is_at_lost_peer(index))
+        {
+            self.follow_leaders();
+        }
         self.follow_leaders();
         let (patience, now) = (datastore_time_limit(self.settings.timeout), self.io.now);
         let is_silent = self.io.datastores.iter().any(|(_, datastore)| datastore.is_stuck(SILENCE_MAX, now));
@@ -335,7 +346,7 @@ impl<H: Host> Worker<H> {
             let Some(datastore) = self.io.datastores.get_mut(index) else { continue };
             let is_stuck = datastore.is_stuck(patience, self.io.now) || datastore.ignores_end(self.io.now);
             let hung = self.io.replica_of(index).is_some_and(|peer| self.coordinator.is_hung(peer));
-            let is_stuck = is_stuck || hung || self.io.is_at_lost_peer(index);
+            let is_stuck = is_stuck || hung || !is_switching && self.io.is_at_lost_peer(index);
             let Some(datastore) = self.io.datastores.get_mut(index) else { continue };
             if is_stuck {
                 datastore.distrust(self.io.now);

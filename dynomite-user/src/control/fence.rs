@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use super::transfer::Transfer;
 use super::{Change, Control, NodeState};
+use crate::cluster::transfer::RingChange;
 use crate::moment::Moment;
 
 /// Requests wait for so long after the begin of a fence. Later ones are refused.
@@ -23,12 +25,31 @@ pub struct Fence {
 pub struct FenceState {
     /// The start of this node, until it has learned the members: see `cluster::gossip::discovery`.
     pub unknown_since: Option<Moment>,
+    /// This node joins or has left the only rack. It takes no part in the transfers of others, so its ring may be old.
+    pub is_outside: bool,
+    pub transfer: Option<Transfer>,
+    /// The id of the transfer that this node drives.
+    pub driven: Option<u64>,
+    /// The fingerprint of the ring by which all workers route; 0: not known.
+    pub ring: u64,
 }
 
 impl FenceState {
-    /// Returns until when a request waits, and why it is refused afterwards. `None`: it is served.
-    pub fn obstacle(&self) -> Option<(Moment, &'static str)> {
-        self.unknown_since.map(|since| (since + WAIT_MAX, RING_UNKNOWN))
+    /// Returns until when a request waits, and why it is refused afterwards. `None`: it is served. `moves`: whether a change concerns it.
+    pub fn obstacle(&self, state: NodeState, moves: impl Fn(&RingChange) -> bool) -> Option<(Moment, &'static str)> {
+        if let Some(since) = self.unknown_since {
+            return Some((since + WAIT_MAX, RING_UNKNOWN));
+        }
+        if self.is_outside && !state.is_complete() {
+            return Some((Moment(0), "the node is no member of the ring"));
+        }
+        let since = self.transfer.as_ref().filter(|transfer| moves(&transfer.change))?.fenced_since?;
+        Some((since + WAIT_MAX, "the key is moving to another node, and a member does not answer"))
+    }
+
+    /// Returns true if a transfer is about to change the ring, or has changed it only at some members.
+    pub fn is_switching(&self) -> bool {
+        self.transfer.as_ref().is_some_and(|transfer| transfer.fenced_since.is_some())
     }
 }
 
@@ -39,6 +60,14 @@ impl Fence {
 
     pub fn knows_ring(&self) -> bool {
         !self.is_on() || self.state().unknown_since.is_none()
+    }
+
+    pub fn is_switching(&self) -> bool {
+        self.is_on() && self.state().is_switching()
+    }
+
+    pub fn has_transfer(&self) -> bool {
+        self.state().transfer.is_some()
     }
 
     /// Changes that concern requests need `Control::change_fence`.
@@ -52,7 +81,9 @@ impl Control {
     pub fn change_fence<T>(&self, change: impl FnOnce(&mut FenceState) -> T) -> T {
         let mut state = self.fence.state();
         let result = change(&mut state);
-        self.fence.is_on.store(state.obstacle().is_some(), Ordering::Release);
+        self.fence
+            .is_on
+            .store(state.unknown_since.is_some() || state.is_outside || state.is_switching(), Ordering::Release);
         drop(state);
         self.notify(&Change::Fence);
         result

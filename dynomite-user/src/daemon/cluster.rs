@@ -87,6 +87,8 @@ pub struct ClusterChannels {
     is_refused: Notify,
     replaced: Mutex<Option<Node>>,
     is_listed: AtomicBool,
+    /// The members of the only rack remembered at the start that this node had left.
+    had_left: Mutex<bool>,
     /// Hosts that have connected to the peer port, and may be C nodes.
     callers: Mutex<BTreeSet<IpAddr>>,
     unconfirmed: AtomicUsize,
@@ -141,6 +143,7 @@ impl Cluster {
                 cluster.note_catching_up(place);
             }
         });
+        let fence_changes = self.notified_of(|change| matches!(change, Change::Fence));
         let taking_writes = self.notified_of(|change| matches!(change, Change::Learn(_)));
         loop {
             let until_round = gossip.until_round();
@@ -149,51 +152,57 @@ impl Cluster {
             let is_settled = gossip.knowledge == RingKnowledge::Known
                 && (started.elapsed() > SETTLED || gossip.discovery.is_confirmed(membership.topology()));
             let refusals = tokio::select! {
-                Some(seeds) = seed_lists.recv() => {
-                    let nodes = |seeds: &[Seed]| seeds.iter().map(|seed| members::node(&self.config, seed)).collect::<Vec<_>>();
-                    let unlisted = std::mem::take(&mut *lock(&self.unlisted));
-                    for node in membership.unlist(&nodes(&unlisted)) {
-                        tracing::info!("{}:{} is no longer a member: it is not in dyn_seeds", node.host, node.port);
-                    }
-                    if gossip.discovery.list == MemberList::Awaited && !seeds.is_empty() {
-                        gossip.discovery.list = MemberList::Loaded;
-                    }
-                    let seeds = nodes(&seeds);
-                    // To know whether two names lead to one host.
-                    seeds.iter().for_each(|node| self.resolver.follow(&node.host));
-                    Some(membership.on_seeds(seeds, epoch_seconds(), &*self))
-                }
-                Some(received) = received.recv() => gossip.on_received(received, &mut membership),
-                Some(exchanged) = gossip.exchanged() => {
-                    // The table of a peer that was restarted does not show that it has its keys.
-                    self.hint_gaining(&mut gossip, membership.topology());
-                    gossip.on_exchanged(exchanged, &mut membership)
-                }
-                () = tokio::time::sleep(until_round.unwrap_or_default()), if until_round.is_some() => {
-                    gossip.begin_round(&membership);
-                    None
-                }
-                () = state_changes.notified() => {
-                    gossip.announce_to_all(&membership);
-                    None
-                }
-                () = self.news.is_decided.notified() => {
-                    is_decided = true;
-                    Some(self.follow_decisions(&mut membership))
-                }
-                () = taking_writes.notified() => {
-                    gossip.ask_awaited(&membership);
-                    None
-                }
-                _ = tick.tick() => {
-                    gossip.update_reply(&membership);
-                    self.hint_gaining(&mut gossip, membership.topology());
-                    gossip.ask_returned(&membership);
-                    gossip.ask_gaining(&membership);
-                    gossip.discover();
-                    Some(membership.retry(epoch_seconds(), &*self))
-                }
-            };
+                            Some(seeds) = seed_lists.recv() => {
+                                let nodes = |seeds: &[Seed]| seeds.iter().map(|seed| members::node(&self.config, seed)).collect::<Vec<_>>();
+                                let unlisted = std::mem::take(&mut *lock(&self.unlisted));
+                                for node in membership.unlist(&nodes(&unlisted)) {
+                                    tracing::info!("{}:{} is no longer a member: it is not in dyn_seeds", node.host, node.port);
+                                }
+                                if gossip.discovery.list == MemberList::Awaited && !seeds.is_empty() {
+                                    gossip.discovery.list = MemberList::Loaded;
+                                }
+                                let seeds = nodes(&seeds);
+                                // To know whether two names lead to one host.
+                                seeds.iter().for_each(|node| self.resolver.follow(&node.host));
+                                Some(membership.on_seeds(seeds, epoch_seconds(), &*self))
+                            }
+                            Some(received) = received.recv() => gossip.on_received(received, &mut membership),
+                            Some(exchanged) = gossip.exchanged() => {
+                                // The table of a peer that was restarted does not show that it has its keys.
+                                self.hint_gaining(&mut gossip, membership.topology());
+                                gossip.on_exchanged(exchanged, &mut membership)
+                            }
+                            () = tokio::time::sleep(until_round.unwrap_or_default()), if until_round.is_some() => {
+                                gossip.begin_round(&membership);
+                                None
+                            }
+                            () = state_changes.notified() => {
+                                gossip.announce_to_all(&membership);
+                                None
+                            }
+                            () = self.news.is_decided.notified() => {
+                                is_decided = true;
+                                Some(self.follow_decisions(&mut membership))
+                            }
+                            () = tokio::time::sleep(TICK / 100), if gossip.awaits_links() => None,
+                () = fence_changes.notified() => {
+                                gossip.update_reply(&membership);
+                                None
+                            }
+                            () = taking_writes.notified() => {
+                                gossip.ask_awaited(&membership);
+                                None
+                            }
+                            _ = tick.tick() => {
+                                gossip.update_reply(&membership);
+                                self.hint_gaining(&mut gossip, membership.topology());
+                                gossip.ask_returned(&membership);
+                                gossip.ask_gaining(&membership);
+                                gossip.discover();
+            if self.control.fence.is_switching() { gossip.announce_to_all(&membership); }
+                                Some(membership.retry(epoch_seconds(), &*self))
+                            }
+                        };
             if let Some(refusals) = refusals {
                 self.report(refusals, &mut reported);
             }
@@ -203,6 +212,13 @@ impl Cluster {
             }
             gossip.go_on(&mut membership);
             let has_discovered = gossip.has_discovered(&membership);
+            let has_found_switch = gossip.has_found_switch(&membership);
+            if has_found_switch || has_discovered && gossip.knowledge == RingKnowledge::Starting {
+                self.keep_place(&mut membership);
+            }
+            if has_found_switch {
+                (gossip.knowledge, is_decided) = (RingKnowledge::Switching, true);
+            }
             *lock(&self.news.replaced) = membership.replaced().cloned();
             let topology = membership.topology().clone();
             self.news.is_listed.store(membership.is_listed(), Ordering::Relaxed);
@@ -228,6 +244,7 @@ impl Cluster {
             if is_changed
                 && started.elapsed() > SETTLED
                 && topology.has_one_copy()
+                && !self.control.fence.has_transfer()
                 && topology.nodes().count() > self.shown().nodes().count()
             {
                 tracing::warn!(
@@ -254,6 +271,9 @@ impl Cluster {
                 is_range_checked = self.fetch_range(&topology);
             }
             self.news.has_place.fetch_or(gossip.has_place(&membership), Ordering::Relaxed);
+            if gossip.knowledge != RingKnowledge::Starting && in_use == topology.epoch() {
+                self.note_ring(&topology);
+            }
             if has_discovered && in_use == topology.epoch() {
                 self.end_discovery(&mut gossip, &membership, &first);
             }

@@ -215,7 +215,11 @@ impl Gossip {
             host,
             port: Some(port),
             release: Some(self.cluster.own_release()),
-            knowledge: self.knowledge,
+            knowledge: if self.cluster.control.fence.is_switching() {
+                RingKnowledge::Switching
+            } else {
+                self.knowledge
+            },
             ..entry(membership.topology().own())
         }
     }
@@ -295,6 +299,14 @@ impl Gossip {
             }
         };
         let sender = answer.as_ref().and_then(|table| table.first()).cloned();
+        // In the only rack, old tokens from its file would give it a range without the keys. It calls again when it knows its place.
+        if sender.as_ref().is_some_and(|sender| sender.knowledge == RingKnowledge::Starting)
+            && self.knowledge == RingKnowledge::Known
+            && self.cluster.can_transfer(membership.topology())
+        {
+            let GossipTarget::Claimed(node) = contact else { return None };
+            return Some(membership.on_claim_failed(&node, epoch_seconds(), &*self.cluster));
+        }
         let refusals = self.on_answer(&address, contact, answer, membership);
         if let Some(sender) = sender.filter(|_| refusals.is_some()) {
             let holder = |token| membership.topology().holder(&sender.datacenter, &sender.rack, token);
@@ -422,7 +434,8 @@ impl Gossip {
         let known = membership.topology().find(&entry.host, port);
         match known.and_then(|id| Some((membership.topology().node(id)?, membership.record(id)))) {
             Some((node, record)) if is_of(&entry, node) => {
-                if has_news || record.stamp == 0 {
+                // Two nodes that ask each other at once would do so without end.
+                if has_news || record.stamp == 0 && entry.knowledge != RingKnowledge::Starting {
                     self.ask(GossipTarget::Member(node.clone()), false, membership);
                 }
             }

@@ -143,6 +143,9 @@ impl Process {
         if self.control.client_pause().is_on() {
             return (Err("clients are paused (CLIENT PAUSE)".to_owned()), false);
         }
+        if self.control.fence.has_transfer() {
+            return (Err("keys are being moved between nodes".to_owned()), false);
+        }
         if let Some(job) = self.control.jobs().unfinished() {
             return (Err(format!("job {} ({}) would be lost: wait, or cancel it", job.id, job.name)), false);
         }

@@ -32,7 +32,7 @@ const UPTIME_MIN: u64 = 4;
 /// The part of the pause that must be left for writing a chunk.
 const WRITE_TIME: Duration = Duration::from_millis(100);
 /// Keys whose content is in memory at the same time.
-const CHUNK: usize = 250;
+pub const CHUNK: usize = 250;
 /// If they turn out to be small, there are more in the next chunk, up to about this size.
 const CHUNK_BYTES: usize = 4 << 20;
 
@@ -197,8 +197,8 @@ impl BatchContext for Batch<'_> {
         let started = self.environment.now();
         let (mut rest, mut size) = (keys, CHUNK);
         while let Some(chunk @ [_, ..]) = rest.split_off(..size.min(rest.len())) {
-            let entries =
-                read(self.conversation(source)?, chunk, has_times).map_err(|error| format!("a replica: {error}"))?;
+            let entries = read(self.conversation(source)?, chunk, has_times, UPTIME_MIN)
+                .map_err(|error| format!("a replica: {error}"))?;
             let bytes: usize = entries.iter().flat_map(|entry| &entry.dump).map(Vec::len).sum();
             size = (CHUNK_BYTES / (1 + bytes / chunk.len())).max(CHUNK);
             // No member's pause ends before this. Afterwards the copy could replace a newer write until the key is copied again.
@@ -226,7 +226,7 @@ impl BatchContext for Batch<'_> {
 }
 
 /// A key with what it holds. The times are those of read repair.
-struct KeyDump {
+pub struct KeyDump {
     key: Vec<u8>,
     /// `None`: there is no such key.
     dump: Option<Vec<u8>>,
@@ -236,12 +236,20 @@ struct KeyDump {
     times: Vec<Option<Vec<u8>>>,
 }
 
+impl KeyDump {
+    /// Returns the key if it may be a stream. A dump begins with its type, and later versions of Redis add types for streams.
+    pub fn stream(&self) -> Option<&[u8]> {
+        matches!(self.dump.as_ref()?.first()?, 15 | 19 | 21 | 26..).then_some(&self.key)
+    }
+}
+
 /// The sorted sets of read repair that have the time of a key.
 const TIMES: [&[u8]; 3] = [b"._add-set", b"._rem-set", b"._run-set"];
 /// With the key's name behind it, they have the times of its fields.
 const FIELD_TIMES: [&[u8]; 2] = [b"._add-set_", b"._rem-set_"];
 
-fn read(source: &mut Conversation, keys: &[&Key], has_times: bool) -> io::Result<Vec<KeyDump>> {
+/// `uptime_min`: a datastore that was started fewer seconds ago is not read.
+pub fn read(source: &mut Conversation, keys: &[&Key], has_times: bool, uptime_min: u64) -> io::Result<Vec<KeyDump>> {
     let of_fields = |key: &Key| FIELD_TIMES.map(|prefix| [prefix, key].concat());
     let with_fields: Vec<Vec<u8>> = keys
         .iter()
@@ -258,7 +266,7 @@ fn read(source: &mut Conversation, keys: &[&Key], has_times: bool) -> io::Result
     commands.push(vec![b"INFO", b"server"]);
     let replies = source.ask_many(&commands)?;
     let mut replies = replies.iter().map(|frame| string(frame)).collect::<io::Result<Vec<_>>>()?;
-    if uptime_in(&String::from_utf8_lossy(&replies.pop().flatten().unwrap_or_default())) < UPTIME_MIN {
+    if uptime_in(&String::from_utf8_lossy(&replies.pop().flatten().unwrap_or_default())) < uptime_min {
         return Err(io::Error::other("its datastore has just been started"));
     }
     let per_key = replies.len() / with_fields.len().max(1);
@@ -280,7 +288,7 @@ fn time_to_live(reply: Option<&[u8]>) -> Option<&[u8]> {
 }
 
 /// `is_c`: C nodes do not pass on REPLACE and UNLINK.
-fn write(to: &mut Conversation, entries: &[KeyDump], is_c: bool) -> io::Result<()> {
+pub fn write(to: &mut Conversation, entries: &[KeyDump], is_c: bool) -> io::Result<()> {
     let mut commands: Vec<Vec<&[u8]>> = Vec::new();
     for KeyDump { key, dump, time_to_live, times } in entries {
         if is_c {

@@ -45,15 +45,15 @@
 pub mod absence;
 pub mod catch_up;
 pub mod compare;
-mod copy;
-mod functions;
+pub mod copy;
+pub mod functions;
 pub mod healer;
 pub mod hint_log;
 pub mod hints;
 mod memcached;
 pub mod missed;
 pub mod pass;
-mod rebuild;
+pub mod rebuild;
 mod restarts;
 pub mod session;
 #[cfg(test)]

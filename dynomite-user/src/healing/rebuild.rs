@@ -92,7 +92,7 @@ impl HealingSession<'_> {
             // A datastore that refuses it refuses the keys as well.
             let _ = self.own.ask(&["SET", INCOMPLETE, "1"]);
         }
-        let mut progress = RebuildProgress::begin(self.environment, all);
+        let mut progress = RebuildProgress::begin(self.environment, JobKind::Compare, all);
         progress.copied += self.copy(&Vec::from_iter(hinted))?;
         for from in scanned {
             self.compare_keys_of(from, &sources, &topology, pass, &mut progress)?;
@@ -182,31 +182,33 @@ impl HealingSession<'_> {
 }
 
 /// Shows how far the copy is, in the same figures as `daemon::fill`.
-struct RebuildProgress<'a> {
+pub struct RebuildProgress<'a> {
+    job: JobKind,
     environment: &'a dyn Environment,
     started: Moment,
     logged: Moment,
     /// Keys to scan.
     all: u64,
-    scanned: u64,
-    copied: usize,
+    pub scanned: u64,
+    pub copied: usize,
 }
 
 impl RebuildProgress<'_> {
-    fn begin(environment: &dyn Environment, all: u64) -> RebuildProgress<'_> {
-        environment.stats().bump(Stat::filling);
+    pub fn begin(environment: &dyn Environment, job: JobKind, all: u64) -> RebuildProgress<'_> {
+        // The thread of any other job counts itself.
+        environment.stats().add(Stat::filling, (job == JobKind::Compare).into());
         let now = environment.now();
-        RebuildProgress { environment, started: now, logged: now, all, scanned: 0, copied: 0 }
+        RebuildProgress { job, environment, started: now, logged: now, all, scanned: 0, copied: 0 }
     }
 
-    fn show(&mut self) {
+    pub fn show(&mut self) {
         let (stats, now, keys) = (self.environment.stats(), self.environment.now(), self.copied as u64);
         let millis = (now.since(self.started).as_millis() as u64).max(1);
         let percent = (self.scanned * 100 / self.all.max(1)).min(100);
         let (rate, left) =
             (keys * 1000 / millis, self.all.saturating_sub(self.scanned) * millis / self.scanned.max(1) / 1000);
         stats.set(Stat::fill_percent, percent);
-        self.environment.control().jobs().set_percent(JobKind::Compare, percent);
+        self.environment.control().jobs().set_percent(self.job, percent);
         stats.set(Stat::fill_keys, keys);
         stats.set(Stat::fill_keys_per_second, rate);
         stats.set(Stat::fill_seconds_left, left);
@@ -219,6 +221,6 @@ impl RebuildProgress<'_> {
 
 impl Drop for RebuildProgress<'_> {
     fn drop(&mut self) {
-        self.environment.stats().sub(Stat::filling, 1);
+        self.environment.stats().sub(Stat::filling, (self.job == JobKind::Compare).into());
     }
 }

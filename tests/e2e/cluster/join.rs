@@ -131,7 +131,7 @@ fn check_filling(cluster: &mut Cluster, emptied: usize) {
         assert_eq!(joining.get("/join"), "OK\r\n");
         assert!(joining.get("/join").contains("being filled already"));
         until("it is not read", || joining.get("/state/get_state") == "State: JOINING\n");
-        let has_joined = holds_within(Duration::from_secs(30), || is_normal(joining));
+        let has_joined = holds_within(Duration::from_secs(30), || is_normal(joining) && joining.stat("filling") == 0);
         assert!(has_joined, "{}", joining.log());
         println!("writes were paused for {} µs", joining.stat("write_pause_micros"));
         assert_eq!(joining.stat("fills"), 1, "{}", joining.log());
@@ -400,7 +400,7 @@ fn only_redis_behind_a_node_that_gossips_can_be_filled() {
 }
 
 /// Starts a node with an empty datastore, whose only seed is the first member.
-fn newcomer(cluster: &Cluster, place: Placement, line: &str) -> Option<Member> {
+pub fn newcomer(cluster: &Cluster, place: Placement, line: &str) -> Option<Member> {
     let (datastore, place) = (Datastore::redis()?, Placement { host: Host::fresh(), ..place });
     let shape = cluster.shape.clone().line("fill_empty_datastore: true").line(line);
     let known = [place.clone(), cluster.members[0].place.clone()];
@@ -408,7 +408,7 @@ fn newcomer(cluster: &Cluster, place: Placement, line: &str) -> Option<Member> {
     Some(Member { place, node, datastore: Some(datastore) })
 }
 
-fn set_keys(cluster: &Cluster, count: usize) {
+pub fn set_keys(cluster: &Cluster, count: usize) {
     let line = (0..count).fold("MSET".to_owned(), |line, key| line + &format!(" old:{key} {key}"));
     assert_eq!(cluster.client(0).ask(&line), Value::ok());
 }
@@ -463,24 +463,6 @@ fn a_node_with_the_tokens_of_a_dead_one_is_filled_by_replace() {
 }
 
 #[test]
-fn the_only_rack_is_not_changed_without_its_keys() {
-    let Some(cluster) = Cluster::start(Shape::redis(1, 1, 2).line("enable_gossip: true")) else { return };
-    set_keys(&cluster, 200);
-    let epochs = || cluster.members.iter().map(|member| member.node.stat("topology_epoch")).collect::<Vec<_>>();
-    let (before, first) = (epochs(), &cluster.members[0]);
-    let Some(mut new) = newcomer(&cluster, Placement { token: 1 << 30, ..first.place.clone() }, "workers: 1") else {
-        return;
-    };
-    for command in ["join", "move?tokens=7", "leave?when=now", "cleanup"] {
-        assert!(first.node.post(&format!("/v1/{command}")).contains("this cluster has one rack"), "{command}");
-    }
-    let is_refused = || new.node.log().contains("this cluster has one rack");
-    assert!(holds_within(Duration::from_secs(30), is_refused), "{}", new.node.log());
-    assert_eq!((new.node.ended(), epochs()), (Some(1), before));
-}
-
-/// The first step of changing a cluster with one rack.
-#[test]
 fn a_second_rack_is_filled_without_a_failed_pause() {
     let Some(cluster) = Cluster::start(Shape::redis(1, 1, 2).line("enable_gossip: true")) else { return };
     set_keys(&cluster, 200);
@@ -514,7 +496,7 @@ fn memcached_is_warmed_by_reads() {
     until("it has ended", || joining.stat("fills") == 1);
 }
 
-fn until_job(node: &Node, name: &str, state: &str) {
+pub fn until_job(node: &Node, name: &str, state: &str) {
     let is_so = || node.get("/v1/jobs").contains(&format!(r#""name":"{name}","state":"{state}""#));
     assert!(holds_within(Duration::from_secs(30), is_so), "{name} {state}: {}{}", node.get("/v1/jobs"), node.log());
 }

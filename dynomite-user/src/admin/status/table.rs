@@ -283,7 +283,7 @@ pub fn text(members: &[MemberRow]) -> String {
     for (member, Filling { percent, keys, keys_per_second, seconds_left }) in filling {
         let _ = write!(
             out,
-            "\n{}:{} is being filled from a replica: {percent} %, {keys} keys, {keys_per_second} keys/s, {} left\n",
+            "\n{}:{} copies keys: {percent} %, {keys} keys, {keys_per_second} keys/s, {} left\n",
             member.host,
             member.port,
             duration(*seconds_left)
@@ -395,7 +395,7 @@ Datacenter dc2
 --  ADDRESS        RACK  OWNS    TOKEN       DATASTORE  LAG     VERSION  UPTIME  CLIENTS  REQUESTS/S  KERNEL
 ??  c:8101         x     100.0%  3           -          0s      -        -       -        -           -
 
-10.0.0.2:8101 is being filled from a replica: 43 %, 1000 keys, 90 keys/s, 1m 1s left
+10.0.0.2:8101 copies keys: 43 %, 1000 keys, 90 keys/s, 1m 1s left
 ";
         assert_eq!(text(&members), format!("{LEGEND}{expected}"));
         let json: Value = serde_json::from_str(&json(&members)).expect("JSON");

@@ -24,6 +24,8 @@ pub enum RingKnowledge {
     Known,
     /// It has just started, and may lack members or have old tokens.
     Starting,
+    /// A transfer is changing the ring, and members may disagree: see `cluster::transfer`.
+    Switching,
 }
 
 /// A list of the members besides `dyn_seeds`.
@@ -39,25 +41,36 @@ pub struct Discovery {
     pub list: MemberList,
     /// Members with smaller ids were known at the start.
     configured: usize,
-    answered: BTreeSet<PeerId>,
+    pub answered: BTreeSet<PeerId>,
     has_known_table: bool,
+    /// Only rule 1 counts then.
+    pub has_seen_switch: bool,
 }
 
 impl Discovery {
     pub fn new(topology: &Topology, list: MemberList) -> Discovery {
-        Discovery { list, configured: topology.ids(), answered: BTreeSet::new(), has_known_table: false }
+        Discovery {
+            list,
+            configured: topology.ids(),
+            answered: BTreeSet::new(),
+            has_known_table: false,
+            has_seen_switch: false,
+        }
     }
 
     /// `sender`: `None` if it is no member.
     pub fn on_table(&mut self, sender: Option<PeerId>, knowledge: RingKnowledge) {
         self.answered.extend(sender);
+        self.has_seen_switch |= knowledge == RingKnowledge::Switching;
         self.has_known_table |= knowledge == RingKnowledge::Known;
     }
 
     /// Returns true if other nodes have confirmed the ring: rules 1 and 2.
     pub fn is_confirmed(&self, topology: &Topology) -> bool {
         self.has_known_table
-            || !topology.is_alone() && topology.nodes().skip(1).all(|(peer, _)| self.answered.contains(&peer))
+            || !self.has_seen_switch
+                && !topology.is_alone()
+                && topology.nodes().skip(1).all(|(peer, _)| self.answered.contains(&peer))
     }
 
     /// `has_tried`: a round of gossip has ended.
@@ -65,6 +78,7 @@ impl Discovery {
         let has_answer = !self.answered.is_empty();
         self.is_confirmed(topology)
             || match self.list {
+                _ if self.has_seen_switch => false,
                 MemberList::Loaded => has_answer || has_tried || topology.is_alone() || uptime > CALLERS_TIMEOUT,
                 MemberList::None if self.configured == 1 => uptime > CALLERS_TIMEOUT,
                 MemberList::None | MemberList::Awaited => has_answer && topology.ids() == self.configured,
@@ -91,6 +105,7 @@ mod tests {
         assert!(!knows((2, 2), MemberList::None, &[], 99));
         assert!(!knows((2, 3), MemberList::None, &[Starting], 99));
         assert!(knows((2, 3), MemberList::None, &[Known], 0));
+        assert!(!knows((2, 2), MemberList::Loaded, &[RingKnowledge::Switching], 99));
     }
 
     #[test]

@@ -52,7 +52,8 @@ pub const PAYLOAD_BYTES_MAX: usize = 16_000;
 const NAME_BYTES_MAX: usize = 255;
 /// Maximum number of tokens in one entry, so that it fits into a message.
 const TOKENS_MAX: usize = 1024;
-const SUFFIXES: &[(RingKnowledge, &str)] = &[(RingKnowledge::Starting, "/starting")];
+const SUFFIXES: &[(RingKnowledge, &str)] =
+    &[(RingKnowledge::Starting, "/starting"), (RingKnowledge::Switching, "/switching")];
 
 /// Returns the valid entries, and how many others there were.
 pub fn parse(payload: &[u8], spelling: GossipFormat) -> (Vec<GossipEntry>, usize) {

@@ -213,7 +213,7 @@ impl Membership {
             && self.topology.find(&node.host, node.port).is_none()
     }
 
-    /// Returns true for a new node that waits for keys which only its neighbours have. It cannot get them (`cluster::fill`), so the range stays theirs.
+    /// Returns true for a new node that waits for keys which only its neighbours have. The range is theirs until it has them (`cluster::transfer`).
     fn divides_only_rack(&self, announced: &Announcement) -> bool {
         let (node, own) = (&announced.node, self.topology.own());
         announced.is_own

@@ -4,7 +4,11 @@
 //! duplicate when most of the members that it has asked last name another node, and that node confirms it. The confirmation rules out a node
 //! that has just died, and another address of this node itself.
 
-use super::{Announcement, ClaimRefusal, Membership, Observed, address, is_same_address, place, shares_place};
+use dynomite_common::token::Token;
+
+use super::{
+    Announcement, ClaimRefusal, Membership, Observed, address, is_in_rack_of, is_same_address, place, shares_place,
+};
 use crate::control::NodeState;
 use crate::ring::topology::Node;
 
@@ -18,8 +22,11 @@ pub(super) struct OwnPlace {
     /// The last other node that a table had here.
     replaced: Option<Node>,
     refusal: Option<ClaimRefusal>,
-    is_listed: bool,
+    /// `None`: only nodes that join have answered. Their files may name nodes that are no members yet.
+    is_listed: Option<bool>,
+    is_listed_by_any: bool,
     had_other_range: bool,
+    remembered_tokens: Option<Vec<Token>>,
 }
 
 impl Membership {
@@ -35,13 +42,18 @@ impl Membership {
 
     /// Returns true if the table of a member has had this node's place.
     pub fn is_listed(&self) -> bool {
-        self.own_place.is_listed
+        self.own_place.is_listed.unwrap_or(self.own_place.is_listed_by_any)
     }
 
     /// Returns true if the first table after the start had this node with other tokens, or as one that has left. Writes for its range
     /// went to other nodes then, and no member has hints for them.
     pub fn had_other_range(&self) -> bool {
         self.own_place.had_other_range
+    }
+
+    /// Returns the tokens that this node had in its rack according to the first table. `None`: it had left.
+    pub fn remembered_tokens(&self) -> Option<Vec<Token>> {
+        self.own_place.remembered_tokens.clone()
     }
 
     /// Returns true if most members name another node for this node's place.
@@ -61,8 +73,15 @@ impl Membership {
             // An entry without a stamp is only that of a configuration.
             self.own_place.had_other_range = of_own().any(|announced| announced.is_complete && announced.stamp > 0)
                 && of_own().all(|announced| announced.state == NodeState::Left || announced.node.tokens != own.tokens);
+            let member =
+                of_own().find(|announced| announced.state != NodeState::Left && is_in_rack_of(&own, &announced.node));
+            self.own_place.remembered_tokens = member.map(|announced| announced.node.tokens.clone());
         }
-        self.own_place.is_listed |= table.iter().any(is_here);
+        let is_listed = table.iter().any(|announced| is_here(announced) && announced.state != NodeState::Left);
+        self.own_place.is_listed_by_any |= is_listed;
+        if voter.state != NodeState::Joining {
+            *self.own_place.is_listed.get_or_insert_default() |= is_listed;
+        }
         let (votes, voter) = (&mut self.own_place.votes, address(&voter.node));
         votes.retain(|(known, _)| *known != voter);
         votes.insert(0, (voter, is_against));

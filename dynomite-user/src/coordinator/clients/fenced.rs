@@ -1,5 +1,6 @@
 //! Requests that are not routed because their keys have no owner that could take them: see `control::fence`.
 
+use crate::cluster::transfer::RingChange;
 use crate::control::NodeState;
 use crate::coordinator::clients::{Requester, client_mut};
 use crate::coordinator::effects::{ClientId, Effects};
@@ -7,6 +8,7 @@ use crate::coordinator::{Admission, Coordinator};
 use crate::moment::Moment;
 use crate::protocol::commands::{Kind, Routing, Stateful};
 use crate::protocol::request::Request;
+use crate::protocol::resp::encode;
 use crate::ring::{PeerId, snitch};
 
 impl Coordinator {
@@ -25,7 +27,13 @@ impl Coordinator {
             Routing::EveryOwner => true,
             _ => is_exec || request.key.is_some() || request.command.runs_script(),
         };
-        let (until, why) = self.control.fence.state().obstacle().filter(|_| needs_owner)?;
+        // A script may use keys that it does not name.
+        let moves = |change: &RingChange| {
+            request.key.is_none()
+                || request.command.runs_script()
+                || request.keys().any(|key| change.owners(self.token(key)).is_some())
+        };
+        let (until, why) = self.control.fence.state().obstacle(self.control.state(), moves).filter(|_| needs_owner)?;
         let state = client_mut(&mut self.clients, client)
             .filter(|state| state.requester == Requester::Client && state.session.is_authenticated())?;
         if now < until {
@@ -36,6 +44,27 @@ impl Coordinator {
         // EXEC discards the transaction then.
         state.begun.on_refused(why.as_bytes());
         (!is_exec).then(|| self.refuse(client, request, &format!("Dynomite: {why}"), effects))
+    }
+
+    /// Handles `dyno_transfer`: see `control::transfer`.
+    pub(super) fn on_transfer_request(
+        &mut self,
+        client: ClientId,
+        request: &Request<'_>,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) {
+        let words: Vec<&str> =
+            request.arguments().skip(1).map(|word| std::str::from_utf8(word).unwrap_or_default()).collect();
+        match self.control.on_transfer_request(&words, &self.topology, |peer| effects.reaches(peer), now) {
+            Ok(words) => {
+                let mut reply = Vec::new();
+                encode::array_head(words.len(), &mut reply);
+                words.iter().for_each(|word| encode::bulk(word, &mut reply));
+                self.answer(client, &reply, effects);
+            }
+            Err(why) => self.refuse_peer(client, &why, effects),
+        }
     }
 
     /// Returns true for a write that only other datacenters would execute, because all replicas in this one are being filled. Its client

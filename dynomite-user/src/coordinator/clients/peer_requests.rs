@@ -50,6 +50,9 @@ impl Coordinator {
         if request.command.name == "client unblock" {
             return self.unblock_delegated(client, request, now, effects);
         }
+        if request.command.name == "dyno_transfer" {
+            return self.on_transfer_request(client, request, now, effects);
+        }
         if request.command.name == "dyno_hints" {
             return self.on_hints_request(client, request, effects);
         }

@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
-use super::Cluster;
+use super::{Cluster, epoch_seconds};
+use crate::cluster::advertise;
 use crate::cluster::gossip::discovery::RingKnowledge;
-use crate::cluster::membership::Membership;
-use crate::control::MissingData;
+use crate::cluster::membership::{Membership, OperatorDecision};
+use crate::cluster::transfer::fingerprint;
+use crate::connection::peer_status::lock;
 use crate::control::write_pause::Place;
+use crate::control::{MissingData, NodeState};
 use crate::daemon::gossip::Gossip;
 use crate::healing::absence::others_serve;
 use crate::healing::hints::{Missed, UnknownCause};
@@ -27,8 +30,62 @@ impl Cluster {
             file.save(topology);
         }
         gossip.knowledge = RingKnowledge::Known;
+        self.note_ring(topology);
         gossip.announce_to_all(membership);
         control.change_fence(|fence| fence.unknown_since = None);
+    }
+
+    /// Returns true if keys move between the nodes of the only rack: see `cluster::transfer`.
+    pub fn can_transfer(&self, topology: &Topology) -> bool {
+        self.has_redis && self.inbox.is_some() && topology.has_one_copy() && !self.has_c_member(topology)
+    }
+
+    /// Takes the place that the members of the only rack remember for this node, because the keys are where that ring has them.
+    pub(super) fn keep_place(&self, membership: &mut Membership) {
+        if !membership.had_other_range() || !self.can_transfer(membership.topology()) {
+            return;
+        }
+        let Some(tokens) = membership.remembered_tokens() else {
+            tracing::warn!(
+                "this node had left the only rack, and has no range: `dynomite admin join` gives it one with the current keys"
+            );
+            let mut had_left = lock(&self.news.had_left);
+            *had_left = true;
+            self.control.change_state(NodeState::Normal, NodeState::Left);
+            return;
+        };
+        if membership.decide(OperatorDecision::Move(tokens), epoch_seconds(), self).is_ok() {
+            let text = advertise::tokens(membership.topology().own());
+            tracing::warn!(
+                "this node keeps the tokens whose keys it has: write `tokens: '{text}'` into its configuration, or use `dynomite admin move`"
+            );
+        }
+    }
+
+    pub fn had_left(&self) -> bool {
+        *lock(&self.news.had_left)
+    }
+
+    /// Ends the state JOINING of a node that has started and is not filled.
+    pub fn skip_fill(&self) {
+        let had_left = lock(&self.news.had_left);
+        self.control.set_state(match self.control.lacks_anything() {
+            _ if *had_left => NodeState::Left,
+            true => NodeState::Resuming,
+            false => NodeState::Normal,
+        });
+    }
+
+    /// Tells transfers the ring by which all workers route now.
+    pub(super) fn note_ring(&self, topology: &Topology) {
+        let can_transfer = self.can_transfer(topology);
+        let is_outside = can_transfer && matches!(self.control.state(), NodeState::Joining | NodeState::Left);
+        if self.control.fence.state().is_outside != is_outside {
+            self.control.change_fence(|fence| fence.is_outside = is_outside);
+        }
+        let ring =
+            if can_transfer || self.control.fence.has_transfer() { fingerprint(topology, !is_outside) } else { 0 };
+        self.control.fence.state().ring = ring;
     }
 
     /// Keeps a hint for each peer that is away before it has copied the keys that it has gained: see `gossip::gaining`.

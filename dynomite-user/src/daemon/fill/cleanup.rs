@@ -30,6 +30,9 @@ impl Filler {
                 return Err("the node's state is not NORMAL any more".to_owned());
             }
             let (next, keys) = own.scan(&cursor, STEP).map_err(|error| error.to_string())?;
+            if self.cluster.control.fence.has_transfer() || !self.cluster.control.fence.knows_ring() {
+                return Err("keys are being moved between nodes, or the ring is not known yet".to_owned());
+            }
             seen += keys.len() as u64;
             self.cluster.control.jobs().set_percent(JobKind::Cleanup, seen * 100 / all.max(1));
             let topology = self.cluster.shown().clone();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::transfer::{TransferGoal, member};
 use super::{Filler, leave};
 use crate::admin::MembershipActions;
 use crate::cluster::fill::sources;
@@ -20,8 +21,9 @@ use crate::ring::PeerId;
 use crate::ring::topology::Node;
 use crate::stats::Stat;
 
-/// `cluster::fill` has the reason.
-pub(super) const ONE_RACK: &str = "keys are copied only from other racks, and this cluster has one rack; add a second one for the time of the change (docs/operating.md, \"A cluster with one rack\")";
+pub(super) const ONE_RACK: &str =
+    "this cluster has one rack, where moving keys needs Redis, enable_gossip: true and no C node";
+const NO_REPLICA: &str = "this cluster has one rack, so no other node has the keys of that range";
 
 impl MembershipActions for Filler {
     fn start(self: Arc<Self>) -> Result<u64, String> {
@@ -32,6 +34,17 @@ impl MembershipActions for Filler {
             return Err("the other nodes must know the state of this one: it needs enable_gossip: true".to_owned());
         }
         let (topology, has_redis) = (self.cluster.shown().clone(), self.cluster.has_redis);
+        if self.cluster.can_transfer(&topology) {
+            if !matches!(self.cluster.control.state(), NodeState::Joining | NodeState::Left) {
+                return Err(format!("this node has its range already, and {NO_REPLICA}"));
+            }
+            return self.spawn_fill("join", |filler| {
+                if filler.cluster.control.change_state(NodeState::Left, NodeState::Joining) {
+                    filler.forget_join();
+                }
+                filler.transfer(&TransferGoal::Join)
+            });
+        }
         if topology.has_one_copy() {
             return Err(ONE_RACK.to_owned());
         }
@@ -42,17 +55,7 @@ impl MembershipActions for Filler {
         if has_redis && sources(&topology).is_empty() && !self.cluster.can_fetch(&topology) {
             return Err("no node of another rack has all of this node's range of tokens".to_owned());
         }
-        if self.is_running.swap(true, Ordering::Relaxed) {
-            return Err("the datastore is being filled already".to_owned());
-        }
-        self.stats.set(Stat::fill_percent, 0);
-        self.spawn(JobKind::Fill, "join", move |filler| {
-            filler.stats.bump(Stat::filling);
-            let is_done = if has_redis { filler.run() } else { filler.warm() };
-            filler.stats.sub(Stat::filling, 1);
-            filler.cluster.control.jobs().set_percent(JobKind::Fill, filler.stats.get(Stat::fill_percent));
-            is_done
-        })
+        self.spawn_fill("join", move |filler| if has_redis { filler.run() } else { filler.warm() })
     }
 
     fn clean_up(self: Arc<Self>) -> Result<u64, String> {
@@ -60,7 +63,7 @@ impl MembershipActions for Filler {
             return Err("only a Redis datastore can be cleaned up".to_owned());
         }
         let topology = self.cluster.shown().clone();
-        if topology.has_one_copy() && !topology.is_alone() {
+        if topology.has_one_copy() && !topology.is_alone() && !self.cluster.can_transfer(&topology) {
             return Err(format!("this datastore may have the only copy of keys that others own: {ONE_RACK}"));
         }
         if self.is_running.swap(true, Ordering::Relaxed) {
@@ -69,7 +72,7 @@ impl MembershipActions for Filler {
         self.spawn(JobKind::Cleanup, "cleanup", Filler::report_clean_up)
     }
 
-    fn relocate(&self, tokens: &str) -> Result<(), String> {
+    fn relocate(self: Arc<Self>, tokens: &str) -> Result<(), String> {
         let topology = self.cluster.shown().clone();
         self.may_move()?;
         let tokens =
@@ -77,6 +80,9 @@ impl MembershipActions for Filler {
         topology
             .with_tokens(PeerId::SELF, tokens.clone())
             .map_err(|problems| problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))?;
+        if topology.has_one_copy() {
+            return self.spawn_fill("move", |filler| filler.transfer(&TransferGoal::Move(tokens))).map(drop);
+        }
         self.cluster.decide(OperatorDecision::Move(tokens));
         Ok(())
     }
@@ -93,21 +99,38 @@ impl MembershipActions for Filler {
                 node.rack, node.datacenter
             ));
         }
+        if self.cluster.shown().has_one_copy() {
+            return Err(NO_REPLICA.to_owned());
+        }
         self.may_move()?;
         self.cluster.decide(OperatorDecision::Replace(node));
         Ok(())
     }
 
     fn remove(&self, name: &str) -> Result<(), String> {
-        self.cluster.decide(OperatorDecision::Remove(self.member_that_is_away(name)?));
+        // A node that was about to join is no member.
+        let was_driver = member::abandon(&self.cluster, |node| is_called(node, name));
+        match self.member_that_is_away(name) {
+            Ok(node) => self.cluster.decide(OperatorDecision::Remove(node)),
+            Err(_) if was_driver && !self.cluster.shown().nodes().any(|(_, node)| is_called(node, name)) => {}
+            Err(why) => return Err(why),
+        }
         Ok(())
     }
 
-    fn leave(&self, is_forced: bool) -> Result<(), String> {
+    fn leave(self: Arc<Self>, is_forced: bool) -> Result<(), String> {
         if self.cluster.inbox.is_none() {
             return Err("the other nodes only learn of it with enable_gossip: true".to_owned());
         }
         let topology = self.cluster.shown().clone();
+        if !is_forced && self.cluster.can_transfer(&topology) && !topology.is_alone() {
+            self.may_move()?;
+            let leave = |filler: &Filler| {
+                filler.cluster.control.change_state(NodeState::Normal, NodeState::Leaving)
+                    && filler.transfer(&TransferGoal::Leave)
+            };
+            return self.spawn_fill("leave", leave).map(drop);
+        }
         let own = topology.own();
         let is_neighbour = |node: &&Node| node.datacenter == own.datacenter && node.rack == own.rack;
         let is_read = |node: &&Node| {
@@ -133,6 +156,25 @@ impl MembershipActions for Filler {
 }
 
 impl Filler {
+    /// Runs a job that copies keys.
+    fn spawn_fill(
+        self: Arc<Self>,
+        name: &'static str,
+        work: impl FnOnce(&Filler) -> bool + Send + 'static,
+    ) -> Result<u64, String> {
+        if self.is_running.swap(true, Ordering::Relaxed) {
+            return Err("the datastore is being filled already, or cleaned up: see `dynomite admin jobs`".to_owned());
+        }
+        self.stats.set(Stat::fill_percent, 0);
+        self.spawn(JobKind::Fill, name, move |filler| {
+            filler.stats.bump(Stat::filling);
+            let is_done = work(filler);
+            filler.stats.sub(Stat::filling, 1);
+            filler.cluster.control.jobs().set_percent(JobKind::Fill, filler.stats.get(Stat::fill_percent));
+            is_done
+        })
+    }
+
     /// Runs a job on a thread of its own. The caller has set `is_running`. `work` returns true if it has done everything.
     fn spawn(
         self: Arc<Self>,
@@ -159,10 +201,11 @@ impl Filler {
 
     fn may_move(&self) -> Result<(), String> {
         let topology = self.cluster.shown().clone();
-        if topology.has_one_copy() {
+        let has_replicas = !topology.has_one_copy();
+        if !has_replicas && !self.cluster.can_transfer(&topology) {
             return Err(ONE_RACK.to_owned());
         }
-        if !self.cluster.can_fetch(&topology) {
+        if has_replicas && !self.cluster.can_fetch(&topology) {
             return Err(
                 "the keys of other tokens come from other racks: this needs Redis, enable_gossip: true and no C node"
                     .to_owned(),
@@ -172,7 +215,7 @@ impl Filler {
             return Err(format!("this node is in the state {}, not NORMAL", self.cluster.control.state()));
         }
         // Its neighbours may have started with it, and have to know all members.
-        if self.clock.now().since(Moment(0)) < SETTLED + Duration::from_secs(1) {
+        if has_replicas && self.clock.now().since(Moment(0)) < SETTLED + Duration::from_secs(1) {
             return Err("this node has just been started: try again in some seconds".to_owned());
         }
         Ok(())

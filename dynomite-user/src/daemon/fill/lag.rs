@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::ROUND_PAUSE;
+use super::cut::ROUND_PAUSE;
 use crate::cluster::fill::Replication;
 
 /// Waits until the datastore has executed the stream up to `end`. Returns for how long it was seen to be behind.

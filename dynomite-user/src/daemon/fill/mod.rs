@@ -1,22 +1,23 @@
 //! Fills the datastore from a replica, and lets this node take writes itself afterwards: `dynomite admin join`.
 //! Owns: the thread that does this, one step after the other. `cluster::fill` says why the steps are right.
 //!
-//! In reading order: `fill` looks for a source and follows it, `cut` ends that. `progress` has what is shown. `cleanup` deletes what other nodes
+//! In reading order: `fill` looks for a `source` and follows it, `cut` ends that. `progress` has what is shown. `cleanup` deletes what other nodes
 //! own. `commands` has what operators ask for, `by_keys` the ways without a replication. `startup` decides whether a
-//! node fills at its start, `leave` when it may go.
+//! node fills at its start, `leave` when it may go. `transfer` replaces all this in a cluster with one rack.
 
 mod by_keys;
 mod cleanup;
 mod commands;
 pub mod credentials;
+mod cut;
 mod lag;
 mod leave;
 mod progress;
+mod source;
 mod startup;
+mod transfer;
 mod tunnel;
 
-use std::collections::BTreeSet;
-use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -24,16 +25,11 @@ use std::time::{Duration, Instant};
 
 use super::cluster::Cluster;
 use super::conversation::Conversation;
-use super::peer_call::Callee;
 use crate::cluster::environment::Environment;
-use crate::cluster::fill::{
-    FillDecision, LIMIT, QUIET_PATIENCE, Quiet, Replication, SourceCandidate, all_are, keeps_its_data, keys_in,
-    sources, value_of,
-};
-use crate::cluster::member_calls::{CalledMember, Pause, call_members, pause, remove_hints};
+use crate::cluster::fill::{LIMIT, Replication, keeps_its_data, keys_in, sources, value_of};
 use crate::config::{ConfiguredAddress, HostPort};
 use crate::control::NodeState;
-use crate::control::write_pause::{PAUSE_MAX, PauseScope, PauseStatus, PauseStep, Place};
+use crate::control::write_pause::Place;
 use crate::moment::{Clock, Moment};
 use crate::ring::topology::Node;
 use crate::stats::{Registry, Stat, Stats};
@@ -43,14 +39,10 @@ use tunnel::Tunnel;
 
 /// How often the progress is looked at.
 const PERIOD: Duration = Duration::from_millis(200);
-/// Between two questions to all members during a pause of writes.
-const ROUND_PAUSE: Duration = Duration::from_millis(1);
 /// The datastore may be so far behind its source when writes are paused.
 const LAG_MAX: Duration = Duration::from_millis(20);
 /// The stream of a source that has much to do may be late.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the datastore may take for the writes that were kept for it.
-const RESUME_TIMEOUT: Duration = Duration::from_secs(5);
 /// If the members have not changed for so long, all are known: gossip has had some rounds.
 const MEMBERS_SETTLED: Duration = Duration::from_secs(2);
 /// If all replicas wait to be filled for so long, one goes on with its data: the first to notice. The others are filled from it.
@@ -367,216 +359,6 @@ impl Filler {
         Environment::datastore(&*self.cluster)
     }
 
-    fn source(&self) -> Result<FillSource, String> {
-        let topology = self.cluster.shown().clone();
-        let (mut problems, mut empty) = (Vec::new(), None);
-        let mut candidates: Vec<_> =
-            sources(&topology).into_iter().filter_map(|found| Some((topology.node(found.peer)?, found))).collect();
-        candidates.sort_by_key(|(node, found)| (found.is_far, self.cluster.peer(node).is_c));
-        for (node, found) in candidates {
-            let name = format!("{}:{}", node.host, node.port);
-            let peer = self.cluster.peer_registry.find(&node.host, node.port);
-            // A C node passes requests of another datacenter on to the owners of their keys.
-            let is_good =
-                peer.is_some_and(|peer| peer.is_up() && !(peer.is_c() && found.is_far) && peer.state().is_complete());
-            if !is_good {
-                problems
-                    .push(format!("{name} is not up, not in the state NORMAL, or C Dynomite in another datacenter"));
-                continue;
-            }
-            match self.reach(node, &name, found) {
-                // Another one may have the data: a whole datacenter may be new.
-                Ok(source) if source.keys == 0 => empty = empty.or(Some(source)),
-                Ok(source) => return Ok(source),
-                Err(why) => problems.push(why),
-            }
-        }
-        if let Some(source) = empty {
-            return Ok(source);
-        }
-        problems.sort();
-        Err(format!("no replica can be the source: {}", problems.join("; ")))
-    }
-
-    /// Finds the address of a node's datastore. It may be at another one than the node.
-    fn reach(&self, node: &Node, name: &str, found: SourceCandidate) -> Result<FillSource, String> {
-        let failed = |error: io::Error| format!("{name}: {error}");
-        let mut through =
-            Conversation::with_node(&Callee::new(&self.cluster, node.clone()), !found.is_far).map_err(failed)?;
-        let keys = keys_in(&through.ask(&["INFO", "keyspace"]).map_err(failed)?);
-        let server = through.ask(&["INFO", "server"]).map_err(failed)?;
-        let (Some(run), Some(port)) = (run_of(&server), value_of(&server, "tcp_port")) else {
-            return Err(format!("{name}: its datastore is not Redis"));
-        };
-        let mut hosts: BTreeSet<String> =
-            self.cluster.resolver.addresses(&node.host).iter().map(ToString::to_string).collect();
-        // Not every datastore answers this.
-        if !through.is_c()
-            && let Ok(bound) = through.ask(&["CONFIG", "GET", "bind"])
-        {
-            let addresses = bound.split_whitespace().map(|word| word.trim_start_matches('-'));
-            hosts.extend(
-                addresses
-                    .filter(|word| word.parse::<std::net::IpAddr>().is_ok_and(|ip| !ip.is_unspecified()))
-                    .map(str::to_owned),
-            );
-        }
-        let is_there = |host: &String, port: &str| {
-            let address = ConfiguredAddress::Tcp(HostPort { host: host.clone(), port: port.parse().unwrap_or(0) });
-            let there = Conversation::with_datastore(&self.cluster.config, &address);
-            let info = there.and_then(|mut there| there.ask(&["INFO", "server"]));
-            info.is_ok_and(|info| run_of(&info).as_ref() == Some(&run))
-        };
-        let (name, has_more, config) = (name.to_owned(), found.has_more, &self.cluster.config);
-        // A limited transfer must pass through the nodes.
-        let rate = if config.has_datastore_tls() || through.is_c() { 0 } else { config.fill_bytes_per_second };
-        if let Some(host) = hosts.iter().find(|host| rate == 0 && is_there(host, &port)) {
-            return Ok(FillSource {
-                place: Place::of(node),
-                name,
-                node: through,
-                host: host.clone(),
-                port,
-                run,
-                tunnel: None,
-                has_more,
-                keys,
-            });
-        }
-        if through.is_c() {
-            return Err(format!(
-                "the datastore of {name}, a C node, cannot be reached at port {port}: see its `bind`, `protected-mode` and password"
-            ));
-        }
-        // By default Redis listens for its own machine only.
-        let callee = Callee::new(&self.cluster, node.clone());
-        let tunnel = Tunnel::open(callee, &config.datastore.address, rate).map_err(failed)?;
-        let (host, port) = (tunnel.address.ip().to_string(), tunnel.address.port().to_string());
-        if !is_there(&host, &port) {
-            return Err(format!(
-                "the datastore of {name} can be reached neither from here nor through its node: see its `bind`, `protected-mode` and password"
-            ));
-        }
-        Ok(FillSource {
-            place: Place::of(node),
-            name,
-            node: through,
-            host,
-            port,
-            run,
-            tunnel: Some(tunnel),
-            has_more,
-            keys,
-        })
-    }
-
-    /// Lets the datastore leave its source, and this node take writes, at one moment for all members.
-    fn cut(&self, own: &mut Conversation, source: &mut FillSource) -> Result<(), String> {
-        let (control, topology) = (&self.cluster.control, self.cluster.shown().clone());
-        let mut members = call_members(&*self.cluster)?;
-        // It comes back with the stream, so this datastore has it, too.
-        source.node.ask(&["SET", &self.unfinished(), "1"]).map_err(|error| format!("{}: {error}", source.name))?;
-        let id = RandomState::new().hash_one(Instant::now()).max(1);
-        let started = Instant::now();
-        let done = self.pause_and_leave(id, &mut members, own, source);
-        if let Err(why) = &done {
-            // All nodes may write again at once.
-            let _ = self.ask_all(id, PauseStep::Cancel, &mut members);
-            control.set_state(NodeState::Joining);
-            tracing::debug!("writes were paused without success for {:?}: {why}", started.elapsed());
-        } else if self.cluster.shown().epoch() != topology.epoch() {
-            control.set_state(NodeState::Joining);
-            return Err("a member was added or removed in the meantime".to_owned());
-        }
-        let pause = started.elapsed();
-        self.stats.set(Stat::write_pause_micros, pause.as_micros() as u64);
-        done?;
-        // Stored writes are executed before anything is read. Until then they exist only in this process.
-        control.set_state(NodeState::Resuming);
-        let resumed = Instant::now();
-        while self.registry.total(Stat::writes_parked) > 0 && resumed.elapsed() < RESUME_TIMEOUT {
-            std::thread::sleep(ROUND_PAUSE);
-        }
-        let _ = own.ask(&["DEL", &self.unfinished()]);
-        let _ = source.node.ask(&["DEL", &self.unfinished()]);
-        control.set_state(NodeState::Normal);
-        tracing::info!("writes were paused for {pause:?}");
-        if self.cluster.has_c_member(&topology) {
-            tracing::warn!(
-                "C nodes cannot pause: writes of their clients in that time may be missing here, or applied twice; see `dynomite admin repair from=RACK`"
-            );
-        }
-        Ok(())
-    }
-
-    fn pause_and_leave(
-        &self,
-        id: u64,
-        members: &mut [CalledMember],
-        own: &mut Conversation,
-        source: &mut FillSource,
-    ) -> Result<(), String> {
-        let started = Instant::now();
-        let (mut quiet, mut patience) = (Quiet::default(), None);
-        loop {
-            let answers = self.ask_all(id, PauseStep::Wait, members)?;
-            // Three rounds are needed in any case, and a member may be on another continent.
-            let patience = *patience.get_or_insert(QUIET_PATIENCE + started.elapsed() * 3);
-            match quiet.on_round(&answers) {
-                FillDecision::Done => break,
-                // Another node copies some keys, which takes milliseconds.
-                FillDecision::Failed(number)
-                    if answers[number] == PauseStatus::Busy && started.elapsed() < patience =>
-                {
-                    std::thread::sleep(ROUND_PAUSE);
-                }
-                FillDecision::Failed(number) => return Err(ended(members, number)),
-                FillDecision::Wait if started.elapsed() > patience => {
-                    let busy = answers.iter().position(|status| *status != PauseStatus::Waits(0)).unwrap_or(0);
-                    return Err(format!(
-                        "{} still has writes under way: {}",
-                        name_of(members, busy),
-                        answers[busy].text()
-                    ));
-                }
-                FillDecision::Wait => std::thread::sleep(ROUND_PAUSE),
-            }
-        }
-        catch_up(own, source, QUIET_PATIENCE)?;
-        own.ask(&["REPLICAOF", "NO", "ONE"]).map_err(|error| error.to_string())?;
-        remove_hints(&*self.cluster, &self.pause(id), &source.place, members)?;
-        self.credentials.reset(own);
-        self.cluster.control.count_fill();
-        self.cluster.control.set_state(NodeState::WritesOnly);
-        loop {
-            let answers = self.ask_all(id, PauseStep::Learn, members)?;
-            self.cluster.control.write_pause().learned(&self.place());
-            match all_are(PauseStatus::Knows, &answers) {
-                FillDecision::Done => break,
-                FillDecision::Failed(number) => return Err(ended(members, number)),
-                FillDecision::Wait if started.elapsed() > LIMIT * 2 => {
-                    return Err("not all members have received the new state".to_owned());
-                }
-                FillDecision::Wait => std::thread::sleep(ROUND_PAUSE),
-            }
-        }
-        match all_are(PauseStatus::Ended, &self.ask_all(id, PauseStep::End, members)?) {
-            FillDecision::Done => Ok(()),
-            FillDecision::Failed(number) => Err(ended(members, number)),
-            FillDecision::Wait => Err("a member goes on pausing writes".to_owned()),
-        }
-    }
-
-    fn pause(&self, id: u64) -> Pause {
-        let limit = if self.cluster.shown().datacenters().len() > 1 { PAUSE_MAX } else { LIMIT };
-        Pause { id, place: self.place(), scope: PauseScope::All, limit }
-    }
-
-    /// Returns the answers of all members, that of this node last.
-    fn ask_all(&self, id: u64, step: PauseStep, members: &mut [CalledMember]) -> Result<Vec<PauseStatus>, String> {
-        pause(&*self.cluster, &self.pause(id), step, members)
-    }
-
     /// Returns a key that the datastore has from before it leaves its source until all members know that. If the node finds it at its
     /// start, it was stopped in this moment and has missed writes.
     fn unfinished(&self) -> String {
@@ -603,12 +385,4 @@ fn catch_up(own: &mut Conversation, source: &mut FillSource, patience: Duration)
         Ok::<_, String>(Replication::parse(&info))
     };
     lag::await_position(ask(&mut source.node)?.position, patience, || ask(own))
-}
-
-fn name_of(members: &[CalledMember], number: usize) -> &str {
-    members.get(number).map_or("this node", |member| &member.name)
-}
-
-fn ended(members: &[CalledMember], number: usize) -> String {
-    format!("{} did not pause writes long enough, or pauses them for another node", name_of(members, number))
 }

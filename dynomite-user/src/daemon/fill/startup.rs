@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::commands::ONE_RACK;
+use super::transfer::{JOINING, member};
 use super::{Filler, PERIOD, RETRY_FIRST};
 use crate::admin::MembershipActions as _;
 use crate::cluster::environment::Environment;
@@ -47,6 +48,7 @@ impl Filler {
         if self.is_embedded || self.cluster.config.protocol != Protocol::Resp || self.cluster.inbox.is_none() {
             return;
         }
+        member::listen(&self.cluster);
         let filler = self.clone();
         let look = move || {
             // A datastore that is not there yet is not read either.
@@ -68,13 +70,13 @@ impl Filler {
                     _ if control.state() != NodeState::Joining => return,
                     KeyLocation::AtReplicas => {}
                     location @ (KeyLocation::Nowhere | KeyLocation::Unknown) => {
-                        let lacks = control.lacks_anything();
-                        control.set_state(if lacks { NodeState::Resuming } else { NodeState::Normal });
+                        filler.cluster.skip_fill();
                         if matches!(location, KeyLocation::Unknown) {
                             filler.await_replicas();
                         }
                         return;
                     }
+                    KeyLocation::AtNeighbours if filler.cluster.can_transfer(&filler.cluster.topology()) => {}
                     KeyLocation::AtNeighbours => {
                         tracing::error!(
                             "this node cannot join and stops; the ring is unchanged: {ONE_RACK}. Without fill_empty_datastore it takes its range without the keys"
@@ -97,7 +99,7 @@ impl Filler {
     fn look_at_datastore(&self) -> io::Result<(bool, bool)> {
         let mut own = self.own_datastore()?;
         let is_replica = Replication::parse(&own.ask(&["INFO", "replication"])?).is_replica;
-        let is_unfinished = is_replica || own.ask(&["EXISTS", &self.unfinished()])? == "1";
+        let is_unfinished = is_replica || own.ask(&["EXISTS", &self.unfinished(), JOINING])? != "0";
         Ok((is_unfinished, own.ask(&["DBSIZE"])? == "0"))
     }
 
@@ -159,11 +161,18 @@ impl Filler {
                 })
             };
             let answers: Vec<Option<bool>> = peers.into_iter().map(is_empty).collect();
+            // A member that is away may have keys in this node's range. A transfer waits for it, and also works if there are none.
+            let is_away = |(_, node)| !environment.peer(node).has_links;
+            let may_have_keys = self.cluster.had_left()
+                || started.elapsed() >= SOURCES_TIMEOUT && topology.nodes().skip(1).any(is_away);
+            if divides_rack && may_have_keys && self.cluster.can_transfer(&topology) {
+                return KeyLocation::AtNeighbours;
+            }
             let (has_keys, is_late) = (answers.contains(&Some(false)), started.elapsed() >= SOURCES_TIMEOUT);
             match has_keys {
                 true if !divides_rack => return KeyLocation::AtReplicas,
-                // Until then another rack may become known.
-                true if is_late => return KeyLocation::AtNeighbours,
+                // C nodes may name another rack until then.
+                true if is_late || self.cluster.can_transfer(&topology) => return KeyLocation::AtNeighbours,
                 false if knows_members && !answers.is_empty() && !answers.contains(&None) => {
                     return KeyLocation::Nowhere;
                 }

@@ -2,8 +2,9 @@
 
 use super::{Gossip, GossipTarget};
 use crate::cluster::gossip::discovery::RingKnowledge;
-use crate::cluster::membership::Membership;
+use crate::cluster::membership::{Membership, Observed as _};
 use crate::control::fence::WAIT_MAX;
+use crate::ring::PeerId;
 use crate::stats::Stat;
 
 impl Gossip {
@@ -19,14 +20,30 @@ impl Gossip {
                     && self.discovery.knows_ring(topology, self.clock.now().since(self.started), has_tried))
     }
 
-    /// Returns true unless nodes are still being asked about what the first tables say of them.
+    /// Returns true if this node has just learned the members, and must wait for the end of a transfer.
+    pub fn has_found_switch(&self, membership: &Membership) -> bool {
+        self.knowledge == RingKnowledge::Starting && self.discovery.has_seen_switch && self.has_checked(membership)
+    }
+
+    /// Returns true unless nodes are still being asked about what the first tables say of them, or have answered and have no link yet.
     fn has_checked(&self, membership: &Membership) -> bool {
         let will_answer = |(host, port): &(String, u16)| {
             self.cluster.peer_registry.find(host, *port).is_some_and(|peer| peer.is_ours())
         };
-        // In a large cluster some exchange is always under way.
-        let is_late = self.first_table_at.is_some_and(|at| self.clock.now().since(at) > WAIT_MAX / 2);
-        !membership.is_confirming() && (is_late || !self.asked.iter().any(will_answer))
+        let answered = self.discovery.answered.iter().filter(|peer| **peer != PeerId::SELF);
+        let has_links =
+            answered.filter_map(|peer| membership.topology().node(*peer)).all(|node| self.cluster.is_up(node));
+        !membership.is_confirming() && (self.is_late() || has_links && !self.asked.iter().any(will_answer))
+    }
+
+    /// In a large cluster some exchange is always under way.
+    fn is_late(&self) -> bool {
+        self.first_table_at.is_some_and(|at| self.clock.now().since(at) > WAIT_MAX / 2)
+    }
+
+    /// Returns true while a new link may be all that clients wait for.
+    pub fn awaits_links(&self) -> bool {
+        self.knowledge != RingKnowledge::Known && self.first_table_at.is_some() && !self.is_late()
     }
 
     /// Asks again while the ring is not known. Call this every second.

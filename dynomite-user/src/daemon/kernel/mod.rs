@@ -21,6 +21,7 @@ use crate::admin::KernelSwitch;
 use crate::always;
 use crate::cluster::resolver::Resolver;
 use crate::config::{Config, ConfiguredAddress, KernelMode};
+use crate::control::fence::RING_UNKNOWN;
 use crate::control::{Control, NodeState};
 use crate::event_loop;
 use crate::kernel::probe::{self, Off, Proven};
@@ -316,6 +317,9 @@ impl Kernel {
                 // A node that was away first gets the writes it has missed.
                 (Ok(trials), Some(_)) if self.control.state() != NodeState::Normal => {
                     always!("{name}: on once the node's state is NORMAL, {} self-tests passed", trials.len());
+                }
+                (Ok(trials), Some(why)) if why == RING_UNKNOWN => {
+                    always!("{name}: on once the ring is known, {} self-tests passed", trials.len());
                 }
                 (_, Some(why)) if is_required => {
                     bail!("kernel.mode is required, but the {name} is not available: {why}")

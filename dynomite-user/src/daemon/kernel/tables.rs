@@ -6,6 +6,7 @@ use dynomite_common::limits::{ARGS_MAX, RANGES_MAX};
 use dynomite_common::token::Token;
 
 use crate::config::Config;
+use crate::control::fence::RING_UNKNOWN;
 use crate::control::{Control, NodeState};
 use crate::kernel::{KernelRouting, OwnedKeys};
 use crate::protocol::commands::{Command, Keys};
@@ -17,17 +18,21 @@ pub(super) fn routing(config: &Config, control: &Control, topology: &Topology) -
     if control.state() != NodeState::Normal {
         return Err(format!("the node's state is {}", control.state()));
     }
-    if let Some((_, why)) = control.fence.state().obstacle() {
-        return Err(why.into());
-    }
     if control.is_draining() {
         return Err("the node stops".into());
     }
     if control.repairs_reads() {
         return Err("reads are repaired".into());
     }
+    let keys = keys(config, topology)?;
+    if !control.fence.knows_ring() {
+        return Err(RING_UNKNOWN.into());
+    }
+    if control.fence.has_transfer() {
+        return Err("keys are moved between nodes".into());
+    }
     let writes = control.kernel_may_write(topology);
-    Ok(KernelRouting { keys: keys(config, topology)?, commands: commands(config.protocol, writes) })
+    Ok(KernelRouting { keys, commands: commands(config.protocol, writes) })
 }
 
 /// Returns the command table of the kernel. `writes`: see `Control::kernel_may_write`.

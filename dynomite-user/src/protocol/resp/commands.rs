@@ -368,6 +368,7 @@ pub(super) const ROWS: &[Command] = &[
     node("asking", 1),
     node("dyno_config:conn_consistency", 2),
     node("dyno_hints", -5),
+    node("dyno_transfer", -3),
     node("dyno_write_pause", -7),
     // The node and its datastore
     node("command", -1),

@@ -1,0 +1,145 @@
+//! The end of a fill: the datastore leaves its source while all members pause writes. `cluster::fill` says why that is exact.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::time::{Duration, Instant};
+
+use super::{FillSource, Filler, catch_up};
+use crate::cluster::fill::{FillDecision, LIMIT, QUIET_PATIENCE, Quiet, all_are};
+use crate::cluster::member_calls::{CalledMember, Pause, call_members, pause, remove_hints};
+use crate::control::NodeState;
+use crate::control::write_pause::{PAUSE_MAX, PauseScope, PauseStatus, PauseStep};
+use crate::daemon::conversation::Conversation;
+use crate::stats::Stat;
+
+/// Between two questions to all members during a pause of writes.
+pub(super) const ROUND_PAUSE: Duration = Duration::from_millis(1);
+/// How long the datastore may take for the writes that were kept for it.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Filler {
+    /// Lets the datastore leave its source, and this node take writes, at one moment for all members.
+    pub(super) fn cut(&self, own: &mut Conversation, source: &mut FillSource) -> Result<(), String> {
+        let (control, topology) = (&self.cluster.control, self.cluster.shown().clone());
+        let mut members = call_members(&*self.cluster)?;
+        // It comes back with the stream, so this datastore has it, too.
+        source.node.ask(&["SET", &self.unfinished(), "1"]).map_err(|error| format!("{}: {error}", source.name))?;
+        let id = RandomState::new().hash_one(Instant::now()).max(1);
+        let started = Instant::now();
+        let done = self.pause_and_leave(id, &mut members, own, source);
+        if let Err(why) = &done {
+            // All nodes may write again at once.
+            let _ = self.ask_all(id, PauseStep::Cancel, &mut members);
+            control.set_state(NodeState::Joining);
+            tracing::debug!("writes were paused without success for {:?}: {why}", started.elapsed());
+        } else if self.cluster.shown().epoch() != topology.epoch() {
+            control.set_state(NodeState::Joining);
+            return Err("a member was added or removed in the meantime".to_owned());
+        }
+        let pause = started.elapsed();
+        self.stats.set(Stat::write_pause_micros, pause.as_micros() as u64);
+        done?;
+        // Stored writes are executed before anything is read. Until then they exist only in this process.
+        control.set_state(NodeState::Resuming);
+        let resumed = Instant::now();
+        while self.registry.total(Stat::writes_parked) > 0 && resumed.elapsed() < RESUME_TIMEOUT {
+            std::thread::sleep(ROUND_PAUSE);
+        }
+        let _ = own.ask(&["DEL", &self.unfinished()]);
+        let _ = source.node.ask(&["DEL", &self.unfinished()]);
+        control.set_state(NodeState::Normal);
+        tracing::info!("writes were paused for {pause:?}");
+        if self.cluster.has_c_member(&topology) {
+            tracing::warn!(
+                "C nodes cannot pause: writes of their clients in that time may be missing here, or applied twice; see `dynomite admin repair from=RACK`"
+            );
+        }
+        Ok(())
+    }
+
+    fn pause_and_leave(
+        &self,
+        id: u64,
+        members: &mut [CalledMember],
+        own: &mut Conversation,
+        source: &mut FillSource,
+    ) -> Result<(), String> {
+        let started = Instant::now();
+        self.await_quiet(id, members)?;
+        catch_up(own, source, QUIET_PATIENCE)?;
+        own.ask(&["REPLICAOF", "NO", "ONE"]).map_err(|error| error.to_string())?;
+        remove_hints(&*self.cluster, &self.pause(id), &source.place, members)?;
+        self.credentials.reset(own);
+        self.cluster.control.count_fill();
+        self.cluster.control.set_state(NodeState::WritesOnly);
+        loop {
+            let answers = self.ask_all(id, PauseStep::Learn, members)?;
+            self.cluster.control.write_pause().learned(&self.place());
+            match all_are(PauseStatus::Knows, &answers) {
+                FillDecision::Done => break,
+                FillDecision::Failed(number) => return Err(ended(members, number)),
+                FillDecision::Wait if started.elapsed() > self.pause(id).limit => {
+                    return Err("not all members have received the new state".to_owned());
+                }
+                FillDecision::Wait => std::thread::sleep(ROUND_PAUSE),
+            }
+        }
+        match all_are(PauseStatus::Ended, &self.ask_all(id, PauseStep::End, members)?) {
+            FillDecision::Done => Ok(()),
+            FillDecision::Failed(number) => Err(ended(members, number)),
+            FillDecision::Wait => Err("a member goes on pausing writes".to_owned()),
+        }
+    }
+
+    /// Pauses all writes, and returns when none is under way.
+    pub(super) fn await_quiet(&self, id: u64, members: &mut [CalledMember]) -> Result<(), String> {
+        let started = Instant::now();
+        let (mut quiet, mut patience) = (Quiet::default(), None);
+        loop {
+            let answers = self.ask_all(id, PauseStep::Wait, members)?;
+            // Three rounds are needed in any case, and a member may be on another continent.
+            let patience = *patience.get_or_insert(QUIET_PATIENCE + started.elapsed() * 3);
+            match quiet.on_round(&answers) {
+                FillDecision::Done => return Ok(()),
+                // Another node copies some keys, which takes milliseconds.
+                FillDecision::Failed(number)
+                    if answers[number] == PauseStatus::Busy && started.elapsed() < patience =>
+                {
+                    std::thread::sleep(ROUND_PAUSE);
+                }
+                FillDecision::Failed(number) => return Err(ended(members, number)),
+                FillDecision::Wait if started.elapsed() > patience => {
+                    let busy = answers.iter().position(|status| *status != PauseStatus::Waits(0)).unwrap_or(0);
+                    return Err(format!(
+                        "{} still has writes under way: {}",
+                        name_of(members, busy),
+                        answers[busy].text()
+                    ));
+                }
+                FillDecision::Wait => std::thread::sleep(ROUND_PAUSE),
+            }
+        }
+    }
+
+    fn pause(&self, id: u64) -> Pause {
+        let limit = if self.cluster.shown().datacenters().len() > 1 { PAUSE_MAX } else { LIMIT };
+        Pause { id, place: self.place(), scope: PauseScope::All, limit }
+    }
+
+    /// Returns the answers of all members, that of this node last.
+    pub(super) fn ask_all(
+        &self,
+        id: u64,
+        step: PauseStep,
+        members: &mut [CalledMember],
+    ) -> Result<Vec<PauseStatus>, String> {
+        pause(&*self.cluster, &self.pause(id), step, members)
+    }
+}
+
+fn name_of(members: &[CalledMember], number: usize) -> &str {
+    members.get(number).map_or("this node", |member| &member.name)
+}
+
+fn ended(members: &[CalledMember], number: usize) -> String {
+    format!("{} did not pause writes long enough, or pauses them for another node", name_of(members, number))
+}

@@ -1,0 +1,199 @@
+//! Copies the keys of a transfer from their old owners to the new ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use super::member::{ask, ask_own};
+use super::{ROUND_PAUSE, TransferDriver, TransferGoal, number};
+use crate::cluster::environment::Environment as _;
+use crate::cluster::transfer::RingChange;
+use crate::control::fence::WAIT_MAX;
+use crate::control::jobs::JobKind;
+use crate::control::transfer::CHANGES_MAX;
+use crate::daemon::fill::run_of;
+use crate::healing::catch_up::Key;
+use crate::healing::compare::is_compared;
+use crate::healing::copy::{CHUNK, read, write};
+use crate::healing::rebuild::RebuildProgress;
+use crate::ring::PeerId;
+
+const SCAN_STEP: &str = "1000";
+/// The fence begins after a round of changes that took less than this, times the number of the round.
+const ROUND_TIME: Duration = Duration::from_millis(50);
+const ROUNDS_MAX: u32 = 20;
+/// After so many more polls a node has all earlier changes: one may be under way, and Redis reports after it has replied.
+const POLLS_NEEDED: u64 = 3;
+
+pub(super) struct KeyCopy {
+    change: RingChange,
+    sources: BTreeSet<PeerId>,
+    targets: BTreeSet<PeerId>,
+    /// Identifies the processes of their datastores.
+    runs: BTreeSet<Option<String>>,
+    /// Redis does not report changes of consumer groups, so streams count as changed in every round.
+    streams: BTreeSet<Key>,
+}
+
+impl KeyCopy {
+    /// Returns when the sources report changes, and the targets have no old keys in the moving ranges.
+    pub fn begin(driver: &mut TransferDriver<'_>, change: RingChange) -> Result<KeyCopy, String> {
+        let (sources, targets) = change.sources_and_targets();
+        let mut copy = KeyCopy { change, sources, targets, runs: BTreeSet::new(), streams: BTreeSet::new() };
+        copy.runs = copy.ask_runs(driver)?;
+        if copy.runs.len() < copy.sources.union(&copy.targets).count() {
+            return Err("two nodes have the same datastore".to_owned());
+        }
+        // A node that had left may have the keys of another range.
+        let is_join = matches!(driver.goal, TransferGoal::Join);
+        for target in &copy.targets {
+            copy.delete(driver, *target, |owners| is_join || owners.is_some_and(|(_, new)| new == *target))?;
+        }
+        copy.changes(driver, POLLS_NEEDED)?;
+        Ok(copy)
+    }
+
+    pub fn copy_all(&mut self, driver: &mut TransferDriver<'_>) -> Result<(), String> {
+        let cluster = &*driver.filler.cluster;
+        let sizes = self.sources.iter().filter_map(|source| driver.at(*source, |node| Ok(node.key_count())).ok()?);
+        let mut progress = RebuildProgress::begin(cluster, JobKind::Fill, sizes.sum());
+        for source in self.sources.clone() {
+            scan(driver, source, |driver, keys| {
+                let started = Instant::now();
+                progress.scanned += keys.len() as u64;
+                let copied = self.copy(driver, keys.into_iter().map(Key::from))?;
+                self.copy_changes(driver, 0)?;
+                progress.copied += copied;
+                progress.show();
+                let pace = Duration::from_secs_f64(copied as f64 / f64::from(cluster.config.heal_keys_per_second));
+                std::thread::sleep(pace.saturating_sub(started.elapsed()));
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Copies changes until that takes only a moment.
+    pub fn catch_up(&mut self, driver: &mut TransferDriver<'_>) -> Result<(), String> {
+        for round in 1..=ROUNDS_MAX {
+            let started = Instant::now();
+            self.finish(driver)?;
+            if started.elapsed() < ROUND_TIME * round {
+                return Ok(());
+            }
+        }
+        Err("clients change keys faster than they are copied, or streams are too large".to_owned())
+    }
+
+    /// Copies everything that was changed before this call.
+    pub fn finish(&mut self, driver: &mut TransferDriver<'_>) -> Result<(), String> {
+        let streams = std::mem::take(&mut self.streams);
+        self.copy(driver, streams)?;
+        self.copy_changes(driver, POLLS_NEEDED)?;
+        if self.ask_runs(driver)? == self.runs { Ok(()) } else { Err("a datastore was restarted".to_owned()) }
+    }
+
+    pub fn delete_old(&self, driver: &mut TransferDriver<'_>) -> Result<(), String> {
+        self.sources
+            .iter()
+            .try_for_each(|source| self.delete(driver, *source, |owners| owners.is_some_and(|(old, _)| old == *source)))
+    }
+
+    fn ask_runs(&self, driver: &mut TransferDriver<'_>) -> Result<BTreeSet<Option<String>>, String> {
+        let run = |peer: &PeerId| driver.at(*peer, |node| Ok(run_of(&node.ask(&["INFO", "server"])?)));
+        self.sources.union(&self.targets).map(run).collect()
+    }
+
+    fn owners(&self, driver: &TransferDriver<'_>, key: &[u8]) -> Option<(PeerId, PeerId)> {
+        self.change.owners(driver.filler.cluster.token(key)).filter(|_| is_compared(key))
+    }
+
+    fn copy_changes(&mut self, driver: &mut TransferDriver<'_>, polls: u64) -> Result<(), String> {
+        let changed = self.changes(driver, polls)?;
+        self.copy(driver, changed).map(drop)
+    }
+
+    /// Takes the changed keys from the sources, until each of them has polled its datastore so many more times.
+    fn changes(&self, driver: &mut TransferDriver<'_>, polls: u64) -> Result<BTreeSet<Key>, String> {
+        let (mut keys, id) = (BTreeSet::new(), driver.id);
+        for source in &self.sources {
+            let (started, mut first) = (Instant::now(), None);
+            loop {
+                let reply = match *source {
+                    PeerId::SELF => ask_own(&driver.filler.cluster, id, &["changes"])?,
+                    peer => driver.at(peer, |node| ask(node, id, &["changes"]))?,
+                };
+                let (count, has_more) = (number(&reply, 0), reply.len() > CHANGES_MAX);
+                keys.extend(reply.into_iter().skip(1).map(Key::from));
+                if count.saturating_sub(*first.get_or_insert(count)) >= polls && !has_more {
+                    break;
+                }
+                if started.elapsed() > WAIT_MAX {
+                    return Err("a datastore does not report its changes in time".to_owned());
+                }
+                std::thread::sleep(ROUND_PAUSE);
+            }
+        }
+        Ok(keys)
+    }
+
+    /// Copies those of the keys that move. Returns how many.
+    fn copy(&mut self, driver: &mut TransferDriver<'_>, keys: impl IntoIterator<Item = Key>) -> Result<usize, String> {
+        let mut by_owners: BTreeMap<(PeerId, PeerId), Vec<Key>> = BTreeMap::new();
+        for (owners, key) in keys.into_iter().filter_map(|key| Some((self.owners(driver, &key)?, key))) {
+            by_owners.entry(owners).or_default().push(key);
+        }
+        let has_times = driver.filler.cluster.settings().has_times;
+        for ((source, target), keys) in &by_owners {
+            for chunk in keys.chunks(CHUNK) {
+                let entries = driver.at(*source, |node| read(node, &Vec::from_iter(chunk), has_times, 0))?;
+                self.streams.extend(entries.iter().filter_map(|entry| entry.stream()).map(Key::from));
+                check(driver, *target)?;
+                driver.at(*target, |node| write(node, &entries, false))?;
+            }
+        }
+        Ok(by_owners.values().map(Vec::len).sum())
+    }
+
+    /// Deletes keys at a node. `is_stale` gets the old and the new owner of a key that moves.
+    fn delete(
+        &self,
+        driver: &mut TransferDriver<'_>,
+        peer: PeerId,
+        is_stale: impl Fn(Option<(PeerId, PeerId)>) -> bool,
+    ) -> Result<(), String> {
+        scan(driver, peer, |driver, keys| {
+            let stale =
+                keys.iter().map(Vec::as_slice).filter(|key| is_compared(key) && is_stale(self.owners(driver, key)));
+            let words: Vec<&[u8]> = [&b"UNLINK"[..]].into_iter().chain(stale).collect();
+            if words.len() > 1 {
+                check(driver, peer)?;
+                driver.at(peer, |node| node.ask_bytes(&words))?;
+            }
+            Ok(())
+        })
+    }
+}
+
+/// Fails if the node has given the transfer up. It may own the keys by another one then.
+fn check(driver: &mut TransferDriver<'_>, peer: PeerId) -> Result<(), String> {
+    let id = driver.id;
+    if peer == PeerId::SELF { Ok(()) } else { driver.at(peer, |node| ask(node, id, &["check"])).map(drop) }
+}
+
+/// Passes all keys of a datastore to `take`, some at a time.
+fn scan<'a>(
+    driver: &mut TransferDriver<'a>,
+    peer: PeerId,
+    mut take: impl FnMut(&mut TransferDriver<'a>, Vec<Vec<u8>>) -> Result<(), String>,
+) -> Result<(), String> {
+    let mut cursor = b"0".to_vec();
+    loop {
+        driver.check_stopped()?;
+        let (next, keys) = driver.at(peer, |node| node.scan(&cursor, SCAN_STEP))?;
+        take(driver, keys)?;
+        if next == b"0" {
+            return Ok(());
+        }
+        cursor = next;
+    }
+}

@@ -1,0 +1,278 @@
+//! Drives a transfer: this node joins, moves or leaves in a cluster with one rack. `cluster::transfer` says why the steps are right.
+//! In reading order: `keys` copies, `member` has the threads of every node that takes part.
+
+mod keys;
+pub mod member;
+
+use std::time::Instant;
+
+use dynomite_common::token::Token;
+
+use super::cut::ROUND_PAUSE;
+use super::{Filler, PERIOD, RETRY_FIRST, RETRY_MAX};
+use crate::cluster::advertise;
+use crate::cluster::environment::Environment;
+use crate::cluster::member_calls::{CalledMember, call_members, node_of};
+use crate::cluster::membership::OperatorDecision;
+use crate::cluster::seeds::environment;
+use crate::cluster::transfer::{RingChange, fingerprint};
+use crate::control::NodeState;
+use crate::control::fence::WAIT_MAX;
+use crate::control::write_pause::PauseStep;
+use crate::daemon::conversation::Conversation;
+use crate::healing::functions;
+use crate::ring::PeerId;
+use crate::stats::Stat;
+use keys::KeyCopy;
+
+/// A key that the datastore has during a join. The tokens are not part of its name, because they may be others after a restart.
+pub(super) const JOINING: &str = "dyn_o_mite:joining";
+/// Its value from the moment in which the datastore has all keys.
+const COPIED: &str = "copied";
+
+pub(super) enum TransferGoal {
+    Join,
+    Move(Vec<Token>),
+    Leave,
+}
+
+impl TransferGoal {
+    /// Returns the state of the node meanwhile. Any other one ends the transfer.
+    fn state(&self) -> NodeState {
+        match self {
+            TransferGoal::Join => NodeState::Joining,
+            TransferGoal::Move(_) => NodeState::Normal,
+            TransferGoal::Leave => NodeState::Leaving,
+        }
+    }
+}
+
+impl Filler {
+    /// Tries until it succeeds or is cancelled. Returns true if the ring has changed.
+    pub(super) fn transfer(&self, goal: &TransferGoal) -> bool {
+        let (cluster, control, mut delay) = (&self.cluster, &self.cluster.control, RETRY_FIRST);
+        while !self.is_stopped(goal) {
+            if control.fence.state().ring == 0 && !control.fence.knows_ring() {
+                self.wait(PERIOD);
+                continue;
+            }
+            let topology = cluster.topology();
+            if matches!(goal, TransferGoal::Join) && !topology.has_one_copy() {
+                self.forget_join();
+                return self.run();
+            }
+            if !cluster.can_transfer(&topology) || topology.is_alone() && matches!(goal, TransferGoal::Leave) {
+                break;
+            }
+            let Err(why) = self.try_transfer(goal) else {
+                self.stats.set(Stat::fill_percent, 100);
+                self.stats.bump(Stat::fills);
+                return true;
+            };
+            self.stats.bump(Stat::fill_failures);
+            tracing::warn!("the keys are not moved yet, and stay with their owners: {why}; retrying");
+            // Two drivers must not meet again.
+            self.wait(delay.mul_f64(0.5 + <dyn Environment>::part(&**cluster)));
+            delay = (delay * 2).min(RETRY_MAX);
+        }
+        if control.state().is_complete() {
+            self.forget_join();
+        }
+        // In STANDBY it would get its range.
+        if !control.is_leaving() {
+            control.change_state(NodeState::Joining, NodeState::Left);
+        }
+        control.change_state(NodeState::Leaving, NodeState::Normal);
+        tracing::warn!("no keys are moved: the job was cancelled, or the state of this node or the racks have changed");
+        false
+    }
+
+    pub(super) fn forget_join(&self) {
+        let _ = self.own_datastore().and_then(|mut own| own.ask(&["DEL", JOINING]));
+    }
+
+    fn is_stopped(&self, goal: &TransferGoal) -> bool {
+        self.is_cancelled() || self.cluster.control.is_leaving() || self.cluster.control.state() != goal.state()
+    }
+
+    fn try_transfer(&self, goal: &TransferGoal) -> Result<(), String> {
+        let (cluster, control, topology) = (&self.cluster, &self.cluster.control, self.cluster.topology());
+        let mut own = self.own_datastore().map_err(|error| format!("this node's datastore: {error}"))?;
+        let is_join = matches!(goal, TransferGoal::Join);
+        // It was killed after the switch.
+        if is_join && cluster.is_listed() && own.ask(&["GET", JOINING]).is_ok_and(|value| value == COPIED) {
+            control.change_state(NodeState::Joining, NodeState::Normal);
+            self.forget_join();
+            return Ok(());
+        }
+        let members = call_members(&**cluster)?;
+        let is_away = |peer: PeerId| members.iter().all(|member| member.peer != peer);
+        if let Some((_, node)) = topology.nodes().skip(1).find(|(peer, _)| is_away(*peer)) {
+            return Err(format!("{}:{} is away: start it, or `remove` it", node.host, node.port));
+        }
+        let tokens = &topology.own().tokens[..];
+        let (old, new) = match goal {
+            TransferGoal::Join => (&[][..], tokens),
+            TransferGoal::Move(new) => (tokens, &new[..]),
+            TransferGoal::Leave => (tokens, &[][..]),
+        };
+        if old == new {
+            return Ok(());
+        }
+        if !new.is_empty() && topology.with_tokens(PeerId::SELF, new.to_vec()).is_err() {
+            return Err("another node has one of these tokens".to_owned());
+        }
+        let (id, before) = (cluster.random().max(1), fingerprint(&topology, !is_join));
+        let mut driver = TransferDriver { filler: self, goal, id, before, members, own, is_switched: false };
+        control.fence.state().driven = Some(id);
+        let done = driver.begin(old, new).and_then(|()| driver.run(RingChange::new(&topology, PeerId::SELF, old, new)));
+        // After the switch, fences that still stand must not be ended from here.
+        if done.is_ok() || !driver.is_switched {
+            let _ = driver.tell(&["end"]);
+        }
+        control.fence.state().driven = None;
+        match done {
+            Err(why) if driver.is_switched => {
+                while control.fence.has_transfer() {
+                    std::thread::sleep(PERIOD);
+                }
+                let _ = driver.mark(None);
+                tracing::warn!(
+                    "the keys are moved, but their old copies are not deleted: {why}; see dynomite admin cleanup"
+                );
+                Ok(())
+            }
+            done => done,
+        }
+    }
+}
+
+/// One attempt.
+struct TransferDriver<'a> {
+    filler: &'a Filler,
+    goal: &'a TransferGoal,
+    id: u64,
+    /// The fingerprint of the ring at the begin.
+    before: u64,
+    members: Vec<CalledMember>,
+    own: Conversation,
+    is_switched: bool,
+}
+
+impl TransferDriver<'_> {
+    fn begin(&mut self, old: &[Token], new: &[Token]) -> Result<(), String> {
+        let text = |tokens: &[Token]| match tokens {
+            [] => "-".to_owned(),
+            _ => tokens.iter().map(|token| token.0.to_string()).collect::<Vec<_>>().join(","),
+        };
+        let address = advertise::address(&self.filler.cluster.config, &environment);
+        self.tell(&[
+            "begin",
+            &self.before.to_string(),
+            &address.host,
+            &address.port.to_string(),
+            &text(old),
+            &text(new),
+        ])?;
+        // Datastores execute what the fast path has sent them before it was switched off.
+        std::thread::sleep(PERIOD);
+        self.mark(Some("1"))
+    }
+
+    fn run(&mut self, change: RingChange) -> Result<(), String> {
+        let (filler, mut copy) = (self.filler, KeyCopy::begin(self, change)?);
+        tracing::info!("keys are copied between the nodes of the rack, while their owners serve them");
+        copy.copy_all(self)?;
+        copy.catch_up(self)?;
+
+        let fenced = Instant::now();
+        self.tell(&["fence"])?;
+        let is_quiet = filler.await_quiet(self.id, &mut self.members);
+        is_quiet.and(filler.ask_all(self.id, PauseStep::Cancel, &mut self.members))?;
+        copy.finish(self)?;
+        if matches!(self.goal, TransferGoal::Join) {
+            functions::copy(&*filler.cluster, &mut self.members, true)?;
+        }
+        self.tell(&["fence"])?;
+        self.switch()?;
+        self.await_members()?;
+        self.mark(None)?;
+        self.tell(&["open"])?;
+        filler.stats.set(Stat::write_pause_micros, fenced.elapsed().as_micros() as u64);
+        tracing::info!("the keys have their new owners; requests for them waited for {:?}", fenced.elapsed());
+
+        // Reads may still be under way at the old owners.
+        std::thread::sleep(PERIOD);
+        if matches!(self.goal, TransferGoal::Leave) { Ok(()) } else { copy.delete_old(self) }
+    }
+
+    /// Changes this node's entry in gossip, and waits until the node itself uses it.
+    fn switch(&mut self) -> Result<(), String> {
+        let (cluster, control) = (&self.filler.cluster, &self.filler.cluster.control);
+        self.check_stopped()?;
+        self.mark(Some(COPIED))?;
+        self.is_switched = true;
+        match self.goal {
+            TransferGoal::Join => {
+                // Its datastore was empty, and has lost nothing.
+                control.hints().remove_all(&self.filler.place());
+                control.count_fill();
+                control.set_state(NodeState::Normal);
+            }
+            TransferGoal::Move(tokens) => cluster.decide(OperatorDecision::Move(tokens.clone())),
+            TransferGoal::Leave => control.set_state(NodeState::Left),
+        }
+        while control.fence.state().ring == self.before {
+            self.check_stopped()?;
+            std::thread::sleep(ROUND_PAUSE);
+        }
+        Ok(())
+    }
+
+    /// Waits until all members route by the new ring, and have the links for that.
+    fn await_members(&mut self) -> Result<(), String> {
+        let started = Instant::now();
+        loop {
+            let statuses = self.tell(&["status"])?;
+            let ring = self.filler.cluster.control.fence.state().ring;
+            if statuses.iter().all(|status| (number(status, 0), number(status, 2)) == (ring, 1)) {
+                return Ok(());
+            }
+            if started.elapsed() > WAIT_MAX {
+                return Err("not all members have the new ring yet".to_owned());
+            }
+            std::thread::sleep(ROUND_PAUSE);
+        }
+    }
+
+    /// Notes in the datastore how far a join is, for a restart of this node.
+    fn mark(&mut self, value: Option<&str>) -> Result<(), String> {
+        let done = match (self.goal, value) {
+            (TransferGoal::Join, Some(value)) => self.own.ask(&["SET", JOINING, value]),
+            (TransferGoal::Join, None) => self.own.ask(&["DEL", JOINING]),
+            _ => return Ok(()),
+        };
+        done.map(drop).map_err(|error| format!("this node's datastore: {error}"))
+    }
+
+    fn check_stopped(&self) -> Result<(), String> {
+        let is_stopped = if self.is_switched { self.filler.is_cancelled() } else { self.filler.is_stopped(self.goal) };
+        if is_stopped { Err("the job was cancelled".to_owned()) } else { Ok(()) }
+    }
+
+    fn tell(&mut self, words: &[&str]) -> Result<Vec<Vec<Vec<u8>>>, String> {
+        member::tell(&self.filler.cluster, &mut self.members, self.id, words)
+    }
+
+    /// Runs commands on the datastore of a node.
+    fn at<T>(&mut self, peer: PeerId, run: impl FnOnce(&mut Conversation) -> std::io::Result<T>) -> Result<T, String> {
+        let done = run(if peer == PeerId::SELF { &mut self.own } else { node_of(&mut self.members, peer)? });
+        let name = self.members.iter().find(|member| member.peer == peer).map_or("this node", |member| &member.name);
+        done.map_err(|error| format!("{name}: {error}"))
+    }
+}
+
+/// Returns a number in a reply to `dyno_transfer`; 0: there is none.
+fn number(reply: &[Vec<u8>], at: usize) -> u64 {
+    reply.get(at).and_then(|word| std::str::from_utf8(word).ok()?.parse().ok()).unwrap_or(0)
+}
