@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use dynomite_common::token::Token;
 
+use super::discovery::RingKnowledge;
 use super::text::GossipEntry;
 use crate::control::NodeState;
 use crate::moment::Moment;
@@ -45,6 +46,7 @@ impl Gaining {
         self.unaware.iter_mut().filter(|(peer, _)| is_away(**peer)).for_each(|(_, until)| *until = now + TIMEOUT);
         let away: Vec<PeerId> = self.incomplete.iter().copied().filter(|peer| is_away(*peer)).collect();
         self.incomplete.retain(|peer| !away.contains(peer));
+        self.unaware.extend(away.iter().map(|peer| (*peer, now + TIMEOUT)));
         away
     }
 
@@ -56,6 +58,10 @@ impl Gaining {
 
     /// Takes the table that a peer has sent itself.
     pub fn on_table(&mut self, peer: PeerId, table: &[GossipEntry], topology: &Topology) {
+        // It has not decided yet whether it may be read.
+        if table.first().is_some_and(|own| own.knowledge == RingKnowledge::Starting) {
+            return;
+        }
         let is_watched = self.unaware.contains_key(&peer) || self.incomplete.contains(&peer);
         let Some(node) = topology.node(peer).filter(|_| is_watched) else { return };
         let rack = (&node.datacenter, &node.rack);
@@ -111,7 +117,7 @@ mod tests {
             let later = Moment(0) + TIMEOUT;
             let hinted = [false, true, true].map(|is_away| gaining.take_away(|_| is_away, later) == [peer]);
             assert_eq!(hinted, [false, needs_hint, false], "{state:?}");
-            assert_eq!(gaining.unconfirmed(later) == [peer], state.is_none());
+            assert_eq!(gaining.unconfirmed(later) == [peer], needs_hint);
         }
     }
 }
