@@ -75,10 +75,10 @@ pub fn admin(arguments: &CommandLine, words: &[String], as_json: bool) -> anyhow
     let is_status = words == ["status"];
     let mut words = words.to_vec();
     if arguments.dry_run {
-        if words != ["repair"] {
+        if words.first().is_none_or(|word| word != "repair") {
             return Ok(fail(MISUSED, "--dry-run is for 'repair'"));
         }
-        words.push("dry_run".to_owned());
+        words.insert(1, "dry_run".to_owned());
     }
     let words = words.as_slice();
     let question = match client::question(words) {

@@ -14,6 +14,7 @@ use dynomite_user::control::{MissingData, NodeState};
 use dynomite_user::coordinator::CoordinatorSettings;
 use dynomite_user::healing::absence::others_serve;
 use dynomite_user::healing::hint_log;
+use dynomite_user::healing::hints::HintLimits;
 use dynomite_user::moment::Moment;
 use dynomite_user::ring::{Node as RingNode, PeerId, Topology};
 
@@ -96,6 +97,7 @@ struct World {
     states: Vec<Option<NodeState>>,
     /// A node was killed, and perhaps its file was lost: it has forgotten which writes others have missed.
     has_lost_hints: bool,
+    hint_limits: HintLimits,
     /// Number of replicas that had to be equal to others, and of keys that are not because the right content is unknown.
     compared: u64,
     undecided: u64,
@@ -416,6 +418,7 @@ impl World {
         let (life, skew, settings) = (member.life, member.skew, self.settings.clone());
         let node =
             Node::start(life, skew, topology.clone(), settings, self.levels, (&member.hints, self.canary), self.now);
+        node.control.hints().set_limits(self.hint_limits);
         member.hints = [hint_log::MAGIC, &node.control.hints().snapshot()].concat();
         if life > 1 && heals && others_serve(&topology, |_| true) {
             node.control.lack(MissingData::Writes);

@@ -567,7 +567,7 @@ impl<T: Transport> Effects for Io<T> {
         self.missed.add(peer, why, frame, self.settings.protocol);
     }
 
-    fn reordered(&mut self, peer: PeerId, frame: &[u8]) {
-        self.missed.add_reordered(peer, frame, self.settings.protocol);
+    fn in_doubt(&mut self, peer: PeerId, frame: &[u8]) {
+        self.missed.add_in_doubt(peer, frame, self.settings.protocol);
     }
 }

@@ -22,7 +22,8 @@ pub enum MissingData {
 impl Control {
     /// The datastore lacks data, which are copied from other racks.
     pub fn lack(&self, what: MissingData) {
-        if !self.lacks(what) {
+        // There is a hint for lost data already.
+        if !self.lacks(what) && what != MissingData::Lost {
             self.set_exact_hints(false);
         }
         self.lacks.fetch_or(what as u8, Ordering::Relaxed);
@@ -49,10 +50,14 @@ impl Control {
         self.has_exact_hints.store(are_exact, Ordering::Relaxed);
     }
 
+    pub fn has_exact_hints(&self) -> bool {
+        !self.lacks(MissingData::Keys) && self.has_exact_hints.load(Ordering::Relaxed)
+    }
+
     /// Returns true if clients do not read this node, but other nodes may copy the keys for which it has no hint. Two nodes that were away may
     /// need each other for that.
     pub fn is_source_only(&self) -> bool {
-        self.catches_up() && !self.lacks(MissingData::Keys) && self.has_exact_hints.load(Ordering::Relaxed)
+        self.catches_up() && self.has_exact_hints()
     }
 
     /// The datastore has these data now.

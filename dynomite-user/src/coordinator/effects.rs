@@ -117,8 +117,8 @@ pub trait Effects {
     /// This replica has not applied a write, or did not confirm it, although others were asked for it too. `frame`: the request, or the
     /// script that replaces it.
     fn missed(&mut self, _peer: PeerId, _why: MissedWrite, _frame: &[u8]) {}
-    /// This replica may have executed requests in another order than this node.
-    fn reordered(&mut self, _peer: PeerId, _frame: &[u8]) {}
+    /// This replica has missed nothing, but may differ in the keys of this write: it had another order, or should not have executed it.
+    fn in_doubt(&mut self, _peer: PeerId, _frame: &[u8]) {}
     /// Returns the addresses of the client and of this node as text.
     fn addresses(&self, client: ClientId) -> (String, String);
     /// Returns the wall clock time in microseconds since 1970.

@@ -241,9 +241,9 @@ impl Effects for Recorder {
         self.counted.push(format!("{} missed: {}", peer.0, why.name()));
     }
 
-    fn reordered(&mut self, peer: PeerId, frame: &[u8]) {
+    fn in_doubt(&mut self, peer: PeerId, frame: &[u8]) {
         assert!(!frame.is_empty());
-        self.counted.push(format!("{} reordered", peer.0));
+        self.counted.push(format!("{} in doubt", peer.0));
     }
 
     fn addresses(&self, client: ClientId) -> (String, String) {

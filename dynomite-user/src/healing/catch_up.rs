@@ -200,21 +200,26 @@ fn origin(target: PeerId, replicas: &[Replica], behind: &[(PeerId, MissedAt)]) -
             .map_or(KeySource::Postpone, |source| KeySource::Copy(source.peer));
     }
     match others().all(|replica| replica.is_there) {
-        _ if others().next().is_none() => KeySource::Keep,
+        _ if others().next().is_none() || behind.iter().all(|(peer, _)| *peer != target) => KeySource::Keep,
         true => KeySource::Unclear,
         false => KeySource::Postpone,
     }
 }
 
 /// All replicas have missed writes, or did not answer. Then the state that most of them have is taken, or else that of the replica whose
-/// last missed write is the oldest: it has got all later ones. Replicas without the key are never a majority. `held`: the digest of each.
+/// last missed write is the oldest: it has got all later ones. A replica that may lack any key does not vote for a deletion, and
+/// does not lose its key in a tie. `held`: the digest of each.
 /// Returns that replica, and those with another state.
 fn most_complete(replicas: &[Replica], behind: &[(PeerId, MissedAt)], held: &[Digest]) -> (PeerId, Vec<PeerId>) {
-    let votes = |digest: &Digest| match is_missing(digest) {
-        true => 1,
-        false => held.iter().filter(|other| *other == digest).count(),
-    };
     let all = || replicas.iter().zip(held);
+    let is_exact = |replica: &Replica| !missed_at(replica, behind).is_of_any_key();
+    let votes = |digest: &Digest| match is_missing(digest) {
+        true => (
+            all().filter(|(replica, held)| is_missing(held) && is_exact(replica)).count(),
+            replicas.iter().all(is_exact),
+        ),
+        false => (held.iter().filter(|other| *other == digest).count(), true),
+    };
     let (best, right) = all()
         .min_by_key(|(replica, digest)| (std::cmp::Reverse(votes(digest)), missed_at(replica, behind), replica.rank))
         .expect("a key without other replicas is kept");
@@ -224,6 +229,8 @@ fn most_complete(replicas: &[Replica], behind: &[(PeerId, MissedAt)], held: &[Di
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const ANY_KEY: u64 = 0;
 
     /// `replicas`: the others with their ranks; `!`: it cannot be read. This node has the rank 5. `behind`: node and time. `held`: what
     /// each has, this node first.
@@ -236,7 +243,8 @@ mod tests {
         };
         let own = Replica { peer: PeerId::SELF, is_there: true, rank: 5 };
         let replicas: Vec<Replica> = [own].into_iter().chain(replicas.iter().enumerate().map(other)).collect();
-        let behind: Vec<_> = behind.iter().map(|(peer, at)| (PeerId(*peer), MissedAt::new(*at, true))).collect();
+        let missed = |at| if at == ANY_KEY { MissedAt::of_any_key(1) } else { MissedAt::new(at, true) };
+        let behind: Vec<_> = behind.iter().map(|(peer, at)| (PeerId(*peer), missed(*at))).collect();
         let found = match origin(PeerId::SELF, &replicas, &behind) {
             KeySource::Unclear => {
                 let held: Vec<Digest> = held.bytes().map(|byte| vec![byte]).collect();
@@ -257,6 +265,8 @@ mod tests {
         // Only node 2 has everything.
         check(&["1", "2!"], &[(0, 5), (1, 9)], "", KeySource::Postpone);
         check(&[], &[(0, 5)], "", KeySource::Keep);
+        // Only this node has everything.
+        check(&["1", "2!"], &[(1, 5), (2, 5)], "", KeySource::Keep);
     }
 
     #[test]
@@ -269,9 +279,13 @@ mod tests {
         check(&["1", "2"], &[(0, 5), (1, 3), (2, 7), (1, 6)], "abc", KeySource::Keep);
         check(&["1", "2"], &[(0, 5), (1, 3), (2, 7)], "abc", copy(1));
         check(&["1!", "2"], &[(0, 5), (1, 3), (2, 7)], "", KeySource::Postpone);
-        // Only node 2 has got the write that created the key.
-        check(&["1", "2"], &[(0, 5), (1, 5), (2, 3)], "@@a", copy(2));
-        check(&["1", "2"], &[(0, 3), (1, 3), (2, 5)], "@@a", KeySource::Keep);
+        // A deletion is a state like any other.
+        check(&["1", "2"], &[(0, 5), (1, 5), (2, 3)], "@@a", KeySource::Keep);
+        check(&["1", "2", "3"], &[(0, 5), (1, 5), (2, 3), (3, 3)], "aa@@", copy(2));
+        check(&["1", "2", "3"], &[(0, 3), (1, 3), (2, 5), (3, 5)], "aa@@", KeySource::Keep);
+        // A loss of data is not.
+        check(&["1", "2"], &[(0, ANY_KEY), (1, ANY_KEY), (2, ANY_KEY)], "@@a", copy(2));
+        check(&["1", "2"], &[(0, ANY_KEY), (1, 3), (2, 5)], "@@a", copy(2));
         // All nodes must choose the same one.
         check(&["6", "7"], &[(0, 5), (1, 5), (2, 5)], "abc", KeySource::Keep);
         check(&["6", "4"], &[(0, 5), (1, 5), (2, 5)], "abc", copy(2));

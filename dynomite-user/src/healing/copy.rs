@@ -1,6 +1,6 @@
 //! One batch of keys: the pause of their writes, and the copy of their content from other replicas.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -163,6 +163,13 @@ impl BatchContext for Batch<'_> {
                     at: MissedAt { certainly: number(4)?, perhaps: number(5)? },
                 });
             }
+        }
+        // Keys without a hint are copied because the target may lack any key.
+        if !self.environment.control().has_exact_hints() {
+            let (replica, at) = (self.target.peer(), MissedAt::of_any_key(self.environment.wall_millis()));
+            let hinted: BTreeSet<_> =
+                behind.iter().filter(|stale| stale.replica == replica).map(|stale| stale.key).collect();
+            behind.extend((0..keys.len()).filter(|key| !hinted.contains(key)).map(|key| StaleKey { key, replica, at }));
         }
         Ok(behind)
     }

@@ -49,6 +49,8 @@ const TOGETHER_SECONDS: u64 = 10;
 pub enum ComparisonJob {
     /// Every few minutes.
     Periodic,
+    /// A node has lost its hints. All nodes compare at once.
+    LostHints,
     /// An operator wants all keys to be compared, and those that differ to be repaired. `is_dry`: they are only counted. `from`: this rack is
     /// right wherever replicas differ.
     All { is_dry: bool, from: Option<RackName> },
@@ -149,6 +151,9 @@ impl Healer {
             let missed = nodes.map(|(_, node)| (Arc::new(Place::of(node)), Missed::Unknown(UnknownCause::LostHints)));
             control.hints().add(missed, environment.wall_millis());
         }
+        if absence::is_cut_off(environment) {
+            control.hints().reset_age(environment.wall_millis());
+        }
         let behind = control.hints().places(environment.wall_millis());
         for (place, _) in &behind {
             if let Err(why) = help(environment, place, &own) {
@@ -197,10 +202,12 @@ impl Healer {
 
     /// Compares all keys. Missed writes are healed meanwhile, and the regular comparison gives way to any other.
     fn compare(&mut self, environment: &dyn Environment, tasks: &Tasks, repair: &ComparisonJob) -> Result<(), String> {
+        let urgent = Pass { percent: URGENT_PERCENT, is_urgent: true, ..Pass::default() };
         let pass = match repair {
             ComparisonJob::Periodic => Pass { percent: environment.settings().compare_percent, ..Pass::default() },
+            ComparisonJob::LostHints => urgent,
             ComparisonJob::All { is_dry, from } => {
-                Pass { percent: URGENT_PERCENT, is_urgent: true, is_dry: *is_dry, restores: false, from: from.as_ref() }
+                Pass { is_dry: *is_dry, asks_all: true, from: from.as_ref(), ..urgent }
             }
             ComparisonJob::Rebuild => return Ok(()),
         };
@@ -377,14 +384,15 @@ fn compare_if_unknown(
     let backlogs: BTreeMap<PeerId, Backlog> = others.chain([(PeerId::SELF, own)]).collect();
     let cause = backlogs.values().filter_map(|backlog| backlog.cause).max();
     let needs_rebuild = is_asked || backlogs.values().any(Backlog::needs_rebuild);
-    control.set_exact_hints(!is_asked && cause != Some(UnknownCause::LostHints));
+    control
+        .set_exact_hints(!is_asked && backlogs.values().all(|backlog| backlog.cause != Some(UnknownCause::LostHints)));
     // Hints that were lost while this node was away were most likely for it.
     let is_suspect = cause.is_some() && control.lacks(MissingData::Writes);
     let racks = if needs_rebuild || is_suspect { session.source_racks()? } else { Vec::new() };
     if !needs_rebuild && racks.is_empty() {
         if cause.is_some() {
             tracing::warn!("a node has lost its hints: this node compares its keys with other replicas");
-            tasks.lock().repair.get_or_insert(ComparisonJob::All { is_dry: false, from: None });
+            tasks.lock().repair.get_or_insert(ComparisonJob::LostHints);
         }
         *lacks_sources = None;
         return remove_unknown(session, &backlogs);
@@ -404,26 +412,33 @@ fn compare_if_unknown(
     let percent = if control.lacks_anything() { 100 } else { URGENT_PERCENT };
     let pass = Pass { percent, is_urgent: true, ..Pass::default() };
     let deletes = is_asked || has_missed || session.proves_deletions(&racks, own.needs_rebuild())?;
-    let compared = racks.into_iter().next().map_or(Ok(None), |rack| session.rebuild(rack, pass, deletes))?;
+    let compared = match racks.into_iter().next() {
+        Some(rack) => session.rebuild(rack, pass, deletes)?,
+        None if has_missed && !is_asked => session.merge(pass)?,
+        None => None,
+    };
     let lacks_for = environment.now().since(*lacks_sources.get_or_insert(started));
     match compared {
         Some(keys) => {
             let took = environment.now().since(started);
             tracing::info!("{keys} keys differed and were copied from another rack, in {took:?}");
+            if is_asked {
+                environment.stats().set(Stat::keys_divergent, 0);
+                environment.stats().set(Stat::keys_undecided, 0);
+            }
         }
-        None if is_asked || lacks_for < SOURCES_TIMEOUT => {
+        None if is_asked || has_missed || lacks_for < SOURCES_TIMEOUT => {
             return Err("no other replica is known to have all writes".to_owned());
         }
         None if session.has_all() => {
             tracing::warn!("no replica is known to have all writes: this node compares its keys with all of them");
-            session.compare_all(Pass { restores: !has_missed, ..pass }, &mut || true)?;
+            session.compare_all(Pass { restores: true, asks_all: true, ..pass }, &mut || true)?;
             session.heal()?;
         }
         // As after a power failure, when not all datastores are back.
-        None if !has_missed => {
+        None => {
             tracing::warn!("no replica is known to have all writes: this node goes on with what its datastore has");
         }
-        None => return Err("no replica is known to have all writes, and some are unreachable".to_owned()),
     }
     *lacks_sources = None;
     let _ = session.own.ask(&["DEL", INCOMPLETE]);

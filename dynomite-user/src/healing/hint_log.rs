@@ -21,6 +21,11 @@ pub enum HintRecord<'a> {
         at: u64,
         cause: UnknownCause,
     },
+    /// Of its keys so far only the hashes are kept, together with these: CRC-32, big-endian.
+    Dropped {
+        at: u64,
+        hashes: &'a [u8],
+    },
     Healed {
         key: &'a [u8],
     },
@@ -40,6 +45,7 @@ pub fn write(place: &Place, record: HintRecord<'_>, out: &mut Vec<u8>) {
         HintRecord::Unknown { at, cause: UnknownCause::MissedWrites } => (b'u', &b""[..], at),
         HintRecord::Unknown { at, cause: UnknownCause::LostData } => (b'd', &b""[..], at),
         HintRecord::Unknown { at, cause: UnknownCause::LostHints } => (b'l', &b""[..], at),
+        HintRecord::Dropped { at, hashes } => (b'x', hashes, at),
         HintRecord::Healed { key } => (b'h', key, 0),
         HintRecord::Known => (b'k', &b""[..], 0),
         HintRecord::AllHealed => (b'a', &b""[..], 0),
@@ -90,6 +96,7 @@ fn one(saved: &[u8], at: usize) -> Option<(Place, HintRecord<'_>, usize)> {
         b'u' => HintRecord::Unknown { at: time, cause: UnknownCause::MissedWrites },
         b'd' => HintRecord::Unknown { at: time, cause: UnknownCause::LostData },
         b'l' => HintRecord::Unknown { at: time, cause: UnknownCause::LostHints },
+        b'x' => HintRecord::Dropped { at: time, hashes: key },
         b'h' => HintRecord::Healed { key },
         b'k' => HintRecord::Known,
         b'a' => HintRecord::AllHealed,
@@ -111,6 +118,7 @@ mod tests {
             HintRecord::Unknown { at: 78, cause: UnknownCause::MissedWrites },
             HintRecord::Unknown { at: 78, cause: UnknownCause::LostData },
             HintRecord::Unknown { at: 78, cause: UnknownCause::LostHints },
+            HintRecord::Dropped { at: 79, hashes: b"1234" },
             HintRecord::Healed { key: b"" },
             HintRecord::AllHealed,
         ];

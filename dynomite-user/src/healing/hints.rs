@@ -1,5 +1,8 @@
 //! The keys of which replicas have missed writes, as far as this node has noticed.
 //! Owns: the hints of this node, and their limit. Knows nothing of: files, clocks; `hint_log` has the form in which they are saved.
+//!
+//! Beyond the limits a replica's keys are dropped, and only their hashes stay. The replica must then be compared to find the keys, but it is
+//! still known to be complete for all others. Without that, two sides of a long partition could not tell which of them wrote a key.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -10,6 +13,15 @@ use crate::control::write_pause::Place;
 
 /// Memory for a hint beside its key.
 const HINT_BYTES: usize = 64;
+/// The hashes of dropped keys may take half as much memory as the hints, and at least this.
+const DROPPED_BYTES_MIN: usize = 1 << 20;
+
+/// Of 1 000 other keys, two have the hash of one of 8 million dropped keys. They count as missed, too.
+type KeyHash = [u8; 4];
+
+fn hash(key: &[u8]) -> KeyHash {
+    crc32fast::hash(key).to_be_bytes()
+}
 
 /// A write that a replica has missed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +53,15 @@ pub struct MissedAt {
 impl MissedAt {
     pub fn new(at: u64, is_certain: bool) -> MissedAt {
         if is_certain { MissedAt { certainly: at, perhaps: 0 } } else { MissedAt { certainly: 0, perhaps: at } }
+    }
+
+    /// The replica may lack any key, so what it holds under this one proves nothing.
+    pub fn of_any_key(at: u64) -> MissedAt {
+        MissedAt { certainly: at, perhaps: u64::MAX }
+    }
+
+    pub fn is_of_any_key(self) -> bool {
+        self.perhaps == u64::MAX
     }
 
     fn last(self) -> u64 {
@@ -107,16 +128,39 @@ impl Backlog {
 struct ReplicaHints {
     place: Place,
     keys: HashMap<Box<[u8]>, MissedAt>,
+    /// Sorted. If the replica must be rebuilt and there are none, any key may differ.
+    dropped: Vec<KeyHash>,
     backlog: Backlog,
 }
 
 impl ReplicaHints {
     fn set_known(&mut self) {
-        (self.backlog.unknown_at, self.backlog.cause) = Default::default();
+        (self.backlog.unknown_at, self.backlog.cause, self.dropped) = Default::default();
+    }
+
+    fn may_lack_any_key(&self) -> bool {
+        self.backlog.needs_rebuild() && self.dropped.is_empty()
+    }
+
+    /// Returns the keys that are not kept any more.
+    fn set_unknown(&mut self, cause: UnknownCause, now: u64) -> HashMap<Box<[u8]>, MissedAt> {
+        if self.backlog.is_empty() {
+            self.backlog.since = now;
+        }
+        (self.backlog.unknown_at, self.backlog.cause) = (now, self.backlog.cause.max(Some(cause)));
+        if cause != UnknownCause::MissedWrites {
+            return HashMap::new();
+        }
+        (self.backlog.keys, self.backlog.bytes) = (0, 0);
+        std::mem::take(&mut self.keys)
     }
 
     fn missed_at(&self, key: &[u8]) -> MissedAt {
-        let unknown = MissedAt::new(if self.backlog.needs_rebuild() { self.backlog.unknown_at } else { 0 }, true);
+        let unknown = match self.backlog.unknown_at {
+            at if self.may_lack_any_key() => MissedAt::of_any_key(at),
+            at if at != 0 && self.dropped.binary_search(&hash(key)).is_ok() => MissedAt::new(at, true),
+            _ => MissedAt::default(),
+        };
         self.keys.get(key).map_or(unknown, |known| known.or(unknown))
     }
 
@@ -166,6 +210,8 @@ struct HintTable {
     counts: HintCounts,
     unsaved: Unsaved,
     is_damaged: bool,
+    /// No hint counts as older than this.
+    ages_from: u64,
 }
 
 pub struct Hints {
@@ -187,6 +233,7 @@ impl Hints {
             counts: HintCounts::default(),
             unsaved: Unsaved(Some(Vec::new())),
             is_damaged: false,
+            ages_from: 0,
         };
         Hints { book: Mutex::new(book), news: Condvar::new() }
     }
@@ -231,14 +278,20 @@ impl Hints {
         self.news.notify_one();
     }
 
+    /// This node is cut off from most others. They are not the ones that are away, so its hints for them do not expire.
+    pub fn reset_age(&self, now: u64) {
+        self.lock().ages_from = now;
+    }
+
     /// Gives up the keys of replicas that have been away too long. Returns the places of all replicas that are behind.
     pub fn places(&self, now: u64) -> Vec<(Place, Backlog)> {
         let mut book = self.lock();
         let age_max = book.limits.age_max.as_millis() as u64;
-        let is_old =
-            |replica: &&ReplicaHints| replica.backlog.keys > 0 && now.saturating_sub(replica.backlog.since) > age_max;
+        let is_old = |replica: &&ReplicaHints| {
+            replica.backlog.keys > 0 && now.saturating_sub(replica.backlog.since.max(book.ages_from)) > age_max
+        };
         let old: Vec<Place> = book.replicas.iter().filter(is_old).map(|replica| replica.place.clone()).collect();
-        old.iter().for_each(|place| book.set_unknown(place, UnknownCause::MissedWrites, now));
+        old.iter().for_each(|place| book.drop_keys(place, &[], now));
         let behind = book.replicas.iter().filter(|replica| !replica.backlog.is_empty());
         behind.map(|replica| (replica.place.clone(), replica.backlog)).collect()
     }
@@ -267,7 +320,7 @@ impl Hints {
 
     /// The same without a pause of writes: a hint stays if the replica has missed another write since it was compared at `since`.
     pub fn remove_older<'a>(&self, place: &Place, keys: impl IntoIterator<Item = &'a [u8]>, since: u64) {
-        self.remove_if(place, keys, |replica, key| replica.missed_at(key).last() < since);
+        self.remove_if(place, keys, |replica, key| replica.keys.get(key).is_some_and(|at| at.last() < since));
     }
 
     fn remove_if<'a>(
@@ -346,9 +399,10 @@ impl Hints {
         self.news.notify_one();
     }
 
-    /// Returns the bytes of all hints in memory.
+    /// Returns the bytes of all hints in memory, with the hashes of dropped keys.
     pub fn bytes(&self) -> usize {
-        self.lock().bytes()
+        let book = self.lock();
+        book.bytes() + book.dropped_bytes()
     }
 
     fn lock(&self) -> MutexGuard<'_, HintTable> {
@@ -361,6 +415,7 @@ impl HintTable {
         match record {
             HintRecord::Missed { key, at, is_certain } => self.add_key(place, key.into(), is_certain, at),
             HintRecord::Unknown { at, cause } => self.set_unknown(place, cause, at),
+            HintRecord::Dropped { at, hashes } => self.drop_keys(place, hashes.as_chunks().0, at),
             HintRecord::Healed { key } => _ = self.of(place).remove(key),
             HintRecord::Known => self.of(place).set_known(),
             HintRecord::AllHealed => self.forget(place),
@@ -373,7 +428,11 @@ impl HintTable {
             let place = &replica.place;
             if let Some(cause) = replica.backlog.cause {
                 let at = replica.backlog.unknown_at;
-                hint_log::write(place, HintRecord::Unknown { at, cause }, &mut out);
+                let record = match replica.dropped.as_flattened() {
+                    [] => HintRecord::Unknown { at, cause },
+                    hashes => HintRecord::Dropped { at, hashes },
+                };
+                hint_log::write(place, record, &mut out);
             }
             for (key, at) in &replica.keys {
                 let (at, is_certain) = (at.last(), at.certainly != 0);
@@ -400,6 +459,10 @@ impl HintTable {
         self.replicas.iter().map(|replica| replica.backlog.bytes).sum()
     }
 
+    fn dropped_bytes(&self) -> usize {
+        self.replicas.iter().map(|replica| size_of_val(&*replica.dropped)).sum()
+    }
+
     fn add_key(&mut self, place: &Place, key: Box<[u8]>, is_certain: bool, now: u64) {
         let is_known = self.of(place).keys.contains_key(&key);
         // The file has the key already. The time matters only if all replicas miss writes.
@@ -408,11 +471,11 @@ impl HintTable {
             while self.bytes() + needed > self.limits.bytes_max {
                 let largest = self.replicas.iter().max_by_key(|replica| replica.backlog.bytes);
                 let largest = largest.filter(|largest| largest.backlog.bytes > 0).map(|largest| largest.place.clone());
-                self.set_unknown(largest.as_ref().unwrap_or(place), UnknownCause::MissedWrites, now);
-                if largest.is_none_or(|largest| largest == *place) {
+                let Some(other) = largest.filter(|largest| largest != place) else {
                     self.counts.dropped += 1;
-                    return;
-                }
+                    return self.drop_keys(place, &[hash(&key)], now);
+                };
+                self.drop_keys(&other, &[], now);
             }
             self.counts.recorded += 1;
             self.unsaved.write(place, HintRecord::Missed { key: &key, at: now, is_certain });
@@ -429,15 +492,26 @@ impl HintTable {
 
     fn set_unknown(&mut self, place: &Place, cause: UnknownCause, now: u64) {
         let replica = self.of(place);
-        if replica.backlog.is_empty() {
-            replica.backlog.since = now;
-        }
-        (replica.backlog.unknown_at, replica.backlog.cause) = (now, replica.backlog.cause.max(Some(cause)));
-        if cause == UnknownCause::MissedWrites {
-            (replica.backlog.keys, replica.backlog.bytes) = (0, 0);
-            self.counts.dropped += std::mem::take(&mut replica.keys).len() as u64;
-        }
+        replica.dropped = Vec::new();
+        self.counts.dropped += replica.set_unknown(cause, now).len() as u64;
         self.unsaved.write(place, HintRecord::Unknown { at: now, cause });
+    }
+
+    /// Keeps only the hashes of a replica's keys, together with `more`.
+    fn drop_keys(&mut self, place: &Place, more: &[KeyHash], now: u64) {
+        let free = (self.limits.bytes_max / 2).max(DROPPED_BYTES_MIN).saturating_sub(self.dropped_bytes());
+        let replica = self.of(place);
+        if replica.may_lack_any_key() || (replica.keys.len() + more.len()) * size_of::<KeyHash>() > free {
+            return self.set_unknown(place, UnknownCause::MissedWrites, now);
+        }
+        let keys = replica.set_unknown(UnknownCause::MissedWrites, now);
+        replica.dropped.reserve_exact(keys.len() + more.len());
+        replica.dropped.extend(keys.keys().map(|key| hash(key)).chain(more.iter().copied()));
+        // The stable sort makes use of the part that is sorted.
+        replica.dropped.sort_by_key(|hash| u32::from_be_bytes(*hash));
+        replica.dropped.dedup();
+        self.counts.dropped += keys.len() as u64;
+        self.unsaved.write(place, HintRecord::Dropped { at: now, hashes: more.as_flattened() });
     }
 
     fn forget(&mut self, place: &Place) {
@@ -446,117 +520,4 @@ impl HintTable {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use dynomite_common::token::Token;
-
-    fn place(rack: &str) -> Arc<Place> {
-        Arc::new(Place { datacenter: "d".to_owned(), rack: rack.to_owned(), token: Token(7) })
-    }
-
-    fn of_time((place, at): (Arc<Place>, u64)) -> (Place, MissedAt) {
-        ((*place).clone(), MissedAt::new(at, true))
-    }
-
-    fn key(name: &str) -> Missed {
-        Missed::Key { key: name.as_bytes().into(), is_certain: true }
-    }
-
-    #[test]
-    fn a_key_is_kept_once_until_it_is_healed() {
-        let hints = Hints::default();
-        hints.add([(place("a"), key("k")), (place("a"), key("l")), (place("b"), key("k"))], 5);
-        hints.add([(place("a"), key("k"))], 9);
-        let expected = Backlog { keys: 2, bytes: 2 * (1 + HINT_BYTES), since: 5, ..Backlog::default() };
-        assert_eq!(hints.backlog(&place("a")), expected);
-        assert_eq!(hints.behind(b"k"), [(place("a"), 9), (place("b"), 5)].map(of_time));
-        assert_eq!((hints.some(&place("a"), 1).len(), hints.some(&place("a"), 9).len()), (1, 2));
-        hints.remove_older(&place("a"), [&b"k"[..]], 9);
-        assert_eq!(hints.backlog(&place("a")), expected);
-        hints.remove(&place("a"), [&b"k"[..], b"unknown"]);
-        assert_eq!(hints.some(&place("a"), 9), [b"l"[..].into()]);
-        hints.remove(&place("a"), [&b"l"[..]]);
-        assert!(hints.backlog(&place("a")).is_empty() && hints.backlog(&place("c")).is_empty());
-        assert_eq!(hints.counts(), HintCounts { recorded: 3, healed: 2, dropped: 0 });
-        assert_eq!(hints.places(9).len(), 1);
-    }
-
-    #[test]
-    fn beyond_its_limits_a_replica_must_be_compared() {
-        let limits = HintLimits { bytes_max: 3 * (1 + HINT_BYTES), age_max: Duration::from_secs(1) };
-        let hints = Hints::new(limits);
-        hints.add([(place("b"), key("k"))], 7);
-        hints.add(["1", "2", "3"].map(|name| (place("a"), key(name))), 7);
-        let backlog = hints.backlog(&place("a"));
-        assert_eq!((backlog.unknown_at, backlog.keys, hints.bytes()), (7, 0, 1 + HINT_BYTES));
-        assert_eq!(hints.counts().dropped, 3);
-        // Missed writes are recorded again from now on.
-        hints.add([(place("a"), key("4"))], 8);
-        assert_eq!(hints.behind(b"4"), [of_time((place("a"), 8))]);
-        assert_eq!(hints.behind(b"1"), [of_time((place("a"), 7))]);
-        hints.remove_unknown(&place("a"), 6);
-        assert_eq!(hints.backlog(&place("a")).unknown_at, 7);
-        hints.remove_unknown(&place("a"), 7);
-        assert_eq!((hints.backlog(&place("a")).unknown_at, hints.some(&place("a"), 9).len()), (0, 1));
-        assert!(hints.places(1007).iter().all(|(_, backlog)| backlog.unknown_at == 0));
-        assert!(hints.places(1008).iter().any(|(_, backlog)| backlog.unknown_at == 1008));
-        hints.remove_all(&place("a"));
-        hints.add([(place("a"), Missed::Unknown(UnknownCause::MissedWrites))], 2);
-        assert_eq!(hints.backlog(&place("a")).unknown_at, 2);
-        let none = Hints::new(HintLimits { bytes_max: 0, ..limits });
-        none.add([(place("a"), key("k"))], 0);
-        assert!(none.places(0).is_empty());
-    }
-
-    #[test]
-    fn known_keys_are_kept_when_data_or_hints_are_lost() {
-        let hints = Hints::default();
-        hints.add([(place("a"), key("k")), (place("b"), key("k"))], 5);
-        hints.add(
-            [
-                (place("a"), Missed::Unknown(UnknownCause::LostData)),
-                (place("b"), Missed::Unknown(UnknownCause::LostHints)),
-            ],
-            9,
-        );
-        assert_eq!((hints.backlog(&place("a")).keys, hints.backlog(&place("b")).keys), (1, 1));
-        assert_eq!(hints.behind(b"other"), [of_time((place("a"), 9))]);
-        assert!(hints.places(9).iter().all(|(_, backlog)| Backlog::of_numbers(backlog.numbers()) == *backlog));
-    }
-
-    #[test]
-    fn saved_hints_are_loaded_after_a_restart() {
-        let hints = Hints::default();
-        hints.add(
-            [(place("a"), key("k")), (place("a"), key("l")), (place("b"), Missed::Unknown(UnknownCause::LostData))],
-            5,
-        );
-        hints.add([(place("c"), key("k"))], 6);
-        hints.remove(&place("a"), [&b"k"[..]]);
-        hints.remove_all(&place("c"));
-        let saved = hints.unsaved(Duration::ZERO);
-        assert!(hints.unsaved(Duration::ZERO).is_empty());
-        let other = Hints::default();
-        other.take_over(&hints.snapshot());
-        assert_eq!((other.places(6), hints.places(6).len()), (hints.places(6), 2));
-        assert!(!other.hand_over().is_empty() && other.places(6).is_empty() && other.hand_over().is_empty());
-        for saved in [saved, hints.snapshot()] {
-            let loaded = Hints::default();
-            assert!(loaded.load(&[hint_log::MAGIC, &saved].concat()) && !loaded.take_damaged());
-            assert_eq!(loaded.places(6), hints.places(6));
-            assert_eq!(loaded.some(&place("a"), 9), [b"l"[..].into()]);
-            assert!(loaded.unsaved(Duration::ZERO).is_empty());
-            // A node that is killed may be in the middle of a record.
-            assert!(!loaded.load(&[hint_log::MAGIC, &saved[..saved.len() - 1]].concat()) && loaded.take_damaged());
-            assert!(!loaded.load(b"") && loaded.take_damaged() && !loaded.take_damaged());
-        }
-    }
-
-    #[test]
-    fn without_a_file_no_records_pile_up() {
-        let (hints, place) = (Hints::default(), Arc::new(Place::default()));
-        hints.keep_in_memory();
-        hints.add([(place.clone(), Missed::Key { key: [1].into(), is_certain: true })], 1);
-        assert_eq!((hints.backlog(&place).keys, hints.unsaved(Duration::ZERO).len()), (1, 0));
-    }
-}
+mod tests;

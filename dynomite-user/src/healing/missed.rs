@@ -26,8 +26,8 @@ impl MissedWrites {
         self.add_keys(peer, is_certain, frame, protocol);
     }
 
-    /// The replica may have executed such requests in another order than the leader.
-    pub fn add_reordered(&mut self, peer: PeerId, frame: &[u8], protocol: Protocol) {
+    /// See `Effects::in_doubt`.
+    pub fn add_in_doubt(&mut self, peer: PeerId, frame: &[u8], protocol: Protocol) {
         self.add_keys(peer, false, frame, protocol);
     }
 

@@ -69,6 +69,8 @@ pub struct Pass<'a> {
     pub percent: u32,
     /// A caller waits for the result, so keys that this node lacks are looked for, too.
     pub is_urgent: bool,
+    /// The other nodes do not compare now, so this one is compared with all replicas instead of the next one.
+    pub asks_all: bool,
     /// Nothing is repaired.
     pub is_dry: bool,
     /// This node's datastore has lost data, so it gets every key that it lacks, even if only one replica has it.
@@ -93,12 +95,10 @@ impl HealingSession<'_> {
     /// this node lacks some. `None`: it was ended before that.
     pub fn compare_all(&mut self, pass: Pass<'_>, meanwhile: UrgentTasks<'_>) -> Result<Option<PassResult>, String> {
         let (mut found, topology) = (PassResult::default(), self.environment.topology());
-        let right = pass.from.map(|rack| self.nodes_of(rack, &topology)).transpose()?;
+        pass.from.map_or(Ok(()), |rack| self.check_rack(rack, &topology))?;
         let mut is_complete = self.compare_scanned(PeerId::SELF, pass, &mut found, meanwhile)?;
         if pass.is_urgent {
-            // Keys that the right rack lacks, or that were lost, may be in any other.
-            let others =
-                if right.is_some() || pass.restores { self.readable(&topology) } else { self.readable_rack(&topology) };
+            let others = if pass.asks_all { self.readable(&topology) } else { self.readable_rack(&topology) };
             for peer in others {
                 is_complete = is_complete && self.compare_scanned(peer, pass, &mut found, meanwhile)?;
             }
@@ -112,8 +112,8 @@ impl HealingSession<'_> {
         Ok(is_complete.then_some(found))
     }
 
-    /// Returns the nodes of a rack that have keys of this node. The error says why the rack cannot replace what others have.
-    fn nodes_of(&mut self, rack: &RackName, topology: &Topology) -> Result<BTreeSet<PeerId>, String> {
+    /// The error says why the rack cannot replace what others have.
+    fn check_rack(&mut self, rack: &RackName, topology: &Topology) -> Result<(), String> {
         let named = rack.nodes(topology);
         let racks = topology.datacenters().iter().flat_map(|datacenter| datacenter.racks_from_nearest());
         let racks: Vec<&Rack> = racks.collect();
@@ -127,12 +127,12 @@ impl HealingSession<'_> {
             return Err(format!("{name} of the rack {} cannot be reached", rack.rack));
         }
         match nodes.contains(&PeerId::SELF) || self.have_enough(&nodes)? {
-            true => Ok(nodes),
+            true => Ok(()),
             false => Err(format!("the rack {} has far fewer keys than this node: nothing is replaced", rack.rack)),
         }
     }
 
-    /// Compares every key that is found at `from` with the next replica in the order of their places. As all nodes do that with their own keys, every
+    /// Compares every key that is found at `from`. Own keys are compared with the next replica in the order of their places: as all nodes do that, every
     /// pair that differs is found. If one rack is known to be right, all others are compared with that. Returns false if it was ended.
     fn compare_scanned(
         &mut self,
@@ -163,8 +163,9 @@ impl HealingSession<'_> {
                         others.for_each(|other| by_pair.entry((*right, *other)).or_default().push(key.clone()));
                     }
                     None => {
-                        if let Some(next) = others.take(1).next() {
-                            by_pair.entry((PeerId::SELF, next)).or_default().push(key);
+                        let others = others.filter(|other| from == PeerId::SELF || from == *other);
+                        for other in others.take(if pass.asks_all { usize::MAX } else { 1 }) {
+                            by_pair.entry((PeerId::SELF, other)).or_default().push(key.clone());
                         }
                     }
                 }

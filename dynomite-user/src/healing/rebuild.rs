@@ -100,6 +100,16 @@ impl HealingSession<'_> {
         Ok(Some(progress.copied).filter(|_| self.may_go_on() && self.postponed.is_empty()))
     }
 
+    /// Does the same if every rack has missed writes, as after a long partition. A key that differs from any rack is copied from a replica
+    /// that has all its writes. Only then this node may count as complete, because the others will be rebuilt from it.
+    pub fn merge(&mut self, pass: Pass<'_>) -> Result<Option<usize>, String> {
+        let racks = other_racks(&self.environment.topology());
+        if !racks.iter().flatten().all(|peer| self.reaches(*peer) && self.is_source(*peer)) {
+            return Ok(None);
+        }
+        racks.into_iter().map(|nodes| self.rebuild(SourceRack { nodes, hinted: BTreeSet::new() }, pass, true)).sum()
+    }
+
     /// Reads the names of keys at `from`, and copies those that differ between this node and the sources.
     fn compare_keys_of(
         &mut self,

@@ -149,21 +149,24 @@ impl<'a> HealingSession<'a> {
         Ok(copied)
     }
 
+    /// Returns true if keys can be copied from this member.
+    pub fn is_source(&self, peer: PeerId) -> bool {
+        let view = self.environment.topology().node(peer).map(|node| self.environment.peer(node)).unwrap_or_default();
+        view.is_up && view.is_normal || self.unread_sources.contains(&peer)
+    }
+
     fn batch(&mut self, keys: &[Key]) -> Batch<'_> {
+        let environment = self.environment;
+        let mut readable: Vec<_> =
+            self.members.iter().map(|member| member.peer).filter(|peer| self.is_source(*peer)).collect();
         let target = match &mut self.c_node {
             Some((peer, node)) => CopyTarget::Other(*peer, node),
             None => CopyTarget::Own,
         };
-        let (environment, topology) = (self.environment, self.environment.topology());
+        readable.extend([PeerId::SELF, target.peer()]);
         let scope = PauseScope::of(keys.iter().map(|key| environment.token(key)).collect());
         let pause =
             Pause { id: environment.random().max(1), place: self.place.clone(), scope, limit: self.pause_limit };
-        let is_source = |peer: &PeerId| {
-            let view = topology.node(*peer).map(|node| environment.peer(node)).unwrap_or_default();
-            view.is_up && view.is_normal || self.unread_sources.contains(peer)
-        };
-        let others = self.members.iter().map(|member| member.peer).filter(is_source);
-        let readable = others.chain([PeerId::SELF, target.peer()]).collect();
         Batch::new(environment, pause, readable, &mut self.members, &mut self.own, target)
     }
 

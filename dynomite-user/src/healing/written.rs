@@ -58,7 +58,7 @@ mod tests {
     fn the_times_of_read_repair_get_no_hints() {
         let frame = "*6|$7|evalsha|$1|0|$1|3|$1|k|$9|._add-set|$11|._rem-set_k|".replace('|', "\r\n");
         let mut missed = crate::healing::missed::MissedWrites::default();
-        missed.add_reordered(crate::ring::PeerId::SELF, frame.as_bytes(), Protocol::Resp);
+        missed.add_in_doubt(crate::ring::PeerId::SELF, frame.as_bytes(), Protocol::Resp);
         assert_eq!(missed.take(&crate::ring::topology::sketch("a/r:1")).len(), 1);
     }
 

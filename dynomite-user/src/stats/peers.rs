@@ -60,7 +60,7 @@ stats! {
     missed_writes, Counter, "writes that this peer did not apply or confirm, unlike others";
     skipped_messages, Counter, "messages (PUBLISH) that were not sent to it, because it runs C Dynomite";
     late_writes, Counter, "writes that this peer confirmed after their client had been answered";
-    replication_lag_micros, Counter, "total delay of the writes that this peer confirmed after their client had been answered, in microseconds";
+    replication_lag_micros, Counter, "total delay of the writes that this peer confirmed after their client had been answered";
     in_queue, Gauge, "requests waiting to be sent to this peer";
     out_queue, Gauge, "requests that await this peer's reply";
 }

@@ -363,6 +363,10 @@ fn memcached_gets_what_it_has_missed() {
     until("all have the same", || datastores[2].memcache(&line) == datastores[0].memcache(&line));
     assert!(datastores[2].memcache("mg k1 t").starts_with("HD t9"));
     assert_eq!(datastores[2].memcache("get k2"), "VALUE k2 7 5\r\nolder\r\nEND\r\n");
+    cluster.members[2].node.kill();
+    assert_eq!(client.memcache("flush_all"), "OK\r\n");
+    cluster.members[2].node.restart();
+    until("it is flushed", || datastores[2].memcache(&line) == "END\r\n");
 }
 
 /// Its node goes on running. Without persistence the datastore is empty then, and must not be a source for others.

@@ -116,3 +116,35 @@ fn a_write_that_failed_does_not_come_behind_a_later_one() {
         }
     }
 }
+
+#[test]
+fn datacenters_keep_the_writes_of_both_when_their_hints_overflow() {
+    let Some((lan, cluster)) = start(Shape::redis(2, 1, 1).line("timeout: 500").line("hints_bytes_max: 1000")) else {
+        return;
+    };
+    let write_both = |line: &str| {
+        for side in 0..2 {
+            let mut client = cluster.client(side);
+            (0..30).for_each(|key| assert!(!client.ask(&line.replace('#', &format!("{side}:{key}"))).is_error()));
+        }
+    };
+    let until_both_have = |expected: [&str; 3]| {
+        for mut datastore in cluster.datastores() {
+            for key in (0..2).flat_map(|side| (0..30).map(move |key| format!("{side}:{key}"))) {
+                let line = format!("MGET created{key} changed{key} deleted{key}");
+                until(&line, || datastore.ask(&line).elements().iter().map(Value::text).eq(expected));
+            }
+        }
+    };
+    write_both("MSET changed# old deleted# old");
+    until_both_have(["", "old", "old"]);
+    lan.split(&[1]);
+    write_both("MSET created# new changed# new");
+    write_both("DEL deleted#");
+    let nodes = || cluster.members.iter().map(|member| &member.node);
+    until("the links are lost", || nodes().all(|node| node.stat("peers_down") == 1));
+    until("keys are dropped", || nodes().all(|node| node.get("/v1/hints").contains("\"misses_unknown_keys\":true")));
+    lan.heal();
+    until("there are no hints", || nodes().all(|node| node.get("/v1/hints").contains("[]")));
+    until_both_have(["new", "new", ""]);
+}

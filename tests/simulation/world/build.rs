@@ -6,6 +6,7 @@ use dynomite_common::token::Token;
 use dynomite_tests::random::Random;
 use dynomite_user::coordinator::plan::route::RouteSettings;
 use dynomite_user::coordinator::{ConsistencyLevel, CoordinatorSettings};
+use dynomite_user::healing::hints::HintLimits;
 use dynomite_user::moment::Moment;
 use dynomite_user::protocol::Protocol;
 use dynomite_user::ring::{HashKind, Node as RingNode, Topology};
@@ -124,6 +125,11 @@ impl World {
             phase: Phase::Start,
             spread_at: Moment(0),
             has_lost_hints: false,
+            // In some runs a node has room for about 50 hints.
+            hint_limits: HintLimits {
+                bytes_max: if seed % 5 == 2 { 4000 } else { usize::MAX },
+                ..HintLimits::default()
+            },
             compared: 0,
             undecided: 0,
             events: 0,

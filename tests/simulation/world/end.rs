@@ -48,7 +48,7 @@ impl World {
         if self.has_lost_hints {
             for number in 0..self.members.len() {
                 if let Some(healer) = &self.members[number].healer {
-                    healer.repair(ComparisonJob::All { is_dry: false, from: None });
+                    healer.repair(ComparisonJob::LostHints);
                 }
                 self.members[number].look_ahead();
                 self.wait_for_healers()?;

@@ -97,7 +97,7 @@ impl Coordinator {
         if is_contended {
             self.stats.bump(Stat::orders_in_doubt);
             let others = snitch::near(&self.topology, token).chain(snitch::far(&self.topology, token).flatten());
-            others.filter(|peer| *peer != PeerId::SELF).for_each(|peer| effects.reordered(peer, request.frame));
+            others.filter(|peer| *peer != PeerId::SELF).for_each(|peer| effects.in_doubt(peer, request.frame));
         }
     }
 }
@@ -133,7 +133,7 @@ mod tests {
             recorder.counted.join(", ")
         };
         let (leader, follower) = ("a/r3:2 a/r1:2 a/r2:2", "a/r1:2 a/r2:2 a/r3:2");
-        assert_eq!(check(leader, &[(1, "eval redis 1 foo"), (2, "eval redis 1 foo")]), "1 reordered, 2 reordered");
+        assert_eq!(check(leader, &[(1, "eval redis 1 foo"), (2, "eval redis 1 foo")]), "1 in doubt, 2 in doubt");
         assert_eq!(check(leader, &[(1, "eval redis 1 foo"), (2, "lpop foo"), (2, "set foo 1")]), "");
         assert_eq!(check(follower, &[(1, "eval redis 1 foo"), (2, "eval redis 1 foo")]), "");
         // Read repair: its reads, and writes that have only the set of times in common.

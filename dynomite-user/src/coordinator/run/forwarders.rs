@@ -63,7 +63,7 @@ impl Forwarders {
             && self.replaced_at.get(&target.peer).is_some_and(|at| *at >= started)
         {
             cx.stats.bump(Stat::orders_in_doubt);
-            plan.in_datacenter(target.datacenter).for_each(|replica| cx.effects.reordered(replica.peer, frame));
+            plan.in_datacenter(target.datacenter).for_each(|replica| cx.effects.in_doubt(replica.peer, frame));
         }
     }
 }
@@ -87,7 +87,7 @@ mod tests {
                 client.answer(2 * step - 1, "+OK");
             }
             let counted = std::mem::take(&mut client.recorder.counted);
-            assert_eq!(counted.iter().filter(|line| line.ends_with("reordered")).count(), hints, "step {step}");
+            assert_eq!(counted.iter().filter(|line| line.ends_with("in doubt")).count(), hints, "step {step}");
         }
     }
 }

@@ -1,6 +1,9 @@
 //! A write to every node (FLUSHALL). It succeeds if the consistency level is reached for every set of owners, as if
 //! each key were written separately.
 //! Owns: the votes of these sets. A node votes in each set that it belongs to.
+//!
+//! If it succeeds, the nodes that have missed it get a hint. If it fails, those that have executed it get one, and their keys back from
+//! the others: a node that is cut off must not empty the cluster when it returns.
 
 use smallvec::SmallVec;
 
@@ -13,9 +16,10 @@ use crate::coordinator::plan::suspects::Standing;
 use crate::coordinator::run::gather::{Comparison, Gather, Outcome};
 use crate::coordinator::run::in_flight::{InFlight, Ticket};
 use crate::coordinator::run::missed;
-use crate::coordinator::run::{RequestState, Work};
+use crate::coordinator::run::{Delivery, RequestState};
 use crate::coordinator::split::fragments::{Join, join_mut};
 use crate::moment::Moment;
+use crate::protocol::Protocol;
 use crate::protocol::reply::{Fault, Reply};
 use crate::protocol::request::Request;
 use crate::stats::{Stat, Stats};
@@ -26,6 +30,10 @@ pub(in crate::coordinator) struct Flush {
     fragments: SmallVec<[route::Target; 8]>,
     /// For each fragment: the sets in which its node votes, and the node's number there.
     votes: Vec<SmallVec<[(u32, u8); 2]>>,
+    /// The fragments that have ended and were not looked at for hints yet. `None`: the node has executed it.
+    results: Vec<(u32, Option<Fault>)>,
+    /// The client has its reply.
+    is_answered: bool,
     /// Number of nodes that have not answered yet.
     waiting: usize,
     /// Number of sets that have not reached the level yet.
@@ -58,6 +66,8 @@ impl Flush {
             sets,
             fragments,
             votes,
+            results: Vec::new(),
+            is_answered: false,
             waiting,
             open,
             lost: None,
@@ -70,6 +80,10 @@ impl Flush {
 
     fn on_reply(&mut self, fragment: u32, reply: Reply<'_>) {
         self.waiting = self.waiting.saturating_sub(1);
+        let fault = Fault::of_reply(&reply);
+        if fault.is_some() || !reply.is_error {
+            self.results.push((fragment, fault));
+        }
         let votes = self.votes.get(fragment as usize).map_or(&[][..], |votes| votes);
         for &(set, at) in votes {
             let gather = &mut self.sets[set as usize];
@@ -94,12 +108,22 @@ impl Flush {
         !self.is_asking && (self.open == 0 || self.lost.is_some() && self.waiting == 0)
     }
 
-    /// Counts a node that misses the write.
-    fn count_missed(&self, fragment: u32, fault: Fault, stats: &Stats, effects: &mut impl Effects) {
-        let Some(target) = self.fragments.get(fragment as usize) else { return };
-        missed::count(target, missed::reason(fault), b"*1\r\n$8\r\nFLUSHALL\r\n", stats, effects);
-        // In a datacenter that does not vote, no other node executes it instead.
-        stats.add(Stat::remote_peer_dropped_requests, self.votes[fragment as usize].is_empty().into());
+    /// Keeps hints for the nodes that differ from the outcome.
+    fn keep_hints(&mut self, protocol: Protocol, stats: &Stats, effects: &mut impl Effects) {
+        let frame: &[u8] = if protocol == Protocol::Resp { b"*1\r\n$8\r\nFLUSHALL\r\n" } else { b"flush_all\r\n" };
+        for (fragment, fault) in self.results.drain(..) {
+            let Some(target) = self.fragments.get(fragment as usize) else { continue };
+            match (self.lost, fault) {
+                (None, Some(fault)) => {
+                    missed::count(target, missed::reason(fault), frame, stats, effects);
+                    // In a datacenter that does not vote, no other node executes it instead.
+                    stats.add(Stat::remote_peer_dropped_requests, self.votes[fragment as usize].is_empty().into());
+                }
+                // The items of memcached cannot be listed, so they do not come back.
+                (Some(_), None) if protocol == Protocol::Resp => effects.in_doubt(target.peer, frame),
+                _ => {}
+            }
+        }
     }
 }
 
@@ -144,23 +168,28 @@ impl Coordinator {
     ) {
         let Some(flush) = flush_mut(&mut self.flight.tickets, parent) else { return };
         flush.on_reply(fragment, reply);
-        if let Some(fault) = Fault::of_reply(&reply) {
-            flush.count_missed(fragment, fault, &self.stats, effects);
-        }
         self.end_flush(parent, now, effects);
     }
 
-    /// Replies to the client if the outcome is known.
+    /// Replies to the client if the outcome is known. The ticket stays open until every node has answered or failed.
     fn end_flush(&mut self, parent: Ticket, now: Moment, effects: &mut impl Effects) {
-        if !flush_mut(&mut self.flight.tickets, parent).is_some_and(|flush| flush.is_decided()) {
-            return;
-        }
-        let Some(RequestState { work: Work::Fragments(fragments), reply_to, transform, started, .. }) =
-            self.flight.tickets.close(parent)
-        else {
+        let Some(flush) = flush_mut(&mut self.flight.tickets, parent).filter(|flush| flush.is_decided()) else {
             return;
         };
-        let Join::Flush(mut flush) = fragments.join else { return };
+        flush.keep_hints(self.settings.protocol, &self.stats, effects);
+        let is_over = flush.waiting == 0;
+        if !std::mem::replace(&mut flush.is_answered, true) {
+            self.answer_flush(parent, now, effects);
+        }
+        if is_over {
+            self.flight.tickets.close(parent);
+        }
+    }
+
+    fn answer_flush(&mut self, parent: Ticket, now: Moment, effects: &mut impl Effects) {
+        let Some(entry) = self.flight.tickets.get_mut(parent) else { return };
+        let Delivery { reply_to, transform, started } = entry.take_delivery();
+        let Some(flush) = flush_mut(&mut self.flight.tickets, parent) else { return };
         if let Some(set) = flush.lost {
             flush.answer.clear();
             flush.is_error = true;
@@ -172,7 +201,7 @@ impl Coordinator {
             let is_quorum = flush.sets.iter().any(|set| set.plan().need != Need::One);
             self.stats.add(Stat::quorum_agreed, u64::from(is_quorum));
         }
-        let reply = Reply { frame: &flush.answer, is_error: flush.is_error };
+        let reply = Reply { frame: &std::mem::take(&mut flush.answer), is_error: flush.is_error };
         self.deliver(reply_to, transform, started, reply, now, effects);
     }
 }
@@ -192,10 +221,10 @@ mod tests {
     use crate::coordinator::testing::{Recorder, ask_in, coordinator};
     use std::time::Duration;
 
-    /// Returns the reply to FLUSHALL. The nodes answer one after the other: `0` is node 0's OK, `1!` a failure of node
-    /// 1. Nodes in `down` cannot be asked.
+    /// Checks the reply to FLUSHALL. The nodes answer one after the other: `0` is node 0's OK, `1!` a failure of node
+    /// 1. Nodes in `down` cannot be asked. Returns the hints.
     #[track_caller]
-    fn check(topology: &str, level: &str, down: &[u32], answers: &str, client_output: &str) {
+    fn check(topology: &str, level: &str, down: &[u32], answers: &str, client_output: &str) -> Vec<String> {
         let mut coordinator = coordinator(topology, RouteSettings::default());
         coordinator.control.set_write_consistency(level.parse().unwrap());
         coordinator.connect(ClientId(0), Requester::Client, Moment(0));
@@ -225,6 +254,18 @@ mod tests {
         coordinator.on_wake(Moment(0) + Duration::from_secs(60), &mut recorder);
         assert_eq!(coordinator.in_flight(), 0);
         assert_eq!(recorder.said.iter().filter(|line| is_told(line)).count(), 1);
+        recorder.counted.into_iter().filter(|line| line.contains("missed") || line.contains("in doubt")).collect()
+    }
+
+    #[test]
+    fn nodes_that_differ_from_the_outcome_get_hints() {
+        let hints = |down, answers, reply: &str| check("a/r1:0 a/r2:0 a/r3:0", "dc_quorum", down, answers, reply);
+        assert_eq!(hints(&[], "0 1 2", "+OK"), [""; 0]);
+        assert_eq!(hints(&[2], "0 1", "+OK"), ["2 missed: peer_down"]);
+        // Node 2 times out after the reply.
+        assert_eq!(hints(&[], "0 1", "+OK"), ["2 missed: link_lost"]);
+        let refusal = lost(AWAY, "dc_quorum", 1, "r2 127.0.0.2:8101, r3 127.0.0.3:8101");
+        assert_eq!(hints(&[1, 2], "0", &refusal), ["0 in doubt"]);
     }
 
     const THREE_RACKS: &str = "a/r1:9 a/r1:99 a/r2:9 a/r2:99 a/r3:9 a/r3:99";

@@ -6,6 +6,7 @@ use crate::cluster::environment::Environment as _;
 use crate::control::MissingData;
 use crate::control::jobs::{JobKind, JobProgress};
 use crate::control::write_pause::Place;
+use crate::healing::pass::other_racks;
 use crate::moment::epoch_millis;
 use crate::stats::Stat;
 use crate::stats::render::{Section, Sections};
@@ -34,8 +35,8 @@ impl HealerThread {
         }
         self.cluster.control.jobs().begin_round(self.progress(), || {
             let count = self.cluster.datastore().ok().and_then(|mut datastore| datastore.key_count());
-            // They are compared with a replica, and that one's with this node.
-            count.map_or(0, |keys| 2 * keys)
+            // The keys of every rack are scanned.
+            count.map_or(0, |keys| keys * (1 + other_racks(&self.cluster.topology()).len() as u64))
         });
     }
 
