@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dynomite_tests::resp::{request, words};
+use dynomite_tests::until::{TIMEOUT, holds_within};
 use dynomite_tests::{Client, Datastore, Kind, Node, NodeOptions, Value, until};
 
 #[test]
@@ -212,7 +213,9 @@ fn memory_is_given_back_after_the_work() {
     let descriptors = node.process().descriptors();
     let later: Vec<usize> = (4..9).map(work).collect();
     let least = later.iter().copied().min().unwrap_or(0);
-    assert!(least < most + (4 << 20), "{most} bytes at most after the first three runs, then {later:?}");
+    // The buffers of large values are freed a moment after their last use.
+    let is_given_back = holds_within(TIMEOUT, || least.min(node.process().rss()) < most + (4 << 20));
+    assert!(is_given_back, "{most} bytes at most after the first three runs, then {later:?}");
     assert!(node.process().descriptors() <= descriptors + 4, "descriptors stay behind");
 }
 

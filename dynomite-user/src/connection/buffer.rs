@@ -2,6 +2,9 @@
 //! connection has none.
 
 use std::io::{self, ErrorKind, Read, Write};
+use std::time::Duration;
+
+use crate::moment::Moment;
 
 /// Unused buffers of one worker. All their bytes are initialized.
 #[derive(Debug, Default)]
@@ -9,16 +12,58 @@ pub struct Pool {
     buffers: Vec<Vec<u8>>,
     /// The total size of the buffers.
     held: usize,
+    surplus: SurplusBuffers,
+}
+
+/// Buffers that have grown and exceed the limits of the pool. They are kept while outboxes need them: with deep pipelines of
+/// 16 KB values, the page faults of new buffers took more than half of a worker's time.
+#[derive(Debug, Default)]
+struct SurplusBuffers {
+    buffers: Vec<Vec<u8>>,
+    /// The total size of the buffers.
+    held: usize,
+    /// So many of the first buffers were not lent since `trimmed_at`.
+    unused: usize,
+    trimmed_at: Moment,
 }
 
 /// Initial size of a buffer.
 const LENT_BYTES: usize = 16 << 10;
-/// A larger buffer is freed instead of returned to the pool. This holds the replies to a thousand small requests of a peer.
+/// A larger buffer is surplus. This holds the replies to a thousand small requests of a peer.
 const KEPT_BYTES: usize = 256 << 10;
 /// Maximum size of the pool: usually enough for all connections that are busy in one wake-up.
 const HELD_BYTES: usize = 2 << 20;
+/// Maximum size of all surplus buffers: enough for a thousand values of 16 KB in buffers that are half full.
+const SURPLUS_BYTES: usize = 32 << 20;
+/// A surplus buffer is freed if it was not lent for so long.
+const SURPLUS_UNUSED: Duration = Duration::from_secs(1);
+
+impl SurplusBuffers {
+    fn lend(&mut self, bytes: usize) -> Option<Vec<u8>> {
+        let buffer = self.buffers.pop_if(|buffer| buffer.capacity() >= bytes)?;
+        self.held -= buffer.capacity();
+        self.unused = self.unused.min(self.buffers.len());
+        Some(buffer)
+    }
+
+    fn take_back(&mut self, buffer: Vec<u8>) {
+        if buffer.capacity() > LENT_BYTES && self.held + buffer.capacity() <= SURPLUS_BYTES {
+            self.held += buffer.capacity();
+            self.buffers.push(buffer);
+        }
+    }
+}
 
 impl Pool {
+    /// Frees the surplus buffers that are no longer used.
+    pub fn trim(&mut self, now: Moment) {
+        let surplus = &mut self.surplus;
+        if now.since(surplus.trimmed_at) >= SURPLUS_UNUSED {
+            surplus.held -= surplus.buffers.drain(..surplus.unused).map(|buffer| buffer.capacity()).sum::<usize>();
+            (surplus.unused, surplus.trimmed_at) = (surplus.buffers.len(), now);
+        }
+    }
+
     fn lend(&mut self) -> Vec<u8> {
         match self.buffers.pop() {
             Some(buffer) => {
@@ -33,6 +78,8 @@ impl Pool {
         if (1..=KEPT_BYTES).contains(&buffer.capacity()) && self.held < HELD_BYTES {
             self.held += buffer.capacity();
             self.buffers.push(buffer);
+        } else {
+            self.surplus.take_back(buffer);
         }
     }
 }
@@ -205,7 +252,7 @@ impl Outbox {
     #[inline(never)]
     fn grow_and_push(&mut self, bytes: &[u8], pool: &mut Pool) {
         if self.space.capacity() - self.end < bytes.len() {
-            self.make_room(pool);
+            self.make_room(bytes.len(), pool);
         }
         let (over, beyond) = bytes.split_at(bytes.len().min(self.space.len() - self.end));
         self.space[self.end..self.end + over.len()].copy_from_slice(over);
@@ -231,12 +278,19 @@ impl Outbox {
     }
 
     #[cold]
-    fn make_room(&mut self, pool: &mut Pool) {
+    fn make_room(&mut self, more: usize, pool: &mut Pool) {
         if self.space.is_empty() {
             self.space = pool.lend();
         } else if self.start > 0 {
             self.space.copy_within(self.start..self.end, 0);
             (self.start, self.end) = (0, self.end - self.start);
+        }
+        if self.space.capacity() < self.end + more
+            && let Some(mut larger) = pool.surplus.lend(self.end + more)
+        {
+            larger.resize(larger.len().max(self.end), 0);
+            larger[..self.end].copy_from_slice(self.bytes());
+            pool.take_back(std::mem::replace(&mut self.space, larger));
         }
     }
 
@@ -311,6 +365,27 @@ mod tests {
         fn flush(&mut self) -> io::Result<()> {
             Ok(())
         }
+    }
+
+    #[test]
+    fn grown_buffers_are_kept_while_they_are_used() {
+        let (mut pool, mut now) = (Pool::default(), Moment(0));
+        let mut send = |clients: usize, fill: u8| {
+            let data: Vec<u8> = (0..20).flat_map(|number| [fill + number; LENT_BYTES]).collect();
+            let mut outboxes: Vec<Outbox> = (0..clients).map(|_| Outbox::default()).collect();
+            for outbox in &mut outboxes {
+                data.chunks(10_000).for_each(|chunk| outbox.push(chunk, &mut pool));
+                assert!(outbox.bytes() == data);
+            }
+            outboxes.iter_mut().for_each(|outbox| outbox.clear(&mut pool));
+            now = now + SURPLUS_UNUSED;
+            pool.trim(now);
+            pool.surplus.held
+        };
+        let one = send(1, 0);
+        assert!(one > KEPT_BYTES);
+        assert_eq!([send(3, 1), send(3, 2), send(1, 3), send(0, 4)], [3 * one, 3 * one, one, 0]);
+        assert!(send(100, 5) <= SURPLUS_BYTES);
     }
 
     #[test]

@@ -207,6 +207,7 @@ impl<H: Host> Worker<H> {
         H::on_housekeeping(self);
         self.check_datastores();
         self.flush();
+        self.io.pool.trim(self.io.now);
     }
 
     /// The node's state or a pause of writes has changed.
