@@ -130,13 +130,17 @@ fn both_protocols_and_all_commands_get_what_redis_answers() {
     datastore.client().ask("SET k value");
     let _first = heat(&node, "k");
     let _missing = heat(&node, "missing");
+    let offsets = [i64::MIN, -6, -5, -1, 0, 2, 4, 5, i64::MAX];
+    let ranges = offsets.map(|start| offsets.map(|end| format!("GETRANGE k {start} {end}")));
     for hello in ["HELLO 2", "HELLO 3"] {
         // Each worker has its own memory.
         for _ in 0..4 {
             let (mut client, mut direct) = (node.client(), datastore.client());
             client.ask(hello);
             direct.ask(hello);
-            for line in ["GET k", "GET missing", "STRLEN k", "STRLEN missing", "EXISTS k missing k", "MGET missing k"] {
+            let lines = ["GET k", "GET missing", "STRLEN k", "STRLEN missing", "EXISTS k missing k", "MGET missing k"];
+            let others = ["GETRANGE missing 0 1", "GETRANGE k 0 1 2", "GETRANGE k 0 01"];
+            for line in lines.into_iter().chain(others).chain(ranges.iter().flatten().map(String::as_str)) {
                 assert_eq!(client.ask(line), direct.ask(line), "{hello}, {line}");
             }
         }

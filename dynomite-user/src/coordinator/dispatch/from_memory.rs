@@ -16,6 +16,7 @@ use crate::protocol::commands::{Command, Kind};
 use crate::protocol::reply::Reply;
 use crate::protocol::request::Request;
 use crate::protocol::resp::encode::{self, Version};
+use crate::protocol::resp::head;
 use crate::protocol::resp::session::Mute;
 use crate::ring::{PeerId, snitch};
 use crate::stats::Stat;
@@ -25,6 +26,7 @@ use crate::stats::Stat;
 enum CachedRead {
     Get,
     Length,
+    Range,
     Exists,
     GetMany,
 }
@@ -35,6 +37,7 @@ impl CachedRead {
             "get" => Some(CachedRead::Get),
             "mget" => Some(CachedRead::GetMany),
             "exists" => Some(CachedRead::Exists),
+            "getrange" => Some(CachedRead::Range),
             "strlen" => Some(CachedRead::Length),
             _ => None,
         }
@@ -47,6 +50,17 @@ fn reply_to_get(text: Text<'_>, version: Version) -> &[u8] {
         Text::Missing if version == Version::Resp3 => b"_\r\n",
         Text::Missing => b"$-1\r\n",
     }
+}
+
+/// Returns the bytes that a GETRANGE asks for. `None` if the range is empty or begins outside the value: versions of Redis differ there.
+fn range_of<'a>(text: Text<'a>, request: &Request<'_>) -> Option<&'a [u8]> {
+    let Text::Reply(reply, length) = text else { return None };
+    let value = &reply[reply.len() - b"\r\n".len() - length..][..length];
+    let offset = |argument| {
+        let offset = head::canonical(request.argument(argument)?)?;
+        usize::try_from(if offset < 0 { offset + length as i64 } else { offset }).ok()
+    };
+    value.get(offset(2)?..length.min(offset(3)?.saturating_add(1))).filter(|range| !range.is_empty())
 }
 
 impl Coordinator {
@@ -149,6 +163,12 @@ impl Coordinator {
                 Some(Text::Missing) => b":0\r\n",
                 None => return false,
             },
+            (CachedRead::Range, Some(key)) => {
+                let text = hot_cache.get(key, now, clock);
+                let Some(range) = text.and_then(|text| range_of(text, request)) else { return false };
+                encode::bulk(range, scratch);
+                scratch
+            }
             (CachedRead::Exists, _) => {
                 let mut count = 0;
                 for key in request.keys() {
@@ -254,7 +274,8 @@ mod tests {
             ("strlen foo", "=:1"),
             ("exists foo foo bar", "=:3"),
             ("mget foo bar", "=7 7"),
-            ("getrange foo 0 1", "getrange foo 0 1"),
+            ("getrange foo -1 5", "=$1\r\n7"),
+            ("getrange foo 1 0", "getrange foo 1 0"),
         ] {
             assert_eq!(alone.ask(line), expected, "{line}");
         }
