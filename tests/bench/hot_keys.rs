@@ -11,16 +11,29 @@ use dynomite_tests::need::target;
 use dynomite_tests::{Client, Datastore};
 use serde_json::json;
 
-use crate::interval::{Claim, Sample};
+use crate::interval::{Claim, Verdict};
 use crate::load::{Generator, KEYS, Load, Verb};
 use crate::places::Server;
-use crate::turns::{TURN, Turn, Turns};
+use crate::turns::{Quantity, TURN, Turn, Turns, cpu, rate, ratio};
 use crate::{Args, machine, node, report};
 
-const ROUNDS: usize = 21;
+const DIRECT: usize = 0;
+const OFF: usize = 1;
+const AUTO: usize = 2;
+/// The two lines of a load: the end of the name, and the value.
+const RATE: (&str, Quantity) = ("", rate);
+const CPU: (&str, Quantity) = (", CPU per request", cpu);
 /// Requests a second while the datastore runs scripts.
 const PACE: f64 = 2000.0;
 const SCRIPT: &str = "local t = redis.call('time') local e = t[1] * 1000000 + t[2] + 30000 repeat t = redis.call('time') until t[1] * 1000000 + t[2] >= e";
+
+/// A claim about `AUTO` in proportion to another server.
+#[derive(Clone, Copy)]
+struct HotKeyTarget {
+    line: (&'static str, Quantity),
+    other: usize,
+    claim: Claim,
+}
 
 pub fn one_key(key: &str) -> bool {
     key.ends_with(":000007")
@@ -50,34 +63,34 @@ pub fn run(args: &Args) -> Result<()> {
     let (mut table, mut numbers) = (String::new(), Vec::new());
     for (keys, load) in loads {
         let name = format!("{keys}: {}", load.name());
-        if !args.only.is_empty() && !args.only.iter().any(|word| name.contains(word.as_str())) {
+        if !args.wants(&name) {
             continue;
         }
-        let rounds = measure(args, load, &places)?;
-        for (what, value) in [("", (|turn: &Turn| turn.0) as fn(&Turn) -> f64), (", CPU per request", |turn| turn.1)] {
-            let (to_direct, to_off) = match (keys, load.connections, load.pipeline, what.is_empty()) {
-                ("one key", 50, 16, true) => (Some(Claim::AtLeast(1.5)), None),
-                ("one key", 50, 1, false) => (Some(Claim::AtMost(1.0)), None),
-                ("10 000 keys", _, _, false) => (None, Some(Claim::AtMost(1.01))),
-                _ => (None, None),
-            };
-            let ratio = |one: usize, other: usize, claim| {
-                let ratios = rounds.iter().map(|round| value(&round[one]) / value(&round[other])).collect();
-                Sample::new(ratios).expect("there are rounds").against(claim)
-            };
-            let line = format!(
-                "| {name}{what} | {} | {} | {} |\n",
-                ratio(1, 0, None),
-                ratio(2, 0, to_direct),
-                ratio(2, 1, to_off)
-            );
+        let target = match (keys, load.connections, load.pipeline) {
+            ("one key", 50, 16) => Some(HotKeyTarget { line: RATE, other: DIRECT, claim: Claim::AtLeast(1.5) }),
+            ("one key", 50, 1) => Some(HotKeyTarget { line: CPU, other: DIRECT, claim: Claim::AtMost(1.0) }),
+            ("10 000 keys", ..) => Some(HotKeyTarget { line: CPU, other: OFF, claim: Claim::AtMost(1.01) }),
+            _ => None,
+        };
+        let rounds = measure(args, load, &places, target)?;
+        for (what, value) in [RATE, CPU] {
+            let cells = [(OFF, DIRECT), (AUTO, DIRECT), (AUTO, OFF)].map(|(one, other)| {
+                let target = target.filter(|target| (target.line.0, AUTO, target.other) == (what, one, other));
+                ratio(&rounds, one, other, value).against(target.map(|target| target.claim))
+            });
+            let line = format!("| {name}{what} | {} |\n", cells.join(" | "));
             eprint!("{line}");
             table += &line;
         }
         numbers.push(json!({ "load": name, "rounds": rounds }));
     }
+    let name = "one key: GET 100 B, 50 connections, CPU of Redis per request";
+    if args.wants(name) {
+        let [direct, off, on] = places.each_ref().map(|place| datastore_cpu(hot(50, 1), place, &datastore));
+        table += &format!("| {name}: direct {:.1} µs | {:.1} µs | {:.1} µs | – |\n", direct?, off?, on?);
+    }
     let name = "one key: GET 100 B, 50 connections at 2k/s, p99 latency while Redis runs scripts of 30 ms";
-    if args.only.is_empty() || args.only.iter().any(|word| name.contains(word.as_str())) {
+    if args.wants(name) {
         let [direct, off, on] = [0, 1, 2].map(|place| with_scripts(hot(50, 1), &places[place], &datastore));
         table += &format!("| {name}: direct {:.1} ms | {:.1} ms | {:.1} ms | – |\n", direct?, off?, on?);
     }
@@ -90,11 +103,29 @@ pub fn run(args: &Args) -> Result<()> {
     report::write("Hot keys", &text, &json!(numbers), &target().join("bench"), args.save.as_deref().map(Path::new))
 }
 
-fn measure(args: &Args, load: Load, places: &[Server]) -> Result<Vec<Vec<Turn>>> {
-    let mut turns = Turns::begin(load, places, TURN)?;
-    let rounds = args.rounds.unwrap_or(if args.quick { 7 } else { ROUNDS });
-    let rounds = (0..rounds).map(|_| turns.round(load).into_iter().collect::<Option<Vec<Turn>>>());
-    rounds.collect::<Option<_>>().context("a server fails")
+fn measure(args: &Args, load: Load, places: &[Server], target: Option<HotKeyTarget>) -> Result<Vec<Vec<Turn>>> {
+    let mut turns = Turns::begin(load, places, args.seconds.map_or(TURN, Duration::from_secs_f64))?;
+    // Keys become hot within this time.
+    turns.generator(AUTO)?.run(Duration::from_millis(300))?;
+    let is_open = |rounds: &[Vec<Turn>]| {
+        target.is_some_and(|target| {
+            ratio(rounds, AUTO, target.other, target.line.1).verdict(target.claim) == Verdict::Open
+        })
+    };
+    let mut rounds = Vec::new();
+    while args.round_limits().needs_more(rounds.len(), || is_open(&rounds)) {
+        rounds.push(turns.round(load).into_iter().collect::<Option<Vec<Turn>>>().context("a server fails")?);
+    }
+    Ok(rounds)
+}
+
+/// Returns the processor time of Redis for one request, in microseconds.
+fn datastore_cpu(load: Load, place: &Server, datastore: &Datastore) -> Result<f64> {
+    let mut generator = Generator::connect(load, place)?;
+    generator.run(Duration::from_millis(200))?;
+    let before = datastore.process().cpu();
+    let done = generator.run(Duration::from_secs(1))?;
+    Ok(datastore.process().cpu().saturating_sub(before).as_secs_f64() * 1e6 / done.requests as f64)
 }
 
 /// Returns the latency in milliseconds that 99 of 100 requests keep, while another client lets Redis run scripts.

@@ -22,6 +22,30 @@ pub enum Claim {
     AtMost(f64),
 }
 
+impl fmt::Display for Claim {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Claim::AtLeast(least) => write!(f, "≥ {least}"),
+            Claim::AtMost(most) => write!(f, "≤ {most}"),
+        }
+    }
+}
+
+/// The number of rounds of a measurement: `least`, and twice as many again and again while a claim is open, up to `most`. A test
+/// after every round would decide claims by chance more often.
+#[derive(Clone, Copy)]
+pub struct RoundLimits {
+    pub least: usize,
+    pub most: usize,
+}
+
+impl RoundLimits {
+    pub fn needs_more(self, done: usize, is_open: impl FnOnce() -> bool) -> bool {
+        let is_tested = done.is_multiple_of(self.least) && (done / self.least).is_power_of_two();
+        done < self.most.max(self.least) && (!is_tested || is_open())
+    }
+}
+
 impl Sample {
     /// `None` without values.
     pub fn new(mut values: Vec<f64>) -> Option<Sample> {
@@ -62,23 +86,26 @@ impl Sample {
 
     /// Formats the median with the verdict. While the claim is open, only the interval of the median is given.
     pub fn against(&self, claim: Option<Claim>) -> String {
-        let (verdict, claim) = match claim {
-            None => return self.to_string(),
-            Some(Claim::AtLeast(least)) => (self.is_at_least(least), format!("≥ {least}")),
-            Some(Claim::AtMost(most)) => {
-                let negated = Sample(self.0.iter().rev().map(|value| -value).collect());
-                (negated.is_at_least(-most), format!("≤ {most}"))
+        let Some(claim) = claim else { return self.to_string() };
+        let rounds = self.0.len();
+        match (self.verdict(claim), self.median_interval()) {
+            (Verdict::Holds, _) => format!("{self}: {claim} holds ({rounds} rounds)"),
+            (Verdict::Fails, _) => format!("{self}: {claim} **fails** ({rounds} rounds)"),
+            (Verdict::Open, Some((low, high))) => {
+                format!("{claim} is open: between {low:.3} and {high:.3} ({rounds} rounds)")
             }
-        };
-        match (verdict, self.median_interval()) {
-            (Verdict::Holds, _) => format!("{self}: {claim} holds"),
-            (Verdict::Fails, _) => format!("{self}: {claim} **fails**"),
-            (Verdict::Open, Some((low, high))) => format!("{claim} is open: between {low:.2} and {high:.2}"),
             (Verdict::Open, None) => format!("{claim} is open: too few rounds"),
         }
     }
 
-    pub fn is_at_least(&self, claimed: f64) -> Verdict {
+    pub fn verdict(&self, claim: Claim) -> Verdict {
+        match claim {
+            Claim::AtLeast(least) => self.is_at_least(least),
+            Claim::AtMost(most) => Sample(self.0.iter().rev().map(|value| -value).collect()).is_at_least(-most),
+        }
+    }
+
+    fn is_at_least(&self, claimed: f64) -> Verdict {
         match self.median_interval() {
             Some((low, _)) if low >= claimed => Verdict::Holds,
             Some((_, high)) if high < claimed => Verdict::Fails,
@@ -104,6 +131,14 @@ mod tests {
     }
 
     #[test]
+    fn rounds_double_while_a_claim_is_open() {
+        let limits = RoundLimits { least: 10, most: 50 };
+        for (decided_at, rounds) in [(0, 10), (11, 20), (21, 40), (99, 50)] {
+            assert_eq!((0..).find(|&done| !limits.needs_more(done, || done < decided_at)), Some(rounds));
+        }
+    }
+
+    #[test]
     fn medians_and_quartiles() {
         assert_eq!((sample(5).median(), sample(5).quartiles()), (3.0, (2.0, 4.0)));
         assert_eq!(sample(4).median(), 2.5);
@@ -124,8 +159,8 @@ mod tests {
         for (claimed, verdict) in [(1.5, Verdict::Holds), (5.0, Verdict::Open), (8.5, Verdict::Fails)] {
             assert_eq!(sample(9).is_at_least(claimed), verdict, "{claimed}");
         }
-        assert_eq!(sample(9).against(Some(Claim::AtMost(8.0))), "5.00 (3.00–7.00): ≤ 8 holds");
-        assert_eq!(sample(9).against(Some(Claim::AtMost(7.0))), "≤ 7 is open: between 2.00 and 8.00");
+        assert_eq!(sample(9).against(Some(Claim::AtMost(8.0))), "5.00 (3.00–7.00): ≤ 8 holds (9 rounds)");
+        assert_eq!(sample(9).against(Some(Claim::AtMost(7.0))), "≤ 7 is open: between 2.000 and 8.000 (9 rounds)");
         assert_eq!(sample(3).is_at_least(0.0), Verdict::Open);
     }
 }

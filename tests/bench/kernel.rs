@@ -2,7 +2,7 @@
 //! answers however many clients there are. `auto` is to be as fast as the better of the two, whatever the load.
 //!
 //! Connections stay open, servers take turns with a fixed number of requests each, and turns go on until the claim about
-//! `auto` is decided or there were `ROUNDS_MAX` rounds: on a shared machine, no single measurement means anything.
+//! `auto` is decided or there were `--rounds-max` rounds: on a shared machine, no single measurement means anything.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::interval::{Claim, Sample, Verdict};
 use crate::load::{Generator, Load, Verb};
 use crate::places::Server;
-use crate::turns::{TURN, Turn, Turns};
+use crate::turns::{Quantity, TURN, Turn, Turns, cpu, rate, ratio};
 use crate::{Args, machine, node, report};
 
 /// Value sizes, and connections with the depth of their pipelines.
@@ -25,8 +25,6 @@ const CONNECTIONS: [(usize, usize); 8] = [(1, 1), (2, 1), (4, 1), (6, 1), (8, 1)
 
 /// `auto` is claimed to have at least this share of the throughput of the better of `off` and `forced`.
 const CLAIMED: f64 = 0.97;
-const ROUNDS_MIN: usize = 9;
-const ROUNDS_MAX: usize = 101;
 /// How long a node may take to find out which way is faster for a load.
 const SETTLE_MAX: Duration = Duration::from_secs(10);
 /// It has found out after this many comparisons.
@@ -62,8 +60,7 @@ pub fn run(args: &Args) -> Result<()> {
     }
     for (value_bytes, size) in SIZES {
         let loads = CONNECTIONS.map(|(connections, pipeline)| Load::new(Verb::Get, value_bytes, connections, pipeline));
-        let is_wanted = |load: &Load| args.only.is_empty() || args.only.iter().any(|word| load.name().contains(word));
-        let loads: Vec<Load> = loads.into_iter().filter(is_wanted).collect();
+        let loads: Vec<Load> = loads.into_iter().filter(|load| args.wants(&load.name())).collect();
         if loads.is_empty() {
             continue;
         }
@@ -97,20 +94,13 @@ impl Row {
         }
         let before = choice(places[AUTO].as_node());
         let mut row = Row { name: load.name(), requests: turns.requests, rounds: Vec::new() };
-        let most = args.rounds.unwrap_or(if args.quick { ROUNDS_MIN } else { ROUNDS_MAX });
-        while row.rounds.len() < ROUNDS_MIN.min(most) || row.rounds.len() < most && row.is_open() {
+        while args.round_limits().needs_more(row.rounds.len(), || row.is_open()) {
             let round: Option<Vec<Turn>> = turns.round(load).into_iter().collect();
             row.rounds.push(round.context("a server fails")?);
         }
         eprintln!("{}", row.line(&places.iter().map(|place| place.name).collect::<Vec<_>>()));
         eprintln!("  auto before: {before}\n  auto after: {}", choice(places[AUTO].as_node()));
         Ok(row)
-    }
-
-    /// Returns what a server had in proportion to another one in the same round.
-    fn ratio(&self, place: usize, other: usize, value: Quantity) -> Sample {
-        let ratios = self.rounds.iter().map(|round| value(&round[place]) / value(&round[other])).collect();
-        Sample::new(ratios).expect("there are rounds")
     }
 
     fn median(&self, place: usize, value: Quantity) -> f64 {
@@ -123,12 +113,12 @@ impl Row {
 
     /// Returns the share of `auto` in the better one of `off` and `forced`. More of `value` is better.
     fn share(&self, value: Quantity) -> (usize, Sample) {
-        let better = if self.ratio(FORCED, OFF, value).median() > 1.0 { FORCED } else { OFF };
-        (better, self.ratio(AUTO, better, value))
+        let better = if ratio(&self.rounds, FORCED, OFF, value).median() > 1.0 { FORCED } else { OFF };
+        (better, ratio(&self.rounds, AUTO, better, value))
     }
 
     fn verdict(&self, value: Quantity) -> Verdict {
-        self.share(value).1.is_at_least(CLAIMED)
+        self.share(value).1.verdict(Claim::AtLeast(CLAIMED))
     }
 
     /// The claim, with the ratio only if that decides it.
@@ -147,17 +137,6 @@ impl Row {
     fn numbers(&self) -> Value {
         json!({ "load": self.name, "requests": self.requests, "rounds": self.rounds })
     }
-}
-
-/// One of the numbers of a turn.
-type Quantity = fn(&Turn) -> f64;
-
-fn rate(value: &Turn) -> f64 {
-    value.0
-}
-
-fn cpu(value: &Turn) -> f64 {
-    value.1
 }
 
 /// Requests for the same processor time. On a machine that does other things, too, this varies less than the rate.
@@ -197,7 +176,7 @@ fn table(names: &[&str], rows: &[Row], load_before: &str) -> String {
         for (what, value, claimed, scale, unit) in lines {
             let cell = |place| {
                 let shown = format!("{:.1}{unit}", row.median(place, value) / scale);
-                if place == DIRECT { shown } else { format!("{shown}; {}", row.ratio(place, DIRECT, value)) }
+                if place == DIRECT { shown } else { format!("{shown}; {}", ratio(&row.rounds, place, DIRECT, value)) }
             };
             let cells: Vec<String> = (0..names.len()).map(cell).collect();
             text += &format!("| {}{what} | {} | {} |\n", row.name, cells.join(" | "), row.claim(names, claimed));

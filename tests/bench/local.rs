@@ -8,18 +8,19 @@ use crate::places::Server;
 use crate::suite::{self, Claims, Task};
 use crate::{Args, hot_keys, machine, node};
 
-const LOCAL: &str = "kernel: {mode: required, local_clients: auto}";
+pub const LOCAL: &str = "kernel: {mode: required, local_clients: auto}";
+pub const CONNECTIONS: [usize; 4] = [1, 8, 50, 200];
+pub const CLAIMS: Claims = Claims { server: 2, rate_min: Some(1.2), cpu_max: Some(0.8) };
+pub const HOT_CLAIMS: Claims = Claims { server: 2, rate_min: None, cpu_max: Some(0.4) };
 
 pub fn run(args: &Args) -> Result<()> {
     machine::raise_open_files()?;
-    let gets = [1, 8, 50, 200].map(|connections| Load::new(Verb::Get, 100, connections, 1));
+    let gets = CONNECTIONS.map(|connections| Load::new(Verb::Get, 100, connections, 1));
     let others =
         [Load::new(Verb::Set, 100, 50, 1), Load::new(Verb::Get, 16 << 10, 50, 1), Load::new(Verb::Get, 100, 50, 16)];
-    let claimed =
-        gets.map(|load| Task::Throughput(load, Claims { server: 2, rate_min: Some(1.2), cpu_max: Some(0.8) }));
+    let claimed = gets.map(|load| Task::Throughput(load, CLAIMS));
     compare(args, "The local route", "off", claimed.into_iter().chain(others.map(Task::throughput)).collect())?;
-    let claims = Claims { server: 2, rate_min: None, cpu_max: Some(0.4) };
-    let hot = gets.map(|load| Task::Throughput(Load { keys: hot_keys::one_key, ..load }, claims));
+    let hot = gets.map(|load| Task::Throughput(Load { keys: hot_keys::one_key, ..load }, HOT_CLAIMS));
     compare(args, "The local route, one hot key", "auto", hot.into())
 }
 

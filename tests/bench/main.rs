@@ -16,8 +16,10 @@ mod places;
 mod report;
 mod shortcut;
 mod suite;
+mod tools;
 mod turns;
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use anyhow::Result;
@@ -53,7 +55,10 @@ pub struct Args {
     part: Vec<cluster::Part>,
     /// Number of rounds; each one measures every server once
     #[arg(long)]
-    rounds: Option<usize>,
+    rounds: Option<NonZeroUsize>,
+    /// While a claim is open, the number of rounds doubles up to this [default: 400, with --quick no more rounds]
+    #[arg(long)]
+    rounds_max: Option<usize>,
     /// Duration of each measurement, in seconds
     #[arg(long)]
     seconds: Option<f64>,
@@ -69,6 +74,17 @@ pub struct Args {
     save: Option<PathBuf>,
 }
 
+impl Args {
+    fn round_limits(&self) -> interval::RoundLimits {
+        let (least, most) = if self.quick { (7, 7) } else { (11, 400) };
+        interval::RoundLimits { least: self.rounds.map_or(least, usize::from), most: self.rounds_max.unwrap_or(most) }
+    }
+
+    fn wants(&self, name: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|word| name.contains(word))
+    }
+}
+
 #[derive(Clone, Copy, clap::ValueEnum)]
 enum Benchmark {
     /// One node without the fast path, in front of one Redis
@@ -79,6 +95,8 @@ enum Benchmark {
     Kernel,
     /// Clients on the node's own kernel, with and without the local route
     Local,
+    /// The local route with redis-benchmark and, if it is on PATH, memtier_benchmark
+    Tools,
     /// Connections to the datastore with and without the shortcut past TCP
     Shortcut,
     /// Clients and links between nodes with TLS and without
@@ -102,6 +120,7 @@ fn main() -> Result<()> {
         Benchmark::Cluster => cluster::run(&args),
         Benchmark::Kernel => kernel::run(&args),
         Benchmark::Local => local::run(&args),
+        Benchmark::Tools => tools::run(&args),
         Benchmark::Shortcut => shortcut::run(&args),
         Benchmark::Tls => encryption::run(&args),
         Benchmark::HotKeys => hot_keys::run(&args),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use crate::interval::{Claim, Sample};
+use crate::interval::{Claim, Sample, Verdict};
 use crate::machine;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +70,14 @@ impl Report {
         }
     }
 
+    /// Returns true if a claim about one of these lines is not decided yet.
+    pub fn is_open(&self, names: &[String]) -> bool {
+        self.claims.iter().filter(|claim| names.contains(&claim.0)).any(|(name, place, claim)| {
+            let task = self.tasks.iter().find(|task| task.0 == *name);
+            task.and_then(|task| ratio(&task.2, *place, 0)).is_some_and(|ratio| ratio.verdict(*claim) == Verdict::Open)
+        })
+    }
+
     /// Formats one round as a line.
     pub fn line(&self, measured: &Measured) -> String {
         let values = self.places.iter().zip(&measured.values);
@@ -83,7 +91,7 @@ impl Report {
         let mut text = format!(
             "{}; {:.0} % busy with other work before, load average {} before and {} after. Medians of {} rounds in which servers take turns: with a fixed number of requests over open \
              connections, or for {:.1} s where something else is measured. After the semicolon: in proportion to the first server in the same round, the median with its middle half. \
-             Where a claim is open, the 95 % interval of the median is given instead.\n\n",
+             A claim gets more rounds; where it stays open, the 95 % interval of the median is given instead.\n\n",
             machine::describe(),
             self.busy * 100.0,
             self.load_average,
@@ -131,6 +139,7 @@ pub fn write(title: &str, table: &str, numbers: &Value, directory: &Path, save: 
 /// Returns the command line, without paths of this machine.
 fn command() -> String {
     let words = std::env::args().skip(1).map(|word| if word.starts_with('/') { "PATH".into() } else { word });
+    let words = words.map(|word| if word.contains(' ') { format!("'{word}'") } else { word });
     words.collect::<Vec<_>>().join(" ")
 }
 

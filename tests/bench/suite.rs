@@ -6,19 +6,23 @@ use anyhow::Result;
 use dynomite_tests::need::target;
 
 use crate::Args;
-use crate::interval::Claim;
+use crate::interval::{Claim, RoundLimits};
 use crate::load::{Generator, Load};
 use crate::machine;
 use crate::places::Server;
 use crate::report::{Measured, Report, Unit, median};
-use crate::turns::{TURN, Turns};
+use crate::turns::{TURN, Turn, Turns};
 
 type Measure = Box<dyn Fn(&Server, Duration) -> Result<Vec<Option<f64>>>>;
+
+type ExternalTurn = Box<dyn Fn(&Server) -> Result<Turn>>;
 
 /// One measurement.
 pub enum Task {
     /// Maximum throughput, and processor time per request.
     Throughput(Load, Claims),
+    /// The same under this name, with another program as the client.
+    External(String, Claims, ExternalTurn),
     Other(Other),
 }
 
@@ -28,6 +32,18 @@ pub struct Claims {
     pub server: usize,
     pub rate_min: Option<f64>,
     pub cpu_max: Option<f64>,
+}
+
+impl Claims {
+    fn add_to(self, report: &mut Report, [rate, cpu]: [String; 2]) {
+        report.claims.extend(self.rate_min.map(|least| (rate, self.server, Claim::AtLeast(least))));
+        report.claims.extend(self.cpu_max.map(|most| (cpu, self.server, Claim::AtMost(most))));
+    }
+}
+
+/// Returns the names of the two lines of a throughput.
+fn line_names(name: &str) -> [String; 2] {
+    [name.to_owned(), format!("{name}, CPU of all processes per request")]
 }
 
 /// A line of the report, or several.
@@ -47,7 +63,7 @@ impl Task {
     pub fn once(self) -> Task {
         match self {
             Task::Other(other) => Task::Other(Other { once: true, ..other }),
-            Task::Throughput(..) => self,
+            Task::Throughput(..) | Task::External(..) => self,
         }
     }
 
@@ -58,6 +74,7 @@ impl Task {
     fn names(&self) -> Vec<String> {
         match self {
             Task::Throughput(load, _) => vec![load.name()],
+            Task::External(name, ..) => vec![name.clone()],
             Task::Other(other) => other.lines.iter().map(|(name, _)| name.clone()).collect(),
         }
     }
@@ -100,11 +117,11 @@ pub fn pace(load: Load, place: &Server) -> Result<f64> {
 
 /// Runs every task on every server, round by round, and writes the report.
 pub fn run(args: &Args, title: &str, places: &[Server], mut tasks: Vec<Task>) -> Result<()> {
-    let rounds = args.rounds.unwrap_or(if args.quick { 7 } else { 11 });
+    let limits = args.round_limits();
+    let rounds = limits.least;
     // Many short measurements rather than a few long ones: disturbances by other programs last for seconds.
     let time = Duration::from_secs_f64(args.seconds.unwrap_or(0.3));
-    let is_wanted = |name: &String| args.only.is_empty() || args.only.iter().any(|word| name.contains(word.as_str()));
-    tasks.retain(|task| task.names().iter().any(is_wanted));
+    tasks.retain(|task| task.names().iter().any(|name| args.wants(name)));
     let busy = machine::busy()?;
     if busy > 0.1 {
         eprintln!("the machine is {:.0} % busy with something else: these numbers are worth little", busy * 100.0);
@@ -113,7 +130,22 @@ pub fn run(args: &Args, title: &str, places: &[Server], mut tasks: Vec<Task>) ->
     let mut others = Vec::new();
     for task in tasks {
         match task {
-            Task::Throughput(load, claims) => throughput(load, claims, places, args.seconds, rounds, &mut report)?,
+            Task::Throughput(load, claims) => {
+                let mut turns = Turns::begin(load, places, args.seconds.map_or(TURN, Duration::from_secs_f64))?;
+                throughput(&load.name(), claims, places, limits, &mut report, |round| {
+                    if round == limits.least {
+                        turns.keep_only([0, claims.server]);
+                    }
+                    Ok(turns.round(load))
+                })?;
+            }
+            Task::External(name, claims, turn) => throughput(&name, claims, places, limits, &mut report, |round| {
+                let mut done = vec![None; places.len()];
+                for place in (0..places.len()).map(|place| (place + round) % places.len()) {
+                    done[place] = Some(turn(&places[place])?);
+                }
+                Ok(done)
+            })?,
             Task::Other(other) => others.push(other),
         }
     }
@@ -144,27 +176,27 @@ pub fn run(args: &Args, title: &str, places: &[Server], mut tasks: Vec<Task>) ->
 
 /// Adds two lines to the report: requests per second, and processor time per request.
 fn throughput(
-    load: Load,
+    name: &str,
     claims: Claims,
     places: &[Server],
-    seconds: Option<f64>,
-    rounds: usize,
+    limits: RoundLimits,
     report: &mut Report,
+    mut measure: impl FnMut(usize) -> Result<Vec<Option<Turn>>>,
 ) -> Result<()> {
-    let name = format!("{}, CPU of all processes per request", load.name());
-    report.claims.extend(claims.rate_min.map(|least| (load.name(), claims.server, Claim::AtLeast(least))));
-    report.claims.extend(claims.cpu_max.map(|most| (name.clone(), claims.server, Claim::AtMost(most))));
-    let mut turns = Turns::begin(load, places, seconds.map_or(TURN, Duration::from_secs_f64))?;
-    for round in 0..rounds {
-        let done = turns.round(load);
+    let names = line_names(name);
+    claims.add_to(report, names.clone());
+    let mut round = 0;
+    while limits.needs_more(round, || report.is_open(&names)) {
+        let done = measure(round)?;
+        round += 1;
         let rates = done.iter().map(|turn| turn.map(|(rate, _)| rate)).collect();
         let is_known = |place: &Server| !place.processes().is_empty();
         let cpu = places.iter().zip(&done).map(|(place, turn)| turn.filter(|_| is_known(place)).map(|(_, cpu)| cpu));
         let cpu: Vec<Option<f64>> = cpu.collect();
-        let rates = Measured { name: load.name(), unit: Unit::PerSecond, values: rates };
-        eprintln!("round {}: {}", round + 1, report.line(&rates));
+        let rates = Measured { name: names[0].clone(), unit: Unit::PerSecond, values: rates };
+        eprintln!("round {round}: {}", report.line(&rates));
         report.add(rates);
-        report.add(Measured { name: name.clone(), unit: Unit::Microseconds, values: cpu });
+        report.add(Measured { name: names[1].clone(), unit: Unit::Microseconds, values: cpu });
     }
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
+use crate::interval::Sample;
 use crate::load::{Generator, Load};
 use crate::machine::CpuOf;
 use crate::places::Server;
@@ -17,7 +18,7 @@ pub type Turn = (f64, f64);
 
 pub struct Turns<'p> {
     places: &'p [Server],
-    /// `None`: the server has failed.
+    /// `None`: the server has failed, or is no longer measured.
     generators: Vec<Option<Generator>>,
     /// The number of requests of one turn.
     pub requests: u64,
@@ -44,6 +45,13 @@ impl<'p> Turns<'p> {
         self.generators[place].as_mut().with_context(|| format!("{} fails", self.places[place].name))
     }
 
+    /// Measures only these servers from now on.
+    pub fn keep_only(&mut self, places: [usize; 2]) {
+        for (place, generator) in self.generators.iter_mut().enumerate() {
+            generator.take_if(|_| !places.contains(&place));
+        }
+    }
+
     /// Measures every server once. `None`: it fails.
     pub fn round(&mut self, load: Load) -> Vec<Option<Turn>> {
         // Each server is first equally often, and each comes before and after each other one.
@@ -67,6 +75,23 @@ impl<'p> Turns<'p> {
         }
         turns
     }
+}
+
+/// One of the numbers of a turn.
+pub type Quantity = fn(&Turn) -> f64;
+
+pub fn rate(turn: &Turn) -> f64 {
+    turn.0
+}
+
+pub fn cpu(turn: &Turn) -> f64 {
+    turn.1
+}
+
+/// Returns what a server had in proportion to another one in the same round.
+pub fn ratio(rounds: &[Vec<Turn>], place: usize, other: usize, value: Quantity) -> Sample {
+    let ratios = rounds.iter().map(|round| value(&round[place]) / value(&round[other])).collect();
+    Sample::new(ratios).expect("there are rounds")
 }
 
 fn noted<T>(place: &Server, load: Load, result: Result<T>) -> Option<T> {
