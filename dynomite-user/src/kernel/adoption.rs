@@ -78,6 +78,7 @@ struct Marks {
     sum: u64,
     sent: u64,
     passed: u64,
+    /// At the last `take_traffic`. The kernel may answer more between that and the check.
     traffic: FlowTraffic,
     waited: u64,
     /// `sent` at the last `AdoptionEvent::Decoded`.
@@ -267,9 +268,10 @@ impl Adoption {
         self.relay == RelayState::Reading
     }
 
-    /// Returns the traffic that the kernel has handled since the last check.
-    pub fn traffic(&self, view: &View) -> FlowTraffic {
-        let (now, before) = (FlowTraffic::of(view), self.seen.traffic);
+    /// Returns the traffic that the kernel has handled since the last call.
+    pub fn take_traffic(&mut self, view: &View) -> FlowTraffic {
+        let now = FlowTraffic::of(view);
+        let before = std::mem::replace(&mut self.seen.traffic, now);
         FlowTraffic {
             replies: now.replies.saturating_sub(before.replies),
             datastore_replies: now.datastore_replies.saturating_sub(before.datastore_replies),
@@ -430,7 +432,7 @@ impl Adoption {
     }
 
     fn on_tick(&mut self, look: &FlowCheck, context: &AdoptionContext) -> Action {
-        let seen = Marks { at_decode: self.seen.at_decode, ..Marks::of(&look.view) };
+        let seen = Marks { at_decode: self.seen.at_decode, traffic: self.seen.traffic, ..Marks::of(&look.view) };
         let before = std::mem::replace(&mut self.seen, seen);
         // If the client does not read, the datastore is not the cause.
         if self.seen.sum != before.sum || self.relay != RelayState::None && look.is_backed_up {
@@ -498,14 +500,7 @@ impl Adoption {
 impl Marks {
     fn of(view: &View) -> Marks {
         let &View { passed, routed, sent, done, out, relayed, waited, .. } = view;
-        Marks {
-            sum: passed + routed + sent + done + out + relayed,
-            sent,
-            passed,
-            traffic: FlowTraffic::of(view),
-            waited,
-            at_decode: 0,
-        }
+        Marks { sum: passed + routed + sent + done + out + relayed, sent, passed, waited, ..Marks::default() }
     }
 }
 

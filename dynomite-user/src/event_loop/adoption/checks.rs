@@ -20,15 +20,16 @@ impl Worker {
     /// Checks flows regularly: those that stall, are unused, or should be released.
     pub(in crate::event_loop) fn watch_flows(&mut self) {
         let Some(fast) = &mut self.fast_path else { return };
-        let indices: Vec<usize> = fast.slots.values().copied().collect();
+        let mut checked = Vec::with_capacity(fast.slots.len());
         let (mut waited, mut replies, mut bytes) = (Duration::ZERO, 0, 0);
         let mut datastore_replies = 0;
-        for &index in &indices {
+        for &index in fast.slots.values() {
             let Some(client) = self.io.clients.get_mut(index) else { continue };
             let skips_tcp = client.adoption.skips_tcp(fast.handle.path());
             let ClientAdoption { state, flow: Some(flow), counted_in, .. } = &mut client.adoption else { continue };
             let view = flow.view();
-            let answered = state.traffic(&view);
+            let answered = state.take_traffic(&view);
+            checked.push((index, answered.replies == 0));
             datastore_replies += answered.datastore_replies;
             let traffic =
                 Totals { bytes_in: answered.bytes_in, bytes_out: answered.bytes_out, requests: answered.replies };
@@ -62,8 +63,8 @@ impl Worker {
             fast.handle.path().saw_answer(self.io.now);
         }
         self.fill_hot_table();
-        for index in indices {
-            self.check_local(index);
+        for (index, is_idle) in checked {
+            self.check_local(index, is_idle);
             if let Some(look) = self.look(index) {
                 self.step(index, AdoptionEvent::Tick(look));
             }

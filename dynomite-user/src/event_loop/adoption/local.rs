@@ -114,17 +114,17 @@ impl Worker {
     }
 
     /// The regular check of a client with a flow, before its `Event::Tick`.
-    pub(super) fn check_local(&mut self, index: usize) {
+    pub(super) fn check_local(&mut self, index: usize, is_idle: bool) {
         // The confirmation may have come while this process was stopped.
         if self.flow(index).is_some_and(|flow| flow.is_confirming()) {
             self.on_flow(index);
         }
         let Some(client) = self.io.clients.get_mut(index) else { return };
-        let ClientAdoption { state, flow: Some(flow), locality, output_waits, .. } = &mut client.adoption else {
+        let ClientAdoption { flow: Some(flow), locality, output_waits, .. } = &mut client.adoption else {
             return;
         };
         // An idle client is not to be reset when the datastore closes the connection.
-        if flow.is_unconfirmed() && state.traffic(&flow.view()).replies == 0 {
+        if flow.is_unconfirmed() && is_idle {
             flow.confirm();
         }
         let local_use = flow.local_use();

@@ -222,9 +222,18 @@ fn flows_are_released_when_descriptors_run_out() {
 }
 
 #[test]
+fn replies_during_a_check_are_counted_by_the_next_one() {
+    let [first, second] = [5, 7].map(|done| View { sent: done, done, ..LOOK.view });
+    let mut adoption = adopted();
+    assert_eq!(adoption.take_traffic(&first).replies, 5);
+    _ = adoption.step(AdoptionEvent::Tick(FlowCheck { view: second, ..LOOK }), &CONTEXT);
+    assert_eq!(adoption.take_traffic(&second).replies, 2);
+}
+
+#[test]
 fn local_replies_show_that_the_datastore_works_and_hot_keys_do_not() {
     let local = LocalTotals { bytes_in: 60, bytes_out: 15, hot_replies: 3 };
     let view = View { routed: 20, done: 5, out: 5, local, ..LOOK.view };
-    let traffic = Adoption::default().traffic(&view);
+    let traffic = Adoption::default().take_traffic(&view);
     assert_eq!(traffic, FlowTraffic { replies: 5, datastore_replies: 2, bytes_in: 80, bytes_out: 20 });
 }
