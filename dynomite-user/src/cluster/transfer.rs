@@ -94,6 +94,9 @@ pub fn may_open(before: u64, rings: &[u64], driver: DriverStatus) -> bool {
 }
 
 #[cfg(test)]
+mod simulation;
+
+#[cfg(test)]
 mod tests {
     use super::DriverStatus::{Drives, Ended, Removed, Unreachable};
     use super::*;

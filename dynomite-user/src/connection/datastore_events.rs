@@ -330,13 +330,8 @@ impl<H: Host> Worker<H> {
     /// Ends connection attempts that take too long, and connections that do not answer.
     pub(super) fn check_datastores(&mut self) {
         self.io.move_to_unix_socket();
-        // A client that waits at a node which has left goes to the new owner.
+        // A client that waits at a node which has left goes to the new owner after the switch.
         let is_switching = self.control.fence.is_switching();
-        if self.coordinator.topology().has_one_copy()
-            && self.io.datastores.iter().any(|(index, _)| self.io.is_at_lost_peer(index))
-        {
-            self.follow_leaders();
-        }
         self.follow_leaders();
         let (patience, now) = (datastore_time_limit(self.settings.timeout), self.io.now);
         let is_silent = self.io.datastores.iter().any(|(_, datastore)| datastore.is_stuck(SILENCE_MAX, now));

@@ -280,7 +280,7 @@ impl Healer {
             (RestartCheck::Same, None) => return,
         };
         self.unsure_since = Some(now).filter(|_| content == InitialContent::Unknown && hints.backlog(own).is_empty());
-        if content == InitialContent::Incomplete {
+        if content == InitialContent::Incomplete && environment.control().may_heal() {
             tracing::warn!("the datastore was restarted, or has no data: it is compared with other replicas");
         }
         if content != InitialContent::Complete {

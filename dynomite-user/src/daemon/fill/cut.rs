@@ -1,13 +1,13 @@
 //! The end of a fill: the datastore leaves its source while all members pause writes. `cluster::fill` says why that is exact.
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::time::{Duration, Instant};
 
 use super::{FillSource, Filler, catch_up};
+use crate::cluster::environment::Environment as _;
 use crate::cluster::fill::{FillDecision, LIMIT, QUIET_PATIENCE, Quiet, all_are};
-use crate::cluster::member_calls::{CalledMember, Pause, call_members, pause, remove_hints};
+use crate::cluster::member_calls::{CalledMember, Pause, ask_all, call_members, pause, pause_limit, remove_hints};
 use crate::control::NodeState;
-use crate::control::write_pause::{PAUSE_MAX, PauseScope, PauseStatus, PauseStep};
+use crate::control::write_pause::{PauseScope, PauseStatus, PauseStep};
 use crate::daemon::conversation::Conversation;
 use crate::stats::Stat;
 
@@ -23,12 +23,12 @@ impl Filler {
         let mut members = call_members(&*self.cluster)?;
         // It comes back with the stream, so this datastore has it, too.
         source.node.ask(&["SET", &self.unfinished(), "1"]).map_err(|error| format!("{}: {error}", source.name))?;
-        let id = RandomState::new().hash_one(Instant::now()).max(1);
+        let paused = &self.new_pause(&mut members)?;
         let started = Instant::now();
-        let done = self.pause_and_leave(id, &mut members, own, source);
+        let done = self.pause_and_leave(paused, &mut members, own, source);
         if let Err(why) = &done {
             // All nodes may write again at once.
-            let _ = self.ask_all(id, PauseStep::Cancel, &mut members);
+            let _ = pause(&*self.cluster, paused, PauseStep::Cancel, &mut members);
             control.set_state(NodeState::Joining);
             tracing::debug!("writes were paused without success for {:?}: {why}", started.elapsed());
         } else if self.cluster.shown().epoch() != topology.epoch() {
@@ -58,32 +58,32 @@ impl Filler {
 
     fn pause_and_leave(
         &self,
-        id: u64,
+        paused: &Pause,
         members: &mut [CalledMember],
         own: &mut Conversation,
         source: &mut FillSource,
     ) -> Result<(), String> {
         let started = Instant::now();
-        self.await_quiet(id, members)?;
+        self.await_quiet(paused, members)?;
         catch_up(own, source, QUIET_PATIENCE)?;
         own.ask(&["REPLICAOF", "NO", "ONE"]).map_err(|error| error.to_string())?;
-        remove_hints(&*self.cluster, &self.pause(id), &source.place, members)?;
+        remove_hints(&*self.cluster, paused, &source.place, members)?;
         self.credentials.reset(own);
         self.cluster.control.count_fill();
         self.cluster.control.set_state(NodeState::WritesOnly);
         loop {
-            let answers = self.ask_all(id, PauseStep::Learn, members)?;
+            let answers = pause(&*self.cluster, paused, PauseStep::Learn, members)?;
             self.cluster.control.write_pause().learned(&self.place());
             match all_are(PauseStatus::Knows, &answers) {
                 FillDecision::Done => break,
                 FillDecision::Failed(number) => return Err(ended(members, number)),
-                FillDecision::Wait if started.elapsed() > self.pause(id).limit => {
+                FillDecision::Wait if started.elapsed() > paused.limit => {
                     return Err("not all members have received the new state".to_owned());
                 }
                 FillDecision::Wait => std::thread::sleep(ROUND_PAUSE),
             }
         }
-        match all_are(PauseStatus::Ended, &self.ask_all(id, PauseStep::End, members)?) {
+        match all_are(PauseStatus::Ended, &pause(&*self.cluster, paused, PauseStep::End, members)?) {
             FillDecision::Done => Ok(()),
             FillDecision::Failed(number) => Err(ended(members, number)),
             FillDecision::Wait => Err("a member goes on pausing writes".to_owned()),
@@ -91,11 +91,11 @@ impl Filler {
     }
 
     /// Pauses all writes, and returns when none is under way.
-    pub(super) fn await_quiet(&self, id: u64, members: &mut [CalledMember]) -> Result<(), String> {
+    pub(super) fn await_quiet(&self, paused: &Pause, members: &mut [CalledMember]) -> Result<(), String> {
         let started = Instant::now();
         let (mut quiet, mut patience) = (Quiet::default(), None);
         loop {
-            let answers = self.ask_all(id, PauseStep::Wait, members)?;
+            let answers = pause(&*self.cluster, paused, PauseStep::Wait, members)?;
             // Three rounds are needed in any case, and a member may be on another continent.
             let patience = *patience.get_or_insert(QUIET_PATIENCE + started.elapsed() * 3);
             match quiet.on_round(&answers) {
@@ -120,19 +120,12 @@ impl Filler {
         }
     }
 
-    fn pause(&self, id: u64) -> Pause {
-        let limit = if self.cluster.shown().datacenters().len() > 1 { PAUSE_MAX } else { LIMIT };
-        Pause { id, place: self.place(), scope: PauseScope::All, limit }
-    }
-
-    /// Returns the answers of all members, that of this node last.
-    pub(super) fn ask_all(
-        &self,
-        id: u64,
-        step: PauseStep,
-        members: &mut [CalledMember],
-    ) -> Result<Vec<PauseStatus>, String> {
-        pause(&*self.cluster, &self.pause(id), step, members)
+    /// Returns a pause of all writes that is long enough for the farthest member.
+    pub(super) fn new_pause(&self, members: &mut [CalledMember]) -> Result<Pause, String> {
+        let asked = Instant::now();
+        ask_all(members, &[b"PING"], Conversation::receive)?;
+        let limit = if self.cluster.shown().datacenters().len() > 1 { pause_limit(asked.elapsed()) } else { LIMIT };
+        Ok(Pause { id: self.cluster.random().max(1), place: self.place(), scope: PauseScope::All, limit })
     }
 }
 

@@ -4,7 +4,7 @@
 mod keys;
 pub mod member;
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use dynomite_common::token::Token;
 
@@ -12,7 +12,7 @@ use super::cut::ROUND_PAUSE;
 use super::{Filler, PERIOD, RETRY_FIRST, RETRY_MAX};
 use crate::cluster::advertise;
 use crate::cluster::environment::Environment;
-use crate::cluster::member_calls::{CalledMember, call_members, node_of};
+use crate::cluster::member_calls::{CalledMember, call_members, node_of, pause};
 use crate::cluster::membership::OperatorDecision;
 use crate::cluster::seeds::environment;
 use crate::cluster::transfer::{RingChange, fingerprint};
@@ -29,6 +29,8 @@ use keys::KeyCopy;
 pub(super) const JOINING: &str = "dyn_o_mite:joining";
 /// Its value from the moment in which the datastore has all keys.
 const COPIED: &str = "copied";
+/// A pause does not wait for BLPOP and the like. Those that were sent before the fence get this time to reach the old owner.
+const BLOCKING_TIME: Duration = Duration::from_millis(50);
 
 pub(super) enum TransferGoal {
     Join,
@@ -185,10 +187,11 @@ impl TransferDriver<'_> {
         copy.copy_all(self)?;
         copy.catch_up(self)?;
 
-        let fenced = Instant::now();
+        let (paused, fenced) = (filler.new_pause(&mut self.members)?, Instant::now());
         self.tell(&["fence"])?;
-        let is_quiet = filler.await_quiet(self.id, &mut self.members);
-        is_quiet.and(filler.ask_all(self.id, PauseStep::Cancel, &mut self.members))?;
+        let is_quiet = filler.await_quiet(&paused, &mut self.members);
+        is_quiet.and(pause(&*filler.cluster, &paused, PauseStep::Cancel, &mut self.members))?;
+        std::thread::sleep(BLOCKING_TIME);
         copy.finish(self)?;
         if matches!(self.goal, TransferGoal::Join) {
             functions::copy(&*filler.cluster, &mut self.members, true)?;
