@@ -23,6 +23,7 @@ mod notify;
 mod peer_call;
 mod process;
 pub mod reload;
+mod ring_file;
 mod signals;
 #[cfg(feature = "otlp")]
 mod traces;

@@ -19,7 +19,7 @@
 //! and ends its fence when all agree and the driver cannot switch any more (`may_open`). Until then these ranges are not served.
 //!
 //! A node that restarts has no fence. It serves no key until it has the table of a member without one (`gossip::discovery`). It also keeps
-//! the place that the members remember, whatever its file says, because the keys are where that ring has them.
+//! the ring that it has saved, or else the place that the members remember, whatever its configuration says, because the keys are where that ring has them.
 
 use std::collections::BTreeSet;
 

@@ -17,6 +17,7 @@ use super::gossip::Gossip;
 use super::kernel::Kernel;
 use super::members;
 use super::members_file::MembersFile;
+use super::ring_file::RingRole;
 use crate::admin::Ring;
 use crate::cluster::advertise;
 use crate::cluster::gossip::discovery::{MemberList, RingKnowledge};
@@ -89,6 +90,8 @@ pub struct ClusterChannels {
     is_listed: AtomicBool,
     /// The members of the only rack remembered at the start that this node had left.
     had_left: Mutex<bool>,
+    /// The epoch and the role in `ring_file`.
+    saved_ring: Mutex<Option<(u64, Option<RingRole>)>>,
     /// Hosts that have connected to the peer port, and may be C nodes.
     callers: Mutex<BTreeSet<IpAddr>>,
     unconfirmed: AtomicUsize,
@@ -130,8 +133,8 @@ impl Cluster {
         mut seed_lists: mpsc::Receiver<Vec<Seed>>,
         mut received: mpsc::Receiver<ReceivedGossip>,
     ) {
-        let mut gossip = Gossip::new(self.clone(), list);
         let first = membership.topology().clone();
+        let mut gossip = Gossip::new(self.clone(), self.restore_ring(&mut membership).unwrap_or(list));
         let mut in_use = first.epoch();
         let (mut expected, mut is_range_checked) = (Vec::new(), false);
         let (mut reported, started) = (Vec::new(), Instant::now());
@@ -152,57 +155,59 @@ impl Cluster {
             let is_settled = gossip.knowledge == RingKnowledge::Known
                 && (started.elapsed() > SETTLED || gossip.discovery.is_confirmed(membership.topology()));
             let refusals = tokio::select! {
-                            Some(seeds) = seed_lists.recv() => {
-                                let nodes = |seeds: &[Seed]| seeds.iter().map(|seed| members::node(&self.config, seed)).collect::<Vec<_>>();
-                                let unlisted = std::mem::take(&mut *lock(&self.unlisted));
-                                for node in membership.unlist(&nodes(&unlisted)) {
-                                    tracing::info!("{}:{} is no longer a member: it is not in dyn_seeds", node.host, node.port);
-                                }
-                                if gossip.discovery.list == MemberList::Awaited && !seeds.is_empty() {
-                                    gossip.discovery.list = MemberList::Loaded;
-                                }
-                                let seeds = nodes(&seeds);
-                                // To know whether two names lead to one host.
-                                seeds.iter().for_each(|node| self.resolver.follow(&node.host));
-                                Some(membership.on_seeds(seeds, epoch_seconds(), &*self))
-                            }
-                            Some(received) = received.recv() => gossip.on_received(received, &mut membership),
-                            Some(exchanged) = gossip.exchanged() => {
-                                // The table of a peer that was restarted does not show that it has its keys.
-                                self.hint_gaining(&mut gossip, membership.topology());
-                                gossip.on_exchanged(exchanged, &mut membership)
-                            }
-                            () = tokio::time::sleep(until_round.unwrap_or_default()), if until_round.is_some() => {
-                                gossip.begin_round(&membership);
-                                None
-                            }
-                            () = state_changes.notified() => {
-                                gossip.announce_to_all(&membership);
-                                None
-                            }
-                            () = self.news.is_decided.notified() => {
-                                is_decided = true;
-                                Some(self.follow_decisions(&mut membership))
-                            }
-                            () = tokio::time::sleep(TICK / 100), if gossip.awaits_links() => None,
+                Some(seeds) = seed_lists.recv() => {
+                    let nodes = |seeds: &[Seed]| seeds.iter().map(|seed| members::node(&self.config, seed)).collect::<Vec<_>>();
+                    let unlisted = std::mem::take(&mut *lock(&self.unlisted));
+                    for node in membership.unlist(&nodes(&unlisted)) {
+                        tracing::info!("{}:{} is no longer a member: it is not in dyn_seeds", node.host, node.port);
+                    }
+                    if gossip.discovery.list == MemberList::Awaited && !seeds.is_empty() {
+                        gossip.discovery.list = MemberList::Loaded;
+                    }
+                    let seeds = nodes(&seeds);
+                    // To know whether two names lead to one host.
+                    seeds.iter().for_each(|node| self.resolver.follow(&node.host));
+                    Some(membership.on_seeds(seeds, epoch_seconds(), &*self))
+                }
+                Some(received) = received.recv() => gossip.on_received(received, &mut membership),
+                Some(exchanged) = gossip.exchanged() => {
+                    // The table of a peer that was restarted does not show that it has its keys.
+                    self.hint_gaining(&mut gossip, membership.topology());
+                    gossip.on_exchanged(exchanged, &mut membership)
+                }
+                () = tokio::time::sleep(until_round.unwrap_or_default()), if until_round.is_some() => {
+                    gossip.begin_round(&membership);
+                    None
+                }
+                () = state_changes.notified() => {
+                    gossip.announce_to_all(&membership);
+                    None
+                }
+                () = self.news.is_decided.notified() => {
+                    is_decided = true;
+                    Some(self.follow_decisions(&mut membership))
+                }
+                () = tokio::time::sleep(TICK / 100), if gossip.awaits_links() => None,
                 () = fence_changes.notified() => {
-                                gossip.update_reply(&membership);
-                                None
-                            }
-                            () = taking_writes.notified() => {
-                                gossip.ask_awaited(&membership);
-                                None
-                            }
-                            _ = tick.tick() => {
-                                gossip.update_reply(&membership);
-                                self.hint_gaining(&mut gossip, membership.topology());
-                                gossip.ask_returned(&membership);
-                                gossip.ask_gaining(&membership);
-                                gossip.discover();
-            if self.control.fence.is_switching() { gossip.announce_to_all(&membership); }
-                                Some(membership.retry(epoch_seconds(), &*self))
-                            }
-                        };
+                    gossip.update_reply(&membership);
+                    None
+                }
+                () = taking_writes.notified() => {
+                    gossip.ask_awaited(&membership);
+                    None
+                }
+                _ = tick.tick() => {
+                    gossip.update_reply(&membership);
+                    self.hint_gaining(&mut gossip, membership.topology());
+                    gossip.ask_returned(&membership);
+                    gossip.ask_gaining(&membership);
+                    gossip.discover();
+                    if self.control.fence.is_switching() {
+                        gossip.announce_to_all(&membership);
+                    }
+                    Some(membership.retry(epoch_seconds(), &*self))
+                }
+            };
             if let Some(refusals) = refusals {
                 self.report(refusals, &mut reported);
             }
@@ -245,6 +250,7 @@ impl Cluster {
                 && started.elapsed() > SETTLED
                 && topology.has_one_copy()
                 && !self.control.fence.has_transfer()
+                && gossip.knowledge == RingKnowledge::Known
                 && topology.nodes().count() > self.shown().nodes().count()
             {
                 tracing::warn!(

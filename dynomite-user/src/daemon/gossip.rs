@@ -307,6 +307,9 @@ impl Gossip {
             let GossipTarget::Claimed(node) = contact else { return None };
             return Some(membership.on_claim_failed(&node, epoch_seconds(), &*self.cluster));
         }
+        if self.knowledge == RingKnowledge::Starting {
+            self.note_answer(&address, sender.as_ref().map(|sender| sender.knowledge), membership);
+        }
         let refusals = self.on_answer(&address, contact, answer, membership);
         if let Some(sender) = sender.filter(|_| refusals.is_some()) {
             let holder = |token| membership.topology().holder(&sender.datacenter, &sender.rack, token);

@@ -44,9 +44,7 @@ impl MembersFile {
     pub fn save(&self, topology: &Topology) {
         let learned = topology.nodes().filter(|(_, node)| self.configured.find(&node.host, node.port).is_none());
         let text: String = learned.map(|(_, node)| advertise::entry(&node.host, node.port, node) + "\n").collect();
-        let mut new = self.path.clone().into_os_string();
-        new.push(".new");
-        if let Err(error) = fs::write(&new, text).and_then(|()| fs::rename(&new, &self.path)) {
+        if let Err(error) = super::ring_file::replace(&self.path, &text) {
             tracing::warn!("the members are not saved in {}: {error}", self.path.display());
         }
     }

@@ -100,6 +100,30 @@ fn a_restart_never_gives_a_node_a_range_without_its_keys() {
     assert_eq!(node.client().ask("DBSIZE"), Value::Integer(0));
 }
 
+#[test]
+fn the_ring_survives_a_restart_of_all_nodes_with_their_old_files() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let shape = Shape::redis(1, 1, 3).line("enable_gossip: true");
+    let Some(mut cluster) = Cluster::start(shape.line(&format!("hints_directory: {}", directory.path().display())))
+    else {
+        return;
+    };
+    set_keys(&cluster, 200);
+    for (member, command, job) in [(0, "move?tokens=500000000", "move"), (2, "leave?when=now", "leave")] {
+        cluster.members[member].node.post(&format!("/v1/{command}"));
+        until_job(&cluster.members[member].node, job, "done");
+    }
+    cluster.members.iter_mut().for_each(|member| member.node.kill());
+    for member in [2, 1, 0] {
+        cluster.members[member].node.restart();
+    }
+    for node in cluster.members[..2].iter().map(|member| &member.node) {
+        until("it reaches the other member", || !node.client().ask("DBSIZE").is_error());
+        check_keys(node, 200);
+    }
+    assert!(cluster.members[2].node.get("/state/get_state").contains("LEFT"));
+}
+
 /// Sends `dyno_transfer` as a driver does, and returns the reply.
 fn drive(node: &Node, words: &str) -> Value {
     let words: Vec<&str> = ["dyno_transfer", "7"].into_iter().chain(words.split(' ')).collect();

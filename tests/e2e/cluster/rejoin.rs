@@ -133,3 +133,12 @@ fn a_node_that_was_down_while_its_range_grew_is_read_when_it_has_the_keys() {
     (0..KEYS).for_each(|key| assert_eq!(client.ask(&format!("GET k:{key}")).text(), "v"));
     until_has_keys(&cluster, 0);
 }
+
+#[test]
+fn gossip_is_enabled_node_by_node() {
+    let Some(mut cluster) = Cluster::start(Shape::embedded(1, 2, 1)) else { return };
+    let first = &mut cluster.members[0].node;
+    first.settings.lines.push("enable_gossip: true".to_owned());
+    first.restart();
+    until("it serves", || first.client().ask("SET k v") == Value::ok());
+}

@@ -5,7 +5,7 @@
 //!
 //! 1. it has the table of a node that knows the ring, or
 //! 2. all nodes that it has heard of have answered, as in a new cluster, or
-//! 3. a member has answered and knows no node that `dyn_seeds` lacks, as when a cluster starts without one of its nodes, or
+//! 3. it has tried to ask the others, and a member has answered that knows no node that `dyn_seeds` lacks, as when a cluster starts without one of its nodes, or
 //! 4. it has saved members or the list of a seed provider, and has tried to ask, or
 //! 5. it has no seed, and no former peer has called for some seconds.
 
@@ -35,6 +35,8 @@ pub enum MemberList {
     /// The seed provider has not answered yet.
     Awaited,
     Loaded,
+    /// The saved ring may be old. Only rules 1 and 2 count.
+    InDoubt,
 }
 
 pub struct Discovery {
@@ -81,7 +83,10 @@ impl Discovery {
                 _ if self.has_seen_switch => false,
                 MemberList::Loaded => has_answer || has_tried || topology.is_alone() || uptime > CALLERS_TIMEOUT,
                 MemberList::None if self.configured == 1 => uptime > CALLERS_TIMEOUT,
-                MemberList::None | MemberList::Awaited => has_answer && topology.ids() == self.configured,
+                MemberList::None | MemberList::Awaited => {
+                    has_answer && topology.ids() == self.configured && (has_tried || uptime > CALLERS_TIMEOUT)
+                }
+                MemberList::InDoubt => false,
             }
     }
 }
@@ -111,7 +116,8 @@ mod tests {
     #[test]
     fn a_whole_cluster_starts() {
         assert!(knows((2, 3), MemberList::None, &[Starting, Starting], 0));
-        assert!(knows((3, 3), MemberList::None, &[Starting], 0));
+        assert_eq!([0, 1].map(|seconds| knows((3, 3), MemberList::None, &[Starting], seconds)), [false, true]);
+        assert_eq!([1, 2].map(|count| knows((3, 3), MemberList::InDoubt, &vec![Starting; count], 99)), [false, true]);
         assert_eq!([0, 1].map(|seconds| knows((3, 3), MemberList::Loaded, &[], seconds)), [false, true]);
         assert_eq!([1, 3].map(|seconds| knows((1, 1), MemberList::None, &[], seconds)), [false, true]);
         assert!(!knows((1, 1), MemberList::Awaited, &[], 99));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use dynomite_common::token::Token;
 
-use super::{Announcement, CONFIGURED, ClaimRefusal, Membership, Observed, PeerRecord};
+use super::{Announcement, CONFIGURED, ClaimRefusal, Membership, Observed, PeerRecord, shares_place};
 use crate::control::NodeState;
 use crate::ring::PeerId;
 use crate::ring::topology::Node;
@@ -19,6 +19,34 @@ pub enum OperatorDecision {
 }
 
 impl Membership {
+    /// Replaces the ring of the configuration by the one before the start. A node that it lacks gets a range when it announces itself.
+    /// Returns false if the ring is not the same now.
+    pub fn restore(&mut self, tokens: &[Token], peers: &[Node]) -> bool {
+        let (first, mut wanted) = (self.topology.clone(), vec![(PeerId::SELF, tokens)]);
+        for (id, node) in first.nodes().skip(1) {
+            // A node may have another address now.
+            let is_renamed = |saved: &&Node| shares_place(saved, node) && first.find(&saved.host, saved.port).is_none();
+            let same = peers.iter().find(|saved| (&saved.host, saved.port) == (&node.host, node.port));
+            if let Some(saved) = same.or_else(|| peers.iter().find(is_renamed)) {
+                wanted.push((id, &saved.tokens));
+            } else if let Ok(next) = self.topology.with_removed(id) {
+                self.topology = Arc::new(next);
+                self.left.push((node.clone(), 0));
+            }
+        }
+        let mut is_same = wanted.len() == 1 + peers.len();
+        wanted.retain(|(id, tokens)| first.node(*id).is_some_and(|node| node.tokens != *tokens));
+        for (id, tokens) in wanted {
+            match self.topology.with_tokens(id, tokens.to_vec()) {
+                Ok(next) => self.topology = Arc::new(next),
+                Err(_) => is_same = false,
+            }
+            // The seed provider must not bring the old tokens back.
+            self.seeds.extend(first.node(id).cloned());
+        }
+        is_same
+    }
+
     pub fn decide(
         &mut self,
         decision: OperatorDecision,

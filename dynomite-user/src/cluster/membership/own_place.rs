@@ -26,6 +26,8 @@ pub(super) struct OwnPlace {
     is_listed: Option<bool>,
     is_listed_by_any: bool,
     had_other_range: bool,
+    /// The next table counts like the first one.
+    looks_again: bool,
     remembered_tokens: Option<Vec<Token>>,
 }
 
@@ -51,6 +53,11 @@ impl Membership {
         self.own_place.had_other_range
     }
 
+    /// The next table is that of a node that knows the ring. Earlier ones may have come from nodes that have just started as well.
+    pub fn look_for_own_range(&mut self) {
+        self.own_place.looks_again = true;
+    }
+
     /// Returns the tokens that this node had in its rack according to the first table. `None`: it had left.
     pub fn remembered_tokens(&self) -> Option<Vec<Token>> {
         self.own_place.remembered_tokens.clone()
@@ -67,7 +74,9 @@ impl Membership {
         let Some(voter) = table.first().filter(|first| first.is_own && !is_here(first)) else { return };
         let is_against =
             table.iter().any(|announced| is_here(announced) && works(announced) && self.is_other(announced, observed));
-        if self.own_place.votes.is_empty() {
+        if (std::mem::take(&mut self.own_place.looks_again) || self.own_place.votes.is_empty())
+            && !self.had_other_range()
+        {
             let own = self.as_advertised();
             let of_own = || table.iter().filter(|announced| is_same_address(&own, &announced.node, observed));
             // An entry without a stamp is only that of a configuration.

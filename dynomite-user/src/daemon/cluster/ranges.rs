@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use super::{Cluster, epoch_seconds};
 use crate::cluster::advertise;
-use crate::cluster::gossip::discovery::RingKnowledge;
+use crate::cluster::gossip::discovery::{MemberList, RingKnowledge};
 use crate::cluster::membership::{Membership, OperatorDecision};
 use crate::cluster::transfer::fingerprint;
 use crate::connection::peer_status::lock;
 use crate::control::write_pause::Place;
 use crate::control::{MissingData, NodeState};
 use crate::daemon::gossip::Gossip;
+use crate::daemon::ring_file::{self, RingRole};
 use crate::healing::absence::others_serve;
 use crate::healing::hints::{Missed, UnknownCause};
 use crate::moment::epoch_millis;
@@ -45,17 +46,50 @@ impl Cluster {
         if !membership.had_other_range() || !self.can_transfer(membership.topology()) {
             return;
         }
-        let Some(tokens) = membership.remembered_tokens() else {
+        let Some(tokens) = membership.remembered_tokens() else { return self.stay_outside() };
+        if membership.decide(OperatorDecision::Move(tokens), epoch_seconds(), self).is_ok() {
+            self.warn_of_tokens(membership.topology());
+        }
+    }
+
+    /// Takes the ring that the only rack had before the start, if it was saved. Returns how far it can be trusted.
+    pub(super) fn restore_ring(&self, membership: &mut Membership) -> Option<MemberList> {
+        let saved = ring_file::load(&self.config).filter(|_| self.can_transfer(membership.topology()))?;
+        let is_same = membership.restore(&saved.tokens, &saved.peers);
+        self.warn_of_tokens(membership.topology());
+        if saved.role == RingRole::Left {
+            self.stay_outside();
+        }
+        Some(if is_same && saved.role != RingRole::InTransfer { MemberList::Loaded } else { MemberList::InDoubt })
+    }
+
+    fn save_ring(&self, topology: &Topology) {
+        let role = match self.control.state() {
+            _ if !self.can_transfer(topology) => None,
+            NodeState::Joining => return,
+            NodeState::Left => Some(RingRole::Left),
+            _ if self.control.fence.has_transfer() || !self.control.fence.knows_ring() => Some(RingRole::InTransfer),
+            _ => Some(RingRole::Member),
+        };
+        let version = (topology.epoch(), role);
+        if lock(&self.news.saved_ring).replace(version) != Some(version) {
+            ring_file::save(&self.config, topology, role);
+        }
+    }
+
+    fn stay_outside(&self) {
+        let mut had_left = lock(&self.news.had_left);
+        if !std::mem::replace(&mut *had_left, true) {
             tracing::warn!(
                 "this node had left the only rack, and has no range: `dynomite admin join` gives it one with the current keys"
             );
-            let mut had_left = lock(&self.news.had_left);
-            *had_left = true;
             self.control.change_state(NodeState::Normal, NodeState::Left);
-            return;
-        };
-        if membership.decide(OperatorDecision::Move(tokens), epoch_seconds(), self).is_ok() {
-            let text = advertise::tokens(membership.topology().own());
+        }
+    }
+
+    fn warn_of_tokens(&self, topology: &Topology) {
+        if topology.own().tokens != self.config.tokens {
+            let text = advertise::tokens(topology.own());
             tracing::warn!(
                 "this node keeps the tokens whose keys it has: write `tokens: '{text}'` into its configuration, or use `dynomite admin move`"
             );
@@ -76,8 +110,9 @@ impl Cluster {
         });
     }
 
-    /// Tells transfers the ring by which all workers route now.
+    /// Saves the ring by which all workers route now, and tells it to transfers.
     pub(super) fn note_ring(&self, topology: &Topology) {
+        self.save_ring(topology);
         let can_transfer = self.can_transfer(topology);
         let is_outside = can_transfer && matches!(self.control.state(), NodeState::Joining | NodeState::Left);
         if self.control.fence.state().is_outside != is_outside {

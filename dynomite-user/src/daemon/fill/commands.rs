@@ -123,7 +123,10 @@ impl MembershipActions for Filler {
             return Err("the other nodes only learn of it with enable_gossip: true".to_owned());
         }
         let topology = self.cluster.shown().clone();
-        if !is_forced && self.cluster.can_transfer(&topology) && !topology.is_alone() {
+        if !is_forced && self.cluster.can_transfer(&topology) {
+            if topology.is_alone() {
+                return Err("this is the last node: no other one can take its keys".to_owned());
+            }
             self.may_move()?;
             let leave = |filler: &Filler| {
                 filler.cluster.control.change_state(NodeState::Normal, NodeState::Leaving)

@@ -36,6 +36,25 @@ impl Gossip {
         !membership.is_confirming() && (self.is_late() || has_links && !self.asked.iter().any(will_answer))
     }
 
+    /// The node at this address has taken part in an exchange. `knowledge`: `None` if it has sent no table.
+    pub(super) fn note_answer(
+        &mut self,
+        (host, port): &(String, u16),
+        knowledge: Option<RingKnowledge>,
+        membership: &mut Membership,
+    ) {
+        match knowledge {
+            Some(RingKnowledge::Starting) => {}
+            Some(_) => membership.look_for_own_range(),
+            // Its gossip is disabled, so it knows only its configuration.
+            None if self.cluster.peer_registry.find(host, *port).is_some_and(|peer| peer.is_ours()) => {
+                self.discovery.on_table(membership.topology().find(host, *port), RingKnowledge::Starting);
+                self.first_table_at.get_or_insert(self.clock.now());
+            }
+            None => {}
+        }
+    }
+
     /// In a large cluster some exchange is always under way.
     fn is_late(&self) -> bool {
         self.first_table_at.is_some_and(|at| self.clock.now().since(at) > WAIT_MAX / 2)

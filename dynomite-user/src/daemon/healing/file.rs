@@ -8,9 +8,10 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use dynomite_common::token::Token;
+
 use crate::config::Config;
 use crate::control::Control;
-use crate::control::write_pause::Place;
 use crate::healing::hint_log;
 use crate::healing::hints::{HintLimits, Hints};
 use crate::stats::{Stat, Stats};
@@ -86,13 +87,16 @@ pub fn keep(config: &Config, control: &Arc<Control>, stats: Arc<Stats>) -> io::R
 
 /// Returns the path of a file in `hints_directory`. The name has the node's place, so several nodes may share a directory.
 pub fn state_path(config: &Config, prefix: &str) -> Option<PathBuf> {
+    state_path_of(config, prefix, &config.tokens)
+}
+
+/// The same for a configuration with other tokens.
+pub fn state_path_of(config: &Config, prefix: &str, tokens: &[Token]) -> Option<PathBuf> {
     // systemd names it for a service with StateDirectory=.
     let of_service = || std::env::var_os("STATE_DIRECTORY").filter(|path| !path.is_empty()).map(PathBuf::from);
     let directory = config.hints_directory.clone().or_else(of_service)?;
-    let token = config.tokens.first().copied().unwrap_or_default();
-    let Place { datacenter, rack, token } =
-        Place { datacenter: config.datacenter.clone(), rack: config.rack.clone(), token };
-    let name = format!("{prefix}-{datacenter}-{rack}-{}", token.0).replace('/', "_");
+    let token = tokens.first().copied().unwrap_or_default();
+    let name = format!("{prefix}-{}-{}-{}", config.datacenter, config.rack, token.0).replace('/', "_");
     Some(directory.join(name))
 }
 
@@ -139,8 +143,8 @@ impl Saved {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::control::write_pause::Place;
     use crate::healing::hints::Missed;
-    use dynomite_common::token::Token;
 
     #[test]
     fn the_file_is_written_anew_when_most_of_it_is_healed() {

@@ -30,7 +30,7 @@ impl Heal for HealerThread {
         if !self.cluster.has_redis {
             return Err("only Redis datastores are compared".to_owned());
         }
-        if self.cluster.shown().is_alone() {
+        if self.cluster.shown().has_one_copy() {
             return Err("there is no other replica".to_owned());
         }
         if let ComparisonJob::All { from: Some(rack), .. } = &repair

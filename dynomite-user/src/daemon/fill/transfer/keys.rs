@@ -43,11 +43,7 @@ impl KeyCopy {
         if copy.runs.len() < copy.sources.union(&copy.targets).count() {
             return Err("two nodes have the same datastore".to_owned());
         }
-        // A node that had left may have the keys of another range.
-        let is_join = matches!(driver.goal, TransferGoal::Join);
-        for target in &copy.targets {
-            copy.delete(driver, *target, |owners| is_join || owners.is_some_and(|(_, new)| new == *target))?;
-        }
+        copy.delete_new(driver)?;
         copy.changes(driver, POLLS_NEEDED)?;
         Ok(copy)
     }
@@ -90,6 +86,15 @@ impl KeyCopy {
         self.copy(driver, streams)?;
         self.copy_changes(driver, POLLS_NEEDED)?;
         if self.ask_runs(driver)? == self.runs { Ok(()) } else { Err("a datastore was restarted".to_owned()) }
+    }
+
+    /// Deletes what the targets have in the moving ranges.
+    pub fn delete_new(&self, driver: &mut TransferDriver<'_>) -> Result<(), String> {
+        // A node that had left may have the keys of another range.
+        let is_join = matches!(driver.goal, TransferGoal::Join);
+        self.targets.iter().try_for_each(|target| {
+            self.delete(driver, *target, |owners| is_join || owners.is_some_and(|(_, new)| new == *target))
+        })
     }
 
     pub fn delete_old(&self, driver: &mut TransferDriver<'_>) -> Result<(), String> {

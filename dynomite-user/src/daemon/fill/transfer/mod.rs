@@ -29,6 +29,9 @@ use keys::KeyCopy;
 pub(super) const JOINING: &str = "dyn_o_mite:joining";
 /// Its value from the moment in which the datastore has all keys.
 const COPIED: &str = "copied";
+/// Failures after which another attempt is of no use. The second one is an error of Redis.
+const TOKEN_IS_TAKEN: &str = "another node has one of these tokens";
+const OUT_OF_MEMORY: &str = ": OOM ";
 /// A pause does not wait for BLPOP and the like. Those that were sent before the fence get this time to reach the old owner.
 const BLOCKING_TIME: Duration = Duration::from_millis(50);
 
@@ -72,6 +75,10 @@ impl Filler {
                 return true;
             };
             self.stats.bump(Stat::fill_failures);
+            if why.contains(TOKEN_IS_TAKEN) || why.contains(OUT_OF_MEMORY) {
+                tracing::error!("the keys cannot be moved: {why}");
+                break;
+            }
             tracing::warn!("the keys are not moved yet, and stay with their owners: {why}; retrying");
             // Two drivers must not meet again.
             self.wait(delay.mul_f64(0.5 + <dyn Environment>::part(&**cluster)));
@@ -85,7 +92,9 @@ impl Filler {
             control.change_state(NodeState::Joining, NodeState::Left);
         }
         control.change_state(NodeState::Leaving, NodeState::Normal);
-        tracing::warn!("no keys are moved: the job was cancelled, or the state of this node or the racks have changed");
+        tracing::warn!(
+            "no keys are moved: the job has failed or was cancelled, or the state of this node or the racks have changed"
+        );
         false
     }
 
@@ -122,25 +131,29 @@ impl Filler {
             return Ok(());
         }
         if !new.is_empty() && topology.with_tokens(PeerId::SELF, new.to_vec()).is_err() {
-            return Err("another node has one of these tokens".to_owned());
+            return Err(TOKEN_IS_TAKEN.to_owned());
         }
         let (id, before) = (cluster.random().max(1), fingerprint(&topology, !is_join));
-        let mut driver = TransferDriver { filler: self, goal, id, before, members, own, is_switched: false };
+        let mut driver = TransferDriver { filler: self, goal, id, before, members, own, phase: TransferPhase::Copying };
         control.fence.state().driven = Some(id);
-        let done = driver.begin(old, new).and_then(|()| driver.run(RingChange::new(&topology, PeerId::SELF, old, new)));
+        let change = RingChange::new(&topology, PeerId::SELF, old, new);
+        let done = driver.begin(old, new).and_then(|()| {
+            let mut copy = KeyCopy::begin(&mut driver, change)?;
+            driver.run(&mut copy).inspect_err(|_| driver.undo(&copy))
+        });
         // After the switch, fences that still stand must not be ended from here.
-        if done.is_ok() || !driver.is_switched {
+        if done.is_ok() || driver.phase != TransferPhase::Switched {
             let _ = driver.tell(&["end"]);
         }
         control.fence.state().driven = None;
         match done {
-            Err(why) if driver.is_switched => {
+            Err(why) if driver.phase == TransferPhase::Switched => {
                 while control.fence.has_transfer() {
                     std::thread::sleep(PERIOD);
                 }
                 let _ = driver.mark(None);
                 tracing::warn!(
-                    "the keys are moved, but their old copies are not deleted: {why}; see dynomite admin cleanup"
+                    "the keys are moved, but their old copies are not deleted: {why}; run `dynomite admin cleanup` unless a datastore has lost its data"
                 );
                 Ok(())
             }
@@ -158,7 +171,14 @@ struct TransferDriver<'a> {
     before: u64,
     members: Vec<CalledMember>,
     own: Conversation,
-    is_switched: bool,
+    phase: TransferPhase,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TransferPhase {
+    Copying,
+    Switched,
+    Undoing,
 }
 
 impl TransferDriver<'_> {
@@ -181,8 +201,8 @@ impl TransferDriver<'_> {
         self.mark(Some("1"))
     }
 
-    fn run(&mut self, change: RingChange) -> Result<(), String> {
-        let (filler, mut copy) = (self.filler, KeyCopy::begin(self, change)?);
+    fn run(&mut self, copy: &mut KeyCopy) -> Result<(), String> {
+        let filler = self.filler;
         tracing::info!("keys are copied between the nodes of the rack, while their owners serve them");
         copy.copy_all(self)?;
         copy.catch_up(self)?;
@@ -209,12 +229,23 @@ impl TransferDriver<'_> {
         if matches!(self.goal, TransferGoal::Leave) { Ok(()) } else { copy.delete_old(self) }
     }
 
+    /// Deletes the copies after a failure before the switch. They would be served if their owner is removed later.
+    fn undo(&mut self, copy: &KeyCopy) {
+        if self.phase == TransferPhase::Switched {
+            return;
+        }
+        self.phase = TransferPhase::Undoing;
+        if let Err(why) = self.tell(&["open"]).and_then(|_| copy.delete_new(self)) {
+            tracing::warn!("copies of the keys stay until the next attempt, or `dynomite admin cleanup`: {why}");
+        }
+    }
+
     /// Changes this node's entry in gossip, and waits until the node itself uses it.
     fn switch(&mut self) -> Result<(), String> {
         let (cluster, control) = (&self.filler.cluster, &self.filler.cluster.control);
         self.check_stopped()?;
         self.mark(Some(COPIED))?;
-        self.is_switched = true;
+        self.phase = TransferPhase::Switched;
         match self.goal {
             TransferGoal::Join => {
                 // Its datastore was empty, and has lost nothing.
@@ -259,7 +290,13 @@ impl TransferDriver<'_> {
     }
 
     fn check_stopped(&self) -> Result<(), String> {
-        let is_stopped = if self.is_switched { self.filler.is_cancelled() } else { self.filler.is_stopped(self.goal) };
+        let control = &self.filler.cluster.control;
+        let is_stopped = match self.phase {
+            TransferPhase::Copying => self.filler.is_stopped(self.goal),
+            TransferPhase::Switched => self.filler.is_cancelled(),
+            // With another state or ring the copies may be in use.
+            TransferPhase::Undoing => control.state() != self.goal.state() || control.fence.state().ring != self.before,
+        };
         if is_stopped { Err("the job was cancelled".to_owned()) } else { Ok(()) }
     }
 
