@@ -370,7 +370,8 @@ impl Environment for Site {
     }
 
     fn datastore(&self) -> io::Result<Conversation> {
-        Ok(Conversation::of_datastore(Box::new(self.dial(vec![Target::Datastore]).remove(0)?), Protocol::Resp))
+        let stream = self.dial(vec![Target::Datastore]).remove(0)?;
+        Ok(Conversation::of_datastore(Box::new(stream), Protocol::Resp).counting(&self.control))
     }
 
     fn nodes(&self, nodes: &[(PeerId, &Node)]) -> Vec<io::Result<Conversation>> {

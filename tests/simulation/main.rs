@@ -54,7 +54,7 @@ fn main() -> ExitCode {
     let (total, failures) = play(args.from, args.seeds, threads, args.canary);
     println!(
         "{} seeds from {}: {} answers, {} errors, {} writes acknowledged, {} reads held to a version, {} replicas compared, {} keys \
-         undecided, {} events, {:.1} s",
+         undecided, {} reads from memory, {} events, {:.1} s",
         args.seeds,
         args.from,
         total.answers,
@@ -63,6 +63,7 @@ fn main() -> ExitCode {
         total.held,
         total.compared,
         total.undecided,
+        total.hot_key_hits,
         total.events,
         started.elapsed().as_secs_f64(),
     );
@@ -98,6 +99,7 @@ fn play(from: u64, seeds: u64, threads: usize, canary: Option<faults::Canary>) -
                             total.held += run.held;
                             total.compared += run.compared;
                             total.undecided += run.undecided;
+                            total.hot_key_hits += run.hot_key_hits;
                             total.events += run.events;
                         }
                         Err(failure) => {

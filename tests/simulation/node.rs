@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use dynomite_tests::resp::Value;
 use dynomite_user::cluster::environment::PeerView;
@@ -15,9 +16,11 @@ use dynomite_user::connection::worker::{self, HOUSEKEEPING, Worker};
 use dynomite_user::control::{Change, Control, NodeState};
 use dynomite_user::coordinator::{ClientId, ConsistencyLevel, CoordinatorSettings, Leg, Requester};
 use dynomite_user::daemon::in_memory_settings;
+use dynomite_user::hot_cache::{HotCacheSettings, SharedHotCache, Versions};
 use dynomite_user::moment::Moment;
 use dynomite_user::protocol::reply::Reply;
 use dynomite_user::ring::{PeerId, Topology};
+use dynomite_user::stats::Stat;
 
 use crate::faults::Canary;
 use crate::network::{ConnId, Notice, Port};
@@ -69,6 +72,7 @@ pub struct Levels {
     pub read: ConsistencyLevel,
     pub write: ConsistencyLevel,
     pub repairs: bool,
+    pub hot_keys: bool,
 }
 
 impl Node {
@@ -82,6 +86,10 @@ impl Node {
         now: Moment,
     ) -> Node {
         let control = Arc::new(Control::new(levels.read, levels.write, levels.repairs, NodeState::Normal));
+        if levels.hot_keys {
+            let settings = HotCacheSettings { memory: 1 << 20, value_max: 4096, lease: Duration::from_millis(500) };
+            control.set_hot_cache(SharedHotCache { settings, versions: Arc::new(Versions::new(0)) });
+        }
         if !hints.is_empty() {
             control.hints().load(hints);
         }
@@ -117,6 +125,10 @@ impl Node {
             canary,
             late: None,
         }
+    }
+
+    pub fn hot_key_hits(&self) -> u64 {
+        self.worker.io.stats.get(Stat::hot_key_hits)
     }
 
     /// Returns the time at which `wake` must be called.

@@ -229,7 +229,7 @@ impl Oracle {
         use ConsistencyLevel::{DcEachSafeQuorum, DcOne, DcQuorum, DcSafeQuorum};
         let Key { acknowledged_by: writer, acknowledged, .. } = self.keys[key];
         let (here, there) = (self.stands[node], self.stands[writer]);
-        let Levels { read, write, repairs } = self.levels;
+        let Levels { read, write, repairs, .. } = self.levels;
         let has_majority = write > DcOne && (here.datacenter == there.datacenter || write == DcEachSafeQuorum);
         let held = match read {
             DcSafeQuorum | DcEachSafeQuorum => has_majority,

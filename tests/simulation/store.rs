@@ -106,6 +106,8 @@ impl Store {
     /// Executes a command of a connection: those between MULTI and EXEC all at once.
     fn execute(&mut self, conn: ConnId, words: &[&[u8]], now: Moment) -> Vec<u8> {
         match (words[0].to_ascii_uppercase().as_slice(), self.begun.get_mut(&conn)) {
+            // It never reports a change. All writes pass its node, whose versions alone must keep hot keys right.
+            (b"HELLO" | b"CLIENT", _) => b"+OK\r\n".to_vec(),
             (b"MULTI", _) => {
                 self.begun.insert(conn, Vec::new());
                 b"+OK\r\n".to_vec()

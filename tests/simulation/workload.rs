@@ -103,6 +103,8 @@ pub struct ClientBehaviour {
     pub transactions: bool,
     /// Clients also write counters and lists.
     pub tallies: bool,
+    /// Most requests of a client read one key.
+    pub has_hot_key: bool,
 }
 
 const KEYS_PER_CLIENT: usize = 4;
@@ -223,6 +225,10 @@ impl Client {
         span: Span<'_>,
         now: Moment,
     ) -> Vec<u8> {
+        if habits.has_hot_key && !random.one_in(8) {
+            let (key, lowest) = (self.keys[0], span(oracle.name(self.keys[0]), now).0);
+            return (0..5).flat_map(|_| self.ask_for(key, lowest, oracle, now)).collect();
+        }
         // Of a new key no write is on its way that was acknowledged before.
         if habits.asks_elsewhere && random.one_in(4) {
             let place = random.below(self.keys.len());
@@ -251,10 +257,10 @@ impl Client {
     }
 
     /// Returns a request that reads one key.
-    pub fn ask_for(&mut self, key: KeyId, oracle: &Oracle, now: Moment) -> Vec<u8> {
+    pub fn ask_for(&mut self, key: KeyId, lowest: u64, oracle: &Oracle, now: Moment) -> Vec<u8> {
         let mut bytes = Vec::new();
         let floor = oracle.floor(key, self.node, Style::Get);
-        let what = Operation::Read(vec![KeyToRead { key, floor, lowest: 0 }], Style::Get);
+        let what = Operation::Read(vec![KeyToRead { key, floor, lowest }], Style::Get);
         words(&oracle.read(key), &mut bytes);
         self.outstanding.push_back(Outstanding { at: now, what });
         bytes

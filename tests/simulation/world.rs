@@ -37,6 +37,8 @@ pub struct Summary {
     pub compared: u64,
     /// Number of keys whose replicas differ, which the nodes have reported.
     pub undecided: u64,
+    /// Reads that the last process of a node has answered from memory.
+    pub hot_key_hits: u64,
     pub events: u64,
 }
 
@@ -143,6 +145,7 @@ pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
             held: world.oracle.held,
             compared: world.oracle.compared + world.compared,
             undecided: world.undecided,
+            hot_key_hits: world.members.iter().flat_map(|member| &member.node).map(Node::hot_key_hits).sum(),
             events: world.events,
         }),
         Err(what) => Err(Failure { what, at: world.now, story: world.story.unwrap_or_default() }),

@@ -55,7 +55,8 @@ impl World {
         let stands: Vec<_> = members.iter().map(|member| member.stand).collect();
         let (read, write) = (random.pick(&ConsistencyLevel::ALL), random.pick(&ConsistencyLevel::ALL));
         let repairs = read.min(write) > ConsistencyLevel::DcOne && random.below(3) > 0;
-        let levels = Levels { read, write, repairs };
+        let levels =
+            Levels { read, write, repairs, hot_keys: read == ConsistencyLevel::DcOne && seed.is_multiple_of(2) };
         let is_calm = random.one_in(4);
         let mut habits = ClientBehaviour {
             pipeline_max: random.pick(&[1, 2, 6]),
@@ -67,8 +68,12 @@ impl World {
             repeats: random.one_in(2),
             asks_elsewhere: false,
             transactions: random.one_in(2),
+            has_hot_key: levels.hot_keys,
             tallies: random.below(3) > 0,
         };
+        if levels.hot_keys {
+            habits.pause = Duration::from_millis(40);
+        }
         let is_far = datacenters.len() > 1;
         let clients = 1 + random.below(5);
         let clients: Vec<_> = (0..clients).map(|number| Client::new(number, random.below(members.len()))).collect();

@@ -134,7 +134,7 @@ impl World {
                 };
                 let mut bytes = Vec::new();
                 for key in latest {
-                    bytes.extend(client.ask_for(key, &self.oracle, self.now));
+                    bytes.extend(client.ask_for(key, 0, &self.oracle, self.now));
                 }
                 self.network.send(conn, 0, bytes, self.now);
             }
