@@ -309,8 +309,13 @@ impl<H: Host> Worker<H> {
             return;
         }
         for index in 0..self.io.datastores.capacity() {
-            let Some(replica) = self.io.replica_of(index) else { continue };
             let Some(client) = self.io.datastores.get(index).and_then(|datastore| datastore.owner) else { continue };
+            let Some(replica) = self.io.replica_of(index) else {
+                if self.coordinator.was_blocked_alone(client) {
+                    self.lose_datastore(index, Stat::server_err);
+                }
+                continue;
+            };
             if !self.coordinator.must_leave(client, replica, &self.io) {
                 continue;
             }

@@ -124,6 +124,20 @@ fn the_ring_survives_a_restart_of_all_nodes_with_their_old_files() {
     assert!(cluster.members[2].node.get("/state/get_state").contains("LEFT"));
 }
 
+#[test]
+fn a_client_that_blocked_at_a_single_node_is_released_when_a_second_one_joins() {
+    let Some(cluster) = Cluster::start(Shape::redis(1, 1, 1).line("enable_gossip: true")) else { return };
+    set_keys(&cluster, 10);
+    let mut blocked = cluster.client(0);
+    blocked.send(b"BLPOP q 0\r\n");
+    until("it is blocked", || cluster.datastores()[0].ask("INFO clients").text().contains("blocked_clients:1"));
+    let Some(new) = newcomer(&cluster, Placement { token: 1 << 30, ..cluster.members[0].place.clone() }, "") else {
+        return;
+    };
+    until("it has joined", || new.node.try_stat("fills") == Some(1));
+    assert!(blocked.reply().is_error());
+}
+
 /// Sends `dyno_transfer` as a driver does, and returns the reply.
 fn drive(node: &Node, words: &str) -> Value {
     let words: Vec<&str> = ["dyno_transfer", "7"].into_iter().chain(words.split(' ')).collect();

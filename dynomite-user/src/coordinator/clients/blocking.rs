@@ -127,6 +127,13 @@ impl Coordinator {
         self.topology.is_alone() || state.is_some_and(|state| state.requester == Requester::Delegated)
     }
 
+    /// Returns true if the client has been blocked since this node was the only one. What it took now would stay at other nodes.
+    pub fn was_blocked_alone(&self, client: ClientId) -> bool {
+        let state = self.clients.get(client.0 as usize).and_then(Option::as_ref).filter(|state| state.is_blocked);
+        let entry = state.and_then(|state| self.flight.tickets.get(state.reply_queue.next_ticket()?));
+        !self.is_served_alone(client) && entry.is_some_and(|entry| matches!(entry.work, Work::Private(_)))
+    }
+
     /// A peer's connection serves one of its clients from now on.
     pub fn delegate(&mut self, client: ClientId) {
         if let Some(state) = client_mut(&mut self.clients, client) {
