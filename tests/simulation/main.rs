@@ -138,7 +138,10 @@ mod tests {
         let failures: Vec<_> =
             failures.iter().map(|(seed, failure)| format!("seed {seed}: {}", failure.what)).collect();
         assert!(failures.is_empty(), "{}", failures.join("\n"));
-        assert!(total.held > 0 && total.acknowledged > 0 && total.errors > 0, "the runs try nothing: {total:?}");
+        assert!(
+            total.held > 0 && total.acknowledged > 0 && total.errors > 0 && total.hot_key_hits > 0,
+            "the runs try nothing: {total:?}"
+        );
     }
 
     #[test]
@@ -160,7 +163,7 @@ mod tests {
 
     #[test]
     fn a_vote_that_counts_twice_is_found() {
-        check_canary(Canary::DoubleVote, 91);
+        check_canary(Canary::DoubleVote, 129);
     }
 
     #[test]

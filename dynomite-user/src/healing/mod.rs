@@ -37,6 +37,9 @@
 //! If every replica of a key has missed writes, or did not answer in time, the state that most of them have is taken. If there is none, it is that
 //! of the replica whose last missed write is the oldest, since it has got all later ones. All replicas with another state get a hint.
 //!
+//! If all replicas have missed more than the limits of hints, as after a long partition, none may be rebuilt from another: that would undo the writes of its
+//! own side. A node first merges with every rack, key by key as above (`rebuild`); `hints` keeps the hashes of dropped keys for that.
+//!
 //! In reading order: `healer` has a node's tasks, `session` copies keys, with `copy` for each batch, `pass` compares them, and `rebuild`
 //! copies all that differ. `warming` fills a memcached. C nodes and
 //! memcached cannot copy keys themselves: the node that has the hints does it for them. A C node does not pause writes either, so one that
