@@ -34,15 +34,20 @@ impl Membership {
                 self.left.push((node.clone(), 0));
             }
         }
-        let mut is_same = wanted.len() == 1 + peers.len();
+        let is_missing = |saved: &&Node| wanted.iter().all(|(_, tokens)| saved.tokens != *tokens);
+        let (missing, mut is_same): (Vec<Node>, _) = (peers.iter().filter(is_missing).cloned().collect(), true);
         wanted.retain(|(id, tokens)| first.node(*id).is_some_and(|node| node.tokens != *tokens));
         for (id, tokens) in wanted {
             match self.topology.with_tokens(id, tokens.to_vec()) {
                 Ok(next) => self.topology = Arc::new(next),
                 Err(_) => is_same = false,
             }
-            // The seed provider must not bring the old tokens back.
+            // Neither a configuration, which has no stamp, nor the seed provider must bring the old tokens back.
+            self.records.insert(id, PeerRecord { stamp: 1, ..CONFIGURED });
             self.seeds.extend(first.node(id).cloned());
+        }
+        if !missing.is_empty() {
+            is_same &= self.topology.with_all(missing).map(|next| self.topology = Arc::new(next)).is_ok();
         }
         is_same
     }

@@ -54,7 +54,13 @@ impl Cluster {
 
     /// Takes the ring that the only rack had before the start, if it was saved. Returns how far it can be trusted.
     pub(super) fn restore_ring(&self, membership: &mut Membership) -> Option<MemberList> {
-        let saved = ring_file::load(&self.config).filter(|_| self.can_transfer(membership.topology()))?;
+        let saved = match self.can_transfer(membership.topology()).then(|| ring_file::load(&self.config))? {
+            Ok(saved) => saved?,
+            Err(why) => {
+                tracing::warn!("{why}: this node waits for the ring of the other members");
+                return Some(MemberList::InDoubt);
+            }
+        };
         let is_same = membership.restore(&saved.tokens, &saved.peers);
         self.warn_of_tokens(membership.topology());
         if saved.role == RingRole::Left {

@@ -61,7 +61,10 @@ impl KeyCopy {
                 progress.copied += copied;
                 progress.show();
                 let pace = Duration::from_secs_f64(copied as f64 / f64::from(cluster.config.heal_keys_per_second));
-                std::thread::sleep(pace.saturating_sub(started.elapsed()));
+                while let Some(left) = pace.checked_sub(started.elapsed()) {
+                    std::thread::sleep(left.min(ROUND_TIME));
+                    driver.check_stopped()?;
+                }
                 Ok(())
             })?;
         }
