@@ -41,6 +41,10 @@ pub trait BatchContext {
     fn wait(&mut self) -> bool;
     /// Asks all members for the replicas that have missed writes of these keys.
     fn behind(&mut self, keys: &[Key]) -> Result<Vec<StaleKey>, String>;
+    /// Returns true if a member that may have more hints is away, and the target can wait for it.
+    fn awaits_hints(&self) -> bool {
+        false
+    }
     /// Returns all replicas of a key, the nearest first.
     fn replicas(&self, key: &[u8]) -> Vec<Replica>;
     /// Asks all these replicas at once. Returns for each of them a digest of each of its keys.
@@ -143,8 +147,9 @@ fn under_pause(keys: &[Key], target: PeerId, around: &mut impl BatchContext) -> 
 
 /// Returns the keys that cannot be copied now. This needs no pause, so their writes do not wait in vain.
 pub fn postponed(keys: &[Key], target: PeerId, around: &mut impl BatchContext) -> Result<Vec<Key>, String> {
-    let keys = keys.iter().zip(behind_by_key(keys, around)?);
-    let postponed = keys.filter(|(key, behind)| origin(target, &around.replicas(key), behind) == KeySource::Postpone);
+    let (keys, awaits_hints) = (keys.iter().zip(behind_by_key(keys, around)?), around.awaits_hints());
+    let postponed =
+        keys.filter(|(key, behind)| origin(target, &around.replicas(key), behind, awaits_hints) == KeySource::Postpone);
     Ok(postponed.map(|(key, _)| key.clone()).collect())
 }
 
@@ -159,11 +164,11 @@ fn behind_by_key(keys: &[Key], around: &mut impl BatchContext) -> Result<Vec<Vec
 
 /// Chooses the source of each key. The number of questions does not depend on that of the keys, since writes wait meanwhile.
 fn origins(keys: &[Key], target: PeerId, around: &mut impl BatchContext) -> Result<Vec<KeySource>, String> {
-    let behind = behind_by_key(keys, around)?;
+    let (behind, awaits_hints) = (behind_by_key(keys, around)?, around.awaits_hints());
     let (mut origins, mut unclear, mut asked) = (Vec::new(), Vec::new(), BTreeMap::<PeerId, Vec<&[u8]>>::new());
     for (number, key) in keys.iter().enumerate() {
         let replicas = around.replicas(key);
-        origins.push(origin(target, &replicas, &behind[number]));
+        origins.push(origin(target, &replicas, &behind[number], awaits_hints));
         if origins[number] == KeySource::Unclear {
             replicas.iter().for_each(|replica| asked.entry(replica.peer).or_default().push(key));
             unclear.push((number, replicas));
@@ -191,7 +196,14 @@ fn missed_at(replica: &Replica, behind: &[(PeerId, MissedAt)]) -> MissedAt {
 }
 
 /// `behind`: the replicas that have missed writes, and when; this node may be among them.
-fn origin(target: PeerId, replicas: &[Replica], behind: &[(PeerId, MissedAt)]) -> KeySource {
+fn origin(target: PeerId, replicas: &[Replica], behind: &[(PeerId, MissedAt)], awaits_hints: bool) -> KeySource {
+    // The source may have missed writes of which only the absent member knows. It must not replace a majority that may have missed none.
+    let in_doubt = || {
+        replicas.iter().filter(|replica| matches!(missed_at(replica, behind), MissedAt { certainly: 0, perhaps: 1.. }))
+    };
+    if awaits_hints && in_doubt().any(|replica| replica.peer == target) && in_doubt().count() * 2 > replicas.len() {
+        return KeySource::Postpone;
+    }
     let others = || replicas.iter().filter(|replica| replica.peer != target);
     let mut complete = others().filter(|replica| missed_at(replica, behind) == MissedAt::default()).peekable();
     if complete.peek().is_some() {
@@ -245,7 +257,7 @@ mod tests {
         let replicas: Vec<Replica> = [own].into_iter().chain(replicas.iter().enumerate().map(other)).collect();
         let missed = |at| if at == ANY_KEY { MissedAt::of_any_key(1) } else { MissedAt::new(at, true) };
         let behind: Vec<_> = behind.iter().map(|(peer, at)| (PeerId(*peer), missed(*at))).collect();
-        let found = match origin(PeerId::SELF, &replicas, &behind) {
+        let found = match origin(PeerId::SELF, &replicas, &behind, false) {
             KeySource::Unclear => {
                 let held: Vec<Digest> = held.bytes().map(|byte| vec![byte]).collect();
                 let (best, wrong) = most_complete(&replicas, &behind, &held);
@@ -267,6 +279,16 @@ mod tests {
         check(&[], &[(0, 5)], "", KeySource::Keep);
         // Only this node has everything.
         check(&["1", "2!"], &[(1, 5), (2, 5)], "", KeySource::Keep);
+    }
+
+    #[test]
+    fn a_majority_in_doubt_waits_for_the_hints_of_an_absent_member() {
+        let replicas = [0, 1, 2].map(|rank| Replica { peer: PeerId(rank as u32), is_there: true, rank });
+        for (is_certain, awaits_hints, waits) in [(false, true, true), (false, false, false), (true, true, false)] {
+            let behind = [(PeerId::SELF, MissedAt::new(5, false)), (PeerId(1), MissedAt::new(5, is_certain))];
+            let expected = if waits { KeySource::Postpone } else { KeySource::Copy(PeerId(2)) };
+            assert_eq!(origin(PeerId::SELF, &replicas, &behind, awaits_hints), expected);
+        }
     }
 
     #[test]

@@ -174,6 +174,11 @@ impl BatchContext for Batch<'_> {
         Ok(behind)
     }
 
+    fn awaits_hints(&self) -> bool {
+        let ours = self.topology.nodes().skip(1).filter(|(_, node)| !self.environment.peer(node).is_c);
+        !self.environment.control().lacks_anything() && self.members.len() < ours.count()
+    }
+
     fn replicas(&self, key: &[u8]) -> Vec<Replica> {
         let token = self.environment.token(key);
         let order = in_order(&self.topology, token);
