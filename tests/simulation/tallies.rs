@@ -44,7 +44,8 @@ impl Tallies {
     }
 
     /// Checks what a replica holds in the end: nothing was executed twice, and a list is in the order of its writes.
-    pub fn judge(&self, key: &str, content: &[String]) -> Result<(), String> {
+    /// `is_lossy`: the only replica with the right order may have been lost or outvoted.
+    pub fn judge(&self, key: &str, content: &[String], is_lossy: bool) -> Result<(), String> {
         if let Some(counter) = key.strip_prefix("counter").and_then(|number| number.parse::<usize>().ok()) {
             let (held, asked) = (content.first().and_then(|held| held.parse().ok()), self.counters[counter]);
             return match held.is_some_and(|held: u64| held <= asked) {
@@ -52,7 +53,10 @@ impl Tallies {
                 false => Err(format!("{key} was incremented {asked} times and is {held:?}")),
             };
         }
-        let numbers: Vec<u64> = content.iter().filter_map(|number| number.parse().ok()).collect();
+        let mut numbers: Vec<u64> = content.iter().filter_map(|number| number.parse().ok()).collect();
+        if is_lossy {
+            numbers.sort_unstable();
+        }
         match key.starts_with("list") && !numbers.is_sorted_by(|one, next| one < next) {
             false => Ok(()),
             true => Err(format!("{key} has elements twice, or in another order: {numbers:?}")),

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use dynomite_tests::resp::Value;
 use dynomite_user::coordinator::ConsistencyLevel;
+use dynomite_user::healing::hints::Hints;
 
 use crate::oracle::Stand;
 
@@ -15,6 +16,8 @@ pub const SETS: usize = 3;
 pub struct Transactions {
     /// For each transaction: its set, and where it was acknowledged.
     all: Vec<(usize, Option<Stand>)>,
+    /// For each set: a hint for it was lost with a disk.
+    has_lost_hint: [bool; SETS],
 }
 
 /// One replica of a set at the end of a run.
@@ -46,6 +49,13 @@ impl Transactions {
         self.all[number].1 = Some(by);
     }
 
+    /// The replicas that these hints name count as complete from now on, so others may copy an old state from them.
+    pub fn lose_hints(&mut self, hints: &Hints) {
+        for (set, has_lost_hint) in self.has_lost_hint.iter_mut().enumerate() {
+            *has_lost_hint |= !hints.behind(set_name(set).as_bytes()).is_empty();
+        }
+    }
+
     /// Checks all replicas of a set.
     pub fn judge(
         &self,
@@ -72,7 +82,7 @@ impl Transactions {
             let near = || halves.iter().filter(|(stand, _)| stand.datacenter == by.datacenter);
             let have = near().filter(|(_, members)| members.contains(&number)).count();
             let needed = if level == ConsistencyLevel::DcOne { 1 } else { near().count() / 2 + 1 };
-            if have < needed && !is_lossy {
+            if have < needed && !is_lossy && !self.has_lost_hint[set] {
                 return Err(format!(
                     "transaction {number} was acknowledged in {by:?}, and {have} replicas there have it"
                 ));

@@ -178,7 +178,7 @@ impl World {
                 return Err(format!("the replicas of {name} differ: {held:?}"));
             }
             let content = held.first().map_or(&[][..], |(_, content)| content.get(1..).unwrap_or_default());
-            self.oracle.tallies.judge(&name, content)?;
+            self.oracle.tallies.judge(&name, content, self.oracle.is_lossy)?;
         }
         self.undecided += undecided;
         Ok(())

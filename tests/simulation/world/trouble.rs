@@ -18,6 +18,9 @@ impl World {
         }
         match &fault {
             Fault::Crash { node, has_disk, .. } => {
+                if let (Some(node), false) = (&self.members[*node].node, has_disk) {
+                    self.oracle.transactions.lose_hints(node.control.hints());
+                }
                 self.kill(*node);
                 self.has_lost_hints = true;
                 if !has_disk {
