@@ -8,6 +8,7 @@ mod cluster_view;
 pub mod console;
 mod datastore_check;
 pub mod fence;
+pub mod generations;
 pub mod jobs;
 mod lack;
 mod logins;
@@ -140,6 +141,7 @@ pub struct Control {
     /// See `lack`.
     lacks: AtomicU8,
     has_exact_hints: AtomicBool,
+    pub generations: generations::Generations,
     pub datastore_check: datastore_check::DatastoreCheck,
     /// How often the datastore's data were replaced by those of a replica.
     fills: AtomicU64,
@@ -182,6 +184,7 @@ impl Control {
             reads: Reads::default(),
             lacks: AtomicU8::new(0),
             has_exact_hints: AtomicBool::new(false),
+            generations: Default::default(),
             datastore_check: Default::default(),
             fills: AtomicU64::new(0),
             listeners: Mutex::default(),

@@ -7,6 +7,7 @@
 
 use std::collections::VecDeque;
 use std::fmt::Display;
+use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +26,7 @@ use crate::coordinator::clients::peer_requests::{PONG, PONG_BEHIND};
 use crate::coordinator::{Ask, Dialect, Leg, Outgoing, SendError};
 use crate::moment::Moment;
 use crate::protocol::Protocol;
+use crate::protocol::peer::encode::write_generation;
 use crate::protocol::peer::{Message, PeerClientCodec, encryption};
 use crate::protocol::reply::{Expect, Fault, Reply};
 use crate::stats::spans::SpanContext;
@@ -119,6 +121,11 @@ pub struct PeerLink<T: Transport> {
     is_closing: bool,
     held: Vec<HeldRequest>,
     held_bytes: usize,
+    /// See `control::generations`.
+    id: u64,
+    generation: u64,
+    /// Both were queued on this connection.
+    has_sent_generation: bool,
 }
 
 /// A request that waits for another connection.
@@ -221,6 +228,9 @@ impl<T: Transport> PeerLink<T> {
             is_closing: false,
             held: Vec::new(),
             held_bytes: 0,
+            id: RandomState::new().hash_one(0),
+            generation: 0,
+            has_sent_generation: false,
         }
     }
 
@@ -288,6 +298,7 @@ impl<T: Transport> PeerLink<T> {
             out.stats.bump(Stat::peer_shed);
             return Err(SendError::Full);
         }
+        self.send_generation(out);
         out.stats.bump(Stat::peer_requests);
         out.stats.add(Stat::peer_request_bytes, outgoing.frame.len() as u64);
         let message = match ask {
@@ -296,6 +307,18 @@ impl<T: Transport> PeerLink<T> {
         };
         self.push(message, is_awaited.then_some(outgoing.leg), outgoing.frame, outgoing.expect, out);
         Ok(())
+    }
+
+    /// Makes one of our nodes discard what still arrives on earlier connections of this link.
+    #[inline]
+    fn send_generation(&mut self, out: &mut SendContext<'_, T>) {
+        if !self.has_sent_generation && self.dialect() == Dialect::Native {
+            (self.has_sent_generation, self.generation) = (true, self.generation + 1);
+            out.head.clear();
+            write_generation(self.id, self.generation, out.head);
+            self.pushed += out.head.len() as u64;
+            self.link.queue(out.head, out.pool);
+        }
     }
 
     fn push(&mut self, message: Message, leg: Option<Leg>, frame: &[u8], expect: Expect, out: &mut SendContext<'_, T>) {
@@ -371,6 +394,10 @@ impl<T: Transport> PeerLink<T> {
 
     /// Writes what may be written. Returns when to write the rest.
     pub fn flush(&mut self, out: &mut SendContext<'_, T>) -> io::Result<Option<Moment>> {
+        // The earlier connection must be superseded even if no request follows.
+        if self.generation > 0 && self.is_up() {
+            self.send_generation(out);
+        }
         let mut again_at = None;
         match &mut self.throttle {
             _ if self.stage == PeerLinkStage::Greeting => self.released = self.greeting_end,
@@ -383,6 +410,9 @@ impl<T: Transport> PeerLink<T> {
                     }
                     self.released = next.end;
                     self.queue_released += 1;
+                }
+                if again_at.is_none() {
+                    self.released = self.pushed;
                 }
             }
         }
@@ -564,7 +594,7 @@ impl<T: Transport> PeerLink<T> {
         }
         let held = self.take_held().into_iter().filter(|held| held.is_awaited);
         lost.extend(held.map(|held| (held.leg, Fault::PeerNotConnected)));
-        self.is_closing = false;
+        (self.is_closing, self.has_sent_generation) = (false, false);
         self.queue = VecDeque::new();
         (self.lease, self.presumed, self.greeting_end, self.is_proving) = (None, None, 0, false);
         (self.queue_released, self.need) = (0, 0);

@@ -7,6 +7,7 @@ use super::peer_status::PeerDirectory;
 use super::transport::Socket;
 use super::worker::{Host, Worker};
 use crate::cluster::inbox::{GossipKind, ReceivedGossip, is_empty_announcement};
+use crate::control::generations::Generation;
 use crate::coordinator::plan::route::Origin;
 use crate::coordinator::{ClientId, Effects as _};
 use crate::protocol::codec::{Decoder, is_of_a_limit};
@@ -53,6 +54,8 @@ pub struct PeerServer {
     is_plaintext: bool,
     /// The connection serves a client of the peer (`Message::Delegation`). Requests and replies have no heads.
     pub is_delegated: bool,
+    /// `None`: the sender has not said it.
+    generation: Option<Generation>,
 }
 
 impl Role {
@@ -78,6 +81,7 @@ impl PeerServer {
             is_lost: false,
             is_plaintext: false,
             is_delegated: false,
+            generation: None,
         }
     }
 
@@ -142,6 +146,7 @@ impl<H: Host> Worker<H> {
         let id = ClientId(index as u32);
         let Some(mut codec) = self.peer_mut(index).and_then(|peer| peer.codec.take()) else { return 0 };
         let (mut done, mut need, mut is_proven) = (0, 0, false);
+        self.end_if_superseded(index);
         while done < bytes.len() {
             // The connection is being closed, so further requests are ignored.
             if self.io.clients.get(index).is_none_or(|client| client.state.ignores_input()) {
@@ -172,11 +177,11 @@ impl<H: Host> Worker<H> {
                 DecodedRequest::Broken { request_id, error } => {
                     self.register_request(index, request_id, 0);
                     self.refuse_peer(id, &error);
-                    self.end_peer(index);
+                    self.end_peer(index, Stat::peer_protocol_errors);
                 }
                 DecodedRequest::Encrypted => {
                     tracing::debug!("a peer's message is encrypted");
-                    self.end_peer(index);
+                    self.end_peer(index, Stat::peer_protocol_errors);
                 }
                 DecodedRequest::Gossip { consumed, id, message, is_ours, payload } => {
                     self.stats.bump(Stat::gossip_received);
@@ -187,6 +192,14 @@ impl<H: Host> Worker<H> {
                     self.delegate(index);
                     return done + consumed;
                 }
+                DecodedRequest::Generation { consumed, link, generation } => {
+                    let generation = self.control.generations.register(link, generation);
+                    if let Some(peer) = self.peer_mut(index) {
+                        peer.generation = Some(generation);
+                    }
+                    self.end_if_superseded(index);
+                    done += consumed;
+                }
                 DecodedRequest::Replication => {
                     if let Some(client) = self.io.clients.get_mut(index) {
                         client.state.ignore_input();
@@ -195,7 +208,7 @@ impl<H: Host> Worker<H> {
                     done = bytes.len();
                 }
                 DecodedRequest::Garbage { .. } if self.begins_tls(index, bytes) => {
-                    self.end_peer(index);
+                    self.end_peer(index, Stat::peer_protocol_errors);
                 }
                 DecodedRequest::Garbage { consumed } => {
                     self.stats.add(Stat::peer_garbage_bytes, consumed as u64);
@@ -275,9 +288,15 @@ impl<H: Host> Worker<H> {
         }
     }
 
+    fn end_if_superseded(&mut self, index: usize) {
+        if self.peer_mut(index).and_then(|peer| peer.generation.take_if(|own| own.is_superseded())).is_some() {
+            self.end_peer(index, Stat::links_superseded);
+        }
+    }
+
     /// Ignores further input, and closes the connection when all requests are answered.
-    fn end_peer(&mut self, index: usize) {
-        self.stats.bump(Stat::peer_protocol_errors);
+    fn end_peer(&mut self, index: usize, why: Stat) {
+        self.stats.bump(why);
         if let Some(client) = self.io.clients.get_mut(index) {
             client.state.ignore_input();
             client.closes_as = Stat::client_err;

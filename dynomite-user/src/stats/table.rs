@@ -233,6 +233,7 @@ stats! {
         writes_missed, Counter, "writes that one of several replicas did not apply or confirm; missed_writes_by_reason says why";
         orders_in_doubt, Counter, "writes that replicas may have executed in different orders: they copy these keys";
         replicas_avoided, Gauge, "replicas that are asked last because they were slow lately; each worker counts its own";
+        links_superseded, Counter, "connections from peers whose late requests were discarded, because a newer one had replaced them";
         links_reset, Counter, "links to peers reset because a write on them failed without an answer";
         split_requests, Counter, "requests split over several owners";
         quorum_reads_widened, Counter, "additional replicas asked because one of the quorum failed, was slow or differed";

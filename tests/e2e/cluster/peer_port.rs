@@ -259,3 +259,24 @@ fn only_the_peer_that_does_not_read_is_dropped() {
     assert_eq!((node.stat("dnode_client_connections"), node.stat("dnode_client_out_queue")), (0, 0));
     assert!(node.process().rss() < 300 << 20, "{} bytes", node.process().rss());
 }
+
+#[test]
+fn a_request_on_a_connection_that_was_replaced_is_not_executed() {
+    let Some(datastore) = Datastore::redis() else { return };
+    let node = Node::before(&datastore);
+    let incr = message(EXECUTE, 1, true, &words("INCR n"));
+    let open = |generation: u64| {
+        let mut peer = connect(&node);
+        peer.send(&[format!("   $2014$ {generation} 14 0 2 1 *1 d *16\r\n{:016x}", 7).as_bytes(), &incr].concat());
+        peer
+    };
+    let mut old = open(1);
+    assert_eq!(old.message().payload, Value::Integer(1));
+    let mut new = open(3);
+    assert_eq!(new.message().payload, Value::Integer(2));
+    old.send(&incr);
+    let _late = open(2);
+    until("both older connections are ended", || node.stat("links_superseded") == 2);
+    new.send(&incr);
+    assert_eq!(new.message().payload, Value::Integer(3));
+}

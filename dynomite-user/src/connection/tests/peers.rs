@@ -5,6 +5,8 @@ use crate::connection::memory::{Input, StreamId, StreamOutput};
 use crate::connection::peer_server::Role;
 use crate::connection::worker::WorkerSettings;
 use crate::coordinator::{Dialect, Effects, Requester};
+use crate::protocol::Protocol;
+use crate::protocol::peer::{DecodedRequest, PeerServerCodec};
 use crate::ring::PeerId;
 use crate::stats::Stat;
 
@@ -43,7 +45,10 @@ impl Pair {
         let requests = self.node.take(self.link);
         self.peer.input(self.accepted, Input::Bytes(&requests));
         self.node.input(self.link, Input::Bytes(&self.peer.take(self.accepted)));
-        words(&requests)
+        match PeerServerCodec::new(Protocol::Resp).decode(&requests, &Default::default()) {
+            DecodedRequest::Generation { consumed, .. } => words(&requests[consumed..]),
+            _ => words(&requests),
+        }
     }
 
     /// Answers as a C node, which does not mark its messages.
@@ -150,4 +155,21 @@ fn after_a_farewell_requests_wait_for_the_next_connection() {
     (pair.link, pair.accepted) = (pair.node.peer_dials[0], pair.peer.worker.connect(Requester::Peer));
     pair.node.input(pair.link, Input::Connected);
     assert_eq!([pair.exchange(), pair.exchange()], ["PING", "SET foo 2"]);
+}
+
+#[test]
+fn a_write_that_arrives_after_the_next_connection_is_not_executed() {
+    for (topology, rate) in [(ONE_RACK, 0), ("a/r:1 b/r:1", 100)] {
+        let mut pair = Pair::up(topology, |settings| settings.io.peers.far_messages_per_second = rate);
+        pair.node.send(pair.client, "SET foo 1\r\n");
+        let (old, late) = (pair.accepted, pair.node.take(pair.link));
+        while pair.node.peer_dials.is_empty() {
+            pair.node.pass(100);
+        }
+        (pair.link, pair.accepted) = (pair.node.peer_dials[0], pair.peer.worker.connect(Requester::Peer));
+        pair.node.input(pair.link, Input::Connected);
+        assert_eq!([pair.exchange(), pair.exchange()], ["PING", ""]);
+        pair.peer.input(old, Input::Bytes(&late));
+        assert_eq!((pair.peer.words(pair.peer_datastore), pair.peer.stat(Stat::links_superseded)), (String::new(), 1));
+    }
 }

@@ -1,6 +1,6 @@
 //! Writes messages to other nodes in exactly the form that C Dynomite expects.
 
-use super::header::{HEAD_START, Message, VERSION, short_fields};
+use super::header::{HEAD_START, LINK_ID_DIGITS, Message, VERSION, short_fields};
 
 /// Maximum length of a head without an encryption key.
 const HEAD_BYTES: usize = 80;
@@ -10,6 +10,11 @@ pub fn write(message: Message, id: u64, same_datacenter: bool, payload: &[u8], o
     out.reserve(HEAD_BYTES + payload.len());
     write_head(message, id, same_datacenter, payload.len(), out);
     out.extend_from_slice(payload);
+}
+
+/// Appends a `Message::Generation`.
+pub fn write_generation(link: u64, generation: u64, out: &mut Vec<u8>) {
+    write(Message::Generation, generation, true, format!("{link:0LINK_ID_DIGITS$x}").as_bytes(), out);
 }
 
 /// Appends a head without an encryption key. The caller appends `payload_len` bytes.

@@ -18,6 +18,8 @@ pub const HEAD_BYTES_MAX: usize = 1024;
 pub const DATA_BYTES_MAX: usize = 512;
 /// Twice as much as C nodes accept in one message.
 pub const GOSSIP_BYTES_MAX: usize = 32 << 10;
+/// The length of the payload of `Message::Generation`.
+pub const LINK_ID_DIGITS: usize = 16;
 
 /// Returns the bytes between the id and the payload length of a head without flags whose other fields have one character each.
 #[inline(always)]
@@ -49,6 +51,9 @@ pub enum Message {
     /// Only between our nodes. The answering end asks the other one to send no more requests on this connection, to wait for the answers
     /// and to close it: the process is about to end.
     Farewell,
+    /// Only between our nodes, and not answered. The id is the number of this connection, the payload the id of its link in hexadecimal: see
+    /// `control::generations`.
+    Generation,
     /// An unknown kind. It is not answered, and everything up to the next head is skipped. In a reply, 0 means `Reply`.
     Other(u64),
 }
@@ -65,6 +70,7 @@ impl Message {
             11 => Message::Delegation,
             12 => Message::Replication,
             13 => Message::Farewell,
+            14 => Message::Generation,
             other => Message::Other(other),
         }
     }
@@ -80,6 +86,7 @@ impl Message {
             Message::Delegation => 11,
             Message::Replication => 12,
             Message::Farewell => 13,
+            Message::Generation => 14,
             Message::Other(number) => number,
         }
     }

@@ -4,7 +4,7 @@
 
 use super::decode::{GossipScan, MessageScan, gossip, next_head, scan};
 use super::encode::write;
-use super::header::Message;
+use super::header::{LINK_ID_DIGITS, Message};
 use super::matching::RequestId;
 use crate::protocol::Protocol;
 use crate::protocol::codec::Decoder;
@@ -44,6 +44,8 @@ pub enum DecodedRequest<'a> {
     Delegation { consumed: usize },
     /// The replication stream of two datastores follows. The sender waits for an answer first.
     Replication,
+    /// This connection replaces those of the same link with a lower number.
+    Generation { consumed: usize, link: u64, generation: u64 },
     /// Not a message, or one of an unknown kind. Count it.
     Garbage { consumed: usize },
     /// Incomplete. Call again when the inbox holds at least `need` bytes (more than it holds now).
@@ -94,6 +96,13 @@ impl PeerServerCodec {
         }
         if header.message == Message::Delegation && header.is_ours() && self.protocol == Protocol::Resp {
             return DecodedRequest::Delegation { consumed: head };
+        }
+        if header.message == Message::Generation && header.is_ours() {
+            let consumed = head + LINK_ID_DIGITS;
+            let Some(digits) = inbox.get(head..consumed) else { return DecodedRequest::Incomplete { need: consumed } };
+            if let Ok(link) = u64::from_str_radix(&String::from_utf8_lossy(digits), 16) {
+                return DecodedRequest::Generation { consumed, link, generation: header.id };
+            }
         }
         if !header.message.is_request() {
             return DecodedRequest::Garbage { consumed: head };
@@ -153,6 +162,9 @@ mod tests {
                         DecodedRequest::Delegation { .. } | DecodedRequest::Replication => {
                             incoming.push("delegation".to_owned());
                             break 'all;
+                        }
+                        DecodedRequest::Generation { consumed, link, generation } => {
+                            (consumed, Some(format!("generation {generation} of {link}")))
                         }
                         DecodedRequest::Encrypted => {
                             incoming.push("encrypted".to_owned());

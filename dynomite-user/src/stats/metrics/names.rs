@@ -113,7 +113,8 @@ const EVENTS: &[Metric] = metrics! {
     "replication_events_total" "actions that keep replicas consistent", "event":
         "read_repeated" reads_repeated, "read_widened" quorum_reads_widened, "write_repeated" write_retries,
         "replay_repeated" replays_repeated, "late_reply" stragglers, "relative_expiry" relative_expiries,
-        "link_reset" links_reset;
+        "link_reset" links_reset,
+        "link_superseded" links_superseded;
     "reads_failed_over_total" "reads sent elsewhere because the first choice failed or was slow", "": "" reads_failed_over;
     "reads_failed_over_datacenter_total" "reads that failed over to another datacenter", "": "" reads_failed_over_dc;
     "members_refused_total" "nodes that were not taken as members", "reason":
