@@ -164,7 +164,7 @@ dyn_o_mite:
 
   # How many keys the node copies in a second when its datastore has missed writes.
   # 1 to 10000000
-  heal_keys_per_second: 50000
+  heal_keys_per_second: 25000
 
   # Every ten minutes the node compares its keys with another replica. How much of the datastores' time that may take. 0: never.
   # 0 to 100

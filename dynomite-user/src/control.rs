@@ -141,6 +141,7 @@ pub struct Control {
     /// See `lack`.
     lacks: AtomicU8,
     has_exact_hints: AtomicBool,
+    is_confirmed: AtomicBool,
     pub generations: generations::Generations,
     pub datastore_check: datastore_check::DatastoreCheck,
     /// How often the datastore's data were replaced by those of a replica.
@@ -185,6 +186,7 @@ impl Control {
             lacks: AtomicU8::new(0),
             has_exact_hints: AtomicBool::new(false),
             generations: Default::default(),
+            is_confirmed: AtomicBool::new(false),
             datastore_check: Default::default(),
             fills: AtomicU64::new(0),
             listeners: Mutex::default(),

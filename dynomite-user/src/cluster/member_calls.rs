@@ -40,6 +40,11 @@ pub fn call_members(environment: &dyn Environment) -> Result<Vec<CalledMember>, 
     Ok(members)
 }
 
+/// Returns true if `call_members` has reached all members.
+pub fn are_all(environment: &dyn Environment, members: &[CalledMember]) -> bool {
+    members.len() >= environment.topology().nodes().skip(1).filter(|(_, node)| !environment.peer(node).is_c).count()
+}
+
 /// Returns the connection to one of the members.
 pub fn node_of(members: &mut [CalledMember], peer: PeerId) -> Result<&mut Conversation, String> {
     let member = members.iter_mut().find(|member| member.peer == peer);

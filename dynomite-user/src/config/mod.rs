@@ -251,7 +251,7 @@ impl Config {
             hints_directory: None,
             hints_bytes_max: 64 << 20,
             hints_age_max: Duration::from_secs(3 * 3600),
-            heal_keys_per_second: 50_000,
+            heal_keys_per_second: 25_000,
             compare_percent: 2,
             timeout: Duration::ZERO,
             server_retry_timeout: Duration::ZERO,

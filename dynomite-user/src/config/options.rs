@@ -238,7 +238,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "hints_age_max" Millis(1, MAX), Is("10800000"),
                 "A replica that is away for longer is compared with another one when it is back.",
                 |config, value| config.hints_age_max = value.millis();
-            "heal_keys_per_second" Count(1, 10_000_000), Is("50000"),
+            "heal_keys_per_second" Count(1, 10_000_000), Is("25000"),
                 "How many keys the node copies in a second when its datastore has missed writes.",
                 |config, value| config.heal_keys_per_second = value.number();
             "compare_percent" Count(0, 100), Is("2"),

@@ -40,6 +40,11 @@ pub struct Conversation {
     writes: WriteTracker,
     /// For each request without a reply whether it is one of `writes`.
     counted: VecDeque<bool>,
+    /// Requests that are not written yet, and their number.
+    outbox: Vec<u8>,
+    queued: usize,
+    /// A buffer in which one request is encoded.
+    request: Vec<u8>,
 }
 
 enum Counterpart {
@@ -79,6 +84,9 @@ impl Conversation {
             with,
             writes: WriteTracker::default(),
             counted: VecDeque::new(),
+            outbox: Vec::new(),
+            queued: 0,
+            request: Vec::new(),
         }
     }
 
@@ -121,33 +129,47 @@ impl Conversation {
     }
 
     pub fn send_bytes(&mut self, words: &[&[u8]]) -> io::Result<()> {
-        let mut bytes = Vec::new();
-        self.encode(words, &mut bytes);
-        self.write(&bytes)
+        self.queue(words);
+        self.send_queued().map(drop)
     }
 
-    fn encode(&mut self, words: &[&[u8]], out: &mut Vec<u8>) {
-        let mut request = Vec::with_capacity(words.iter().map(|word| word.len() + 16).sum());
+    /// Encodes a command, which is sent together with the next ones.
+    pub fn queue(&mut self, words: &[&[u8]]) {
+        let mut request = std::mem::take(&mut self.request);
         encode::command(words, &mut request);
-        self.wrap(&request, Expect::Resp, out);
+        self.queue_frame(&request, Expect::Resp);
+        request.clear();
+        request.shrink_to(READ_BYTES);
+        self.request = request;
     }
 
-    fn wrap(&mut self, request: &[u8], expect: Expect, out: &mut Vec<u8>) {
+    fn queue_frame(&mut self, request: &[u8], expect: Expect) {
+        self.queued += 1;
         match &mut self.with {
             Counterpart::Datastore(_) => {
                 self.counted.push_back(self.writes.begin(request, true));
-                out.extend_from_slice(request);
+                self.outbox.extend_from_slice(request);
             }
-            Counterpart::Node(codec) => codec.write(request, expect, out),
+            Counterpart::Node(codec) => codec.write(request, expect, &mut self.outbox),
         }
+    }
+
+    /// Returns how many commands were sent.
+    fn send_queued(&mut self) -> io::Result<usize> {
+        let (bytes, count) = (std::mem::take(&mut self.outbox), std::mem::take(&mut self.queued));
+        self.write(&bytes).map(|()| count)
+    }
+
+    /// Sends the queued commands, and converts the frames of their replies. All replies are read, even if `read` refuses one.
+    pub fn ask_queued<T>(&mut self, read: impl Fn(&[u8]) -> io::Result<T>) -> io::Result<Vec<T>> {
+        let replies: Vec<_> = (0..self.send_queued()?).map(|_| self.receive_as(&read)).collect();
+        replies.into_iter().collect()
     }
 
     /// Sends several commands of memcached, and returns the frames of their replies.
     pub fn ask_memcached(&mut self, requests: &[Vec<u8>], expect: Expect) -> io::Result<Vec<Vec<u8>>> {
-        let mut bytes = Vec::new();
-        requests.iter().for_each(|request| self.wrap(request, expect, &mut bytes));
-        self.write(&bytes)?;
-        requests.iter().map(|_| self.receive_of(expect, |frame| Ok(frame.to_vec()))).collect()
+        requests.iter().for_each(|request| self.queue_frame(request, expect));
+        (0..self.send_queued()?).map(|_| self.receive_of(expect, |frame| Ok(frame.to_vec()))).collect()
     }
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -161,12 +183,8 @@ impl Conversation {
 
     /// Sends several commands, and returns the frames of their replies. An error that the other end replies is a reply.
     pub fn ask_many(&mut self, commands: &[Vec<&[u8]>]) -> io::Result<Vec<Vec<u8>>> {
-        let mut frames = Vec::new();
-        for words in commands {
-            self.encode(words, &mut frames);
-        }
-        self.write(&frames)?;
-        commands.iter().map(|_| self.receive_frame()).collect()
+        commands.iter().for_each(|words| self.queue(words));
+        self.ask_queued(|frame| Ok(frame.to_vec()))
     }
 
     /// Returns the elements of an array of strings.
@@ -191,7 +209,7 @@ impl Conversation {
     }
 
     fn receive_of<T>(&mut self, expect: Expect, read: impl Fn(&[u8]) -> io::Result<T>) -> io::Result<T> {
-        let Conversation { stream, inbox, with, writes, counted } = self;
+        let Conversation { stream, inbox, with, writes, counted, .. } = self;
         let received = inbox.receive(&mut **stream, |inbox| match with {
             Counterpart::Node(codec) => codec.scan(inbox, &read),
             Counterpart::Datastore(scanner) => match scanner.scan(expect, inbox) {

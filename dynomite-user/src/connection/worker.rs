@@ -235,7 +235,9 @@ impl<H: Host> Worker<H> {
     }
 
     /// For a pause of writes. To be called before replies are written: a node that gets one may take it for the end of the write.
-    fn report_writes(&self) {
+    fn report_writes(&mut self) {
+        // A write that is not counted any more must have its hints.
+        self.keep_hints();
         self.control.write_pause().report(&self.reported_writes, |place, scope| {
             // If other writes go on, the coordinator knows which of its requests count.
             let counts = |leg| *scope == PauseScope::All || !self.coordinator.awaits(leg);

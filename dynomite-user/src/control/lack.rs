@@ -54,6 +54,15 @@ impl Control {
         !self.lacks(MissingData::Keys) && self.has_exact_hints.load(Ordering::Relaxed)
     }
 
+    pub fn set_confirmed(&self, is_confirmed: bool) {
+        self.is_confirmed.store(is_confirmed, Ordering::Relaxed);
+    }
+
+    /// Returns true if this node has asked all members for their hints since it was last away or has missed writes.
+    pub fn is_confirmed(&self) -> bool {
+        self.is_confirmed.load(Ordering::Relaxed)
+    }
+
     /// Returns true if clients do not read this node, but other nodes may copy the keys for which it has no hint. Two nodes that were away may
     /// need each other for that.
     pub fn is_source_only(&self) -> bool {

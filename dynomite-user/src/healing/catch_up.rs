@@ -45,7 +45,7 @@ pub trait BatchContext {
     fn awaits_hints(&self) -> bool {
         false
     }
-    /// Returns all replicas of a key, the nearest first.
+    /// Returns all replicas of a key, the preferred source first.
     fn replicas(&self, key: &[u8]) -> Vec<Replica>;
     /// Asks all these replicas at once. Returns for each of them a digest of each of its keys.
     fn digests(&mut self, asked: &BTreeMap<PeerId, Vec<&[u8]>>) -> Result<Vec<Vec<Digest>>, String>;

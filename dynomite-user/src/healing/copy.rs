@@ -13,7 +13,7 @@ use super::pass::{add_hints, in_order, named, receive_digests, request_digests};
 use super::restarts::uptime_in;
 use crate::cluster::environment::Environment;
 use crate::cluster::member_calls::{
-    CalledMember, Pause, ask_all, begin_pause, hints_question, node_of, pause, round_pause,
+    CalledMember, Pause, are_all, ask_all, begin_pause, hints_question, node_of, pause, round_pause,
 };
 use crate::connection::conversation::Conversation;
 use crate::control::write_pause::{PauseStatus, PauseStep, Place};
@@ -35,6 +35,9 @@ const WRITE_TIME: Duration = Duration::from_millis(100);
 pub const CHUNK: usize = 250;
 /// If they turn out to be small, there are more in the next chunk, up to about this size.
 const CHUNK_BYTES: usize = 4 << 20;
+/// A datastore serves no client while it dumps or restores a chunk. That should take about as long as a round trip, at this time for a key.
+const KEY_MICROS: u128 = 4;
+const CHUNK_MIN: usize = 25;
 
 /// The replica that has missed writes.
 pub enum CopyTarget<'a> {
@@ -63,6 +66,10 @@ pub struct Batch<'a> {
     rounds: Vec<Duration>,
     /// How long the copying itself took.
     copy_time: Duration,
+    /// The members that have hints for these keys. Clients write through them, so other sources are preferred.
+    coordinators: Vec<PeerId>,
+    /// The last choice as sources: see `Control::is_confirmed`.
+    unconfirmed: &'a [PeerId],
 }
 
 impl<'a> Batch<'a> {
@@ -70,6 +77,7 @@ impl<'a> Batch<'a> {
         environment: &'a dyn Environment,
         pause: Pause,
         readable: Vec<PeerId>,
+        unconfirmed: &'a [PeerId],
         members: &'a mut [CalledMember],
         own: &'a mut Conversation,
         target: CopyTarget<'a>,
@@ -83,8 +91,10 @@ impl<'a> Batch<'a> {
             pause,
             started: environment.now(),
             readable,
+            unconfirmed,
             rounds: Vec::new(),
             copy_time: Duration::ZERO,
+            coordinators: Vec::new(),
         }
     }
 }
@@ -140,29 +150,24 @@ impl BatchContext for Batch<'_> {
     }
 
     fn behind(&mut self, keys: &[Key]) -> Result<Vec<StaleKey>, String> {
-        let target = &self.pause.place;
-        let peer_at = |place: &Place| self.topology.holder(&place.datacenter, &place.rack, place.token);
-        let hints = self.environment.control().hints();
-        let known = keys
-            .iter()
-            .enumerate()
-            .flat_map(|(number, key)| hints.behind(key).into_iter().map(move |(place, at)| (number, place, at)));
-        let mut behind: Vec<StaleKey> =
-            known.filter_map(|(key, place, at)| Some(StaleKey { key, replica: peer_at(&place)?, at })).collect();
-        let token = target.token.0.to_string();
-        let mut words = hints_question(target, &token, "behind");
-        words.extend(keys.iter().map(|key| &**key));
+        let names: Vec<&[u8]> = keys.iter().map(|key| &**key).collect();
+        let mut known = self.environment.control().hints().behind_in(&names);
+        let token = self.pause.place.token.0.to_string();
+        let words = [hints_question(&self.pause.place, &token, "behind"), names].concat();
         let answers = ask_all(self.members, &words, Conversation::receive_list)?;
-        for words in answers.iter().flat_map(|answer| answer.chunks_exact(BEHIND_WORDS)) {
-            let text = |at: usize| String::from_utf8_lossy(&words[at]);
-            let number = |at: usize| text(at).parse::<u64>().map_err(|_| "a member sent an invalid reply".to_owned());
-            if let Some(replica) = self.topology.holder(&text(1), &text(2), Token(number(3)? as u32)) {
-                behind.push(StaleKey {
-                    key: number(0)? as usize,
-                    replica,
-                    at: MissedAt { certainly: number(4)?, perhaps: number(5)? },
-                });
-            }
+        let with_hints = self.members.iter().zip(&answers).filter(|(_, answer)| !answer.is_empty());
+        self.coordinators = with_hints.map(|(member, _)| member.peer).collect();
+        for [datacenter, rack, token, times] in answers.iter().flat_map(|answer| answer.as_chunks::<BEHIND_WORDS>().0) {
+            let text = |word| String::from_utf8_lossy(word).into_owned();
+            let token = text(token).parse().map(Token).map_err(|_| "a member sent an invalid reply")?;
+            let times = times.as_chunks().0.iter().copied().map(MissedAt::from_bytes).collect();
+            known.push((Place { datacenter: text(datacenter), rack: text(rack), token }, times));
+        }
+        let mut behind = Vec::new();
+        for (place, times) in known {
+            let Some(replica) = self.topology.holder(&place.datacenter, &place.rack, place.token) else { continue };
+            let missed = times.into_iter().enumerate().filter(|(_, at)| *at != MissedAt::default());
+            behind.extend(missed.map(|(key, at)| StaleKey { key, replica, at }));
         }
         // Keys without a hint are copied because the target may lack any key.
         if !self.environment.control().has_exact_hints() {
@@ -175,17 +180,19 @@ impl BatchContext for Batch<'_> {
     }
 
     fn awaits_hints(&self) -> bool {
-        let ours = self.topology.nodes().skip(1).filter(|(_, node)| !self.environment.peer(node).is_c);
-        !self.environment.control().lacks_anything() && self.members.len() < ours.count()
+        !self.environment.control().lacks_anything() && !are_all(self.environment, self.members)
     }
 
     fn replicas(&self, key: &[u8]) -> Vec<Replica> {
         let token = self.environment.token(key);
         let order = in_order(&self.topology, token);
         let rank = |peer| order.iter().position(|other| *other == peer).unwrap_or_default();
-        let near = snitch::near(&self.topology, token);
-        let all = near.chain(snitch::far(&self.topology, token).flatten());
-        all.map(|peer| Replica { peer, is_there: self.readable.contains(&peer), rank: rank(peer) }).collect()
+        let replica = |peer| Replica { peer, is_there: self.readable.contains(&peer), rank: rank(peer) };
+        let mut all: Vec<_> = snitch::near(&self.topology, token).map(replica).collect();
+        all.sort_by_key(|replica| self.coordinators.contains(&replica.peer));
+        all.extend(snitch::far(&self.topology, token).flatten().map(replica));
+        all.sort_by_key(|replica| self.unconfirmed.contains(&replica.peer));
+        all
     }
 
     fn digests(&mut self, asked: &BTreeMap<PeerId, Vec<&[u8]>>) -> Result<Vec<Vec<Digest>>, String> {
@@ -207,8 +214,10 @@ impl BatchContext for Batch<'_> {
     fn copy(&mut self, source: PeerId, keys: &[&Key]) -> Result<(), String> {
         let has_times = self.environment.settings().has_times;
         let started = self.environment.now();
+        let round_trip = self.rounds.iter().min().map_or(0, Duration::as_micros);
+        let size_max = CHUNK_MIN.max((round_trip / KEY_MICROS) as usize);
         let (mut rest, mut size) = (keys, CHUNK);
-        while let Some(chunk @ [_, ..]) = rest.split_off(..size.min(rest.len())) {
+        while let Some(chunk @ [_, ..]) = rest.split_off(..size.min(size_max).min(rest.len())) {
             let entries = read(self.conversation(source)?, chunk, has_times, UPTIME_MIN)
                 .map_err(|error| format!("a replica: {error}"))?;
             let bytes: usize = entries.iter().flat_map(|entry| &entry.dump).map(Vec::len).sum();
@@ -262,30 +271,26 @@ const FIELD_TIMES: [&[u8]; 2] = [b"._add-set_", b"._rem-set_"];
 
 /// `uptime_min`: a datastore that was started fewer seconds ago is not read.
 pub fn read(source: &mut Conversation, keys: &[&Key], has_times: bool, uptime_min: u64) -> io::Result<Vec<KeyDump>> {
-    let of_fields = |key: &Key| FIELD_TIMES.map(|prefix| [prefix, key].concat());
-    let with_fields: Vec<Vec<u8>> = keys
-        .iter()
-        .flat_map(|key| [key.to_vec()].into_iter().chain(of_fields(key).into_iter().filter(|_| has_times)))
-        .collect();
-    let mut commands: Vec<Vec<&[u8]>> = Vec::new();
-    for key in &with_fields {
-        commands.push(vec![b"DUMP", key]);
-        commands.push(vec![b"PTTL", key]);
-        if has_times {
-            commands.extend(TIMES.map(|set| vec![&b"ZSCORE"[..], set, key]));
-        }
+    let (sets, prefixes) = if has_times { (&TIMES[..], &FIELD_TIMES[..]) } else { Default::default() };
+    let mut with_fields = Vec::with_capacity(keys.len());
+    for key in keys {
+        with_fields.push(key.to_vec());
+        with_fields.extend(prefixes.iter().map(|prefix| [prefix, &key[..]].concat()));
     }
-    commands.push(vec![b"INFO", b"server"]);
-    let replies = source.ask_many(&commands)?;
-    let mut replies = replies.iter().map(|frame| string(frame)).collect::<io::Result<Vec<_>>>()?;
-    if uptime_in(&String::from_utf8_lossy(&replies.pop().flatten().unwrap_or_default())) < uptime_min {
+    for key in &with_fields {
+        source.queue(&[b"DUMP", key]);
+        source.queue(&[b"PTTL", key]);
+        sets.iter().for_each(|set| source.queue(&[b"ZSCORE", set, key]));
+    }
+    source.queue(&[b"INFO", b"server"]);
+    let mut replies = source.ask_queued(string)?.into_iter();
+    if uptime_in(&String::from_utf8_lossy(&replies.next_back().flatten().unwrap_or_default())) < uptime_min {
         return Err(io::Error::other("its datastore has just been started"));
     }
-    let per_key = replies.len() / with_fields.len().max(1);
-    let entries = with_fields.into_iter().zip(replies.chunks(per_key.max(1))).map(|(key, replies)| {
-        let time_to_live = time_to_live(replies[1].as_deref());
-        let dump = replies[0].clone().filter(|_| time_to_live.is_some());
-        KeyDump { key, dump, time_to_live: time_to_live.unwrap_or_default().to_vec(), times: replies[2..].to_vec() }
+    let entries = with_fields.into_iter().map(|key| {
+        let (dump, millis) = (replies.next().flatten(), replies.next().flatten());
+        let (time_to_live, times) = (time_to_live(millis.as_deref()), replies.by_ref().take(sets.len()).collect());
+        KeyDump { key, dump: time_to_live.and(dump), time_to_live: time_to_live.unwrap_or_default().to_vec(), times }
     });
     Ok(entries.collect())
 }
@@ -301,23 +306,22 @@ fn time_to_live(reply: Option<&[u8]>) -> Option<&[u8]> {
 
 /// `is_c`: C nodes do not pass on REPLACE and UNLINK.
 pub fn write(to: &mut Conversation, entries: &[KeyDump], is_c: bool) -> io::Result<()> {
-    let mut commands: Vec<Vec<&[u8]>> = Vec::new();
     for KeyDump { key, dump, time_to_live, times } in entries {
         if is_c {
-            commands.push(vec![b"DEL", key]);
+            to.queue(&[b"DEL", key]);
         }
-        commands.push(match dump {
+        match dump {
             None if is_c => continue,
-            Some(dump) if is_c => vec![b"RESTORE", key, time_to_live, dump],
-            Some(dump) => vec![b"RESTORE", key, time_to_live, dump, b"REPLACE"],
-            None => vec![b"UNLINK", key],
+            Some(dump) if is_c => to.queue(&[b"RESTORE", key, time_to_live, dump]),
+            Some(dump) => to.queue(&[b"RESTORE", key, time_to_live, dump, b"REPLACE"]),
+            None => to.queue(&[b"UNLINK", key]),
+        }
+        TIMES.iter().zip(times).for_each(|(set, time)| match time {
+            Some(time) => to.queue(&[b"ZADD", set, time, key]),
+            None => to.queue(&[b"ZREM", set, key]),
         });
-        commands.extend(TIMES.iter().zip(times).map(|(set, time)| match time {
-            Some(time) => vec![&b"ZADD"[..], set, time, key],
-            None => vec![&b"ZREM"[..], set, key],
-        }));
     }
-    to.ask_many(&commands)?.iter().try_for_each(|frame| string(frame).map(drop))
+    to.ask_queued(|frame| string(frame).map(drop)).map(drop)
 }
 
 /// Returns the content of a reply; `None`: null.

@@ -17,7 +17,7 @@ use super::session::HealingSession;
 use super::warming::Warmer;
 use crate::cluster::environment::Environment;
 use crate::cluster::fill::keys_in;
-use crate::cluster::member_calls::{hints_question, list_hints};
+use crate::cluster::member_calls::{are_all, hints_question, list_hints};
 use crate::connection::conversation::Conversation;
 use crate::control::MissingData;
 use crate::control::write_pause::Place;
@@ -130,6 +130,9 @@ impl Healer {
             return Ok(());
         }
         let (own, has_redis) = (Place::of(topology.own()), environment.settings().protocol == Protocol::Resp);
+        if wanted.heals || wanted.is_back {
+            control.set_confirmed(false);
+        }
         if has_redis {
             self.watch_datastore(environment, &own);
             if std::mem::take(&mut wanted.is_back)
@@ -165,6 +168,8 @@ impl Healer {
             return Ok(());
         }
         wanted.heals |= behind.iter().any(|(place, _)| *place == own);
+        let has_all_links = || topology.nodes().skip(1).all(|(_, node)| environment.peer(node).has_links);
+        wanted.heals |= !control.is_confirmed() && has_all_links();
         if wanted == PendingTasks::default() || !control.may_heal() {
             return Ok(());
         }
@@ -186,7 +191,7 @@ impl Healer {
             }
             Err(why) => {
                 environment.stats().bump(Stat::heal_failures);
-                if why != self.reported {
+                if why != self.reported && !topology.has_one_copy() {
                     tracing::warn!(
                         "this node's datastore may lack writes that other replicas have: {why}; it is tried again"
                     );
@@ -355,6 +360,7 @@ fn heal(
 ) -> Result<(), String> {
     let mut session = HealingSession::open(environment)?;
     if session.members.is_empty() {
+        environment.control().set_confirmed(are_all(environment, &[]));
         return Ok(());
     }
     let stats = environment.stats();
@@ -364,10 +370,13 @@ fn heal(
         tracing::info!("{keys} keys were copied from other replicas, because this node had missed writes");
     }
     compare_if_unknown(&mut session, tasks, wanted.repair == Some(ComparisonJob::Rebuild), lacks_sources)?;
-    match session.postponed.len() {
-        0 => Ok(()),
-        count => Err(format!("{count} keys are complete only at replicas that cannot be read now")),
+    if let count @ 1.. = session.postponed.len() {
+        return Err(format!("{count} keys are complete only at replicas that cannot be read now"));
     }
+    if are_all(environment, &session.members) {
+        environment.control().set_confirmed(true);
+    }
+    Ok(())
 }
 
 /// Other nodes know that this one has missed writes, but not of which keys.

@@ -4,10 +4,12 @@
 //! Beyond the limits a replica's keys are dropped, and only their hashes stay. The replica must then be compared to find the keys, but it is
 //! still known to be complete for all others. Without that, two sides of a long partition could not tell which of them wrote a key.
 
-use std::collections::HashMap;
+mod keys;
+
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use self::keys::MissedKeys;
 use super::hint_log::{self, HintRecord};
 use crate::control::write_pause::Place;
 
@@ -62,6 +64,16 @@ impl MissedAt {
 
     pub fn is_of_any_key(self) -> bool {
         self.perhaps == u64::MAX
+    }
+
+    /// The form in which nodes send it: both times, big-endian.
+    pub fn to_bytes(self) -> [u8; 16] {
+        (u128::from(self.certainly) << 64 | u128::from(self.perhaps)).to_be_bytes()
+    }
+
+    pub fn from_bytes(bytes: [u8; 16]) -> MissedAt {
+        let both = u128::from_be_bytes(bytes);
+        MissedAt { certainly: (both >> 64) as u64, perhaps: both as u64 }
     }
 
     fn last(self) -> u64 {
@@ -127,7 +139,7 @@ impl Backlog {
 #[derive(Default)]
 struct ReplicaHints {
     place: Place,
-    keys: HashMap<Box<[u8]>, MissedAt>,
+    keys: MissedKeys,
     /// Sorted. If the replica must be rebuilt and there are none, any key may differ.
     dropped: Vec<KeyHash>,
     backlog: Backlog,
@@ -143,13 +155,13 @@ impl ReplicaHints {
     }
 
     /// Returns the keys that are not kept any more.
-    fn set_unknown(&mut self, cause: UnknownCause, now: u64) -> HashMap<Box<[u8]>, MissedAt> {
+    fn set_unknown(&mut self, cause: UnknownCause, now: u64) -> MissedKeys {
         if self.backlog.is_empty() {
             self.backlog.since = now;
         }
         (self.backlog.unknown_at, self.backlog.cause) = (now, self.backlog.cause.max(Some(cause)));
         if cause != UnknownCause::MissedWrites {
-            return HashMap::new();
+            return MissedKeys::default();
         }
         (self.backlog.keys, self.backlog.bytes) = (0, 0);
         std::mem::take(&mut self.keys)
@@ -165,13 +177,10 @@ impl ReplicaHints {
     }
 
     fn remove(&mut self, key: &[u8]) -> bool {
-        let is_there = self.keys.remove(key).is_some();
+        let is_there = self.keys.remove(key);
         if is_there {
             self.backlog.bytes -= key.len() + HINT_BYTES;
             self.backlog.keys = self.keys.len();
-        }
-        if self.keys.is_empty() {
-            self.keys = HashMap::new();
         }
         if self.backlog.is_empty() {
             self.backlog.since = 0;
@@ -303,14 +312,22 @@ impl Hints {
     /// Returns some of the keys.
     pub fn some(&self, place: &Place, max: usize) -> Vec<Box<[u8]>> {
         let book = self.lock();
-        book.find(place).map_or_else(Vec::new, |replica| replica.keys.keys().take(max).cloned().collect())
+        book.find(place)
+            .map_or_else(Vec::new, |replica| replica.keys.iter().take(max).map(|(key, _)| key.into()).collect())
     }
 
     /// Returns the replicas that have missed writes of this key.
     pub fn behind(&self, key: &[u8]) -> Vec<(Place, MissedAt)> {
-        let book = self.lock();
-        let all = book.replicas.iter().map(|replica| (&replica.place, replica.missed_at(key)));
-        all.filter(|(_, at)| *at != MissedAt::default()).map(|(place, at)| (place.clone(), at)).collect()
+        self.behind_in(&[key]).into_iter().map(|(place, times)| (place, times[0])).collect()
+    }
+
+    /// Returns the replicas that have missed writes of any of these keys, with a time for each key.
+    pub fn behind_in(&self, keys: &[&[u8]]) -> Vec<(Place, Vec<MissedAt>)> {
+        let of_replica = |replica: &ReplicaHints| {
+            let times: Vec<_> = keys.iter().map(|key| replica.missed_at(key)).collect();
+            times.iter().any(|at| *at != MissedAt::default()).then(|| (replica.place.clone(), times))
+        };
+        self.lock().replicas.iter().filter(|replica| !replica.backlog.is_empty()).filter_map(of_replica).collect()
     }
 
     /// The replica has these keys now as the others have them.
@@ -434,7 +451,7 @@ impl HintTable {
                 };
                 hint_log::write(place, record, &mut out);
             }
-            for (key, at) in &replica.keys {
+            for (key, at) in replica.keys.iter() {
                 let (at, is_certain) = (at.last(), at.certainly != 0);
                 hint_log::write(place, HintRecord::Missed { key, at, is_certain }, &mut out);
             }
@@ -464,29 +481,30 @@ impl HintTable {
     }
 
     fn add_key(&mut self, place: &Place, key: Box<[u8]>, is_certain: bool, now: u64) {
-        let is_known = self.of(place).keys.contains_key(&key);
+        let at = MissedAt::new(now, is_certain);
         // The file has the key already. The time matters only if all replicas miss writes.
-        if !is_known {
-            let needed = key.len() + HINT_BYTES;
-            while self.bytes() + needed > self.limits.bytes_max {
-                let largest = self.replicas.iter().max_by_key(|replica| replica.backlog.bytes);
-                let largest = largest.filter(|largest| largest.backlog.bytes > 0).map(|largest| largest.place.clone());
-                let Some(other) = largest.filter(|largest| largest != place) else {
-                    self.counts.dropped += 1;
-                    return self.drop_keys(place, &[hash(&key)], now);
-                };
-                self.drop_keys(&other, &[], now);
-            }
-            self.counts.recorded += 1;
-            self.unsaved.write(place, HintRecord::Missed { key: &key, at: now, is_certain });
-            self.of(place).backlog.bytes += needed;
+        if let Some(known) = self.of(place).keys.get_mut(&key) {
+            *known = known.or(at);
+            return;
         }
+        let needed = key.len() + HINT_BYTES;
+        while self.bytes() + needed > self.limits.bytes_max {
+            let largest = self.replicas.iter().max_by_key(|replica| replica.backlog.bytes);
+            let largest = largest.filter(|largest| largest.backlog.bytes > 0).map(|largest| largest.place.clone());
+            let Some(other) = largest.filter(|largest| largest != place) else {
+                self.counts.dropped += 1;
+                return self.drop_keys(place, &[hash(&key)], now);
+            };
+            self.drop_keys(&other, &[], now);
+        }
+        self.counts.recorded += 1;
+        self.unsaved.write(place, HintRecord::Missed { key: &key, at: now, is_certain });
         let replica = self.of(place);
         if replica.backlog.is_empty() {
             replica.backlog.since = now;
         }
-        let missed_at = replica.keys.entry(key).or_default();
-        *missed_at = missed_at.or(MissedAt::new(now, is_certain));
+        replica.keys.insert(key, at);
+        replica.backlog.bytes += needed;
         replica.backlog.keys = replica.keys.len();
     }
 
@@ -506,7 +524,7 @@ impl HintTable {
         }
         let keys = replica.set_unknown(UnknownCause::MissedWrites, now);
         replica.dropped.reserve_exact(keys.len() + more.len());
-        replica.dropped.extend(keys.keys().map(|key| hash(key)).chain(more.iter().copied()));
+        replica.dropped.extend(keys.iter().map(|(key, _)| hash(key)).chain(more.iter().copied()));
         // The stable sort makes use of the part that is sorted.
         replica.dropped.sort_by_key(|hash| u32::from_be_bytes(*hash));
         replica.dropped.dedup();

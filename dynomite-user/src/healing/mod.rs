@@ -34,6 +34,11 @@
 //! If anything fails before step 5, the hints are still there, and the keys are copied again. A member that R cannot reach cannot write to
 //! R either: it keeps a hint for what it writes meanwhile, so the key is copied again. That is why R's own node does this, and no other.
 //!
+//! A write on a connection that its sender has given up is not counted in step 1. `control::generations` keeps it from arriving after the copy.
+//!
+//! The hints of a member that is away are missing in step 2. A replica that has come back meanwhile looks complete although it may not be, so it
+//! is the last choice until it has asked all members (`Control::is_confirmed`).
+//!
 //! If every replica of a key has missed writes, or did not answer in time, the state that most of them have is taken. If there is none, it is that
 //! of the replica whose last missed write is the oldest, since it has got all later ones. All replicas with another state get a hint.
 //!

@@ -7,9 +7,10 @@ use super::catch_up::{CatchUpError, Healed, Key};
 use super::copy::{Batch, CopyTarget};
 use super::functions;
 use crate::cluster::environment::Environment;
-use crate::cluster::member_calls::{CalledMember, Pause, call_members, list_hints, pause_limit, tell};
+use crate::cluster::member_calls::{CalledMember, Pause, are_all, call_members, list_hints, pause_limit, tell};
 use crate::connection::conversation::Conversation;
 use crate::control::write_pause::{PauseScope, Place};
+use crate::moment::Moment;
 use crate::ring::PeerId;
 use crate::stats::Stat;
 
@@ -17,8 +18,8 @@ use crate::stats::Stat;
 const BATCH_MAX: usize = 2000;
 /// With so few keys a batch takes as long as the questions to all members, whatever the keys hold.
 const BATCH_SMALL: usize = 100;
-/// Keys that are asked for at once.
-const LISTED: usize = 2000;
+/// After a delay the rate may exceed its limit until this much time is made up.
+const BURST: Duration = Duration::from_millis(200);
 /// Two nodes that copy the same keys take turns. The time between two attempts grows with the time that a node has waited.
 const BUSY_PAUSE_MIN: Duration = Duration::from_millis(2);
 const BUSY_PAUSE_MAX: Duration = Duration::from_millis(200);
@@ -33,8 +34,12 @@ pub struct HealingSession<'a> {
     pub own: Conversation,
     /// Members from which keys can be copied although clients do not read them.
     unread_sources: Vec<PeerId>,
+    /// Members for which an absent one may have hints.
+    unconfirmed: Vec<PeerId>,
     pause_limit: Duration,
     size: usize,
+    /// When the limit of the rate allows the next batch.
+    next_at: Moment,
     /// Keys whose newest state cannot be reached now.
     pub postponed: BTreeSet<Key>,
 }
@@ -43,16 +48,25 @@ impl<'a> HealingSession<'a> {
     pub fn open(environment: &'a dyn Environment) -> Result<HealingSession<'a>, String> {
         let (mut members, place) = (call_members(environment)?, Place::of(environment.topology().own()));
         let asked = environment.now();
-        let answers = tell(&mut members, &place, "source")?.into_iter().zip(&members);
+        let has_all = are_all(environment, &members);
+        let mut answering = |question, expected: &str| -> Result<Vec<PeerId>, String> {
+            let answers = tell(&mut members, &place, question)?.into_iter().zip(&members);
+            Ok(answers.filter(|(answer, _)| answer == expected).map(|(_, member)| member.peer).collect())
+        };
+        let unread_sources = answering("source", "1")?;
+        let pause_limit = pause_limit(environment.now().since(asked));
+        let unconfirmed = if has_all { Vec::new() } else { answering("confirmed", "0")? };
         Ok(HealingSession {
             environment,
             place,
             c_node: None,
-            pause_limit: pause_limit(environment.now().since(asked)),
-            unread_sources: answers.filter(|(answer, _)| answer == "1").map(|(_, member)| member.peer).collect(),
+            pause_limit,
+            unread_sources,
+            unconfirmed,
             members,
             own: environment.datastore().map_err(|error| format!("this node's datastore: {error}"))?,
             size: BATCH_SMALL,
+            next_at: environment.now(),
             postponed: BTreeSet::new(),
         })
     }
@@ -81,8 +95,13 @@ impl<'a> HealingSession<'a> {
     }
 
     pub fn reconnect(&mut self) -> Result<(), String> {
-        HealingSession { members: self.members, own: self.own, unread_sources: self.unread_sources, .. } =
-            HealingSession::open(self.environment)?;
+        HealingSession {
+            members: self.members,
+            own: self.own,
+            unread_sources: self.unread_sources,
+            unconfirmed: self.unconfirmed,
+            ..
+        } = HealingSession::open(self.environment)?;
         Ok(())
     }
 
@@ -116,7 +135,6 @@ impl<'a> HealingSession<'a> {
                 self.reconnect()?;
             }
             let (some, rest) = keys.split_at(self.size.min(keys.len()));
-            let started = self.environment.now();
             let mut batch = self.batch(some);
             let result = batch.run(some);
             let is_quick = batch.was_quick() || self.size < BATCH_SMALL;
@@ -126,9 +144,7 @@ impl<'a> HealingSession<'a> {
                     copied += number;
                     self.environment.stats().add(Stat::keys_healed, number as u64);
                     self.size = if is_quick { self.size.max(some.len() * 2) } else { (self.size / 2).max(BATCH_SMALL) };
-                    let pace = number as f64 / f64::from(self.environment.settings().keys_per_second);
-                    let taken = self.environment.now().since(started);
-                    self.environment.sleep(Duration::from_secs_f64(pace).saturating_sub(taken));
+                    self.pace(number);
                     (keys, busy_since) = (rest, self.environment.now());
                 }
                 Err(CatchUpError::Busy) => {
@@ -149,6 +165,14 @@ impl<'a> HealingSession<'a> {
         Ok(copied)
     }
 
+    /// Waits as long as the limit of the rate requires after so many keys.
+    fn pace(&mut self, keys: usize) {
+        let (now, rate) = (self.environment.now(), f64::from(self.environment.settings().keys_per_second));
+        let unused = now.since(self.next_at).saturating_sub(BURST);
+        self.next_at = self.next_at + unused + Duration::from_secs_f64(keys as f64 / rate);
+        self.environment.sleep(self.next_at.since(now));
+    }
+
     /// Returns true if keys can be copied from this member.
     pub fn is_source(&self, peer: PeerId) -> bool {
         let view = self.environment.topology().node(peer).map(|node| self.environment.peer(node)).unwrap_or_default();
@@ -167,16 +191,17 @@ impl<'a> HealingSession<'a> {
         let scope = PauseScope::of(keys.iter().map(|key| environment.token(key)).collect());
         let pause =
             Pause { id: environment.random().max(1), place: self.place.clone(), scope, limit: self.pause_limit };
-        Batch::new(environment, pause, readable, &mut self.members, &mut self.own, target)
+        Batch::new(environment, pause, readable, &self.unconfirmed, &mut self.members, &mut self.own, target)
     }
 
     /// Returns some keys for which there are hints, here or at another node.
     fn listed(&mut self) -> Result<Vec<Key>, String> {
-        let max = LISTED + self.postponed.len();
+        // Members list the postponed keys again.
+        let max = (2 * self.size.max(BATCH_SMALL) + self.postponed.len()).min(BATCH_MAX) + self.postponed.len();
         let mut keys: BTreeSet<Key> = self.environment.control().hints().some(&self.place, max).into_iter().collect();
         for (_, listed) in list_hints(&mut self.members, &self.place, max)? {
             keys.extend(listed);
         }
-        Ok(keys.into_iter().filter(|key| !self.postponed.contains(key)).take(LISTED).collect())
+        Ok(keys.into_iter().filter(|key| !self.postponed.contains(key)).take(BATCH_MAX).collect())
     }
 }

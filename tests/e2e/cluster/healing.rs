@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use dynomite_tests::peer::{EXECUTE, message};
+use dynomite_tests::resp::words;
 use dynomite_tests::until::holds_within;
 use dynomite_tests::{Client, Cluster, Random, SetOnDrop, Shape, Value, random, until};
 
@@ -428,4 +430,34 @@ fn no_datastore_of_a_new_cluster_is_taken_for_one_that_has_lost_its_data() {
         until("it has no hints", || member.node.get("/v1/hints").contains("[]"));
         assert!(!member.node.log().contains("has no data"), "{}", member.node.log());
     }
+}
+
+/// The only hint for the second node is at the first one, which is down.
+#[test]
+fn a_replica_that_could_not_ask_all_members_is_the_last_source() {
+    let Some(mut cluster) = Cluster::start(Shape::redis(1, 4, 1).line("compare_percent: 0")) else { return };
+    let mut peer = Client::connect(cluster.members[3].node.peer_address());
+    until("the last node has asked all members", || {
+        peer.send(&message(EXECUTE, 1, true, &words("DYNO_HINTS dc rack 0 confirmed")));
+        peer.message().payload == Value::Integer(1)
+    });
+    let mut datastores = cluster.datastores();
+    for datastore in &mut datastores {
+        datastore.ask("SET n 0");
+    }
+    cluster.members[1].node.kill();
+    cluster.client(0).ask("INCR n");
+    until("the others have the write", || datastores[2..].iter_mut().all(|other| other.ask("GET n").text() == "1"));
+    cluster.members[0].node.kill();
+    cluster.members[1].node.restart();
+    until("the second node is read", || cluster.members[1].node.get("/state/get_state").contains("NORMAL"));
+    cluster.members[2].node.kill();
+    until("the second node gets writes", || {
+        cluster.client(3).ask("SET other 1");
+        datastores[1].ask("GET other").text() == "1"
+    });
+    cluster.client(3).ask("INCRBY n 10");
+    cluster.members[2].node.restart();
+    until("the key is copied", || datastores[2].ask("GET n").text() != "1");
+    assert_eq!(datastores[2].ask("GET n").text(), "11");
 }

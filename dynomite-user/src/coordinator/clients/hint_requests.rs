@@ -3,8 +3,8 @@
 //! `dyno_hints <datacenter> <rack> <token> <what> …`, where the place is that of the replica which has missed writes:
 //!
 //! - `list <count>`: how many keys there are, their bytes, since when, when writes of unknown keys were missed (0: never) and why, and some of the keys
-//! - `behind <key> …`: which replicas have missed writes of these keys, this one included: the key's number, the place, when
-//!   it certainly did, when it perhaps did
+//! - `behind <key> …`: which replicas have missed writes of these keys, this one included: for each its place, and one
+//!   word with a `MissedAt` for each key
 //! - `remove <pause> <key> …`: the replica has these keys now. Only while this pause of writes is on
 //! - `remove_all <pause>`: the same for all keys
 //! - `compared <time>`: it was compared after writes of unknown keys were missed at this time
@@ -12,6 +12,7 @@
 //! - `offer`: the asking node has hints for this one
 //! - `reaches`: whether the asked node has a link to that place
 //! - `source`: this connection copies keys. Returns 1 if it may do so although the asked node is not read
+//! - `confirmed`: 0 if a member that is away may have hints for the asked node (`Control::is_confirmed`)
 //! - `catches_up`: the replica was away. It copies what it has missed, and is not read until then
 
 use crate::control::write_pause::Place;
@@ -23,7 +24,7 @@ use crate::protocol::resp::encode;
 use dynomite_common::token::Token;
 
 /// Each entry in the reply to `behind` has so many words.
-pub const BEHIND_WORDS: usize = 6;
+pub const BEHIND_WORDS: usize = 4;
 /// Keys in one reply.
 const KEYS_MAX: usize = 10_000;
 
@@ -65,16 +66,11 @@ impl Coordinator {
                 keys.iter().for_each(|key| encode::bulk(key, out));
             }
             "behind" => {
-                let behind = arguments.enumerate().flat_map(|(number, key)| {
-                    hints.behind(key).into_iter().map(move |(replica, at)| (number, replica, at))
-                });
-                let behind: Vec<_> = behind.collect();
+                let behind = hints.behind_in(&arguments.collect::<Vec<_>>());
                 encode::array_head(behind.len() * BEHIND_WORDS, out);
-                for (number, Place { datacenter, rack, token }, at) in behind {
-                    let (token, certainly, perhaps) = (token.0, at.certainly, at.perhaps);
-                    let numbers = [token.to_string(), certainly.to_string(), perhaps.to_string()];
-                    let words = [number.to_string(), datacenter, rack].into_iter().chain(numbers);
-                    words.for_each(|word| encode::bulk(word.as_bytes(), out));
+                for (Place { datacenter, rack, token }, times) in behind {
+                    [datacenter, rack, token.0.to_string()].iter().for_each(|word| encode::bulk(word.as_bytes(), out));
+                    encode::bulk(times.iter().map(|at| at.to_bytes()).collect::<Vec<_>>().as_flattened(), out);
                 }
             }
             "remove" => {
@@ -111,6 +107,7 @@ impl Coordinator {
                 client_mut(&mut self.clients, client)?.copies_keys = true;
                 encode::integer(i64::from(self.control.is_source_only()), out);
             }
+            "confirmed" => encode::integer(i64::from(self.control.is_confirmed()), out),
             "catches_up" => {
                 self.control.note_catching_up(place);
                 encode::status("OK", out);
@@ -129,7 +126,7 @@ mod tests {
     use crate::coordinator::Requester;
     use crate::coordinator::plan::route::{Origin, RouteSettings};
     use crate::coordinator::testing::{ask, coordinator};
-    use crate::healing::hints::Missed;
+    use crate::healing::hints::{Missed, MissedAt};
     use crate::moment::Moment;
     use std::sync::Arc;
     use std::time::Duration;
@@ -175,7 +172,8 @@ mod tests {
         check("dyno_hints a r2 0 list 10", "=1 65 5 0 0 k");
         check("dyno_hints a r9 0 list 10", "=0 0 0 0 0");
         // Without its own hints the replica would take itself for the most complete one, and keep its old values.
-        check("dyno_hints a r2 0 behind x k", "=1 a r2 0 5 0 1 a r3 0 5 0");
+        let times = String::from_utf8([0, 5].map(|at| MissedAt::new(at, true).to_bytes()).concat()).unwrap();
+        check("dyno_hints a r2 0 behind x k", &format!("=a r2 0 {times} a r3 0 {times}"));
         check("dyno_hints a r2 0 remove 7 k", "=:0");
         control.pause_writes(
             7,

@@ -24,6 +24,9 @@ const RETRY: Duration = Duration::from_secs(10);
 /// The file is rewritten if most of it is about keys that are healed.
 const BYTES_MIN: u64 = 1 << 20;
 const BYTES_PER_HINT_BYTE: u64 = 4;
+/// Workers cannot use the hints while these are encoded for a new file. Below this size it waits until almost all are healed.
+const BYTES_LARGE: u64 = 64 << 20;
+const FEW_HINT_BYTES: u64 = 64 << 10;
 
 /// Loads what was saved, and saves what is added from now on. Without a directory hints are only in memory. A file that is damaged, or
 /// could not be written before the node was killed, has lost hints: `Hints::is_damaged`.
@@ -133,7 +136,11 @@ impl Saved {
             self.file.sync_data()?;
             (self.synced, self.is_synced) = (Instant::now(), true);
         }
-        if self.bytes > BYTES_MIN.max(hints.bytes() as u64 * BYTES_PER_HINT_BYTE) {
+        let bytes_max = match hints.bytes() as u64 {
+            ..FEW_HINT_BYTES => BYTES_MIN,
+            hint_bytes => BYTES_LARGE.max(hint_bytes * BYTES_PER_HINT_BYTE),
+        };
+        if self.bytes > bytes_max {
             *self = Saved::rewrite_file(&self.path, hints)?;
         }
         Ok(())
