@@ -22,8 +22,10 @@ use crate::ring::topology::{Node, Rack};
 use crate::ring::{PeerId, Topology};
 use crate::stats::Stat;
 
-/// Keys that are compared at once.
-pub(super) const STEP: &str = "500";
+/// Keys that are compared at once. A datastore serves no client meanwhile, for about 8 µs a key.
+const STEP_MIN: u128 = 40;
+const URGENT_STEP_MIN: u128 = 100;
+const STEP_MAX: u128 = 500;
 /// A difference counts if it is still there after writes under way have arrived: so often and so long it is looked at again.
 const LOOKS: usize = 2;
 const BETWEEN_LOOKS: Duration = Duration::from_millis(30);
@@ -77,6 +79,14 @@ pub struct Pass<'a> {
     pub restores: bool,
     /// This rack is right wherever replicas differ.
     pub from: Option<&'a RackName>,
+}
+
+impl Pass<'_> {
+    /// Returns how many keys are compared at once: so many that a step and its rest take about four round trips.
+    pub(super) fn step(self, round_trip: Duration) -> String {
+        let keys = round_trip.as_micros() * u128::from(self.percent) / 200;
+        keys.clamp(if self.is_urgent { URGENT_STEP_MIN } else { STEP_MIN }, STEP_MAX).to_string()
+    }
 }
 
 /// Does the tasks that cannot wait for the end of a pass, which may take hours. Returns false if the pass is to end.
@@ -141,11 +151,11 @@ impl HealingSession<'_> {
         found: &mut PassResult,
         meanwhile: UrgentTasks<'_>,
     ) -> Result<bool, String> {
-        let mut cursor = b"0".to_vec();
+        let (mut cursor, count) = (b"0".to_vec(), pass.step(self.round_trip));
         let (mut collected, mut judged_at) = (BTreeMap::<_, Vec<Key>>::new(), self.environment.now());
         while self.may_go_on() {
             let step = self.begin_step();
-            let (next, keys) = self.node(from)?.scan(&cursor, STEP).map_err(|error| named(from, &error))?;
+            let (next, keys) = self.node(from)?.scan(&cursor, &count).map_err(|error| named(from, &error))?;
             let topology = self.environment.topology();
             let right = pass.from.map(|rack| rack.nodes(&topology));
             let mut by_pair: BTreeMap<(PeerId, PeerId), Vec<Key>> = BTreeMap::new();
@@ -275,7 +285,7 @@ impl HealingSession<'_> {
 
     /// Returns false if a replica has few keys, and this node has all of them that are in its range.
     pub(super) fn may_lack_keys_of(&mut self, peer: PeerId) -> Result<bool, String> {
-        let (next, keys) = self.node(peer)?.scan(b"0", STEP).map_err(|error| named(peer, &error))?;
+        let (next, keys) = self.node(peer)?.scan(b"0", &STEP_MAX.to_string()).map_err(|error| named(peer, &error))?;
         let topology = self.environment.topology();
         let is_own = |key: &Vec<u8>| in_order(&topology, self.environment.token(key)).contains(&PeerId::SELF);
         let keys = keys.into_iter().filter(|key| is_compared(key) && is_own(key)).map(Key::from).collect();
@@ -293,7 +303,7 @@ impl HealingSession<'_> {
             let fields = value_of(&info, command).unwrap_or_default();
             fields.split(',').find_map(|field| field.strip_prefix("usec=")?.parse().ok()).unwrap_or(0)
         };
-        Duration::from_micros(usec("cmdstat_eval") + usec("cmdstat_scan"))
+        Duration::from_micros(usec("cmdstat_eval") + usec("cmdstat_scan") + usec("cmdstat_info"))
     }
 
     /// Begins a step, after which the datastore may `rest`.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::catch_up::Key;
 use super::compare::{differ, expires, is_compared, is_partial, shown};
 use super::copy::string;
-use super::pass::{Pass, STEP, in_order, named, other_racks};
+use super::pass::{Pass, in_order, named, other_racks};
 use super::restarts::{RECENT_SECONDS, uptime};
 use super::session::HealingSession;
 use crate::cluster::environment::Environment;
@@ -119,10 +119,10 @@ impl HealingSession<'_> {
         pass: Pass<'_>,
         progress: &mut RebuildProgress<'_>,
     ) -> Result<(), String> {
-        let mut cursor = b"0".to_vec();
+        let (mut cursor, count) = (b"0".to_vec(), pass.step(self.round_trip));
         while self.may_go_on() {
             let step = self.begin_step();
-            let (next, keys) = self.node(from)?.scan(&cursor, STEP).map_err(|error| named(from, &error))?;
+            let (next, keys) = self.node(from)?.scan(&cursor, &count).map_err(|error| named(from, &error))?;
             progress.scanned += keys.len() as u64;
             let mut by_source: BTreeMap<PeerId, Vec<Key>> = BTreeMap::new();
             for key in keys.into_iter().filter(|key| is_compared(key)) {

@@ -36,7 +36,8 @@ pub struct HealingSession<'a> {
     unread_sources: Vec<PeerId>,
     /// Members for which an absent one may have hints.
     unconfirmed: Vec<PeerId>,
-    pause_limit: Duration,
+    /// To the farthest member.
+    pub round_trip: Duration,
     size: usize,
     /// When the limit of the rate allows the next batch.
     next_at: Moment,
@@ -54,13 +55,13 @@ impl<'a> HealingSession<'a> {
             Ok(answers.filter(|(answer, _)| answer == expected).map(|(_, member)| member.peer).collect())
         };
         let unread_sources = answering("source", "1")?;
-        let pause_limit = pause_limit(environment.now().since(asked));
+        let round_trip = environment.now().since(asked);
         let unconfirmed = if has_all { Vec::new() } else { answering("confirmed", "0")? };
         Ok(HealingSession {
             environment,
             place,
             c_node: None,
-            pause_limit,
+            round_trip,
             unread_sources,
             unconfirmed,
             members,
@@ -189,8 +190,12 @@ impl<'a> HealingSession<'a> {
         };
         readable.extend([PeerId::SELF, target.peer()]);
         let scope = PauseScope::of(keys.iter().map(|key| environment.token(key)).collect());
-        let pause =
-            Pause { id: environment.random().max(1), place: self.place.clone(), scope, limit: self.pause_limit };
+        let pause = Pause {
+            id: environment.random().max(1),
+            place: self.place.clone(),
+            scope,
+            limit: pause_limit(self.round_trip),
+        };
         Batch::new(environment, pause, readable, &self.unconfirmed, &mut self.members, &mut self.own, target)
     }
 
