@@ -60,8 +60,10 @@ impl Flight {
     /// Every replica has replied or failed. The record of a removal is deleted later if no replica needs it any more.
     ///
     /// A replica without a record is assumed to have missed the write, and gets the value from others. So the record
-    /// must exist as long as any replica may still have the value: all voting racks must have confirmed the removal,
-    /// and one rack of each other datacenter. That rack keeps its record for a day, and repairs the other racks there.
+    /// must exist as long as any replica may still have the value: all of them must have confirmed the removal.
+    ///
+    /// A datacenter that gets only a copy keeps its records for a day, so this one does, too. Otherwise it would acknowledge a write
+    /// of a node whose clock is behind, which that datacenter skips, and the removal would come back from there.
     pub(super) fn end_rewritten(&mut self, repair: &Repair, fan: &FanOut, cx: &mut Context<'_, impl Effects>) {
         if !repair.rewrite.is_read() {
             self.repair_state.writing.end(repair);
@@ -76,8 +78,7 @@ impl Flight {
         let targets = || fan.gather.plan().targets.iter();
         let voters = targets().filter(|target| target.role == TargetRole::Vote);
         let confirmed = fan.gather.answers().filter(|(_, reply)| repair.is_confirmed_by(reply)).count();
-        let far = targets().filter(|target| target.role == TargetRole::Copy).count();
-        if confirmed < voters.clone().count() || repair.confirmed_far < far {
+        if confirmed < voters.clone().count() || targets().any(|target| target.role == TargetRole::Copy) {
             return;
         }
         let script_call = ScriptCall::new(repair.script_call.call.cleanup());
@@ -249,7 +250,6 @@ fn needed_repair(fan: &mut FanOut) -> Option<NeededRepair> {
         tries: 1,
         is_recheck: true,
         repaired: SmallVec::new(),
-        confirmed_far: 0,
     };
     let recheck = Box::new(fan.again(again, Vec::new()));
     if is_tie && !repair.is_recheck {

@@ -81,7 +81,6 @@ impl Coordinator {
             tries: 1,
             is_recheck: false,
             repaired: SmallVec::new(),
-            confirmed_far: 0,
         }))
     }
 }
@@ -214,7 +213,6 @@ impl Flight {
             tries: repair.tries + 1,
             is_recheck: false,
             repaired: SmallVec::new(),
-            confirmed_far: 0,
         };
         let fan = fan.again(again, cx.buffers.empty());
         cx.stats.bump(Stat::write_retries);

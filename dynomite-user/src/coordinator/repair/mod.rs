@@ -25,7 +25,7 @@ use std::collections::{BTreeSet, VecDeque};
 use smallvec::SmallVec;
 
 use crate::coordinator::effects::{Ask, Dialect};
-use crate::coordinator::plan::route::{self, TargetRole};
+use crate::coordinator::plan::route;
 use crate::coordinator::run::fan_out::FanOut;
 use crate::coordinator::run::gather::{Gather, Outcome};
 use crate::moment::Moment;
@@ -50,8 +50,6 @@ pub(super) struct Repair {
     is_recheck: bool,
     /// Replicas, by their numbers, that were sent the value of this time.
     repaired: SmallVec<[(u8, u64); 4]>,
-    /// Other datacenters in which a replica has confirmed this write.
-    confirmed_far: usize,
 }
 
 /// The tokens of the request's keys. A write of several keys has one time.
@@ -219,11 +217,6 @@ impl Repair {
         reply: Reply<'a>,
         repair_state: &RepairState,
     ) -> (Outcome, Reply<'a>) {
-        if let Some(repair) = &mut fan.repair
-            && fan.gather.plan().role_of(usize::from(number)) == TargetRole::Copy
-        {
-            repair.confirmed_far += usize::from(repair.is_confirmed_by(&reply));
-        }
         let overtaken = fan.repair.as_ref().filter(|repair| repair_state.writing.is_overtaken_at(repair, reply));
         match overtaken {
             None => (fan.gather.on_reply(number, reply), reply),

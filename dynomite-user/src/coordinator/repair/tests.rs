@@ -523,17 +523,16 @@ fn a_removal_that_all_have_seen_is_forgotten() {
     world.ends(&[]);
 }
 
-/// A datacenter that missed the removal still has the value: without the record it would be copied back from there.
+/// That datacenter keeps its record, or still has the value.
 #[test]
-fn a_removal_is_not_forgotten_before_another_datacenter_has_confirmed_it() {
-    for (answer, forgotten) in [(&b":1\r\n"[..], true), (b"-LOADING\r\n", false)] {
+fn a_removal_is_not_forgotten_if_another_datacenter_gets_only_a_copy() {
+    for answer in [&b":1\r\n"[..], b"-LOADING\r\n"] {
         let mut world = World::new("a/r1:0 a/r2:0 b/x:0 b/y:0", ConsistencyLevel::DcQuorum);
         world.ask("del k");
         world.reply(0, b":1\r\n");
         world.reply(1, b":1\r\n");
         world.all(answer);
-        let clean = "Clean 3 k +- CLEAN 0 1000";
-        assert_eq!(world.wait(2), if forgotten { format!("{clean} | 1:{clean}") } else { String::new() });
+        assert_eq!(world.wait(2), "");
     }
 }
 
