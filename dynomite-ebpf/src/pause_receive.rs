@@ -4,12 +4,14 @@
 use aya_ebpf::macros::socket_filter;
 use aya_ebpf::programs::SkBuffContext;
 
-/// Accepts a segment without bytes. A filter sees segments from their TCP header on; its length in words is the upper half
-/// of byte 12.
+const FIN: u8 = 1;
+
+/// Accepts a segment without bytes and without FIN, which TCP counts as a byte. A filter sees segments from their TCP header on; its
+/// length in words is the upper half of byte 12, and byte 13 has the flags.
 #[socket_filter]
 pub fn pause_receive(ctx: SkBuffContext) -> i64 {
-    match ctx.load::<u8>(12) {
-        Ok(offset) if ctx.len() == u32::from(offset >> 4) * 4 => i64::from(ctx.len()),
+    match ctx.load::<[u8; 2]>(12) {
+        Ok([offset, flags]) if ctx.len() == u32::from(offset >> 4) * 4 && flags & FIN == 0 => i64::from(ctx.len()),
         _ => 0,
     }
 }

@@ -1,13 +1,13 @@
 //! No data may arrive on a client's socket while it is handed over.
 
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::fd::AsFd;
 
 use dynomite_user::kernel::{DatastoreProtocol, FastPath, FastPathSettings};
 
 #[test]
-fn bytes_for_a_paused_socket_come_later() {
+fn bytes_and_fin_for_a_paused_socket_come_later() {
     let _alone = crate::alone();
     let Some(cgroup) = crate::cgroup() else { return };
     let settings = FastPathSettings {
@@ -31,4 +31,12 @@ fn bytes_for_a_paused_socket_come_later() {
     let mut byte = [0];
     (&node).read_exact(&mut byte).unwrap();
     assert_eq!(byte, *b"x");
+
+    let pause = path.pause_receive(node.as_fd()).unwrap();
+    client.shutdown(Shutdown::Write).unwrap();
+    node.set_nonblocking(true).unwrap();
+    assert!((&node).read(&mut [0]).is_err(), "a paused socket got FIN");
+    drop(pause);
+    node.set_nonblocking(false).unwrap();
+    assert_eq!((&node).read(&mut byte).unwrap(), 0);
 }
