@@ -13,7 +13,7 @@ use super::value::{
 use super::{Config, Platform};
 use crate::protocol::Protocol;
 use crate::tls::peers::Migration;
-use parsers::{HASHES, LEVELS, choose, interface, level, mbuf_size};
+use parsers::{HASHES, LEVELS, choose, directory, interface, level, mbuf_size};
 
 pub struct OptionRow {
     pub name: &'static str,
@@ -231,7 +231,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 |config, value| config.warm_time = Duration::from_secs(value.number());
             "hints_directory" Path, Absent("/var/lib/dynomite"),
                 "Where the node saves which replicas have missed writes of which keys. If unset, systemd's StateDirectory=, else they are in memory only.",
-                |config, value| config.hints_directory = Some(value.text().into());
+                |config, value| config.hints_directory = Some(directory(value.text())?);
             "hints_bytes_max" Bytes(0, 1 << 40), Is("67108864"),
                 "Memory for these hints. Beyond it replicas are compared with each other instead. 0: no hints.",
                 |config, value| config.hints_bytes_max = value.number();

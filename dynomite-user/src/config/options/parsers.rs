@@ -1,5 +1,7 @@
 //! Parsers and lists of names for single rows of the options table.
 
+use std::path::{Path, PathBuf};
+
 use crate::config::value::ValueError;
 use crate::coordinator::ConsistencyLevel;
 use crate::ring::hash::HashKind;
@@ -30,6 +32,14 @@ pub fn choose<T>(text: &str, parse: fn(&str) -> Option<T>, names: &[&str]) -> Re
 
 /// Linux' limit without the final zero.
 const INTERFACE_BYTES_MAX: usize = 15;
+
+/// It need not exist yet.
+pub fn directory(path: &str) -> Result<PathBuf, ValueError> {
+    match Path::new(path).is_file() {
+        true => Err(ValueError::Of(format!("is a file, not a directory: {path}"))),
+        false => Ok(path.into()),
+    }
+}
 
 /// A repeated name counts once.
 pub fn interface(known: &mut Vec<String>, name: &str) -> Result<(), ValueError> {
