@@ -433,8 +433,8 @@ dyn_o_mite:
     # true or false
     shortcut: false
 
-    # auto: clients on this machine reach the datastore without TCP. This changes their sockets: see docs/local-route.md.
-    # One of: auto, off
+    # auto: clients on this machine reach the datastore without TCP. This changes their sockets: see docs/local-route.md. ignore_fionread: also on kernels that break FIONREAD for them.
+    # One of: auto, ignore_fionread, off
     local_clients: off
 
     # A cgroup (version 2) that holds the datastore. Found from the mount table when not given.

@@ -8,7 +8,7 @@ use crate::places::Server;
 use crate::suite::{self, Claims, Task};
 use crate::{Args, hot_keys, machine, node};
 
-pub const LOCAL: &str = "kernel: {mode: required, local_clients: auto}";
+pub const LOCAL: &str = "kernel: {mode: required, local_clients: ignore_fionread}";
 pub const CONNECTIONS: [usize; 4] = [1, 8, 50, 200];
 pub const CLAIMS: Claims = Claims { server: 2, rate_min: Some(1.2), cpu_max: Some(0.8) };
 pub const HOT_CLAIMS: Claims = Claims { server: 2, rate_min: None, cpu_max: Some(0.4) };

@@ -13,7 +13,7 @@ use dynomite_tests::{Client, Datastore, Kind, Node, NodeOptions, Random, SetOnDr
 
 use crate::{Served, count, verdicts};
 
-pub const LOCAL: &str = "kernel: {mode: required, busy_clients_max: 1000000, local_clients: auto}";
+pub const LOCAL: &str = "kernel: {mode: required, busy_clients_max: 1000000, local_clients: ignore_fionread}";
 const HOT: &str = "hot_keys: {mode: auto, lease: 60000}";
 const NIL: &[u8] = b"$-1\r\n";
 
@@ -51,6 +51,19 @@ fn client_with_reply(node: &Node) -> Client {
         verdicts(node, "local_replied") > before || client.bytes(NIL.len()) != NIL
     });
     client
+}
+
+#[test]
+fn fionread_is_right_unless_the_operator_ignores_it() {
+    let _alone = crate::alone();
+    let Some((_datastore, mut node)) = crate::node(&["kernel: {mode: required, local_clients: auto}"]) else { return };
+    node.share = 0;
+    let mut client = Client::connect_nonblocking(node.address());
+    client.send(&words("PING"));
+    until("the reply is there", || client.stream().peek(&mut [0]).is_ok());
+    assert_eq!(rustix::io::ioctl_fionread(client.stream()), Ok(b"+PONG\r\n".len() as u64));
+    let document: serde_json::Value = serde_json::from_str(&node.get("/kernel")).expect("JSON");
+    assert!(document["local"]["why"].as_str().is_none_or(|why| why.contains("ignore_fionread")), "{document}");
 }
 
 #[test]

@@ -192,7 +192,7 @@ pub struct KernelOptions {
 
 impl KernelOptions {
     pub fn wants_local_clients(&self) -> bool {
-        self.local_clients == LocalClients::Auto
+        self.local_clients != LocalClients::Off
     }
 }
 

@@ -280,6 +280,8 @@ choices! {
     LocalClients {
         /// As far as the kernel passes the self-test.
         Auto = "auto",
+        /// Also if FIONREAD does not count what clients receive over TCP.
+        IgnoreFionread = "ignore_fionread",
         #[default]
         Off = "off",
     }

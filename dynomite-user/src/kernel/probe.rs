@@ -16,7 +16,7 @@ use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
 
 use super::guard::Guard;
-use super::selftest::{self, Coverage, Trial};
+use super::selftest::{self, Coverage, LocalPart, Trial};
 use super::{DatastoreProtocol, FastPath, FastPathSettings, FlowProgress, LoadError, sys};
 
 /// Why the fast path, or a part of it, is not available.
@@ -117,7 +117,18 @@ pub struct Proven {
     /// Their replies do, too.
     pub local_replies: Result<Vec<Trial>, Off>,
     // Held as long as the path is used.
+    /// Why FIONREAD is wrong for local clients, if it is.
+    fionread_fault: Option<Off>,
     _lock: Lock,
+}
+
+impl Proven {
+    /// Gives up the local route if FIONREAD is wrong for its clients.
+    pub fn require_fionread(&mut self) {
+        if let Some(fault) = self.fionread_fault.take().filter(|_| self.local_requests.is_ok()) {
+            self.local_requests = Err(fault);
+        }
+    }
 }
 
 /// So long a busy machine may take for what otherwise takes a millisecond.
@@ -188,18 +199,28 @@ pub fn start(
     let local_error = super::lock(&path.loaded.local_error).take();
     let local_requests = match local_error {
         _ if !settings.local_clients => Err(Off::Unwanted("kernel.local_clients is off")),
-        None => passed(selftest::run_local(&path, false)),
+        None => passed(selftest::run_local(&path, LocalPart::Requests)),
         Some(error) => Err(because(error)),
     };
-    let local_replies =
-        if local_requests.is_ok() { passed(selftest::run_local(&path, true)) } else { Err(Off::Unproven) };
+    let test_local =
+        |part| if local_requests.is_ok() { passed(selftest::run_local(&path, part)) } else { Err(Off::Unproven) };
+    let (fionread_fault, local_replies) = (test_local(LocalPart::Fionread).err(), test_local(LocalPart::Replies));
     path.forget();
     path.see(&cgroup).map_err(because)?;
     path.aim(settings.datastore, settings.language).map_err(|error| Off::Load(LoadError::NotMapped(error)))?;
     if sees_datastore(&path, greetings) == Some(false) {
         return Err(Off::Unseen(cgroup));
     }
-    Ok(Proven { path, datastore: settings.datastore, route, shortcut, local_requests, local_replies, _lock: lock })
+    Ok(Proven {
+        path,
+        datastore: settings.datastore,
+        route,
+        shortcut,
+        local_requests,
+        local_replies,
+        fionread_fault,
+        _lock: lock,
+    })
 }
 
 /// Programs and the daemon read each other's counters, each after incrementing its own. The atomic addition that BPF

@@ -109,9 +109,21 @@ pub fn run(path: &Arc<FastPath>, coverage: Coverage) -> Vec<Trial> {
     run_with_flows(path, coverage.select(trials::TRIALS, extended::TRIALS).copied())
 }
 
-/// Runs the tests of the local route for requests, or those for replies, up to the first failure.
-pub fn run_local(path: &Arc<FastPath>, replies: bool) -> Vec<Trial> {
-    let all = if replies { local::REPLIES } else { local::REQUESTS };
+/// A group of tests of the local route.
+#[derive(Clone, Copy)]
+pub enum LocalPart {
+    Requests,
+    Fionread,
+    Replies,
+}
+
+/// Runs tests of the local route up to the first failure.
+pub fn run_local(path: &Arc<FastPath>, part: LocalPart) -> Vec<Trial> {
+    let all = match part {
+        LocalPart::Requests => local::REQUESTS,
+        LocalPart::Fionread => local::FIONREAD,
+        LocalPart::Replies => local::REPLIES,
+    };
     let trials = run_with_flows(path, all.iter().map(|&(name, trial)| (DatastoreProtocol::Resp, name, trial)));
     path.switch_local(None);
     trials

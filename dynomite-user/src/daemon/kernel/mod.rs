@@ -20,7 +20,7 @@ use super::members;
 use crate::admin::KernelSwitch;
 use crate::always;
 use crate::cluster::resolver::Resolver;
-use crate::config::{Config, ConfiguredAddress, KernelMode};
+use crate::config::{Config, ConfiguredAddress, KernelMode, LocalClients};
 use crate::control::fence::RING_UNKNOWN;
 use crate::control::{Control, NodeState};
 use crate::event_loop;
@@ -464,6 +464,9 @@ fn datastore(config: &Config) -> Result<SocketAddr, Off> {
 pub fn check(config: &Config) -> Result<Proven, Off> {
     let datastore = datastore(config)?;
     let mut proven = probe::check(Some(datastore), config.kernel.cgroup.clone(), config.kernel.wants_local_clients())?;
+    if config.kernel.local_clients == LocalClients::Auto {
+        proven.require_fionread();
+    }
     let topology = members::topology(config);
     let keys = topology
         .map_err(|_| "no ring can be made of these nodes".to_owned())
@@ -497,6 +500,9 @@ fn prove(config: &Config) -> Result<Proven, Off> {
     let greeting: Vec<&[u8]> = greeting.iter().map(Vec::as_slice).collect();
     let mut proven =
         probe::start(settings, config.kernel.cgroup.clone(), &greeting, config.kernel.shortcut, Coverage::Essential)?;
+    if config.kernel.local_clients == LocalClients::Auto {
+        proven.require_fionread();
+    }
     if config.kernel.flows_max == 0 {
         proven.route = Err(Off::Unwanted("kernel.flows_max is 0"));
     }

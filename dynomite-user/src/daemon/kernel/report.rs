@@ -116,9 +116,13 @@ impl Kernel {
                 "is_present": choice.load() == Some(load),
             })
         });
+        let unmeasured = match self.config.kernel.wants_local_clients() {
+            true => "not measured: few requests, apart from those on the local route",
+            false => "not measured: few requests",
+        };
         json!({
             "by": "measuring",
-            "answered_by": choice.way().map_or("not measured: few requests", ServedBy::name),
+            "answered_by": choice.way().map_or(unmeasured, ServedBy::name),
             "measured": measured.collect::<Vec<_>>(),
         })
     }
@@ -205,14 +209,14 @@ impl Sections for Kernel {
             );
             section.gauge(
                 "speed_percent",
-                "the kernel's throughput in percent of the daemon's, at the present load; 0: not measured",
+                "the kernel's throughput relative to the daemon's, at the present load; 0: not measured",
                 percent,
             );
             let cpu =
                 present.and_then(|(_, known)| known.cpu_ratio()).map_or(0, |ratio| (ratio * 100.0).round() as u64);
             section.gauge(
                 "cpu_percent",
-                "processor time of a request with the kernel in percent of that with the daemon; 0: not measured",
+                "processor time of a request with the kernel relative to that with the daemon; 0: not measured",
                 cpu,
             );
             section.counter("comparisons", "comparisons of the kernel with the daemon", choice.comparisons());

@@ -21,6 +21,9 @@ pub const REQUESTS: &[LocalTrial] = &[
     ("local: the client sees FIN and RST", ends),
 ];
 
+/// Without this, a client that asks how many bytes it can read may wait for ever, so an operator must decide.
+pub const FIONREAD: &[LocalTrial] = &[("local: FIONREAD sees bytes that came over TCP", tcp_reply)];
+
 /// With these, replies do, too.
 pub const REPLIES: &[LocalTrial] = &[
     ("local: poll, FIONREAD and MSG_PEEK see a reply", replies),
@@ -106,6 +109,17 @@ fn ends(rig: &Rig) -> TrialResult {
         let read = client.read(&mut [0]).map_err(|error| error.kind());
         hold!(read == expected, "the client reads {read:?} instead of {expected:?}");
     }
+    Ok(())
+}
+
+fn tcp_reply(rig: &Rig) -> TrialResult {
+    let mut line = line(rig, false)?;
+    line.node.write_all(VALUE)?;
+    wait_readable(&line.client)?;
+    hold!(
+        rustix::io::ioctl_fionread(&line.client)? == VALUE.len() as u64,
+        "this kernel's FIONREAD does not count them in a socket map; if no client uses FIONREAD, set local_clients: ignore_fionread"
+    );
     Ok(())
 }
 
