@@ -32,7 +32,8 @@ pub async fn status(host: &str, port: u16, format: StatusFormat) -> Result<Strin
         for (number, member) in some.iter().enumerate() {
             // The node that was asked first may have its stats port at another address than the one for peers.
             let host = if member.is_asked { host.to_owned() } else { member.host.clone() };
-            asked.spawn(async move { (number, report(&host, port).await) });
+            let address = format!("{}:{}", member.host, member.port);
+            asked.spawn(async move { (number, report(&host, port, &address).await) });
         }
         while let Some(Ok((number, report))) = asked.join_next().await {
             some[number].report = report;
@@ -44,8 +45,12 @@ pub async fn status(host: &str, port: u16, format: StatusFormat) -> Result<Strin
     })
 }
 
-/// `None`: its stats port does not answer.
-async fn report(host: &str, port: u16) -> Option<NodeReport> {
+/// `address`: that of the member's peer port. `None`: its stats port does not answer, or belongs to another node on the same host.
+async fn report(host: &str, port: u16, address: &str) -> Option<NodeReport> {
+    let entries = get(host, port, SEEDS_PATH).await.unwrap_or_default();
+    if table::is_other_on_same_host(&entries, address) {
+        return None;
+    }
     let first = Figures::of(&get(host, port, "/info").await.ok()?)?;
     let state = get(host, port, "/state/get_state").await.ok()?;
     tokio::time::sleep(SAMPLE).await;

@@ -179,6 +179,12 @@ pub fn members(described: &str, entries: &str) -> Option<Vec<MemberRow>> {
     Some(members)
 }
 
+/// Returns true if these entries are from another node than that at `address`, on its host.
+pub fn is_other_on_same_host(entries: &str, address: &str) -> bool {
+    let answering = entries.split('|').find_map(tokens_of).and_then(|(own, _)| own.rsplit_once(':'));
+    answering.zip(address.rsplit_once(':')).is_some_and(|(one, other)| one.0 == other.0 && one.1 != other.1)
+}
+
 /// Parses `host:port:rack:datacenter:tokens`.
 fn tokens_of(entry: &str) -> Option<(&str, Vec<u32>)> {
     let mut parts = entry.trim().rsplitn(4, ':');
@@ -358,6 +364,13 @@ pub fn json(members: &[MemberRow]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_stats_port_may_belong_to_another_node_of_the_host() {
+        let entries = "a:1:r1:dc:0|a:2:r2:dc:0";
+        assert_eq!(["a:1", "a:2", "b:2"].map(|address| is_other_on_same_host(entries, address)), [false, true, false]);
+        assert!(!is_other_on_same_host("", "a:2"), "a C node does not say");
+    }
 
     const DESCRIBED: &str = r#"{"dcs": [{"name":"dc1","racks": [{"name":"r1","servers": [
         {"name":"10.0.0.1","host":"n1","port":8101,"token":0,"state":"NORMAL"},
