@@ -30,6 +30,8 @@ use crate::coordinator::clients::node_commands::ClientInfo;
 use crate::coordinator::plan::clocks::SharedClocks;
 use crate::coordinator::plan::contention::Contention;
 use crate::coordinator::plan::scripts::Texts;
+use crate::healing::derived::DerivedKeys;
+use crate::healing::failed_keys::FailedKeys;
 use crate::healing::hints::Hints;
 use crate::healing::warming::Reads;
 use crate::hot_cache::{self, Versions};
@@ -125,6 +127,8 @@ pub struct Control {
     scripts: Mutex<Texts>,
     clocks: SharedClocks,
     contention: Contention,
+    pub derived_keys: DerivedKeys,
+    pub failed_keys: FailedKeys,
     read_consistency: AtomicU8,
     write_consistency: AtomicU8,
     state: AtomicU8,
@@ -170,6 +174,8 @@ impl Control {
             scripts: Mutex::default(),
             clocks: SharedClocks::default(),
             contention: Contention::default(),
+            derived_keys: DerivedKeys::default(),
+            failed_keys: FailedKeys::default(),
             read_consistency: AtomicU8::new(read as u8),
             write_consistency: AtomicU8::new(write as u8),
             state: AtomicU8::new(state as u8),

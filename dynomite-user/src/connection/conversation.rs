@@ -284,9 +284,12 @@ impl ReplyBuffer {
                 *unread = 0..unread.len();
             }
             buffer.resize(unread.end + READ_BYTES, 0);
-            match stream.read(&mut buffer[unread.end..])? {
-                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                count => unread.end += count,
+            match stream.read(&mut buffer[unread.end..]) {
+                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+                Ok(count) => unread.end += count,
+                // A blocking socket reports its timeout in this way.
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(io::ErrorKind::TimedOut.into()),
+                Err(error) => return Err(error),
             }
         }
     }

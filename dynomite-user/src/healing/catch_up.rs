@@ -183,7 +183,9 @@ fn origins(keys: &[Key], target: PeerId, around: &mut impl BatchContext) -> Resu
         let held: Vec<Digest> = replicas.iter().filter_map(|replica| digests.get_mut(&replica.peer)?.next()).collect();
         let (best, wrong) = most_complete(&replicas, &behind[number], &held);
         origins[number] = if wrong.contains(&target) { KeySource::Copy(best) } else { KeySource::Keep };
-        if !wrong.is_empty() {
+        // Equal states prove nothing then: each side may have incremented a counter once.
+        let is_conflict = replicas.iter().all(|replica| missed_at(replica, &behind[number]).certainly != 0);
+        if is_conflict || !wrong.is_empty() {
             around.overrule(&keys[number], &wrong);
         }
     }
@@ -289,6 +291,16 @@ mod tests {
             let expected = if waits { KeySource::Postpone } else { KeySource::Copy(PeerId(2)) };
             assert_eq!(origin(PeerId::SELF, &replicas, &behind, awaits_hints), expected);
         }
+    }
+
+    /// The first replica was cut off, and its clients' writes were refused. Just before, the second one did not answer one of them.
+    #[test]
+    fn a_replica_that_lacks_only_refused_writes_wins() {
+        let replicas = [0, 1, 2].map(|rank| Replica { peer: PeerId(rank as u32), is_there: true, rank });
+        let behind = [(0, MissedAt::new(7, false)), (1, MissedAt::new(5, false))];
+        let behind = [behind, [1, 2].map(|peer| (peer, MissedAt::REFUSED))].concat();
+        let behind: Vec<_> = behind.into_iter().map(|(peer, at)| (PeerId(peer), at)).collect();
+        assert_eq!(most_complete(&replicas, &behind, &[b"a", b"b", b"c"].map(Vec::from)).0, PeerId(2));
     }
 
     #[test]

@@ -68,8 +68,8 @@ pub struct Batch<'a> {
     copy_time: Duration,
     /// The members that have hints for these keys. Clients write through them, so other sources are preferred.
     coordinators: Vec<PeerId>,
-    /// The last choice as sources: see `Control::is_confirmed`.
-    unconfirmed: &'a [PeerId],
+    /// The last choices as sources, the worst one last: see `Control::is_confirmed`.
+    doubtful: &'a [PeerId],
 }
 
 impl<'a> Batch<'a> {
@@ -77,7 +77,7 @@ impl<'a> Batch<'a> {
         environment: &'a dyn Environment,
         pause: Pause,
         readable: Vec<PeerId>,
-        unconfirmed: &'a [PeerId],
+        doubtful: &'a [PeerId],
         members: &'a mut [CalledMember],
         own: &'a mut Conversation,
         target: CopyTarget<'a>,
@@ -91,7 +91,7 @@ impl<'a> Batch<'a> {
             pause,
             started: environment.now(),
             readable,
-            unconfirmed,
+            doubtful,
             rounds: Vec::new(),
             copy_time: Duration::ZERO,
             coordinators: Vec::new(),
@@ -191,7 +191,7 @@ impl BatchContext for Batch<'_> {
         let mut all: Vec<_> = snitch::near(&self.topology, token).map(replica).collect();
         all.sort_by_key(|replica| self.coordinators.contains(&replica.peer));
         all.extend(snitch::far(&self.topology, token).flatten().map(replica));
-        all.sort_by_key(|replica| self.unconfirmed.contains(&replica.peer));
+        all.sort_by_key(|replica| self.doubtful.iter().position(|peer| *peer == replica.peer));
         all
     }
 

@@ -20,6 +20,7 @@ use crate::cluster::fill::keys_in;
 use crate::cluster::member_calls::{are_all, hints_question, list_hints};
 use crate::connection::conversation::Conversation;
 use crate::control::MissingData;
+use crate::control::jobs::JobKind;
 use crate::control::write_pause::Place;
 use crate::moment::Moment;
 use crate::protocol::Protocol;
@@ -170,6 +171,9 @@ impl Healer {
         wanted.heals |= behind.iter().any(|(place, _)| *place == own);
         let has_all_links = || topology.nodes().skip(1).all(|(_, node)| environment.peer(node).has_links);
         wanted.heals |= !control.is_confirmed() && has_all_links();
+        if !wanted.heals && has_all_links() {
+            control.derived_keys.expire(environment.now());
+        }
         if wanted == PendingTasks::default() || !control.may_heal() {
             return Ok(());
         }
@@ -241,6 +245,13 @@ impl Healer {
                 found.differing.len(),
                 found.undecided
             );
+            if found.unasked > 0 && pass.asks_all {
+                tracing::warn!(
+                    "{} keys were not repaired because a replica did not answer: repeat the repair",
+                    found.unasked
+                );
+                environment.control().jobs().end(JobKind::Compare, false, environment.wall_millis());
+            }
         }
         session.heal().map(drop)
     }
@@ -370,9 +381,7 @@ fn heal(
         tracing::info!("{keys} keys were copied from other replicas, because this node had missed writes");
     }
     compare_if_unknown(&mut session, tasks, wanted.repair == Some(ComparisonJob::Rebuild), lacks_sources)?;
-    if let count @ 1.. = session.postponed.len() {
-        return Err(format!("{count} keys are complete only at replicas that cannot be read now"));
-    }
+    session.check_complete()?;
     if are_all(environment, &session.members) {
         environment.control().set_confirmed(true);
     }
@@ -397,7 +406,10 @@ fn compare_if_unknown(
         .set_exact_hints(!is_asked && backlogs.values().all(|backlog| backlog.cause != Some(UnknownCause::LostHints)));
     // Hints that were lost while this node was away were most likely for it.
     let is_suspect = cause.is_some() && control.lacks(MissingData::Writes);
-    let racks = if needs_rebuild || is_suspect { session.source_racks()? } else { Vec::new() };
+    // A node that has lost its hints has also forgotten what its own datastore has missed, so it must not replace what a quorum has acknowledged.
+    let has_lost_hints = |(peer, backlog): (&PeerId, &Backlog)| backlog.cause.filter(|_| !needs_rebuild).map(|_| *peer);
+    let doubtful = backlogs.iter().filter_map(has_lost_hints).collect();
+    let racks = if needs_rebuild || is_suspect { session.source_racks(&doubtful)? } else { Vec::new() };
     if !needs_rebuild && racks.is_empty() {
         if cause.is_some() {
             tracing::warn!("a node has lost its hints: this node compares its keys with other replicas");
@@ -422,6 +434,9 @@ fn compare_if_unknown(
     let pass = Pass { percent, is_urgent: true, ..Pass::default() };
     let deletes = is_asked || has_missed || session.proves_deletions(&racks, own.needs_rebuild())?;
     let compared = match racks.into_iter().next() {
+        Some(rack) if is_asked && own.cause.is_none() && !control.lacks_anything() => {
+            session.rebuild_on_demand(rack, pass)?
+        }
         Some(rack) => session.rebuild(rack, pass, deletes)?,
         None if has_missed && !is_asked => session.merge(pass)?,
         None => None,

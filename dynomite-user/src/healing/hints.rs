@@ -30,6 +30,8 @@ fn hash(key: &[u8]) -> KeyHash {
 pub enum Missed {
     /// `is_certain`: it has not executed the write. Otherwise it did not answer.
     Key { key: Box<[u8]>, is_certain: bool },
+    /// The client got an error, because too many replicas could not be asked.
+    Refused(Box<[u8]>),
     /// Any key may differ.
     Unknown(UnknownCause),
 }
@@ -53,6 +55,9 @@ pub struct MissedAt {
 }
 
 impl MissedAt {
+    /// Older than any time: a replica that lacks only refused writes is preferred to one that may lack an acknowledged write.
+    pub const REFUSED: MissedAt = MissedAt { certainly: 0, perhaps: 1 };
+
     pub fn new(at: u64, is_certain: bool) -> MissedAt {
         if is_certain { MissedAt { certainly: at, perhaps: 0 } } else { MissedAt { certainly: 0, perhaps: at } }
     }
@@ -143,11 +148,16 @@ struct ReplicaHints {
     /// Sorted. If the replica must be rebuilt and there are none, any key may differ.
     dropped: Vec<KeyHash>,
     backlog: Backlog,
+    counts: HintCounts,
 }
 
 impl ReplicaHints {
     fn set_known(&mut self) {
         (self.backlog.unknown_at, self.backlog.cause, self.dropped) = Default::default();
+    }
+
+    fn clear(&mut self) {
+        (self.keys, self.dropped, self.backlog) = Default::default();
     }
 
     fn may_lack_any_key(&self) -> bool {
@@ -164,6 +174,7 @@ impl ReplicaHints {
             return MissedKeys::default();
         }
         (self.backlog.keys, self.backlog.bytes) = (0, 0);
+        self.counts.dropped += self.keys.len() as u64;
         std::mem::take(&mut self.keys)
     }
 
@@ -216,7 +227,6 @@ impl Unsaved {
 struct HintTable {
     limits: HintLimits,
     replicas: Vec<ReplicaHints>,
-    counts: HintCounts,
     unsaved: Unsaved,
     is_damaged: bool,
     /// No hint counts as older than this.
@@ -239,7 +249,6 @@ impl Hints {
         let book = HintTable {
             limits,
             replicas: Vec::new(),
-            counts: HintCounts::default(),
             unsaved: Unsaved(Some(Vec::new())),
             is_damaged: false,
             ages_from: 0,
@@ -249,6 +258,11 @@ impl Hints {
 
     pub fn set_limits(&self, limits: HintLimits) {
         self.lock().limits = limits;
+    }
+
+    /// Returns false if the limits allow no hint.
+    pub fn are_kept(&self) -> bool {
+        self.lock().limits.bytes_max > 0
     }
 
     /// Stops collecting records for `unsaved`, because there is no file.
@@ -261,7 +275,7 @@ impl Hints {
         let mut book = self.lock();
         let records = saved.strip_prefix(hint_log::MAGIC);
         let end = hint_log::read(records.unwrap_or_default(), |place, record| book.apply(place, record));
-        book.counts = HintCounts::default();
+        book.replicas.iter_mut().for_each(|replica| replica.counts = HintCounts::default());
         book.unsaved.take();
         book.is_damaged = records.is_none_or(|records| end < records.len());
         !book.is_damaged
@@ -280,7 +294,8 @@ impl Hints {
         }
         for (place, missed) in missed {
             match missed {
-                Missed::Key { key, is_certain } => book.add_key(&place, key, is_certain, now),
+                Missed::Key { key, is_certain } => book.add_key(&place, key, MissedAt::new(now, is_certain), now),
+                Missed::Refused(key) => book.add_key(&place, key, MissedAt::REFUSED, now),
                 Missed::Unknown(cause) => book.set_unknown(&place, cause, now),
             }
         }
@@ -347,11 +362,11 @@ impl Hints {
         is_healed: impl Fn(&ReplicaHints, &[u8]) -> bool,
     ) {
         let mut book = self.lock();
-        let HintTable { replicas, counts, unsaved, .. } = &mut *book;
+        let HintTable { replicas, unsaved, .. } = &mut *book;
         let Some(replica) = replicas.iter_mut().find(|replica| replica.place == *place) else { return };
         for key in keys {
             if is_healed(replica, key) && replica.remove(key) {
-                counts.healed += 1;
+                replica.counts.healed += 1;
                 unsaved.write(place, HintRecord::Healed { key });
             }
         }
@@ -377,14 +392,26 @@ impl Hints {
         else {
             return;
         };
-        book.counts.healed += backlog.keys as u64;
-        book.forget(place);
+        book.of(place).counts.healed += backlog.keys as u64;
+        book.of(place).clear();
         book.unsaved.write(place, HintRecord::AllHealed);
         self.news.notify_one();
     }
 
+    /// Returns the counters of all replicas together.
     pub fn counts(&self) -> HintCounts {
-        self.lock().counts
+        self.lock().replicas.iter().fold(HintCounts::default(), |all, ReplicaHints { counts, .. }| HintCounts {
+            recorded: all.recorded + counts.recorded,
+            healed: all.healed + counts.healed,
+            dropped: all.dropped + counts.dropped,
+        })
+    }
+
+    /// Returns those of each replica for which there have been hints.
+    pub fn counts_by_place(&self) -> Vec<(Place, HintCounts)> {
+        let book = self.lock();
+        let counted = book.replicas.iter().filter(|replica| replica.counts != HintCounts::default());
+        counted.map(|replica| (replica.place.clone(), replica.counts)).collect()
     }
 
     /// Waits until there are records to save, for at most `patience`, and returns them.
@@ -405,7 +432,7 @@ impl Hints {
     pub fn hand_over(&self) -> Vec<u8> {
         let mut book = self.lock();
         let all = book.snapshot();
-        book.replicas.clear();
+        book.replicas.iter_mut().for_each(ReplicaHints::clear);
         all
     }
 
@@ -430,12 +457,14 @@ impl Hints {
 impl HintTable {
     fn apply(&mut self, place: &Place, record: HintRecord<'_>) {
         match record {
-            HintRecord::Missed { key, at, is_certain } => self.add_key(place, key.into(), is_certain, at),
+            HintRecord::Missed { key, at, is_certain } => {
+                self.add_key(place, key.into(), MissedAt::new(at, is_certain), at);
+            }
             HintRecord::Unknown { at, cause } => self.set_unknown(place, cause, at),
             HintRecord::Dropped { at, hashes } => self.drop_keys(place, hashes.as_chunks().0, at),
             HintRecord::Healed { key } => _ = self.of(place).remove(key),
             HintRecord::Known => self.of(place).set_known(),
-            HintRecord::AllHealed => self.forget(place),
+            HintRecord::AllHealed => self.of(place).clear(),
         }
     }
 
@@ -452,7 +481,9 @@ impl HintTable {
                 hint_log::write(place, record, &mut out);
             }
             for (key, at) in replica.keys.iter() {
-                let (at, is_certain) = (at.last(), at.certainly != 0);
+                // The time is the hint's age when it is loaded.
+                let time = if at == MissedAt::REFUSED { replica.backlog.since } else { at.last() };
+                let (at, is_certain) = (time, at.certainly != 0);
                 hint_log::write(place, HintRecord::Missed { key, at, is_certain }, &mut out);
             }
         }
@@ -480,8 +511,7 @@ impl HintTable {
         self.replicas.iter().map(|replica| size_of_val(&*replica.dropped)).sum()
     }
 
-    fn add_key(&mut self, place: &Place, key: Box<[u8]>, is_certain: bool, now: u64) {
-        let at = MissedAt::new(now, is_certain);
+    fn add_key(&mut self, place: &Place, key: Box<[u8]>, at: MissedAt, now: u64) {
         // The file has the key already. The time matters only if all replicas miss writes.
         if let Some(known) = self.of(place).keys.get_mut(&key) {
             *known = known.or(at);
@@ -492,18 +522,18 @@ impl HintTable {
             let largest = self.replicas.iter().max_by_key(|replica| replica.backlog.bytes);
             let largest = largest.filter(|largest| largest.backlog.bytes > 0).map(|largest| largest.place.clone());
             let Some(other) = largest.filter(|largest| largest != place) else {
-                self.counts.dropped += 1;
+                self.of(place).counts.dropped += 1;
                 return self.drop_keys(place, &[hash(&key)], now);
             };
             self.drop_keys(&other, &[], now);
         }
-        self.counts.recorded += 1;
-        self.unsaved.write(place, HintRecord::Missed { key: &key, at: now, is_certain });
+        self.unsaved.write(place, HintRecord::Missed { key: &key, at: now, is_certain: at.certainly != 0 });
         let replica = self.of(place);
         if replica.backlog.is_empty() {
             replica.backlog.since = now;
         }
         replica.keys.insert(key, at);
+        replica.counts.recorded += 1;
         replica.backlog.bytes += needed;
         replica.backlog.keys = replica.keys.len();
     }
@@ -511,7 +541,7 @@ impl HintTable {
     fn set_unknown(&mut self, place: &Place, cause: UnknownCause, now: u64) {
         let replica = self.of(place);
         replica.dropped = Vec::new();
-        self.counts.dropped += replica.set_unknown(cause, now).len() as u64;
+        replica.set_unknown(cause, now);
         self.unsaved.write(place, HintRecord::Unknown { at: now, cause });
     }
 
@@ -528,12 +558,7 @@ impl HintTable {
         // The stable sort makes use of the part that is sorted.
         replica.dropped.sort_by_key(|hash| u32::from_be_bytes(*hash));
         replica.dropped.dedup();
-        self.counts.dropped += keys.len() as u64;
         self.unsaved.write(place, HintRecord::Dropped { at: now, hashes: more.as_flattened() });
-    }
-
-    fn forget(&mut self, place: &Place) {
-        self.replicas.retain(|replica| replica.place != *place);
     }
 }
 

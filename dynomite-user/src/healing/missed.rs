@@ -23,21 +23,24 @@ impl MissedWrites {
     /// `frame`: the request, or the script that replaces it.
     pub fn add(&mut self, peer: PeerId, why: MissedWrite, frame: &[u8], protocol: Protocol) {
         let is_certain = !matches!(why, MissedWrite::timeout | MissedWrite::link_lost | MissedWrite::datastore_down);
-        self.add_keys(peer, is_certain, frame, protocol);
+        self.add_keys(peer, frame, protocol, |key| match (why, protocol) {
+            // The hints for memcached are removed by their time.
+            (MissedWrite::no_quorum, Protocol::Resp) => Missed::Refused(key),
+            _ => Missed::Key { key, is_certain },
+        });
     }
 
     /// See `Effects::in_doubt`.
     pub fn add_in_doubt(&mut self, peer: PeerId, frame: &[u8], protocol: Protocol) {
-        self.add_keys(peer, false, frame, protocol);
+        self.add_keys(peer, frame, protocol, |key| Missed::Key { key, is_certain: false });
     }
 
-    fn add_keys(&mut self, peer: PeerId, is_certain: bool, frame: &[u8], protocol: Protocol) {
+    fn add_keys(&mut self, peer: PeerId, frame: &[u8], protocol: Protocol, missed: impl Fn(Box<[u8]>) -> Missed) {
         match written(frame, protocol) {
             Written::Keys(keys) => {
                 // The times of a key are copied with that key.
                 let keys = keys.iter().filter(|key| !holds_times(key));
-                let missed = keys.map(|key| Missed::Key { key: (*key).into(), is_certain });
-                self.0.extend(missed.map(|missed| (peer, missed)));
+                self.0.extend(keys.map(|key| (peer, missed((*key).into()))));
             }
             Written::Everything => self.0.push((peer, Missed::Unknown(UnknownCause::MissedWrites))),
             Written::Nothing => {}

@@ -39,8 +39,11 @@
 //! The hints of a member that is away are missing in step 2. A replica that has come back meanwhile looks complete although it may not be, so it
 //! is the last choice until it has asked all members (`Control::is_confirmed`).
 //!
+//! A write that R executes meanwhile may compute one key from another that it has not copied yet: see `derived`.
+//!
 //! If every replica of a key has missed writes, or did not answer in time, the state that most of them have is taken. If there is none, it is that
-//! of the replica whose last missed write is the oldest, since it has got all later ones. All replicas with another state get a hint.
+//! of the replica whose last missed write is the oldest, since it has got all later ones. Writes that were refused for lack of a quorum count last.
+//! All replicas with another state get a hint.
 //!
 //! If all replicas have missed more than the limits of hints, as after a long partition, none may be rebuilt from another: that would undo the writes of its
 //! own side. A node first merges with every rack, key by key as above (`rebuild`); `hints` keeps the hashes of dropped keys for that.
@@ -54,6 +57,8 @@ pub mod absence;
 pub mod catch_up;
 pub mod compare;
 pub mod copy;
+pub mod derived;
+pub mod failed_keys;
 pub mod functions;
 pub mod healer;
 pub mod hint_log;

@@ -98,6 +98,8 @@ pub struct PassResult {
     pub compared: usize,
     pub differing: BTreeSet<Key>,
     pub undecided: usize,
+    /// Of these, the keys of which a replica could not be asked.
+    pub unasked: usize,
 }
 
 impl HealingSession<'_> {
@@ -255,6 +257,7 @@ impl HealingSession<'_> {
                 }
                 KeyComparison::Undecided => {
                     found.undecided += 1;
+                    found.unasked += usize::from(held.iter().any(|(_, digest)| digest.is_none()));
                     if found.undecided <= NAMED_MAX {
                         tracing::warn!(
                             "replicas differ in the key \"{}\", and none is known to be right; 'dynomite admin repair from=RACK' takes what \

@@ -2,11 +2,13 @@
 //! Owns: which keys are copied, and the progress.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::catch_up::Key;
 use super::compare::{differ, expires, is_compared, is_partial, shown};
 use super::copy::string;
+use super::hints::{Missed, UnknownCause};
 use super::pass::{Pass, in_order, named, other_racks};
 use super::restarts::{RECENT_SECONDS, uptime};
 use super::session::HealingSession;
@@ -26,6 +28,8 @@ pub const INCOMPLETE: &str = "dyn_o_mite:incomplete";
 const LOG_PERIOD: Duration = Duration::from_secs(10);
 /// A rack for which there are more hints is no source.
 const HINTED_MAX: usize = 1000;
+/// Keys that a merge remembers. Further ones may be copied several times.
+const MERGED_MAX: usize = 500_000;
 
 /// Another rack from which this node can get all its keys.
 pub struct SourceRack {
@@ -36,12 +40,12 @@ pub struct SourceRack {
 }
 
 impl HealingSession<'_> {
-    /// Returns the racks that can be a source, the nearest first.
-    pub fn source_racks(&mut self) -> Result<Vec<SourceRack>, String> {
+    /// Returns the racks that can be a source, the nearest first. `doubtful`: these nodes are none, unless there is only one other rack.
+    pub fn source_racks(&mut self, doubtful: &BTreeSet<PeerId>) -> Result<Vec<SourceRack>, String> {
         let (topology, hints) = (self.environment.topology(), self.environment.control().hints());
-        let (readable, mut racks) = (self.readable(&topology), Vec::new());
-        for nodes in other_racks(&topology).into_iter().filter(|nodes| !nodes.is_empty() && nodes.is_subset(&readable))
-        {
+        let (mut readable, others, mut racks) = (self.readable(&topology), other_racks(&topology), Vec::new());
+        readable.retain(|peer| others.len() == 1 || !doubtful.contains(peer));
+        for nodes in others.into_iter().filter(|nodes| !nodes.is_empty() && nodes.is_subset(&readable)) {
             let mut lists = Vec::new();
             for place in nodes.iter().filter_map(|peer| topology.node(*peer)).map(Place::of) {
                 lists.extend(list_hints(&mut self.members, &place, HINTED_MAX)?);
@@ -64,7 +68,7 @@ impl HealingSession<'_> {
 
     /// Returns true if another rack has all writes of the keys of this node.
     pub fn has_complete_rack(&mut self) -> Result<bool, String> {
-        Ok(self.source_racks()?.iter().any(|rack| rack.hinted.is_empty()))
+        Ok(self.source_racks(&BTreeSet::new())?.iter().any(|rack| rack.hinted.is_empty()))
     }
 
     /// Returns true if keys that the first of these racks lacks were deleted, and not lost: it has most keys, and there is a second one, or
@@ -97,7 +101,18 @@ impl HealingSession<'_> {
         for from in scanned {
             self.compare_keys_of(from, &sources, &topology, pass, &mut progress)?;
         }
+        self.hint_derived();
         Ok(Some(progress.copied).filter(|_| self.may_go_on() && self.postponed.is_empty()))
+    }
+
+    /// Does the same because an operator says that this datastore is wrong. It has a hint for unknown keys meanwhile, so that no node copies
+    /// from it, and this one goes on after a crash.
+    pub fn rebuild_on_demand(&mut self, rack: SourceRack, pass: Pass<'_>) -> Result<Option<usize>, String> {
+        let (hints, now) = (self.environment.control().hints(), self.environment.wall_millis());
+        hints.add([(Arc::new(self.place.clone()), Missed::Unknown(UnknownCause::LostData))], now);
+        let copied = self.rebuild(rack, pass, true);
+        hints.remove_unknown(&self.place, now);
+        copied
     }
 
     /// Does the same if every rack has missed writes, as after a long partition. A key that differs from any rack is copied from a replica
@@ -107,7 +122,11 @@ impl HealingSession<'_> {
         if !racks.iter().flatten().all(|peer| self.reaches(*peer) && self.is_source(*peer)) {
             return Ok(None);
         }
-        racks.into_iter().map(|nodes| self.rebuild(SourceRack { nodes, hinted: BTreeSet::new() }, pass, true)).sum()
+        self.merged = Some(BTreeSet::new());
+        let racks = racks.into_iter().map(|nodes| SourceRack { nodes, hinted: BTreeSet::new() });
+        let copied = racks.map(|rack| self.rebuild(rack, pass, true)).sum();
+        self.merged = None;
+        copied
     }
 
     /// Reads the names of keys at `from`, and copies those that differ between this node and the sources.
@@ -165,16 +184,18 @@ impl HealingSession<'_> {
         let expiring = expiring.into_iter().zip(times);
         differing
             .extend(expiring.filter(|(_, (own, theirs))| own.abs_diff(*theirs) > EXPIRY_TOLERANCE).map(|(key, _)| key));
+        // Its source was chosen among all replicas, so a second pause of its writes would change nothing.
+        if let Some(merged) = &mut self.merged {
+            differing.retain(|key| !merged.contains(key));
+            merged.extend(differing.iter().take(MERGED_MAX - merged.len()).cloned());
+        }
         stats.add(Stat::keys_differing, differing.len() as u64);
         let mut copied = self.copy(&differing)?;
-        for key in partial.chunks(1) {
-            match self.copy(key) {
-                Ok(count) => copied += count,
-                // It is probably equal, so it must not keep the node from being read.
-                Err(why) => {
-                    tracing::warn!("the large key \"{}\" may differ, and was not copied: {why}", shown(&key[0]));
-                    self.reconnect()?;
-                }
+        for key in &partial {
+            // It is probably equal, so it gets no hint, and does not keep the node from being read.
+            if let Err((why, _)) = self.copy_until_failure(&mut std::slice::from_ref(key), &mut copied) {
+                tracing::warn!("the large key \"{}\" may differ, and was not copied: {why}", shown(key));
+                self.reconnect()?;
             }
         }
         Ok(copied)

@@ -19,6 +19,11 @@ pub fn uptime_in(info: &str) -> u64 {
     value_of(info, "uptime_in_seconds").and_then(|seconds| seconds.parse().ok()).unwrap_or(u64::MAX)
 }
 
+/// Returns what identifies the datastore's process, if it says that.
+pub fn run_id(datastore: &mut Conversation) -> Option<String> {
+    value_of(&datastore.ask(&["INFO", "server"]).ok()?, "run_id")
+}
+
 #[derive(Default)]
 pub struct Restarts {
     conversation: Option<Conversation>,

@@ -1,14 +1,19 @@
 //! Connections to all members and to the own datastore, for as long as there are keys to copy.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::catch_up::{CatchUpError, Healed, Key};
+use super::compare::shown;
 use super::copy::{Batch, CopyTarget};
 use super::functions;
+use super::hints::Missed;
+use super::restarts::run_id;
 use crate::cluster::environment::Environment;
-use crate::cluster::member_calls::{CalledMember, Pause, are_all, call_members, list_hints, pause_limit, tell};
+use crate::cluster::member_calls::{CalledMember, Pause, call_members, list_hints, pause_limit, tell};
 use crate::connection::conversation::Conversation;
+use crate::control::MissingData;
 use crate::control::write_pause::{PauseScope, Place};
 use crate::moment::Moment;
 use crate::ring::PeerId;
@@ -23,6 +28,16 @@ const BURST: Duration = Duration::from_millis(200);
 /// Two nodes that copy the same keys take turns. The time between two attempts grows with the time that a node has waited.
 const BUSY_PAUSE_MIN: Duration = Duration::from_millis(2);
 const BUSY_PAUSE_MAX: Duration = Duration::from_millis(200);
+/// If so many keys in a row fail alone, the cause is not in the keys.
+const FAILURES_MAX: usize = 3;
+/// The log names a key when it has failed so often.
+const FAILURES_REPORTED: u32 = 2;
+/// Healing ends after so many lists with all hints: under contention new ones come all the time.
+const SHORT_LISTS_MAX: usize = 8;
+/// Keys that were computed from copied ones are looked for so often. With a busy pair of keys there are always new ones.
+const DERIVED_PASSES: usize = 2;
+/// They are also looked for whenever so many keys were copied.
+const COPIED_MAX: usize = 50_000;
 
 pub struct HealingSession<'a> {
     pub environment: &'a dyn Environment,
@@ -32,10 +47,12 @@ pub struct HealingSession<'a> {
     c_node: Option<(PeerId, Conversation)>,
     pub members: Vec<CalledMember>,
     pub own: Conversation,
+    /// That of this node's datastore.
+    run_id: Option<String>,
     /// Members from which keys can be copied although clients do not read them.
     unread_sources: Vec<PeerId>,
-    /// Members for which an absent one may have hints.
-    unconfirmed: Vec<PeerId>,
+    /// The last choices as sources, the worst one last.
+    doubtful: Vec<PeerId>,
     /// To the farthest member.
     pub round_trip: Duration,
     size: usize,
@@ -43,32 +60,46 @@ pub struct HealingSession<'a> {
     next_at: Moment,
     /// Keys whose newest state cannot be reached now.
     pub postponed: BTreeSet<Key>,
+    /// Keys that cannot be copied even alone. They keep a hint.
+    skipped: BTreeSet<Key>,
+    /// The keys that were copied since `hint_derived`.
+    copied: BTreeSet<Key>,
+    /// During a merge: the keys that were found to differ from an earlier rack.
+    pub merged: Option<BTreeSet<Key>>,
 }
 
 impl<'a> HealingSession<'a> {
     pub fn open(environment: &'a dyn Environment) -> Result<HealingSession<'a>, String> {
         let (mut members, place) = (call_members(environment)?, Place::of(environment.topology().own()));
         let asked = environment.now();
-        let has_all = are_all(environment, &members);
         let mut answering = |question, expected: &str| -> Result<Vec<PeerId>, String> {
             let answers = tell(&mut members, &place, question)?.into_iter().zip(&members);
             Ok(answers.filter(|(answer, _)| answer == expected).map(|(_, member)| member.peer).collect())
         };
         let unread_sources = answering("source", "1")?;
         let round_trip = environment.now().since(asked);
-        let unconfirmed = if has_all { Vec::new() } else { answering("confirmed", "0")? };
+        // These may not know yet what they have missed. If this node has hints for one, its other keys may be derived from those.
+        let (mut doubtful, topology) = (answering("confirmed", "0")?, environment.topology());
+        let hints = environment.control().hints();
+        doubtful
+            .sort_by_cached_key(|peer| topology.node(*peer).map(|node| !hints.backlog(&Place::of(node)).is_empty()));
+        let mut own = environment.datastore().map_err(|error| format!("this node's datastore: {error}"))?;
         Ok(HealingSession {
             environment,
             place,
             c_node: None,
             round_trip,
             unread_sources,
-            unconfirmed,
+            doubtful,
             members,
-            own: environment.datastore().map_err(|error| format!("this node's datastore: {error}"))?,
+            run_id: run_id(&mut own),
+            own,
             size: BATCH_SMALL,
             next_at: environment.now(),
             postponed: BTreeSet::new(),
+            skipped: BTreeSet::new(),
+            copied: BTreeSet::new(),
+            merged: None,
         })
     }
 
@@ -80,11 +111,24 @@ impl<'a> HealingSession<'a> {
     /// Copies keys until no member has hints for this node. Returns how many.
     pub fn heal(&mut self) -> Result<usize, String> {
         let mut copied = 0;
-        loop {
+        for pass in 0..=DERIVED_PASSES {
+            copied += self.copy_hinted().inspect_err(|_| _ = self.hint_derived())?;
+            if pass == DERIVED_PASSES || !self.hint_derived() {
+                break;
+            }
+        }
+        self.copied.clear();
+        Ok(copied)
+    }
+
+    fn copy_hinted(&mut self) -> Result<usize, String> {
+        let (mut copied, mut short_lists) = (0, 0);
+        while short_lists < SHORT_LISTS_MAX {
             let mut keys = self.listed()?;
             if keys.is_empty() || !self.may_go_on() {
-                return Ok(copied);
+                break;
             }
+            short_lists += usize::from(keys.len() < BATCH_SMALL);
             if self.c_node.is_none() && keys.iter().any(|key| **key == *functions::HINT) {
                 functions::copy(self.environment, &mut self.members, true)?;
             }
@@ -93,16 +137,50 @@ impl<'a> HealingSession<'a> {
             keys.retain(|key| !self.postponed.contains(key));
             copied += self.copy(&keys)?;
         }
+        Ok(copied)
     }
 
+    /// Keeps hints for the keys that were computed from those that were copied (`derived`). Returns false if there are none.
+    pub fn hint_derived(&mut self) -> bool {
+        let copied = std::mem::take(&mut self.copied);
+        if copied.is_empty() {
+            return false;
+        }
+        let derived = self.environment.control().derived_keys.take(&copied);
+        self.add_hints(derived.iter());
+        !derived.is_empty()
+    }
+
+    fn add_hints<'k>(&self, keys: impl Iterator<Item = &'k Key>) {
+        let place = Arc::new(self.place.clone());
+        let missed = keys.map(|key| (place.clone(), Missed::Key { key: key.clone(), is_certain: false }));
+        self.environment.control().hints().add(missed, self.environment.wall_millis());
+    }
+
+    /// The error says which keys were not copied. Skipped keys count only while the node waits for them: they must not stop comparisons for ever.
+    pub fn check_complete(&self) -> Result<(), String> {
+        if !self.skipped.is_empty() && self.environment.control().lacks(MissingData::Writes) {
+            return Err(format!("{} keys cannot be copied", self.skipped.len()));
+        }
+        match self.postponed.len() {
+            0 => Ok(()),
+            count => Err(format!("{count} keys are complete only at replicas that cannot be read now")),
+        }
+    }
+
+    /// Fails if the datastore was restarted: the healer must notice that before other nodes copy from it.
     pub fn reconnect(&mut self) -> Result<(), String> {
+        let new = HealingSession::open(self.environment)?;
+        if new.run_id != self.run_id {
+            return Err("this node's datastore was restarted, or does not answer".to_owned());
+        }
         HealingSession {
             members: self.members,
             own: self.own,
             unread_sources: self.unread_sources,
-            unconfirmed: self.unconfirmed,
+            doubtful: self.doubtful,
             ..
-        } = HealingSession::open(self.environment)?;
+        } = new;
         Ok(())
     }
 
@@ -127,13 +205,61 @@ impl<'a> HealingSession<'a> {
         self.environment.control().may_heal()
     }
 
-    /// Gives this node's datastore these keys as other replicas have them. Returns how many were copied.
-    pub fn copy(&mut self, mut keys: &[Key]) -> Result<usize, String> {
-        let (mut copied, mut busy_since) = (0, self.environment.now());
+    /// Gives this node's datastore these keys as other replicas have them. Returns how many were copied. A key that cannot be copied does not
+    /// keep the others from it.
+    pub fn copy(&mut self, keys: &[Key]) -> Result<usize, String> {
+        let failed_keys = &self.environment.control().failed_keys;
+        let (failed, others): (Vec<Key>, _) = keys.iter().cloned().partition(|key| failed_keys.retry_at(key).is_some());
+        let mut copied = self.copy_or_skip(&others)?;
+        for key in failed {
+            if failed_keys.retry_at(&key) > Some(self.environment.now()) {
+                self.skip(key);
+                continue;
+            }
+            copied += self.copy_or_skip(std::slice::from_ref(&key))?;
+            if !self.skipped.contains(&key) {
+                failed_keys.remove(&key);
+            }
+        }
+        Ok(copied)
+    }
+
+    fn copy_or_skip(&mut self, mut keys: &[Key]) -> Result<usize, String> {
+        let (mut copied, mut failures) = (0, 0);
+        loop {
+            let left = keys.len();
+            let Err((why, started)) = self.copy_until_failure(&mut keys, &mut copied) else { return Ok(copied) };
+            failures = if keys.len() == left { failures + 1 } else { 1 };
+            let ended = self.environment.now();
+            let Some(key) = keys.split_off_first().filter(|_| failures < FAILURES_MAX && self.c_node.is_none()) else {
+                return Err(why);
+            };
+            self.reconnect()?;
+            self.environment.stats().bump(Stat::heal_failures);
+            if self.environment.control().failed_keys.add(key, started, ended) == FAILURES_REPORTED {
+                tracing::warn!(
+                    "the key \"{}\" cannot be copied from other replicas: {why}; it is tried again",
+                    shown(key)
+                );
+            }
+            self.skip(key.clone());
+        }
+    }
+
+    fn skip(&mut self, key: Key) {
+        self.add_hints([&key].into_iter());
+        self.skipped.insert(key);
+    }
+
+    /// Removes the keys from the list as they are copied, and counts them. The error has the reason why the first of the others has failed,
+    /// and the time at which that attempt began.
+    pub fn copy_until_failure(&mut self, keys: &mut &[Key], copied: &mut usize) -> Result<(), (String, Moment)> {
+        let mut busy_since = self.environment.now();
         while !keys.is_empty() && self.may_go_on() {
+            let started = self.environment.now();
             // A member that has come back writes to the replica again, so it must pause as well.
             if self.lacks_a_member() {
-                self.reconnect()?;
+                self.reconnect().map_err(|why| (why, started))?;
             }
             let (some, rest) = keys.split_at(self.size.min(keys.len()));
             let mut batch = self.batch(some);
@@ -142,13 +268,18 @@ impl<'a> HealingSession<'a> {
             match result {
                 Ok(Healed { copied: number, postponed, .. }) => {
                     self.postponed.extend(postponed);
-                    copied += number;
+                    self.note_copied(some);
+                    *copied += number;
                     self.environment.stats().add(Stat::keys_healed, number as u64);
                     self.size = if is_quick { self.size.max(some.len() * 2) } else { (self.size / 2).max(BATCH_SMALL) };
                     self.pace(number);
-                    (keys, busy_since) = (rest, self.environment.now());
+                    (*keys, busy_since) = (rest, self.environment.now());
                 }
                 Err(CatchUpError::Busy) => {
+                    // The wait may be long, and nothing else would show that the datastore has ended.
+                    if self.own.key_count().is_none() {
+                        self.reconnect().map_err(|why| (why, started))?;
+                    }
                     let longest = BUSY_PAUSE_MAX.min(self.environment.now().since(busy_since) + BUSY_PAUSE_MIN);
                     self.environment.sleep(longest.mul_f64(self.environment.part()));
                 }
@@ -157,13 +288,23 @@ impl<'a> HealingSession<'a> {
                     tracing::debug!("{} keys were not copied at once: {why}", some.len());
                     self.size = some.len() / 4;
                     // Replies may still be on their way on the old connections.
-                    self.reconnect()?;
+                    self.reconnect().map_err(|why| (why, started))?;
                 }
-                Err(CatchUpError::Failed(why)) => return Err(why),
+                Err(CatchUpError::Failed(why)) => return Err((why, started)),
             }
             self.size = self.size.clamp(1, BATCH_MAX);
         }
-        Ok(copied)
+        Ok(())
+    }
+
+    fn note_copied(&mut self, keys: &[Key]) {
+        // A write that is logged later finds these keys complete.
+        if self.c_node.is_none() && !self.environment.control().derived_keys.is_empty() {
+            self.copied.extend(keys.iter().cloned());
+        }
+        if self.copied.len() >= COPIED_MAX {
+            self.hint_derived();
+        }
     }
 
     /// Waits as long as the limit of the rate requires after so many keys.
@@ -196,17 +337,19 @@ impl<'a> HealingSession<'a> {
             scope,
             limit: pause_limit(self.round_trip),
         };
-        Batch::new(environment, pause, readable, &self.unconfirmed, &mut self.members, &mut self.own, target)
+        Batch::new(environment, pause, readable, &self.doubtful, &mut self.members, &mut self.own, target)
     }
 
     /// Returns some keys for which there are hints, here or at another node.
     fn listed(&mut self) -> Result<Vec<Key>, String> {
-        // Members list the postponed keys again.
-        let max = (2 * self.size.max(BATCH_SMALL) + self.postponed.len()).min(BATCH_MAX) + self.postponed.len();
+        // Members list the postponed and skipped keys again.
+        let left = self.postponed.len() + self.skipped.len();
+        let max = (2 * self.size.max(BATCH_SMALL) + left).min(BATCH_MAX) + left;
         let mut keys: BTreeSet<Key> = self.environment.control().hints().some(&self.place, max).into_iter().collect();
         for (_, listed) in list_hints(&mut self.members, &self.place, max)? {
             keys.extend(listed);
         }
-        Ok(keys.into_iter().filter(|key| !self.postponed.contains(key)).take(BATCH_MAX).collect())
+        keys.retain(|key| !self.postponed.contains(key) && !self.skipped.contains(key));
+        Ok(keys.into_iter().take(BATCH_MAX).collect())
     }
 }

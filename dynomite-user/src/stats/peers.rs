@@ -83,6 +83,8 @@ macro_rules! reasons {
 reasons! {
     // Nothing was sent: no link to the peer, or its queue was full, or the node's state forbids it.
     peer_down, shed, state,
+    // The same for so many replicas that the write was refused.
+    no_quorum,
     // It may have the write: its datastore or the link failed, or no reply came in time.
     datastore_down, link_lost, timeout,
     // Its datastore said that it takes no writes now.

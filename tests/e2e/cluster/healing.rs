@@ -432,6 +432,81 @@ fn no_datastore_of_a_new_cluster_is_taken_for_one_that_has_lost_its_data() {
     }
 }
 
+/// The only hints for the last node are at the first one, which is down when the last one computes other keys from them.
+#[test]
+fn keys_that_were_computed_from_missed_writes_are_copied() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let shape = Shape::redis(1, 3, 1).line(&format!("hints_directory: {}", directory.path().display()));
+    let Some(mut cluster) = Cluster::start(shape.line("compare_percent: 0")) else { return };
+    let mut datastores = cluster.datastores();
+    for datastore in &mut datastores {
+        datastore.ask("SET source old");
+    }
+    cluster.members[2].node.kill();
+    cluster.client(0).ask("SET source new");
+    until("there is a hint", || cluster.members[0].node.get("/v1/hints").contains("keys"));
+    cluster.members[0].node.stop();
+    cluster.members[2].node.restart();
+    let script = "redis.call('SET', KEYS[2], redis.call('GET', KEYS[1]))";
+    until("the last node computes from its old value", || {
+        cluster.client(1).ask("COPY source first REPLACE");
+        cluster.client(1).call(["EVAL", script, "2", "first", "second"]);
+        datastores[2].ask("GET second").text() == "old"
+    });
+    cluster.members[0].node.restart();
+    until("all replicas have the new value", || {
+        let is_new = |values: Value| values.elements().iter().all(|value| value.text() == "new");
+        datastores.iter_mut().all(|datastore| is_new(datastore.ask("MGET source first second")))
+    });
+}
+
+#[test]
+fn a_key_that_cannot_be_copied_is_named_and_does_not_block_others() {
+    let Some(mut cluster) = Cluster::start(Shape::redis(1, 3, 1).line("compare_percent: 0")) else { return };
+    let mut datastores = cluster.datastores();
+    for datastore in &mut datastores {
+        datastore.ask("CONFIG SET rdbcompression no proto-max-bulk-len 1mb");
+        (0..3).for_each(|_| _ = datastore.call(["RPUSH", "large", &"x".repeat(500_000)]));
+    }
+    cluster.members[2].node.kill();
+    let mut client = cluster.client(0);
+    client.ask("RPUSH large more");
+    (0..300).for_each(|number| _ = client.ask(&format!("SET s{number} 1")));
+    cluster.members[2].node.restart();
+    until("the other keys are copied", || datastores[2].ask("DBSIZE") == Value::Integer(301));
+    until("the log names the key", || cluster.members[2].node.log().contains("\"large\" cannot be copied"));
+    datastores[2].ask("CONFIG SET proto-max-bulk-len 100mb");
+    until("it is copied", || datastores[2].ask("LLEN large") == Value::Integer(4));
+    let healed = |line: &str| line.starts_with("dynomite_hints_peer_healed_total{peer=") && line.ends_with(" 301");
+    until("all keys are counted", || cluster.members[0].node.get("/metrics").lines().any(healed));
+}
+
+#[test]
+fn a_repair_without_hints_is_refused() {
+    let Some(cluster) = Cluster::start(Shape::redis(1, 2, 1).line("hints_bytes_max: 0")) else { return };
+    let (status, body) = cluster.members[0].node.http("POST", "/v1/repair", "");
+    assert!(status >= 400 && body.contains("hints_bytes_max"), "{status} {body}");
+}
+
+#[test]
+fn a_rebuild_goes_on_after_a_crash() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let shape = Shape::redis(1, 3, 1).line(&format!("hints_directory: {}", directory.path().display()));
+    let Some(mut cluster) = Cluster::start(shape.line("compare_percent: 0").line("heal_keys_per_second: 200")) else {
+        return;
+    };
+    let mut datastores = cluster.datastores();
+    for (datastore, value) in datastores.iter_mut().zip(["right", "right", "wrong"]) {
+        (0..600).for_each(|number| _ = datastore.ask(&format!("SET s{number} {value}")));
+    }
+    cluster.members[2].node.post("/v1/rebuild");
+    until("it has begun", || cluster.members[2].node.stat("keys_healed") > 100);
+    cluster.members[2].node.kill();
+    assert_ne!(content(&mut datastores[2]), content(&mut datastores[0]));
+    cluster.members[2].node.restart();
+    until("it is complete", || content(&mut datastores[2]) == content(&mut datastores[0]));
+}
+
 /// The only hint for the second node is at the first one, which is down.
 #[test]
 fn a_replica_that_could_not_ask_all_members_is_the_last_source() {

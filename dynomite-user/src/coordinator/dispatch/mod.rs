@@ -25,12 +25,14 @@ use crate::coordinator::run::fan_out::FanOut;
 use crate::coordinator::run::gather::{Comparison, Gather, Leaders};
 use crate::coordinator::run::per_element;
 use crate::coordinator::run::{ReplyTo, ReplyTransform};
+use crate::healing::derived::derives_keys;
 use crate::moment::Moment;
 use crate::protocol::commands::Kind;
 use crate::protocol::reply::{Expect, Fault};
 use crate::protocol::request::Request;
 use crate::protocol::resp::repair::Rewrite;
 use crate::protocol::resp::transaction;
+use crate::ring::PeerId;
 use crate::ring::hash::HashTag;
 
 /// The context of a request: where its reply goes, and in which form.
@@ -143,6 +145,15 @@ impl Coordinator {
         plan
     }
 
+    /// This node's datastore is about to execute a write.
+    #[inline]
+    fn note_derived_keys(&mut self, write: &Request<'_>, now: Moment) {
+        // The comparison of replicas reads many keys with a script.
+        if derives_keys(write) && !self.only_reads(write) {
+            self.control.derived_keys.on_write(write, now);
+        }
+    }
+
     /// Opens a ticket and sends the request to the targets of the plan, in the form of `repair` if there is one.
     pub(in crate::coordinator) fn dispatch(
         &mut self,
@@ -159,6 +170,9 @@ impl Coordinator {
             && !(request.command.name == "eval" && self.is_c(target.peer, context.lane, effects))
         {
             return self.ask_one(request, *target, context, self.expect_of(request, context.lane), now, effects);
+        }
+        if kind == Kind::Write && plan.targets.iter().any(|target| target.peer == PeerId::SELF) {
+            self.note_derived_keys(request, now);
         }
         // C nodes know RESP2 only, and equal replies must have equal bytes.
         let expect = match self.expect_of(request, context.lane) {

@@ -97,7 +97,8 @@ impl Coordinator {
     ) {
         let RequestContext { reply_to, transform, lane, .. } = context;
         let kind = request.command.kind;
-        if target.peer == PeerId::SELF && kind == Kind::Write {
+        if target.peer == PeerId::SELF && kind == Kind::Write && !self.topology.has_one_copy() {
+            self.note_derived_keys(request, now);
             self.note_order(ClientId(lane), request, false, now, effects);
         }
         let (class, timeout) =

@@ -201,6 +201,13 @@ impl Plan {
         self.targets.iter().filter(move |target| target.datacenter == datacenter)
     }
 
+    /// Returns true if a quorum is needed, and this datacenter has none without the targets with these numbers.
+    pub fn lacks_quorum_without(&self, failed: impl Iterator<Item = u8>) -> bool {
+        let failed = failed.filter_map(|number| self.targets.get(usize::from(number)));
+        self.need != Need::One
+            && failed.filter(|target| target.datacenter == 0).count() * 2 >= self.in_datacenter(0).count()
+    }
+
     /// Returns the standby for the target at `index`.
     pub fn standby_of(&self, index: usize) -> Option<usize> {
         self.targets.get(index + 1).filter(|next| next.role == TargetRole::Standby).map(|_| index + 1)

@@ -30,7 +30,7 @@ use crate::protocol::c_peer;
 use crate::protocol::commands::Kind;
 use crate::protocol::reply::{Expect, Fault, Reply};
 use crate::ring::PeerId;
-use crate::stats::{Stat, Stats};
+use crate::stats::{MissedWrite, Stat, Stats};
 
 /// A request to several replicas.
 pub(in crate::coordinator) struct FanOut {
@@ -50,6 +50,8 @@ pub(in crate::coordinator) struct FanOut {
     /// The results at targets that got it before the others.
     executed: Option<PriorExecution>,
     applied: Applied,
+    /// So many replicas could not be asked that a write will be refused.
+    lacks_quorum: bool,
     pub finds: RemovalCheck,
     pub repeats: Repeats,
     /// The time of the client's reply.
@@ -81,6 +83,7 @@ impl FanOut {
             finds: executed.as_ref().map_or_else(RemovalCheck::default, |prior| RemovalCheck::of(&prior.vote)),
             executed,
             applied: Applied::default(),
+            lacks_quorum: false,
             repeats: Repeats::default(),
             answered: None,
             keys: OnceCell::new(),
@@ -97,6 +100,7 @@ impl FanOut {
             repair: Some(Box::new(repair)),
             executed: None,
             applied: Applied::default(),
+            lacks_quorum: false,
             finds: RemovalCheck::default(),
             repeats: Repeats::default(),
             answered: None,
@@ -115,6 +119,7 @@ impl FanOut {
             repair: None,
             executed: None,
             applied: Applied::default(),
+            lacks_quorum: false,
             finds: RemovalCheck::default(),
             repeats,
             answered: None,
@@ -191,7 +196,7 @@ impl FanOut {
         // Another rack of its datacenter takes the write instead.
         let has_failover = is_copy && matches!(outcome, Outcome::Ask(_));
         if kind == Kind::Write && !has_failover {
-            missed::count_target(self.written(), number, missed::reason(fault), stats, effects);
+            self.count_missed(number, fault, stats, effects);
         }
         let is_far = plan.targets.get(usize::from(number)).is_some_and(|target| target.datacenter != 0);
         stats.add(Stat::remote_peer_dropped_requests, (is_copy && is_far && !has_failover).into());
@@ -202,9 +207,14 @@ impl FanOut {
     /// without a standby whose reply counts.
     fn record_fault(&mut self, number: u8, fault: Fault, kind: Kind, stats: &Stats, effects: &mut impl Effects) {
         if kind == Kind::Write {
-            missed::count_target(self.written(), number, missed::reason(fault), stats, effects);
+            self.count_missed(number, fault, stats, effects);
         }
         self.gather.record_fault(number, fault);
+    }
+
+    fn count_missed(&self, number: u8, fault: Fault, stats: &Stats, effects: &mut impl Effects) {
+        let why = if self.lacks_quorum { MissedWrite::no_quorum } else { missed::reason(fault) };
+        missed::count_target(self.written(), number, why, stats, effects);
     }
 
     /// Handles a target's reply to a write. `Some`: the target was to forward the write in its datacenter and has refused
@@ -307,6 +317,9 @@ impl Flight {
                     failed.push((stands_alone, number, fault_of(error, target.peer)));
                 }
             }
+        }
+        if !failed.is_empty() {
+            fan.lacks_quorum = fan.gather.plan().lacks_quorum_without(failed.iter().map(|(_, number, _)| *number));
         }
         let mut step = Step::Waiting;
         if let Some(PriorExecution { by, vote, .. }) = executed {

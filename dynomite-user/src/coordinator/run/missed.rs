@@ -124,6 +124,20 @@ mod tests {
     }
 
     #[test]
+    fn a_write_that_cannot_get_a_quorum_has_a_reason_of_its_own() {
+        for (level, down, expected) in [
+            (DcQuorum, vec![1], &["1 missed: peer_down"][..]),
+            (DcQuorum, vec![1, 2], &["1 missed: no_quorum", "2 missed: no_quorum"]),
+            (DcOne, vec![1, 2], &["1 missed: peer_down", "2 missed: peer_down"]),
+        ] {
+            let mut client = Dialogue::new("a/r1:0 a/r2:0 a/r3:0", level);
+            client.recorder.down = down;
+            client.ask("set k v");
+            check(&mut client, expected);
+        }
+    }
+
+    #[test]
     fn an_error_is_an_answer_unless_others_succeed() {
         let mut client = Dialogue::new(TOPOLOGY, DcQuorum);
         client.ask("lpush k v");

@@ -44,7 +44,10 @@ pub fn keep(config: &Config, control: &Arc<Control>, stats: Arc<Stats>) -> io::R
                 tracing::warn!("hints in {} are lost: all replicas will be compared", path.display());
             }
         }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) if error.kind() == io::ErrorKind::NotFound => tracing::info!(
+            "{} is new: if this node had hints before, they are lost, and 'dynomite admin repair' finds what replicas lack",
+            path.display()
+        ),
         Err(error) => tracing::warn!("{}: {error}: it is not known which writes replicas have missed", path.display()),
     }
     if let Some(directory) = path.parent() {

@@ -33,6 +33,9 @@ impl Heal for HealerThread {
         if self.cluster.shown().has_one_copy() {
             return Err("there is no other replica".to_owned());
         }
+        if matches!(repair, ComparisonJob::All { is_dry: false, .. }) && !self.cluster.control.hints().are_kept() {
+            return Err("a repair needs hints, and hints_bytes_max is 0".to_owned());
+        }
         if let ComparisonJob::All { from: Some(rack), .. } = &repair
             && rack.nodes(&self.cluster.shown()).is_empty()
         {

@@ -6,6 +6,7 @@ use crate::cluster::environment::Environment as _;
 use crate::control::MissingData;
 use crate::control::jobs::{JobKind, JobProgress};
 use crate::control::write_pause::Place;
+use crate::healing::hints::{Backlog, HintCounts};
 use crate::healing::pass::other_racks;
 use crate::moment::epoch_millis;
 use crate::stats::Stat;
@@ -87,28 +88,39 @@ impl Sections for HealerThread {
             section.counter(name, help, count);
             section.rare();
         }
-        let mut show = |name, help, value: &dyn Fn(usize) -> u64| {
-            for (number, (place, _)) in places.iter().enumerate() {
-                let Place { datacenter, rack, token } = place;
-                let node = topology.holder(datacenter, rack, *token).and_then(|peer| topology.node(peer));
-                section.gauge(name, help, value(number));
-                let id = node.map_or_else(
-                    || format!("{datacenter}:{rack}:{}", token.0),
-                    |node| format!("{}:{}", node.host, node.port),
-                );
-                section.labelled("peer", id);
-                section.labelled("peer_datacenter", datacenter);
-                section.labelled("peer_rack", rack);
+        let label = |section: &mut Section, Place { datacenter, rack, token }: &Place| {
+            let node = topology.holder(datacenter, rack, *token).and_then(|peer| topology.node(peer));
+            let id = node.map_or_else(
+                || format!("{datacenter}:{rack}:{}", token.0),
+                |node| format!("{}:{}", node.host, node.port),
+            );
+            section.labelled("peer", id);
+            section.labelled("peer_datacenter", datacenter);
+            section.labelled("peer_rack", rack);
+        };
+        let mut show = |name, help, value: &dyn Fn(&Backlog) -> u64| {
+            for (place, backlog) in &places {
+                section.gauge(name, help, value(backlog));
+                label(&mut section, place);
             }
         };
-        show("pending", "keys of which this replica has missed writes", &|at| places[at].1.keys as u64);
-        show("bytes", "memory that these hints take", &|at| places[at].1.bytes as u64);
-        show("oldest_seconds", "how long the replica has been behind", &|at| {
-            now.saturating_sub(places[at].1.since) / 1000
+        show("pending", "keys of which this replica has missed writes", &|backlog| backlog.keys as u64);
+        show("bytes", "memory that these hints take", &|backlog| backlog.bytes as u64);
+        show("oldest_seconds", "how long the replica has been behind", &|backlog| {
+            now.saturating_sub(backlog.since) / 1000
         });
-        show("unknown", "1 if it has missed writes of unknown keys as well", &|at| {
-            u64::from(places[at].1.unknown_at != 0)
+        show("unknown", "1 if it has missed writes of unknown keys as well", &|backlog| {
+            u64::from(backlog.unknown_at != 0)
         });
+        let by_place = hints.counts_by_place();
+        let mut count = |name, help, value: fn(&HintCounts) -> u64| {
+            for (place, counts) in &by_place {
+                section.counter(name, help, value(counts));
+                label(&mut section, place);
+            }
+        };
+        count("peer_healed", "keys with a hint that this replica has got since", |counts| counts.healed);
+        count("peer_dropped", "hints for this replica that were forgotten because of a limit", |counts| counts.dropped);
         vec![section]
     }
 }

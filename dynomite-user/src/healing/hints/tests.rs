@@ -132,3 +132,15 @@ fn a_replica_whose_keys_were_dropped_is_complete_for_all_others() {
     hints.lock().drop_keys(&place("b"), &vec![hash(b"1"); DROPPED_BYTES_MIN], 9);
     assert_eq!(missed(&hints), [2; 5]);
 }
+
+#[test]
+fn a_refused_write_is_older_than_any_other_but_its_hint_is_not() {
+    let hints = Hints::default();
+    hints.add(["k", "l"].map(|name| (place("a"), Missed::Refused(name.as_bytes().into()))), 5);
+    hints.add([(place("a"), Missed::Key { key: b"l"[..].into(), is_certain: false })], 7);
+    assert_eq!([b"k", b"l"].map(|key| hints.behind(key)[0].1), [MissedAt::REFUSED, MissedAt::new(7, false)]);
+    hints.remove(&place("a"), [&b"l"[..]]);
+    let loaded = Hints::default();
+    assert!(loaded.load(&[hint_log::MAGIC, &hints.snapshot()].concat()));
+    assert_eq!(loaded.backlog(&place("a")).since, 5);
+}
