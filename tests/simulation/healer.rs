@@ -398,7 +398,10 @@ impl Environment for Site {
     }
 
     fn sleep(&self, time: Duration) {
-        self.shared.call(Call::Sleep(time));
+        // After the end of its process the healer runs to its own end, and its time limits must still pass.
+        if self.shared.call(Call::Sleep(time)).is_none() {
+            self.shared.now.store((self.now() + time).0, Ordering::Relaxed);
+        }
     }
 
     fn random(&self) -> u64 {

@@ -13,6 +13,7 @@ use dynomite_user::connection::peer_server::Role;
 use dynomite_user::connection::peer_status::{PeerDirectory, PeerStatus};
 use dynomite_user::connection::transport::{Address, PollToken};
 use dynomite_user::connection::worker::{self, HOUSEKEEPING, Worker};
+use dynomite_user::control::write_pause::PauseScope;
 use dynomite_user::control::{Change, Control, NodeState};
 use dynomite_user::coordinator::{ClientId, ConsistencyLevel, CoordinatorSettings, Leg, Requester};
 use dynomite_user::daemon::in_memory_settings;
@@ -129,6 +130,11 @@ impl Node {
 
     pub fn hot_key_hits(&self) -> u64 {
         self.worker.io.stats.get(Stat::hot_key_hits)
+    }
+
+    /// Returns true if a write of these keys is under way.
+    pub fn is_writing(&self, keys: &PauseScope) -> bool {
+        self.worker.coordinator.writes_under_way(keys) > 0
     }
 
     /// Returns the time at which `wake` must be called.

@@ -265,7 +265,10 @@ impl Oracle {
         match (&asked.what, reply) {
             (Operation::Echo(word), Value::Bulk(back)) if back == word.as_bytes() => Ok(()),
             (Operation::Queue, Value::Simple(_)) => Ok(()),
-            (Operation::Tally(tally), reply) if tally.is_answered_by(reply) => Ok(()),
+            (Operation::Tally(tally), reply) if tally.is_answered_by(reply) => {
+                self.tallies.acknowledge(*tally);
+                Ok(())
+            }
             (Operation::Execute(number), Value::Array(replies)) if replies.len() == 2 => {
                 self.transactions.acknowledged(*number, self.stands[node]);
                 Ok(())

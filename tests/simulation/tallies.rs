@@ -17,7 +17,9 @@ pub enum Tally {
 
 #[derive(Default)]
 pub struct Tallies {
+    /// The increments of each counter that were requested, and those that were acknowledged.
     counters: [u64; COUNTERS],
+    acknowledged: [u64; COUNTERS],
     /// The numbers that were appended to each list.
     lists: Vec<u64>,
 }
@@ -43,12 +45,28 @@ impl Tallies {
         }
     }
 
+    pub fn acknowledge(&mut self, tally: Tally) {
+        if let Tally::Count(counter) = tally {
+            self.acknowledged[counter] += 1;
+        }
+    }
+
+    /// Checks that a counter has every increment that was acknowledged.
+    pub fn judge_kept(&self, key: &str, content: &[String]) -> Result<(), String> {
+        match counter_of(key).map(|counter| self.acknowledged[counter]) {
+            Some(acknowledged) if count_in(content) < Some(acknowledged) => {
+                Err(format!("{acknowledged} increments of {key} were acknowledged, and it is {content:?}"))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Checks what a replica holds in the end: nothing was executed twice, and a list is in the order of its writes.
     /// `is_lossy`: the only replica with the right order may have been lost or outvoted.
     pub fn judge(&self, key: &str, content: &[String], is_lossy: bool) -> Result<(), String> {
-        if let Some(counter) = key.strip_prefix("counter").and_then(|number| number.parse::<usize>().ok()) {
-            let (held, asked) = (content.first().and_then(|held| held.parse().ok()), self.counters[counter]);
-            return match held.is_some_and(|held: u64| held <= asked) {
+        if let Some(counter) = counter_of(key) {
+            let (held, asked) = (count_in(content), self.counters[counter]);
+            return match held.is_some_and(|held| held <= asked) {
                 true => Ok(()),
                 false => Err(format!("{key} was incremented {asked} times and is {held:?}")),
             };
@@ -62,6 +80,14 @@ impl Tallies {
             true => Err(format!("{key} has elements twice, or in another order: {numbers:?}")),
         }
     }
+}
+
+fn counter_of(key: &str) -> Option<usize> {
+    key.strip_prefix("counter")?.parse().ok()
+}
+
+fn count_in(content: &[String]) -> Option<u64> {
+    content.first()?.parse().ok()
 }
 
 impl Tally {

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use dynomite_tests::resp::Value;
 use dynomite_user::coordinator::ConsistencyLevel;
-use dynomite_user::healing::hints::Hints;
 
 use crate::oracle::Stand;
 
@@ -16,7 +15,7 @@ pub const SETS: usize = 3;
 pub struct Transactions {
     /// For each transaction: its set, and where it was acknowledged.
     all: Vec<(usize, Option<Stand>)>,
-    /// For each set: a hint for it was lost with a disk.
+    /// For each set: a hint for it was lost with a disk or a process.
     has_lost_hint: [bool; SETS],
 }
 
@@ -49,10 +48,10 @@ impl Transactions {
         self.all[number].1 = Some(by);
     }
 
-    /// The replicas that these hints name count as complete from now on, so others may copy an old state from them.
-    pub fn lose_hints(&mut self, hints: &Hints) {
+    /// Replicas that have missed writes of these keys count as complete from now on, so others may copy an old state from them.
+    pub fn lose_hints(&mut self, is_lost: impl Fn(&[u8]) -> bool) {
         for (set, has_lost_hint) in self.has_lost_hint.iter_mut().enumerate() {
-            *has_lost_hint |= !hints.behind(set_name(set).as_bytes()).is_empty();
+            *has_lost_hint |= is_lost(set_name(set).as_bytes());
         }
     }
 

@@ -99,6 +99,8 @@ struct World {
     states: Vec<Option<NodeState>>,
     /// A node was killed, and perhaps its file was lost: it has forgotten which writes others have missed.
     has_lost_hints: bool,
+    /// The network was cut, and both sides could acknowledge writes. No node notices a conflict if they have counted equally far.
+    has_two_sides: bool,
     hint_limits: HintLimits,
     /// Number of replicas that had to be equal to others, and of keys that are not because the right content is unknown.
     compared: u64,

@@ -130,6 +130,7 @@ impl World {
             phase: Phase::Start,
             spread_at: Moment(0),
             has_lost_hints: false,
+            has_two_sides: false,
             // In some runs a node has room for about 50 hints.
             hint_limits: HintLimits {
                 bytes_max: if seed % 5 == 2 { 4000 } else { usize::MAX },

@@ -179,6 +179,9 @@ impl World {
             }
             let content = held.first().map_or(&[][..], |(_, content)| content.get(1..).unwrap_or_default());
             self.oracle.tallies.judge(&name, content, self.oracle.is_lossy)?;
+            if !self.oracle.is_lossy && !self.has_lost_hints && !self.has_two_sides {
+                self.oracle.tallies.judge_kept(&name, content)?;
+            }
         }
         self.undecided += undecided;
         Ok(())

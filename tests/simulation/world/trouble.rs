@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dynomite_user::control::write_pause::PauseScope;
 use dynomite_user::coordinator::ConsistencyLevel;
 
 use super::{MOVE_PAUSE, Member, Phase, World, place};
@@ -16,10 +17,18 @@ impl World {
         for (one, row) in self.troubled.iter_mut().enumerate() {
             row.iter_mut().enumerate().for_each(|(other, troubled)| *troubled |= fault.troubles(one, other));
         }
+        self.has_two_sides |= matches!(fault, Fault::Partition { .. } | Fault::Cut { .. })
+            && (self.levels.write == ConsistencyLevel::DcOne || self.topology.datacenters().len() > 1);
         match &fault {
             Fault::Crash { node, has_disk, .. } => {
-                if let (Some(node), false) = (&self.members[*node].node, has_disk) {
-                    self.oracle.transactions.lose_hints(node.control.hints());
+                if let Some(node) = &self.members[*node].node {
+                    // A write that is on its way to a replica has no hint yet.
+                    let is_under_way =
+                        |key: &[u8]| node.is_writing(&PauseScope::of(vec![self.settings.hash.token(key)]));
+                    let has_hint = |key: &[u8]| !node.control.hints().behind(key).is_empty();
+                    self.oracle.transactions.lose_hints(|key| is_under_way(key) || !has_disk && has_hint(key));
+                    self.oracle.is_lossy |=
+                        self.levels.write == ConsistencyLevel::DcOne && node.is_writing(&PauseScope::All);
                 }
                 self.kill(*node);
                 self.has_lost_hints = true;
