@@ -5,6 +5,7 @@ use anyhow::{Result, bail};
 use clap::ValueEnum;
 use dynomite_tests::cluster::{self, Shape};
 use dynomite_tests::node::serves;
+use dynomite_tests::process::Process;
 use dynomite_tests::{Client, Datastore, Kind, Node, NodeOptions, until};
 use dynomite_user::ring::hash::HashKind;
 
@@ -52,10 +53,13 @@ fn cluster_clients(args: &Args) -> Result<()> {
         |key| HashKind::RedisCluster.token(key.as_bytes()).0 > u32::MAX / 2,
     ];
     let [first, second] = [0, 1].map(|node: usize| nodes[node].address());
+    let processes = nodes.iter().map(Node::process).chain(datastores.iter().map(Datastore::process));
+    let processes: Vec<i32> = processes.map(Process::pid).collect();
     let places = [
         Server::owners("plain client", vec![(first, filters[0])]),
         Server::owners("cluster client", vec![(first, filters[1]), (second, filters[2])]),
-    ];
+    ]
+    .map(|place| place.with_help_of(processes.clone()));
     let load = |verb, connections, pipeline| Load::new(verb, 100, connections, pipeline);
     load(Verb::Get, 1, 1).fill(first)?;
     let slow = suite::pace(load(Verb::Get, 2, 1), &places[0])?;
