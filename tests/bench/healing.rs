@@ -17,6 +17,7 @@ use dynomite_user::ring::{PeerId, Topology, topology};
 use dynomite_user::stats::MissedWrite;
 use serde_json::json;
 
+use crate::machine::Cpu;
 use crate::places::absolute;
 use crate::{Args, machine, node, report};
 
@@ -59,6 +60,8 @@ pub fn run(args: &Args) -> Result<()> {
 
     let (phase, is_over) = (AtomicU8::new(0), AtomicBool::new(false));
     let address = nodes[0].address();
+    // At the beginning and the end of each phase.
+    let mut readings = vec![Cpu::now()?];
     let (latencies, missed, healed_in) = std::thread::scope(|scope| -> Result<_> {
         let writers: Vec<_> = (0..WRITERS as u64)
             .map(|seed| {
@@ -69,9 +72,11 @@ pub fn run(args: &Args) -> Result<()> {
         std::thread::sleep(away.min(BEFORE));
         nodes[2].kill();
         phase.store(1, Ordering::Relaxed);
+        readings.extend(Cpu::now());
         std::thread::sleep(away);
         let missed = pending(&nodes[0]);
         phase.store(2, Ordering::Relaxed);
+        readings.extend(Cpu::now());
         let started = Instant::now();
         nodes[2].restart();
         while pending(&nodes[0]) > 0 {
@@ -82,6 +87,7 @@ pub fn run(args: &Args) -> Result<()> {
             std::thread::sleep(Duration::from_millis(50));
         }
         let healed_in = Healed { after: started.elapsed(), keys: nodes[2].stat("keys_healed") };
+        readings.extend(Cpu::now());
         is_over.store(true, Ordering::Relaxed);
         let mut latencies = Latencies::default();
         for writer in writers {
@@ -122,14 +128,15 @@ pub fn run(args: &Args) -> Result<()> {
     let (busy, compared) = (now.0 - before.0, now.1 - before.1);
 
     let mut table =
-        "| SET, INCR, LPUSH, HSET and EXPIRE of 16 clients × 8 deep, while | per second | p50 | p99 | p99.9 |\n|---|---|---|---|---|\n".to_owned();
+        "| SET, INCR, LPUSH, HSET and EXPIRE of 16 clients × 8 deep, while | per second | p50 | p99 | p99.9 | steal time |\n|---|---|---|---|---|---|\n".to_owned();
     let seconds = [away.min(BEFORE), away, healed_in.after].map(|time| time.as_secs_f64());
     let mut rows = Vec::new();
-    for ((name, mut micros), seconds) in PHASES.iter().zip(latencies).zip(seconds) {
+    let stolen = readings.windows(2).map(|pair| 100.0 * pair[0].stolen_until(&pair[1]));
+    for (((name, mut micros), seconds), stolen) in PHASES.iter().zip(latencies).zip(seconds).zip(stolen) {
         micros.sort_unstable();
         let at = |part: f64| micros.get((micros.len() as f64 * part) as usize).copied().unwrap_or(0);
         let (rate, p50, p99, p999) = (micros.len() as f64 / seconds, at(0.5), at(0.99), at(0.999));
-        table += &format!("| {name} | {rate:.0} | {p50} µs | {p99} µs | {p999} µs |\n");
+        table += &format!("| {name} | {rate:.0} | {p50} µs | {p99} µs | {p999} µs | {stolen:.0} % |\n");
         rows.push(json!({ "phase": name, "per_second": rate, "p50": p50, "p99": p99, "p999": p999 }));
     }
     let copied_per_second = healed_in.keys as f64 / healed_in.after.as_secs_f64();

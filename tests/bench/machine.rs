@@ -7,7 +7,11 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 /// A reading of the processor time used by the whole machine.
-pub struct Cpu(u64);
+pub struct Cpu {
+    busy: u64,
+    /// The part of `busy` in which the host of a virtual machine ran something else.
+    stolen: u64,
+}
 
 impl Cpu {
     pub fn now() -> Result<Cpu> {
@@ -17,12 +21,17 @@ impl Cpu {
         let numbers: Vec<u64> =
             line.split_whitespace().skip(1).take(8).filter_map(|number| number.parse().ok()).collect();
         let idle = numbers.get(3).context("no idle time")? + numbers.get(4).context("no waiting time")?;
-        Ok(Cpu(numbers.iter().sum::<u64>() - idle))
+        Ok(Cpu { busy: numbers.iter().sum::<u64>() - idle, stolen: numbers.get(7).copied().unwrap_or(0) })
     }
 
     /// Returns the seconds used since the reading.
     pub fn since(&self) -> Result<f64> {
-        Ok((Cpu::now()?.0 - self.0) as f64 / 100.0)
+        Ok((Cpu::now()?.busy - self.busy) as f64 / 100.0)
+    }
+
+    /// Returns the part of the busy time until a later reading that was stolen, from 0 to 1. High percentiles of latency follow it.
+    pub fn stolen_until(&self, later: &Cpu) -> f64 {
+        (later.stolen - self.stolen) as f64 / (later.busy - self.busy).max(1) as f64
     }
 }
 
