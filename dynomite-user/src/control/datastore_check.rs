@@ -4,6 +4,7 @@
 //! and as the leader it would make the other replicas overwrite theirs. Other racks answer meanwhile, and writes get hints.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crate::moment::Moment;
@@ -16,6 +17,7 @@ pub struct DatastoreCheck {
     is_enabled: AtomicBool,
     /// In the units of `Moment`.
     until: AtomicU64,
+    run_id: Mutex<Option<String>>,
 }
 
 impl DatastoreCheck {
@@ -26,6 +28,11 @@ impl DatastoreCheck {
 
     pub fn is_enabled(&self) -> bool {
         self.is_enabled.load(Ordering::Relaxed)
+    }
+
+    /// Identifies the datastore's process as of the last check.
+    pub fn run_id(&self) -> MutexGuard<'_, Option<String>> {
+        self.run_id.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A worker connects to the datastore again.

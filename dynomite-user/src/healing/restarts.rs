@@ -19,9 +19,16 @@ pub fn uptime_in(info: &str) -> u64 {
     value_of(info, "uptime_in_seconds").and_then(|seconds| seconds.parse().ok()).unwrap_or(u64::MAX)
 }
 
-/// Returns what identifies the datastore's process, if it says that.
-pub fn run_id(datastore: &mut Conversation) -> Option<String> {
-    value_of(&datastore.ask(&["INFO", "server"]).ok()?, "run_id")
+/// Connects to this node's datastore. Fails if that was restarted since the last check: the healer must notice that first, before other
+/// nodes copy from it.
+pub fn checked_datastore(environment: &dyn Environment) -> io::Result<Conversation> {
+    let (mut datastore, check) = (environment.datastore()?, &environment.control().datastore_check);
+    let found = datastore.ask(&["INFO", "server"]).ok().and_then(|info| value_of(&info, "run_id"));
+    if found.zip(check.run_id().clone()).is_some_and(|(found, checked)| found != checked) {
+        check.require(environment.now());
+        return Err(io::Error::other("it was restarted"));
+    }
+    Ok(datastore)
 }
 
 #[derive(Default)]
@@ -56,6 +63,7 @@ impl Restarts {
         };
         self.conversation = Some(conversation);
         let run = value_of(&info, "run_id").ok_or(io::ErrorKind::InvalidData)?;
+        *environment.control().datastore_check.run_id() = Some(run.clone());
         Ok(match self.run.replace(run) {
             None => RestartCheck::First,
             Some(before) if self.run.as_ref() == Some(&before) => RestartCheck::Same,

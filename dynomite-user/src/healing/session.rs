@@ -9,7 +9,7 @@ use super::compare::shown;
 use super::copy::{Batch, CopyTarget};
 use super::functions;
 use super::hints::Missed;
-use super::restarts::run_id;
+use super::restarts::checked_datastore;
 use crate::cluster::environment::Environment;
 use crate::cluster::member_calls::{CalledMember, Pause, call_members, list_hints, pause_limit, tell};
 use crate::connection::conversation::Conversation;
@@ -47,8 +47,6 @@ pub struct HealingSession<'a> {
     c_node: Option<(PeerId, Conversation)>,
     pub members: Vec<CalledMember>,
     pub own: Conversation,
-    /// That of this node's datastore.
-    run_id: Option<String>,
     /// Members from which keys can be copied although clients do not read them.
     unread_sources: Vec<PeerId>,
     /// The last choices as sources, the worst one last.
@@ -83,7 +81,6 @@ impl<'a> HealingSession<'a> {
         let hints = environment.control().hints();
         doubtful
             .sort_by_cached_key(|peer| topology.node(*peer).map(|node| !hints.backlog(&Place::of(node)).is_empty()));
-        let mut own = environment.datastore().map_err(|error| format!("this node's datastore: {error}"))?;
         Ok(HealingSession {
             environment,
             place,
@@ -92,8 +89,7 @@ impl<'a> HealingSession<'a> {
             unread_sources,
             doubtful,
             members,
-            run_id: run_id(&mut own),
-            own,
+            own: checked_datastore(environment).map_err(|error| format!("this node's datastore: {error}"))?,
             size: BATCH_SMALL,
             next_at: environment.now(),
             postponed: BTreeSet::new(),
@@ -168,19 +164,14 @@ impl<'a> HealingSession<'a> {
         }
     }
 
-    /// Fails if the datastore was restarted: the healer must notice that before other nodes copy from it.
     pub fn reconnect(&mut self) -> Result<(), String> {
-        let new = HealingSession::open(self.environment)?;
-        if new.run_id != self.run_id {
-            return Err("this node's datastore was restarted, or does not answer".to_owned());
-        }
         HealingSession {
             members: self.members,
             own: self.own,
             unread_sources: self.unread_sources,
             doubtful: self.doubtful,
             ..
-        } = new;
+        } = HealingSession::open(self.environment)?;
         Ok(())
     }
 
