@@ -189,6 +189,10 @@ impl Filler {
                     if self.cluster.control.is_draining() {
                         return false;
                     }
+                    // The end of `ALL_WAIT_MAX`, or of the other node's, is noticed only at an attempt.
+                    if self.all_wait_since.load(Ordering::Relaxed) != 0 {
+                        pause = RETRY_FIRST;
+                    }
                     self.wait(pause);
                     pause = (pause * 2).min(RETRY_MAX);
                 }
@@ -229,6 +233,7 @@ impl Filler {
                 return Err(why.into());
             }
         };
+        self.all_wait_since.store(0, Ordering::Relaxed);
         let failed = |what: &str, error: &io::Error| FillError::Retry(format!("{what}: {error}"));
         let of_own = |error: io::Error| failed("this node's datastore", &error);
         if run_of(&own.ask(&["INFO", "server"]).map_err(of_own)?).as_ref() == Some(&source.run) {
