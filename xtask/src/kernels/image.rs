@@ -12,7 +12,7 @@ use super::packages::Files;
 use crate::shell;
 
 /// Modules that the tests need and that are not built into these kernels, in loading order.
-const MODULES: &[&str] = &["veth", "8021q"];
+const MODULES: &[&str] = &["veth", "8021q", "bridge"];
 
 /// The name of the result for warnings of the kernel after the last test.
 pub const LOG: &str = "kernel_log";
