@@ -433,7 +433,7 @@ dyn_o_mite:
     # true or false
     shortcut: false
 
-    # auto: clients on this machine reach the datastore without TCP. This changes their sockets: see docs/local-route.md. ignore_fionread: also on kernels that break FIONREAD for them.
+    # auto: clients on this machine reach the datastore and the node without TCP. This changes their sockets: see docs/local-route.md. ignore_fionread: also on kernels that break FIONREAD for them.
     # One of: auto, ignore_fionread, off
     local_clients: off
 

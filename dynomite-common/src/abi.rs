@@ -36,6 +36,8 @@ pub mod map {
     pub const HANDSHAKES: &str = "HANDSHAKES";
     pub const LOCAL_CLIENTS: &str = "LOCAL_CLIENTS";
     pub const LOCAL_ENDS: &str = "LOCAL_ENDS";
+    pub const CLIENT_PAIRS: &str = "CLIENT_PAIRS";
+    pub const CLIENT_PAIR_ENDS: &str = "CLIENT_PAIR_ENDS";
     pub const HOT_ENTRIES: &str = "HOT_ENTRIES";
     pub const HOT_COUNTERS: &str = "HOT_COUNTERS";
     pub const HOT_SAMPLES: &str = "HOT_SAMPLES";

@@ -3,6 +3,7 @@
 #![cfg_attr(target_arch = "bpf", feature(asm_experimental_arch))]
 
 pub mod abi;
+pub mod client_pair;
 pub mod event;
 pub mod flow;
 pub mod frame;

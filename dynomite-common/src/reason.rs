@@ -74,11 +74,13 @@ reasons! {
     LocalBlocking = 54, "local_blocking", "a local client connected in blocking mode: its socket is left alone";
     LocalRemoved = 55, "local_removed", "a local client's socket was removed from its map";
     LocalRouted = 56, "local_routed", "a request went from the client's socket to the datastore's without TCP";
-    LocalPassed = 57, "local_passed", "bytes of a local client went over TCP";
+    LocalPassed = 57, "local_passed", "bytes of a local client, or of the daemon on its shortcut, went over TCP";
     LocalHot = 58, "local_hot", "a request for a hot key was answered in the client's own system call";
     LocalFailed = 59, "local_failed", "the kernel could not replace a request by its reply: the client's write failed";
     LocalReplied = 60, "local_replied", "a reply went from the datastore's socket to the client's without TCP";
     LocalConfirmed = 61, "local_confirmed", "the datastore confirmed to the daemon that such a reply has arrived";
+    LocalToDaemon = 62, "local_to_daemon", "a write of a local client went to the daemon's socket without TCP";
+    LocalToClient = 63, "local_to_client", "a write of the daemon went to a local client's socket without TCP";
 }
 
 impl Reason {

@@ -12,7 +12,7 @@ use aya_ebpf::helpers::generated::{
 use aya_ebpf::programs::{SkBuffContext, SkMsgContext, SockOpsContext};
 use dynomite_common::abi::{Ip, mapped};
 use dynomite_common::limits::HEAD_BYTES;
-use dynomite_common::local::{Local, Queue};
+use dynomite_common::local::Queue;
 use dynomite_common::verifier::within;
 
 macro_rules! offsets {
@@ -168,16 +168,13 @@ pub fn socket_of_ops(ctx: &SockOpsContext) -> Option<KernelSocket> {
     field(ctx.as_ptr().cast(), &OPS_SK).map(KernelSocket)
 }
 
-/// Returns the state of a local client's queue. Its socket may have been freed, so the cookie is compared afterwards.
-#[inline(always)]
-pub fn queue_of(local: &Local) -> Queue {
-    let socket = KernelSocket(local.socket.get() as *const u8);
-    let queue = socket.queue();
-    if socket.cookie() == Some(local.cookie.get()) { queue } else { Queue::Closed }
-}
-
 /// For the local route.
 impl KernelSocket {
+    #[inline(always)]
+    pub fn at(address: u64) -> KernelSocket {
+        KernelSocket(address as *const u8)
+    }
+
     #[inline(always)]
     pub fn address(self) -> u64 {
         self.0 as u64
@@ -223,6 +220,13 @@ impl KernelSocket {
         // An empty list points to itself.
         let head = psock + u64::from(constant(&PSOCK_QUEUE));
         if field(psock as *const u8, &PSOCK_QUEUE) == Some(head) { Queue::Empty } else { Queue::Unread }
+    }
+
+    /// The same for a socket that may have been freed, so the cookie is compared afterwards.
+    #[inline(always)]
+    pub fn queue_if(self, cookie: u64) -> Queue {
+        let queue = self.queue();
+        if self.cookie() == Some(cookie) { queue } else { Queue::Closed }
     }
 
     /// Returns true if the process that is writing to this socket reads local replies like any others. They do not count for

@@ -16,7 +16,7 @@ use dynomite_common::reason::Reason;
 
 use crate::count::bump;
 use crate::load;
-use crate::maps::{FLOWS, HANDSHAKES, LOCAL_CLIENTS, LOCAL_CONFIG, LOCAL_ENDS};
+use crate::maps::{CLIENT_PAIR_ENDS, FLOWS, HANDSHAKES, LOCAL_CLIENTS, LOCAL_CONFIG, LOCAL_ENDS};
 
 /// With this flag the program runs before each segment that the socket sends.
 const ON_SEND: u32 = BPF_SOCK_OPS_WRITE_HDR_OPT_CB_FLAG;
@@ -82,9 +82,9 @@ fn on_send(ctx: &SockOpsContext, config: &LocalConfig) -> Option<()> {
     if config.port.get() != 0 && !socket.is_blocking() {
         return None;
     }
-    // Removal discards local replies. Without a flow there will be no more of them.
+    // Removal discards local replies. Without a flow or a shortcut there will be no more of them.
     let cookie = socket.cookie()?;
-    if FLOWS.get_ptr(cookie).is_some() || socket.queue() != Queue::Empty {
+    if FLOWS.get_ptr(cookie).is_some() || CLIENT_PAIR_ENDS.get_ptr(cookie).is_some() || socket.queue() != Queue::Empty {
         return None;
     }
     // SAFETY: a map, and a key of its type. aya has no method for this.

@@ -3,14 +3,10 @@
 use aya_ebpf::macros::socket_filter;
 use aya_ebpf::programs::SkBuffContext;
 
-use crate::load;
-use crate::maps::SLOTS;
+use crate::load::KernelSocket;
 
-/// Takes the number of a slot as its packet. Returns a `Queue`, or 0 if there is no such slot.
+/// Takes the address and the cookie of the client's end as its packet. Returns a `Queue`, or 0 if the packet is too short.
 #[socket_filter]
 pub fn local_queue(ctx: SkBuffContext) -> i64 {
-    match ctx.load::<u32>(0).ok().and_then(|index| SLOTS.get(index)) {
-        Some(slot) => load::queue_of(&slot.local) as i64,
-        None => 0,
-    }
+    ctx.load::<[u64; 2]>(0).map_or(0, |[address, cookie]| KernelSocket::at(address).queue_if(cookie) as i64)
 }

@@ -1,5 +1,5 @@
 //! sk_msg: one request that a local client writes → into the datastore's socket, back as the reply for a hot key, or over TCP to
-//! `route`. The rules of order are in `dynomite_common::local`.
+//! `route`. The rules of order are in `dynomite_common::local`. For a client that is not adopted: `client_shortcut`.
 //! Owns: its part of the slot's `Local`; `RouteCounters` and the working memory while `route` has nothing of this client.
 
 use aya_ebpf::bindings::{BPF_F_INGRESS, BPF_RB_NO_WAKEUP, sk_action};
@@ -14,6 +14,7 @@ use dynomite_common::local::{Queue, STREAK_MIN, is_in_step};
 use dynomite_common::reason::Reason;
 use dynomite_common::verifier::{byte, within};
 
+use crate::client_shortcut;
 use crate::count::{self, bump};
 use crate::load::{self, KernelSocket};
 use crate::maps::{
@@ -37,7 +38,8 @@ pub fn local_request(ctx: SkMsgContext) -> u32 {
 #[inline(always)]
 fn handle(ctx: &SkMsgContext) -> Option<Reason> {
     let socket = load::socket_of_message(ctx)?;
-    let (index, slot) = flow(socket.cookie()?)?;
+    let cookie = socket.cookie()?;
+    let Some((index, slot)) = flow(cookie) else { return client_shortcut::carry(ctx, socket, cookie) };
     slot.local.socket.set(socket.address());
     if socket.is_blocking() {
         slot.local.is_blocking.set(1);

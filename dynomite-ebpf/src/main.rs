@@ -6,6 +6,7 @@
 #![feature(asm_experimental_arch)]
 
 mod adopt;
+mod client_shortcut;
 mod count;
 mod guard;
 mod pause_receive;

@@ -4,6 +4,7 @@ use aya_ebpf::bindings::{BPF_F_MMAPABLE, BPF_F_NO_PREALLOC};
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::{Array, HashMap, LruHashMap, PerCpuArray, PerCpuHashMap, RingBuf, SockHash, SockMap};
 use dynomite_common::abi::{CommandRow, ProgramConfig, Ip, Name};
+use dynomite_common::client_pair::ClientPair;
 use dynomite_common::flow::{Count, Slot};
 use dynomite_common::guard::{Cell, Rules, Ruling};
 use dynomite_common::hot::{self, Entry, Sample};
@@ -108,10 +109,18 @@ pub static HANDSHAKES: LruHashMap<u64, u64> = LruHashMap::with_max_entries(1, 0)
 #[map]
 pub static LOCAL_CLIENTS: LruHashMap<u64, u64> = LruHashMap::with_max_entries(1, 0);
 
-/// Cookie → the client's end; `local_request` is attached here. Written by `local_connect`. Its sockets keep that program loaded, and
-/// the program keeps this map, so local replies can still be read after the daemon has ended.
+/// Cookie → the client's end; `local_request` is attached here. Written by `local_connect`; the daemon adds the node's end for a
+/// client shortcut. Its sockets keep that program loaded, and the program keeps this map, so local replies can still be read after the daemon has ended.
 #[map]
 pub static LOCAL_ENDS: SockHash<u64> = SockHash::with_max_entries(1, 0);
+
+/// The slots of client shortcuts. Each field has one writer (`dynomite_common::client_pair`); the daemon maps it into memory.
+#[map]
+pub static CLIENT_PAIRS: Array<ClientPair> = Array::with_max_entries(1, BPF_F_MMAPABLE);
+
+/// Cookie of either end of a client shortcut → `ClientPair::end`. Written by the daemon.
+#[map]
+pub static CLIENT_PAIR_ENDS: HashMap<u64, u32> = HashMap::with_max_entries(1, 0);
 
 /// Replies for hot keys, and the counters that invalidate them (`dynomite_common::hot`). Written by the daemon, through memory.
 #[map]

@@ -13,7 +13,7 @@ use dynomite_common::reason::Reason;
 use dynomite_common::verifier::within;
 
 use crate::count::{answered, bump};
-use crate::load;
+use crate::load::{self, KernelSocket};
 use crate::maps::{CLIENTS, CONFIG, LOCAL_ENDS, PORTS, SLOTS};
 use crate::notify::notify;
 
@@ -60,7 +60,7 @@ fn deliver(ctx: &SkMsgContext, slot: &Slot, index: u32, size: u64) -> Reason {
                     return Reason::LocalReplied;
                 }
                 // Rule 2 of `dynomite_common::local`: the daemon sends it when the client has read.
-                if load::queue_of(&slot.local) == Queue::Unread {
+                if KernelSocket::at(slot.local.socket.get()).queue_if(slot.local.cookie.get()) == Queue::Unread {
                     return start_relay(slot, index);
                 }
             }

@@ -18,7 +18,7 @@ const HOT: &str = "hot_keys: {mode: auto, lease: 60000}";
 const NIL: &[u8] = b"$-1\r\n";
 
 /// Returns a node whose replies skip TCP, or `None` after a message that this kernel cannot do that.
-fn node_with_local_replies(lines: &[&str]) -> Option<(Datastore, Served)> {
+pub fn node_with_local_replies(lines: &[&str]) -> Option<(Datastore, Served)> {
     let (datastore, mut node) = crate::node(&[&[LOCAL], lines].concat())?;
     let document: serde_json::Value = serde_json::from_str(&node.get("/kernel")).expect("JSON");
     if let Some(why) = document["local"]["replies_why"].as_str() {
@@ -32,7 +32,7 @@ fn node_with_local_replies(lines: &[&str]) -> Option<(Datastore, Served)> {
 
 /// Repeats a request until a program has ended for this reason.
 #[track_caller]
-fn ask_until(node: &Node, client: &mut Client, request: &str, reason: &str) {
+pub fn ask_until(node: &Node, client: &mut Client, request: &str, reason: &str) {
     let before = verdicts(node, reason);
     until(reason, || {
         (0..100).for_each(|_| _ = client.ask(request));

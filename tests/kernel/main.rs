@@ -4,6 +4,7 @@
 mod adoption;
 mod backlog;
 mod cgroup;
+mod client_shortcut;
 mod guard;
 mod leaks;
 mod local;

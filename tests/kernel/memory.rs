@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use dynomite_tests::need::skip;
 use dynomite_tests::resp::request;
-use dynomite_tests::{Datastore, Node, NodeOptions, Random, TIMEOUT, random};
+use dynomite_tests::{Datastore, Node, NodeOptions, Random, TIMEOUT, random, until};
 
 use crate::{count, verdicts};
 
@@ -144,4 +144,25 @@ fn replies_are_whole_where_memory_is_short() {
     );
     assert!(routed > 100 && replies > 20 && cut > 0, "hardly a test");
     assert_eq!(count(&node, "flows_spoiled"), 0);
+}
+
+/// The daemon's write fails, and it sends the rest over TCP.
+#[test]
+fn a_local_client_without_memory_for_a_reply_gets_it_over_tcp() {
+    let _alone = crate::alone();
+    let (Some((datastore, node)), Some(narrow)) = (crate::client_shortcut::node(), Narrow::new()) else { return };
+    datastore.client().call([&b"SET"[..], b"a", &[b'a'; VALUE_BYTES]]);
+    // A socket belongs to the cgroup of the thread that has opened it.
+    let mut client = std::thread::scope(|scope| {
+        let connect = || {
+            fs::write(narrow.0.join("tasks"), "0").expect("the thread joins");
+            crate::client_shortcut::client(&node)
+        };
+        scope.spawn(connect).join().expect("a client")
+    });
+    narrow.allow(VALUE_BYTES / 2).expect("a limit");
+    client.send(&request(["GET", "a"]));
+    until("the shortcut is given up", || count(&node, "client_shortcuts_full") == 1);
+    narrow.allow(START_BYTES).expect("a limit");
+    assert!(client.frame() == long_reply(b'a'));
 }

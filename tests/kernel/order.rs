@@ -206,7 +206,8 @@ fn check(kind: Kind, nodes: &[&Node], clients: usize, seconds: u64, disturb: imp
                 scope.spawn(move || client(model, address, is_over))
             })
             .collect();
-        let is_enough = || Instant::now() > end && (routed() > 100 || Instant::now() > give_up_at);
+        let lacks_shortcut = || nodes[0].try_stat("local_on") == Some(1) && all("verdicts_local_to_daemon") == 0;
+        let is_enough = || Instant::now() > end && (routed() > 100 && !lacks_shortcut() || Instant::now() > give_up_at);
         while !is_enough() && !clients.iter().any(std::thread::ScopedJoinHandle::is_finished) {
             std::thread::sleep(Duration::from_millis(100));
         }
@@ -291,6 +292,7 @@ fn order_holds_on_the_local_route() {
         let Some((_datastore, node)) = crate::node_before(Datastore::start(kind), &lines) else { return };
         check(kind, &[&node], 8, 3, |is_over| {
             until("requests skip TCP", || crate::verdicts(&node, "local_routed") > 20);
+            until("the daemon is reached without TCP", || crate::verdicts(&node, "local_to_daemon") > 0);
             if kind == Kind::Memcached {
                 switch(&node, is_over);
             }

@@ -170,7 +170,7 @@ fn a_node_measures_whether_the_kernel_or_the_daemon_is_faster() {
             });
         }
         // After a comparison, clients have left the kernel, or entered it.
-        until("both ways are compared", || count(&node, "comparisons") > 0);
+        until("both ways are compared", || count(&node, "comparisons") > 0 && count(&node, "latency_percent") > 0);
     });
     let shown = node.get("/kernel");
     assert!(shown.contains("\"kernel_to_daemon\": ") && shown.contains("\"by\": \"measuring\""), "{shown}");

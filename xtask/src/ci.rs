@@ -19,6 +19,8 @@ const KERNELS: &[&str] = &[
     "kernels",
     "--seconds=240",
     "--all-seconds=900",
+    "--filter=client_shortcut::a_client_changes",
+    "--filter=client_shortcut::requests_for",
     "--filter=guard::packets",
     "--filter=guard::strangers_cannot",
     "--filter=request_patterns::kernel_replies",

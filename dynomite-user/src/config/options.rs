@@ -496,7 +496,7 @@ pub const KERNEL: &[OptionRow] = rows! {
         "Shared connections to the datastore go past TCP, from socket to socket.",
         |config, value| config.kernel.shortcut = value.flag();
     "local_clients" Choice(LocalClients::NAMES), Is("off"),
-        "auto: clients on this machine reach the datastore without TCP. This changes their sockets: see docs/local-route.md. ignore_fionread: also on kernels that break FIONREAD for them.",
+        "auto: clients on this machine reach the datastore and the node without TCP. This changes their sockets: see docs/local-route.md. ignore_fionread: also on kernels that break FIONREAD for them.",
         |config, value| config.kernel.local_clients = choose(value.text(), LocalClients::parse, LocalClients::NAMES)?;
     "cgroup" Path, Absent("/sys/fs/cgroup"),
         "A cgroup (version 2) that holds the datastore. Found from the mount table when not given.",

@@ -45,6 +45,14 @@ pub trait Transport: Sized {
     fn has_flow(_adoption: &Self::Adoption) -> bool {
         false
     }
+    /// Returns true if bytes of the client's connection may skip TCP. Each write must be cleared with `Host::output_must_wait`.
+    fn has_shortcut(_adoption: &Self::Adoption) -> bool {
+        false
+    }
+    /// A read from a client has returned bytes. Returns true if its socket may have more.
+    fn may_have_more(_adoption: &mut Self::Adoption, has_filled_buffer: bool) -> bool {
+        has_filled_buffer
+    }
 }
 
 /// One end of a connection. It never blocks, and is closed when it is dropped. The defaults are those of plaintext.

@@ -52,9 +52,9 @@ impl Host for EventLoop {
         worker.before_flush(index)
     }
 
-    fn note_written(worker: &mut Worker, index: usize, bytes: usize) {
-        worker.note_written(index, bytes);
+    fn note_written(worker: &mut Worker, index: usize, bytes: usize) -> bool {
         worker.note_answered(index);
+        worker.note_written(index, bytes)
     }
 
     fn confirm_replies(worker: &mut Worker, index: usize) {

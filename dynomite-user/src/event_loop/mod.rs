@@ -42,7 +42,7 @@ pub use adoption::ClientAdoption;
 use adoption::WorkerFastPath;
 use messages::fast_path_handle;
 pub use messages::{ControlMessage, Handle, Mailbox, PendingConfirmation, PreparedWorker};
-use shutdown::Farewell;
+use shutdown::{Farewell, is_served};
 
 /// Values that all workers share.
 #[derive(Clone)]
@@ -173,12 +173,18 @@ impl Worker {
                 self.handle_control_messages();
                 self.take_kernel_events();
                 self.io.refresh_shortcuts();
+                self.refresh_client_shortcuts();
             }
             PollToken::Listener(index) => self.accept(index),
             PollToken::PeerListener(index) => self.accept_peers(index),
-            token @ (PollToken::Client(_) | PollToken::Datastore(_) | PollToken::Peer(_)) => {
+            token @ PollToken::Client(index) => {
+                // A peek would consume the error of a socket.
+                if !event.is_error() {
+                    self.sample_latency(index);
+                }
                 self.on_ready(token, event.into());
             }
+            token @ (PollToken::Datastore(_) | PollToken::Peer(_)) => self.on_ready(token, event.into()),
             PollToken::Kernel(index) => self.on_flow(index),
         }
     }
@@ -187,8 +193,7 @@ impl Worker {
         let peers_have_left = self.peers_have_left(now);
         let Some(until) = self.drain_until else { return false };
         self.close_idle_clients();
-        let is_quiet = self.coordinator.in_flight() == 0
-            && self.io.clients.iter().all(|(_, client)| client.outbox.is_empty() && !client.stream.has_unsent());
+        let is_quiet = self.coordinator.in_flight() == 0 && self.io.clients.iter().all(|(_, client)| is_served(client));
         let is_quiet = is_quiet && self.flows_are_quiet();
         is_quiet && peers_have_left || until <= now
     }

@@ -17,12 +17,20 @@ const PEERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long clients that are still sending may take to see the end of their connection.
 const CLIENTS_TIMEOUT: Duration = Duration::from_millis(100);
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
+/// An empty socket takes this much: it is Linux's initial send buffer.
+const LAST_WRITE_BYTES: usize = 16 << 10;
 
 /// Peers that were asked to use other connections.
 pub(super) struct Farewell {
     until: Moment,
     /// Dropped when they do.
     _unconfirmed: Option<PendingConfirmation>,
+}
+
+/// Returns true if nothing is left to write to a client, except what `close_connections` can write at once.
+pub(super) fn is_served(client: &Client) -> bool {
+    let last_bytes = if client.adoption.may_send_before_closing() { LAST_WRITE_BYTES } else { 0 };
+    client.outbox.len() <= last_bytes && !client.stream.has_unsent()
 }
 
 impl Worker {

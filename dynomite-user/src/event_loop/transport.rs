@@ -77,6 +77,14 @@ impl Transport for EventLoop {
     fn has_flow(adoption: &ClientAdoption) -> bool {
         adoption.has_flow()
     }
+
+    fn has_shortcut(adoption: &ClientAdoption) -> bool {
+        adoption.has_shortcut()
+    }
+
+    fn may_have_more(adoption: &mut ClientAdoption, has_filled_buffer: bool) -> bool {
+        adoption.may_have_more(has_filled_buffer)
+    }
 }
 
 impl PollToken {

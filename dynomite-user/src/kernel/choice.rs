@@ -9,10 +9,15 @@
 //!
 //! If both ways answer equally many requests, as they do for clients that send at their own pace, the one that takes less
 //! processor time is chosen. That is the time of the whole machine, since clients, datastore and kernel threads share the work.
+//! If that is equal, too, or too little to be measured, the one whose clients wait less is chosen. The node sees only its own part of
+//! that time. The kernel's programs delay whoever delivers the next request, so with many clients their part looks better than it is: 0.67 of the
+//! daemon's where 50 clients saw 1.6. There, latency counts only against the kernel.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::busy::EXPECTED_MAX;
+use super::latency::LatencySampler;
 use crate::moment::Moment;
 
 /// The program that answers the requests which the kernel could answer.
@@ -50,6 +55,17 @@ pub struct LoadReport {
     pub bytes: u64,
     /// The average number of busy processors of the machine, if it is known.
     pub busy: Option<f64>,
+    /// The mean time from the arrival of a request until its reply, if it is known.
+    pub latency: Option<Duration>,
+}
+
+/// The replies of the kernel since the last report.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KernelReplies {
+    pub replies: u64,
+    pub bytes: u64,
+    /// How long clients have waited for them, all together.
+    pub waited: Duration,
 }
 
 /// The time for which the processors of the machine have been idle, in total.
@@ -64,6 +80,7 @@ pub struct IdleTime {
 pub struct Measuring {
     /// The one that answers. `None`: it is not known yet which is faster.
     pub way: Option<ServedBy>,
+    pub sampler: LatencySampler,
     /// The number and time of the last report, and the worker's counters then.
     number: u32,
     reported_at: Moment,
@@ -82,23 +99,29 @@ impl Measuring {
         }
     }
 
-    /// `in_kernel`: replies of the kernel since the last report, and their bytes. `in_daemon`: those of the daemon, in total.
+    /// `in_daemon`: replies of the daemon and their bytes, in total.
     pub fn report(
         &mut self,
-        in_kernel: (u64, u64),
+        in_kernel: KernelReplies,
         in_daemon: (u64, u64),
         idle: Option<IdleTime>,
         now: Moment,
     ) -> LoadReport {
         let took = now.since(self.reported_at);
         let readings = std::mem::replace(&mut self.idle, idle).zip(idle);
+        let daemon_replies = in_daemon.0.wrapping_sub(self.replies);
+        let (waited, replies) = match self.sampler.take_mean() {
+            Some(mean) => (in_kernel.waited + mean.mul_f64(daemon_replies as f64), in_kernel.replies + daemon_replies),
+            None => (in_kernel.waited, in_kernel.replies),
+        };
         let report = LoadReport {
             worker: 0,
+            latency: (replies > 0).then(|| waited.div_f64(replies as f64)),
             took,
             busy: readings.map(|(before, idle)| idle.processors - (idle.seconds - before.seconds) / took.as_secs_f64()),
             clients: std::mem::take(&mut self.clients),
-            requests: in_kernel.0 + in_daemon.0.wrapping_sub(self.replies),
-            bytes: in_kernel.1 + in_daemon.1.wrapping_sub(self.bytes),
+            requests: in_kernel.replies + daemon_replies,
+            bytes: in_kernel.bytes + in_daemon.1.wrapping_sub(self.bytes),
         };
         (self.replies, self.bytes, self.reported_at) = (in_daemon.0, in_daemon.1, now);
         self.number = (self.number + 1) % (u32::MAX - 1);
@@ -147,6 +170,8 @@ pub struct LoadHistory {
     gain: f64,
     /// The same for the number of requests that are answered in the same processor time.
     cpu_gain: Option<f64>,
+    /// The same for the inverse of the latency.
+    latency_gain: Option<f64>,
     compare_at: Moment,
 }
 
@@ -161,7 +186,12 @@ impl LoadHistory {
         self.cpu_gain.map(|gain| (-gain).exp())
     }
 
-    fn learn(&mut self, gain: f64, cpu_gain: Option<f64>, load: Load, now: Moment) {
+    /// The latency with the kernel, divided by that with the daemon.
+    pub fn latency_ratio(&self) -> Option<f64> {
+        self.latency_gain.map(|gain| (-gain).exp())
+    }
+
+    fn learn(&mut self, gain: f64, [cpu_gain, latency_gain]: [Option<f64>; 2], load: Load, now: Moment) {
         let gain = gain.clamp(-GAIN_MAX, GAIN_MAX);
         if self.comparisons == 0 {
             // Otherwise a single disturbance in the first seconds would decide.
@@ -175,11 +205,15 @@ impl LoadHistory {
         // After a surprise, what is known still counts as much as the new result.
         let weight = self.recent.clamp(2, WEIGHT);
         self.gain += (gain - self.gain) / f64::from(weight);
-        if let Some(cpu_gain) = cpu_gain {
-            let average = self.cpu_gain.get_or_insert(0.0);
-            *average += (cpu_gain.clamp(-GAIN_MAX, GAIN_MAX) - *average) / f64::from(weight);
+        for (average, gain) in [(&mut self.cpu_gain, cpu_gain), (&mut self.latency_gain, latency_gain)] {
+            if let Some(gain) = gain {
+                let average = average.get_or_insert(0.0);
+                *average += (gain.clamp(-GAIN_MAX, GAIN_MAX) - *average) / f64::from(weight);
+            }
         }
-        if let Some(gain) = [self.gain].into_iter().chain(self.cpu_gain).find(|gain| gain.abs() > MARGIN) {
+        let latency_gain = self.latency_gain.filter(|gain| *gain < 0.0 || load.clients().0 as usize <= EXPECTED_MAX);
+        let gains = [(Some(self.gain), MARGIN), (self.cpu_gain, MARGIN), (latency_gain, LATENCY_MARGIN)];
+        if let Some(gain) = gains.into_iter().find_map(|(gain, margin)| gain.filter(|gain| gain.abs() > margin)) {
             self.way = if gain > 0.0 { ServedBy::Kernel } else { ServedBy::Daemon };
         }
         // A comparison has a price: the slower way serves for a while, and every client enters the kernel or leaves it.
@@ -204,6 +238,9 @@ struct Sum {
     cpu_seconds: f64,
     requests: u64,
     bytes: u64,
+    /// Requests with a known latency, and the sum of that in seconds.
+    timed: u64,
+    waited: f64,
     /// The most clients of one report.
     clients: u32,
     /// Requests per second: the lowest and the highest of the reports.
@@ -218,6 +255,8 @@ struct Measured {
     rate: f64,
     /// The average number of busy processors.
     busy: f64,
+    /// In seconds. NaN: not known.
+    latency: f64,
     /// False if clients paused in between: then the rate says nothing about the way.
     is_steady: bool,
 }
@@ -231,6 +270,10 @@ impl MeasurementWindow {
         sum.cpu_seconds += report.busy.unwrap_or(f64::NAN) * report.took.as_secs_f64();
         sum.requests += report.requests;
         sum.bytes += report.bytes;
+        if let Some(latency) = report.latency {
+            sum.timed += report.requests;
+            sum.waited += latency.as_secs_f64() * report.requests as f64;
+        }
         sum.clients = report.clients.max(sum.clients);
         (sum.slowest, sum.fastest) = (rate.min(sum.slowest), rate.max(sum.fastest));
     }
@@ -246,6 +289,7 @@ impl MeasurementWindow {
             load: Load::of(total(|sum| sum.clients.into()), total(|sum| sum.bytes as f64) / requests),
             rate: total(|sum| sum.requests as f64 / sum.seconds),
             busy: total(|sum| sum.cpu_seconds) / total(|sum| sum.seconds),
+            latency: total(|sum| sum.waited) / total(|sum| sum.timed as f64),
             is_steady: total(|sum| sum.slowest) > STEADY * total(|sum| sum.fastest),
         })
     }
@@ -288,6 +332,8 @@ const STEADY: f64 = 0.3;
 const PAUSE: Duration = Duration::from_secs(3);
 /// A difference below 3 % changes nothing.
 const MARGIN: f64 = 0.03;
+/// The same for the latency. It is sampled, and the kernel's does not include sending the reply.
+const LATENCY_MARGIN: f64 = 0.15;
 /// The load has changed if the same way is so many times faster or slower after a comparison than before it.
 const CHANGED: f64 = 1.5;
 const WEIGHT: u32 = 8;
@@ -378,7 +424,15 @@ impl Choice {
             _ => {}
         }
         let guess = self.guess(measured.load).unwrap_or(expected);
-        let first = LoadHistory { way: guess, comparisons: 0, recent: 0, gain: 0.0, cpu_gain: None, compare_at: now };
+        let first = LoadHistory {
+            way: guess,
+            comparisons: 0,
+            recent: 0,
+            gain: 0.0,
+            cpu_gain: None,
+            latency_gain: None,
+            compare_at: now,
+        };
         let known = self.known.entry(measured.load).or_insert(first);
         if known.comparisons == 0 {
             // In its first moments a load may have looked like another one.
@@ -411,195 +465,12 @@ impl Choice {
         let cheaper = faster - (other.busy / (before.busy * after.busy).sqrt()).ln();
         let is_known = [before, other, after].iter().all(|window| window.busy >= BUSY_MIN);
         let sign = if known.way == ServedBy::Kernel { -1.0 } else { 1.0 };
-        known.learn(sign * faster, is_known.then_some(sign * cheaper), before.load, now);
+        let sooner = ((before.latency * after.latency).sqrt() / other.latency).ln();
+        let others = [is_known.then_some(sign * cheaper), sooner.is_finite().then_some(sign * sooner)];
+        known.learn(sign * faster, others, before.load, now);
         self.comparisons += 1;
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const TICK: Duration = Duration::from_millis(100);
-
-    /// A machine on which the ways have these throughputs.
-    struct Machine {
-        choice: Choice,
-        expected: ServedBy,
-        now: Moment,
-        noise: u64,
-        /// Busy processors with the kernel and with the daemon.
-        busy: Option<[f64; 2]>,
-        /// Requests answered, and those that the better way would have answered.
-        answered: f64,
-        possible: f64,
-    }
-
-    impl Machine {
-        fn new() -> Machine {
-            Machine {
-                choice: Choice::default(),
-                expected: ServedBy::Kernel,
-                now: Moment(1),
-                noise: 7,
-                busy: None,
-                answered: 0.0,
-                possible: 0.0,
-            }
-        }
-
-        /// Between 1 − `spread` and 1 + `spread`.
-        fn noise(&mut self, spread: f64) -> f64 {
-            self.noise = self.noise.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            1.0 + spread * ((self.noise >> 33) as f64 / f64::from(1_u32 << 30) - 1.0)
-        }
-
-        fn serve(&mut self, clients: u32, kernel: f64, daemon: f64, spread: f64, time: Duration) {
-            let end = self.now + time;
-            while self.now < end {
-                self.now = self.now + TICK;
-                let rate = match self.choice.way().unwrap_or(ServedBy::Kernel) {
-                    ServedBy::Kernel => kernel,
-                    ServedBy::Daemon => daemon,
-                };
-                let busy = self.busy.map(|busy| busy[usize::from(self.choice.way() == Some(ServedBy::Daemon))]);
-                self.answered += rate;
-                self.possible += kernel.max(daemon);
-                for worker in 0..2 {
-                    let requests = (rate * self.noise(spread) / 20.0) as u64;
-                    let report =
-                        LoadReport { worker, took: TICK, clients: clients / 2, requests, bytes: 100 * requests, busy };
-                    self.choice.report(&report, self.expected, self.now);
-                }
-            }
-        }
-
-        fn known(&self, clients: u32) -> LoadHistory {
-            let found = self.choice.known().find(|(load, _)| (load.clients().0..=load.clients().1).contains(&clients));
-            found.unwrap_or_else(|| panic!("{clients}: {:?}", self.choice)).1
-        }
-    }
-
-    #[test]
-    fn processor_time_decides_between_equally_fast_ways() {
-        for (kernel, busy, way) in [
-            (50_000.0, [1.9, 1.6], ServedBy::Daemon),
-            (50_000.0, [1.6, 1.9], ServedBy::Kernel),
-            (55_000.0, [1.9, 1.2], ServedBy::Kernel),
-        ] {
-            for expected in [ServedBy::Kernel, ServedBy::Daemon] {
-                let mut machine = Machine { busy: Some(busy), expected, ..Machine::new() };
-                machine.serve(50, kernel, 50_000.0, 0.02, Duration::from_secs(60));
-                assert_eq!(machine.known(50).way, way, "{kernel} {busy:?}");
-            }
-        }
-    }
-
-    #[test]
-    fn the_faster_way_is_found_within_seconds() {
-        let mut machine = Machine::new();
-        machine.serve(8, 40_000.0, 60_000.0, 0.05, Duration::from_secs(3));
-        assert_eq!(machine.known(8).way, ServedBy::Daemon);
-        machine.serve(2, 20_000.0, 12_000.0, 0.05, Duration::from_secs(3));
-        assert_eq!(machine.known(2).way, ServedBy::Kernel);
-        assert_eq!(machine.known(8).way, ServedBy::Daemon, "the other load is not forgotten");
-    }
-
-    #[test]
-    fn comparing_costs_a_hundredth() {
-        for (kernel, daemon) in [(40_000.0, 60_000.0), (60_000.0, 40_000.0), (50_000.0, 48_000.0), (50_000.0, 50_000.0)]
-        {
-            let mut machine = Machine::new();
-            machine.serve(8, kernel, daemon, 0.2, Duration::from_secs(20));
-            (machine.answered, machine.possible) = (0.0, 0.0);
-            machine.serve(8, kernel, daemon, 0.2, Duration::from_secs(300));
-            let share = machine.answered / machine.possible;
-            assert!(share > 0.97, "{kernel} {daemon}: {share} {:?}", machine.known(8));
-        }
-    }
-
-    #[test]
-    fn a_load_that_comes_back_is_served_the_right_way_at_once() {
-        let mut machine = Machine::new();
-        machine.serve(50, 40_000.0, 60_000.0, 0.05, Duration::from_secs(10));
-        machine.serve(2, 20_000.0, 12_000.0, 0.05, Duration::from_secs(10));
-        machine.serve(50, 40_000.0, 60_000.0, 0.05, 2 * LENGTH);
-        assert_eq!(machine.choice.way(), Some(ServedBy::Daemon));
-    }
-
-    #[test]
-    fn a_load_that_was_not_compared_is_served_like_similar_ones() {
-        let mut machine = Machine::new();
-        machine.serve(8, 40_000.0, 60_000.0, 0.05, Duration::from_secs(10));
-        machine.serve(2, 20_000.0, 12_000.0, 0.05, Duration::from_secs(10));
-        for (clients, expected, way) in [
-            (16, ServedBy::Kernel, ServedBy::Daemon),
-            (50, ServedBy::Kernel, ServedBy::Daemon),
-            (1, ServedBy::Daemon, ServedBy::Kernel),
-        ] {
-            machine.expected = expected;
-            machine.serve(clients, 50_000.0, 50_000.0, 0.0, 4 * TICK);
-            assert_eq!(machine.choice.way(), Some(way), "{clients} clients");
-        }
-        // Nothing is known of what is between them.
-        for expected in [ServedBy::Kernel, ServedBy::Daemon] {
-            machine.expected = expected;
-            machine.serve(4, 50_000.0, 50_000.0, 0.0, 4 * TICK);
-            assert_eq!(machine.choice.way(), Some(expected));
-        }
-    }
-
-    #[test]
-    fn a_single_disturbance_does_not_decide() {
-        let mut machine = Machine::new();
-        machine.expected = ServedBy::Daemon;
-        while machine.choice.comparisons() == 0 {
-            // Other programs take a fifth of the throughput while the daemon serves.
-            machine.serve(16, 60_000.0, 50_000.0, 0.0, TICK);
-        }
-        assert_eq!(machine.known(16).way, ServedBy::Daemon);
-        machine.serve(16, 60_000.0, 50_000.0, 0.0, Duration::from_secs(5));
-        assert_eq!(machine.known(16).way, ServedBy::Kernel, "it was none");
-    }
-
-    #[test]
-    fn after_a_pause_the_way_is_the_same() {
-        let mut machine = Machine::new();
-        machine.serve(8, 40_000.0, 60_000.0, 0.05, Duration::from_secs(10));
-        let comparisons = machine.choice.comparisons();
-        for _ in 0..100 {
-            machine.serve(8, 0.0, 0.0, 0.0, 3 * TICK);
-            assert_eq!(machine.choice.way(), Some(ServedBy::Daemon));
-            machine.serve(8, 40_000.0, 60_000.0, 0.05, TICK);
-            assert_eq!(machine.choice.way(), Some(ServedBy::Daemon));
-        }
-        assert_eq!(machine.choice.comparisons(), comparisons, "there was nothing to compare");
-        machine.serve(8, 0.0, 0.0, 0.0, 2 * PAUSE);
-        assert_eq!(machine.choice.way(), None);
-    }
-
-    #[test]
-    fn a_machine_that_changes_is_noticed() {
-        let mut machine = Machine::new();
-        machine.serve(8, 40_000.0, 60_000.0, 0.05, Duration::from_secs(60));
-        machine.serve(8, 60_000.0, 40_000.0, 0.05, Duration::from_secs(30));
-        assert_eq!(machine.known(8).way, ServedBy::Kernel);
-    }
-
-    #[test]
-    fn with_few_requests_nothing_is_decided() {
-        let mut machine = Machine::new();
-        machine.serve(8, 200.0, 200.0, 0.0, Duration::from_secs(5));
-        assert_eq!((machine.choice.way(), machine.choice.load()), (None, None));
-        assert_eq!(machine.choice.comparisons(), 0);
-    }
-
-    #[test]
-    fn kinds_of_load_say_how_many_clients_they_are() {
-        for clients in 1..2000_u32 {
-            let (least, most) = Load::of(clients.into(), 0.0).clients();
-            assert!((least..=most).contains(&clients), "{clients}: {least} to {most}");
-        }
-        assert_eq!(Load::of(50.0, 16e3).size(), "above 8 KB");
-    }
-}
+mod tests;

@@ -12,12 +12,14 @@ use aya::programs::links::CgroupAttachMode;
 use aya::programs::{SkMsg, SockOps, SocketFilter, TestRun as _, TestRunOptions};
 use aya::{Ebpf, EbpfLoader};
 use dynomite_common::abi::{map, program};
+use dynomite_common::client_pair::ClientPair;
 use dynomite_common::hot;
 use dynomite_common::limits::LOCAL_CLIENTS_MAX;
 use dynomite_common::local::{LocalConfig, Queue};
 
 use super::hot::HotTable;
 use super::load::{get, not_attached, refused, shared, take};
+use super::slots::Slots;
 use super::sys::{self, Mapping};
 use super::{FastPath, LoadError, flow, lock};
 
@@ -38,7 +40,11 @@ pub(super) struct LocalRoute {
     config: Mapping<LocalConfig>,
     clients: Mutex<HashMap<MapData, u64, u64>>,
     pub hot_table: Mutex<Option<HotTable>>,
-    ends: Mutex<SockHash<MapData, u64>>,
+    pub ends: Mutex<SockHash<MapData, u64>>,
+    /// For client shortcuts.
+    pub pairs: Mapping<ClientPair>,
+    pub pair_ends: Mutex<HashMap<MapData, u64, u32>>,
+    pub pair_slots: Mutex<Slots>,
 }
 
 impl LocalRoute {
@@ -46,7 +52,9 @@ impl LocalRoute {
         for (name, entries) in [
             (map::HANDSHAKES, LOCAL_CLIENTS_MAX),
             (map::LOCAL_CLIENTS, LOCAL_CLIENTS_MAX),
-            (map::LOCAL_ENDS, LOCAL_CLIENTS_MAX),
+            (map::LOCAL_ENDS, 2 * LOCAL_CLIENTS_MAX),
+            (map::CLIENT_PAIRS, LOCAL_CLIENTS_MAX),
+            (map::CLIENT_PAIR_ENDS, 2 * LOCAL_CLIENTS_MAX),
             (map::HOT_ENTRIES, hot::ENTRIES),
             (map::HOT_COUNTERS, hot::KEY_COUNTERS + 1),
             (map::HOT_SAMPLES, hot::SAMPLES_BYTES),
@@ -73,21 +81,32 @@ impl LocalRoute {
             clients: Mutex::new(take(object, map::LOCAL_CLIENTS)?),
             hot_table: Mutex::new(Some(HotTable::of(object)?)),
             ends: Mutex::new(ends),
+            pairs: shared(object, map::CLIENT_PAIRS, LOCAL_CLIENTS_MAX as usize)?,
+            pair_ends: Mutex::new(take(object, map::CLIENT_PAIR_ENDS)?),
+            pair_slots: Mutex::new(Slots::new(LOCAL_CLIENTS_MAX)),
         })
     }
 }
 
 impl FastPath {
     /// Switches the local route for new connections. With `None`, the sockets of connected clients become ordinary ones once their
-    /// flows have ended.
+    /// flows and shortcuts have ended.
     pub fn switch_local(&self, settings: Option<LocalSettings>) {
         let Some(config) = self.local_config() else { return };
-        let Some(LocalSettings { listen, replies, hot_keys }) = settings else { return config.port.set(0) };
+        let Some(LocalSettings { listen, replies, hot_keys }) = settings else {
+            config.port.set(0);
+            // Workers end their client shortcuts.
+            return lock(&self.mailboxes).iter().for_each(|mailbox| mailbox.wake());
+        };
         let ip = if listen.ip().is_unspecified() { [0; 4] } else { flow::address_words(listen) };
         config.ip.iter().zip(ip).for_each(|(word, value)| word.set(value.into()));
         config.replies.set(replies.into());
         config.hot_keys.set(hot_keys.into());
         config.port.set(listen.port().into());
+    }
+
+    pub fn is_local_on(&self) -> bool {
+        self.local_config().is_some_and(|config| config.port.get() != 0)
     }
 
     /// Returns true if replies skip TCP, too.
@@ -105,7 +124,7 @@ impl FastPath {
         Some(ClientEnd(end))
     }
 
-    /// Makes a client's end an ordinary socket again. The client must not be adopted: unread local replies would be lost.
+    /// Makes a client's end an ordinary socket again. The client must have no flow or shortcut: unread local replies would be lost.
     pub fn remove_client_end(&self, ClientEnd(cookie): ClientEnd) {
         if let Some(local) = &self.loaded.local {
             // It may have left by itself.
@@ -124,11 +143,15 @@ impl FastPath {
         slots.filter(|slot| slot.local.socket.get() != 0 && slot.daemon.armed.get() != 0).count() as u64
     }
 
-    /// Returns the state of the queue at the client's end of a flow; `Unread` if the kernel does not say.
-    pub(super) fn local_queue(&self, slot: u32) -> Queue {
+    pub fn client_shortcuts_now(&self) -> u64 {
+        self.loaded.local.as_ref().map_or(0, |local| lock(&local.pair_slots).in_use().into())
+    }
+
+    /// Returns the state of the queue at a client's end, by its address in the kernel; `Unread` if the kernel does not say.
+    pub(super) fn local_queue(&self, address: u64, cookie: u64) -> Queue {
         // The program sees what follows an Ethernet header.
-        let mut packet = [0; 18];
-        packet[14..].copy_from_slice(&slot.to_ne_bytes());
+        let mut packet = [0; 30];
+        packet[14..].copy_from_slice([address, cookie].map(u64::to_ne_bytes).as_flattened());
         let options = TestRunOptions { data_in: Some(&packet), ..TestRunOptions::default() };
         let mut object = lock(&self.loaded.object);
         let program = get::<SocketFilter>(&mut object, program::LOCAL_QUEUE).ok();

@@ -2,9 +2,9 @@
 //! Owns: the programs, which slots are free, whether requests may be routed. Knows nothing of: protocols except for the
 //! length of a reply, the coordinator, configuration files.
 //!
-//! In reading order: `load` (object → kernel), `adoption` (one client's phases), `adoption_policy`, `busy` and `choice`
+//! In reading order: `load` (object → kernel), `adoption` (one client's phases), `adoption_policy`, `busy`, `latency` and `choice`
 //! (which clients are adopted, and when the kernel is the faster way), `flow` (the system calls for it), `turn` (what the daemon may do with passed data), `relay`
-//! (long replies), `local` and `hot` (clients on this kernel), `trust` (which parts are disabled, and for how long), `events`, `program_log`, `slots`,
+//! (long replies), `local`, `client_shortcut` and `hot` (clients on this kernel), `trust` (which parts are disabled, and for how long), `events`, `program_log`, `slots`,
 //! `descriptors`, `btf`, `sys`; and, independent of these, `guard`.
 
 pub mod adoption;
@@ -12,6 +12,7 @@ pub mod adoption_policy;
 mod btf;
 pub mod busy;
 pub mod choice;
+mod client_shortcut;
 mod cork;
 mod counts;
 mod descriptors;
@@ -19,6 +20,7 @@ mod events;
 mod flow;
 pub mod guard;
 pub mod hot;
+pub mod latency;
 mod load;
 mod local;
 pub mod probe;
@@ -48,6 +50,7 @@ use dynomite_common::reason::{Answers, Reason, Tally};
 use mio::Waker;
 use socket2::{Domain, Protocol, Socket, Type};
 
+pub use client_shortcut::ClientShortcut;
 pub use cork::{Corked, push};
 pub use counts::{KernelCounts, Reset};
 pub use descriptors::DescriptorLimit;
@@ -64,6 +67,7 @@ pub use turn::{Turn, View};
 use crate::moment::Moment;
 use busy::Concurrency;
 use choice::{Choice, LoadReport, ServedBy};
+use client_shortcut::local_route;
 use load::{Constants, LoadedPrograms};
 use program_log::ProgramLog;
 use slots::Slots;
@@ -166,6 +170,7 @@ impl DatastoreTarget {
 enum RetiredSlot {
     Flow(u32),
     Pair(u32),
+    ClientPair(u32),
 }
 
 /// The running programs. There is one in a process, shared by the workers.
@@ -181,6 +186,8 @@ pub struct FastPath {
     waiting: AtomicI64,
     /// Whether the kernel or the daemon answers, for all workers: they share the datastore.
     choice: Mutex<Choice>,
+    /// Without it, the daemon's latency may be unknown.
+    _timestamps: Option<UdpSocket>,
     /// The last time at which the datastore answered on any flow.
     answered_at: AtomicU64,
     /// Faults: flows that stalled while others made progress.
@@ -219,6 +226,7 @@ impl FastPath {
             shortcut_on: AtomicBool::new(false),
             waiting: AtomicI64::new(0),
             choice: Mutex::default(),
+            _timestamps: latency::keep_timestamps_on().ok(),
             answered_at: AtomicU64::new(0),
             route_trust: Mutex::default(),
             shortcut_trust: Mutex::default(),
@@ -482,6 +490,7 @@ impl FastPath {
         match used {
             RetiredSlot::Flow(slot) => lock(&self.slots).retire(slot),
             RetiredSlot::Pair(pair) => lock(&self.pairs).retire(pair),
+            RetiredSlot::ClientPair(pair) => lock(&local_route(self).pair_slots).retire(pair),
         }
         // The receiver lives as long as `self`.
         let _ = self.used.send(used);
@@ -503,6 +512,16 @@ impl FastPath {
                 RetiredSlot::Pair(pair) => {
                     self.loaded.pairs[pair as usize].reset();
                     lock(&self.pairs).recycle(pair);
+                }
+                RetiredSlot::ClientPair(number) => {
+                    let local = local_route(self);
+                    let pair = &local.pairs[number as usize];
+                    if pair.client.running.get() != 0 {
+                        let _ = self.used.send(used);
+                        continue;
+                    }
+                    pair.reset();
+                    lock(&local.pair_slots).recycle(number);
                 }
             }
         }

@@ -86,7 +86,7 @@ impl<H: Host> Worker<H> {
                 Ok(Read { count, filled, in_scratch }) => {
                     // After a partial read the socket is empty, unless the other end has closed the connection: then
                     // read on to see this.
-                    client.input.on_read(filled);
+                    client.input.on_read(H::may_have_more(&mut client.adoption, filled));
                     client.received += count as u64;
                     self.stats.add(client.role.bytes_in(), count as u64);
                     match in_scratch {
@@ -317,8 +317,8 @@ impl<H: Host> Worker<H> {
         let Some(client) = self.io.clients.get_mut(index) else { return };
         client.lists.remove(WorkList::Flush);
         self.stats.bump(Stat::client_flushes);
-        let has_flow = H::has_flow(&client.adoption);
-        let must_wait = has_flow && H::output_must_wait(self, index);
+        let (has_flow, has_shortcut) = (H::has_flow(&client.adoption), H::has_shortcut(&client.adoption));
+        let must_wait = (has_flow || has_shortcut) && H::output_must_wait(self, index);
         let is_kernels = has_flow && !must_wait && H::before_flush(self, index);
         let Some(client) = self.io.clients.get_mut(index) else { return };
         let queued = client.outbox.len();
@@ -334,7 +334,7 @@ impl<H: Host> Worker<H> {
         let bytes_out = client.outbox.take_written();
         self.stats.add(client.role.bytes_out(), bytes_out);
         self.coordinator.note_traffic(ClientId(index as u32), Totals { bytes_out, ..Totals::default() });
-        H::note_written(self, index, written);
+        let is_retried = H::note_written(self, index, written);
         self.note_sizes(index);
         let Some(client) = self.io.clients.get_mut(index) else { return };
         if let Ok(true) = flushed {
@@ -360,6 +360,7 @@ impl<H: Host> Worker<H> {
                     self.io.queue_client(index);
                 }
             }
+            Err(error) if is_retried && error.kind() == io::ErrorKind::OutOfMemory => {}
             Err(error) => {
                 tracing::debug!(%error, "client lost");
                 self.drop_client(index, Stat::client_err);

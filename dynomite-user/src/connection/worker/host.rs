@@ -43,8 +43,10 @@ pub trait Host: Transport {
     fn before_flush(_worker: &mut Worker<Self>, _index: usize) -> bool {
         false
     }
-    /// Replies were written to a client.
-    fn note_written(_worker: &mut Worker<Self>, _index: usize, _bytes: usize) {}
+    /// Replies were written to a client. Returns true if the host will flush the rest later, even without an event.
+    fn note_written(_worker: &mut Worker<Self>, _index: usize, _bytes: usize) -> bool {
+        false
+    }
     /// `flush_held` has written everything.
     fn confirm_replies(_worker: &mut Worker<Self>, _index: usize) {}
     /// An ordinary flush has written everything to a client that has a flow.

@@ -39,6 +39,7 @@ impl Kernel {
             "replies": replies.is_none(),
             "replies_why": replies,
             "flows": state.path().map(|path| path.local_flows_now()),
+            "shortcuts": state.path().map(|path| path.client_shortcuts_now()),
         })
     }
 

@@ -7,7 +7,7 @@ use dynomite_common::reason::{Answers, Reason};
 use serde_json::json;
 
 use super::Kernel;
-use crate::kernel::choice::{Choice, ServedBy};
+use crate::kernel::choice::{Choice, LoadHistory, ServedBy};
 use crate::kernel::{FastPath, probe};
 use crate::protocol::commands::{Command, Kind};
 use crate::protocol::{Protocol, kernel_commands};
@@ -112,6 +112,7 @@ impl Kernel {
                 "answered_by": known.way.name(),
                 "kernel_to_daemon": known.ratio().map(|ratio| (ratio * 100.0).round() / 100.0),
                 "cpu_kernel_to_daemon": known.cpu_ratio().map(|ratio| (ratio * 100.0).round() / 100.0),
+                "latency_kernel_to_daemon": known.latency_ratio().map(|ratio| (ratio * 100.0).round() / 100.0),
                 "comparisons": known.comparisons,
                 "is_present": choice.load() == Some(load),
             })
@@ -188,6 +189,11 @@ impl Sections for Kernel {
                 "local clients in the kernel",
                 state.path().map_or(0, |path| path.local_flows_now()),
             );
+            section.gauge(
+                "client_shortcuts_now",
+                "local clients that reach the daemon without TCP",
+                state.path().map_or(0, |path| path.client_shortcuts_now()),
+            );
         }
         if let Some(guard_monitor) = &self.guard_monitor {
             guard_monitor.show(&mut section);
@@ -200,8 +206,9 @@ impl Sections for Kernel {
         if self.config.kernel.busy_clients_max.is_none() {
             let choice = proven.path.choice();
             let present = choice.load().and_then(|load| choice.known().find(|(known, _)| *known == load));
-            let percent =
-                present.and_then(|(_, known)| known.ratio()).map_or(0, |ratio| (ratio * 100.0).round() as u64);
+            let percent = |ratio: fn(&LoadHistory) -> Option<f64>| {
+                present.and_then(|(_, known)| ratio(&known)).map_or(0, |ratio| (ratio * 100.0).round() as u64)
+            };
             section.gauge(
                 "serves",
                 "1 while clients are left to the kernel, 0 while the daemon is faster",
@@ -210,14 +217,17 @@ impl Sections for Kernel {
             section.gauge(
                 "speed_percent",
                 "the kernel's throughput relative to the daemon's, at the present load; 0: not measured",
-                percent,
+                percent(LoadHistory::ratio),
             );
-            let cpu =
-                present.and_then(|(_, known)| known.cpu_ratio()).map_or(0, |ratio| (ratio * 100.0).round() as u64);
             section.gauge(
                 "cpu_percent",
                 "processor time of a request with the kernel relative to that with the daemon; 0: not measured",
-                cpu,
+                percent(LoadHistory::cpu_ratio),
+            );
+            section.gauge(
+                "latency_percent",
+                "time that a request spends at the node with the kernel relative to that with the daemon; 0: not measured",
+                percent(LoadHistory::latency_ratio),
             );
             section.counter("comparisons", "comparisons of the kernel with the daemon", choice.comparisons());
         }

@@ -108,6 +108,9 @@ impl Worker {
     }
 
     fn adopt(&mut self, index: usize) -> bool {
+        if !self.close_shortcut(index) {
+            return self.step(index, AdoptionEvent::NotSilent);
+        }
         let Some(client) = self.io.clients.get_mut(index) else { return false };
         let Some(flow) = &mut client.adoption.flow else { return false };
         let event = match flow.adopt(client.stream.as_fd(), client.received) {
@@ -164,6 +167,7 @@ impl Worker {
     /// The client is about to be dropped.
     pub(in crate::event_loop) fn forget_adoption(&mut self, index: usize) {
         self.drop_flow(index);
+        self.drop_shortcut(index);
         let (Some(fast), Some(client)) = (&mut self.fast_path, self.io.clients.get_mut(index)) else { return };
         if std::mem::replace(&mut client.adoption.is_waiting, false) {
             fast.busy.end();

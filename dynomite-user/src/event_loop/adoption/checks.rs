@@ -1,13 +1,12 @@
 //! Checks of all flows of a worker: their counters, stalls, and the descriptors that they take.
 
-use std::time::Duration;
-
 use super::{ClientAdoption, Worker};
 use crate::connection::backpressure::WAITING_BYTES_MAX;
 use crate::coordinator::ClientId;
 use crate::kernel::DescriptorLimit;
 use crate::kernel::adoption::{AdoptionEvent, FlowCheck};
 use crate::kernel::busy::Concurrency;
+use crate::kernel::choice::KernelReplies;
 use crate::net::stream::Stream;
 use crate::protocol::resp::session::Totals;
 use crate::stats::Stat;
@@ -21,7 +20,7 @@ impl Worker {
     pub(in crate::event_loop) fn watch_flows(&mut self) {
         let Some(fast) = &mut self.fast_path else { return };
         let mut checked = Vec::with_capacity(fast.slots.len());
-        let (mut waited, mut replies, mut bytes) = (Duration::ZERO, 0, 0);
+        let mut in_kernel = KernelReplies::default();
         let mut datastore_replies = 0;
         for &index in fast.slots.values() {
             let Some(client) = self.io.clients.get_mut(index) else { continue };
@@ -42,18 +41,19 @@ impl Worker {
             if skips_tcp {
                 continue;
             }
-            waited += state.waited(&view);
-            (replies, bytes) = (replies + answered.replies, bytes + answered.bytes_out);
+            in_kernel.waited += state.waited(&view);
+            in_kernel.replies += answered.replies;
+            in_kernel.bytes += answered.bytes_out;
             if let Some(measuring) = fast.measuring.as_mut().filter(|_| answered.replies > 0) {
                 measuring.count(counted_in);
             }
         }
-        let average = fast.handle.share_average(fast.busy.check(waited, self.io.now));
+        let average = fast.handle.share_average(fast.busy.check(in_kernel.waited, self.io.now));
         let before = fast.crowd();
         fast.busy.judge(average, self.io.now);
         if let Some(measuring) = &mut fast.measuring {
             let all = (self.stats.get(Stat::client_replies), self.stats.get(Stat::client_bytes_out));
-            let report = measuring.report((replies, bytes), all, crate::kernel::idle_time(), self.io.now);
+            let report = measuring.report(in_kernel, all, crate::kernel::idle_time(), self.io.now);
             measuring.way = fast.handle.choose(report, fast.busy.crowd(), self.io.now);
         }
         if before < Concurrency::Many && fast.crowd() >= Concurrency::Many {
@@ -63,6 +63,7 @@ impl Worker {
             fast.handle.path().saw_answer(self.io.now);
         }
         self.fill_hot_table();
+        self.check_shortcuts();
         for (index, is_idle) in checked {
             self.check_local(index, is_idle);
             if let Some(look) = self.look(index) {

@@ -32,7 +32,7 @@ pub(super) enum Locality {
     /// On another machine, or with a socket that the local route leaves alone.
     Remote,
     Local(ClientEnd),
-    /// Its socket is removed from the map when it is released.
+    /// Its socket is removed from the map when it is released, or when its shortcut has ended.
     Leaving(ClientEnd),
 }
 
@@ -49,7 +49,7 @@ impl ClientAdoption {
         if let Locality::Local(end) = self.locality {
             self.locality = Locality::Leaving(end);
         }
-        if !self.is_adopted() {
+        if !self.is_adopted() && !self.has_shortcut() {
             self.finish_leaving(path);
         }
     }
@@ -64,7 +64,7 @@ impl ClientAdoption {
     /// Returns true if output waits only until the client has read a local reply. With the end of the connection behind it, it cannot
     /// hide there.
     pub fn may_send_before_closing(&self) -> bool {
-        self.output_waits && self.flow.as_ref().is_some_and(|flow| !flow.is_unconfirmed())
+        self.output_waits && self.flow.as_ref().is_none_or(|flow| !flow.is_unconfirmed())
     }
 
     /// Returns true if requests and replies can skip TCP. That takes less processor time than the daemon for any number of clients, so
@@ -88,15 +88,28 @@ impl WorkerFastPath {
 impl Worker {
     /// Returns true if a client's output would overtake a local reply, or hide behind one. It is flushed again later.
     pub(in crate::event_loop) fn output_must_wait(&mut self, index: usize) -> bool {
-        let (Some(fast), Some(client)) = (&mut self.fast_path, self.io.clients.get_mut(index)) else { return false };
+        let Some(client) = self.io.clients.get_mut(index) else { return false };
         let has_bytes = !client.outbox.is_empty();
         let flow = client.adoption.flow.as_mut().filter(|_| has_bytes || client.state.is_closing());
-        let must_wait = flow.is_some_and(|flow| !flow.may_send(has_bytes));
-        if !std::mem::replace(&mut client.adoption.output_waits, must_wait) && must_wait {
+        let shortcut = client.adoption.shortcut.current.as_ref().filter(|_| has_bytes);
+        let must_wait = flow.is_some_and(|flow| !flow.may_send(has_bytes))
+            || shortcut.is_some_and(|shortcut| !shortcut.may_send(client.outbox.len()));
+        if must_wait {
+            self.retry_output(index);
+        } else {
+            client.adoption.output_waits = false;
+        }
+        must_wait
+    }
+
+    /// Flushes a client again after a while.
+    pub(super) fn retry_output(&mut self, index: usize) {
+        let (Some(fast), Some(client)) = (&mut self.fast_path, self.io.clients.get_mut(index)) else { return };
+        if !std::mem::replace(&mut client.adoption.output_waits, true) {
             fast.local.waiting.push((index, self.io.now));
             fast.local.retry_at.get_or_insert(self.io.now + RETRY);
         }
-        must_wait
+        self.give_up_shortcut(index);
     }
 
     pub(in crate::event_loop) fn retry_waiting_output(&mut self) {

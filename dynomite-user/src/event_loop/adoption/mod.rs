@@ -5,6 +5,7 @@ mod actions;
 mod checks;
 mod given_up;
 mod local;
+mod shortcuts;
 
 use std::collections::HashMap;
 use std::io;
@@ -18,12 +19,13 @@ use crate::kernel::adoption::{Adoption, AdoptionContext, AdoptionEvent, Protocol
 use crate::kernel::adoption_policy::ReadKind;
 use crate::kernel::busy::{self, Busy, Concurrency};
 use crate::kernel::choice::{Measuring, ServedBy};
-use crate::kernel::{FastPathHandle, Flow, FlowProgress, Turn, push};
+use crate::kernel::{FastPathHandle, Flow, FlowProgress, Turn, latency, push};
 use crate::net::stream::Stream;
 use crate::protocol::commands::{Command, Routing, Stateful};
 use crate::protocol::resp::encode;
 use crate::stats::Stat;
 use local::{Locality, WorkerLocal};
+use shortcuts::{ShortcutUse, Shortcuts};
 
 /// A worker's part of the fast path.
 pub struct WorkerFastPath {
@@ -34,6 +36,7 @@ pub struct WorkerFastPath {
     busy: Busy,
     measuring: Option<Measuring>,
     local: WorkerLocal,
+    shortcuts: Shortcuts,
 }
 
 /// A client's part.
@@ -46,6 +49,7 @@ pub struct ClientAdoption {
     /// Is it counted in `Measuring::clients`? The number of the report, plus one.
     counted_in: u32,
     locality: Locality,
+    shortcut: ShortcutUse,
     /// See `Worker::output_must_wait`.
     output_waits: bool,
 }
@@ -59,6 +63,7 @@ impl WorkerFastPath {
             handle,
             slots: HashMap::new(),
             local: WorkerLocal::default(),
+            shortcuts: Shortcuts::default(),
             events: Vec::new(),
             busy: Busy::new(busy_max.unwrap_or(busy::EXPECTED_MAX)),
             measuring: busy_max.is_none().then(Measuring::default),
@@ -75,7 +80,7 @@ impl WorkerFastPath {
 
     /// Returns true if periodic checks are needed.
     pub fn has_flows(&self) -> bool {
-        !self.slots.is_empty() || self.expects_samples()
+        !self.slots.is_empty() || self.expects_samples() || self.shortcuts.need_checks()
     }
 }
 
@@ -87,6 +92,15 @@ impl ClientAdoption {
     /// Are replies to be held until the flush, which is when the kernel is notified of them?
     pub fn has_flow(&self) -> bool {
         self.flow.is_some()
+    }
+
+    pub fn has_shortcut(&self) -> bool {
+        self.shortcut.current.is_some()
+    }
+
+    /// A read has returned bytes. Returns true if the socket may have more.
+    pub fn may_have_more(&mut self, has_filled_buffer: bool) -> bool {
+        self.shortcut.current.as_mut().map_or(has_filled_buffer, |shortcut| shortcut.on_read(has_filled_buffer))
     }
 }
 
@@ -108,6 +122,19 @@ impl Worker {
     pub(super) fn count_busy(&mut self) {
         if let Some(fast) = &mut self.fast_path {
             fast.busy.pass(self.io.now);
+        }
+    }
+
+    /// A client is about to be read.
+    pub(super) fn sample_latency(&mut self, index: usize) {
+        let Some(measuring) = self.fast_path.as_mut().and_then(|fast| fast.measuring.as_mut()) else { return };
+        if measuring.sampler.is_due()
+            && let Some(client) = self.io.clients.get(index)
+            && matches!((&client.role, &client.stream), (Role::Client, Stream::Tcp(_)))
+            && !client.adoption.is_adopted()
+            && let Some(age) = latency::age_of_input(client.stream.as_fd())
+        {
+            measuring.sampler.begin(index, self.host.clock.now() - age);
         }
     }
 
@@ -167,6 +194,9 @@ impl Worker {
         }
         if let Some(measuring) = &mut fast.measuring {
             measuring.count(&mut client.adoption.counted_in);
+            if !is_waiting && client.outbox.is_empty() {
+                measuring.sampler.cancel(index);
+            }
         }
         // In a ring most writes may belong to other nodes, so they are no reason to adopt a client.
         let topology = self.coordinator.topology();
@@ -184,15 +214,23 @@ impl Worker {
             _ => ReadKind::Unfit,
         };
         let sent = client.adoption.flow.as_ref().map_or(0, |flow| flow.view().sent);
+        if client.adoption.locality != Locality::Remote {
+            self.consider_shortcut(index);
+        }
         self.step(index, AdoptionEvent::Decoded { seen, sent });
     }
 
     /// Clients that have received all their replies are no longer counted as busy.
     pub(super) fn note_answered(&mut self, index: usize) {
         let (Some(fast), Some(client)) = (&mut self.fast_path, self.io.clients.get_mut(index)) else { return };
-        if client.adoption.is_waiting && self.coordinator.outstanding(ClientId(index as u32)) == 0 {
-            client.adoption.is_waiting = false;
+        if self.coordinator.outstanding(ClientId(index as u32)) > 0 {
+            return;
+        }
+        if std::mem::take(&mut client.adoption.is_waiting) {
             fast.busy.end();
+        }
+        if let Some(measuring) = &mut fast.measuring {
+            measuring.sampler.end(index, || self.host.clock.now());
         }
     }
 
@@ -277,11 +315,20 @@ impl Worker {
             && self.step(index, AdoptionEvent::Replying { has_reply })
     }
 
-    /// So many bytes were put into a client's socket.
-    pub(super) fn note_written(&mut self, index: usize, bytes: usize) {
-        if let Some(flow) = self.flow(index) {
+    /// So many bytes were put into a client's socket. Returns true if the rest is flushed later even without an event.
+    pub(super) fn note_written(&mut self, index: usize, bytes: usize) -> bool {
+        let Some(client) = self.io.clients.get_mut(index) else { return false };
+        if let Some(flow) = &mut client.adoption.flow {
             flow.on_written(bytes);
         }
+        // The kernel may have had no memory for it at either end. Unlike TCP, a shortcut does not report when that is over.
+        let Some(shortcut) = client.adoption.shortcut.current.as_ref().filter(|_| !client.outbox.is_empty()) else {
+            return false;
+        };
+        if shortcut.is_open() {
+            self.retry_output(index);
+        }
+        true
     }
 
     /// All replies of an adopted client are in its socket, the last bytes not sent yet.

@@ -60,7 +60,7 @@ impl Flow {
         }
         // In this order: an empty queue proves something only after the confirmation.
         let is_unconfirmed = self.is_unconfirmed();
-        match self.path.local_queue(self.slot) {
+        match self.path.local_queue(local.socket.get(), local.cookie.get()) {
             Queue::Closed => true,
             _ if is_unconfirmed => {
                 self.confirm();

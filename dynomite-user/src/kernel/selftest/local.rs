@@ -9,7 +9,7 @@ use dynomite_common::hot::REPLY_BYTES_MAX;
 use dynomite_common::local::STREAK_MIN;
 use socket2::SockRef;
 
-use super::super::{FlowProgress, LocalSettings, LocalUse, Released, lock};
+use super::super::{ClientEnd, ClientShortcut, FlowProgress, LocalSettings, LocalUse, Released, lock};
 use super::{Rig, TIMEOUT, TrialError, TrialFlow, TrialResult, bulk, get, hold, set, until, wait_readable};
 
 pub type LocalTrial = (&'static str, fn(&Rig) -> TrialResult);
@@ -19,6 +19,7 @@ pub const REQUESTS: &[LocalTrial] = &[
     ("local: requests skip TCP", requests),
     ("local: a socket in blocking mode is left alone", blocking),
     ("local: the client sees FIN and RST", ends),
+    ("local: requests reach the daemon in order", requests_to_daemon),
 ];
 
 /// Without this, a client that asks how many bytes it can read may wait for ever, so an operator must decide.
@@ -29,13 +30,14 @@ pub const REPLIES: &[LocalTrial] = &[
     ("local: poll, FIONREAD and MSG_PEEK see a reply", replies),
     ("local: the daemon waits until a reply is read", order),
     ("local: a reply is read before FIN", reply_before_fin),
+    ("local: replies of the daemon arrive in order", replies_of_daemon),
     ("local: hot keys", hot_keys),
 ];
 
 const VALUE: &[u8] = b"$5\r\nvalue\r\n";
 
-/// Returns an adopted client whose socket is in non-blocking mode.
-fn line(rig: &Rig, replies: bool) -> Result<TrialFlow, TrialError> {
+/// Returns the client's end and the node's end of a connection, both in non-blocking mode.
+fn connect(rig: &Rig, replies: bool) -> Result<(TcpStream, TcpStream, ClientEnd), TrialError> {
     let path = rig.handle.path();
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let listen = listener.local_addr()?;
@@ -46,6 +48,36 @@ fn line(rig: &Rig, replies: bool) -> Result<TrialFlow, TrialError> {
     node.set_nodelay(true)?;
     node.set_nonblocking(true)?;
     let end = path.take_client_end(node.as_fd()).ok_or("the client's socket was not seen")?;
+    Ok((client, node, end))
+}
+
+/// Returns the same with a shortcut on which both ends have written.
+fn connect_shortcut(rig: &Rig, replies: bool) -> Result<(TcpStream, TcpStream, ClientShortcut), TrialError> {
+    let (client, node, end) = connect(rig, replies)?;
+    let shortcut = ClientShortcut::open(&rig.handle.share(), node.as_fd(), end)?;
+    for (mut from, to) in [(&node, &client), (&client, &node)] {
+        from.write_all(VALUE)?;
+        expect(to, VALUE)?;
+    }
+    Ok((client, node, shortcut))
+}
+
+fn expect(mut socket: &TcpStream, expected: &[u8]) -> TrialResult {
+    let mut bytes = vec![0; expected.len()];
+    let mut count = 0;
+    while count < bytes.len() {
+        wait_readable(socket)?;
+        let more = socket.read(&mut bytes[count..])?;
+        hold!(more > 0, "the connection ends after {count} of {} bytes", bytes.len());
+        count += more;
+    }
+    hold!(bytes == expected, "other bytes arrive than were written");
+    Ok(())
+}
+
+/// Returns an adopted client whose socket is in non-blocking mode.
+fn line(rig: &Rig, replies: bool) -> Result<TrialFlow, TrialError> {
+    let (client, node, end) = connect(rig, replies)?;
     let (mut flow, store) = rig.flow()?;
     flow.adopt(node.as_fd(), 0)?;
     flow.add_client_end(end, 2);
@@ -110,6 +142,42 @@ fn ends(rig: &Rig) -> TrialResult {
         hold!(read == expected, "the client reads {read:?} instead of {expected:?}");
     }
     Ok(())
+}
+
+/// The client writes more than the queue takes, so the rest goes over TCP.
+fn requests_to_daemon(rig: &Rig) -> TrialResult {
+    let (mut client, mut node, shortcut) = connect_shortcut(rig, false)?;
+    let requests: Vec<Vec<u8>> = (0..100).map(|number| get(&number.to_string())).collect();
+    let bytes = requests.concat();
+    for _ in 0..2 {
+        let before = shortcut.request_bytes();
+        requests.iter().try_for_each(|request| client.write_all(request))?;
+        let skipped = shortcut.request_bytes() - before;
+        hold!(0 < skipped && skipped < bytes.len() as u64, "{skipped} of {} bytes have skipped TCP", bytes.len());
+        expect(&node, &bytes)?;
+    }
+    client.write_all(VALUE)?;
+    client.shutdown(Shutdown::Write)?;
+    hold!(client.write(VALUE).is_err(), "the client can write after its FIN");
+    expect(&node, VALUE)?;
+    wait_readable(&node)?;
+    hold!(node.read(&mut [0])? == 0, "the connection does not end");
+    Ok(())
+}
+
+fn replies_of_daemon(rig: &Rig) -> TrialResult {
+    let (client, mut node, shortcut) = connect_shortcut(rig, true)?;
+    let (before, read) = (rig.times(super::Reason::LocalToClient), VALUE.len() as u64);
+    hold!(shortcut.may_send(VALUE.len()), "the daemon may not send");
+    node.write_all(VALUE)?;
+    hold!(rig.times(super::Reason::LocalToClient) > before, "a reply goes over TCP");
+    shortcut.shut();
+    hold!(!shortcut.may_send(1) && !shortcut.is_drained(node.as_fd(), read), "the unread reply is not noticed");
+    expect(&client, VALUE)?;
+    hold!(shortcut.may_send(1) && shortcut.is_drained(node.as_fd(), read), "the shortcut cannot end");
+    drop(shortcut);
+    node.write_all(VALUE)?;
+    expect(&client, VALUE)
 }
 
 fn tcp_reply(rig: &Rig) -> TrialResult {
