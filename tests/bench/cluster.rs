@@ -10,6 +10,7 @@ use dynomite_tests::{Client, Datastore, Kind, Node, NodeOptions, until};
 use dynomite_user::ring::hash::HashKind;
 
 use crate::load::{KeyFilter, Load, Verb, any_key};
+use crate::local::{LOCAL, show_ways};
 use crate::places::{Server, absolute};
 use crate::suite::{self, Claims, Task};
 use crate::{Args, machine, node};
@@ -23,6 +24,7 @@ pub enum Part {
     Clients,
     Racks,
     Levels,
+    Local,
     Twelve,
 }
 
@@ -34,6 +36,7 @@ pub fn run(args: &Args) -> Result<()> {
         Part::Clients => cluster_clients(args),
         Part::Racks => replicated(args, "Three racks", &Shape::redis(1, 3, 1)),
         Part::Levels => levels(args),
+        Part::Local => local_clients(args),
         Part::Twelve => replicated(args, "Twelve nodes in three racks", &Shape::redis(1, 3, 4)),
     })
 }
@@ -116,6 +119,27 @@ fn levels(args: &Args) -> Result<()> {
     }
     let tasks = vec![Task::Throughput(load(16), CLAIMS), Task::Throughput(load(1), CLAIMS)];
     suite::run(args, "Three racks, reads at two levels", &places, tasks)
+}
+
+/// Three racks at `dc_quorum`, so that every request needs the daemon. The client is on the first node's kernel.
+fn local_clients(args: &Args) -> Result<()> {
+    let Some(datastores) = datastores(3) else { bail!("redis-server is needed") };
+    let load = |verb, connections, pipeline| Load::new(verb, 100, connections, pipeline);
+    for datastore in &datastores {
+        load(Verb::Get, 1, 1).fill(datastore.address())?;
+    }
+    let shape = Shape::redis(1, 3, 1).line("read_consistency: dc_quorum").line("write_consistency: dc_quorum");
+    let (mut places, mut rest) = (vec![Server::direct(&datastores[0])], Vec::new());
+    for (name, is_local) in [("over TCP", false), ("local route", true)] {
+        places.push(start_cluster(name, &shape, &datastores, &mut rest, |number, settings| {
+            let settings = ours(args, settings);
+            if is_local && number == 0 { settings.line(LOCAL) } else { settings }
+        }));
+    }
+    let loads = [load(Verb::Get, 1, 1), load(Verb::Get, 50, 1), load(Verb::Set, 50, 1), load(Verb::Get, 50, 16)];
+    suite::run(args, "Three racks, dc_quorum, a local client", &places, loads.map(Task::throughput).into())?;
+    show_ways(&places[2]);
+    Ok(())
 }
 
 /// Several racks. The first node is asked for all keys.

@@ -14,7 +14,7 @@ use serde_json::json;
 use crate::interval::{Claim, Verdict};
 use crate::load::{Generator, KEYS, Load, Verb};
 use crate::places::Server;
-use crate::turns::{Quantity, TURN, Turn, Turns, cpu, rate, ratio};
+use crate::turns::{self, Quantity, TURN, Turn, Turns, cpu, cpu_parts, rate, ratio};
 use crate::{Args, machine, node, report};
 
 const DIRECT: usize = 0;
@@ -82,7 +82,9 @@ pub fn run(args: &Args) -> Result<()> {
             eprint!("{line}");
             table += &line;
         }
-        numbers.push(json!({ "load": name, "rounds": rounds }));
+        let [direct, off, auto] = [DIRECT, OFF, AUTO].map(|place| cpu_parts(&rounds, place));
+        table += &format!("| {name}, µs per request: direct {direct} | {off} | {auto} | – |\n");
+        numbers.push(json!({ "load": name, "rounds": turns::numbers(&rounds) }));
     }
     let name = "one key: GET 100 B, 50 connections, CPU of Redis per request";
     if args.wants(name) {
@@ -96,9 +98,10 @@ pub fn run(args: &Args) -> Result<()> {
     }
     let text = format!(
         "{}; load average {before} before, {} after. In proportion to Redis itself in the same round, the last column to the node without: the median with \
-         its middle half.\n\n| load | hot_keys off | hot_keys auto | auto : off |\n|---|---|---|---|\n{table}",
+         its middle half.{}\n\n| load | hot_keys off | hot_keys auto | auto : off |\n|---|---|---|---|\n{table}",
         machine::describe(),
         machine::load_average(),
+        machine::CpuParts::LEGEND,
     );
     report::write("Hot keys", &text, &json!(numbers), &target().join("bench"), args.save.as_deref().map(Path::new))
 }

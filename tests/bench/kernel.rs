@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::interval::{Claim, Sample, Verdict};
 use crate::load::{Generator, Load, Verb};
 use crate::places::Server;
-use crate::turns::{Quantity, TURN, Turn, Turns, cpu, rate, ratio};
+use crate::turns::{self, Quantity, TURN, Turn, Turns, cpu, cpu_parts, rate, ratio};
 use crate::{Args, machine, node, report};
 
 /// Value sizes, and connections with the depth of their pipelines.
@@ -37,22 +37,22 @@ const FORCED: usize = 3;
 
 pub fn run(args: &Args) -> Result<()> {
     machine::raise_open_files()?;
-    // Only one node of a machine can use the kernel for a datastore.
-    let (Some(datastore), Some(other)) = (Datastore::redis(), Datastore::redis()) else {
-        bail!("redis-server is needed")
-    };
-    let with = |datastore: &Datastore, kernel: &str| node::ours(args, datastore).line(&format!("kernel: {{{kernel}}}"));
+    // Each has a Redis of its own. The scheduler places a process by its recent load, and at one connection that changes the
+    // latency by a factor of two.
+    let datastores: Option<Vec<Datastore>> = (DIRECT..=FORCED + 1).map(|_| Datastore::redis()).collect();
+    let Some(datastores) = datastores else { bail!("redis-server is needed") };
+    let with = |place: usize, kernel: &str| node::ours(args, &datastores[place]).line(&format!("kernel: {{{kernel}}}"));
     let mut places = vec![
-        Server::direct(&datastore),
-        Server::node("off", with(&datastore, "mode: off")),
-        Server::node("auto", with(&datastore, "mode: auto")),
-        Server::node("forced", with(&other, "mode: auto, busy_clients_max: 1000000")),
+        Server::direct(&datastores[DIRECT]),
+        Server::node("off", with(OFF, "mode: off")),
+        Server::node("auto", with(AUTO, "mode: auto")),
+        Server::node("forced", with(FORCED, "mode: auto, busy_clients_max: 1000000")),
     ];
     if !args.alone {
-        node::others(args, &datastore, &mut places)?;
+        node::others(args, &datastores[FORCED + 1], &mut places)?;
     }
-    let datastores: Vec<i32> = [&datastore, &other].map(|datastore| datastore.process().pid()).into();
-    let places: Vec<Server> = places.into_iter().map(|place| place.with_help_of(datastores.clone())).collect();
+    let pids: Vec<i32> = datastores.iter().map(|datastore| datastore.process().pid()).collect();
+    let places: Vec<Server> = places.into_iter().map(|place| place.with_help_of(pids.clone())).collect();
     for place in &places[AUTO..=FORCED] {
         until("the fast path is on", || {
             place.as_node().is_some_and(|node| node.get("/kernel").contains("\"on\": true"))
@@ -64,7 +64,7 @@ pub fn run(args: &Args) -> Result<()> {
         if loads.is_empty() {
             continue;
         }
-        [&datastore, &other].into_iter().try_for_each(|datastore| loads[0].fill(datastore.address()))?;
+        datastores.iter().try_for_each(|datastore| loads[0].fill(datastore.address()))?;
         let before = machine::load_average();
         let rows = loads.into_iter().map(|load| Row::measure(args, load, &places));
         let rows = rows.collect::<Result<Vec<Row>>>()?;
@@ -135,13 +135,13 @@ impl Row {
     }
 
     fn numbers(&self) -> Value {
-        json!({ "load": self.name, "requests": self.requests, "rounds": self.rounds })
+        json!({ "load": self.name, "requests": self.requests, "rounds": turns::numbers(&self.rounds) })
     }
 }
 
 /// Requests for the same processor time. On a machine that does other things, too, this varies less than the rate.
 fn per_cpu(value: &Turn) -> f64 {
-    1.0 / value.1
+    1.0 / cpu(value)
 }
 
 /// Returns the node's measurements of the present load.
@@ -165,9 +165,10 @@ fn table(names: &[&str], rows: &[Row], load_before: &str) -> String {
     let mut text = format!(
         "{}; load average {load_before} before, {} after. Servers take turns with a fixed number of requests over open connections. Each cell: the median, \
          and in proportion to the first server in the same round the median with its middle half. The last column: `auto` in proportion to the better of `off` and \
-         `forced`, in throughput and in requests for the same processor time, claimed to be at least {CLAIMED}; only the 95 % interval of the median is given where it contains that.\n\n",
+         `forced`, in throughput and in requests for the same processor time, claimed to be at least {CLAIMED}; only the 95 % interval of the median is given where it contains that.{}\n\n",
         machine::describe(),
         machine::load_average(),
+        machine::CpuParts::LEGEND,
     );
     text += &format!("| load | {} | auto : better |\n|---|{}\n", names.join(" | "), "---|".repeat(names.len() + 1));
     for row in rows {
@@ -175,7 +176,8 @@ fn table(names: &[&str], rows: &[Row], load_before: &str) -> String {
             [("", rate, rate, 1e3, "k/s"), (", CPU of all processes per request", cpu, per_cpu, 1.0, " µs")];
         for (what, value, claimed, scale, unit) in lines {
             let cell = |place| {
-                let shown = format!("{:.1}{unit}", row.median(place, value) / scale);
+                let parts = if what.is_empty() { String::new() } else { format!(" {}", cpu_parts(&row.rounds, place)) };
+                let shown = format!("{:.1}{unit}{parts}", row.median(place, value) / scale);
                 if place == DIRECT { shown } else { format!("{shown}; {}", ratio(&row.rounds, place, DIRECT, value)) }
             };
             let cells: Vec<String> = (0..names.len()).map(cell).collect();

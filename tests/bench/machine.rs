@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
+use crate::places::Server;
+use crate::report::median;
+
 /// A reading of the processor time used by the whole machine.
 pub struct Cpu {
     busy: u64,
@@ -35,31 +38,78 @@ impl Cpu {
     }
 }
 
-/// A reading of the processor time of some processes, and of the kernel threads that move data between sockets. Other
-/// programs on the machine hardly change it.
+/// Processor time of the client, the proxy that it asks, other nodes, the datastores, and the kernel's threads that move data between
+/// sockets. Interrupts count for the process that they interrupt: on loopback that is the sender.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CpuParts(pub [f64; 5]);
+
+impl CpuParts {
+    pub const LEGEND: &str = "\n\nIn brackets, µs of: client + proxy + other nodes + datastores + kernel threads. A median of ratios is not the ratio of two medians.";
+    pub const CLIENT: usize = 0;
+    const PROXY: usize = 1;
+    const OTHER_NODES: usize = 2;
+    const DATASTORES: usize = 3;
+    const KERNEL: usize = 4;
+
+    pub fn total(self) -> f64 {
+        self.0.iter().sum()
+    }
+
+    /// Converts seconds for all requests to microseconds for one.
+    pub fn per_request(self, requests: u64) -> CpuParts {
+        CpuParts(self.0.map(|seconds| seconds * 1e6 / requests as f64))
+    }
+
+    /// Formats the median of each part.
+    pub fn show_medians(rounds: &[CpuParts]) -> String {
+        let part = |part: usize| format!("{:.1}", median(rounds.iter().map(|round| round.0[part]).collect()));
+        format!("[{}]", (0..5).map(part).collect::<Vec<_>>().join(" + "))
+    }
+}
+
+/// A reading of the processor time of all that works on a server's requests. Other programs on the machine hardly change it.
 pub struct CpuOf {
-    processes: Vec<i32>,
+    /// Each with its index in `CpuParts`.
+    processes: Vec<(i32, usize)>,
     /// Nanoseconds, by thread.
     threads: HashMap<i32, u64>,
 }
 
 impl CpuOf {
-    pub fn now(processes: &[i32]) -> CpuOf {
-        let threads = processes.iter().flat_map(|&process| threads_of(process));
-        let kernel_threads = numbers("/proc").into_iter().filter(|&thread| moves_data(thread));
-        let threads: Vec<i32> = threads.chain(kernel_threads).chain(threads_of(own())).collect();
-        CpuOf { processes: processes.into(), threads: threads.into_iter().filter_map(spent).collect() }
+    pub fn now(server: &Server) -> CpuOf {
+        let part = |process| match name_of(process).trim() {
+            "redis-server" | "memcached" => CpuParts::DATASTORES,
+            _ if server.pid().is_none_or(|proxy| proxy == process) => CpuParts::PROXY,
+            _ => CpuParts::OTHER_NODES,
+        };
+        let processes: Vec<_> = server.processes().into_iter().map(|process| (process, part(process))).collect();
+        // This process is read last here and first in `since`, because looking for the others takes time itself.
+        let threads = other_threads(&processes).into_iter().map(|(thread, _)| thread).chain(threads_of(own()));
+        CpuOf { threads: threads.filter_map(spent).collect(), processes }
     }
 
     /// Returns the seconds used since the reading.
-    pub fn since(&self) -> f64 {
-        let before = |thread| self.threads.get(thread).copied().unwrap_or_default();
-        // Before the others, because looking for them takes time itself.
-        let own: Vec<(i32, u64)> = threads_of(own()).into_iter().filter_map(spent).collect();
-        let mut now = CpuOf::now(&self.processes);
-        now.threads.extend(own);
-        now.threads.iter().map(|(thread, spent)| spent.saturating_sub(before(thread))).sum::<u64>() as f64 / 1e9
+    pub fn since(&self) -> CpuParts {
+        let mut parts = CpuParts::default();
+        let mut add = |(thread, part): (i32, usize)| {
+            let before = self.threads.get(&thread).copied().unwrap_or_default();
+            parts.0[part] += spent(thread).map_or(0, |(_, spent)| spent.saturating_sub(before)) as f64 / 1e9;
+        };
+        threads_of(own()).into_iter().for_each(|thread| add((thread, CpuParts::CLIENT)));
+        other_threads(&self.processes).into_iter().for_each(add);
+        parts
     }
+}
+
+/// Returns the threads of these processes and of the kernel, each with its index in `CpuParts`.
+fn other_threads(processes: &[(i32, usize)]) -> Vec<(i32, usize)> {
+    let threads = |&(process, part): &(i32, usize)| threads_of(process).into_iter().map(move |thread| (thread, part));
+    let kernel = numbers("/proc").into_iter().filter(|&thread| moves_data(thread));
+    processes.iter().flat_map(threads).chain(kernel.map(|thread| (thread, CpuParts::KERNEL))).collect()
+}
+
+fn name_of(thread: i32) -> String {
+    fs::read_to_string(format!("/proc/{thread}/comm")).unwrap_or_default()
 }
 
 fn own() -> i32 {
@@ -85,7 +135,7 @@ fn numbers(directory: &str) -> Vec<i32> {
 /// Returns true for the threads that process packets, and for the workers that pass data to another socket. Each belongs
 /// to one processor; those that do not belong to one (`kworker/u`) write to disks.
 fn moves_data(thread: i32) -> bool {
-    let name = fs::read_to_string(format!("/proc/{thread}/comm")).unwrap_or_default();
+    let name = name_of(thread);
     let worker =
         name.strip_prefix("kworker/").is_some_and(|rest| rest.starts_with(|first: char| first.is_ascii_digit()));
     worker || name.starts_with("ksoftirqd/")

@@ -48,7 +48,12 @@ impl Server {
 
     /// All processes that work on its requests, as far as they are known.
     pub fn processes(&self) -> Vec<i32> {
-        self.helpers.iter().copied().chain(self.process().map(Process::pid)).collect()
+        self.helpers.iter().copied().chain(self.pid()).collect()
+    }
+
+    /// The process that clients connect to, if it was started for this server.
+    pub fn pid(&self) -> Option<i32> {
+        self.process().map(Process::pid)
     }
 
     /// Another port of a server that is measured in plaintext, too, or that the caller keeps running.

@@ -1,5 +1,6 @@
 //! Computes medians, ratios within a round, and their spread. Writes them as a table and as JSON.
 
+use std::collections::HashMap;
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use anyhow::Result;
 use serde_json::{Value, json};
 
 use crate::interval::{Claim, Sample, Verdict};
-use crate::machine;
+use crate::machine::{self, CpuParts};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
@@ -47,6 +48,8 @@ pub struct Report {
     pub claims: Vec<(String, usize, Claim)>,
     /// In the order of the first measurement.
     tasks: Vec<(String, Unit, Vec<Measured>)>,
+    /// The rounds of a line with processor times, by its name and the number of a server.
+    cpu_parts: HashMap<(String, usize), Vec<CpuParts>>,
 }
 
 impl Report {
@@ -60,6 +63,7 @@ impl Report {
             load_average: machine::load_average(),
             claims: Vec::new(),
             tasks: Vec::new(),
+            cpu_parts: HashMap::new(),
         }
     }
 
@@ -68,6 +72,15 @@ impl Report {
             Some((_, _, rounds)) => rounds.push(measured),
             None => self.tasks.push((measured.name.clone(), measured.unit, vec![measured])),
         }
+    }
+
+    /// Adds a round of processor times, one for each server.
+    pub fn add_cpu(&mut self, name: &str, values: &[Option<CpuParts>]) {
+        for (place, parts) in values.iter().enumerate() {
+            self.cpu_parts.entry((name.to_owned(), place)).or_default().extend(parts);
+        }
+        let values = values.iter().map(|parts| parts.map(CpuParts::total)).collect();
+        self.add(Measured { name: name.to_owned(), unit: Unit::Microseconds, values });
     }
 
     /// Returns true if a claim about one of these lines is not decided yet.
@@ -91,20 +104,22 @@ impl Report {
         let mut text = format!(
             "{}; {:.0} % busy with other work before, load average {} before and {} after. Medians of {} rounds in which servers take turns: with a fixed number of requests over open \
              connections, or for {} s where something else is measured. After the semicolon: in proportion to the first server in the same round, the median with its middle half. \
-             A claim gets more rounds; where it stays open, the 95 % interval of the median is given instead.\n\n",
+             A claim gets more rounds; where it stays open, the 95 % interval of the median is given instead.{}\n\n",
             machine::describe(),
             self.busy * 100.0,
             self.load_average,
             machine::load_average(),
             self.rounds,
-            self.time.as_secs_f64()
+            self.time.as_secs_f64(),
+            CpuParts::LEGEND,
         );
         text.push_str(&format!("| load | {} |\n|---|{}\n", self.places.join(" | "), "---|".repeat(self.places.len())));
         for (name, unit, rounds) in &self.tasks {
             let claim =
                 |place| self.claims.iter().find(|claim| claim.0 == *name && claim.1 == place).map(|claim| claim.2);
+            let parts = |place| self.cpu_parts.get(&(name.clone(), place)).map(Vec::as_slice);
             let cells: Vec<String> =
-                (0..self.places.len()).map(|place| cell(*unit, rounds, place, claim(place))).collect();
+                (0..self.places.len()).map(|place| cell(*unit, rounds, place, claim(place), parts(place))).collect();
             text.push_str(&format!("| {name} | {} |\n", cells.join(" | ")));
         }
         text
@@ -157,12 +172,13 @@ fn put(document: &str, title: &str, body: &str) -> String {
     format!("{}\n\n{}", head.trim_end(), sections.join("\n"))
 }
 
-fn cell(unit: Unit, rounds: &[Measured], place: usize, claim: Option<Claim>) -> String {
+fn cell(unit: Unit, rounds: &[Measured], place: usize, claim: Option<Claim>, parts: Option<&[CpuParts]>) -> String {
     let values: Vec<f64> = rounds.iter().filter_map(|round| round.values[place]).collect();
     if values.is_empty() {
         return "–".into();
     }
-    let shown = unit.show(median(values));
+    let parts = parts.map_or(String::new(), |parts| format!(" {}", CpuParts::show_medians(parts)));
+    let shown = unit.show(median(values)) + &parts;
     match ratio(rounds, place, 0) {
         Some(ratio) if place != 0 => format!("{shown}; {}", ratio.against(claim)),
         _ => shown,

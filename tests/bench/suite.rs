@@ -8,7 +8,7 @@ use dynomite_tests::need::target;
 use crate::Args;
 use crate::interval::{Claim, RoundLimits};
 use crate::load::{Generator, Load};
-use crate::machine;
+use crate::machine::{self, CpuParts};
 use crate::places::Server;
 use crate::report::{Measured, Report, Unit, median};
 use crate::turns::{TURN, Turn, Turns};
@@ -192,11 +192,11 @@ fn throughput(
         let rates = done.iter().map(|turn| turn.map(|(rate, _)| rate)).collect();
         let is_known = |place: &Server| !place.processes().is_empty();
         let cpu = places.iter().zip(&done).map(|(place, turn)| turn.filter(|_| is_known(place)).map(|(_, cpu)| cpu));
-        let cpu: Vec<Option<f64>> = cpu.collect();
+        let cpu: Vec<Option<CpuParts>> = cpu.collect();
         let rates = Measured { name: names[0].clone(), unit: Unit::PerSecond, values: rates };
         eprintln!("round {round}: {}", report.line(&rates));
         report.add(rates);
-        report.add(Measured { name: names[1].clone(), unit: Unit::Microseconds, values: cpu });
+        report.add_cpu(&names[1], &cpu);
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike as _;
 
 use crate::local::{CLAIMS, CONNECTIONS, HOT_CLAIMS, LOCAL};
-use crate::machine::{self, CpuOf};
+use crate::machine::{self, CpuOf, CpuParts};
 use crate::places::Server;
 use crate::suite::{self, Claims, Task};
 use crate::turns::Turn;
@@ -73,13 +73,14 @@ impl LoadTool {
                 requests / connections
             ),
         };
-        let (of_children, of_servers) = (cpu_of_children()?, CpuOf::now(&place.processes()));
+        let (of_children, of_servers) = (cpu_of_children()?, CpuOf::now(place));
         let output = Command::new(program).args(arguments.split(' ')).output()?;
-        let spent = of_servers.since() + cpu_of_children()? - of_children;
+        let mut spent = of_servers.since();
+        spent.0[CpuParts::CLIENT] += cpu_of_children()? - of_children;
         let text = String::from_utf8([output.stderr, output.stdout].concat())?;
         ensure!(output.status.success() && !text.contains("error response"), "{} fails: {text}", self.name());
         let rate = self.rate(&text).with_context(|| format!("{} reports no rate: {text}", self.name()))?;
-        Ok((rate, spent * 1e6 / requests as f64))
+        Ok((rate, spent.per_request(requests as u64)))
     }
 
     fn rate(self, output: &str) -> Option<f64> {

@@ -4,17 +4,18 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use serde_json::{Value, json};
 
 use crate::interval::Sample;
 use crate::load::{Generator, Load};
-use crate::machine::CpuOf;
+use crate::machine::{CpuOf, CpuParts};
 use crate::places::Server;
 
 /// The time of one turn at the first server.
 pub const TURN: Duration = Duration::from_millis(40);
 
-/// Requests per second, and the processor time of all processes for one, in microseconds.
-pub type Turn = (f64, f64);
+/// Requests per second, and the processor time for one, in microseconds.
+pub type Turn = (f64, CpuParts);
 
 pub struct Turns<'p> {
     places: &'p [Server],
@@ -64,11 +65,11 @@ impl<'p> Turns<'p> {
         let mut turns = vec![None; self.places.len()];
         for place in order {
             let Some(generator) = &mut self.generators[place] else { continue };
-            let cpu = CpuOf::now(&self.places[place].processes());
+            let cpu = CpuOf::now(&self.places[place]);
             let done = generator.run_requests(self.requests);
             let spent = cpu.since();
             turns[place] = noted(&self.places[place], load, done)
-                .map(|done| (done.per_second(), spent * 1e6 / done.requests as f64));
+                .map(|done| (done.per_second(), spent.per_request(done.requests)));
             if turns[place].is_none() {
                 self.generators[place] = None;
             }
@@ -85,7 +86,18 @@ pub fn rate(turn: &Turn) -> f64 {
 }
 
 pub fn cpu(turn: &Turn) -> f64 {
-    turn.1
+    turn.1.total()
+}
+
+/// Returns the raw numbers of all rounds.
+pub fn numbers(rounds: &[Vec<Turn>]) -> Value {
+    let round = |round: &Vec<Turn>| round.iter().map(|(rate, parts)| json!([rate, parts.0])).collect::<Value>();
+    rounds.iter().map(round).collect()
+}
+
+/// Formats the parts of a server's processor time.
+pub fn cpu_parts(rounds: &[Vec<Turn>], place: usize) -> String {
+    CpuParts::show_medians(&rounds.iter().map(|round| round[place].1).collect::<Vec<_>>())
 }
 
 /// Returns what a server had in proportion to another one in the same round.
