@@ -216,6 +216,7 @@ fn shortcut_and_a_datastore_killed_and_started_again_under_load() {
             assert!(after.0 > before.0 && after.1 > before.1, "no shortcut after a restart");
         }
     });
+    assert_eq!(count(&node, "shortcuts_tripped"), 0, "the end of the datastore was blamed on the shortcut");
 }
 
 #[test]

@@ -12,6 +12,7 @@ use super::descriptors::Lease;
 use super::lifecycle::LinkEnd;
 use super::link::Link;
 use super::shared_datastores::runs_script;
+use super::shortcut_breaks::ShortcutBreaks;
 use super::transport::{Dial, ShortcutPath, Transport};
 use crate::coordinator::{ClientId, Leg, Outgoing, SendError};
 use crate::hot_cache::WriteTracker;
@@ -57,9 +58,7 @@ pub struct Datastore<T: Transport> {
     pub lease: Option<Lease>,
     /// Set if data may bypass TCP.
     shortcut: Option<T::Shortcut>,
-    /// The last connection was lost with requests on the shortcut. If memory for TCP is short, a write fails there, and
-    /// the program at that end closes the connection.
-    pub broke_on_shortcut: bool,
+    pub breaks: ShortcutBreaks,
     /// Those that are not answered, for `hot_cache`.
     pub writes: WriteTracker,
     /// Number of bytes in `sent`.
@@ -141,7 +140,7 @@ impl<T: Transport> Datastore<T> {
             owner,
             lease: None,
             shortcut: None,
-            broke_on_shortcut: false,
+            breaks: ShortcutBreaks::default(),
             writes: WriteTracker::default(),
             unanswered: 0,
             queue: UnwrittenFrames::default(),
@@ -278,15 +277,12 @@ impl<T: Transport> Datastore<T> {
         scanner.scan(expect, bytes)
     }
 
-    /// The connection is established, and nothing was written yet. Returns false if the previous connection probably
-    /// failed because of the shortcut, as the datastore was reachable.
-    pub fn connected(&mut self) -> bool {
-        let broke = std::mem::take(&mut self.broke_on_shortcut) && !self.link.life().has_failed();
+    /// The connection is established, and nothing was written yet.
+    pub fn connected(&mut self) {
         if let (Some(shortcut), Some(stream)) = (&mut self.shortcut, self.link.stream()) {
             shortcut.join(stream);
             shortcut.settle(self.large > 0);
         }
-        !broke
     }
 
     /// Returns true if there may be more data without an event.
@@ -423,7 +419,7 @@ impl<T: Transport> Datastore<T> {
     /// Resets the state after the connection was lost, and returns the outstanding frames.
     pub fn forget(&mut self, fresh: ReplyScanner, stats: &Stats) -> VecDeque<SentToDatastore> {
         let was_on_shortcut = self.shortcut.take().is_some_and(|shortcut| shortcut.is_used());
-        self.broke_on_shortcut = was_on_shortcut && !self.sent.is_empty();
+        self.breaks.on_lost(was_on_shortcut && !self.sent.is_empty());
         (self.unanswered, self.large) = (0, 0);
         self.scanner = fresh;
         (self.need, self.passed_over, self.refusal) = (0, 0, None);

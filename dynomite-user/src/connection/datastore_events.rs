@@ -35,10 +35,9 @@ impl<H: Host> Worker<H> {
                     // That wakes the healer.
                     self.control.offer_hints();
                 }
-                if !datastore.connected()
-                    && let Some(path) = &self.io.kernel
-                {
-                    H::Shortcut::distrust_closed(path, self.io.now);
+                datastore.connected();
+                if datastore.breaks.on_connected(datastore.link.life().has_failed()) {
+                    self.count_shortcut_break();
                 }
                 self.io.mark_datastore(index);
             }
@@ -61,6 +60,9 @@ impl<H: Host> Worker<H> {
                 Ok(None) => return,
                 Ok(Some((count, filled))) => {
                     let more = filled | datastore.on_read(count);
+                    if datastore.breaks.on_data() {
+                        self.count_shortcut_break();
+                    }
                     self.stats.add(Stat::datastore_bytes_in, count as u64);
                     if !self.handle_replies(index) {
                         return self.lose_datastore(index, Stat::server_err);
@@ -75,6 +77,12 @@ impl<H: Host> Worker<H> {
                     return self.lose_datastore(index, Stat::server_err);
                 }
             }
+        }
+    }
+
+    fn count_shortcut_break(&self) {
+        if let Some(path) = &self.io.kernel {
+            H::Shortcut::distrust_closed(path, self.io.now);
         }
     }
 
@@ -264,8 +272,7 @@ impl<H: Host> Worker<H> {
         };
         let sent = datastore.forget(fresh, &self.stats);
         datastore.link.break_off(end, &self.io.registry, self.io.now);
-        if datastore.broke_on_shortcut && owner.is_none() {
-            // If the datastore itself ended, it refuses this attempt, however soon it is started again.
+        if datastore.breaks.is_pending() {
             datastore.link.retry_now(self.io.now);
             self.io.ready_datastore(index);
         }

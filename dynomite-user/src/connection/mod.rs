@@ -27,6 +27,7 @@ pub mod perform;
 pub mod rate_limited_log;
 pub mod read_state;
 pub mod shared_datastores;
+mod shortcut_breaks;
 pub mod silence;
 #[cfg(test)]
 mod tests;
