@@ -92,7 +92,9 @@ pub fn random(random: &mut Random) -> String {
         15 => {
             let with = random.pick(&["N0 N100 J70000", "q q"]);
             let key = random.pick(&["n", "bg=="]); // the same
-            meta("ma", key, "", &format!("{with} b k c v v Oo C5 D5 MI MD M- T0"), "Dx", random)
+            let line = meta("ma", key, "", &format!("{with} b k c v v Oo C5 D5 MI MD M- T0"), "Dx", random);
+            // A counter that starts at 0 may become shorter (see `COUNTS`): 10 - 5, or 050000 + 1 after `append`.
+            if line.contains(" N") && !line.contains(" J") { line.replace('|', " J70000|") } else { line }
         }
         _ => random
             .pick(&[

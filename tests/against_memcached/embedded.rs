@@ -19,7 +19,6 @@ fn comparable(said: &[u8]) -> String {
     let text = without_times(said);
     let lines = text.split_inclusive('|').map(|line| match line {
         _ if line.starts_with("ME ") => "ME|".to_string(),
-        // A decremented number may be followed by blanks.
         _ if line.starts_with("STAT ") => String::new(),
         _ => line.to_string(),
     });
@@ -70,6 +69,7 @@ const STORIES: &str = "
 set a 0 0 1|x|gets a|cas a 5 0 1 1|y|gets a|cas a 0 0 1 1|z|get a|cas none 0 0 1 1|z|delete a
 ms Zm9v 1 b|5|mg Zm9v b v|mg Zm9v b|mg Zm9v b k|mg Zm9v v k b f|mg foo v|md Zm9v b k O1|md Zm9v b k|ms Zm9v 1 b|5|ma Zm9v b k v|ma Zm9v b v|mg Zm9v k
 ms x 1|5|ma x t v k O9|ma x N0 J7 T30 t v|ma yy N30 J7 t v k|ma yy D5 MD v|ma yy C1|ma yy C1 k|ma yy T0 t|md yy|md x
+ma bg== N0 J5 b k|ma n k|mg n k|md n
 ms s 2|hi|mg s s t v|md s I|mg s v t|mg s v t|ms s 2|hi|mg s v|md s I T30|ms s 3 I C1|new|mg s v|mg s v|md s
 ms r 2 T100|hi|mg r R30 v t|mg r R300 v t|mg r R300 v t|mg r v t|mg r T500 t|mg r R300 v|md r
 mg v N30 t v k O1|mg v N30 t v|mg v v|get v|ms v 1|x|mg v N30 v|md v

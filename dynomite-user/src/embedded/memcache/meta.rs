@@ -267,7 +267,8 @@ impl MemcacheStore {
                     data: seed.as_bytes(),
                     cas: None,
                     invalidate: false,
-                    base64,
+                    // Unlike `ms`, memcached's `ma` does not keep this with the item.
+                    base64: false,
                 };
                 self.store(key, new);
             }
