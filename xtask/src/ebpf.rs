@@ -36,7 +36,8 @@ pub const OTHER_OBJECT: &str = "DYNOMITE_KERNEL_OBJECT";
 pub enum Fresh {
     /// Identical to the stored object.
     Same,
-    /// Different, because another compiler built it. Tests must use this one.
+    /// Different, because another compiler built it, or the same one in another directory: symbol names contain a hash of the
+    /// crate's path. Tests must use this one.
     Other(PathBuf),
     /// No suitable compiler is available; the text gives the reason.
     NoCompiler(String),

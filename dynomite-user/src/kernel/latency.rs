@@ -12,7 +12,7 @@ use nix::sys::time::TimeSpec;
 
 use crate::moment::Moment;
 
-/// Samples between two reports, which are a tenth of a second apart. Each takes two system calls.
+/// Maximum number of samples between two reports, which are a tenth of a second apart. Each takes two system calls.
 const SAMPLES: u64 = 20;
 
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ impl LatencySampler {
     /// Counts an event of a client. Returns true if it is to be sampled.
     pub fn is_due(&mut self) -> bool {
         self.events += 1;
-        self.interval > 0 && self.events.is_multiple_of(self.interval) && self.pending.is_none()
+        self.events <= self.interval * SAMPLES && self.events.is_multiple_of(self.interval) && self.pending.is_none()
     }
 
     pub fn begin(&mut self, client: usize, arrived_at: Moment) {
@@ -92,6 +92,13 @@ mod tests {
             }
             assert!((13..=20).contains(&samples), "{events}: {samples}");
         }
+    }
+
+    #[test]
+    fn a_load_after_a_pause_is_not_sampled_more() {
+        let mut sampler = LatencySampler::default();
+        sampler.take_mean();
+        assert_eq!((0..100_000).filter(|_| sampler.is_due()).count(), 20);
     }
 
     #[test]

@@ -96,7 +96,7 @@ impl FastPath {
         let Some(LocalSettings { listen, replies, hot_keys }) = settings else {
             config.port.set(0);
             // Workers end their client shortcuts.
-            return lock(&self.mailboxes).iter().for_each(|mailbox| mailbox.wake());
+            return self.wake_workers();
         };
         let ip = if listen.ip().is_unspecified() { [0; 4] } else { flow::address_words(listen) };
         config.ip.iter().zip(ip).for_each(|(word, value)| word.set(value.into()));

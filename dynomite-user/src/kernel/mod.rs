@@ -2,11 +2,13 @@
 //! Owns: the programs, which slots are free, whether requests may be routed. Knows nothing of: protocols except for the
 //! length of a reply, the coordinator, configuration files.
 //!
-//! In reading order: `load` (object → kernel), `adoption` (one client's phases), `adoption_policy`, `busy`, `latency` and `choice`
-//! (which clients are adopted, and when the kernel is the faster way), `flow` (the system calls for it), `turn` (what the daemon may do with passed data), `relay`
-//! (long replies), `local`, `client_shortcut` and `hot` (clients on this kernel), `trust` (which parts are disabled, and for how long), `events`, `program_log`, `slots`,
-//! `descriptors`, `btf`, `sys`; and, independent of these, `guard`.
+//! In reading order: `settings`, `load` (object → kernel), `handle` (a worker's part), `adoption` (one client's phases),
+//! `adoption_policy`, `busy`, `latency` and `choice` (which clients are adopted, and when the kernel is the faster way),
+//! `flow` (the system calls for it), `turn` (what the daemon may do with passed data), `relay` (long replies), `local`,
+//! `client_shortcut` and `hot` (clients on this kernel), `trust` (which parts are disabled, and for how long), `events`,
+//! `program_log`, `slots`, `descriptors`, `btf`, `sys`; and, independent of these, `guard`.
 
+mod adopt_error;
 pub mod adoption;
 pub mod adoption_policy;
 mod btf;
@@ -19,6 +21,7 @@ mod descriptors;
 mod events;
 mod flow;
 pub mod guard;
+mod handle;
 pub mod hot;
 pub mod latency;
 mod load;
@@ -27,29 +30,30 @@ pub mod probe;
 pub mod program_log;
 mod relay;
 pub mod selftest;
+mod settings;
 mod shortcut;
 mod slots;
 mod sys;
 mod trust;
 mod turn;
 
-use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::BorrowedFd;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use dynomite_common::abi::{CommandRow, KernelHash, Name, Table, TokenRange};
+use dynomite_common::abi::{Name, Table};
 use dynomite_common::event::Event;
 use dynomite_common::limits::{RANGES_MAX, SHORTCUTS_MAX};
 use dynomite_common::reason::{Answers, Reason, Tally};
 use mio::Waker;
 use socket2::{Domain, Protocol, Socket, Type};
 
+pub use adopt_error::AdoptError;
 pub use client_shortcut::ClientShortcut;
 pub use cork::{Corked, push};
 pub use counts::{KernelCounts, Reset};
@@ -57,100 +61,22 @@ pub use descriptors::DescriptorLimit;
 pub use dynomite_common::limits::SHORTCUT_FRAME_BYTES_MAX;
 pub use events::PendingSlots;
 pub use flow::{Flow, FlowProgress, LocalUse, Owed, Released};
+pub use handle::FastPathHandle;
 pub use load::LoadError;
 pub use local::{ClientEnd, LocalSettings};
+pub use settings::{DatastoreProtocol, FastPathSettings, KernelRouting, OwnedKeys};
 pub use shortcut::Shortcut;
 pub use sys::PausedReceive;
 pub use sys::idle_time;
 pub use turn::{Turn, View};
 
 use crate::moment::Moment;
-use busy::Concurrency;
-use choice::{Choice, LoadReport, ServedBy};
+use choice::Choice;
 use client_shortcut::local_route;
 use load::{Constants, LoadedPrograms};
 use program_log::ProgramLog;
 use slots::Slots;
 use trust::Trust;
-
-/// The protocol of the datastore.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DatastoreProtocol {
-    Resp,
-    Memcache,
-}
-
-/// Settings of the fast path.
-#[derive(Clone, Debug)]
-pub struct FastPathSettings {
-    /// The local datastore.
-    pub datastore: SocketAddr,
-    pub language: DatastoreProtocol,
-    pub flows_max: u32,
-    /// A cgroup (version 2) that contains the datastore's process. The sock_ops program sees the sockets in it.
-    pub cgroup: PathBuf,
-    /// The programs of the local route are loaded, too.
-    pub local_clients: bool,
-}
-
-/// The requests that the kernel may answer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KernelRouting {
-    /// `None`: all keys of the rack belong to this node.
-    pub keys: Option<OwnedKeys>,
-    pub commands: Vec<(Name, CommandRow)>,
-}
-
-/// The keys that belong to this node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OwnedKeys {
-    pub hash: KernelHash,
-    pub tag: Option<(u8, u8)>,
-    /// At most `RANGES_MAX`.
-    pub ranges: Vec<TokenRange>,
-}
-
-/// Why a client was not adopted.
-#[derive(Debug)]
-pub enum AdoptError {
-    /// The maximum number of flows is reached, including slots that are not free again yet.
-    Full,
-    /// Few descriptors are left.
-    Descriptors,
-    /// The fast path is off.
-    Off,
-    /// The flow's datastore connection is not established yet.
-    NotReady,
-    /// Data of the client arrived at this moment. Nothing has changed; try again later.
-    Busy,
-    /// The connection to the datastore failed.
-    Dial(io::Error),
-    /// A system call failed. Nothing has changed.
-    System(io::Error),
-    /// Data arrived at the wrong moment. Reset the connection.
-    Torn,
-}
-
-impl AdoptError {
-    fn map(error: aya::maps::MapError) -> AdoptError {
-        AdoptError::System(io::Error::other(error))
-    }
-}
-
-impl fmt::Display for AdoptError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            AdoptError::Full => write!(f, "no slot is free"),
-            AdoptError::Descriptors => write!(f, "few descriptors are left"),
-            AdoptError::Off => write!(f, "the fast path is off"),
-            AdoptError::NotReady => write!(f, "no datastore connection yet"),
-            AdoptError::Busy => write!(f, "bytes came at that moment"),
-            AdoptError::Dial(error) => write!(f, "datastore: {error}"),
-            AdoptError::System(error) => write!(f, "system: {error}"),
-            AdoptError::Torn => write!(f, "bytes came between two looks"),
-        }
-    }
-}
 
 /// The datastore, the local address for connections to it, and its protocol.
 #[derive(Clone, Copy, Debug)]
@@ -186,8 +112,6 @@ pub struct FastPath {
     waiting: AtomicI64,
     /// Whether the kernel or the daemon answers, for all workers: they share the datastore.
     choice: Mutex<Choice>,
-    /// Without it, the daemon's latency may be unknown.
-    _timestamps: Option<UdpSocket>,
     /// The last time at which the datastore answered on any flow.
     answered_at: AtomicU64,
     /// Faults: flows that stalled while others made progress.
@@ -226,7 +150,6 @@ impl FastPath {
             shortcut_on: AtomicBool::new(false),
             waiting: AtomicI64::new(0),
             choice: Mutex::default(),
-            _timestamps: latency::keep_timestamps_on().ok(),
             answered_at: AtomicU64::new(0),
             route_trust: Mutex::default(),
             shortcut_trust: Mutex::default(),
@@ -255,15 +178,6 @@ impl FastPath {
     /// While the value lives, the socket gets no bytes; their sender's TCP sends them again.
     pub fn pause_receive<'a>(&self, socket: BorrowedFd<'a>) -> io::Result<PausedReceive<'a>> {
         self.loaded.pause_receive(socket)
-    }
-
-    /// Returns a worker's access to the fast path. `wake` is called, from another thread, when the first event is
-    /// waiting.
-    pub fn join(self: &Arc<FastPath>, wake: Box<dyn Fn() + Send + Sync>) -> FastPathHandle {
-        let mailbox = Arc::new(PendingSlots::new(wake));
-        let mut mailboxes = lock(&self.mailboxes);
-        mailboxes.push(Arc::clone(&mailbox));
-        FastPathHandle { path: Arc::clone(self), worker: mailboxes.len() as u32 - 1, mailbox, waiting: 0 }
     }
 
     /// Sets what the kernel may answer; nothing with `None`. When this returns, no program uses the old rules any more.
@@ -475,6 +389,10 @@ impl FastPath {
         Ok((socket, port, aim.datastore))
     }
 
+    fn wake_workers(&self) {
+        lock(&self.mailboxes).iter().for_each(|mailbox| mailbox.wake());
+    }
+
     fn deliver(&self, event: Event) {
         let Some(owner) = self.owners.get(event.slot as usize) else { return };
         if self.loaded.slots[event.slot as usize].daemon.life.get() != event.life {
@@ -533,64 +451,6 @@ impl Drop for FastPath {
         if let Some(waker) = lock(&self.events_end).take() {
             let _ = waker.wake();
         }
-    }
-}
-
-/// A worker's access to the fast path.
-pub struct FastPathHandle {
-    path: Arc<FastPath>,
-    worker: u32,
-    mailbox: Arc<PendingSlots>,
-    /// This worker's part of `FastPath::waiting`.
-    waiting: i64,
-}
-
-impl FastPathHandle {
-    pub fn path(&self) -> &FastPath {
-        &self.path
-    }
-
-    pub fn share(&self) -> Arc<FastPath> {
-        Arc::clone(&self.path)
-    }
-
-    /// Takes how many clients of this worker wait at the same time, on average. Returns the sum over all workers: they share
-    /// the datastore.
-    pub fn share_average(&mut self, average: f64) -> f64 {
-        let before = std::mem::replace(&mut self.waiting, (average * 1e3) as i64);
-        let change = self.waiting - before;
-        (self.path.waiting.fetch_add(change, Ordering::Relaxed) + change) as f64 / 1e3
-    }
-
-    /// Reports what this worker has answered. Returns whether kernel or daemon answers from now on, or `None` if nothing is known of this load.
-    pub fn choose(&self, report: LoadReport, crowd: Concurrency, now: Moment) -> Option<ServedBy> {
-        let expected = if crowd >= Concurrency::Many { ServedBy::Daemon } else { ServedBy::Kernel };
-        let mut choice = lock(&self.path.choice);
-        choice.report(&LoadReport { worker: self.worker, ..report }, expected, now);
-        choice.way()
-    }
-
-    /// Starts a flow: connects to the datastore for one client. The connection starts with `greetings`, each of which
-    /// has one reply.
-    pub fn dial(&self, greetings: &[&[u8]]) -> Result<Flow, AdoptError> {
-        if !self.path.is_open() {
-            return Err(AdoptError::Off);
-        }
-        let (slot, life) = lock(&self.path.slots).take(self.path.flows_max()).ok_or(AdoptError::Full)?;
-        self.path.loaded.slots[slot as usize].daemon.life.set(life);
-        self.path.owners[slot as usize].store(self.worker, Ordering::Relaxed);
-        Flow::dial(&self.path, slot, greetings).inspect_err(|_| self.path.retire(RetiredSlot::Flow(slot)))
-    }
-
-    /// Returns the slots of this worker's flows that have events.
-    pub fn take_events(&self, slots: &mut Vec<u32>) {
-        self.mailbox.take(slots);
-    }
-}
-
-impl fmt::Debug for FastPathHandle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("FastPathHandle").field("worker", &self.worker).finish_non_exhaustive()
     }
 }
 

@@ -228,7 +228,7 @@ impl FastPath {
     pub fn switch_shortcut(&self, on: bool) {
         self.shortcut_used.fetch_or(on, Ordering::Relaxed);
         if self.shortcut_on.swap(on, Ordering::Relaxed) != on {
-            lock(&self.mailboxes).iter().for_each(|mailbox| mailbox.wake());
+            self.wake_workers();
         }
     }
 

@@ -107,7 +107,8 @@ impl Kernel {
         let measured = choice.known().map(|(load, known)| {
             let (least, most) = load.clients();
             json!({
-                "clients": [least, most],
+                "clients_min": least,
+                "clients_max": most,
                 "replies": load.size(),
                 "answered_by": known.way.name(),
                 "kernel_to_daemon": known.ratio().map(|ratio| (ratio * 100.0).round() / 100.0),

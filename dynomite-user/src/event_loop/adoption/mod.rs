@@ -9,6 +9,7 @@ mod shortcuts;
 
 use std::collections::HashMap;
 use std::io;
+use std::net::UdpSocket;
 use std::os::fd::AsFd;
 
 use super::{READS_PER_WAKEUP, Worker};
@@ -35,6 +36,8 @@ pub struct WorkerFastPath {
     events: Vec<u32>,
     busy: Busy,
     measuring: Option<Measuring>,
+    /// Only while measuring. Without it, the daemon's latency may be unknown.
+    _timestamps: Option<UdpSocket>,
     local: WorkerLocal,
     shortcuts: Shortcuts,
 }
@@ -67,6 +70,7 @@ impl WorkerFastPath {
             events: Vec::new(),
             busy: Busy::new(busy_max.unwrap_or(busy::EXPECTED_MAX)),
             measuring: busy_max.is_none().then(Measuring::default),
+            _timestamps: busy_max.is_none().then(latency::keep_timestamps_on).and_then(Result::ok),
         }
     }
 

@@ -10,7 +10,8 @@ use crate::event_loop::Client;
 use crate::kernel::{ClientShortcut, LocalUse};
 use crate::net::stream::Stream;
 
-/// Reads before a client gets a shortcut: opening and closing one costs what about ten reads gain. A client that can be adopted needs fewer.
+/// Reads before a client gets a shortcut: opening one takes system calls that a short connection would not earn back. A client
+/// that can be adopted needs fewer.
 const READS_FIRST: u32 = 32;
 /// That number doubles so often for a client that has had to wait on its shortcut.
 const DELAYS_MAX: u8 = 12;

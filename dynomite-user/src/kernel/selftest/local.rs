@@ -57,12 +57,13 @@ fn connect_shortcut(rig: &Rig, replies: bool) -> Result<(TcpStream, TcpStream, C
     let shortcut = ClientShortcut::open(&rig.handle.share(), node.as_fd(), end)?;
     for (mut from, to) in [(&node, &client), (&client, &node)] {
         from.write_all(VALUE)?;
-        expect(to, VALUE)?;
+        poll_and_receive(to, VALUE)?;
     }
     Ok((client, node, shortcut))
 }
 
-fn expect(mut socket: &TcpStream, expected: &[u8]) -> TrialResult {
+/// Checks that these bytes arrive, and that `poll` reports them before each read.
+fn poll_and_receive(mut socket: &TcpStream, expected: &[u8]) -> TrialResult {
     let mut bytes = vec![0; expected.len()];
     let mut count = 0;
     while count < bytes.len() {
@@ -154,12 +155,12 @@ fn requests_to_daemon(rig: &Rig) -> TrialResult {
         requests.iter().try_for_each(|request| client.write_all(request))?;
         let skipped = shortcut.request_bytes() - before;
         hold!(0 < skipped && skipped < bytes.len() as u64, "{skipped} of {} bytes have skipped TCP", bytes.len());
-        expect(&node, &bytes)?;
+        poll_and_receive(&node, &bytes)?;
     }
     client.write_all(VALUE)?;
     client.shutdown(Shutdown::Write)?;
     hold!(client.write(VALUE).is_err(), "the client can write after its FIN");
-    expect(&node, VALUE)?;
+    poll_and_receive(&node, VALUE)?;
     wait_readable(&node)?;
     hold!(node.read(&mut [0])? == 0, "the connection does not end");
     Ok(())
@@ -173,11 +174,11 @@ fn replies_of_daemon(rig: &Rig) -> TrialResult {
     hold!(rig.times(super::Reason::LocalToClient) > before, "a reply goes over TCP");
     shortcut.shut();
     hold!(!shortcut.may_send(1) && !shortcut.is_drained(node.as_fd(), read), "the unread reply is not noticed");
-    expect(&client, VALUE)?;
+    poll_and_receive(&client, VALUE)?;
     hold!(shortcut.may_send(1) && shortcut.is_drained(node.as_fd(), read), "the shortcut cannot end");
     drop(shortcut);
     node.write_all(VALUE)?;
-    expect(&client, VALUE)
+    poll_and_receive(&client, VALUE)
 }
 
 fn tcp_reply(rig: &Rig) -> TrialResult {
