@@ -425,7 +425,7 @@ dyn_o_mite:
     # 0 to 65536
     flows_max: 1024
 
-    # With more clients than this that wait for an answer at the same time, the daemon answers all. If not given, the node measures which is faster.
+    # With more clients than this that wait for an answer at the same time, the daemon answers all, except those on the local route. If not given, the node measures which is faster.
     # 0 to 2147483647
     # busy_clients_max: 5
 

@@ -89,7 +89,8 @@ struct Row {
 impl Row {
     fn measure(args: &Args, load: Load, places: &[Server]) -> Result<Row> {
         let mut turns = Turns::begin(load, places, TURN)?;
-        if !settles(places[AUTO].as_node(), turns.generator(AUTO)?)? {
+        // The kernel answers no pipelines, so there is nothing to compare.
+        if load.pipeline == 1 && !settles(places[AUTO].as_node(), turns.generator(AUTO)?)? {
             eprintln!("{}: auto has not decided within {} s", load.name(), SETTLE_MAX.as_secs());
         }
         let before = choice(places[AUTO].as_node());

@@ -176,6 +176,23 @@ fn a_node_measures_whether_the_kernel_or_the_daemon_is_faster() {
     assert!(shown.contains("\"kernel_to_daemon\": ") && shown.contains("\"by\": \"measuring\""), "{shown}");
 }
 
+#[test]
+fn a_node_shows_whether_the_kernel_answers() {
+    let _alone = crate::alone();
+    let Some((_datastore, node)) = node(&[]) else { return };
+    let mut client = adopted(&node);
+    let mut becomes = |way: &str| {
+        until(&format!("the {way} is shown"), || {
+            assert_eq!(client.ask("GET nothing"), Value::Null);
+            let is_shown = node.get("/kernel").contains(&format!("\"answered_by\": \"{way}\""));
+            is_shown && count(&node, "serves") == u64::from(way == "kernel")
+        });
+    };
+    becomes("kernel");
+    assert!(node.get("/kernel/off").starts_with("OK"));
+    becomes("daemon");
+}
+
 /// Nothing is done for them while they wait.
 #[test]
 fn blocked_clients_do_not_count_as_many() {

@@ -53,6 +53,8 @@ pub struct LoadReport {
     /// Requests answered, by the kernel and by the daemon, and the bytes of their replies.
     pub requests: u64,
     pub bytes: u64,
+    /// The kernel has answered some of them.
+    pub used_kernel: bool,
     /// The average number of busy processors of the machine, if it is known.
     pub busy: Option<f64>,
     /// The mean time from the arrival of a request until its reply, if it is known.
@@ -121,6 +123,7 @@ impl Measuring {
             busy: readings.map(|(before, idle)| idle.processors - (idle.seconds - before.seconds) / took.as_secs_f64()),
             clients: std::mem::take(&mut self.clients),
             requests: in_kernel.replies + daemon_replies,
+            used_kernel: in_kernel.replies > 0,
             bytes: in_kernel.bytes + in_daemon.1.wrapping_sub(self.bytes),
         };
         (self.replies, self.bytes, self.reported_at) = (in_daemon.0, in_daemon.1, now);
@@ -238,6 +241,7 @@ struct Sum {
     cpu_seconds: f64,
     requests: u64,
     bytes: u64,
+    used_kernel: bool,
     /// Requests with a known latency, and the sum of that in seconds.
     timed: u64,
     waited: f64,
@@ -257,6 +261,7 @@ struct Measured {
     busy: f64,
     /// In seconds. NaN: not known.
     latency: f64,
+    used_kernel: bool,
     /// False if clients paused in between: then the rate says nothing about the way.
     is_steady: bool,
 }
@@ -270,6 +275,7 @@ impl MeasurementWindow {
         sum.cpu_seconds += report.busy.unwrap_or(f64::NAN) * report.took.as_secs_f64();
         sum.requests += report.requests;
         sum.bytes += report.bytes;
+        sum.used_kernel |= report.used_kernel;
         if let Some(latency) = report.latency {
             sum.timed += report.requests;
             sum.waited += latency.as_secs_f64() * report.requests as f64;
@@ -290,6 +296,7 @@ impl MeasurementWindow {
             rate: total(|sum| sum.requests as f64 / sum.seconds),
             busy: total(|sum| sum.cpu_seconds) / total(|sum| sum.seconds),
             latency: total(|sum| sum.waited) / total(|sum| sum.timed as f64),
+            used_kernel: self.workers.values().any(|sum| sum.used_kernel),
             is_steady: total(|sum| sum.slowest) > STEADY * total(|sum| sum.fastest),
         })
     }
@@ -372,9 +379,9 @@ impl Choice {
         self.way
     }
 
-    /// The present load, if it is large enough to be measured.
-    pub fn load(&self) -> Option<Load> {
-        self.load
+    /// The present load, if it is large enough to be measured. Idle workers may not report.
+    pub fn load(&self, now: Moment) -> Option<Load> {
+        self.load.filter(|_| now.since(self.busy_at) < PAUSE)
     }
 
     pub fn known(&self) -> impl Iterator<Item = (Load, LoadHistory)> {
@@ -400,7 +407,7 @@ impl Choice {
             std::mem::replace(&mut self.window, MeasurementWindow { opened_at: now, ..MeasurementWindow::default() });
         let Some(measured) = window.measured() else {
             // For a while, the same load is expected to come back.
-            self.load = self.load.filter(|_| now.since(self.busy_at) < PAUSE);
+            self.load = self.load(now);
             self.phase = MeasurementPhase::Steady(None);
             self.way = self.load.and_then(|load| self.known.get(&load)).map(|known| known.way);
             return;
@@ -456,6 +463,11 @@ impl Choice {
 
     fn compare(&mut self, before: Measured, other: Measured, after: Measured, now: Moment) {
         let Some(known) = self.known.get_mut(&before.load) else { return };
+        // The daemon has answered in all windows, because clients pipeline or the fast path is off.
+        if ![before, other, after].iter().any(|window| window.used_kernel) {
+            known.compare_at = now + INTERVAL_MIN;
+            return;
+        }
         let change = after.rate / before.rate;
         if !(1.0 / CHANGED..CHANGED).contains(&change) {
             known.compare_at = now + LENGTH;

@@ -37,7 +37,7 @@ counts! {
     relays relayed "replies that the daemon wrote on because they were long or not understood";
     shortcuts_joined shortcut_joined "shared datastore connections whose end was taken in for the shortcut";
     shortcuts_refused shortcut_refused "shared datastore connections that could not be taken in";
-    shortcuts_tripped shortcut_tripped "shared datastore connections that stood still on the shortcut";
+    shortcuts_tripped shortcut_tripped "shared datastore connections on the shortcut that stood still, or that a running datastore closed";
     client_shortcuts_full client_shortcut_full "local clients that left the shortcut for a while because their socket took no more replies";
     crowds crowded "times that the daemon took over from the kernel because many clients waited at the same time";
     watchdog_trips tripped "flows that did not move for too long";

@@ -114,6 +114,8 @@ pub struct FastPath {
     choice: Mutex<Choice>,
     /// The last time at which the datastore answered on any flow.
     answered_at: AtomicU64,
+    /// Until this time, the kernel is reported as answering.
+    serves_until: AtomicU64,
     /// Faults: flows that stalled while others made progress.
     route_trust: Mutex<Trust>,
     /// Faults: connections on it that stalled, sent invalid data or had no memory.
@@ -151,6 +153,7 @@ impl FastPath {
             waiting: AtomicI64::new(0),
             choice: Mutex::default(),
             answered_at: AtomicU64::new(0),
+            serves_until: AtomicU64::new(0),
             route_trust: Mutex::default(),
             shortcut_trust: Mutex::default(),
             shortcut_used: AtomicBool::new(false),
@@ -230,6 +233,16 @@ impl FastPath {
 
     pub fn answered_at(&self) -> Moment {
         Moment(self.answered_at.load(Ordering::Relaxed))
+    }
+
+    /// The kernel has answered a client.
+    pub fn saw_reply(&self, now: Moment) {
+        self.serves_until.fetch_max((now + Duration::from_secs(1)).0, Ordering::Relaxed);
+    }
+
+    /// Returns true if the kernel has answered a client in the last second.
+    pub fn serves(&self, now: Moment) -> bool {
+        now.0 < self.serves_until.load(Ordering::Relaxed)
     }
 
     /// Call this when a flow has stopped while the datastore answered others. After a few cases within a short time,

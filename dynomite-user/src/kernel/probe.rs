@@ -98,7 +98,7 @@ impl fmt::Display for Off {
                 write!(f, "the datastore's sockets are not seen in cgroup {}", cgroup.display())
             }
             Off::Unwanted(what) => write!(f, "{what}"),
-            Off::GivenUp => write!(f, "given up for a while: connections on it stood still"),
+            Off::GivenUp => write!(f, "given up for a while: connections on it stood still or were closed"),
             Off::Switched => write!(f, "switched off at the stats port"),
             Off::Unproven => write!(f, "the self-test is under way"),
             Off::Configuration(why) => write!(f, "{why}"),

@@ -7,7 +7,7 @@ use dynomite_common::reason::{Answers, Reason};
 use serde_json::json;
 
 use super::Kernel;
-use crate::kernel::choice::{Choice, LoadHistory, ServedBy};
+use crate::kernel::choice::{LoadHistory, ServedBy};
 use crate::kernel::{FastPath, probe};
 use crate::protocol::commands::{Command, Kind};
 use crate::protocol::{Protocol, kernel_commands};
@@ -98,11 +98,18 @@ fn counted(command: &Command, protocol: Protocol, answers: Answers) -> impl Iter
     of_any.into_iter().chain(of_kind).chain(of_redis)
 }
 
+/// Rounds to two decimal places.
+fn rounded(number: f64) -> f64 {
+    (number * 100.0).round() / 100.0
+}
+
 impl Kernel {
     /// The choice between kernel and daemon for the present load, and the measurements of each load.
-    fn describe_choice(&self, choice: &Choice) -> serde_json::Value {
+    fn describe_choice(&self, path: &FastPath) -> serde_json::Value {
+        let (choice, now) = (path.choice(), self.clock.now());
+        let answered_by = if path.serves(now) { ServedBy::Kernel } else { ServedBy::Daemon }.name();
         if let Some(busy_clients_max) = self.config.kernel.busy_clients_max {
-            return json!({ "by": "busy_clients_max", "busy_clients_max": busy_clients_max });
+            return json!({ "by": "busy_clients_max", "busy_clients_max": busy_clients_max, "answered_by": answered_by });
         }
         let measured = choice.known().map(|(load, known)| {
             let (least, most) = load.clients();
@@ -110,21 +117,17 @@ impl Kernel {
                 "clients_min": least,
                 "clients_max": most,
                 "replies": load.size(),
-                "answered_by": known.way.name(),
-                "kernel_to_daemon": known.ratio().map(|ratio| (ratio * 100.0).round() / 100.0),
-                "cpu_kernel_to_daemon": known.cpu_ratio().map(|ratio| (ratio * 100.0).round() / 100.0),
-                "latency_kernel_to_daemon": known.latency_ratio().map(|ratio| (ratio * 100.0).round() / 100.0),
+                "chosen": known.way.name(),
+                "kernel_to_daemon": known.ratio().map(rounded),
+                "cpu_kernel_to_daemon": known.cpu_ratio().map(rounded),
+                "latency_kernel_to_daemon": known.latency_ratio().map(rounded),
                 "comparisons": known.comparisons,
-                "is_present": choice.load() == Some(load),
+                "is_present": choice.load(now) == Some(load),
             })
         });
-        let unmeasured = match self.config.kernel.wants_local_clients() {
-            true => "not measured: few requests, apart from those on the local route",
-            false => "not measured: few requests",
-        };
         json!({
             "by": "measuring",
-            "answered_by": choice.way().map_or(unmeasured, ServedBy::name),
+            "answered_by": answered_by,
             "measured": measured.collect::<Vec<_>>(),
         })
     }
@@ -150,7 +153,7 @@ impl Kernel {
                 "flows_max": state.flow_budget.flows,
                 "flows_max_why": state.flow_budget.why,
                 "clients_waiting": path.as_ref().map(|path| path.clients_waiting()),
-                "choice": path.as_ref().map(|path| self.describe_choice(&path.choice())),
+                "choice": path.as_ref().map(|path| self.describe_choice(path)),
             },
             "shortcut": {
                 "on": shortcut.is_none(),
@@ -161,7 +164,7 @@ impl Kernel {
             "guard": self.guard_monitor.as_ref().map(|guard_monitor| guard_monitor.describe()),
             "self_test": trials.map(|trial| json!({
                 "name": trial.name,
-                "milliseconds": trial.took.as_secs_f64() * 1e3,
+                "milliseconds": rounded(trial.took.as_secs_f64() * 1e3),
                 "fault": trial.fault,
             })).collect::<Vec<_>>(),
         });
@@ -204,17 +207,18 @@ impl Sections for Kernel {
         section.gauge("shortcuts_now", "datastore connections that currently bypass TCP", proven.path.shortcuts_now());
         section.gauge("flows_now", "clients that are adopted or being adopted", proven.path.flows_now().into());
         section.gauge("flows_max", "maximum number of adopted clients", state.flow_budget.flows.into());
+        let now = self.clock.now();
+        section.gauge(
+            "serves",
+            "1 if the kernel has answered a request in the last second",
+            proven.path.serves(now).into(),
+        );
         if self.config.kernel.busy_clients_max.is_none() {
             let choice = proven.path.choice();
-            let present = choice.load().and_then(|load| choice.known().find(|(known, _)| *known == load));
+            let present = choice.load(now).and_then(|load| choice.known().find(|(known, _)| *known == load));
             let percent = |ratio: fn(&LoadHistory) -> Option<f64>| {
                 present.and_then(|(_, known)| ratio(&known)).map_or(0, |ratio| (ratio * 100.0).round() as u64)
             };
-            section.gauge(
-                "serves",
-                "1 while clients are left to the kernel, 0 while the daemon is faster",
-                (choice.way() != Some(ServedBy::Daemon)).into(),
-            );
             section.gauge(
                 "speed_percent",
                 "the kernel's throughput relative to the daemon's, at the present load; 0: not measured",

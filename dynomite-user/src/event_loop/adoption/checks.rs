@@ -59,6 +59,9 @@ impl Worker {
         if before < Concurrency::Many && fast.crowd() >= Concurrency::Many {
             fast.handle.path().counts().crowded();
         }
+        if checked.iter().any(|(_, is_idle)| !is_idle) {
+            fast.handle.path().saw_reply(self.io.now);
+        }
         if datastore_replies > 0 {
             fast.handle.path().saw_answer(self.io.now);
         }

@@ -14,6 +14,8 @@ struct Machine {
     busy: Option<[f64; 2]>,
     /// The same for the latency, in microseconds.
     latency: Option<[u64; 2]>,
+    /// The kernel answers nothing, whatever is chosen.
+    is_pipelined: bool,
     /// Requests answered, and those that the better way would have answered.
     answered: f64,
     possible: f64,
@@ -28,6 +30,7 @@ impl Machine {
             noise: 7,
             busy: None,
             latency: None,
+            is_pipelined: false,
             answered: 0.0,
             possible: 0.0,
         }
@@ -60,6 +63,7 @@ impl Machine {
                     clients: clients / 2,
                     requests,
                     bytes: 100 * requests,
+                    used_kernel: way == 0 && !self.is_pipelined,
                     busy,
                     latency,
                 };
@@ -87,6 +91,26 @@ fn processor_time_decides_between_equally_fast_ways() {
             assert_eq!(machine.known(50).way, way, "{kernel} {busy:?}");
         }
     }
+}
+
+#[test]
+fn nothing_is_learned_from_a_load_that_the_kernel_cannot_answer() {
+    for expected in [ServedBy::Kernel, ServedBy::Daemon] {
+        let mut machine = Machine { is_pipelined: true, expected, ..Machine::new() };
+        machine.serve(8, 50_000.0, 50_000.0, 0.2, Duration::from_secs(60));
+        assert_eq!((machine.choice.comparisons(), machine.known(8).way), (0, expected));
+        machine.is_pipelined = false;
+        machine.serve(8, 50_000.0, 50_000.0, 0.02, Duration::from_secs(6));
+        assert!(machine.choice.comparisons() > 0);
+    }
+}
+
+#[test]
+fn a_load_ends_without_a_report() {
+    let mut machine = Machine::new();
+    machine.serve(8, 50_000.0, 50_000.0, 0.02, Duration::from_secs(2));
+    assert!(machine.choice.load(machine.now).is_some());
+    assert_eq!(machine.choice.load(machine.now + PAUSE), None);
 }
 
 #[test]
@@ -207,7 +231,7 @@ fn a_machine_that_changes_is_noticed() {
 fn with_few_requests_nothing_is_decided() {
     let mut machine = Machine::new();
     machine.serve(8, 200.0, 200.0, 0.0, Duration::from_secs(5));
-    assert_eq!((machine.choice.way(), machine.choice.load()), (None, None));
+    assert_eq!((machine.choice.way(), machine.choice.load(machine.now)), (None, None));
     assert_eq!(machine.choice.comparisons(), 0);
 }
 
