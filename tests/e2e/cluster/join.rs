@@ -408,6 +408,14 @@ pub fn newcomer(cluster: &Cluster, place: Placement, line: &str) -> Option<Membe
     Some(Member { place, node, datastore: Some(datastore) })
 }
 
+/// A node that finds its datastore empty at its first check, and then keys at its neighbour, suspects a loss. A second rack would
+/// wait 30 s for a better source, so nothing is written before these checks.
+fn one_rack() -> Option<Cluster> {
+    let cluster = Cluster::start(Shape::redis(1, 1, 2).line("enable_gossip: true"))?;
+    cluster.members.iter().for_each(|member| super::healing::until_confirmed(&member.node));
+    Some(cluster)
+}
+
 pub fn set_keys(cluster: &Cluster, count: usize) {
     let line = (0..count).fold("MSET".to_owned(), |line, key| line + &format!(" old:{key} {key}"));
     assert_eq!(cluster.client(0).ask(&line), Value::ok());
@@ -415,7 +423,7 @@ pub fn set_keys(cluster: &Cluster, count: usize) {
 
 #[test]
 fn a_range_that_no_single_node_has_is_copied_by_keys_also_after_a_kill() {
-    let Some(cluster) = Cluster::start(Shape::redis(1, 1, 2).line("enable_gossip: true")) else { return };
+    let Some(cluster) = one_rack() else { return };
     set_keys(&cluster, 2000);
     let place = Placement { rack: 1, ..cluster.members[0].place.clone() };
     let Some(mut new) = newcomer(&cluster, place, "heal_keys_per_second: 1000") else { return };
@@ -464,7 +472,7 @@ fn a_node_with_the_tokens_of_a_dead_one_is_filled_by_replace() {
 
 #[test]
 fn a_second_rack_is_filled_without_a_failed_pause() {
-    let Some(cluster) = Cluster::start(Shape::redis(1, 1, 2).line("enable_gossip: true")) else { return };
+    let Some(cluster) = one_rack() else { return };
     set_keys(&cluster, 200);
     let place = Placement { rack: 1, ..cluster.members[0].place.clone() };
     let Some(new) = newcomer(&cluster, place, "workers: 1") else { return };

@@ -1,7 +1,9 @@
 //! Transactions and messages in clusters: every replica executes all or nothing, and every subscriber is reached.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use dynomite_tests::until::holds_within;
 use dynomite_tests::{Cluster, Shape, Value, until};
 
 /// Returns the replies to `lines`.
@@ -126,10 +128,10 @@ fn transactions_of_all_nodes_come_one_after_another() {
         assert_eq!(taken.len(), members * TIMES, "an element was given twice");
         let mut datastores = cluster.datastores();
         for owner in cluster.owners("c") {
-            until("all replicas are equal", || {
-                datastores[owner].ask("GET {c}n") == Value::bulk((members * TIMES).to_string())
-                    && datastores[owner].ask("LLEN {c}l") == Value::Integer(0)
-            });
+            let mut state = || ["GET {c}n", "LLEN {c}l"].map(|line| datastores[owner].ask(line));
+            let expected = [Value::bulk((members * TIMES).to_string()), Value::Integer(0)];
+            let is_equal = holds_within(Duration::from_secs(30), || state() == expected);
+            assert!(is_equal, "replica {owner} of {members} nodes has {:?} instead of {expected:?}", state());
         }
     }
 }
