@@ -236,7 +236,7 @@ impl FastPath {
     }
 
     /// The kernel has answered a client.
-    pub fn saw_reply(&self, now: Moment) {
+    pub fn note_serving(&self, now: Moment) {
         self.serves_until.fetch_max((now + Duration::from_secs(1)).0, Ordering::Relaxed);
     }
 

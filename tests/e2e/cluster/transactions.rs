@@ -1,9 +1,8 @@
 //! Transactions and messages in clusters: every replica executes all or nothing, and every subscriber is reached.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use dynomite_tests::until::holds_within;
+use dynomite_tests::until::{TIMEOUT, holds_within};
 use dynomite_tests::{Cluster, Shape, Value, until};
 
 /// Returns the replies to `lines`.
@@ -130,7 +129,7 @@ fn transactions_of_all_nodes_come_one_after_another() {
         for owner in cluster.owners("c") {
             let mut state = || ["GET {c}n", "LLEN {c}l"].map(|line| datastores[owner].ask(line));
             let expected = [Value::bulk((members * TIMES).to_string()), Value::Integer(0)];
-            let is_equal = holds_within(Duration::from_secs(30), || state() == expected);
+            let is_equal = holds_within(TIMEOUT, || state() == expected);
             assert!(is_equal, "replica {owner} of {members} nodes has {:?} instead of {expected:?}", state());
         }
     }

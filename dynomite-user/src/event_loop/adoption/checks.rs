@@ -60,7 +60,7 @@ impl Worker {
             fast.handle.path().counts().crowded();
         }
         if checked.iter().any(|(_, is_idle)| !is_idle) {
-            fast.handle.path().saw_reply(self.io.now);
+            fast.handle.path().note_serving(self.io.now);
         }
         if datastore_replies > 0 {
             fast.handle.path().saw_answer(self.io.now);
