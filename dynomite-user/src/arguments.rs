@@ -10,9 +10,8 @@ use std::path::PathBuf;
 use clap::builder::PossibleValuesParser;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-
+use dynomite_base::log::{LEVEL_DEFAULT, LEVEL_MAX};
 use dynomite_user::admin::client;
-use dynomite_user::log::{LEVEL_DEFAULT, LEVEL_MAX};
 
 pub const CONF_FILE: &str = "conf/dynomite.yml";
 

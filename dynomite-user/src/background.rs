@@ -2,8 +2,9 @@
 //! Owns: the pipe between the two. The node writes `SERVES` or an error message, and closes it.
 
 use std::io::{self, PipeWriter, Read as _, Write as _};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use dynomite_base::lock;
 use fork::Fork;
 use nix::sys::stat::{Mode, umask};
 
@@ -50,7 +51,7 @@ impl StartReport {
     }
 
     fn send(&self, text: &str) {
-        if let Some(mut pipe) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(mut pipe) = lock(&self.0).take() {
             // The user may have interrupted the command.
             let _ = pipe.write_all(text.as_bytes());
         }

@@ -37,33 +37,33 @@ use std::net::TcpListener;
 use std::os::fd::AsFd as _;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow};
+use dynomite_base::address::HostPort;
+use dynomite_base::log::Log;
+use dynomite_base::moment::Clock;
+use dynomite_base::stats::render::NodeIdentity;
+use dynomite_base::stats::{Registry, Stat};
+use dynomite_base::{VERSION, always, lock};
+use dynomite_cluster::gossip::discovery::MemberList;
+use dynomite_cluster::peer_registry::PeerRegistry;
+use dynomite_cluster::resolver::Resolver;
+use dynomite_cluster::seeds::{TIMEOUT_FIRST, environment};
+use dynomite_protocol::Protocol;
+use dynomite_replication::healing::absence::others_serve;
+use dynomite_ring::NodeState;
+use dynomite_ring::topology::Topology;
+use dynomite_state::inbox::GossipInbox;
+use dynomite_state::{Control, MissingData, fence};
 use socket2::{Domain, Socket, Type};
 use tokio::sync::oneshot;
 
-pub use workers::in_memory_settings;
-
 use crate::admin::{self, AccessControl, Admin, Service};
-use crate::cluster::gossip::discovery::MemberList;
-use crate::cluster::inbox::GossipInbox;
-use crate::cluster::peer_registry::PeerRegistry;
-use crate::cluster::resolver::Resolver;
-use crate::cluster::seeds::{Provider, TIMEOUT_FIRST, environment};
-use crate::config::{Config, HostPort, LoadedConfig};
-use crate::control::{Control, MissingData, NodeState, fence};
-use crate::healing::absence::others_serve;
-use crate::log::Log;
-use crate::moment::Clock;
+use crate::config::{Config, LoadedConfig, advertise};
 use crate::net::listener::ListenerRole;
 use crate::net::open_files;
-use crate::protocol::Protocol;
-use crate::ring::topology::Topology;
-use crate::stats::render::NodeIdentity;
-use crate::stats::{Registry, Stat};
-use crate::{VERSION, always};
 use cluster::Cluster;
 use command_counts::CommandCounts;
 use fill::Filler;
@@ -77,6 +77,7 @@ use notify::Notifier;
 use process::{ExitCause, Process, ProcessRequest};
 use reload::{ConfigLoader, InUse, Reloader};
 use workers::Workers;
+pub use workers::in_memory_settings;
 
 /// Interval for resetting the histograms, so that old peaks do not hide new ones.
 const HISTOGRAMS_RESET: Duration = Duration::from_secs(5 * 60);
@@ -129,7 +130,7 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
     let (mut takeover, when_serving) =
         (options.takeover.take(), std::mem::replace(&mut options.when_serving, Box::new(|| {})));
     let seeds_of_file = config.seeds.len();
-    let mut provider = Provider::of(&config, &environment).map_err(anyhow::Error::msg)?;
+    let mut provider = advertise::seed_provider(&config, &environment).map_err(anyhow::Error::msg)?;
     let verifier = identity::load(&config, provider.is_some());
     if let Some(provider) = &mut provider {
         provider.verifier = Some(verifier.clone());
@@ -156,22 +157,26 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
     let state = if Filler::fills_at_start(&config, &options) { NodeState::Joining } else { NodeState::Normal };
     let mut control =
         Control::new(config.read_consistency, config.write_consistency, config.read_repairs_enabled, state);
-    control.verifier = verifier;
+    control.members.verifier = verifier;
     let users = config.load_users().map_err(|error| anyhow!("acl_file: {error}"))?;
     let source = config.clone();
     let has_file = config.acl_file.is_some();
-    control.set_users(users, has_file.then(|| Box::new(move || source.load_users()) as _), config.wrong_passwords_max);
+    control.accounts.set_users(
+        users,
+        has_file.then(|| Box::new(move || source.load_users()) as _),
+        config.wrong_passwords_max,
+    );
     let resolver: Arc<Resolver> = Arc::default();
-    control.set_settings(settings);
-    control.set_cluster(members::view(&config, &topology, &resolver));
+    control.switches.set_settings(settings);
+    control.members.set_cluster(members::view(&config, &topology, &resolver));
     if let Some(shared) = hot_keys::shared(&config, workers, &options) {
-        control.set_hot_cache(shared);
+        control.requests.set_hot_cache(shared);
     }
     let control = Arc::new(control);
     // A replaced process was there until now.
     let may_copy = config.protocol == Protocol::Resp && !options.embedded_datastore;
     if takeover.is_none() && may_copy && others_serve(&topology, |_| true) {
-        control.lack(MissingData::Writes);
+        control.replication.lack(MissingData::Writes);
     }
     let registry = Arc::new(Registry::new(workers));
     let slow_micros = u64::try_from(config.slow_request_time.as_micros()).unwrap_or(u64::MAX);
@@ -180,7 +185,7 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
     let keep_hints = {
         let (config, control, stats, saver) = (config.clone(), control.clone(), registry.control(), hint_saver.clone());
         move || -> io::Result<()> {
-            *saver.lock().unwrap_or_else(PoisonError::into_inner) = healing::file::keep(&config, &control, stats)?;
+            *lock(&saver) = healing::file::keep(&config, &control, stats)?;
             Ok(())
         }
     };
@@ -192,7 +197,7 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
     registry.thresholds.trace(if config.trace_endpoint.is_some() { config.trace_one_in } else { 0 });
     let clock = Clock::start();
     if config.enable_gossip && options.admin_operation == 0 {
-        control.change_fence(|fence| fence.unknown_since = Some(clock.now()));
+        control.fence.change(|fence| fence.unknown_since = Some(clock.now()));
     }
     let kernel = Kernel::start(
         &config,
@@ -351,7 +356,7 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
         heal: Some(healer),
         service: service.clone().map(|service| service as Arc<dyn Service>),
     });
-    parts.control.console().install(admin.clone());
+    parts.control.console.install(admin.clone());
     spawn_exporter(&runtime, &parts, &admin)?;
     runtime.spawn(resolver.run());
     runtime.spawn(clockwork(parts.registry.clone()));
@@ -395,15 +400,15 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
                     file.leave();
                 }
                 running.stop_accepting().await;
-                let saver = hint_saver.lock().unwrap_or_else(PoisonError::into_inner).take();
+                let saver = lock(&hint_saver).take();
                 process.finish(successor, saver).await.inspect_err(|error| tracing::error!("{error}")).ok()
             }
         }
     });
 
     drop(running.socket_file.take());
-    parts.control.drain();
-    let patience = parts.config.timeout * u32::from(parts.control.timeout_factor()) + DRAIN_TIMEOUT;
+    parts.control.node.drain();
+    let patience = parts.config.timeout * u32::from(parts.control.switches.timeout_factor()) + DRAIN_TIMEOUT;
     let drained = runtime.block_on(async {
         tokio::select! {
             () = async {
@@ -415,12 +420,12 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
             () = process.until_insisted() => false,
         }
     });
-    let has_hint_file = hint_saver.lock().unwrap_or_else(PoisonError::into_inner).is_some();
+    let has_hint_file = lock(&hint_saver).is_some();
     if drained
         && replaced.is_none()
         && !has_hint_file
         && cluster.has_redis
-        && let Err(why) = crate::healing::missed::pass_on(&*cluster)
+        && let Err(why) = dynomite_replication::healing::missed::pass_on(&*cluster)
     {
         tracing::warn!("the hints of this node are lost, because it has no hints_directory: {why}");
     }
@@ -456,7 +461,7 @@ fn open_to_clients(
     let (registry, preconnects, control) = (parts.registry.clone(), parts.config.preconnect, parts.control.clone());
     async move {
         let has_writes = async {
-            while control.catches_up() {
+            while control.replication.catches_up() {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
@@ -507,7 +512,7 @@ fn status(parts: &Components, admin: &Arc<Admin>) -> impl Fn() -> String + Send 
             reasons if reasons.is_empty() => "ready".to_owned(),
             reasons => format!("not ready: {}", reasons.join(", ")),
         };
-        format!("{why}; {} clients", control.clients())
+        format!("{why}; {} clients", control.clients.count())
     }
 }
 

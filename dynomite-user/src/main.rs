@@ -13,20 +13,22 @@ use std::process::{self, ExitCode};
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use arguments::{CONF_FILE, CliCommand, CommandLine};
-use background::{Detached, StartReport};
-use dynomite_user::cluster::seeds::{Provider, environment};
+use dynomite_base::log::Log;
+use dynomite_base::stats::render;
+use dynomite_base::{VERSION, always};
+use dynomite_cluster::seeds::environment;
+use dynomite_fastpath::{guard, probe};
+use dynomite_ring::describe::describe;
+use dynomite_ring::hash::HashKind;
 use dynomite_user::config::{self, Invalid, LoadedConfig, Lookup, Problem, located};
 use dynomite_user::daemon::handover::parent::Parent;
 use dynomite_user::daemon::handover::{self, Takeover};
 use dynomite_user::daemon::reload::{self, ConfigLoader};
 use dynomite_user::daemon::{self, Ended, RunOptions, members};
-use dynomite_user::kernel::{guard, probe};
-use dynomite_user::log::Log;
-use dynomite_user::ring::describe::describe;
-use dynomite_user::ring::hash::HashKind;
-use dynomite_user::stats::render;
-use dynomite_user::{VERSION, always};
+
+use crate::config::advertise;
+use arguments::{CONF_FILE, CliCommand, CommandLine};
+use background::{Detached, StartReport};
 use pid_file::PidFile;
 
 /// Prints a line to standard error. It is not an error if the reader has closed the pipe (`| head`).
@@ -148,7 +150,7 @@ fn examine(arguments: &CommandLine, path: &Path, seeds: bool) -> (LoadedConfig, 
     let (mut loaded, mut problems) = config::examine(path, |loaded| arguments.apply(loaded), lookup);
     if problems.is_empty() {
         problems.extend(members::topology(&loaded.config).err().unwrap_or_default());
-        match Provider::of(&loaded.config, &environment) {
+        match advertise::seed_provider(&loaded.config, &environment) {
             Ok(Some(provider)) if seeds => loaded.warnings.extend(provider.check().into_iter().map(Problem::of_file)),
             Ok(_) => {}
             Err(problem) => problems.push(Problem::of_file(problem)),
@@ -190,7 +192,7 @@ fn hash(arguments: &CommandLine, keys: &[OsString]) -> anyhow::Result<ExitCode> 
     let topology = match given {
         true => {
             let mut config = config::load(&path).map_err(anyhow::Error::from)?.config;
-            let provider = Provider::of(&config, &environment).map_err(anyhow::Error::msg)?;
+            let provider = advertise::seed_provider(&config, &environment).map_err(anyhow::Error::msg)?;
             match provider.map(|mut provider| provider.start()) {
                 Some(Ok(seeds)) => members::add_seeds(&mut config, seeds),
                 Some(Err(why)) => {

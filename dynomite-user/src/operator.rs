@@ -5,11 +5,12 @@ use std::io::{self, Write as _};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use dynomite_base::address::HostPort;
+use dynomite_tls::operators;
 use dynomite_user::admin::client::{self, Operator};
 use dynomite_user::admin::status::{self, StatusFormat};
 use dynomite_user::admin::text;
-use dynomite_user::config::{self, HostPort, LoadedConfig};
-use dynomite_user::tls::operators;
+use dynomite_user::config::{self, LoadedConfig};
 
 use crate::arguments::CommandLine;
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process;
 
 use anyhow::Context as _;
-use dynomite_user::text_file;
+use dynomite_base::text_file;
 use nix::errno::Errno;
 use nix::sys::signal::kill;
 use nix::unistd::Pid;

@@ -33,7 +33,9 @@ fn quoted(document: &str, title: &str) -> Vec<String> {
 #[test]
 fn lines_of_the_log_are_as_the_documents_quote_them() {
     let mut code = String::new();
-    sources(&repository().join("dynomite-user/src"), &mut code);
+    for directory in ["dynomite-user/src", "dynomite-user/crates"] {
+        sources(&repository().join(directory), &mut code);
+    }
     let document = fs::read_to_string(repository().join("docs/operating.md")).expect("docs/operating.md");
     let lines = quoted(&document, "\n## What the log says, and what to do\n");
     assert!(lines.len() >= 10, "{lines:?}");

@@ -3,12 +3,12 @@
 
 use std::fmt::Write as _;
 
+use dynomite_protocol::commands::Routing;
+use dynomite_protocol::memcache::{Decoder, QuietMode, ReplyScanner, merge, rewrite};
+use dynomite_protocol::reply::{Expect, Scanned};
+use dynomite_protocol::request::{Decoded, Limits, Request};
 use dynomite_tests::random::seed;
 use dynomite_tests::{Client, Datastore, Random};
-use dynomite_user::protocol::commands::Routing;
-use dynomite_user::protocol::memcache::{Decoder, QuietMode, ReplyScanner, merge, rewrite};
-use dynomite_user::protocol::reply::{Expect, Scanned};
-use dynomite_user::protocol::request::{Decoded, Limits, Request};
 
 use crate::commands;
 

@@ -2,10 +2,10 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use dynomite_embedded::memcache::MemcacheStore;
+use dynomite_protocol::commands::Routing;
 use dynomite_tests::random::seed;
 use dynomite_tests::{Client, Datastore, Random};
-use dynomite_user::embedded::memcache::MemcacheStore;
-use dynomite_user::protocol::commands::Routing;
 
 use crate::bytes::{directly, through, without_times};
 use crate::commands;

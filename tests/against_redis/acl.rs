@@ -1,9 +1,9 @@
 //! Rights of users, compared with Redis.
 
+use dynomite_protocol::resp::acl::{AclSettings, Users};
+use dynomite_protocol::resp::session::{NodeFacts, Session};
 use dynomite_tests::samples::SAMPLES;
 use dynomite_tests::{Random, Value, random, resp};
-use dynomite_user::protocol::resp::acl::{AclSettings, Users};
-use dynomite_user::protocol::resp::session::{NodeFacts, Session};
 
 /// Returns the answers of both to the same command about users.
 struct Both {

@@ -2,9 +2,9 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use dynomite_embedded::redis::{SessionId, Sessions, Store};
 use dynomite_tests::random::seed;
 use dynomite_tests::{Client, Random, Value, resp};
-use dynomite_user::embedded::redis::{SessionId, Sessions, Store};
 
 use crate::redis;
 

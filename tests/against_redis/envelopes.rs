@@ -1,8 +1,8 @@
 //! Compares scripts in the form for C nodes with the original scripts: the final reply must be the same, and the
 //! intermediate one must be readable for a C node.
 
+use dynomite_protocol::c_peer::{envelop, unwrap_reply};
 use dynomite_tests::resp;
-use dynomite_user::protocol::c_peer::{envelop, unwrap_reply};
 
 const SCRIPTS: &[&str] = &[
     "return 1",

@@ -1,9 +1,9 @@
 //! Requests that the daemon rejects itself get the error text of Redis, and Redis accepts no request that the daemon
 //! rejects.
 
+use dynomite_protocol::resp::commands::COMMANDS;
 use dynomite_tests::samples::SAMPLES;
 use dynomite_tests::{Client, Random, random, resp};
-use dynomite_user::protocol::resp::commands::COMMANDS;
 
 use crate::session::LATER_ARITIES;
 

@@ -3,11 +3,11 @@
 
 mod collections;
 
+use dynomite_embedded::redis::{Store, scripts};
+use dynomite_protocol::commands::Routing;
+use dynomite_protocol::resp::repair::{Call, Rewrite, TimedValue, is_unknown_script, plain};
 use dynomite_tests::samples::{Likeness, SAMPLES, SETUP};
 use dynomite_tests::{Client, Datastore, Random, Value, random, resp};
-use dynomite_user::embedded::redis::{Store, scripts};
-use dynomite_user::protocol::commands::Routing;
-use dynomite_user::protocol::resp::repair::{Call, Rewrite, TimedValue, is_unknown_script, plain};
 
 use crate::embedded::{self, TEMPLATES, UNORDERED, UNORDERED_PAIRS, fill, now_millis};
 

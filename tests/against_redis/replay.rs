@@ -1,7 +1,7 @@
 //! Replayed commands on other replicas: all replicas end with the same data, in whatever order the commands arrive.
 
+use dynomite_protocol::resp::replay;
 use dynomite_tests::{Client, Datastore, Random, Value, random, resp};
-use dynomite_user::protocol::resp::replay;
 
 /// Executes a command at the first replica; returns the command for the others.
 fn lead(first: &mut Client, command: &str, datacenter: usize) -> Option<Vec<u8>> {

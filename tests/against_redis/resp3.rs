@@ -1,9 +1,9 @@
 //! Compares our conversion of RESP2 replies with the RESP3 replies of Redis. Two databases of one Redis have the same
 //! content; one is asked in RESP2, the other in RESP3.
 
+use dynomite_protocol::resp::resp3::{convert, shape_of};
 use dynomite_tests::samples::{Likeness, SAMPLES, SETUP, Sample};
 use dynomite_tests::{Client, Datastore, Random, Value, random, resp};
-use dynomite_user::protocol::resp::resp3::{convert, shape_of};
 
 struct Pair {
     resp2: Client,

@@ -1,9 +1,9 @@
 //! Replies that the node gives itself, compared with those of Redis, byte by byte.
 
+use dynomite_protocol::resp::acl::Users;
+use dynomite_protocol::resp::session::{NodeFacts, REDIS_VERSION, Session, SessionResult};
 use dynomite_tests::samples::SAMPLES;
 use dynomite_tests::{Client, Datastore, Random, Value, random, resp};
-use dynomite_user::protocol::resp::acl::Users;
-use dynomite_user::protocol::resp::session::{NodeFacts, REDIS_VERSION, Session, SessionResult};
 
 /// A session of the daemon and a connection to Redis that get the same requests.
 struct Both {

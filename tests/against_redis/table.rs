@@ -1,9 +1,9 @@
 //! The command table compared with `COMMAND` and `COMMAND GETKEYS`.
 
+use dynomite_protocol::commands::{Kind, Needs, Routing};
+use dynomite_protocol::resp::commands::{COMMANDS, find};
 use dynomite_tests::samples::{SAMPLES, SETUP};
 use dynomite_tests::{Client, Random, Value, random, resp};
-use dynomite_user::protocol::commands::{Kind, Needs, Routing};
-use dynomite_user::protocol::resp::commands::{COMMANDS, find};
 
 use crate::session::LATER_ARITIES;
 

@@ -4,11 +4,11 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
+use dynomite_base::log::Log;
 use dynomite_tests::resp::{request, words};
 use dynomite_tests::{Datastore, NodeOptions, node, until};
 use dynomite_user::config;
 use dynomite_user::daemon::{self, RunOptions};
-use dynomite_user::log::Log;
 
 #[global_allocator]
 static ALLOCATOR: dhat::Alloc = dhat::Alloc;

@@ -3,11 +3,11 @@
 
 use anyhow::{Result, bail};
 use clap::ValueEnum;
+use dynomite_ring::hash::HashKind;
 use dynomite_tests::cluster::{self, Shape};
 use dynomite_tests::node::serves;
 use dynomite_tests::process::Process;
 use dynomite_tests::{Client, Datastore, Kind, Node, NodeOptions, until};
-use dynomite_user::ring::hash::HashKind;
 
 use crate::load::{KeyFilter, Load, Verb, any_key};
 use crate::local::{LOCAL, show_ways};

@@ -5,13 +5,13 @@ use std::process::Command;
 use std::sync::Arc;
 
 use anyhow::{Result, bail};
+use dynomite_ring::hash::HashKind;
 use dynomite_tests::address::{CLIENT_PORT, Host};
 use dynomite_tests::certificates::Authority;
 use dynomite_tests::cluster::{self, Shape};
 use dynomite_tests::need::find;
 use dynomite_tests::process::Process;
 use dynomite_tests::{Client, Datastore, Kind, Node, NodeOptions, until};
-use dynomite_user::ring::hash::HashKind;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, RootCertStore};

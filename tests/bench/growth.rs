@@ -8,12 +8,11 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
 use dynomite_common::token::Token;
+use dynomite_ring::{self as ring, HashKind, Place, Topology, snitch};
+use dynomite_state::hints::{HintLimits, Hints, Missed};
 use dynomite_tests::need::target;
 use dynomite_tests::resp::words;
 use dynomite_tests::{Client, Datastore, Node};
-use dynomite_user::control::write_pause::Place;
-use dynomite_user::healing::hints::{HintLimits, Hints, Missed};
-use dynomite_user::ring::{self, HashKind, Topology, snitch};
 use serde_json::json;
 
 use crate::{Args, machine, node, report};

@@ -6,15 +6,15 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use dynomite_base::stats::MissedWrite;
 use dynomite_common::token::Token;
+use dynomite_protocol::Protocol;
+use dynomite_replication::healing::compare::command;
+use dynomite_ring::{PeerId, Topology, topology};
+use dynomite_state::hints::Hints;
+use dynomite_state::hints::missed::MissedWrites;
 use dynomite_tests::cluster::{self, Shape};
 use dynomite_tests::{Client, Datastore, Node, Random, Value, until};
-use dynomite_user::healing::compare::command;
-use dynomite_user::healing::hints::Hints;
-use dynomite_user::healing::missed::MissedWrites;
-use dynomite_user::protocol::Protocol;
-use dynomite_user::ring::{PeerId, Topology, topology};
-use dynomite_user::stats::MissedWrite;
 use serde_json::json;
 
 use crate::machine::Cpu;

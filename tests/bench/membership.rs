@@ -4,13 +4,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use dynomite_cluster::membership::Announcement;
+use dynomite_ring::NodeState;
 use dynomite_tests::cluster::{self, Placement, Shape};
 use dynomite_tests::gossip::{self, Seen, Simulation};
 use dynomite_tests::need::target;
 use dynomite_tests::until::holds_within;
 use dynomite_tests::{Client, Datastore, Host, Node, SetOnDrop, Value, until};
-use dynomite_user::cluster::membership::Announcement;
-use dynomite_user::control::NodeState;
 use serde_json::json;
 
 use crate::growth::own_memory;

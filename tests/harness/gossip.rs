@@ -4,14 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dynomite_base::moment::Moment;
+use dynomite_cluster::gossip::rounds::Rounds;
+use dynomite_cluster::gossip::text::{GossipEntry, GossipFormat, parse, write};
+use dynomite_cluster::membership::{Announcement, Membership, Observed, entry};
 use dynomite_common::token::Token;
-use dynomite_user::cluster::gossip::release::Release;
-use dynomite_user::cluster::gossip::rounds::Rounds;
-use dynomite_user::cluster::gossip::text::{GossipEntry, GossipFormat, parse, write};
-use dynomite_user::cluster::membership::{Announcement, Membership, Observed, entry};
-use dynomite_user::control::NodeState;
-use dynomite_user::moment::Moment;
-use dynomite_user::ring::topology::{Node, Topology};
+use dynomite_ring::NodeState;
+use dynomite_ring::release::Release;
+use dynomite_ring::topology::{Node, Topology};
 
 use crate::Random;
 
@@ -189,7 +189,7 @@ impl Simulation {
 
 #[cfg(test)]
 mod tests {
-    use dynomite_user::cluster::membership::OperatorDecision;
+    use dynomite_cluster::membership::OperatorDecision;
 
     use super::*;
 

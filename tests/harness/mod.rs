@@ -3,9 +3,6 @@
 //! process.
 
 pub mod address;
-/// The unit tests have the same.
-#[path = "../../dynomite-user/src/tls/testing.rs"]
-pub mod certificates;
 pub mod client;
 pub mod cluster;
 pub mod datastore;
@@ -26,6 +23,8 @@ pub mod samples;
 pub mod seeds;
 pub mod stateful;
 pub mod until;
+
+pub use dynomite_tls::testing as certificates;
 
 pub use address::Host;
 pub use client::Client;

@@ -15,9 +15,9 @@ use std::time::Instant;
 
 use dynomite_common::abi::{KernelHash, TokenRange};
 use dynomite_common::token::{self, Token};
+use dynomite_fastpath::{Corked, KernelRouting, OwnedKeys, Turn, push};
 use dynomite_tests::resp::request;
 use dynomite_tests::{Netns, Random, random};
-use dynomite_user::kernel::{Corked, KernelRouting, OwnedKeys, Turn, push};
 use nix::sched::{CpuSet, sched_setaffinity};
 use nix::unistd::Pid;
 

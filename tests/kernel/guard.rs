@@ -13,11 +13,11 @@ use std::time::Duration;
 use dynomite_common::frame::make::Recipe;
 use dynomite_common::frame::{self, Segment};
 use dynomite_common::guard::{Class, Listener, Mode, Rules, Ruling};
+use dynomite_fastpath::guard::{Guard, NotAttached, Verdict, XdpMode};
 use dynomite_tests::address::{CLIENT_PORT, PEER_PORT, STATS_PORT};
 use dynomite_tests::need::skip;
 use dynomite_tests::until::{TIMEOUT, holds_within};
 use dynomite_tests::{Host, Kind, Netns, Node, NodeOptions, Random, random, until};
-use dynomite_user::kernel::guard::{Guard, NotAttached, Verdict, XdpMode};
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::sockopt::ReceiveTimeout;
 use nix::sys::socket::{

@@ -5,8 +5,8 @@ use std::net::{TcpListener, TcpStream};
 use std::os::fd::AsFd;
 use std::time::Instant;
 
+use dynomite_fastpath::{Flow, FlowProgress, Released};
 use dynomite_tests::{random, until};
-use dynomite_user::kernel::{Flow, FlowProgress, Released};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::rig::Rig;

@@ -36,9 +36,9 @@ use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use dynomite_fastpath::probe;
 use dynomite_tests::need::skip;
 use dynomite_tests::{Client, Datastore, Node, NodeOptions, until};
-use dynomite_user::kernel::probe;
 
 /// The root of the version 2 hierarchy, or `None` after a message that the calling test is skipped.
 fn cgroup() -> Option<PathBuf> {

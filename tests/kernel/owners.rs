@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use dynomite_common::abi::{CommandRow, KernelHash, Name, TokenRange};
 use dynomite_common::token::{self, Token};
+use dynomite_fastpath::{KernelRouting, OwnedKeys};
 use dynomite_tests::resp::words;
 use dynomite_tests::{Random, SetOnDrop, random};
-use dynomite_user::kernel::{KernelRouting, OwnedKeys};
 
 use crate::rig::{Line, Rig, read, serve_as_daemon};
 

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::fd::AsFd;
 
-use dynomite_user::kernel::{DatastoreProtocol, FastPath, FastPathSettings};
+use dynomite_fastpath::{DatastoreProtocol, FastPath, FastPathSettings};
 
 #[test]
 fn bytes_and_fin_for_a_paused_socket_come_later() {

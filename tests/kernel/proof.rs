@@ -1,7 +1,7 @@
 //! The daemon's own self-test, with all trials.
 
+use dynomite_fastpath::{DatastoreProtocol, FastPath, FastPathSettings, selftest};
 use dynomite_tests::netns::Netns;
-use dynomite_user::kernel::{DatastoreProtocol, FastPath, FastPathSettings, selftest};
 
 fn check() {
     let Some(cgroup) = crate::cgroup() else { return };

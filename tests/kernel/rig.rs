@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dynomite_common::abi::{CommandRow, Name};
-use dynomite_tests::until;
-use dynomite_user::kernel::{
+use dynomite_fastpath::{
     AdoptError, Corked, DatastoreProtocol, FastPath, FastPathHandle, FastPathSettings, Flow, FlowProgress,
     KernelRouting, Turn, push,
 };
+use dynomite_tests::until;
 
 pub struct Rig {
     pub path: Arc<FastPath>,

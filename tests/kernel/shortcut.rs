@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use dynomite_common::limits::SHORTCUT_BYTES_MAX;
+use dynomite_fastpath::{DatastoreProtocol, FastPath, FastPathSettings, Shortcut};
 use dynomite_tests::order::{self, Workload};
 use dynomite_tests::resp::{request, words};
 use dynomite_tests::{Client, Datastore, Node, NodeOptions, Random, SetOnDrop, Value, random, until};
-use dynomite_user::kernel::{DatastoreProtocol, FastPath, FastPathSettings, Shortcut};
 
 use crate::count;
 use crate::leaks::{kernels, kilobytes};

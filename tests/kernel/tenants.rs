@@ -5,9 +5,9 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::fd::AsFd;
 
+use dynomite_fastpath::{Flow, FlowProgress};
 use dynomite_tests::resp::request;
 use dynomite_tests::{Netns, until};
-use dynomite_user::kernel::{Flow, FlowProgress};
 use socket2::{Domain, SockRef, Socket, Type};
 
 use crate::rig::{Line, Rig};

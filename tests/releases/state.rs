@@ -6,11 +6,11 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use dynomite_common::token::Token;
+use dynomite_ring::Place;
+use dynomite_state::hints::Hints;
 use dynomite_tests::address::PEER_PORT;
 use dynomite_tests::cluster::{Placement, settings};
 use dynomite_tests::{Datastore, Host, Node, NodeOptions, Shape, Value, until};
-use dynomite_user::control::write_pause::Place;
-use dynomite_user::healing::hints::Hints;
 use serde_json::{Value as Json, json};
 use tempfile::TempDir;
 

@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
+use dynomite_base::moment::Moment;
+use dynomite_ring::ConsistencyLevel;
 use dynomite_tests::random::Random;
-use dynomite_user::coordinator::ConsistencyLevel;
-use dynomite_user::moment::Moment;
 
 use crate::faults::Fault;
 use crate::node::Levels;

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use dynomite_base::moment::Moment;
 use dynomite_tests::random::Random;
-use dynomite_user::moment::Moment;
 
 #[derive(Clone, Debug)]
 pub enum Fault {

@@ -5,21 +5,23 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use dynomite_base::lock;
+use dynomite_base::moment::Moment;
+use dynomite_base::stats::{Stat, Stats};
 use dynomite_common::token::Token;
-use dynomite_user::cluster::environment::{Environment, HealingSettings, PeerView};
-use dynomite_user::cluster::identity::{Handshake, LinkPurpose};
-use dynomite_user::connection::conversation::{Conversation, send_greeting};
-use dynomite_user::control::{Change, Control};
-use dynomite_user::healing::absence;
-use dynomite_user::healing::healer::{self, ComparisonJob, PERIOD, PendingTasks, Tasks};
-use dynomite_user::moment::Moment;
-use dynomite_user::protocol::Protocol;
-use dynomite_user::ring::topology::Node;
-use dynomite_user::ring::{HashKind, PeerId, Topology};
-use dynomite_user::stats::{Stat, Stats};
+use dynomite_protocol::Protocol;
+use dynomite_replication::conversation::{Conversation, send_greeting};
+use dynomite_replication::environment::{Environment, HealingSettings};
+use dynomite_replication::healing::absence;
+use dynomite_replication::healing::healer::{self, ComparisonJob, PERIOD, PendingTasks, Tasks};
+use dynomite_ring::topology::Node;
+use dynomite_ring::{HashKind, PeerId, Topology};
+use dynomite_state::identity::{Handshake, LinkPurpose};
+use dynomite_state::peer_status::PeerView;
+use dynomite_state::{Change, Control, ReplicationState};
 use generator::{Generator, Gn};
 
 use crate::network::{ConnId, Notice};
@@ -69,10 +71,6 @@ impl Shared {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("nothing panics while it is locked")
-}
-
 enum Waits {
     Until(Moment),
     ForTask(Moment),
@@ -119,7 +117,7 @@ impl Healer {
         });
         shared.tasks.lock().heals = true;
         let weak = Arc::downgrade(&shared);
-        control.listen(move |change| {
+        control.changes.listen(move |change| {
             if let Some(shared) = weak.upgrade() {
                 match change {
                     Change::Hints => shared.tasks.lock().heals = true,
@@ -258,7 +256,7 @@ impl Healer {
 impl Drop for Healer {
     fn drop(&mut self) {
         // From now on every call fails, and the coroutine ends.
-        self.control.drain();
+        self.control.node.drain();
         while self.coroutine.resume().is_some() {}
     }
 }
@@ -270,7 +268,7 @@ fn run(site: &Site) {
     site.sleep(PERIOD * 2);
     let mut healer = healer::Healer::new(site.now());
     let mut was_cut_off = false;
-    while !site.control.is_leaving() {
+    while !site.control.node.is_leaving() {
         site.shared.call(Call::Rest(PERIOD));
         let is_cut_off = absence::is_cut_off(site);
         site.shared.tasks.lock().is_back |= std::mem::replace(&mut was_cut_off, is_cut_off) && !is_cut_off;
@@ -343,8 +341,8 @@ impl Site {
 }
 
 impl Environment for Site {
-    fn control(&self) -> &Control {
-        &self.control
+    fn shared(&self) -> &ReplicationState {
+        &self.control.replication
     }
 
     fn stats(&self) -> &Stats {
@@ -372,7 +370,7 @@ impl Environment for Site {
 
     fn datastore(&self) -> io::Result<Conversation> {
         let stream = self.dial(vec![Target::Datastore]).remove(0)?;
-        Ok(Conversation::of_datastore(Box::new(stream), Protocol::Resp).counting(&self.control))
+        Ok(Conversation::of_datastore(Box::new(stream), Protocol::Resp).counting(self.control.requests.versions()))
     }
 
     fn nodes(&self, nodes: &[(PeerId, &Node)]) -> Vec<io::Result<Conversation>> {
@@ -380,7 +378,7 @@ impl Environment for Site {
         let greet = |(stream, (id, node)): (io::Result<Stream>, &(PeerId, &Node))| {
             let mut stream = stream?;
             let handshake = Handshake {
-                verifier: self.control.verifier.clone(),
+                verifier: self.control.members.verifier.clone(),
                 topology: self.topology.clone(),
                 callee: Node::clone(node),
                 purpose: LinkPurpose::Requests,

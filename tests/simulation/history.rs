@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dynomite_base::moment::Moment;
 use dynomite_tests::resp::Value;
-use dynomite_user::moment::Moment;
 
 use crate::faults::Fault;
 use crate::oracle::Stand;

@@ -6,22 +6,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use dynomite_base::address::Address;
+use dynomite_base::moment::Moment;
+use dynomite_base::stats::Stat;
+use dynomite_protocol::reply::Reply;
+use dynomite_proxy::connection::memory::{InMemory, Input, StreamId, StreamOutput};
+use dynomite_proxy::connection::peer_server::Role;
+use dynomite_proxy::connection::transport::PollToken;
+use dynomite_proxy::connection::worker::{self, HOUSEKEEPING, Worker};
+use dynomite_proxy::coordinator::{ClientId, CoordinatorSettings, Leg, Requester};
+use dynomite_ring::{ConsistencyLevel, NodeState, PeerId, Place, Topology};
+use dynomite_state::hot_cache::{HotCacheSettings, SharedHotCache, Versions};
+use dynomite_state::peer_status::{PeerDirectory, PeerStatus, PeerView};
+use dynomite_state::{Change, Control};
 use dynomite_tests::resp::Value;
-use dynomite_user::cluster::environment::PeerView;
-use dynomite_user::connection::memory::{InMemory, Input, StreamId, StreamOutput};
-use dynomite_user::connection::peer_server::Role;
-use dynomite_user::connection::peer_status::{PeerDirectory, PeerStatus};
-use dynomite_user::connection::transport::{Address, PollToken};
-use dynomite_user::connection::worker::{self, HOUSEKEEPING, Worker};
-use dynomite_user::control::write_pause::Place;
-use dynomite_user::control::{Change, Control, NodeState};
-use dynomite_user::coordinator::{ClientId, ConsistencyLevel, CoordinatorSettings, Leg, Requester};
 use dynomite_user::daemon::in_memory_settings;
-use dynomite_user::hot_cache::{HotCacheSettings, SharedHotCache, Versions};
-use dynomite_user::moment::Moment;
-use dynomite_user::protocol::reply::Reply;
-use dynomite_user::ring::{PeerId, Topology};
-use dynomite_user::stats::Stat;
 
 use crate::canaries::Canary;
 use crate::network::{ConnId, Notice, Port};
@@ -91,14 +90,14 @@ impl Node {
         let control = Arc::new(Control::new(levels.read, levels.write, levels.repairs, NodeState::Normal));
         if levels.hot_keys {
             let settings = HotCacheSettings { memory: 1 << 20, value_max: 4096, lease: Duration::from_millis(500) };
-            control.set_hot_cache(SharedHotCache { settings, versions: Arc::new(Versions::new(0)) });
+            control.requests.set_hot_cache(SharedHotCache { settings, versions: Arc::new(Versions::new(0)) });
         }
         if !hints.is_empty() {
-            control.hints().load(hints);
+            control.replication.hints.load(hints);
         }
         let is_changed = Arc::new(AtomicBool::new(false));
         let flag = is_changed.clone();
-        control.listen(move |change| {
+        control.changes.listen(move |change| {
             if matches!(change, Change::State(_) | Change::WritePause | Change::Learn(_)) {
                 flag.store(true, Ordering::Relaxed);
             }
@@ -225,7 +224,7 @@ impl Node {
             let Worker { coordinator, io, .. } = &mut self.worker;
             let own = Arc::new(Place::of(coordinator.topology().own()));
             let missed = io.missed.take(coordinator.topology()).into_iter().map(|(_, missed)| (own.clone(), missed));
-            self.control.hints().add(missed, epoch_micros(io.now, self.skew) / 1000);
+            self.control.replication.hints.add(missed, epoch_micros(io.now, self.skew) / 1000);
         }
         self.worker.outputs().into_iter().filter_map(|(stream, output)| self.wish(stream, output)).collect()
     }
@@ -304,14 +303,14 @@ impl Node {
 /// Notes when a peer begins to copy what it has missed, and when it has that. In the daemon the control thread does this.
 fn follow_returning_peers(control: &Arc<Control>, topology: Arc<Topology>, peers: Vec<Arc<PeerStatus>>) {
     let weak = Arc::downgrade(control);
-    control.listen(move |change| {
+    control.changes.listen(move |change| {
         let (Change::CatchesUp(place) | Change::Learn(place)) = change else { return };
         let peer = &peers[topology.holder(&place.datacenter, &place.rack, place.token).expect("a member").0 as usize];
         if matches!(change, Change::CatchesUp(_)) {
             peer.set_behind(true);
         } else if let Some(control) = weak.upgrade().filter(|_| peer.is_up() && peer.state() == NodeState::Normal) {
             peer.set_behind(false);
-            control.write_pause().learned(place);
+            control.replication.write_pause.learned(place);
         }
     });
 }

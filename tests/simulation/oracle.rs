@@ -17,10 +17,10 @@ mod transactions;
 
 use std::collections::BTreeSet;
 
+use dynomite_base::moment::Moment;
+use dynomite_ring::ConsistencyLevel;
 use dynomite_tests::random::Random;
 use dynomite_tests::resp::Value;
-use dynomite_user::coordinator::ConsistencyLevel;
-use dynomite_user::moment::Moment;
 
 use self::excuses::Excuses;
 use self::ledger::Ledger;

@@ -7,10 +7,10 @@ mod copying;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use dynomite_base::moment::Moment;
+use dynomite_embedded::redis::{Store as Data, scripts};
 use dynomite_tests::random::Random;
 use dynomite_tests::resp::Value;
-use dynomite_user::embedded::redis::{Store as Data, scripts};
-use dynomite_user::moment::Moment;
 
 use crate::network::ConnId;
 use crate::oracle::name_and_version;

@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
+use dynomite_base::moment::Moment;
 use dynomite_tests::random::Random;
 use dynomite_tests::resp::Value;
-use dynomite_user::moment::Moment;
 
 const COUNTERS: usize = 3;
 const QUEUE_SECONDS: u64 = 3;

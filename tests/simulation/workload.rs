@@ -12,9 +12,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use dynomite_base::moment::Moment;
 use dynomite_tests::random::Random;
 use dynomite_tests::resp::Value;
-use dynomite_user::moment::Moment;
 
 use crate::history::WriteId;
 use crate::network::ConnId;

@@ -9,14 +9,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dynomite_base::moment::Moment;
+use dynomite_proxy::coordinator::CoordinatorSettings;
+use dynomite_replication::healing::absence::others_serve;
+use dynomite_ring::{Node as RingNode, NodeState, PeerId, Topology};
+use dynomite_state::MissingData;
+use dynomite_state::hints::{HintLimits, hint_log};
 use dynomite_tests::random::Random;
-use dynomite_user::control::{MissingData, NodeState};
-use dynomite_user::coordinator::CoordinatorSettings;
-use dynomite_user::healing::absence::others_serve;
-use dynomite_user::healing::hint_log;
-use dynomite_user::healing::hints::HintLimits;
-use dynomite_user::moment::Moment;
-use dynomite_user::ring::{Node as RingNode, PeerId, Topology};
 
 pub use self::build::{Scenario, ring_node};
 use crate::canaries::Canary;
@@ -260,7 +259,7 @@ impl World {
                 && node.wakes_at() <= self.now
             {
                 let wishes = node.wake(self.now);
-                member.hints.extend(node.control.hints().unsaved(Duration::ZERO));
+                member.hints.extend(node.control.replication.hints.unsaved(Duration::ZERO));
                 self.grant(Holder::Node(number, self.members[number].life), wishes);
                 return Ok(());
             }
@@ -359,7 +358,7 @@ impl World {
         self.grant(Holder::Healer(number, life), wishes);
         if let Some(node) = &mut self.members[number].node {
             // Gossip sends a new state at once.
-            if self.states[number] != Some(node.control.state()) {
+            if self.states[number] != Some(node.control.node.state()) {
                 self.spread_at = self.now;
             }
             let wishes = node.look(self.now);
@@ -426,10 +425,10 @@ impl World {
         let (life, skew, settings) = (member.life, member.skew, self.settings.clone());
         let node =
             Node::start(life, skew, topology.clone(), settings, self.levels, (&member.hints, self.canary), self.now);
-        node.control.hints().set_limits(self.hint_limits);
-        member.hints = [hint_log::MAGIC, &node.control.hints().snapshot()].concat();
+        node.control.replication.hints.set_limits(self.hint_limits);
+        member.hints = [hint_log::MAGIC, &node.control.replication.hints.snapshot()].concat();
         if life > 1 && heals && others_serve(&topology, |_| true) {
-            node.control.lack(MissingData::Writes);
+            node.control.replication.lack(MissingData::Writes);
         }
         let life = (life, seed, skew);
         member.healer = heals.then(|| Healer::start(life, topology, node.control.clone(), habits, self.now));

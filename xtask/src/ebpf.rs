@@ -1,10 +1,9 @@
 //! `cargo xtask ebpf`: builds the kernel object from source and stores it in the repository, with a hash of its
 //! sources. A machine without a suitable compiler uses the stored object.
 
-use std::fmt;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{fmt, fs};
 
 use anyhow::{Context, Result, bail};
 use object::build::elf::{Builder, SectionData};
@@ -29,7 +28,7 @@ const TARGET: &str = "bpfel-unknown-none";
 /// Debian's compiler with a prebuilt `core` for the target.
 const PACKAGES: &[&str] = &["rustc-web", "libstd-rust-web-dev-bpf"];
 
-/// Environment variable with the path of another object to embed instead of the stored one (dynomite-user/build.rs).
+/// Environment variable with the path of another object to embed instead of the stored one (the build script of dynomite-fastpath).
 pub const OTHER_OBJECT: &str = "DYNOMITE_KERNEL_OBJECT";
 
 /// Result of building the object for a test.

@@ -94,7 +94,7 @@ pub fn run(args: Args) -> Result<()> {
         schedule.check(&all)?;
         expected.check(&all)?;
     }
-    let tests: Vec<_> = all.into_iter().filter(|test| args.wants(test)).collect();
+    let (tests, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|test| args.wants(test));
     let daemon = env::var_os(BINARY).map_or(Ok(built.daemon), std::path::absolute).context(BINARY)?;
     let with_environment = |mut command: Command| {
         command.env(BINARY, &daemon);
@@ -122,7 +122,7 @@ pub fn run(args: Args) -> Result<()> {
     if !args.is_selective() && !args.all {
         println!("The kernel tests are a command of their own: cargo xtask test --test {LONG_SUITE}");
     }
-    conclude(&outcomes, args.strict.then_some(&expected), seed).and(examples)
+    conclude(&outcomes, others.len(), args.strict.then_some(&expected), seed).and(examples)
 }
 
 /// Returns the seed that the environment gives.
@@ -158,7 +158,7 @@ fn write_times(outcomes: &[Outcome]) -> Result<()> {
 }
 
 /// Prints the summary. With `expected`, every other skip counts as a failure.
-fn conclude(outcomes: &[Outcome], expected: Option<&ExpectedSkips>, seed: u64) -> Result<()> {
+fn conclude(outcomes: &[Outcome], filtered: usize, expected: Option<&ExpectedSkips>, seed: u64) -> Result<()> {
     let (mut passed, mut failed, mut skipped) = (0, 0, 0);
     for Outcome { name, verdict, .. } in outcomes {
         match verdict {
@@ -181,7 +181,11 @@ fn conclude(outcomes: &[Outcome], expected: Option<&ExpectedSkips>, seed: u64) -
             }
         }
     }
-    println!("tests: {passed} passed, {failed} failed, {skipped} skipped");
+    // The summary has the form of Rust's test harness, which CI systems and editors read.
+    let result = if failed == 0 { "ok" } else { "FAILED" };
+    println!(
+        "test result: {result}. {passed} passed; {failed} failed; {skipped} ignored; 0 measured; {filtered} filtered out"
+    );
     if failed > 0 {
         bail!("tests failed; {SEED}={seed} repeats their random choices");
     }
@@ -201,7 +205,7 @@ mod tests {
         let passes = |name: &str, verdict, is_strict: bool| {
             let (time, cpu) = (Duration::ZERO, Duration::ZERO);
             let outcome = Outcome { name: name.to_owned(), verdict, time, cpu, output: String::new() };
-            conclude(&[outcome], is_strict.then_some(&expected), 1).is_ok()
+            conclude(&[outcome], 0, is_strict.then_some(&expected), 1).is_ok()
         };
         let skipped = |reasons: &[&str]| Verdict::Skipped(reasons.iter().map(ToString::to_string).collect());
         assert!(passes("e2e small", Verdict::Passed, true));
@@ -210,7 +214,7 @@ mod tests {
         assert!(passes("e2e small", skipped(&["no redis-server"]), false));
         assert!(!passes("e2e small", skipped(&["LARGE is not set"]), true));
         assert!(!passes("e2e large", skipped(&["LARGE is not set", "no redis-server"]), true));
-        assert!(conclude(&[], None, 1).is_err());
+        assert!(conclude(&[], 0, None, 1).is_err());
     }
 
     #[test]

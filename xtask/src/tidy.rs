@@ -2,7 +2,6 @@
 //! Owns: the tables below. Each rule is a row. If a rule prevents better code, change the row and explain why.
 
 mod links;
-mod names;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,127 +14,41 @@ use crate::shell;
 #[derive(clap::Args)]
 pub struct Args {}
 
-/// Dependencies that a part of the sources must not have (ARCHITECTURE.md, directions). A part is a file or a directory, including
-/// the tests in it.
-const DIRECTIONS: &[(&str, &[&str])] = &[
+/// Texts that the code of a directory or file must not contain. The crates' manifests decide all other dependencies.
+const FORBIDDEN: &[(&str, &[&str])] = &[
     // The kernel compiles a classic socket filter for each socket; thousands of them can stop it from ever loading a program
     // again, until the machine is restarted. `pause_receive.rs` shows how to do without.
     ("", &[concat!("attach_", "filter"), concat!("ATTACH_", "FILTER")]),
-    ("dynomite-common/src", &["std::", "extern crate alloc", "dynomite_user"]),
-    ("dynomite-ebpf/src", &["dynomite_user", "std::"]),
+    ("dynomite-common/src", &["std::", "extern crate alloc"]),
+    ("dynomite-ebpf/src", &["std::"]),
+    ("dynomite-user/crates/cluster/src/gossip", IO),
+    ("dynomite-user/crates/cluster/src/membership", IO),
+    ("dynomite-user/crates/embedded", IO),
+    ("dynomite-user/crates/protocol", IO),
+    ("dynomite-user/crates/proxy", IO),
+    ("dynomite-user/crates/replication", IO),
+    ("dynomite-user/crates/ring", IO),
+    ("dynomite-user/crates/state/src/hints", IO),
+    ("dynomite-user/crates/state/src/hot_cache", IO),
+    ("dynomite-user/crates/tls", &["TcpStream"]),
+    // The modules within a crate form a ladder, too.
+    ("dynomite-user/crates/proxy/src/coordinator", &["crate::connection"]),
+    ("dynomite-user/crates/proxy/src/coordinator/run", &["impl Coordinator", "coordinator::dispatch"]),
+    ("dynomite-user/src/admin", &["crate::config", "crate::daemon", "crate::event_loop", "crate::top", "mio::"]),
     (
-        "dynomite-user/src/protocol",
-        &[
-            "crate::ring",
-            "crate::coordinator",
-            "crate::net",
-            "crate::event_loop",
-            "crate::config",
-            "tokio::",
-            "mio::",
-            "std::net",
-            "Instant::now",
-            "SystemTime::now",
-        ],
+        "dynomite-user/src/config",
+        &["crate::admin", "crate::daemon", "crate::event_loop", "crate::net", "TcpStream", "tokio::"],
     ),
-    (
-        "dynomite-user/src/ring",
-        &[
-            "crate::protocol",
-            "crate::coordinator",
-            "crate::net",
-            "crate::event_loop",
-            "crate::config",
-            "tokio::",
-            "mio::",
-            "std::net",
-            "std::fs",
-            "Instant::now",
-            "SystemTime::now",
-        ],
-    ),
-    ("dynomite-user/src/coordinator", REQUEST_RULES),
-    ("dynomite-user/src/coordinator/run", &["impl Coordinator", "coordinator::dispatch"]),
-    ("dynomite-user/src/connection", REQUEST_RULES),
-    ("dynomite-user/src/hot_cache", REQUEST_RULES),
-    (
-        "dynomite-user/src/cluster",
-        &["crate::net", "crate::event_loop", "crate::kernel", "crate::coordinator", "crate::daemon", "mio::"],
-    ),
-    ("dynomite-user/src/cluster/membership.rs", MEMBER_RULES),
-    ("dynomite-user/src/cluster/gossip", MEMBER_RULES),
-    ("dynomite-user/src/cluster/fill", MEMBER_RULES),
-    ("dynomite-user/src/healing", MEMBER_RULES),
-    (
-        "dynomite-user/src/embedded",
-        &[
-            "crate::net",
-            "crate::event_loop",
-            "crate::config",
-            "crate::coordinator",
-            "tokio::",
-            "mio::",
-            "std::net",
-            "std::fs",
-            "Instant::now",
-            "SystemTime::now",
-        ],
-    ),
-    ("dynomite-user/src/kernel", &["crate::protocol", "crate::coordinator"]),
-    (
-        "dynomite-user/src/net",
-        &["crate::config", "crate::coordinator", "crate::kernel", "crate::cluster", "crate::event_loop"],
-    ),
-    ("dynomite-user/src/event_loop", &["crate::config", "crate::daemon", "dynomite_common::abi"]),
-    (
-        "dynomite-user/src/tls",
-        &[
-            "crate::net",
-            "crate::event_loop",
-            "crate::config",
-            "crate::ring",
-            "crate::coordinator",
-            "TcpStream",
-            "mio::",
-            "tokio::",
-        ],
-    ),
-    ("dynomite-user/src/admin", &["crate::config", "crate::protocol", "mio::"]),
-    ("dynomite-user/src/config", &["TcpStream", "TcpListener", "UdpSocket", "mio::", "tokio::"]),
-    (
-        "dynomite-user/src/stats",
-        &[
-            "crate::net",
-            "crate::event_loop",
-            "crate::coordinator",
-            "crate::protocol",
-            "Instant::now",
-            "SystemTime::now",
-        ],
-    ),
+    ("dynomite-user/src/event_loop", &["crate::admin", "crate::config", "crate::daemon", "dynomite_common::abi"]),
+    ("dynomite-user/src/net", &["crate::admin", "crate::config", "crate::daemon", "crate::event_loop"]),
 ];
 
-/// The rules for requests and connections: pure, and played by the simulation.
-const REQUEST_RULES: &[&str] = &[
-    "crate::net",
-    "crate::event_loop",
-    "crate::kernel",
-    "crate::config",
-    "tokio::",
-    "mio::",
-    "std::net",
-    "std::fs",
-    "Instant::now",
-    "SystemTime::now",
-    "epoch_millis",
-];
-
-/// The rules for decisions about members: pure, and played by the simulation.
-const MEMBER_RULES: &[&str] =
-    &["crate::config", "tokio::", "std::net", "std::fs", "Instant::now", "SystemTime::now", "epoch_millis"];
+/// Input, output and the wall clock, which the code that the simulation runs gets from its caller. `clippy.toml` has the other clocks.
+const IO: &[&str] = &["tokio::", "std::net", "std::fs", "std::thread", "epoch_millis"];
 
 /// Files and directories in which unsafe code is allowed.
-const UNSAFE_ALLOWED: &[&str] = &["dynomite-ebpf/src", "dynomite-common/src", "dynomite-user/src/kernel/sys.rs"];
+const UNSAFE_ALLOWED: &[&str] =
+    &["dynomite-ebpf/src", "dynomite-common/src", "dynomite-user/crates/fastpath/src/sys.rs"];
 
 /// Texts that no file may contain: absolute paths that exist only on one machine.
 const WORDS: &[&str] = &[concat!("/wo", "rk/"), concat!("/op", "t/"), concat!("/ro", "ot/"), concat!("/ho", "me/")];
@@ -149,14 +62,12 @@ const VAGUE: &[&str] = &["Who", "Whoever", "Whom", "Whose", "What", "Whatever", 
 pub fn run(_: Args) -> Result<()> {
     let mut problems = Vec::new();
     let (mut count, mut documents) = (0, BTreeMap::new());
-    let mut type_names = names::TypeNames::default();
     for path in files()? {
         let Ok(text) = fs::read_to_string(shell::root().join(&path)) else { continue };
         count += 1;
         words(&path, &text, &mut problems);
         if path.extension().is_some_and(|extension| extension == "rs") {
             source(&path, &text, &mut problems);
-            type_names.check(&path, &text, &mut problems);
             if has_star_import(&path, &text) {
                 problems.push(format!("{}: imports super::*: name what the file needs", path.display()));
             }
@@ -201,7 +112,7 @@ fn source(path: &Path, text: &str, problems: &mut Vec<String>) {
         say(1, format!("has more than {LINES_MAX} lines"));
     }
     let rules =
-        DIRECTIONS.iter().filter(|(part, _)| path.starts_with(part) || path.with_extension("") == Path::new(part));
+        FORBIDDEN.iter().filter(|(part, _)| path.starts_with(part) || path.with_extension("") == Path::new(part));
     let never: Vec<&str> = rules.flat_map(|(_, never)| never.iter().copied()).collect();
     let unsafe_allowed = UNSAFE_ALLOWED.iter().any(|place| path.starts_with(place));
     for (line, word) in vague(text) {
@@ -210,7 +121,7 @@ fn source(path: &Path, text: &str, problems: &mut Vec<String>) {
     for (number, line) in text.lines().enumerate() {
         let code = line.split("//").next().unwrap_or_default();
         for word in never.iter().filter(|word| code.contains(**word)) {
-            say(number + 1, format!("must not depend on `{word}` (ARCHITECTURE.md, directions)"));
+            say(number + 1, format!("must not depend on `{word}` (ARCHITECTURE.md, crates)"));
         }
         if !unsafe_allowed && has_unsafe(code) {
             say(number + 1, "unsafe code is not allowed in this file".into());
@@ -259,12 +170,12 @@ mod tests {
 
     #[test]
     fn rules_are_found_where_they_hold() {
-        check("dynomite-user/src/ring/hash.rs", "//! Head.\nuse crate::net::x;\n", &["crate::net"]);
+        check("dynomite-user/src/config/mod.rs", "//! Head.\nuse crate::net::x;\n", &["crate::net"]);
         check("dynomite-user/src/net/stream.rs", "//! Head.\nuse crate::net::x;\n", &[]);
-        check("dynomite-user/src/coordinator/mod.rs", "//! Head.\nlet now = Instant::now();\n", &["Instant::now"]);
-        check("dynomite-user/src/coordinator/mod.rs", "//! Head.\n// never Instant::now() here\n", &[]);
+        check("dynomite-user/crates/proxy/src/lib.rs", "//! Head.\nuse std::fs;\n", &["std::fs"]);
+        check("dynomite-user/crates/proxy/src/lib.rs", "//! Head.\n// never std::fs here\n", &[]);
         check("dynomite-user/src/net/mod.rs", concat!("//! Head.\nuns", "afe { x() }\n"), &["not allowed"]);
-        check("dynomite-user/src/kernel/sys.rs", concat!("//! Head.\nuns", "afe { x() }\n"), &[]);
+        check("dynomite-user/crates/fastpath/src/sys.rs", concat!("//! Head.\nuns", "afe { x() }\n"), &[]);
         check("xtask/src/x.rs", "fn main() {}\n", &["no header"]);
         check("tests/kernel/x.rs", concat!("//! Head.\nsocket.attach_", "filter(&program);\n"), &["attach_"]);
         check("xtask/src/x.rs", concat!("//! See /wo", "rk/x\n"), &["one machine"]);

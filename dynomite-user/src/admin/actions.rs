@@ -1,11 +1,12 @@
 //! The handlers of the legacy paths.
 //! Owns: the bodies, which operators' tools match on. Knows nothing of: HTTP, and which path leads here.
 
+use dynomite_base::stats::render;
+use dynomite_ring::{ConsistencyLevel, NodeState};
+use dynomite_state::{ClusterView, NodeView, PeerVerb, Switches};
+
 use super::Admin;
 use super::routes::{self, AccessDenial, HttpReply, JSON, TEXT};
-use crate::control::{ClusterView, Control, NodeState, NodeView, PeerVerb};
-use crate::coordinator::ConsistencyLevel;
-use crate::stats::render;
 
 const OK: &str = "OK\r\n";
 
@@ -41,16 +42,16 @@ pub fn ready(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
 }
 
 pub fn consistency(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
-    let (read, write) = (admin.control.read_consistency(), admin.control.write_consistency());
+    let (read, write) = (admin.control.switches.read_consistency(), admin.control.switches.write_consistency());
     text(format!("Read Consistency: {read}\r\nWrite Consistency: {write}\r\n"))
 }
 
 pub fn timeout_factor(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
-    text(format!("Timeout factor: {}\n", admin.control.timeout_factor()))
+    text(format!("Timeout factor: {}\n", admin.control.switches.timeout_factor()))
 }
 
 pub fn state(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
-    text(format!("State: {}\n", admin.control.state()))
+    text(format!("State: {}\n", admin.control.node.state()))
 }
 
 pub fn kernel(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
@@ -61,12 +62,12 @@ pub fn kernel(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
 }
 
 pub fn cluster(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
-    json(describe(&admin.control.cluster(), |node| state_of(admin, node)))
+    json(describe(&admin.control.members.cluster(), |node| state_of(admin, node)))
 }
 
 /// C Dynomite takes a line end for a part of the last token.
 pub fn seeds(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
-    text(admin.control.cluster().entries.join("|"))
+    text(admin.control.members.cluster().entries.join("|"))
 }
 
 /// For a peer: whether it is connected, and its state if it is not NORMAL. For this node: its state.
@@ -75,7 +76,7 @@ fn state_of(admin: &Admin, node: &NodeView) -> &'static str {
         Some(peer) if peer.is_up() && peer.effective_state() == NodeState::Normal => "UP",
         Some(peer) if peer.is_up() => peer.effective_state().name(),
         Some(_) => "DOWN",
-        None => admin.control.state().name(),
+        None => admin.control.node.state().name(),
     }
 }
 
@@ -126,17 +127,17 @@ pub fn reset_histograms(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenia
 
 pub fn set_consistency(admin: &Admin, argument: &str) -> Result<HttpReply, AccessDenial> {
     let (kind, level) = argument.split_once('/').ok_or(AccessDenial::Argument)?;
-    let set: fn(&Control, ConsistencyLevel) = match kind {
-        "read" => Control::set_read_consistency,
-        "write" => Control::set_write_consistency,
+    let set: fn(&Switches, ConsistencyLevel) = match kind {
+        "read" => Switches::set_read_consistency,
+        "write" => Switches::set_write_consistency,
         _ => return Err(AccessDenial::Argument),
     };
-    set(&admin.control, level.parse().map_err(|_| AccessDenial::Argument)?);
+    set(&admin.control.switches, level.parse().map_err(|_| AccessDenial::Argument)?);
     text(OK)
 }
 
 pub fn set_timeout_factor(admin: &Admin, argument: &str) -> Result<HttpReply, AccessDenial> {
-    admin.control.set_timeout_factor(number(argument)?);
+    admin.control.switches.set_timeout_factor(number(argument)?);
     text(OK)
 }
 
@@ -148,7 +149,7 @@ pub fn set_state(admin: &Admin, argument: &str) -> Result<HttpReply, AccessDenia
         "normal" => NodeState::Normal,
         _ => return Err(AccessDenial::Argument),
     };
-    admin.control.order_state(state);
+    admin.control.replication.order_state(state);
     text(OK)
 }
 
@@ -159,7 +160,7 @@ pub fn read_repairs(admin: &Admin, argument: &str) -> Result<HttpReply, AccessDe
         switch if switch.starts_with("disable") => (false, "Read Repairs: DISABLED\r\n"),
         _ => return Err(AccessDenial::Argument),
     };
-    admin.control.set_read_repairs(enabled);
+    admin.control.switches.set_read_repairs(enabled);
     text(answer)
 }
 
@@ -169,9 +170,11 @@ pub fn peer(admin: &Admin, argument: &str) -> Result<HttpReply, AccessDenial> {
     let verb: PeerVerb = verb.parse().map_err(|()| AccessDenial::Argument)?;
     match name {
         "" => return Err(AccessDenial::Argument),
-        "all" => admin.control.command_peers(verb, None),
+        "all" => admin.control.switches.command_peers(verb, None),
         name => {
-            find_peers(admin, name)?.into_iter().for_each(|address| admin.control.command_peers(verb, Some(address)));
+            find_peers(admin, name)?
+                .into_iter()
+                .for_each(|address| admin.control.switches.command_peers(verb, Some(address)));
         }
     }
     text(OK)
@@ -244,14 +247,15 @@ pub fn number(text: &str) -> Result<u64, AccessDenial> {
 mod tests {
     use std::sync::{Arc, Mutex};
 
+    use dynomite_base::stats::Stats;
+    use dynomite_cluster::peer_registry::PeerRegistry;
+    use dynomite_ring::topology::Node;
+    use dynomite_state::Change;
+    use dynomite_state::peer_status::PeerDirectory;
+
     use super::*;
     use crate::admin::admin;
     use crate::admin::routes::tests::ask;
-    use crate::cluster::peer_registry::PeerRegistry;
-    use crate::connection::peer_status::PeerDirectory;
-    use crate::control::Change;
-    use crate::ring::topology::Node;
-    use crate::stats::Stats;
 
     fn get(admin: &Arc<Admin>, path: &str) -> HttpReply {
         ask(admin, "GET", path)
@@ -287,7 +291,7 @@ mod tests {
 
     #[test]
     fn a_node_is_ready_while_clients_should_come() {
-        use crate::control::DatastoreFault;
+        use dynomite_state::DatastoreFault;
         let admin = Arc::new(admin());
         let check = |path: &str, status: u16, body: &str| {
             let answer = get(&admin, path);
@@ -299,14 +303,14 @@ mod tests {
         check("/healthz", 200, OK);
         get(&admin, "/state/normal");
         let (unreachable, silent) = (Some(DatastoreFault::Unreachable), Some(DatastoreFault::Silent));
-        admin.control.report_datastore(None, unreachable);
+        admin.control.datastore.report_datastore(None, unreachable);
         check("/readyz", 503, "not ready: the datastore is unreachable\r\n");
-        admin.control.report_datastore(unreachable, None);
+        admin.control.datastore.report_datastore(unreachable, None);
         check("/readyz", 200, OK);
-        admin.control.report_datastore(None, silent);
+        admin.control.datastore.report_datastore(None, silent);
         check("/readyz", 503, "not ready: the datastore does not answer\r\n");
-        admin.control.report_datastore(silent, None);
-        admin.control.announce_stop();
+        admin.control.datastore.report_datastore(silent, None);
+        admin.control.node.announce_stop();
         check("/readyz", 503, "not ready: the node is about to stop\r\n");
         get(&admin, "/state/standby");
         check("/readyz", 503, "not ready: the node is about to stop, the node's state is not NORMAL\r\n");
@@ -391,7 +395,7 @@ mod tests {
     fn commanded(admin: &Arc<Admin>, act: impl FnOnce()) -> Vec<(PeerVerb, Option<String>)> {
         let incoming = Arc::new(Mutex::new(Vec::new()));
         let log = incoming.clone();
-        admin.control.listen(move |change| {
+        admin.control.changes.listen(move |change| {
             let Change::Peer { verb, name } = change else { panic!("{change:?}") };
             log.lock().unwrap().push((*verb, name.clone()));
         });
@@ -455,7 +459,7 @@ mod tests {
         let mut view = ClusterView::default();
         view.add("dc1", "rackA", node("127.77.0.1", "ec2-1-2-3-4.example.com", 100));
         view.add("dc1", "rackA", node("127.77.0.2", "127.77.0.2", u32::MAX));
-        admin.control.set_cluster(view);
+        admin.control.members.set_cluster(view);
         assert_eq!(
             get(&admin, "/cluster_describe").text(),
             "{\"dcs\": [{\"name\":\"dc1\",\"racks\": [{\"name\":\"rackA\",\"servers\": [{\"name\":\"127.77.0.1\",\

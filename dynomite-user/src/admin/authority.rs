@@ -3,12 +3,10 @@
 
 use std::sync::Arc;
 
+use dynomite_tls::operators::OperatorTls;
+use hyper::StatusCode;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
-
-use hyper::StatusCode;
-
-use crate::tls::operators::OperatorTls;
 
 #[derive(Debug, Default)]
 pub struct Authority {
@@ -77,9 +75,10 @@ impl Authority {
 
 #[cfg(test)]
 mod tests {
+    use dynomite_tls::files::Files;
+    use dynomite_tls::testing::Authority as Issuer;
+
     use super::*;
-    use crate::tls::files::Files;
-    use crate::tls::testing::Authority as Issuer;
 
     const PLAIN: RequestChannel = RequestChannel { is_encrypted: false, has_certificate: false, is_local: false };
 

@@ -5,13 +5,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dynomite_base::http::{self, FetchedDocument};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
 use super::request::encoded;
 use super::routes::{Effect, HttpRoute, Parameter, ROUTES};
-use crate::http::{self, FetchedDocument};
 
 /// An answer may have to wait for other nodes, for files that are read, or for a new process, which has a minute to come to serve.
 const TIMEOUT: Duration = Duration::from_secs(90);

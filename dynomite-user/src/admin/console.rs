@@ -1,11 +1,12 @@
 //! This node's part in INFO, SLOWLOG, LATENCY HISTOGRAM and CONFIG SET.
 
+use dynomite_base::moment::epoch_millis;
+use dynomite_base::stats::histogram::MICROSECONDS;
+use dynomite_base::stats::slow_log::{SlowLogEntry, SlowLogKind};
+use dynomite_base::stats::{Histogram, Stat};
+use dynomite_state::console::{Console, Info};
+
 use super::Admin;
-use crate::control::console::{Console, Info};
-use crate::moment::epoch_millis;
-use crate::stats::histogram::MICROSECONDS;
-use crate::stats::slow_log::{SlowLogEntry, SlowLogKind};
-use crate::stats::{Histogram, Stat};
 
 impl Console for Admin {
     fn info(&self) -> Info {
@@ -16,9 +17,9 @@ impl Console for Admin {
         let share = by_kernel as f64 * 100.0 / requests.max(1) as f64;
         // It counts the peers when it is asked.
         self.sections();
-        let hints = control.hints().places(epoch_millis());
+        let hints = control.replication.hints.places(epoch_millis());
         let clients = vec![
-            ("connected_clients", control.clients().to_string()),
+            ("connected_clients", control.clients.count().to_string()),
             ("client_connections_accepted", total(Stat::client_accepted).to_string()),
             ("client_connections_refused", total(Stat::client_connections_refused).to_string()),
             ("client_connections_encrypted", total(Stat::client_connections_encrypted).to_string()),
@@ -29,13 +30,13 @@ impl Console for Admin {
             ("dynomite_uptime_in_seconds", self.started.elapsed().as_secs().to_string()),
             ("dynomite_datacenter", identity.datacenter.clone()),
             ("dynomite_rack", identity.rack.clone()),
-            ("dynomite_state", control.state().name().to_owned()),
+            ("dynomite_state", control.node.state().name().to_owned()),
             ("dynomite_ready", if not_ready.is_empty() { "yes" } else { "no" }.to_owned()),
             ("dynomite_not_ready", not_ready.join(", ")),
             ("dynomite_peers_up", total(Stat::peers_up).to_string()),
             ("dynomite_peers_down", total(Stat::peers_down).to_string()),
-            ("dynomite_read_consistency", control.read_consistency().name().to_owned()),
-            ("dynomite_write_consistency", control.write_consistency().name().to_owned()),
+            ("dynomite_read_consistency", control.switches.read_consistency().name().to_owned()),
+            ("dynomite_write_consistency", control.switches.write_consistency().name().to_owned()),
             ("dynomite_requests", requests.to_string()),
             ("dynomite_requests_by_kernel", by_kernel.to_string()),
             ("dynomite_kernel_share", format!("{share:.1}%")),

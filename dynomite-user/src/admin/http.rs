@@ -5,9 +5,11 @@
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use dynomite_base::lock;
+use dynomite_base::stats::Stat;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, HeaderValue};
@@ -25,7 +27,6 @@ use super::Admin;
 use super::authority::RequestChannel;
 use super::request::HttpRequest;
 use super::routes::{self, HttpReply};
-use crate::stats::Stat;
 
 /// Browsers send the cookies of every port of a host.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
@@ -72,11 +73,11 @@ enum HttpPhase {
 
 impl HttpActivity {
     fn enter(&self, phase: HttpPhase) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = (phase, Instant::now());
+        *lock(&self.0) = (phase, Instant::now());
     }
 
     fn now(&self) -> (HttpPhase, Duration) {
-        let (phase, since) = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (phase, since) = *lock(&self.0);
         (phase, since.elapsed())
     }
 

@@ -17,27 +17,27 @@ pub mod text;
 mod v1;
 mod visitor;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+
+use dynomite_base::lock;
+use dynomite_base::log::Log;
+use dynomite_base::stats::render::{NodeIdentity, ProcessStats, Section, Sections};
+use dynomite_base::stats::{Registry, Stats};
+use dynomite_cluster::peer_registry::PeerRegistry;
+use dynomite_common::token::Token;
+pub use dynomite_replication::healing::healer::ComparisonJob;
+pub use dynomite_replication::healing::pass::RackName;
+use dynomite_ring::release::Release;
+use dynomite_ring::{NodeState, PeerId, Topology};
+use dynomite_state::settings::Difference;
+use dynomite_state::{Control, DatastoreFault};
+use tokio::sync::oneshot;
 
 pub use authority::Authority;
 pub use http::{CONNECTIONS_MAX, serve};
-pub use routes::{LegacyChanges, SEEDS_PATH};
+pub use routes::LegacyChanges;
 pub use visitor::Names;
-
-use dynomite_common::token::Token;
-use tokio::sync::oneshot;
-
-use crate::cluster::gossip::release::Release;
-use crate::cluster::peer_registry::PeerRegistry;
-use crate::control::settings::Difference;
-use crate::control::{Control, DatastoreFault, NodeState};
-pub use crate::healing::healer::ComparisonJob;
-pub use crate::healing::pass::RackName;
-use crate::log::Log;
-use crate::ring::{PeerId, Topology};
-use crate::stats::render::{NodeIdentity, ProcessStats, Section, Sections};
-use crate::stats::{Registry, Stats};
 
 /// The switch of the fast path, which the daemon's kernel half implements.
 pub trait KernelSwitch: Send + Sync {
@@ -111,11 +111,11 @@ impl AccessControl {
     }
 
     pub fn rules(&self) -> Arc<AccessRules> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.0).clone()
     }
 
     pub fn set(&self, rules: AccessRules) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(rules);
+        *lock(&self.0) = Arc::new(rules);
     }
 }
 
@@ -149,10 +149,10 @@ impl Admin {
         let lacks_links = || self.peer_registry.as_ref().is_some_and(|registry| registry.lacks_links());
         let reasons = [
             (is_new && lacks_links(), "the node was just started, and not all peers are connected"),
-            (!self.control.fence.knows_ring(), crate::control::fence::RING_UNKNOWN),
-            (self.control.fence.is_excluded(), crate::control::fence::EXCLUDED),
-            (self.control.is_stopping(), "the node is about to stop"),
-            (self.control.state() != NodeState::Normal, "the node's state is not NORMAL"),
+            (!self.control.fence.knows_ring(), dynomite_state::fence::RING_UNKNOWN),
+            (self.control.fence.is_excluded(), dynomite_state::fence::EXCLUDED),
+            (self.control.node.is_stopping(), "the node is about to stop"),
+            (self.control.node.state() != NodeState::Normal, "the node's state is not NORMAL"),
         ];
         let datastore = &self.control.datastore;
         let required = datastore.missing_commands().required;
@@ -182,7 +182,7 @@ impl Admin {
 
 #[cfg(test)]
 fn admin() -> Admin {
-    use crate::coordinator::ConsistencyLevel::DcOne;
+    use dynomite_ring::ConsistencyLevel::DcOne;
     let registry = Arc::new(Registry::new(1));
     Admin {
         control: Arc::new(Control::new(DcOne, DcOne, false, NodeState::Normal)),

@@ -4,6 +4,13 @@
 use std::collections::BTreeMap;
 use std::io::Write as _;
 
+use dynomite_base::moment;
+use dynomite_base::stats::hot_keys::{HotKey, SAMPLED};
+use dynomite_base::stats::metrics::{self, MetricsFormat};
+use dynomite_base::stats::render::{self, Section};
+use dynomite_base::stats::slow_log::{SlowLogEntry, SlowLogKind};
+use dynomite_base::stats::{Histogram, Stat, histogram};
+use dynomite_ring::topology::{Node, Topology};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use hyper::header::{CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY, VARY};
@@ -12,13 +19,6 @@ use serde_json::{Map, Value, json};
 use super::request::HttpRequest;
 use super::routes::{AccessDenial, Handled, HttpReply};
 use super::{Admin, v1};
-use crate::moment;
-use crate::ring::topology::{Node, Topology};
-use crate::stats::hot_keys::{HotKey, SAMPLED};
-use crate::stats::metrics::{self, MetricsFormat};
-use crate::stats::render::{self, Section};
-use crate::stats::slow_log::{SlowLogEntry, SlowLogKind};
-use crate::stats::{Histogram, Stat, histogram};
 
 /// Number of keys and requests in a list.
 const KEYS_MAX: usize = 20;
@@ -150,7 +150,7 @@ pub fn overview(admin: &Admin, request: &HttpRequest) -> Handled {
             "datacenter": identity.datacenter,
             "rack": identity.rack,
             "version": identity.version,
-            "state": admin.control.state().name(),
+            "state": admin.control.node.state().name(),
             "not_ready": admin.not_ready(),
             "datastore_up": !admin.is_datastore_away(),
             "uptime_seconds": process.uptime_secs,

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use crate::stats::render::ProcessStats;
+use dynomite_base::stats::render::ProcessStats;
 
 /// Figures that cannot be read are 0.
 pub fn measure(started: Instant) -> ProcessStats {

@@ -8,6 +8,9 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
+use dynomite_base::stats::Stat;
+use dynomite_cluster::seeds::florida::SEEDS_PATH;
+use dynomite_state::identity::IDENTITY_PATH;
 use hyper::body::Bytes;
 use hyper::header::{ALLOW, HeaderName};
 use hyper::{Method, StatusCode};
@@ -17,8 +20,6 @@ use super::authority::RequestChannel;
 use super::request::HttpRequest;
 use super::visitor::Headers;
 use super::{AccessRules, Admin, actions, monitoring, v1};
-use crate::cluster::identity::IDENTITY_PATH;
-use crate::stats::Stat;
 
 /// One path of the stats port.
 pub struct HttpRoute {
@@ -123,9 +124,6 @@ const fn legacy_change(
 }
 
 const LEVELS: &str = "dc_one|dc_quorum|dc_safe_quorum|dc_each_safe_quorum";
-
-/// The path that C Dynomite's florida_provider asks for by default.
-pub const SEEDS_PATH: &str = "/REST/v1/admin/get_seeds";
 
 pub static ROUTES: &[HttpRoute] = &[
     read("/v1/server", "this node: version, process, place, and readiness", v1::server),

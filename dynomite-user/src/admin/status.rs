@@ -5,11 +5,11 @@ mod table;
 
 use std::time::Duration;
 
+use dynomite_cluster::seeds::florida::SEEDS_PATH;
 use tokio::task::JoinSet;
 
 use self::table::{Figures, NodeReport};
 use super::client;
-use super::routes::SEEDS_PATH;
 
 /// Requests are counted for this time.
 const SAMPLE: Duration = Duration::from_secs(1);

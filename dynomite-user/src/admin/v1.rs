@@ -5,20 +5,20 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
+use dynomite_base::moment::epoch_millis;
+use dynomite_base::stats::{Stat, render};
+use dynomite_ring::release::Release;
+use dynomite_ring::topology::{Node, Topology};
+use dynomite_ring::{ConsistencyLevel, NodeState, PeerId};
+use dynomite_state::jobs::{Job, JobKind, JobPhase, JobProgress};
+use dynomite_state::settings::Difference;
+use dynomite_state::{PeerVerb, Switches};
 use serde_json::{Map, Value, json};
 
 use super::actions::{find_peers, number};
 use super::request::HttpRequest;
 use super::routes::{AccessDenial, Awaited, Handled, HttpReply, JSON};
 use super::{Admin, ComparisonJob, MembershipActions, RackName, Service, actions};
-use crate::cluster::gossip::release::Release;
-use crate::control::jobs::{Job, JobKind, JobPhase, JobProgress};
-use crate::control::settings::Difference;
-use crate::control::{Control, NodeState, PeerVerb};
-use crate::moment::epoch_millis;
-use crate::ring::PeerId;
-use crate::ring::topology::{Node, Topology};
-use crate::stats::{Stat, render};
 
 fn done(value: Value) -> Handled {
     Ok(HttpReply::json(&value))
@@ -41,19 +41,19 @@ pub fn server(admin: &Admin, _: &HttpRequest) -> Handled {
         "datacenter": identity.datacenter,
         "rack": identity.rack,
         "datastore": identity.datastore,
-        "state": admin.control.state().name(),
+        "state": admin.control.node.state().name(),
         "ready": not_ready.is_empty(),
         "not_ready": not_ready,
         "datastore_denies": ([missing.required, missing.optional].concat()),
-        "clients": admin.control.clients(),
+        "clients": admin.control.clients.count(),
         // They disconnect gradually after a restart.
-        "clients_of_replaced": admin.control.predecessors().clients(),
+        "clients_of_replaced": admin.control.node.predecessors.clients(),
         "log_level": admin.log.level(),
     }))
 }
 
 pub fn config(admin: &Admin, request: &HttpRequest) -> Handled {
-    let settings = admin.control.settings();
+    let settings = admin.control.switches.settings();
     let is_asked = |name: &str| request.parameter("option").is_none_or(|option| option == name);
     let settings = settings.iter().filter(|setting| is_asked(&setting.name)).map(|setting| {
         json!({
@@ -74,7 +74,7 @@ pub fn set_config(admin: &Admin, request: &HttpRequest) -> Handled {
     let (option, value) = (required(request, "option")?, required(request, "value")?);
     service(admin)?.set(&[(option.to_owned(), value.to_owned())]).map_err(AccessDenial::Impossible)?;
     // 0 stands for the default of some options.
-    let settings = admin.control.settings();
+    let settings = admin.control.switches.settings();
     let value = settings.iter().find(|setting| setting.name == option).map_or(value, |setting| setting.shown());
     done(json!({ "option": option, "value": value }))
 }
@@ -118,7 +118,7 @@ fn topology(admin: &Admin) -> Result<Arc<Topology>, AccessDenial> {
 
 pub(super) fn describe(admin: &Admin, id: PeerId, node: &Node) -> Map<String, Value> {
     let (state, is_up, is_datastore_away) = match &admin.peer_registry {
-        _ if id == PeerId::SELF => (admin.control.state(), true, admin.is_datastore_away()),
+        _ if id == PeerId::SELF => (admin.control.node.state(), true, admin.is_datastore_away()),
         registry => match registry.as_ref().and_then(|registry| registry.find(&node.host, node.port)) {
             Some(peer) => (peer.effective_state(), peer.is_up(), peer.is_datastore_away()),
             None => (NodeState::Unknown, false, false),
@@ -150,7 +150,7 @@ pub fn ring(admin: &Admin, _: &HttpRequest) -> Handled {
 }
 
 pub fn identity(admin: &Admin, _: &HttpRequest) -> Handled {
-    let hello = admin.control.verifier.hello(&*topology(admin)?);
+    let hello = admin.control.members.verifier.hello(&*topology(admin)?);
     Ok(HttpReply::new(JSON, hello.payload()))
 }
 
@@ -207,12 +207,12 @@ pub fn command_peers(admin: &Admin, request: &HttpRequest) -> Handled {
     let verb: PeerVerb = required(request, "action")?.parse().map_err(|()| AccessDenial::Argument)?;
     let peers = match required(request, "peer")? {
         "all" => {
-            admin.control.command_peers(verb, None);
+            admin.control.switches.command_peers(verb, None);
             admin.peer_registry.as_ref().map(|registry| registry.addresses()).unwrap_or_default()
         }
         name => find_peers(admin, name)?
             .into_iter()
-            .inspect(|address| admin.control.command_peers(verb, Some(address.clone())))
+            .inspect(|address| admin.control.switches.command_peers(verb, Some(address.clone())))
             .collect(),
     };
     done(json!({ "peers": peers }))
@@ -221,11 +221,11 @@ pub fn command_peers(admin: &Admin, request: &HttpRequest) -> Handled {
 // Switches -------------------------------------------------------------------------------------------------------
 
 pub fn state(admin: &Admin, _: &HttpRequest) -> Handled {
-    done(json!({ "state": admin.control.state().name() }))
+    done(json!({ "state": admin.control.node.state().name() }))
 }
 
 pub fn set_state(admin: &Admin, request: &HttpRequest) -> Handled {
-    admin.control.order_state(match required(request, "state")?.to_ascii_lowercase().as_str() {
+    admin.control.replication.order_state(match required(request, "state")?.to_ascii_lowercase().as_str() {
         "standby" => NodeState::Standby,
         "writes_only" => NodeState::WritesOnly,
         "resuming" => NodeState::Resuming,
@@ -236,7 +236,7 @@ pub fn set_state(admin: &Admin, request: &HttpRequest) -> Handled {
 }
 
 pub fn consistency(admin: &Admin, _: &HttpRequest) -> Handled {
-    let (read, write) = (admin.control.read_consistency(), admin.control.write_consistency());
+    let (read, write) = (admin.control.switches.read_consistency(), admin.control.switches.write_consistency());
     done(json!({ "read": read.name(), "write": write.name() }))
 }
 
@@ -244,22 +244,24 @@ pub fn set_consistency(admin: &Admin, request: &HttpRequest) -> Handled {
     if request.parameters.is_empty() {
         return Err(AccessDenial::Argument);
     }
-    let set = |name: &str, set: fn(&Control, crate::coordinator::ConsistencyLevel)| {
+    let set = |name: &str, set: fn(&Switches, ConsistencyLevel)| {
         let level = request.parameter(name).map(|level| level.parse().map_err(|_| AccessDenial::Argument));
-        level.transpose().map(|level| level.map(|level| set(&admin.control, level)))
+        level.transpose().map(|level| level.map(|level| set(&admin.control.switches, level)))
     };
-    set("read", Control::set_read_consistency)?;
-    set("write", Control::set_write_consistency)?;
+    set("read", Switches::set_read_consistency)?;
+    set("write", Switches::set_write_consistency)?;
     consistency(admin, request)
 }
 
 pub fn read_repairs(admin: &Admin, _: &HttpRequest) -> Handled {
     // They also need both levels above dc_one.
-    done(json!({ "repairs": on_or_off(admin.control.read_repairs()), "effective": admin.control.repairs_reads() }))
+    done(
+        json!({ "repairs": on_or_off(admin.control.switches.read_repairs()), "effective": admin.control.switches.repairs_reads() }),
+    )
 }
 
 pub fn set_read_repairs(admin: &Admin, request: &HttpRequest) -> Handled {
-    admin.control.set_read_repairs(is_on(required(request, "repairs")?));
+    admin.control.switches.set_read_repairs(is_on(required(request, "repairs")?));
     read_repairs(admin, request)
 }
 
@@ -272,11 +274,11 @@ fn is_on(text: &str) -> bool {
 }
 
 pub fn timeout_factor(admin: &Admin, _: &HttpRequest) -> Handled {
-    done(json!({ "factor": admin.control.timeout_factor() }))
+    done(json!({ "factor": admin.control.switches.timeout_factor() }))
 }
 
 pub fn set_timeout_factor(admin: &Admin, request: &HttpRequest) -> Handled {
-    admin.control.set_timeout_factor(number(required(request, "factor")?)?);
+    admin.control.switches.set_timeout_factor(number(required(request, "factor")?)?);
     timeout_factor(admin, request)
 }
 
@@ -351,23 +353,26 @@ pub fn jobs(admin: &Admin, _: &HttpRequest) -> Handled {
             "keys_differing": compares.then(|| after.differing.saturating_sub(job.before.differing)),
         })
     };
-    done(admin.control.jobs().all().into_iter().map(show).collect())
+    done(admin.control.replication.jobs.all().into_iter().map(show).collect())
 }
 
 pub fn cancel_job(admin: &Admin, request: &HttpRequest) -> Handled {
     let id = number(required(request, "job")?)?;
-    admin.control.jobs().cancel(id).map_err(AccessDenial::Impossible)?;
+    admin.control.replication.jobs.cancel(id).map_err(AccessDenial::Impossible)?;
     done(json!({ "cancelled": id }))
 }
 
 fn begin_repair(admin: &Admin, name: &'static str, repair: ComparisonJob) -> Handled {
     let heal = admin.heal.as_ref().ok_or_else(|| AccessDenial::Impossible("this node has no cluster".to_owned()))?;
-    let state = admin.control.state();
+    let state = admin.control.node.state();
     if !matches!(state, NodeState::Normal | NodeState::Resuming) {
         return Err(AccessDenial::Impossible(format!("its state is {state}: it lacks keys that its replicas have")));
     }
-    let job =
-        admin.control.jobs().begin(JobKind::Compare, name, epoch_millis(), progress(admin), || heal.repair(repair));
+    let job = admin
+        .control
+        .replication
+        .jobs
+        .begin(JobKind::Compare, name, epoch_millis(), progress(admin), || heal.repair(repair));
     done(json!({ "started": true, "job": job.map_err(AccessDenial::Impossible)? }))
 }
 
@@ -398,6 +403,6 @@ pub fn clean_up(admin: &Admin, _: &HttpRequest) -> Handled {
 pub fn leave(admin: &Admin, request: &HttpRequest) -> Handled {
     actions::leave(admin, &required(request, "when")?.to_ascii_lowercase())?;
     done(
-        json!({ "started": true, "state": admin.control.state().name(), "next": "stop this node when its state is LEFT" }),
+        json!({ "started": true, "state": admin.control.node.state().name(), "next": "stop this node when its state is LEFT" }),
     )
 }

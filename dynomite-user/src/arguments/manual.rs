@@ -18,7 +18,7 @@ fn head(name: &str, section: u8, about: &str) -> String {
     let title = name.to_uppercase();
     format!(
         ".TH \"{title}\" \"{section}\" \"\" \"dynomite {}\"\n.SH NAME\n{} \\- {}\n",
-        dynomite_user::VERSION,
+        dynomite_base::VERSION,
         plain(name),
         plain(about)
     )

@@ -3,17 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::encryption;
-use super::nodes;
+use dynomite_base::address::ConfiguredAddress;
+use dynomite_base::value_error::ValueError;
+use dynomite_protocol::Protocol;
+use dynomite_ring::ConsistencyLevel;
+use dynomite_ring::hash::{HashKind, HashTag};
+
 use super::options::{self, OptionKind, OptionRow, Unset};
 use super::parse::variables::{self, LITERAL_TAG};
 use super::parse::{self, Scalar, YamlEntry, YamlNode};
 use super::problem::Problem;
-use super::value::ValueError;
-use super::{Config, ConfiguredAddress, GuardMode, HotKeysMode, LoadedConfig, Xdp, settings, users};
-use crate::coordinator::ConsistencyLevel;
-use crate::protocol::Protocol;
-use crate::ring::hash::{HashKind, HashTag};
+use super::{Config, GuardMode, HotKeysMode, LoadedConfig, Xdp, encryption, nodes, settings, users};
 
 /// Options for which `null` is refused, because releases have read it as a text. Leaving one of these unset instead would
 /// remove a password or move the node to another place in the ring.

@@ -3,17 +3,21 @@
 
 use std::path::Path;
 
+use dynomite_base::address::{ConfiguredAddress, HostPort};
+use dynomite_cluster::seeds::seed::Seed;
+use dynomite_cluster::seeds::source::SeedProvider;
+use dynomite_protocol::peer::encryption;
+use dynomite_tls::clients::ClientTls;
+use dynomite_tls::datastore::DatastoreTls;
+use dynomite_tls::files::Files;
+use dynomite_tls::operators::OperatorTls;
+use dynomite_tls::peers::{Migration, PeerTls, Policy};
+use dynomite_tls::pem_key;
+
 use super::Config;
 use super::nodes::LineOf;
 use super::problem::Problem;
-use super::value::{ConfiguredAddress, HostPort, KernelMode, Secure, Seed, SeedProvider};
-use crate::protocol::peer::encryption;
-use crate::tls::clients::ClientTls;
-use crate::tls::datastore::DatastoreTls;
-use crate::tls::files::Files;
-use crate::tls::operators::OperatorTls;
-use crate::tls::peers::{Migration, PeerTls, Policy};
-use crate::tls::pem_key;
+use super::value::{KernelMode, Secure};
 
 pub fn check(config: &Config, line: LineOf<'_>, warnings: &mut Vec<Problem>) -> Vec<Problem> {
     let mut problems = links(config, line, warnings);

@@ -6,11 +6,12 @@ use std::net::IpAddr;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 
+use dynomite_base::address::{ConfiguredAddress, HostPort};
+use dynomite_tls::members::MemberNames;
+use dynomite_tls::{self as tls, Reload};
+
 use super::problem::Problem;
-use super::value::{ConfiguredAddress, HostPort};
 use super::{Config, LoadedConfig, nodes, secrets, users};
-use crate::tls::members::MemberNames;
-use crate::tls::{self, Reload};
 
 /// Optional checks. The addresses to listen on and the files are always checked, because no node starts without them.
 #[derive(Clone, Copy, Debug)]

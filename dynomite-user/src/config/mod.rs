@@ -4,6 +4,7 @@
 //! (all of it → `Config`, or every problem; `nodes`: this node against the others), `lookup` (hosts and files), `reference` (the table → conf/reference.yml),
 //! `settings` (what is in use, and what a reload changes).
 
+pub mod advertise;
 mod check;
 mod encryption;
 pub mod lookup;
@@ -23,23 +24,25 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use dynomite_base::address::{ConfiguredAddress, HostPort};
+use dynomite_base::text_file;
+use dynomite_cluster::seeds::seed::Seed;
+use dynomite_cluster::seeds::source::SeedProvider;
 use dynomite_common::token::Token;
+use dynomite_protocol::Protocol;
+use dynomite_ring::ConsistencyLevel;
+use dynomite_ring::hash::{HashKind, HashTag};
+use dynomite_tls::files::Files;
+use dynomite_tls::peers::Migration;
 
 pub use check::check;
 pub use lookup::Lookup;
 pub use problem::{Invalid, Problem, located};
 pub use reference::reference;
 pub use value::{
-    ConfiguredAddress, ConfiguredDatastore, GuardMode, HostPort, HotKeysMode, HttpUrl, KernelMode, LocalClients,
-    LogFormat, PeerAllow, ReadFailover, Secure, Seed, SeedProvider, StatsLegacy, Xdp,
+    ConfiguredDatastore, GuardMode, HotKeysMode, HttpUrl, KernelMode, LocalClients, LogFormat, PeerAllow, ReadFailover,
+    Secure, StatsLegacy, Xdp,
 };
-
-use crate::coordinator::ConsistencyLevel;
-use crate::protocol::Protocol;
-use crate::ring::hash::{HashKind, HashTag};
-use crate::text_file;
-use crate::tls::files::Files;
-use crate::tls::peers::Migration;
 
 /// The configuration of one node (a pool). The fields have the names of the options, which `options` describes.
 #[derive(Clone, Debug, PartialEq)]

@@ -6,8 +6,11 @@ pub mod names;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use dynomite_base::address::{ConfiguredAddress, HostPort};
+use dynomite_cluster::seeds::seed::Seed;
+use dynomite_cluster::seeds::source::SeedProvider;
+
 use super::problem::Problem;
-use super::value::{ConfiguredAddress, HostPort, Seed, SeedProvider};
 use super::{Config, ConfiguredDatastore};
 
 /// Returns the line in which the file sets an option.

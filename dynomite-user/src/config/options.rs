@@ -7,13 +7,19 @@ mod row;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use dynomite_base::address::{address, advertised, host_port};
+use dynomite_base::value_error::ValueError;
+use dynomite_cluster::seeds::seed::seed;
+use dynomite_cluster::seeds::source::SeedProvider;
+use dynomite_protocol::Protocol;
+use dynomite_ring::token::tokens_of;
+use dynomite_tls::peers::Migration;
+
 use super::Platform;
 use super::value::{
-    GuardMode, HotKeysMode, KernelMode, LocalClients, LogFormat, PeerAllow, ReadFailover, Secure, SeedProvider,
-    StatsLegacy, ValueError, Xdp, address, advertised, datastore, host_port, seed, tokens_of,
+    GuardMode, HotKeysMode, KernelMode, LocalClients, LogFormat, PeerAllow, ReadFailover, Secure, StatsLegacy, Xdp,
+    datastore,
 };
-use crate::protocol::Protocol;
-use crate::tls::peers::Migration;
 use parsers::{HASHES, LEVELS, choose, directory, interface, level, mbuf_size};
 pub use row::{OptionKind, OptionRow, OptionValue, Unset};
 

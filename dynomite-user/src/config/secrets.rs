@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
+use dynomite_base::text_file;
+
 use super::problem::Problem;
 use super::{Config, LoadedConfig};
-use crate::text_file;
 
 /// A longer file is not a password.
 const FILE_BYTES_MAX: usize = 64 << 10;

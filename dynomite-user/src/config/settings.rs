@@ -3,10 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use dynomite_base::value_error::ValueError;
+use dynomite_state::settings::{Setting, SettingOrigin};
+
 use super::options::{self, OptionKind, OptionRow, Unset};
 use super::parse::{YamlEntry, YamlNode};
 use super::{Config, LoadedConfig};
-use crate::control::settings::{Setting, SettingOrigin};
 
 /// Options that only the file sets. Otherwise a client could become an operator, and a visitor could lock the operators out.
 const PROTECTING: [&str; 4] = ["admin_token", "admin_token_file", "stats_legacy", "stats_names"];
@@ -96,7 +98,7 @@ impl Config {
                 found = Some(row);
             }
         });
-        let row = found.ok_or_else(|| format!("there is no option '{}'", crate::log::shown(name)))?;
+        let row = found.ok_or_else(|| format!("there is no option '{}'", dynomite_base::log::shown(name)))?;
         if PROTECTING.contains(&name) {
             return Err(format!("{name} protects the stats port: change the file and reload it"));
         }
@@ -107,8 +109,8 @@ impl Config {
             return Err(format!("{name} cannot be set while the node runs: change the file and restart the node"));
         }
         let refused = |reason| match reason {
-            super::value::ValueError::Of(why) => format!("{name} {why}"),
-            super::value::ValueError::Whole(why) => why,
+            ValueError::Of(why) => format!("{name} {why}"),
+            ValueError::Whole(why) => why,
         };
         let default = if let Unset::Is(text) = row.unset { text } else { "" };
         let (value, text) = match row.kind.read(row.name, text).map_err(refused)? {

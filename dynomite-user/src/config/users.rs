@@ -1,12 +1,13 @@
 //! The users of clients: `acl_file`, `requirepass`.
 
+use dynomite_base::text_file;
+use dynomite_protocol::Protocol;
+use dynomite_protocol::resp::acl::{AclSettings, Users, hashed, words};
+
 use super::nodes::LineOf;
 use super::parse::variables;
 use super::problem::Problem;
 use super::{Config, LoadedConfig};
-use crate::protocol::Protocol;
-use crate::protocol::resp::acl::{AclSettings, Users, hashed, words};
-use crate::text_file;
 
 /// Longer files are refused: a line for each of 10 000 users is shorter.
 const FILE_BYTES_MAX: usize = 16 << 20;

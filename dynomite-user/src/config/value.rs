@@ -1,150 +1,8 @@
 //! Parses the values of a configuration: addresses, datastores, seeds, choices.
 //! Owns: the types in a `Config` and their text forms. Knows nothing of: the option to which a text belongs.
 
-mod seed;
-
-use std::fmt;
-use std::io;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr, ToSocketAddrs};
-use std::path::PathBuf;
-
-use dynomite_common::token::Token;
-
-use crate::log::shown;
-use crate::ring::token;
-pub use seed::{Seed, seed, seed_entries};
-
-/// Why a text is not a valid value. It follows `directive "key"` in the error.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ValueError {
-    Of(String),
-    /// A complete sentence that existing tools search for in logs.
-    Whole(String),
-}
-
-impl ValueError {
-    pub fn of(text: impl Into<String>) -> ValueError {
-        ValueError::Of(text.into())
-    }
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct HostPort {
-    pub host: String,
-    pub port: u16,
-}
-
-impl HostPort {
-    /// Returns the first address from the resolver. Blocks during the lookup.
-    pub fn resolve(&self) -> io::Result<SocketAddr> {
-        let mut addresses = (self.host.as_str(), self.port).to_socket_addrs()?;
-        addresses.next().ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the name has no address"))
-    }
-
-    /// Returns true if it means all addresses of the machine.
-    pub fn is_wildcard(&self) -> bool {
-        matches!(self.host.as_str(), "0.0.0.0" | "::" | "*")
-    }
-}
-
-impl fmt::Display for HostPort {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.host, self.port)
-    }
-}
-
-/// The address of a socket.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum ConfiguredAddress {
-    Tcp(HostPort),
-    Unix(PathBuf),
-}
-
-impl Default for ConfiguredAddress {
-    fn default() -> ConfiguredAddress {
-        ConfiguredAddress::Tcp(HostPort::default())
-    }
-}
-
-impl fmt::Display for ConfiguredAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ConfiguredAddress::Tcp(address) => address.fmt(f),
-            ConfiguredAddress::Unix(path) => path.display().fmt(f),
-        }
-    }
-}
-
-/// Parses `host:port`. It is split at the last colon, so IPv6 addresses may have brackets but do not need them.
-pub fn host_port(text: &str) -> Result<HostPort, ValueError> {
-    let (host_part, port_text) =
-        text.rsplit_once(':').ok_or_else(|| ValueError::of("has an invalid \"hostname:port\" format string"))?;
-    let port =
-        port(port_text).ok_or_else(|| ValueError::of("has an invalid port in \"hostname:port\" format string"))?;
-    Ok(HostPort { host: host(host_part)?, port })
-}
-
-/// Parses `host` or `host:port`. The port is 0 if there is none.
-pub fn advertised(text: &str) -> Result<HostPort, ValueError> {
-    let is_host_alone = text.parse::<IpAddr>().is_ok() || text.ends_with(']') || !text.contains(':');
-    let address = match is_host_alone {
-        true => HostPort { host: host(text)?, port: 0 },
-        false => host_port(text)?,
-    };
-    match address.is_wildcard() {
-        true => Err(ValueError::of("must be an address that leads to this node alone")),
-        false => Ok(address),
-    }
-}
-
-pub fn address(text: &str) -> Result<ConfiguredAddress, ValueError> {
-    match text.starts_with('/') {
-        true => unix(text),
-        false => host_port(text).map(ConfiguredAddress::Tcp),
-    }
-}
-
-/// Linux stores the path of a unix socket in 108 bytes, including a final zero.
-const UNIX_PATH_BYTES_MAX: usize = 107;
-
-fn unix(path: &str) -> Result<ConfiguredAddress, ValueError> {
-    match path.len() {
-        ..=UNIX_PATH_BYTES_MAX => Ok(ConfiguredAddress::Unix(path.into())),
-        len => Err(ValueError::of(format!(
-            "has a path of {len} bytes: Linux takes at most {UNIX_PATH_BYTES_MAX} for a unix socket"
-        ))),
-    }
-}
-
-fn port(text: &str) -> Option<u16> {
-    text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten().filter(|port| *port != 0)
-}
-
-/// Rejects what is left of quotes, lists, URLs and variables: no resolver would find such a host.
-fn host_text(text: &str) -> Option<String> {
-    let host = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
-    let is_foreign = |c: char| c.is_whitespace() || is_invisible(c) || "\"'“”‘’,;|/$#()[]{}<>".contains(c);
-    let is_valid = !host.is_empty() && !host.contains(is_foreign) && (!host.contains(':') || is_ipv6(host));
-    is_valid.then(|| host.to_owned())
-}
-
-fn host(text: &str) -> Result<String, ValueError> {
-    host_text(text).ok_or_else(|| match text {
-        "" => ValueError::of("has an invalid value"),
-        _ => ValueError::of(format!("has an invalid value: '{}' is neither a host name nor an address", shown(text))),
-    })
-}
-
-/// The address may have a zone: `fe80::1%eth0`.
-fn is_ipv6(text: &str) -> bool {
-    text.split_once('%').map_or(text, |(address, _)| address).parse::<Ipv6Addr>().is_ok()
-}
-
-/// Returns true for control characters, and for those without width that come along when text is copied from a web page.
-pub fn is_invisible(c: char) -> bool {
-    c.is_control()
-        || matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
-}
+use dynomite_base::address::{ConfiguredAddress, HostPort, host_port, host_text, port, unix};
+use dynomite_base::value_error::ValueError;
 
 /// The local datastore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -180,18 +38,6 @@ pub fn datastore(text: &str) -> Result<ConfiguredDatastore, ValueError> {
     let host = host_text(host).ok_or_else(format)?;
     let name = name.map_or_else(|| format!("{host}:{port}"), str::to_owned);
     Ok(ConfiguredDatastore { address: ConfiguredAddress::Tcp(HostPort { host, port }), name })
-}
-
-/// Parses `1,200,3000`. Rejects texts that other nodes of a cluster would read as a different number.
-pub fn tokens_of(text: &str) -> Result<Vec<Token>, ValueError> {
-    let list = token::parse_list(text).map_err(|_| ValueError::of("has an invalid value"))?;
-    if let Some(odd) = text.split(',').find(|text| !token::parse(text).is_ok_and(|token| token.plain)) {
-        return Err(ValueError::of(format!(
-            "has an invalid value: the token '{odd}' is not a number from 0 to {}",
-            u32::MAX
-        )));
-    }
-    Ok(list.into_iter().map(|token| token.token).collect())
 }
 
 macro_rules! choices {
@@ -309,40 +155,6 @@ impl Secure {
     }
 }
 
-/// The source of seeds in addition to the file.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum SeedProvider {
-    #[default]
-    Simple,
-    Florida,
-    Dns,
-    File,
-    /// An unknown name. Treated as `Simple`.
-    Unknown,
-}
-
-impl SeedProvider {
-    /// Compares only the beginning of the text.
-    pub fn parse(text: &str) -> SeedProvider {
-        match text {
-            _ if text.starts_with("florida_provider") => SeedProvider::Florida,
-            _ if text.starts_with("dns_provider") => SeedProvider::Dns,
-            "file_provider" => SeedProvider::File,
-            "simple_provider" => SeedProvider::Simple,
-            _ => SeedProvider::Unknown,
-        }
-    }
-
-    pub fn name(self) -> &'static str {
-        match self {
-            SeedProvider::Simple | SeedProvider::Unknown => "simple_provider",
-            SeedProvider::Florida => "florida_provider",
-            SeedProvider::Dns => "dns_provider",
-            SeedProvider::File => "file_provider",
-        }
-    }
-}
-
 /// The address of a program that takes requests by HTTP.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpUrl {
@@ -376,6 +188,10 @@ impl std::str::FromStr for HttpUrl {
 
 #[cfg(test)]
 mod tests {
+    use dynomite_base::address::{address, advertised};
+    use dynomite_common::token::Token;
+    use dynomite_ring::token::tokens_of;
+
     use super::*;
 
     fn check_address(text: &str, wanted: Result<&str, &str>) {

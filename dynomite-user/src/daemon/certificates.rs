@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::tls::files::FileChange;
-use crate::tls::{Reload, warnings};
+use dynomite_tls::files::FileChange;
+use dynomite_tls::{Reload, warnings};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 

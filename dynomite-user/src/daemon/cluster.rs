@@ -11,7 +11,30 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use dynomite_base::lock;
+use dynomite_base::log::shown;
+use dynomite_base::moment::{Clock, epoch_millis};
+use dynomite_base::stats::render::{Section, Sections};
+use dynomite_base::stats::{Stat, Stats};
+use dynomite_cluster::gossip::discovery::{MemberList, RingKnowledge};
+use dynomite_cluster::gossip::reports::MemberReports;
+use dynomite_cluster::membership::{ClaimRefusal, Membership, Observed, OperatorDecision};
+use dynomite_cluster::peer_registry::PeerRegistry;
+use dynomite_cluster::publish::{Consumers, publish};
+use dynomite_cluster::resolver::Resolver;
+use dynomite_cluster::seeds::seed::Seed;
+use dynomite_cluster::seeds::{environment, list};
 use dynomite_common::token::Token;
+use dynomite_proxy::connection::peers::member;
+use dynomite_ring::hash::HashTag;
+use dynomite_ring::release::Release;
+use dynomite_ring::topology::{NODES_MAX, Node};
+use dynomite_ring::{NodeState, PeerId, Place, Topology};
+use dynomite_state::access::PeerAccess;
+use dynomite_state::inbox::{GossipInbox, ReceivedGossip};
+use dynomite_state::peer_status::PeerStatus;
+use dynomite_state::{Change, Control, MissingData};
+use dynomite_tls::peers::PeerTls;
 use tokio::sync::{Notify, mpsc};
 
 pub use self::cutover::unreached_text;
@@ -21,31 +44,8 @@ use super::members_file::MembersFile;
 use super::ring_file::{self, RingRole};
 use super::{identity, members, state_file};
 use crate::admin::Ring;
-use crate::cluster::advertise;
-use crate::cluster::gossip::discovery::{MemberList, RingKnowledge};
-use crate::cluster::gossip::release::Release;
-use crate::cluster::gossip::reports::MemberReports;
-use crate::cluster::inbox::{GossipInbox, ReceivedGossip};
-use crate::cluster::membership::{ClaimRefusal, Membership, Observed, OperatorDecision};
-use crate::cluster::peer_registry::PeerRegistry;
-use crate::cluster::publish::{Consumers, publish};
-use crate::cluster::resolver::Resolver;
-use crate::cluster::seeds::environment;
-use crate::config::{Config, Seed};
-use crate::connection::access::PeerAccess;
-use crate::connection::peer_status::{PeerStatus, lock};
-use crate::connection::peers::member;
-use crate::control::write_pause::Place;
-use crate::control::{Change, Control, MissingData, NodeState};
+use crate::config::{Config, advertise};
 use crate::event_loop::{ControlMessage, Mailbox};
-use crate::log::shown;
-use crate::moment::{Clock, epoch_millis};
-use crate::ring::hash::HashTag;
-use crate::ring::topology::{NODES_MAX, Node};
-use crate::ring::{PeerId, Topology};
-use crate::stats::render::{Section, Sections};
-use crate::stats::{Stat, Stats};
-use crate::tls::peers::PeerTls;
 
 /// How long workers may take to change to another topology, until it is published again.
 const WORKERS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -130,7 +130,7 @@ impl Cluster {
         if state_file::path(&self.config, ring_file::PREFIX).is_some_and(|path| !path.exists()) {
             membership.doubt_own_place();
         }
-        runtime.spawn(identity::keep_saved(self.config.clone(), self.control.verifier.clone()));
+        runtime.spawn(identity::keep_saved(self.config.clone(), self.control.members.verifier.clone()));
         runtime.spawn(self.clone().run(membership, list, receiver, received));
         seed_lists
     }
@@ -150,7 +150,7 @@ impl Cluster {
         let mut tick = tokio::time::interval(TICK);
         let state_changes = self.notified_of(|change| matches!(change, Change::State(_)));
         let weak = Arc::downgrade(&self);
-        self.control.listen(move |change| {
+        self.control.changes.listen(move |change| {
             if let (Change::CatchesUp(place), Some(cluster)) = (change, weak.upgrade()) {
                 cluster.note_catching_up(place);
             }
@@ -246,7 +246,7 @@ impl Cluster {
             // Before the new topology is used or announced: a node must not be read before it has its new keys.
             let gains = gaining.contains(&PeerId::SELF);
             if gains {
-                self.control.lack(MissingData::Keys);
+                self.control.replication.lack(MissingData::Keys);
             }
             if is_decided {
                 gossip.announce_to_all(&membership);
@@ -270,7 +270,7 @@ impl Cluster {
             if is_changed && publish(&*self, &topology).await {
                 if gains {
                     tracing::info!("this node owns more keys now: they are copied from other racks before it is read");
-                    self.control.fetch_gained();
+                    self.control.replication.fetch_gained();
                 }
                 in_use = topology.epoch();
                 gossip.has_news(&membership);
@@ -343,7 +343,7 @@ impl Cluster {
             decisions.into_iter().filter_map(|one| membership.decide(one, epoch_seconds(), self).err()).collect();
         let own = membership.topology().own();
         if own.tokens != before.own().tokens {
-            let text = advertise::tokens(own);
+            let text = list::tokens(own);
             tracing::warn!("this node has the tokens {text} now: write `tokens: '{text}'` into its configuration");
         }
         refusals
@@ -381,7 +381,7 @@ impl Cluster {
     }
 
     pub fn own_release(&self) -> Release {
-        Release::own([self.has_redis, self.control.read_repairs(), self.tls.is_some()])
+        Release::own([self.has_redis, self.control.switches.read_repairs(), self.tls.is_some()])
     }
 
     /// Lets nodes connect that are no members now, but may come back.
@@ -417,7 +417,7 @@ impl Cluster {
 
     /// From now on every write reaches the node for which writes are paused: its state is known, and a link to it works.
     fn learn(&self, node: &Node, peer: &PeerStatus) {
-        if let Some(place) = self.control.write_pause().awaited()
+        if let Some(place) = self.control.replication.write_pause.awaited()
             && is_at(node, &place)
             && peer.is_up()
             && peer.access(true) != PeerAccess::Refuses
@@ -426,7 +426,7 @@ impl Cluster {
             peer.set_behind(false);
             // Clients that wait at the leader may have another one now.
             self.workers.iter().for_each(|worker| worker.send(ControlMessage::State));
-            self.control.write_pause().learned(&place);
+            self.control.replication.write_pause.learned(&place);
         }
     }
 
@@ -434,7 +434,7 @@ impl Cluster {
     fn notified_of(&self, is_meant: impl Fn(&Change) -> bool + Send + Sync + 'static) -> Arc<Notify> {
         let notify = Arc::new(Notify::new());
         let notified = notify.clone();
-        self.control.listen(move |change| {
+        self.control.changes.listen(move |change| {
             if is_meant(change) {
                 notify.notify_one();
             }
@@ -459,7 +459,7 @@ impl Cluster {
     }
 
     fn show(&self) {
-        self.control.set_cluster(members::view(&self.config, &self.shown(), &self.resolver));
+        self.control.members.set_cluster(members::view(&self.config, &self.shown(), &self.resolver));
     }
 }
 
@@ -493,11 +493,11 @@ impl Sections for Cluster {
     fn sections(&self) -> Vec<Section> {
         let mut section = Section::new("membership");
         section.gauge("state", "1 for the state of this node", 1);
-        section.labelled("state", self.control.state().name());
+        section.labelled("state", self.control.node.state().name());
         let unconfirmed = self.news.unconfirmed.load(Ordering::Relaxed) as u64;
         section.gauge("unconfirmed", "nodes that others name, and that have no range yet", unconfirmed);
         let mut refusals = BTreeMap::new();
-        for refusal in self.control.verifier.refusals(self.clock.now()) {
+        for refusal in self.control.members.verifier.refusals(self.clock.now()) {
             refusals.entry(refusal.address).or_insert(refusal.mismatch);
         }
         if !refusals.is_empty() {

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::protocol::{self, Protocol};
-use crate::stats::render::{Section, Sections};
-use crate::stats::{COMMANDS_MAX, Registry};
+use dynomite_base::stats::render::{Section, Sections};
+use dynomite_base::stats::{COMMANDS_MAX, Registry};
+use dynomite_protocol::{self as protocol, Protocol};
 
 const _: () = assert!(protocol::resp::commands::COMMANDS.len() <= COMMANDS_MAX);
 
@@ -33,9 +33,10 @@ impl Sections for CommandCounts {
 
 #[cfg(test)]
 mod tests {
+    use dynomite_base::stats::render::StatValue;
+    use dynomite_protocol::{memcache, resp};
+
     use super::*;
-    use crate::protocol::{memcache, resp};
-    use crate::stats::render::StatValue;
 
     #[track_caller]
     fn check(protocol: Protocol, asked: &[u16], expected: &[(&str, u64)]) {

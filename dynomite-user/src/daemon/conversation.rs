@@ -4,49 +4,47 @@ use std::io;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
+use dynomite_base::address::ConfiguredAddress;
+use dynomite_replication::conversation::{Conversation, Duplex, greet_node};
+use dynomite_tls::{self as tls, Connector as _};
 use rustls::StreamOwned;
 
-use crate::config::{Config, ConfiguredAddress, DatastoreTlsOptions};
-use crate::connection::conversation::greet_node;
-pub use crate::connection::conversation::{Conversation, Duplex};
+use crate::config::{Config, DatastoreTlsOptions};
 use crate::daemon::peer_call::{Callee, connect};
 use crate::daemon::workers::greeting;
-use crate::tls::{self, Connector as _};
 
 /// For each read and write. A datastore that has much to do may take its time.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Conversation {
-    /// Connects to this node's datastore, or to another one that wants the same login.
-    pub fn with_datastore(config: &Config, address: &ConfiguredAddress) -> io::Result<Conversation> {
-        let stream: Box<dyn Duplex> = match address {
-            ConfiguredAddress::Tcp(address) => {
-                let stream = connect(&address.resolve()?, TIMEOUT)?;
-                match config.has_datastore_tls() {
-                    false => Box::new(stream),
-                    true => {
-                        let DatastoreTlsOptions { files, server_name } = &config.datastore_tls;
-                        let name = server_name.as_ref().unwrap_or(&address.host);
-                        let tls = tls::datastore::DatastoreTls::new(files.clone(), name).map_err(io::Error::other)?;
-                        Box::new(StreamOwned::new(tls.connect().map_err(io::Error::other)?, stream))
-                    }
+/// Connects to this node's datastore, or to another one that wants the same login.
+pub fn with_datastore(config: &Config, address: &ConfiguredAddress) -> io::Result<Conversation> {
+    let stream: Box<dyn Duplex> = match address {
+        ConfiguredAddress::Tcp(address) => {
+            let stream = connect(&address.resolve()?, TIMEOUT)?;
+            match config.has_datastore_tls() {
+                false => Box::new(stream),
+                true => {
+                    let DatastoreTlsOptions { files, server_name } = &config.datastore_tls;
+                    let name = server_name.as_ref().unwrap_or(&address.host);
+                    let tls = tls::datastore::DatastoreTls::new(files.clone(), name).map_err(io::Error::other)?;
+                    Box::new(StreamOwned::new(tls.connect().map_err(io::Error::other)?, stream))
                 }
             }
-            ConfiguredAddress::Unix(path) => {
-                let stream = UnixStream::connect(path)?;
-                stream.set_read_timeout(Some(TIMEOUT))?;
-                stream.set_write_timeout(Some(TIMEOUT))?;
-                Box::new(stream)
-            }
-        };
-        let mut conversation = Conversation::of_datastore(stream, config.protocol);
-        greeting(config).iter().try_for_each(|frame| conversation.greet(frame))?;
-        Ok(conversation)
-    }
+        }
+        ConfiguredAddress::Unix(path) => {
+            let stream = UnixStream::connect(path)?;
+            stream.set_read_timeout(Some(TIMEOUT))?;
+            stream.set_write_timeout(Some(TIMEOUT))?;
+            Box::new(stream)
+        }
+    };
+    let mut conversation = Conversation::of_datastore(stream, config.protocol);
+    greeting(config).iter().try_for_each(|frame| conversation.greet(frame))?;
+    Ok(conversation)
+}
 
-    pub fn with_node(callee: &Callee, is_near: bool) -> io::Result<Conversation> {
-        let (stream, codec) =
-            callee.call(TIMEOUT, |stream| greet_node(stream, callee.protocol, is_near, &callee.handshake))?;
-        Ok(Conversation::of_node(stream, codec))
-    }
+pub fn with_node(callee: &Callee, is_near: bool) -> io::Result<Conversation> {
+    let (stream, codec) =
+        callee.call(TIMEOUT, |stream| greet_node(stream, callee.protocol, is_near, &callee.handshake))?;
+    Ok(Conversation::of_node(stream, codec))
 }

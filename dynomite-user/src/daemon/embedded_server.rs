@@ -5,20 +5,20 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use dynomite_base::moment::epoch_millis;
+use dynomite_embedded::memcache;
+use dynomite_embedded::redis::{AfterCommand, SessionId, Sessions, Store, scripts};
+use dynomite_protocol::Protocol;
+use dynomite_protocol::codec::Decoder;
+use dynomite_protocol::request::{Decoded, Limits, Request};
+use dynomite_protocol::resp::resp3::{self, Shape};
+use dynomite_protocol::resp::scan::ReplyScanner;
+use dynomite_proxy::connection::buffer::{Inbox, Outbox, Pool};
 use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Token};
 use slab::Slab;
 
-use crate::connection::buffer::{Inbox, Outbox, Pool};
-use crate::embedded::memcache;
-use crate::embedded::redis::{AfterCommand, SessionId, Sessions, Store, scripts};
-use crate::moment::epoch_millis;
 use crate::net::stream::Stream;
-use crate::protocol::Protocol;
-use crate::protocol::codec::Decoder;
-use crate::protocol::request::{Decoded, Limits, Request};
-use crate::protocol::resp::resp3::{self, Shape};
-use crate::protocol::resp::scan::ReplyScanner;
 
 const LISTENER: Token = Token(usize::MAX);
 const EVENTS: usize = 256;
@@ -297,7 +297,9 @@ impl ProtocolState {
         out.extend_from_slice(&bytes[..head]);
         let mut rest = &bytes[head..];
         for shape in shapes {
-            let crate::protocol::reply::Scanned::Reply { len, .. } = ReplyScanner::default().scan(rest) else { break };
+            let dynomite_protocol::reply::Scanned::Reply { len, .. } = ReplyScanner::default().scan(rest) else {
+                break;
+            };
             resp3::convert(shape, &rest[..len], out);
             rest = &rest[len..];
         }

@@ -5,18 +5,20 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dynomite_base::moment::{Moment, epoch_millis};
+use dynomite_base::stats::Stats;
 use dynomite_common::token::Token;
+use dynomite_replication::conversation::Conversation;
+use dynomite_replication::environment::{Environment, HealingSettings};
+use dynomite_ring::topology::Node;
+use dynomite_ring::{NodeState, PeerId, Topology};
+use dynomite_state::ReplicationState;
+use dynomite_state::peer_status::PeerView;
 
 use super::cluster::Cluster;
-use super::conversation::Conversation;
 use super::peer_call::Callee;
 use crate::admin::Ring;
-use crate::cluster::environment::{Environment, HealingSettings, PeerView};
-use crate::control::{Control, NodeState};
-use crate::moment::{Moment, epoch_millis};
-use crate::ring::topology::Node;
-use crate::ring::{PeerId, Topology};
-use crate::stats::Stats;
+use crate::daemon::conversation;
 
 /// Nodes that are called at the same time.
 const CALLS_MAX: usize = 64;
@@ -28,8 +30,8 @@ fn knows_hints(node: &mut Conversation) -> Option<bool> {
 }
 
 impl Environment for Cluster {
-    fn control(&self) -> &Control {
-        &self.control
+    fn shared(&self) -> &ReplicationState {
+        &self.control.replication
     }
 
     fn stats(&self) -> &Stats {
@@ -64,8 +66,8 @@ impl Environment for Cluster {
     }
 
     fn datastore(&self) -> io::Result<Conversation> {
-        let own = Conversation::with_datastore(&self.config, &self.config.datastore.address)?;
-        Ok(own.counting(&self.control))
+        let own = conversation::with_datastore(&self.config, &self.config.datastore.address)?;
+        Ok(own.counting(self.control.requests.versions()))
     }
 
     fn nodes(&self, nodes: &[(PeerId, &Node)]) -> Vec<io::Result<Conversation>> {
@@ -76,7 +78,7 @@ impl Environment for Cluster {
                     let (callee, is_near) = (Callee::new(self, Node::clone(node)), topology.is_near(*id));
                     let peer = self.peer_registry.find(&node.host, node.port).filter(|_| self.has_redis);
                     scope.spawn(move || {
-                        let mut conversation = Conversation::with_node(&callee, is_near)?;
+                        let mut conversation = conversation::with_node(&callee, is_near)?;
                         if let Some(peer) = peer.filter(|_| !conversation.is_c()) {
                             peer.learn_knows_hints(|| knows_hints(&mut conversation));
                         }

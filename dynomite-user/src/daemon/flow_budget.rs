@@ -6,10 +6,11 @@ use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use crate::always;
+use dynomite_base::always;
+use dynomite_fastpath::DescriptorLimit;
+use dynomite_protocol::Protocol;
+
 use crate::config::Config;
-use crate::kernel::DescriptorLimit;
-use crate::protocol::Protocol;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FlowBudget {

@@ -13,28 +13,27 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dynomite_base::lock;
+use dynomite_base::moment::{Clock, Moment};
+use dynomite_base::stats::Stat;
+use dynomite_cluster::gossip::discovery::{Discovery, MemberList, RingKnowledge};
+use dynomite_cluster::gossip::gaining::Gaining;
+use dynomite_cluster::gossip::newcomers::Newcomers;
+use dynomite_cluster::gossip::rounds::{Round, Rounds};
+use dynomite_cluster::gossip::text::{GossipEntry, GossipFormat, parse, write};
+use dynomite_cluster::membership::{Announcement, ClaimRefusal, Membership, entry};
+use dynomite_protocol::peer::{Message, encode};
+use dynomite_ring::topology::Node;
+use dynomite_ring::{NodeState, PeerId};
+use dynomite_state::identity::{Handshake, LinkPurpose};
+use dynomite_state::inbox::{GossipKind, ReceivedGossip};
 use tokio::task::JoinSet;
 
 use self::exchange::{GossipRequest, talk};
 use super::cluster::{Cluster, epoch_seconds, is_at as is_at_place};
-use super::conversation::Conversation;
 use super::members;
 use super::peer_call::Callee;
-use crate::cluster::gossip::discovery::{Discovery, MemberList, RingKnowledge};
-use crate::cluster::gossip::gaining::Gaining;
-use crate::cluster::gossip::newcomers::Newcomers;
-use crate::cluster::gossip::rounds::{Round, Rounds};
-use crate::cluster::gossip::text::{GossipEntry, GossipFormat, parse, write};
-use crate::cluster::identity::{Handshake, LinkPurpose};
-use crate::cluster::inbox::{GossipKind, ReceivedGossip};
-use crate::cluster::membership::{Announcement, ClaimRefusal, Membership, entry};
-use crate::connection::peer_status::lock;
-use crate::control::NodeState;
-use crate::moment::{Clock, Moment};
-use crate::protocol::peer::{Message, encode};
-use crate::ring::PeerId;
-use crate::ring::topology::Node;
-use crate::stats::Stat;
+use crate::daemon::conversation;
 
 /// A node that has not replied after this time is C Dynomite, which never does.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -149,7 +148,9 @@ impl Gossip {
 
     /// A node takes writes from now on, and others wait until this one knows that.
     pub fn ask_awaited(&mut self, membership: &Membership) {
-        let Some(place) = self.cluster.control.write_pause().awaited().filter(|_| self.cluster.inbox.is_some()) else {
+        let Some(place) =
+            self.cluster.control.replication.write_pause.awaited().filter(|_| self.cluster.inbox.is_some())
+        else {
             return;
         };
         let joining = membership.topology().nodes().skip(1).find(|(_, node)| is_at_place(node, &place));
@@ -218,7 +219,7 @@ impl Gossip {
     }
 
     fn own_entry(&mut self, membership: &Membership) -> GossipEntry {
-        let state = self.cluster.control.state();
+        let state = self.cluster.control.node.state();
         // Two states within one second need different stamps.
         let next = self.said.0 + u64::from(self.said.1 != state);
         self.said = (epoch_seconds().max(next), state);
@@ -282,7 +283,7 @@ impl Gossip {
                 callee.call(REPLY_TIMEOUT, |stream| talk(stream, &request, &handshake)).map(|(_, table)| table);
             let answer = match answer {
                 // Any server may be silent. A C node answers a request.
-                Ok(None) if is_claimed => Conversation::with_node(&callee, request.is_near).map(|_| None),
+                Ok(None) if is_claimed => conversation::with_node(&callee, request.is_near).map(|_| None),
                 answer => answer,
             };
             Exchanged { address, contact, answer }

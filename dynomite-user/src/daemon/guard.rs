@@ -7,21 +7,22 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use dynomite_base::address::ConfiguredAddress;
+use dynomite_base::stats::render::Section;
+use dynomite_base::{always, lock};
+use dynomite_cluster::resolver::Resolver;
 use dynomite_common::guard::Mode;
+use dynomite_fastpath::guard::{Guard, NotAttached, XdpMode};
+use dynomite_fastpath::probe::{self, Off};
+use dynomite_fastpath::program_log::ProgramLog;
+use dynomite_fastpath::selftest::Trial;
+use dynomite_ring::Topology;
 use serde_json::json;
 
-use crate::always;
-use crate::cluster::resolver::Resolver;
-use crate::config::{Config, ConfiguredAddress, GuardMode, Xdp};
-use crate::kernel::guard::{Guard, NotAttached, XdpMode};
-use crate::kernel::probe::{self, Off};
-use crate::kernel::program_log::ProgramLog;
-use crate::kernel::selftest::Trial;
-use crate::ring::Topology;
-use crate::stats::render::Section;
+use crate::config::{Config, GuardMode, Xdp};
 
 /// Interval for checking the interfaces. An interface that is removed and added again has lost the guard.
 const WATCH_PERIOD: Duration = Duration::from_secs(1);
@@ -164,7 +165,7 @@ impl GuardMonitor {
     }
 
     pub fn take_log(&self) -> Option<ProgramLog> {
-        self.words.lock().unwrap_or_else(PoisonError::into_inner).take()
+        lock(&self.words).take()
     }
 
     pub fn trials(&self) -> &[Trial] {
@@ -223,7 +224,7 @@ impl GuardMonitor {
     }
 
     fn interfaces(&self) -> MutexGuard<'_, Vec<Interface>> {
-        self.interfaces.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.interfaces)
     }
 
     pub fn set_topology(&self, topology: &Topology) {
@@ -247,7 +248,7 @@ impl GuardMonitor {
     }
 
     fn members(&self) -> MutexGuard<'_, MemberAddresses> {
-        self.members.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.members)
     }
 
     pub fn describe(&self) -> serde_json::Value {
@@ -280,7 +281,7 @@ impl GuardMonitor {
         }
         let Ok(guard) = &self.guard else { return };
         let counts = guard.counts();
-        let mut all = |name, help, value: fn(&crate::kernel::guard::PacketCount) -> u64| {
+        let mut all = |name, help, value: fn(&dynomite_fastpath::guard::PacketCount) -> u64| {
             for count in &counts {
                 section.counter(name, help, value(count));
                 section.labelled("interface", &count.interface);
@@ -333,7 +334,7 @@ fn prepared(config: &Config) -> Result<(Guard, Vec<Trial>), Off> {
     guard
         .set_rules(listeners, config.kernel.guard_syn_rate)
         .and_then(|()| guard.set_mode(mode))
-        .map_err(|error| Off::Load(crate::kernel::LoadError::NotMapped(error)))?;
+        .map_err(|error| Off::Load(dynomite_fastpath::LoadError::NotMapped(error)))?;
     Ok((guard, trials))
 }
 

@@ -4,11 +4,12 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dynomite_protocol::Protocol;
+use dynomite_state::Control;
+use dynomite_state::hot_cache::{HotCacheSettings, SharedHotCache, Versions};
+
 use super::RunOptions;
 use crate::config::{Config, HotKeysMode};
-use crate::control::Control;
-use crate::hot_cache::{HotCacheSettings, SharedHotCache, Versions};
-use crate::protocol::Protocol;
 
 /// `None`: nothing is kept in memory.
 pub fn shared(config: &Config, workers: usize, options: &RunOptions) -> Option<SharedHotCache> {
@@ -30,13 +31,13 @@ pub async fn wait_for_replaced(control: Arc<Control>, handover_time: Duration) {
     const LOOK_AGAIN: Duration = Duration::from_secs(1);
     /// Until then this process has taken over, or never will.
     const START_TIMEOUT: Duration = Duration::from_secs(120);
-    let Some(versions) = control.versions() else { return };
+    let Some(versions) = control.requests.versions() else { return };
     versions.begin_rest();
     let mut waited = Duration::ZERO;
     loop {
         tokio::time::sleep(LOOK_AGAIN).await;
         waited += LOOK_AGAIN;
-        let has_others = !control.predecessors().are_known() || control.predecessors().clients() > 0;
+        let has_others = !control.node.predecessors.are_known() || control.node.predecessors.clients() > 0;
         if !has_others || waited > handover_time + START_TIMEOUT {
             break;
         }

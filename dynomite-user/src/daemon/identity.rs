@@ -5,17 +5,16 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
+use dynomite_base::moment::{epoch_micros, epoch_millis};
+use dynomite_cluster::seeds::environment;
+use dynomite_protocol::Protocol;
+use dynomite_state::identity::Verifier;
+use dynomite_state::identity::cluster_id::ClusterId;
+use dynomite_state::identity::hello::NodeProfile;
 use tokio::sync::Notify;
 
 use super::state_file;
-use crate::cluster::advertise;
-use crate::cluster::identity::Verifier;
-use crate::cluster::identity::cluster_id::ClusterId;
-use crate::cluster::identity::hello::NodeProfile;
-use crate::cluster::seeds::environment;
-use crate::config::Config;
-use crate::moment::{epoch_micros, epoch_millis};
-use crate::protocol::Protocol;
+use crate::config::{Config, advertise};
 
 const PREFIX: &str = "identity";
 

@@ -6,16 +6,17 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dynomite_base::address::{ConfiguredAddress, HostPort};
+use dynomite_cluster::gossip::text::GossipEntry;
+use dynomite_cluster::membership::Announcement;
+use dynomite_cluster::resolver::Resolver;
+use dynomite_cluster::seeds::seed::Seed;
+use dynomite_cluster::seeds::{environment, list};
+use dynomite_ring::topology::{Node, Topology};
+use dynomite_state::{ClusterView, Control, NodeView};
 use tokio::sync::oneshot;
 
-use crate::cluster::advertise;
-use crate::cluster::gossip::text::GossipEntry;
-use crate::cluster::membership::Announcement;
-use crate::cluster::resolver::Resolver;
-use crate::cluster::seeds::environment;
-use crate::config::{Config, ConfiguredAddress, HostPort, Problem, Seed};
-use crate::control::{ClusterView, Control, NodeView};
-use crate::ring::topology::{Node, Topology};
+use crate::config::{Config, Problem, advertise};
 
 /// Returns the cluster as described in the configuration.
 pub fn topology(config: &Config) -> Result<Topology, Vec<Problem>> {
@@ -84,7 +85,7 @@ pub async fn until_known(first: oneshot::Receiver<Vec<Seed>>, config: Config, co
             || !seed.tokens.iter().any(|token| config.tokens.contains(token))
     });
     loop {
-        let view = control.cluster();
+        let view = control.members.cluster();
         let nodes = || view.datacenters.iter().flat_map(|datacenter| &datacenter.racks).flat_map(|rack| &rack.nodes);
         missing.retain(|seed| !nodes().any(|node| node.host == seed.host && node.port == seed.port));
         if missing.is_empty() {
@@ -144,9 +145,9 @@ pub fn view(config: &Config, topology: &Topology, resolver: &Resolver) -> Cluste
         };
         view.add(&peer.datacenter, &peer.rack, node);
     }
-    let peers = topology.nodes().skip(1).map(|(_, peer)| advertise::entry(&peer.host, peer.port, peer));
+    let peers = topology.nodes().skip(1).map(|(_, peer)| list::entry(&peer.host, peer.port, peer));
     let own = advertise::address(config, &environment);
-    view.entries = std::iter::once(advertise::entry(&own.host, own.port, topology.own())).chain(peers).collect();
+    view.entries = std::iter::once(list::entry(&own.host, own.port, topology.own())).chain(peers).collect();
     view
 }
 
@@ -166,7 +167,7 @@ fn own_view(config: &Config, own: &Node) -> NodeView {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Secure, check, value};
+    use crate::config::{Secure, check};
 
     const FILE: &str = "p:\n  listen: 127.0.0.1:8102\n  dyn_listen: 127.0.0.1:8101\n  tokens: 7,9\n  datacenter: d1\n  \
                         rack: r1\n  servers: 127.0.0.1:22122:1\n  dyn_seeds:\n  \
@@ -202,7 +203,10 @@ mod tests {
     fn seeds_of_a_provider_are_added_unless_they_contradict_the_file() {
         let check_hosts = |entries: &[&str], wanted: &[&str]| {
             let mut config = check(FILE).expect("valid").config;
-            add_seeds(&mut config, entries.iter().map(|entry| value::seed(entry).expect("a seed")).collect());
+            add_seeds(
+                &mut config,
+                entries.iter().map(|entry| dynomite_cluster::seeds::seed::seed(entry).expect("a seed")).collect(),
+            );
             assert_eq!(config.seeds.iter().map(|seed| seed.host.as_str()).collect::<Vec<_>>(), wanted, "{entries:?}");
         };
         let (own, known, new) = ("n:8101:r1:d1:7", "127.0.0.3:8101:r1:d2:6", "127.0.0.4:8101:r1:d2:8");

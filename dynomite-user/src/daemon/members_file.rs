@@ -3,11 +3,12 @@
 
 use std::path::PathBuf;
 
+use dynomite_cluster::seeds::list;
+use dynomite_cluster::seeds::seed::Seed;
+use dynomite_ring::Topology;
+
 use super::{members, state_file};
-use crate::cluster::advertise;
-use crate::cluster::seeds::list;
-use crate::config::{Config, Seed};
-use crate::ring::Topology;
+use crate::config::Config;
 
 pub struct MembersFile {
     path: PathBuf,
@@ -48,7 +49,7 @@ impl MembersFile {
 
     pub fn save(&self, topology: &Topology) {
         let learned = topology.nodes().filter(|(_, node)| self.configured.find(&node.host, node.port).is_none());
-        let text: String = learned.map(|(_, node)| advertise::entry(&node.host, node.port, node) + "\n").collect();
+        let text: String = learned.map(|(_, node)| list::entry(&node.host, node.port, node) + "\n").collect();
         if let Err(error) = state_file::save(&self.path, &text) {
             tracing::warn!("the members are not saved in {}: {error}", self.path.display());
         }

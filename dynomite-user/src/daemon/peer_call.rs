@@ -5,17 +5,17 @@ use std::io;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
+use dynomite_base::address::Address;
+use dynomite_protocol::Protocol;
+use dynomite_proxy::connection::peers::member;
+pub use dynomite_replication::conversation::Duplex;
+use dynomite_ring::topology::Node;
+use dynomite_state::identity::{Handshake, LinkPurpose, Mismatch};
+use dynomite_tls::Connector;
+use dynomite_tls::peers::ToMember;
 use rustls::StreamOwned;
 
 use super::cluster::Cluster;
-use crate::cluster::identity::{Handshake, LinkPurpose, Mismatch};
-pub use crate::connection::conversation::Duplex;
-use crate::connection::peers::member;
-use crate::net::stream::Address;
-use crate::protocol::Protocol;
-use crate::ring::topology::Node;
-use crate::tls::Connector;
-use crate::tls::peers::ToMember;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -37,7 +37,7 @@ impl Callee {
         let tls = cluster.tls.clone().filter(|tls| node.secured && tls.connects());
         let tls = tls.map(|tls| ToMember { tls, member: member(&node) });
         let (verifier, topology, now) =
-            (cluster.control.verifier.clone(), cluster.shown().clone(), cluster.clock.now());
+            (cluster.control.members.verifier.clone(), cluster.shown().clone(), cluster.clock.now());
         let handshake = Handshake { verifier, topology, callee: node, purpose: LinkPurpose::Requests, now };
         Callee { handshake, protocol: cluster.config.protocol, known, tls }
     }

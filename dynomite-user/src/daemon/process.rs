@@ -6,6 +6,11 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use dynomite_base::always;
+use dynomite_base::log::Log;
+use dynomite_base::moment::Clock;
+use dynomite_ring::NodeState;
+use dynomite_state::Control;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::sync::{mpsc, oneshot};
@@ -19,10 +24,6 @@ use super::reload::Reloader;
 use super::signals::Signals;
 use super::workers::Workers;
 use crate::admin::Service as _;
-use crate::always;
-use crate::control::{Control, NodeState};
-use crate::log::Log;
-use crate::moment::Clock;
 
 /// Orders that wait for the control thread.
 const ORDERS_MAX: usize = 16;
@@ -94,7 +95,7 @@ impl Process {
                 ProcessRequest::Drain => return ExitCause::Stopped,
                 ProcessRequest::Reload => self.reload(),
                 ProcessRequest::Restart(answer) => {
-                    let versions = self.control.versions();
+                    let versions = self.control.requests.versions();
                     // Writes through the new process are not seen here.
                     versions.iter().for_each(|versions| versions.begin_rest());
                     let (replaced, is_stopped) = self.restart(running).await;
@@ -133,20 +134,20 @@ impl Process {
 
     /// The flag is true if the node was asked to stop meanwhile.
     async fn restart(&mut self, running: &Workers) -> (Result<Successor, String>, bool) {
-        let state = self.control.state();
+        let state = self.control.node.state();
         if self.has_embedded_datastore {
             return (Err("the data of the embedded datastore would be lost".to_owned()), false);
         }
         if state != NodeState::Normal {
             return (Err(format!("its state is {state}, and a new process would begin in the state NORMAL")), false);
         }
-        if self.control.client_pause().is_on() {
+        if self.control.clients.client_pause().is_on() {
             return (Err("clients are paused (CLIENT PAUSE)".to_owned()), false);
         }
         if self.control.fence.has_transfer() {
             return (Err("keys are being moved between nodes".to_owned()), false);
         }
-        if let Some(job) = self.control.jobs().unfinished() {
+        if let Some(job) = self.control.replication.jobs.unfinished() {
             return (Err(format!("job {} ({}) would be lost: wait, or cancel it", job.id, job.name)), false);
         }
         always!("restarting: another process takes over the listening sockets");
@@ -208,7 +209,7 @@ impl Process {
     /// more clients. A second order ends this.
     pub async fn linger(&mut self) {
         let drain_time = self.service.as_ref().map_or(Duration::ZERO, |service| service.config().drain_time);
-        self.control.announce_stop();
+        self.control.node.announce_stop();
         self.notifier.send("STOPPING=1");
         if !drain_time.is_zero() {
             always!("serving on for {} s", drain_time.as_secs());
@@ -223,7 +224,7 @@ impl Process {
         saver: Option<JoinHandle<()>>,
     ) -> std::io::Result<Arc<Replaced>> {
         let handover_time = self.service.as_ref().map_or(Duration::ZERO, |service| service.config().handover_time);
-        let (clients, seconds) = (self.control.clients(), handover_time.as_secs());
+        let (clients, seconds) = (self.control.clients.count(), handover_time.as_secs());
         always!(
             "process {pid} has taken over; this one serves its {clients} clients until they leave, for {seconds} s at most"
         );
@@ -233,7 +234,7 @@ impl Process {
         }
         let control = self.control.clone();
         let have_left = async {
-            while control.clients() > 0 {
+            while control.clients.count() > 0 {
                 tokio::time::sleep(LOOK_AGAIN).await;
             }
         };

@@ -1,8 +1,14 @@
 //! Changes the configuration while the node runs: SIGHUP, `dynomite admin reload`, `dynomite admin config`, CONFIG SET.
 //! Owns: what is in use, and how a change reaches the parts that use it. The options table says what can be changed.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use dynomite_base::lock;
+use dynomite_base::log::{LineFormat, Log};
+use dynomite_cluster::seeds::seed::Seed;
+use dynomite_state::Control;
+use dynomite_state::settings::{Difference, Setting, differences};
+use dynomite_tls::operators::OperatorTls;
 use tokio::sync::oneshot;
 
 use super::cluster::{Cluster, SeedLists};
@@ -10,12 +16,8 @@ use super::members;
 use super::process::{ProcessRequest, ProcessRequests};
 use super::workers::SettingsSource;
 use crate::admin::{AccessControl, AccessRules, Authority, LegacyChanges, Names, Service};
-use crate::config::{Config, LoadedConfig, LogFormat, Seed, StatsLegacy};
-use crate::control::Control;
-use crate::control::settings::{Difference, Setting, differences};
+use crate::config::{Config, LoadedConfig, LogFormat, StatsLegacy};
 use crate::event_loop::{ControlMessage, Mailbox};
-use crate::log::{LineFormat, Log};
-use crate::tls::operators::OperatorTls;
 
 /// Reads the file and the command line again. Returns every problem, with its place in the file.
 pub type ConfigLoader = Arc<dyn Fn() -> (LoadedConfig, Vec<String>) + Send + Sync>;
@@ -43,7 +45,7 @@ pub struct InUse {
 
 impl Reloader {
     fn lock(&self) -> MutexGuard<'_, InUse> {
-        self.in_use.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.in_use)
     }
 
     /// Returns the configuration in use.
@@ -55,16 +57,16 @@ impl Reloader {
     fn apply(&self, config: &Config, changed: &[&str]) {
         let has = |name: &str| changed.contains(&name);
         if has("read_consistency") {
-            self.control.set_read_consistency(config.read_consistency);
+            self.control.switches.set_read_consistency(config.read_consistency);
         }
         if has("write_consistency") {
-            self.control.set_write_consistency(config.write_consistency);
+            self.control.switches.set_write_consistency(config.write_consistency);
         }
         if has("read_repairs_enabled") {
-            self.control.set_read_repairs(config.read_repairs_enabled);
+            self.control.switches.set_read_repairs(config.read_repairs_enabled);
         }
         self.log.set_format(log_format(config));
-        self.control.failed_logins().set_max(config.wrong_passwords_max);
+        self.control.accounts.failed_logins().set_max(config.wrong_passwords_max);
         self.access.set(rules(config, &self.host_name, self.stats_tls.clone()));
         let settings = self.source.settings(config);
         self.workers.iter().for_each(|worker| worker.send(ControlMessage::Settings(Box::new(settings.clone()))));
@@ -114,17 +116,17 @@ impl Service for Reloader {
         let is_listed =
             |seed: &Seed| in_use.config.seeds.iter().any(|other| (&other.host, other.port) == (&seed.host, seed.port));
         let unlisted = seeds_before.into_iter().filter(|seed| !is_listed(seed));
-        self.cluster.unlisted.lock().unwrap_or_else(PoisonError::into_inner).extend(unlisted);
-        let mut shown = self.control.settings();
+        lock(&self.cluster.unlisted).extend(unlisted);
+        let mut shown = self.control.switches.settings();
         for ((known, shown), new) in in_use.file.iter_mut().zip(&mut shown).zip(file) {
             if live.contains(&new.name.as_str()) {
                 (*known, *shown) = (new.clone(), new);
             }
         }
         self.apply(&in_use.config, &live);
-        self.control.set_settings(shown);
+        self.control.switches.set_settings(shown);
         if in_use.config.acl_file.is_some()
-            && let Err(why) = self.control.reload_users()
+            && let Err(why) = self.control.accounts.reload_users()
         {
             tracing::error!("reload: acl_file: {why}; the users stay as they were");
         }
@@ -141,7 +143,7 @@ impl Service for Reloader {
         let set = options.iter().map(|(name, value)| config.set_live(name, value).map(|value| (name.as_str(), value)));
         let options = set.collect::<Result<Vec<(&str, String)>, String>>()?;
         in_use.config = config;
-        let mut shown = self.control.settings();
+        let mut shown = self.control.switches.settings();
         for (name, value) in &options {
             if let Some(setting) = shown.iter_mut().find(|setting| setting.name == *name) {
                 let before = setting.clone();
@@ -151,7 +153,7 @@ impl Service for Reloader {
         }
         let names: Vec<&str> = options.iter().map(|(name, _)| *name).collect();
         self.apply(&in_use.config, &names);
-        self.control.set_settings(shown);
+        self.control.switches.set_settings(shown);
         Ok(())
     }
 

@@ -3,15 +3,14 @@
 
 use std::collections::BTreeSet;
 
+use dynomite_cluster::seeds::list;
 use dynomite_common::token::Token;
+use dynomite_ring::Topology;
+use dynomite_ring::token::tokens_of;
+use dynomite_ring::topology::Node;
 
 use super::{members, state_file};
-use crate::cluster::advertise;
-use crate::cluster::seeds::list;
 use crate::config::Config;
-use crate::config::value::tokens_of;
-use crate::ring::Topology;
-use crate::ring::topology::Node;
 
 pub const PREFIX: &str = "ring";
 
@@ -67,8 +66,8 @@ pub fn save(config: &Config, topology: &Topology, role: Option<RingRole>) {
             let _ = state_file::remove(&path);
             continue;
         };
-        let mut text = format!("# {} {} {}\n", config.dyn_listen.port, role.name(), advertise::tokens(topology.own()));
-        text.extend(topology.nodes().skip(1).map(|(_, node)| advertise::entry(&node.host, node.port, node) + "\n"));
+        let mut text = format!("# {} {} {}\n", config.dyn_listen.port, role.name(), list::tokens(topology.own()));
+        text.extend(topology.nodes().skip(1).map(|(_, node)| list::entry(&node.host, node.port, node) + "\n"));
         if let Err(error) = state_file::save(&path, &text) {
             // An old ring is worse than none.
             let _ = state_file::remove(&path);
@@ -81,10 +80,11 @@ pub fn save(config: &Config, topology: &Topology, role: Option<RingRole>) {
 mod tests {
     use std::fs;
 
+    use dynomite_cluster::membership::Membership;
+    use dynomite_ring::change::fingerprint;
+    use dynomite_ring::topology::sketch;
+
     use super::*;
-    use crate::cluster::membership::Membership;
-    use crate::cluster::transfer::fingerprint;
-    use crate::ring::topology::sketch;
 
     #[test]
     fn the_saved_ring_replaces_that_of_the_configuration_unless_it_is_damaged() {

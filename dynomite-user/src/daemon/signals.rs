@@ -4,13 +4,13 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
 
+use dynomite_base::always;
+use dynomite_base::log::Log;
 use nix::sys::signal::{Signal as Number, kill};
 use nix::unistd::Pid;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::process::ProcessRequest;
-use crate::always;
-use crate::log::Log;
 
 /// Signals are caught from the creation of this value on, and handled in `next`.
 pub struct Signals {

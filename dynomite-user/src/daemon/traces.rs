@@ -5,14 +5,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dynomite_base::http;
+use dynomite_base::stats::Registry;
+use dynomite_base::stats::render::NodeIdentity;
+use dynomite_base::stats::spans::Span;
+use dynomite_protocol::Protocol;
 use serde_json::{Value, json};
 
 use crate::config::value::HttpUrl;
-use crate::http;
-use crate::protocol::Protocol;
-use crate::stats::Registry;
-use crate::stats::render::NodeIdentity;
-use crate::stats::spans::Span;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(5);

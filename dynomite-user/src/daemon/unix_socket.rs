@@ -6,12 +6,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::conversation::Conversation;
-use crate::config::{Config, ConfiguredAddress};
-use crate::connection::transport::UnixSocket;
+use dynomite_base::address::ConfiguredAddress;
+use dynomite_base::stats::{Registry, Stat};
+use dynomite_protocol::Protocol;
+use dynomite_proxy::connection::transport::UnixSocket;
+
+use crate::config::Config;
+use crate::daemon::conversation;
 use crate::net::stream::Stream;
-use crate::protocol::Protocol;
-use crate::stats::{Registry, Stat};
 
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
@@ -50,7 +52,7 @@ pub fn follow(config: &Config, address: SocketAddr, stats: &Registry, found: imp
 
 /// Returns the socket that the server names over TCP, and the server's `run_id`.
 fn announced(config: &Config, address: SocketAddr) -> io::Result<Option<(UnixSocket, String)>> {
-    let mut server = Conversation::with_datastore(config, &config.datastore.address)?;
+    let mut server = conversation::with_datastore(config, &config.datastore.address)?;
     let setting = server.ask(&["CONFIG", "GET", "unixsocket"])?;
     let Some(path) = setting.lines().nth(1).filter(|path| path.starts_with('/')) else { return Ok(None) };
     // A proxy in between must not be bypassed: it may lead to another server later.
@@ -65,7 +67,7 @@ fn announced(config: &Config, address: SocketAddr) -> io::Result<Option<(UnixSoc
 /// Checks the process first, so that no other one gets the password.
 fn verify(config: &Config, socket: &UnixSocket, run_id: &str) -> io::Result<()> {
     Stream::dial_process(socket)?;
-    let mut server = Conversation::with_datastore(config, &ConfiguredAddress::Unix(socket.path.clone()))?;
+    let mut server = conversation::with_datastore(config, &ConfiguredAddress::Unix(socket.path.clone()))?;
     match field(&server.ask(&["INFO", "server"])?, "run_id:")? == run_id {
         true => Ok(()),
         false => Err(io::Error::other("it belongs to another server")),

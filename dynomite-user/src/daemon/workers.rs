@@ -1,42 +1,44 @@
 //! Starts and stops the worker threads, and derives their settings from the configuration.
 
+#[cfg(test)]
+mod worker_tests;
+
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
+use dynomite_base::address::{Address, ConfiguredAddress, HostPort};
+use dynomite_base::moment::Clock;
+use dynomite_base::stats::Stat;
+use dynomite_cluster::peer_registry::PeerRegistry;
+use dynomite_cluster::seeds::seed::Seed;
+use dynomite_protocol::Protocol;
+use dynomite_protocol::peer::encryption;
+use dynomite_protocol::request::Limits;
+use dynomite_protocol::resp::encode;
+use dynomite_protocol::resp::repair::Script;
+use dynomite_proxy::connection::descriptors::{Descriptors, ReservedDescriptors};
+use dynomite_proxy::connection::{lifecycle, peer, perform};
+use dynomite_proxy::coordinator;
+use dynomite_proxy::coordinator::plan::route::RouteSettings;
+use dynomite_state::Change;
+use dynomite_state::inbox::GossipInbox;
+use dynomite_state::rate_limited_log::RateLimitedLog;
+use dynomite_tls::clients::ClientTls;
+use dynomite_tls::datastore::DatastoreTls;
+use dynomite_tls::operators::OperatorTls;
+use dynomite_tls::peers::PeerTls;
+use dynomite_tls::{Connector, Reload};
 
-use super::embedded_server;
 use super::handover::Takeover;
 use super::kernel::Kernel;
-use super::{Components, certificates, datastore_name, unix_socket};
-use crate::admin;
-use crate::cluster::inbox::GossipInbox;
-use crate::cluster::peer_registry::PeerRegistry;
-use crate::config::{Config, ConfiguredAddress, HostPort, KernelMode, PeerAllow, ReadFailover, Seed};
-use crate::connection::descriptors::{Descriptors, ReservedDescriptors};
-use crate::connection::rate_limited_log::RateLimitedLog;
-use crate::connection::{lifecycle, peer, perform};
-use crate::control::Change;
-use crate::coordinator;
-use crate::coordinator::plan::route::RouteSettings;
-use crate::event_loop;
-use crate::moment::Clock;
+use super::{Components, certificates, datastore_name, embedded_server, unix_socket};
+use crate::config::{Config, KernelMode, PeerAllow, ReadFailover};
 use crate::net::listener::{ListenSocket, ListenerRole, SocketFile};
 use crate::net::open_files;
-use crate::net::stream;
-use crate::protocol::Protocol;
-use crate::protocol::peer::encryption;
-use crate::protocol::request::Limits;
-use crate::protocol::resp::encode;
-use crate::protocol::resp::repair::Script;
-use crate::stats::Stat;
-use crate::tls::clients::ClientTls;
-use crate::tls::datastore::DatastoreTls;
-use crate::tls::operators::OperatorTls;
-use crate::tls::peers::PeerTls;
-use crate::tls::{Connector, Reload};
+use crate::{admin, event_loop};
 
 pub struct Workers {
     handles: Vec<event_loop::Handle>,
@@ -76,7 +78,7 @@ impl Workers {
         let config = &parts.config;
         let backlog = config.backlog.max(1).unsigned_abs();
         let address = resolve(&config.listen).with_context(|| format!("listen: cannot resolve {}", config.listen))?;
-        let mut bind = |port: ListenerRole, address: &stream::Address| {
+        let mut bind = |port: ListenerRole, address: &Address| {
             let sockets = takeover.as_mut().map(|takeover| takeover.take(port)).unwrap_or_default();
             match ListenSocket::inherit(address, backlog, parts.workers, sockets)? {
                 Some(listeners) => Ok(listeners),
@@ -89,17 +91,17 @@ impl Workers {
         let socket_file = SocketFile::of(&address);
         let address =
             config.dyn_listen.resolve().with_context(|| format!("dyn_listen: cannot resolve {}", config.dyn_listen))?;
-        let peer_listeners = bind(ListenerRole::Peers, &stream::Address::Tcp(address))
+        let peer_listeners = bind(ListenerRole::Peers, &Address::Tcp(address))
             .with_context(|| format!("dyn_listen: cannot listen at {}", config.dyn_listen))?;
         let datastore = match parts.options.embedded_datastore {
-            true => stream::Address::Tcp(
-                embedded_server::start(config.protocol).context("the embedded datastore cannot listen")?,
-            ),
+            true => {
+                Address::Tcp(embedded_server::start(config.protocol).context("the embedded datastore cannot listen")?)
+            }
             false => resolve(&config.datastore.address)
                 .with_context(|| format!("servers: cannot resolve {}", config.datastore.address))?,
         };
         let followed = match (&config.datastore.address, &datastore) {
-            (ConfiguredAddress::Tcp(name), stream::Address::Tcp(address))
+            (ConfiguredAddress::Tcp(name), Address::Tcp(address))
                 if !parts.options.embedded_datastore && name.host.parse::<IpAddr>().is_err() =>
             {
                 Some((name.clone(), *address))
@@ -110,7 +112,7 @@ impl Workers {
         let mut tls_listeners: Vec<Vec<ListenSocket>> = match &config.tls_listen {
             None => Vec::new(),
             Some(address) => {
-                let bind = |address| bind(ListenerRole::TlsClients, &stream::Address::Tcp(address));
+                let bind = |address| bind(ListenerRole::TlsClients, &Address::Tcp(address));
                 address.resolve().and_then(bind).with_context(|| format!("tls_listen: cannot listen at {address}"))?
             }
         };
@@ -155,7 +157,7 @@ impl Workers {
         if let Some(kernel) = &parts.kernel {
             kernel.set_workers(mailboxes.clone());
         }
-        if let stream::Address::Tcp(address) = source.datastore
+        if let Address::Tcp(address) = source.datastore
             && !parts.options.embedded_datastore
             && unix_socket::is_wanted(config, address)
         {
@@ -171,7 +173,7 @@ impl Workers {
                 .spawn(follow)
                 .context("cannot start a thread")?;
         }
-        parts.control.listen(move |change| {
+        parts.control.changes.listen(move |change| {
             mailboxes.iter().for_each(|mailbox| match change {
                 Change::State(_) | Change::WritePause | Change::Fence | Change::Datastore => {
                     mailbox.send(event_loop::ControlMessage::State);
@@ -304,7 +306,7 @@ impl Certificates {
 pub struct SettingsSource {
     workers: usize,
     admin_operation: u32,
-    datastore: stream::Address,
+    datastore: Address,
     certificates: Certificates,
 }
 
@@ -319,7 +321,7 @@ pub fn in_memory_settings(options: &[&str]) -> event_loop::WorkerSettings {
     let pool =
         ["pool:", "listen: 127.0.0.1:8102", "dyn_listen: 127.0.0.1:8101", "tokens: 0", "servers: 127.0.0.1:6379:1"];
     let config = crate::config::check(&[&pool, options].concat().join("\n  ")).expect("valid options").config;
-    let datastore = stream::Address::Unix("datastore".into());
+    let datastore = Address::Unix("datastore".into());
     SettingsSource { workers: 1, admin_operation: 0, datastore, certificates: Certificates::default() }
         .settings(&config)
 }
@@ -441,10 +443,10 @@ pub fn greeting(config: &Config) -> Vec<Vec<u8>> {
     commands.into_iter().map(frame).collect()
 }
 
-fn resolve(address: &ConfiguredAddress) -> std::io::Result<stream::Address> {
+fn resolve(address: &ConfiguredAddress) -> std::io::Result<Address> {
     Ok(match address {
-        ConfiguredAddress::Tcp(host_port) => stream::Address::Tcp(host_port.resolve()?),
-        ConfiguredAddress::Unix(path) => stream::Address::Unix(path.clone()),
+        ConfiguredAddress::Tcp(host_port) => Address::Tcp(host_port.resolve()?),
+        ConfiguredAddress::Unix(path) => Address::Unix(path.clone()),
     })
 }
 

@@ -3,15 +3,19 @@
 
 use std::time::Duration;
 
+use dynomite_proxy::connection::buffer::write_now;
+use dynomite_proxy::connection::descriptors::{DescriptorUse, Lease};
+use dynomite_proxy::connection::unproven::UnprovenConnection;
+use easy_ext::ext;
 use mio::Interest;
 
 use super::{
     Client, ClientId, Coordinator, Decoder, HOUSEKEEPING, Io, ListenSocket, Moment, PollToken, Requester, Role, Stat,
     Stream, Worker, write_error,
 };
-use crate::connection::buffer::write_now;
-use crate::connection::descriptors::{DescriptorUse, Lease};
-use crate::connection::unproven::UnprovenConnection;
+use crate::event_loop::adoption::checks::FlowChecks as _;
+use crate::event_loop::peer_port::PeerPort as _;
+use crate::event_loop::transport::mio_token;
 
 /// A connecting peer sends data at once, except for C Dynomite. Its nodes are known by their addresses, and their silent connections
 /// are closed only to make room.
@@ -21,29 +25,30 @@ const PEER_SILENCE_MAX: Duration = Duration::from_secs(30);
 /// either, would have to make room for each other otherwise.
 const SILENT_MEMBERS_KEPT: usize = 16;
 
-impl Worker {
+#[ext(Accept)]
+pub(super) impl Worker {
     /// Accepts clients that have been waiting at the listeners.
-    pub(super) fn open_to_clients(&mut self) {
+    fn open_to_clients(&mut self) {
         for (index, (listener, _)) in self.listeners.clients.iter_mut().enumerate() {
-            if let Err(error) = listener.register(&self.io.registry, PollToken::Listener(index).token()) {
+            if let Err(error) = listener.register(&self.io.registry, mio_token(PollToken::Listener(index))) {
                 tracing::error!("clients cannot be accepted: {error}");
             }
         }
     }
 
     /// Closing a listener resets the connections that wait there, so they are accepted first.
-    pub(super) fn accept_waiting(&mut self) {
+    fn accept_waiting(&mut self) {
         (0..self.listeners.clients.len()).for_each(|index| self.accept(index));
         (0..self.listeners.peers.len()).for_each(|index| self.accept_peers(index));
     }
 
-    pub(super) fn stop_accepting(&mut self) {
+    fn stop_accepting(&mut self) {
         self.listeners.clients.clear();
         self.listeners.peers.clear();
         self.accept_at = None;
     }
 
-    pub(super) fn accept(&mut self, index: usize) {
+    fn accept(&mut self, index: usize) {
         while let Some((listener, tls)) = self.listeners.clients.get(index)
             && let Some(stream) = next(listener, &mut self.accept_at, &self.io)
         {
@@ -64,7 +69,7 @@ impl Worker {
         }
     }
 
-    pub(super) fn accept_peers(&mut self, index: usize) {
+    fn accept_peers(&mut self, index: usize) {
         while let Some(stream) =
             self.listeners.peers.get(index).and_then(|listener| next(listener, &mut self.accept_at, &self.io))
         {
@@ -74,7 +79,7 @@ impl Worker {
     }
 
     /// Registers the connection. Returns `None` if it was closed already.
-    pub(super) fn enter(
+    fn enter(
         &mut self,
         mut stream: Stream,
         decoder: Option<Decoder>,
@@ -84,7 +89,7 @@ impl Worker {
     ) -> Option<ClientId> {
         let entry = self.io.clients.vacant_entry();
         let index = entry.key();
-        let token = PollToken::Client(index).token();
+        let token = mio_token(PollToken::Client(index));
         let registered =
             stream.tune(None).and_then(|()| self.io.registry.register(&mut stream, token, Interest::READABLE));
         if let Err(error) = registered {
@@ -93,7 +98,7 @@ impl Worker {
         }
         let now = self.io.now;
         let address = stream.peer_ip();
-        entry.insert(Client::new(stream, token, decoder, role, lease, now));
+        entry.insert(Client::new(stream, PollToken::Client(index), decoder, role, lease, now));
         let id = ClientId(index as u32);
         self.coordinator.connect(id, requester, now);
         let is_unproven = |entry: &UnprovenConnection| is_unproven(&self.io, &self.coordinator, entry);
@@ -108,19 +113,19 @@ impl Worker {
     }
 
     fn accept_client(&mut self, stream: Stream) {
-        if !self.control.admit_client(self.settings.clients_max) {
+        if !self.control.clients.admit_client(self.settings.clients_max) {
             self.io.limited_log.client_refused(self.io.now);
             return self.refuse_client(stream);
         }
         let Some(lease) = self.lease(DescriptorUse::Client) else {
-            self.control.release_client();
+            self.control.clients.release_client();
             self.io.limited_log.no_descriptor(self.io.now);
             return self.refuse_client(stream);
         };
         let is_encrypted = stream.is_encrypted();
         let decoder = Decoder::new(self.settings.protocol);
         let Some(id) = self.enter(stream, Some(decoder), Role::Client, Requester::Client, lease) else {
-            self.control.release_client();
+            self.control.clients.release_client();
             return;
         };
         self.coordinator.register_client(id, &self.io);
@@ -138,7 +143,7 @@ impl Worker {
 
     /// Returns a descriptor for an accepted connection. If none is left, closes the newest connection that has not sent
     /// a valid request.
-    pub(super) fn lease(&mut self, purpose: DescriptorUse) -> Option<Lease> {
+    fn lease(&mut self, purpose: DescriptorUse) -> Option<Lease> {
         loop {
             if let Some(lease) = self.io.descriptors.take(purpose) {
                 return Some(lease);
@@ -163,7 +168,7 @@ impl Worker {
     }
 
     /// Returns true if one more peer may connect. The newest connection that has sent nothing is closed for it if necessary.
-    pub(super) fn has_room_for_peer(&mut self) -> bool {
+    fn has_room_for_peer(&mut self) -> bool {
         if self.peers_in < self.settings.peers_in_max {
             return true;
         }
@@ -178,7 +183,7 @@ impl Worker {
     }
 
     /// Returns true if any connection may be closed for not sending a valid request in time.
-    pub(super) fn has_unproven(&self) -> bool {
+    fn has_unproven(&self) -> bool {
         let is_limited = !self.settings.first_request_timeout.is_zero();
         !self.unproven_peers.is_empty()
             || is_limited && !self.unproven_clients.is_empty()
@@ -186,7 +191,7 @@ impl Worker {
     }
 
     /// Closes connections that have not sent a valid request in time.
-    pub(super) fn drop_unproven(&mut self) {
+    fn drop_unproven(&mut self) {
         self.drop_slow_handshakes();
         let now = self.io.now;
         loop {

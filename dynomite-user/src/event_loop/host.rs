@@ -1,14 +1,20 @@
 //! Connects the steps of `connection::worker` to the fast path and the listeners.
 
+use dynomite_base::address::Address;
+use dynomite_fastpath::{Corked, push};
+use dynomite_protocol::commands::Command;
+use dynomite_proxy::connection::buffer::Pool;
+use dynomite_proxy::connection::worker::Host;
 use mio::Registry;
 
 use super::{Client, ClientAdoption, EventLoop, Listeners, PendingConfirmation, Worker, WorkerFastPath};
-use crate::connection::buffer::Pool;
-use crate::connection::worker::Host;
-use crate::kernel::{Corked, push};
+use crate::event_loop::accept::Accept as _;
+use crate::event_loop::adoption::Adopt as _;
+use crate::event_loop::adoption::actions::FlowActions as _;
+use crate::event_loop::adoption::checks::FlowChecks as _;
+use crate::event_loop::adoption::local::LocalRoute as _;
 use crate::net::relay;
-use crate::net::stream::{Address, Stream};
-use crate::protocol::commands::Command;
+use crate::net::stream::Stream;
 
 impl Host for EventLoop {
     type Listeners = Listeners;

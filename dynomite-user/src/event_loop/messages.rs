@@ -7,14 +7,20 @@ use std::sync::Arc;
 use std::sync::mpsc::{Sender, TryRecvError};
 use std::time::Duration;
 
+use dynomite_fastpath::{FastPath, FastPathHandle};
+use dynomite_proxy::connection::transport::UnixSocket;
+use dynomite_ring::Topology;
+use dynomite_state::PeerVerb;
+use easy_ext::ext;
 use mio::Waker;
 
 use super::{Worker, WorkerSettings};
-use crate::connection::transport::UnixSocket;
-use crate::control::PeerVerb;
-use crate::kernel::{FastPath, FastPathHandle};
+use crate::event_loop::Run as _;
+use crate::event_loop::accept::Accept as _;
+use crate::event_loop::adoption::Adopt as _;
+use crate::event_loop::adoption::checks::FlowChecks as _;
+use crate::event_loop::shutdown::Shutdown as _;
 use crate::net::listener::ListenerRole;
-use crate::ring::Topology;
 
 /// A message from the control thread to a worker.
 #[derive(Debug)]
@@ -106,8 +112,9 @@ impl Handle {
     }
 }
 
-impl Worker {
-    pub(super) fn handle_control_messages(&mut self) {
+#[ext(Messages)]
+pub(super) impl Worker {
+    fn handle_control_messages(&mut self) {
         loop {
             match self.host.messages.try_recv() {
                 Ok(ControlMessage::Drain(time_limit)) => {
@@ -149,7 +156,7 @@ impl Worker {
         }
     }
 
-    pub(super) fn send_sockets(&self, to: &tokio::sync::mpsc::UnboundedSender<(ListenerRole, OwnedFd)>) {
+    fn send_sockets(&self, to: &tokio::sync::mpsc::UnboundedSender<(ListenerRole, OwnedFd)>) {
         let clients = self.listeners.clients.iter();
         let clients = clients.map(|(listener, tls)| {
             (if tls.is_some() { ListenerRole::TlsClients } else { ListenerRole::Clients }, listener)

@@ -2,6 +2,13 @@
 //! It joins the sockets of `net`, the decisions of `connection` and the flows of `kernel`.
 //! Owns: the poll, the listeners and the clock.
 
+use crate::event_loop::accept::Accept as _;
+use crate::event_loop::adoption::Adopt as _;
+use crate::event_loop::adoption::checks::FlowChecks as _;
+use crate::event_loop::adoption::local::LocalRoute as _;
+use crate::event_loop::adoption::shortcuts::ClientShortcuts as _;
+use crate::event_loop::messages::Messages as _;
+use crate::event_loop::shutdown::Shutdown as _;
 mod accept;
 mod adoption;
 mod host;
@@ -15,29 +22,31 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
+use dynomite_base::moment::{Clock, Moment};
+use dynomite_base::stats::{Stat, Stats};
+use dynomite_cluster::peer_registry::PeerRegistry;
+use dynomite_fastpath::FastPath;
+use dynomite_protocol::codec::Decoder;
+use dynomite_protocol::reply::write_error;
+use dynomite_proxy::connection;
+use dynomite_proxy::connection::descriptors::Descriptors;
+use dynomite_proxy::connection::peer_server::Role;
+use dynomite_proxy::connection::transport::PollToken;
+pub use dynomite_proxy::connection::worker::WorkerSettings;
+use dynomite_proxy::connection::worker::{HOUSEKEEPING, READS_PER_WAKEUP};
+use dynomite_proxy::coordinator::{ClientId, Coordinator, Requester};
+use dynomite_ring::Topology;
+use dynomite_state::Control;
+use dynomite_state::inbox::GossipInbox;
+use dynomite_state::rate_limited_log::RateLimitedLog;
+use dynomite_tls::clients::ClientTls;
+use easy_ext::ext;
 use mio::event::Event;
 use mio::{Events, Poll, Waker};
 
-use crate::cluster::inbox::GossipInbox;
-use crate::cluster::peer_registry::PeerRegistry;
-use crate::connection;
-use crate::connection::descriptors::Descriptors;
-use crate::connection::peer_server::Role;
-use crate::connection::rate_limited_log::RateLimitedLog;
-use crate::connection::transport::PollToken;
-pub use crate::connection::worker::WorkerSettings;
-use crate::connection::worker::{HOUSEKEEPING, READS_PER_WAKEUP};
-use crate::control::Control;
-use crate::coordinator::{ClientId, Coordinator, Requester};
-use crate::kernel::FastPath;
-use crate::moment::{Clock, Moment};
+use crate::event_loop::transport::{mio_token, poll_token, readiness};
 use crate::net::listener::ListenSocket;
 use crate::net::stream::Stream;
-use crate::protocol::codec::Decoder;
-use crate::protocol::reply::write_error;
-use crate::ring::Topology;
-use crate::stats::{Stat, Stats};
-use crate::tls::clients::ClientTls;
 pub use adoption::ClientAdoption;
 use adoption::WorkerFastPath;
 use messages::fast_path_handle;
@@ -77,11 +86,11 @@ pub fn build(
     stats: Arc<Stats>,
 ) -> io::Result<PreparedWorker> {
     let poll = Poll::new()?;
-    let waker = Arc::new(Waker::new(poll.registry(), PollToken::Waker.token())?);
+    let waker = Arc::new(Waker::new(poll.registry(), mio_token(PollToken::Waker))?);
     let (messages, receiver) = std::sync::mpsc::channel();
     let handle = shared.kernel.as_ref().map(|path| fast_path_handle(path, &waker));
     for (index, listener) in listeners.peers.iter_mut().enumerate() {
-        listener.register(poll.registry(), PollToken::PeerListener(index).token())?;
+        listener.register(poll.registry(), mio_token(PollToken::PeerListener(index)))?;
     }
     let WorkerShared { clock, control, topology, peer_registry, inbox, limited_log, descriptors, workers, .. } = shared;
     let registry = poll.registry().try_clone()?;
@@ -110,6 +119,7 @@ pub struct EventLoop {
 
 const EVENTS: usize = 1024;
 
+#[ext(Run)]
 impl Worker {
     fn run(&mut self) {
         let mut events = Events::with_capacity(EVENTS);
@@ -168,7 +178,7 @@ impl Worker {
     }
 
     fn on_event(&mut self, event: &Event) {
-        match PollToken::from(event.token()) {
+        match poll_token(event.token()) {
             PollToken::Waker => {
                 self.handle_control_messages();
                 self.take_kernel_events();
@@ -182,9 +192,9 @@ impl Worker {
                 if !event.is_error() {
                     self.sample_latency(index);
                 }
-                self.on_ready(token, event.into());
+                self.on_ready(token, readiness(event));
             }
-            token @ (PollToken::Datastore(_) | PollToken::Peer(_)) => self.on_ready(token, event.into()),
+            token @ (PollToken::Datastore(_) | PollToken::Peer(_)) => self.on_ready(token, readiness(event)),
             PollToken::Kernel(index) => self.on_flow(index),
         }
     }

@@ -1,18 +1,22 @@
 //! Accepts connections of peers, and starts their encryption.
 
-use super::Worker;
-use crate::cluster::inbox::{GossipKind, ReceivedGossip};
-use crate::connection::descriptors::DescriptorUse;
-use crate::connection::peer_server::{PeerServer, Role};
-use crate::connection::peer_status::PeerDirectory;
-use crate::coordinator::Requester;
-use crate::net::stream::Stream;
-use crate::protocol::peer::PeerServerCodec;
-use crate::stats::Stat;
+use dynomite_base::stats::Stat;
+use dynomite_protocol::peer::PeerServerCodec;
+use dynomite_proxy::connection::descriptors::DescriptorUse;
+use dynomite_proxy::connection::peer_server::{PeerServer, Role};
+use dynomite_proxy::coordinator::Requester;
+use dynomite_state::inbox::{GossipKind, ReceivedGossip};
+use dynomite_state::peer_status::PeerDirectory;
+use easy_ext::ext;
 
-impl Worker {
-    pub(super) fn accept_peer(&mut self, stream: Stream) {
-        if stream.peer_ip().is_some_and(|ip| self.control.peer_filter.refuses(ip)) {
+use super::Worker;
+use crate::event_loop::accept::Accept as _;
+use crate::net::stream::Stream;
+
+#[ext(PeerPort)]
+pub(super) impl Worker {
+    fn accept_peer(&mut self, stream: Stream) {
+        if stream.peer_ip().is_some_and(|ip| self.control.members.peer_filter.refuses(ip)) {
             self.stats.bump(Stat::peer_strangers_refused);
             let why = "its address does not belong to a member (kernel.guard)";
             return self.io.limited_log.handshake_failed("node", &stream.peer_name(), &why, self.io.now);

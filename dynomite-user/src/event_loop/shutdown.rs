@@ -4,13 +4,14 @@
 use std::io::{self, Read as _};
 use std::time::Duration;
 
+use dynomite_base::moment::Moment;
+use dynomite_proxy::connection::client::WorkList;
+use dynomite_proxy::connection::peer_server::Role;
+use dynomite_proxy::coordinator::ClientId;
+use easy_ext::ext;
 use mio::Events;
 
 use super::{Client, PendingConfirmation, Worker};
-use crate::connection::client::WorkList;
-use crate::connection::peer_server::Role;
-use crate::coordinator::ClientId;
-use crate::moment::Moment;
 
 /// How long peers may take to finish what they have asked. They need a round trip.
 const PEERS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -33,10 +34,11 @@ pub(super) fn is_served(client: &Client) -> bool {
     client.outbox.len() <= last_bytes && !client.stream.has_unsent()
 }
 
-impl Worker {
+#[ext(Shutdown)]
+pub(super) impl Worker {
     /// Asks every peer to send nothing more on its connections to this process. It finishes what it has sent, closes the connection,
     /// and opens another one. C nodes do not know that message, and go on.
-    pub(super) fn ask_peers_to_leave(&mut self, unconfirmed: Option<PendingConfirmation>) {
+    fn ask_peers_to_leave(&mut self, unconfirmed: Option<PendingConfirmation>) {
         for (index, client) in &mut self.io.clients {
             if let Role::Peer(peer) = &client.role
                 && let Some(message) = peer.farewell()
@@ -51,7 +53,7 @@ impl Worker {
     }
 
     /// Returns true if no peer will send anything more, or it was asked too long ago.
-    pub(super) fn peers_have_left(&mut self, now: Moment) -> bool {
+    fn peers_have_left(&mut self, now: Moment) -> bool {
         let Some(farewell) = &self.host.farewell else { return true };
         let is_asked = |client: &Client| matches!(&client.role, Role::Peer(peer) if peer.farewell().is_some());
         if now < farewell.until && self.io.clients.iter().any(|(_, client)| is_asked(client)) {
@@ -62,7 +64,7 @@ impl Worker {
     }
 
     /// Ends the connections of clients that wait for nothing, while others still get replies. The rest is done by `close_connections`.
-    pub(super) fn close_idle_clients(&mut self) {
+    fn close_idle_clients(&mut self) {
         for (index, client) in &mut self.io.clients {
             let is_idle = matches!(client.role, Role::Client)
                 && !client.is_half_closed
@@ -79,7 +81,7 @@ impl Worker {
 
     /// Ends every connection so that its client gets all replies, and then the end of the connection: closing a socket with unread
     /// data would reset it.
-    pub(super) fn close_connections(&mut self) {
+    fn close_connections(&mut self) {
         let mut open: Vec<Client> = self.io.clients.drain().collect();
         for client in open.iter_mut().filter(|client| client.adoption.may_send_before_closing()) {
             let _ = client.flush(&self.io.registry, &mut self.io.pool);

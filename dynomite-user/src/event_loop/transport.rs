@@ -5,17 +5,18 @@ use std::net::IpAddr;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
+use dynomite_base::address::Address;
+use dynomite_base::moment::{Moment, epoch_micros};
+use dynomite_cluster::peer_registry::PeerRegistry;
+use dynomite_fastpath::{FastPath, Shortcut};
+use dynomite_proxy::connection::transport::{self, Dial, Interest, PollToken, Readiness, Socket, Transport};
+use dynomite_tls::reason;
 use mio::event::Event;
 use mio::{Registry, Token};
 use rustix::event::epoll::{self, EventData, EventFlags};
 
 use super::{ClientAdoption, EventLoop};
-use crate::cluster::peer_registry::PeerRegistry;
-use crate::connection::transport::{self, Address, Dial, Interest, PollToken, Readiness, Socket, Transport};
-use crate::kernel::{FastPath, Shortcut};
-use crate::moment::{Moment, epoch_micros};
 use crate::net::stream::Stream;
-use crate::tls::reason;
 
 const READ_WRITE: mio::Interest = mio::Interest::READABLE.add(mio::Interest::WRITABLE);
 /// The position of the kind in a token. The index is below it.
@@ -49,12 +50,12 @@ impl Transport for EventLoop {
         if let Some(settings) = dial.c_encryption {
             stream = stream.connect_c_encryption(settings.clone())?;
         }
-        registry.register(&mut stream, dial.token.token(), READ_WRITE)?;
+        registry.register(&mut stream, mio_token(dial.token), READ_WRITE)?;
         Ok((stream, shortcut))
     }
 
     fn watch(registry: &Registry, stream: &mut Stream, token: PollToken, interest: Interest) -> io::Result<()> {
-        let token = token.token();
+        let token = mio_token(token);
         match interest {
             Interest::Read => registry.reregister(stream, token, mio::Interest::READABLE),
             Interest::ReadWrite => registry.reregister(stream, token, READ_WRITE),
@@ -87,45 +88,39 @@ impl Transport for EventLoop {
     }
 }
 
-impl PollToken {
-    pub fn token(self) -> Token {
-        let (kind, index) = match self {
-            PollToken::Waker => (0, 0),
-            PollToken::Listener(index) => (1, index),
-            PollToken::PeerListener(index) => (2, index),
-            PollToken::Client(index) => (3, index),
-            PollToken::Datastore(index) => (4, index),
-            PollToken::Peer(index) => (5, index),
-            PollToken::Kernel(index) => (6, index),
-        };
-        Token((kind << KIND_SHIFT) | index)
+pub fn mio_token(token: PollToken) -> Token {
+    let (kind, index) = match token {
+        PollToken::Waker => (0, 0),
+        PollToken::Listener(index) => (1, index),
+        PollToken::PeerListener(index) => (2, index),
+        PollToken::Client(index) => (3, index),
+        PollToken::Datastore(index) => (4, index),
+        PollToken::Peer(index) => (5, index),
+        PollToken::Kernel(index) => (6, index),
+    };
+    Token((kind << KIND_SHIFT) | index)
+}
+
+pub fn poll_token(token: Token) -> PollToken {
+    let index = token.0 & ((1 << KIND_SHIFT) - 1);
+    match token.0 >> KIND_SHIFT {
+        0 => PollToken::Waker,
+        1 => PollToken::Listener(index),
+        2 => PollToken::PeerListener(index),
+        3 => PollToken::Client(index),
+        4 => PollToken::Datastore(index),
+        5 => PollToken::Peer(index),
+        _ => PollToken::Kernel(index),
     }
 }
 
-impl From<Token> for PollToken {
-    fn from(token: Token) -> PollToken {
-        let index = token.0 & ((1 << KIND_SHIFT) - 1);
-        match token.0 >> KIND_SHIFT {
-            0 => PollToken::Waker,
-            1 => PollToken::Listener(index),
-            2 => PollToken::PeerListener(index),
-            3 => PollToken::Client(index),
-            4 => PollToken::Datastore(index),
-            5 => PollToken::Peer(index),
-            _ => PollToken::Kernel(index),
-        }
-    }
-}
-
-impl From<&Event> for Readiness {
-    fn from(event: &Event) -> Readiness {
-        Readiness {
-            is_readable: event.is_readable(),
-            is_writable: event.is_writable(),
-            is_read_closed: event.is_read_closed(),
-            is_write_closed: event.is_write_closed(),
-            is_error: event.is_error(),
-        }
+pub fn readiness(event: &Event) -> Readiness {
+    Readiness {
+        is_readable: event.is_readable(),
+        is_writable: event.is_writable(),
+        is_read_closed: event.is_read_closed(),
+        is_write_closed: event.is_write_closed(),
+        is_error: event.is_error(),
     }
 }
 

@@ -6,10 +6,9 @@ use std::cell::RefCell;
 use std::fmt;
 use std::io::{self, ErrorKind, Read, Write};
 
+use dynomite_protocol::peer::encryption::{CipherSettings, Encryption, SessionKey};
+use dynomite_proxy::connection::buffer::read_once;
 use mio::net::TcpStream;
-
-use crate::connection::buffer::read_once;
-use crate::protocol::peer::encryption::{CipherSettings, Encryption, SessionKey};
 
 #[cfg(feature = "c-encryption")]
 fn random_key() -> Option<SessionKey> {

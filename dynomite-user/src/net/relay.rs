@@ -6,15 +6,16 @@ use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use dynomite_base::address::Address;
+use dynomite_base::moment::{Clock, Moment};
+use dynomite_protocol::Protocol;
+use dynomite_protocol::codec::ReplyScanner;
+use dynomite_protocol::reply::{Expect, Scanned};
+use dynomite_protocol::resp::arguments::Arguments;
+use dynomite_tls::Connector;
 use mio::{Events, Interest, Poll, Token};
 
-use super::stream::{Address, Stream};
-use crate::moment::{Clock, Moment};
-use crate::protocol::Protocol;
-use crate::protocol::codec::ReplyScanner;
-use crate::protocol::reply::{Expect, Scanned};
-use crate::protocol::resp::arguments::Arguments;
-use crate::tls::Connector;
+use super::stream::Stream;
 
 /// Sent when this node has reached its datastore. All following bytes are exchanged by the two datastores.
 const READY: &[u8] = b"+OK\r\n";

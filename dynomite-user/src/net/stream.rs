@@ -6,6 +6,9 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dynomite_base::address::Address;
+use dynomite_protocol::peer::encryption;
+use dynomite_proxy::connection::transport::UnixSocket;
 use mio::event::Source;
 use mio::{Interest, Registry, Token};
 use nix::sys::socket::{getsockopt, sockopt};
@@ -14,9 +17,6 @@ use socket2::{SockRef, Socket, TcpKeepalive};
 
 use super::c_encryption::EncryptedStream;
 use super::tls::TlsStream;
-pub use crate::connection::transport::Address;
-use crate::connection::transport::UnixSocket;
-use crate::protocol::peer::encryption;
 
 #[derive(Debug)]
 pub enum Stream {

@@ -13,12 +13,11 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::Shutdown;
 use std::sync::Arc;
 
+use dynomite_proxy::connection::buffer::read_once;
+use dynomite_proxy::connection::transport::NotEncrypted;
+use dynomite_tls::reason;
 use mio::net::TcpStream;
 use rustls::{ClientConnection, Connection, ServerConfig, ServerConnection};
-
-use crate::connection::buffer::read_once;
-use crate::connection::transport::NotEncrypted;
-use crate::tls::reason;
 
 pub struct TlsStream {
     pub socket: TcpStream,

@@ -1,10 +1,10 @@
 //! Read repair over three racks: reads bring a rack the writes that it missed while its node was down, and removed keys
 //! do not come back.
 
+use dynomite_protocol::commands::Routing;
+use dynomite_protocol::resp::commands::find;
 use dynomite_tests::samples::{Likeness, SAMPLES, SETUP};
 use dynomite_tests::{Cluster, Random, Shape, Value, random, resp, until};
-use dynomite_user::protocol::commands::Routing;
-use dynomite_user::protocol::resp::commands::find;
 
 fn start() -> Option<Cluster> {
     start_with(Shape::redis(1, 3, 1))

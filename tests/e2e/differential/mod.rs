@@ -5,10 +5,10 @@ mod arguments;
 mod compare;
 mod memcache;
 
+use dynomite_protocol::commands::{Routing, Stateful};
+use dynomite_protocol::resp::commands::COMMANDS;
 use dynomite_tests::resp::request;
 use dynomite_tests::{Client, Datastore, Node, Random, random, until};
-use dynomite_user::protocol::commands::{Routing, Stateful};
-use dynomite_user::protocol::resp::commands::COMMANDS;
 
 use arguments::{Arguments, FUNCTIONS, SCRIPTS, Words};
 use compare::{Same, same};

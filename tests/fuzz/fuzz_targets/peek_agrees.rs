@@ -8,9 +8,9 @@ use std::sync::LazyLock;
 use dynomite_common::abi::{CommandRow, Name};
 use dynomite_common::limits::HEAD_BYTES;
 use dynomite_common::peek::{Head, Peek, PeekState};
+use dynomite_protocol::request::{Decoded, Limits, Request};
+use dynomite_protocol::{Protocol, memcache, resp};
 use dynomite_user::daemon::kernel;
-use dynomite_user::protocol::request::{Decoded, Limits, Request};
-use dynomite_user::protocol::{Protocol, memcache, resp};
 use libfuzzer_sys::fuzz_target;
 
 type Rows = HashMap<Name, CommandRow>;

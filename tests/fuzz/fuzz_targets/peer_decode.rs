@@ -2,11 +2,11 @@
 //! cut the same messages come out and the same bytes are dropped.
 #![no_main]
 
-use dynomite_user::protocol::peer::{GossipScan, Matcher, Message, MessageScan, gossip, scan};
-use dynomite_user::protocol::reply::Scanned;
-use dynomite_user::protocol::request::{Decoded, Limits};
-use dynomite_user::protocol::resp::decode::Decoder;
-use dynomite_user::protocol::resp::scan::ReplyScanner;
+use dynomite_protocol::peer::{GossipScan, Matcher, Message, MessageScan, gossip, scan};
+use dynomite_protocol::reply::Scanned;
+use dynomite_protocol::request::{Decoded, Limits};
+use dynomite_protocol::resp::decode::Decoder;
+use dynomite_protocol::resp::scan::ReplyScanner;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {

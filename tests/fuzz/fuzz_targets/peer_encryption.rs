@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use dynomite_user::protocol::peer::encryption::{CipherSettings, Encryption, SessionKey, SharedKey};
+use dynomite_protocol::peer::encryption::{CipherSettings, Encryption, SessionKey, SharedKey};
 use libfuzzer_sys::fuzz_target;
 
 /// The session key is not encrypted, so that the fuzzer can write one.

@@ -3,7 +3,7 @@
 
 mod walk;
 
-use dynomite_user::protocol::Protocol;
+use dynomite_protocol::Protocol;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| walk::check(Protocol::Resp, data));

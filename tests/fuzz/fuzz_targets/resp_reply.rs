@@ -2,10 +2,10 @@
 //! reply that became a RESP3 one is still one whole reply.
 #![no_main]
 
-use dynomite_user::protocol::reply::Scanned;
-use dynomite_user::protocol::resp::commands::COMMANDS;
-use dynomite_user::protocol::resp::resp3::convert;
-use dynomite_user::protocol::resp::scan::ReplyScanner;
+use dynomite_protocol::reply::Scanned;
+use dynomite_protocol::resp::commands::COMMANDS;
+use dynomite_protocol::resp::resp3::convert;
+use dynomite_protocol::resp::scan::ReplyScanner;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {

@@ -4,7 +4,7 @@
 //! A *limit* holds for any replication at that consistency level. A *known fault* is a defect of replication by hints
 //! and copies: delete its variant when the defect is gone, and the checks become strict.
 
-use dynomite_user::coordinator::ConsistencyLevel;
+use dynomite_ring::ConsistencyLevel;
 
 use crate::history::{History, KeyHistory, Write};
 use crate::node::Levels;

@@ -1,7 +1,7 @@
 //! Checks the replicas of every key at the end of a run.
 
+use dynomite_ring::ConsistencyLevel;
 use dynomite_tests::resp::Value;
-use dynomite_user::coordinator::ConsistencyLevel;
 
 use super::excuses::Excuses;
 use super::ledger::Check;

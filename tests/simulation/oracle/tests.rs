@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use dynomite_base::moment::Moment;
+use dynomite_ring::ConsistencyLevel::DcSafeQuorum;
 use dynomite_tests::resp::Value;
-use dynomite_user::coordinator::ConsistencyLevel::DcSafeQuorum;
-use dynomite_user::moment::Moment;
 
 use super::excuses::Excuse;
 use super::{Check, Content, Oracle, Stand};

@@ -4,9 +4,9 @@
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash as _, Hasher as _};
 
+use dynomite_embedded::redis::Store as Data;
+use dynomite_replication::healing::compare;
 use dynomite_tests::resp::Value;
-use dynomite_user::embedded::redis::Store as Data;
-use dynomite_user::healing::compare;
 
 use crate::oracle::name_and_version;
 

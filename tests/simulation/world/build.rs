@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use dynomite_base::moment::Moment;
 use dynomite_common::token::Token;
+use dynomite_protocol::Protocol;
+use dynomite_proxy::coordinator::CoordinatorSettings;
+use dynomite_proxy::coordinator::plan::route::RouteSettings;
+use dynomite_ring::{ConsistencyLevel, HashKind, Node as RingNode, Topology};
+use dynomite_state::hints::HintLimits;
 use dynomite_tests::random::Random;
-use dynomite_user::coordinator::plan::route::RouteSettings;
-use dynomite_user::coordinator::{ConsistencyLevel, CoordinatorSettings};
-use dynomite_user::healing::hints::HintLimits;
-use dynomite_user::moment::Moment;
-use dynomite_user::protocol::Protocol;
-use dynomite_user::ring::{HashKind, Node as RingNode, Topology};
 
 use super::{LOAD, MOVE_PAUSE, Member, Options, Phase, TIMEOUT, World};
 use crate::faults::{self, Fault};

@@ -3,13 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use dynomite_base::moment::Moment;
+use dynomite_base::stats::Stat;
+use dynomite_replication::healing::healer::ComparisonJob;
+use dynomite_ring::{ConsistencyLevel, NodeState, PeerId};
 use dynomite_tests::resp::Value;
-use dynomite_user::control::NodeState;
-use dynomite_user::coordinator::ConsistencyLevel;
-use dynomite_user::healing::healer::ComparisonJob;
-use dynomite_user::moment::Moment;
-use dynomite_user::ring::PeerId;
-use dynomite_user::stats::Stat;
 
 use super::{Member, Phase, World};
 use crate::oracle::{Content, Replica};
@@ -78,7 +76,7 @@ impl World {
         let Member { node: Some(node), healer: Some(healer), .. } = &self.members[number] else {
             return Some(format!("node {number} is away"));
         };
-        let (state, places) = (node.control.state(), node.control.hints().places(0));
+        let (state, places) = (node.control.node.state(), node.control.replication.hints.places(0));
         let hints: Vec<String> = places
             .iter()
             .map(|(place, backlog)| {
@@ -197,7 +195,7 @@ impl World {
     /// Distributes the states that nodes report to the others, as far as these can be reached.
     pub(super) fn spread_states(&mut self, now: Moment) {
         self.spread_at = now + STEP;
-        let state = |member: &Member| member.node.as_ref().map(|node| node.control.state());
+        let state = |member: &Member| member.node.as_ref().map(|node| node.control.node.state());
         self.states = self.members.iter().map(state).collect();
         for number in 0..self.members.len() {
             for (other, state) in self.states.iter().enumerate().filter(|(other, _)| *other != number) {

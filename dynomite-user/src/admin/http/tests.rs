@@ -2,9 +2,10 @@
 
 use std::net::SocketAddr;
 
+use dynomite_ring::NodeState;
+
 use super::super::admin;
 use super::*;
-use crate::control::NodeState;
 
 /// Runs `script` while the port is served.
 fn with_port<F: Future<Output = ()>>(script: impl FnOnce(SocketAddr, Arc<Admin>) -> F) {
@@ -127,7 +128,7 @@ fn an_incomplete_request_is_not_executed() {
         assert!(ask(address, &[&long]).await.starts_with("HTTP/1.1 431 "));
         let long = format!("POST /v1/state HTTP/1.1\r\nContent-Length: 99999\r\n\r\n{}", "x".repeat(99999));
         assert!(ask(address, &[&long]).await.starts_with("HTTP/1.1 413 "));
-        assert_eq!(admin.control.state(), NodeState::Normal);
+        assert_eq!(admin.control.node.state(), NodeState::Normal);
     });
 }
 

@@ -1,7 +1,8 @@
 //! Tests of the table of paths, row by row.
 
+use dynomite_ring::NodeState;
+
 use super::*;
-use crate::control::NodeState;
 
 fn request(method: &str, path: &str, header: Option<(&'static str, &str)>) -> HttpRequest {
     let mut request = hyper::Request::builder().method(method).uri(path);
@@ -104,7 +105,7 @@ fn an_unknown_route_is_answered_with_the_valid_ones() {
     refused("POST", "/v1/state?stat=normal", 400, "there is no parameter 'stat'");
     refused("POST", "/v1/consistency", 400, "use POST /v1/consistency[?read=<dc_one|");
     assert_eq!(ask(&admin, "DELETE", "/state/normal").headers, [(ALLOW, "GET, POST".to_owned())]);
-    assert_eq!(admin.control.state(), NodeState::Normal);
+    assert_eq!(admin.control.node.state(), NodeState::Normal);
 }
 
 #[test]
@@ -134,7 +135,7 @@ fn a_page_in_a_browser_switches_nothing() {
             assert_eq!(status == 403, route.effect == Effect::Change, "{}: {status}", route.path);
         }
     }
-    assert_eq!(admin.control.state(), NodeState::Normal);
+    assert_eq!(admin.control.node.state(), NodeState::Normal);
 }
 
 #[test]

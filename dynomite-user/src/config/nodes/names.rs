@@ -1,8 +1,9 @@
 //! Checks the names that a node shows to operators and sends to other nodes: pool, datastore, datacenter and rack.
 
+use dynomite_base::address::is_invisible;
+
 use crate::config::LoadedConfig;
 use crate::config::problem::Problem;
-use crate::config::value::is_invisible;
 
 /// The longest name in a gossip message.
 const BYTES_MAX: usize = 255;

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::config::value::ValueError;
-use crate::coordinator::ConsistencyLevel;
-use crate::ring::hash::HashKind;
+use dynomite_base::value_error::ValueError;
+use dynomite_ring::ConsistencyLevel;
+use dynomite_ring::hash::HashKind;
 
 pub const HASHES: &[&str] = &{
     let mut names = [""; HashKind::NAMES.len()];

@@ -4,8 +4,10 @@ mod units;
 
 use std::time::Duration;
 
+use dynomite_base::value_error::ValueError;
+use dynomite_cluster::seeds::seed::seed_entries;
+
 use crate::config::Config;
-use crate::config::value::{ValueError, seed_entries};
 use OptionKind::{Bytes, Choice, Count, Flag, Millis};
 
 pub struct OptionRow {

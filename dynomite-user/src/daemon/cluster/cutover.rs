@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use dynomite_base::lock;
+use dynomite_cluster::gossip::reports::MemberReports;
+use dynomite_replication::environment::Environment as _;
+use dynomite_replication::member_calls::{CalledMember, call_members};
+use dynomite_ring::PeerId;
+use dynomite_ring::topology::Node;
+
 use super::Cluster;
-use crate::cluster::environment::Environment as _;
-use crate::cluster::gossip::reports::MemberReports;
-use crate::cluster::member_calls::{CalledMember, call_members};
-use crate::connection::peer_status::lock;
-use crate::ring::PeerId;
-use crate::ring::topology::Node;
 
 /// How long the members may take to send tables that have this node. One without gossip never sends a table.
 const TABLES_TIMEOUT: Duration = Duration::from_secs(3);

@@ -2,21 +2,21 @@
 
 use std::sync::Arc;
 
+use dynomite_base::lock;
+use dynomite_base::moment::epoch_millis;
+use dynomite_base::stats::Stat;
+use dynomite_cluster::gossip::discovery::{MemberList, RingKnowledge};
+use dynomite_cluster::membership::{Membership, OperatorDecision};
+use dynomite_cluster::seeds::list;
+use dynomite_replication::healing::absence::others_serve;
+use dynomite_ring::change::fingerprint;
+use dynomite_ring::{NodeState, Place, Topology};
+use dynomite_state::MissingData;
+use dynomite_state::hints::{Missed, UnknownCause};
+
 use super::{Cluster, epoch_seconds};
-use crate::cluster::advertise;
-use crate::cluster::gossip::discovery::{MemberList, RingKnowledge};
-use crate::cluster::membership::{Membership, OperatorDecision};
-use crate::cluster::transfer::fingerprint;
-use crate::connection::peer_status::lock;
-use crate::control::write_pause::Place;
-use crate::control::{MissingData, NodeState};
 use crate::daemon::gossip::Gossip;
 use crate::daemon::ring_file::{self, RingRole};
-use crate::healing::absence::others_serve;
-use crate::healing::hints::{Missed, UnknownCause};
-use crate::moment::epoch_millis;
-use crate::ring::Topology;
-use crate::stats::Stat;
 
 impl Cluster {
     /// Lets clients in, because the ring is known and in use. `first`: the topology at the start.
@@ -24,8 +24,8 @@ impl Cluster {
         let (topology, control) = (membership.topology(), &self.control);
         // The seeds did not show that other racks can answer while this node copies what it has missed.
         if self.has_redis && self.was_away && !others_serve(first, |_| true) && others_serve(topology, |_| true) {
-            control.lack(MissingData::Writes);
-            control.offer_hints();
+            control.replication.lack(MissingData::Writes);
+            control.replication.offer_hints();
         }
         if let Some(file) = &self.members_file {
             file.save(topology);
@@ -33,7 +33,7 @@ impl Cluster {
         gossip.knowledge = RingKnowledge::Known;
         self.note_ring(topology);
         gossip.announce_to_all(membership);
-        control.change_fence(|fence| fence.unknown_since = None);
+        control.fence.change(|fence| fence.unknown_since = None);
     }
 
     /// Returns true if keys move between the nodes of the only rack: see `cluster::transfer`.
@@ -72,7 +72,7 @@ impl Cluster {
     }
 
     fn save_ring(&self, topology: &Topology) {
-        let role = match self.control.state() {
+        let role = match self.control.node.state() {
             _ if !self.can_transfer(topology) => None,
             NodeState::Joining => return,
             NodeState::Left => Some(RingRole::Left),
@@ -91,13 +91,13 @@ impl Cluster {
             tracing::warn!(
                 "this node had left the only rack, and has no range: `dynomite admin join` gives it one with the current keys"
             );
-            self.control.change_state(NodeState::Normal, NodeState::Left);
+            self.control.node.change_state(NodeState::Normal, NodeState::Left);
         }
     }
 
     fn warn_of_tokens(&self, topology: &Topology) {
         if topology.own().tokens != self.config.tokens {
-            let text = advertise::tokens(topology.own());
+            let text = list::tokens(topology.own());
             tracing::warn!(
                 "this node keeps the tokens whose keys it has: write `tokens: '{text}'` into its configuration, or use `dynomite admin move`"
             );
@@ -111,7 +111,7 @@ impl Cluster {
     /// Ends the state JOINING of a node that has started and is not filled.
     pub fn skip_fill(&self) {
         let had_left = lock(&self.news.had_left);
-        self.control.set_state(match self.control.lacks_anything() {
+        self.control.node.set_state(match self.control.replication.lacks_anything() {
             _ if *had_left => NodeState::Left,
             true => NodeState::Resuming,
             false => NodeState::Normal,
@@ -122,9 +122,9 @@ impl Cluster {
     pub(super) fn note_ring(&self, topology: &Topology) {
         self.save_ring(topology);
         let can_transfer = self.can_transfer(topology);
-        let is_outside = can_transfer && matches!(self.control.state(), NodeState::Joining | NodeState::Left);
+        let is_outside = can_transfer && matches!(self.control.node.state(), NodeState::Joining | NodeState::Left);
         if self.control.fence.state().is_outside != is_outside {
-            self.control.change_fence(|fence| fence.is_outside = is_outside);
+            self.control.fence.change(|fence| fence.is_outside = is_outside);
         }
         let ring =
             if can_transfer || self.control.fence.has_transfer() { fingerprint(topology, !is_outside) } else { 0 };
@@ -144,20 +144,20 @@ impl Cluster {
                 node.port
             );
             let missed = (Arc::new(Place::of(node)), Missed::Unknown(UnknownCause::MissedWrites));
-            self.control.hints().add([missed], epoch_millis());
+            self.control.replication.hints.add([missed], epoch_millis());
         }
     }
 
     /// Copies the keys of a range that this node did not have before its start. Returns false if that must wait for another state.
     pub(super) fn fetch_range(&self, topology: &Topology) -> bool {
-        if !self.control.may_heal() {
+        if !self.control.replication.may_heal() {
             // A fill brings them, too.
             return self.stats.get(Stat::filling) > 0;
         }
         if self.can_fetch(topology) {
             tracing::warn!("this node had left, or had other tokens: its keys are copied from other racks");
-            self.control.lack(MissingData::Keys);
-            self.control.fetch_gained();
+            self.control.replication.lack(MissingData::Keys);
+            self.control.replication.fetch_gained();
         }
         true
     }

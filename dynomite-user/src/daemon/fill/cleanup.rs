@@ -4,15 +4,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use dynomite_base::stats::Stat;
+use dynomite_replication::conversation::Conversation;
+use dynomite_ring::{NodeState, PeerId, Topology};
+use dynomite_state::identity::LinkDirection;
+use dynomite_state::jobs::JobKind;
+
 use super::Filler;
 use crate::admin::Ring as _;
-use crate::cluster::identity::LinkDirection;
-use crate::control::NodeState;
-use crate::control::jobs::JobKind;
 use crate::daemon::cluster::Cluster;
-use crate::daemon::conversation::Conversation;
-use crate::ring::{PeerId, Topology};
-use crate::stats::Stat;
 
 /// Keys that are looked at before clients of the datastore have their turn again, and for how long.
 const STEP: &str = "500";
@@ -28,7 +28,7 @@ impl Filler {
             if self.is_cancelled() {
                 return Err("the job was cancelled".to_owned());
             }
-            if self.cluster.control.is_draining() || self.cluster.control.state() != NodeState::Normal {
+            if self.cluster.control.node.is_draining() || self.cluster.control.node.state() != NodeState::Normal {
                 return Err("the node's state is not NORMAL any more".to_owned());
             }
             let (next, keys) = own.scan(&cursor, STEP).map_err(|error| error.to_string())?;
@@ -37,7 +37,7 @@ impl Filler {
             }
             self.check_agreement()?;
             seen += keys.len() as u64;
-            self.cluster.control.jobs().set_percent(JobKind::Cleanup, seen * 100 / all.max(1));
+            self.cluster.control.replication.jobs.set_percent(JobKind::Cleanup, seen * 100 / all.max(1));
             let topology = self.cluster.shown().clone();
             let others = self.complete_neighbours(&topology);
             let foreign: Vec<&[u8]> =
@@ -57,7 +57,7 @@ impl Filler {
     pub(super) fn check_agreement(&self) -> Result<(), String> {
         let Cluster { control, clock, .. } = &*self.cluster;
         let is_excluded = control.fence.is_excluded();
-        let mut refusals = control.verifier.refusals(clock.now()).into_iter();
+        let mut refusals = control.members.verifier.refusals(clock.now()).into_iter();
         match refusals.find(|refusal| is_excluded || refusal.direction == LinkDirection::Outgoing) {
             Some(refusal) => Err(format!("a link is refused, so no key is deleted: {}", refusal.mismatch)),
             None => Ok(()),

@@ -5,21 +5,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use dynomite_base::moment::{Moment, epoch_millis};
+use dynomite_base::stats::Stat;
+use dynomite_cluster::membership::{Observed as _, OperatorDecision};
+use dynomite_protocol::Protocol;
+use dynomite_replication::bootstrap::sources;
+use dynomite_replication::healing::absence::can_wait;
+use dynomite_ring::token::tokens_of;
+use dynomite_ring::topology::Node;
+use dynomite_ring::{NodeState, PeerId};
+use dynomite_state::jobs::{JobKind, JobProgress};
+
 use super::transfer::{TransferGoal, member};
 use super::{Filler, leave};
 use crate::admin::MembershipActions;
-use crate::cluster::fill::sources;
-use crate::cluster::membership::{Observed as _, OperatorDecision};
-use crate::config::value::tokens_of;
-use crate::control::NodeState;
-use crate::control::jobs::{JobKind, JobProgress};
 use crate::daemon::cluster::SETTLED;
-use crate::healing::absence::can_wait;
-use crate::moment::{Moment, epoch_millis};
-use crate::protocol::Protocol;
-use crate::ring::PeerId;
-use crate::ring::topology::Node;
-use crate::stats::Stat;
 
 pub(super) const ONE_RACK: &str =
     "this cluster has one rack, where moving keys needs Redis, enable_gossip: true and no C node";
@@ -35,11 +35,11 @@ impl MembershipActions for Filler {
         }
         let (topology, has_redis) = (self.cluster.shown().clone(), self.cluster.has_redis);
         if self.cluster.can_transfer(&topology) {
-            if !matches!(self.cluster.control.state(), NodeState::Joining | NodeState::Left) {
+            if !matches!(self.cluster.control.node.state(), NodeState::Joining | NodeState::Left) {
                 return Err(format!("this node has its range already, and {NO_REPLICA}"));
             }
             return self.spawn_fill("join", |filler| {
-                if filler.cluster.control.change_state(NodeState::Left, NodeState::Joining) {
+                if filler.cluster.control.node.change_state(NodeState::Left, NodeState::Joining) {
                     filler.forget_join();
                 }
                 filler.transfer(&TransferGoal::Join)
@@ -130,7 +130,7 @@ impl MembershipActions for Filler {
             }
             self.may_move()?;
             let leave = |filler: &Filler| {
-                filler.cluster.control.change_state(NodeState::Normal, NodeState::Leaving)
+                filler.cluster.control.node.change_state(NodeState::Normal, NodeState::Leaving)
                     && filler.transfer(&TransferGoal::Leave)
             };
             return self.spawn_fill("leave", leave).map(drop);
@@ -154,7 +154,7 @@ impl MembershipActions for Filler {
         if !is_forced {
             return leave::begin(self.cluster.clone());
         }
-        self.cluster.control.set_state(NodeState::Left);
+        self.cluster.control.node.set_state(NodeState::Left);
         Ok(())
     }
 }
@@ -174,7 +174,7 @@ impl Filler {
             filler.stats.bump(Stat::filling);
             let is_done = work(filler);
             filler.stats.sub(Stat::filling, 1);
-            filler.cluster.control.jobs().set_percent(JobKind::Fill, filler.stats.get(Stat::fill_percent));
+            filler.cluster.control.replication.jobs.set_percent(JobKind::Fill, filler.stats.get(Stat::fill_percent));
             is_done
         })
     }
@@ -190,17 +190,20 @@ impl Filler {
         let run = move || {
             let is_done = work(&filler);
             filler.is_running.store(false, Ordering::Relaxed);
-            filler.cluster.control.jobs().end(kind, is_done, epoch_millis());
+            filler.cluster.control.replication.jobs.end(kind, is_done, epoch_millis());
         };
-        let begun = self.cluster.control.jobs().begin(kind, name, epoch_millis(), JobProgress::default(), || {
-            let thread = std::thread::Builder::new().name(name.to_owned()).spawn(run);
-            thread.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
-        });
+        let begun =
+            self.cluster.control.replication.jobs.begin(kind, name, epoch_millis(), JobProgress::default(), || {
+                let thread = std::thread::Builder::new().name(name.to_owned()).spawn(run);
+                thread.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
+            });
         begun.inspect_err(|_| self.is_running.store(false, Ordering::Relaxed))
     }
 
     pub(super) fn is_cancelled(&self) -> bool {
-        [JobKind::Fill, JobKind::Cleanup].into_iter().any(|kind| self.cluster.control.jobs().is_cancelled(kind))
+        [JobKind::Fill, JobKind::Cleanup]
+            .into_iter()
+            .any(|kind| self.cluster.control.replication.jobs.is_cancelled(kind))
     }
 
     fn may_move(&self) -> Result<(), String> {
@@ -215,8 +218,8 @@ impl Filler {
                     .to_owned(),
             );
         }
-        if self.cluster.control.state() != NodeState::Normal {
-            return Err(format!("this node is in the state {}, not NORMAL", self.cluster.control.state()));
+        if self.cluster.control.node.state() != NodeState::Normal {
+            return Err(format!("this node is in the state {}, not NORMAL", self.cluster.control.node.state()));
         }
         // Its neighbours may have started with it, and have to know all members.
         if has_replicas && self.clock.now().since(Moment(0)) < SETTLED + Duration::from_secs(1) {

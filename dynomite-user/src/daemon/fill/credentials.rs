@@ -2,10 +2,12 @@
 //! Owns: the settings of the datastore as they were before, which apply again when it has its data.
 
 use std::io;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
+
+use dynomite_base::lock;
+use dynomite_replication::conversation::Conversation;
 
 use crate::config::Config;
-use crate::daemon::conversation::Conversation;
 
 /// Settings that were changed, and their values before.
 #[derive(Default)]
@@ -20,7 +22,7 @@ impl Credentials {
             let before = found.split_once('\n').map_or("", |(_, before)| before);
             if before != value {
                 datastore.ask(&["CONFIG", "SET", key, value])?;
-                self.0.lock().unwrap_or_else(PoisonError::into_inner).push((key, before.to_owned()));
+                lock(&self.0).push((key, before.to_owned()));
             }
         }
         Ok(())
@@ -28,7 +30,7 @@ impl Credentials {
 
     /// Sets what was there before.
     pub fn reset(&self, datastore: &mut Conversation) {
-        for (key, before) in self.0.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
+        for (key, before) in lock(&self.0).drain(..) {
             if let Err(error) = datastore.ask(&["CONFIG", "SET", key, &before]) {
                 tracing::warn!("the datastore keeps {key}, which it needed to be filled: {error}");
             }

@@ -2,14 +2,15 @@
 
 use std::time::{Duration, Instant};
 
+use dynomite_base::stats::Stat;
+use dynomite_replication::bootstrap::{FillDecision, LIMIT, QUIET_PATIENCE, Quiet, all_are};
+use dynomite_replication::conversation::Conversation;
+use dynomite_replication::environment::Environment as _;
+use dynomite_replication::member_calls::{CalledMember, Pause, ask_all, pause, pause_limit, remove_hints};
+use dynomite_ring::NodeState;
+use dynomite_state::write_pause::{PauseScope, PauseStatus, PauseStep};
+
 use super::{FillSource, Filler, catch_up};
-use crate::cluster::environment::Environment as _;
-use crate::cluster::fill::{FillDecision, LIMIT, QUIET_PATIENCE, Quiet, all_are};
-use crate::cluster::member_calls::{CalledMember, Pause, ask_all, pause, pause_limit, remove_hints};
-use crate::control::NodeState;
-use crate::control::write_pause::{PauseScope, PauseStatus, PauseStep};
-use crate::daemon::conversation::Conversation;
-use crate::stats::Stat;
 
 /// Between two questions to all members during a pause of writes.
 pub(super) const ROUND_PAUSE: Duration = Duration::from_millis(1);
@@ -29,24 +30,24 @@ impl Filler {
         if let Err(why) = &done {
             // All nodes may write again at once.
             let _ = pause(&*self.cluster, paused, PauseStep::Cancel, &mut members);
-            control.set_state(NodeState::Joining);
+            control.node.set_state(NodeState::Joining);
             tracing::debug!("writes were paused without success for {:?}: {why}", started.elapsed());
         } else if self.cluster.shown().epoch() != topology.epoch() {
-            control.set_state(NodeState::Joining);
+            control.node.set_state(NodeState::Joining);
             return Err("a member was added or removed in the meantime".to_owned());
         }
         let pause = started.elapsed();
         self.stats.set(Stat::write_pause_micros, pause.as_micros() as u64);
         done?;
         // Stored writes are executed before anything is read. Until then they exist only in this process.
-        control.set_state(NodeState::Resuming);
+        control.node.set_state(NodeState::Resuming);
         let resumed = Instant::now();
         while self.registry.total(Stat::writes_parked) > 0 && resumed.elapsed() < RESUME_TIMEOUT {
             std::thread::sleep(ROUND_PAUSE);
         }
         let _ = own.ask(&["DEL", &self.unfinished()]);
         let _ = source.node.ask(&["DEL", &self.unfinished()]);
-        control.set_state(NodeState::Normal);
+        control.node.set_state(NodeState::Normal);
         tracing::info!("writes were paused for {pause:?}");
         if self.cluster.has_c_member(&topology) {
             tracing::warn!(
@@ -69,11 +70,11 @@ impl Filler {
         own.ask(&["REPLICAOF", "NO", "ONE"]).map_err(|error| error.to_string())?;
         remove_hints(&*self.cluster, paused, &source.place, members)?;
         self.credentials.reset(own);
-        self.cluster.control.count_fill();
-        self.cluster.control.set_state(NodeState::WritesOnly);
+        self.cluster.control.replication.count_fill();
+        self.cluster.control.node.set_state(NodeState::WritesOnly);
         loop {
             let answers = pause(&*self.cluster, paused, PauseStep::Learn, members)?;
-            self.cluster.control.write_pause().learned(&self.place());
+            self.cluster.control.replication.write_pause.learned(&self.place());
             match all_are(PauseStatus::Knows, &answers) {
                 FillDecision::Done => break,
                 FillDecision::Failed(number) => return Err(ended(members, number)),

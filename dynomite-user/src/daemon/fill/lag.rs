@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use dynomite_replication::bootstrap::Replication;
+
 use super::cut::ROUND_PAUSE;
-use crate::cluster::fill::Replication;
 
 /// Waits until the datastore has executed the stream up to `end`. Returns for how long it was seen to be behind.
 pub(super) fn await_position(

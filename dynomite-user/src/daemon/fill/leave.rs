@@ -3,20 +3,19 @@
 
 use std::sync::Arc;
 
+use dynomite_replication::healing::pass::other_racks;
+use dynomite_replication::healing::session::HealingSession;
+use dynomite_ring::topology::Node;
+use dynomite_ring::{NodeState, PeerId, Place};
+
 use super::PERIOD;
-use crate::control::NodeState;
-use crate::control::write_pause::Place;
 use crate::daemon::cluster::Cluster;
-use crate::healing::pass::other_racks;
-use crate::healing::session::HealingSession;
-use crate::ring::PeerId;
-use crate::ring::topology::Node;
 
 /// Leaves now, or as soon as possible. Another state that is set meanwhile ends the attempt.
 pub(super) fn begin(cluster: Arc<Cluster>) -> Result<(), String> {
-    let state = cluster.control.state();
+    let state = cluster.control.node.state();
     let Some(why) = obstacle(&cluster).filter(|_| state != NodeState::Left) else {
-        cluster.control.set_state(NodeState::Left);
+        cluster.control.node.set_state(NodeState::Left);
         return Ok(());
     };
     if !state.is_complete() {
@@ -25,24 +24,24 @@ pub(super) fn begin(cluster: Arc<Cluster>) -> Result<(), String> {
         ));
     }
     tracing::info!("this node leaves when it is no longer needed: {why}; `leave force` does not wait");
-    if !cluster.control.change_state(NodeState::Normal, NodeState::Leaving) {
+    if !cluster.control.node.change_state(NodeState::Normal, NodeState::Leaving) {
         return Ok(());
     }
     let control = cluster.control.clone();
     let thread = std::thread::Builder::new().name("leave".to_owned()).spawn(move || finish(&cluster));
     thread.map(drop).map_err(|error| {
-        control.change_state(NodeState::Leaving, NodeState::Normal);
+        control.node.change_state(NodeState::Leaving, NodeState::Normal);
         format!("cannot start a thread: {error}")
     })
 }
 
 fn finish(cluster: &Cluster) {
     let control = &cluster.control;
-    while control.state() == NodeState::Leaving && (obstacle(cluster).is_some() || has_last_copy(cluster)) {
+    while control.node.state() == NodeState::Leaving && (obstacle(cluster).is_some() || has_last_copy(cluster)) {
         std::thread::sleep(PERIOD);
     }
-    if !control.change_state(NodeState::Leaving, NodeState::Left) && control.state() != NodeState::Left {
-        tracing::warn!("leaving was ended by the state {}: this node stays a member", control.state());
+    if !control.node.change_state(NodeState::Leaving, NodeState::Left) && control.node.state() != NodeState::Left {
+        tracing::warn!("leaving was ended by the state {}: this node stays a member", control.node.state());
     }
 }
 
@@ -74,7 +73,7 @@ fn obstacle(cluster: &Cluster) -> Option<String> {
             None if (&node.datacenter, &node.rack) == (&own.datacenter, &own.rack) && cluster.can_fetch(&topology) => {
                 Some(format!("{name} of the same rack is away"))
             }
-            _ if cluster.control.hints().backlog(&Place::of(node)).is_empty() => None,
+            _ if cluster.control.replication.hints.backlog(&Place::of(node)).is_empty() => None,
             _ => Some(format!("{name} has missed writes")),
         }
     })

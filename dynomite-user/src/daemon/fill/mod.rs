@@ -23,16 +23,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use dynomite_base::address::{ConfiguredAddress, HostPort};
+use dynomite_base::moment::{Clock, Moment};
+use dynomite_base::stats::{Registry, Stat, Stats};
+use dynomite_protocol::resp::info_fields::{keys_in, value_of};
+use dynomite_replication::bootstrap::{LIMIT, Replication, keeps_its_data, sources};
+use dynomite_replication::conversation::Conversation;
+use dynomite_replication::environment::Environment;
+use dynomite_ring::topology::Node;
+use dynomite_ring::{NodeState, Place};
+
 use super::cluster::Cluster;
-use super::conversation::Conversation;
-use crate::cluster::environment::Environment;
-use crate::cluster::fill::{LIMIT, Replication, keeps_its_data, keys_in, sources, value_of};
-use crate::config::{ConfiguredAddress, HostPort};
-use crate::control::NodeState;
-use crate::control::write_pause::Place;
-use crate::moment::{Clock, Moment};
-use crate::ring::topology::Node;
-use crate::stats::{Registry, Stat, Stats};
+use crate::daemon::conversation;
 use credentials::Credentials;
 use progress::FillProgress;
 use tunnel::Tunnel;
@@ -134,8 +136,8 @@ impl Filler {
         self.await_nearest();
         let (started, mut pause, mut reported) = (Instant::now(), RETRY_FIRST, String::new());
         // A node that is read goes on as it is if there is nothing to fill it from.
-        self.cluster.control.change_state(NodeState::Standby, NodeState::Joining);
-        let mut has_begun = self.cluster.control.state() == NodeState::Joining;
+        self.cluster.control.node.change_state(NodeState::Standby, NodeState::Joining);
+        let mut has_begun = self.cluster.control.node.state() == NodeState::Joining;
         loop {
             match self.fill(&mut has_begun) {
                 Ok(has_more) => {
@@ -160,7 +162,7 @@ impl Filler {
                         |error| format!("; its datastore still follows the source: {error}"),
                         |_| String::new(),
                     );
-                    self.cluster.control.change_state(NodeState::Joining, NodeState::Standby);
+                    self.cluster.control.node.change_state(NodeState::Joining, NodeState::Standby);
                     let how = if self.is_cancelled() { "cancelled in" } else { "ended by" };
                     tracing::warn!("filling was {how} the state {state}: this node may miss data{ended}");
                     return false;
@@ -168,7 +170,7 @@ impl Filler {
                 Err(FillError::Mutual) => {
                     let ended = self.own_datastore().and_then(|mut own| own.ask(&["REPLICAOF", "NO", "ONE"]));
                     if ended.is_ok() {
-                        self.cluster.control.set_state(NodeState::Normal);
+                        self.cluster.control.node.set_state(NodeState::Normal);
                         tracing::warn!(
                             "the source is to be filled from this node at the same time: this one keeps its data"
                         );
@@ -186,7 +188,7 @@ impl Filler {
                         tracing::warn!("the datastore is not filled yet: {why}; retrying");
                         reported = why;
                     }
-                    if self.cluster.control.is_draining() {
+                    if self.cluster.control.node.is_draining() {
                         return false;
                     }
                     // The end of `ALL_WAIT_MAX`, or of the other node's, is noticed only at an attempt.
@@ -206,8 +208,8 @@ impl Filler {
         self.check_cancelled()?;
         let mut own = self.own_datastore().map_err(|error| format!("this node's datastore: {error}"))?;
         let topology = self.cluster.shown().clone();
-        if *has_begun && control.state() != NodeState::Joining {
-            return Err(FillError::Stopped(control.state()));
+        if *has_begun && control.node.state() != NodeState::Joining {
+            return Err(FillError::Stopped(control.node.state()));
         }
         if sources(&topology).is_empty() && self.cluster.can_fetch(&topology) {
             return self.fill_by_keys(&mut own).map(|()| true);
@@ -239,10 +241,10 @@ impl Filler {
         if run_of(&own.ask(&["INFO", "server"]).map_err(of_own)?).as_ref() == Some(&source.run) {
             return Err(FillError::Retry(format!("{} has the same datastore as this node", source.name)));
         }
-        match control.state() {
+        match control.node.state() {
             NodeState::Joining => {}
             state if *has_begun => return Err(FillError::Stopped(state)),
-            _ => control.set_state(NodeState::Joining),
+            _ => control.node.set_state(NodeState::Joining),
         }
         *has_begun = true;
         if Replication::parse(&own.ask(&["INFO", "replication"]).map_err(of_own)?).source
@@ -253,12 +255,12 @@ impl Filler {
             own.ask(&["REPLICAOF", &source.host, &source.port]).map_err(of_own)?;
         }
         // Writes that were kept for it are among those of the source.
-        control.count_fill();
+        control.replication.count_fill();
         let (mut progress, mut away_since) = (FillProgress::begin(), None);
         loop {
             self.check_cancelled()?;
-            if control.state() != NodeState::Joining {
-                return Err(FillError::Stopped(control.state()));
+            if control.node.state() != NodeState::Joining {
+                return Err(FillError::Stopped(control.node.state()));
             }
             let info = own.ask(&["INFO"]).map_err(of_own)?;
             if Replication::parse(&info).follows {
@@ -291,7 +293,7 @@ impl Filler {
     }
 
     fn check_cancelled(&self) -> Result<(), FillError> {
-        if self.is_cancelled() { Err(FillError::Stopped(self.cluster.control.state())) } else { Ok(()) }
+        if self.is_cancelled() { Err(FillError::Stopped(self.cluster.control.node.state())) } else { Ok(()) }
     }
 
     /// Waits until the members are known, and fails if the source does not have the whole range of this node. A node that has just started
@@ -356,7 +358,7 @@ impl Filler {
         };
         let address = ConfiguredAddress::Tcp(HostPort { host, port: port.unwrap_or(0) });
         let theirs =
-            Conversation::with_datastore(&self.cluster.config, &address).and_then(|mut theirs| theirs.ask(&["INFO"]));
+            conversation::with_datastore(&self.cluster.config, &address).and_then(|mut theirs| theirs.ask(&["INFO"]));
         theirs.is_ok_and(|theirs| keeps_its_data(info, &theirs))
     }
 

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::cluster::fill::Replication;
-use crate::stats::{Stat, Stats};
+use dynomite_base::stats::{Stat, Stats};
+use dynomite_replication::bootstrap::Replication;
 
 const LOG_PERIOD: Duration = Duration::from_secs(10);
 

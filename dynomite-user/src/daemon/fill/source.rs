@@ -3,15 +3,17 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use dynomite_base::address::{ConfiguredAddress, HostPort};
+use dynomite_protocol::resp::info_fields::{keys_in, value_of};
+use dynomite_replication::bootstrap::{SourceCandidate, sources};
+use dynomite_replication::environment::Environment as _;
+use dynomite_ring::Place;
+use dynomite_ring::topology::Node;
+
 use super::tunnel::Tunnel;
 use super::{FillSource, Filler, run_of};
-use crate::cluster::environment::Environment as _;
-use crate::cluster::fill::{SourceCandidate, keys_in, sources, value_of};
-use crate::config::{ConfiguredAddress, HostPort};
-use crate::control::write_pause::Place;
-use crate::daemon::conversation::Conversation;
+use crate::daemon::conversation;
 use crate::daemon::peer_call::Callee;
-use crate::ring::topology::Node;
 
 impl Filler {
     pub(super) fn source(&self) -> Result<FillSource, String> {
@@ -49,7 +51,7 @@ impl Filler {
     fn reach(&self, node: &Node, name: &str, found: SourceCandidate) -> Result<FillSource, String> {
         let failed = |error: io::Error| format!("{name}: {error}");
         let mut through =
-            Conversation::with_node(&Callee::new(&self.cluster, node.clone()), !found.is_far).map_err(failed)?;
+            conversation::with_node(&Callee::new(&self.cluster, node.clone()), !found.is_far).map_err(failed)?;
         let keys = keys_in(&through.ask(&["INFO", "keyspace"]).map_err(failed)?);
         let server = through.ask(&["INFO", "server"]).map_err(failed)?;
         let (Some(run), Some(port)) = (run_of(&server), value_of(&server, "tcp_port")) else {
@@ -70,7 +72,7 @@ impl Filler {
         }
         let is_there = |host: &String, port: &str| {
             let address = ConfiguredAddress::Tcp(HostPort { host: host.clone(), port: port.parse().unwrap_or(0) });
-            let there = Conversation::with_datastore(&self.cluster.config, &address);
+            let there = conversation::with_datastore(&self.cluster.config, &address);
             let info = there.and_then(|mut there| there.ask(&["INFO", "server"]));
             info.is_ok_and(|info| run_of(&info).as_ref() == Some(&run))
         };

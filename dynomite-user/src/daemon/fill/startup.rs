@@ -5,21 +5,22 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dynomite_base::moment::epoch_millis;
+use dynomite_protocol::Protocol;
+use dynomite_protocol::resp::info_fields::keys_in;
+use dynomite_replication::bootstrap::Replication;
+use dynomite_replication::environment::Environment;
+use dynomite_replication::healing::pass::other_racks;
+use dynomite_ring::topology::Node;
+use dynomite_ring::{NodeState, PeerId};
+use dynomite_state::hints::{Missed, UnknownCause};
+
 use super::commands::ONE_RACK;
 use super::transfer::{JOINING, member};
 use super::{Filler, PERIOD, RETRY_FIRST};
 use crate::admin::MembershipActions as _;
-use crate::cluster::environment::Environment;
-use crate::cluster::fill::{Replication, keys_in};
 use crate::config::Config;
-use crate::control::NodeState;
 use crate::daemon::RunOptions;
-use crate::healing::hints::{Missed, UnknownCause};
-use crate::healing::pass::other_racks;
-use crate::moment::epoch_millis;
-use crate::protocol::Protocol;
-use crate::ring::PeerId;
-use crate::ring::topology::Node;
 
 /// How long a node with an empty datastore looks for replicas before it serves all the same.
 const SOURCES_TIMEOUT: Duration = Duration::from_secs(5);
@@ -55,19 +56,19 @@ impl Filler {
             let (is_unfinished, is_empty) = loop {
                 match filler.look_at_datastore() {
                     Ok(found) => break found,
-                    Err(_) if filler.cluster.control.is_draining() => return,
+                    Err(_) if filler.cluster.control.node.is_draining() => return,
                     Err(_) => std::thread::sleep(PERIOD),
                 }
             };
             let control = &filler.cluster.control;
             if is_unfinished {
                 tracing::warn!("the datastore was being filled when this node was stopped: continuing");
-                control.set_state(NodeState::Joining);
-            } else if !fills_empty || control.state() != NodeState::Joining {
+                control.node.set_state(NodeState::Joining);
+            } else if !fills_empty || control.node.state() != NodeState::Joining {
                 return;
             } else {
                 match if is_empty { filler.find_keys() } else { KeyLocation::Nowhere } {
-                    _ if control.state() != NodeState::Joining => return,
+                    _ if control.node.state() != NodeState::Joining => return,
                     KeyLocation::AtReplicas => {}
                     location @ (KeyLocation::Nowhere | KeyLocation::Unknown) => {
                         filler.cluster.skip_fill();
@@ -85,7 +86,7 @@ impl Filler {
                     }
                 }
             }
-            while control.state() == NodeState::Joining
+            while control.node.state() == NodeState::Joining
                 && let Err(why) = filler.clone().start()
             {
                 tracing::debug!("filling cannot begin yet: {why}");
@@ -108,7 +109,7 @@ impl Filler {
     fn await_replicas(&self) {
         let (control, environment): (_, &dyn Environment) = (&self.cluster.control, &*self.cluster);
         let mut answered = BTreeSet::new();
-        while !control.is_draining() {
+        while !control.node.is_draining() {
             std::thread::sleep(PERIOD);
             let topology = environment.topology();
             let has_more = |peer| {
@@ -125,8 +126,8 @@ impl Filler {
                     Some(true) => {
                         tracing::warn!("a replica has keys that this datastore lacks: they are copied");
                         let missed = (Arc::new(self.place()), Missed::Unknown(UnknownCause::LostData));
-                        control.hints().add([missed], epoch_millis());
-                        return control.offer_hints();
+                        control.replication.hints.add([missed], epoch_millis());
+                        return control.replication.offer_hints();
                     }
                     Some(false) => answered.extend([peer]),
                     None => {}
@@ -140,7 +141,7 @@ impl Filler {
 
     /// Looks for nodes that have data. In a new cluster none has.
     fn find_keys(&self) -> KeyLocation {
-        while !self.cluster.control.fence.knows_ring() && !self.cluster.control.is_draining() {
+        while !self.cluster.control.fence.knows_ring() && !self.cluster.control.node.is_draining() {
             std::thread::sleep(PERIOD / 10);
         }
         let (started, environment): (_, &dyn Environment) = (Instant::now(), &*self.cluster);

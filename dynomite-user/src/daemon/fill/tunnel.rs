@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::cluster::identity::address_of;
-use crate::config::ConfiguredAddress;
+use dynomite_base::address::{Address, ConfiguredAddress};
+use dynomite_protocol::peer::{Message, encode};
+use dynomite_state::identity::address_of;
+use dynomite_tls::Connector;
+
 use crate::daemon::peer_call::Callee;
 use crate::net::relay;
-use crate::net::stream::{self, Stream};
-use crate::protocol::peer::{Message, encode};
-use crate::tls::Connector;
+use crate::net::stream::Stream;
 
 const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 
@@ -70,7 +71,7 @@ fn connect(stream: TcpStream, callee: Arc<Callee>, limit: Arc<AtomicU64>) {
         let mut request = callee.handshake.verifier.further_hello(&address_of(&callee.handshake.callee));
         encode::write(Message::Replication, 0, true, b"\n", &mut request);
         let tls = callee.tls().map(|tls| tls as &dyn Connector);
-        let address = stream::Address::Tcp(callee.address()?);
+        let address = Address::Tcp(callee.address()?);
         relay::ask(Stream::Tcp(mio::net::TcpStream::from_std(stream)), &address, tls, &request, &limit)
     };
     let run = move || {

@@ -1,12 +1,13 @@
 //! The exchanges by which a node that has started learns the ring. `cluster::gossip::discovery` decides when it has.
 
+use dynomite_base::stats::Stat;
+use dynomite_cluster::gossip::discovery::RingKnowledge;
+use dynomite_cluster::membership::{Membership, Observed as _};
+use dynomite_ring::PeerId;
+use dynomite_state::fence::WAIT_MAX;
+
 use super::{Gossip, GossipTarget};
-use crate::cluster::gossip::discovery::RingKnowledge;
-use crate::cluster::membership::{Membership, Observed as _};
-use crate::control::fence::WAIT_MAX;
 use crate::daemon::cluster::unreached_text;
-use crate::ring::PeerId;
-use crate::stats::Stat;
 
 impl Gossip {
     /// Returns true if this node has just learned the ring.

@@ -2,14 +2,15 @@
 
 use std::io;
 
+use dynomite_cluster::gossip::text::{GossipFormat, parse};
+use dynomite_protocol::peer::decode::hello;
+use dynomite_protocol::peer::header::{HELLO_BYTES_MAX, VERSION, VERSION_HELLO};
+use dynomite_protocol::peer::{GossipScan, Message, MessageScan, encode, gossip, scan};
+use dynomite_replication::conversation::{Duplex, answer_hello};
+use dynomite_ring::topology::NODES_MAX;
+use dynomite_state::identity::Handshake;
+
 use super::MemberTable;
-use crate::cluster::gossip::text::{GossipFormat, parse};
-use crate::cluster::identity::Handshake;
-use crate::connection::conversation::{Duplex, answer_hello};
-use crate::protocol::peer::decode::hello;
-use crate::protocol::peer::header::{HELLO_BYTES_MAX, VERSION, VERSION_HELLO};
-use crate::protocol::peer::{GossipScan, Message, MessageScan, encode, gossip, scan};
-use crate::ring::topology::NODES_MAX;
 
 /// More than any message.
 const INBOX_BYTES_MAX: usize = 2 * HELLO_BYTES_MAX;

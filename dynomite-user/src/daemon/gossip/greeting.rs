@@ -8,14 +8,15 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use dynomite_base::moment::Moment;
+use dynomite_cluster::gossip::text::{GossipFormat, write};
+use dynomite_cluster::membership::Membership;
+use dynomite_protocol::peer::{Message, encode};
+use dynomite_ring::topology::Node;
+
 use super::{Gossip, REPLY_TIMEOUT};
-use crate::cluster::gossip::text::{GossipFormat, write};
-use crate::cluster::membership::Membership;
 use crate::daemon::members;
 use crate::daemon::peer_call::Callee;
-use crate::moment::Moment;
-use crate::protocol::peer::{Message, encode};
-use crate::ring::topology::Node;
 
 /// Each host is greeted once in this time, and only so many hosts.
 const PERIOD: Duration = Duration::from_secs(1);

@@ -2,18 +2,19 @@
 
 use std::collections::BTreeSet;
 
+use dynomite_base::lock;
+use dynomite_base::stats::Stat;
+use dynomite_cluster::gossip::discovery::RingKnowledge;
+use dynomite_cluster::gossip::newcomers::is_newcomer;
+use dynomite_cluster::gossip::reports::is_working;
+use dynomite_cluster::gossip::text::GossipEntry;
+use dynomite_cluster::membership::{Membership, Observed as _};
+use dynomite_ring::NodeState;
+use dynomite_ring::release::ADMITS_NEWCOMERS;
+use dynomite_ring::topology::Node;
+
 use super::{Gossip, GossipTarget, is_of};
-use crate::cluster::gossip::discovery::RingKnowledge;
-use crate::cluster::gossip::newcomers::is_newcomer;
-use crate::cluster::gossip::release::ADMITS_NEWCOMERS;
-use crate::cluster::gossip::reports::is_working;
-use crate::cluster::gossip::text::GossipEntry;
-use crate::cluster::membership::{Membership, Observed as _};
-use crate::connection::peer_status::lock;
-use crate::control::NodeState;
 use crate::daemon::members;
-use crate::ring::topology::Node;
-use crate::stats::Stat;
 
 impl Gossip {
     /// Returns true if this is the table of a newcomer, which must not be believed yet.
@@ -46,7 +47,7 @@ impl Gossip {
     pub(super) fn note_table(&mut self, from: &(String, u16), table: &[GossipEntry], membership: &Membership) {
         let (cluster, topology) = (&self.cluster, membership.topology());
         self.newcomers.on_table(table, topology, self.clock.now());
-        if cluster.control.state() == NodeState::Joining || cluster.stats.get(Stat::filling) > 0 {
+        if cluster.control.node.state() == NodeState::Joining || cluster.stats.get(Stat::filling) > 0 {
             let own = (&**topology, membership.advertised());
             lock(cluster.reports()).on_table(from, table, own, |_, node| cluster.is_up(node));
         }
@@ -61,7 +62,7 @@ impl Gossip {
     /// Returns the members that this node must reach before it announces itself, if it is a newcomer.
     pub(super) fn awaited_members(&self, membership: &Membership) -> BTreeSet<String> {
         let (cluster, topology) = (&self.cluster, membership.topology());
-        if cluster.control.state() != NodeState::Joining || membership.is_listed() || topology.has_one_copy() {
+        if cluster.control.node.state() != NodeState::Joining || membership.is_listed() || topology.has_one_copy() {
             return BTreeSet::new();
         }
         lock(cluster.reports()).unreached(topology, |_, node| cluster.is_up(node))

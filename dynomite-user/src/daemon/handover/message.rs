@@ -5,9 +5,8 @@ use std::io::{self, Read, Write};
 use std::time::Duration;
 
 use dynomite_common::token::Token;
-
-use crate::control::NodeState;
-use crate::control::write_pause::{PauseScope, PauseStep, Place};
+use dynomite_ring::{NodeState, Place};
+use dynomite_state::write_pause::{PauseScope, PauseStep};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HandoverRequest {

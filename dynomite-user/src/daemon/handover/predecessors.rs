@@ -3,16 +3,18 @@
 
 use std::io;
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use dynomite_base::lock;
+use dynomite_base::moment::{Clock, Moment};
+use dynomite_ring::Place;
+use dynomite_state::predecessors::Predecessors;
+use dynomite_state::write_pause::{PauseScope, PauseStatus, PauseStep};
+use dynomite_state::{Change, Control};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::message::{HandoverRequest, PredecessorReport, Switches, receive, send};
-use crate::control::predecessors::Predecessors;
-use crate::control::write_pause::{PauseScope, PauseStatus, PauseStep, Place};
-use crate::control::{Change, Control};
-use crate::moment::{Clock, Moment};
 
 /// Interval for fetching hints, and for noticing that a process has ended.
 const PERIOD: Duration = Duration::from_millis(200);
@@ -82,9 +84,9 @@ impl PredecessorLinks {
         *self.lock() = sockets.into_iter().map(PredecessorLink::new).collect::<io::Result<_>>()?;
         let own = std::process::id().cast_signed();
         self.each(&mut self.lock(), |link| self.take_report(link, &HandoverRequest::Serves(own)));
-        self.control.predecessors().set(self.clone());
+        self.control.node.predecessors.set(self.clone());
         let weak = Arc::downgrade(self);
-        self.control.listen(move |change| {
+        self.control.changes.listen(move |change| {
             let is_for_them = matches!(change, Change::State(_) | Change::Levels | Change::WritePause | Change::Users);
             let Some(this) = weak.upgrade().filter(|_| is_for_them) else { return };
             let Some(mut links) = this.lock_soon() else { return };
@@ -99,7 +101,7 @@ impl PredecessorLinks {
 
     /// While the caller has the links, nothing is asked.
     pub fn lock(&self) -> MutexGuard<'_, Vec<PredecessorLink>> {
-        self.links.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.links)
     }
 
     /// The same, unless a new process is being started, which takes long: that one will notify them.
@@ -151,7 +153,7 @@ impl PredecessorLinks {
 
     fn take_report(&self, link: &mut PredecessorLink, question: &HandoverRequest) -> io::Result<()> {
         link.report = PredecessorReport::parse(&link.ask(question)?).ok_or(io::ErrorKind::InvalidData)?;
-        self.control.hints().take_over(&std::mem::take(&mut link.report.hints));
+        self.control.replication.hints.take_over(&std::mem::take(&mut link.report.hints));
         Ok(())
     }
 
@@ -170,13 +172,13 @@ impl PredecessorLinks {
     /// Passes on what an operator has switched, if it has changed.
     fn send_switches(&self, link: &mut PredecessorLink) -> io::Result<()> {
         let (control, now) = (&self.control, self.clock.now());
-        let until = control.client_pause().until(true).unwrap_or_default();
+        let until = control.clients.client_pause().until(true).unwrap_or_default();
         let switches = Switches {
-            state: control.state(),
-            timeout_factor: control.timeout_factor(),
-            repairs_reads: control.read_repairs(),
+            state: control.node.state(),
+            timeout_factor: control.switches.timeout_factor(),
+            repairs_reads: control.switches.read_repairs(),
             client_pause: Duration::ZERO,
-            pauses_reads: control.client_pause().until(false).is_some(),
+            pauses_reads: control.clients.client_pause().until(false).is_some(),
         };
         if link.last_sent == Some((switches, until)) || !link.report.serves {
             return Ok(());

@@ -3,17 +3,18 @@
 
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use dynomite_base::lock;
+use dynomite_base::moment::{Clock, epoch_millis};
+use dynomite_state::Control;
 use rustix::event::{PollFd, PollFlags, poll};
 use tokio::sync::Notify;
 
 use super::message::{HandoverRequest, PredecessorReport, Switches, receive, send};
 use super::parent::Parent;
-use crate::control::Control;
-use crate::moment::{Clock, epoch_millis};
 
 /// How long the other process may take to fetch the last hints.
 const HINTS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -45,7 +46,7 @@ impl Replaced {
         control: Arc<Control>,
         clock: Clock,
     ) -> std::io::Result<Arc<Replaced>> {
-        control.set_replaced();
+        control.node.set_replaced();
         let replaced = Arc::new(Replaced {
             link,
             turn: Mutex::default(),
@@ -81,7 +82,7 @@ impl Replaced {
 
     fn answer_next(&self) -> std::io::Result<()> {
         poll(&mut [PollFd::new(&self.link, PollFlags::IN)], None)?;
-        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = lock(&self.turn);
         let question = HandoverRequest::parse(&receive(&self.link)?);
         send(&self.link, &question.map(|question| self.answer(question)).unwrap_or_default())
     }
@@ -102,19 +103,23 @@ impl Replaced {
                 client_pause,
                 pauses_reads,
             }) => {
-                control.set_state(state);
-                control.set_timeout_factor(timeout_factor.into());
-                control.set_read_repairs(repairs_reads);
-                control.unpause_clients();
+                control.node.set_state(state);
+                control.switches.set_timeout_factor(timeout_factor.into());
+                control.switches.set_read_repairs(repairs_reads);
+                control.clients.unpause_clients();
                 if !client_pause.is_zero() {
-                    control.pause_clients(self.clock.now() + client_pause, pauses_reads);
+                    control.clients.pause_clients(self.clock.now() + client_pause, pauses_reads);
                 }
             }
             HandoverRequest::PauseWrites { id, place, scope, limit, step } => {
-                return control.pause_writes(id, &place, &scope, limit, step, self.clock.now()).text().into_bytes();
+                return control
+                    .replication
+                    .pause_writes(id, &place, &scope, limit, step, self.clock.now())
+                    .text()
+                    .into_bytes();
             }
             HandoverRequest::Users => {
-                if let Err(why) = control.reload_users() {
+                if let Err(why) = control.accounts.reload_users() {
                     tracing::error!("acl_file: {why}; the users of this process stay as they were");
                 }
             }
@@ -126,9 +131,9 @@ impl Replaced {
     fn report(&self) -> PredecessorReport {
         // Until then the hints are in the file, which the other process reads after this.
         let leaves_file = self.saver.as_ref().is_none_or(JoinHandle::is_finished);
-        let hints = if leaves_file { self.control.hints().hand_over() } else { Vec::new() };
+        let hints = if leaves_file { self.control.replication.hints.hand_over() } else { Vec::new() };
         PredecessorReport {
-            clients: self.control.clients(),
+            clients: self.control.clients.count(),
             serves: true,
             is_parent: self.is_parent,
             leaves_file,
@@ -141,7 +146,8 @@ impl Replaced {
         let until = self.clock.now() + HINTS_TIMEOUT;
         let is_settled = || {
             self.has_ended.load(Ordering::Relaxed)
-                || self.has_reported.load(Ordering::Relaxed) && self.control.hints().places(epoch_millis()).is_empty()
+                || self.has_reported.load(Ordering::Relaxed)
+                    && self.control.replication.hints.places(epoch_millis()).is_empty()
         };
         while !is_settled() && self.clock.now() < until {
             std::thread::sleep(LOOK_AGAIN);
@@ -154,7 +160,7 @@ impl Replaced {
             return None;
         }
         // Questions that come from now on are answered by the parent.
-        std::mem::forget(self.turn.lock().unwrap_or_else(PoisonError::into_inner));
+        std::mem::forget(lock(&self.turn));
         Some(Parent::new(self.link.try_clone().ok()?, self.successor.load(Ordering::Relaxed)))
     }
 }

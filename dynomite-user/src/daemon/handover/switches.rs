@@ -5,12 +5,13 @@
 use std::fmt::Display;
 use std::str::FromStr;
 
+use dynomite_base::always;
+use dynomite_base::log::Log;
+use dynomite_ring::ConsistencyLevel;
+use dynomite_state::{Control, PeerVerb};
+
 use crate::admin::KernelSwitch;
-use crate::always;
 use crate::config::Config;
-use crate::control::{Control, PeerVerb};
-use crate::coordinator::ConsistencyLevel;
-use crate::log::Log;
 
 pub const VARIABLE: &str = "DYNOMITE_SWITCHES";
 
@@ -35,16 +36,16 @@ impl<T: FromStr + PartialEq + Display> OptionOverride<T> {
 /// Returns the text for the next process. `config`: the configuration in use.
 pub fn text(config: &Config, control: &Control, log: &Log, is_kernel_off: bool) -> String {
     let mut lines = vec![
-        format!("read {} {}", config.read_consistency, control.read_consistency()),
-        format!("write {} {}", config.write_consistency, control.write_consistency()),
-        format!("read-repairs {} {}", config.read_repairs_enabled, control.read_repairs()),
-        format!("timeout-factor {}", control.timeout_factor()),
+        format!("read {} {}", config.read_consistency, control.switches.read_consistency()),
+        format!("write {} {}", config.write_consistency, control.switches.write_consistency()),
+        format!("read-repairs {} {}", config.read_repairs_enabled, control.switches.read_repairs()),
+        format!("timeout-factor {}", control.switches.timeout_factor()),
         format!("log-level {}", log.level()),
     ];
     if is_kernel_off {
         lines.push("kernel off".to_owned());
     }
-    for (verb, name) in control.peer_switches() {
+    for (verb, name) in control.switches.peer_switches() {
         let verb = if verb == PeerVerb::Down { "down" } else { "up" };
         lines.push(format!("peer {verb} {}", name.unwrap_or_default()));
     }
@@ -58,18 +59,18 @@ pub fn restore(text: &str, config: &Config, control: &Control, log: &Log, kernel
         let is_restored = match name {
             "read" => OptionOverride::<ConsistencyLevel>::parse(value)
                 .and_then(|kept| kept.under(config.read_consistency))
-                .map(|level| control.set_read_consistency(level)),
+                .map(|level| control.switches.set_read_consistency(level)),
             "write" => OptionOverride::<ConsistencyLevel>::parse(value)
                 .and_then(|kept| kept.under(config.write_consistency))
-                .map(|level| control.set_write_consistency(level)),
+                .map(|level| control.switches.set_write_consistency(level)),
             "read-repairs" => OptionOverride::<bool>::parse(value)
                 .and_then(|kept| kept.under(config.read_repairs_enabled))
-                .map(|enabled| control.set_read_repairs(enabled)),
+                .map(|enabled| control.switches.set_read_repairs(enabled)),
             "timeout-factor" => value
                 .parse()
                 .ok()
-                .filter(|factor| *factor != u64::from(control.timeout_factor()))
-                .map(|factor| control.set_timeout_factor(factor)),
+                .filter(|factor| *factor != u64::from(control.switches.timeout_factor()))
+                .map(|factor| control.switches.set_timeout_factor(factor)),
             "log-level" => value
                 .parse()
                 .ok()
@@ -78,7 +79,7 @@ pub fn restore(text: &str, config: &Config, control: &Control, log: &Log, kernel
             "kernel" => kernel.switch(false).ok(),
             "peer" => value.split_once(' ').and_then(|(verb, peer)| {
                 let peer = Some(peer.to_owned()).filter(|peer| !peer.is_empty());
-                verb.parse().ok().map(|verb| control.command_peers(verb, peer))
+                verb.parse().ok().map(|verb| control.switches.command_peers(verb, peer))
             }),
             _ => None,
         };
@@ -92,8 +93,10 @@ pub fn restore(text: &str, config: &Config, control: &Control, log: &Log, kernel
 mod tests {
     use std::sync::{Arc, Mutex};
 
+    use dynomite_ring::NodeState;
+    use dynomite_state::Change;
+
     use super::*;
-    use crate::control::{Change, NodeState};
 
     #[derive(Default)]
     struct Kernel(Mutex<Vec<bool>>);
@@ -124,27 +127,30 @@ mod tests {
     fn the_next_process_goes_on_with_what_was_switched() {
         let (config, log, kernel) = (configured(""), Log::detached(), Kernel::default());
         let before = control(&config);
-        before.set_read_consistency(ConsistencyLevel::DcSafeQuorum);
-        before.set_write_consistency(ConsistencyLevel::DcQuorum);
-        before.set_timeout_factor(3);
-        before.command_peers(PeerVerb::Down, None);
-        before.command_peers(PeerVerb::Up, Some("a".to_owned()));
+        before.switches.set_read_consistency(ConsistencyLevel::DcSafeQuorum);
+        before.switches.set_write_consistency(ConsistencyLevel::DcQuorum);
+        before.switches.set_timeout_factor(3);
+        before.switches.command_peers(PeerVerb::Down, None);
+        before.switches.command_peers(PeerVerb::Up, Some("a".to_owned()));
         let text = text(&config, &before, &log, true) + "\nlater 1\nnothing";
 
         // The file has changed: an operator wants this level now.
         let edited = configured("  write_consistency: dc_each_safe_quorum\n");
         let (after, peers) = (control(&edited), Arc::new(Mutex::new(Vec::new())));
         let heard = peers.clone();
-        after.listen(move |change| {
+        after.changes.listen(move |change| {
             if let Change::Peer { verb, name } = change {
                 heard.lock().unwrap().push((*verb, name.clone()));
             }
         });
         restore(&text, &edited, &after, &log, &kernel);
-        assert_eq!(after.read_consistency(), ConsistencyLevel::DcSafeQuorum);
-        assert_eq!(after.write_consistency(), ConsistencyLevel::DcEachSafeQuorum);
-        assert_eq!((after.timeout_factor(), after.read_repairs()), (3, config.read_repairs_enabled));
+        assert_eq!(after.switches.read_consistency(), ConsistencyLevel::DcSafeQuorum);
+        assert_eq!(after.switches.write_consistency(), ConsistencyLevel::DcEachSafeQuorum);
+        assert_eq!((after.switches.timeout_factor(), after.switches.read_repairs()), (3, config.read_repairs_enabled));
         assert_eq!(*peers.lock().unwrap(), [(PeerVerb::Down, None), (PeerVerb::Up, Some("a".to_owned()))]);
-        assert_eq!((after.peer_switches(), &*kernel.0.lock().unwrap()), (before.peer_switches(), &vec![false]));
+        assert_eq!(
+            (after.switches.peer_switches(), &*kernel.0.lock().unwrap()),
+            (before.switches.peer_switches(), &vec![false])
+        );
     }
 }

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use dynomite_base::stats::{Stat, Stats};
+use dynomite_state::Control;
+use dynomite_state::hints::{HintLimits, Hints, hint_log};
+
 use crate::config::Config;
-use crate::control::Control;
 use crate::daemon::state_file;
-use crate::healing::hint_log;
-use crate::healing::hints::{HintLimits, Hints};
-use crate::stats::{Stat, Stats};
 
 /// Records are collected for so long, so that this thread does not wake up for each write of a client.
 const WRITE_PERIOD: Duration = Duration::from_millis(2);
@@ -31,7 +31,7 @@ const FEW_HINT_BYTES: u64 = 64 << 10;
 /// could not be written before the node was killed, has lost hints: `Hints::is_damaged`.
 /// Returns the thread that saves them, which ends with this process or when another one replaces it.
 pub fn keep(config: &Config, control: &Arc<Control>, stats: Arc<Stats>) -> io::Result<Option<JoinHandle<()>>> {
-    let hints = control.hints();
+    let hints = &control.replication.hints;
     hints.set_limits(HintLimits { bytes_max: config.hints_bytes_max, age_max: config.hints_age_max });
     let Some(path) = state_file::path(config, "hints") else {
         hints.keep_in_memory();
@@ -66,9 +66,9 @@ pub fn keep(config: &Config, control: &Arc<Control>, stats: Arc<Stats>) -> io::R
     let run = move || {
         let mut is_failing = false;
         loop {
-            let is_last = control.is_leaving();
+            let is_last = control.node.is_leaving();
             let saved = match &mut file {
-                Ok(file) => file.save(control.hints()),
+                Ok(file) => file.save(&control.replication.hints),
                 Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
             };
             match saved {
@@ -87,7 +87,7 @@ pub fn keep(config: &Config, control: &Arc<Control>, stats: Arc<Stats>) -> io::R
                     let _ = OpenOptions::new().write(true).truncate(true).open(&path);
                     std::thread::sleep(if is_last { Duration::ZERO } else { RETRY });
                     // Hints that could not be written are part of the next file.
-                    file = Saved::rewrite_file(&path, control.hints());
+                    file = Saved::rewrite_file(&path, &control.replication.hints);
                 }
             }
             if is_last {
@@ -141,10 +141,10 @@ impl Saved {
 #[cfg(test)]
 mod tests {
     use dynomite_common::token::Token;
+    use dynomite_ring::Place;
+    use dynomite_state::hints::Missed;
 
     use super::*;
-    use crate::control::write_pause::Place;
-    use crate::healing::hints::Missed;
 
     #[test]
     fn the_file_is_written_anew_when_most_of_it_is_healed() {

@@ -8,12 +8,13 @@ mod report;
 use std::sync::{Arc, Condvar, PoisonError};
 use std::time::{Duration, Instant};
 
+use dynomite_replication::environment::Environment as _;
+use dynomite_replication::healing::healer::{self, PERIOD, PendingTasks, Tasks};
+use dynomite_replication::healing::{absence, required_commands};
+use dynomite_state::Change;
+
 use super::cluster::Cluster;
 use crate::admin::{ComparisonJob, Heal};
-use crate::cluster::environment::Environment as _;
-use crate::control::Change;
-use crate::healing::healer::{self, PERIOD, PendingTasks, Tasks};
-use crate::healing::{absence, required_commands};
 
 /// How often it looks whether it reaches the other nodes.
 const LINKS_PERIOD: Duration = Duration::from_millis(100);
@@ -37,7 +38,9 @@ impl Heal for HealerThread {
         if self.cluster.shown().has_one_copy() {
             return Err("there is no other replica".to_owned());
         }
-        if matches!(repair, ComparisonJob::All { is_dry: false, .. }) && !self.cluster.control.hints().are_kept() {
+        if matches!(repair, ComparisonJob::All { is_dry: false, .. })
+            && !self.cluster.control.replication.hints.are_kept()
+        {
             return Err("a repair needs hints, and hints_bytes_max is 0".to_owned());
         }
         if let ComparisonJob::All { from: Some(rack), .. } = &repair
@@ -59,7 +62,7 @@ impl HealerThread {
         let healer = Arc::new(HealerThread { cluster, tasks: Tasks::default(), news: Condvar::new() });
         healer.want(|wanted| wanted.heals = true);
         let weak = Arc::downgrade(&healer);
-        healer.cluster.control.listen(move |change| match (change, weak.upgrade()) {
+        healer.cluster.control.changes.listen(move |change| match (change, weak.upgrade()) {
             (Change::Hints | Change::Drain, Some(healer)) => healer.want(|wanted| wanted.heals = true),
             (Change::Gained, Some(healer)) => healer.fetch(),
             _ => {}
@@ -101,7 +104,9 @@ impl HealerThread {
             return;
         }
         let has_replicas = !cluster.shown().has_one_copy();
-        match cluster.datastore().and_then(|mut own| required_commands::check(&mut own, &cluster.control, has_replicas))
+        match cluster
+            .datastore()
+            .and_then(|mut own| required_commands::check(&mut own, &cluster.control.replication, has_replicas))
         {
             Ok(()) => *last = Some((Instant::now(), health.run_id())),
             Err(why) => tracing::debug!("the commands that the datastore allows are not known: {why}"),
@@ -111,18 +116,18 @@ impl HealerThread {
     fn run(&self) {
         let control = &self.cluster.control;
         // With a partial ring it would copy the wrong range, and then remove the hints.
-        while !control.fence.knows_ring() && !control.is_leaving() {
+        while !control.fence.knows_ring() && !control.node.is_leaving() {
             std::thread::sleep(LINKS_PERIOD / 10);
         }
         // Until then it is not known which nodes are C nodes, which must not be asked.
         let started = Instant::now();
         let is_ready = || self.cluster.peer_registry.is_settled() && !self.cluster.may_be_duplicate();
-        while started.elapsed() < LINKS_TIMEOUT && !is_ready() && !control.is_leaving() {
+        while started.elapsed() < LINKS_TIMEOUT && !is_ready() && !control.node.is_leaving() {
             std::thread::sleep(LINKS_PERIOD / 10);
         }
         let mut rounds = healer::Healer::new(self.cluster.clock.now());
         let (mut was_cut_off, mut checked_at) = (false, None);
-        while !control.is_leaving() {
+        while !control.node.is_leaving() {
             self.wait(&mut was_cut_off);
             self.check_commands(&mut checked_at);
             self.begin_job();

@@ -1,21 +1,22 @@
 //! How far other replicas are behind, as far as this node knows: for `/info` and `/metrics`. And how far the repair of an operator is.
 
+use dynomite_base::moment::epoch_millis;
+use dynomite_base::stats::Stat;
+use dynomite_base::stats::render::{Section, Sections};
+use dynomite_replication::environment::Environment as _;
+use dynomite_replication::healing::pass::other_racks;
+use dynomite_ring::Place;
+use dynomite_state::MissingData;
+use dynomite_state::hints::{Backlog, HintCounts};
+use dynomite_state::jobs::{JobKind, JobProgress};
+
 use super::HealerThread;
 use crate::admin::ComparisonJob;
-use crate::cluster::environment::Environment as _;
-use crate::control::MissingData;
-use crate::control::jobs::{JobKind, JobProgress};
-use crate::control::write_pause::Place;
-use crate::healing::hints::{Backlog, HintCounts};
-use crate::healing::pass::other_racks;
-use crate::moment::epoch_millis;
-use crate::stats::Stat;
-use crate::stats::render::{Section, Sections};
 
 impl HealerThread {
     pub(super) fn describe(&self) -> Vec<serde_json::Value> {
         let now = epoch_millis();
-        let replicas = self.cluster.control.hints().places(now).into_iter().map(|(place, backlog)| {
+        let replicas = self.cluster.control.replication.hints.places(now).into_iter().map(|(place, backlog)| {
             serde_json::json!({
                 "datacenter": place.datacenter,
                 "rack": place.rack,
@@ -34,7 +35,7 @@ impl HealerThread {
         if self.tasks.lock().repair.is_none() {
             return;
         }
-        self.cluster.control.jobs().begin_round(self.progress(), || {
+        self.cluster.control.replication.jobs.begin_round(self.progress(), || {
             let count = self.cluster.datastore().ok().and_then(|mut datastore| datastore.key_count());
             // The keys of every rack are scanned.
             count.map_or(0, |keys| keys * (1 + other_racks(&self.cluster.topology()).len() as u64))
@@ -44,25 +45,30 @@ impl HealerThread {
     /// The thread has done what it could.
     pub(super) fn end_job(&self) {
         let control = &self.cluster.control;
-        if control.jobs().is_cancelled(JobKind::Compare) {
+        if control.replication.jobs.is_cancelled(JobKind::Compare) {
             self.tasks.lock().repair = None;
-            if control.lacks(MissingData::Keys) {
+            if control.replication.lacks(MissingData::Keys) {
                 tracing::warn!(
                     "copying was cancelled: this node lacks keys and is not read; `dynomite admin rebuild` continues"
                 );
             }
         }
-        control.jobs().end_round(|| self.tasks.lock().repair.is_some(), epoch_millis(), self.progress());
+        control.replication.jobs.end_round(|| self.tasks.lock().repair.is_some(), epoch_millis(), self.progress());
     }
 
     /// Begins to copy the keys that this node has gained. A job that runs already goes on with that.
     pub(super) fn fetch(&self) {
         let want = || self.want(|wanted| wanted.repair = Some(ComparisonJob::Rebuild));
-        let begun =
-            self.cluster.control.jobs().begin(JobKind::Compare, "fetch", epoch_millis(), self.progress(), || {
+        let begun = self.cluster.control.replication.jobs.begin(
+            JobKind::Compare,
+            "fetch",
+            epoch_millis(),
+            self.progress(),
+            || {
                 want();
                 Ok(())
-            });
+            },
+        );
         if begun.is_err() {
             want();
         }
@@ -76,7 +82,8 @@ impl HealerThread {
 
 impl Sections for HealerThread {
     fn sections(&self) -> Vec<Section> {
-        let (now, topology, hints) = (epoch_millis(), self.cluster.shown().clone(), self.cluster.control.hints());
+        let (now, topology, hints) =
+            (epoch_millis(), self.cluster.shown().clone(), &self.cluster.control.replication.hints);
         // Hints for a node that has left are kept in case it returns, but no replica is behind. `/v1/hints` lists them.
         let is_member = |place: &Place| topology.holder(&place.datacenter, &place.rack, place.token).is_some();
         let mut places = hints.places(now);

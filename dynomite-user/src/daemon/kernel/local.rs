@@ -1,11 +1,11 @@
 //! The local route as a part of the daemon: whether it is on, and why not.
 
+use dynomite_base::always;
+use dynomite_fastpath::LocalSettings;
+use dynomite_fastpath::probe::{self, Off};
 use serde_json::json;
 
 use super::{Kernel, KernelState};
-use crate::always;
-use crate::kernel::LocalSettings;
-use crate::kernel::probe::{self, Off};
 
 impl Kernel {
     /// Returns the settings of the local route, or why it is off. It stays on while nothing can be routed for a while, because a
@@ -17,7 +17,7 @@ impl Kernel {
             return Err(off.to_string());
         }
         let listen = self.listen.ok_or("listen is no address of TCP")?;
-        Ok(LocalSettings { listen, replies: replies.is_ok(), hot_keys: self.control.versions().is_some() })
+        Ok(LocalSettings { listen, replies: replies.is_ok(), hot_keys: self.control.requests.versions().is_some() })
     }
 
     pub(super) fn log_local(&self, state: &KernelState) {

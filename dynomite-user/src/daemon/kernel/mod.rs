@@ -10,31 +10,32 @@ mod warnings;
 
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use anyhow::bail;
+use dynomite_base::address::ConfiguredAddress;
+use dynomite_base::moment::Clock;
+use dynomite_base::stats::Stats;
+use dynomite_base::{always, lock};
+use dynomite_cluster::resolver::Resolver;
+use dynomite_fastpath::guard::NotAttached;
+use dynomite_fastpath::probe::{self, Off, Proven};
+use dynomite_fastpath::program_log::ProgramLog;
+use dynomite_fastpath::selftest::Coverage;
+use dynomite_fastpath::{DatastoreProtocol, DescriptorLimit, FastPath, FastPathSettings};
+use dynomite_protocol::Protocol;
+use dynomite_ring::{NodeState, Topology};
+use dynomite_state::Control;
+use dynomite_state::fence::RING_UNKNOWN;
 use tokio::sync::Notify;
 
 use super::flow_budget::{self, ConnectionLimit, FlowBudget};
 use super::guard::GuardMonitor;
 use super::members;
 use crate::admin::KernelSwitch;
-use crate::always;
-use crate::cluster::resolver::Resolver;
-use crate::config::{Config, ConfiguredAddress, GuardMode, KernelMode, LocalClients};
-use crate::control::fence::RING_UNKNOWN;
-use crate::control::{Control, NodeState};
+use crate::config::{Config, GuardMode, KernelMode, LocalClients};
 use crate::event_loop;
-use crate::kernel::guard::NotAttached;
-use crate::kernel::probe::{self, Off, Proven};
-use crate::kernel::program_log::ProgramLog;
-use crate::kernel::selftest::Coverage;
-use crate::kernel::{DatastoreProtocol, DescriptorLimit, FastPath, FastPathSettings};
-use crate::moment::Clock;
-use crate::protocol::Protocol;
-use crate::ring::Topology;
-use crate::stats::Stats;
 use report::Counting;
 pub use tables::commands;
 
@@ -122,7 +123,7 @@ impl Kernel {
             if let (GuardMode::Enforce, Some(fault)) = (wanted.guard, guard_monitor.fault(may_wait)) {
                 bail!("kernel.guard is enforce, but the guard is not available: {fault}");
             }
-            control.peer_filter.install(move |address| guard_monitor.refuses(address));
+            control.members.peer_filter.install(move |address| guard_monitor.refuses(address));
         }
         warnings::log_risk(config);
         // Connections use the shortcut and the local route only if these are available when they are opened.
@@ -169,7 +170,7 @@ impl Kernel {
         }
         let weak = Arc::downgrade(&kernel);
         // Runs in the thread that makes a change, before the change is acknowledged.
-        kernel.control.listen(move |_| {
+        kernel.control.changes.listen(move |_| {
             if let Some(kernel) = weak.upgrade() {
                 kernel.publish(&mut kernel.state());
             }
@@ -249,7 +250,7 @@ impl Kernel {
         let state = self.state();
         match &state.proven {
             // The process that has replaced this one is to have it.
-            Err(Off::Unproven | Off::Taken(..) | Off::Panics(_)) if self.control.is_leaving() => {}
+            Err(Off::Unproven | Off::Taken(..) | Off::Panics(_)) if self.control.node.is_leaving() => {}
             // Only checks the lock or the sysctl until that reason is gone.
             Err(Off::Unproven | Off::Taken(..) | Off::Panics(_)) => {
                 drop(state);
@@ -351,7 +352,7 @@ impl Kernel {
                 (Err(Off::Unwanted(_)), _) if part == probe::SHORTCUT => {}
                 (Err(Off::Unwanted(why)), _) if wants_another => always!("{name}: off, {why}"),
                 // A node that was away first gets the writes it has missed.
-                (Ok(trials), Some(_)) if self.control.state() != NodeState::Normal => {
+                (Ok(trials), Some(_)) if self.control.node.state() != NodeState::Normal => {
                     always!("{name}: on once the node's state is NORMAL, {} self-tests passed", trials.len());
                 }
                 (Ok(trials), Some(why)) if why == RING_UNKNOWN => {
@@ -403,7 +404,7 @@ impl Kernel {
                 "the datastore's name leads to another address than {}: restart the node",
                 proven.datastore
             )),
-            _ if self.control.client_pause().is_on() => Err("clients are paused".into()),
+            _ if self.control.clients.client_pause().is_on() => Err("clients are paused".into()),
             _ if state.is_held => Err("the workers change to another topology".into()),
             FlowBudget { flows: 0, why: Some(why), .. } => Err(format!("there is no room for flows: {why}")),
             _ => tables::routing(&self.config, &self.control, &state.topology),
@@ -550,8 +551,4 @@ fn prove(config: &Config) -> Result<Proven, Off> {
         proven.route = Err(Off::Unwanted("kernel.flows_max is 0"));
     }
     Ok(proven)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,16 +3,16 @@
 
 use std::array;
 
+use dynomite_base::stats::render::{Section, Sections};
+use dynomite_base::stats::{Histogram, Stat, Stats};
 use dynomite_common::reason::{Answers, Reason, Tally};
+use dynomite_fastpath::choice::{LoadHistory, ServedBy};
+use dynomite_fastpath::{FastPath, probe};
+use dynomite_protocol::commands::{Command, Kind};
+use dynomite_protocol::{Protocol, kernel_commands};
 use serde_json::json;
 
 use super::Kernel;
-use crate::kernel::choice::{LoadHistory, ServedBy};
-use crate::kernel::{FastPath, probe};
-use crate::protocol::commands::{Command, Kind};
-use crate::protocol::{Protocol, kernel_commands};
-use crate::stats::render::{Section, Sections};
-use crate::stats::{Histogram, Stat, Stats};
 
 /// Adds what the kernel answered to what the workers count of requests.
 pub(super) struct Counting {

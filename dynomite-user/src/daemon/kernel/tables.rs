@@ -4,27 +4,27 @@
 use dynomite_common::abi::{CommandRow, KernelHash, Name, TokenRange};
 use dynomite_common::limits::{ARGS_MAX, RANGES_MAX};
 use dynomite_common::token::Token;
+use dynomite_fastpath::{KernelRouting, OwnedKeys};
+use dynomite_protocol::commands::{Command, Keys};
+use dynomite_protocol::{Protocol, kernel_commands};
+use dynomite_ring::{NodeState, PeerId, Topology};
+use dynomite_state::Control;
+use dynomite_state::fence::{EXCLUDED, RING_UNKNOWN};
 
 use crate::config::Config;
-use crate::control::fence::{EXCLUDED, RING_UNKNOWN};
-use crate::control::{Control, NodeState};
-use crate::kernel::{KernelRouting, OwnedKeys};
-use crate::protocol::commands::{Command, Keys};
-use crate::protocol::{Protocol, kernel_commands};
-use crate::ring::{PeerId, Topology};
 
 /// Returns the requests that the kernel may answer now, or the reason why it may answer none.
 pub(super) fn routing(config: &Config, control: &Control, topology: &Topology) -> Result<KernelRouting, String> {
-    if control.state() != NodeState::Normal {
-        return Err(format!("the node's state is {}", control.state()));
+    if control.node.state() != NodeState::Normal {
+        return Err(format!("the node's state is {}", control.node.state()));
     }
     if let Some(fault) = control.datastore.fault() {
         return Err(fault.text().into());
     }
-    if control.is_draining() {
+    if control.node.is_draining() {
         return Err("the node stops".into());
     }
-    if control.repairs_reads() {
+    if control.switches.repairs_reads() {
         return Err("reads are repaired".into());
     }
     let keys = keys(config, topology)?;
@@ -37,7 +37,7 @@ pub(super) fn routing(config: &Config, control: &Control, topology: &Topology) -
     if control.fence.has_transfer() {
         return Err("keys are moved between nodes".into());
     }
-    let writes = control.kernel_may_write(topology);
+    let writes = control.requests.kernel_may_write(topology);
     Ok(KernelRouting { keys, commands: commands(config.protocol, writes) })
 }
 
@@ -130,7 +130,7 @@ mod tests {
     /// The kernel's ranges and the ring's search agree about every token, where tokens meet above all.
     #[test]
     fn ranges_are_what_the_ring_says() {
-        let continuum = crate::ring::continuum::Continuum::new(vec![
+        let continuum = dynomite_ring::continuum::Continuum::new(vec![
             (Token(5), PeerId(1)),
             (Token(1000), PeerId::SELF),
             (Token(1 << 31), PeerId(2)),

@@ -1,8 +1,9 @@
 //! Keeps the fast path off where a warning of the kernel would stop the machine, unless `kernel.mode` is `required`.
 
+use dynomite_fastpath::probe::{self, Off};
+
 use super::Kernel;
 use crate::config::{Config, KernelMode};
-use crate::kernel::probe::{self, Off};
 
 /// Returns the sysctl that forbids the fast path with this configuration.
 pub(super) fn forbidding_setting(config: &Config) -> Option<&'static str> {

@@ -2,23 +2,31 @@
 
 use std::os::fd::AsFd;
 
+use dynomite_base::stats::Stat;
+use dynomite_fastpath::adoption::{Action, AdoptionEvent};
+use dynomite_fastpath::{AdoptError, Released};
+use dynomite_protocol::codec::question;
+use dynomite_protocol::resp::encode;
+use dynomite_proxy::connection::backpressure::WAITING_BYTES_MAX;
+use dynomite_proxy::connection::perform;
+use dynomite_proxy::connection::transport::PollToken;
+use dynomite_proxy::coordinator::ClientId;
+use easy_ext::ext;
 use mio::Interest;
 
 use super::Worker;
 use super::local::Locality;
-use crate::connection::backpressure::WAITING_BYTES_MAX;
-use crate::connection::perform;
-use crate::connection::transport::PollToken;
-use crate::coordinator::ClientId;
 use crate::event_loop::Client;
-use crate::kernel::adoption::{Action, AdoptionEvent};
-use crate::kernel::{AdoptError, Released};
-use crate::protocol::resp::encode;
-use crate::stats::Stat;
+use crate::event_loop::adoption::Adopt as _;
+use crate::event_loop::adoption::given_up::FailedFlows as _;
+use crate::event_loop::adoption::local::LocalRoute as _;
+use crate::event_loop::adoption::shortcuts::ClientShortcuts as _;
+use crate::event_loop::transport::mio_token;
 
-impl Worker {
+#[ext(FlowActions)]
+pub(in crate::event_loop) impl Worker {
     /// Executes an action. Returns true if the kernel must be notified after everything is written.
-    pub(super) fn act(&mut self, index: usize, action: Action) -> bool {
+    fn act(&mut self, index: usize, action: Action) -> bool {
         match action {
             Action::Nothing | Action::Wait => {}
             Action::Open => return true,
@@ -76,16 +84,16 @@ impl Worker {
             greetings.push(perform::HELLO_3);
         }
         // The datastore may yet reject an established connection. This request is answered once it is accepted.
-        greetings.push(perform::question(self.settings.protocol).0);
+        greetings.push(question(self.settings.protocol).0);
         let path = fast.handle.path();
-        let taken = self.control.clients() as u64 + u64::from(path.flows_now());
+        let taken = self.control.clients.count() as u64 + u64::from(path.flows_now());
         let dialled = match path.descriptors().are_few(taken) {
             true => Err(AdoptError::Descriptors),
             false => fast.handle.dial(&greetings),
         };
         let flow = dialled.and_then(|mut flow| {
             let interest = Interest::READABLE | Interest::WRITABLE;
-            let token = PollToken::Kernel(index).token();
+            let token = mio_token(PollToken::Kernel(index));
             self.io.registry.register(flow.source(), token, interest).map_err(AdoptError::System)?;
             Ok(flow)
         });
@@ -165,7 +173,7 @@ impl Worker {
     }
 
     /// The client is about to be dropped.
-    pub(in crate::event_loop) fn forget_adoption(&mut self, index: usize) {
+    fn forget_adoption(&mut self, index: usize) {
         self.drop_flow(index);
         self.drop_shortcut(index);
         let (Some(fast), Some(client)) = (&mut self.fast_path, self.io.clients.get_mut(index)) else { return };
@@ -175,14 +183,14 @@ impl Worker {
     }
 
     /// Reads the client again at the end of this wake-up, and writes the replies that are ready.
-    pub(super) fn serve_again(&mut self, index: usize) {
+    fn serve_again(&mut self, index: usize) {
         self.poll(index);
         self.io.mark_client(index);
         self.io.queue_client(index);
     }
 
     /// Relays the datastore's reply, as fast as the client reads it.
-    pub(super) fn relay(&mut self, index: usize) {
+    fn relay(&mut self, index: usize) {
         if self.is_refused_read(index) {
             return self.lose_flow(index, "the datastore refuses a read, which another replica answers");
         }
@@ -219,7 +227,7 @@ impl Worker {
     }
 
     /// If the kernel has passed data of a client, its socket is polled from now on.
-    pub(super) fn poll(&mut self, index: usize) {
+    fn poll(&mut self, index: usize) {
         let Some(client) = self.io.clients.get_mut(index) else { return };
         if !client.adoption.flow.as_ref().is_some_and(|flow| flow.has_unread()) {
             return;

@@ -1,23 +1,30 @@
 //! Checks of all flows of a worker: their counters, stalls, and the descriptors that they take.
 
+use dynomite_base::stats::Stat;
+use dynomite_fastpath::DescriptorLimit;
+use dynomite_fastpath::adoption::{AdoptionEvent, FlowCheck};
+use dynomite_fastpath::busy::Concurrency;
+use dynomite_fastpath::choice::KernelReplies;
+use dynomite_protocol::resp::session::Totals;
+use dynomite_proxy::connection::backpressure::WAITING_BYTES_MAX;
+use dynomite_proxy::coordinator::ClientId;
+use easy_ext::ext;
+
 use super::{ClientAdoption, Worker};
-use crate::connection::backpressure::WAITING_BYTES_MAX;
-use crate::coordinator::ClientId;
-use crate::kernel::DescriptorLimit;
-use crate::kernel::adoption::{AdoptionEvent, FlowCheck};
-use crate::kernel::busy::Concurrency;
-use crate::kernel::choice::KernelReplies;
+use crate::event_loop::adoption::Adopt as _;
+use crate::event_loop::adoption::given_up::FailedFlows as _;
+use crate::event_loop::adoption::local::LocalRoute as _;
+use crate::event_loop::adoption::shortcuts::ClientShortcuts as _;
 use crate::net::stream::Stream;
-use crate::protocol::resp::session::Totals;
-use crate::stats::Stat;
 
 /// The number of flows that are released at once when descriptors run out. The number of the next accepted descriptor
 /// is low and does not show the shortage.
 const SHED_FLOWS: usize = 16;
 
-impl Worker {
+#[ext(FlowChecks)]
+pub(in crate::event_loop) impl Worker {
     /// Checks flows regularly: those that stall, are unused, or should be released.
-    pub(in crate::event_loop) fn watch_flows(&mut self) {
+    fn watch_flows(&mut self) {
         let Some(fast) = &mut self.fast_path else { return };
         let mut checked = Vec::with_capacity(fast.slots.len());
         let mut in_kernel = KernelReplies::default();
@@ -53,7 +60,7 @@ impl Worker {
         fast.busy.judge(average, self.io.now);
         if let Some(measuring) = &mut fast.measuring {
             let all = (self.stats.get(Stat::client_replies), self.stats.get(Stat::client_bytes_out));
-            let report = measuring.report(in_kernel, all, crate::kernel::idle_time(), self.io.now);
+            let report = measuring.report(in_kernel, all, dynomite_fastpath::idle_time(), self.io.now);
             measuring.way = fast.handle.choose(report, fast.busy.crowd(), self.io.now);
         }
         if before < Concurrency::Many && fast.crowd() >= Concurrency::Many {
@@ -90,14 +97,14 @@ impl Worker {
                 || !client.inbox.is_empty() && !client.state.is_held(),
             is_polled: !client.is_watched_by_kernel(),
             answered_at: self.fast_path.as_ref()?.handle.path().answered_at(),
-            time_limit: self.settings.timeout * u32::from(self.control.timeout_factor()),
+            time_limit: self.settings.timeout * u32::from(self.control.switches.timeout_factor()),
             // Giving up would reset the connection.
             others_after: self.coordinator.asks_others_after().filter(|_| !flow.is_unconfirmed()),
         })
     }
 
     /// Releases some flows to free their descriptors for new connections.
-    pub(in crate::event_loop) fn shed_flows(&mut self) {
+    fn shed_flows(&mut self) {
         let Some(fast) = &self.fast_path else { return };
         let may_leave =
             |index: &usize| self.io.clients.get(*index).is_some_and(|client| client.adoption.state.may_leave());
@@ -108,7 +115,7 @@ impl Worker {
     }
 
     /// Called after a connection was accepted: flows make room for the next one when descriptors are few.
-    pub(in crate::event_loop) fn make_room(&mut self, accepted: &Stream) {
+    fn make_room(&mut self, accepted: &Stream) {
         let taken = DescriptorLimit::taken(accepted);
         if self.fast_path.as_ref().is_some_and(|fast| fast.handle.path().descriptors().run_out(taken)) {
             self.shed_flows();
@@ -116,7 +123,7 @@ impl Worker {
     }
 
     /// Confirms a new topology once the kernel serves no client whose reads need several replicas by it.
-    pub(in crate::event_loop) fn confirm_topology(&mut self) {
+    fn confirm_topology(&mut self) {
         let is_forbidden = |index: &usize| {
             let is_adopted = self.io.clients.get(*index).is_some_and(|client| client.adoption.is_adopted());
             is_adopted && self.coordinator.kernel_may_answer(ClientId(*index as u32)).is_none()
@@ -129,7 +136,7 @@ impl Worker {
     }
 
     /// Does the datastore owe nothing that the kernel asked it?
-    pub(in crate::event_loop) fn flows_are_quiet(&self) -> bool {
+    fn flows_are_quiet(&self) -> bool {
         let Some(fast) = &self.fast_path else { return true };
         let mut clients = fast.slots.values().filter_map(|&index| self.io.clients.get(index));
         clients.all(|client| {

@@ -4,23 +4,27 @@
 use std::os::fd::AsFd;
 use std::time::Duration;
 
+use dynomite_base::stats::Stat;
+use dynomite_fastpath::adoption::{AdoptionEvent, GiveUp};
+use dynomite_fastpath::{Flow, Reset};
+use dynomite_protocol::codec::Decoder;
+use dynomite_protocol::commands::Kind;
+use dynomite_protocol::kernel_commands;
+use dynomite_protocol::refusal::Refusal;
+use dynomite_protocol::reply::{Fault, write_error};
+use dynomite_protocol::request::Decoded;
+use dynomite_proxy::coordinator::ClientId;
+use easy_ext::ext;
 use socket2::SockRef;
 
 use super::Worker;
-use crate::coordinator::ClientId;
-use crate::kernel::adoption::{AdoptionEvent, GiveUp};
-use crate::kernel::{Flow, Reset};
-use crate::protocol::codec::Decoder;
-use crate::protocol::commands::Kind;
-use crate::protocol::kernel_commands;
-use crate::protocol::refusal::Refusal;
-use crate::protocol::reply::{Fault, write_error};
-use crate::protocol::request::Decoded;
-use crate::stats::Stat;
+use crate::event_loop::adoption::Adopt as _;
+use crate::event_loop::adoption::actions::FlowActions as _;
 
-impl Worker {
+#[ext(FailedFlows)]
+pub(in crate::event_loop) impl Worker {
     /// A flow's datastore connection can no longer be used.
-    pub(super) fn lose_flow(&mut self, index: usize, why: &str) {
+    fn lose_flow(&mut self, index: usize, why: &str) {
         let Some(client) = self.io.clients.get(index) else { return };
         // The datastore gives up a connection whose client is gone.
         if Flow::is_dead(client.stream.as_fd()) {
@@ -36,7 +40,7 @@ impl Worker {
     }
 
     /// The daemon must answer the client's outstanding request.
-    pub(super) fn give_up(&mut self, index: usize, why: GiveUp) {
+    fn give_up(&mut self, index: usize, why: GiveUp) {
         if matches!(why, GiveUp::Stalled | GiveUp::Late) {
             self.coordinator.avoid_own_datastore(self.io.now);
         }
@@ -64,7 +68,7 @@ impl Worker {
     }
 
     /// Answers the one request that the kernel has sent and the datastore has not answered.
-    pub(super) fn answer_owed(&mut self, index: usize) {
+    fn answer_owed(&mut self, index: usize) {
         let request = self.repeatable_request(index);
         let Some(client) = self.io.clients.get_mut(index) else { return };
         match request {
@@ -85,7 +89,7 @@ impl Worker {
 
     /// Returns true if the reply that is to be relayed is an error about the datastore's state (BUSY, LOADING), and another replica may
     /// answer the request.
-    pub(super) fn is_refused_read(&self, index: usize) -> bool {
+    fn is_refused_read(&self, index: usize) -> bool {
         let mut space = [0; 32];
         let flow = self.io.clients.get(index).and_then(|client| client.adoption.flow.as_ref());
         flow.and_then(|flow| Refusal::of(flow.peek_reply(&mut space))).is_some()
@@ -107,13 +111,13 @@ impl Worker {
     }
 
     /// Is the command with this `CommandRow::number` a write?
-    pub(super) fn is_write(&self, number: u32) -> bool {
+    fn is_write(&self, number: u32) -> bool {
         kernel_commands(self.settings.protocol).any(|(at, command)| at == number && command.kind == Kind::Write)
     }
 
     /// Resets the connection, so that the client notices the failure. `when_delivered`: only after it has received
     /// every reply.
-    pub(super) fn reset_client(&mut self, index: usize, why: Reset, when_delivered: bool) {
+    fn reset_client(&mut self, index: usize, why: Reset, when_delivered: bool) {
         let is_answered = self.coordinator.outstanding(ClientId(index as u32)) == 0;
         let (Some(fast), Some(client)) = (&self.fast_path, self.io.clients.get_mut(index)) else { return };
         let Some(flow) = &mut client.adoption.flow else { return };

@@ -3,14 +3,18 @@
 use std::os::fd::AsFd;
 use std::time::Duration;
 
+use dynomite_base::moment::Moment;
+use dynomite_fastpath::adoption::AdoptionEvent;
+use dynomite_fastpath::hot::{HotTable, SAMPLE_ONE_IN, Sample};
+use dynomite_fastpath::{ClientEnd, FastPath, LocalUse};
+use dynomite_protocol::codec::Decoder;
+use dynomite_protocol::request::Decoded;
+use dynomite_protocol::resp::encode::Version;
+use easy_ext::ext;
+
 use super::{ClientAdoption, Worker, WorkerFastPath, number};
-use crate::kernel::adoption::AdoptionEvent;
-use crate::kernel::hot::{HotTable, SAMPLE_ONE_IN, Sample};
-use crate::kernel::{ClientEnd, FastPath, LocalUse};
-use crate::moment::Moment;
-use crate::protocol::codec::Decoder;
-use crate::protocol::request::Decoded;
-use crate::protocol::resp::encode::Version;
+use crate::event_loop::adoption::Adopt as _;
+use crate::event_loop::adoption::shortcuts::ClientShortcuts as _;
 
 /// Output that waits for a client to read is tried again at this interval, and after `RETRY_TIME` by the regular check alone.
 const RETRY: Duration = Duration::from_micros(500);
@@ -85,9 +89,10 @@ impl WorkerFastPath {
     }
 }
 
-impl Worker {
+#[ext(LocalRoute)]
+pub(in crate::event_loop) impl Worker {
     /// Returns true if a client's output would overtake a local reply, or hide behind one. It is flushed again later.
-    pub(in crate::event_loop) fn output_must_wait(&mut self, index: usize) -> bool {
+    fn output_must_wait(&mut self, index: usize) -> bool {
         let Some(client) = self.io.clients.get_mut(index) else { return false };
         let has_bytes = !client.outbox.is_empty();
         let flow = client.adoption.flow.as_mut().filter(|_| has_bytes || client.state.is_closing());
@@ -103,7 +108,7 @@ impl Worker {
     }
 
     /// Flushes a client again after a while.
-    pub(super) fn retry_output(&mut self, index: usize) {
+    fn retry_output(&mut self, index: usize) {
         let (Some(fast), Some(client)) = (&mut self.fast_path, self.io.clients.get_mut(index)) else { return };
         if !std::mem::replace(&mut client.adoption.output_waits, true) {
             fast.local.waiting.push((index, self.io.now));
@@ -112,7 +117,7 @@ impl Worker {
         self.give_up_shortcut(index);
     }
 
-    pub(in crate::event_loop) fn retry_waiting_output(&mut self) {
+    fn retry_waiting_output(&mut self) {
         let now = self.io.now;
         let Some(fast) = self.fast_path.as_mut().filter(|fast| fast.wakes_at().is_some_and(|at| at <= now)) else {
             return;
@@ -127,7 +132,7 @@ impl Worker {
     }
 
     /// The regular check of a client with a flow, before its `Event::Tick`.
-    pub(super) fn check_local(&mut self, index: usize, is_idle: bool) {
+    fn check_local(&mut self, index: usize, is_idle: bool) {
         // The confirmation may have come while this process was stopped.
         if self.flow(index).is_some_and(|flow| flow.is_confirming()) {
             self.on_flow(index);
@@ -153,8 +158,8 @@ impl Worker {
     }
 
     /// The first worker that has a local client fills the kernel's table of hot keys for all.
-    pub(super) fn claim_hot_table(&mut self) {
-        let (Some(fast), Some(versions)) = (&mut self.fast_path, self.control.versions()) else { return };
+    fn claim_hot_table(&mut self) {
+        let (Some(fast), Some(versions)) = (&mut self.fast_path, self.control.requests.versions()) else { return };
         if let Some(table) = fast.handle.path().take_hot_table() {
             versions.report_changes_to(Box::new(table.invalidator()));
             fast.local.hot_table = Some(table);
@@ -162,9 +167,9 @@ impl Worker {
     }
 
     /// Counts the requests that the kernel has sampled, and gives it the replies that are in memory.
-    pub(super) fn fill_hot_table(&mut self) {
+    fn fill_hot_table(&mut self) {
         let Some(table) = self.fast_path.as_mut().and_then(|fast| fast.local.hot_table.as_mut()) else { return };
-        let Some(versions) = self.control.versions() else { return };
+        let Some(versions) = self.control.requests.versions() else { return };
         let samples = table.take_samples();
         let now = self.host.clock.now();
         let is_same = |one: &Sample, other: &Sample| (one.request, one.version) == (other.request, other.version);

@@ -1,30 +1,36 @@
 //! The worker's side of clients that the kernel answers: reports events to `kernel::adoption`, whose results `actions` executes.
 //! Owns: which flow belongs to which client. Decides only how a request is classified.
 
-mod actions;
-mod checks;
+use crate::event_loop::adoption::actions::FlowActions as _;
+use crate::event_loop::adoption::given_up::FailedFlows as _;
+use crate::event_loop::adoption::local::LocalRoute as _;
+use crate::event_loop::adoption::shortcuts::ClientShortcuts as _;
+pub(super) mod actions;
+pub(super) mod checks;
 mod given_up;
-mod local;
-mod shortcuts;
+pub(super) mod local;
+pub(super) mod shortcuts;
 
 use std::collections::HashMap;
 use std::io;
 use std::net::UdpSocket;
 use std::os::fd::AsFd;
 
+use dynomite_base::stats::Stat;
+use dynomite_fastpath::adoption::{Adoption, AdoptionContext, AdoptionEvent, ProtocolVersion};
+use dynomite_fastpath::adoption_policy::ReadKind;
+use dynomite_fastpath::busy::{self, Busy, Concurrency};
+use dynomite_fastpath::choice::{Measuring, ServedBy};
+use dynomite_fastpath::{FastPathHandle, Flow, FlowProgress, Turn, latency, push};
+use dynomite_protocol::commands::{Command, Routing, Stateful};
+use dynomite_protocol::resp::encode;
+use dynomite_proxy::connection::peer_server::Role;
+use dynomite_proxy::connection::read_state::SocketInput;
+use dynomite_proxy::coordinator::ClientId;
+use easy_ext::ext;
+
 use super::{READS_PER_WAKEUP, Worker};
-use crate::connection::peer_server::Role;
-use crate::connection::read_state::SocketInput;
-use crate::coordinator::ClientId;
-use crate::kernel::adoption::{Adoption, AdoptionContext, AdoptionEvent, ProtocolVersion};
-use crate::kernel::adoption_policy::ReadKind;
-use crate::kernel::busy::{self, Busy, Concurrency};
-use crate::kernel::choice::{Measuring, ServedBy};
-use crate::kernel::{FastPathHandle, Flow, FlowProgress, Turn, latency, push};
 use crate::net::stream::Stream;
-use crate::protocol::commands::{Command, Routing, Stateful};
-use crate::protocol::resp::encode;
-use crate::stats::Stat;
 use local::{Locality, WorkerLocal};
 use shortcuts::{ShortcutUse, Shortcuts};
 
@@ -119,21 +125,22 @@ fn number(version: encode::Version) -> ProtocolVersion {
     }
 }
 
-impl Worker {
-    pub(super) fn set_fast_path(&mut self, handle: FastPathHandle) {
+#[ext(Adopt)]
+pub(super) impl Worker {
+    fn set_fast_path(&mut self, handle: FastPathHandle) {
         self.io.kernel = Some(handle.share());
         self.fast_path = Some(WorkerFastPath::new(handle, self.settings.busy_clients_max));
     }
 
     /// Called at the start of a wake-up.
-    pub(super) fn count_busy(&mut self) {
+    fn count_busy(&mut self) {
         if let Some(fast) = &mut self.fast_path {
             fast.busy.pass(self.io.now);
         }
     }
 
     /// Keeps the kernel from sending reads to the datastore while this has not answered a write that is about to be acknowledged.
-    pub(super) fn publish_lag(&mut self) {
+    fn publish_lag(&mut self) {
         let is_lagging = self.coordinator.has_lagging_writes();
         if let Some(fast) = self.fast_path.as_mut().filter(|fast| fast.is_lagging != is_lagging) {
             fast.is_lagging = is_lagging;
@@ -142,7 +149,7 @@ impl Worker {
     }
 
     /// A client is about to be read.
-    pub(super) fn sample_latency(&mut self, index: usize) {
+    fn sample_latency(&mut self, index: usize) {
         let Some(measuring) = self.fast_path.as_mut().and_then(|fast| fast.measuring.as_mut()) else { return };
         if measuring.sampler.is_due()
             && let Some(client) = self.io.clients.get(index)
@@ -183,7 +190,7 @@ impl Worker {
     }
 
     /// A read from a client was handled: `requests` are unanswered, the last of them a `command`.
-    pub(super) fn note_read(
+    fn note_read(
         &mut self,
         index: usize,
         requests: usize,
@@ -216,7 +223,7 @@ impl Worker {
         }
         // In a ring most writes may belong to other nodes, so they are no reason to adopt a client.
         let topology = self.coordinator.topology();
-        let adopts_writers = || topology.is_alone() && self.control.kernel_may_write(topology);
+        let adopts_writers = || topology.is_alone() && self.control.requests.kernel_may_write(topology);
         let seen = match command {
             Some(command) if requests == 1 && is_whole && bytes <= SMALL_BYTES => match command.routing {
                 // All others may change the state of the connection.
@@ -237,7 +244,7 @@ impl Worker {
     }
 
     /// Clients that have received all their replies are no longer counted as busy.
-    pub(super) fn note_answered(&mut self, index: usize) {
+    fn note_answered(&mut self, index: usize) {
         let (Some(fast), Some(client)) = (&mut self.fast_path, self.io.clients.get_mut(index)) else { return };
         if self.coordinator.outstanding(ClientId(index as u32)) > 0 {
             return;
@@ -251,7 +258,7 @@ impl Worker {
     }
 
     /// Reads an adopted client, and handles what came when it is the daemon's turn.
-    pub(super) fn serve_adopted(&mut self, index: usize) {
+    fn serve_adopted(&mut self, index: usize) {
         for _ in 0..READS_PER_WAKEUP {
             if !self.take_turn(index) {
                 return;
@@ -321,7 +328,7 @@ impl Worker {
 
     /// A client is adopted or released just before its replies are written, because it is silent until then. Returns
     /// true if the kernel must be notified after everything is written.
-    pub(super) fn before_flush(&mut self, index: usize) -> bool {
+    fn before_flush(&mut self, index: usize) -> bool {
         let is_answered = self.coordinator.outstanding(ClientId(index as u32)) == 0;
         let Some(client) = self.io.clients.get(index) else { return false };
         let has_reply = !client.outbox.is_empty();
@@ -332,7 +339,7 @@ impl Worker {
     }
 
     /// So many bytes were put into a client's socket. Returns true if the rest is flushed later even without an event.
-    pub(super) fn note_written(&mut self, index: usize, bytes: usize) -> bool {
+    fn note_written(&mut self, index: usize, bytes: usize) -> bool {
         let Some(client) = self.io.clients.get_mut(index) else { return false };
         if let Some(flow) = &mut client.adoption.flow {
             flow.on_written(bytes);
@@ -348,7 +355,7 @@ impl Worker {
     }
 
     /// All replies of an adopted client are in its socket, the last bytes not sent yet.
-    pub(super) fn confirm_replies(&mut self, index: usize) {
+    fn confirm_replies(&mut self, index: usize) {
         let Some(client) = self.io.clients.get_mut(index) else { return };
         if let Some(flow) = &mut client.adoption.flow {
             flow.answered();
@@ -357,12 +364,12 @@ impl Worker {
     }
 
     /// A client's outbox is empty.
-    pub(super) fn after_flush(&mut self, index: usize) {
+    fn after_flush(&mut self, index: usize) {
         self.step(index, AdoptionEvent::Written);
     }
 
     /// The mailbox of the kernel's events.
-    pub(super) fn take_kernel_events(&mut self) {
+    fn take_kernel_events(&mut self) {
         let Some(fast) = &mut self.fast_path else { return };
         let mut events = std::mem::take(&mut fast.events);
         fast.handle.take_events(&mut events);
@@ -378,7 +385,7 @@ impl Worker {
     }
 
     /// Something happened on a flow's datastore connection.
-    pub(super) fn on_flow(&mut self, index: usize) {
+    fn on_flow(&mut self, index: usize) {
         let Some(client) = self.io.clients.get_mut(index) else { return };
         let Some(flow) = &mut client.adoption.flow else { return };
         match flow.on_event() {

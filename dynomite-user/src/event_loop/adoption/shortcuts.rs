@@ -4,10 +4,12 @@
 use std::collections::HashSet;
 use std::os::fd::AsFd;
 
+use dynomite_fastpath::{ClientShortcut, LocalUse};
+use easy_ext::ext;
+
 use super::Worker;
 use super::local::Locality;
 use crate::event_loop::Client;
-use crate::kernel::{ClientShortcut, LocalUse};
 use crate::net::stream::Stream;
 
 /// Reads before a client gets a shortcut: opening one takes system calls that a short connection would not earn back. A client
@@ -38,9 +40,10 @@ impl Shortcuts {
     }
 }
 
-impl Worker {
+#[ext(ClientShortcuts)]
+pub(in crate::event_loop) impl Worker {
     /// A read from a local client was handled.
-    pub(super) fn consider_shortcut(&mut self, index: usize) {
+    fn consider_shortcut(&mut self, index: usize) {
         let (Some(fast), Some(client)) = (&mut self.fast_path, self.io.clients.get_mut(index)) else { return };
         let adoption = &mut client.adoption;
         match (&adoption.shortcut.current, adoption.locality) {
@@ -76,7 +79,7 @@ impl Worker {
     }
 
     /// Output could not be written to a shortcut. TCP is better for such a client: it reports when there is room.
-    pub(super) fn give_up_shortcut(&mut self, index: usize) {
+    fn give_up_shortcut(&mut self, index: usize) {
         let (Some(fast), Some(client)) = (&self.fast_path, self.io.clients.get_mut(index)) else { return };
         let shortcut = &mut client.adoption.shortcut;
         if shortcut.current.as_ref().is_some_and(|shortcut| shortcut.is_open()) {
@@ -87,7 +90,7 @@ impl Worker {
     }
 
     /// Ends a client's shortcut now, or at a regular check once it is drained. Returns true if the client has none any more.
-    pub(super) fn close_shortcut(&mut self, index: usize) -> bool {
+    fn close_shortcut(&mut self, index: usize) -> bool {
         let (Some(fast), Some(client)) = (&mut self.fast_path, self.io.clients.get_mut(index)) else { return false };
         let Some(shortcut) = &client.adoption.shortcut.current else { return true };
         shortcut.shut();
@@ -109,7 +112,7 @@ impl Worker {
     }
 
     /// The client is about to be dropped.
-    pub(super) fn drop_shortcut(&mut self, index: usize) {
+    fn drop_shortcut(&mut self, index: usize) {
         let (Some(fast), Some(client)) = (&mut self.fast_path, self.io.clients.get_mut(index)) else { return };
         if client.adoption.shortcut.current.take().is_some() {
             fast.shortcuts.open.remove(&index);
@@ -118,14 +121,14 @@ impl Worker {
     }
 
     /// The local route may have been switched off.
-    pub(in crate::event_loop) fn refresh_client_shortcuts(&mut self) {
+    fn refresh_client_shortcuts(&mut self) {
         let Some(fast) = self.fast_path.as_mut().filter(|fast| !fast.handle.path().is_local_on()) else { return };
         for index in std::mem::take(&mut fast.shortcuts.open) {
             self.close_shortcut(index);
         }
     }
 
-    pub(super) fn check_shortcuts(&mut self) {
+    fn check_shortcuts(&mut self) {
         let Some(fast) = &mut self.fast_path else { return };
         for index in std::mem::take(&mut fast.shortcuts.shut) {
             let has_output = |client: &Client| !client.outbox.is_empty();

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use dynomite_base::moment::Clock;
+use dynomite_proxy::connection::buffer::{Outbox, Pool};
+use dynomite_tls::testing::Authority;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 
 use super::*;
-use crate::connection::buffer::{Outbox, Pool};
-use crate::moment::Clock;
-use crate::tls::testing::Authority;
 
 struct Configs {
     server: Arc<ServerConfig>,

@@ -1,8 +1,7 @@
 //! Numbers with units: `64MB`, `1Gi`, `1.5s`, `1h30m`. Results may exceed the range of an option, which the row checks.
 
+use dynomite_base::value_error::ValueError;
 use jiff::{Span, SpanRelativeTo};
-
-use crate::config::value::ValueError;
 
 /// Parses a number without a unit. Underscores may group its digits.
 pub fn count(text: &str) -> Result<u128, ValueError> {

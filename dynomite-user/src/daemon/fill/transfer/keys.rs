@@ -3,19 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use dynomite_protocol::keys::Key;
+use dynomite_replication::environment::Environment as _;
+use dynomite_replication::healing::compare::is_compared;
+use dynomite_replication::healing::copy::{CHUNK, read, write};
+use dynomite_replication::healing::rebuild::RebuildProgress;
+use dynomite_ring::PeerId;
+use dynomite_ring::change::RingChange;
+use dynomite_state::fence::WAIT_MAX;
+use dynomite_state::jobs::JobKind;
+use dynomite_state::transfer::CHANGES_MAX;
+
 use super::member::{ask, ask_own};
 use super::{ROUND_PAUSE, TransferDriver, TransferGoal, number};
-use crate::cluster::environment::Environment as _;
-use crate::cluster::transfer::RingChange;
-use crate::control::fence::WAIT_MAX;
-use crate::control::jobs::JobKind;
-use crate::control::transfer::CHANGES_MAX;
 use crate::daemon::fill::run_of;
-use crate::healing::catch_up::Key;
-use crate::healing::compare::is_compared;
-use crate::healing::copy::{CHUNK, read, write};
-use crate::healing::rebuild::RebuildProgress;
-use crate::ring::PeerId;
 
 const SCAN_STEP: &str = "1000";
 /// The fence begins after a round of changes that took less than this, times the number of the round.

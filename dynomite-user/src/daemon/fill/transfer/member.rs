@@ -5,17 +5,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use dynomite_protocol::resp::arguments::Arguments;
+use dynomite_replication::conversation::Conversation;
+use dynomite_replication::environment::Environment as _;
+use dynomite_replication::member_calls::{CalledMember, call_members};
+use dynomite_replication::range_transfer::{DriverStatus, may_open};
+use dynomite_ring::PeerId;
+use dynomite_ring::change::RingChange;
+use dynomite_ring::topology::Node;
+use dynomite_state::Change;
+
 use super::number;
-use crate::cluster::environment::Environment as _;
-use crate::cluster::member_calls::{CalledMember, call_members};
-use crate::cluster::transfer::{DriverStatus, RingChange, may_open};
-use crate::control::Change;
 use crate::daemon::cluster::Cluster;
-use crate::daemon::conversation::Conversation;
+use crate::daemon::conversation;
 use crate::daemon::peer_call::Callee;
-use crate::protocol::resp::arguments::Arguments;
-use crate::ring::PeerId;
-use crate::ring::topology::Node;
 
 const POLL_PERIOD: Duration = Duration::from_millis(2);
 const WATCH_PERIOD: Duration = Duration::from_millis(500);
@@ -29,7 +32,7 @@ const REPORT: &[u8] = b"*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n";
 /// Starts the threads whenever a transfer begins.
 pub fn listen(cluster: &Arc<Cluster>) {
     let (weak, last) = (Arc::downgrade(cluster), AtomicU64::new(0));
-    cluster.control.listen(move |change| {
+    cluster.control.changes.listen(move |change| {
         let Some(cluster) = weak.upgrade().filter(|_| *change == Change::Fence) else { return };
         let fence = cluster.control.fence.state();
         let Some(transfer) = fence.transfer.as_ref().filter(|new| last.swap(new.id, Ordering::Relaxed) != new.id)
@@ -53,7 +56,7 @@ pub fn listen(cluster: &Arc<Cluster>) {
 }
 
 fn track(cluster: &Cluster, id: u64, change: &RingChange) -> io::Result<()> {
-    let mut datastore = Conversation::with_datastore(&cluster.config, &cluster.config.datastore.address)?;
+    let mut datastore = conversation::with_datastore(&cluster.config, &cluster.config.datastore.address)?;
     let client = datastore.ask(&["CLIENT", "ID"])?;
     datastore.ask(&["CLIENT", "TRACKING", "ON", "REDIRECT", &client, "BCAST"])?;
     datastore.ask(&["SUBSCRIBE", "__redis__:invalidate"])?;
@@ -108,9 +111,9 @@ fn watch(cluster: &Cluster, id: u64) -> Result<(), String> {
         };
         if is_over {
             // A fence may have begun meanwhile.
-            control.change_fence(|fence| {
-                fence.transfer.take_if(|now| now.id == id && now.fenced_since.is_some() == is_fenced)
-            });
+            control
+                .fence
+                .change(|fence| fence.transfer.take_if(|now| now.id == id && now.fenced_since.is_some() == is_fenced));
         } else if is_fenced && !std::mem::replace(&mut is_reported, true) {
             tracing::error!(
                 "the transfer of keys for {}:{} was interrupted: they are not served until all nodes agree on their owner; start the node that is away, or `dynomite admin remove` it",
@@ -132,7 +135,7 @@ fn rings(cluster: &Cluster, id: u64, driver: &Node) -> Vec<u64> {
 /// `node`: `None` for this one.
 fn status(cluster: &Cluster, id: u64, node: Option<&Node>) -> Option<Vec<Vec<u8>>> {
     let Some(node) = node else { return ask_own(cluster, id, &["status"]).ok() };
-    ask(&mut Conversation::with_node(&Callee::new(cluster, node.clone()), true).ok()?, id, &["status"]).ok()
+    ask(&mut conversation::with_node(&Callee::new(cluster, node.clone()), true).ok()?, id, &["status"]).ok()
 }
 
 /// Tells all members that the driver will not come back, if it is the node that an operator means. Returns true if it is.
@@ -173,7 +176,11 @@ fn send(node: &mut Conversation, id: u64, words: &[&str]) -> io::Result<()> {
 pub(super) fn ask_own(cluster: &Cluster, id: u64, words: &[&str]) -> Result<Vec<Vec<u8>>, String> {
     let (topology, id) = (cluster.topology(), id.to_string());
     let reaches = |peer| topology.node(peer).is_some_and(|node| cluster.peer(node).is_up);
-    let reply =
-        cluster.control.on_transfer_request(&[&[id.as_str()], words].concat(), &topology, reaches, cluster.now());
+    let reply = cluster.control.replication.on_transfer_request(
+        &[&[id.as_str()], words].concat(),
+        &topology,
+        reaches,
+        cluster.now(),
+    );
     reply.map_err(|why| format!("this node: {why}"))
 }

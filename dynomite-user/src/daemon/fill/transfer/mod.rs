@@ -6,23 +6,22 @@ pub mod member;
 
 use std::time::{Duration, Instant};
 
+use dynomite_base::stats::Stat;
+use dynomite_cluster::membership::OperatorDecision;
+use dynomite_cluster::seeds::environment;
 use dynomite_common::token::Token;
+use dynomite_replication::conversation::Conversation;
+use dynomite_replication::environment::Environment;
+use dynomite_replication::healing::functions;
+use dynomite_replication::member_calls::{CalledMember, call_members, node_of, pause};
+use dynomite_ring::change::{RingChange, fingerprint};
+use dynomite_ring::{NodeState, PeerId};
+use dynomite_state::fence::WAIT_MAX;
+use dynomite_state::write_pause::PauseStep;
 
 use super::cut::ROUND_PAUSE;
 use super::{Filler, PERIOD, RETRY_FIRST, RETRY_MAX};
-use crate::cluster::advertise;
-use crate::cluster::environment::Environment;
-use crate::cluster::member_calls::{CalledMember, call_members, node_of, pause};
-use crate::cluster::membership::OperatorDecision;
-use crate::cluster::seeds::environment;
-use crate::cluster::transfer::{RingChange, fingerprint};
-use crate::control::NodeState;
-use crate::control::fence::WAIT_MAX;
-use crate::control::write_pause::PauseStep;
-use crate::daemon::conversation::Conversation;
-use crate::healing::functions;
-use crate::ring::PeerId;
-use crate::stats::Stat;
+use crate::config::advertise;
 use keys::KeyCopy;
 
 /// A key that the datastore has during a join. The tokens are not part of its name, because they may be others after a restart.
@@ -84,14 +83,14 @@ impl Filler {
             self.wait(delay.mul_f64(0.5 + <dyn Environment>::part(&**cluster)));
             delay = (delay * 2).min(RETRY_MAX);
         }
-        if control.state().is_complete() {
+        if control.node.state().is_complete() {
             self.forget_join();
         }
         // In STANDBY it would get its range.
-        if !control.is_leaving() {
-            control.change_state(NodeState::Joining, NodeState::Left);
+        if !control.node.is_leaving() {
+            control.node.change_state(NodeState::Joining, NodeState::Left);
         }
-        control.change_state(NodeState::Leaving, NodeState::Normal);
+        control.node.change_state(NodeState::Leaving, NodeState::Normal);
         tracing::warn!(
             "no keys are moved: the job has failed or was cancelled, or the state of this node or the racks have changed"
         );
@@ -103,7 +102,9 @@ impl Filler {
     }
 
     fn is_stopped(&self, goal: &TransferGoal) -> bool {
-        self.is_cancelled() || self.cluster.control.is_leaving() || self.cluster.control.state() != goal.state()
+        self.is_cancelled()
+            || self.cluster.control.node.is_leaving()
+            || self.cluster.control.node.state() != goal.state()
     }
 
     fn try_transfer(&self, goal: &TransferGoal) -> Result<(), String> {
@@ -112,7 +113,7 @@ impl Filler {
         let is_join = matches!(goal, TransferGoal::Join);
         // It was killed after the switch.
         if is_join && cluster.is_listed() && own.ask(&["GET", JOINING]).is_ok_and(|value| value == COPIED) {
-            control.change_state(NodeState::Joining, NodeState::Normal);
+            control.node.change_state(NodeState::Joining, NodeState::Normal);
             self.forget_join();
             return Ok(());
         }
@@ -249,12 +250,12 @@ impl TransferDriver<'_> {
         match self.goal {
             TransferGoal::Join => {
                 // Its datastore was empty, and has lost nothing.
-                control.hints().remove_all(&self.filler.place());
-                control.count_fill();
-                control.set_state(NodeState::Normal);
+                control.replication.hints.remove_all(&self.filler.place());
+                control.replication.count_fill();
+                control.node.set_state(NodeState::Normal);
             }
             TransferGoal::Move(tokens) => cluster.decide(OperatorDecision::Move(tokens.clone())),
-            TransferGoal::Leave => control.set_state(NodeState::Left),
+            TransferGoal::Leave => control.node.set_state(NodeState::Left),
         }
         while control.fence.state().ring == self.before {
             self.check_stopped()?;
@@ -295,7 +296,9 @@ impl TransferDriver<'_> {
             TransferPhase::Copying => self.filler.is_stopped(self.goal),
             TransferPhase::Switched => self.filler.is_cancelled(),
             // With another state or ring the copies may be in use.
-            TransferPhase::Undoing => control.state() != self.goal.state() || control.fence.state().ring != self.before,
+            TransferPhase::Undoing => {
+                control.node.state() != self.goal.state() || control.fence.state().ring != self.before
+            }
         };
         if is_stopped { Err("the job was cancelled".to_owned()) } else { Ok(()) }
     }

@@ -1,0 +1,496 @@
+//! The table of RESP commands: all of Redis 7.0, and the JSON commands of C Dynomite.
+//! Owns: the rows. `find.rs` looks up names; `protocol/commands.rs` describes the columns.
+//!
+//! Reads whose reply is random, or depends on the history of a replica (idle times, sizes in memory), are routed to one
+//! replica at every level: `OWN_RACK`.
+//!
+//! Reads and writes are classified by the effect of a command, which differs from C Dynomite (TTL and PFCOUNT read;
+//! SUNIONSTORE, ZINTERSTORE, ZUNIONSTORE and every command with a STORE option write). `c(min, max)` is the number of
+//! arguments that the parser of a C peer accepts.
+
+pub use super::lookup::{CONTAINERS, find};
+use super::resp3::{self, ByOption, Shape};
+use super::transaction;
+use crate::commands::{Across, Command, CommandFamily, Keys, Needs, ONE, Routing, Stateful, Topic};
+
+const NONE: Keys = Keys::None;
+const ALL: Keys = Keys::Range { first: 1, but_last: 0, step: 1 };
+const PAIRED: Keys = Keys::Range { first: 1, but_last: 0, step: 2 };
+const BUT_LAST: Keys = Keys::Range { first: 1, but_last: 1, step: 1 };
+const TWO: Keys = Keys::Pair { first: 1 };
+const SECOND: Keys = Keys::At(2);
+const ANY: u32 = u32::MAX;
+
+const NODE: Routing = Routing::Node;
+const LOCAL: Routing = Routing::Local;
+const OWN_RACK: Routing = Routing::OwnRack;
+const ALL_NODES: Routing = Routing::AllNodes;
+const EVERY_OWNER: Routing = Routing::EveryOwner;
+const EVERY_NODE: Routing = Routing::EveryNode;
+const BLOCKING: Routing = Routing::Stateful(Stateful::Blocking);
+
+/// Commands that operate a Redis Cluster.
+const NO_CLUSTER: Routing =
+    Routing::Refused("Not served by Dynomite, whose members are shown and changed by dynomite admin");
+const OPERATOR: Routing = Routing::Refused("Not served by Dynomite, ask the datastore itself");
+const REPLICATION: Routing = Routing::Refused("Not served by Dynomite, which replicates on its own");
+const ONE_DATABASE: Routing = Routing::Refused("Not served by Dynomite, which has one database");
+const LISTENS: Routing = Routing::Refused("Not served by Dynomite, it would show other clients' requests");
+const NO_DEBUG: Routing = Routing::Refused("Not served by Dynomite, other clients need this datastore whole");
+const NO_TRACKING: Routing = Routing::Refused("Not served by Dynomite, clients share the datastore's connections");
+const USERS: Routing = Routing::Refused("Not served by Dynomite, whose users are in acl_file");
+
+const fn read(name: &'static str, arity: i16, keys: Keys) -> Command {
+    Command::read(name, arity, keys)
+}
+
+const fn write(name: &'static str, arity: i16, keys: Keys) -> Command {
+    Command::write(name, arity, keys)
+}
+
+/// Answered by this node, whatever its arguments.
+const fn node(name: &'static str, arity: i16) -> Command {
+    Command::read(name, arity, NONE).routing(NODE)
+}
+
+/// Answered by this node's datastore.
+const fn local(name: &'static str, arity: i16) -> Command {
+    Command::read(name, arity, NONE).routing(LOCAL)
+}
+
+/// A command that depends on the state of the client's connection: see `state`.
+const fn stateful(name: &'static str, arity: i16, keys: Keys, what: Stateful) -> Command {
+    Command::read(name, arity, keys).routing(Routing::Stateful(what))
+}
+
+const fn refused(name: &'static str, arity: i16, routing: Routing) -> Command {
+    Command::read(name, arity, NONE).routing(routing)
+}
+
+pub static COMMANDS: [Command; ROWS.len()] = Command::numbered(ROWS);
+
+pub(super) const ROWS: &[Command] = &[
+    // Strings
+    write("append", 3, ONE).c(2, 2).fast().answered_by_leader(),
+    write("decr", 2, ONE).c(1, 1).fast().tally(CommandFamily::IncrDecr).answered_by_leader(),
+    write("decrby", 3, ONE).c(2, 2).fast().answered_by_leader(),
+    read("get", 2, ONE).c(1, 1).fast().tally(CommandFamily::Get),
+    write("getdel", 2, ONE).fast().led(),
+    write("getex", -2, ONE).fast(),
+    read("getrange", 4, ONE).c(3, 3).fast(),
+    write("getset", 3, ONE).c(2, 2).fast().answered_by_leader(),
+    write("incr", 2, ONE).c(1, 1).fast().tally(CommandFamily::IncrDecr).answered_by_leader(),
+    write("incrby", 3, ONE).c(2, 2).fast().answered_by_leader(),
+    write("incrbyfloat", 3, ONE).c(2, 2).fast().answered_by_leader(),
+    read("lcs", -3, TWO).shape(Shape::ByOption(ByOption::Idx)),
+    read("mget", -2, ALL).across(Across::Array).c(1, ANY).tally(CommandFamily::Mget),
+    write("mset", -3, PAIRED).across(Across::Ok).c(2, ANY),
+    write("msetnx", -3, PAIRED).led(),
+    write("psetex", 4, ONE).c(3, 3).fast(),
+    write("set", -3, ONE).c(1, ANY).fast().tally(CommandFamily::Set).led(),
+    write("setex", 4, ONE).c(3, 3).fast().tally(CommandFamily::Set),
+    write("setnx", 3, ONE).c(2, 2).fast().led(),
+    write("setrange", 4, ONE).c(3, 3).fast().tally(CommandFamily::Set),
+    read("strlen", 2, ONE).c(1, 1).fast(),
+    read("substr", 4, ONE).fast(),
+    // Bitmaps
+    read("bitcount", -2, ONE).c(1, ANY).fast(),
+    write("bitfield", -2, ONE).answered_by_leader(),
+    read("bitfield_ro", -2, ONE),
+    write("bitop", -4, Keys::Range { first: 2, but_last: 0, step: 1 }),
+    read("bitpos", -3, ONE).fast(),
+    read("getbit", 3, ONE).c(2, 2).fast(),
+    write("setbit", 4, ONE).c(3, 3).fast().tally(CommandFamily::Set).answered_by_leader(),
+    // Hashes
+    write("hdel", -3, ONE).c(1, ANY).fast(),
+    read("hexists", 3, ONE).c(2, 2).fast(),
+    read("hget", 3, ONE).c(2, 2).fast(),
+    read("hgetall", 2, ONE).routing(OWN_RACK).c(1, 1).shape(resp3::MAP),
+    write("hincrby", 4, ONE).c(3, 3).fast().tally(CommandFamily::Hashes).answered_by_leader(),
+    write("hincrbyfloat", 4, ONE).c(3, 3).fast().tally(CommandFamily::Hashes).answered_by_leader(),
+    read("hkeys", 2, ONE).routing(OWN_RACK).c(1, 1),
+    read("hlen", 2, ONE).c(1, 1).fast(),
+    read("hmget", -3, ONE).c(1, ANY),
+    write("hmset", -4, ONE).c(1, ANY).fast(),
+    read("hrandfield", -2, ONE).routing(OWN_RACK).shape(Shape::ByOption(ByOption::WithValues)),
+    read("hscan", -3, ONE).routing(OWN_RACK).c(1, ANY),
+    write("hset", -4, ONE).c(3, 3).fast().tally(CommandFamily::Hashes),
+    write("hsetnx", 4, ONE).c(3, 3).fast().tally(CommandFamily::Hashes).led(),
+    read("hstrlen", 3, ONE).fast(),
+    read("hvals", 2, ONE).routing(OWN_RACK).c(1, 1),
+    // Lists
+    write("blmove", 6, TWO).routing(BLOCKING).led(),
+    write("blmpop", -5, Keys::Counted { count: 2 }).routing(BLOCKING).led(),
+    write("blpop", -3, BUT_LAST).routing(BLOCKING).led(),
+    write("brpop", -3, BUT_LAST).routing(BLOCKING).led(),
+    write("brpoplpush", 4, TWO).routing(BLOCKING).led(),
+    read("lindex", 3, ONE).c(2, 2).fast().tally(CommandFamily::Lists),
+    write("linsert", 5, ONE).c(4, 4).fast().answered_by_leader(),
+    read("llen", 2, ONE).c(1, 1).fast(),
+    write("lmove", 5, TWO).led(),
+    write("lmpop", -4, Keys::Counted { count: 1 }).led(),
+    write("lpop", -2, ONE).c(1, 1).led(),
+    read("lpos", -3, ONE),
+    write("lpush", -3, ONE).c(1, ANY).fast().answered_by_leader(),
+    write("lpushx", -3, ONE).c(2, 2).fast().tally(CommandFamily::Lists).led(),
+    read("lrange", 4, ONE).c(3, 3).tally(CommandFamily::Lists),
+    write("lrem", 4, ONE).c(3, 3).fast().tally(CommandFamily::Lreqm),
+    write("lset", 4, ONE).c(3, 3).fast().tally(CommandFamily::Lists),
+    write("ltrim", 4, ONE).c(3, 3).fast().tally(CommandFamily::Lists),
+    write("rpop", -2, ONE).c(1, 1).led(),
+    write("rpoplpush", 3, TWO).c(2, 2).led(),
+    write("rpush", -3, ONE).c(1, ANY).fast().answered_by_leader(),
+    write("rpushx", -3, ONE).c(2, 2).fast().led(),
+    // Sets
+    write("sadd", -3, ONE).c(1, ANY).fast().tally(CommandFamily::Set).answered_by_leader(),
+    read("scard", 2, ONE).c(1, 1).fast(),
+    read("sdiff", -2, ALL).c(1, ANY).shape(Shape::Set).tally(CommandFamily::Set),
+    write("sdiffstore", -3, ALL).c(1, ANY).tally(CommandFamily::Set),
+    read("sinter", -2, ALL).c(1, ANY).shape(Shape::Set).tally(CommandFamily::Set),
+    read("sintercard", -3, Keys::Counted { count: 1 }),
+    write("sinterstore", -3, ALL).c(1, ANY).tally(CommandFamily::Set),
+    read("sismember", 3, ONE).c(2, 2).fast(),
+    read("smembers", 2, ONE).c(1, 1).shape(Shape::Set),
+    read("smismember", -3, ONE),
+    write("smove", 4, TWO).c(3, 3).led(),
+    write("spop", -2, ONE).c(1, ANY).shape(Shape::ByOption(ByOption::SetIfCount)).led(),
+    read("srandmember", -2, ONE).routing(OWN_RACK).c(1, 1),
+    write("srem", -3, ONE).c(1, ANY).fast().tally(CommandFamily::Set),
+    read("sscan", -3, ONE).routing(OWN_RACK).c(1, ANY).tally(CommandFamily::Set),
+    read("sunion", -2, ALL).c(1, ANY).shape(Shape::Set).tally(CommandFamily::Sunion),
+    write("sunionstore", -3, ALL).c(1, ANY).tally(CommandFamily::Set),
+    // Sorted sets
+    write("bzmpop", -5, Keys::Counted { count: 2 }).routing(BLOCKING).shape(resp3::ZMPOP).led(),
+    write("bzpopmax", -3, BUT_LAST).routing(BLOCKING).shape(resp3::BZPOP).led(),
+    write("bzpopmin", -3, BUT_LAST).routing(BLOCKING).shape(resp3::BZPOP).led(),
+    write("zadd", -4, ONE)
+        .c(1, ANY)
+        .fast()
+        .shape(Shape::ByOption(ByOption::Incr))
+        .tally(CommandFamily::SortedSets)
+        .answered_by_leader(),
+    read("zcard", 2, ONE).c(1, 1).fast(),
+    read("zcount", 4, ONE).c(3, 3).fast().tally(CommandFamily::SortedSets),
+    read("zdiff", -3, Keys::Counted { count: 1 }).shape(Shape::ByOption(ByOption::WithScoresBehindKeys)),
+    write("zdiffstore", -4, Keys::DestinationCounted { count: 2 }),
+    write("zincrby", 4, ONE).c(3, 3).fast().shape(Shape::Double).tally(CommandFamily::SortedSets).answered_by_leader(),
+    read("zinter", -3, Keys::Counted { count: 1 }).shape(Shape::ByOption(ByOption::WithScoresBehindKeys)),
+    read("zintercard", -3, Keys::Counted { count: 1 }),
+    write("zinterstore", -4, Keys::DestinationCounted { count: 2 }).c(1, ANY).tally(CommandFamily::SortedSets),
+    read("zlexcount", 4, ONE).c(3, 3).fast().tally(CommandFamily::SortedSets),
+    write("zmpop", -4, Keys::Counted { count: 1 }).shape(resp3::ZMPOP).led(),
+    read("zmscore", -3, ONE).shape(resp3::DOUBLES),
+    write("zpopmax", -2, ONE).shape(Shape::ByOption(ByOption::PairsIfCount)).led(),
+    write("zpopmin", -2, ONE).shape(Shape::ByOption(ByOption::PairsIfCount)).led(),
+    read("zrandmember", -2, ONE).routing(OWN_RACK).shape(Shape::ByOption(ByOption::WithScores)),
+    read("zrange", -4, ONE).c(1, ANY).shape(Shape::ByOption(ByOption::WithScores)).tally(CommandFamily::SortedSets),
+    read("zrangebylex", -4, ONE).c(1, ANY).tally(CommandFamily::SortedSets),
+    read("zrangebyscore", -4, ONE)
+        .c(1, ANY)
+        .shape(Shape::ByOption(ByOption::WithScores))
+        .tally(CommandFamily::SortedSets),
+    write("zrangestore", -5, TWO),
+    // Redis 7.2 added WITHSCORE, which makes the reply an array. So the kernel must not serve them.
+    read("zrank", -3, ONE).shape(Shape::ByOption(ByOption::WithScore)).c(2, 2),
+    write("zrem", -3, ONE).c(1, ANY).fast().tally(CommandFamily::SortedSets),
+    write("zremrangebylex", 4, ONE).c(3, 3).fast().tally(CommandFamily::SortedSets),
+    write("zremrangebyrank", 4, ONE).c(3, 3).fast().tally(CommandFamily::SortedSets),
+    write("zremrangebyscore", 4, ONE).c(3, 3).fast().tally(CommandFamily::SortedSets),
+    read("zrevrange", -4, ONE).c(1, ANY).shape(Shape::ByOption(ByOption::WithScores)).tally(CommandFamily::SortedSets),
+    read("zrevrangebylex", -4, ONE).c(1, ANY).tally(CommandFamily::SortedSets),
+    read("zrevrangebyscore", -4, ONE)
+        .c(1, ANY)
+        .shape(Shape::ByOption(ByOption::WithScores))
+        .tally(CommandFamily::SortedSets),
+    read("zrevrank", -3, ONE).shape(Shape::ByOption(ByOption::WithScore)).c(2, 2),
+    read("zscan", -3, ONE).routing(OWN_RACK).c(1, ANY).tally(CommandFamily::SortedSets),
+    read("zscore", 3, ONE).c(2, 2).fast().shape(Shape::Double),
+    read("zunion", -3, Keys::Counted { count: 1 }).shape(Shape::ByOption(ByOption::WithScoresBehindKeys)),
+    write("zunionstore", -4, Keys::DestinationCounted { count: 2 }).c(1, ANY).tally(CommandFamily::SortedSets),
+    // Streams
+    write("xack", -4, ONE).fast().led(),
+    write("xadd", -5, ONE).fast().led(),
+    write("xautoclaim", -6, ONE).led(),
+    write("xclaim", -6, ONE).led(),
+    write("xdel", -3, ONE).fast(),
+    write("xgroup create", -5, SECOND),
+    write("xgroup createconsumer", 5, SECOND),
+    write("xgroup delconsumer", 5, SECOND),
+    write("xgroup destroy", 4, SECOND),
+    local("xgroup help", 2),
+    write("xgroup setid", -5, SECOND),
+    read("xinfo consumers", 4, SECOND).routing(OWN_RACK).shape(resp3::MAPS),
+    read("xinfo groups", 3, SECOND).routing(OWN_RACK).shape(resp3::MAPS),
+    local("xinfo help", 2),
+    read("xinfo stream", -3, SECOND).routing(OWN_RACK).shape(Shape::ByOption(ByOption::Full)),
+    read("xlen", 2, ONE).fast(),
+    read("xpending", -3, ONE).routing(OWN_RACK),
+    read("xrange", -4, ONE),
+    read("xread", -4, Keys::Streams).shape(Shape::PairsToMap),
+    read("xread block", -4, Keys::Streams).routing(BLOCKING).shape(Shape::PairsToMap),
+    write("xreadgroup", -7, Keys::Streams).shape(Shape::PairsToMap).led(),
+    write("xreadgroup block", -7, Keys::Streams).routing(BLOCKING).shape(Shape::PairsToMap).led(),
+    read("xrevrange", -4, ONE),
+    write("xsetid", -3, ONE).fast(),
+    write("xtrim", -4, ONE).fast(),
+    // Geo
+    write("geoadd", -5, ONE).c(1, ANY).fast(),
+    read("geodist", -4, ONE).c(1, ANY).fast(),
+    read("geohash", -2, ONE).c(1, ANY),
+    read("geopos", -2, ONE).c(1, 2).shape(resp3::POSITIONS),
+    read("georadius", -6, Keys::FirstAndStore { options: 6 }).c(1, ANY).shape(Shape::ByOption(ByOption::WithCoord)),
+    write("georadius store", -6, Keys::FirstAndStore { options: 6 }).c(1, ANY),
+    read("georadius_ro", -6, ONE).shape(Shape::ByOption(ByOption::WithCoord)),
+    read("georadiusbymember", -5, Keys::FirstAndStore { options: 5 })
+        .c(1, ANY)
+        .shape(Shape::ByOption(ByOption::WithCoord)),
+    write("georadiusbymember store", -5, Keys::FirstAndStore { options: 5 }).c(1, ANY),
+    read("georadiusbymember_ro", -5, ONE).shape(Shape::ByOption(ByOption::WithCoord)),
+    read("geosearch", -7, ONE).shape(Shape::ByOption(ByOption::WithCoord)),
+    write("geosearchstore", -8, TWO),
+    // HyperLogLog
+    write("pfadd", -2, ONE).c(1, ANY).fast(),
+    read("pfcount", -2, ALL).c(1, 1),
+    refused("pfdebug", 3, NO_DEBUG),
+    write("pfmerge", -2, ALL),
+    refused("pfselftest", 1, NO_DEBUG),
+    // Keys of any type
+    write("copy", -3, TWO).needs(Needs::OneDatabase).led(),
+    write("del", -2, ALL).across(Across::Sum).c(1, ANY).fast().tally(CommandFamily::Del),
+    read("dump", 2, ONE).routing(OWN_RACK).c(1, 1).fast(),
+    read("exists", -2, ALL).across(Across::Sum).c(1, ANY).fast(),
+    write("expire", -3, ONE).c(2, 2).fast(),
+    write("expireat", -3, ONE).c(2, 2).fast(),
+    read("expiretime", 2, ONE).fast(),
+    read("keys", 2, NONE).routing(EVERY_OWNER).across(Across::Concat).c(1, 1).tally(CommandFamily::Keys),
+    Command::write("migrate", -6, Keys::At(3)).routing(OPERATOR),
+    refused("move", 3, ONE_DATABASE),
+    read("object encoding", 3, SECOND).routing(OWN_RACK),
+    read("object freq", 3, SECOND).routing(OWN_RACK),
+    local("object help", 2),
+    read("object idletime", 3, SECOND).routing(OWN_RACK),
+    read("object refcount", 3, SECOND).routing(OWN_RACK),
+    write("persist", 2, ONE).c(1, 1).fast(),
+    write("pexpire", -3, ONE).c(2, 2).fast(),
+    write("pexpireat", -3, ONE).c(2, 2).fast(),
+    read("pexpiretime", 2, ONE).fast(),
+    read("pttl", 2, ONE).c(1, 1).fast(),
+    local("randomkey", 1),
+    write("rename", 3, TWO),
+    write("renamenx", 3, TWO).led(),
+    write("restore", -4, ONE).c(3, 3).fast(),
+    read("scan", -2, NONE).routing(EVERY_OWNER).across(Across::Cursor).c(1, ANY).tally(CommandFamily::Scan),
+    read("sort", -2, Keys::FirstAndStore { options: 2 }).needs(Needs::OneOwner).c(1, ANY).tally(CommandFamily::Sort),
+    write("sort store", -2, Keys::FirstAndStore { options: 2 })
+        .needs(Needs::OneOwner)
+        .c(1, ANY)
+        .tally(CommandFamily::Sort),
+    read("sort_ro", -2, ONE).needs(Needs::OneOwner).tally(CommandFamily::Sort),
+    read("touch", -2, ALL).across(Across::Sum).fast(),
+    read("ttl", 2, ONE).c(1, 1).fast(),
+    read("type", 2, ONE).c(1, 1).fast(),
+    write("unlink", -2, ALL).across(Across::Sum).fast().tally(CommandFamily::Del),
+    local("wait", 3).routing(BLOCKING),
+    local("waitaof", 4).routing(BLOCKING),
+    // Scripts and functions
+    write("eval", -3, Keys::Counted { count: 2 }).c(3, ANY).led(),
+    read("eval_ro", -3, Keys::Counted { count: 2 }),
+    write("evalsha", -3, Keys::Counted { count: 2 }).c(3, ANY).led(),
+    read("evalsha_ro", -3, Keys::Counted { count: 2 }),
+    write("fcall", -3, Keys::Counted { count: 2 }).led(),
+    read("fcall_ro", -3, Keys::Counted { count: 2 }),
+    write("function delete", 3, NONE).routing(ALL_NODES),
+    local("function dump", 2),
+    write("function flush", -2, NONE).routing(ALL_NODES),
+    local("function help", 2),
+    write("function kill", 2, NONE).routing(EVERY_NODE).across(Across::Killed).urgent(),
+    local("function list", -2).shape(resp3::FUNCTION_LIST),
+    write("function load", -3, NONE).routing(ALL_NODES),
+    write("function restore", -3, NONE).routing(ALL_NODES),
+    local("function stats", 2).shape(resp3::FUNCTION_STATS),
+    refused("script debug", 3, NO_DEBUG),
+    read("script exists", -3, NONE).routing(EVERY_NODE).across(Across::Flags).c(1, 1),
+    write("script flush", -2, NONE).routing(ALL_NODES).c(0, 0),
+    local("script help", 2),
+    write("script kill", 2, NONE).routing(EVERY_NODE).across(Across::Killed).urgent().c(0, 0),
+    write("script load", 3, NONE).routing(ALL_NODES).c(1, 1),
+    // Messages: every datastore has its own subscribers. The reply counts those of this node.
+    write("publish", 3, NONE).routing(ALL_NODES),
+    write("spublish", 3, NONE).routing(ALL_NODES),
+    stateful("subscribe", -2, NONE, Stateful::Subscribe(Topic::Channel)),
+    stateful("psubscribe", -2, NONE, Stateful::Subscribe(Topic::Pattern)),
+    stateful("ssubscribe", -2, NONE, Stateful::Subscribe(Topic::ShardChannel)),
+    stateful("unsubscribe", -1, NONE, Stateful::Unsubscribe(Topic::Channel)),
+    stateful("punsubscribe", -1, NONE, Stateful::Unsubscribe(Topic::Pattern)),
+    stateful("sunsubscribe", -1, NONE, Stateful::Unsubscribe(Topic::ShardChannel)),
+    read("pubsub channels", -2, NONE).routing(EVERY_NODE).across(Across::Union),
+    local("pubsub help", 2),
+    read("pubsub numpat", 2, NONE).routing(EVERY_NODE).across(Across::Sum),
+    read("pubsub numsub", -2, NONE).routing(EVERY_NODE).across(Across::Counts),
+    read("pubsub shardchannels", -2, NONE).routing(EVERY_NODE).across(Across::Union),
+    read("pubsub shardnumsub", -2, NONE).routing(EVERY_NODE).across(Across::Counts),
+    // Transactions
+    stateful("multi", 1, NONE, Stateful::Multi),
+    stateful("watch", -2, ALL, Stateful::Watch),
+    stateful("exec", 1, NONE, Stateful::Exec),
+    stateful("discard", 1, NONE, Stateful::Discard),
+    stateful("unwatch", 1, NONE, Stateful::Unwatch),
+    write(transaction::NAME, -3, Keys::Range { first: 3, but_last: 0, step: 1 }).needs(Needs::AnotherNode).led(),
+    // The connection
+    node("auth", -2),
+    refused("client caching", 3, NO_TRACKING),
+    node("client getname", 2),
+    node("client getredir", 2),
+    node("client help", 2),
+    node("client id", 2),
+    node("client info", 2),
+    node("client kill", -3),
+    node("client list", -2),
+    node("client no-evict", 3),
+    node("client no-touch", 3),
+    node("client pause", -3),
+    node("client reply", 3),
+    node("client setinfo", 4),
+    node("client setname", 3),
+    refused("client tracking", -3, NO_TRACKING),
+    node("client trackinginfo", 2),
+    node("client unblock", -3),
+    node("client unpause", 2),
+    node("echo", 2),
+    node("hello", -1),
+    node("ping", -1).tally(CommandFamily::Ping),
+    node("quit", -1),
+    node("readonly", 1),
+    node("readwrite", 1),
+    node("reset", 1),
+    stateful("select", 2, NONE, Stateful::Select),
+    node("asking", 1),
+    node("dyno_config:conn_consistency", 2),
+    node("dyno_hints", -5),
+    node("dyno_transfer", -3),
+    node("dyno_write_pause", -7),
+    // The node and its datastore
+    node("command", -1),
+    node("command count", 2),
+    node("command docs", -2),
+    node("command getkeys", -3),
+    node("command getkeysandflags", -3),
+    node("command help", 2),
+    node("command info", -2),
+    node("command list", -2),
+    local("config get", -3).c(1, 1).shape(resp3::MAP),
+    local("config help", 2),
+    refused("config resetstat", 2, OPERATOR),
+    refused("config rewrite", 2, OPERATOR),
+    node("config set", -4),
+    read("dbsize", 1, NONE).routing(EVERY_OWNER).across(Across::Sum),
+    write("flushall", -1, NONE).routing(EVERY_OWNER).across(Across::Ok),
+    write("flushdb", -1, NONE).routing(EVERY_OWNER).across(Across::Ok),
+    local("info", -1).c(0, 1).shape(Shape::Verbatim),
+    local("lastsave", 1),
+    local("latency doctor", 2).shape(Shape::Verbatim),
+    local("latency graph", 3).shape(Shape::Verbatim),
+    local("latency help", 2),
+    local("latency histogram", -2).shape(resp3::LATENCY_HISTOGRAM),
+    local("latency history", 3),
+    local("latency latest", 2),
+    refused("latency reset", -2, OPERATOR),
+    local("lolwut", -1).shape(Shape::Verbatim),
+    local("memory doctor", 2).shape(Shape::Verbatim),
+    local("memory help", 2),
+    local("memory malloc-stats", 2).shape(Shape::Verbatim),
+    refused("memory purge", 2, OPERATOR),
+    local("memory stats", 2).shape(resp3::MEMORY_STATS),
+    read("memory usage", -3, SECOND).routing(OWN_RACK),
+    local("module help", 2),
+    local("module list", 2).shape(resp3::MAPS),
+    refused("module load", -3, OPERATOR),
+    refused("module loadex", -3, OPERATOR),
+    refused("module unload", 3, OPERATOR),
+    local("role", 1),
+    local("slowlog get", -2),
+    local("slowlog help", 2),
+    local("slowlog len", 2),
+    node("slowlog reset", 2),
+    node("time", 1),
+    write("replicaof", 3, NONE).routing(Routing::Operator),
+    write("slaveof", 3, NONE).routing(Routing::Operator),
+    node("acl cat", -2),
+    refused("acl deluser", -3, USERS),
+    node("acl dryrun", -4),
+    refused("acl genpass", -2, USERS),
+    node("acl getuser", 3),
+    node("acl help", 2),
+    node("acl list", 2),
+    node("acl load", 2),
+    node("acl log", -2),
+    refused("acl save", 2, USERS),
+    refused("acl setuser", -3, USERS),
+    node("acl users", 2),
+    node("acl whoami", 2),
+    refused("bgrewriteaof", 1, OPERATOR),
+    refused("bgsave", -1, OPERATOR),
+    refused("debug", -2, NO_DEBUG),
+    refused("failover", -1, REPLICATION),
+    refused("monitor", 1, LISTENS),
+    refused("psync", -3, REPLICATION),
+    refused("replconf", -1, REPLICATION),
+    refused("restore-asking", -4, NO_CLUSTER),
+    refused("save", 1, OPERATOR),
+    refused("shutdown", -1, NO_DEBUG),
+    refused("swapdb", 3, ONE_DATABASE),
+    refused("sync", 1, REPLICATION),
+    // Redis Cluster: Dynomite does not implement its protocol.
+    refused("cluster addslots", -3, NO_CLUSTER),
+    refused("cluster addslotsrange", -4, NO_CLUSTER),
+    refused("cluster bumpepoch", 2, NO_CLUSTER),
+    refused("cluster count-failure-reports", 3, NO_CLUSTER),
+    node("cluster countkeysinslot", 3),
+    refused("cluster delslots", -3, NO_CLUSTER),
+    refused("cluster delslotsrange", -4, NO_CLUSTER),
+    refused("cluster failover", -2, NO_CLUSTER),
+    refused("cluster flushslots", 2, NO_CLUSTER),
+    refused("cluster forget", 3, NO_CLUSTER),
+    node("cluster getkeysinslot", 4),
+    refused("cluster help", 2, NO_CLUSTER),
+    node("cluster info", 2),
+    node("cluster keyslot", 3),
+    refused("cluster links", 2, NO_CLUSTER),
+    refused("cluster meet", -4, NO_CLUSTER),
+    node("cluster myid", 2),
+    node("cluster myshardid", 2),
+    node("cluster nodes", 2),
+    node("cluster replicas", 3),
+    refused("cluster replicate", 3, NO_CLUSTER),
+    refused("cluster reset", -2, NO_CLUSTER),
+    refused("cluster saveconfig", 2, NO_CLUSTER),
+    refused("cluster set-config-epoch", 3, NO_CLUSTER),
+    refused("cluster setslot", -4, NO_CLUSTER),
+    node("cluster shards", 2),
+    node("cluster slaves", 3),
+    node("cluster slots", 2),
+    // RedisJSON, if the datastore has this module.
+    write("json.arrappend", -4, ONE).c(1, ANY).answered_by_leader(),
+    read("json.arrindex", -4, ONE),
+    write("json.arrinsert", -5, ONE).c(1, ANY).answered_by_leader(),
+    read("json.arrlen", -2, ONE).c(1, ANY),
+    write("json.arrpop", -2, ONE).answered_by_leader(),
+    write("json.arrtrim", 5, ONE),
+    write("json.clear", -2, ONE),
+    write("json.del", -2, ONE).c(1, ANY),
+    write("json.forget", -2, ONE),
+    read("json.get", -2, ONE).c(1, ANY),
+    write("json.merge", 4, ONE),
+    read("json.mget", -3, BUT_LAST).c(1, ANY),
+    write("json.mset", -4, Keys::Range { first: 1, but_last: 0, step: 3 }),
+    write("json.numincrby", 4, ONE).answered_by_leader(),
+    write("json.nummultby", 4, ONE).answered_by_leader(),
+    read("json.objkeys", -2, ONE).c(1, ANY),
+    read("json.objlen", -2, ONE).c(1, ANY),
+    read("json.resp", -2, ONE),
+    write("json.set", -4, ONE).c(1, ANY),
+    write("json.strappend", -3, ONE).answered_by_leader(),
+    read("json.strlen", -2, ONE),
+    write("json.toggle", 3, ONE).answered_by_leader(),
+    read("json.type", -2, ONE).c(1, ANY),
+];

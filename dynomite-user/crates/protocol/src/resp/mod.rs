@@ -1,0 +1,29 @@
+//! RESP, versions 2 and 3.
+
+pub mod acl;
+pub mod arguments;
+pub mod commands;
+pub mod cursor;
+pub mod decode;
+pub mod encode;
+pub mod errors;
+pub mod expiry;
+mod facts;
+pub mod give_back;
+pub mod glob;
+pub mod head;
+pub mod info;
+pub mod info_fields;
+mod inline;
+mod introspection;
+mod lookup;
+pub mod repair;
+pub mod replay;
+pub mod resp3;
+pub mod scan;
+pub mod script_text;
+pub mod selection;
+pub mod session;
+pub mod state;
+pub mod transaction;
+pub mod trimming;

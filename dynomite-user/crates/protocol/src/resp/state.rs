@@ -1,0 +1,516 @@
+//! The state of a client's connection: an open transaction, watched keys, subscriptions, a refused database.
+//! Owns: the effect of each command in each state, with the error texts of Redis 7.0. Knows nothing of: sockets, other
+//! clients, where requests are executed. The coordinator carries out each `NextStep`.
+//!
+//! | state | effect |
+//! |---|---|
+//! | a transaction is open | Requests are kept until EXEC. A refused request aborts the transaction. |
+//! | keys are watched | EXEC runs on the datastore connection that watches them. |
+//! | subscribed, RESP2 | Only (un)subscribing, PING, QUIT and RESET are served. |
+//! | subscribed, RESP3 | none |
+//! | a subscription is not confirmed yet | Other commands wait, because the confirmation decides whether they are served. |
+//! | SELECT of another database was refused | Nothing is executed: the requests are meant for other data. |
+
+use std::collections::VecDeque;
+
+use dynomite_common::token::Token;
+
+use super::encode::{self, Version};
+use super::errors;
+use super::head::canonical;
+use super::resp3::{self, Shape};
+use crate::commands::{Routing, Stateful, Topic};
+use crate::request::Request;
+
+/// The state of one client's connection. It takes one word of memory for a client without any state.
+#[derive(Debug, Default)]
+pub struct ConnectionState(Option<Box<ActiveState>>);
+
+#[derive(Debug, Default)]
+struct ActiveState {
+    transaction: Option<Transaction>,
+    watch: Watch,
+    subscriptions: Subscriptions,
+    /// SELECT of another database was refused.
+    is_elsewhere: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Watch {
+    #[default]
+    Nothing,
+    /// The client's private datastore connection watches keys. It continues to do so after the watch has ended for the
+    /// client. That has no effect: the next WATCH begins with UNWATCH.
+    Keys,
+    /// WATCH was refused, or its datastore connection was lost. The next transaction must not run without its guard.
+    Lost,
+}
+
+/// How the coordinator continues with a request.
+#[derive(Debug)]
+pub enum NextStep {
+    /// The state does not affect the request. It is served as for any client.
+    Serve,
+    /// All earlier requests must be answered first. Then the request is handed in again.
+    Wait,
+    /// The reply was written.
+    Reply,
+    /// The request belongs to the open transaction: call `enqueue` or `abort_transaction`.
+    Enqueue,
+    /// Execute the transaction and send its last reply. If `is_watched`, use the client's private datastore connection.
+    Execute { transaction: Transaction, is_watched: bool },
+    /// Execute the request on the client's private datastore connection, and call `begin`.
+    Private,
+}
+
+/// The commands between MULTI and EXEC.
+#[derive(Debug)]
+pub struct Transaction {
+    /// The frames of MULTI and the commands.
+    frames: Vec<u8>,
+    /// The conversion of each command's reply to RESP3.
+    shapes: Vec<Shape>,
+    /// A command was refused. EXEC will execute nothing.
+    is_aborted: bool,
+    /// In a cluster: the token of the first key. All other keys must have the same owners.
+    pub token: Option<Token>,
+}
+
+impl StateSummary {
+    pub fn is_subscribed(&self) -> bool {
+        self.channels + self.patterns + self.shard_channels > 0
+    }
+}
+
+pub const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
+pub const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
+/// Limit on the bytes of one transaction: the default limit of a single request.
+const TRANSACTION_BYTES_MAX: usize = 512 << 20;
+
+impl Transaction {
+    fn new() -> Transaction {
+        Transaction { frames: MULTI.to_vec(), shapes: Vec::new(), is_aborted: false, token: None }
+    }
+
+    /// Returns the frames from MULTI to EXEC, and the conversions of the replies.
+    pub fn into_frames(self) -> (Vec<u8>, Vec<Shape>) {
+        let mut frames = self.frames;
+        frames.extend_from_slice(EXEC);
+        (frames, self.shapes)
+    }
+
+    /// Returns the number of replies. The last one is the reply to EXEC.
+    pub fn replies(&self) -> u32 {
+        // A command has at least ten bytes, so the limit on bytes keeps this in range.
+        self.shapes.len() as u32 + 2
+    }
+}
+
+/// The meaning of a frame that is not a reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Push {
+    /// A message, or one of several confirmations. It is sent to the client.
+    More,
+    /// It answers the oldest unconfirmed command.
+    Answer,
+}
+
+#[derive(Debug, Default)]
+struct Subscriptions {
+    /// Confirmed subscriptions, indexed by `Topic`.
+    counts: [u32; 3],
+    unconfirmed: VecDeque<Unconfirmed>,
+}
+
+/// A command that is not completely confirmed.
+#[derive(Clone, Copy, Debug)]
+struct Unconfirmed {
+    topic: Topic,
+    /// Outstanding confirmations. `None`: one for each existing subscription, or one if there is none.
+    left: Option<u32>,
+}
+
+/// The state as CLIENT LIST shows it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StateSummary {
+    pub channels: u32,
+    pub patterns: u32,
+    pub shard_channels: u32,
+    /// Commands of the open transaction, and their bytes.
+    pub queued: Option<u32>,
+    pub queued_bytes: usize,
+    pub is_watching: bool,
+}
+
+const WATCH_LOST: &str = "EXECABORT Transaction discarded because of: WATCH was refused, or its connection was lost";
+const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
+/// Begins like the error that Redis gives for a number beyond its limit.
+const OUT_OF_RANGE: &str = "ERR DB index is out of range: Dynomite serves one database, which has the number 0 here";
+const ELSEWHERE: &str =
+    "ERR Dynomite: nothing is executed, the database that was selected is not served; SELECT 0 ends this";
+
+impl ConnectionState {
+    /// Returns true if there is no state. Then only requests with `Routing::Stateful` need `step`.
+    #[inline]
+    pub fn is_idle(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// Decides how to continue with a request. `is_quiet`: all earlier requests are answered. Errors and other direct
+    /// answers are written to `reply`.
+    pub fn step(&mut self, request: &Request<'_>, version: Version, is_quiet: bool, reply: &mut Vec<u8>) -> NextStep {
+        let stateful = match request.command.routing {
+            Routing::Stateful(stateful) => Some(stateful),
+            _ => None,
+        };
+        let step = self.decide(request, stateful, version, is_quiet, reply);
+        self.tidy();
+        step
+    }
+
+    fn decide(
+        &mut self,
+        request: &Request<'_>,
+        stateful: Option<Stateful>,
+        version: Version,
+        is_quiet: bool,
+        reply: &mut Vec<u8>,
+    ) -> NextStep {
+        let begun = self.0.get_or_insert_default();
+        let is_subscribing = matches!(stateful, Some(Stateful::Subscribe(_) | Stateful::Unsubscribe(_)));
+        if !begun.subscriptions.unconfirmed.is_empty() && !is_subscribing {
+            return NextStep::Wait;
+        }
+        if version == Version::Resp2 && begun.subscriptions.is_any() && !is_subscribing {
+            // Redis ends the watch when it refuses an EXEC, whatever the reason.
+            if stateful == Some(Stateful::Exec) {
+                begun.end_transaction();
+            }
+            return while_subscribed(request, reply);
+        }
+        if let Some(transaction) = &begun.transaction {
+            return match stateful {
+                Some(Stateful::Multi) => say("ERR MULTI calls can not be nested", reply),
+                Some(Stateful::Watch) => say("ERR WATCH inside MULTI is not allowed", reply),
+                Some(Stateful::Exec) if transaction.is_aborted => begun.abort(ABORTED, reply),
+                Some(Stateful::Exec) if begun.watch == Watch::Lost => begun.abort(WATCH_LOST, reply),
+                Some(Stateful::Exec) if begun.watch == Watch::Keys && !is_quiet => NextStep::Wait,
+                Some(Stateful::Exec) => begun.execute(),
+                Some(Stateful::Discard) => {
+                    begun.end_transaction();
+                    ok(reply)
+                }
+                _ if matches!(request.command.name, "quit" | "reset") => NextStep::Serve,
+                _ => NextStep::Enqueue,
+            };
+        }
+        match stateful {
+            Some(Stateful::Select) => begun.select(request.argument(1).unwrap_or_default(), reply),
+            Some(Stateful::Multi) => {
+                begun.transaction = Some(Transaction::new());
+                ok(reply)
+            }
+            Some(Stateful::Exec) => say("ERR EXEC without MULTI", reply),
+            Some(Stateful::Discard) => say("ERR DISCARD without MULTI", reply),
+            Some(Stateful::Unwatch) => {
+                begun.watch = Watch::Nothing;
+                ok(reply)
+            }
+            Some(Stateful::Unsubscribe(_)) if !begun.subscriptions.are_begun() => {
+                confirm_nothing(request, version, reply);
+                NextStep::Reply
+            }
+            _ if begun.is_elsewhere && request.command.routing != Routing::Node && !is_subscribing => {
+                say(ELSEWHERE, reply)
+            }
+            None => NextStep::Serve,
+            // A request on the private connection must not overtake requests on the shared one.
+            Some(_) if !is_quiet && begun.subscriptions.unconfirmed.is_empty() => NextStep::Wait,
+            Some(_) => NextStep::Private,
+        }
+    }
+
+    /// Records that a request for which `step` returned `Private` is sent.
+    pub fn begin(&mut self, request: &Request<'_>) {
+        let begun = self.0.get_or_insert_default();
+        let names = (request.args > 1).then_some(request.args - 1);
+        match request.command.routing {
+            // After one refused WATCH the transaction lacks a guard, whatever the others do.
+            Routing::Stateful(Stateful::Watch) if begun.watch != Watch::Lost => begun.watch = Watch::Keys,
+            Routing::Stateful(Stateful::Subscribe(topic) | Stateful::Unsubscribe(topic)) => {
+                begun.subscriptions.unconfirmed.push_back(Unconfirmed { topic, left: names });
+            }
+            _ => {}
+        }
+        self.tidy();
+    }
+
+    /// Returns true if the next WATCH begins a new set of watched keys.
+    pub fn is_first_watch(&self) -> bool {
+        self.0.as_ref().is_none_or(|begun| begun.watch != Watch::Keys)
+    }
+
+    /// Records that the connection is lost on which keys are watched, if there are any.
+    pub fn on_watch_lost(&mut self) {
+        if let Some(begun) = self.0.as_mut().filter(|begun| begun.watch == Watch::Keys) {
+            begun.watch = Watch::Lost;
+        }
+    }
+
+    /// Records that WATCH was refused.
+    pub fn lose_watch(&mut self) {
+        self.0.get_or_insert_default().watch = Watch::Lost;
+    }
+
+    /// Keeps a request for EXEC and writes `+QUEUED`. Returns false and writes an error if the transaction is too long.
+    pub fn enqueue(&mut self, request: &Request<'_>, reply: &mut Vec<u8>) -> bool {
+        let Some(transaction) = self.0.as_mut().and_then(|begun| begun.transaction.as_mut()) else { return false };
+        if transaction.is_aborted {
+            encode::status("QUEUED", reply);
+            return true;
+        }
+        if transaction.frames.len() + request.frame.len() > TRANSACTION_BYTES_MAX {
+            self.abort_transaction();
+            encode::error("ERR Dynomite: the transaction is too long", reply);
+            return false;
+        }
+        transaction.frames.extend_from_slice(request.frame);
+        transaction.shapes.push(resp3::shape_of(request));
+        encode::status("QUEUED", reply);
+        true
+    }
+
+    pub fn transaction_mut(&mut self) -> Option<&mut Transaction> {
+        self.0.as_mut()?.transaction.as_mut()
+    }
+
+    /// Aborts the open transaction, if there is one, because a request was refused.
+    pub fn abort_transaction(&mut self) {
+        if let Some(transaction) = self.0.as_mut().and_then(|begun| begun.transaction.as_mut()) {
+            *transaction = Transaction { frames: Vec::new(), shapes: Vec::new(), is_aborted: true, token: None };
+        }
+    }
+
+    /// Returns the reason if a command cannot be part of a transaction.
+    pub fn unfit_for_transaction(&self, request: &Request<'_>) -> Option<String> {
+        let command = request.command;
+        let is_about_client = match command.routing {
+            // The datastore gives the same answers to these.
+            Routing::Node => {
+                !matches!(command.name, "ping" | "echo" | "time" | "readonly" | "readwrite" | "acl whoami")
+                    && !command.name.starts_with("command")
+            }
+            Routing::Stateful(stateful) => matches!(stateful, Stateful::Subscribe(_) | Stateful::Unsubscribe(_)),
+            _ => false,
+        };
+        if is_about_client {
+            return Some(format!("Dynomite: '{}' is not served between MULTI and EXEC", command.full_name()));
+        }
+        let is_select = command.routing == Routing::Stateful(Stateful::Select);
+        if is_select && is_another_database(request.argument(1).unwrap_or_default()) {
+            return Some(OUT_OF_RANGE.trim_start_matches("ERR ").to_owned());
+        }
+        let is_elsewhere = self.0.as_ref().is_some_and(|begun| begun.is_elsewhere);
+        is_elsewhere.then(|| ELSEWHERE.trim_start_matches("ERR ").to_owned())
+    }
+
+    /// Records that the decoder refused a request with this error.
+    pub fn on_refused(&mut self, error: &[u8]) {
+        match &mut self.0 {
+            Some(begun) if error.starts_with(errors::EXEC_REFUSED) => {
+                begun.end_transaction();
+                self.tidy();
+            }
+            _ => self.abort_transaction(),
+        }
+    }
+
+    /// Returns true if the private datastore connection holds state of the client.
+    pub fn needs_private_connection(&self) -> bool {
+        self.0.as_ref().is_some_and(|begun| begun.watch == Watch::Keys || begun.subscriptions.are_begun())
+    }
+
+    /// Handles a frame that arrived on the private datastore connection and is not a reply.
+    pub fn on_push(&mut self, frame: &[u8]) -> Push {
+        let Some(begun) = &mut self.0 else { return Push::More };
+        let push = begun.subscriptions.on_push(frame);
+        self.tidy();
+        push
+    }
+
+    /// Handles the loss of the private datastore connection. Returns true if confirmed subscriptions are lost.
+    pub fn on_private_lost(&mut self) -> bool {
+        let Some(begun) = &mut self.0 else { return false };
+        let subscriptions = std::mem::take(&mut begun.subscriptions);
+        if begun.watch == Watch::Keys {
+            begun.watch = Watch::Lost;
+        }
+        self.tidy();
+        subscriptions.is_any()
+    }
+
+    pub fn summary(&self) -> StateSummary {
+        let Some(begun) = &self.0 else { return StateSummary::default() };
+        let [channels, patterns, shard_channels] = begun.subscriptions.counts;
+        let queued = begun.transaction.as_ref().map(|transaction| transaction.shapes.len() as u32);
+        let queued_bytes = begun.transaction.as_ref().map_or(0, |open| open.frames.len().saturating_sub(MULTI.len()));
+        let is_watching = begun.watch != Watch::Nothing;
+        StateSummary { channels, patterns, shard_channels, queued, queued_bytes, is_watching }
+    }
+
+    /// Frees the state if nothing is left of it.
+    fn tidy(&mut self) {
+        if let Some(begun) = &self.0
+            && begun.transaction.is_none()
+            && begun.watch == Watch::Nothing
+            && !begun.subscriptions.are_begun()
+            && !begun.is_elsewhere
+        {
+            self.0 = None;
+        }
+    }
+}
+
+impl ActiveState {
+    fn end_transaction(&mut self) -> Option<Transaction> {
+        self.watch = Watch::Nothing;
+        self.transaction.take()
+    }
+
+    fn abort(&mut self, error: &str, reply: &mut Vec<u8>) -> NextStep {
+        self.end_transaction();
+        say(error, reply)
+    }
+
+    fn execute(&mut self) -> NextStep {
+        let is_watched = self.watch == Watch::Keys;
+        match self.end_transaction() {
+            Some(transaction) => NextStep::Execute { transaction, is_watched },
+            None => NextStep::Serve,
+        }
+    }
+
+    /// There is only database 0. Others get the error that Redis gives for a number beyond its limit.
+    fn select(&mut self, database: &[u8], reply: &mut Vec<u8>) -> NextStep {
+        match canonical(database) {
+            Some(0) => {
+                self.is_elsewhere = false;
+                ok(reply)
+            }
+            Some(_) => {
+                self.is_elsewhere |= is_another_database(database);
+                say(OUT_OF_RANGE, reply)
+            }
+            None => say("ERR value is not an integer or out of range", reply),
+        }
+    }
+}
+
+impl Subscriptions {
+    fn is_any(&self) -> bool {
+        self.counts != [0; 3]
+    }
+
+    fn are_begun(&self) -> bool {
+        self.is_any() || !self.unconfirmed.is_empty()
+    }
+
+    fn on_push(&mut self, frame: &[u8]) -> Push {
+        if frame.starts_with(b"-") {
+            // The datastore refuses the oldest unconfirmed command.
+            return if self.unconfirmed.pop_front().is_some() { Push::Answer } else { Push::More };
+        }
+        let Some((topic, count)) = confirmation(frame) else { return Push::More };
+        // Redis counts channels and patterns together, shard channels separately.
+        let others = match topic {
+            Topic::Channel => self.counts[Topic::Pattern as usize],
+            Topic::Pattern => self.counts[Topic::Channel as usize],
+            Topic::ShardChannel => 0,
+        };
+        self.counts[topic as usize] = count.saturating_sub(others);
+        let Some(oldest) = self.unconfirmed.front_mut().filter(|oldest| oldest.topic == topic) else {
+            return Push::More;
+        };
+        let is_last = match &mut oldest.left {
+            Some(left) => {
+                *left -= 1;
+                *left == 0
+            }
+            None => self.counts[topic as usize] == 0,
+        };
+        if !is_last {
+            return Push::More;
+        }
+        self.unconfirmed.pop_front();
+        Push::Answer
+    }
+}
+
+/// Returns the kind and the new count of subscriptions in a confirmation. `None` if the frame is a message.
+fn confirmation(frame: &[u8]) -> Option<(Topic, u32)> {
+    let kind = frame.split(|byte| *byte == b'\n').nth(2)?.strip_suffix(b"\r")?;
+    let topic = match kind {
+        b"subscribe" | b"unsubscribe" => Topic::Channel,
+        b"psubscribe" | b"punsubscribe" => Topic::Pattern,
+        b"ssubscribe" | b"sunsubscribe" => Topic::ShardChannel,
+        _ => return None,
+    };
+    // The count is the last element and contains no colon.
+    let count = &frame[memchr::memrchr(b':', frame)? + 1..];
+    Some((topic, u32::try_from(canonical(count.strip_suffix(b"\r\n")?)?).ok()?))
+}
+
+/// Handles a request of a subscribed RESP2 client, which could not distinguish other replies from messages.
+fn while_subscribed(request: &Request<'_>, reply: &mut Vec<u8>) -> NextStep {
+    match request.command.name {
+        "quit" | "reset" => NextStep::Serve,
+        "ping" if request.args > 2 => say("ERR wrong number of arguments for 'ping' command", reply),
+        "ping" => {
+            encode::array_head(2, reply);
+            encode::bulk(b"pong", reply);
+            encode::bulk(request.argument(1).unwrap_or_default(), reply);
+            NextStep::Reply
+        }
+        _ => {
+            let name = request.command.full_name();
+            let code = if name == "exec" { "EXECABORT Transaction discarded because of:" } else { "ERR" };
+            let allowed = "(P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET";
+            say(&format!("{code} Can't execute '{name}': only {allowed} are allowed in this context"), reply)
+        }
+    }
+}
+
+/// Confirms UNSUBSCRIBE for a client without subscriptions.
+fn confirm_nothing(request: &Request<'_>, version: Version, reply: &mut Vec<u8>) {
+    let mut confirm = |name: Option<&[u8]>| {
+        encode::push_head(3, version, reply);
+        encode::bulk(request.command.name.as_bytes(), reply);
+        match name {
+            Some(name) => encode::bulk(name, reply),
+            None => encode::null(version, reply),
+        }
+        encode::integer(0, reply);
+    };
+    match request.args {
+        1 => confirm(None),
+        _ => request.arguments().skip(1).for_each(|name| confirm(Some(name))),
+    }
+}
+
+/// Returns true for a database that may exist in Redis. Requests after this SELECT are not meant for database 0.
+fn is_another_database(database: &[u8]) -> bool {
+    canonical(database).is_some_and(|database| (1..=i64::from(i32::MAX)).contains(&database))
+}
+
+fn ok(reply: &mut Vec<u8>) -> NextStep {
+    encode::status("OK", reply);
+    NextStep::Reply
+}
+
+fn say(error: &str, reply: &mut Vec<u8>) -> NextStep {
+    encode::error(error, reply);
+    NextStep::Reply
+}
+
+#[cfg(test)]
+mod tests;

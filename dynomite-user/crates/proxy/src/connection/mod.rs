@@ -1,0 +1,33 @@
+//! The connections of a worker, without sockets and without a clock. `event_loop` runs this code on sockets; unit tests and the simulation run
+//! it on `memory`. `transport` is the interface to both.
+//!
+//! - `worker`: the steps of a wake-up. Start here. `perform` queues what the coordinator sends.
+//! - Accepted connections: `client`, `read_state`, `peer_server`, `backpressure`, `unproven`.
+//! - To the datastore: `shared_datastores` chooses a connection, `datastore` sends, `datastore_events` receives.
+//! - To peers: `peers` chooses a link, `peer` greets and sends, `peer_client` receives.
+//! - Below both: `link` (buffers), `lifecycle` (backoff and ejection), `silence`, `throttle`.
+
+pub mod backpressure;
+pub mod buffer;
+pub mod client;
+pub mod datastore;
+mod datastore_events;
+pub mod descriptors;
+mod health;
+pub mod lifecycle;
+pub mod link;
+pub mod memory;
+pub mod peer;
+mod peer_client;
+pub mod peer_server;
+pub mod peers;
+pub mod perform;
+pub mod read_state;
+pub mod shared_datastores;
+mod shortcut_breaks;
+pub mod silence;
+pub mod throttle;
+mod tracking;
+pub mod transport;
+pub mod unproven;
+pub mod worker;

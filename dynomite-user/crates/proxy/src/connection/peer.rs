@@ -1,0 +1,696 @@
+//! A link to another node, on which requests are sent.
+//! Owns: requests that are not yet sent or answered. `peer_client` interprets the replies.
+//!
+//! A link is usable once the other node has answered a greeting, a harmless request in the pool's own protocol. So a
+//! node that only accepts connections gets no requests, and the reply shows whether it is a C node. Earlier requests
+//! wait until the greeting is answered. The greeting also begins the handshake of `cluster::identity`.
+
+use std::collections::VecDeque;
+use std::fmt::Display;
+use std::hash::{BuildHasher as _, RandomState};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dynomite_base::moment::Moment;
+use dynomite_base::stats::spans::SpanContext;
+use dynomite_base::stats::{Histogram, PeerStat, PeerStats, Stat, Stats};
+use dynomite_protocol::Protocol;
+use dynomite_protocol::codec::PING;
+use dynomite_protocol::peer::encode::write_generation;
+use dynomite_protocol::peer::{Message, PeerClientCodec, encryption};
+use dynomite_protocol::reply::{Expect, Fault, Reply};
+use dynomite_state::peer_status::{PeerDirectory, PeerStatus};
+use dynomite_tls::peers::PeerTls;
+
+use super::buffer::Pool;
+use super::descriptors::{DescriptorUse, Descriptors, Lease};
+use super::lifecycle::{self, LinkEnd};
+use super::link::Link;
+use super::silence::peer_time_limit;
+use super::throttle::Throttle;
+use super::transport::{Socket, Transport};
+use crate::coordinator::clients::peer_requests::{PONG, PONG_BEHIND};
+use crate::coordinator::{Ask, Dialect, Leg, Outgoing, SendError};
+
+#[derive(Clone, Debug)]
+pub struct PeerSettings {
+    /// False in admin mode: no connections to peers.
+    pub dials: bool,
+    /// Number of connections to each node of our datacenter, and of another one.
+    pub near_connections: usize,
+    pub far_connections: usize,
+    pub life: lifecycle::RetrySettings,
+    /// Maximum number of queued bytes on one connection. Further requests are refused.
+    pub queue_max: usize,
+    /// Requests a second on a link to another datacenter; 0: no limit.
+    pub far_messages_per_second: u32,
+    /// How long a datastore may take.
+    pub timeout: Duration,
+    /// `None`: no TLS, neither on our connections nor on theirs.
+    pub tls: Option<Arc<PeerTls>>,
+    /// The encryption of C Dynomite, if it is used instead.
+    pub c_encryption: Option<encryption::CipherSettings>,
+}
+
+/// One request that was queued and is not yet answered.
+#[derive(Clone, Copy, Debug)]
+pub struct SentToPeer {
+    /// `None`: our greeting, or a request whose reply does not matter.
+    pub leg: Option<Leg>,
+    /// Sequence number on this connection.
+    number: u64,
+    bytes: u32,
+    at: Moment,
+}
+
+/// One request that is not yet written.
+#[derive(Clone, Copy, Debug)]
+struct Queued {
+    /// End of the request, in bytes sent on this connection.
+    end: u64,
+    bytes: u32,
+    at: Moment,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PeerLinkStage {
+    /// Not connected, or the greeting is not answered yet.
+    Greeting,
+    Up(Dialect),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HandshakeStage {
+    /// The peer has sent no `Hello` on this connection.
+    None,
+    Accepted,
+    /// The peer closes the connection when it has read this node's `Hello`. Its replies are ignored.
+    Refused,
+}
+
+pub struct PeerLink<T: Transport> {
+    pub link: Link<T>,
+    /// True if this worker always keeps the link; otherwise it depends on traffic.
+    is_kept: bool,
+    /// Only for a link that is not permanent.
+    lease: Option<Lease>,
+    /// Position of the end of the greeting, in bytes of this connection.
+    greeting_end: u64,
+    /// The version of the peer that was assumed for the requests behind the greeting.
+    presumed: Option<Dialect>,
+    protocol: Protocol,
+    queue_max: usize,
+    pub codec: PeerClientCodec<SentToPeer>,
+    /// Number of bytes that the next reply needs to be complete.
+    pub need: usize,
+    pub dirty: bool,
+    stage: PeerLinkStage,
+    pub handshake: HandshakeStage,
+    is_near: bool,
+    pub peer_status: Arc<PeerStatus>,
+    /// This worker's counters of the peer.
+    counts: Arc<PeerStats>,
+    throttle: Option<Throttle>,
+    /// Bytes queued on this connection so far, and how many of them may be written.
+    pushed: u64,
+    released: u64,
+    queue: VecDeque<Queued>,
+    /// Number of these requests whose bytes may be written.
+    queue_released: usize,
+    /// Number of requests queued and written on this connection so far.
+    numbers: u64,
+    written: u64,
+    /// When the peer last sent data, or got the first request after a silence.
+    heard_at: Moment,
+    /// The last stall to which this connection has reacted.
+    stalls: u32,
+    /// The oldest unanswered request tests whether the peer answers.
+    is_proving: bool,
+    /// The other end wants to close this connection. Requests wait for the next one, so that they stay in their order.
+    is_closing: bool,
+    held: Vec<HeldRequest>,
+    held_bytes: usize,
+    /// See `control::generations`.
+    id: u64,
+    generation: u64,
+    /// Both were queued on this connection.
+    has_sent_generation: bool,
+}
+
+/// A request that waits for another connection.
+pub struct HeldRequest {
+    ask: Ask,
+    leg: Leg,
+    frame: Vec<u8>,
+    expect: Expect,
+    is_write: bool,
+    is_awaited: bool,
+}
+
+/// The counters for a kind of connection.
+struct LinkStats {
+    waiting: Stat,
+    waiting_bytes: Stat,
+    outstanding: Stat,
+    outstanding_bytes: Stat,
+    dropped: Stat,
+    timed_out: Stat,
+    round_trip: Histogram,
+    queue_wait: Histogram,
+    waiting_depth: Histogram,
+    outstanding_depth: Histogram,
+}
+
+const NEAR: LinkStats = LinkStats {
+    waiting: Stat::peer_in_queue,
+    waiting_bytes: Stat::peer_in_queue_bytes,
+    outstanding: Stat::peer_out_queue,
+    outstanding_bytes: Stat::peer_out_queue_bytes,
+    dropped: Stat::peer_dropped_requests,
+    timed_out: Stat::peer_timedout,
+    round_trip: Histogram::cross_zone_latency,
+    queue_wait: Histogram::cross_zone_queue_wait,
+    waiting_depth: Histogram::peer_in_queue,
+    outstanding_depth: Histogram::peer_out_queue,
+};
+
+const FAR: LinkStats = LinkStats {
+    waiting: Stat::remote_peer_in_queue,
+    waiting_bytes: Stat::remote_peer_in_queue_bytes,
+    outstanding: Stat::remote_peer_out_queue,
+    outstanding_bytes: Stat::remote_peer_out_queue_bytes,
+    dropped: Stat::remote_peer_dropped_requests,
+    timed_out: Stat::remote_peer_timedout,
+    round_trip: Histogram::cross_region_rtt,
+    queue_wait: Histogram::cross_region_queue_wait,
+    waiting_depth: Histogram::remote_peer_in_queue,
+    outstanding_depth: Histogram::remote_peer_out_queue,
+};
+
+/// Maximum number of outstanding requests on one connection. With slightly more, a C node closes it.
+const OUTSTANDING_MAX: usize = 16_000;
+
+/// Without requests, a host that is cut off is found this long after its last reply, plus the time that `is_stuck` allows.
+const PROOF_PERIOD: Duration = Duration::from_secs(2);
+/// How long one of our nodes may take to answer a test, besides the way.
+const PROOF_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// A link that is not permanent is closed after this time without requests, and sooner if few descriptors are left.
+const UNUSED_MAX: Duration = Duration::from_secs(300);
+const UNUSED_MAX_OF_FEW: Duration = Duration::from_secs(5);
+
+impl<T: Transport> PeerLink<T> {
+    pub fn new(
+        link: Link<T>,
+        is_near: bool,
+        is_kept: bool,
+        protocol: Protocol,
+        settings: &PeerSettings,
+        peer_status: Arc<PeerStatus>,
+        counts: Arc<PeerStats>,
+    ) -> PeerLink<T> {
+        PeerLink {
+            link,
+            is_kept,
+            lease: None,
+            greeting_end: 0,
+            presumed: None,
+            protocol,
+            queue_max: settings.queue_max,
+            codec: PeerClientCodec::new(protocol),
+            need: 0,
+            dirty: false,
+            stage: PeerLinkStage::Greeting,
+            handshake: HandshakeStage::None,
+            is_near,
+            peer_status,
+            counts,
+            throttle: Throttle::new(settings.far_messages_per_second).filter(|_| !is_near),
+            pushed: 0,
+            released: 0,
+            queue: VecDeque::new(),
+            queue_released: 0,
+            numbers: 0,
+            written: 0,
+            heard_at: Moment(0),
+            stalls: 0,
+            is_proving: false,
+            is_closing: false,
+            held: Vec::new(),
+            held_bytes: 0,
+            id: RandomState::new().hash_one(0),
+            generation: 0,
+            has_sent_generation: false,
+        }
+    }
+
+    pub fn on_farewell(&mut self) {
+        self.is_closing = true;
+    }
+
+    /// Everything is answered on a connection that the other end wants to close.
+    pub fn is_finished(&self) -> bool {
+        self.is_closing && self.codec.outstanding() == 0
+    }
+
+    /// Returns the requests that waited for the end of this connection. Others may be sent as soon as it is closed.
+    pub fn succeed(&mut self) -> Vec<HeldRequest> {
+        self.peer_status.expect();
+        self.take_held()
+    }
+
+    fn take_held(&mut self) -> Vec<HeldRequest> {
+        self.held_bytes = 0;
+        std::mem::take(&mut self.held)
+    }
+
+    /// Sends what waited for this connection. Returns what cannot be sent.
+    pub fn send_held(&mut self, held: Vec<HeldRequest>, out: &mut SendContext<'_, T>) -> Vec<(Leg, Fault)> {
+        let failed = held.into_iter().filter_map(|held| {
+            let HeldRequest { ask, leg, frame, expect, is_write, is_awaited } = &held;
+            let outgoing = Outgoing { leg: *leg, frame, expect: *expect, is_write: *is_write };
+            let sent = self.send(*ask, outgoing, *is_awaited, out);
+            (sent.is_err() && *is_awaited).then_some((*leg, Fault::PeerNotConnected))
+        });
+        failed.collect()
+    }
+
+    fn link_stats(&self) -> &'static LinkStats {
+        if self.is_near { &NEAR } else { &FAR }
+    }
+
+    /// `is_awaited`: false if the reply does not matter.
+    pub fn send(
+        &mut self,
+        ask: Ask,
+        outgoing: Outgoing<'_>,
+        is_awaited: bool,
+        out: &mut SendContext<'_, T>,
+    ) -> Result<(), SendError> {
+        if self.is_closing {
+            if self.held_bytes + outgoing.frame.len() > self.queue_max || self.held.len() >= OUTSTANDING_MAX {
+                out.stats.bump(Stat::peer_shed);
+                return Err(SendError::Full);
+            }
+            let Outgoing { leg, frame, expect, is_write } = outgoing;
+            self.held_bytes += frame.len();
+            self.held.push(HeldRequest { ask, leg, frame: frame.to_vec(), expect, is_write, is_awaited });
+            return Ok(());
+        }
+        if !self.is_up() {
+            // Other links to this peer work, so this one probably will, too.
+            if !self.peer_status.has_links() || !self.dial(out) {
+                return Err(SendError::Down);
+            }
+            self.presumed = Some(self.dialect());
+        }
+        if self.link.outbox.len() > self.queue_max || self.codec.outstanding() >= OUTSTANDING_MAX {
+            out.stats.bump(Stat::peer_shed);
+            return Err(SendError::Full);
+        }
+        self.send_generation(out);
+        out.stats.bump(Stat::peer_requests);
+        out.stats.add(Stat::peer_request_bytes, outgoing.frame.len() as u64);
+        let message = match ask {
+            Ask::Execute => Message::Execute,
+            Ask::Forward => Message::Forward,
+        };
+        self.push(message, is_awaited.then_some(outgoing.leg), outgoing.frame, outgoing.expect, out);
+        Ok(())
+    }
+
+    /// Makes one of our nodes discard what still arrives on earlier connections of this link.
+    #[inline]
+    fn send_generation(&mut self, out: &mut SendContext<'_, T>) {
+        if !self.has_sent_generation && self.dialect() == Dialect::Native {
+            (self.has_sent_generation, self.generation) = (true, self.generation + 1);
+            out.head.clear();
+            write_generation(self.id, self.generation, out.head);
+            self.pushed += out.head.len() as u64;
+            self.link.queue(out.head, out.pool);
+        }
+    }
+
+    fn push(&mut self, message: Message, leg: Option<Leg>, frame: &[u8], expect: Expect, out: &mut SendContext<'_, T>) {
+        if self.codec.outstanding() == 0 {
+            self.heard_at = out.now;
+        }
+        let bytes = u32::try_from(frame.len()).unwrap_or(u32::MAX);
+        let sent = SentToPeer { leg, number: self.numbers, bytes, at: out.now };
+        out.head.clear();
+        match out.trace.filter(|_| self.dialect() == Dialect::Native) {
+            None if self.numbers == 0 => self.codec.write_greeting(self.is_near, frame.len(), expect, sent, out.head),
+            None => self.codec.write_request(message, self.is_near, frame.len(), expect, sent, out.head),
+            Some(trace) => {
+                let data = trace.to_text();
+                self.codec.write_request_with(&data, message, self.is_near, frame.len(), expect, sent, out.head);
+            }
+        }
+        self.numbers += 1;
+        self.pushed += (out.head.len() + frame.len()) as u64;
+        if self.throttle.is_none() && self.is_up() {
+            self.link.push(out.head, out.pool);
+            self.link.push(frame, out.pool);
+        } else {
+            self.link.queue(out.head, out.pool);
+            self.link.queue(frame, out.pool);
+        }
+        self.queue.push_back(Queued { end: self.pushed, bytes, at: out.now });
+        let link_stats = self.link_stats();
+        self.counts.bump(PeerStat::in_queue);
+        out.stats.bump(link_stats.waiting);
+        out.stats.add(link_stats.waiting_bytes, bytes.into());
+    }
+
+    /// Makes sure that bytes may be queued. Connects if an attempt is due.
+    fn dial(&mut self, out: &mut SendContext<'_, T>) -> bool {
+        if !self.link.life().is_down() {
+            return true;
+        }
+        let Some(address) = self.peer_status.address().filter(|_| self.link.life().may_be_tried(out.now)) else {
+            return false;
+        };
+        if !self.is_kept {
+            self.lease = out.descriptors.take(DescriptorUse::Other);
+            if self.lease.is_none() {
+                return false;
+            }
+        }
+        self.link.point_at(address);
+        if self.peer_status.has_links() {
+            // A failed attempt would fail the request that waits for this link.
+            self.link.set_plain(self.peer_status.is_plain());
+        }
+        if !self.link.ready(out.registry, out.now) {
+            self.lease = None;
+            return false;
+        }
+        self.greet(out);
+        self.greeting_end = self.pushed;
+        true
+    }
+
+    /// Sends a harmless request whose reply identifies the version of the other end.
+    pub fn greet(&mut self, out: &mut SendContext<'_, T>) {
+        // A harmless command: the key does not exist, and appending nothing would not change it.
+        let (frame, expect): (&[u8], _) = match self.protocol {
+            Protocol::Resp => (PING, Expect::Resp),
+            Protocol::Memcache => (b"incr dyn_o_mite:greeting 0\r\n", Expect::Line),
+        };
+        // C Dynomite would not understand a trace.
+        let trace = out.trace.take();
+        self.push(Message::Execute, None, frame, expect, out);
+        out.trace = trace;
+    }
+
+    /// Sends this node's half of the handshake. After a refusal the requests that wait for the greeting are never written.
+    pub fn send_hello(&mut self, hello: &[u8], is_accepted: bool, pool: &mut Pool) {
+        if is_accepted {
+            self.handshake = HandshakeStage::Accepted;
+            self.pushed += hello.len() as u64;
+            self.link.queue(hello, pool);
+        } else {
+            self.handshake = HandshakeStage::Refused;
+            self.link.write_last(hello);
+        }
+    }
+
+    /// Writes what may be written. Returns when to write the rest.
+    pub fn flush(&mut self, out: &mut SendContext<'_, T>) -> io::Result<Option<Moment>> {
+        // The earlier connection must be superseded even if no request follows.
+        if self.generation > 0 && self.is_up() {
+            self.send_generation(out);
+        }
+        let mut again_at = None;
+        match &mut self.throttle {
+            _ if self.stage == PeerLinkStage::Greeting => self.released = self.greeting_end,
+            None => self.released = self.pushed,
+            Some(throttle) => {
+                while let Some(next) = self.queue.get(self.queue_released) {
+                    if !throttle.take(out.now) {
+                        again_at = Some(throttle.ready_at(out.now));
+                        break;
+                    }
+                    self.released = next.end;
+                    self.queue_released += 1;
+                }
+                if again_at.is_none() {
+                    self.released = self.pushed;
+                }
+            }
+        }
+        let limit = self.released - self.sent_bytes();
+        let before = self.sent_bytes();
+        let flushed = self.link.flush_part(usize::try_from(limit).unwrap_or(usize::MAX), out.registry, out.pool);
+        out.stats.add(Stat::peer_bytes_out, self.sent_bytes() - before);
+        self.count_written(out.now, out.stats);
+        flushed.map(|()| again_at)
+    }
+
+    fn sent_bytes(&self) -> u64 {
+        self.pushed - self.link.outbox.len() as u64
+    }
+
+    /// Moves the requests that were written from one gauge to the other. Lengths of queues are recorded once for each write.
+    fn count_written(&mut self, now: Moment, stats: &Stats) {
+        let (link_stats, sent) = (self.link_stats(), self.sent_bytes());
+        let count = self.queue.partition_point(|queued| queued.end <= sent);
+        if count == 0 {
+            return;
+        }
+        stats.record(link_stats.waiting_depth, self.queue.len() as u64);
+        let (front, back) = self.queue.as_slices();
+        for part in [&front[..count.min(front.len())], &back[..count.saturating_sub(front.len())]] {
+            for batch in part.chunk_by(|one, next| one.at == next.at) {
+                stats.record_times(link_stats.queue_wait, now.micros_since(batch[0].at), batch.len() as u32);
+            }
+        }
+        let bytes = self.queue.drain(..count).map(|queued| u64::from(queued.bytes)).sum();
+        self.queue_released = self.queue_released.saturating_sub(count);
+        let count = count as u64;
+        self.written += count;
+        self.counts.sub(PeerStat::in_queue, count);
+        self.counts.add(PeerStat::out_queue, count);
+        stats.sub(link_stats.waiting, count);
+        stats.sub(link_stats.waiting_bytes, bytes);
+        stats.add(link_stats.outstanding, count);
+        stats.add(link_stats.outstanding_bytes, bytes);
+        stats.record(link_stats.outstanding_depth, self.codec.outstanding().saturating_sub(self.queue.len()) as u64);
+    }
+
+    /// Counts a request that was answered, or whose reply was skipped.
+    pub fn count_answered(&mut self, sent: SentToPeer, reply: Option<Reply<'_>>, now: Moment, stats: &Stats) {
+        let link_stats = self.link_stats();
+        self.counts.sub(PeerStat::out_queue, 1);
+        stats.sub(link_stats.outstanding, 1);
+        stats.sub(link_stats.outstanding_bytes, sent.bytes.into());
+        (self.heard_at, self.is_proving) = (now, false);
+        if sent.leg.is_none() {
+            return;
+        }
+        let fault = reply.and_then(|reply| Fault::of_node(&reply));
+        let is_answer = reply.is_some() && fault.is_none();
+        self.counts.bump(if is_answer { PeerStat::replies } else { PeerStat::errors });
+        if is_answer || fault == Some(Fault::DatastoreUnavailable) {
+            self.peer_status.set_datastore_away(!is_answer);
+        }
+        if let Some(reply) = reply {
+            let round_trip = now.micros_since(sent.at);
+            self.counts.record_latency(round_trip);
+            stats.bump(Stat::peer_responses);
+            stats.add(Stat::peer_response_bytes, reply.frame.len() as u64);
+            stats.record(link_stats.round_trip, round_trip);
+        }
+    }
+
+    /// Records the version of the other end: the link is usable from now on. Returns false if the waiting requests were
+    /// encoded for another version.
+    pub fn set_dialect(&mut self, is_ours: bool) -> bool {
+        let dialect = if is_ours { Dialect::Native } else { Dialect::CDynomite };
+        if self.stage == PeerLinkStage::Greeting {
+            self.stage = PeerLinkStage::Up(dialect);
+            self.peer_status.set_plain(!self.link.stream().is_some_and(Socket::is_encrypted));
+            self.peer_status.came_up(is_ours);
+        }
+        self.presumed.take().is_none_or(|presumed| presumed == dialect)
+    }
+
+    pub fn is_up(&self) -> bool {
+        self.stage != PeerLinkStage::Greeting
+    }
+
+    /// Returns true if it is being opened to a peer that probably answers.
+    pub fn is_opening(&self) -> bool {
+        !self.is_up() && !self.link.life().is_down() && self.peer_status.has_links()
+    }
+
+    /// Returns true if requests can be sent on it, at once or after its greeting.
+    pub fn is_usable(&self, now: Moment) -> bool {
+        self.is_up() || self.peer_status.has_links() && self.link.life().may_be_tried(now)
+    }
+
+    /// The version of the other end, as far as this link or others know.
+    pub fn dialect(&self) -> Dialect {
+        match self.stage {
+            PeerLinkStage::Up(dialect) => dialect,
+            PeerLinkStage::Greeting if self.peer_status.is_c() => Dialect::CDynomite,
+            PeerLinkStage::Greeting => Dialect::Native,
+        }
+    }
+
+    /// Takes what one of our nodes says of itself in its reply to a greeting.
+    pub fn read_greeting(&self, sent: &SentToPeer, reply: Reply<'_>) {
+        if sent.leg.is_none() {
+            match reply.frame {
+                PONG => self.peer_status.set_behind(false),
+                PONG_BEHIND => self.peer_status.set_behind(true),
+                _ => {}
+            }
+        }
+    }
+
+    /// Returns true if this node must ask again whether the peer has all writes by now.
+    pub fn awaits_peer(&self) -> bool {
+        self.is_kept && self.is_up() && self.peer_status.is_behind()
+    }
+
+    pub fn connected(&mut self, now: Moment) {
+        self.heard_at = now;
+    }
+
+    /// Returns true if the reply to the greeting is valid in the pool's protocol. An error reply is valid, too.
+    pub fn is_understood(&self, sent: &SentToPeer, reply: Reply<'_>) -> bool {
+        let is_resp = matches!(reply.frame.first(), Some(b'+' | b'-' | b':' | b'$' | b'*'));
+        sent.leg.is_some() || is_resp == (self.protocol == Protocol::Resp)
+    }
+
+    /// How a link ended that the peer closed. Without outstanding requests it is not a failure.
+    pub fn end_of_closed(&self) -> LinkEnd {
+        if self.is_up() && self.codec.outstanding() == 0 { LinkEnd::Idle } else { LinkEnd::Failed }
+    }
+
+    /// Reports why there is no link.
+    pub fn report_failure(&self, why: &dyn Display, now: Moment) {
+        self.peer_status.missed(why, now);
+    }
+
+    /// The connection is lost. Returns the unanswered requests, and for each whether it may have been executed.
+    pub fn lose(
+        &mut self,
+        end: LinkEnd,
+        peer_registry: &T::Directory,
+        registry: &T::Registry,
+        now: Moment,
+        stats: &Stats,
+    ) -> Vec<(Leg, Fault)> {
+        self.count_written(now, stats);
+        if let PeerLinkStage::Up(dialect) = std::mem::replace(&mut self.stage, PeerLinkStage::Greeting) {
+            self.peer_status.went_down(dialect == Dialect::Native);
+        } else {
+            peer_registry.request_lookup(&self.peer_status);
+        }
+        if self.link.life().is_connected() {
+            stats.sub(Stat::peer_connections, 1);
+            let is_encrypted = self.link.stream().is_some_and(Socket::is_encrypted);
+            stats.sub(Stat::peer_connections_encrypted, is_encrypted.into());
+        }
+        self.link.break_off(end, registry, now);
+        let link_stats = self.link_stats();
+        let written = self.written;
+        let mut lost = Vec::new();
+        for sent in self.codec.restart() {
+            let is_written = sent.number < written;
+            let (count, bytes) = if is_written {
+                (link_stats.outstanding, link_stats.outstanding_bytes)
+            } else {
+                (link_stats.waiting, link_stats.waiting_bytes)
+            };
+            self.counts.sub(if is_written { PeerStat::out_queue } else { PeerStat::in_queue }, 1);
+            stats.sub(count, 1);
+            stats.sub(bytes, sent.bytes.into());
+            stats.add(link_stats.dropped, u64::from(!is_written));
+            if sent.leg.is_some() {
+                self.counts.bump(PeerStat::errors);
+            }
+            let fault = if is_written { Fault::PeerLost } else { Fault::PeerNotConnected };
+            lost.extend(sent.leg.map(|leg| (leg, fault)));
+        }
+        let held = self.take_held().into_iter().filter(|held| held.is_awaited);
+        lost.extend(held.map(|held| (held.leg, Fault::PeerNotConnected)));
+        (self.is_closing, self.has_sent_generation, self.handshake) = (false, false, HandshakeStage::None);
+        self.queue = VecDeque::new();
+        (self.lease, self.presumed, self.greeting_end, self.is_proving) = (None, None, 0, false);
+        (self.queue_released, self.need) = (0, 0);
+        (self.pushed, self.released, self.numbers, self.written) = (0, 0, 0, 0);
+        lost
+    }
+
+    /// Returns true if the throttle delays any bytes.
+    pub fn is_throttled(&self) -> bool {
+        self.queue.len() > self.queue_released
+    }
+
+    /// Returns true if the peer has been silent for longer than a working node can be.
+    pub fn is_stuck(&self, timeout: Duration, now: Moment) -> bool {
+        let is_asked = self.codec.outstanding() > 0 && self.link.life().is_connected();
+        // One of our nodes answers a test itself, without its datastore.
+        let timeout = match self.stage {
+            PeerLinkStage::Up(Dialect::Native) if self.is_proving => timeout.min(PROOF_TIMEOUT),
+            _ => timeout,
+        };
+        is_asked && self.heard_at + peer_time_limit(timeout, self.is_near) <= now
+    }
+
+    pub fn count_stuck(&self, stats: &Stats) {
+        stats.bump(self.link_stats().timed_out);
+        self.peer_status.report_stall();
+    }
+
+    /// Returns true if this idle connection should be tested: another worker's connection to the peer stopped answering, or
+    /// a permanent one was silent for `PROOF_PERIOD`.
+    pub fn wants_proof(&mut self, now: Moment) -> bool {
+        let stalls = self.peer_status.stalls();
+        let is_new = std::mem::replace(&mut self.stalls, stalls) != stalls;
+        let is_due = self.is_kept && self.heard_at + PROOF_PERIOD <= now;
+        let wants = (is_new || is_due) && self.is_up() && self.codec.outstanding() == 0;
+        self.is_proving |= wants;
+        wants
+    }
+
+    /// Connects if an attempt is due and this worker keeps the link.
+    pub fn keep_connected(&mut self, out: &mut SendContext<'_, T>) {
+        if self.is_kept {
+            self.dial(out);
+        }
+    }
+
+    /// Returns true if it has been idle for so long that it should be closed.
+    pub fn is_unused(&self, are_few: bool, now: Moment) -> bool {
+        let unused_max = if are_few { UNUSED_MAX_OF_FEW } else { UNUSED_MAX };
+        self.idle_since().is_some_and(|since| since + unused_max <= now)
+    }
+
+    /// Returns when it last had something to do, if it may be closed.
+    pub fn idle_since(&self) -> Option<Moment> {
+        (!self.is_kept && self.is_up() && self.codec.outstanding() == 0).then_some(self.heard_at)
+    }
+
+    /// Returns true if it must be dialled for the next request, and no descriptor is left for it.
+    pub fn lacks_descriptor(&self, descriptors: &Descriptors) -> bool {
+        self.link.life().is_down() && !self.is_kept && descriptors.are_gone()
+    }
+}
+
+/// The parts of a worker that links use.
+pub struct SendContext<'a, T: Transport> {
+    pub registry: &'a T::Registry,
+    pub descriptors: &'a Arc<Descriptors>,
+    pub now: Moment,
+    pub pool: &'a mut Pool,
+    /// Buffer for the header of a message.
+    pub head: &'a mut Vec<u8>,
+    pub stats: &'a Stats,
+    /// The request that is sent is traced.
+    pub trace: Option<SpanContext>,
+}

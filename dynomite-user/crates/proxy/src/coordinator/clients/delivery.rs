@@ -1,0 +1,111 @@
+//! Passes the final reply of a ticket to its receiver, in the form that the receiver expects.
+
+use dynomite_base::moment::Moment;
+use dynomite_base::stats::Stat;
+use dynomite_protocol::reply::{Fault, Reply, write_error};
+use dynomite_protocol::resp::{info, resp3};
+
+use crate::coordinator::Coordinator;
+use crate::coordinator::clients::{Requester, client_mut};
+use crate::coordinator::effects::Effects;
+use crate::coordinator::run::in_flight::Ticket;
+use crate::coordinator::run::{ReplyTo, ReplyTransform};
+
+impl Coordinator {
+    /// Closes the ticket and delivers the reply.
+    pub(in crate::coordinator) fn close(
+        &mut self,
+        ticket: Ticket,
+        reply: Reply<'_>,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) {
+        if let Some(entry) = self.flight.tickets.close(ticket) {
+            self.deliver(entry.reply_to, entry.transform, entry.started, reply, now, effects);
+        }
+    }
+
+    pub(in crate::coordinator) fn deliver(
+        &mut self,
+        reply_to: ReplyTo,
+        transform: ReplyTransform,
+        started: Moment,
+        reply: Reply<'_>,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) {
+        let position = match reply_to {
+            ReplyTo::Client(position) => position,
+            ReplyTo::Fragment { parent, number } => return self.on_fragment(parent, number, reply, now, effects),
+            ReplyTo::Clock(peer) => return self.on_clock(peer, reply, started, now),
+            ReplyTo::Nobody => return,
+        };
+        let Some(client) = client_mut(&mut self.clients, position.client) else { return };
+        let micros = now.micros_since(started);
+        let requester = (position.client, client.requester);
+        if let Some(info) = client.reply_queue.info(position) {
+            info.answered(requester, micros, &reply, &self.stats, &*effects);
+        }
+        if client.requester != Requester::Client {
+            self.stats.add(Stat::peer_forward_error, u64::from(reply.is_error));
+        }
+        match transform {
+            ReplyTransform::AsIs => client.reply_queue.settle(position, reply.frame, &mut self.buffers, effects),
+            ReplyTransform::Quiet(quiet_mode) if quiet_mode.hides(reply.frame) => {
+                client.reply_queue.settle(position, b"", &mut self.buffers, effects);
+            }
+            ReplyTransform::Quiet(_) => client.reply_queue.settle(position, reply.frame, &mut self.buffers, effects),
+            ReplyTransform::Info { is_cluster, with_node } => {
+                let mut converted = self.buffers.empty();
+                match info::text_of(reply.frame) {
+                    Some(text) => {
+                        let node = self.control.console.info();
+                        let text = info::as_served(text, is_cluster, self.settings.database);
+                        let text = info::merge(&text, &node.clients, with_node.then_some(&node.node));
+                        client.session.write_text(&text, &mut converted);
+                    }
+                    None => converted.extend_from_slice(reply.frame),
+                }
+                client.reply_queue.settle(position, &converted, &mut self.buffers, effects);
+                self.buffers.keep(converted);
+            }
+            ReplyTransform::Resp3(shape) => {
+                let mut converted = self.buffers.empty();
+                resp3::convert(shape, reply.frame, &mut converted);
+                client.reply_queue.settle(position, &converted, &mut self.buffers, effects);
+                self.buffers.keep(converted);
+            }
+        }
+        if client.reply_queue.is_empty() && client.resume_when_quiet {
+            client.resume_when_quiet = false;
+            client.is_blocked = false;
+            effects.resume(position.client);
+        }
+    }
+
+    pub(in crate::coordinator) fn fail(
+        &mut self,
+        ticket: Ticket,
+        fault: Fault,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) {
+        let mut error = std::mem::take(&mut self.scratch);
+        error.clear();
+        write_error(self.settings.protocol, fault.text(), &mut error);
+        // `deliver` counts errors for peers.
+        if !self.is_for_peer(ticket) {
+            self.stats.bump(Stat::forward_error);
+        }
+        self.close(ticket, Reply { frame: &error, is_error: true }, now, effects);
+        self.scratch = error;
+    }
+
+    fn is_for_peer(&self, ticket: Ticket) -> bool {
+        let Some(ReplyTo::Client(position)) = self.flight.tickets.get(ticket).map(|entry| entry.reply_to) else {
+            return false;
+        };
+        let state = self.clients.get(position.client.0 as usize).and_then(Option::as_ref);
+        state.is_some_and(|state| state.requester != Requester::Client)
+    }
+}

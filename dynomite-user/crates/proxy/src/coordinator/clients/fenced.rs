@@ -1,0 +1,103 @@
+//! Requests that are not routed because their keys have no owner that could take them: see `control::fence`.
+
+use dynomite_base::moment::Moment;
+use dynomite_protocol::commands::{Kind, Routing, Stateful};
+use dynomite_protocol::request::Request;
+use dynomite_protocol::resp::encode;
+use dynomite_ring::change::RingChange;
+use dynomite_ring::{NodeState, PeerId, snitch};
+
+use crate::coordinator::clients::{Requester, client_mut};
+use crate::coordinator::effects::{ClientId, Effects};
+use crate::coordinator::{Admission, Coordinator};
+
+impl Coordinator {
+    /// Lets a request wait, or refuses it. `None`: it goes on.
+    #[cold]
+    pub(in crate::coordinator) fn on_fence(
+        &mut self,
+        client: ClientId,
+        request: &Request<'_>,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) -> Option<Admission> {
+        let is_exec = request.command.routing == Routing::Stateful(Stateful::Exec);
+        let needs_owner = match request.command.routing {
+            Routing::Node | Routing::Operator | Routing::Refused(_) => false,
+            Routing::EveryOwner => true,
+            _ => is_exec || request.key.is_some() || request.command.runs_script(),
+        };
+        // A script may use keys that it does not name.
+        let moves = |change: &RingChange| {
+            request.key.is_none()
+                || request.command.runs_script()
+                || request.keys().any(|key| change.owners(self.token(key)).is_some())
+        };
+        let (until, why) =
+            self.control.fence.state().obstacle(self.control.node.state(), moves).filter(|_| needs_owner)?;
+        let state = client_mut(&mut self.clients, client)
+            .filter(|state| state.requester == Requester::Client && state.session.is_authenticated())?;
+        if now < until {
+            state.is_paused = true;
+            self.paused_until.get_or_insert(until);
+            return Some(Admission::RetryLater);
+        }
+        // EXEC discards the transaction then.
+        state.begun.on_refused(why.as_bytes());
+        (!is_exec).then(|| self.refuse(client, request, &format!("Dynomite: {why}"), effects))
+    }
+
+    /// Handles `dyno_transfer`: see `control::transfer`.
+    pub(super) fn on_transfer_request(
+        &mut self,
+        client: ClientId,
+        request: &Request<'_>,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) {
+        let words: Vec<&str> =
+            request.arguments().skip(1).map(|word| std::str::from_utf8(word).unwrap_or_default()).collect();
+        match self.control.replication.on_transfer_request(&words, &self.topology, |peer| effects.reaches(peer), now) {
+            Ok(words) => {
+                let mut reply = Vec::new();
+                encode::array_head(words.len(), &mut reply);
+                words.iter().for_each(|word| encode::bulk(word, &mut reply));
+                self.answer(client, &reply, effects);
+            }
+            Err(why) => self.refuse_peer(client, &why, effects),
+        }
+    }
+
+    /// Returns true for a write that only other datacenters would execute, because all replicas in this one are being filled. Its client
+    /// would get an error all the same, and repeat it.
+    pub(in crate::coordinator) fn awaits_fill(&self, request: &Request<'_>, effects: &impl Effects) -> bool {
+        let is_filled = |peer| {
+            let state = if peer == PeerId::SELF { self.control.node.state() } else { effects.state_of(peer) };
+            matches!(state, NodeState::Joining | NodeState::WritesOnly)
+        };
+        request.command.kind == Kind::Write
+            && self.topology.datacenters().len() > 1
+            && self.topology.own_datacenter().racks.iter().all(|rack| rack.nodes.iter().copied().any(is_filled))
+            && request.keys().any(|key| snitch::near(&self.topology, self.token(key)).all(is_filled))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dynomite_ring::ConsistencyLevel::DcOne;
+
+    use super::*;
+    use crate::coordinator::testing::Dialogue;
+
+    #[test]
+    fn a_write_that_this_datacenter_cannot_acknowledge_is_sent_nowhere() {
+        for (topology, is_sent) in [("a/r:0 b/r:0", false), ("a/r:0 a/s:0 b/r:0", true)] {
+            for line in ["incr k", "mset k 1 l 2", "lpop k"] {
+                let mut client = Dialogue::new(topology, DcOne);
+                client.coordinator.control.node.set_state(NodeState::Joining);
+                let said = client.ask(line);
+                assert_eq!(client.coordinator.in_flight() > 0, is_sent, "{topology}: {line}: {said}");
+            }
+        }
+    }
+}

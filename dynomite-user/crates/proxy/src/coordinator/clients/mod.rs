@@ -1,0 +1,253 @@
+//! The state of client connections: the order of replies, sessions, and commands about the connection itself.
+
+pub mod blocking;
+pub mod cluster_commands;
+pub mod console;
+pub mod delivery;
+mod fenced;
+pub mod hint_requests;
+pub mod node_commands;
+pub mod operator_commands;
+pub mod paused;
+pub mod peer_requests;
+pub mod private;
+pub mod reply_queue;
+pub mod request_info;
+pub mod transactions;
+
+use std::sync::Arc;
+
+use dynomite_base::moment::Moment;
+use dynomite_base::stats::Stat;
+use dynomite_common::token::Token;
+use dynomite_protocol::commands::Kind;
+use dynomite_protocol::memcache::QuietMode;
+use dynomite_protocol::reply::write_error;
+use dynomite_protocol::request::Request;
+use dynomite_protocol::resp::encode::Version;
+use dynomite_protocol::resp::resp3;
+use dynomite_protocol::resp::session::{Mute, Session, Totals};
+use dynomite_protocol::resp::state::ConnectionState;
+use dynomite_protocol::{Protocol, kernel_commands};
+use dynomite_ring::{ConsistencyLevel, PeerId};
+use dynomite_state::clients::activity::Activity;
+
+use crate::coordinator::clients::reply_queue::ReplyQueue;
+use crate::coordinator::dispatch::leader::AtLeader;
+use crate::coordinator::effects::{ClientId, Effects};
+use crate::coordinator::run::{ReplyTo, ReplyTransform};
+use crate::coordinator::{Admission, Coordinator};
+
+/// The kind of sender at the other end of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Requester {
+    Client,
+    Peer,
+    /// A client of another node, for which this node's datastore executes blocking commands.
+    Delegated,
+}
+
+pub(in crate::coordinator) struct ClientState {
+    pub reply_queue: ReplyQueue,
+    pub requester: Requester,
+    pub read_level: ConsistencyLevel,
+    pub write_level: ConsistencyLevel,
+    pub session: Session,
+    pub begun: ConnectionState,
+    /// The number that the datastore gave to the client's private connection.
+    pub datastore_id: Option<i64>,
+    /// The replica to which the client has a connection of its own, and that replica's number for it.
+    pub replica_id: Option<(PeerId, i64)>,
+    /// The client is held. Resume it when all its requests are answered.
+    pub resume_when_quiet: bool,
+    /// The client waits for others (BLPOP and similar commands).
+    pub is_blocked: bool,
+    /// It has a write that waits for the end of a pause.
+    pub is_paused: bool,
+    /// In a cluster: the replica that watches keys for the client.
+    pub watched_at: PeerId,
+    /// One of these keys.
+    pub watched: Token,
+    /// Its commands that one replica executes before the others.
+    pub at_leader: Vec<AtLeader>,
+    /// It has sent a write, which may not have reached all replicas.
+    pub has_written: bool,
+    /// A peer that copies keys, and knows of which this node has missed writes.
+    pub copies_keys: bool,
+    /// It sends nothing more.
+    pub has_ended: bool,
+    /// The request that puts back what was taken for it after that. Empty: nothing.
+    pub taken: Vec<u8>,
+    pub since: Moment,
+    pub activity: Arc<Activity>,
+}
+
+impl ClientState {
+    /// In a cluster: the token of a watched key, if there is one.
+    pub fn watched_token(&self) -> Option<Token> {
+        Some(self.watched).filter(|_| self.begun.summary().is_watching)
+    }
+
+    pub fn level_of(&self, kind: Kind) -> ConsistencyLevel {
+        match kind {
+            Kind::Read => self.read_level,
+            Kind::Write => self.write_level,
+        }
+    }
+}
+
+impl Coordinator {
+    pub fn connect(&mut self, client: ClientId, requester: Requester, now: Moment) {
+        let index = client.0 as usize;
+        if self.clients.len() <= index {
+            self.clients.resize_with(index + 1, || None);
+        }
+        self.clients[index] = Some(ClientState {
+            reply_queue: ReplyQueue::default(),
+            requester,
+            read_level: self.control.switches.read_consistency(),
+            write_level: self.control.switches.write_consistency(),
+            session: Session::new(self.control.clients.next_client_id(), &self.control.accounts.users()),
+            begun: ConnectionState::default(),
+            datastore_id: None,
+            replica_id: None,
+            resume_when_quiet: false,
+            is_blocked: false,
+            is_paused: false,
+            watched_at: PeerId::SELF,
+            watched: Token(0),
+            at_leader: Vec::new(),
+            has_written: false,
+            copies_keys: false,
+            has_ended: false,
+            taken: Vec::new(),
+            since: now,
+            activity: Arc::new(Activity::connected(now)),
+        });
+    }
+
+    /// The client has disconnected. Its requests continue, but their replies are dropped.
+    pub fn disconnect(&mut self, client: ClientId) {
+        let Some(mut gone) = self.clients.get_mut(client.0 as usize).and_then(Option::take) else { return };
+        if gone.requester == Requester::Client {
+            self.control.clients.roster().remove(&gone.session.id());
+            self.stats.add(Stat::client_dropped_requests, gone.reply_queue.len() as u64);
+        }
+        if gone.requester == Requester::Delegated {
+            self.control.clients.delegated().remove(&gone.session.id());
+        }
+        for ticket in gone.reply_queue.abandon() {
+            if let Some(entry) = self.flight.tickets.get_mut(ticket) {
+                entry.reply_to = ReplyTo::Nobody;
+            }
+        }
+    }
+
+    /// No more requests will follow. Closes the connection when all requests are answered.
+    pub fn close_when_answered(&mut self, client: ClientId, effects: &mut impl Effects) {
+        if let Some(state) = client_mut(&mut self.clients, client) {
+            state.reply_queue.close(client, effects);
+        }
+    }
+
+    /// Notes how many bytes are kept for a client.
+    pub fn note_sizes(&self, client: ClientId, unread: usize, unsent: usize) {
+        if let Some(Some(state)) = self.clients.get(client.0 as usize) {
+            state.activity.set_sizes(unread, unsent);
+        }
+    }
+
+    /// Adds to the totals of a client in CLIENT LIST.
+    pub fn note_traffic(&self, client: ClientId, more: Totals) {
+        if let Some(Some(state)) = self.clients.get(client.0 as usize) {
+            state.activity.add(more);
+        }
+    }
+
+    /// Notes how many requests the kernel has answered, and the number of the last one's command.
+    pub fn note_answered_by_kernel(&self, client: ClientId, (number, replies): (u32, u64), now: Moment) {
+        let command = |number| kernel_commands(self.settings.protocol).find(|(known, _)| *known == number);
+        if let (1.., Some(Some(state))) = (replies, self.clients.get(client.0 as usize))
+            && let Some((_, command)) = command(number)
+        {
+            state.activity.on_request(command.verb, now);
+        }
+    }
+
+    pub fn outstanding(&self, client: ClientId) -> usize {
+        self.clients.get(client.0 as usize).and_then(Option::as_ref).map_or(0, |client| client.reply_queue.len())
+    }
+
+    /// Returns true if the client has not sent the password yet.
+    pub fn is_unauthenticated(&self, client: ClientId) -> bool {
+        let state = self.clients.get(client.0 as usize).and_then(Option::as_ref);
+        state.is_some_and(|state| state.requester == Requester::Client && !state.session.is_authenticated())
+    }
+
+    /// Returns the protocol version if the kernel may answer this client's simple reads of local keys. It may not if a
+    /// request needs several replicas or more than a datastore, or if the client's user may not send all that the kernel
+    /// answers.
+    pub fn kernel_may_answer(&self, client: ClientId) -> Option<Version> {
+        let state = self.clients.get(client.0 as usize)?.as_ref()?;
+        let is_plain = state.requester == Requester::Client
+            && state.begun.is_idle()
+            && state.reply_queue.mute == Mute::Nothing
+            && state.session.suits_kernel();
+        let one_is_enough = self.topology.is_alone() || state.read_level == ConsistencyLevel::DcOne;
+        (is_plain && one_is_enough).then(|| state.session.version())
+    }
+
+    /// The client sends nothing more. Its earlier requests are still handled.
+    pub fn input_ended(&mut self, client: ClientId) {
+        if let Some(state) = client_mut(&mut self.clients, client) {
+            state.has_ended = true;
+        }
+    }
+
+    /// Returns true if the client waits for others without a time limit.
+    pub fn is_blocked(&self, client: ClientId) -> bool {
+        self.clients.get(client.0 as usize).and_then(Option::as_ref).is_some_and(|state| state.is_blocked)
+    }
+
+    /// Replies with a text that is already known. It is sent in order, after earlier replies.
+    pub fn answer(&mut self, client: ClientId, reply: &[u8], effects: &mut impl Effects) {
+        let Some(state) = client_mut(&mut self.clients, client) else { return };
+        let position = state.reply_queue.take(client);
+        state.reply_queue.settle(position, reply, &mut self.buffers, effects);
+    }
+
+    /// Replies with an error, unless the client expects no reply.
+    pub(in crate::coordinator) fn refuse(
+        &mut self,
+        client: ClientId,
+        request: &Request<'_>,
+        text: &str,
+        effects: &mut impl Effects,
+    ) -> Admission {
+        let mut error = std::mem::take(&mut self.scratch);
+        error.clear();
+        write_error(self.settings.protocol, text, &mut error);
+        if request.quiet && QuietMode::of(request).hides(&error) {
+            error.clear();
+        }
+        self.stats.bump(Stat::forward_error);
+        self.answer(client, &error, effects);
+        self.scratch = error;
+        Admission::Accepted
+    }
+}
+
+pub(in crate::coordinator) fn client_mut(
+    clients: &mut [Option<ClientState>],
+    client: ClientId,
+) -> Option<&mut ClientState> {
+    clients.get_mut(client.0 as usize)?.as_mut()
+}
+
+pub(in crate::coordinator) fn transform_of(request: &Request<'_>, session: &Session) -> ReplyTransform {
+    match request.protocol {
+        Protocol::Memcache if request.quiet => ReplyTransform::Quiet(QuietMode::of(request)),
+        Protocol::Resp if session.version() == Version::Resp3 => ReplyTransform::Resp3(resp3::shape_of(request)),
+        _ => ReplyTransform::AsIs,
+    }
+}

@@ -1,0 +1,212 @@
+//! The replies of each client in the order of its requests.
+//! Owns: a queue for every client. Knows nothing of: owners, votes, sockets.
+
+use std::collections::VecDeque;
+
+use dynomite_common::token::Token;
+use dynomite_protocol::resp::session::Mute;
+
+use crate::coordinator::clients::request_info::RequestInfo;
+use crate::coordinator::effects::{ClientId, Effects};
+use crate::coordinator::run::in_flight::Ticket;
+
+/// A position in a client's reply queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplyPosition {
+    pub client: ClientId,
+    number: u64,
+}
+
+#[derive(Debug)]
+struct QueuedReply {
+    /// Of the request's key; `None`: it has none, or several.
+    token: Option<Token>,
+    state: ReplyState,
+    info: RequestInfo,
+}
+
+#[derive(Debug)]
+enum ReplyState {
+    Waiting(Option<Ticket>),
+    /// Like `Waiting`, but the client does not want the reply.
+    Muted(Option<Ticket>),
+    Ready(Vec<u8>),
+}
+
+/// The replies of one client, in the order of its requests.
+#[derive(Debug, Default)]
+pub struct ReplyQueue {
+    /// Number of the first slot.
+    head: u64,
+    slots: VecDeque<QueuedReply>,
+    /// Close the connection after the last slot.
+    closing: bool,
+    pub mute: Mute,
+    /// The request that gets the next position.
+    pub next: RequestInfo,
+}
+
+/// Number of slots that an empty queue may keep allocated.
+const SLOTS_KEPT: usize = 64;
+
+impl ReplyQueue {
+    pub fn len(&self) -> usize {
+        self.slots.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.slots.is_empty()
+    }
+
+    pub fn is_closing(&self) -> bool {
+        self.closing
+    }
+
+    /// Reserves the next position. `ticket` will complete it.
+    pub fn take(&mut self, client: ClientId) -> ReplyPosition {
+        self.take_for(client, None)
+    }
+
+    /// The same for a request that is for this key alone.
+    pub fn take_for(&mut self, client: ClientId, token: Option<Token>) -> ReplyPosition {
+        let number = self.head + self.slots.len() as u64;
+        let state = match self.mute {
+            Mute::Nothing => ReplyState::Waiting(None),
+            Mute::Next | Mute::Everything => ReplyState::Muted(None),
+        };
+        self.slots.push_back(QueuedReply { token, state, info: self.next });
+        if self.mute == Mute::Next {
+            self.mute = Mute::Nothing;
+        }
+        ReplyPosition { client, number }
+    }
+
+    pub fn info(&mut self, position: ReplyPosition) -> Option<&RequestInfo> {
+        self.slot_mut(position).map(|slot| &slot.info)
+    }
+
+    /// Are all requests behind this one for other keys?
+    pub fn is_apart(&self, position: ReplyPosition) -> bool {
+        let Some(at) = position.number.checked_sub(self.head) else { return false };
+        let mut from_here = self.slots.iter().skip(at as usize).map(|slot| slot.token);
+        let Some(own) = from_here.next() else { return false };
+        from_here.all(|token| own.is_some() && token.is_some() && token != own)
+    }
+
+    pub fn set_ticket(&mut self, position: ReplyPosition, ticket: Ticket) {
+        if let Some(QueuedReply { state: ReplyState::Waiting(slot) | ReplyState::Muted(slot), .. }) =
+            self.slot_mut(position)
+        {
+            *slot = Some(ticket);
+        }
+    }
+
+    /// Delivers the reply at this position even if the client does not want replies. For confirmations of subscriptions.
+    pub fn unmute(&mut self, position: ReplyPosition) {
+        if let Some(slot) = self.slot_mut(position)
+            && let ReplyState::Muted(ticket) = slot.state
+        {
+            slot.state = ReplyState::Waiting(ticket);
+        }
+    }
+
+    /// Returns the ticket of the first position.
+    pub fn next_ticket(&self) -> Option<Ticket> {
+        match &self.slots.front()?.state {
+            ReplyState::Waiting(ticket) | ReplyState::Muted(ticket) => *ticket,
+            ReplyState::Ready(_) => None,
+        }
+    }
+
+    /// Sends `reply` if it is the next one, and all completed replies after it. Otherwise stores it.
+    pub fn settle(
+        &mut self,
+        position: ReplyPosition,
+        reply: &[u8],
+        buffers: &mut BufferPool,
+        effects: &mut impl Effects,
+    ) {
+        let is_next = position.number == self.head;
+        let Some(slot) = self.slot_mut(position) else { return };
+        let reply = if matches!(slot.state, ReplyState::Muted(_)) { b"" } else { reply };
+        if !is_next {
+            slot.state = ReplyState::Ready(buffers.copy_of(reply));
+            return;
+        }
+        effects.to_client(position.client, reply);
+        self.pop();
+        while let Some(QueuedReply { state: ReplyState::Ready(reply), .. }) = self.slots.front_mut() {
+            let reply = std::mem::take(reply);
+            effects.to_client(position.client, &reply);
+            buffers.keep(reply);
+            self.pop();
+        }
+        if self.slots.is_empty() && self.closing {
+            effects.close(position.client);
+        }
+    }
+
+    /// No more requests will follow. Closes the connection when all are answered.
+    pub fn close(&mut self, client: ClientId, effects: &mut impl Effects) {
+        self.closing = true;
+        if self.slots.is_empty() {
+            effects.close(client);
+        }
+    }
+
+    /// Returns the tickets of a client that has disconnected.
+    pub fn abandon(&mut self) -> impl Iterator<Item = Ticket> + '_ {
+        self.slots.drain(..).filter_map(|slot| match slot.state {
+            ReplyState::Waiting(ticket) | ReplyState::Muted(ticket) => ticket,
+            ReplyState::Ready(_) => None,
+        })
+    }
+
+    fn slot_mut(&mut self, position: ReplyPosition) -> Option<&mut QueuedReply> {
+        self.slots.get_mut(usize::try_from(position.number.checked_sub(self.head)?).ok()?)
+    }
+
+    fn pop(&mut self) {
+        self.slots.pop_front();
+        self.head += 1;
+        if self.slots.is_empty() && self.slots.capacity() > SLOTS_KEPT {
+            self.slots = VecDeque::new();
+        }
+    }
+}
+
+/// Reusable buffers for requests to several replicas, their replies, and replies that arrive out of order.
+#[derive(Debug, Default)]
+pub struct BufferPool {
+    buffers: Vec<Vec<u8>>,
+    /// Their capacity.
+    bytes: usize,
+}
+
+/// A quorum read holds two buffers, and clients with pipelines have a thousand reads in progress.
+const POOLED_BUFFERS_MAX: usize = 4096;
+const POOL_BYTES_MAX: usize = 2 << 20;
+const POOLED_BYTES_MAX: usize = 16 << 10;
+
+impl BufferPool {
+    pub fn empty(&mut self) -> Vec<u8> {
+        let buffer = self.buffers.pop().unwrap_or_default();
+        self.bytes -= buffer.capacity();
+        buffer
+    }
+
+    pub fn copy_of(&mut self, bytes: &[u8]) -> Vec<u8> {
+        let mut buffer = self.empty();
+        buffer.extend_from_slice(bytes);
+        buffer
+    }
+
+    pub fn keep(&mut self, mut buffer: Vec<u8>) {
+        let fits = buffer.capacity() <= POOLED_BYTES_MAX.min(POOL_BYTES_MAX - self.bytes);
+        if fits && self.buffers.len() < POOLED_BUFFERS_MAX {
+            self.bytes += buffer.capacity();
+            buffer.clear();
+            self.buffers.push(buffer);
+        }
+    }
+}

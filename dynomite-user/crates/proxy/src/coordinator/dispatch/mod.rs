@@ -1,0 +1,216 @@
+//! Chooses how a request is executed, and starts it: from memory, at one target, at a leader first, or at all replicas.
+//! Next on the walk: `plan` for the targets, `run` for the ticket.
+
+pub mod from_memory;
+pub mod leader;
+pub mod messages;
+pub mod resend;
+pub mod single;
+
+use dynomite_base::moment::Moment;
+use dynomite_common::token::Token;
+use dynomite_protocol::commands::Kind;
+use dynomite_protocol::reply::{Expect, Fault};
+use dynomite_protocol::request::Request;
+use dynomite_protocol::resp::repair::Rewrite;
+use dynomite_protocol::resp::transaction;
+use dynomite_ring::{ConsistencyLevel, PeerId};
+use dynomite_state::hints::derived::derives_keys;
+
+use crate::coordinator::Coordinator;
+use crate::coordinator::clients::{client_mut, transform_of};
+use crate::coordinator::dispatch::leader::Executed;
+use crate::coordinator::dispatch::single::with_frame;
+use crate::coordinator::effects::{ClientId, Effects};
+use crate::coordinator::plan::route::{self, Origin, RouteQuery, Target};
+use crate::coordinator::plan::scripts;
+use crate::coordinator::plan::suspects::Standing;
+use crate::coordinator::repair::{self, Repair, RepairEvent};
+use crate::coordinator::run::fan_out::FanOut;
+use crate::coordinator::run::gather::{Comparison, Gather, Leaders};
+use crate::coordinator::run::{Delivery, ReplyTo, ReplyTransform, per_element};
+
+/// The context of a request: where its reply goes, and in which form.
+#[derive(Clone, Copy)]
+pub(in crate::coordinator) struct RequestContext<'a> {
+    pub reply_to: ReplyTo,
+    pub transform: ReplyTransform,
+    pub lane: u32,
+    pub level: ConsistencyLevel,
+    /// A replica has already executed it: see `leader`.
+    pub executed: Option<Executed<'a>>,
+}
+
+impl Coordinator {
+    /// Sends a request to the owners of its keys. It comes from a client, or from a peer for our whole datacenter.
+    pub(in crate::coordinator) fn on_routed(
+        &mut self,
+        client: ClientId,
+        request: &Request<'_>,
+        origin: Origin,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) {
+        if self.control.replication.reads.is_wanted() && request.command.kind == Kind::Read && origin == Origin::Client
+        {
+            request.keys().for_each(|key| self.control.replication.reads.note(key));
+        }
+        if origin == Origin::Client && self.ask_only_replica(client, request, now, effects) {
+            return;
+        }
+        if origin == Origin::Client && self.awaits_fill(request, effects) {
+            self.refuse(client, request, Fault::State.text(), effects);
+            return;
+        }
+        if origin == Origin::Client && request.has_many_keys() && self.on_many_keys(client, request, now, effects) {
+            return;
+        }
+        if origin == Origin::Client && self.on_inexact(client, request, now, effects) {
+            return;
+        }
+        if origin == Origin::Client && self.on_keyless_script(client, request, now, effects) {
+            return;
+        }
+        let as_read = match scripts::concerns(request) && origin == Origin::Client {
+            true => self.as_read(client, request, effects),
+            false => None,
+        };
+        let request = as_read.as_ref().unwrap_or(request);
+        let Some(state) = client_mut(&mut self.clients, client) else { return };
+        let level = state.level_of(request.command.kind);
+        state.has_written |= request.command.kind == Kind::Write;
+        let token = self.routing_token(request);
+        let mut plan = self.plan(request, token, level, origin, effects);
+        if let Some(replica) = self.watching_replica(client, request, effects) {
+            plan = route::Plan::of(Target::vote(replica, 0));
+        }
+        if token.is_none() && transaction::is_message(request) {
+            self.skip_c_nodes(client, &mut plan, effects);
+        }
+        if scripts::concerns(request) && self.on_script(client, request, &plan, origin, now, effects) {
+            return;
+        }
+        let repair = match origin {
+            Origin::Client => self.prepare_repair(Rewrite::of, request, &plan, level, effects),
+            Origin::Execute | Origin::Forward => None,
+        };
+        if let Err(why) = self.adapt_rewritten(request, repair.as_deref(), &mut plan, client.0, effects) {
+            match origin {
+                Origin::Client => _ = self.refuse(client, request, &why, effects),
+                Origin::Execute | Origin::Forward => self.refuse_peer(client, &why, effects),
+            }
+            return;
+        }
+        if request.command.name == "xack" {
+            self.flight.acknowledge_early(request);
+        }
+        if origin == Origin::Client && self.on_led(client, request, &plan, level, now, effects) {
+            return;
+        }
+        let Some(state) = client_mut(&mut self.clients, client) else { return };
+        let position = state.reply_queue.take_for(client, token.filter(|_| !request.has_many_keys()));
+        let transform = transform_of(request, &state.session);
+        let context =
+            RequestContext { reply_to: ReplyTo::Client(position), transform, lane: client.0, level, executed: None };
+        self.dispatch(request, plan, repair, context, now, effects);
+    }
+
+    pub(in crate::coordinator) fn token(&self, key: &[u8]) -> Token {
+        self.settings.token(key)
+    }
+
+    /// `token` is that of the request's first key.
+    pub(in crate::coordinator) fn plan(
+        &self,
+        request: &Request<'_>,
+        token: Option<Token>,
+        level: ConsistencyLevel,
+        origin: Origin,
+        effects: &impl Effects,
+    ) -> route::Plan {
+        let command = request.command;
+        let query = RouteQuery { kind: command.kind, routing: command.routing, token };
+        // Reads at `dc_one` stay in their rack while it answers at all. A write is sent to every replica anyway.
+        let at_worst = if command.kind == Kind::Read { Standing::Slow } else { Standing::Prompt };
+        let is_stale = command.kind == Kind::Read
+            && !self.datastore_is_current(request, || effects.has_one_datastore_connection());
+        let health = |peer| !(is_stale && peer == PeerId::SELF) && self.answers(peer, command.kind, at_worst, effects);
+        let mut plan = route::plan(query, &self.topology, level, origin, self.settings.route, &health);
+        // Read repair needs the replies of all replicas.
+        if command.kind == Kind::Read && !self.control.switches.repairs_reads() {
+            plan.defer_standbys(&|peer| self.answers(peer, command.kind, Standing::Prompt, effects));
+        }
+        plan
+    }
+
+    /// This node's datastore is about to execute a write.
+    #[inline]
+    fn note_derived_keys(&mut self, write: &Request<'_>, now: Moment) {
+        // The comparison of replicas reads many keys with a script.
+        if derives_keys(write) && !self.only_reads(write) {
+            self.control.replication.derived_keys.on_write(write, now);
+        }
+    }
+
+    /// Opens a ticket and sends the request to the targets of the plan, in the form of `repair` if there is one.
+    pub(in crate::coordinator) fn dispatch(
+        &mut self,
+        request: &Request<'_>,
+        plan: route::Plan,
+        mut repair: Option<Box<Repair>>,
+        context: RequestContext<'_>,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) {
+        let kind = request.command.kind;
+        let RequestContext { reply_to, transform, .. } = context;
+        if let ([target], None) = (&plan.targets[..], &repair)
+            && !(request.command.name == "eval" && self.is_c(target.peer, context.lane, effects))
+        {
+            return self.ask_one(request, *target, context, self.expect_of(request, context.lane), now, effects);
+        }
+        if kind == Kind::Write && plan.targets.iter().any(|target| target.peer == PeerId::SELF) {
+            self.note_derived_keys(request, now);
+        }
+        // C nodes know RESP2 only, and equal replies must have equal bytes.
+        let expect = match self.expect_of(request, context.lane) {
+            Expect::Resp3Once if plan.targets.iter().any(|target| self.is_c(target.peer, context.lane, effects)) => {
+                Expect::Resp
+            }
+            expect => expect,
+        };
+        let note = repair.take_if(|repair| repair.rewrite.follows()).map(|repair| (repair, plan.clone()));
+        let comparison = match &repair {
+            _ if request.command.name == transaction::NAME => Comparison::Alike(transaction::have_executed),
+            _ if context.executed.is_some() => Comparison::Counts,
+            Some(repair) if repair.rewrite.is_read() => Comparison::ByTime(repair::newest),
+            Some(repair) if repair.rewrite.counts() => Comparison::Counts,
+            _ => per_element::comparison_of(request.command),
+        };
+        let frame = match &repair {
+            Some(_) => Vec::new(),
+            None => with_frame(&mut self.scratch, request, |frame| self.buffers.copy_of(frame)),
+        };
+        // The records of read repair are the same on all replicas, and writing them twice is harmless.
+        let executed = context.executed.filter(|_| repair.is_none()).and_then(|executed| executed.begun_in(&plan));
+        let is_replayed = context.executed.is_some();
+        let may_differ = !is_replayed && repair.as_ref().is_none_or(|repair| !repair.rewrite.may_be_late());
+        let leaders = if may_differ { self.leaders_of(request, &plan, effects) } else { Leaders::default() };
+        let mut gather = Gather::new(plan, comparison, self.buffers.empty()).with_leaders(leaders);
+        // Without times, a write is reported as failed only when every replica that was asked has answered or failed.
+        if kind == Kind::Write && repair.is_none() {
+            gather = gather.waiting_for_all();
+        }
+        let mut fan = FanOut::new(gather, frame, expect, context.lane, context.level, executed);
+        (fan.is_quick, fan.repair) = (request.command.fast, repair);
+        self.run(now, effects, |flight, cx| {
+            let step = flight.open_fan(fan, Delivery { reply_to, transform, started: now }, kind, cx);
+            match note {
+                None => step,
+                Some((repair, plan)) => {
+                    step.or(flight.observe(RepairEvent::SentUnchanged { repair, plan: &plan, lane: context.lane }, cx))
+                }
+            }
+        });
+    }
+}

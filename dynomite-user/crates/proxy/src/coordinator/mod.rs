@@ -1,0 +1,386 @@
+//! Handles requests from the plan to the reply. Pure: no sockets, no clock; effects go to an `Effects`.
+//! The folders are the steps: `clients`, `dispatch` (with `split`), `plan`, `run` (with `repair`).
+//! `on_request` shows the steps of a request, `on_reply` those of a reply.
+
+pub mod clients;
+mod context;
+mod dispatch;
+pub mod effects;
+pub mod plan;
+mod repair;
+mod run;
+mod split;
+#[cfg(test)]
+mod testing;
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use dynomite_base::moment::Moment;
+use dynomite_base::stats::{Histogram, Stat, Stats};
+use dynomite_common::token::Token;
+use dynomite_protocol::Protocol;
+use dynomite_protocol::commands::{CommandFamily, Kind, Routing};
+use dynomite_protocol::reply::{Fault, Reply};
+use dynomite_protocol::request::Request;
+use dynomite_protocol::resp::repair::Sha;
+use dynomite_ring::hash::{HashKind, HashTag};
+use dynomite_ring::{PeerId, Topology};
+use dynomite_state::Control;
+use dynomite_state::hot_cache::HotCache;
+use dynomite_state::write_pause::PauseScope;
+
+use crate::coordinator::run::Flight;
+pub use clients::Requester;
+use clients::private::Private;
+use clients::reply_queue::BufferPool;
+use clients::request_info::Sampler;
+use clients::{ClientState, client_mut};
+pub use effects::{Ask, ClientId, Dialect, Effects, Leg, Outgoing, SendError};
+use plan::clocks::Clocks;
+use plan::route::{Origin, RouteSettings};
+use run::in_flight::Ticket;
+use run::local_datastore::LocalDatastore;
+use run::{ReplyTransform, Work};
+
+#[derive(Clone, Debug)]
+pub struct CoordinatorSettings {
+    pub protocol: Protocol,
+    pub hash: HashKind,
+    pub hash_tag: Option<HashTag>,
+    /// Clients of Redis Cluster are sent to the owner of their keys.
+    pub redirects: bool,
+    /// The database of the datastore that clients know as number 0.
+    pub database: u32,
+    /// The port of `listen`. Clients at another one use TLS.
+    pub client_port: u16,
+    /// `advertise_clients` says where clients reach this node. Otherwise it is the address at which they asked.
+    pub names_clients: bool,
+    /// Time limit of the datastore for one request.
+    pub timeout: Duration,
+    /// Maximum number of requests in progress per worker. Further requests are refused.
+    pub outstanding_max: usize,
+    pub route: RouteSettings,
+    /// Times to live are converted to times of expiry if the datastores' clocks agree, so the datastores are asked for
+    /// their time.
+    pub compares_clocks: bool,
+}
+
+impl CoordinatorSettings {
+    fn token(&self, key: &[u8]) -> Token {
+        self.hash.token(HashTag::of(self.hash_tag, key))
+    }
+}
+
+/// Result of passing a request to the coordinator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admission {
+    Accepted,
+    /// The request was accepted. Pass no further one until `Effects::resume`.
+    Hold,
+    /// The request was not accepted. Pass it again after `Effects::resume`.
+    RetryLater,
+}
+
+pub struct Coordinator {
+    settings: CoordinatorSettings,
+    control: Arc<Control>,
+    topology: Arc<Topology>,
+    stats: Arc<Stats>,
+    clients: Vec<Option<ClientState>>,
+    flight: Flight,
+    /// Hash and length of the scripts that are in `Control::scripts`.
+    scripts_seen: HashSet<(Token, usize)>,
+    /// Whether scripts with these digests only read.
+    digests_read: HashMap<Sha, bool>,
+    clocks: Clocks,
+    /// Writes of some clients wait until then, at the latest.
+    paused_until: Option<Moment>,
+    /// The version of the write pauses for which they wait.
+    pause_version: u64,
+    /// The newest pause of writes, by its number, and which writes wait.
+    pause_scope: (u64, PauseScope),
+    buffers: BufferPool,
+    scratch: Vec<u8>,
+    sampler: Sampler,
+    hot_cache: HotCache,
+}
+
+impl Coordinator {
+    pub fn new(
+        settings: CoordinatorSettings,
+        topology: Arc<Topology>,
+        control: Arc<Control>,
+        stats: Arc<Stats>,
+    ) -> Coordinator {
+        Coordinator {
+            clocks: Clocks::new(settings.compares_clocks && !topology.is_alone(), control.clone()),
+            settings,
+            flight: Flight::new(LocalDatastore::new(control.clone(), stats.clone())),
+            hot_cache: HotCache::new(control.requests.hot_cache().cloned()),
+            control,
+            topology,
+            stats,
+            clients: Vec::new(),
+
+            paused_until: None,
+            pause_version: 0,
+            pause_scope: Default::default(),
+            scripts_seen: HashSet::new(),
+            digests_read: HashMap::new(),
+            buffers: BufferPool::default(),
+            scratch: Vec::new(),
+            sampler: Sampler::default(),
+        }
+    }
+
+    /// Requests that are under way; probes of replicas are not.
+    pub fn in_flight(&self) -> usize {
+        self.flight.tickets.len() - self.flight.suspects.len()
+    }
+
+    pub fn topology(&self) -> &Arc<Topology> {
+        &self.topology
+    }
+
+    pub fn set_settings(&mut self, settings: CoordinatorSettings) {
+        self.settings = settings;
+    }
+
+    /// Uses another topology from now on. Requests in progress keep their plan.
+    pub fn set_topology(&mut self, topology: Arc<Topology>) {
+        if topology.epoch() == self.topology.epoch() {
+            return;
+        }
+        // The clocks of new nodes are unknown.
+        self.clocks = Clocks::new(self.settings.compares_clocks && !topology.is_alone(), self.control.clone());
+        self.topology = topology;
+        // Other keys may belong to this node now.
+        self.hot_cache.forget();
+        self.stats.bump(Stat::topology_changes);
+    }
+
+    pub fn on_request(
+        &mut self,
+        client: ClientId,
+        request: &Request<'_>,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) -> Admission {
+        let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
+        // Requests after the end of the session (QUIT) are ignored.
+        if state.reply_queue.is_closing() {
+            self.stats.bump(Stat::client_dropped_requests);
+            return Admission::Accepted;
+        }
+        state.activity.on_request(request.command.verb, now);
+        let requester = state.requester;
+        if requester == Requester::Client {
+            state.reply_queue.next.set(request, effects.trace());
+        }
+        let waits_for_leader = !state.at_leader.is_empty() && self.waits_for_leader(client, request);
+        if waits_for_leader || self.has_pause() && self.waits_for_pause(client, request, now) {
+            return Admission::RetryLater;
+        }
+        if self.control.fence.is_on()
+            && let Some(admission) = self.on_fence(client, request, now, effects)
+        {
+            return admission;
+        }
+        let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
+        if state.requester == Requester::Client
+            && let Some(why) = state.session.refusal(request)
+        {
+            self.on_not_permitted(client, request, &why, now, effects);
+            return Admission::Accepted;
+        }
+        if (!state.begun.is_idle() || matches!(request.command.routing, Routing::Stateful(_)))
+            && let Some(taken) = self.on_stateful(client, request, now, effects)
+        {
+            return taken;
+        }
+        if requester == Requester::Delegated && !matches!(request.command.name, "ping" | "client id") {
+            let text = format!("'{}' is for the node that a client is connected to", request.command.name);
+            return self.refuse(client, request, &text, effects);
+        }
+        if self.flight.tickets.len() >= self.settings.outstanding_max {
+            self.stats.bump(Stat::client_shed);
+            return self.refuse(client, request, Fault::Busy.text(), effects);
+        }
+        if self.settings.route.deletes_own_keys && request.command.tally == CommandFamily::Del {
+            return self.on_admin_delete(client, request, now, effects);
+        }
+        if requester == Requester::Client {
+            self.sample(request, now, &*effects);
+        }
+        if let Some(why) = self.unsupported_reason(request) {
+            self.stats.bump(Stat::client_refused_commands);
+            return self.refuse(client, request, &why, effects);
+        }
+        if self.answers_from_memory(client, request, now, effects) {
+            self.count(request);
+            return Admission::Accepted;
+        }
+        match request.command.routing {
+            Routing::Normal | Routing::OwnRack | Routing::AllNodes if !self.topology.is_alone() => {
+                if self.settings.redirects && self.redirect(client, request, effects) {
+                    return Admission::Accepted;
+                }
+                self.count(request);
+                self.on_routed(client, request, Origin::Client, now, effects);
+                Admission::Accepted
+            }
+            Routing::EveryOwner if !self.topology.is_alone() && !self.shows_own_keys(request) => {
+                self.count(request);
+                match request.command.kind {
+                    Kind::Read => self.on_owner_scan(client, request, now, effects),
+                    Kind::Write => self.on_flush(client, request, now, effects),
+                }
+                Admission::Accepted
+            }
+            Routing::EveryNode if !self.topology.is_alone() => {
+                self.count(request);
+                self.ask_every_node(client, request, now, effects);
+                Admission::Accepted
+            }
+            Routing::Normal
+            | Routing::OwnRack
+            | Routing::Local
+            | Routing::AllNodes
+            | Routing::EveryOwner
+            | Routing::EveryNode => {
+                self.count(request);
+                self.ask_datastore(client, request, now, effects);
+                Admission::Accepted
+            }
+            Routing::Node => self.on_node_command(client, request, now, effects),
+            Routing::Operator => self.on_operator_command(client, request, now, effects),
+            Routing::Refused(why) => {
+                self.stats.bump(Stat::client_refused_commands);
+                let text = format!("'{}' {why}", request.command.name);
+                self.refuse(client, request, &text, effects)
+            }
+            Routing::Stateful(_) => unreachable!("on_stateful takes or answers every such command"),
+        }
+    }
+
+    /// Handles the reply of one target. A late reply, whose ticket is closed, is dropped.
+    pub fn on_reply(&mut self, leg: Leg, reply: Reply<'_>, now: Moment, effects: &mut impl Effects) {
+        let (ticket, replica) = Ticket::of_leg(leg);
+        if reply.is_error {
+            self.note_timeout_at_peer(leg, reply, now);
+        }
+        match self.flight.tickets.get(ticket).map(|entry| &entry.work) {
+            None | Some(Work::Fragments(_) | Work::Early(_)) => self.stats.bump(Stat::late_replies),
+            Some(Work::Single { .. }) => self.close(ticket, reply, now, effects),
+            Some(Work::Probe(peer)) => {
+                let peer = *peer;
+                self.on_probe_answered(ticket, peer, reply, now);
+            }
+            Some(Work::Transaction(_) | Work::Unblocked(_) | Work::Private(_)) => {
+                self.on_stateful_reply(ticket, reply, now, effects);
+            }
+            Some(Work::Background(_)) => {
+                self.with_flight(now, effects, |flight, cx| flight.on_background(ticket, replica, Some(reply), cx));
+            }
+            Some(Work::FanOut(_)) => self.run(now, effects, |flight, cx| flight.on_reply(ticket, replica, reply, cx)),
+        }
+    }
+
+    /// Handles a reply that is already in RESP3, like its client. It needs no conversion.
+    pub fn on_resp3_reply(&mut self, leg: Leg, reply: Reply<'_>, now: Moment, effects: &mut impl Effects) {
+        if let Some(entry) = self.flight.tickets.get_mut(Ticket::of_leg(leg).0) {
+            if !matches!(entry.transform, ReplyTransform::Info { .. }) {
+                entry.transform = ReplyTransform::AsIs;
+            }
+            if let Work::Transaction(shapes) | Work::Private(Private::Transaction(shapes)) = &mut entry.work {
+                shapes.clear();
+            }
+        }
+        self.on_reply(leg, reply, now, effects);
+    }
+
+    /// Handles a target that will not reply.
+    pub fn on_lost(&mut self, leg: Leg, fault: Fault, now: Moment, effects: &mut impl Effects) {
+        let (ticket, replica) = Ticket::of_leg(leg);
+        match self.flight.tickets.get(ticket).map(|entry| &entry.work) {
+            None | Some(Work::Fragments(_) | Work::Early(_)) => {}
+            Some(Work::Single { .. } | Work::Transaction(_) | Work::Unblocked(_) | Work::Private(_)) => {
+                self.fail(ticket, fault, now, effects);
+            }
+            Some(Work::Probe(peer)) => self.flight.suspects.lose_probe(*peer),
+            Some(Work::Background(_)) => {
+                self.with_flight(now, effects, |flight, cx| flight.on_background(ticket, replica, None, cx));
+            }
+            Some(Work::FanOut(_)) => self.run(now, effects, |flight, cx| flight.on_lost(ticket, replica, fault, cx)),
+        }
+    }
+
+    /// Fails all requests whose deadline has passed.
+    pub fn on_wake(&mut self, now: Moment, effects: &mut impl Effects) {
+        if self.flight.repair_state.wakes_at().is_some() {
+            self.with_flight(now, effects, Flight::run_deferred);
+        }
+        self.end_pause(now, effects);
+        self.ask_clocks(now, effects);
+        while let Some(ticket) = self.flight.tickets.expired(now) {
+            let Some(entry) = self.flight.tickets.get_mut(ticket) else { return };
+            match &mut entry.work {
+                Work::Single { .. } => {
+                    if let Some(fault) =
+                        self.with_flight(now, effects, |flight, cx| flight.on_single_deadline(ticket, cx))
+                    {
+                        self.fail(ticket, fault, now, effects);
+                    }
+                }
+                Work::Background(_) => {
+                    self.with_flight(now, effects, |flight, cx| flight.on_background_deadline(ticket, cx));
+                }
+                Work::Early(_) => self.send_again(ticket, now, effects),
+                Work::Transaction(_) | Work::Unblocked(_) => {
+                    let fault = self.with_flight(now, effects, |_, cx| cx.count_timeout(PeerId::SELF));
+                    self.fail(ticket, fault, now, effects);
+                }
+                Work::Private(_) => self.on_private_deadline(ticket, now, effects),
+                Work::Fragments(_) => self.fail(ticket, Fault::DatastoreUnavailable, now, effects),
+                Work::FanOut(_) => self.run(now, effects, |flight, cx| flight.on_fan_timer(ticket, cx)),
+                Work::Probe(peer) => {
+                    let peer = *peer;
+                    self.on_probe_due(ticket, peer, now, effects);
+                }
+            }
+        }
+    }
+
+    /// Call this when the node's state has changed or the datastore is back.
+    pub fn on_state(&mut self, now: Moment, effects: &mut impl Effects) {
+        self.flight.local_datastore.release(effects);
+        // The datastore may have got other data in between.
+        self.hot_cache.clear();
+        self.end_pause(now, effects);
+    }
+
+    /// Returns true if writes are waiting for `on_state`.
+    pub fn is_parking(&self) -> bool {
+        self.flight.local_datastore.is_parking()
+    }
+
+    pub fn wakes_at(&self) -> Option<Moment> {
+        let (repairs, clocks) = (self.flight.repair_state.wakes_at(), self.clocks.wakes_at());
+        self.flight.tickets.next_deadline().into_iter().chain(repairs).chain(clocks).chain(self.paused_until).min()
+    }
+
+    fn count(&self, request: &Request<'_>) {
+        if request.protocol == Protocol::Resp {
+            self.stats.bump(request.command.tally.stat());
+        }
+        match request.command.kind {
+            Kind::Read => self.stats.bump(Stat::client_read_requests),
+            Kind::Write => {
+                self.stats.bump(Stat::client_write_requests);
+                self.stats.record(Histogram::payload_size, request.frame.len() as u64);
+            }
+        }
+    }
+}

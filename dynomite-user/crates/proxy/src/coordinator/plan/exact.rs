@@ -1,0 +1,62 @@
+//! Requests that replicas would execute differently although they hold the same data: a time to live counts from another moment at
+//! each of them, and `MAXLEN ~` leaves more entries where a stream happens to be stored in other pieces. They are converted to
+//! requests that say exactly what to do.
+
+use dynomite_base::moment::Moment;
+use dynomite_protocol::Protocol;
+use dynomite_protocol::request::Request;
+use dynomite_protocol::resp::{transaction, trimming};
+
+use crate::coordinator::Coordinator;
+use crate::coordinator::effects::{ClientId, Effects};
+use crate::coordinator::plan::route::Origin;
+use crate::coordinator::run::request_of;
+
+impl Coordinator {
+    /// Converts a client's request and sends it. Returns false if the request must be sent unchanged.
+    pub(in crate::coordinator) fn on_inexact(
+        &mut self,
+        client: ClientId,
+        request: &Request<'_>,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) -> bool {
+        let mut frame = self.buffers.empty();
+        let is_converted = self.write_exact(request, &mut frame, now, effects);
+        if is_converted && let Some(request) = request_of(&frame) {
+            self.on_routed(client, &request, Origin::Client, now, effects);
+        }
+        self.buffers.keep(frame);
+        is_converted
+    }
+
+    /// Appends the converted request. Returns false if there is none.
+    fn write_exact(
+        &mut self,
+        request: &Request<'_>,
+        out: &mut Vec<u8>,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) -> bool {
+        let has_replicas = self.topology.datacenters().len() > 1 || self.topology.own_datacenter().racks.len() > 1;
+        request.protocol == Protocol::Resp
+            && has_replicas
+            && (trimming::write_exact(request, out) || self.write_with_expiry(request, out, now, effects))
+    }
+
+    /// The same for each command in the frames of a transaction.
+    pub(in crate::coordinator) fn exact_transaction(
+        &mut self,
+        frames: Vec<u8>,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) -> Vec<u8> {
+        let mut exact = Vec::with_capacity(frames.len());
+        let is_valid = transaction::each(&frames, |request| {
+            if !self.write_exact(request, &mut exact, now, effects) {
+                exact.extend_from_slice(request.frame);
+            }
+        });
+        if is_valid.is_some() { exact } else { frames }
+    }
+}

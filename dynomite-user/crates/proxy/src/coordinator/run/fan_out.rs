@@ -1,0 +1,355 @@
+//! Sends a request to the targets of its plan. Next on the walk: `outcome`.
+//! Owns: the bytes of the request, as long as another replica may have to be asked.
+
+use std::cell::OnceCell;
+
+use dynomite_base::moment::Moment;
+use dynomite_base::stats::{MissedWrite, Stat, Stats};
+use dynomite_protocol::c_peer;
+use dynomite_protocol::commands::Kind;
+use dynomite_protocol::reply::{Expect, Fault, Reply};
+use dynomite_ring::{ConsistencyLevel, PeerId};
+use dynomite_state::write_pause::PauseScope;
+use smallvec::SmallVec;
+
+use crate::coordinator::context::Context;
+use crate::coordinator::effects::{Ask, Dialect, Effects, Leg, Outgoing, SendError};
+use crate::coordinator::plan::compat::FrameForC;
+use crate::coordinator::plan::route::{self, TargetRole};
+use crate::coordinator::repair::{LoadedScripts, Repair, RepairEvent};
+use crate::coordinator::run::deadlines::Schedule;
+use crate::coordinator::run::early::RemovalCheck;
+use crate::coordinator::run::gather::{Gather, Outcome};
+use crate::coordinator::run::in_flight::Ticket;
+use crate::coordinator::run::lagging::WriteLag;
+use crate::coordinator::run::local_datastore::LocalDatastore;
+use crate::coordinator::run::missed::{self, Applied};
+use crate::coordinator::run::repeat::Repeats;
+use crate::coordinator::run::{self, Delivery, Flight, RequestState, Step, Work, dialect_of, fault_of};
+
+/// A request to several replicas.
+pub(in crate::coordinator) struct FanOut {
+    pub gather: Gather,
+    pub frame: Vec<u8>,
+    for_c: FrameForC,
+    /// Numbers of the targets whose replies must be unwrapped.
+    enveloped: SmallVec<[u8; 4]>,
+    expect: Expect,
+    pub lane: u32,
+    pub level: ConsistencyLevel,
+    pub schedule: Schedule,
+    /// A command that a working replica answers at once.
+    pub is_quick: bool,
+    /// The request is sent as a script, which replaces `frame`.
+    pub repair: Option<Box<Repair>>,
+    /// The results at targets that got it before the others.
+    executed: Option<PriorExecution>,
+    applied: Applied,
+    /// So many replicas could not be asked that a write will be refused.
+    lacks_quorum: bool,
+    pub finds: RemovalCheck,
+    pub repeats: Repeats,
+    /// The time of the client's reply.
+    pub answered: Option<Moment>,
+    /// The keys of a write, once a pause of writes has asked for them.
+    pub keys: OnceCell<PauseScope>,
+    /// Set while the client has its reply, and this node's datastore has not answered the write.
+    pub lag: Option<Box<WriteLag>>,
+}
+
+impl FanOut {
+    pub fn new(
+        gather: Gather,
+        frame: Vec<u8>,
+        expect: Expect,
+        lane: u32,
+        level: ConsistencyLevel,
+        executed: Option<PriorExecution>,
+    ) -> FanOut {
+        FanOut {
+            gather,
+            frame,
+            for_c: FrameForC::Unknown,
+            enveloped: SmallVec::new(),
+            expect,
+            lane,
+            level,
+            schedule: Schedule::default(),
+            is_quick: false,
+            repair: None,
+            finds: executed.as_ref().map_or_else(RemovalCheck::default, |prior| RemovalCheck::of(&prior.vote)),
+            executed,
+            applied: Applied::default(),
+            lacks_quorum: false,
+            repeats: Repeats::default(),
+            answered: None,
+            keys: OnceCell::new(),
+            lag: None,
+        }
+    }
+
+    /// Returns the same request for the same targets in a new form. No target has been asked yet.
+    pub fn again(&self, repair: Repair, buffer: Vec<u8>) -> FanOut {
+        FanOut {
+            gather: self.gather.restarted(buffer),
+            frame: Vec::new(),
+            for_c: FrameForC::Unknown,
+            enveloped: SmallVec::new(),
+            repair: Some(Box::new(repair)),
+            executed: None,
+            applied: Applied::default(),
+            lacks_quorum: false,
+            finds: RemovalCheck::default(),
+            repeats: Repeats::default(),
+            answered: None,
+            keys: OnceCell::new(),
+            lag: None,
+            ..*self
+        }
+    }
+
+    /// Returns the same request for all targets, including standbys. It takes the frame, so this one cannot send any more.
+    pub fn repeated(&mut self, repeats: Repeats, buffer: Vec<u8>) -> FanOut {
+        FanOut {
+            gather: self.gather.restarted_with_standbys(buffer),
+            frame: std::mem::take(&mut self.frame),
+            for_c: std::mem::take(&mut self.for_c),
+            enveloped: SmallVec::new(),
+            repair: None,
+            executed: None,
+            applied: Applied::default(),
+            lacks_quorum: false,
+            finds: RemovalCheck::default(),
+            repeats,
+            answered: None,
+            keys: OnceCell::new(),
+            lag: None,
+            ..*self
+        }
+    }
+
+    /// Returns the plan with the request, or with the script that replaces it.
+    pub fn written(&self) -> (&route::Plan, &[u8]) {
+        (self.gather.plan(), self.repair.as_ref().map_or(&self.frame, |repair| repair.request()))
+    }
+
+    /// Returns the original reply of a target, unwrapped if necessary.
+    pub fn unwrap_reply<'a>(&self, number: u8, reply: Reply<'a>) -> Reply<'a> {
+        if !self.enveloped.contains(&number) {
+            return reply;
+        }
+        let frame = c_peer::unwrap_reply(reply.frame);
+        Reply { frame, is_error: frame.starts_with(b"-") }
+    }
+
+    /// Returns the peer whose node could not ask its datastore, if the reply says so.
+    pub fn unanswering(&self, number: u8, reply: Reply<'_>) -> Option<PeerId> {
+        let target = self.gather.plan().targets.get(usize::from(number)).filter(|target| target.ask == Ask::Execute)?;
+        Fault::of_node(&reply).map(|_| target.peer)
+    }
+
+    /// Sends the request to one target in a form that it understands.
+    fn send(
+        &mut self,
+        target: route::Target,
+        leg: Leg,
+        kind: Kind,
+        local_datastore: &mut LocalDatastore,
+        known: &LoadedScripts,
+        effects: &mut impl Effects,
+    ) -> Result<(), SendError> {
+        let protocol = self.expect.protocol();
+        let dialect = dialect_of(target.peer, self.lane, effects);
+        let frame = match (&mut self.repair, dialect) {
+            (Some(repair), dialect) => repair.frame(Ticket::of_leg(leg).1, target, dialect, known),
+            (None, Dialect::Native) => &self.frame,
+            (None, Dialect::CDynomite) => self.for_c.frame(&self.frame, protocol)?,
+        };
+        let outgoing = Outgoing { leg, frame, expect: self.expect, is_write: kind == Kind::Write };
+        let is_stored = target.peer == PeerId::SELF && !local_datastore.serves(kind);
+        run::send(local_datastore, (target.peer, target.ask), self.lane, outgoing, effects)?;
+        // The write waits for another state of this node. The request does not wait for it.
+        if is_stored {
+            return Err(SendError::Forbidden);
+        }
+        if dialect == Dialect::CDynomite && self.for_c.is_enveloped() {
+            self.enveloped.push(Ticket::of_leg(leg).1);
+        }
+        Ok(())
+    }
+}
+
+impl FanOut {
+    /// Handles a target that will not reply. If no standby takes a write to another datacenter, it is lost there.
+    pub fn on_fault(
+        &mut self,
+        number: u8,
+        fault: Fault,
+        kind: Kind,
+        stats: &Stats,
+        effects: &mut impl Effects,
+    ) -> Outcome {
+        let outcome = self.gather.on_fault(number, fault);
+        let plan = self.gather.plan();
+        let is_copy =
+            plan.targets.get(usize::from(number)).is_some() && plan.role_of(usize::from(number)) == TargetRole::Copy;
+        // Another rack of its datacenter takes the write instead.
+        let has_failover = is_copy && matches!(outcome, Outcome::Ask(_));
+        if kind == Kind::Write && !has_failover {
+            self.count_missed(number, fault, stats, effects);
+        }
+        let is_far = plan.targets.get(usize::from(number)).is_some_and(|target| target.datacenter != 0);
+        stats.add(Stat::remote_peer_dropped_requests, (is_copy && is_far && !has_failover).into());
+        outcome
+    }
+
+    /// The same for one of several targets that fail at once. The last of them determines the outcome. Only for targets
+    /// without a standby whose reply counts.
+    fn record_fault(&mut self, number: u8, fault: Fault, kind: Kind, stats: &Stats, effects: &mut impl Effects) {
+        if kind == Kind::Write {
+            self.count_missed(number, fault, stats, effects);
+        }
+        self.gather.record_fault(number, fault);
+    }
+
+    fn count_missed(&self, number: u8, fault: Fault, stats: &Stats, effects: &mut impl Effects) {
+        let why = if self.lacks_quorum { MissedWrite::no_quorum } else { missed::reason(fault) };
+        missed::count_target(self.written(), number, why, stats, effects);
+    }
+
+    /// Handles a target's reply to a write. `Some`: the target was to forward the write in its datacenter and has refused
+    /// it because it is overloaded, so another rack there may be asked.
+    pub fn on_write_answered(
+        &mut self,
+        number: u8,
+        reply: Reply<'_>,
+        cx: &mut Context<'_, impl Effects>,
+    ) -> Option<Outcome> {
+        let (plan, stats, effects) = (self.gather.plan(), cx.stats, &mut *cx.effects);
+        if let (Some(answered), Some(target)) = (self.answered, plan.targets.get(usize::from(number))) {
+            effects.lagged(target.peer, cx.now.since(answered));
+        }
+        let is_forward = plan.targets.get(usize::from(number)).is_some_and(|target| target.ask == Ask::Forward);
+        let datacenter = plan.targets.get(usize::from(number)).map(|target| target.datacenter);
+        let is_only_one = plan.targets.iter().filter(|target| Some(target.datacenter) == datacenter).count() == 1;
+        match Fault::of_reply(&reply) {
+            None => {
+                self.finds.on_reply(plan.targets.get(usize::from(number)), reply);
+                let mut applied = std::mem::take(&mut self.applied);
+                applied.on_reply(self.written(), number, reply, stats, effects);
+                self.applied = applied;
+            }
+            Some(Fault::Busy) if is_forward => {
+                return Some(self.on_fault(number, Fault::Busy, Kind::Write, stats, effects));
+            }
+            // It has counted its datacenter's replicas, unless it is the only one.
+            Some(_) if is_forward && !is_only_one => {}
+            Some(fault) => missed::count_target(self.written(), number, missed::reason(fault), stats, effects),
+        }
+        None
+    }
+}
+
+/// The target that has executed a command before the others, its vote, and the targets that may have executed it.
+pub(in crate::coordinator) struct PriorExecution {
+    pub by: u8,
+    pub vote: Vec<u8>,
+    pub in_doubt: SmallVec<[u8; 2]>,
+}
+
+/// Only targets whose reply counts are numbered. Further copies have this number.
+const NOBODY: u8 = u8::MAX;
+
+impl Flight {
+    pub fn open_fan(
+        &mut self,
+        mut fan: FanOut,
+        delivery: Delivery,
+        kind: Kind,
+        cx: &mut Context<'_, impl Effects>,
+    ) -> Step<'static> {
+        fan.schedule = Schedule::of(kind, &fan, cx);
+        let (class, due) = fan.schedule.due(cx.now);
+        if let Some(repair) = &fan.repair {
+            _ = self.observe(RepairEvent::Opened(repair), cx);
+        }
+        let Delivery { reply_to, transform, started } = delivery;
+        let entry = RequestState { reply_to, transform, kind, started, work: Work::FanOut(Box::new(fan)) };
+        let ticket = self.open(entry, class, due, cx.clients);
+        self.ask_all(ticket, cx)
+    }
+
+    /// Sends to all targets except standbys. Failures are handled at the end, when all of them are known.
+    fn ask_all(&mut self, ticket: Ticket, cx: &mut Context<'_, impl Effects>) -> Step<'static> {
+        let Some(RequestState { work: Work::FanOut(fan), kind, .. }) = self.tickets.get_mut(ticket) else {
+            return Step::Waiting;
+        };
+        let kind = *kind;
+        let executed = fan.executed.take();
+        let mut failed: SmallVec<[(bool, u8, Fault); 4]> = SmallVec::new();
+        for at in 0..fan.gather.plan().targets.len() {
+            let target = fan.gather.plan().targets[at];
+            let number = u8::try_from(at).unwrap_or(NOBODY);
+            if target.role == TargetRole::Standby || executed.as_ref().is_some_and(|begun| begun.by == number) {
+                continue;
+            }
+            if executed.as_ref().is_some_and(|begun| begun.in_doubt.contains(&number)) {
+                failed.push((true, number, Fault::PeerLost));
+                continue;
+            }
+            let sent = fan.send(
+                target,
+                ticket.leg(number),
+                kind,
+                &mut self.local_datastore,
+                &self.repair_state.known,
+                cx.effects,
+            );
+            match sent {
+                Ok(()) => {
+                    self.forwarders.on_sent(fan.gather.plan(), target, cx.now);
+                    cx.stats.add(Stat::remote_peer_failover_requests, target.is_failover.into());
+                }
+                Err(error) => {
+                    let plan = fan.gather.plan();
+                    let has_failover = plan.need == route::Need::One && plan.standby_of(at).is_some();
+                    let stands_alone = target.role == TargetRole::Vote && !has_failover;
+                    failed.push((stands_alone, number, fault_of(error, target.peer)));
+                }
+            }
+        }
+        if !failed.is_empty() {
+            fan.lacks_quorum = fan.gather.plan().lacks_quorum_without(failed.iter().map(|(_, number, _)| *number));
+        }
+        let mut step = Step::Waiting;
+        if let Some(PriorExecution { by, vote, .. }) = executed {
+            step = self.on_reply(ticket, by, Reply { frame: &vote, is_error: false }, cx).detach(cx.buffers);
+        }
+        failed.sort_by_key(|(stands_alone, ..)| *stands_alone);
+        for (n, (stands_alone, number, fault)) in failed.iter().enumerate() {
+            let Some((fan, _)) = self.fan(ticket) else { break };
+            if *stands_alone && n + 1 < failed.len() {
+                fan.record_fault(*number, *fault, kind, cx.stats, cx.effects);
+                continue;
+            }
+            let outcome = fan.on_fault(*number, *fault, kind, cx.stats, cx.effects);
+            step = step.or(self.on_outcome(ticket, outcome, None, cx));
+        }
+        step
+    }
+
+    /// Sends the request to one more target. If that fails, returns the outcome of the failure.
+    pub fn ask(&mut self, ticket: Ticket, number: u8, cx: &mut Context<'_, impl Effects>) -> Result<(), Outcome> {
+        let Some(RequestState { work: Work::FanOut(fan), kind, .. }) = self.tickets.get_mut(ticket) else {
+            return Err(Outcome::Pending);
+        };
+        let target = fan.gather.plan().targets[usize::from(number)];
+        fan.send(target, ticket.leg(number), *kind, &mut self.local_datastore, &self.repair_state.known, cx.effects)
+            .map_err(|error| fan.on_fault(number, fault_of(error, target.peer), *kind, cx.stats, cx.effects))?;
+        self.forwarders.on_sent(fan.gather.plan(), target, cx.now);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,94 @@
+//! Notices writes that a later one may have overtaken on their way to another datacenter.
+//! Owns: which node forwards the writes of each range there, and when that has changed.
+//!
+//! One node of the other datacenter, the forwarder, gets a write and sends it to the replicas there. Writes keep their order only while
+//! they have the same forwarder. F is the usual one, G that of another rack:
+//!
+//! | | here | there |
+//! |---|---|---|
+//! | F is away, so `SET k 1` is sent to G. That link is slow | 1 | |
+//! | F is back, and forwards `SET k 2` | 2 | 2 |
+//! | G forwards `SET k 1`. No write has failed | 2 | **1** |
+//!
+//! So if a forwarder is replaced while it has a write, the replicas there get a hint for that write, and copy its keys (`healing`).
+
+use std::collections::HashMap;
+
+use dynomite_base::moment::Moment;
+use dynomite_base::stats::Stat;
+use dynomite_ring::PeerId;
+use smallvec::SmallVec;
+
+use crate::coordinator::context::Context;
+use crate::coordinator::effects::{Ask, Effects};
+use crate::coordinator::plan::route::{Plan, Target};
+
+#[derive(Default)]
+pub(in crate::coordinator) struct Forwarders {
+    /// The forwarder for these replicas, which are sorted, unless it is the usual one.
+    failovers: HashMap<SmallVec<[PeerId; 4]>, PeerId>,
+    replaced_at: HashMap<PeerId, Moment>,
+}
+
+impl Forwarders {
+    /// A request was sent to this target of its plan.
+    #[inline]
+    pub fn on_sent(&mut self, plan: &Plan, target: Target, now: Moment) {
+        if target.ask != Ask::Forward || !target.is_failover && self.failovers.is_empty() {
+            return;
+        }
+        let mut replicas: SmallVec<_> = plan.in_datacenter(target.datacenter).map(|replica| replica.peer).collect();
+        replicas.sort_unstable();
+        let usual = plan.in_datacenter(target.datacenter).find(|replica| !replica.is_failover);
+        let failover = match target.is_failover {
+            true => self.failovers.insert(replicas, target.peer),
+            false => self.failovers.remove(&replicas),
+        };
+        if let Some(previous) = failover.or(usual.map(|usual| usual.peer)).filter(|peer| *peer != target.peer) {
+            self.replaced_at.insert(previous, now);
+        }
+    }
+
+    /// The target with this number has answered a write that began at `started`.
+    #[inline]
+    pub fn on_reply(
+        &self,
+        (plan, frame): (&Plan, &[u8]),
+        number: u8,
+        started: Moment,
+        cx: &mut Context<'_, impl Effects>,
+    ) {
+        if let Some(target) = plan.targets.get(usize::from(number))
+            && target.ask == Ask::Forward
+            && self.replaced_at.get(&target.peer).is_some_and(|at| *at >= started)
+        {
+            cx.stats.bump(Stat::orders_in_doubt);
+            plan.in_datacenter(target.datacenter).for_each(|replica| cx.effects.in_doubt(replica.peer, frame));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dynomite_ring::ConsistencyLevel::DcOne;
+
+    use crate::coordinator::testing::Dialogue;
+
+    #[test]
+    fn a_write_gets_hints_if_its_forwarder_is_replaced_before_it_answers() {
+        let mut client = Dialogue::new("a/r1:0 b/x:0 b/y:0", DcOne);
+        // Each write is answered after the next one was sent.
+        let steps = [(false, 0), (false, 0), (true, 2), (true, 0), (false, 2), (false, 0)];
+        for (step, (is_away, hints)) in steps.into_iter().enumerate() {
+            client.at(step as u64);
+            client.recorder.down = if is_away { vec![1] } else { Vec::new() };
+            client.ask("set k v");
+            client.answer(2 * step, "+OK");
+            if step > 0 {
+                client.answer(2 * step - 1, "+OK");
+            }
+            let counted = std::mem::take(&mut client.recorder.counted);
+            assert_eq!(counted.iter().filter(|line| line.ends_with("in doubt")).count(), hints, "step {step}");
+        }
+    }
+}

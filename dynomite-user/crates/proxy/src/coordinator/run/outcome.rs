@@ -1,0 +1,174 @@
+//! Passes the replies and failures of a fan-out to `gather`, and acts on the outcome: asks a standby, answers, or waits.
+//! A request that is sent as a script of read repair goes to `observe` instead.
+
+use dynomite_base::stats::Stat;
+use dynomite_protocol::commands::Kind;
+use dynomite_protocol::reply::{Fault, Reply};
+
+use crate::coordinator::context::Context;
+use crate::coordinator::effects::Effects;
+use crate::coordinator::plan::route::{self, TargetRole};
+use crate::coordinator::plan::suspects::Standing;
+use crate::coordinator::repair::RepairEvent;
+use crate::coordinator::run::fan_out::FanOut;
+use crate::coordinator::run::gather::{Outcome, WinningReply};
+use crate::coordinator::run::in_flight::Ticket;
+use crate::coordinator::run::{Delivery, Flight, RequestState, Step, Work};
+
+impl Flight {
+    /// Handles the reply of the target with this number.
+    pub fn on_reply<'a>(
+        &mut self,
+        ticket: Ticket,
+        number: u8,
+        reply: Reply<'a>,
+        cx: &mut Context<'_, impl Effects>,
+    ) -> Step<'a> {
+        let Some(RequestState { work: Work::FanOut(fan), kind, started, .. }) = self.tickets.get_mut(ticket) else {
+            return Step::Waiting;
+        };
+        let reply = fan.unwrap_reply(number, reply);
+        let unanswering = fan.unanswering(number, reply);
+        let step = if fan.repair.is_some() {
+            self.observe(RepairEvent::Reply { ticket, number, reply }, cx)
+        } else if *kind == Kind::Write
+            && let Some(outcome) = fan.on_write_answered(number, reply, cx)
+        {
+            self.on_outcome(ticket, outcome, None, cx)
+        } else {
+            self.forwarders.on_reply(fan.written(), number, *started, cx);
+            let outcome = fan.gather.on_reply(number, reply);
+            self.on_outcome(ticket, outcome, Some(reply), cx)
+        };
+        if let Some(peer) = unanswering {
+            self.suspect(peer, Standing::Stalled, cx);
+        }
+        step
+    }
+
+    /// Handles a target that will not reply.
+    pub fn on_lost(
+        &mut self,
+        ticket: Ticket,
+        number: u8,
+        fault: Fault,
+        cx: &mut Context<'_, impl Effects>,
+    ) -> Step<'static> {
+        let Some((fan, kind)) = self.fan(ticket) else { return Step::Waiting };
+        let outcome = fan.on_fault(number, fault, kind, cx.stats, cx.effects);
+        self.on_outcome(ticket, outcome, None, cx)
+    }
+
+    /// Acts on an outcome. `current` is the reply that caused it.
+    pub fn on_outcome<'a>(
+        &mut self,
+        ticket: Ticket,
+        mut outcome: Outcome,
+        current: Option<Reply<'a>>,
+        cx: &mut Context<'_, impl Effects>,
+    ) -> Step<'a> {
+        while let Outcome::Ask(number) = outcome {
+            outcome = self.ask_standby(ticket, number, cx);
+        }
+        match outcome {
+            Outcome::Pending => return Step::Waiting,
+            Outcome::Straggler { differs } => {
+                cx.stats.bump(Stat::stragglers);
+                if differs {
+                    cx.stats.bump(Stat::quorum_mismatches);
+                }
+            }
+            _ => {}
+        }
+        let Some((fan, _)) = self.fan(ticket) else { return Step::Waiting };
+        let step = match outcome {
+            _ if fan.repair.is_some() => self.observe(RepairEvent::Outcome { ticket, outcome, current }, cx),
+            Outcome::Won { answer, agreed } => self.win(ticket, answer, agreed, current, cx).unwrap_or(Step::Waiting),
+            Outcome::Lost => self.repeat(ticket, cx).unwrap_or_else(|| self.lose(ticket, cx)),
+            _ => Step::Waiting,
+        };
+        if self.fan(ticket).is_some_and(|(fan, _)| !fan.gather.is_waiting()) {
+            self.drop_fan(ticket, cx);
+        } else {
+            self.track_lag(ticket, cx);
+        }
+        step
+    }
+
+    fn ask_standby(&mut self, ticket: Ticket, number: u8, cx: &mut Context<'_, impl Effects>) -> Outcome {
+        if let Err(outcome) = self.ask(ticket, number, cx) {
+            return outcome;
+        }
+        let Some((fan, _)) = self.fan(ticket) else { return Outcome::Pending };
+        let plan = fan.gather.plan();
+        let target = plan.targets[usize::from(number)];
+        match plan.role_of(usize::from(number)) {
+            TargetRole::Copy => cx.stats.add(Stat::remote_peer_failover_requests, target.is_failover.into()),
+            _ if target.datacenter != 0 => {
+                cx.stats.bump(Stat::reads_failed_over);
+                cx.stats.bump(Stat::reads_failed_over_dc);
+            }
+            _ if plan.need != route::Need::One => cx.stats.bump(Stat::quorum_reads_widened),
+            _ => cx.stats.bump(Stat::reads_failed_over),
+        }
+        fan.gather.continue_asking()
+    }
+
+    fn win<'a>(
+        &mut self,
+        ticket: Ticket,
+        winner: WinningReply,
+        agreed: bool,
+        current: Option<Reply<'a>>,
+        cx: &mut Context<'_, impl Effects>,
+    ) -> Option<Step<'a>> {
+        let (delivery, fan) = self.tickets.get_mut(ticket)?.count_win(agreed, cx)?;
+        if let (WinningReply::Current, Some(Reply { frame, is_error })) = (winner, current) {
+            return Some(Step::Answer { delivery, frame: frame.into(), is_error });
+        }
+        // The reply is stored in `gather`, and the ticket may be closed before it is delivered.
+        let Reply { frame, is_error } = fan.gather.winner().or(current)?;
+        Some(Step::Answer { delivery, frame: cx.buffers.copy_of(frame).into(), is_error })
+    }
+
+    /// Answers with an error that says why the consistency level was not met.
+    pub fn lose(&mut self, ticket: Ticket, cx: &mut Context<'_, impl Effects>) -> Step<'static> {
+        let Some(entry) = self.tickets.get_mut(ticket) else { return Step::Waiting };
+        let Work::FanOut(fan) = &entry.work else { return Step::Waiting };
+        let mut error = cx.buffers.empty();
+        fan.gather.explain(fan.level, cx.topology, cx.settings.protocol, &mut error);
+        cx.stats.bump(Stat::quorum_lost);
+        cx.stats.bump(Stat::forward_error);
+        Step::Answer { delivery: entry.take_delivery(), frame: error.into(), is_error: true }
+    }
+
+    /// Closes the ticket. Later replies are dropped.
+    pub fn drop_fan(&mut self, ticket: Ticket, cx: &mut Context<'_, impl Effects>) {
+        let Some(RequestState { work: Work::FanOut(mut fan), .. }) = self.tickets.close(ticket) else { return };
+        if let Some(repair) = fan.repair.take() {
+            _ = self.observe(RepairEvent::Closed(repair, &fan), cx);
+        }
+        self.send_again_later(fan.finds, &fan.frame, fan.lane, cx);
+        cx.buffers.keep(fan.gather.into_buffer());
+        cx.buffers.keep(fan.frame);
+    }
+}
+
+impl RequestState {
+    /// Counts a fan-out that has met its consistency level, and takes its receiver.
+    pub fn count_win(&mut self, agreed: bool, cx: &Context<'_, impl Effects>) -> Option<(Delivery, &FanOut)> {
+        let delivery = self.take_delivery();
+        let Work::FanOut(fan) = &mut self.work else { return None };
+        if agreed {
+            cx.stats.add(Stat::quorum_agreed, u64::from(fan.gather.plan().need != route::Need::One));
+        } else {
+            cx.stats.bump(Stat::quorum_mismatches);
+            cx.stats.bump(match self.kind {
+                Kind::Read => Stat::client_non_quorum_r_responses,
+                Kind::Write => Stat::client_non_quorum_w_responses,
+            });
+        }
+        fan.answered = Some(cx.now);
+        Some((delivery, fan))
+    }
+}

@@ -1,0 +1,121 @@
+//! The fence: requests of clients wait while this node does not know the owner of their keys, and are refused if that takes long.
+//! Owns: the reasons for that. Unlike a write pause, a fence never ends by itself: a write would be acknowledged at the wrong node.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use dynomite_base::lock;
+use dynomite_base::moment::Moment;
+use dynomite_ring::NodeState;
+use dynomite_ring::change::RingChange;
+
+use super::transfer::Transfer;
+use super::{Change, Changes};
+use crate::identity::Mismatch;
+
+/// Requests wait for so long after the begin of a fence. Later ones are refused.
+pub const WAIT_MAX: Duration = Duration::from_secs(4);
+pub const RING_UNKNOWN: &str = "the node does not know the ring yet";
+pub const EXCLUDED: &str = "the cluster refuses this node";
+
+#[derive(Default)]
+pub struct Fence {
+    /// Workers read this for every request.
+    is_on: AtomicBool,
+    changes: Changes,
+    state: Mutex<FenceState>,
+}
+
+#[derive(Default)]
+pub struct FenceState {
+    /// The start of this node, until it has learned the members: see `cluster::gossip::discovery`.
+    pub unknown_since: Option<Moment>,
+    /// This node joins or has left the only rack. It takes no part in the transfers of others, so its ring may be old.
+    pub is_outside: bool,
+    /// The members refuse this node: see `cluster::identity`.
+    pub is_excluded: bool,
+    pub transfer: Option<Transfer>,
+    /// The id of the transfer that this node drives.
+    pub driven: Option<u64>,
+    /// The fingerprint of the ring by which all workers route; 0: not known.
+    pub ring: u64,
+}
+
+impl FenceState {
+    /// Returns until when a request waits, and why it is refused afterwards. `None`: it is served. `moves`: whether a change concerns it.
+    pub fn obstacle(&self, state: NodeState, moves: impl Fn(&RingChange) -> bool) -> Option<(Moment, &'static str)> {
+        if self.is_excluded {
+            return Some((Moment(0), EXCLUDED));
+        }
+        if let Some(since) = self.unknown_since {
+            return Some((since + WAIT_MAX, RING_UNKNOWN));
+        }
+        if self.is_outside && !state.is_complete() {
+            return Some((Moment(0), "the node is no member of the ring"));
+        }
+        let since = self.transfer.as_ref().filter(|transfer| moves(&transfer.change))?.fenced_since?;
+        Some((since + WAIT_MAX, "the key is moving to another node, and a member does not answer"))
+    }
+
+    /// Returns true if a transfer is about to change the ring, or has changed it only at some members.
+    pub fn is_switching(&self) -> bool {
+        self.transfer.as_ref().is_some_and(|transfer| transfer.fenced_since.is_some())
+    }
+}
+
+impl Fence {
+    pub(crate) fn new(changes: Changes) -> Fence {
+        Fence { changes, ..Fence::default() }
+    }
+
+    pub fn is_on(&self) -> bool {
+        self.is_on.load(Ordering::Acquire)
+    }
+
+    pub fn knows_ring(&self) -> bool {
+        !self.is_on() || self.state().unknown_since.is_none()
+    }
+
+    pub fn is_excluded(&self) -> bool {
+        self.is_on() && self.state().is_excluded
+    }
+
+    pub fn is_switching(&self) -> bool {
+        self.is_on() && self.state().is_switching()
+    }
+
+    pub fn has_transfer(&self) -> bool {
+        self.state().transfer.is_some()
+    }
+
+    /// Changes that concern requests need `change`.
+    pub fn state(&self) -> MutexGuard<'_, FenceState> {
+        lock(&self.state)
+    }
+
+    /// Applies a change, and notifies the workers and the fast path.
+    pub fn change<T>(&self, change: impl FnOnce(&mut FenceState) -> T) -> T {
+        let mut state = self.state();
+        let result = change(&mut state);
+        let is_on = state.unknown_since.is_some() || state.is_outside || state.is_excluded || state.is_switching();
+        self.is_on.store(is_on, Ordering::Release);
+        drop(state);
+        self.changes.notify(&Change::Fence);
+        result
+    }
+
+    /// Sets why the members refuse this node. `None`: they do not.
+    pub fn set_exclusion(&self, why: Option<Mismatch>) {
+        let is_excluded = why.is_some();
+        if self.is_excluded() == is_excluded
+            || self.change(|fence| std::mem::replace(&mut fence.is_excluded, is_excluded)) == is_excluded
+        {
+            return;
+        }
+        match why {
+            Some(why) => tracing::error!("{EXCLUDED}, so it serves no keys: {why}"),
+            None => tracing::info!("the cluster no longer refuses this node"),
+        }
+    }
+}

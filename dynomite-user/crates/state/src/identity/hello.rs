@@ -1,0 +1,179 @@
+//! The message of a handshake: one line of JSON. A reader ignores fields that it does not know.
+//! Owns: its encoding and its parsing.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use dynomite_base::log::shown;
+use dynomite_common::token::Token;
+use dynomite_protocol::peer::{Message, encode};
+use dynomite_ring::topology::Node;
+use serde_json::{Value, json};
+
+use super::cluster_id::{ClusterId, marks_of_text, marks_text};
+
+/// The description that a node gives of itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Hello {
+    pub profile: NodeProfile,
+    pub place: NodePlace,
+    pub cluster_id: ClusterId,
+    /// Some other members of its ring: the marks of their places and addresses.
+    pub members: BTreeMap<u32, u32>,
+    /// Only in the caller's message.
+    pub expects: Option<Expectation>,
+}
+
+/// The part of a `Hello` that does not change while a process runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeProfile {
+    pub cluster_name: Option<String>,
+    /// The values of these options, as in a configuration.
+    pub hash: String,
+    pub hash_tag: String,
+    pub data_store: String,
+    /// The advertised address.
+    pub address: String,
+    /// Since when the node has had this address, place and options, in microseconds since 1970. Without a directory
+    /// that is the start of the process.
+    pub started: u64,
+    pub gossips: bool,
+    /// It saves its `ClusterId`.
+    pub has_directory: bool,
+    pub has_seed_provider: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodePlace {
+    pub datacenter: String,
+    pub rack: String,
+    /// In ascending order.
+    pub tokens: Vec<Token>,
+}
+
+/// The node that a caller wants to reach.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Expectation {
+    /// As the caller spells it.
+    pub address: String,
+    pub place: NodePlace,
+    pub check: PlaceCheck,
+}
+
+/// How much of the expected place the callee must have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PlaceCheck {
+    None,
+    Rack,
+    Tokens,
+}
+
+const CHECKS: [(&str, PlaceCheck); 3] =
+    [("none", PlaceCheck::None), ("rack", PlaceCheck::Rack), ("tokens", PlaceCheck::Tokens)];
+/// So many tokens are named in a log message.
+const TOKENS_SHOWN: usize = 4;
+
+impl Hello {
+    /// Returns the whole message, with its head.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut message = Vec::new();
+        encode::write(Message::Hello, 0, true, self.payload().as_bytes(), &mut message);
+        message
+    }
+
+    pub fn payload(&self) -> String {
+        let Hello { profile, place, cluster_id, members, expects } = self;
+        let expects = expects.as_ref().map(|Expectation { address, place, check }| {
+            json!({ "address": address, "place": place.json(), "check": CHECKS[*check as usize].0 })
+        });
+        let value = json!({
+            "cluster_name": profile.cluster_name,
+            "hash": profile.hash,
+            "hash_tag": profile.hash_tag,
+            "data_store": profile.data_store,
+            "address": profile.address,
+            "started": profile.started,
+            "gossips": profile.gossips,
+            "has_directory": profile.has_directory,
+            "has_seed_provider": profile.has_seed_provider,
+            "place": place.json(),
+            "cluster_id": cluster_id.to_string(),
+            "members": marks_text(members),
+            "expects": expects,
+        });
+        format!("{value}\n")
+    }
+
+    pub fn parse(payload: &[u8]) -> Option<Hello> {
+        let value: Value = serde_json::from_slice(payload).ok()?;
+        let expectation = |expects: &Value| {
+            Some(Expectation {
+                address: text(&expects["address"])?,
+                place: NodePlace::parse(&expects["place"])?,
+                check: CHECKS.iter().find(|(name, _)| expects["check"] == *name)?.1,
+            })
+        };
+        Some(Hello {
+            profile: NodeProfile {
+                cluster_name: text(&value["cluster_name"]),
+                hash: text(&value["hash"])?,
+                hash_tag: text(&value["hash_tag"])?,
+                data_store: text(&value["data_store"])?,
+                address: text(&value["address"])?,
+                started: value["started"].as_u64()?,
+                gossips: value["gossips"].as_bool()?,
+                has_directory: value["has_directory"].as_bool()?,
+                has_seed_provider: value["has_seed_provider"].as_bool()?,
+            },
+            place: NodePlace::parse(&value["place"])?,
+            cluster_id: ClusterId::parse(value["cluster_id"].as_str()?)?,
+            members: marks_of_text(value["members"].as_str()?)?,
+            expects: if value["expects"].is_null() { None } else { Some(expectation(&value["expects"])?) },
+        })
+    }
+}
+
+impl NodePlace {
+    pub fn of(node: &Node) -> NodePlace {
+        NodePlace::new(&node.datacenter, &node.rack, &node.tokens)
+    }
+
+    pub fn new(datacenter: &str, rack: &str, tokens: &[Token]) -> NodePlace {
+        let mut tokens = tokens.to_vec();
+        tokens.sort_unstable();
+        NodePlace { datacenter: datacenter.to_owned(), rack: rack.to_owned(), tokens }
+    }
+
+    pub fn is_in_rack_of(&self, other: &NodePlace) -> bool {
+        (&self.datacenter, &self.rack) == (&other.datacenter, &other.rack)
+    }
+
+    fn json(&self) -> Value {
+        let tokens: Vec<u32> = self.tokens.iter().map(|token| token.0).collect();
+        json!({ "datacenter": self.datacenter, "rack": self.rack, "tokens": tokens })
+    }
+
+    fn parse(value: &Value) -> Option<NodePlace> {
+        let token = |token: &Value| token.as_u64()?.try_into().ok().map(Token);
+        Some(NodePlace {
+            datacenter: text(&value["datacenter"])?,
+            rack: text(&value["rack"])?,
+            tokens: value["tokens"].as_array()?.iter().map(token).collect::<Option<_>>()?,
+        })
+    }
+}
+
+impl fmt::Display for NodePlace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let tokens: Vec<String> = self.tokens.iter().take(TOKENS_SHOWN).map(|token| token.0.to_string()).collect();
+        write!(f, "datacenter {}, rack {}, tokens {}", shown(&self.datacenter), shown(&self.rack), tokens.join(","))?;
+        match self.tokens.len().saturating_sub(TOKENS_SHOWN) {
+            0 => Ok(()),
+            more => write!(f, " and {more} more"),
+        }
+    }
+}
+
+fn text(value: &Value) -> Option<String> {
+    value.as_str().map(str::to_owned)
+}

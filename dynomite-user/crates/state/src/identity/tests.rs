@@ -1,0 +1,191 @@
+//! Handshakes between nodes in memory.
+
+use dynomite_ring::topology::sketch_node;
+use proptest::prelude::*;
+
+use super::*;
+
+struct Process {
+    verifier: Arc<Verifier>,
+    topology: Arc<Topology>,
+}
+
+/// `host=datacenter/rack:tokens`
+fn node(text: &str) -> Node {
+    let (host, place) = text.split_once('=').unwrap();
+    Node { host: host.to_owned(), name: host.to_owned(), ..sketch_node(0, place) }
+}
+
+/// Starts a node with an empty directory. `ring`: itself first. Later calls give later starts.
+fn start(ring: &str, change: impl FnOnce(&mut NodeProfile)) -> Process {
+    static STARTS: AtomicU32 = AtomicU32::new(1);
+    let (mut nodes, number) = (ring.split(' ').map(node), STARTS.fetch_add(1, Ordering::Relaxed));
+    let topology = Topology::build(nodes.next().unwrap(), nodes.collect()).unwrap();
+    let (address, started) = (address_of(topology.own()), number.into());
+    let mut profile = NodeProfile { address, started, has_directory: true, ..NodeProfile::default() };
+    change(&mut profile);
+    let verifier = Arc::new(Verifier::default());
+    verifier.configure(profile, ClusterId::new(0, number.wrapping_mul(2_654_435_761)));
+    Process { verifier, topology: topology.into() }
+}
+
+fn plain(ring: &str) -> Process {
+    start(ring, |_| {})
+}
+
+/// Starts a node with the directory of another one.
+fn restart(before: &Process, ring: &str) -> Process {
+    let process = plain(ring);
+    process.verifier.state().cluster_id = ClusterId::parse(&before.verifier.cluster_id().to_string()).unwrap();
+    process
+}
+
+/// Both ends must have the same result. The caller expects what its ring has at the callee's address.
+fn call(caller: &Process, callee: &Process) -> Result<(), MismatchKind> {
+    let own = callee.topology.own();
+    let expected = caller.topology.find(&own.host, own.port).and_then(|id| caller.topology.node(id)).unwrap_or(own);
+    let handshake = Handshake {
+        verifier: caller.verifier.clone(),
+        topology: caller.topology.clone(),
+        callee: expected.clone(),
+        purpose: LinkPurpose::Requests,
+        now: Moment(0),
+    };
+    let first = callee.verifier.hello(&callee.topology);
+    let (second, verdict) = handshake.answer(first.payload().as_bytes());
+    let payload = second.splitn(2, |byte| *byte == b'\n').nth(1).unwrap();
+    assert_eq!(callee.verifier.on_call(&first, payload, &callee.topology, Moment(0)), verdict);
+    verdict.map_err(|mismatch| mismatch.kind)
+}
+
+fn pair(one: &str, other: &str) -> (Process, Process) {
+    let both = (plain(&format!("{one} {other}")), plain(&format!("{other} {one}")));
+    assert_eq!(call(&both.0, &both.1), Ok(()));
+    both
+}
+
+fn is_excluded(process: &Process, linked: &[&str]) -> bool {
+    let voter = |(_, node): (_, &Node)| Voter {
+        address: address_of(node),
+        has_links: linked.contains(&node.host.as_str()),
+        is_untried: false,
+    };
+    process.verifier.exclusion(process.topology.nodes().skip(1).map(voter), Moment(0)).is_some()
+}
+
+#[test]
+fn every_option_and_the_place_are_compared() {
+    let check = |place: &str, change: fn(&mut NodeProfile), kind| {
+        assert_eq!(call(&plain("a=d/r:1 b=d/r:2"), &start(place, change)), Err(kind), "{place}");
+    };
+    check("b=d/r:2", |profile| profile.hash = "md5".into(), MismatchKind::Option);
+    check("b=d/r:2", |profile| profile.hash_tag = "{}".into(), MismatchKind::Option);
+    check("b=d/r:2", |profile| profile.data_store = "memcached".into(), MismatchKind::Option);
+    for place in ["b=e/r:2", "b=d/s:2", "b=d/r:3", "b=d/r:2,3"] {
+        check(place, |_| {}, MismatchKind::Place);
+    }
+}
+
+#[test]
+fn with_gossip_a_member_may_have_new_tokens_but_not_those_of_another_one() {
+    let gossiping = |ring| start(ring, |profile| profile.gossips = true);
+    let check = |place, expected| assert_eq!(call(&gossiping("a=d/r:1 b=d/r:2 c=d/r:3"), &gossiping(place)), expected);
+    check("b=d/r:9", Ok(()));
+    check("b=d/r:3", Err(MismatchKind::Place));
+    check("b=d/s:2", Err(MismatchKind::Place));
+}
+
+#[test]
+fn a_node_of_another_cluster_is_refused_at_the_address_and_place_of_a_member() {
+    let ((survivor, _), (foreign, _)) = (pair("a=d/r:1", "b=d/s:1"), pair("x=d/s:1", "y=d/r:1"));
+    for foreign in [restart(&foreign, "b=d/s:1 y=d/r:1"), restart(&foreign, "b=d/s:1"), plain("b=d/s:1 y=d/r:1")] {
+        assert_eq!(call(&survivor, &foreign), Err(MismatchKind::Cluster));
+        assert!(!is_excluded(&survivor, &[]) && !is_excluded(&foreign, &[]));
+        // A new member has never met the node that had this address.
+        let joined = plain("c=d/t:1 a=d/r:1 b=d/s:1");
+        assert_eq!([call(&joined, &survivor), call(&joined, &foreign)], [Ok(()), Err(MismatchKind::Cluster)]);
+    }
+    // A seed provider has taken the place from the foreign node itself.
+    let foreign = restart(&foreign, "b=d/u:7 y=d/r:1");
+    assert_eq!(call(&restart(&survivor, "a=d/r:1 b=d/u:7"), &foreign), Err(MismatchKind::Cluster));
+}
+
+#[test]
+fn a_node_that_has_lost_its_directory_is_accepted() {
+    for ring in ["b=d/s:1", "b=d/s:1 a=d/r:1"] {
+        assert_eq!(call(&pair("a=d/r:1", "b=d/s:1").0, &plain(ring)), Ok(()), "{ring}");
+    }
+    let (member, lost) = (pair("a=d/r:1", "b=d/s:1").0, plain("b=d/s:1 a=d/r:1 unknown=d/t:1"));
+    let calls = [call(&member, &lost), call(&lost, &member), call(&member, &lost)];
+    assert_eq!(calls, [Err(MismatchKind::Cluster), Ok(()), Ok(())]);
+}
+
+#[test]
+fn two_nodes_that_have_lost_their_directories_and_met_each_other_are_accepted() {
+    let member = plain("a=d/r:1 b=d/s:1 c=d/t:1");
+    assert_eq!([call(&member, &plain("b=d/s:1")), call(&member, &plain("c=d/t:1"))], [Ok(()); 2]);
+    assert_eq!(call(&member, &pair("b=d/s:1", "c=d/t:1").0), Ok(()));
+}
+
+#[test]
+fn names_decide_if_both_have_one() {
+    let named = |ring, name: &str| start(ring, |profile| profile.cluster_name = Some(name.into()));
+    let (one, other) = (named("a=d/r:1 b=d/s:1", "x"), named("b=d/s:1 a=d/r:1", "y"));
+    assert_eq!([call(&one, &other), call(&other, &one)], [Err(MismatchKind::Cluster); 2]);
+    assert_eq!([is_excluded(&one, &[]), is_excluded(&other, &[])], [false, true]);
+    // The name is added node by node, and merges clusters that have different ids.
+    assert_eq!(call(&one, &plain("b=d/s:1 a=d/r:1")), Ok(()));
+    let foreign = restart(&pair("x=d/s:1", "y=d/r:1").0, "b=d/s:1 y=d/r:1");
+    assert_eq!(call(&one, &foreign), Err(MismatchKind::Cluster));
+    foreign.verifier.state().profile.cluster_name = Some("x".into());
+    assert_eq!(call(&one, &foreign), Ok(()));
+}
+
+#[test]
+fn the_minority_is_excluded_and_in_a_tie_the_later_node() {
+    let wrong = start("a=d/r:1 b=d/s:1 c=d/t:1", |profile| profile.hash = "md5".into());
+    let (first, second) = (plain("b=d/s:1 a=d/r:1 c=d/t:1"), plain("c=d/t:1 a=d/r:1 b=d/s:1"));
+    assert!(call(&wrong, &first).is_err() && call(&first, &wrong).is_err());
+    assert_eq!([is_excluded(&wrong, &[]), is_excluded(&first, &[])], [false, true]);
+    assert!(call(&wrong, &second).is_err());
+    assert_eq!([is_excluded(&wrong, &[]), is_excluded(&first, &["c"])], [true, false]);
+}
+
+#[test]
+fn a_node_at_an_unexpected_place_is_excluded_by_its_own_members_only() {
+    let (member, stranger) = (plain("a=d/r:1 b=d/s:1"), plain("x=d/r:1 b=d/s:1"));
+    let moved = plain("b=d/t:1 a=d/r:1");
+    assert_eq!([call(&moved, &member), call(&stranger, &moved)], [Ok(()), Err(MismatchKind::Place)]);
+    assert!(!is_excluded(&moved, &["a"]));
+    assert_eq!(call(&member, &moved), Err(MismatchKind::Place));
+    assert_eq!([is_excluded(&moved, &["a"]), is_excluded(&member, &[])], [true, false]);
+}
+
+#[test]
+fn a_message_is_parsed_with_unknown_fields_and_not_when_it_is_cut() {
+    let (process, _) = pair("a=d/r:1,5", "b=d/s:1");
+    let hello = process.verifier.hello(&process.topology);
+    let payload = hello.payload();
+    assert_eq!(Hello::parse(payload.replacen('{', "{\"later\":1,", 1).as_bytes()), Some(hello));
+    assert!((0..payload.len() - 1).all(|len| Hello::parse(&payload.as_bytes()[..len]).is_none()));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    /// Nodes meet in any order, and some lose their directories meanwhile. Then two rounds connect all.
+    #[test]
+    fn a_cluster_is_never_split_for_good(steps in prop::collection::vec((0..6_usize, 0..6_usize), 0..40)) {
+        let ring = |own: usize| (0..6).map(|n| format!("n{0}=d/r:{0}", (own + n) % 6)).collect::<Vec<_>>().join(" ");
+        let mut nodes: Vec<Process> = (0..6).map(|own| plain(&ring(own))).collect();
+        for (from, to) in steps {
+            match from == to {
+                true => nodes[from] = plain(&ring(from)),
+                false => _ = call(&nodes[from], &nodes[to]),
+            }
+        }
+        let pairs = || (0..6).flat_map(|from| (0..6).map(move |to| (from, to))).filter(|(from, to)| from != to);
+        pairs().for_each(|(from, to)| _ = call(&nodes[from], &nodes[to]));
+        prop_assert!(pairs().all(|(from, to)| call(&nodes[from], &nodes[to]).is_ok()));
+    }
+}

@@ -1,0 +1,107 @@
+//! Decides whether two nodes may use a link, from their two messages alone.
+//!
+//! If both have a `cluster_name`, the names decide. If neither has a name or a directory, the cluster is not compared.
+//! Otherwise the two are of one cluster in these cases:
+//!
+//! | case | evidence |
+//! |---|---|
+//! | they have met before, directly or through others | an id in common |
+//! | the caller is new, or has lost its directory | it has met no node, so it trusts its seeds |
+//! | two groups of a new cluster meet, or the callee joins | the caller's cluster has never had that place or address |
+//! | the callee has lost its directory | it has the expected place, and knows only members of the caller's cluster |
+//!
+//! A node of another cluster at the address of a member fits none of them: the caller's cluster has had a member
+//! there, and the callee knows other nodes.
+
+use std::fmt;
+
+use dynomite_base::log::shown;
+
+use super::hello::{Expectation, Hello, NodeProfile, PlaceCheck};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MismatchKind {
+    Cluster,
+    /// `hash`, `hash_tag` or `data_store`.
+    Option,
+    Place,
+}
+
+/// Why a link is refused. The text is the same at both ends.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Mismatch {
+    pub kind: MismatchKind,
+    text: String,
+}
+
+impl Mismatch {
+    pub(super) fn invalid(sender: &str) -> Mismatch {
+        Mismatch { kind: MismatchKind::Cluster, text: format!("{sender} has sent an invalid handshake") }
+    }
+}
+
+impl fmt::Display for Mismatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl std::error::Error for Mismatch {}
+
+pub(super) fn judge(caller: &Hello, expects: &Expectation, callee: &Hello) -> Result<(), Mismatch> {
+    let (from, to) = (shown(&caller.profile.address), shown(&expects.address));
+    let refuse = |kind, text| Err(Mismatch { kind, text });
+    let differs = |kind, option: &str, ours: &str, theirs: &str| match ours == theirs {
+        true => Ok(()),
+        false => refuse(kind, format!("{option} is '{}' at {from} and '{}' at {to}", shown(ours), shown(theirs))),
+    };
+    let (ours, theirs) = (&caller.profile, &callee.profile);
+    let is_one_cluster = match (&ours.cluster_name, &theirs.cluster_name) {
+        (Some(ours), Some(theirs)) => differs(MismatchKind::Cluster, "cluster_name", ours, theirs).map(|()| true)?,
+        _ => !has_identity(ours) && !has_identity(theirs) || is_one_cluster(caller, expects, callee),
+    };
+    if !is_one_cluster && !callee.cluster_id.is_new() {
+        let text = format!("{from} and {to} belong to different clusters");
+        return refuse(MismatchKind::Cluster, text);
+    }
+    differs(MismatchKind::Option, "data_store", &ours.data_store, &theirs.data_store)?;
+    differs(MismatchKind::Option, "hash", &ours.hash, &theirs.hash)?;
+    differs(MismatchKind::Option, "hash_tag", &ours.hash_tag, &theirs.hash_tag)?;
+    let has_place = match expects.check {
+        PlaceCheck::None => true,
+        PlaceCheck::Rack => callee.place.is_in_rack_of(&expects.place),
+        PlaceCheck::Tokens => callee.place == expects.place,
+    };
+    if !has_place {
+        let text = format!("{to} has {}, but {from} expects {} there", callee.place, expects.place);
+        return refuse(MismatchKind::Place, text);
+    }
+    if !is_one_cluster {
+        let text = format!("{to} is new and may belong to another cluster than {from}: it has reached no seed yet");
+        return refuse(MismatchKind::Cluster, text);
+    }
+    Ok(())
+}
+
+fn has_identity(profile: &NodeProfile) -> bool {
+    profile.has_directory || profile.cluster_name.is_some()
+}
+
+fn is_one_cluster(caller: &Hello, expects: &Expectation, callee: &Hello) -> bool {
+    let known = &caller.cluster_id;
+    let is_first_contact = || {
+        callee.place.is_in_rack_of(&expects.place)
+            && !known.has_place(&expects.place)
+            && !known.has_place(&callee.place)
+            && !known.has_address(&expects.address)
+    };
+    let knows_only_members = || match callee.members.is_empty() {
+        // The first node of a cluster needs no seeds, and waits until it is called.
+        true => callee.cluster_id.is_new() && !callee.profile.has_seed_provider,
+        false => known.has_all(&callee.members),
+    };
+    known.shares_id(&callee.cluster_id)
+        || known.is_new()
+        || is_first_contact()
+        || callee.place == expects.place && knows_only_members()
+}

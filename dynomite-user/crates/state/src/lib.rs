@@ -1,0 +1,98 @@
+//! The state that the threads of a node share. It has no sockets, no clock and no thread of its own.
+//!
+//! `Control` has one field for each concern. A component that needs one concern gets that field alone. A part that changes
+//! reports it through `Changes`. The request path (`dynomite-proxy`) and replication (`dynomite-replication`) do not know
+//! each other, and meet in `ReplicationState`.
+
+pub mod access;
+mod changes;
+pub mod clients;
+pub mod clocks;
+mod cluster_view;
+pub mod console;
+mod contention;
+mod datastore_health;
+pub mod fence;
+pub mod generations;
+pub mod hints;
+pub mod hot_cache;
+pub mod identity;
+pub mod inbox;
+pub mod jobs;
+mod lack;
+pub mod lagging_writes;
+mod lifecycle;
+mod members;
+mod peer_filter;
+pub mod peer_status;
+mod peer_switches;
+pub mod predecessors;
+pub mod rate_limited_log;
+mod reads;
+mod replication;
+mod requests;
+pub mod scripts;
+pub mod settings;
+mod switches;
+pub mod transfer;
+mod users;
+pub mod write_pause;
+
+use std::sync::Arc;
+
+use dynomite_ring::{ConsistencyLevel, NodeState};
+
+pub use changes::{Change, Changes};
+pub use clients::Clients;
+pub use cluster_view::{ClusterView, DatacenterView, NodeView, RackView};
+pub use datastore_health::{DatastoreFault, DatastoreHealth, MissingCommands};
+pub use lack::MissingData;
+pub use lifecycle::Lifecycle;
+pub use members::MemberState;
+pub use replication::ReplicationState;
+pub use requests::RequestTables;
+pub use switches::{PeerVerb, Switches, TIMEOUT_FACTOR_MAX};
+pub use users::Accounts;
+
+/// All shared state of a process.
+pub struct Control {
+    pub changes: Changes,
+    pub node: Arc<Lifecycle>,
+    pub switches: Switches,
+    pub clients: Arc<Clients>,
+    pub accounts: Accounts,
+    pub members: MemberState,
+    pub requests: RequestTables,
+    pub fence: Arc<fence::Fence>,
+    pub datastore: Arc<DatastoreHealth>,
+    pub replication: Arc<ReplicationState>,
+    pub console: console::ConsoleSlot,
+}
+
+impl Control {
+    pub fn new(read: ConsistencyLevel, write: ConsistencyLevel, read_repairs: bool, state: NodeState) -> Control {
+        let changes = Changes::default();
+        let node = Arc::new(Lifecycle::new(changes.clone(), state));
+        let clients = Arc::new(Clients::new(changes.clone()));
+        let fence = Arc::new(fence::Fence::new(changes.clone()));
+        let datastore = Arc::new(DatastoreHealth::new(changes.clone()));
+        Control {
+            switches: Switches::new(changes.clone(), read, write, read_repairs),
+            accounts: Accounts::new(changes.clone(), clients.clone()),
+            members: MemberState::default(),
+            requests: RequestTables::default(),
+            replication: Arc::new(ReplicationState::new(
+                changes.clone(),
+                node.clone(),
+                fence.clone(),
+                datastore.clone(),
+            )),
+            console: console::ConsoleSlot::default(),
+            changes,
+            node,
+            clients,
+            fence,
+            datastore,
+        }
+    }
+}

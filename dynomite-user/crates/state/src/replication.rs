@@ -1,0 +1,113 @@
+//! The state through which the workers and the replication threads meet. The `replication` crate gets no other part of
+//! `Control`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::time::Duration;
+
+use dynomite_base::moment::Moment;
+use dynomite_ring::{NodeState, Place};
+
+use crate::datastore_health::DatastoreHealth;
+use crate::fence::Fence;
+use crate::hints::Hints;
+use crate::hints::derived::DerivedKeys;
+use crate::hints::failed_keys::FailedKeys;
+use crate::jobs::Jobs;
+use crate::reads::Reads;
+use crate::write_pause::{PauseScope, PauseStatus, PauseStep, WritePause};
+use crate::{Change, Changes, Lifecycle};
+
+pub struct ReplicationState {
+    pub changes: Changes,
+    pub node: Arc<Lifecycle>,
+    pub fence: Arc<Fence>,
+    pub datastore: Arc<DatastoreHealth>,
+    pub jobs: Jobs,
+    /// Keys of which other replicas have missed writes.
+    pub hints: Hints,
+    pub derived_keys: DerivedKeys,
+    pub failed_keys: FailedKeys,
+    pub reads: Reads,
+    pub write_pause: WritePause,
+    /// The bits of `MissingData`.
+    pub(crate) lacks: AtomicU8,
+    pub(crate) has_exact_hints: AtomicBool,
+    pub(crate) is_confirmed: AtomicBool,
+    /// How often the datastore's data were replaced by those of a replica.
+    fills: AtomicU64,
+}
+
+impl ReplicationState {
+    pub(crate) fn new(
+        changes: Changes,
+        node: Arc<Lifecycle>,
+        fence: Arc<Fence>,
+        datastore: Arc<DatastoreHealth>,
+    ) -> Self {
+        ReplicationState {
+            changes,
+            node,
+            fence,
+            datastore,
+            jobs: Jobs::default(),
+            hints: Hints::default(),
+            derived_keys: DerivedKeys::default(),
+            failed_keys: FailedKeys::default(),
+            reads: Reads::default(),
+            write_pause: WritePause::default(),
+            lacks: AtomicU8::new(0),
+            has_exact_hints: AtomicBool::new(false),
+            is_confirmed: AtomicBool::new(false),
+            fills: AtomicU64::new(0),
+        }
+    }
+
+    /// Another node wants these writes to be paused. Returns how far that is.
+    pub fn pause_writes(
+        &self,
+        id: u64,
+        place: &Place,
+        scope: &PauseScope,
+        limit: Duration,
+        step: PauseStep,
+        now: Moment,
+    ) -> PauseStatus {
+        let (status, is_changed) = self.write_pause.ask_for(id, place, scope, limit, step, now);
+        if is_changed {
+            self.changes.notify(&Change::WritePause);
+        }
+        if self.write_pause.awaited().is_some() {
+            self.changes.notify(&Change::Learn(place.clone()));
+        }
+        self.node.predecessors.pause_writes(id, place, scope, limit, step, status)
+    }
+
+    /// Sets the state that an operator asks for. With NORMAL the node also serves with the members that it knows so far.
+    pub fn order_state(&self, state: NodeState) {
+        if state == NodeState::Normal && !self.fence.knows_ring() {
+            self.fence.change(|fence| fence.unknown_since = None);
+        }
+        self.node.set_state(state);
+    }
+
+    /// The topology by which it owns them is in use.
+    pub fn fetch_gained(&self) {
+        self.changes.notify(&Change::Gained);
+    }
+
+    /// Another node has hints for this one.
+    pub fn offer_hints(&self) {
+        self.changes.notify(&Change::Hints);
+    }
+
+    /// The datastore has the data of a replica now. Writes that wait since before are among them.
+    pub fn count_fill(&self) {
+        self.lacks.store(0, Ordering::Relaxed);
+        self.fills.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn fills(&self) -> u64 {
+        self.fills.load(Ordering::Relaxed)
+    }
+}

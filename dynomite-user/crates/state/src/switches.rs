@@ -1,0 +1,180 @@
+//! The settings that an operator can change at run time. Workers read them relaxed, because the very next request need not
+//! see a change.
+
+use std::str::FromStr;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+
+use dynomite_base::lock;
+use dynomite_ring::ConsistencyLevel;
+
+use crate::peer_switches::PeerSwitches;
+use crate::settings::Setting;
+use crate::{Change, Changes};
+
+pub const TIMEOUT_FACTOR_MAX: u8 = 10;
+
+/// The action of `/peer/<verb>/<name>`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PeerVerb {
+    /// Send no requests to the peer until `Up`.
+    Down,
+    /// Ends `Down`. Connections that wait for a retry are made at once.
+    Up,
+    /// Close the connections to the peer and reconnect.
+    Reset,
+}
+
+impl FromStr for PeerVerb {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<PeerVerb, ()> {
+        match text {
+            "down" => Ok(PeerVerb::Down),
+            "up" => Ok(PeerVerb::Up),
+            "reset" => Ok(PeerVerb::Reset),
+            _ => Err(()),
+        }
+    }
+}
+
+pub struct Switches {
+    changes: Changes,
+    read_consistency: AtomicU8,
+    write_consistency: AtomicU8,
+    timeout_factor: AtomicU8,
+    read_repairs: AtomicBool,
+    peer_switches: Mutex<PeerSwitches>,
+    settings: Mutex<Vec<Setting>>,
+}
+
+impl Switches {
+    pub(crate) fn new(
+        changes: Changes,
+        read: ConsistencyLevel,
+        write: ConsistencyLevel,
+        read_repairs: bool,
+    ) -> Switches {
+        Switches {
+            changes,
+            read_consistency: AtomicU8::new(read as u8),
+            write_consistency: AtomicU8::new(write as u8),
+            timeout_factor: AtomicU8::new(1),
+            read_repairs: AtomicBool::new(read_repairs),
+            peer_switches: Mutex::default(),
+            settings: Mutex::default(),
+        }
+    }
+
+    /// The level for new connections.
+    pub fn read_consistency(&self) -> ConsistencyLevel {
+        level(&self.read_consistency)
+    }
+
+    pub fn write_consistency(&self) -> ConsistencyLevel {
+        level(&self.write_consistency)
+    }
+
+    pub fn set_read_consistency(&self, level: ConsistencyLevel) {
+        self.read_consistency.store(level as u8, Ordering::Relaxed);
+        self.changes.notify(&Change::Levels);
+    }
+
+    pub fn set_write_consistency(&self, level: ConsistencyLevel) {
+        self.write_consistency.store(level as u8, Ordering::Relaxed);
+        self.changes.notify(&Change::Levels);
+    }
+
+    /// Factor for all timeouts: 1 to 10.
+    pub fn timeout_factor(&self) -> u8 {
+        self.timeout_factor.load(Ordering::Relaxed)
+    }
+
+    pub fn set_timeout_factor(&self, factor: u64) {
+        let factor = factor.clamp(1, u64::from(TIMEOUT_FACTOR_MAX)) as u8;
+        self.timeout_factor.store(factor, Ordering::Relaxed);
+        self.changes.notify(&Change::Levels);
+    }
+
+    /// The switch for read repair. It also needs both levels above `DcOne`: see `repairs_reads`.
+    pub fn read_repairs(&self) -> bool {
+        self.read_repairs.load(Ordering::Relaxed)
+    }
+
+    pub fn set_read_repairs(&self, enabled: bool) {
+        self.read_repairs.store(enabled, Ordering::Relaxed);
+        self.changes.notify(&Change::Levels);
+    }
+
+    /// Returns true if requests are rewritten for read repair.
+    pub fn repairs_reads(&self) -> bool {
+        self.read_repairs()
+            && self.read_consistency() > ConsistencyLevel::DcOne
+            && self.write_consistency() > ConsistencyLevel::DcOne
+    }
+
+    pub fn command_peers(&self, verb: PeerVerb, name: Option<String>) {
+        lock(&self.peer_switches).note(verb, name.as_deref());
+        self.changes.notify(&Change::Peer { verb, name });
+    }
+
+    /// Returns the commands that disabled peers, as far as they are still in force. `None`: every peer.
+    pub fn peer_switches(&self) -> Vec<(PeerVerb, Option<String>)> {
+        lock(&self.peer_switches).in_force()
+    }
+
+    /// Returns every option with the value in use.
+    pub fn settings(&self) -> Vec<Setting> {
+        let mut settings = lock(&self.settings).clone();
+        let switches = [
+            ("read_consistency", self.read_consistency().name()),
+            ("write_consistency", self.write_consistency().name()),
+            ("read_repairs_enabled", if self.read_repairs() { "true" } else { "false" }),
+        ];
+        for (name, value) in switches {
+            if let Some(setting) = settings.iter_mut().find(|setting| setting.name == name)
+                && !setting.shown().eq_ignore_ascii_case(value)
+            {
+                setting.change(&value.to_ascii_lowercase());
+            }
+        }
+        settings
+    }
+
+    pub fn set_settings(&self, settings: Vec<Setting>) {
+        *lock(&self.settings) = settings;
+    }
+}
+
+fn level(cell: &AtomicU8) -> ConsistencyLevel {
+    let number = cell.load(Ordering::Relaxed);
+    ConsistencyLevel::ALL.into_iter().find(|level| *level as u8 == number).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn switches() -> Switches {
+        Switches::new(Changes::default(), ConsistencyLevel::DcOne, ConsistencyLevel::DcQuorum, true)
+    }
+
+    #[test]
+    fn repair_needs_the_switch_and_both_levels() {
+        let switches = switches();
+        assert!(!switches.repairs_reads());
+        switches.set_read_consistency(ConsistencyLevel::DcSafeQuorum);
+        assert!(switches.repairs_reads());
+        switches.set_read_repairs(false);
+        assert!(!switches.repairs_reads());
+    }
+
+    #[test]
+    fn the_timeout_factor_stays_between_one_and_ten() {
+        let switches = switches();
+        for (asked, got) in [(0, 1), (1, 1), (7, 7), (200, 10), (u64::MAX, 10)] {
+            switches.set_timeout_factor(asked);
+            assert_eq!(switches.timeout_factor(), got, "{asked}");
+        }
+    }
+}

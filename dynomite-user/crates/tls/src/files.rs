@@ -1,0 +1,333 @@
+//! Certificates and keys in PEM files, and values made from them that follow the files.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::{fmt, fs};
+
+use dynomite_base::{lock, text_file};
+use rustls::RootCertStore;
+use rustls::pki_types::pem::{self, PemObject as _};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+
+use super::{Watched, validity};
+
+/// The CA bundle of an operating system has about 200 KB.
+const PEM_BYTES_MAX: usize = 16 << 20;
+
+/// The paths of PEM files.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Files {
+    /// Our certificate, and behind it those that lead to a certificate of the other end's `ca`.
+    pub certificate: Option<PathBuf>,
+    pub key: Option<PathBuf>,
+    /// The certificates by which that of the other end must be signed.
+    pub ca: Option<PathBuf>,
+}
+
+/// Our certificate with its key. `Debug` shows neither.
+pub struct Identity {
+    pub chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+}
+
+impl Identity {
+    pub fn key(&self) -> PrivateKeyDer<'static> {
+        self.key.clone_key()
+    }
+}
+
+/// The content of `Files`.
+pub struct LoadedFiles {
+    /// `None`: no certificate is configured.
+    pub identity: Option<Identity>,
+    pub roots: Option<Arc<RootCertStore>>,
+}
+
+impl Files {
+    /// Returns true if no file is configured.
+    pub fn are_absent(&self) -> bool {
+        *self == Files::default()
+    }
+
+    pub fn are_complete(&self) -> bool {
+        self.certificate.is_some() && self.key.is_some() && self.ca.is_some()
+    }
+
+    /// Reads all files. Errors name the file and never contain any of it.
+    pub fn load(&self) -> Result<LoadedFiles, String> {
+        if !cfg!(feature = "tls") {
+            return Err("this program was built without the feature tls".to_owned());
+        }
+        let identity = match (&self.certificate, &self.key) {
+            (Some(certificate), Some(key)) => {
+                Some(Identity { chain: certificates(certificate)?, key: private_key(key)? })
+            }
+            (None, None) => None,
+            (Some(_), None) => return Err("there is a certificate, but no key".to_owned()),
+            (None, Some(_)) => return Err("there is a key, but no certificate".to_owned()),
+        };
+        let roots = match &self.ca {
+            Some(path) => Some(Arc::new(roots(path)?)),
+            None => None,
+        };
+        Ok(LoadedFiles { identity, roots })
+    }
+
+    /// Returns what changes when a file is replaced or written.
+    fn stamps(&self) -> [Option<TlsFileStamp>; 3] {
+        [&self.certificate, &self.key, &self.ca].map(|path| {
+            let found = fs::metadata(path.as_ref()?).ok()?;
+            Some((found.ino(), found.size(), found.mtime(), found.mtime_nsec()))
+        })
+    }
+}
+
+/// Inode, size, and time of the last change.
+type TlsFileStamp = (u64, u64, i64, i64);
+
+/// Returns the text of a PEM file with every `-----BEGIN` at the start of a line. The parser would silently skip a block that
+/// is indented, or that follows a file without a final line end.
+pub(super) fn pem_text(path: &Path) -> Result<String, String> {
+    let text = text_file::read_lossy(path, PEM_BYTES_MAX).map_err(|why| format!("{} {why}", path.display()))?;
+    let text = text.replace("----------BEGIN ", "-----\n-----BEGIN ");
+    Ok(text.lines().map(str::trim).filter(|line| !line.is_empty()).flat_map(|line| [line, "\n"]).collect())
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem_text(path)?.as_bytes()).collect();
+    let certificates = read.map_err(|_| not_pem(path))?;
+    if certificates.is_empty() {
+        return Err(format!("{} has no certificate in PEM format", path.display()));
+    }
+    Ok(certificates)
+}
+
+fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
+    PrivateKeyDer::from_pem_slice(pem_text(path)?.as_bytes()).map_err(|error| match error {
+        pem::Error::NoItemsFound => format!("{} has no private key in PEM format without a password", path.display()),
+        _ => not_pem(path),
+    })
+}
+
+fn roots(path: &Path) -> Result<RootCertStore, String> {
+    let mut roots = RootCertStore::empty();
+    let (_, ignored) = roots.add_parsable_certificates(certificates(path)?);
+    // A bundle of the operating system may contain certificates of unusual form. Our own must be valid.
+    match roots.is_empty() {
+        true => Err(format!("{}: none of its {ignored} certificates is valid", path.display())),
+        false => Ok(roots),
+    }
+}
+
+/// The errors of the PEM reader contain lines of the file, which may be those of a key.
+fn not_pem(path: &Path) -> String {
+    format!("{} is not a valid PEM file", path.display())
+}
+
+/// The settings of new connections, with the certificate that they show.
+pub trait PresentedConfig {
+    fn chain(&self) -> &[CertificateDer<'static>];
+
+    /// Returns why others will refuse the certificate.
+    fn refusal(&self) -> Option<String> {
+        validity::fault(self.chain(), UnixTime::now())
+    }
+}
+
+/// Settings of a TLS library.
+pub struct TlsConfig<T> {
+    pub config: Arc<T>,
+    pub chain: Vec<CertificateDer<'static>>,
+}
+
+impl<T> PresentedConfig for TlsConfig<T> {
+    fn chain(&self) -> &[CertificateDer<'static>] {
+        &self.chain
+    }
+}
+
+type BuildFromFiles<T> = dyn Fn(&Files) -> Result<T, String> + Send + Sync;
+
+/// A value made from files. It is replaced when they change, and stays as it is while they are invalid, or have a
+/// certificate that others refuse.
+pub struct Reloadable<T> {
+    files: Files,
+    make: Box<BuildFromFiles<T>>,
+    current: Mutex<Arc<T>>,
+    state: Mutex<ReloadState>,
+}
+
+struct ReloadState {
+    /// The files from which the current value was made.
+    stamps: [Option<TlsFileStamp>; 3],
+    /// Why the newer files cannot be used, and whether this was reported.
+    fault: Option<(String, bool)>,
+}
+
+/// The result of a look at the files.
+#[derive(Debug, PartialEq, Eq)]
+pub enum FileChange {
+    None,
+    /// New connections use the new files.
+    Loaded,
+    /// The files have changed and cannot be used. Reported once for each reason.
+    Invalid(String),
+}
+
+impl<T: PresentedConfig> Reloadable<T> {
+    pub fn new(
+        files: Files,
+        make: impl Fn(&Files) -> Result<T, String> + Send + Sync + 'static,
+    ) -> Result<Reloadable<T>, String> {
+        // Before reading, so that a change while they are read is noticed.
+        let stamps = files.stamps();
+        let current = Mutex::new(Arc::new(make(&files)?));
+        Ok(Reloadable { files, make: Box::new(make), current, state: Mutex::new(ReloadState { stamps, fault: None }) })
+    }
+
+    pub fn get(&self) -> Arc<T> {
+        lock(&self.current).clone()
+    }
+}
+
+impl<T: PresentedConfig + Send + Sync> Watched for Reloadable<T> {
+    fn refusal(&self) -> Option<String> {
+        self.get().refusal()
+    }
+
+    fn reminder(&self) -> Option<String> {
+        validity::reminder(self.get().chain(), UnixTime::now())
+    }
+
+    fn refresh(&self) -> FileChange {
+        let mut state = lock(&self.state);
+        let stamps = self.files.stamps();
+        if stamps == state.stamps {
+            // Earlier problems with the files are solved.
+            state.fault = None;
+            return FileChange::None;
+        }
+        let usable = |made: T| match made.refusal() {
+            // The present one is better, unless it is refused, too.
+            Some(doubt) if self.get().refusal().is_none() => Err(doubt),
+            _ => Ok(made),
+        };
+        match (self.make)(&self.files).and_then(usable) {
+            Ok(made) => {
+                *lock(&self.current) = Arc::new(made);
+                *state = ReloadState { stamps, fault: None };
+                FileChange::Loaded
+            }
+            // Certificate and key are replaced one after the other, so a fault is reported when it is seen twice.
+            Err(fault) => match &mut state.fault {
+                Some((known, is_reported)) if *known == fault => match std::mem::replace(is_reported, true) {
+                    true => FileChange::None,
+                    false => FileChange::Invalid(fault),
+                },
+                known => {
+                    *known = Some((fault, false));
+                    FileChange::None
+                }
+            },
+        }
+    }
+}
+
+impl<T> fmt::Debug for Reloadable<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.files.fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Authority, Issued};
+
+    fn write(files: &Files, issued: &Issued) {
+        fs::write(files.certificate.as_ref().expect("set"), &issued.certificate).expect("written");
+        fs::write(files.key.as_ref().expect("set"), &issued.key).expect("written");
+    }
+
+    fn files(directory: &Path) -> Files {
+        let path = |name: &str| Some(directory.join(name));
+        Files { certificate: path("node.crt"), key: path("node.key"), ca: path("ca.crt") }
+    }
+
+    #[test]
+    fn errors_name_the_file_and_show_nothing_of_it() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (files, authority) = (files(directory.path()), Authority::create());
+        let fault = || files.load().map(drop).expect_err("invalid");
+        assert!(fault().contains("node.crt cannot be read: No such file"), "{}", fault());
+        let issued = authority.issue(&["127.0.0.1"]);
+        write(&files, &issued);
+        assert!(fault().contains("ca.crt cannot be read"), "{}", fault());
+        let ca = files.ca.as_ref().expect("set");
+        fs::write(ca, "nothing").expect("written");
+        assert!(fault().contains("ca.crt has no certificate"), "{}", fault());
+        fs::write(ca, &authority.certificate).expect("written");
+        assert!(files.load().is_ok_and(|loaded| loaded.identity.is_some() && loaded.roots.is_some()));
+        // Without its last line.
+        let cut = issued.key.trim_end().rsplit_once('\n').expect("several lines").0;
+        fs::write(files.key.as_ref().expect("set"), cut).expect("written");
+        let secret = issued.key.lines().nth(1).expect("several lines");
+        assert!(fault().contains("node.key") && !fault().contains(secret), "{}", fault());
+        let no_key = Files { key: None, ..files.clone() };
+        assert_eq!(no_key.load().map(drop), Err("there is a certificate, but no key".to_owned()));
+    }
+
+    #[test]
+    fn no_certificate_of_a_bundle_is_skipped() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let [one, two] = [(); 2].map(|()| Authority::create().certificate);
+        let utf16 = format!("\u{feff}{one}{two}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [
+            format!("\u{feff}{one}\u{feff}{two}").replace('\n', "\r\n").into_bytes(),
+            format!("{}{two}", one.trim_end()).into_bytes(),
+            format!("  {}{two}", one.replace('\n', " \n  ")).into_bytes(),
+            [b"# Z\xfcrich\n", one.as_bytes(), two.as_bytes()].concat(),
+            utf16,
+        ] {
+            fs::write(file.path(), &bytes).expect("written");
+            assert_eq!(roots(file.path()).map(|roots| roots.len()), Ok(2), "{}", bytes.escape_ascii());
+        }
+        assert_eq!(pem_text(Path::new("/dev/zero")), Err(format!("/dev/zero is longer than {PEM_BYTES_MAX} bytes")));
+    }
+
+    #[test]
+    fn new_files_are_used_once_they_are_valid() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (files, authority) = (files(directory.path()), Authority::create());
+        fs::write(files.ca.as_ref().expect("set"), &authority.certificate).expect("written");
+        write(&files, &authority.issue(&["127.0.0.1"]));
+        let settings = |files: &Files| {
+            let chain = files.load()?.identity.ok_or("none")?.chain;
+            Ok(TlsConfig { config: Arc::new(()), chain })
+        };
+        let followed = Reloadable::new(files.clone(), settings).expect("valid");
+        assert_eq!(followed.refresh(), FileChange::None);
+        let before = followed.get().chain.clone();
+
+        let certificate = files.certificate.as_ref().expect("set");
+        fs::remove_file(certificate).expect("removed");
+        assert_eq!(followed.refresh(), FileChange::None, "it may be about to be replaced");
+        assert!(matches!(followed.refresh(), FileChange::Invalid(fault) if fault.contains("node.crt")));
+        assert_eq!(followed.refresh(), FileChange::None, "once is enough");
+        assert_eq!(followed.get().chain, before);
+
+        write(&files, &authority.issue_until(&["127.0.0.3"], 2020));
+        assert_eq!(followed.refresh(), FileChange::None);
+        assert_eq!(
+            followed.refresh(),
+            FileChange::Invalid("the certificate has expired on 2020-01-01".to_owned()),
+            "the earlier one is still valid"
+        );
+        assert_eq!(followed.get().chain, before);
+
+        write(&files, &authority.issue(&["127.0.0.2"]));
+        assert_eq!((followed.refresh(), followed.refresh()), (FileChange::Loaded, FileChange::None));
+        assert_ne!(followed.get().chain, before);
+    }
+}
