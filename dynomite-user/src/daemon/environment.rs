@@ -11,8 +11,9 @@ use dynomite_common::token::Token;
 use dynomite_replication::conversation::Conversation;
 use dynomite_replication::environment::{Environment, HealingSettings};
 use dynomite_ring::topology::Node;
-use dynomite_ring::{NodeState, PeerId, Topology};
+use dynomite_ring::{NodeState, PeerId, Place, Topology};
 use dynomite_state::ReplicationState;
+use dynomite_state::calls::HintsCall;
 use dynomite_state::peer_status::PeerView;
 
 use super::cluster::Cluster;
@@ -25,7 +26,8 @@ const CALLS_MAX: usize = 64;
 
 /// Asks a node a harmless question about hints. Release 091a0e6 does not know the command. `None`: the node did not answer.
 fn knows_hints(node: &mut Conversation) -> Option<bool> {
-    node.send(&["DYNO_HINTS", "-", "-", "0", "confirmed"]).ok()?;
+    let nowhere = Place { datacenter: "-".to_owned(), rack: "-".to_owned(), token: Token(0) };
+    node.send_bytes(&HintsCall::Confirmed.encode(&nowhere)).ok()?;
     Some(!node.receive_frame().ok()?.starts_with(b"-ERR unknown command"))
 }
 

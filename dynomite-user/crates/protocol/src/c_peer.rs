@@ -7,6 +7,7 @@ use super::commands::{CPeer, Keys};
 use super::request::Request;
 use super::resp::encode;
 use super::resp::head::{ValueHead, number};
+use crate::commands::{Flags, ScriptUse};
 
 /// A key and its framing must fit into one buffer of the peer (16 KB by default).
 const KEY_BYTES_MAX: usize = 16_319;
@@ -35,11 +36,11 @@ pub enum Translation {
 /// Decides how a C peer can be sent this request.
 pub fn translation(request: &Request<'_>) -> Translation {
     if takes(request) {
-        match request.command.name {
-            "eval" => Translation::Enveloped,
+        match request.command.script {
+            ScriptUse::Text => Translation::Enveloped,
             // The type of a script's reply is not known before it has run, and the text of this script is not in the
             // request.
-            "evalsha" => Translation::Unsupported,
+            ScriptUse::Digest => Translation::Unsupported,
             _ => Translation::Verbatim,
         }
     } else if is_wrappable(request) {
@@ -54,7 +55,7 @@ pub fn translation(request: &Request<'_>) -> Translation {
 /// arrays.
 fn is_wrappable(request: &Request<'_>) -> bool {
     request.protocol == Protocol::Resp
-        && (request.command.fast || request.command.fast_alone || request.command.name == "restore")
+        && (request.command.fast || request.command.fast_alone)
         && request.args <= SCRIPT_ARGS_MAX
         && request.key.is_some()
         && request.keys().all(fits)
@@ -123,9 +124,7 @@ pub fn fits(key: &[u8]) -> bool {
 /// Returns true if a C peer recognizes the request as a write and replicates it within its datacenter. If not, the
 /// owner in every rack must be asked directly.
 pub fn replicates(request: &Request<'_>) -> bool {
-    const TAKEN_FOR_READS: [&str; 6] =
-        ["sunionstore", "zinterstore", "zunionstore", "sort store", "georadius store", "georadiusbymember store"];
-    !TAKEN_FOR_READS.contains(&request.command.name)
+    !request.command.has(Flags::READ_FOR_C)
 }
 
 /// Returns true if the reply is an array of arrays. A C peer understands only one nested array, in the last position.

@@ -1,10 +1,13 @@
 //! The row type of the command tables. Parser, router, merge, RESP3, stats, help and docs all read the row.
 //! The rows are in `resp/commands.rs` and `memcache/commands.rs`.
 
+mod columns;
+
 use dynomite_base::stats::Stat;
 
 use super::resp::commands::CONTAINERS;
 use super::resp::resp3::Shape;
+pub use columns::{Flags, Handler, Leader, PeerCall, PopFrom, Replay, ScriptUse, Ttl};
 
 /// One command: its name, the positions of its keys, which nodes answer it, and how the replies of several owners are
 /// combined. Rows are written with `read`, `write` and the setters, so that a row mentions only what differs from the
@@ -33,6 +36,10 @@ pub struct Command {
     /// A write of one key whose reply is a single element. The kernel may serve it if this node holds the only replica.
     pub fast_alone: bool,
     pub leader: Leader,
+    pub ttl: Ttl,
+    pub script: ScriptUse,
+    pub handler: Handler,
+    pub flags: Flags,
     /// The command ends another request (SCRIPT KILL), so it must not wait behind that one on a datastore connection.
     pub urgent: bool,
     /// The `redis_req_*` counter of the command.
@@ -60,6 +67,10 @@ impl Command {
             fast: false,
             fast_alone: false,
             leader: Leader::Needless,
+            ttl: Ttl::None,
+            script: ScriptUse::None,
+            handler: Handler::Session,
+            flags: Flags::empty(),
             urgent: false,
             tally: CommandFamily::Other,
         }
@@ -85,8 +96,24 @@ impl Command {
         Command { shape, ..self }
     }
 
-    pub const fn led(self) -> Command {
-        Command { leader: Leader::Executes, ..self }
+    pub const fn led(self, replay: Replay) -> Command {
+        Command { leader: Leader::Executes(replay), ..self }
+    }
+
+    pub const fn ttl(self, ttl: Ttl) -> Command {
+        Command { ttl, ..self }
+    }
+
+    pub const fn script(self, script: ScriptUse) -> Command {
+        Command { script, ..self }
+    }
+
+    pub const fn handler(self, handler: Handler) -> Command {
+        Command { handler, ..self }
+    }
+
+    pub const fn with(self, flags: Flags) -> Command {
+        Command { flags: self.flags.union(flags), ..self }
     }
 
     pub const fn answered_by_leader(self) -> Command {
@@ -116,8 +143,25 @@ impl Command {
 
     /// Returns true if the datastore runs a script of the client.
     pub fn runs_script(&self) -> bool {
-        matches!(self.keys, Keys::Counted { count: 2 })
-            && matches!(self.name, "eval" | "eval_ro" | "evalsha" | "evalsha_ro" | "fcall" | "fcall_ro")
+        matches!(self.script, ScriptUse::Text | ScriptUse::Digest | ScriptUse::Function)
+    }
+
+    /// Returns true for the form of this use that may write, such as EVAL and not EVAL_RO.
+    pub fn writes_by(&self, script: ScriptUse) -> bool {
+        self.script == script && self.kind == Kind::Write
+    }
+
+    pub fn has(&self, flags: Flags) -> bool {
+        self.flags.contains(flags)
+    }
+
+    pub fn replay(&self) -> Option<Replay> {
+        if let Leader::Executes(replay) = self.leader { Some(replay) } else { None }
+    }
+
+    /// Returns true for a whole transaction that one node sends to another.
+    pub fn is_transaction(&self) -> bool {
+        matches!(self.leader, Leader::Executes(Replay::Transaction))
     }
 
     /// Returns the name as Redis spells it in errors and in COMMAND, for example `client|id`. The name of an option that
@@ -233,19 +277,6 @@ pub enum Topic {
     Channel,
     Pattern,
     ShardChannel,
-}
-
-/// Whether one replica of the key, the leader, decides a command, because replicas get the writes of different nodes in
-/// different orders: see `coordinator::dispatch::leader`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Leader {
-    Needless,
-    /// Every replica executes the command with the same effect, but the reply depends on what was there before (`incr`). At quorum
-    /// levels the client gets the leader's.
-    Answers,
-    /// The effect depends on what is there (`lpop`). The leader executes the command, and the others get one with the same effect:
-    /// see `resp::replay`.
-    Executes,
 }
 
 /// The largest cluster in which the command works correctly.

@@ -33,5 +33,8 @@ pub fn commands(protocol: Protocol) -> impl Iterator<Item = &'static commands::C
 pub fn kernel_commands(protocol: Protocol) -> impl Iterator<Item = (u32, &'static commands::Command)> {
     // The kernel checks no user, so it serves only those that may send all of these. RESTORE would keep out users without
     // the category @dangerous, which are common.
-    (0..).zip(commands(protocol).filter(|command| (command.fast || command.fast_alone) && command.name != "restore"))
+    (0..).zip(
+        commands(protocol)
+            .filter(|command| (command.fast || command.fast_alone) && !command.has(commands::Flags::DANGEROUS)),
+    )
 }

@@ -101,7 +101,7 @@ impl Conversation {
     }
 
     /// The same for keys, which may be any bytes.
-    pub fn ask_bytes(&mut self, words: &[&[u8]]) -> io::Result<String> {
+    pub fn ask_bytes(&mut self, words: &[impl AsRef<[u8]>]) -> io::Result<String> {
         self.send_bytes(words)?;
         self.receive()
     }
@@ -113,21 +113,25 @@ impl Conversation {
 
     /// Returns the next cursor and some keys.
     pub fn scan(&mut self, cursor: &[u8], count: &str) -> io::Result<(Vec<u8>, Vec<Vec<u8>>)> {
-        self.send_bytes(&[b"SCAN", cursor, b"COUNT", count.as_bytes()])?;
+        self.send_bytes(&[&b"SCAN"[..], cursor, b"COUNT", count.as_bytes()])?;
         self.receive_as(|frame| if frame.starts_with(b"*") { scanned(frame) } else { Err(refusal(frame)) })
     }
 
     pub fn send(&mut self, words: &[&str]) -> io::Result<()> {
-        self.send_bytes(&words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>())
+        self.send_bytes(words)
     }
 
-    pub fn send_bytes(&mut self, words: &[&[u8]]) -> io::Result<()> {
-        self.queue(words);
+    pub fn send_bytes(&mut self, words: &[impl AsRef<[u8]>]) -> io::Result<()> {
+        self.queue_words(words);
         self.send_queued().map(drop)
     }
 
     /// Encodes a command, which is sent together with the next ones.
     pub fn queue(&mut self, words: &[&[u8]]) {
+        self.queue_words(words);
+    }
+
+    fn queue_words(&mut self, words: &[impl AsRef<[u8]>]) {
         let mut request = std::mem::take(&mut self.request);
         encode::command(words, &mut request);
         self.queue_frame(&request, Expect::Resp);
@@ -181,7 +185,7 @@ impl Conversation {
     }
 
     /// Returns the elements of an array of strings.
-    pub fn ask_list(&mut self, words: &[&[u8]]) -> io::Result<Vec<Vec<u8>>> {
+    pub fn ask_list(&mut self, words: &[impl AsRef<[u8]>]) -> io::Result<Vec<Vec<u8>>> {
         self.send_bytes(words)?;
         self.receive_list()
     }

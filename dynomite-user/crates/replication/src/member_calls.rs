@@ -7,8 +7,9 @@ use std::time::Duration;
 use dynomite_protocol::keys::Key;
 use dynomite_ring::topology::Node;
 use dynomite_ring::{PeerId, Place};
+use dynomite_state::calls::{HintsCall, PauseCall};
 use dynomite_state::hints::Backlog;
-use dynomite_state::write_pause::{PAUSE_MAX, PauseScope, PauseStatus, PauseStep};
+use dynomite_state::write_pause::{PAUSE_MAX, PauseStatus, PauseStep};
 
 use super::environment::Environment;
 use crate::conversation::Conversation;
@@ -56,7 +57,7 @@ pub fn node_of(members: &mut [CalledMember], peer: PeerId) -> Result<&mut Conver
 /// anything but to cancel a pause.
 pub fn ask_all<T>(
     members: &mut [CalledMember],
-    words: &[&[u8]],
+    words: &[impl AsRef<[u8]>],
     receive: fn(&mut Conversation) -> io::Result<T>,
 ) -> Result<Vec<T>, String> {
     for CalledMember { name, node, .. } in &mut *members {
@@ -68,28 +69,16 @@ pub fn ask_all<T>(
         .collect()
 }
 
-/// Returns the first words of a question about the hints for the node at this place. `token`: that of the place, as text.
-pub fn hints_question<'w>(place: &'w Place, token: &'w str, what: &'w str) -> Vec<&'w [u8]> {
-    ["DYNO_HINTS", &place.datacenter, &place.rack, token, what].map(str::as_bytes).to_vec()
-}
-
 /// Sends all members a statement or a question about the node at this place, and returns their answers.
-pub fn tell(members: &mut [CalledMember], place: &Place, what: &str) -> Result<Vec<String>, String> {
-    ask_all(members, &hints_question(place, &place.token.0.to_string(), what), Conversation::receive)
+pub fn tell(members: &mut [CalledMember], place: &Place, call: &HintsCall<'_>) -> Result<Vec<String>, String> {
+    ask_all(members, &call.encode(place), Conversation::receive)
 }
 
 /// Returns what each member knows of a replica that has missed writes: how far it is behind, and at most `max` of the keys.
 pub fn list_hints(members: &mut [CalledMember], place: &Place, max: usize) -> Result<Vec<(Backlog, Vec<Key>)>, String> {
-    let (token, count) = (place.token.0.to_string(), max.to_string());
-    let mut words = hints_question(place, &token, "list");
-    words.push(count.as_bytes());
-    let replies = ask_all(members, &words, Conversation::receive_list)?;
-    let parse = |(member, mut listed): (&CalledMember, Vec<Vec<u8>>)| {
-        let keys = listed.split_off(Backlog::NUMBERS.min(listed.len()));
-        let numbers: Vec<u64> =
-            listed.iter().filter_map(|number| std::str::from_utf8(number).ok()?.parse().ok()).collect();
-        let numbers = numbers.try_into().map_err(|_| format!("{} sent an invalid reply about hints", member.name))?;
-        Ok((Backlog::of_numbers(numbers), keys.into_iter().map(Vec::into_boxed_slice).collect()))
+    let replies = ask_all(members, &HintsCall::List(max).encode(place), Conversation::receive_list)?;
+    let parse = |(member, reply): (&CalledMember, _)| {
+        HintsCall::parse_list(reply).ok_or_else(|| format!("{} sent an invalid reply about hints", member.name))
     };
     members.iter().zip(replies).map(parse).collect()
 }
@@ -98,7 +87,7 @@ pub fn list_hints(members: &mut [CalledMember], place: &Place, max: usize) -> Re
 /// itself, the hints stay.
 pub fn remove_hints(
     environment: &dyn Environment,
-    pause: &Pause,
+    pause: &PauseCall,
     source: &Place,
     members: &mut [CalledMember],
 ) -> Result<(), String> {
@@ -107,21 +96,8 @@ pub fn remove_hints(
     if !is_complete {
         return Ok(());
     }
-    let Pause { id, place, .. } = pause;
-    environment.shared().hints.remove_all(place);
-    let (token, id) = (place.token.0.to_string(), id.to_string());
-    let mut words = hints_question(place, &token, "remove_all");
-    words.push(id.as_bytes());
-    ask_all(members, &words, Conversation::receive).map(drop)
-}
-
-/// A pause of writes, for the node at this place.
-pub struct Pause {
-    /// Not 0.
-    pub id: u64,
-    pub place: Place,
-    pub scope: PauseScope,
-    pub limit: Duration,
+    environment.shared().hints.remove_all(&pause.place);
+    tell(members, &pause.place, &HintsCall::RemoveAll { pause: pause.id }).map(drop)
 }
 
 /// Returns the limit for a pause in which keys are copied, if a question to all members takes `round_trip`. Such a pause has about nine
@@ -139,7 +115,7 @@ pub fn round_pause(taken: Duration) -> Duration {
 /// gets past it, so they do not block each other at different members.
 pub fn begin_pause(
     environment: &dyn Environment,
-    pause: &Pause,
+    pause: &PauseCall,
     members: &mut [CalledMember],
 ) -> Result<PauseStatus, String> {
     let topology = environment.topology();
@@ -151,21 +127,12 @@ pub fn begin_pause(
             ask_member(pause, PauseStep::Wait, member)?;
             answer_of(member)
         }
-        None => {
-            let Pause { id, place, scope, limit } = pause;
-            Ok(environment.shared().pause_writes(*id, place, scope, *limit, PauseStep::Wait, environment.now()))
-        }
+        None => Ok(environment.shared().pause_writes(pause, PauseStep::Wait, environment.now())),
     }
 }
 
-fn ask_member(pause: &Pause, step: PauseStep, member: &mut CalledMember) -> Result<(), String> {
-    let Pause { id, place, scope, limit } = pause;
-    let (number, token, millis) = (id.to_string(), place.token.0.to_string(), limit.as_millis().to_string());
-    let words = ["DYNO_WRITE_PAUSE", &number, &place.datacenter, &place.rack, &token, &millis, step.name()];
-    let mut words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-    let scope = scope.bytes();
-    words.extend(scope.as_deref());
-    member.node.send_bytes(&words).map_err(|error| format!("{}: {error}", member.name))
+fn ask_member(pause: &PauseCall, step: PauseStep, member: &mut CalledMember) -> Result<(), String> {
+    member.node.send_bytes(&pause.encode(step)).map_err(|error| format!("{}: {error}", member.name))
 }
 
 fn answer_of(member: &mut CalledMember) -> Result<PauseStatus, String> {
@@ -176,14 +143,13 @@ fn answer_of(member: &mut CalledMember) -> Result<PauseStatus, String> {
 /// Returns the answers of all members, that of this node last.
 pub fn pause(
     environment: &dyn Environment,
-    pause: &Pause,
+    pause: &PauseCall,
     step: PauseStep,
     members: &mut [CalledMember],
 ) -> Result<Vec<PauseStatus>, String> {
     // A member that fails must not keep the others paused.
     let sent: Vec<_> = members.iter_mut().map(|member| ask_member(pause, step, member)).collect();
-    let Pause { id, place, scope, limit } = pause;
-    let own = environment.shared().pause_writes(*id, place, scope, *limit, step, environment.now());
+    let own = environment.shared().pause_writes(pause, step, environment.now());
     sent.into_iter().collect::<Result<(), String>>()?;
     members.iter_mut().map(answer_of).chain([Ok(own)]).collect()
 }

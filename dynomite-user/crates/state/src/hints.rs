@@ -125,19 +125,6 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// In the reply to `dyno_hints … list`, the keys follow these.
-    pub const NUMBERS: usize = 5;
-
-    pub fn numbers(&self) -> [u64; Backlog::NUMBERS] {
-        [self.keys as u64, self.bytes as u64, self.since, self.unknown_at, self.cause.map_or(0, |cause| cause as u64)]
-    }
-
-    pub fn of_numbers([keys, bytes, since, unknown_at, cause]: [u64; Backlog::NUMBERS]) -> Backlog {
-        let causes = [UnknownCause::LostHints, UnknownCause::LostData, UnknownCause::MissedWrites];
-        let cause = causes.into_iter().find(|known| *known as u64 == cause);
-        Backlog { keys: keys as usize, bytes: bytes as usize, since, unknown_at, cause }
-    }
-
     /// Returns true if the replica must get all keys that differ from another one.
     pub fn needs_rebuild(&self) -> bool {
         self.cause > Some(UnknownCause::LostHints)
@@ -568,9 +555,6 @@ impl HintTable {
         self.unsaved.write(place, HintRecord::Dropped { at: now, hashes: more.as_flattened() });
     }
 }
-
-/// Each entry in the reply to `behind` has so many words.
-pub const BEHIND_WORDS: usize = 4;
 
 #[cfg(test)]
 mod tests;

@@ -5,6 +5,7 @@
 //! each other, and meet in `ReplicationState`.
 
 pub mod access;
+pub mod calls;
 mod changes;
 pub mod clients;
 pub mod clocks;

@@ -47,7 +47,7 @@ pub struct PeerStatus {
     pub lookups: Condition,
     condition: Condition,
     pub links_up: AtomicU32,
-    /// It has closed its connections on purpose, because another process answers at its address. True until one is made, or cannot be.
+    /// `PeerPhase::Reconnecting` lasts until a connection is made, or cannot be.
     is_expected: AtomicBool,
     /// Its last link was lost since `take_return`.
     was_lost: AtomicBool,
@@ -59,7 +59,7 @@ pub struct PeerStatus {
     is_plain: AtomicBool,
     /// When it was first unreachable, in the units of `Moment`; 0: never.
     missed_at: AtomicU64,
-    /// The result of the first attempt to connect: `NO_TRY` and so on.
+    /// The result of the first attempt to connect: `FirstAttempt`.
     first_try: AtomicU8,
     /// Called when that attempt has succeeded or failed.
     on_first_try: Box<dyn Fn() + Send + Sync>,
@@ -82,9 +82,26 @@ pub struct PeerStatus {
 /// Nodes that are started together are not available at once: failures are not logged for this time.
 const START_TIMEOUT: Duration = Duration::from_secs(1);
 
-const NO_TRY: u8 = 0;
-const AWAITED: u8 = 1;
-const TRIED: u8 = 2;
+/// The phase of the first attempt to connect to a peer.
+#[repr(u8)]
+enum FirstAttempt {
+    NotPlanned,
+    Awaited,
+    /// The attempt has succeeded or failed.
+    Over,
+}
+
+/// The phase of the links of all workers to a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PeerPhase {
+    Down,
+    /// The peer has closed its connections on purpose, because another process answers at its address.
+    Reconnecting,
+    /// A link is up, and has shown that the peer is one of our nodes.
+    Native,
+    /// Links are up, and all of them lead to C Dynomite.
+    CDynomite,
+}
 
 impl PeerStatus {
     pub fn new(node: &Node, on_first_try: impl Fn() + Send + Sync + 'static) -> PeerStatus {
@@ -108,7 +125,7 @@ impl PeerStatus {
             knows_hints: Mutex::default(),
             is_plain: AtomicBool::new(false),
             missed_at: AtomicU64::new(0),
-            first_try: AtomicU8::new(NO_TRY),
+            first_try: AtomicU8::new(FirstAttempt::NotPlanned as u8),
             on_first_try: Box::new(on_first_try),
             is_disabled: AtomicBool::new(false),
             stalls: AtomicU32::new(0),
@@ -206,34 +223,49 @@ impl PeerStatus {
         self.is_expected.store(true, Ordering::Relaxed);
     }
 
+    #[inline]
+    pub fn phase(&self) -> PeerPhase {
+        match self.links_up.load(Ordering::Acquire) {
+            0 if self.is_expected.load(Ordering::Relaxed) => PeerPhase::Reconnecting,
+            0 => PeerPhase::Down,
+            _ if self.links_ours.load(Ordering::Relaxed) == 0 => PeerPhase::CDynomite,
+            _ => PeerPhase::Native,
+        }
+    }
+
     /// Returns true if at least one link to it works, or is about to.
     pub fn has_links(&self) -> bool {
-        self.links_up.load(Ordering::Acquire) > 0 || self.is_expected.load(Ordering::Relaxed)
+        self.phase() != PeerPhase::Down
     }
 
     /// Returns true if a link to it has shown that it is no C Dynomite.
     pub fn is_ours(&self) -> bool {
-        self.has_links() && !self.is_c()
+        matches!(self.phase(), PeerPhase::Native | PeerPhase::Reconnecting)
     }
 
     /// Returns true if it is C Dynomite, as far as its links know.
     pub fn is_c(&self) -> bool {
-        self.links_up.load(Ordering::Acquire) > 0 && self.links_ours.load(Ordering::Relaxed) == 0
+        self.phase() == PeerPhase::CDynomite
     }
 
     /// The first attempt to connect is about to start: see `PeerRegistry::settled`.
     pub fn await_first_try(&self) {
-        let _ = self.first_try.compare_exchange(NO_TRY, AWAITED, Ordering::Relaxed, Ordering::Relaxed);
+        let _ = self.first_try.compare_exchange(
+            FirstAttempt::NotPlanned as u8,
+            FirstAttempt::Awaited as u8,
+            Ordering::Relaxed,
+            Ordering::Relaxed,
+        );
     }
 
     pub fn awaits_first_try(&self) -> bool {
-        self.first_try.load(Ordering::Relaxed) == AWAITED
+        self.first_try.load(Ordering::Relaxed) == FirstAttempt::Awaited as u8
     }
 
     /// An attempt to connect has succeeded or failed.
     pub fn tried(&self) {
-        if self.first_try.load(Ordering::Relaxed) != TRIED {
-            self.first_try.store(TRIED, Ordering::Relaxed);
+        if self.first_try.load(Ordering::Relaxed) != FirstAttempt::Over as u8 {
+            self.first_try.store(FirstAttempt::Over as u8, Ordering::Relaxed);
             (self.on_first_try)();
         }
     }

@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::time::Duration;
 
 use dynomite_base::moment::Moment;
-use dynomite_ring::{NodeState, Place};
+use dynomite_ring::NodeState;
 
+use crate::calls::PauseCall;
 use crate::datastore_health::DatastoreHealth;
 use crate::fence::Fence;
 use crate::hints::Hints;
@@ -15,7 +15,7 @@ use crate::hints::derived::DerivedKeys;
 use crate::hints::failed_keys::FailedKeys;
 use crate::jobs::Jobs;
 use crate::reads::Reads;
-use crate::write_pause::{PauseScope, PauseStatus, PauseStep, WritePause};
+use crate::write_pause::{PauseStatus, PauseStep, WritePause};
 use crate::{Change, Changes, Lifecycle};
 
 pub struct ReplicationState {
@@ -64,15 +64,8 @@ impl ReplicationState {
     }
 
     /// Another node wants these writes to be paused. Returns how far that is.
-    pub fn pause_writes(
-        &self,
-        id: u64,
-        place: &Place,
-        scope: &PauseScope,
-        limit: Duration,
-        step: PauseStep,
-        now: Moment,
-    ) -> PauseStatus {
+    pub fn pause_writes(&self, call: &PauseCall, step: PauseStep, now: Moment) -> PauseStatus {
+        let PauseCall { id, ref place, ref scope, limit } = *call;
         let (status, is_changed) = self.write_pause.ask_for(id, place, scope, limit, step, now);
         if is_changed {
             self.changes.notify(&Change::WritePause);

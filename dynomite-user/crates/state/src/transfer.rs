@@ -1,29 +1,21 @@
-//! This node's part in a transfer (`cluster::transfer`), and its answers to `dyno_transfer <id> <what> …`:
-//!
-//! - `begin <ring> <host> <port> <old tokens> <new tokens>`: the driver at this address copies keys. `-`: no tokens
-//! - `changes`: how often the datastore's reports were read, and some keys that have changed
-//! - `fence`, `open`: requests for the moving keys wait, and go on
-//! - `check`: fails if this node does not take part any more
-//! - `abandon`: the driver will not come back
-//! - `end`: the transfer is over, or was given up before the switch
-//! - `status`: the ring in use, whether this node drives the transfer, and whether it reaches all members
+//! This node's part in a range transfer, and its replies to `TransferCall`.
 
 use std::collections::BTreeSet;
 
+use dynomite_base::address::HostPort;
 use dynomite_base::moment::Moment;
 use dynomite_common::token::Token;
 use dynomite_ring::change::RingChange;
-use dynomite_ring::token::tokens_of;
 use dynomite_ring::topology::Node;
 use dynomite_ring::{PeerId, Topology};
 
 use super::ReplicationState;
 use super::fence::FenceState;
 use super::jobs::JobKind;
+use crate::calls::{TransferCall, TransferChanges, TransferStatus, Words};
 
 /// Keys in one reply to `changes`.
 pub const CHANGES_MAX: usize = 10_000;
-const INVALID: &str = "invalid arguments for 'dyno_transfer'";
 
 pub struct Transfer {
     pub id: u64,
@@ -49,29 +41,28 @@ impl FenceState {
 }
 
 impl ReplicationState {
-    /// Handles a request of a driver or of another member. `words` begin with the id.
-    pub fn on_transfer_request(
+    /// Handles a call of a driver or of another member.
+    pub fn on_transfer_call(
         &self,
-        words: &[&str],
+        id: u64,
+        call: &TransferCall,
         topology: &Topology,
         reaches: impl Fn(PeerId) -> bool,
         now: Moment,
-    ) -> Result<Vec<Vec<u8>>, String> {
-        let id: u64 = words.first().and_then(|id| id.parse().ok()).ok_or(INVALID)?;
-        let text = |number: u64| number.to_string().into_bytes();
-        match &words[1..] {
-            ["begin", rest @ ..] => {
+    ) -> Result<Words<'static>, String> {
+        match call {
+            TransferCall::Begin { ring, driver, old, new } => {
                 let is_own = self.fence.state().driven == Some(id);
-                self.begin_transfer(parse_begin(id, rest, topology, is_own).ok_or(INVALID)?, topology)?;
+                self.begin_transfer(Transfer::new((id, *ring), driver, (old, new), topology, is_own), topology)?;
             }
-            ["changes"] => {
+            TransferCall::Changes => {
                 let mut fence = self.fence.state();
                 let Transfer { changed, polls, .. } = fence.transfer(id)?;
                 let changed = changed.as_mut().map_err(|why| why.clone())?;
-                let keys = std::iter::from_fn(|| changed.pop_first()).take(CHANGES_MAX);
-                return Ok([text(*polls)].into_iter().chain(keys).collect());
+                let keys = std::iter::from_fn(|| changed.pop_first()).take(CHANGES_MAX).collect();
+                return Ok(TransferChanges { polls: *polls, keys }.encode());
             }
-            ["fence"] => self.fence.change(|fence| {
+            TransferCall::Fence => self.fence.change(|fence| {
                 let (ring, transfer) = (fence.ring, fence.transfer(id)?);
                 if ring != transfer.before {
                     return Err("its ring has changed meanwhile".to_owned());
@@ -79,16 +70,19 @@ impl ReplicationState {
                 transfer.fenced_since.get_or_insert(now);
                 Ok(())
             })?,
-            ["open"] => self.fence.change(|fence| fence.transfer(id).map(|transfer| transfer.fenced_since = None))?,
-            ["check"] => _ = self.fence.state().transfer(id)?,
-            ["abandon"] => self.fence.state().transfer(id)?.is_abandoned = true,
-            ["end"] => _ = self.fence.change(|fence| fence.transfer.take_if(|transfer| transfer.id == id)),
-            ["status"] => {
+            TransferCall::Open => {
+                self.fence.change(|fence| fence.transfer(id).map(|transfer| transfer.fenced_since = None))?
+            }
+            TransferCall::Check => _ = self.fence.state().transfer(id)?,
+            TransferCall::Abandon => self.fence.state().transfer(id)?.is_abandoned = true,
+            TransferCall::End => _ = self.fence.change(|fence| fence.transfer.take_if(|transfer| transfer.id == id)),
+            TransferCall::Status => {
                 let reaches_all = topology.nodes().skip(1).all(|(peer, _)| reaches(peer));
                 let fence = self.fence.state();
-                return Ok([fence.ring, (fence.driven == Some(id)).into(), reaches_all.into()].map(text).to_vec());
+                return Ok(
+                    TransferStatus { ring: fence.ring, is_driver: fence.driven == Some(id), reaches_all }.encode()
+                );
             }
-            _ => return Err(INVALID.to_owned()),
         }
         Ok(Vec::new())
     }
@@ -113,24 +107,29 @@ impl ReplicationState {
     }
 }
 
-fn parse_begin(id: u64, words: &[&str], topology: &Topology, is_own: bool) -> Option<Transfer> {
-    let [before, host, port, old, new] = *words else { return None };
-    let tokens = |text| if text == "-" { Some(Vec::new()) } else { tokens_of(text).ok() };
-    let (old, new, own): (Vec<Token>, _, _) = (tokens(old)?, tokens(new)?, topology.own());
-    let holder = old.first().and_then(|token| topology.holder(&own.datacenter, &own.rack, *token));
-    let driver_id = if is_own { Some(PeerId::SELF) } else { holder };
-    let change = RingChange::new(topology, driver_id.unwrap_or(PeerId(u32::MAX)), &old, &new);
-    let named =
-        Node { name: host.to_owned(), host: host.to_owned(), port: port.parse().ok()?, tokens: new, ..own.clone() };
-    Some(Transfer {
-        id,
-        driver: holder.and_then(|peer| topology.node(peer)).cloned().unwrap_or(named),
-        driver_id,
-        before: before.parse().ok()?,
-        change,
-        fenced_since: None,
-        is_abandoned: false,
-        changed: Ok(BTreeSet::new()),
-        polls: 0,
-    })
+impl Transfer {
+    fn new(
+        (id, before): (u64, u64),
+        address: &HostPort,
+        (old, new): (&[Token], &[Token]),
+        topology: &Topology,
+        is_own: bool,
+    ) -> Transfer {
+        let own = topology.own();
+        let holder = old.first().and_then(|token| topology.holder(&own.datacenter, &own.rack, *token));
+        let driver_id = if is_own { Some(PeerId::SELF) } else { holder };
+        let HostPort { host, port } = address.clone();
+        let named = Node { name: host.clone(), host, port, tokens: new.to_vec(), ..own.clone() };
+        Transfer {
+            id,
+            driver: holder.and_then(|peer| topology.node(peer)).cloned().unwrap_or(named),
+            driver_id,
+            before,
+            change: RingChange::new(topology, driver_id.unwrap_or(PeerId(u32::MAX)), old, new),
+            fenced_since: None,
+            is_abandoned: false,
+            changed: Ok(BTreeSet::new()),
+            polls: 0,
+        }
+    }
 }

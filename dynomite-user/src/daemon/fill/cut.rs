@@ -6,8 +6,9 @@ use dynomite_base::stats::Stat;
 use dynomite_replication::bootstrap::{FillDecision, LIMIT, QUIET_PATIENCE, Quiet, all_are};
 use dynomite_replication::conversation::Conversation;
 use dynomite_replication::environment::Environment as _;
-use dynomite_replication::member_calls::{CalledMember, Pause, ask_all, pause, pause_limit, remove_hints};
+use dynomite_replication::member_calls::{CalledMember, ask_all, pause, pause_limit, remove_hints};
 use dynomite_ring::NodeState;
+use dynomite_state::calls::PauseCall;
 use dynomite_state::write_pause::{PauseScope, PauseStatus, PauseStep};
 
 use super::{FillSource, Filler, catch_up};
@@ -59,7 +60,7 @@ impl Filler {
 
     fn pause_and_leave(
         &self,
-        paused: &Pause,
+        paused: &PauseCall,
         members: &mut [CalledMember],
         own: &mut Conversation,
         source: &mut FillSource,
@@ -92,7 +93,7 @@ impl Filler {
     }
 
     /// Pauses all writes, and returns when none is under way.
-    pub(super) fn await_quiet(&self, paused: &Pause, members: &mut [CalledMember]) -> Result<(), String> {
+    pub(super) fn await_quiet(&self, paused: &PauseCall, members: &mut [CalledMember]) -> Result<(), String> {
         let started = Instant::now();
         let (mut quiet, mut patience) = (Quiet::default(), None);
         loop {
@@ -122,11 +123,11 @@ impl Filler {
     }
 
     /// Returns a pause of all writes that is long enough for the farthest member.
-    pub(super) fn new_pause(&self, members: &mut [CalledMember]) -> Result<Pause, String> {
+    pub(super) fn new_pause(&self, members: &mut [CalledMember]) -> Result<PauseCall, String> {
         let asked = Instant::now();
         ask_all(members, &[b"PING"], Conversation::receive)?;
         let limit = if self.cluster.shown().datacenters().len() > 1 { pause_limit(asked.elapsed()) } else { LIMIT };
-        Ok(Pause { id: self.cluster.random().max(1), place: self.place(), scope: PauseScope::All, limit })
+        Ok(PauseCall { id: self.cluster.random().max(1), place: self.place(), scope: PauseScope::All, limit })
     }
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use dynomite_base::lock;
 use dynomite_base::moment::{Clock, epoch_millis};
 use dynomite_state::Control;
+use dynomite_state::calls::PauseCall;
 use rustix::event::{PollFd, PollFlags, poll};
 use tokio::sync::Notify;
 
@@ -114,7 +115,7 @@ impl Replaced {
             HandoverRequest::PauseWrites { id, place, scope, limit, step } => {
                 return control
                     .replication
-                    .pause_writes(id, &place, &scope, limit, step, self.clock.now())
+                    .pause_writes(&PauseCall { id, place, scope, limit }, step, self.clock.now())
                     .text()
                     .into_bytes();
             }

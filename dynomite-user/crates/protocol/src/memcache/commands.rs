@@ -1,7 +1,7 @@
 //! The command table of memcached.
 //! Owns: properties that only this protocol has. The decoder, `rewrite`, the reply scanner and `quiet` read them here.
 
-use crate::commands::{Across, Command, CommandFamily, Keys, Kind, Needs, Routing, Verb};
+use crate::commands::{Across, Command, CommandFamily, Flags, Keys, Kind, Needs, Routing, Verb};
 use crate::reply::Expect;
 
 /// A command with the properties that only this protocol needs.
@@ -83,6 +83,10 @@ impl MemcacheCommand {
             words,
             expect,
         }
+    }
+
+    const fn with(self, flags: Flags) -> MemcacheCommand {
+        MemcacheCommand { command: self.command.with(flags), ..self }
     }
 
     const fn routed(self, routing: Routing) -> MemcacheCommand {
@@ -176,7 +180,9 @@ pub static ROWS: [MemcacheCommand; COUNT] = [
     MemcacheCommand::new(VERSION, "version", Form::Bare, (0, MANY), Read, Line).routed(Routing::Local),
     MemcacheCommand::new(VERBOSITY, "verbosity", Form::Setting, (1, 2), Read, Line).routed(Routing::Local),
     MemcacheCommand::new(STATS, "stats", Form::Open, (0, MANY), Read, Stats).routed(Routing::Local),
-    MemcacheCommand::new(FLUSH_ALL, "flush_all", Form::Flush, (0, 2), Write, Line).routed(Routing::EveryOwner),
+    MemcacheCommand::new(FLUSH_ALL, "flush_all", Form::Flush, (0, 2), Write, Line)
+        .routed(Routing::EveryOwner)
+        .with(Flags::WRITES_ALL_KEYS),
     steers(CACHE_MEMLIMIT, "cache_memlimit", "cache_memlimit is not served through Dynomite, ask the datastore itself"),
     MemcacheCommand::new(QUIT, "quit", Form::Bare, (0, MANY), Read, Line)
         .routed(Routing::Node)

@@ -20,9 +20,9 @@ pub fn array_head(elements: usize, out: &mut Vec<u8>) {
 }
 
 /// Appends a command of these words.
-pub fn command(words: &[&[u8]], out: &mut Vec<u8>) {
+pub fn command(words: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
     array_head(words.len(), out);
-    words.iter().for_each(|word| bulk(word, out));
+    words.iter().for_each(|word| bulk(word.as_ref(), out));
 }
 
 /// Writes the header of a map. In RESP2 it is an array with twice as many elements.

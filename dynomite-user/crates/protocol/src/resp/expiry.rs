@@ -4,6 +4,7 @@
 
 use super::encode;
 use super::head::canonical;
+use crate::commands::Ttl;
 use crate::request::Request;
 
 /// The first version of Redis that supports the new request.
@@ -37,14 +38,11 @@ const MILLIS_MAX: u64 = 1000 * 365 * 24 * 60 * 60 * 1000;
 /// Returns `None` if the request has no time to live, or an invalid one, which the datastore rejects.
 pub fn lifetime(request: &Request<'_>) -> Option<Lifetime> {
     const ALWAYS: MinimumRedis = MinimumRedis(2, 6);
-    let (at, unit, since, form) = match request.command.name {
-        "set" if request.args > 4 => option(request, 3)?,
-        "getex" if request.args > 3 => option(request, 2)?,
-        "expire" => (2, 1000, ALWAYS, ExpiryForm::Expire),
-        "pexpire" => (2, 1, ALWAYS, ExpiryForm::Expire),
-        "setex" => (2, 1000, MinimumRedis(6, 2), ExpiryForm::SetEx),
-        "psetex" => (2, 1, MinimumRedis(6, 2), ExpiryForm::SetEx),
-        "restore" if !request.arguments().skip(4).any(|word| word.eq_ignore_ascii_case(b"absttl")) => {
+    let (at, unit, since, form) = match request.command.ttl {
+        Ttl::Option { from } if request.args > u32::from(from) + 1 => option(request, from.into())?,
+        Ttl::Alone { unit } => (2, unit.into(), ALWAYS, ExpiryForm::Expire),
+        Ttl::BeforeValue { unit } => (2, unit.into(), MinimumRedis(6, 2), ExpiryForm::SetEx),
+        Ttl::BeforeDump if !request.arguments().skip(4).any(|word| word.eq_ignore_ascii_case(b"absttl")) => {
             (2, 1, MinimumRedis(5, 0), ExpiryForm::Restore)
         }
         _ => return None,

@@ -4,6 +4,8 @@
 
 use super::encode;
 use super::head::{ValueHead, number};
+use super::replay::pops_head;
+use crate::commands::{PopFrom, Replay};
 use crate::request::Request;
 
 /// Writes the command that undoes `request`, which had this reply. Returns false if nothing is lost: it has taken nothing, or has moved
@@ -12,21 +14,16 @@ pub fn write(request: &Request<'_>, reply: &[u8], out: &mut Vec<u8>) -> bool {
     let Some((key, taken)) = parts(reply).and_then(|parts| Some((*parts.first()?, parts[1..].to_vec()))) else {
         return false;
     };
-    // BLMPOP timeout count key … LEFT|RIGHT
-    let is_left = || {
-        let keys = request.argument(2).and_then(|count| std::str::from_utf8(count).ok()?.parse::<usize>().ok());
-        keys.and_then(|keys| request.argument(keys.checked_add(3)?))
-            .is_some_and(|side| side.eq_ignore_ascii_case(b"left"))
-    };
-    let (verb, words): (&[u8], Vec<&[u8]>) = match request.command.name {
+    let (verb, words): (&[u8], Vec<&[u8]>) = match request.command.replay() {
         _ if taken.is_empty() => return false,
-        "blpop" => (b"LPUSH", taken),
-        "brpop" => (b"RPUSH", taken),
-        // The first one was the outermost.
-        "blmpop" => (if is_left() { b"LPUSH" } else { b"RPUSH" }, taken.into_iter().rev().collect()),
-        "bzpopmin" | "bzpopmax" | "bzmpop" => {
+        Some(Replay::Pop(PopFrom::SortedSet)) => {
             (b"ZADD", taken.chunks_exact(2).flat_map(|pair| [pair[1], pair[0]]).collect())
         }
+        // The first one was the outermost.
+        Some(Replay::Pop(from)) => (
+            if pops_head(request, from) == Some(true) { b"LPUSH" } else { b"RPUSH" },
+            taken.into_iter().rev().collect(),
+        ),
         _ => return false,
     };
     encode::array_head(words.len() + 2, out);

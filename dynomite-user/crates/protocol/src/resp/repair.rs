@@ -24,6 +24,7 @@ use super::arguments::Arguments;
 use super::encode;
 use super::head::{ValueHead, number};
 use crate::Protocol;
+use crate::commands::{Flags, Replay};
 use crate::request::Request;
 use rules::{Fields, Roles, Rule, ScriptRun};
 pub(super) use scripts::lean;
@@ -64,11 +65,10 @@ impl Rewrite {
         if request.key.is_none() || request.keys().any(ours) {
             return None;
         }
-        let is_integer = matches!(request.command.name, "incr" | "decr" | "incrby" | "decrby" | "hincrby");
-        let says_ok = match request.command.name {
-            "setex" | "psetex" | "mset" | "hmset" => true,
-            "set" => !request.arguments().skip(3).any(|option| option.eq_ignore_ascii_case(b"get")),
-            _ => false,
+        let is_integer = request.command.has(Flags::INTEGER);
+        let says_ok = match request.command.replay() {
+            Some(Replay::Set) => !request.arguments().skip(3).any(|option| option.eq_ignore_ascii_case(b"get")),
+            _ => request.command.has(Flags::SAYS_OK),
         };
         Some(Rewrite { rule, is_integer, says_ok })
     }

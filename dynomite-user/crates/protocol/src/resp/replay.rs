@@ -14,7 +14,7 @@ use std::sync::LazyLock;
 use super::head::{ValueHead, number};
 use super::repair::lean;
 use super::{encode, transaction};
-use crate::commands::Leader;
+use crate::commands::{Flags, Keys, Leader, ONE, PopFrom, Replay};
 use crate::keys::stream_options;
 use crate::request::Request;
 
@@ -33,23 +33,17 @@ static CLAIM_ENTRIES: LazyLock<String> = LazyLock::new(|| lean(include_str!("rep
 
 /// Returns true if one replica must execute the request before the others.
 pub fn is_needed(request: &Request<'_>) -> bool {
-    request.command.leader == Leader::Executes
-        && match request.command.name {
-            "xadd" => makes_id(request),
-            "set" | "copy" => conditional::has_condition(request),
-            _ => true,
-        }
+    match request.command.replay() {
+        None => false,
+        Some(Replay::AddEntry) => makes_id(request),
+        Some(Replay::Set | Replay::Copy) => conditional::has_condition(request),
+        Some(_) => true,
+    }
 }
 
 /// Returns true for clients' scripts. All replicas execute them, the leader first: its reply is the one that counts.
 pub fn is_script(request: &Request<'_>) -> bool {
-    matches!(request.command.name, "eval" | "evalsha" | "fcall")
-}
-
-/// Returns true if replicas differ after they got two such requests, or their effects, in different orders. Data that a leader only removes can be
-/// removed in any order.
-pub fn depends_on_order(request: &Request<'_>) -> bool {
-    is_script(request) || matches!(request.command.name, transaction::NAME | "lmove" | "rpoplpush")
+    matches!(request.command.leader, Leader::Executes(Replay::Script))
 }
 
 /// Returns true if all replicas execute the request with the same effect, but only one of their replies is right for the client.
@@ -58,16 +52,13 @@ pub fn is_answered_by_leader(request: &Request<'_>) -> bool {
         Leader::Needless => false,
         Leader::Answers => true,
         // SET with GET.
-        Leader::Executes => is_script(request) || request.command.name == "set",
+        Leader::Executes(replay) => matches!(replay, Replay::Script | Replay::Set),
     }
 }
 
 /// Returns true if every replica that executes the request answers with the same status.
 pub fn says_ok(request: &Request<'_>) -> bool {
-    match request.command.name {
-        "set" => request.args == 3,
-        name => matches!(name, "hmset" | "mset" | "psetex" | "setex"),
-    }
+    request.command.has(Flags::SAYS_OK) || request.command.replay() == Some(Replay::Set) && request.args == 3
 }
 
 /// Returns true for XADD with the id `*`.
@@ -97,8 +88,8 @@ pub fn xadd_id<'a>(request: &Request<'a>) -> Option<(usize, &'a [u8])> {
 /// Appends the command for the first replica, if it differs from the request. `datacenter` is the position of this
 /// datacenter among `datacenters`: each of them may add to a stream at the same time.
 pub fn first(request: &Request<'_>, datacenter: usize, datacenters: usize, out: &mut Vec<u8>) {
-    let (true, "xadd", Some((at, _)), Some(key)) =
-        (datacenters > 1, request.command.name, xadd_id(request), request.key)
+    let (true, Some(Replay::AddEntry), Some((at, _)), Some(key)) =
+        (datacenters > 1, request.command.replay(), xadd_id(request), request.key)
     else {
         return out.extend_from_slice(request.frame);
     };
@@ -111,46 +102,41 @@ pub fn first(request: &Request<'_>, datacenter: usize, datacenters: usize, out: 
 /// Appends the command that has the same effect on another replica, and returns the reply that the first replica would
 /// give to it. Returns `None` if there was no effect.
 pub fn replay(request: &Request<'_>, reply_frame: &[u8], out: &mut Vec<u8>) -> Option<Vec<u8>> {
-    if request.command.leader != Leader::Executes {
-        return None;
-    }
-    if is_script(request) {
+    let form = request.command.replay()?;
+    if form == Replay::Script {
         // A script that fails may have written before. One that is not known has not run, and one that has written cannot be killed.
         let has_run = !reply_frame.starts_with(b"-NOSCRIPT") && !reply_frame.starts_with(b"-ERR Script killed by user");
         out.extend_from_slice(if has_run { request.frame } else { b"" });
         return has_run.then(|| b"+OK\r\n".to_vec());
     }
-    let reply = ReplyElement::of(reply_frame)?;
-    let (name, key) = (request.command.name, request.key?);
-    match name {
-        "copy" | "hsetnx" | "lpushx" | "msetnx" | "renamenx" | "rpushx" | "set" | "setnx" => {
-            conditional::replay(request, reply_frame, out)
-        }
-        "getdel" => {
+    let (reply, key) = (ReplyElement::of(reply_frame)?, request.key?);
+    match form {
+        Replay::Script => None,
+        Replay::Set | Replay::Copy | Replay::Unconditional(..) => conditional::replay(request, reply_frame, out),
+        Replay::RemoveValue => {
             let ReplyElement::Text(value) = reply else { return None };
             write([b"EVAL", REMOVE_VALUE.as_bytes(), b"1", key, value].into_iter(), 5, out);
             Some(b":1\r\n".to_vec())
         }
-        "smove" => {
+        Replay::MoveMember => {
             let (destination, member) = (request.argument(2)?, request.argument(3)?);
             found(reply_frame).filter(|count| *count > 0 && destination != key)?;
             write([b"EVAL", MOVE_MEMBER.as_bytes(), b"2", key, destination, member].into_iter(), 6, out);
             Some(b":1\r\n".to_vec())
         }
-        transaction::NAME => transaction::replay(request.frame, reply_frame, out),
-        "xadd" => replay_xadd(request, &reply, out),
+        Replay::Transaction => transaction::replay(request.frame, reply_frame, out),
+        Replay::AddEntry => replay_xadd(request, &reply, out),
         // Another replica may not know yet that a consumer has the entries. The first one does.
-        "xack" => {
+        Replay::Acknowledge => {
             out.extend_from_slice(request.frame);
             found(reply_frame).filter(|count| *count > 0).map(|_| reply_frame.to_vec())
         }
-        "xreadgroup" | "xreadgroup block" | "xclaim" | "xautoclaim" => replay_claim(request, &reply, out),
-        "lmove" | "blmove" | "rpoplpush" | "brpoplpush" => {
+        Replay::ReadGroup | Replay::Claim | Replay::AutoClaim => replay_claim(request, &reply, out),
+        Replay::MoveElement { has_ends } => {
             let ReplyElement::Text(element) = reply else { return None };
             let words: Vec<&[u8]> = request.arguments().collect();
             let is =
                 |at: usize, word: &str| words.get(at).is_some_and(|text| text.eq_ignore_ascii_case(word.as_bytes()));
-            let has_ends = name.ends_with("lmove");
             let end = if has_ends && is(3, "left") { HEAD } else { TAIL };
             let push: &[u8] = if has_ends && is(4, "right") { b"RPUSH" } else { b"LPUSH" };
             let destination = *words.get(2)?;
@@ -158,16 +144,16 @@ pub fn replay(request: &Request<'_>, reply_frame: &[u8], out: &mut Vec<u8>) -> O
             write(words.into_iter(), words.len(), out);
             Some(b":1\r\n".to_vec())
         }
-        _ => {
+        Replay::Pop(from) => {
             let mut texts = Vec::new();
             reply.collect_texts(&mut texts);
             // Commands with several keys say from which one they have taken something.
-            let names_key = name.starts_with('b') || name.ends_with("mpop");
+            let names_key = request.command.keys != ONE;
             let (key, taken) = if names_key { texts.split_first()? } else { (&key, &texts[..]) };
             if taken.is_empty() {
                 return None;
             }
-            replay_removal(request, key, taken, out)
+            replay_removal(request, from, key, taken, out)
         }
     }
 }
@@ -202,31 +188,26 @@ const HEAD: &[u8] = b"1";
 const TAIL: &[u8] = b"-1";
 
 /// `taken` are members, elements, or members of a sorted set, each with its score.
-fn replay_removal(request: &Request<'_>, key: &[u8], taken: &[&[u8]], out: &mut Vec<u8>) -> Option<Vec<u8>> {
-    let name = request.command.name.trim_start_matches('b');
-    let count = match name {
-        "spop" => {
+fn replay_removal(
+    request: &Request<'_>,
+    from: PopFrom,
+    key: &[u8],
+    taken: &[&[u8]],
+    out: &mut Vec<u8>,
+) -> Option<Vec<u8>> {
+    let count = match from {
+        PopFrom::Set => {
             write([b"SREM", key].into_iter().chain(taken.iter().copied()), 2 + taken.len(), out);
             taken.len()
         }
-        _ if name.starts_with('z') => {
+        PopFrom::SortedSet => {
             let members = taken.iter().copied().step_by(2);
             let count = members.len();
             write([b"ZREM", key].into_iter().chain(members), 2 + count, out);
             count
         }
         _ => {
-            let end = match name {
-                "lpop" => HEAD,
-                "rpop" => TAIL,
-                _ => {
-                    // LMPOP numkeys key… LEFT|RIGHT, BLMPOP timeout numkeys key… LEFT|RIGHT
-                    let count = 1 + usize::from(request.command.name.starts_with('b'));
-                    let keys: usize = std::str::from_utf8(request.argument(count)?).ok()?.parse().ok()?;
-                    let end = request.argument(count + keys + 1)?;
-                    if end.eq_ignore_ascii_case(b"left") { HEAD } else { TAIL }
-                }
-            };
+            let end = if pops_head(request, from)? { HEAD } else { TAIL };
             match taken {
                 [element] => write([b"LREM", key, end, element].into_iter(), 4, out),
                 _ => {
@@ -240,6 +221,15 @@ fn replay_removal(request: &Request<'_>, key: &[u8], taken: &[&[u8]], out: &mut 
     let mut answer = Vec::new();
     encode::integer(count as i64, &mut answer);
     Some(answer)
+}
+
+/// Returns true if a pop of a list takes from its head. `None`: the arguments are invalid.
+pub(super) fn pops_head(request: &Request<'_>, from: PopFrom) -> Option<bool> {
+    let (PopFrom::NamedEnd, Keys::Counted { count }) = (from, request.command.keys) else {
+        return Some(from == PopFrom::Head);
+    };
+    let keys: usize = std::str::from_utf8(request.argument(count.into())?).ok()?.parse().ok()?;
+    Some(request.argument(keys.checked_add(usize::from(count) + 1)?)?.eq_ignore_ascii_case(b"left"))
 }
 
 fn replay_xadd(request: &Request<'_>, reply: &ReplyElement<'_>, out: &mut Vec<u8>) -> Option<Vec<u8>> {
@@ -262,9 +252,9 @@ fn replay_claim(request: &Request<'_>, reply: &ReplyElement<'_>, out: &mut Vec<u
     let words: Vec<&[u8]> = request.arguments().collect();
     let mut streams: Vec<(&[u8], Vec<&[u8]>)> = Vec::new();
     let mut needs_no_ack: &[u8] = b"0";
-    match (request.command.name, reply) {
-        ("xclaim", entries) => streams.push((request.key?, entries.ids())),
-        ("xautoclaim", ReplyElement::List(parts)) => streams.push((request.key?, parts.get(1)?.ids())),
+    match (request.command.replay()?, reply) {
+        (Replay::Claim, entries) => streams.push((request.key?, entries.ids())),
+        (Replay::AutoClaim, ReplyElement::List(parts)) => streams.push((request.key?, parts.get(1)?.ids())),
         (_, ReplyElement::List(parts)) => {
             let first = stream_options(words.iter().copied()).streams? + 1;
             let (keys, from) = words.get(first..)?.split_at((words.len() - first) / 2);

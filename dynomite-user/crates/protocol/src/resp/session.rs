@@ -13,7 +13,7 @@ use super::head::canonical;
 use super::introspection;
 use super::selection::Selection;
 use super::state::StateSummary;
-use crate::commands::Command;
+use crate::commands::{Command, Flags, Handler};
 use crate::request::Request;
 
 /// The version of Redis whose commands are supported. Clients read it from the reply to HELLO.
@@ -184,7 +184,7 @@ impl Session {
     }
 
     fn refusal_of_limited<'a>(&self, request: &Request<'a>) -> Option<SessionRefusal<'a>> {
-        if acl::is_always_permitted(request.command) {
+        if request.command.has(Flags::ALWAYS_PERMITTED) {
             return None;
         }
         match () {
@@ -240,7 +240,7 @@ impl Session {
             "acl help" => introspection::help("acl", out),
             name if name.starts_with("acl ") => acl::answer::answer(request, facts.users, version, out),
             "dyno_config:conn_consistency" => return SessionResult::Level(argument(1)),
-            name @ ("dyno_hints" | "dyno_transfer" | "dyno_write_pause") => {
+            name if matches!(request.command.handler, Handler::Peer(_)) => {
                 encode::error(&format!("ERR '{name}' is a command between nodes"), out);
             }
             "client id" => encode::integer(self.id as i64, out),

@@ -19,7 +19,7 @@ use super::encode::{self, Version};
 use super::errors;
 use super::head::canonical;
 use super::resp3::{self, Shape};
-use crate::commands::{Routing, Stateful, Topic};
+use crate::commands::{Flags, Routing, Stateful, Topic};
 use crate::request::Request;
 
 /// The state of one client's connection. It takes one word of memory for a client without any state.
@@ -200,7 +200,7 @@ impl ConnectionState {
                     begun.end_transaction();
                     ok(reply)
                 }
-                _ if matches!(request.command.name, "quit" | "reset") => NextStep::Serve,
+                _ if request.command.has(Flags::ENDS_SESSION) => NextStep::Serve,
                 _ => NextStep::Enqueue,
             };
         }
@@ -297,8 +297,7 @@ impl ConnectionState {
         let is_about_client = match command.routing {
             // The datastore gives the same answers to these.
             Routing::Node => {
-                !matches!(command.name, "ping" | "echo" | "time" | "readonly" | "readwrite" | "acl whoami")
-                    && !command.name.starts_with("command")
+                !command.has(Flags::STATELESS) && command.name != "acl whoami" && !command.name.starts_with("command")
             }
             Routing::Stateful(stateful) => matches!(stateful, Stateful::Subscribe(_) | Stateful::Unsubscribe(_)),
             _ => false,

@@ -8,7 +8,7 @@
 use super::decode::Decoder;
 use super::state::{EXEC, MULTI};
 use super::{encode, replay};
-use crate::commands::{Kind, Routing, Stateful};
+use crate::commands::{Flags, Kind, Routing, Stateful};
 use crate::merge::Elements;
 use crate::request::{Decoded, Limits, Request};
 
@@ -26,7 +26,7 @@ pub fn unfit(request: &Request<'_>) -> Option<String> {
         Routing::Normal | Routing::OwnRack | Routing::Stateful(Stateful::Blocking) if request.key.is_some() => None,
         Routing::Stateful(Stateful::Unwatch) => None,
         Routing::AllNodes if is_message(request) => None,
-        Routing::Node if matches!(request.command.name, "ping" | "echo" | "time" | "readonly" | "readwrite") => None,
+        Routing::Node if request.command.has(Flags::STATELESS) => None,
         _ => {
             let name = request.command.full_name();
             Some(format!("Dynomite: '{name}' is not served between MULTI and EXEC in a cluster"))
@@ -36,7 +36,7 @@ pub fn unfit(request: &Request<'_>) -> Option<String> {
 
 /// Returns true for PUBLISH.
 pub fn is_message(request: &Request<'_>) -> bool {
-    matches!(request.command.name, "publish" | "spublish")
+    request.command.has(Flags::PUBLISHES)
 }
 
 /// Returns the PUBLISH commands of a transaction. `frame` is what `pack` has made.
@@ -63,7 +63,7 @@ pub fn replay(frame: &[u8], reply: &[u8], out: &mut Vec<u8>) -> Option<Vec<u8>> 
     let (mut replayed, mut count, mut is_first) = (MULTI.to_vec(), 2, true);
     let mut has_written = false;
     each(frames, |request| {
-        if std::mem::take(&mut is_first) || request.command.name == "exec" {
+        if std::mem::take(&mut is_first) || request.command.routing == Routing::Stateful(Stateful::Exec) {
             return;
         }
         let reply = replies.next().unwrap_or_default();
@@ -130,8 +130,8 @@ pub fn is_valid(frame: &[u8]) -> bool {
     let all = each(frames, |request| {
         at += 1;
         is_good &= match at {
-            1 => request.command.name == "multi",
-            _ if at == replies => request.command.name == "exec",
+            1 => request.command.routing == Routing::Stateful(Stateful::Multi),
+            _ if at == replies => request.command.routing == Routing::Stateful(Stateful::Exec),
             _ => unfit(request).is_none(),
         };
     });

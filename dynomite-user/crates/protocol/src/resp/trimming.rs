@@ -5,14 +5,16 @@
 
 use super::encode;
 use super::replay::xadd_id;
+use crate::commands::{Flags, Replay};
 use crate::request::Request;
 
 /// Appends the request with an exact limit. Returns false if its limit is exact, or it has none.
 pub fn write_exact(request: &Request<'_>, out: &mut Vec<u8>) -> bool {
-    let end = match request.command.name {
-        "xadd" if request.args > 6 => xadd_id(request).map_or(0, |(at, _)| at),
-        "xtrim" => request.args as usize,
-        _ => return false,
+    let end = match request.command.replay() {
+        _ if !request.command.has(Flags::TRIMS) => return false,
+        Some(Replay::AddEntry) if request.args <= 6 => return false,
+        Some(Replay::AddEntry) => xadd_id(request).map_or(0, |(at, _)| at),
+        _ => request.args as usize,
     };
     let is_option = |at: usize| (2..end).contains(&at);
     if !request.arguments().enumerate().any(|(at, word)| is_option(at) && word == b"~") {

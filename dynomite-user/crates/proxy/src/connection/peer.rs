@@ -74,10 +74,28 @@ struct Queued {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum PeerLinkStage {
-    /// Not connected, or the greeting is not answered yet.
-    Greeting,
+enum LinkPhase {
+    /// The link is not connected, or its greeting is not answered yet.
+    Greeting {
+        /// The position at which the greeting ends, in bytes of this connection. Later bytes are not written in this phase.
+        end: u64,
+        /// The dialect in which the requests behind the greeting are encoded.
+        presumed: Option<Dialect>,
+    },
     Up(Dialect),
+    /// The link is up, and its oldest unanswered request tests whether the peer answers.
+    HealthCheck(Dialect),
+}
+
+impl LinkPhase {
+    const NEW: LinkPhase = LinkPhase::Greeting { end: 0, presumed: None };
+}
+
+/// The requests that wait for the next connection because the peer wants to close this one. They keep their order that way.
+#[derive(Default)]
+struct Closing {
+    held: Vec<HeldRequest>,
+    bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,17 +113,13 @@ pub struct PeerLink<T: Transport> {
     is_kept: bool,
     /// Only for a link that is not permanent.
     lease: Option<Lease>,
-    /// Position of the end of the greeting, in bytes of this connection.
-    greeting_end: u64,
-    /// The version of the peer that was assumed for the requests behind the greeting.
-    presumed: Option<Dialect>,
     protocol: Protocol,
     queue_max: usize,
     pub codec: PeerClientCodec<SentToPeer>,
     /// Number of bytes that the next reply needs to be complete.
     pub need: usize,
     pub dirty: bool,
-    stage: PeerLinkStage,
+    phase: LinkPhase,
     pub handshake: HandshakeStage,
     is_near: bool,
     pub peer_status: Arc<PeerStatus>,
@@ -125,12 +139,7 @@ pub struct PeerLink<T: Transport> {
     heard_at: Moment,
     /// The last stall to which this connection has reacted.
     stalls: u32,
-    /// The oldest unanswered request tests whether the peer answers.
-    is_proving: bool,
-    /// The other end wants to close this connection. Requests wait for the next one, so that they stay in their order.
-    is_closing: bool,
-    held: Vec<HeldRequest>,
-    held_bytes: usize,
+    closing: Option<Closing>,
     /// See `control::generations`.
     id: u64,
     generation: u64,
@@ -214,14 +223,12 @@ impl<T: Transport> PeerLink<T> {
             link,
             is_kept,
             lease: None,
-            greeting_end: 0,
-            presumed: None,
             protocol,
             queue_max: settings.queue_max,
             codec: PeerClientCodec::new(protocol),
             need: 0,
             dirty: false,
-            stage: PeerLinkStage::Greeting,
+            phase: LinkPhase::NEW,
             handshake: HandshakeStage::None,
             is_near,
             peer_status,
@@ -235,10 +242,7 @@ impl<T: Transport> PeerLink<T> {
             written: 0,
             heard_at: Moment(0),
             stalls: 0,
-            is_proving: false,
-            is_closing: false,
-            held: Vec::new(),
-            held_bytes: 0,
+            closing: None,
             id: RandomState::new().hash_one(0),
             generation: 0,
             has_sent_generation: false,
@@ -246,12 +250,12 @@ impl<T: Transport> PeerLink<T> {
     }
 
     pub fn on_farewell(&mut self) {
-        self.is_closing = true;
+        self.closing.get_or_insert_default();
     }
 
     /// Everything is answered on a connection that the other end wants to close.
     pub fn is_finished(&self) -> bool {
-        self.is_closing && self.codec.outstanding() == 0
+        self.closing.is_some() && self.codec.outstanding() == 0
     }
 
     /// Returns the requests that waited for the end of this connection. Others may be sent as soon as it is closed.
@@ -261,8 +265,7 @@ impl<T: Transport> PeerLink<T> {
     }
 
     fn take_held(&mut self) -> Vec<HeldRequest> {
-        self.held_bytes = 0;
-        std::mem::take(&mut self.held)
+        self.closing.as_mut().map(std::mem::take).unwrap_or_default().held
     }
 
     /// Sends what waited for this connection. Returns what cannot be sent.
@@ -288,14 +291,14 @@ impl<T: Transport> PeerLink<T> {
         is_awaited: bool,
         out: &mut SendContext<'_, T>,
     ) -> Result<(), SendError> {
-        if self.is_closing {
-            if self.held_bytes + outgoing.frame.len() > self.queue_max || self.held.len() >= OUTSTANDING_MAX {
+        if let Some(Closing { held, bytes }) = &mut self.closing {
+            if *bytes + outgoing.frame.len() > self.queue_max || held.len() >= OUTSTANDING_MAX {
                 out.stats.bump(Stat::peer_shed);
                 return Err(SendError::Full);
             }
             let Outgoing { leg, frame, expect, is_write } = outgoing;
-            self.held_bytes += frame.len();
-            self.held.push(HeldRequest { ask, leg, frame: frame.to_vec(), expect, is_write, is_awaited });
+            *bytes += frame.len();
+            held.push(HeldRequest { ask, leg, frame: frame.to_vec(), expect, is_write, is_awaited });
             return Ok(());
         }
         if !self.is_up() {
@@ -303,7 +306,10 @@ impl<T: Transport> PeerLink<T> {
             if !self.peer_status.has_links() || !self.dial(out) {
                 return Err(SendError::Down);
             }
-            self.presumed = Some(self.dialect());
+            let dialect = self.dialect();
+            if let LinkPhase::Greeting { presumed, .. } = &mut self.phase {
+                *presumed = Some(dialect);
+            }
         }
         if self.link.outbox.len() > self.queue_max || self.codec.outstanding() >= OUTSTANDING_MAX {
             out.stats.bump(Stat::peer_shed);
@@ -387,7 +393,7 @@ impl<T: Transport> PeerLink<T> {
             return false;
         }
         self.greet(out);
-        self.greeting_end = self.pushed;
+        self.phase = LinkPhase::Greeting { end: self.pushed, presumed: None };
         true
     }
 
@@ -423,10 +429,10 @@ impl<T: Transport> PeerLink<T> {
             self.send_generation(out);
         }
         let mut again_at = None;
-        match &mut self.throttle {
-            _ if self.stage == PeerLinkStage::Greeting => self.released = self.greeting_end,
-            None => self.released = self.pushed,
-            Some(throttle) => {
+        match (self.phase, &mut self.throttle) {
+            (LinkPhase::Greeting { end, .. }, _) => self.released = end,
+            (_, None) => self.released = self.pushed,
+            (_, Some(throttle)) => {
                 while let Some(next) = self.queue.get(self.queue_released) {
                     if !throttle.take(out.now) {
                         again_at = Some(throttle.ready_at(out.now));
@@ -485,7 +491,10 @@ impl<T: Transport> PeerLink<T> {
         self.counts.sub(PeerStat::out_queue, 1);
         stats.sub(link_stats.outstanding, 1);
         stats.sub(link_stats.outstanding_bytes, sent.bytes.into());
-        (self.heard_at, self.is_proving) = (now, false);
+        self.heard_at = now;
+        if let LinkPhase::HealthCheck(dialect) = self.phase {
+            self.phase = LinkPhase::Up(dialect);
+        }
         if sent.leg.is_none() {
             return;
         }
@@ -508,16 +517,15 @@ impl<T: Transport> PeerLink<T> {
     /// encoded for another version.
     pub fn set_dialect(&mut self, is_ours: bool) -> bool {
         let dialect = if is_ours { Dialect::Native } else { Dialect::CDynomite };
-        if self.stage == PeerLinkStage::Greeting {
-            self.stage = PeerLinkStage::Up(dialect);
-            self.peer_status.set_plain(!self.link.stream().is_some_and(Socket::is_encrypted));
-            self.peer_status.came_up(is_ours);
-        }
-        self.presumed.take().is_none_or(|presumed| presumed == dialect)
+        let LinkPhase::Greeting { presumed, .. } = self.phase else { return true };
+        self.phase = LinkPhase::Up(dialect);
+        self.peer_status.set_plain(!self.link.stream().is_some_and(Socket::is_encrypted));
+        self.peer_status.came_up(is_ours);
+        presumed.is_none_or(|presumed| presumed == dialect)
     }
 
     pub fn is_up(&self) -> bool {
-        self.stage != PeerLinkStage::Greeting
+        !matches!(self.phase, LinkPhase::Greeting { .. })
     }
 
     /// Returns true if it is being opened to a peer that probably answers.
@@ -532,10 +540,10 @@ impl<T: Transport> PeerLink<T> {
 
     /// The version of the other end, as far as this link or others know.
     pub fn dialect(&self) -> Dialect {
-        match self.stage {
-            PeerLinkStage::Up(dialect) => dialect,
-            PeerLinkStage::Greeting if self.peer_status.is_c() => Dialect::CDynomite,
-            PeerLinkStage::Greeting => Dialect::Native,
+        match self.phase {
+            LinkPhase::Up(dialect) | LinkPhase::HealthCheck(dialect) => dialect,
+            LinkPhase::Greeting { .. } if self.peer_status.is_c() => Dialect::CDynomite,
+            LinkPhase::Greeting { .. } => Dialect::Native,
         }
     }
 
@@ -585,7 +593,9 @@ impl<T: Transport> PeerLink<T> {
         stats: &Stats,
     ) -> Vec<(Leg, Fault)> {
         self.count_written(now, stats);
-        if let PeerLinkStage::Up(dialect) = std::mem::replace(&mut self.stage, PeerLinkStage::Greeting) {
+        if let LinkPhase::Up(dialect) | LinkPhase::HealthCheck(dialect) =
+            std::mem::replace(&mut self.phase, LinkPhase::NEW)
+        {
             self.peer_status.went_down(dialect == Dialect::Native);
         } else {
             peer_registry.request_lookup(&self.peer_status);
@@ -618,10 +628,9 @@ impl<T: Transport> PeerLink<T> {
         }
         let held = self.take_held().into_iter().filter(|held| held.is_awaited);
         lost.extend(held.map(|held| (held.leg, Fault::PeerNotConnected)));
-        (self.is_closing, self.has_sent_generation, self.handshake) = (false, false, HandshakeStage::None);
+        (self.closing, self.has_sent_generation, self.handshake) = (None, false, HandshakeStage::None);
         self.queue = VecDeque::new();
-        (self.lease, self.presumed, self.greeting_end, self.is_proving) = (None, None, 0, false);
-        (self.queue_released, self.need) = (0, 0);
+        (self.lease, self.queue_released, self.need) = (None, 0, 0);
         (self.pushed, self.released, self.numbers, self.written) = (0, 0, 0, 0);
         lost
     }
@@ -635,8 +644,8 @@ impl<T: Transport> PeerLink<T> {
     pub fn is_stuck(&self, timeout: Duration, now: Moment) -> bool {
         let is_asked = self.codec.outstanding() > 0 && self.link.life().is_connected();
         // One of our nodes answers a test itself, without its datastore.
-        let timeout = match self.stage {
-            PeerLinkStage::Up(Dialect::Native) if self.is_proving => timeout.min(PROOF_TIMEOUT),
+        let timeout = match self.phase {
+            LinkPhase::HealthCheck(Dialect::Native) => timeout.min(PROOF_TIMEOUT),
             _ => timeout,
         };
         is_asked && self.heard_at + peer_time_limit(timeout, self.is_near) <= now
@@ -654,7 +663,9 @@ impl<T: Transport> PeerLink<T> {
         let is_new = std::mem::replace(&mut self.stalls, stalls) != stalls;
         let is_due = self.is_kept && self.heard_at + PROOF_PERIOD <= now;
         let wants = (is_new || is_due) && self.is_up() && self.codec.outstanding() == 0;
-        self.is_proving |= wants;
+        if wants {
+            self.phase = LinkPhase::HealthCheck(self.dialect());
+        }
         wants
     }
 

@@ -1,7 +1,9 @@
 //! Handles requests from the plan to the reply. Pure: no sockets, no clock; effects go to an `Effects`.
-//! The folders are the steps: `clients`, `dispatch` (with `split`), `plan`, `run` (with `repair`).
+//! The steps are `admit` (with `clients`), `classify`, `dispatch` (with `split`), `plan`, `run` (with `repair`).
 //! `on_request` shows the steps of a request, `on_reply` those of a reply.
 
+mod admit;
+mod classify;
 pub mod clients;
 mod context;
 mod dispatch;
@@ -21,7 +23,7 @@ use dynomite_base::moment::Moment;
 use dynomite_base::stats::{Histogram, Stat, Stats};
 use dynomite_common::token::Token;
 use dynomite_protocol::Protocol;
-use dynomite_protocol::commands::{CommandFamily, Kind, Routing};
+use dynomite_protocol::commands::Kind;
 use dynomite_protocol::reply::{Fault, Reply};
 use dynomite_protocol::request::Request;
 use dynomite_protocol::resp::repair::Sha;
@@ -32,14 +34,15 @@ use dynomite_state::hot_cache::HotCache;
 use dynomite_state::write_pause::PauseScope;
 
 use crate::coordinator::run::Flight;
+use classify::Route;
+use clients::ClientState;
 pub use clients::Requester;
 use clients::private::Private;
 use clients::reply_queue::BufferPool;
 use clients::request_info::Sampler;
-use clients::{ClientState, client_mut};
 pub use effects::{Ask, ClientId, Dialect, Effects, Leg, Outgoing, SendError};
 use plan::clocks::Clocks;
-use plan::route::{Origin, RouteSettings};
+use plan::route::RouteSettings;
 use run::in_flight::Ticket;
 use run::local_datastore::LocalDatastore;
 use run::{ReplyTransform, Work};
@@ -168,101 +171,47 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) -> Admission {
-        let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
-        // Requests after the end of the session (QUIT) are ignored.
-        if state.reply_queue.is_closing() {
-            self.stats.bump(Stat::client_dropped_requests);
-            return Admission::Accepted;
-        }
-        state.activity.on_request(request.command.verb, now);
-        let requester = state.requester;
-        if requester == Requester::Client {
-            state.reply_queue.next.set(request, effects.trace());
-        }
-        let waits_for_leader = !state.at_leader.is_empty() && self.waits_for_leader(client, request);
-        if waits_for_leader || self.has_pause() && self.waits_for_pause(client, request, now) {
-            return Admission::RetryLater;
-        }
-        if self.control.fence.is_on()
-            && let Some(admission) = self.on_fence(client, request, now, effects)
-        {
+        if let Some(admission) = self.admit(client, request, now, effects) {
             return admission;
-        }
-        let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
-        if state.requester == Requester::Client
-            && let Some(why) = state.session.refusal(request)
-        {
-            self.on_not_permitted(client, request, &why, now, effects);
-            return Admission::Accepted;
-        }
-        if (!state.begun.is_idle() || matches!(request.command.routing, Routing::Stateful(_)))
-            && let Some(taken) = self.on_stateful(client, request, now, effects)
-        {
-            return taken;
-        }
-        if requester == Requester::Delegated && !matches!(request.command.name, "ping" | "client id") {
-            let text = format!("'{}' is for the node that a client is connected to", request.command.name);
-            return self.refuse(client, request, &text, effects);
-        }
-        if self.flight.tickets.len() >= self.settings.outstanding_max {
-            self.stats.bump(Stat::client_shed);
-            return self.refuse(client, request, Fault::Busy.text(), effects);
-        }
-        if self.settings.route.deletes_own_keys && request.command.tally == CommandFamily::Del {
-            return self.on_admin_delete(client, request, now, effects);
-        }
-        if requester == Requester::Client {
-            self.sample(request, now, &*effects);
-        }
-        if let Some(why) = self.unsupported_reason(request) {
-            self.stats.bump(Stat::client_refused_commands);
-            return self.refuse(client, request, &why, effects);
         }
         if self.answers_from_memory(client, request, now, effects) {
             self.count(request);
             return Admission::Accepted;
         }
-        match request.command.routing {
-            Routing::Normal | Routing::OwnRack | Routing::AllNodes if !self.topology.is_alone() => {
-                if self.settings.redirects && self.redirect(client, request, effects) {
-                    return Admission::Accepted;
-                }
-                self.count(request);
-                self.on_routed(client, request, Origin::Client, now, effects);
-                Admission::Accepted
-            }
-            Routing::EveryOwner if !self.topology.is_alone() && !self.shows_own_keys(request) => {
-                self.count(request);
-                match request.command.kind {
-                    Kind::Read => self.on_owner_scan(client, request, now, effects),
-                    Kind::Write => self.on_flush(client, request, now, effects),
-                }
-                Admission::Accepted
-            }
-            Routing::EveryNode if !self.topology.is_alone() => {
-                self.count(request);
-                self.ask_every_node(client, request, now, effects);
-                Admission::Accepted
-            }
-            Routing::Normal
-            | Routing::OwnRack
-            | Routing::Local
-            | Routing::AllNodes
-            | Routing::EveryOwner
-            | Routing::EveryNode => {
-                self.count(request);
-                self.ask_datastore(client, request, now, effects);
-                Admission::Accepted
-            }
-            Routing::Node => self.on_node_command(client, request, now, effects),
-            Routing::Operator => self.on_operator_command(client, request, now, effects),
-            Routing::Refused(why) => {
-                self.stats.bump(Stat::client_refused_commands);
-                let text = format!("'{}' {why}", request.command.name);
-                self.refuse(client, request, &text, effects)
-            }
-            Routing::Stateful(_) => unreachable!("on_stateful takes or answers every such command"),
+        let Some(Some(state)) = self.clients.get(client.0 as usize) else { return Admission::Accepted };
+        let route = self.classify(client, state, request, effects);
+        if !matches!(route, Route::Node | Route::Operator | Route::Refused(_) | Route::Redirect(_)) {
+            self.count(request);
         }
+        if matches!(route, Route::OnlyReplica(..) | Route::Split(_) | Route::Replicas)
+            && self.control.replication.reads.is_wanted()
+            && request.command.kind == Kind::Read
+        {
+            request.keys().for_each(|key| self.control.replication.reads.note(key));
+        }
+        match route {
+            Route::Node => return self.on_node_command(client, request, now, effects),
+            Route::Operator => return self.on_operator_command(client, request, now, effects),
+            Route::Refused(why) => {
+                self.stats.bump(Stat::client_refused_commands);
+                return self.refuse(client, request, &format!("'{}' {why}", request.command.name), effects);
+            }
+            Route::Unsplittable(why) => {
+                self.stats.bump(Stat::client_refused_commands);
+                self.refuse(client, request, &why, effects);
+            }
+            Route::Unavailable => _ = self.refuse(client, request, Fault::State.text(), effects),
+            Route::Redirect(moved) => self.redirect(client, &moved, effects),
+            Route::Datastore => self.ask_datastore(client, request, now, effects),
+            Route::EveryNode => self.ask_every_node(client, request, now, effects),
+            Route::OwnerScan => self.on_owner_scan(client, request, now, effects),
+            Route::Flush => self.on_flush(client, request, now, effects),
+            Route::OnlyReplica(token, owner) => self.ask_only_replica(client, request, (token, owner), now, effects),
+            Route::Split(groups) => self.on_split(client, request, groups, now, effects),
+            Route::KeylessScript => self.on_keyless_script(client, request, now, effects),
+            Route::Replicas => self.to_replicas_exactly(client, request, now, effects),
+        }
+        Admission::Accepted
     }
 
     /// Handles the reply of one target. A late reply, whose ticket is closed, is dropped.

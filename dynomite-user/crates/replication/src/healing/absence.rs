@@ -44,13 +44,14 @@ use dynomite_base::moment::Moment;
 use dynomite_base::stats::Stat;
 use dynomite_ring::{PeerId, Place, Topology};
 use dynomite_state::MissingData;
+use dynomite_state::calls::{HintsCall, PauseCall};
 use dynomite_state::write_pause::{PAUSE_MAX, PauseScope, PauseStatus, PauseStep};
 
 use super::functions;
 use super::session::HealingSession;
 use crate::bootstrap::{FillDecision, LIMIT, Quiet, all_are};
 use crate::environment::Environment;
-use crate::member_calls::{CalledMember, Pause, begin_pause, call_members, list_hints, pause, round_pause, tell};
+use crate::member_calls::{CalledMember, begin_pause, call_members, list_hints, pause, round_pause, tell};
 
 /// For each step of the pause. Writes that are under way may have to reach another continent.
 const STEP_PATIENCE: Duration = Duration::from_millis(500);
@@ -97,7 +98,7 @@ pub fn notice(environment: &dyn Environment) -> Result<(), String> {
     }
     tracing::warn!("this node was cut off from most others and has missed writes: it is not read until it has them");
     environment.shared().lack(MissingData::Writes);
-    tell(&mut session.members, &place, "catches_up").map(drop)
+    tell(&mut session.members, &place, &HintsCall::CatchesUp).map(drop)
 }
 
 /// If this node may lack writes, copies them (`heal`), and then lets the node be read. If that is not possible, it is read at once.
@@ -178,7 +179,7 @@ pub fn notice_restart(environment: &dyn Environment) -> Result<(), String> {
         return Ok(());
     }
     environment.shared().lack(MissingData::Lost);
-    tell(&mut call_members(environment)?, &Place::of(environment.topology().own()), "catches_up").map(drop)
+    tell(&mut call_members(environment)?, &Place::of(environment.topology().own()), &HintsCall::CatchesUp).map(drop)
 }
 
 /// Why this node is not read yet.
@@ -202,9 +203,9 @@ impl From<String> for Obstacle {
 fn be_read(environment: &dyn Environment, missed_max: usize) -> Result<(), Obstacle> {
     let (mut members, topology) = (call_members(environment)?, environment.topology());
     let (place, id) = (Place::of(topology.own()), environment.random().max(1));
-    let paused = Pause { id, place, scope: PauseScope::Clients, limit: LIMIT };
+    let paused = PauseCall { id, place, scope: PauseScope::Clients, limit: LIMIT };
     // Writes are not to wait for a link.
-    for (reaches, member) in tell(&mut members, &paused.place, "reaches")?.iter().zip(&members) {
+    for (reaches, member) in tell(&mut members, &paused.place, &HintsCall::Reaches)?.iter().zip(&members) {
         if reaches != "1" {
             return Err(format!("{} has no link to this node yet", member.name).into());
         }
@@ -234,7 +235,7 @@ fn check_hints(members: &mut [CalledMember], place: &Place, missed_max: usize) -
 
 fn be_read_under_pause(
     environment: &dyn Environment,
-    paused: &Pause,
+    paused: &PauseCall,
     members: &mut [CalledMember],
     missed_max: usize,
 ) -> Result<(), Obstacle> {
@@ -252,7 +253,7 @@ fn be_read_under_pause(
     });
     if learned.is_err() {
         environment.shared().lack(MissingData::Writes);
-        tell(members, &paused.place, "catches_up")?;
+        tell(members, &paused.place, &HintsCall::CatchesUp)?;
         return learned;
     }
     pause(environment, paused, PauseStep::End, members)?;
@@ -263,7 +264,7 @@ fn be_read_under_pause(
 /// Asks all members for a step of the pause until `decide` is content with their answers.
 fn ask_until_done(
     environment: &dyn Environment,
-    (paused, step): (&Pause, PauseStep),
+    (paused, step): (&PauseCall, PauseStep),
     members: &mut [CalledMember],
     mut decide: impl FnMut(&[PauseStatus]) -> FillDecision,
 ) -> Result<(), Obstacle> {

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use dynomite_base::moment::Moment;
 use dynomite_base::stats::Stat;
-use dynomite_common::token::Token;
 use dynomite_protocol::keys::Key;
-use dynomite_ring::{PeerId, Place, Topology, snitch};
-use dynomite_state::hints::{BEHIND_WORDS, MissedAt};
+use dynomite_ring::{PeerId, Topology, snitch};
+use dynomite_state::calls::{HintsCall, PauseCall};
+use dynomite_state::hints::MissedAt;
 use dynomite_state::write_pause::{PauseStatus, PauseStep};
 
 use super::catch_up::{BatchContext, CatchUpError, Digest, Healed, Replica, StaleKey, catch_up, postponed};
@@ -18,9 +18,7 @@ use super::pass::{add_hints, in_order, named, receive_digests, request_digests};
 use super::restarts::uptime_in;
 use crate::conversation::Conversation;
 use crate::environment::Environment;
-use crate::member_calls::{
-    CalledMember, Pause, are_all, ask_all, begin_pause, hints_question, node_of, pause, round_pause,
-};
+use crate::member_calls::{CalledMember, are_all, ask_all, begin_pause, node_of, pause, round_pause};
 
 /// The pause is given up if writes are still under way after this time, and that of some questions to the farthest member.
 const PATIENCE: Duration = Duration::from_millis(300);
@@ -58,7 +56,7 @@ pub struct Batch<'a> {
     members: &'a mut [CalledMember],
     own: &'a mut Conversation,
     target: CopyTarget<'a>,
-    pause: Pause,
+    pause: PauseCall,
     started: Moment,
     /// The nodes that can be read.
     readable: Vec<PeerId>,
@@ -75,7 +73,7 @@ pub struct Batch<'a> {
 impl<'a> Batch<'a> {
     pub fn new(
         environment: &'a dyn Environment,
-        pause: Pause,
+        pause: PauseCall,
         readable: Vec<PeerId>,
         doubtful: &'a [PeerId],
         members: &'a mut [CalledMember],
@@ -152,16 +150,12 @@ impl BatchContext for Batch<'_> {
     fn behind(&mut self, keys: &[Key]) -> Result<Vec<StaleKey>, String> {
         let names: Vec<&[u8]> = keys.iter().map(|key| &**key).collect();
         let mut known = self.environment.shared().hints.behind_in(&names);
-        let token = self.pause.place.token.0.to_string();
-        let words = [hints_question(&self.pause.place, &token, "behind"), names].concat();
+        let words = HintsCall::Behind(names).encode(&self.pause.place);
         let answers = ask_all(self.members, &words, Conversation::receive_list)?;
         let with_hints = self.members.iter().zip(&answers).filter(|(_, answer)| !answer.is_empty());
         self.coordinators = with_hints.map(|(member, _)| member.peer).collect();
-        for [datacenter, rack, token, times] in answers.iter().flat_map(|answer| answer.as_chunks::<BEHIND_WORDS>().0) {
-            let text = |word| String::from_utf8_lossy(word).into_owned();
-            let token = text(token).parse().map(Token).map_err(|_| "a member sent an invalid reply")?;
-            let times = times.as_chunks().0.iter().copied().map(MissedAt::from_bytes).collect();
-            known.push((Place { datacenter: text(datacenter), rack: text(rack), token }, times));
+        for answer in &answers {
+            known.extend(HintsCall::parse_behind(answer).ok_or("a member sent an invalid reply")?);
         }
         let mut behind = Vec::new();
         for (place, times) in known {
@@ -238,10 +232,8 @@ impl BatchContext for Batch<'_> {
 
     fn remove_hints(&mut self, keys: &[&Key]) -> Result<(), String> {
         self.environment.shared().hints.remove(&self.pause.place, keys.iter().map(|key| &***key));
-        let (token, id) = (self.pause.place.token.0.to_string(), self.pause.id.to_string());
-        let mut words = hints_question(&self.pause.place, &token, "remove");
-        words.push(id.as_bytes());
-        words.extend(keys.iter().map(|key| &***key));
+        let keys = keys.iter().map(|key| &***key).collect();
+        let words = HintsCall::Remove { pause: self.pause.id, keys }.encode(&self.pause.place);
         ask_all(self.members, &words, Conversation::receive).map(drop)
     }
 }

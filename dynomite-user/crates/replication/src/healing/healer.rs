@@ -12,6 +12,7 @@ use dynomite_protocol::Protocol;
 use dynomite_protocol::resp::info_fields::keys_in;
 use dynomite_ring::topology::Node;
 use dynomite_ring::{PeerId, Place, Topology};
+use dynomite_state::calls::HintsCall;
 use dynomite_state::hints::{Backlog, Missed, UnknownCause};
 use dynomite_state::jobs::JobKind;
 use dynomite_state::{DatastoreFault, MissingData};
@@ -25,7 +26,7 @@ use super::warming::Warmer;
 use super::{absence, functions, memcached};
 use crate::conversation::Conversation;
 use crate::environment::Environment;
-use crate::member_calls::{are_all, hints_question, list_hints};
+use crate::member_calls::{are_all, list_hints};
 
 /// How often a node looks whether a replica that has missed writes is back.
 pub const PERIOD: Duration = Duration::from_secs(1);
@@ -517,11 +518,9 @@ fn remove_unknown(session: &mut HealingSession<'_>, backlogs: &BTreeMap<PeerId, 
         shared.hints.remove_unknown(place, at);
     }
     shared.has(MissingData::Lost);
-    let token = place.token.0.to_string();
     for member in &mut session.members {
-        let Some(at) = unknown_at(member.peer).map(|at| at.to_string()) else { continue };
-        let mut words = hints_question(place, &token, "compared");
-        words.push(at.as_bytes());
+        let Some(at) = unknown_at(member.peer) else { continue };
+        let words = HintsCall::Compared(at).encode(place);
         member.node.ask_bytes(&words).map_err(|error| format!("{}: {error}", member.name))?;
     }
     Ok(())
@@ -546,9 +545,7 @@ fn help(environment: &dyn Environment, place: &Place, own: &Place) -> Result<(),
     if peer.is_c {
         return heal_c_node(environment, id, node, place);
     }
-    let token = place.token.0.to_string();
-    let offered =
-        environment.node(id, node).and_then(|mut node| node.ask_bytes(&hints_question(place, &token, "offer")));
+    let offered = environment.node(id, node).and_then(|mut node| node.ask_bytes(&HintsCall::Offer.encode(place)));
     offered.map(drop).map_err(|error| error.to_string())
 }
 

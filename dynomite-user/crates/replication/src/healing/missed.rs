@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use dynomite_common::token::Token;
 use dynomite_ring::{PeerId, Place, Topology};
+use dynomite_state::calls::HintsCall;
 use dynomite_state::hints::{Hints, Missed, hint_log};
 
 use crate::environment::Environment;
-use crate::member_calls::{call_members, hints_question};
+use crate::member_calls::call_members;
 
 /// Gives the hints of nodes that have left, or have other tokens, to the nodes that own these keys in the same rack now.
 pub fn follow_owners(hints: &Hints, (before, after): (&Topology, &Topology), token: &dyn Fn(&[u8]) -> Token, now: u64) {
@@ -45,11 +46,11 @@ pub fn pass_on(environment: &dyn Environment) -> Result<(), String> {
     let member =
         members.iter_mut().min_by_key(|member| !topology.is_near(member.peer)).ok_or("no other node can be reached")?;
     let place = Place::of(topology.own());
-    let (token, mut rest) = (place.token.0.to_string(), &all[..]);
+    let mut rest = &all[..];
     while !rest.is_empty() {
         let whole = hint_log::read(&rest[..PART_BYTES.min(rest.len())], |_, _| {});
         let (part, behind) = rest.split_at(if whole == 0 { rest.len() } else { whole });
-        let words = [hints_question(&place, &token, "keep"), vec![part]].concat();
+        let words = HintsCall::Keep(part).encode(&place);
         member.node.ask_bytes(&words).map_err(|error| format!("{}: {error}", member.name))?;
         rest = behind;
     }

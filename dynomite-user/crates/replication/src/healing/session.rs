@@ -9,6 +9,7 @@ use dynomite_base::stats::Stat;
 use dynomite_protocol::keys::Key;
 use dynomite_ring::{PeerId, Place};
 use dynomite_state::MissingData;
+use dynomite_state::calls::{HintsCall, PauseCall};
 use dynomite_state::hints::Missed;
 use dynomite_state::hints::written::FUNCTIONS_HINT;
 use dynomite_state::write_pause::PauseScope;
@@ -20,7 +21,7 @@ use super::functions;
 use super::restarts::checked_datastore;
 use crate::conversation::Conversation;
 use crate::environment::Environment;
-use crate::member_calls::{CalledMember, Pause, call_members, list_hints, pause_limit, tell};
+use crate::member_calls::{CalledMember, call_members, list_hints, pause_limit, tell};
 
 /// Keys that are copied at once. Their writes wait meanwhile, so there are fewer if copying takes long.
 const BATCH_MAX: usize = 2000;
@@ -77,10 +78,10 @@ impl<'a> HealingSession<'a> {
             let answers = tell(&mut members, &place, question)?.into_iter().zip(&members);
             Ok(answers.filter(|(answer, _)| answer == expected).map(|(_, member)| member.peer).collect())
         };
-        let unread_sources = answering("source", "1")?;
+        let unread_sources = answering(&HintsCall::Source, "1")?;
         let round_trip = environment.now().since(asked);
         // These may not know yet what they have missed.
-        let (unconfirmed, topology) = (answering("confirmed", "0")?, environment.topology());
+        let (unconfirmed, topology) = (answering(&HintsCall::Confirmed, "0")?, environment.topology());
         // If this node has hints for a member, the member's other keys may be derived from those.
         let hints = &environment.shared().hints;
         let is_behind = |peer| topology.node(peer).is_some_and(|node| !hints.backlog(&Place::of(node)).is_empty());
@@ -329,7 +330,7 @@ impl<'a> HealingSession<'a> {
         };
         readable.extend([PeerId::SELF, target.peer()]);
         let scope = PauseScope::of(keys.iter().map(|key| environment.token(key)).collect());
-        let pause = Pause {
+        let pause = PauseCall {
             id: environment.random().max(1),
             place: self.place.clone(),
             scope,

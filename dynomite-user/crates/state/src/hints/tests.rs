@@ -3,6 +3,7 @@
 use dynomite_common::token::Token;
 
 use super::*;
+use crate::calls::HintsCall;
 
 fn place(rack: &str) -> Arc<Place> {
     Arc::new(Place { datacenter: "d".to_owned(), rack: rack.to_owned(), token: Token(7) })
@@ -72,7 +73,10 @@ fn known_keys_are_kept_when_data_or_hints_are_lost() {
     );
     assert_eq!((hints.backlog(&place("a")).keys, hints.backlog(&place("b")).keys), (1, 1));
     assert_eq!(hints.behind(b"other"), [((*place("a")).clone(), MissedAt::of_any_key(9))]);
-    assert!(hints.places(9).iter().all(|(_, backlog)| Backlog::of_numbers(backlog.numbers()) == *backlog));
+    assert!(hints.places(9).iter().all(|(_, backlog)| {
+        let reply = HintsCall::encode_list(backlog, &[]).into_iter().map(|word| word.into_owned()).collect();
+        HintsCall::parse_list(reply) == Some((*backlog, Vec::new()))
+    }));
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use dynomite_protocol::Protocol;
 use dynomite_protocol::codec::Decoder;
+use dynomite_protocol::commands::Flags;
 use dynomite_protocol::request::{Decoded, Limits};
 use smallvec::SmallVec;
 
@@ -26,10 +27,10 @@ const LIMITS: Limits = Limits { request_bytes_max: usize::MAX, arguments_max: u3
 pub fn written(frame: &[u8], protocol: Protocol) -> Written<'_> {
     let mut decoder = Decoder::new(protocol);
     let Decoded::Request { request, .. } = decoder.decode(frame, &LIMITS) else { return Written::Nothing };
-    if matches!(request.command.name, "flushall" | "flushdb" | "flush_all") {
+    if request.command.has(Flags::WRITES_ALL_KEYS) {
         return Written::Everything;
     }
-    if matches!(request.command.name, "function load" | "function delete" | "function flush" | "function restore") {
+    if request.command.has(Flags::CHANGES_FUNCTIONS) {
         return Written::Keys(SmallVec::from_iter([Cow::Borrowed(FUNCTIONS_HINT)]));
     }
     // A key that memcached's decoder has converted from base64 is not part of the frame.

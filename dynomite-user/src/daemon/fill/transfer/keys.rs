@@ -10,12 +10,13 @@ use dynomite_replication::healing::copy::{CHUNK, read, write};
 use dynomite_replication::healing::rebuild::RebuildProgress;
 use dynomite_ring::PeerId;
 use dynomite_ring::change::RingChange;
+use dynomite_state::calls::{TransferCall, TransferChanges};
 use dynomite_state::fence::WAIT_MAX;
 use dynomite_state::jobs::JobKind;
 use dynomite_state::transfer::CHANGES_MAX;
 
 use super::member::{ask, ask_own};
-use super::{ROUND_PAUSE, TransferDriver, TransferGoal, number};
+use super::{ROUND_PAUSE, TransferDriver, TransferGoal};
 use crate::daemon::fill::run_of;
 
 const SCAN_STEP: &str = "1000";
@@ -128,11 +129,12 @@ impl KeyCopy {
             let (started, mut first) = (Instant::now(), None);
             loop {
                 let reply = match *source {
-                    PeerId::SELF => ask_own(&driver.filler.cluster, id, &["changes"])?,
-                    peer => driver.at(peer, |node| ask(node, id, &["changes"]))?,
+                    PeerId::SELF => ask_own(&driver.filler.cluster, id, &TransferCall::Changes)?,
+                    peer => driver.at(peer, |node| ask(node, id, &TransferCall::Changes))?,
                 };
-                let (count, has_more) = (number(&reply, 0), reply.len() > CHANGES_MAX);
-                keys.extend(reply.into_iter().skip(1).map(Key::from));
+                let TransferChanges { polls: count, keys: changed } = TransferChanges::parse(reply);
+                let has_more = changed.len() >= CHANGES_MAX;
+                keys.extend(changed.into_iter().map(Key::from));
                 if count.saturating_sub(*first.get_or_insert(count)) >= polls && !has_more {
                     break;
                 }
@@ -186,7 +188,7 @@ impl KeyCopy {
 /// Fails if the node has given the transfer up. It may own the keys by another one then.
 fn check(driver: &mut TransferDriver<'_>, peer: PeerId) -> Result<(), String> {
     let id = driver.id;
-    if peer == PeerId::SELF { Ok(()) } else { driver.at(peer, |node| ask(node, id, &["check"])).map(drop) }
+    if peer == PeerId::SELF { Ok(()) } else { driver.at(peer, |node| ask(node, id, &TransferCall::Check)).map(drop) }
 }
 
 /// Passes all keys of a datastore to `take`, some at a time.

@@ -1,5 +1,6 @@
 //! The threads of a node that takes part in a transfer. One collects the keys that change; one ends the transfer if the driver does not.
 
+use std::borrow::Cow;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,8 +15,8 @@ use dynomite_ring::PeerId;
 use dynomite_ring::change::RingChange;
 use dynomite_ring::topology::Node;
 use dynomite_state::Change;
+use dynomite_state::calls::{TransferCall, TransferStatus};
 
-use super::number;
 use crate::daemon::cluster::Cluster;
 use crate::daemon::conversation;
 use crate::daemon::peer_call::Callee;
@@ -94,8 +95,8 @@ fn watch(cluster: &Cluster, id: u64) -> Result<(), String> {
         .map(|transfer| (transfer.driver.clone(), transfer.driver_id, transfer.before))?;
     let driver = Node { secured: cluster.config.secure.covers(true, true), ..driver };
     let ask_driver = || match status(cluster, id, Some(&driver).filter(|_| driver_id != Some(PeerId::SELF))) {
-        Some(status) if number(&status, 1) == 1 => DriverStatus::Drives,
-        Some(status) => DriverStatus::Ended(number(&status, 0)),
+        Some(status) if status.is_driver => DriverStatus::Drives,
+        Some(status) => DriverStatus::Ended(status.ring),
         None if control.fence.state().transfer(id).is_ok_and(|transfer| transfer.is_abandoned) => DriverStatus::Removed,
         None => DriverStatus::Unreachable,
     };
@@ -129,13 +130,21 @@ fn rings(cluster: &Cluster, id: u64, driver: &Node) -> Vec<u64> {
     let topology = cluster.topology();
     let others = topology.nodes().skip(1).filter(|(_, node)| (&node.host, node.port) != (&driver.host, driver.port));
     let nodes = others.map(|(_, node)| Some(node)).chain([None]);
-    nodes.map(|node| status(cluster, id, node).map_or(0, |status| number(&status, 0))).collect()
+    nodes.map(|node| status(cluster, id, node).map_or(0, |status| status.ring)).collect()
 }
 
 /// `node`: `None` for this one.
-fn status(cluster: &Cluster, id: u64, node: Option<&Node>) -> Option<Vec<Vec<u8>>> {
-    let Some(node) = node else { return ask_own(cluster, id, &["status"]).ok() };
-    ask(&mut conversation::with_node(&Callee::new(cluster, node.clone()), true).ok()?, id, &["status"]).ok()
+fn status(cluster: &Cluster, id: u64, node: Option<&Node>) -> Option<TransferStatus> {
+    let reply = match node {
+        None => ask_own(cluster, id, &TransferCall::Status).ok(),
+        Some(node) => ask(
+            &mut conversation::with_node(&Callee::new(cluster, node.clone()), true).ok()?,
+            id,
+            &TransferCall::Status,
+        )
+        .ok(),
+    };
+    Some(TransferStatus::parse(&reply?))
 }
 
 /// Tells all members that the driver will not come back, if it is the node that an operator means. Returns true if it is.
@@ -143,8 +152,9 @@ pub fn abandon(cluster: &Arc<Cluster>, is_meant: impl Fn(&Node) -> bool) -> bool
     let id = cluster.control.fence.state().transfer.as_ref().filter(|one| is_meant(&one.driver)).map(|one| one.id);
     let cluster = cluster.clone();
     id.is_some_and(|id| {
-        let run =
-            move || call_members(&*cluster).and_then(|mut members| tell(&cluster, &mut members, id, &["abandon"]));
+        let run = move || {
+            call_members(&*cluster).and_then(|mut members| tell(&cluster, &mut members, id, &TransferCall::Abandon))
+        };
         std::thread::Builder::new().name("transfer".to_owned()).spawn(run).is_ok()
     })
 }
@@ -154,33 +164,28 @@ pub(super) fn tell(
     cluster: &Cluster,
     members: &mut [CalledMember],
     id: u64,
-    words: &[&str],
+    call: &TransferCall,
 ) -> Result<Vec<Vec<Vec<u8>>>, String> {
-    let sent: Vec<_> = members.iter_mut().map(|member| send(&mut member.node, id, words)).collect();
-    let mut replies = vec![ask_own(cluster, id, words)];
+    let sent: Vec<_> = members.iter_mut().map(|member| send(&mut member.node, id, call)).collect();
+    let mut replies = vec![ask_own(cluster, id, call)];
     for (CalledMember { name, node, .. }, sent) in members.iter_mut().zip(sent) {
         replies.push(sent.and_then(|()| node.receive_list()).map_err(|error| format!("{name}: {error}")));
     }
     replies.into_iter().collect()
 }
 
-pub(super) fn ask(node: &mut Conversation, id: u64, words: &[&str]) -> io::Result<Vec<Vec<u8>>> {
-    send(node, id, words)?;
+pub(super) fn ask(node: &mut Conversation, id: u64, call: &TransferCall) -> io::Result<Vec<Vec<u8>>> {
+    send(node, id, call)?;
     node.receive_list()
 }
 
-fn send(node: &mut Conversation, id: u64, words: &[&str]) -> io::Result<()> {
-    node.send(&[&["DYNO_TRANSFER", &id.to_string()], words].concat())
+fn send(node: &mut Conversation, id: u64, call: &TransferCall) -> io::Result<()> {
+    node.send_bytes(&call.encode(id))
 }
 
-pub(super) fn ask_own(cluster: &Cluster, id: u64, words: &[&str]) -> Result<Vec<Vec<u8>>, String> {
-    let (topology, id) = (cluster.topology(), id.to_string());
+pub(super) fn ask_own(cluster: &Cluster, id: u64, call: &TransferCall) -> Result<Vec<Vec<u8>>, String> {
+    let topology = cluster.topology();
     let reaches = |peer| topology.node(peer).is_some_and(|node| cluster.peer(node).is_up);
-    let reply = cluster.control.replication.on_transfer_request(
-        &[&[id.as_str()], words].concat(),
-        &topology,
-        reaches,
-        cluster.now(),
-    );
-    reply.map_err(|why| format!("this node: {why}"))
+    let reply = cluster.control.replication.on_transfer_call(id, call, &topology, reaches, cluster.now());
+    reply.map(|words| words.into_iter().map(Cow::into_owned).collect()).map_err(|why| format!("this node: {why}"))
 }

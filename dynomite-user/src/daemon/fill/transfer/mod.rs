@@ -16,6 +16,7 @@ use dynomite_replication::healing::functions;
 use dynomite_replication::member_calls::{CalledMember, call_members, node_of, pause};
 use dynomite_ring::change::{RingChange, fingerprint};
 use dynomite_ring::{NodeState, PeerId};
+use dynomite_state::calls::{TransferCall, TransferStatus};
 use dynomite_state::fence::WAIT_MAX;
 use dynomite_state::write_pause::PauseStep;
 
@@ -144,7 +145,7 @@ impl Filler {
         });
         // After the switch, fences that still stand must not be ended from here.
         if done.is_ok() || driver.phase != TransferPhase::Switched {
-            let _ = driver.tell(&["end"]);
+            let _ = driver.tell(&TransferCall::End);
         }
         control.fence.state().driven = None;
         match done {
@@ -184,19 +185,8 @@ enum TransferPhase {
 
 impl TransferDriver<'_> {
     fn begin(&mut self, old: &[Token], new: &[Token]) -> Result<(), String> {
-        let text = |tokens: &[Token]| match tokens {
-            [] => "-".to_owned(),
-            _ => tokens.iter().map(|token| token.0.to_string()).collect::<Vec<_>>().join(","),
-        };
-        let address = advertise::address(&self.filler.cluster.config, &environment);
-        self.tell(&[
-            "begin",
-            &self.before.to_string(),
-            &address.host,
-            &address.port.to_string(),
-            &text(old),
-            &text(new),
-        ])?;
+        let driver = advertise::address(&self.filler.cluster.config, &environment);
+        self.tell(&TransferCall::Begin { ring: self.before, driver, old: old.to_vec(), new: new.to_vec() })?;
         // Datastores execute what the fast path has sent them before it was switched off.
         std::thread::sleep(PERIOD);
         self.mark(Some("1"))
@@ -209,7 +199,7 @@ impl TransferDriver<'_> {
         copy.catch_up(self)?;
 
         let (paused, fenced) = (filler.new_pause(&mut self.members)?, Instant::now());
-        self.tell(&["fence"])?;
+        self.tell(&TransferCall::Fence)?;
         let is_quiet = filler.await_quiet(&paused, &mut self.members);
         is_quiet.and(pause(&*filler.cluster, &paused, PauseStep::Cancel, &mut self.members))?;
         std::thread::sleep(BLOCKING_TIME);
@@ -217,11 +207,11 @@ impl TransferDriver<'_> {
         if matches!(self.goal, TransferGoal::Join) {
             functions::copy(&*filler.cluster, &mut self.members, true)?;
         }
-        self.tell(&["fence"])?;
+        self.tell(&TransferCall::Fence)?;
         self.switch()?;
         self.await_members()?;
         self.mark(None)?;
-        self.tell(&["open"])?;
+        self.tell(&TransferCall::Open)?;
         filler.stats.set(Stat::write_pause_micros, fenced.elapsed().as_micros() as u64);
         tracing::info!("the keys have their new owners; requests for them waited for {:?}", fenced.elapsed());
 
@@ -236,7 +226,7 @@ impl TransferDriver<'_> {
             return;
         }
         self.phase = TransferPhase::Undoing;
-        if let Err(why) = self.tell(&["open"]).and_then(|_| copy.delete_new(self)) {
+        if let Err(why) = self.tell(&TransferCall::Open).and_then(|_| copy.delete_new(self)) {
             tracing::warn!("copies of the keys stay until the next attempt, or `dynomite admin cleanup`: {why}");
         }
     }
@@ -268,9 +258,13 @@ impl TransferDriver<'_> {
     fn await_members(&mut self) -> Result<(), String> {
         let started = Instant::now();
         loop {
-            let statuses = self.tell(&["status"])?;
+            let statuses = self.tell(&TransferCall::Status)?;
             let ring = self.filler.cluster.control.fence.state().ring;
-            if statuses.iter().all(|status| (number(status, 0), number(status, 2)) == (ring, 1)) {
+            if statuses
+                .iter()
+                .map(|reply| TransferStatus::parse(reply))
+                .all(|status| status.ring == ring && status.reaches_all)
+            {
                 return Ok(());
             }
             if started.elapsed() > WAIT_MAX {
@@ -303,8 +297,8 @@ impl TransferDriver<'_> {
         if is_stopped { Err("the job was cancelled".to_owned()) } else { Ok(()) }
     }
 
-    fn tell(&mut self, words: &[&str]) -> Result<Vec<Vec<Vec<u8>>>, String> {
-        member::tell(&self.filler.cluster, &mut self.members, self.id, words)
+    fn tell(&mut self, call: &TransferCall) -> Result<Vec<Vec<Vec<u8>>>, String> {
+        member::tell(&self.filler.cluster, &mut self.members, self.id, call)
     }
 
     /// Runs commands on the datastore of a node.
@@ -313,9 +307,4 @@ impl TransferDriver<'_> {
         let name = self.members.iter().find(|member| member.peer == peer).map_or("this node", |member| &member.name);
         done.map_err(|error| format!("{name}: {error}"))
     }
-}
-
-/// Returns a number in a reply to `dyno_transfer`; 0: there is none.
-fn number(reply: &[Vec<u8>], at: usize) -> u64 {
-    reply.get(at).and_then(|word| std::str::from_utf8(word).ok()?.parse().ok()).unwrap_or(0)
 }

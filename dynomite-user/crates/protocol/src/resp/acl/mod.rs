@@ -18,8 +18,8 @@ use crate::commands::Command;
 use crate::request::Request;
 use crate::resp::glob::matches;
 use crate::{Protocol, kernel_commands};
+pub use rules::Denied;
 use rules::Selector;
-pub use rules::{Denied, is_always_permitted};
 
 /// The user of clients that have not said another name.
 pub const DEFAULT: &str = "default";

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
-use crate::commands::{Command, Routing, Stateful, Topic};
+use crate::commands::{Command, Flags, Needs, Routing, Stateful, Topic};
 use crate::request::Request;
 use crate::resp::commands::{COMMANDS, CONTAINERS};
 use crate::resp::{glob, introspection};
@@ -280,7 +280,7 @@ impl Selector {
     }
 
     pub fn check<'a>(&self, request: &Request<'a>) -> Result<(), Denied<'a>> {
-        if !self.commands.has(request.command) && !is_always_permitted(request.command) {
+        if !self.commands.has(request.command) && !request.command.has(Flags::ALWAYS_PERMITTED) {
             return Err(Denied::Command(request.command));
         }
         if !self.has_all_keys {
@@ -341,11 +341,6 @@ impl Selector {
 /// The kinds of access to a key that change it.
 const WRITES: [&str; 3] = ["insert", "delete", "update"];
 
-/// Commands of the connection itself, which every client may send.
-pub fn is_always_permitted(command: &Command) -> bool {
-    matches!(command.name, "auth" | "hello" | "quit" | "reset")
-}
-
 /// Returns true if a rule for `name` (`get`, `config`, `config|get`) is for this command.
 fn is_named(command: &Command, name: &str) -> bool {
     let full = command.full_name();
@@ -354,9 +349,9 @@ fn is_named(command: &Command, name: &str) -> bool {
 
 /// Returns the channels that a request names, and whether they are patterns.
 fn channels_of<'a>(request: &Request<'a>) -> (impl Iterator<Item = &'a [u8]>, bool) {
-    let (count, is_pattern) = match (request.command.name, request.command.routing) {
-        ("publish" | "spublish", _) => (1, false),
-        (_, Routing::Stateful(Stateful::Subscribe(topic))) => (usize::MAX, topic == Topic::Pattern),
+    let (count, is_pattern) = match request.command.routing {
+        _ if request.command.has(Flags::PUBLISHES) => (1, false),
+        Routing::Stateful(Stateful::Subscribe(topic)) => (usize::MAX, topic == Topic::Pattern),
         _ => (0, false),
     };
     (request.arguments().skip(1).take(count), is_pattern)
@@ -364,7 +359,7 @@ fn channels_of<'a>(request: &Request<'a>) -> (impl Iterator<Item = &'a [u8]>, bo
 
 /// Returns the option of SORT by which other keys are read.
 pub fn option_with_other_keys(request: &Request<'_>) -> Option<&'static str> {
-    if !request.command.name.starts_with("sort") {
+    if request.command.needs != Needs::OneOwner {
         return None;
     }
     let mut arguments = request.arguments().skip(2);

@@ -13,7 +13,7 @@
 
 use dynomite_base::moment::Moment;
 use dynomite_base::stats::Stat;
-use dynomite_protocol::commands::{Kind, Leader};
+use dynomite_protocol::commands::Kind;
 use dynomite_protocol::reply::{Expect, Fault, Reply};
 use dynomite_protocol::request::Request;
 use dynomite_protocol::resp::repair::Rewrite;
@@ -26,7 +26,7 @@ use dynomite_ring::{ConsistencyLevel, PeerId, snitch};
 use smallvec::SmallVec;
 
 use crate::coordinator::clients::private::Private;
-use crate::coordinator::clients::{Requester, client_mut};
+use crate::coordinator::clients::{ClientPhase, Requester, client_mut};
 use crate::coordinator::dispatch::leader::{LeaderRequest, led_mut};
 use crate::coordinator::effects::{ClientId, Effects, Outgoing};
 use crate::coordinator::plan::route::{Origin, Plan, Target};
@@ -126,7 +126,11 @@ impl Coordinator {
 
     /// Returns true if the client has been blocked since this node was the only one. What it took now would stay at other nodes.
     pub fn was_blocked_alone(&self, client: ClientId) -> bool {
-        let state = self.clients.get(client.0 as usize).and_then(Option::as_ref).filter(|state| state.is_blocked);
+        let state = self
+            .clients
+            .get(client.0 as usize)
+            .and_then(Option::as_ref)
+            .filter(|state| state.phase == ClientPhase::Blocked);
         let entry = state.and_then(|state| self.flight.tickets.get(state.reply_queue.next_ticket()?));
         !self.is_served_alone(client) && entry.is_some_and(|entry| matches!(entry.work, Work::Private(_)))
     }
@@ -170,7 +174,7 @@ impl Coordinator {
             entry.kind = Kind::Read;
         }
         if let Some(state) = client_mut(&mut self.clients, client) {
-            (state.resume_when_quiet, state.is_blocked) = (true, true);
+            state.phase = ClientPhase::Blocked;
             // The command may need another replica than the one that watches keys.
             state.begun.on_watch_lost();
         }
@@ -200,7 +204,7 @@ impl Coordinator {
         }
         let replicas = snitch::near(&self.topology, token).filter(|peer| !self.is_c(*peer, client.0, effects));
         let mut replicas: SmallVec<[Target; 4]> = replicas.map(|peer| Target::vote(peer, 0)).collect();
-        match request.command.leader == Leader::Executes {
+        match request.command.replay().is_some() {
             true => replicas = self.candidates(replicas, token, effects),
             false => replicas.sort_by_key(|target| !self.answers(target.peer, Kind::Read, Standing::Stalled, effects)),
         }
@@ -217,10 +221,10 @@ impl Coordinator {
         if state.has_ended {
             return false;
         }
-        let ticket = state.reply_queue.next_ticket().filter(|_| state.is_blocked);
+        let ticket = state.reply_queue.next_ticket().filter(|_| state.phase == ClientPhase::Blocked);
         let watched = state.watched_token().filter(|_| state.reply_queue.is_empty());
         let waiting = ticket.and_then(|ticket| led_mut(&mut self.flight.tickets, ticket)).and_then(|led| {
-            let request = request_of(led.frame()).filter(|request| request.command.leader == Leader::Executes)?;
+            let request = request_of(led.frame()).filter(|request| request.command.replay().is_some())?;
             request.key.map(|key| self.settings.hash.token(HashTag::of(self.settings.hash_tag, key)))
         });
         let Some(token) = waiting.or(watched) else { return false };

@@ -36,7 +36,7 @@ struct Endpoint {
 }
 
 impl Coordinator {
-    /// Handles a command for which `is_about_cluster` is true.
+    /// Handles a command of `Handler::Cluster`.
     pub(in crate::coordinator) fn on_cluster_command(
         &mut self,
         client: ClientId,
@@ -94,23 +94,21 @@ impl Coordinator {
         self.settings.hash == HashKind::RedisCluster && request.command.kind == Kind::Read
     }
 
-    /// Sends a client of Redis Cluster to the owner of the keys in this rack, if that is another node that works.
-    pub(in crate::coordinator) fn redirect(
-        &mut self,
-        client: ClientId,
-        request: &Request<'_>,
-        effects: &mut impl Effects,
-    ) -> bool {
-        let Some(moved) = self.moved(client, request, effects) else { return false };
+    /// Sends a client of Redis Cluster the error that `moved` has returned.
+    pub(in crate::coordinator) fn redirect(&mut self, client: ClientId, moved: &str, effects: &mut impl Effects) {
         let mut reply = self.buffers.empty();
-        encode::error(&moved, &mut reply);
+        encode::error(moved, &mut reply);
         self.stats.bump(Stat::clients_redirected);
         self.answer(client, &reply, effects);
         self.buffers.keep(reply);
-        true
     }
 
-    fn moved(&self, client: ClientId, request: &Request<'_>, effects: &impl Effects) -> Option<String> {
+    pub(in crate::coordinator) fn moved(
+        &self,
+        client: ClientId,
+        request: &Request<'_>,
+        effects: &impl Effects,
+    ) -> Option<String> {
         let slot = slot_of(self.token(request.key?));
         let owner =
             self.topology.own_datacenter().racks_from_nearest().next()?.continuum.owner(self.token(request.key?))?;
@@ -290,11 +288,6 @@ fn is_loopback(host: &str) -> bool {
 fn id_of(node: &Node) -> Vec<u8> {
     let token = node.tokens.first().map_or(0, |token| token.0);
     sha(format!("{}/{}/{token}", node.datacenter, node.rack).as_bytes()).to_vec()
-}
-
-/// Returns true for commands that only Redis Cluster has.
-pub fn is_about_cluster(name: &str) -> bool {
-    name.starts_with("cluster ") || matches!(name, "readonly" | "readwrite" | "asking")
 }
 
 #[cfg(test)]

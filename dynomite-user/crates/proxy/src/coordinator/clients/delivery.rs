@@ -6,7 +6,7 @@ use dynomite_protocol::reply::{Fault, Reply, write_error};
 use dynomite_protocol::resp::{info, resp3};
 
 use crate::coordinator::Coordinator;
-use crate::coordinator::clients::{Requester, client_mut};
+use crate::coordinator::clients::{ClientPhase, Requester, client_mut};
 use crate::coordinator::effects::Effects;
 use crate::coordinator::run::in_flight::Ticket;
 use crate::coordinator::run::{ReplyTo, ReplyTransform};
@@ -76,9 +76,8 @@ impl Coordinator {
                 self.buffers.keep(converted);
             }
         }
-        if client.reply_queue.is_empty() && client.resume_when_quiet {
-            client.resume_when_quiet = false;
-            client.is_blocked = false;
+        if client.reply_queue.is_empty() && matches!(client.phase, ClientPhase::AwaitsReplies | ClientPhase::Blocked) {
+            client.phase = ClientPhase::Reading;
             effects.resume(position.client);
         }
     }

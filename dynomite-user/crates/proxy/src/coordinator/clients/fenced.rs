@@ -3,11 +3,10 @@
 use dynomite_base::moment::Moment;
 use dynomite_protocol::commands::{Kind, Routing, Stateful};
 use dynomite_protocol::request::Request;
-use dynomite_protocol::resp::encode;
 use dynomite_ring::change::RingChange;
 use dynomite_ring::{NodeState, PeerId, snitch};
 
-use crate::coordinator::clients::{Requester, client_mut};
+use crate::coordinator::clients::{ClientPhase, Requester, client_mut};
 use crate::coordinator::effects::{ClientId, Effects};
 use crate::coordinator::{Admission, Coordinator};
 
@@ -38,34 +37,13 @@ impl Coordinator {
         let state = client_mut(&mut self.clients, client)
             .filter(|state| state.requester == Requester::Client && state.session.is_authenticated())?;
         if now < until {
-            state.is_paused = true;
+            state.phase = ClientPhase::Paused;
             self.paused_until.get_or_insert(until);
             return Some(Admission::RetryLater);
         }
         // EXEC discards the transaction then.
         state.begun.on_refused(why.as_bytes());
         (!is_exec).then(|| self.refuse(client, request, &format!("Dynomite: {why}"), effects))
-    }
-
-    /// Handles `dyno_transfer`: see `control::transfer`.
-    pub(super) fn on_transfer_request(
-        &mut self,
-        client: ClientId,
-        request: &Request<'_>,
-        now: Moment,
-        effects: &mut impl Effects,
-    ) {
-        let words: Vec<&str> =
-            request.arguments().skip(1).map(|word| std::str::from_utf8(word).unwrap_or_default()).collect();
-        match self.control.replication.on_transfer_request(&words, &self.topology, |peer| effects.reaches(peer), now) {
-            Ok(words) => {
-                let mut reply = Vec::new();
-                encode::array_head(words.len(), &mut reply);
-                words.iter().for_each(|word| encode::bulk(word, &mut reply));
-                self.answer(client, &reply, effects);
-            }
-            Err(why) => self.refuse_peer(client, &why, effects),
-        }
     }
 
     /// Returns true for a write that only other datacenters would execute, because all replicas in this one are being filled. Its client

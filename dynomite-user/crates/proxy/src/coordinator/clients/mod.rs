@@ -5,10 +5,10 @@ pub mod cluster_commands;
 pub mod console;
 pub mod delivery;
 mod fenced;
-pub mod hint_requests;
 pub mod node_commands;
 pub mod operator_commands;
 pub mod paused;
+mod peer_calls;
 pub mod peer_requests;
 pub mod private;
 pub mod reply_queue;
@@ -47,6 +47,27 @@ pub enum Requester {
     Delegated,
 }
 
+/// The event for which the next request of a client waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::coordinator) enum ClientPhase {
+    /// The coordinator takes the next request at once.
+    Reading,
+    /// The client is resumed when all its requests are answered.
+    AwaitsReplies,
+    /// The client is resumed when its blocking command, such as BLPOP, is answered.
+    Blocked,
+    /// The client is resumed when a pause or a fence ends.
+    Paused,
+}
+
+impl ClientPhase {
+    pub fn await_replies(&mut self) {
+        if *self != ClientPhase::Blocked {
+            *self = ClientPhase::AwaitsReplies;
+        }
+    }
+}
+
 pub(in crate::coordinator) struct ClientState {
     pub reply_queue: ReplyQueue,
     pub requester: Requester,
@@ -58,12 +79,7 @@ pub(in crate::coordinator) struct ClientState {
     pub datastore_id: Option<i64>,
     /// The replica to which the client has a connection of its own, and that replica's number for it.
     pub replica_id: Option<(PeerId, i64)>,
-    /// The client is held. Resume it when all its requests are answered.
-    pub resume_when_quiet: bool,
-    /// The client waits for others (BLPOP and similar commands).
-    pub is_blocked: bool,
-    /// It has a write that waits for the end of a pause.
-    pub is_paused: bool,
+    pub phase: ClientPhase,
     /// In a cluster: the replica that watches keys for the client.
     pub watched_at: PeerId,
     /// One of these keys.
@@ -111,9 +127,7 @@ impl Coordinator {
             begun: ConnectionState::default(),
             datastore_id: None,
             replica_id: None,
-            resume_when_quiet: false,
-            is_blocked: false,
-            is_paused: false,
+            phase: ClientPhase::Reading,
             watched_at: PeerId::SELF,
             watched: Token(0),
             at_leader: Vec::new(),
@@ -206,7 +220,10 @@ impl Coordinator {
 
     /// Returns true if the client waits for others without a time limit.
     pub fn is_blocked(&self, client: ClientId) -> bool {
-        self.clients.get(client.0 as usize).and_then(Option::as_ref).is_some_and(|state| state.is_blocked)
+        self.clients
+            .get(client.0 as usize)
+            .and_then(Option::as_ref)
+            .is_some_and(|state| state.phase == ClientPhase::Blocked)
     }
 
     /// Replies with a text that is already known. It is sent in order, after earlier replies.

@@ -6,7 +6,7 @@ use dynomite_base::moment::Moment;
 use dynomite_base::stats::Stat;
 use dynomite_protocol::Protocol;
 use dynomite_protocol::codec::is_of_a_limit;
-use dynomite_protocol::commands::Kind;
+use dynomite_protocol::commands::{Flags, Handler, Kind};
 use dynomite_protocol::reply::Expect;
 use dynomite_protocol::request::Request;
 use dynomite_protocol::resp::acl::log::AclDenial;
@@ -18,7 +18,6 @@ use dynomite_protocol::resp::{acl, encode};
 use dynomite_ring::{ConsistencyLevel, HashKind, PeerId};
 use dynomite_state::clients::info::ClientInfo;
 
-use crate::coordinator::clients::cluster_commands::is_about_cluster;
 use crate::coordinator::clients::{ClientState, client_mut};
 use crate::coordinator::effects::{Ask, ClientId, Effects, Outgoing};
 use crate::coordinator::run::deadlines::timeout_for;
@@ -54,25 +53,24 @@ impl Coordinator {
         }
         let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
         let name = request.command.name;
-        // These change the protocol version, so all earlier requests must be answered first.
-        let changes = matches!(name, "hello" | "reset");
-        if changes && !state.reply_queue.is_empty() {
-            state.resume_when_quiet = true;
+        if request.command.has(Flags::CHANGES_VERSION) && !state.reply_queue.is_empty() {
+            state.phase.await_replies();
             return Admission::RetryLater;
         }
-        if matches!(name, "config set" | "slowlog reset" | "client pause" | "client unpause") {
-            self.on_console_command(client, request, now, effects);
-            return Admission::Accepted;
-        }
-        if is_about_cluster(name) {
-            return self.on_cluster_command(client, request, now, effects);
-        }
-        if name == "acl log" {
-            let (version, mut reply) = (state.session.version(), self.buffers.empty());
-            self.control.accounts.refusals().answer(request, version, effects.epoch_micros(), &mut reply);
-            self.answer(client, &reply, effects);
-            self.buffers.keep(reply);
-            return Admission::Accepted;
+        match request.command.handler {
+            Handler::Console => {
+                self.on_console_command(client, request, now, effects);
+                return Admission::Accepted;
+            }
+            Handler::Cluster => return self.on_cluster_command(client, request, now, effects),
+            Handler::AclLog => {
+                let (version, mut reply) = (state.session.version(), self.buffers.empty());
+                self.control.accounts.refusals().answer(request, version, effects.epoch_micros(), &mut reply);
+                self.answer(client, &reply, effects);
+                self.buffers.keep(reply);
+                return Admission::Accepted;
+            }
+            Handler::Session | Handler::Unblock | Handler::Peer(_) => {}
         }
         let has_password = Session::has_password(request);
         if has_password && !self.control.accounts.failed_logins().may_try(&effects.addresses(client).0, now) {

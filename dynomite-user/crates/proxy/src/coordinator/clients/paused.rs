@@ -1,20 +1,15 @@
 //! Clients whose writes wait while another node begins to take writes, or gets keys that it has missed: see `control::write_pause`.
 //! Owns: which clients wait. Requests of peers never do, because they are parts of writes that are under way elsewhere.
 
-use std::time::Duration;
-
 use dynomite_base::moment::Moment;
 use dynomite_base::stats::Stat;
-use dynomite_common::token::Token;
 use dynomite_protocol::commands::{Kind, Routing, Stateful};
 use dynomite_protocol::request::Request;
-use dynomite_protocol::resp::encode;
-use dynomite_ring::Place;
 use dynomite_state::hints::written::{Written, written};
-use dynomite_state::write_pause::{PauseScope, PauseStep};
+use dynomite_state::write_pause::PauseScope;
 
 use crate::coordinator::Coordinator;
-use crate::coordinator::clients::{Requester, client_mut};
+use crate::coordinator::clients::{ClientPhase, Requester, client_mut};
 use crate::coordinator::effects::{ClientId, Effects};
 use crate::coordinator::run::{RequestState, Work};
 use crate::coordinator::split::fragments::Join;
@@ -44,7 +39,7 @@ impl Coordinator {
         // A request of a peer is part of one that is in progress there.
         let state = client_mut(&mut self.clients, client).filter(|state| state.requester == Requester::Client);
         let Some(state) = state else { return false };
-        state.is_paused = true;
+        state.phase = ClientPhase::Paused;
         if self.paused_until.replace(until).is_none() {
             self.pause_version = self.control.replication.write_pause.version();
         }
@@ -82,8 +77,9 @@ impl Coordinator {
         }
         for (number, state) in self.clients.iter_mut().enumerate() {
             if let Some(state) = state
-                && std::mem::take(&mut state.is_paused)
+                && state.phase == ClientPhase::Paused
             {
+                state.phase = ClientPhase::Reading;
                 effects.resume(ClientId(number as u32));
             }
         }
@@ -126,45 +122,12 @@ impl Coordinator {
             _ => true,
         }
     }
-
-    /// Another node asks for a pause, or how far it is: `dyno_write_pause <id> <datacenter> <rack> <token>
-    /// <milliseconds> <wait|learn|end|cancel> [scope]`.
-    pub(in crate::coordinator) fn on_pause_request(
-        &mut self,
-        client: ClientId,
-        request: &Request<'_>,
-        now: Moment,
-        effects: &mut impl Effects,
-    ) {
-        let words: Vec<&str> =
-            request.arguments().skip(1).take(6).filter_map(|word| std::str::from_utf8(word).ok()).collect();
-        let scope = request.argument(7).map_or_else(|| Some(PauseScope::default()), PauseScope::parse);
-        let asked = match words[..] {
-            [id, datacenter, rack, token, millis, step] => id.parse().ok().filter(|id| *id != 0).and_then(|id: u64| {
-                let (datacenter, rack, token) =
-                    (datacenter.to_owned(), rack.to_owned(), token.parse().ok().map(Token)?);
-                Some((
-                    id,
-                    Place { datacenter, rack, token },
-                    Duration::from_millis(millis.parse().ok()?),
-                    PauseStep::parse(step)?,
-                ))
-            }),
-            _ => None,
-        };
-        let (Some((id, place, limit, step)), Some(scope)) = (asked, scope) else {
-            return self.refuse_peer(client, "invalid arguments for 'dyno_write_pause'", effects);
-        };
-        let status = self.control.replication.pause_writes(id, &place, &scope, limit, step, now);
-        let mut reply = self.buffers.empty();
-        encode::status(&status.text(), &mut reply);
-        self.answer(client, &reply, effects);
-        self.buffers.keep(reply);
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::coordinator::plan::route::{Origin, RouteSettings};
     use crate::coordinator::testing::{Recorder, ask_in, coordinator};

@@ -3,7 +3,7 @@
 
 use dynomite_base::moment::Moment;
 use dynomite_base::stats::Stat;
-use dynomite_protocol::commands::{Needs, Routing};
+use dynomite_protocol::commands::{CommandFamily, Handler, Needs, Routing};
 use dynomite_protocol::reply::{Fault, write_error};
 use dynomite_protocol::request::Request;
 use dynomite_protocol::resp::encode::Version;
@@ -45,17 +45,10 @@ impl Coordinator {
                 trace => state.reply_queue.next.set(request, trace),
             }
         }
-        if request.command.name == "dyno_write_pause" {
-            return self.on_pause_request(client, request, now, effects);
-        }
-        if request.command.name == "client unblock" {
-            return self.unblock_delegated(client, request, now, effects);
-        }
-        if request.command.name == "dyno_transfer" {
-            return self.on_transfer_request(client, request, now, effects);
-        }
-        if request.command.name == "dyno_hints" {
-            return self.on_hints_request(client, request, effects);
+        match request.command.handler {
+            Handler::Peer(call) => return self.on_peer_call(client, request, call, now, effects),
+            Handler::Unblock => return self.unblock_delegated(client, request, now, effects),
+            _ => {}
         }
         if request.command.needs == Needs::AnotherNode && !transaction::is_valid(request.frame) {
             return self.refuse_peer(client, "Dynomite: the transaction is invalid", effects);
@@ -64,7 +57,7 @@ impl Coordinator {
             Routing::Normal | Routing::OwnRack
                 if origin == Origin::Forward && request.key.is_some() && !self.topology.is_alone() =>
             {
-                self.on_routed(client, request, Origin::Forward, now, effects);
+                self.to_replicas(client, request, Origin::Forward, now, effects);
             }
             // The sender has already routed it.
             Routing::Normal
@@ -79,7 +72,7 @@ impl Coordinator {
                 self.ask_datastore(client, request, now, effects);
             }
             // Peers use PING as a greeting, so the node answers it, not its datastore.
-            Routing::Node if request.command.name == "ping" => {
+            Routing::Node if request.command.tally == CommandFamily::Ping => {
                 self.answer(client, if self.control.replication.catches_up() { PONG_BEHIND } else { PONG }, effects);
             }
             Routing::Refused(why) => {

@@ -16,7 +16,7 @@ use dynomite_protocol::resp::state::{EXEC, MULTI, NextStep, Push};
 use dynomite_protocol::resp::transaction;
 use dynomite_ring::PeerId;
 
-use crate::coordinator::clients::{client_mut, transform_of};
+use crate::coordinator::clients::{ClientPhase, client_mut, transform_of};
 use crate::coordinator::effects::{Ask, ClientId, Effects, Outgoing};
 use crate::coordinator::run::deadlines::CLASS_DATASTORE;
 use crate::coordinator::run::in_flight::{NO_DEADLINE, Ticket};
@@ -71,7 +71,7 @@ impl Coordinator {
         let taken = match state.begun.step(request, version, is_quiet, &mut reply) {
             NextStep::Serve => None,
             NextStep::Wait => {
-                state.resume_when_quiet = true;
+                state.phase.await_replies();
                 Some(Admission::RetryLater)
             }
             NextStep::Reply => {
@@ -158,8 +158,11 @@ impl Coordinator {
         if is_subscribing {
             return Admission::Accepted;
         }
-        if let Some(state) = client_mut(&mut self.clients, client) {
-            state.is_blocked = stateful == Stateful::Blocking && !state.reply_queue.is_empty();
+        if let Some(state) = client_mut(&mut self.clients, client)
+            && stateful == Stateful::Blocking
+            && !state.reply_queue.is_empty()
+        {
+            state.phase = ClientPhase::Blocked;
         }
         Admission::Hold
     }
@@ -183,7 +186,7 @@ impl Coordinator {
             RequestState { reply_to, transform, kind, started: now, work: Work::Unblocked(request.frame.to_vec()) };
         let ticket = self.flight.tickets.open(entry, CLASS_DATASTORE, deadline);
         state.reply_queue.set_ticket(position, ticket);
-        state.resume_when_quiet = true;
+        state.phase.await_replies();
         let frames = [MULTI, request.frame, EXEC].concat();
         let expect = Expect::Last { replies: 3, version };
         let outgoing = Outgoing { leg: ticket.leg(0), frame: &frames, expect, is_write: true };
@@ -212,7 +215,7 @@ impl Coordinator {
         if expect == Expect::Pushes {
             state.reply_queue.unmute(position);
         } else {
-            state.resume_when_quiet = true;
+            state.phase.await_replies();
         }
         let outgoing = Outgoing { leg: ticket.leg(0), frame, expect, is_write: kind == Kind::Write };
         if let Err(error) = effects.to_private(client, state.session.version(), outgoing) {

@@ -7,7 +7,7 @@
 use dynomite_base::moment::Moment;
 use dynomite_base::stats::Stat;
 use dynomite_common::token::Token;
-use dynomite_protocol::commands::{Kind, Routing};
+use dynomite_protocol::commands::{Kind, Routing, Stateful};
 use dynomite_protocol::reply::{Expect, Fault, Reply};
 use dynomite_protocol::request::Request;
 use dynomite_protocol::resp::encode::{self, Version};
@@ -46,7 +46,8 @@ impl Coordinator {
             _ => state.begun.unfit_for_transaction(request),
         };
         // SELECT 0 would take a shared connection away from `database`. UNWATCH has the same reply, and no effect in a transaction.
-        let selects_served = request.command.name == "select" && request.argument(1) == Some(b"0");
+        let selects_served =
+            request.command.routing == Routing::Stateful(Stateful::Select) && request.argument(1) == Some(b"0");
         let substitute = if selects_served { request_of(UNWATCH) } else { None };
         let request = substitute.as_ref().unwrap_or(request);
         let why =
@@ -225,7 +226,7 @@ impl Coordinator {
         let position = state.reply_queue.take(client);
         let (reply_to, work) = (ReplyTo::Client(position), Work::Private(work));
         let entry = RequestState { reply_to, transform: ReplyTransform::AsIs, kind: Kind::Write, started: now, work };
-        state.resume_when_quiet = true;
+        state.phase.await_replies();
         let replica = state.watched_at;
         let ticket = self.flight.open(entry, CLASS_DATASTORE, deadline, &mut self.clients);
         let outgoing = Outgoing { leg: ticket.leg(0), frame, expect, is_write: true };
@@ -270,7 +271,7 @@ impl Coordinator {
         let outgoing = Outgoing { leg: ticket.leg(0), frame: &frames, expect, is_write: true };
         let sent = match is_watched {
             true => {
-                state.resume_when_quiet = true;
+                state.phase.await_replies();
                 effects.to_private(client, version, outgoing)
             }
             false => send(&mut self.flight.local_datastore, (PeerId::SELF, Ask::Execute), client.0, outgoing, effects),

@@ -17,7 +17,6 @@
 use dynomite_base::moment::Moment;
 use dynomite_base::stats::MissedWrite;
 use dynomite_common::token::Token;
-use dynomite_protocol::Protocol;
 use dynomite_protocol::commands::{Kind, Routing, Stateful, Verb};
 use dynomite_protocol::reply::{Fault, Reply};
 use dynomite_protocol::request::Request;
@@ -139,32 +138,34 @@ impl Executed<'_> {
 }
 
 impl Coordinator {
-    /// Handles a request that one replica must execute first. Returns false if any replica may execute it at any time.
-    pub(in crate::coordinator) fn on_led(
-        &mut self,
+    /// Returns true if one replica must execute a client's request before the others.
+    pub(super) fn needs_leader(
+        &self,
         client: ClientId,
         request: &Request<'_>,
         plan: &Plan,
         level: ConsistencyLevel,
+        effects: &impl Effects,
+    ) -> bool {
+        // The replicas execute a script anyway, so at a quorum the first one need not be waited for: its reply is taken (`gather::by_leader`).
+        let waits_for_script = || level == ConsistencyLevel::DcOne && !self.has_c_target(client, plan, effects);
+        plan.targets.len() > 1 && replay::is_needed(request) && (!replay::is_script(request) || waits_for_script())
+    }
+
+    /// Sends a request to the leader of the key with this token.
+    pub(super) fn on_led(
+        &mut self,
+        client: ClientId,
+        request: &Request<'_>,
+        (plan, token, level): (&Plan, Token, ConsistencyLevel),
         now: Moment,
         effects: &mut impl Effects,
-    ) -> bool {
-        if plan.targets.len() < 2
-            || request.protocol != Protocol::Resp
-            || !replay::is_needed(request)
-            // The replicas execute a script anyway, so the first one need not be waited for: its reply is taken (`gather::by_leader`).
-            || level != ConsistencyLevel::DcOne && replay::is_script(request)
-            || replay::is_script(request) && plan.targets.iter().any(|target| self.is_c(target.peer, client.0, effects))
-        {
-            return false;
-        }
-        let Some(token) = self.routing_token(request) else { return false };
+    ) {
         let candidates = self.begin_led(client, request, plan, token, effects);
         let led = LeaderRequest::new(self.buffers.copy_of(request.frame), client, level, candidates);
         if let Some(parent) = self.open_fragments(client, request, Join::Led(Box::new(led)), 1, now) {
             self.ask_leader(parent, now, effects);
         }
-        true
     }
 
     /// Notes that the client's request is at a leader, and returns the replicas that may lead, in the order to try them.
@@ -270,7 +271,7 @@ impl Coordinator {
         if is_refused && led.tried < led.candidates.len() {
             // Removing something twice is harmless, unlike most that a transaction or script may do.
             let is_once = request_of(&led.frame)
-                .is_some_and(|request| replay::is_script(&request) || request.command.name == transaction::NAME);
+                .is_some_and(|request| replay::is_script(&request) || request.command.is_transaction());
             if is_once && fault.is_some_and(|fault| !fault.is_unsent()) {
                 led.in_doubt.push(led.candidates[led.tried - 1].peer);
             }
@@ -298,7 +299,7 @@ impl Coordinator {
         let has_effect = !reply.is_error || replay::is_script(&request);
         let vote = if has_effect { replay::replay(&request, reply.frame, &mut frame) } else { None };
         let answered = AtLeader::of(&request, &self.settings);
-        let is_executed = request.command.name == transaction::NAME && transaction::is_executed(reply.frame);
+        let is_executed = request.command.is_transaction() && transaction::is_executed(reply.frame);
         let messages = if is_executed { transaction::messages(&led.frame) } else { Vec::new() };
         let leader = led.candidates[led.tried - 1].peer;
         if let Some(vote) = &vote {
@@ -376,7 +377,9 @@ impl Coordinator {
         };
         let mut before = state.at_leader.iter().filter(concerns);
         let waits = before.any(|one| Some(one.verb) != verb);
-        state.resume_when_quiet |= waits;
+        if waits {
+            state.phase.await_replies();
+        }
         waits
     }
 }

@@ -9,8 +9,8 @@ pub mod single;
 
 use dynomite_base::moment::Moment;
 use dynomite_common::token::Token;
-use dynomite_protocol::commands::Kind;
-use dynomite_protocol::reply::{Expect, Fault};
+use dynomite_protocol::commands::{Flags, Kind, Replay, ScriptUse, Ttl};
+use dynomite_protocol::reply::Expect;
 use dynomite_protocol::request::Request;
 use dynomite_protocol::resp::repair::Rewrite;
 use dynomite_protocol::resp::transaction;
@@ -28,7 +28,7 @@ use crate::coordinator::plan::suspects::Standing;
 use crate::coordinator::repair::{self, Repair, RepairEvent};
 use crate::coordinator::run::fan_out::FanOut;
 use crate::coordinator::run::gather::{Comparison, Gather, Leaders};
-use crate::coordinator::run::{Delivery, ReplyTo, ReplyTransform, per_element};
+use crate::coordinator::run::{Delivery, ReplyTo, ReplyTransform, per_element, request_of};
 
 /// The context of a request: where its reply goes, and in which form.
 #[derive(Clone, Copy)]
@@ -42,8 +42,29 @@ pub(in crate::coordinator) struct RequestContext<'a> {
 }
 
 impl Coordinator {
+    /// Sends a client's request to the replicas, in a form that has the same effect on each of them.
+    pub(in crate::coordinator) fn to_replicas_exactly(
+        &mut self,
+        client: ClientId,
+        request: &Request<'_>,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) {
+        if request.command.ttl == Ttl::None && !request.command.has(Flags::TRIMS) {
+            return self.to_replicas(client, request, Origin::Client, now, effects);
+        }
+        let mut frame = self.buffers.empty();
+        if !self.write_exact(request, &mut frame, now, effects) {
+            self.to_replicas(client, request, Origin::Client, now, effects);
+        } else if let Some(exact) = request_of(&frame) {
+            // SET may have the option EX twice.
+            self.to_replicas_exactly(client, &exact, now, effects);
+        }
+        self.buffers.keep(frame);
+    }
+
     /// Sends a request to the owners of its keys. It comes from a client, or from a peer for our whole datacenter.
-    pub(in crate::coordinator) fn on_routed(
+    pub(in crate::coordinator) fn to_replicas(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -51,26 +72,6 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) {
-        if self.control.replication.reads.is_wanted() && request.command.kind == Kind::Read && origin == Origin::Client
-        {
-            request.keys().for_each(|key| self.control.replication.reads.note(key));
-        }
-        if origin == Origin::Client && self.ask_only_replica(client, request, now, effects) {
-            return;
-        }
-        if origin == Origin::Client && self.awaits_fill(request, effects) {
-            self.refuse(client, request, Fault::State.text(), effects);
-            return;
-        }
-        if origin == Origin::Client && request.has_many_keys() && self.on_many_keys(client, request, now, effects) {
-            return;
-        }
-        if origin == Origin::Client && self.on_inexact(client, request, now, effects) {
-            return;
-        }
-        if origin == Origin::Client && self.on_keyless_script(client, request, now, effects) {
-            return;
-        }
         let as_read = match scripts::concerns(request) && origin == Origin::Client {
             true => self.as_read(client, request, effects),
             false => None,
@@ -87,8 +88,11 @@ impl Coordinator {
         if token.is_none() && transaction::is_message(request) {
             self.skip_c_nodes(client, &mut plan, effects);
         }
-        if scripts::concerns(request) && self.on_script(client, request, &plan, origin, now, effects) {
-            return;
+        if scripts::concerns(request) {
+            self.remember_script(request);
+            if request.command.writes_by(ScriptUse::Digest) && self.has_c_target(client, &plan, effects) {
+                return self.on_digest(client, request, origin, now, effects);
+            }
         }
         let repair = match origin {
             Origin::Client => self.prepare_repair(Rewrite::of, request, &plan, level, effects),
@@ -101,11 +105,14 @@ impl Coordinator {
             }
             return;
         }
-        if request.command.name == "xack" {
+        if matches!(request.command.replay(), Some(Replay::Acknowledge)) {
             self.flight.acknowledge_early(request);
         }
-        if origin == Origin::Client && self.on_led(client, request, &plan, level, now, effects) {
-            return;
+        if origin == Origin::Client
+            && self.needs_leader(client, request, &plan, level, effects)
+            && let Some(token) = token
+        {
+            return self.on_led(client, request, (&plan, token, level), now, effects);
         }
         let Some(state) = client_mut(&mut self.clients, client) else { return };
         let position = state.reply_queue.take_for(client, token.filter(|_| !request.has_many_keys()));
@@ -113,6 +120,10 @@ impl Coordinator {
         let context =
             RequestContext { reply_to: ReplyTo::Client(position), transform, lane: client.0, level, executed: None };
         self.dispatch(request, plan, repair, context, now, effects);
+    }
+
+    fn has_c_target(&self, client: ClientId, plan: &route::Plan, effects: &impl Effects) -> bool {
+        plan.targets.iter().any(|target| self.is_c(target.peer, client.0, effects))
     }
 
     pub(in crate::coordinator) fn token(&self, key: &[u8]) -> Token {
@@ -165,7 +176,7 @@ impl Coordinator {
         let kind = request.command.kind;
         let RequestContext { reply_to, transform, .. } = context;
         if let ([target], None) = (&plan.targets[..], &repair)
-            && !(request.command.name == "eval" && self.is_c(target.peer, context.lane, effects))
+            && !(request.command.writes_by(ScriptUse::Text) && self.is_c(target.peer, context.lane, effects))
         {
             return self.ask_one(request, *target, context, self.expect_of(request, context.lane), now, effects);
         }
@@ -181,7 +192,7 @@ impl Coordinator {
         };
         let note = repair.take_if(|repair| repair.rewrite.follows()).map(|repair| (repair, plan.clone()));
         let comparison = match &repair {
-            _ if request.command.name == transaction::NAME => Comparison::Alike(transaction::have_executed),
+            _ if request.command.is_transaction() => Comparison::Alike(transaction::have_executed),
             _ if context.executed.is_some() => Comparison::Counts,
             Some(repair) if repair.rewrite.is_read() => Comparison::ByTime(repair::newest),
             Some(repair) if repair.rewrite.counts() => Comparison::Counts,

@@ -2,12 +2,13 @@
 //! those for the only owner of a key.
 
 use dynomite_base::moment::Moment;
-use dynomite_protocol::commands::{Keys, Kind, Routing};
+use dynomite_common::token::Token;
+use dynomite_protocol::commands::{Kind, Routing};
 use dynomite_protocol::reply::Expect;
 use dynomite_protocol::request::Request;
 use dynomite_protocol::resp::encode::Version;
 use dynomite_protocol::{Protocol, memcache};
-use dynomite_ring::{PeerId, snitch};
+use dynomite_ring::PeerId;
 use smallvec::SmallVec;
 
 use crate::coordinator::Coordinator;
@@ -48,28 +49,21 @@ impl Coordinator {
         self.ask_one(request, Target::vote(PeerId::SELF, 0), context, expect, now, effects);
     }
 
-    /// Sends a plain read of one key to its only replica, without a plan. Returns false for all other requests.
+    /// Sends a read to the only replica of its key, without a plan.
     #[inline]
-    pub(super) fn ask_only_replica(
+    pub(in crate::coordinator) fn ask_only_replica(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
+        (token, owner): (Token, PeerId),
         now: Moment,
         effects: &mut impl Effects,
-    ) -> bool {
-        let command = request.command;
-        let is_plain =
-            matches!((command.kind, command.routing, command.keys), (Kind::Read, Routing::Normal, Keys::At(_)));
-        let Some(key) = request.key.filter(|_| is_plain && self.topology.has_one_copy()) else { return false };
-        let token = self.token(key);
-        let owner = snitch::near(&self.topology, token).next().filter(|owner| !self.is_c(*owner, client.0, effects));
-        let state = client_mut(&mut self.clients, client).filter(|state| state.watched_token().is_none());
-        let (Some(owner), Some(state)) = (owner, state) else { return false };
+    ) {
+        let Some(state) = client_mut(&mut self.clients, client) else { return };
         let reply_to = ReplyTo::Client(state.reply_queue.take_for(client, Some(token)));
         let (transform, level) = (transform_of(request, &state.session), state.level_of(Kind::Read));
         let context = RequestContext { reply_to, transform, lane: client.0, level, executed: None };
         self.ask_one(request, Target::vote(owner, 0), context, request.expect(), now, effects);
-        true
     }
 
     /// Returns the kind of reply that a request in a cluster has. Replies are compared in RESP2 and then converted, but only the

@@ -21,9 +21,9 @@ use std::sync::Arc;
 use dynomite_base::moment::Moment;
 use dynomite_base::stats::Stat;
 use dynomite_common::token::Token;
+use dynomite_protocol::commands::Flags;
 use dynomite_protocol::request::Request;
 use dynomite_protocol::resp::repair::{Script, holds_times};
-use dynomite_protocol::resp::replay;
 use dynomite_ring::{PeerId, snitch};
 use smallvec::SmallVec;
 
@@ -43,7 +43,7 @@ impl Coordinator {
         effects: &mut impl Effects,
     ) {
         // The comparison of replicas reads with a script, too.
-        if self.topology.is_alone() || !replay::depends_on_order(request) || self.only_reads(request) {
+        if self.topology.is_alone() || !request.command.has(Flags::ORDERED) || self.only_reads(request) {
             return;
         }
         let of_repair =

@@ -8,30 +8,11 @@ use dynomite_protocol::request::Request;
 use dynomite_protocol::resp::{transaction, trimming};
 
 use crate::coordinator::Coordinator;
-use crate::coordinator::effects::{ClientId, Effects};
-use crate::coordinator::plan::route::Origin;
-use crate::coordinator::run::request_of;
+use crate::coordinator::effects::Effects;
 
 impl Coordinator {
-    /// Converts a client's request and sends it. Returns false if the request must be sent unchanged.
-    pub(in crate::coordinator) fn on_inexact(
-        &mut self,
-        client: ClientId,
-        request: &Request<'_>,
-        now: Moment,
-        effects: &mut impl Effects,
-    ) -> bool {
-        let mut frame = self.buffers.empty();
-        let is_converted = self.write_exact(request, &mut frame, now, effects);
-        if is_converted && let Some(request) = request_of(&frame) {
-            self.on_routed(client, &request, Origin::Client, now, effects);
-        }
-        self.buffers.keep(frame);
-        is_converted
-    }
-
     /// Appends the converted request. Returns false if there is none.
-    fn write_exact(
+    pub(in crate::coordinator) fn write_exact(
         &mut self,
         request: &Request<'_>,
         out: &mut Vec<u8>,

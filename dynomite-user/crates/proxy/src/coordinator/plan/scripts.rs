@@ -9,7 +9,7 @@
 use dynomite_base::moment::Moment;
 use dynomite_base::stats::Stat;
 use dynomite_common::token::{Token, murmur3};
-use dynomite_protocol::commands::{Keys, Routing};
+use dynomite_protocol::commands::{Keys, Kind, Routing, ScriptUse};
 use dynomite_protocol::request::Request;
 use dynomite_protocol::resp::commands::find;
 use dynomite_protocol::resp::repair::Sha;
@@ -20,7 +20,7 @@ use dynomite_state::scripts::Texts;
 use crate::coordinator::Coordinator;
 use crate::coordinator::clients::client_mut;
 use crate::coordinator::effects::{ClientId, Effects};
-use crate::coordinator::plan::route::{self, Origin};
+use crate::coordinator::plan::route::Origin;
 use crate::coordinator::run::request_of;
 
 /// Texts that a worker has seen. Beyond this number it forgets them.
@@ -52,31 +52,27 @@ impl Coordinator {
         request.key.map(|key| self.token(key)).or_else(|| is_for_all().then_some(Token(0)))
     }
 
-    /// Handles a client's script that declares no keys, where racks have several nodes: the owners of the keys that it writes are unknown. So
-    /// this node's datastore executes it, and refuses writes. Returns false for other requests.
+    /// Lets this node's datastore execute a script, and refuse its writes.
     pub(in crate::coordinator) fn on_keyless_script(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
         now: Moment,
         effects: &mut impl Effects,
-    ) -> bool {
-        if request.key.is_some() || !replay::is_script(request) || self.topology.has_single_node_racks() {
-            return false;
-        }
+    ) {
         self.remember_script(request);
         let frame = without_writes(request);
         if let Some(request) = request_of(&frame) {
             self.ask_datastore(client, &request, now, effects);
         }
-        true
     }
 
     /// Returns true for a client's script that cannot write, as far as its text shows.
     pub(in crate::coordinator) fn only_reads(&mut self, request: &Request<'_>) -> bool {
-        match (request.command.name, request.argument(1)) {
-            ("eval", Some(text)) => script_text::only_reads(text),
-            ("evalsha", Some(digest)) => {
+        match (request.command.script, request.argument(1)) {
+            _ if request.command.kind == Kind::Read => false,
+            (ScriptUse::Text, Some(text)) => script_text::only_reads(text),
+            (ScriptUse::Digest, Some(digest)) => {
                 let Ok(sha) = Sha::try_from(digest) else { return false };
                 if let Some(only_reads) = self.digests_read.get(&sha) {
                     return *only_reads;
@@ -107,32 +103,14 @@ impl Coordinator {
         if snitch::near(&self.topology, token).any(|peer| self.is_c(peer, client.0, effects)) {
             return None;
         }
-        let name = if request.command.name == "eval" { "eval_ro" } else { "evalsha_ro" };
+        let name = if request.command.script == ScriptUse::Text { "eval_ro" } else { "evalsha_ro" };
         Some(Request { command: find(name.as_bytes())?, ..*request })
     }
 
-    /// Handles a client's request that may concern scripts. Returns true if nothing else remains to be done.
-    pub(in crate::coordinator) fn on_script(
-        &mut self,
-        client: ClientId,
-        request: &Request<'_>,
-        plan: &route::Plan,
-        origin: Origin,
-        now: Moment,
-        effects: &mut impl Effects,
-    ) -> bool {
-        self.remember_script(request);
-        let has_c = plan.targets.iter().any(|target| self.is_c(target.peer, client.0, effects));
-        if has_c && request.command.name == "evalsha" {
-            self.on_digest(client, request, origin, now, effects);
-            return true;
-        }
-        false
-    }
-
     pub(in crate::coordinator) fn remember_script(&mut self, request: &Request<'_>) {
-        match (request.command.name, request.argument(1), request.argument(2)) {
-            ("eval", Some(text), _) | ("script load", _, Some(text)) => {
+        match (request.command.script, request.argument(1), request.argument(2)) {
+            _ if request.command.kind == Kind::Read => {}
+            (ScriptUse::Text, Some(text), _) | (ScriptUse::Load, _, Some(text)) => {
                 // Most scripts come again and again. This is much faster than their digest.
                 if self.scripts_seen.len() >= SEEN_MAX {
                     self.scripts_seen.clear();
@@ -141,7 +119,7 @@ impl Coordinator {
                     self.control.requests.scripts().insert(text);
                 }
             }
-            ("script flush", ..) => {
+            (ScriptUse::Flush, ..) => {
                 self.scripts_seen.clear();
                 *self.control.requests.scripts() = Texts::default();
             }
@@ -150,7 +128,7 @@ impl Coordinator {
     }
 
     /// Converts an EVALSHA to an EVAL for a C node.
-    fn on_digest(
+    pub(in crate::coordinator) fn on_digest(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -170,7 +148,7 @@ impl Coordinator {
         request.arguments().skip(2).for_each(|argument| encode::bulk(argument, &mut frame));
         let eval = Request { frame: &frame, command, ..*request };
         let eval = Request { key: eval.keys().next(), ..eval };
-        self.on_routed(client, &eval, origin, now, effects);
+        self.to_replicas(client, &eval, origin, now, effects);
         self.buffers.keep(frame);
     }
 }

@@ -2,7 +2,7 @@
 //! by key; sets, whose members come in any order; times to live, which decrease while the replicas answer.
 //! Owns: how the replies of a command are compared. Knows nothing of: racks, consistency levels.
 
-use dynomite_protocol::commands::{Across, Command};
+use dynomite_protocol::commands::{Across, Command, Flags};
 use dynomite_protocol::resp::encode;
 use dynomite_protocol::resp::resp3::Shape;
 use smallvec::SmallVec;
@@ -11,11 +11,11 @@ use crate::coordinator::run::gather::Comparison;
 
 /// Returns how replies to a command are compared.
 pub fn comparison_of(command: &Command) -> Comparison {
-    match command.name {
+    match command.shape {
         _ if command.across == Across::Array => Comparison::PerElement,
-        _ if matches!(command.shape, Shape::Set) => Comparison::Alike(same_elements),
-        "ttl" | "expiretime" => Comparison::Alike(same_time::<1>),
-        "pttl" | "pexpiretime" => Comparison::Alike(same_time::<1000>),
+        Shape::Set => Comparison::Alike(same_elements),
+        _ if command.has(Flags::SECONDS) => Comparison::Alike(same_time::<1>),
+        _ if command.has(Flags::MILLISECONDS) => Comparison::Alike(same_time::<1000>),
         _ => Comparison::Whole,
     }
 }

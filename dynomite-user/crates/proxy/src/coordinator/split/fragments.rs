@@ -4,15 +4,13 @@
 
 use dynomite_base::moment::Moment;
 use dynomite_base::stats::Stat;
-use dynomite_protocol::commands::{Keys, Kind};
 use dynomite_protocol::merge::Merge;
 use dynomite_protocol::reply::{Fault, Reply};
 use dynomite_protocol::request::Request;
 use dynomite_protocol::resp::repair::Rewrite;
 use dynomite_protocol::{c_peer, split};
 use dynomite_ring::ConsistencyLevel;
-use dynomite_ring::hash::HashTag;
-use dynomite_ring::together::{Reach, together};
+use smallvec::SmallVec;
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::clients::{client_mut, transform_of};
@@ -54,40 +52,17 @@ pub(in crate::coordinator) fn join_mut(in_flight: &mut InFlight<RequestState>, p
 }
 
 impl Coordinator {
-    /// Handles a request with several keys. Returns false if they all have the same owners: it is then sent unsplit.
-    pub(in crate::coordinator) fn on_many_keys(
+    /// Sends a fragment of the request to each group of owners. `groups` has the group of each key.
+    pub(in crate::coordinator) fn on_split(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
+        groups: SmallVec<[u32; 16]>,
         now: Moment,
         effects: &mut impl Effects,
-    ) -> bool {
-        let Some(state) = client_mut(&mut self.clients, client) else { return true };
-        let (kind, level) = (request.command.kind, state.level_of(request.command.kind));
-        let stays_here =
-            kind == Kind::Read && level != ConsistencyLevel::DcEachSafeQuorum && !self.settings.route.remote_reads;
-        let reach = if stays_here { Reach::Near } else { Reach::All };
-        let (settings, topology) = (&self.settings, &self.topology);
-        let token = |key: &[u8]| settings.hash.token(HashTag::of(settings.hash_tag, key));
-        let (groups, count) = together(topology, request.keys().map(token), reach);
-        if count <= 1 {
-            return false;
-        }
-        if !split::is_splittable(request.command) {
-            self.stats.bump(Stat::client_refused_commands);
-            match request.command.keys {
-                Keys::Counted { .. } if request.command.name.starts_with("eval") => {
-                    self.refuse(client, request, Fault::KeysSpanNodes.text(), effects);
-                }
-                _ => {
-                    let name = request.command.name;
-                    let text =
-                        format!("Dynomite: Keys of '{name}' belong to different nodes; a hash_tag keeps them together");
-                    self.refuse(client, request, &text, effects);
-                }
-            }
-            return true;
-        }
+    ) {
+        let Some(state) = client_mut(&mut self.clients, client) else { return };
+        let level = state.level_of(request.command.kind);
         self.stats.bump(Stat::split_requests);
         let mut groups = groups.into_iter();
         let split = split::split(request, |_| groups.next().unwrap_or_default());
@@ -104,7 +79,7 @@ impl Coordinator {
             Ok(plans) => plans,
             Err(why) => {
                 self.refuse(client, request, &why, effects);
-                return true;
+                return;
             }
         };
         let parent = self.open_fragments(client, request, Join::Merge(split.merge), split.fragments.len(), now);
@@ -112,7 +87,6 @@ impl Coordinator {
             let context = self.fragment_context(parent, number, client, level);
             self.dispatch(&fragment.request(), plan, repair, context, now, effects);
         }
-        true
     }
 
     /// Sends a request to every node that can be asked, and combines the replies.

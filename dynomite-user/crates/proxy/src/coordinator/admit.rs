@@ -1,0 +1,74 @@
+//! The conditions under which a request waits, is refused, or belongs to the state of its connection, in the order in which they are checked.
+
+use dynomite_base::moment::Moment;
+use dynomite_base::stats::Stat;
+use dynomite_protocol::commands::{CommandFamily, Flags, Routing};
+use dynomite_protocol::reply::Fault;
+use dynomite_protocol::request::Request;
+
+use crate::coordinator::clients::client_mut;
+use crate::coordinator::{Admission, ClientId, Coordinator, Effects, Requester};
+
+impl Coordinator {
+    /// Returns `None` if the request goes on to `classify`.
+    #[inline]
+    pub(super) fn admit(
+        &mut self,
+        client: ClientId,
+        request: &Request<'_>,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) -> Option<Admission> {
+        let Some(state) = client_mut(&mut self.clients, client) else { return Some(Admission::Accepted) };
+        // Requests after the end of the session (QUIT) are ignored.
+        if state.reply_queue.is_closing() {
+            self.stats.bump(Stat::client_dropped_requests);
+            return Some(Admission::Accepted);
+        }
+        state.activity.on_request(request.command.verb, now);
+        let requester = state.requester;
+        if requester == Requester::Client {
+            state.reply_queue.next.set(request, effects.trace());
+        }
+        let waits_for_leader = !state.at_leader.is_empty() && self.waits_for_leader(client, request);
+        if waits_for_leader || self.has_pause() && self.waits_for_pause(client, request, now) {
+            return Some(Admission::RetryLater);
+        }
+        if self.control.fence.is_on()
+            && let Some(admission) = self.on_fence(client, request, now, effects)
+        {
+            return Some(admission);
+        }
+        let Some(state) = client_mut(&mut self.clients, client) else { return Some(Admission::Accepted) };
+        if state.requester == Requester::Client
+            && let Some(why) = state.session.refusal(request)
+        {
+            self.on_not_permitted(client, request, &why, now, effects);
+            return Some(Admission::Accepted);
+        }
+        if (!state.begun.is_idle() || matches!(request.command.routing, Routing::Stateful(_)))
+            && let Some(taken) = self.on_stateful(client, request, now, effects)
+        {
+            return Some(taken);
+        }
+        if requester == Requester::Delegated && !request.command.has(Flags::DELEGATED) {
+            let text = format!("'{}' is for the node that a client is connected to", request.command.name);
+            return Some(self.refuse(client, request, &text, effects));
+        }
+        if self.flight.tickets.len() >= self.settings.outstanding_max {
+            self.stats.bump(Stat::client_shed);
+            return Some(self.refuse(client, request, Fault::Busy.text(), effects));
+        }
+        if self.settings.route.deletes_own_keys && request.command.tally == CommandFamily::Del {
+            return Some(self.on_admin_delete(client, request, now, effects));
+        }
+        if requester == Requester::Client {
+            self.sample(request, now, &*effects);
+        }
+        if let Some(why) = self.unsupported_reason(request) {
+            self.stats.bump(Stat::client_refused_commands);
+            return Some(self.refuse(client, request, &why, effects));
+        }
+        None
+    }
+}
