@@ -89,7 +89,7 @@ mod tests {
 
     /// Requires a seed that fails with all of these messages, and passes without the bug.
     fn check(canary: Canary, messages: &[&str]) {
-        let options = |is_planted| Options { canary: Some(canary), is_planted, story: false };
+        let options = |is_planted| Options { canary: Some(canary), is_planted, ..Options::default() };
         let mut others = Vec::new();
         for seed in 0..SEEDS {
             let Err(failure) = crate::guarded(seed, options(true)) else { continue };

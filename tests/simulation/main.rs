@@ -10,7 +10,9 @@ mod network;
 mod node;
 mod oracle;
 mod seeds;
+mod site;
 mod store;
+mod threads;
 mod updates;
 mod workload;
 mod world;
@@ -22,6 +24,7 @@ use std::time::Instant;
 
 use anyhow::Result;
 use clap::Parser;
+
 use world::{Failure, Options, Scenario, Summary};
 
 #[derive(Parser)]
@@ -42,6 +45,9 @@ struct Args {
     /// Skip the seeds whose cluster has more nodes; small clusters take much less time
     #[arg(long, conflicts_with = "canary")]
     nodes_max: Option<usize>,
+    /// Let a node join, move or leave in each run
+    #[arg(long, conflicts_with_all = ["canary", "nodes_max"])]
+    changes: bool,
     /// Print the history of each key that fails a check
     #[arg(long)]
     history: bool,
@@ -75,7 +81,8 @@ fn main() -> Result<ExitCode> {
     std::panic::set_hook(Box::new(|panic| eprintln!("seed {} fails: {panic}", SEED.get())));
     let started = Instant::now();
     let threads = args.threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
-    let options = Options { canary: args.canary, is_planted: !args.without_bug, story: false };
+    let options =
+        Options { canary: args.canary, is_planted: !args.without_bug, changes_members: args.changes, story: false };
     let is_small = |seed: &u64| args.nodes_max.is_none_or(|most| Scenario::of(*seed).nodes.len() <= most);
     let Results { passed, total, failures } = play(ranges.iter().cloned().flatten().filter(is_small), threads, options);
     print!("{}", total.checks);
@@ -98,7 +105,10 @@ fn main() -> Result<ExitCode> {
         let told = world::run(*seed, Options { story: true, ..options }).err();
         told.into_iter().flat_map(|failure| failure.story).for_each(|line| println!("{line}"));
     } else if args.canary.is_none() {
-        println!("to play the first failure again: cargo xtask sim --from {seed} --seeds 1 --history (or --story)");
+        let kind = if args.changes { " --changes" } else { "" };
+        println!(
+            "to play the first failure again: cargo xtask sim{kind} --from {seed} --seeds 1 --history (or --story)"
+        );
     }
     Ok(ExitCode::FAILURE)
 }

@@ -2,15 +2,16 @@
 //! Owns: which of its streams is which connection of the simulated network, and the planted bugs.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dynomite_base::address::Address;
+use dynomite_base::lock;
 use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
+use dynomite_base::stats::{Stat, Stats};
 use dynomite_protocol::reply::Reply;
-use dynomite_proxy::connection::memory::{InMemory, Input, StreamId, StreamOutput};
+use dynomite_proxy::connection::memory::{FixedPeers, InMemory, Input, StreamId, StreamOutput};
 use dynomite_proxy::connection::peer_server::Role;
 use dynomite_proxy::connection::transport::PollToken;
 use dynomite_proxy::connection::worker::{self, HOUSEKEEPING, Worker};
@@ -42,7 +43,31 @@ pub enum NetworkRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Target {
     Datastore,
-    Peer(PeerId),
+    /// The datastore of the member with this number.
+    DatastoreOf(usize),
+    /// The peer port of the member with this number.
+    Peer(usize),
+}
+
+/// Returns the number of the member at this address.
+pub fn member_at(host: &str) -> usize {
+    host.rsplit('.').next().and_then(|number| number.parse().ok()).expect("the address of a member")
+}
+
+/// The members as the worker and the threads of one node know them.
+pub struct Ring {
+    topology: Mutex<Arc<Topology>>,
+    peers: Arc<FixedPeers>,
+}
+
+impl Ring {
+    pub fn topology(&self) -> Arc<Topology> {
+        lock(&self.topology).clone()
+    }
+
+    pub fn status(&self, node: &dynomite_ring::Node) -> Option<Arc<PeerStatus>> {
+        lock(&self.topology).find(&node.host, node.port).map(|_| self.peers.status_of(node))
+    }
 }
 
 pub struct Node {
@@ -50,8 +75,7 @@ pub struct Node {
     pub life: u32,
     pub control: Arc<Control>,
     worker: Worker<InMemory>,
-    /// By `PeerId`.
-    peers: Vec<Arc<PeerStatus>>,
+    pub ring: Arc<Ring>,
     streams: BTreeMap<ConnId, StreamId>,
     conns: BTreeMap<StreamId, ConnId>,
     /// Streams that wait for `dialled`.
@@ -98,7 +122,7 @@ impl Node {
         let is_changed = Arc::new(AtomicBool::new(false));
         let flag = is_changed.clone();
         control.changes.listen(move |change| {
-            if matches!(change, Change::State(_) | Change::WritePause | Change::Learn(_)) {
+            if matches!(change, Change::State(_) | Change::WritePause | Change::Learn(_) | Change::Fence) {
                 flag.store(true, Ordering::Relaxed);
             }
         });
@@ -110,14 +134,14 @@ impl Node {
             topology.clone(),
             control.clone(),
         );
-        let peers: Vec<_> = topology.nodes().map(|(_, node)| worker.io.peers.peer_registry.status_of(node)).collect();
-        follow_returning_peers(&control, topology, peers.clone());
+        let ring = Arc::new(Ring { topology: Mutex::new(topology), peers: worker.io.peers.peer_registry.clone() });
+        follow_returning_peers(&control, ring.clone());
         let (streams, conns, dialling) = Default::default();
         Node {
             life,
             control,
             worker,
-            peers,
+            ring,
             streams,
             conns,
             dialling,
@@ -235,12 +259,9 @@ impl Node {
                 // It may have been closed in the same wake-up.
                 self.worker.io.registry.token_of(stream)?;
                 self.dialling.push_back(stream);
-                let is_there = |peer: &Arc<PeerStatus>| peer.address().as_ref() == Some(&address);
                 Some(NetworkRequest::Dial(match address {
                     Address::Unix(_) => Target::Datastore,
-                    Address::Tcp(_) => {
-                        Target::Peer(PeerId(self.peers.iter().position(is_there).expect("a member") as u32))
-                    }
+                    Address::Tcp(address) => Target::Peer(member_at(&address.ip().to_string())),
                 }))
             }
             StreamOutput::Bytes(bytes) => Some(NetworkRequest::Send(*self.conns.get(&stream)?, bytes)),
@@ -261,14 +282,23 @@ impl Node {
         self.finish()
     }
 
-    pub fn views(&self) -> Vec<PeerView> {
-        self.peers.iter().map(|peer| peer.view()).collect()
+    pub fn stats(&self) -> Arc<Stats> {
+        self.worker.stats.clone()
+    }
+
+    /// Lets the worker route by another ring, as `ControlMessage::Topology` does in the daemon.
+    pub fn set_topology(&mut self, topology: Arc<Topology>, now: Moment) {
+        self.begin(now);
+        let gone = self.worker.io.peers.set_topology(&topology, &self.worker.stats);
+        self.worker.coordinator.set_topology(topology.clone());
+        self.worker.drop_peer_links(gone, true);
+        *lock(&self.ring.topology) = topology;
     }
 
     /// Records the state that a peer reports.
-    pub fn learn(&mut self, peer: PeerId, state: NodeState) {
+    pub fn learn(&mut self, peer: &dynomite_ring::Node, state: NodeState) {
         let state = if self.canary == Some(Canary::OwnLeader) { NodeState::Resuming } else { state };
-        self.peers[peer.0 as usize].set_state(state);
+        self.ring.peers.status_of(peer).set_state(state);
     }
 
     /// Returns requests that are still open. An idle node must have none.
@@ -301,11 +331,13 @@ impl Node {
 }
 
 /// Notes when a peer begins to copy what it has missed, and when it has that. In the daemon the control thread does this.
-fn follow_returning_peers(control: &Arc<Control>, topology: Arc<Topology>, peers: Vec<Arc<PeerStatus>>) {
+fn follow_returning_peers(control: &Arc<Control>, ring: Arc<Ring>) {
     let weak = Arc::downgrade(control);
     control.changes.listen(move |change| {
         let (Change::CatchesUp(place) | Change::Learn(place)) = change else { return };
-        let peer = &peers[topology.holder(&place.datacenter, &place.rack, place.token).expect("a member").0 as usize];
+        let topology = ring.topology();
+        let node = topology.holder(&place.datacenter, &place.rack, place.token).and_then(|peer| topology.node(peer));
+        let Some(peer) = node.and_then(|node| ring.status(node)) else { return };
         if matches!(change, Change::CatchesUp(_)) {
             peer.set_behind(true);
         } else if let Some(control) = weak.upgrade().filter(|_| peer.is_up() && peer.state() == NodeState::Normal) {

@@ -3,6 +3,7 @@
 //! Owns: the data, and the speed of execution.
 
 mod copying;
+mod replication;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -12,6 +13,7 @@ use dynomite_embedded::redis::{Store as Data, scripts};
 use dynomite_tests::random::Random;
 use dynomite_tests::resp::Value;
 
+use self::replication::Replication;
 use crate::network::ConnId;
 use crate::oracle::name_and_version;
 
@@ -40,6 +42,8 @@ pub struct Store {
     begun: BTreeMap<ConnId, Vec<Vec<Vec<u8>>>>,
     /// For each key: every version that was written here, with its time.
     written: BTreeMap<String, Vec<(Moment, u64)>>,
+    /// Only runs that change the members need it.
+    replication: Option<Replication>,
 }
 
 impl Store {
@@ -55,6 +59,7 @@ impl Store {
             started_at: Moment(0),
             begun: BTreeMap::new(),
             written: BTreeMap::new(),
+            replication: None,
         }
     }
 
@@ -69,12 +74,13 @@ impl Store {
     /// Executes a command directly, without a connection.
     pub fn ask(&mut self, words: &[&[u8]], now: Moment) -> Vec<u8> {
         let (mut reply, mut wrote, millis) = (Vec::new(), Vec::new(), now.0 / 1_000_000);
+        self.record_write(words);
         if words[0].eq_ignore_ascii_case(b"INFO") {
             // The first process was started a minute before the nodes.
-            let uptime = now.since(self.started_at).as_secs() + if self.run == 0 { 60 } else { 0 };
+            let uptime = now.since(self.started_at).as_secs() + if self.run.is_multiple_of(1000) { 60 } else { 0 };
             let text = match words {
                 [_, b"keyspace"] => format!("db0:keys={}\r\n", self.keys(now).len()),
-                _ => format!("run_id:{}\r\nuptime_in_seconds:{uptime}\r\n", self.run),
+                _ => format!("run_id:{}\r\nuptime_in_seconds:{uptime}\r\n", self.run) + &self.replication_info(now),
             };
             return format!("${}\r\n{text}\r\n", text.len()).into_bytes();
         }
@@ -105,6 +111,9 @@ impl Store {
 
     /// Executes a command of a connection: those between MULTI and EXEC all at once.
     fn execute(&mut self, conn: ConnId, words: &[&[u8]], now: Moment) -> Vec<u8> {
+        if let Some(reply) = self.replication.as_mut().and_then(|replication| replication.execute(conn, words, now)) {
+            return reply;
+        }
         match (words[0].to_ascii_uppercase().as_slice(), self.begun.get_mut(&conn)) {
             // It never reports a change. All writes pass its node, whose versions alone must keep hot keys right.
             (b"HELLO" | b"CLIENT", _) => b"+OK\r\n".to_vec(),

@@ -2,7 +2,9 @@
 //! Owns: the virtual clock and the order of events.
 
 mod build;
+mod change;
 mod end;
+mod gossip;
 mod trouble;
 
 use std::collections::VecDeque;
@@ -20,10 +22,11 @@ use dynomite_tests::random::Random;
 pub use self::build::{Scenario, ring_node};
 use crate::canaries::Canary;
 use crate::faults::Fault;
-use crate::healer::{self, Healer};
+use crate::healer::Healer;
 use crate::network::{Arrival, ConnId, Holder, MachineId, Network, Notice, Port};
 use crate::node::{Levels, NetworkRequest, Node, Target};
 use crate::oracle::{Counts, Oracle, Stand, version_held};
+use crate::site::Site;
 use crate::store::{Mood, Store};
 use crate::updates::TICK;
 use crate::workload::{Client, ClientBehaviour};
@@ -65,6 +68,8 @@ pub struct Options {
     pub canary: Option<Canary>,
     /// The nodes have that bug.
     pub is_planted: bool,
+    /// A node joins, moves or leaves.
+    pub changes_members: bool,
     /// Records all events.
     pub story: bool,
 }
@@ -108,6 +113,8 @@ struct World {
     /// The states that they have learned the last time.
     states: Vec<Option<NodeState>>,
     hint_limits: HintLimits,
+    /// The run changes the members, and has gossip and clients of its own for that.
+    change: Option<change::MemberChange>,
     events: u64,
     story: Option<Vec<String>>,
 }
@@ -139,7 +146,7 @@ const EVENTS_MAX: u64 = 5_000_000;
 
 pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
     let mut world = World::build(seed, options);
-    let ending = world.play();
+    let ending = if options.changes_members { world.play_change() } else { world.play() };
     let Oracle { answers, errors, acknowledged, history, ledger, .. } = world.oracle;
     let reasons: Vec<String> = ledger.violations.iter().map(ToString::to_string).chain(ending.err()).collect();
     if reasons.is_empty() {
@@ -263,10 +270,10 @@ impl World {
                 self.grant(Holder::Node(number, self.members[number].life), wishes);
                 return Ok(());
             }
-            if let (Some(node), Some(healer)) = (&member.node, &mut member.healer)
+            if let Some(healer) = &mut member.healer
                 && healer.wakes_at() <= self.now
             {
-                let wishes = healer.wake(node, self.now);
+                let wishes = healer.threads.wake(self.now);
                 self.after_healer(number, wishes);
                 return Ok(());
             }
@@ -307,10 +314,10 @@ impl World {
                 Ok(())
             }
             Some(Holder::Healer(number, life)) => {
-                if let Member { node: Some(node), healer: Some(healer), .. } = &mut self.members[number]
+                if let Some(healer) = &mut self.members[number].healer
                     && healer.life == life
                 {
-                    let wishes = healer.on_notice(conn, notice, node, self.now);
+                    let wishes = healer.threads.on_notice(conn, notice, self.now);
                     self.after_healer(number, wishes);
                 }
                 Ok(())
@@ -324,6 +331,7 @@ impl World {
                 self.members[number].look_ahead();
                 Ok(())
             }
+            Some(Holder::Client(number)) if self.change.is_some() => self.on_counting_client(number, conn, notice),
             Some(Holder::Client(number)) => self.on_client(number, conn, notice),
             Some(Holder::Stranger) | None => Ok(()),
         }
@@ -358,7 +366,7 @@ impl World {
         self.grant(Holder::Healer(number, life), wishes);
         if let Some(node) = &mut self.members[number].node {
             // Gossip sends a new state at once.
-            if self.states[number] != Some(node.control.node.state()) {
+            if self.change.is_none() && self.states[number] != Some(node.control.node.state()) {
                 self.spread_at = self.now;
             }
             let wishes = node.look(self.now);
@@ -386,14 +394,12 @@ impl World {
                 NetworkRequest::Dial(target) => {
                     let (to, port) = match target {
                         Target::Datastore => (number, Port::Datastore(number)),
-                        Target::Peer(peer) => {
-                            let to = self.member_of(number, peer);
-                            (to, Port::Peers(to))
-                        }
+                        Target::DatastoreOf(to) => (to, Port::Datastore(to)),
+                        Target::Peer(to) => (to, Port::Peers(to)),
                     };
                     let conn = self.network.dial(place(number), holder, place(to), port, self.now);
                     match (&mut self.members[number], holder) {
-                        (Member { healer: Some(healer), .. }, Holder::Healer(..)) => healer.dialled(conn),
+                        (Member { healer: Some(healer), .. }, Holder::Healer(..)) => healer.threads.dialled(conn),
                         (Member { node: Some(node), .. }, _) => node.dialled(conn),
                         _ => {}
                     }
@@ -407,18 +413,12 @@ impl World {
         usize::from(self.network.holder(conn, 0) != Some(holder))
     }
 
-    /// Returns the member to which a node has given this id. A node numbers itself first, then the others in order.
-    fn member_of(&self, number: usize, peer: PeerId) -> usize {
-        let id = peer.0 as usize;
-        if id <= number { id - 1 } else { id }
-    }
-
     fn start(&mut self, number: usize) {
         let mut others: Vec<RingNode> = self.members.iter().map(|member| member.spec.clone()).collect();
         let own = others.remove(number);
-        let topology = Arc::new(Topology::build(own, others).expect("a ring"));
+        let saved = self.change.as_ref().map(|change| change.saved_ring(number));
+        let topology = Arc::new(saved.unwrap_or_else(|| Topology::build(own, others).expect("a ring")));
         let seed = self.random.bits();
-        let habits = healer::HealerSettings { hash: self.settings.hash, has_times: self.levels.repairs };
         let heals = self.levels.heals;
         let member = &mut self.members[number];
         member.life += 1;
@@ -430,10 +430,11 @@ impl World {
         if life > 1 && heals && others_serve(&topology, |_| true) {
             node.control.replication.lack(MissingData::Writes);
         }
-        let life = (life, seed, skew);
-        member.healer = heals.then(|| Healer::start(life, topology, node.control.clone(), habits, self.now));
+        let site = Site::new(&node, self.settings.hash, self.levels.repairs, (seed, skew));
+        member.healer = heals.then(|| Healer::start(life, site, self.now));
         member.node = Some(node);
-        member.look_ahead();
+        self.start_gossip(number);
+        self.members[number].look_ahead();
     }
 
     fn kill(&mut self, number: usize) {

@@ -2,7 +2,7 @@
 //! Owns: the task of the control thread that does both, one after the other. `cluster::membership` decides, `cluster::publish`
 //! has the order.
 
-mod cutover;
+mod environment;
 mod ranges;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,44 +15,44 @@ use dynomite_base::lock;
 use dynomite_base::log::shown;
 use dynomite_base::moment::{Clock, epoch_millis};
 use dynomite_base::stats::render::{Section, Sections};
-use dynomite_base::stats::{Stat, Stats};
+use dynomite_base::stats::{Registry, Stat, Stats};
 use dynomite_cluster::gossip::discovery::{MemberList, RingKnowledge};
 use dynomite_cluster::gossip::reports::MemberReports;
 use dynomite_cluster::membership::{ClaimRefusal, Membership, Observed, OperatorDecision};
 use dynomite_cluster::peer_registry::PeerRegistry;
 use dynomite_cluster::publish::{Consumers, publish};
 use dynomite_cluster::resolver::Resolver;
+use dynomite_cluster::seeds::list;
 use dynomite_cluster::seeds::seed::Seed;
-use dynomite_cluster::seeds::{environment, list};
 use dynomite_common::token::Token;
 use dynomite_proxy::connection::peers::member;
+use dynomite_replication::commands::SETTLED;
+use dynomite_replication::environment::{ClusterEnvironment, MemberSettings};
+use dynomite_replication::ranges::takes_writes;
 use dynomite_ring::hash::HashTag;
 use dynomite_ring::release::Release;
 use dynomite_ring::topology::{NODES_MAX, Node};
-use dynomite_ring::{NodeState, PeerId, Place, Topology};
-use dynomite_state::access::PeerAccess;
+use dynomite_ring::{PeerId, Place, Topology};
 use dynomite_state::inbox::{GossipInbox, ReceivedGossip};
 use dynomite_state::peer_status::PeerStatus;
 use dynomite_state::{Change, Control, MissingData};
 use dynomite_tls::peers::PeerTls;
 use tokio::sync::{Notify, mpsc};
 
-pub use self::cutover::unreached_text;
 use super::gossip::Gossip;
 use super::kernel::Kernel;
 use super::members_file::MembersFile;
 use super::ring_file::{self, RingRole};
 use super::{identity, members, state_file};
 use crate::admin::Ring;
-use crate::config::{Config, advertise};
+use crate::config::Config;
 use crate::event_loop::{ControlMessage, Mailbox};
+pub use environment::member_settings;
 
 /// How long workers may take to change to another topology, until it is published again.
 const WORKERS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval for looking again at claims that had to wait, and for stamping the own entry.
 const TICK: Duration = Duration::from_secs(1);
-/// After a start all members are known by then.
-pub const SETTLED: Duration = Duration::from_secs(5);
 /// Lists of seeds that wait for the control thread. Each is complete, so one would do.
 const SEED_LISTS_MAX: usize = 4;
 /// The last refusals are remembered, so that they are not logged again.
@@ -72,8 +72,8 @@ pub struct Cluster {
     pub tls: Option<Arc<PeerTls>>,
     /// `None`: gossip is disabled.
     pub inbox: Option<Arc<GossipInbox>>,
-    /// Its keys can be compared and copied.
-    pub has_redis: bool,
+    pub settings: MemberSettings,
+    pub registry: Arc<Registry>,
     pub news: ClusterChannels,
     /// Seeds that an operator has removed from the configuration. The next list of seeds takes them out of the ring.
     pub unlisted: Mutex<Vec<Seed>>,
@@ -108,7 +108,7 @@ pub type SeedLists = mpsc::Sender<Vec<Seed>>;
 impl Cluster {
     /// Starts to follow the cluster's members. `received`: the other end of `inbox`. `provided`: the first list of the seed provider, or
     /// the saved members.
-    pub fn spawn(
+    pub fn follow(
         self: &Arc<Self>,
         runtime: &tokio::runtime::Runtime,
         received: mpsc::Receiver<ReceivedGossip>,
@@ -122,7 +122,7 @@ impl Cluster {
                 cluster.show();
             }
         });
-        let advertised = advertise::address(&self.config, &environment);
+        let advertised = self.settings.advertised.clone();
         let mut membership = Membership::new(self.shown().clone(), (advertised.host, advertised.port));
         if self.inbox.is_some() {
             membership.confirm_seeds(provided.iter().map(|seed| members::node(&self.config, seed)).collect());
@@ -308,33 +308,11 @@ impl Cluster {
         membership.topology().nodes().skip(1).filter_map(set).collect()
     }
 
-    /// Returns true if another rack has the keys that this node may lack. C nodes do not take part in copying them.
-    pub fn can_fetch(&self, topology: &Topology) -> bool {
-        self.has_redis && self.inbox.is_some() && !topology.has_one_copy() && !self.has_c_member(topology)
-    }
-
-    pub fn has_c_member(&self, topology: &Topology) -> bool {
-        let mut peers = topology.nodes().skip(1).filter_map(|(_, node)| self.peer_registry.find(&node.host, node.port));
-        peers.any(|peer| peer.is_c())
-    }
-
     pub fn note_caller(&self, ip: IpAddr) {
         let mut callers = lock(&self.news.callers);
         if callers.len() < NODES_MAX {
             callers.insert(ip);
         }
-    }
-
-    /// Returns true if this C node has connected, and so knows this node.
-    pub fn has_called(&self, peer: &PeerStatus) -> bool {
-        let address = *lock(&peer.address);
-        address.is_some_and(|address| lock(&self.news.callers).contains(&address.ip()))
-    }
-
-    /// Lets an operator's decision take effect. The others learn of it by gossip.
-    pub fn decide(&self, decision: OperatorDecision) {
-        lock(&self.news.decisions).push(decision);
-        self.news.is_decided.notify_one();
     }
 
     fn follow_decisions(&self, membership: &mut Membership) -> Vec<ClaimRefusal> {
@@ -349,39 +327,13 @@ impl Cluster {
         refusals
     }
 
-    /// Returns the node that had this node's place before.
-    pub fn replaced(&self) -> Option<Node> {
-        lock(&self.news.replaced).clone()
-    }
-
-    /// Returns true while gossip may still show that another node has this node's place. The hints for the place would be that node's.
-    pub fn may_be_duplicate(&self) -> bool {
-        let topology = self.shown().clone();
-        !self.has_place() && topology.nodes().skip(1).any(|(_, node)| self.can_be_asked(node))
-    }
-
-    /// Returns true once this node has asked for the members, and none of them has its place.
-    pub fn has_place(&self) -> bool {
-        self.news.has_place.load(Ordering::Relaxed)
-    }
-
-    /// Returns true if the table of a member has had this node's place.
-    pub fn is_listed(&self) -> bool {
-        self.news.is_listed.load(Ordering::Relaxed)
-    }
-
-    /// Stops this node, because it cannot be a member.
-    pub fn refuse(&self) {
-        self.news.is_refused.notify_one();
-    }
-
     /// Returns when `refuse` was called.
     pub async fn refused(&self) {
         self.news.is_refused.notified().await;
     }
 
     pub fn own_release(&self) -> Release {
-        Release::own([self.has_redis, self.control.switches.read_repairs(), self.tls.is_some()])
+        Release::own([self.settings.has_redis, self.control.switches.read_repairs(), self.tls.is_some()])
     }
 
     /// Lets nodes connect that are no members now, but may come back.
@@ -417,12 +369,7 @@ impl Cluster {
 
     /// From now on every write reaches the node for which writes are paused: its state is known, and a link to it works.
     fn learn(&self, node: &Node, peer: &PeerStatus) {
-        if let Some(place) = self.control.replication.write_pause.awaited()
-            && is_at(node, &place)
-            && peer.is_up()
-            && peer.access(true) != PeerAccess::Refuses
-            && peer.state() != NodeState::Resuming
-        {
+        if let Some(place) = takes_writes(&self.control.replication, node, peer) {
             peer.set_behind(false);
             // Clients that wait at the leader may have another one now.
             self.workers.iter().for_each(|worker| worker.send(ControlMessage::State));
@@ -461,10 +408,6 @@ impl Cluster {
     fn show(&self) {
         self.control.members.set_cluster(members::view(&self.config, &self.shown(), &self.resolver));
     }
-}
-
-pub fn is_at(node: &Node, place: &Place) -> bool {
-    (&node.datacenter, &node.rack) == (&place.datacenter, &place.rack) && node.tokens.contains(&place.token)
 }
 
 pub fn epoch_seconds() -> u64 {

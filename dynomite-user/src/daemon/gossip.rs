@@ -1,6 +1,7 @@
 //! Exchanges gossip with other nodes, over connections of its own to their peer ports.
 //! Owns: which exchanges are in progress. `cluster::gossip` says how an exchange goes and what is believed.
 
+use dynomite_replication::environment::ClusterEnvironment as _;
 mod discovery;
 mod exchange;
 mod greeting;
@@ -23,6 +24,7 @@ use dynomite_cluster::gossip::rounds::{Round, Rounds};
 use dynomite_cluster::gossip::text::{GossipEntry, GossipFormat, parse, write};
 use dynomite_cluster::membership::{Announcement, ClaimRefusal, Membership, entry};
 use dynomite_protocol::peer::{Message, encode};
+use dynomite_replication::ranges::is_at as is_at_place;
 use dynomite_ring::topology::Node;
 use dynomite_ring::{NodeState, PeerId};
 use dynomite_state::identity::{Handshake, LinkPurpose};
@@ -30,7 +32,7 @@ use dynomite_state::inbox::{GossipKind, ReceivedGossip};
 use tokio::task::JoinSet;
 
 use self::exchange::{GossipRequest, talk};
-use super::cluster::{Cluster, epoch_seconds, is_at as is_at_place};
+use super::cluster::{Cluster, epoch_seconds};
 use super::members;
 use super::peer_call::Callee;
 use crate::daemon::conversation;

@@ -202,7 +202,7 @@ impl Process {
     /// Returns the operator's switches, for the next process.
     fn switches(&self) -> String {
         let Some(service) = &self.service else { return String::new() };
-        switches::text(&service.config(), &self.control, &self.log, self.kernel.is_switched_off())
+        switches::text(&service.config(), &self.control.switches, &self.log, self.kernel.is_switched_off())
     }
 
     /// Serves on for a while after the first order to stop: load balancers notice only after some time that a node should get no

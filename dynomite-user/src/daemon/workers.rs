@@ -135,7 +135,7 @@ impl Workers {
             limited_log: limited_log.clone(),
             descriptors: Descriptors::new(open_files::limit(), &needs(config, parts.workers)),
             workers: parts.workers,
-            kernel: parts.kernel.as_ref().and_then(|kernel| kernel.path()),
+            kernel: parts.kernel.path(),
         };
         // Every worker is built before one starts, so that a failed start has not served any client.
         let built = listeners.into_iter().zip(peer_listeners).enumerate().map(|(number, (clients, peers))| {
@@ -154,9 +154,7 @@ impl Workers {
             .collect::<std::io::Result<Vec<event_loop::Handle>>>();
         let handles = handles.context("cannot start the workers' threads")?;
         let mailboxes: Vec<event_loop::Mailbox> = handles.iter().map(|handle| handle.mailbox.clone()).collect();
-        if let Some(kernel) = &parts.kernel {
-            kernel.set_workers(mailboxes.clone());
-        }
+        parts.kernel.set_workers(mailboxes.clone());
         if let Address::Tcp(address) = source.datastore
             && !parts.options.embedded_datastore
             && unix_socket::is_wanted(config, address)

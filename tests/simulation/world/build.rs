@@ -11,6 +11,7 @@ use dynomite_ring::{ConsistencyLevel, HashKind, Node as RingNode, Topology};
 use dynomite_state::hints::HintLimits;
 use dynomite_tests::random::Random;
 
+use super::change::MemberChange;
 use super::{LOAD, MOVE_PAUSE, Member, Options, Phase, TIMEOUT, World};
 use crate::faults::{self, Fault};
 use crate::history::History;
@@ -86,9 +87,11 @@ impl Scenario {
 impl World {
     pub(super) fn build(seed: u64, options: Options) -> World {
         let mut random = Random::from_seed(seed);
-        let Scenario { nodes, levels, habits, clients, faults, hint_bytes_max } = match options.canary {
-            Some(canary) => canary.scenario(&mut random),
-            None => Scenario::random(seed, &mut random),
+        let change = options.changes_members.then(|| MemberChange::random(&mut random));
+        let Scenario { nodes, levels, habits, clients, faults, hint_bytes_max } = match (options.canary, &change) {
+            (_, Some(change)) => change.scenario(&mut random),
+            (Some(canary), _) => canary.scenario(&mut random),
+            _ => Scenario::random(seed, &mut random),
         };
         let mut datacenters: Vec<String> = Vec::new();
         let mut racks: Vec<(String, String)> = Vec::new();
@@ -114,7 +117,7 @@ impl World {
                 hints: Vec::new(),
                 spec,
                 stand,
-                store: Store::new(),
+                store: if change.is_some() { Store::replicating(members.len()) } else { Store::new() },
                 due: Moment(0),
                 skew,
             });
@@ -168,6 +171,7 @@ impl World {
             phase: Phase::Start,
             spread_at: Moment(0),
             hint_limits: HintLimits { bytes_max: hint_bytes_max, ..HintLimits::default() },
+            change,
             events: 0,
             story: options.story.then(Vec::new),
         }

@@ -72,7 +72,7 @@ impl World {
         }
     }
 
-    fn unhealed(&self, number: usize) -> Option<String> {
+    pub(super) fn unhealed(&self, number: usize) -> Option<String> {
         let Member { node: Some(node), healer: Some(healer), .. } = &self.members[number] else {
             return Some(format!("node {number} is away"));
         };
@@ -83,7 +83,7 @@ impl World {
                 format!("{}/{} {}+{}", place.datacenter, place.rack, backlog.keys, backlog.unknown_at)
             })
             .collect();
-        let is_done = healer.is_idle() && hints.is_empty() && state == NodeState::Normal;
+        let is_done = healer.threads.is_idle() && hints.is_empty() && state == NodeState::Normal;
         let failures = healer.stat(Stat::heal_failures);
         let what = || {
             format!(
@@ -194,15 +194,18 @@ impl World {
 
     /// Distributes the states that nodes report to the others, as far as these can be reached.
     pub(super) fn spread_states(&mut self, now: Moment) {
+        if self.change.is_some() {
+            return self.follow_change();
+        }
         self.spread_at = now + STEP;
         let state = |member: &Member| member.node.as_ref().map(|node| node.control.node.state());
         self.states = self.members.iter().map(state).collect();
         for number in 0..self.members.len() {
             for (other, state) in self.states.iter().enumerate().filter(|(other, _)| *other != number) {
                 let is_cut = self.network.is_cut(super::place(number), super::place(other));
+                let spec = self.members[other].spec.clone();
                 if let (Some(node), Some(state), false) = (&mut self.members[number].node, state, is_cut) {
-                    // A node numbers itself first, then the others in order.
-                    node.learn(PeerId(if other < number { other + 1 } else { other } as u32), *state);
+                    node.learn(&spec, *state);
                 }
             }
         }

@@ -1,5 +1,5 @@
 //! How a datastore is filled from a replica of the same range: what may be the source, and when the node may take writes itself.
-//! Owns: these decisions. Pure; `daemon::fill` acts on them.
+//! This file has these decisions. `snapshot` acts on them, and `by_keys` has the ways without a replication.
 //!
 //! The datastore becomes a Redis replica of the source's. Meanwhile the node is in the state JOINING, so others send it no writes: they
 //! arrive through the source. At some point, the cut, this changes.
@@ -35,8 +35,16 @@
 //! be thrown away. The previous owner in the same rack does not: a member that misses the pause would write `k` there, the others to the
 //! new owner, both would acknowledge, and neither copy would be complete. A cluster with one rack therefore uses `transfer`.
 
+mod by_keys;
+pub(crate) mod credentials;
+mod cutover;
+mod informed;
+mod lag;
+mod progress;
 #[cfg(test)]
-pub mod simulation;
+mod simulation;
+pub(crate) mod snapshot;
+mod source;
 
 use std::time::Duration;
 

@@ -367,6 +367,7 @@ fn text_of(frame: &[u8]) -> io::Result<String> {
     let text = String::from_utf8_lossy(frame);
     let (first, rest) = text.split_once("\r\n").unwrap_or((&text, ""));
     match first.as_bytes().first() {
+        Some(b'-') if first.starts_with("-OOM ") => Err(io::Error::new(io::ErrorKind::OutOfMemory, &first[1..])),
         Some(b'-') => Err(io::Error::other(first[1..].to_owned())),
         Some(b'+' | b':') => Ok(first[1..].to_owned()),
         Some(b'$') => Ok(rest.trim_end_matches("\r\n").to_owned()),

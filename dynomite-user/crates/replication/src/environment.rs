@@ -1,18 +1,23 @@
 //! The environment of code that asks other nodes and copies keys between datastores: connections that block, a clock, the state of peers.
 //! The daemon has sockets and threads for that; the simulation has its own network and time.
 
+use core::net::IpAddr;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use dynomite_base::address::HostPort;
 use dynomite_base::moment::Moment;
 use dynomite_base::stats::Stats;
+use dynomite_cluster::gossip::reports::MemberReports;
+use dynomite_cluster::membership::OperatorDecision;
 use dynomite_common::token::Token;
 use dynomite_protocol::Protocol;
 use dynomite_ring::topology::Node;
-use dynomite_ring::{PeerId, Topology};
+use dynomite_ring::{NodeState, PeerId, Topology};
 use dynomite_state::ReplicationState;
-use dynomite_state::peer_status::PeerView;
+use dynomite_state::identity::Verifier;
+use dynomite_state::peer_status::{PeerStatus, PeerView};
 
 use crate::conversation::Conversation;
 
@@ -32,16 +37,22 @@ pub trait Environment: Sync {
     fn settings(&self) -> HealingSettings;
     fn topology(&self) -> Arc<Topology>;
     fn token(&self, key: &[u8]) -> Token;
-    fn peer(&self, node: &Node) -> PeerView;
+    fn status(&self, node: &Node) -> Option<Arc<PeerStatus>>;
+    fn peer(&self, node: &Node) -> PeerView {
+        self.status(node).map_or_else(PeerView::default, |peer| peer.view())
+    }
     /// Returns true if the peer takes writes, and is not read yet.
-    fn is_resuming(&self, _: &Node) -> bool {
-        false
+    fn is_resuming(&self, node: &Node) -> bool {
+        self.status(node).is_some_and(|peer| peer.is_up() && peer.is_ours() && peer.state() == NodeState::Resuming)
     }
     /// Connects to this node's datastore.
     fn datastore(&self) -> io::Result<Conversation>;
     /// Connects to the peer ports of these nodes, to all at the same time.
     fn nodes(&self, nodes: &[(PeerId, &Node)]) -> Vec<io::Result<Conversation>>;
     fn now(&self) -> Moment;
+    fn elapsed(&self, since: Moment) -> Duration {
+        self.now().since(since)
+    }
     /// Milliseconds since 1970.
     fn wall_millis(&self) -> u64;
     fn sleep(&self, time: Duration);
@@ -56,5 +67,91 @@ impl dyn Environment + '_ {
 
     pub fn node(&self, peer: PeerId, node: &Node) -> io::Result<Conversation> {
         self.nodes(&[(peer, node)]).pop().unwrap_or_else(|| Err(io::ErrorKind::NotFound.into()))
+    }
+}
+
+/// The options that decide how a node joins, moves and leaves.
+#[derive(Clone, Debug, Default)]
+pub struct MemberSettings {
+    pub lacks_gossip: bool,
+    /// The datastore is a Redis, so its keys can be compared and copied.
+    pub has_redis: bool,
+    pub is_embedded: bool,
+    /// The address at which other nodes reach this one.
+    pub advertised: HostPort,
+    /// Links within the rack are encrypted.
+    pub secures_own_rack: bool,
+    pub gossip_interval: Duration,
+    pub warm_time: Duration,
+    /// The password and the user that all datastores of the cluster have.
+    pub password: Option<String>,
+    pub user: Option<String>,
+    /// The limit for a snapshot; 0: there is none.
+    pub bytes_per_second: u64,
+}
+
+/// The results of gossip about this node.
+#[derive(Clone, Debug, Default)]
+pub struct OwnMembership {
+    /// This node has asked for the members, and none of them has its place.
+    pub has_place: bool,
+    /// Gossip may still show that another node has this node's place.
+    pub may_be_duplicate: bool,
+    /// The table of a member has had this node's place.
+    pub is_listed: bool,
+    /// The members of the only rack remembered at the start that this node had left.
+    pub had_left: bool,
+    /// The node that had this node's place before.
+    pub replaced: Option<Node>,
+}
+
+/// A port of this node that leads to the datastore of another node. It closes when it is dropped.
+pub trait Tunnel: Send {
+    fn address(&self) -> HostPort;
+    fn lift_limit(&self);
+}
+
+/// The further environment of a node that changes the members: gossip, threads, and connections to hosts that are no members.
+pub trait ClusterEnvironment: Environment + Send {
+    fn member_settings(&self) -> &MemberSettings;
+    fn own_membership(&self) -> OwnMembership;
+    /// Lets a decision take effect. The other nodes learn of it by gossip.
+    fn decide(&self, decision: OperatorDecision);
+    /// Announces this node to all members, which answer with their tables.
+    fn announce(&self);
+    /// Returns what the last table of each member has said.
+    fn reports(&self) -> &Mutex<MemberReports>;
+    /// Ends the state JOINING of a node that has started and needs no bootstrap.
+    fn skip_fill(&self);
+    /// Stops this node, because it cannot be a member.
+    fn refuse(&self);
+    /// Returns true if this C node has connected, and so knows this node.
+    fn has_called(&self, peer: &PeerStatus) -> bool;
+    fn verifier(&self) -> &Verifier;
+    /// Returns the number of writes that the workers keep until the node's state allows them.
+    fn parked_writes(&self) -> u64;
+    fn addresses(&self, host: &str) -> Vec<IpAddr>;
+    /// Connects to the datastore at this address, or to this node's. Writes on the connection do not invalidate hot keys.
+    fn datastore_at(&self, address: Option<HostPort>) -> io::Result<Conversation>;
+    /// Connects to the peer port of a node, which need not be a member. `is_near` is true within this datacenter.
+    fn call(&self, node: &Node, is_near: bool) -> io::Result<Conversation>;
+    /// Opens a tunnel that passes at most this number of bytes a second; 0: no limit.
+    fn tunnel(&self, node: &Node, limit: u64) -> io::Result<Box<dyn Tunnel>>;
+    fn spawn(&self, name: &str, work: Box<dyn FnOnce() + Send>) -> io::Result<()>;
+
+    fn has_c_member(&self, topology: &Topology) -> bool {
+        topology.nodes().skip(1).filter_map(|(_, node)| self.status(node)).any(|peer| peer.is_c())
+    }
+
+    /// Returns true if another rack has the keys that this node may lack. C nodes do not take part in copying them.
+    fn can_fetch(&self, topology: &Topology) -> bool {
+        let MemberSettings { has_redis, lacks_gossip, .. } = *self.member_settings();
+        has_redis && !lacks_gossip && !topology.has_one_copy() && !self.has_c_member(topology)
+    }
+
+    /// Returns true if keys move between the nodes of the only rack: see `range_transfer`.
+    fn can_transfer(&self, topology: &Topology) -> bool {
+        let MemberSettings { has_redis, lacks_gossip, .. } = *self.member_settings();
+        has_redis && !lacks_gossip && topology.has_one_copy() && !self.has_c_member(topology)
     }
 }

@@ -1,9 +1,23 @@
 //! Everything that copies data between nodes. The code blocks, and gets its connections and its time from an `Environment`, so
 //! the simulation runs the same code as the daemon.
+//!
+//! | data is copied | by | module |
+//! |---|---|---|
+//! | to a node that joins, from a replica | `REPLICAOF`, then a cutover under a write pause | `bootstrap` |
+//! | between the nodes of the only rack | `DUMP` and `RESTORE` behind a fence | `range_transfer` |
+//! | to a replica that has missed writes or differs | `DUMP` and `RESTORE` under a write pause, or memcached's items | `healing` |
+//!
+//! `commands` starts and refuses an operator's changes of the members. `runner` has the status, cancelling and retries of all jobs.
 
 pub mod bootstrap;
+pub mod commands;
 pub mod conversation;
 pub mod environment;
 pub mod healing;
-pub mod member_calls;
-pub mod range_transfer;
+mod member_calls;
+mod member_jobs;
+mod range_transfer;
+pub mod ranges;
+pub mod runner;
+
+pub use member_jobs::MemberJobs;

@@ -1,5 +1,5 @@
 //! A transfer: ranges change their owners in a cluster with one rack, where no replica has their keys.
-//! Owns: which keys move, and when a member may end its fence. Pure; `daemon::fill::transfer` acts on it.
+//! Owns: which keys move, and when a member may end its fence. `driver` takes the steps, `keys` copies, and `member` has the threads of every node that takes part.
 //!
 //! The node that joins, moves or leaves is the **driver**. It needs all members, and each of them takes part in one transfer at a time.
 //!
@@ -20,6 +20,12 @@
 //!
 //! A node that restarts has no fence. It serves no key until it has the table of a member without one (`gossip::discovery`). It also keeps
 //! the ring that it has saved, or else the place that the members remember, whatever its configuration says, because the keys are where that ring has them.
+
+pub(crate) mod driver;
+mod keys;
+pub(crate) mod member;
+#[cfg(test)]
+mod simulation;
 
 /// The answer of a driver to a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,9 +49,6 @@ pub fn may_open(before: u64, rings: &[u64], driver: DriverStatus) -> bool {
         DriverStatus::Removed => true,
     })
 }
-
-#[cfg(test)]
-mod simulation;
 
 #[cfg(test)]
 mod tests {

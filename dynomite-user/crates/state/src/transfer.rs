@@ -71,7 +71,7 @@ impl ReplicationState {
                 Ok(())
             })?,
             TransferCall::Open => {
-                self.fence.change(|fence| fence.transfer(id).map(|transfer| transfer.fenced_since = None))?
+                self.fence.change(|fence| fence.transfer(id).map(|transfer| transfer.fenced_since = None))?;
             }
             TransferCall::Check => _ = self.fence.state().transfer(id)?,
             TransferCall::Abandon => self.fence.state().transfer(id)?.is_abandoned = true,

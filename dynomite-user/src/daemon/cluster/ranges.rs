@@ -8,8 +8,9 @@ use dynomite_base::stats::Stat;
 use dynomite_cluster::gossip::discovery::{MemberList, RingKnowledge};
 use dynomite_cluster::membership::{Membership, OperatorDecision};
 use dynomite_cluster::seeds::list;
+use dynomite_replication::environment::ClusterEnvironment as _;
 use dynomite_replication::healing::absence::others_serve;
-use dynomite_ring::change::fingerprint;
+use dynomite_replication::ranges;
 use dynomite_ring::{NodeState, Place, Topology};
 use dynomite_state::MissingData;
 use dynomite_state::hints::{Missed, UnknownCause};
@@ -23,7 +24,11 @@ impl Cluster {
     pub(super) fn end_discovery(&self, gossip: &mut Gossip, membership: &Membership, first: &Topology) {
         let (topology, control) = (membership.topology(), &self.control);
         // The seeds did not show that other racks can answer while this node copies what it has missed.
-        if self.has_redis && self.was_away && !others_serve(first, |_| true) && others_serve(topology, |_| true) {
+        if self.settings.has_redis
+            && self.was_away
+            && !others_serve(first, |_| true)
+            && others_serve(topology, |_| true)
+        {
             control.replication.lack(MissingData::Writes);
             control.replication.offer_hints();
         }
@@ -34,11 +39,6 @@ impl Cluster {
         self.note_ring(topology);
         gossip.announce_to_all(membership);
         control.fence.change(|fence| fence.unknown_since = None);
-    }
-
-    /// Returns true if keys move between the nodes of the only rack: see `cluster::transfer`.
-    pub fn can_transfer(&self, topology: &Topology) -> bool {
-        self.has_redis && self.inbox.is_some() && topology.has_one_copy() && !self.has_c_member(topology)
     }
 
     /// Takes the place that the members of the only rack remember for this node, because the keys are where that ring has them.
@@ -104,31 +104,10 @@ impl Cluster {
         }
     }
 
-    pub fn had_left(&self) -> bool {
-        *lock(&self.news.had_left)
-    }
-
-    /// Ends the state JOINING of a node that has started and is not filled.
-    pub fn skip_fill(&self) {
-        let had_left = lock(&self.news.had_left);
-        self.control.node.set_state(match self.control.replication.lacks_anything() {
-            _ if *had_left => NodeState::Left,
-            true => NodeState::Resuming,
-            false => NodeState::Normal,
-        });
-    }
-
     /// Saves the ring by which all workers route now, and tells it to transfers.
     pub(super) fn note_ring(&self, topology: &Topology) {
         self.save_ring(topology);
-        let can_transfer = self.can_transfer(topology);
-        let is_outside = can_transfer && matches!(self.control.node.state(), NodeState::Joining | NodeState::Left);
-        if self.control.fence.state().is_outside != is_outside {
-            self.control.fence.change(|fence| fence.is_outside = is_outside);
-        }
-        let ring =
-            if can_transfer || self.control.fence.has_transfer() { fingerprint(topology, !is_outside) } else { 0 };
-        self.control.fence.state().ring = ring;
+        ranges::note_ring(self, topology);
     }
 
     /// Keeps a hint for each peer that is away before it has copied the keys that it has gained: see `gossip::gaining`.

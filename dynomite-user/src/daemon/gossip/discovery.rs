@@ -2,12 +2,13 @@
 
 use dynomite_base::stats::Stat;
 use dynomite_cluster::gossip::discovery::RingKnowledge;
+use dynomite_cluster::gossip::reports::unreached_text;
 use dynomite_cluster::membership::{Membership, Observed as _};
+use dynomite_replication::environment::ClusterEnvironment as _;
 use dynomite_ring::PeerId;
 use dynomite_state::fence::WAIT_MAX;
 
 use super::{Gossip, GossipTarget};
-use crate::daemon::cluster::unreached_text;
 
 impl Gossip {
     /// Returns true if this node has just learned the ring.

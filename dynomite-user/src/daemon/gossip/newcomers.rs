@@ -9,6 +9,7 @@ use dynomite_cluster::gossip::newcomers::is_newcomer;
 use dynomite_cluster::gossip::reports::is_working;
 use dynomite_cluster::gossip::text::GossipEntry;
 use dynomite_cluster::membership::{Membership, Observed as _};
+use dynomite_replication::environment::ClusterEnvironment as _;
 use dynomite_ring::NodeState;
 use dynomite_ring::release::ADMITS_NEWCOMERS;
 use dynomite_ring::topology::Node;

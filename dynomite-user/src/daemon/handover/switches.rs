@@ -8,7 +8,7 @@ use std::str::FromStr;
 use dynomite_base::always;
 use dynomite_base::log::Log;
 use dynomite_ring::ConsistencyLevel;
-use dynomite_state::{Control, PeerVerb};
+use dynomite_state::{PeerVerb, Switches};
 
 use crate::admin::KernelSwitch;
 use crate::config::Config;
@@ -34,18 +34,18 @@ impl<T: FromStr + PartialEq + Display> OptionOverride<T> {
 }
 
 /// Returns the text for the next process. `config`: the configuration in use.
-pub fn text(config: &Config, control: &Control, log: &Log, is_kernel_off: bool) -> String {
+pub fn text(config: &Config, switches: &Switches, log: &Log, is_kernel_off: bool) -> String {
     let mut lines = vec![
-        format!("read {} {}", config.read_consistency, control.switches.read_consistency()),
-        format!("write {} {}", config.write_consistency, control.switches.write_consistency()),
-        format!("read-repairs {} {}", config.read_repairs_enabled, control.switches.read_repairs()),
-        format!("timeout-factor {}", control.switches.timeout_factor()),
+        format!("read {} {}", config.read_consistency, switches.read_consistency()),
+        format!("write {} {}", config.write_consistency, switches.write_consistency()),
+        format!("read-repairs {} {}", config.read_repairs_enabled, switches.read_repairs()),
+        format!("timeout-factor {}", switches.timeout_factor()),
         format!("log-level {}", log.level()),
     ];
     if is_kernel_off {
         lines.push("kernel off".to_owned());
     }
-    for (verb, name) in control.switches.peer_switches() {
+    for (verb, name) in switches.peer_switches() {
         let verb = if verb == PeerVerb::Down { "down" } else { "up" };
         lines.push(format!("peer {verb} {}", name.unwrap_or_default()));
     }
@@ -53,24 +53,24 @@ pub fn text(config: &Config, control: &Control, log: &Log, is_kernel_off: bool) 
 }
 
 /// Does again what the operator did in the process before. To be called when the workers run.
-pub fn restore(text: &str, config: &Config, control: &Control, log: &Log, kernel: &dyn KernelSwitch) {
+pub fn restore(text: &str, config: &Config, switches: &Switches, log: &Log, kernel: &dyn KernelSwitch) {
     for line in text.lines() {
         let Some((name, value)) = line.split_once(' ') else { continue };
         let is_restored = match name {
             "read" => OptionOverride::<ConsistencyLevel>::parse(value)
                 .and_then(|kept| kept.under(config.read_consistency))
-                .map(|level| control.switches.set_read_consistency(level)),
+                .map(|level| switches.set_read_consistency(level)),
             "write" => OptionOverride::<ConsistencyLevel>::parse(value)
                 .and_then(|kept| kept.under(config.write_consistency))
-                .map(|level| control.switches.set_write_consistency(level)),
+                .map(|level| switches.set_write_consistency(level)),
             "read-repairs" => OptionOverride::<bool>::parse(value)
                 .and_then(|kept| kept.under(config.read_repairs_enabled))
-                .map(|enabled| control.switches.set_read_repairs(enabled)),
+                .map(|enabled| switches.set_read_repairs(enabled)),
             "timeout-factor" => value
                 .parse()
                 .ok()
-                .filter(|factor| *factor != u64::from(control.switches.timeout_factor()))
-                .map(|factor| control.switches.set_timeout_factor(factor)),
+                .filter(|factor| *factor != u64::from(switches.timeout_factor()))
+                .map(|factor| switches.set_timeout_factor(factor)),
             "log-level" => value
                 .parse()
                 .ok()
@@ -79,7 +79,7 @@ pub fn restore(text: &str, config: &Config, control: &Control, log: &Log, kernel
             "kernel" => kernel.switch(false).ok(),
             "peer" => value.split_once(' ').and_then(|(verb, peer)| {
                 let peer = Some(peer.to_owned()).filter(|peer| !peer.is_empty());
-                verb.parse().ok().map(|verb| control.switches.command_peers(verb, peer))
+                verb.parse().ok().map(|verb| switches.command_peers(verb, peer))
             }),
             _ => None,
         };
@@ -94,7 +94,7 @@ mod tests {
     use std::sync::{Arc, Mutex};
 
     use dynomite_ring::NodeState;
-    use dynomite_state::Change;
+    use dynomite_state::{Change, Control};
 
     use super::*;
 
@@ -132,7 +132,7 @@ mod tests {
         before.switches.set_timeout_factor(3);
         before.switches.command_peers(PeerVerb::Down, None);
         before.switches.command_peers(PeerVerb::Up, Some("a".to_owned()));
-        let text = text(&config, &before, &log, true) + "\nlater 1\nnothing";
+        let text = text(&config, &before.switches, &log, true) + "\nlater 1\nnothing";
 
         // The file has changed: an operator wants this level now.
         let edited = configured("  write_consistency: dc_each_safe_quorum\n");
@@ -143,7 +143,7 @@ mod tests {
                 heard.lock().unwrap().push((*verb, name.clone()));
             }
         });
-        restore(&text, &edited, &after, &log, &kernel);
+        restore(&text, &edited, &after.switches, &log, &kernel);
         assert_eq!(after.switches.read_consistency(), ConsistencyLevel::DcSafeQuorum);
         assert_eq!(after.switches.write_consistency(), ConsistencyLevel::DcEachSafeQuorum);
         assert_eq!((after.switches.timeout_factor(), after.switches.read_repairs()), (3, config.read_repairs_enabled));

@@ -4,12 +4,13 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use dynomite_base::lock;
 use dynomite_base::stats::{Stat, Stats};
-use dynomite_state::Control;
+use dynomite_state::ReplicationState;
 use dynomite_state::hints::{HintLimits, Hints, hint_log};
 
 use crate::config::Config;
@@ -27,11 +28,38 @@ const BYTES_PER_HINT_BYTE: u64 = 4;
 const BYTES_LARGE: u64 = 64 << 20;
 const FEW_HINT_BYTES: u64 = 64 << 10;
 
+pub struct HintFile {
+    config: Config,
+    shared: Arc<ReplicationState>,
+    stats: Arc<Stats>,
+    /// The thread that writes the file.
+    saver: Mutex<Option<JoinHandle<()>>>,
+}
+
+impl HintFile {
+    pub fn new(config: Config, shared: Arc<ReplicationState>, stats: Arc<Stats>) -> HintFile {
+        HintFile { config, shared, stats, saver: Mutex::default() }
+    }
+
+    pub fn keep(&self) -> io::Result<()> {
+        *lock(&self.saver) = keep(&self.config, &self.shared, self.stats.clone())?;
+        Ok(())
+    }
+
+    pub fn is_kept(&self) -> bool {
+        lock(&self.saver).is_some()
+    }
+
+    pub fn take_saver(&self) -> Option<JoinHandle<()>> {
+        lock(&self.saver).take()
+    }
+}
+
 /// Loads what was saved, and saves what is added from now on. Without a directory hints are only in memory. A file that is damaged, or
 /// could not be written before the node was killed, has lost hints: `Hints::is_damaged`.
 /// Returns the thread that saves them, which ends with this process or when another one replaces it.
-pub fn keep(config: &Config, control: &Arc<Control>, stats: Arc<Stats>) -> io::Result<Option<JoinHandle<()>>> {
-    let hints = &control.replication.hints;
+fn keep(config: &Config, shared: &Arc<ReplicationState>, stats: Arc<Stats>) -> io::Result<Option<JoinHandle<()>>> {
+    let hints = &shared.hints;
     hints.set_limits(HintLimits { bytes_max: config.hints_bytes_max, age_max: config.hints_age_max });
     let Some(path) = state_file::path(config, "hints") else {
         hints.keep_in_memory();
@@ -62,13 +90,13 @@ pub fn keep(config: &Config, control: &Arc<Control>, stats: Arc<Stats>) -> io::R
         let _ = fs::create_dir_all(directory);
     }
     let mut file = Saved::rewrite_file(&path, hints);
-    let control = control.clone();
+    let shared = shared.clone();
     let run = move || {
         let mut is_failing = false;
         loop {
-            let is_last = control.node.is_leaving();
+            let is_last = shared.node.is_leaving();
             let saved = match &mut file {
-                Ok(file) => file.save(&control.replication.hints),
+                Ok(file) => file.save(&shared.hints),
                 Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
             };
             match saved {
@@ -87,7 +115,7 @@ pub fn keep(config: &Config, control: &Arc<Control>, stats: Arc<Stats>) -> io::R
                     let _ = OpenOptions::new().write(true).truncate(true).open(&path);
                     std::thread::sleep(if is_last { Duration::ZERO } else { RETRY });
                     // Hints that could not be written are part of the next file.
-                    file = Saved::rewrite_file(&path, &control.replication.hints);
+                    file = Saved::rewrite_file(&path, &shared.hints);
                 }
             }
             if is_last {

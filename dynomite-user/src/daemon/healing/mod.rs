@@ -8,9 +8,10 @@ mod report;
 use std::sync::{Arc, Condvar, PoisonError};
 use std::time::{Duration, Instant};
 
-use dynomite_replication::environment::Environment as _;
+use dynomite_replication::environment::{ClusterEnvironment as _, Environment as _};
 use dynomite_replication::healing::healer::{self, PERIOD, PendingTasks, Tasks};
-use dynomite_replication::healing::{absence, required_commands};
+use dynomite_replication::healing::{absence, job, required_commands};
+use dynomite_replication::runner;
 use dynomite_state::Change;
 
 use super::cluster::Cluster;
@@ -32,22 +33,7 @@ pub struct HealerThread {
 
 impl Heal for HealerThread {
     fn repair(&self, repair: ComparisonJob) -> Result<(), String> {
-        if !self.cluster.has_redis {
-            return Err("only Redis datastores are compared".to_owned());
-        }
-        if self.cluster.shown().has_one_copy() {
-            return Err("there is no other replica".to_owned());
-        }
-        if matches!(repair, ComparisonJob::All { is_dry: false, .. })
-            && !self.cluster.control.replication.hints.are_kept()
-        {
-            return Err("a repair needs hints, and hints_bytes_max is 0".to_owned());
-        }
-        if let ComparisonJob::All { from: Some(rack), .. } = &repair
-            && rack.nodes(&self.cluster.shown()).is_empty()
-        {
-            return Err("there is no such rack: name it as RACK or DATACENTER:RACK".to_owned());
-        }
+        job::check(&*self.cluster, &repair)?;
         self.want(|wanted| wanted.repair = Some(repair));
         Ok(())
     }
@@ -58,7 +44,7 @@ impl Heal for HealerThread {
 }
 
 impl HealerThread {
-    pub fn start(cluster: Arc<Cluster>, is_embedded: bool) -> Arc<HealerThread> {
+    pub fn start(cluster: Arc<Cluster>) -> Arc<HealerThread> {
         let healer = Arc::new(HealerThread { cluster, tasks: Tasks::default(), news: Condvar::new() });
         healer.want(|wanted| wanted.heals = true);
         let weak = Arc::downgrade(&healer);
@@ -67,7 +53,7 @@ impl HealerThread {
             (Change::Gained, Some(healer)) => healer.fetch(),
             _ => {}
         });
-        if !is_embedded {
+        if !healer.cluster.settings.is_embedded {
             let running = healer.clone();
             let _ = std::thread::Builder::new().name("healing".to_owned()).spawn(move || running.run());
         }
@@ -90,6 +76,17 @@ impl HealerThread {
         }
     }
 
+    /// Begins to copy the keys that this node has gained. A job that runs already goes on with that.
+    fn fetch(&self) {
+        let want = || {
+            self.want(|wanted| wanted.repair = Some(ComparisonJob::Rebuild));
+            Ok(())
+        };
+        if runner::enqueue(&*self.cluster, "fetch", want).is_err() {
+            let _ = want();
+        }
+    }
+
     fn want(&self, change: impl FnOnce(&mut PendingTasks)) {
         change(&mut self.tasks.lock());
         self.news.notify_one();
@@ -100,7 +97,7 @@ impl HealerThread {
         let (cluster, health) = (&self.cluster, &self.cluster.control.datastore);
         let period = if health.missing_commands().required.is_empty() { COMMANDS_PERIOD } else { PERIOD };
         let is_recent = |(at, run_id): &(Instant, Option<String>)| at.elapsed() < period && *run_id == health.run_id();
-        if !cluster.has_redis || cluster.shown().is_alone() || last.as_ref().is_some_and(is_recent) {
+        if !cluster.settings.has_redis || cluster.shown().is_alone() || last.as_ref().is_some_and(is_recent) {
             return;
         }
         let has_replicas = !cluster.shown().has_one_copy();
@@ -121,7 +118,7 @@ impl HealerThread {
         }
         // Until then it is not known which nodes are C nodes, which must not be asked.
         let started = Instant::now();
-        let is_ready = || self.cluster.peer_registry.is_settled() && !self.cluster.may_be_duplicate();
+        let is_ready = || self.cluster.peer_registry.is_settled() && !self.cluster.own_membership().may_be_duplicate;
         while started.elapsed() < LINKS_TIMEOUT && !is_ready() && !control.node.is_leaving() {
             std::thread::sleep(LINKS_PERIOD / 10);
         }
@@ -130,10 +127,7 @@ impl HealerThread {
         while !control.node.is_leaving() {
             self.wait(&mut was_cut_off);
             self.check_commands(&mut checked_at);
-            self.begin_job();
-            let done = rounds.round(&*self.cluster, &self.tasks);
-            self.end_job();
-            if done.is_err() {
+            if rounds.round_of_job(&*self.cluster, &self.tasks).is_err() {
                 std::thread::sleep(PERIOD);
             }
         }

@@ -1,17 +1,12 @@
 //! How far other replicas are behind, as far as this node knows: for `/info` and `/metrics`. And how far the repair of an operator is.
 
 use dynomite_base::moment::epoch_millis;
-use dynomite_base::stats::Stat;
 use dynomite_base::stats::render::{Section, Sections};
 use dynomite_replication::environment::Environment as _;
-use dynomite_replication::healing::pass::other_racks;
 use dynomite_ring::Place;
-use dynomite_state::MissingData;
 use dynomite_state::hints::{Backlog, HintCounts};
-use dynomite_state::jobs::{JobKind, JobProgress};
 
 use super::HealerThread;
-use crate::admin::ComparisonJob;
 
 impl HealerThread {
     pub(super) fn describe(&self) -> Vec<serde_json::Value> {
@@ -28,55 +23,6 @@ impl HealerThread {
             })
         });
         replicas.collect()
-    }
-
-    /// The thread is about to do what was asked for.
-    pub(super) fn begin_job(&self) {
-        if self.tasks.lock().repair.is_none() {
-            return;
-        }
-        self.cluster.control.replication.jobs.begin_round(self.progress(), || {
-            let count = self.cluster.datastore().ok().and_then(|mut datastore| datastore.key_count());
-            // The keys of every rack are scanned.
-            count.map_or(0, |keys| keys * (1 + other_racks(&self.cluster.topology()).len() as u64))
-        });
-    }
-
-    /// The thread has done what it could.
-    pub(super) fn end_job(&self) {
-        let control = &self.cluster.control;
-        if control.replication.jobs.is_cancelled(JobKind::Compare) {
-            self.tasks.lock().repair = None;
-            if control.replication.lacks(MissingData::Keys) {
-                tracing::warn!(
-                    "copying was cancelled: this node lacks keys and is not read; `dynomite admin rebuild` continues"
-                );
-            }
-        }
-        control.replication.jobs.end_round(|| self.tasks.lock().repair.is_some(), epoch_millis(), self.progress());
-    }
-
-    /// Begins to copy the keys that this node has gained. A job that runs already goes on with that.
-    pub(super) fn fetch(&self) {
-        let want = || self.want(|wanted| wanted.repair = Some(ComparisonJob::Rebuild));
-        let begun = self.cluster.control.replication.jobs.begin(
-            JobKind::Compare,
-            "fetch",
-            epoch_millis(),
-            self.progress(),
-            || {
-                want();
-                Ok(())
-            },
-        );
-        if begun.is_err() {
-            want();
-        }
-    }
-
-    fn progress(&self) -> JobProgress {
-        let stats = &self.cluster.stats;
-        JobProgress { compared: stats.get(Stat::keys_compared), differing: stats.get(Stat::keys_differing) }
     }
 }
 

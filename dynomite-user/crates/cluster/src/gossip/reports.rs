@@ -76,6 +76,15 @@ impl MemberReports {
     }
 }
 
+/// Says which members are missing, and what an operator can do.
+pub fn unreached_text(addresses: &BTreeSet<String>) -> String {
+    let addresses = addresses.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+    format!(
+        "other members reach {addresses}, and this node does not: check the network, the certificates and `peer_allow` \
+         there, or stop what cannot be reached"
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use dynomite_ring::release::Release;

@@ -16,6 +16,7 @@ pub mod descriptors;
 mod health;
 pub mod lifecycle;
 pub mod link;
+mod link_stats;
 pub mod memory;
 pub mod peer;
 mod peer_client;

@@ -27,6 +27,7 @@ use super::buffer::Pool;
 use super::descriptors::{DescriptorUse, Descriptors, Lease};
 use super::lifecycle::{self, LinkEnd};
 use super::link::Link;
+use super::link_stats::{FAR, LinkStats, NEAR};
 use super::silence::peer_time_limit;
 use super::throttle::Throttle;
 use super::transport::{Socket, Transport};
@@ -156,46 +157,6 @@ pub struct HeldRequest {
     is_write: bool,
     is_awaited: bool,
 }
-
-/// The counters for a kind of connection.
-struct LinkStats {
-    waiting: Stat,
-    waiting_bytes: Stat,
-    outstanding: Stat,
-    outstanding_bytes: Stat,
-    dropped: Stat,
-    timed_out: Stat,
-    round_trip: Histogram,
-    queue_wait: Histogram,
-    waiting_depth: Histogram,
-    outstanding_depth: Histogram,
-}
-
-const NEAR: LinkStats = LinkStats {
-    waiting: Stat::peer_in_queue,
-    waiting_bytes: Stat::peer_in_queue_bytes,
-    outstanding: Stat::peer_out_queue,
-    outstanding_bytes: Stat::peer_out_queue_bytes,
-    dropped: Stat::peer_dropped_requests,
-    timed_out: Stat::peer_timedout,
-    round_trip: Histogram::cross_zone_latency,
-    queue_wait: Histogram::cross_zone_queue_wait,
-    waiting_depth: Histogram::peer_in_queue,
-    outstanding_depth: Histogram::peer_out_queue,
-};
-
-const FAR: LinkStats = LinkStats {
-    waiting: Stat::remote_peer_in_queue,
-    waiting_bytes: Stat::remote_peer_in_queue_bytes,
-    outstanding: Stat::remote_peer_out_queue,
-    outstanding_bytes: Stat::remote_peer_out_queue_bytes,
-    dropped: Stat::remote_peer_dropped_requests,
-    timed_out: Stat::remote_peer_timedout,
-    round_trip: Histogram::cross_region_rtt,
-    queue_wait: Histogram::cross_region_queue_wait,
-    waiting_depth: Histogram::remote_peer_in_queue,
-    outstanding_depth: Histogram::remote_peer_out_queue,
-};
 
 /// Maximum number of outstanding requests on one connection. With slightly more, a C node closes it.
 const OUTSTANDING_MAX: usize = 16_000;

@@ -118,7 +118,7 @@ impl Coordinator {
         stats: Arc<Stats>,
     ) -> Coordinator {
         Coordinator {
-            clocks: Clocks::new(settings.compares_clocks && !topology.is_alone(), control.clone()),
+            clocks: Clocks::new(settings.compares_clocks && !topology.is_alone(), control.requests.clocks.clone()),
             settings,
             flight: Flight::new(LocalDatastore::new(control.clone(), stats.clone())),
             hot_cache: HotCache::new(control.requests.hot_cache().cloned()),
@@ -157,7 +157,8 @@ impl Coordinator {
             return;
         }
         // The clocks of new nodes are unknown.
-        self.clocks = Clocks::new(self.settings.compares_clocks && !topology.is_alone(), self.control.clone());
+        self.clocks =
+            Clocks::new(self.settings.compares_clocks && !topology.is_alone(), self.control.requests.clocks.clone());
         self.topology = topology;
         // Other keys may belong to this node now.
         self.hot_cache.forget();
@@ -209,7 +210,7 @@ impl Coordinator {
             Route::OnlyReplica(token, owner) => self.ask_only_replica(client, request, (token, owner), now, effects),
             Route::Split(groups) => self.on_split(client, request, groups, now, effects),
             Route::KeylessScript => self.on_keyless_script(client, request, now, effects),
-            Route::Replicas => self.to_replicas_exactly(client, request, now, effects),
+            Route::Replicas => self.ask_replicas_exactly(client, request, now, effects),
         }
         Admission::Accepted
     }

@@ -27,6 +27,7 @@ use super::{absence, functions, memcached};
 use crate::conversation::Conversation;
 use crate::environment::Environment;
 use crate::member_calls::{are_all, list_hints};
+use crate::runner::Attempts;
 
 /// How often a node looks whether a replica that has missed writes is back.
 pub const PERIOD: Duration = Duration::from_secs(1);
@@ -98,8 +99,7 @@ pub struct Healer {
     behind_since: Option<Moment>,
     /// The datastore had no key after its last restart.
     was_emptied: bool,
-    /// The last failure, which is logged once.
-    reported: String,
+    attempts: Attempts,
 }
 
 impl Healer {
@@ -223,7 +223,7 @@ impl Healer {
         }
         match done {
             Ok(()) => {
-                self.reported.clear();
+                self.attempts = Attempts::default();
                 if wanted.repair == Some(ComparisonJob::Rebuild) && tasks.lock().repair != Some(ComparisonJob::Rebuild)
                 {
                     shared.has(MissingData::Keys);
@@ -232,11 +232,10 @@ impl Healer {
             }
             Err(why) => {
                 environment.stats().bump(Stat::heal_failures);
-                if why != self.reported && !topology.has_one_copy() {
+                if !topology.has_one_copy() && self.attempts.is_news(&why) {
                     tracing::warn!(
                         "this node's datastore may lack writes that other replicas have: {why}; it is tried again"
                     );
-                    self.reported.clone_from(&why);
                 }
                 let mut again = tasks.lock();
                 again.heals = true;

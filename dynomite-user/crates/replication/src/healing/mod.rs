@@ -59,6 +59,7 @@ pub mod compare;
 pub mod copy;
 pub mod functions;
 pub mod healer;
+pub mod job;
 mod memcached;
 pub mod missed;
 pub mod pass;

@@ -62,7 +62,7 @@ impl Coordinator {
             }
             HintsCall::Behind(keys) => return encode::command(&HintsCall::encode_behind(&hints.behind_in(&keys)), out),
             HintsCall::Remove { pause, keys } => {
-                Some(shared.write_pause.has(pause).then(|| hints.remove(&place, keys.into_iter())).is_some())
+                Some(shared.write_pause.has(pause).then(|| hints.remove(&place, keys)).is_some())
             }
             HintsCall::RemoveAll { pause } => {
                 Some(shared.write_pause.has(pause).then(|| hints.remove_all(&place)).is_some())

@@ -57,7 +57,7 @@ impl Coordinator {
             Routing::Normal | Routing::OwnRack
                 if origin == Origin::Forward && request.key.is_some() && !self.topology.is_alone() =>
             {
-                self.to_replicas(client, request, Origin::Forward, now, effects);
+                self.ask_replicas(client, request, Origin::Forward, now, effects);
             }
             // The sender has already routed it.
             Routing::Normal

@@ -43,7 +43,7 @@ pub(in crate::coordinator) struct RequestContext<'a> {
 
 impl Coordinator {
     /// Sends a client's request to the replicas, in a form that has the same effect on each of them.
-    pub(in crate::coordinator) fn to_replicas_exactly(
+    pub(in crate::coordinator) fn ask_replicas_exactly(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -51,20 +51,20 @@ impl Coordinator {
         effects: &mut impl Effects,
     ) {
         if request.command.ttl == Ttl::None && !request.command.has(Flags::TRIMS) {
-            return self.to_replicas(client, request, Origin::Client, now, effects);
+            return self.ask_replicas(client, request, Origin::Client, now, effects);
         }
         let mut frame = self.buffers.empty();
         if !self.write_exact(request, &mut frame, now, effects) {
-            self.to_replicas(client, request, Origin::Client, now, effects);
+            self.ask_replicas(client, request, Origin::Client, now, effects);
         } else if let Some(exact) = request_of(&frame) {
             // SET may have the option EX twice.
-            self.to_replicas_exactly(client, &exact, now, effects);
+            self.ask_replicas_exactly(client, &exact, now, effects);
         }
         self.buffers.keep(frame);
     }
 
     /// Sends a request to the owners of its keys. It comes from a client, or from a peer for our whole datacenter.
-    pub(in crate::coordinator) fn to_replicas(
+    pub(in crate::coordinator) fn ask_replicas(
         &mut self,
         client: ClientId,
         request: &Request<'_>,

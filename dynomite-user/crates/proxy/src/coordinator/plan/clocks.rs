@@ -19,8 +19,7 @@ use dynomite_protocol::resp::commands::find;
 use dynomite_protocol::resp::expiry::{self, Lifetime, MinimumRedis};
 use dynomite_ring::hash::HashTag;
 use dynomite_ring::{ConsistencyLevel, PeerId};
-use dynomite_state::Control;
-use dynomite_state::clocks::ClockReading;
+use dynomite_state::clocks::{ClockReading, SharedClocks};
 use smallvec::SmallVec;
 
 use crate::coordinator::Coordinator;
@@ -46,7 +45,7 @@ const BETWEEN_ROUNDS: Duration = Duration::from_secs(1);
 const INFO: &[u8] = b"*2\r\n$4\r\nINFO\r\n$6\r\nserver\r\n";
 
 pub(in crate::coordinator) struct Clocks {
-    control: Arc<Control>,
+    shared: Arc<SharedClocks>,
     /// Indexed by the peer's number.
     datastores: Vec<DatastoreClock>,
     /// The number of remaining rounds, and when the next one is due.
@@ -60,8 +59,8 @@ struct DatastoreClock {
 }
 
 impl Clocks {
-    pub fn new(is_wanted: bool, control: Arc<Control>) -> Clocks {
-        Clocks { control, datastores: Vec::new(), first: is_wanted.then_some((FIRST_ROUNDS, Moment(0))) }
+    pub fn new(is_wanted: bool, shared: Arc<SharedClocks>) -> Clocks {
+        Clocks { shared, datastores: Vec::new(), first: is_wanted.then_some((FIRST_ROUNDS, Moment(0))) }
     }
 
     pub fn wakes_at(&self) -> Option<Moment> {
@@ -78,7 +77,7 @@ impl Clocks {
 
     fn known(&mut self, peer: PeerId, now: Moment) -> Option<ClockReading> {
         let own = self.datastore(peer).known;
-        let known = own.or_else(|| self.control.requests.clocks.lock().get(&peer).copied())?;
+        let known = own.or_else(|| self.shared.lock().get(&peer).copied())?;
         self.datastore(peer).known = Some(known);
         (known.at + VALID > now).then_some(known)
     }
@@ -126,7 +125,7 @@ impl Clocks {
         let at = (asked_at + round_trip / 2).0 / 1000;
         let Some(zero) = i64::try_from(micros).ok().and_then(|micros| micros.checked_sub_unsigned(at)) else { return };
         let known = ClockReading { version, zero, at: now };
-        self.control.requests.clocks.lock().insert(peer, known);
+        self.shared.lock().insert(peer, known);
         self.datastore(peer).known = Some(known);
     }
 }
@@ -239,7 +238,7 @@ mod tests {
         fn new(topology: &str) -> World {
             let mut coordinator = coordinator(topology, RouteSettings::default());
             coordinator.settings.compares_clocks = true;
-            coordinator.clocks = Clocks::new(true, coordinator.control.clone());
+            coordinator.clocks = Clocks::new(true, coordinator.control.requests.clocks.clone());
             coordinator.connect(CLIENT, Requester::Client, Moment(0));
             World { coordinator, recorder: Recorder::default(), now: Moment(0) }
         }

@@ -148,7 +148,7 @@ impl Coordinator {
         request.arguments().skip(2).for_each(|argument| encode::bulk(argument, &mut frame));
         let eval = Request { frame: &frame, command, ..*request };
         let eval = Request { key: eval.keys().next(), ..eval };
-        self.to_replicas(client, &eval, origin, now, effects);
+        self.ask_replicas(client, &eval, origin, now, effects);
         self.buffers.keep(frame);
     }
 }

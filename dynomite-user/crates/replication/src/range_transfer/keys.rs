@@ -1,13 +1,9 @@
 //! Copies the keys of a transfer from their old owners to the new ones.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dynomite_protocol::keys::Key;
-use dynomite_replication::environment::Environment as _;
-use dynomite_replication::healing::compare::is_compared;
-use dynomite_replication::healing::copy::{CHUNK, read, write};
-use dynomite_replication::healing::rebuild::RebuildProgress;
 use dynomite_ring::PeerId;
 use dynomite_ring::change::RingChange;
 use dynomite_state::calls::{TransferCall, TransferChanges};
@@ -16,8 +12,13 @@ use dynomite_state::jobs::JobKind;
 use dynomite_state::transfer::CHANGES_MAX;
 
 use super::member::{ask, ask_own};
-use super::{ROUND_PAUSE, TransferDriver, TransferGoal};
-use crate::daemon::fill::run_of;
+use crate::bootstrap::snapshot::run_of;
+use crate::healing::compare::is_compared;
+use crate::healing::copy::{CHUNK, read, write};
+use crate::healing::rebuild::RebuildProgress;
+use crate::member_jobs::ROUND_PAUSE;
+use crate::range_transfer::driver::{TransferDriver, TransferGoal};
+use crate::runner::JobError;
 
 const SCAN_STEP: &str = "1000";
 /// The fence begins after a round of changes that took less than this, times the number of the round.
@@ -38,33 +39,33 @@ pub(super) struct KeyCopy {
 
 impl KeyCopy {
     /// Returns when the sources report changes, and the targets have no old keys in the moving ranges.
-    pub fn begin(driver: &mut TransferDriver<'_>, change: RingChange) -> Result<KeyCopy, String> {
+    pub fn begin(driver: &mut TransferDriver<'_>, change: RingChange) -> Result<KeyCopy, JobError> {
         let (sources, targets) = change.sources_and_targets();
         let mut copy = KeyCopy { change, sources, targets, runs: BTreeSet::new(), streams: BTreeSet::new() };
         copy.runs = copy.ask_runs(driver)?;
         if copy.runs.len() < copy.sources.union(&copy.targets).count() {
-            return Err("two nodes have the same datastore".to_owned());
+            return Err(JobError::Retry("two nodes have the same datastore".to_owned()));
         }
         copy.delete_new(driver)?;
         copy.changes(driver, POLLS_NEEDED)?;
         Ok(copy)
     }
 
-    pub fn copy_all(&mut self, driver: &mut TransferDriver<'_>) -> Result<(), String> {
-        let cluster = &*driver.filler.cluster;
+    pub fn copy_all(&mut self, driver: &mut TransferDriver<'_>) -> Result<(), JobError> {
+        let cluster = &*driver.jobs.cluster;
         let sizes = self.sources.iter().filter_map(|source| driver.at(*source, |node| Ok(node.key_count())).ok()?);
         let mut progress = RebuildProgress::begin(cluster, JobKind::Fill, sizes.sum());
         for source in self.sources.clone() {
             scan(driver, source, |driver, keys| {
-                let started = Instant::now();
+                let started = driver.jobs.cluster.now();
                 progress.scanned += keys.len() as u64;
                 let copied = self.copy(driver, keys.into_iter().map(Key::from))?;
                 self.copy_changes(driver, 0)?;
                 progress.copied += copied;
                 progress.show();
-                let pace = Duration::from_secs_f64(copied as f64 / f64::from(cluster.config.heal_keys_per_second));
-                while let Some(left) = pace.checked_sub(started.elapsed()) {
-                    std::thread::sleep(left.min(ROUND_TIME));
+                let pace = Duration::from_secs_f64(copied as f64 / f64::from(cluster.settings().keys_per_second));
+                while let Some(left) = pace.checked_sub(driver.jobs.cluster.elapsed(started)) {
+                    driver.jobs.cluster.sleep(left.min(ROUND_TIME));
                     driver.check_stopped()?;
                 }
                 Ok(())
@@ -74,27 +75,31 @@ impl KeyCopy {
     }
 
     /// Copies changes until that takes only a moment.
-    pub fn catch_up(&mut self, driver: &mut TransferDriver<'_>) -> Result<(), String> {
+    pub fn catch_up(&mut self, driver: &mut TransferDriver<'_>) -> Result<(), JobError> {
         for round in 1..=ROUNDS_MAX {
-            let started = Instant::now();
+            let started = driver.jobs.cluster.now();
             self.finish(driver)?;
-            if started.elapsed() < ROUND_TIME * round {
+            if driver.jobs.cluster.elapsed(started) < ROUND_TIME * round {
                 return Ok(());
             }
         }
-        Err("clients change keys faster than they are copied, or streams are too large".to_owned())
+        Err(JobError::Retry("clients change keys faster than they are copied, or streams are too large".to_owned()))
     }
 
     /// Copies everything that was changed before this call.
-    pub fn finish(&mut self, driver: &mut TransferDriver<'_>) -> Result<(), String> {
+    pub fn finish(&mut self, driver: &mut TransferDriver<'_>) -> Result<(), JobError> {
         let streams = std::mem::take(&mut self.streams);
         self.copy(driver, streams)?;
         self.copy_changes(driver, POLLS_NEEDED)?;
-        if self.ask_runs(driver)? == self.runs { Ok(()) } else { Err("a datastore was restarted".to_owned()) }
+        if self.ask_runs(driver)? == self.runs {
+            Ok(())
+        } else {
+            Err(JobError::Retry("a datastore was restarted".to_owned()))
+        }
     }
 
     /// Deletes what the targets have in the moving ranges.
-    pub fn delete_new(&self, driver: &mut TransferDriver<'_>) -> Result<(), String> {
+    pub fn delete_new(&self, driver: &mut TransferDriver<'_>) -> Result<(), JobError> {
         // A node that had left may have the keys of another range.
         let is_join = matches!(driver.goal, TransferGoal::Join);
         self.targets.iter().try_for_each(|target| {
@@ -102,34 +107,34 @@ impl KeyCopy {
         })
     }
 
-    pub fn delete_old(&self, driver: &mut TransferDriver<'_>) -> Result<(), String> {
+    pub fn delete_old(&self, driver: &mut TransferDriver<'_>) -> Result<(), JobError> {
         self.sources
             .iter()
             .try_for_each(|source| self.delete(driver, *source, |owners| owners.is_some_and(|(old, _)| old == *source)))
     }
 
-    fn ask_runs(&self, driver: &mut TransferDriver<'_>) -> Result<BTreeSet<Option<String>>, String> {
+    fn ask_runs(&self, driver: &mut TransferDriver<'_>) -> Result<BTreeSet<Option<String>>, JobError> {
         let run = |peer: &PeerId| driver.at(*peer, |node| Ok(run_of(&node.ask(&["INFO", "server"])?)));
         self.sources.union(&self.targets).map(run).collect()
     }
 
     fn owners(&self, driver: &TransferDriver<'_>, key: &[u8]) -> Option<(PeerId, PeerId)> {
-        self.change.owners(driver.filler.cluster.token(key)).filter(|_| is_compared(key))
+        self.change.owners(driver.jobs.cluster.token(key)).filter(|_| is_compared(key))
     }
 
-    fn copy_changes(&mut self, driver: &mut TransferDriver<'_>, polls: u64) -> Result<(), String> {
+    fn copy_changes(&mut self, driver: &mut TransferDriver<'_>, polls: u64) -> Result<(), JobError> {
         let changed = self.changes(driver, polls)?;
         self.copy(driver, changed).map(drop)
     }
 
     /// Takes the changed keys from the sources, until each of them has polled its datastore so many more times.
-    fn changes(&self, driver: &mut TransferDriver<'_>, polls: u64) -> Result<BTreeSet<Key>, String> {
+    fn changes(&self, driver: &mut TransferDriver<'_>, polls: u64) -> Result<BTreeSet<Key>, JobError> {
         let (mut keys, id) = (BTreeSet::new(), driver.id);
         for source in &self.sources {
-            let (started, mut first) = (Instant::now(), None);
+            let (started, mut first) = (driver.jobs.cluster.now(), None);
             loop {
                 let reply = match *source {
-                    PeerId::SELF => ask_own(&driver.filler.cluster, id, &TransferCall::Changes)?,
+                    PeerId::SELF => ask_own(&*driver.jobs.cluster, id, &TransferCall::Changes)?,
                     peer => driver.at(peer, |node| ask(node, id, &TransferCall::Changes))?,
                 };
                 let TransferChanges { polls: count, keys: changed } = TransferChanges::parse(reply);
@@ -138,22 +143,26 @@ impl KeyCopy {
                 if count.saturating_sub(*first.get_or_insert(count)) >= polls && !has_more {
                     break;
                 }
-                if started.elapsed() > WAIT_MAX {
-                    return Err("a datastore does not report its changes in time".to_owned());
+                if driver.jobs.cluster.elapsed(started) > WAIT_MAX {
+                    return Err(JobError::Retry("a datastore does not report its changes in time".to_owned()));
                 }
-                std::thread::sleep(ROUND_PAUSE);
+                driver.jobs.cluster.sleep(ROUND_PAUSE);
             }
         }
         Ok(keys)
     }
 
     /// Copies those of the keys that move. Returns how many.
-    fn copy(&mut self, driver: &mut TransferDriver<'_>, keys: impl IntoIterator<Item = Key>) -> Result<usize, String> {
+    fn copy(
+        &mut self,
+        driver: &mut TransferDriver<'_>,
+        keys: impl IntoIterator<Item = Key>,
+    ) -> Result<usize, JobError> {
         let mut by_owners: BTreeMap<(PeerId, PeerId), Vec<Key>> = BTreeMap::new();
         for (owners, key) in keys.into_iter().filter_map(|key| Some((self.owners(driver, &key)?, key))) {
             by_owners.entry(owners).or_default().push(key);
         }
-        let has_times = driver.filler.cluster.settings().has_times;
+        let has_times = driver.jobs.cluster.settings().has_times;
         for ((source, target), keys) in &by_owners {
             for chunk in keys.chunks(CHUNK) {
                 let entries = driver.at(*source, |node| read(node, &Vec::from_iter(chunk), has_times, 0))?;
@@ -171,7 +180,7 @@ impl KeyCopy {
         driver: &mut TransferDriver<'_>,
         peer: PeerId,
         is_stale: impl Fn(Option<(PeerId, PeerId)>) -> bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), JobError> {
         scan(driver, peer, |driver, keys| {
             let stale =
                 keys.iter().map(Vec::as_slice).filter(|key| is_compared(key) && is_stale(self.owners(driver, key)));
@@ -186,7 +195,7 @@ impl KeyCopy {
 }
 
 /// Fails if the node has given the transfer up. It may own the keys by another one then.
-fn check(driver: &mut TransferDriver<'_>, peer: PeerId) -> Result<(), String> {
+fn check(driver: &mut TransferDriver<'_>, peer: PeerId) -> Result<(), JobError> {
     let id = driver.id;
     if peer == PeerId::SELF { Ok(()) } else { driver.at(peer, |node| ask(node, id, &TransferCall::Check)).map(drop) }
 }
@@ -195,8 +204,8 @@ fn check(driver: &mut TransferDriver<'_>, peer: PeerId) -> Result<(), String> {
 fn scan<'a>(
     driver: &mut TransferDriver<'a>,
     peer: PeerId,
-    mut take: impl FnMut(&mut TransferDriver<'a>, Vec<Vec<u8>>) -> Result<(), String>,
-) -> Result<(), String> {
+    mut take: impl FnMut(&mut TransferDriver<'a>, Vec<Vec<u8>>) -> Result<(), JobError>,
+) -> Result<(), JobError> {
     let mut cursor = b"0".to_vec();
     loop {
         driver.check_stopped()?;

@@ -5,9 +5,9 @@ use std::io;
 use std::sync::Mutex;
 
 use dynomite_base::lock;
-use dynomite_replication::conversation::Conversation;
 
-use crate::config::Config;
+use crate::conversation::Conversation;
+use crate::environment::MemberSettings;
 
 /// Settings that were changed, and their values before.
 #[derive(Default)]
@@ -15,8 +15,8 @@ pub struct Credentials(Mutex<Vec<(&'static str, String)>>);
 
 impl Credentials {
     /// Sets the password that all datastores of the cluster have.
-    pub fn set(&self, datastore: &mut Conversation, config: &Config) -> io::Result<()> {
-        for (key, value) in [("masterauth", &config.requirepass), ("masteruser", &config.datastore_user)] {
+    pub fn set(&self, datastore: &mut Conversation, settings: &MemberSettings) -> io::Result<()> {
+        for (key, value) in [("masterauth", &settings.password), ("masteruser", &settings.user)] {
             let Some(value) = value else { continue };
             let found = datastore.ask(&["CONFIG", "GET", key])?;
             let before = found.split_once('\n').map_or("", |(_, before)| before);

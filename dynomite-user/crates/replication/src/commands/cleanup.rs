@@ -5,40 +5,50 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dynomite_base::stats::Stat;
-use dynomite_replication::conversation::Conversation;
-use dynomite_ring::{NodeState, PeerId, Topology};
+use dynomite_ring::{Node, NodeState, PeerId, Topology};
 use dynomite_state::identity::LinkDirection;
 use dynomite_state::jobs::JobKind;
 
-use super::Filler;
-use crate::admin::Ring as _;
-use crate::daemon::cluster::Cluster;
+use crate::conversation::Conversation;
+use crate::member_jobs::MemberJobs;
 
 /// Keys that are looked at before clients of the datastore have their turn again, and for how long.
 const STEP: &str = "500";
 const STEP_PAUSE: Duration = Duration::from_millis(2);
 
-impl Filler {
+impl MemberJobs {
+    /// Returns true if all keys were looked at.
+    pub(crate) fn report_clean_up(&self) -> bool {
+        let done = self.clean_up_now();
+        match &done {
+            Ok(deleted) => tracing::info!("{deleted} keys that other nodes of this rack own were deleted"),
+            Err(why) => {
+                tracing::warn!("the keys of other nodes are not all deleted: {why}; see dynomite admin cleanup");
+            }
+        }
+        done.is_ok()
+    }
+
     /// Looks at all keys once. Returns how many were deleted.
-    pub(super) fn clean_up_now(&self) -> Result<u64, String> {
-        let mut own = self.own_datastore().map_err(|error| error.to_string())?;
+    fn clean_up_now(&self) -> Result<u64, String> {
+        let mut own = self.cluster.datastore().map_err(|error| error.to_string())?;
         let (mut cursor, mut deleted) = (b"0".to_vec(), 0);
         let (all, mut seen) = (own.ask(&["DBSIZE"]).ok().and_then(|size| size.parse::<u64>().ok()).unwrap_or(0), 0);
         loop {
             if self.is_cancelled() {
                 return Err("the job was cancelled".to_owned());
             }
-            if self.cluster.control.node.is_draining() || self.cluster.control.node.state() != NodeState::Normal {
+            if self.cluster.shared().node.is_draining() || self.cluster.shared().node.state() != NodeState::Normal {
                 return Err("the node's state is not NORMAL any more".to_owned());
             }
             let (next, keys) = own.scan(&cursor, STEP).map_err(|error| error.to_string())?;
-            if self.cluster.control.fence.has_transfer() || !self.cluster.control.fence.knows_ring() {
+            if self.cluster.shared().fence.has_transfer() || !self.cluster.shared().fence.knows_ring() {
                 return Err("keys are being moved between nodes, or the ring is not known yet".to_owned());
             }
             self.check_agreement()?;
             seen += keys.len() as u64;
-            self.cluster.control.replication.jobs.set_percent(JobKind::Cleanup, seen * 100 / all.max(1));
-            let topology = self.cluster.shown().clone();
+            self.cluster.shared().jobs.set_percent(JobKind::Cleanup, seen * 100 / all.max(1));
+            let topology = self.cluster.topology();
             let others = self.complete_neighbours(&topology);
             let foreign: Vec<&[u8]> =
                 keys.iter().map(Vec::as_slice).filter(|key| self.is_of(key, &topology, &others)).collect();
@@ -49,15 +59,14 @@ impl Filler {
                 return Ok(deleted);
             }
             cursor = next;
-            std::thread::sleep(STEP_PAUSE);
+            self.cluster.sleep(STEP_PAUSE);
         }
     }
 
     /// Returns an error while this node and a member disagree. It may then be wrong about the owners of keys.
     pub(super) fn check_agreement(&self) -> Result<(), String> {
-        let Cluster { control, clock, .. } = &*self.cluster;
-        let is_excluded = control.fence.is_excluded();
-        let mut refusals = control.members.verifier.refusals(clock.now()).into_iter();
+        let is_excluded = self.cluster.shared().fence.is_excluded();
+        let mut refusals = self.cluster.verifier().refusals(self.cluster.now()).into_iter();
         match refusals.find(|refusal| is_excluded || refusal.direction == LinkDirection::Outgoing) {
             Some(refusal) => Err(format!("a link is refused, so no key is deleted: {}", refusal.mismatch)),
             None => Ok(()),
@@ -69,24 +78,23 @@ impl Filler {
         let own = topology.own();
         let neighbours =
             topology.nodes().skip(1).filter(|(_, node)| (&node.datacenter, &node.rack) == (&own.datacenter, &own.rack));
-        let is_complete = |host: &str, port| {
-            let peer = self.cluster.peer_registry.find(host, port);
-            peer.is_some_and(|peer| peer.is_up() && peer.state() == NodeState::Normal)
+        let is_complete = |node: &Node| {
+            self.cluster.status(node).is_some_and(|peer| peer.is_up() && peer.state() == NodeState::Normal)
         };
-        neighbours.filter(|(_, node)| is_complete(&node.host, node.port)).map(|(id, _)| id).collect()
+        neighbours.filter(|(_, node)| is_complete(node)).map(|(id, _)| id).collect()
     }
 
     /// Returns true if one of `others` owns the key in this rack.
     fn is_of(&self, key: &[u8], topology: &Topology, others: &BTreeSet<PeerId>) -> bool {
         let token = self.cluster.token(key);
-        let rack = topology.own_datacenter().racks_from_nearest().find(|rack| rack.name == self.cluster.config.rack);
+        let rack = topology.own_datacenter().racks_from_nearest().find(|rack| rack.name == topology.own().rack);
         rack.and_then(|rack| rack.continuum.owner(token)).is_some_and(|owner| others.contains(&owner))
     }
 
     fn delete(&self, own: &mut Conversation, keys: &[&[u8]]) -> Result<u64, String> {
         let words: Vec<&[u8]> = [&b"UNLINK"[..]].into_iter().chain(keys.iter().copied()).collect();
         let deleted = own.ask_bytes(&words).map_err(|error| error.to_string())?.parse().unwrap_or(0);
-        self.stats.add(Stat::foreign_keys_deleted, deleted);
+        self.cluster.stats().add(Stat::foreign_keys_deleted, deleted);
         Ok(deleted)
     }
 }

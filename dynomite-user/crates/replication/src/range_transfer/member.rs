@@ -4,22 +4,19 @@ use std::borrow::Cow;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dynomite_protocol::resp::arguments::Arguments;
-use dynomite_replication::conversation::Conversation;
-use dynomite_replication::environment::Environment as _;
-use dynomite_replication::member_calls::{CalledMember, call_members};
-use dynomite_replication::range_transfer::{DriverStatus, may_open};
 use dynomite_ring::PeerId;
 use dynomite_ring::change::RingChange;
 use dynomite_ring::topology::Node;
 use dynomite_state::Change;
 use dynomite_state::calls::{TransferCall, TransferStatus};
 
-use crate::daemon::cluster::Cluster;
-use crate::daemon::conversation;
-use crate::daemon::peer_call::Callee;
+use crate::conversation::Conversation;
+use crate::environment::ClusterEnvironment;
+use crate::member_calls::{CalledMember, call_members};
+use crate::range_transfer::{DriverStatus, may_open};
 
 const POLL_PERIOD: Duration = Duration::from_millis(2);
 const WATCH_PERIOD: Duration = Duration::from_millis(500);
@@ -31,33 +28,35 @@ const CHANGED_MAX: usize = 1 << 20;
 const REPORT: &[u8] = b"*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n";
 
 /// Starts the threads whenever a transfer begins.
-pub fn listen(cluster: &Arc<Cluster>) {
+pub fn listen(cluster: &Arc<dyn ClusterEnvironment>) {
     let (weak, last) = (Arc::downgrade(cluster), AtomicU64::new(0));
-    cluster.control.changes.listen(move |change| {
+    cluster.shared().changes.listen(move |change| {
         let Some(cluster) = weak.upgrade().filter(|_| *change == Change::Fence) else { return };
-        let fence = cluster.control.fence.state();
+        let fence = cluster.shared().fence.state();
         let Some(transfer) = fence.transfer.as_ref().filter(|new| last.swap(new.id, Ordering::Relaxed) != new.id)
         else {
             return;
         };
         let (id, change, watching, tracking) = (transfer.id, transfer.change.clone(), cluster.clone(), cluster.clone());
-        let thread = || std::thread::Builder::new().name("transfer".to_owned());
-        let _ = thread().spawn(move || while watch(&watching, id).is_ok() {});
+        let _ = cluster.spawn("transfer", Box::new(move || while watch(&*watching, id).is_ok() {}));
         if change.sources_and_targets().0.contains(&PeerId::SELF) {
             // Without the thread the driver gets no reports, and gives up.
-            let _ = thread().spawn(move || {
-                if let Err(error) = track(&tracking, id, &change)
-                    && let Ok(transfer) = tracking.control.fence.state().transfer(id)
-                {
-                    transfer.changed = Err(format!("the changes of its datastore are not known: {error}"));
-                }
-            });
+            let _ = cluster.spawn(
+                "transfer",
+                Box::new(move || {
+                    if let Err(error) = track(&*tracking, id, &change)
+                        && let Ok(transfer) = tracking.shared().fence.state().transfer(id)
+                    {
+                        transfer.changed = Err(format!("the changes of its datastore are not known: {error}"));
+                    }
+                }),
+            );
         }
     });
 }
 
-fn track(cluster: &Cluster, id: u64, change: &RingChange) -> io::Result<()> {
-    let mut datastore = conversation::with_datastore(&cluster.config, &cluster.config.datastore.address)?;
+fn track(cluster: &dyn ClusterEnvironment, id: u64, change: &RingChange) -> io::Result<()> {
+    let mut datastore = cluster.datastore_at(None)?;
     let client = datastore.ask(&["CLIENT", "ID"])?;
     datastore.ask(&["CLIENT", "TRACKING", "ON", "REDIRECT", &client, "BCAST"])?;
     datastore.ask(&["SUBSCRIBE", "__redis__:invalidate"])?;
@@ -71,7 +70,7 @@ fn track(cluster: &Cluster, id: u64, change: &RingChange) -> io::Result<()> {
             }
             keys.extend(Arguments::of(report).filter(moves).map(<[u8]>::to_vec));
         }
-        let mut fence = cluster.control.fence.state();
+        let mut fence = cluster.shared().fence.state();
         // After the switch nothing is copied.
         let ring = fence.ring;
         let Some(transfer) = fence.transfer(id).ok().filter(|transfer| transfer.before == ring) else { return Ok(()) };
@@ -81,38 +80,38 @@ fn track(cluster: &Cluster, id: u64, change: &RingChange) -> io::Result<()> {
         }
         transfer.polls += 1;
         drop(fence);
-        std::thread::sleep(POLL_PERIOD);
+        cluster.sleep(POLL_PERIOD);
     }
 }
 
 /// Returns when the driver is seen at work, and fails when the transfer is over.
-fn watch(cluster: &Cluster, id: u64) -> Result<(), String> {
-    let (control, started, mut is_reported) = (&cluster.control, Instant::now(), false);
-    let (driver, driver_id, before) = control
+fn watch(cluster: &dyn ClusterEnvironment, id: u64) -> Result<(), String> {
+    let (shared, started, mut is_reported) = (cluster.shared(), cluster.now(), false);
+    let (driver, driver_id, before) = shared
         .fence
         .state()
         .transfer(id)
         .map(|transfer| (transfer.driver.clone(), transfer.driver_id, transfer.before))?;
-    let driver = Node { secured: cluster.config.secure.covers(true, true), ..driver };
+    let driver = Node { secured: cluster.member_settings().secures_own_rack, ..driver };
     let ask_driver = || match status(cluster, id, Some(&driver).filter(|_| driver_id != Some(PeerId::SELF))) {
         Some(status) if status.is_driver => DriverStatus::Drives,
         Some(status) => DriverStatus::Ended(status.ring),
-        None if control.fence.state().transfer(id).is_ok_and(|transfer| transfer.is_abandoned) => DriverStatus::Removed,
+        None if shared.fence.state().transfer(id).is_ok_and(|transfer| transfer.is_abandoned) => DriverStatus::Removed,
         None => DriverStatus::Unreachable,
     };
     loop {
-        std::thread::sleep(WATCH_PERIOD);
-        let is_fenced = control.fence.state().transfer(id)?.fenced_since.is_some();
+        cluster.sleep(WATCH_PERIOD);
+        let is_fenced = shared.fence.state().transfer(id)?.fenced_since.is_some();
         let is_over = match ask_driver() {
             DriverStatus::Drives => return Ok(()),
             // The driver is asked last: if it starts later, it learns the ring on which the others have agreed.
             _ if is_fenced => may_open(before, &rings(cluster, id, &driver), ask_driver()),
-            DriverStatus::Unreachable => started.elapsed() > DRIVER_TIMEOUT,
+            DriverStatus::Unreachable => cluster.elapsed(started) > DRIVER_TIMEOUT,
             DriverStatus::Ended(_) | DriverStatus::Removed => true,
         };
         if is_over {
             // A fence may have begun meanwhile.
-            control
+            shared
                 .fence
                 .change(|fence| fence.transfer.take_if(|now| now.id == id && now.fenced_since.is_some() == is_fenced));
         } else if is_fenced && !std::mem::replace(&mut is_reported, true) {
@@ -126,7 +125,7 @@ fn watch(cluster: &Cluster, id: u64) -> Result<(), String> {
 }
 
 /// Returns the rings of this node and of all other members but the driver; 0: not known.
-fn rings(cluster: &Cluster, id: u64, driver: &Node) -> Vec<u64> {
+fn rings(cluster: &dyn ClusterEnvironment, id: u64, driver: &Node) -> Vec<u64> {
     let topology = cluster.topology();
     let others = topology.nodes().skip(1).filter(|(_, node)| (&node.host, node.port) != (&driver.host, driver.port));
     let nodes = others.map(|(_, node)| Some(node)).chain([None]);
@@ -134,34 +133,29 @@ fn rings(cluster: &Cluster, id: u64, driver: &Node) -> Vec<u64> {
 }
 
 /// `node`: `None` for this one.
-fn status(cluster: &Cluster, id: u64, node: Option<&Node>) -> Option<TransferStatus> {
+fn status(cluster: &dyn ClusterEnvironment, id: u64, node: Option<&Node>) -> Option<TransferStatus> {
     let reply = match node {
         None => ask_own(cluster, id, &TransferCall::Status).ok(),
-        Some(node) => ask(
-            &mut conversation::with_node(&Callee::new(cluster, node.clone()), true).ok()?,
-            id,
-            &TransferCall::Status,
-        )
-        .ok(),
+        Some(node) => ask(&mut cluster.call(node, true).ok()?, id, &TransferCall::Status).ok(),
     };
     Some(TransferStatus::parse(&reply?))
 }
 
 /// Tells all members that the driver will not come back, if it is the node that an operator means. Returns true if it is.
-pub fn abandon(cluster: &Arc<Cluster>, is_meant: impl Fn(&Node) -> bool) -> bool {
-    let id = cluster.control.fence.state().transfer.as_ref().filter(|one| is_meant(&one.driver)).map(|one| one.id);
-    let cluster = cluster.clone();
+pub fn abandon(cluster: &Arc<dyn ClusterEnvironment>, is_meant: impl Fn(&Node) -> bool) -> bool {
+    let id = cluster.shared().fence.state().transfer.as_ref().filter(|one| is_meant(&one.driver)).map(|one| one.id);
     id.is_some_and(|id| {
+        let own = cluster.clone();
         let run = move || {
-            call_members(&*cluster).and_then(|mut members| tell(&cluster, &mut members, id, &TransferCall::Abandon))
+            _ = call_members(&*own).and_then(|mut members| tell(&*own, &mut members, id, &TransferCall::Abandon))
         };
-        std::thread::Builder::new().name("transfer".to_owned()).spawn(run).is_ok()
+        cluster.spawn("transfer", Box::new(run)).is_ok()
     })
 }
 
 /// Sends a request to all members and to this node, also if some of them fail.
 pub(super) fn tell(
-    cluster: &Cluster,
+    cluster: &dyn ClusterEnvironment,
     members: &mut [CalledMember],
     id: u64,
     call: &TransferCall,
@@ -183,9 +177,9 @@ fn send(node: &mut Conversation, id: u64, call: &TransferCall) -> io::Result<()>
     node.send_bytes(&call.encode(id))
 }
 
-pub(super) fn ask_own(cluster: &Cluster, id: u64, call: &TransferCall) -> Result<Vec<Vec<u8>>, String> {
+pub(super) fn ask_own(cluster: &dyn ClusterEnvironment, id: u64, call: &TransferCall) -> Result<Vec<Vec<u8>>, String> {
     let topology = cluster.topology();
     let reaches = |peer| topology.node(peer).is_some_and(|node| cluster.peer(node).is_up);
-    let reply = cluster.control.replication.on_transfer_call(id, call, &topology, reaches, cluster.now());
+    let reply = cluster.shared().on_transfer_call(id, call, &topology, reaches, cluster.now());
     reply.map(|words| words.into_iter().map(Cow::into_owned).collect()).map_err(|why| format!("this node: {why}"))
 }

@@ -1,41 +1,34 @@
-//! Drives a transfer: this node joins, moves or leaves in a cluster with one rack. `cluster::transfer` says why the steps are right.
-//! In reading order: `keys` copies, `member` has the threads of every node that takes part.
+//! Drives a transfer: this node joins, moves or leaves in a cluster with one rack. The parent module says why the steps are right.
 
-mod keys;
-pub mod member;
-
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dynomite_base::stats::Stat;
 use dynomite_cluster::membership::OperatorDecision;
-use dynomite_cluster::seeds::environment;
 use dynomite_common::token::Token;
-use dynomite_replication::conversation::Conversation;
-use dynomite_replication::environment::Environment;
-use dynomite_replication::healing::functions;
-use dynomite_replication::member_calls::{CalledMember, call_members, node_of, pause};
 use dynomite_ring::change::{RingChange, fingerprint};
 use dynomite_ring::{NodeState, PeerId};
 use dynomite_state::calls::{TransferCall, TransferStatus};
 use dynomite_state::fence::WAIT_MAX;
+use dynomite_state::jobs::JobKind;
 use dynomite_state::write_pause::PauseStep;
 
-use super::cut::ROUND_PAUSE;
-use super::{Filler, PERIOD, RETRY_FIRST, RETRY_MAX};
-use crate::config::advertise;
-use keys::KeyCopy;
+use super::member;
+use crate::conversation::Conversation;
+use crate::environment::Environment;
+use crate::healing::functions;
+use crate::member_calls::{CalledMember, call_members, node_of, pause};
+use crate::member_jobs::{MemberJobs, ROUND_PAUSE};
+use crate::range_transfer::keys::KeyCopy;
+use crate::runner::{Attempts, JobError, PERIOD};
 
 /// A key that the datastore has during a join. The tokens are not part of its name, because they may be others after a restart.
-pub(super) const JOINING: &str = "dyn_o_mite:joining";
+pub(crate) const JOINING: &str = "dyn_o_mite:joining";
 /// Its value from the moment in which the datastore has all keys.
 const COPIED: &str = "copied";
-/// Failures after which another attempt is of no use. The second one is an error of Redis.
-const TOKEN_IS_TAKEN: &str = "another node has one of these tokens";
-const OUT_OF_MEMORY: &str = ": OOM ";
 /// A pause does not wait for BLPOP and the like. Those that were sent before the fence get this time to reach the old owner.
 const BLOCKING_TIME: Duration = Duration::from_millis(50);
 
-pub(super) enum TransferGoal {
+pub(crate) enum TransferGoal {
     Join,
     Move(Vec<Token>),
     Leave,
@@ -52,13 +45,13 @@ impl TransferGoal {
     }
 }
 
-impl Filler {
+impl MemberJobs {
     /// Tries until it succeeds or is cancelled. Returns true if the ring has changed.
-    pub(super) fn transfer(&self, goal: &TransferGoal) -> bool {
-        let (cluster, control, mut delay) = (&self.cluster, &self.cluster.control, RETRY_FIRST);
+    pub(crate) fn transfer(&self, goal: &TransferGoal) -> bool {
+        let (cluster, shared, mut attempts) = (&self.cluster, self.cluster.shared(), Attempts::default());
         while !self.is_stopped(goal) {
-            if control.fence.state().ring == 0 && !control.fence.knows_ring() {
-                self.wait(PERIOD);
+            if shared.fence.state().ring == 0 && !shared.fence.knows_ring() {
+                cluster.sleep(PERIOD);
                 continue;
             }
             let topology = cluster.topology();
@@ -70,58 +63,60 @@ impl Filler {
                 break;
             }
             let Err(why) = self.try_transfer(goal) else {
-                self.stats.set(Stat::fill_percent, 100);
-                self.stats.bump(Stat::fills);
+                self.cluster.stats().set(Stat::fill_percent, 100);
+                self.cluster.stats().bump(Stat::fills);
                 return true;
             };
-            self.stats.bump(Stat::fill_failures);
-            if why.contains(TOKEN_IS_TAKEN) || why.contains(OUT_OF_MEMORY) {
+            self.cluster.stats().bump(Stat::fill_failures);
+            if matches!(why, JobError::Fatal(_)) {
                 tracing::error!("the keys cannot be moved: {why}");
                 break;
             }
             tracing::warn!("the keys are not moved yet, and stay with their owners: {why}; retrying");
             // Two drivers must not meet again.
-            self.wait(delay.mul_f64(0.5 + <dyn Environment>::part(&**cluster)));
-            delay = (delay * 2).min(RETRY_MAX);
+            attempts.back_off(&**cluster, JobKind::Fill, 0.5 + <dyn Environment>::part(&**cluster));
         }
-        if control.node.state().is_complete() {
+        if shared.node.state().is_complete() {
             self.forget_join();
         }
         // In STANDBY it would get its range.
-        if !control.node.is_leaving() {
-            control.node.change_state(NodeState::Joining, NodeState::Left);
+        if !shared.node.is_leaving() {
+            shared.node.change_state(NodeState::Joining, NodeState::Left);
         }
-        control.node.change_state(NodeState::Leaving, NodeState::Normal);
+        shared.node.change_state(NodeState::Leaving, NodeState::Normal);
         tracing::warn!(
             "no keys are moved: the job has failed or was cancelled, or the state of this node or the racks have changed"
         );
         false
     }
 
-    pub(super) fn forget_join(&self) {
-        let _ = self.own_datastore().and_then(|mut own| own.ask(&["DEL", JOINING]));
+    pub(crate) fn forget_join(&self) {
+        let _ = self.cluster.datastore().and_then(|mut own| own.ask(&["DEL", JOINING]));
     }
 
     fn is_stopped(&self, goal: &TransferGoal) -> bool {
         self.is_cancelled()
-            || self.cluster.control.node.is_leaving()
-            || self.cluster.control.node.state() != goal.state()
+            || self.cluster.shared().node.is_leaving()
+            || self.cluster.shared().node.state() != goal.state()
     }
 
-    fn try_transfer(&self, goal: &TransferGoal) -> Result<(), String> {
-        let (cluster, control, topology) = (&self.cluster, &self.cluster.control, self.cluster.topology());
-        let mut own = self.own_datastore().map_err(|error| format!("this node's datastore: {error}"))?;
+    fn try_transfer(&self, goal: &TransferGoal) -> Result<(), JobError> {
+        let (cluster, shared, topology) = (&self.cluster, self.cluster.shared(), self.cluster.topology());
+        let mut own = self.cluster.datastore().map_err(|error| format!("this node's datastore: {error}"))?;
         let is_join = matches!(goal, TransferGoal::Join);
         // It was killed after the switch.
-        if is_join && cluster.is_listed() && own.ask(&["GET", JOINING]).is_ok_and(|value| value == COPIED) {
-            control.node.change_state(NodeState::Joining, NodeState::Normal);
+        if is_join
+            && cluster.own_membership().is_listed
+            && own.ask(&["GET", JOINING]).is_ok_and(|value| value == COPIED)
+        {
+            shared.node.change_state(NodeState::Joining, NodeState::Normal);
             self.forget_join();
             return Ok(());
         }
         let members = call_members(&**cluster)?;
         let is_away = |peer: PeerId| members.iter().all(|member| member.peer != peer);
         if let Some((_, node)) = topology.nodes().skip(1).find(|(peer, _)| is_away(*peer)) {
-            return Err(format!("{}:{} is away: start it, or `remove` it", node.host, node.port));
+            return Err(format!("{}:{} is away: start it, or `remove` it", node.host, node.port).into());
         }
         let tokens = &topology.own().tokens[..];
         let (old, new) = match goal {
@@ -133,11 +128,11 @@ impl Filler {
             return Ok(());
         }
         if !new.is_empty() && topology.with_tokens(PeerId::SELF, new.to_vec()).is_err() {
-            return Err(TOKEN_IS_TAKEN.to_owned());
+            return Err(JobError::Fatal("another node has one of these tokens".to_owned()));
         }
         let (id, before) = (cluster.random().max(1), fingerprint(&topology, !is_join));
-        let mut driver = TransferDriver { filler: self, goal, id, before, members, own, phase: TransferPhase::Copying };
-        control.fence.state().driven = Some(id);
+        let mut driver = TransferDriver { jobs: self, goal, id, before, members, own, phase: TransferPhase::Copying };
+        shared.fence.state().driven = Some(id);
         let change = RingChange::new(&topology, PeerId::SELF, old, new);
         let done = driver.begin(old, new).and_then(|()| {
             let mut copy = KeyCopy::begin(&mut driver, change)?;
@@ -147,11 +142,11 @@ impl Filler {
         if done.is_ok() || driver.phase != TransferPhase::Switched {
             let _ = driver.tell(&TransferCall::End);
         }
-        control.fence.state().driven = None;
+        shared.fence.state().driven = None;
         match done {
             Err(why) if driver.phase == TransferPhase::Switched => {
-                while control.fence.has_transfer() {
-                    std::thread::sleep(PERIOD);
+                while shared.fence.has_transfer() {
+                    self.cluster.sleep(PERIOD);
                 }
                 let _ = driver.mark(None);
                 tracing::warn!(
@@ -165,10 +160,10 @@ impl Filler {
 }
 
 /// One attempt.
-struct TransferDriver<'a> {
-    filler: &'a Filler,
-    goal: &'a TransferGoal,
-    id: u64,
+pub(super) struct TransferDriver<'a> {
+    pub jobs: &'a MemberJobs,
+    pub goal: &'a TransferGoal,
+    pub id: u64,
     /// The fingerprint of the ring at the begin.
     before: u64,
     members: Vec<CalledMember>,
@@ -184,39 +179,42 @@ enum TransferPhase {
 }
 
 impl TransferDriver<'_> {
-    fn begin(&mut self, old: &[Token], new: &[Token]) -> Result<(), String> {
-        let driver = advertise::address(&self.filler.cluster.config, &environment);
+    fn begin(&mut self, old: &[Token], new: &[Token]) -> Result<(), JobError> {
+        let driver = self.jobs.cluster.member_settings().advertised.clone();
         self.tell(&TransferCall::Begin { ring: self.before, driver, old: old.to_vec(), new: new.to_vec() })?;
         // Datastores execute what the fast path has sent them before it was switched off.
-        std::thread::sleep(PERIOD);
+        self.jobs.cluster.sleep(PERIOD);
         self.mark(Some("1"))
     }
 
-    fn run(&mut self, copy: &mut KeyCopy) -> Result<(), String> {
-        let filler = self.filler;
+    fn run(&mut self, copy: &mut KeyCopy) -> Result<(), JobError> {
+        let jobs = self.jobs;
         tracing::info!("keys are copied between the nodes of the rack, while their owners serve them");
         copy.copy_all(self)?;
         copy.catch_up(self)?;
 
-        let (paused, fenced) = (filler.new_pause(&mut self.members)?, Instant::now());
+        let (paused, fenced) = (jobs.new_pause(&mut self.members)?, self.jobs.cluster.now());
         self.tell(&TransferCall::Fence)?;
-        let is_quiet = filler.await_quiet(&paused, &mut self.members);
-        is_quiet.and(pause(&*filler.cluster, &paused, PauseStep::Cancel, &mut self.members))?;
-        std::thread::sleep(BLOCKING_TIME);
+        let is_quiet = jobs.await_quiet(&paused, &mut self.members);
+        is_quiet.and(pause(&*jobs.cluster, &paused, PauseStep::Cancel, &mut self.members))?;
+        self.jobs.cluster.sleep(BLOCKING_TIME);
         copy.finish(self)?;
         if matches!(self.goal, TransferGoal::Join) {
-            functions::copy(&*filler.cluster, &mut self.members, true)?;
+            functions::copy(&*jobs.cluster, &mut self.members, true)?;
         }
         self.tell(&TransferCall::Fence)?;
         self.switch()?;
         self.await_members()?;
         self.mark(None)?;
         self.tell(&TransferCall::Open)?;
-        filler.stats.set(Stat::write_pause_micros, fenced.elapsed().as_micros() as u64);
-        tracing::info!("the keys have their new owners; requests for them waited for {:?}", fenced.elapsed());
+        jobs.cluster.stats().set(Stat::write_pause_micros, self.jobs.cluster.elapsed(fenced).as_micros() as u64);
+        tracing::info!(
+            "the keys have their new owners; requests for them waited for {:?}",
+            self.jobs.cluster.elapsed(fenced)
+        );
 
         // Reads may still be under way at the old owners.
-        std::thread::sleep(PERIOD);
+        self.jobs.cluster.sleep(PERIOD);
         if matches!(self.goal, TransferGoal::Leave) { Ok(()) } else { copy.delete_old(self) }
     }
 
@@ -232,34 +230,34 @@ impl TransferDriver<'_> {
     }
 
     /// Changes this node's entry in gossip, and waits until the node itself uses it.
-    fn switch(&mut self) -> Result<(), String> {
-        let (cluster, control) = (&self.filler.cluster, &self.filler.cluster.control);
+    fn switch(&mut self) -> Result<(), JobError> {
+        let (cluster, shared) = (&self.jobs.cluster, self.jobs.cluster.shared());
         self.check_stopped()?;
         self.mark(Some(COPIED))?;
         self.phase = TransferPhase::Switched;
         match self.goal {
             TransferGoal::Join => {
                 // Its datastore was empty, and has lost nothing.
-                control.replication.hints.remove_all(&self.filler.place());
-                control.replication.count_fill();
-                control.node.set_state(NodeState::Normal);
+                shared.hints.remove_all(&self.jobs.place());
+                shared.count_fill();
+                shared.node.set_state(NodeState::Normal);
             }
             TransferGoal::Move(tokens) => cluster.decide(OperatorDecision::Move(tokens.clone())),
-            TransferGoal::Leave => control.node.set_state(NodeState::Left),
+            TransferGoal::Leave => shared.node.set_state(NodeState::Left),
         }
-        while control.fence.state().ring == self.before {
+        while shared.fence.state().ring == self.before {
             self.check_stopped()?;
-            std::thread::sleep(ROUND_PAUSE);
+            self.jobs.cluster.sleep(ROUND_PAUSE);
         }
         Ok(())
     }
 
     /// Waits until all members route by the new ring, and have the links for that.
-    fn await_members(&mut self) -> Result<(), String> {
-        let started = Instant::now();
+    fn await_members(&mut self) -> Result<(), JobError> {
+        let started = self.jobs.cluster.now();
         loop {
             let statuses = self.tell(&TransferCall::Status)?;
-            let ring = self.filler.cluster.control.fence.state().ring;
+            let ring = self.jobs.cluster.shared().fence.state().ring;
             if statuses
                 .iter()
                 .map(|reply| TransferStatus::parse(reply))
@@ -267,44 +265,48 @@ impl TransferDriver<'_> {
             {
                 return Ok(());
             }
-            if started.elapsed() > WAIT_MAX {
-                return Err("not all members have the new ring yet".to_owned());
+            if self.jobs.cluster.elapsed(started) > WAIT_MAX {
+                return Err("not all members have the new ring yet".to_owned().into());
             }
-            std::thread::sleep(ROUND_PAUSE);
+            self.jobs.cluster.sleep(ROUND_PAUSE);
         }
     }
 
     /// Notes in the datastore how far a join is, for a restart of this node.
-    fn mark(&mut self, value: Option<&str>) -> Result<(), String> {
+    fn mark(&mut self, value: Option<&str>) -> Result<(), JobError> {
         let done = match (self.goal, value) {
             (TransferGoal::Join, Some(value)) => self.own.ask(&["SET", JOINING, value]),
             (TransferGoal::Join, None) => self.own.ask(&["DEL", JOINING]),
             _ => return Ok(()),
         };
-        done.map(drop).map_err(|error| format!("this node's datastore: {error}"))
+        done.map(drop).map_err(|error| JobError::at("this node's datastore", &error))
     }
 
-    fn check_stopped(&self) -> Result<(), String> {
-        let control = &self.filler.cluster.control;
+    pub(super) fn check_stopped(&self) -> Result<(), JobError> {
+        let shared = self.jobs.cluster.shared();
         let is_stopped = match self.phase {
-            TransferPhase::Copying => self.filler.is_stopped(self.goal),
-            TransferPhase::Switched => self.filler.is_cancelled(),
+            TransferPhase::Copying => self.jobs.is_stopped(self.goal),
+            TransferPhase::Switched => self.jobs.is_cancelled(),
             // With another state or ring the copies may be in use.
             TransferPhase::Undoing => {
-                control.node.state() != self.goal.state() || control.fence.state().ring != self.before
+                shared.node.state() != self.goal.state() || shared.fence.state().ring != self.before
             }
         };
-        if is_stopped { Err("the job was cancelled".to_owned()) } else { Ok(()) }
+        if is_stopped { Err(JobError::Stopped(shared.node.state())) } else { Ok(()) }
     }
 
-    fn tell(&mut self, call: &TransferCall) -> Result<Vec<Vec<Vec<u8>>>, String> {
-        member::tell(&self.filler.cluster, &mut self.members, self.id, call)
+    fn tell(&mut self, call: &TransferCall) -> Result<Vec<Vec<Vec<u8>>>, JobError> {
+        Ok(member::tell(&*self.jobs.cluster, &mut self.members, self.id, call)?)
     }
 
     /// Runs commands on the datastore of a node.
-    fn at<T>(&mut self, peer: PeerId, run: impl FnOnce(&mut Conversation) -> std::io::Result<T>) -> Result<T, String> {
+    pub(super) fn at<T>(
+        &mut self,
+        peer: PeerId,
+        run: impl FnOnce(&mut Conversation) -> std::io::Result<T>,
+    ) -> Result<T, JobError> {
         let done = run(if peer == PeerId::SELF { &mut self.own } else { node_of(&mut self.members, peer)? });
         let name = self.members.iter().find(|member| member.peer == peer).map_or("this node", |member| &member.name);
-        done.map_err(|error| format!("{name}: {error}"))
+        done.map_err(|error| JobError::at(name, &error))
     }
 }

@@ -1,18 +1,21 @@
 //! Measures how far a datastore is behind its source. The time for asking them is no lag: the source may be on another continent.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use dynomite_replication::bootstrap::Replication;
+use dynomite_base::moment::Moment;
 
-use super::cut::ROUND_PAUSE;
+use crate::bootstrap::Replication;
+use crate::member_jobs::ROUND_PAUSE;
 
 /// Waits until the datastore has executed the stream up to `end`. Returns for how long it was seen to be behind.
 pub(super) fn await_position(
+    now: impl Fn() -> Moment,
+    sleep: impl Fn(Duration),
     end: u64,
     timeout: Duration,
     mut ask: impl FnMut() -> Result<Replication, String>,
 ) -> Result<Duration, String> {
-    let (started, mut lag) = (Instant::now(), Duration::ZERO);
+    let (started, mut lag) = (now(), Duration::ZERO);
     loop {
         let reached = ask()?;
         if !reached.follows || lag > timeout {
@@ -21,8 +24,8 @@ pub(super) fn await_position(
         if reached.position >= end {
             return Ok(lag);
         }
-        std::thread::sleep(ROUND_PAUSE);
-        lag = started.elapsed();
+        sleep(ROUND_PAUSE);
+        lag = now().since(started);
     }
 }
 
@@ -33,7 +36,9 @@ mod tests {
     #[test]
     fn only_the_time_behind_the_source_is_lag() {
         let ask = || Ok(Replication { follows: true, position: 7, ..Replication::default() });
-        assert_eq!(await_position(7, Duration::ZERO, ask), Ok(Duration::ZERO));
-        assert!(await_position(8, Duration::ZERO, ask).is_err());
+        assert_eq!(await_position(Moment::default, drop, 7, Duration::ZERO, ask), Ok(Duration::ZERO));
+        let clock = std::cell::Cell::new(Moment(0));
+        let sleep = |time| clock.set(clock.get() + time);
+        assert!(await_position(|| clock.get(), sleep, 8, Duration::ZERO, ask).is_err());
     }
 }

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use dynomite_base::address::{Address, ConfiguredAddress};
+use dynomite_base::address::{Address, ConfiguredAddress, HostPort};
 use dynomite_protocol::peer::{Message, encode};
+use dynomite_replication::environment::Tunnel;
 use dynomite_state::identity::address_of;
 use dynomite_tls::Connector;
 
@@ -18,15 +19,15 @@ use crate::net::stream::Stream;
 
 const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 
-pub struct Tunnel {
-    pub address: SocketAddr,
+pub struct TcpTunnel {
+    address: SocketAddr,
     is_closed: Arc<AtomicBool>,
     limit: Arc<AtomicU64>,
 }
 
-impl Tunnel {
+impl TcpTunnel {
     /// `own`: the datastore that will connect. `limit`: bytes a second that it gets; 0: no limit.
-    pub fn open(callee: Callee, own: &ConfiguredAddress, limit: u64) -> io::Result<Tunnel> {
+    pub fn open(callee: Callee, own: &ConfiguredAddress, limit: u64) -> io::Result<TcpTunnel> {
         // The address at which the datastore's machine reaches this one.
         let (here, there) = match own {
             ConfiguredAddress::Tcp(address) => {
@@ -38,7 +39,7 @@ impl Tunnel {
         let listener = TcpListener::bind((here, 0))?;
         listener.set_nonblocking(true)?;
         let tunnel =
-            Tunnel { address: listener.local_addr()?, is_closed: Arc::default(), limit: Arc::new(limit.into()) };
+            TcpTunnel { address: listener.local_addr()?, is_closed: Arc::default(), limit: Arc::new(limit.into()) };
         let (is_closed, limit, callee) = (tunnel.is_closed.clone(), tunnel.limit.clone(), Arc::new(callee));
         let is_ours = move |from: IpAddr| from == there || from == here || from.is_loopback() && here.is_loopback();
         let accept = move || {
@@ -53,13 +54,19 @@ impl Tunnel {
         std::thread::Builder::new().name("tunnel".to_owned()).spawn(accept)?;
         Ok(tunnel)
     }
+}
 
-    pub fn lift_limit(&self) {
+impl Tunnel for TcpTunnel {
+    fn address(&self) -> HostPort {
+        HostPort { host: self.address.ip().to_string(), port: self.address.port() }
+    }
+
+    fn lift_limit(&self) {
         self.limit.store(0, Ordering::Relaxed);
     }
 }
 
-impl Drop for Tunnel {
+impl Drop for TcpTunnel {
     fn drop(&mut self) {
         self.is_closed.store(true, Ordering::Relaxed);
     }

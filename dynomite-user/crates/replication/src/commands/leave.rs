@@ -3,19 +3,19 @@
 
 use std::sync::Arc;
 
-use dynomite_replication::healing::pass::other_racks;
-use dynomite_replication::healing::session::HealingSession;
 use dynomite_ring::topology::Node;
 use dynomite_ring::{NodeState, PeerId, Place};
 
-use super::PERIOD;
-use crate::daemon::cluster::Cluster;
+use crate::environment::ClusterEnvironment;
+use crate::healing::pass::other_racks;
+use crate::healing::session::HealingSession;
+use crate::runner::PERIOD;
 
 /// Leaves now, or as soon as possible. Another state that is set meanwhile ends the attempt.
-pub(super) fn begin(cluster: Arc<Cluster>) -> Result<(), String> {
-    let state = cluster.control.node.state();
-    let Some(why) = obstacle(&cluster).filter(|_| state != NodeState::Left) else {
-        cluster.control.node.set_state(NodeState::Left);
+pub(super) fn begin(cluster: Arc<dyn ClusterEnvironment>) -> Result<(), String> {
+    let state = cluster.shared().node.state();
+    let Some(why) = obstacle(&*cluster).filter(|_| state != NodeState::Left) else {
+        cluster.shared().node.set_state(NodeState::Left);
         return Ok(());
     };
     if !state.is_complete() {
@@ -24,40 +24,39 @@ pub(super) fn begin(cluster: Arc<Cluster>) -> Result<(), String> {
         ));
     }
     tracing::info!("this node leaves when it is no longer needed: {why}; `leave force` does not wait");
-    if !cluster.control.node.change_state(NodeState::Normal, NodeState::Leaving) {
+    if !cluster.shared().node.change_state(NodeState::Normal, NodeState::Leaving) {
         return Ok(());
     }
-    let control = cluster.control.clone();
-    let thread = std::thread::Builder::new().name("leave".to_owned()).spawn(move || finish(&cluster));
-    thread.map(drop).map_err(|error| {
-        control.node.change_state(NodeState::Leaving, NodeState::Normal);
+    let own = cluster.clone();
+    cluster.spawn("leave", Box::new(move || finish(&*own))).map_err(|error| {
+        cluster.shared().node.change_state(NodeState::Leaving, NodeState::Normal);
         format!("cannot start a thread: {error}")
     })
 }
 
-fn finish(cluster: &Cluster) {
-    let control = &cluster.control;
-    while control.node.state() == NodeState::Leaving && (obstacle(cluster).is_some() || has_last_copy(cluster)) {
-        std::thread::sleep(PERIOD);
+fn finish(cluster: &dyn ClusterEnvironment) {
+    let shared = cluster.shared();
+    while shared.node.state() == NodeState::Leaving && (obstacle(cluster).is_some() || has_last_copy(cluster)) {
+        cluster.sleep(PERIOD);
     }
-    if !control.node.change_state(NodeState::Leaving, NodeState::Left) && control.node.state() != NodeState::Left {
-        tracing::warn!("leaving was ended by the state {}: this node stays a member", control.node.state());
+    if !shared.node.change_state(NodeState::Leaving, NodeState::Left) && shared.node.state() != NodeState::Left {
+        tracing::warn!("leaving was ended by the state {}: this node stays a member", shared.node.state());
     }
 }
 
 /// Returns true unless another rack has all writes for this node's range. Any member may have hints for a replica that was away.
-fn has_last_copy(cluster: &Cluster) -> bool {
-    let topology = cluster.shown().clone();
+fn has_last_copy(cluster: &dyn ClusterEnvironment) -> bool {
+    let topology = cluster.topology();
     cluster.can_fetch(&topology)
         && HealingSession::open(cluster).and_then(|mut session| session.has_complete_rack()) != Ok(true)
 }
 
 /// Returns why this node is still needed.
-fn obstacle(cluster: &Cluster) -> Option<String> {
-    let topology = cluster.shown().clone();
+fn obstacle(cluster: &dyn ClusterEnvironment) -> Option<String> {
+    let topology = cluster.topology();
     // `None`: it is down or in STANDBY.
     let state = |node: &Node| {
-        let peer = cluster.peer_registry.find(&node.host, node.port).filter(|peer| peer.is_up())?;
+        let peer = cluster.status(node).filter(|peer| peer.is_up())?;
         Some(peer.state()).filter(|state| *state != NodeState::Standby)
     };
     let (own, racks) = (topology.own(), other_racks(&topology));
@@ -73,7 +72,7 @@ fn obstacle(cluster: &Cluster) -> Option<String> {
             None if (&node.datacenter, &node.rack) == (&own.datacenter, &own.rack) && cluster.can_fetch(&topology) => {
                 Some(format!("{name} of the same rack is away"))
             }
-            _ if cluster.control.replication.hints.backlog(&Place::of(node)).is_empty() => None,
+            _ if cluster.shared().hints.backlog(&Place::of(node)).is_empty() => None,
             _ => Some(format!("{name} has missed writes")),
         }
     })

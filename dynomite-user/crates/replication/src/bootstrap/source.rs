@@ -3,28 +3,25 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use dynomite_base::address::{ConfiguredAddress, HostPort};
+use dynomite_base::address::HostPort;
 use dynomite_protocol::resp::info_fields::{keys_in, value_of};
-use dynomite_replication::bootstrap::{SourceCandidate, sources};
-use dynomite_replication::environment::Environment as _;
 use dynomite_ring::Place;
 use dynomite_ring::topology::Node;
 
-use super::tunnel::Tunnel;
-use super::{FillSource, Filler, run_of};
-use crate::daemon::conversation;
-use crate::daemon::peer_call::Callee;
+use crate::bootstrap::snapshot::{FillSource, run_of};
+use crate::bootstrap::{SourceCandidate, sources};
+use crate::member_jobs::MemberJobs;
 
-impl Filler {
+impl MemberJobs {
     pub(super) fn source(&self) -> Result<FillSource, String> {
-        let topology = self.cluster.shown().clone();
+        let topology = self.cluster.topology();
         let (mut problems, mut empty) = (Vec::new(), None);
         let mut candidates: Vec<_> =
             sources(&topology).into_iter().filter_map(|found| Some((topology.node(found.peer)?, found))).collect();
         candidates.sort_by_key(|(node, found)| (found.is_far, self.cluster.peer(node).is_c));
         for (node, found) in candidates {
             let name = format!("{}:{}", node.host, node.port);
-            let peer = self.cluster.peer_registry.find(&node.host, node.port);
+            let peer = self.cluster.status(node);
             // A C node passes requests of another datacenter on to the owners of their keys.
             let is_good =
                 peer.is_some_and(|peer| peer.is_up() && !(peer.is_c() && found.is_far) && peer.state().is_complete());
@@ -50,15 +47,13 @@ impl Filler {
     /// Finds the address of a node's datastore. It may be at another one than the node.
     fn reach(&self, node: &Node, name: &str, found: SourceCandidate) -> Result<FillSource, String> {
         let failed = |error: io::Error| format!("{name}: {error}");
-        let mut through =
-            conversation::with_node(&Callee::new(&self.cluster, node.clone()), !found.is_far).map_err(failed)?;
+        let mut through = self.cluster.call(node, !found.is_far).map_err(failed)?;
         let keys = keys_in(&through.ask(&["INFO", "keyspace"]).map_err(failed)?);
         let server = through.ask(&["INFO", "server"]).map_err(failed)?;
         let (Some(run), Some(port)) = (run_of(&server), value_of(&server, "tcp_port")) else {
             return Err(format!("{name}: its datastore is not Redis"));
         };
-        let mut hosts: BTreeSet<String> =
-            self.cluster.resolver.addresses(&node.host).iter().map(ToString::to_string).collect();
+        let mut hosts: BTreeSet<String> = self.cluster.addresses(&node.host).iter().map(ToString::to_string).collect();
         // Not every datastore answers this.
         if !through.is_c()
             && let Ok(bound) = through.ask(&["CONFIG", "GET", "bind"])
@@ -66,19 +61,19 @@ impl Filler {
             let addresses = bound.split_whitespace().map(|word| word.trim_start_matches('-'));
             hosts.extend(
                 addresses
-                    .filter(|word| word.parse::<std::net::IpAddr>().is_ok_and(|ip| !ip.is_unspecified()))
+                    .filter(|word| word.parse::<core::net::IpAddr>().is_ok_and(|ip| !ip.is_unspecified()))
                     .map(str::to_owned),
             );
         }
         let is_there = |host: &String, port: &str| {
-            let address = ConfiguredAddress::Tcp(HostPort { host: host.clone(), port: port.parse().unwrap_or(0) });
-            let there = conversation::with_datastore(&self.cluster.config, &address);
+            let there =
+                self.cluster.datastore_at(Some(HostPort { host: host.clone(), port: port.parse().unwrap_or(0) }));
             let info = there.and_then(|mut there| there.ask(&["INFO", "server"]));
             info.is_ok_and(|info| run_of(&info).as_ref() == Some(&run))
         };
-        let (name, has_more, config) = (name.to_owned(), found.has_more, &self.cluster.config);
+        let (name, has_more) = (name.to_owned(), found.has_more);
         // A limited transfer must pass through the nodes.
-        let rate = if config.has_datastore_tls() || through.is_c() { 0 } else { config.fill_bytes_per_second };
+        let rate = if through.is_c() { 0 } else { self.cluster.member_settings().bytes_per_second };
         if let Some(host) = hosts.iter().find(|host| rate == 0 && is_there(host, &port)) {
             return Ok(FillSource {
                 place: Place::of(node),
@@ -98,9 +93,8 @@ impl Filler {
             ));
         }
         // By default Redis listens for its own machine only.
-        let callee = Callee::new(&self.cluster, node.clone());
-        let tunnel = Tunnel::open(callee, &config.datastore.address, rate).map_err(failed)?;
-        let (host, port) = (tunnel.address.ip().to_string(), tunnel.address.port().to_string());
+        let tunnel = self.cluster.tunnel(node, rate).map_err(failed)?;
+        let (host, port) = (tunnel.address().host, tunnel.address().port.to_string());
         if !is_there(&host, &port) {
             return Err(format!(
                 "the datastore of {name} can be reached neither from here nor through its node: see its `bind`, `protected-mode` and password"

@@ -1,48 +1,54 @@
 //! The commands with which an operator changes the members: join, replace, move, leave, remove, cleanup.
 //! Owns: when each of them is refused.
 
+use crate::member_jobs::MemberJobs;
+use crate::runner;
+mod cleanup;
+mod leave;
+mod startup;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dynomite_base::moment::{Moment, epoch_millis};
+use dynomite_base::moment::Moment;
 use dynomite_base::stats::Stat;
-use dynomite_cluster::membership::{Observed as _, OperatorDecision};
+use dynomite_cluster::membership::OperatorDecision;
 use dynomite_protocol::Protocol;
-use dynomite_replication::bootstrap::sources;
-use dynomite_replication::healing::absence::can_wait;
 use dynomite_ring::token::tokens_of;
 use dynomite_ring::topology::Node;
 use dynomite_ring::{NodeState, PeerId};
-use dynomite_state::jobs::{JobKind, JobProgress};
+use dynomite_state::jobs::JobKind;
 
-use super::transfer::{TransferGoal, member};
-use super::{Filler, leave};
-use crate::admin::MembershipActions;
-use crate::daemon::cluster::SETTLED;
+use crate::bootstrap::sources;
+use crate::healing::absence::can_wait;
+use crate::range_transfer::driver::TransferGoal;
+use crate::range_transfer::member;
 
-pub(super) const ONE_RACK: &str =
-    "this cluster has one rack, where moving keys needs Redis, enable_gossip: true and no C node";
+/// After a start all members are known by then.
+pub const SETTLED: Duration = Duration::from_secs(5);
+
+const ONE_RACK: &str = "this cluster has one rack, where moving keys needs Redis, enable_gossip: true and no C node";
 const NO_REPLICA: &str = "this cluster has one rack, so no other node has the keys of that range";
 
-impl MembershipActions for Filler {
-    fn start(self: Arc<Self>) -> Result<u64, String> {
-        if self.is_embedded {
+impl MemberJobs {
+    pub fn start(self: Arc<Self>) -> Result<u64, String> {
+        if self.cluster.member_settings().is_embedded {
             return Err("only a Redis datastore or a memcached can be filled from another one".to_owned());
         }
-        if self.cluster.inbox.is_none() {
+        if self.cluster.member_settings().lacks_gossip {
             return Err("the other nodes must know the state of this one: it needs enable_gossip: true".to_owned());
         }
-        let (topology, has_redis) = (self.cluster.shown().clone(), self.cluster.has_redis);
+        let (topology, has_redis) = (self.cluster.topology(), self.cluster.member_settings().has_redis);
         if self.cluster.can_transfer(&topology) {
-            if !matches!(self.cluster.control.node.state(), NodeState::Joining | NodeState::Left) {
+            if !matches!(self.cluster.shared().node.state(), NodeState::Joining | NodeState::Left) {
                 return Err(format!("this node has its range already, and {NO_REPLICA}"));
             }
-            return self.spawn_fill("join", |filler| {
-                if filler.cluster.control.node.change_state(NodeState::Left, NodeState::Joining) {
-                    filler.forget_join();
+            return self.spawn_fill("join", |jobs| {
+                if jobs.cluster.shared().node.change_state(NodeState::Left, NodeState::Joining) {
+                    jobs.forget_join();
                 }
-                filler.transfer(&TransferGoal::Join)
+                jobs.transfer(&TransferGoal::Join)
             });
         }
         if topology.has_one_copy() {
@@ -55,26 +61,26 @@ impl MembershipActions for Filler {
         if has_redis && sources(&topology).is_empty() && !self.cluster.can_fetch(&topology) {
             return Err("no node of another rack has all of this node's range of tokens".to_owned());
         }
-        self.spawn_fill("join", move |filler| if has_redis { filler.run() } else { filler.warm() })
+        self.spawn_fill("join", move |jobs| if has_redis { jobs.run() } else { jobs.warm() })
     }
 
-    fn clean_up(self: Arc<Self>) -> Result<u64, String> {
-        if self.cluster.config.protocol != Protocol::Resp || self.is_embedded {
+    pub fn clean_up(self: Arc<Self>) -> Result<u64, String> {
+        if self.cluster.settings().protocol != Protocol::Resp || self.cluster.member_settings().is_embedded {
             return Err("only a Redis datastore can be cleaned up".to_owned());
         }
         self.check_agreement()?;
-        let topology = self.cluster.shown().clone();
+        let topology = self.cluster.topology();
         if topology.has_one_copy() && !topology.is_alone() && !self.cluster.can_transfer(&topology) {
             return Err(format!("this datastore may have the only copy of keys that others own: {ONE_RACK}"));
         }
         if self.is_running.swap(true, Ordering::Relaxed) {
             return Err("the datastore is being filled or cleaned up".to_owned());
         }
-        self.spawn(JobKind::Cleanup, "cleanup", Filler::report_clean_up)
+        self.spawn(JobKind::Cleanup, "cleanup", MemberJobs::report_clean_up)
     }
 
-    fn relocate(self: Arc<Self>, tokens: &str) -> Result<(), String> {
-        let topology = self.cluster.shown().clone();
+    pub fn relocate(self: Arc<Self>, tokens: &str) -> Result<(), String> {
+        let topology = self.cluster.topology();
         self.may_move()?;
         let tokens =
             tokens_of(tokens).map_err(|_| format!("'{tokens}' is not a list of numbers from 0 to {}", u32::MAX))?;
@@ -82,25 +88,25 @@ impl MembershipActions for Filler {
             .with_tokens(PeerId::SELF, tokens.clone())
             .map_err(|problems| problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))?;
         if topology.has_one_copy() {
-            return self.spawn_fill("move", |filler| filler.transfer(&TransferGoal::Move(tokens))).map(drop);
+            return self.spawn_fill("move", |jobs| jobs.transfer(&TransferGoal::Move(tokens))).map(drop);
         }
         self.cluster.decide(OperatorDecision::Move(tokens));
         Ok(())
     }
 
-    fn replace(self: Arc<Self>, name: &str) -> Result<(), String> {
+    pub fn replace(self: Arc<Self>, name: &str) -> Result<(), String> {
         // This node was started with its tokens.
-        if self.cluster.replaced().is_some_and(|node| is_called(&node, name)) {
+        if self.cluster.own_membership().replaced.is_some_and(|node| is_called(&node, name)) {
             return if self.is_running.load(Ordering::Relaxed) { Ok(()) } else { self.start().map(drop) };
         }
-        let (node, config) = (self.member_that_is_away(name)?, &self.cluster.config);
+        let (node, config) = (self.member_that_is_away(name)?, self.place());
         if (&node.datacenter, &node.rack) != (&config.datacenter, &config.rack) {
             return Err(format!(
                 "{name} is in rack {} of datacenter {}, and this node is not",
                 node.rack, node.datacenter
             ));
         }
-        if self.cluster.shown().has_one_copy() {
+        if self.cluster.topology().has_one_copy() {
             return Err(NO_REPLICA.to_owned());
         }
         self.may_move()?;
@@ -108,37 +114,37 @@ impl MembershipActions for Filler {
         Ok(())
     }
 
-    fn remove(&self, name: &str) -> Result<(), String> {
+    pub fn remove(&self, name: &str) -> Result<(), String> {
         // A node that was about to join is no member.
         let was_driver = member::abandon(&self.cluster, |node| is_called(node, name));
         match self.member_that_is_away(name) {
             Ok(node) => self.cluster.decide(OperatorDecision::Remove(node)),
-            Err(_) if was_driver && !self.cluster.shown().nodes().any(|(_, node)| is_called(node, name)) => {}
+            Err(_) if was_driver && !self.cluster.topology().nodes().any(|(_, node)| is_called(node, name)) => {}
             Err(why) => return Err(why),
         }
         Ok(())
     }
 
-    fn leave(self: Arc<Self>, is_forced: bool) -> Result<(), String> {
-        if self.cluster.inbox.is_none() {
+    pub fn leave(self: Arc<Self>, is_forced: bool) -> Result<(), String> {
+        if self.cluster.member_settings().lacks_gossip {
             return Err("the other nodes only learn of it with enable_gossip: true".to_owned());
         }
-        let topology = self.cluster.shown().clone();
+        let topology = self.cluster.topology();
         if !is_forced && self.cluster.can_transfer(&topology) {
             if topology.is_alone() {
                 return Err("this is the last node: no other one can take its keys".to_owned());
             }
             self.may_move()?;
-            let leave = |filler: &Filler| {
-                filler.cluster.control.node.change_state(NodeState::Normal, NodeState::Leaving)
-                    && filler.transfer(&TransferGoal::Leave)
+            let leave = |jobs: &MemberJobs| {
+                jobs.cluster.shared().node.change_state(NodeState::Normal, NodeState::Leaving)
+                    && jobs.transfer(&TransferGoal::Leave)
             };
             return self.spawn_fill("leave", leave).map(drop);
         }
         let own = topology.own();
         let is_neighbour = |node: &&Node| node.datacenter == own.datacenter && node.rack == own.rack;
         let is_read = |node: &&Node| {
-            let peer = self.cluster.peer_registry.find(&node.host, node.port);
+            let peer = self.cluster.status(node);
             topology.has_one_copy() || peer.is_some_and(|peer| peer.is_up() && peer.state().is_complete())
         };
         let mut neighbours = topology.nodes().skip(1).map(|(_, node)| node).filter(is_neighbour);
@@ -154,27 +160,25 @@ impl MembershipActions for Filler {
         if !is_forced {
             return leave::begin(self.cluster.clone());
         }
-        self.cluster.control.node.set_state(NodeState::Left);
+        self.cluster.shared().node.set_state(NodeState::Left);
         Ok(())
     }
-}
 
-impl Filler {
     /// Runs a job that copies keys.
     fn spawn_fill(
         self: Arc<Self>,
         name: &'static str,
-        work: impl FnOnce(&Filler) -> bool + Send + 'static,
+        work: impl FnOnce(&MemberJobs) -> bool + Send + 'static,
     ) -> Result<u64, String> {
         if self.is_running.swap(true, Ordering::Relaxed) {
             return Err("the datastore is being filled already, or cleaned up: see `dynomite admin jobs`".to_owned());
         }
-        self.stats.set(Stat::fill_percent, 0);
-        self.spawn(JobKind::Fill, name, move |filler| {
-            filler.stats.bump(Stat::filling);
-            let is_done = work(filler);
-            filler.stats.sub(Stat::filling, 1);
-            filler.cluster.control.replication.jobs.set_percent(JobKind::Fill, filler.stats.get(Stat::fill_percent));
+        self.cluster.stats().set(Stat::fill_percent, 0);
+        self.spawn(JobKind::Fill, name, move |jobs| {
+            jobs.cluster.stats().bump(Stat::filling);
+            let is_done = work(jobs);
+            jobs.cluster.stats().sub(Stat::filling, 1);
+            jobs.cluster.shared().jobs.set_percent(JobKind::Fill, jobs.cluster.stats().get(Stat::fill_percent));
             is_done
         })
     }
@@ -184,30 +188,19 @@ impl Filler {
         self: Arc<Self>,
         kind: JobKind,
         name: &'static str,
-        work: impl FnOnce(&Filler) -> bool + Send + 'static,
+        work: impl FnOnce(&MemberJobs) -> bool + Send + 'static,
     ) -> Result<u64, String> {
-        let filler = self.clone();
-        let run = move || {
-            let is_done = work(&filler);
-            filler.is_running.store(false, Ordering::Relaxed);
-            filler.cluster.control.replication.jobs.end(kind, is_done, epoch_millis());
-        };
-        let begun =
-            self.cluster.control.replication.jobs.begin(kind, name, epoch_millis(), JobProgress::default(), || {
-                let thread = std::thread::Builder::new().name(name.to_owned()).spawn(run);
-                thread.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
-            });
+        let jobs = self.clone();
+        let begun = runner::spawn(&self.cluster, kind, name, move || {
+            let is_done = work(&jobs);
+            jobs.is_running.store(false, Ordering::Relaxed);
+            is_done
+        });
         begun.inspect_err(|_| self.is_running.store(false, Ordering::Relaxed))
     }
 
-    pub(super) fn is_cancelled(&self) -> bool {
-        [JobKind::Fill, JobKind::Cleanup]
-            .into_iter()
-            .any(|kind| self.cluster.control.replication.jobs.is_cancelled(kind))
-    }
-
     fn may_move(&self) -> Result<(), String> {
-        let topology = self.cluster.shown().clone();
+        let topology = self.cluster.topology();
         let has_replicas = !topology.has_one_copy();
         if !has_replicas && !self.cluster.can_transfer(&topology) {
             return Err(ONE_RACK.to_owned());
@@ -218,26 +211,26 @@ impl Filler {
                     .to_owned(),
             );
         }
-        if self.cluster.control.node.state() != NodeState::Normal {
-            return Err(format!("this node is in the state {}, not NORMAL", self.cluster.control.node.state()));
+        if self.cluster.shared().node.state() != NodeState::Normal {
+            return Err(format!("this node is in the state {}, not NORMAL", self.cluster.shared().node.state()));
         }
         // Its neighbours may have started with it, and have to know all members.
-        if has_replicas && self.clock.now().since(Moment(0)) < SETTLED + Duration::from_secs(1) {
+        if has_replicas && self.cluster.now().since(Moment(0)) < SETTLED + Duration::from_secs(1) {
             return Err("this node has just been started: try again in some seconds".to_owned());
         }
         Ok(())
     }
 
     fn member_that_is_away(&self, name: &str) -> Result<Node, String> {
-        if self.cluster.inbox.is_none() {
+        if self.cluster.member_settings().lacks_gossip {
             return Err("the other nodes only learn of it with enable_gossip: true".to_owned());
         }
-        let topology = self.cluster.shown().clone();
+        let topology = self.cluster.topology();
         let called: Vec<&Node> =
             topology.nodes().skip(1).map(|(_, node)| node).filter(|node| is_called(node, name)).collect();
         match called[..] {
             [] => Err("no other member has this address: see `dynomite admin status`; `join` fills a node that has its place already".to_owned()),
-            [node] if self.cluster.is_up(node) => Err(format!("{name} works: stop it first, or let it `leave`")),
+            [node] if self.cluster.peer(node).has_links => Err(format!("{name} works: stop it first, or let it `leave`")),
             [node] => Ok(node.clone()),
             _ => Err(format!("several members are at {name}: add the port")),
         }

@@ -1,15 +1,18 @@
 //! How far a copy is, from what both datastores say. Pure, but for the log.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use dynomite_base::stats::{Stat, Stats};
-use dynomite_replication::bootstrap::Replication;
+use dynomite_base::moment::Moment;
+use dynomite_base::stats::Stat;
+
+use crate::bootstrap::Replication;
+use crate::environment::Environment;
 
 const LOG_PERIOD: Duration = Duration::from_secs(10);
 
 pub struct FillProgress {
-    started: Instant,
-    logged: Option<Instant>,
+    started: Moment,
+    logged: Option<Moment>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,13 +26,13 @@ struct CopiedAmount {
 }
 
 impl FillProgress {
-    pub fn begin() -> FillProgress {
-        FillProgress { started: Instant::now(), logged: None }
+    pub fn begin(started: Moment) -> FillProgress {
+        FillProgress { started, logged: None }
     }
 
     /// `own` and `source`: the replies to INFO.
-    pub fn show(&mut self, own: &str, source: &str, stats: &Stats) {
-        let copied = CopiedAmount::new(own, source, self.started.elapsed());
+    pub fn show(&mut self, own: &str, source: &str, environment: &dyn Environment) {
+        let copied = CopiedAmount::new(own, source, environment.elapsed(self.started));
         let CopiedAmount { percent, bytes, keys, all_keys, keys_per_second, seconds_left } = copied;
         for (stat, value) in [
             (Stat::fill_percent, percent),
@@ -38,10 +41,10 @@ impl FillProgress {
             (Stat::fill_keys_per_second, keys_per_second),
             (Stat::fill_seconds_left, seconds_left),
         ] {
-            stats.set(stat, value);
+            environment.stats().set(stat, value);
         }
-        if self.logged.is_none_or(|at| at.elapsed() > LOG_PERIOD) {
-            self.logged = Some(Instant::now());
+        if self.logged.is_none_or(|at| environment.elapsed(at) > LOG_PERIOD) {
+            self.logged = Some(environment.now());
             tracing::info!(
                 "filling: {percent} %, {bytes} bytes received, {keys} of {all_keys} keys loaded, {keys_per_second} keys/s, {seconds_left} s left"
             );

@@ -1,0 +1,31 @@
+//! Applies a new ring and new states of peers to the fence and to write pauses. The code that follows gossip calls these functions.
+
+use dynomite_ring::change::fingerprint;
+use dynomite_ring::{Node, NodeState, Place, Topology};
+use dynomite_state::ReplicationState;
+use dynomite_state::access::PeerAccess;
+use dynomite_state::peer_status::PeerStatus;
+
+use crate::environment::ClusterEnvironment;
+
+/// Tells transfers the ring by which all workers route now.
+pub fn note_ring(cluster: &dyn ClusterEnvironment, topology: &Topology) {
+    let (shared, can_transfer) = (cluster.shared(), cluster.can_transfer(topology));
+    let is_outside = can_transfer && matches!(shared.node.state(), NodeState::Joining | NodeState::Left);
+    if shared.fence.state().is_outside != is_outside {
+        shared.fence.change(|fence| fence.is_outside = is_outside);
+    }
+    let ring = if can_transfer || shared.fence.has_transfer() { fingerprint(topology, !is_outside) } else { 0 };
+    shared.fence.state().ring = ring;
+}
+
+/// Returns the place for which writes are paused if it is that of this peer, and every write reaches the peer from now on: its state
+/// is known, and a link to it works.
+pub fn takes_writes(shared: &ReplicationState, node: &Node, peer: &PeerStatus) -> Option<Place> {
+    let is_reached = || peer.is_up() && peer.access(true) != PeerAccess::Refuses && peer.state() != NodeState::Resuming;
+    shared.write_pause.awaited().filter(|place| is_at(node, place) && is_reached())
+}
+
+pub fn is_at(node: &Node, place: &Place) -> bool {
+    (&node.datacenter, &node.rack) == (&place.datacenter, &place.rack) && node.tokens.contains(&place.token)
+}

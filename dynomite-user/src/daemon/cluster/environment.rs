@@ -1,0 +1,215 @@
+//! The sockets, threads and clocks of `dynomite_replication`.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::io;
+use std::net::IpAddr;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use dynomite_base::address::{ConfiguredAddress, HostPort};
+use dynomite_base::lock;
+use dynomite_base::moment::{Moment, epoch_millis};
+use dynomite_base::stats::{Stat, Stats};
+use dynomite_cluster::gossip::reports::MemberReports;
+use dynomite_cluster::membership::{Observed as _, OperatorDecision};
+use dynomite_cluster::seeds;
+use dynomite_common::token::Token;
+use dynomite_protocol::Protocol;
+use dynomite_replication::conversation::Conversation;
+use dynomite_replication::environment::{
+    ClusterEnvironment, Environment, HealingSettings, MemberSettings, OwnMembership, Tunnel,
+};
+use dynomite_ring::topology::Node;
+use dynomite_ring::{NodeState, PeerId, Place, Topology};
+use dynomite_state::ReplicationState;
+use dynomite_state::calls::HintsCall;
+use dynomite_state::identity::Verifier;
+use dynomite_state::peer_status::PeerStatus;
+
+use super::Cluster;
+use crate::admin::Ring;
+use crate::config::{Config, advertise};
+use crate::daemon::conversation;
+use crate::daemon::peer_call::Callee;
+use crate::daemon::tunnel::TcpTunnel;
+
+/// Nodes that are called at the same time.
+const CALLS_MAX: usize = 64;
+
+/// Asks a node a harmless question about hints. Release 091a0e6 does not know the command. `None`: the node did not answer.
+fn knows_hints(node: &mut Conversation) -> Option<bool> {
+    let nowhere = Place { datacenter: "-".to_owned(), rack: "-".to_owned(), token: Token(0) };
+    node.send_bytes(&HintsCall::Confirmed.encode(&nowhere)).ok()?;
+    Some(!node.receive_frame().ok()?.starts_with(b"-ERR unknown command"))
+}
+
+impl Environment for Cluster {
+    fn shared(&self) -> &ReplicationState {
+        &self.control.replication
+    }
+
+    fn stats(&self) -> &Stats {
+        &self.stats
+    }
+
+    fn settings(&self) -> HealingSettings {
+        HealingSettings {
+            protocol: self.config.protocol,
+            has_times: self.config.read_repairs_enabled,
+            keys_per_second: self.config.heal_keys_per_second,
+            compare_percent: self.config.compare_percent,
+        }
+    }
+
+    fn topology(&self) -> Arc<Topology> {
+        self.shown().clone()
+    }
+
+    fn token(&self, key: &[u8]) -> Token {
+        Ring::token(self, key)
+    }
+
+    fn status(&self, node: &Node) -> Option<Arc<PeerStatus>> {
+        self.peer_registry.find(&node.host, node.port)
+    }
+
+    fn datastore(&self) -> io::Result<Conversation> {
+        let own = conversation::with_datastore(&self.config, &self.config.datastore.address)?;
+        Ok(own.counting(self.control.requests.versions()))
+    }
+
+    fn nodes(&self, nodes: &[(PeerId, &Node)]) -> Vec<io::Result<Conversation>> {
+        let topology = self.shown().clone();
+        let call_some = |some: &[(PeerId, &Node)]| {
+            std::thread::scope(|scope| {
+                let call = |(id, node): &(PeerId, &Node)| {
+                    let (callee, is_near) = (Callee::new(self, Node::clone(node)), topology.is_near(*id));
+                    let peer = self.status(node).filter(|_| self.settings.has_redis);
+                    scope.spawn(move || {
+                        let mut conversation = conversation::with_node(&callee, is_near)?;
+                        if let Some(peer) = peer.filter(|_| !conversation.is_c()) {
+                            peer.learn_knows_hints(|| knows_hints(&mut conversation));
+                        }
+                        Ok(conversation)
+                    })
+                };
+                let calls: Vec<_> = some.iter().map(call).collect();
+                let join = |call: std::thread::ScopedJoinHandle<'_, _>| {
+                    call.join().unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
+                };
+                calls.into_iter().map(join).collect::<Vec<_>>()
+            })
+        };
+        nodes.chunks(CALLS_MAX).flat_map(call_some).collect()
+    }
+
+    fn now(&self) -> Moment {
+        self.clock.now()
+    }
+
+    fn wall_millis(&self) -> u64 {
+        epoch_millis()
+    }
+
+    fn sleep(&self, time: Duration) {
+        std::thread::sleep(time);
+    }
+
+    fn random(&self) -> u64 {
+        RandomState::new().hash_one(0)
+    }
+}
+
+impl ClusterEnvironment for Cluster {
+    fn member_settings(&self) -> &MemberSettings {
+        &self.settings
+    }
+
+    fn own_membership(&self) -> OwnMembership {
+        let (has_place, topology) = (self.news.has_place.load(Ordering::Relaxed), self.shown().clone());
+        OwnMembership {
+            has_place,
+            may_be_duplicate: !has_place && topology.nodes().skip(1).any(|(_, node)| self.can_be_asked(node)),
+            is_listed: self.news.is_listed.load(Ordering::Relaxed),
+            had_left: *lock(&self.news.had_left),
+            replaced: lock(&self.news.replaced).clone(),
+        }
+    }
+
+    fn decide(&self, decision: OperatorDecision) {
+        lock(&self.news.decisions).push(decision);
+        self.announce();
+    }
+
+    fn announce(&self) {
+        self.news.is_decided.notify_one();
+    }
+
+    fn reports(&self) -> &Mutex<MemberReports> {
+        &self.news.reports
+    }
+
+    fn skip_fill(&self) {
+        let had_left = lock(&self.news.had_left);
+        self.control.node.set_state(match self.control.replication.lacks_anything() {
+            _ if *had_left => NodeState::Left,
+            true => NodeState::Resuming,
+            false => NodeState::Normal,
+        });
+    }
+
+    fn refuse(&self) {
+        self.news.is_refused.notify_one();
+    }
+
+    fn has_called(&self, peer: &PeerStatus) -> bool {
+        let address = *lock(&peer.address);
+        address.is_some_and(|address| lock(&self.news.callers).contains(&address.ip()))
+    }
+
+    fn verifier(&self) -> &Verifier {
+        &self.control.members.verifier
+    }
+
+    fn parked_writes(&self) -> u64 {
+        self.registry.total(Stat::writes_parked)
+    }
+
+    fn addresses(&self, host: &str) -> Vec<IpAddr> {
+        self.resolver.addresses(host).to_vec()
+    }
+
+    fn datastore_at(&self, address: Option<HostPort>) -> io::Result<Conversation> {
+        let address = address.map(ConfiguredAddress::Tcp);
+        conversation::with_datastore(&self.config, address.as_ref().unwrap_or(&self.config.datastore.address))
+    }
+
+    fn call(&self, node: &Node, is_near: bool) -> io::Result<Conversation> {
+        conversation::with_node(&Callee::new(self, node.clone()), is_near)
+    }
+
+    fn tunnel(&self, node: &Node, limit: u64) -> io::Result<Box<dyn Tunnel>> {
+        Ok(Box::new(TcpTunnel::open(Callee::new(self, node.clone()), &self.config.datastore.address, limit)?))
+    }
+
+    fn spawn(&self, name: &str, work: Box<dyn FnOnce() + Send>) -> io::Result<()> {
+        std::thread::Builder::new().name(name.to_owned()).spawn(work).map(drop)
+    }
+}
+
+pub fn member_settings(config: &Config, is_embedded: bool) -> MemberSettings {
+    MemberSettings {
+        lacks_gossip: !config.enable_gossip,
+        has_redis: config.protocol == Protocol::Resp && !is_embedded,
+        is_embedded,
+        advertised: advertise::address(config, &seeds::environment),
+        secures_own_rack: config.secure.covers(true, true),
+        gossip_interval: config.gossip_interval,
+        warm_time: config.warm_time,
+        password: config.requirepass.clone(),
+        user: config.datastore_user.clone(),
+        // The limit needs a tunnel, through which a datastore with TLS cannot replicate.
+        bytes_per_second: if config.has_datastore_tls() { 0 } else { config.fill_bytes_per_second },
+    }
+}

@@ -1,0 +1,189 @@
+//! Opens the stats port, and starts the tasks that report to operators.
+
+use std::io;
+use std::net::TcpListener;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use anyhow::anyhow;
+use dynomite_base::VERSION;
+use dynomite_base::address::HostPort;
+use dynomite_base::stats::Registry;
+use dynomite_base::stats::render::NodeIdentity;
+use dynomite_replication::MemberJobs;
+use socket2::{Domain, Socket, Type};
+use tokio::task::JoinHandle;
+
+use super::command_counts::CommandCounts;
+use super::handover::Takeover;
+use super::healing::HealerThread;
+use super::process::ProcessRequests;
+use super::reload::{InUse, Reloader};
+use super::start::RunningNode;
+use super::{Components, reload};
+use crate::admin::{self, AccessControl, Admin, Service};
+use crate::config::Config;
+use crate::net::listener::ListenerRole;
+
+/// Creates what the stats port shows and changes. Returns the part that reloads the configuration, too.
+pub fn create_admin(
+    parts: &Components,
+    RunningNode { workers, cluster, seed_lists }: &RunningNode,
+    (jobs, healer): (Arc<MemberJobs>, Arc<HealerThread>),
+    (in_use, orders): (InUse, ProcessRequests),
+    started: Instant,
+) -> anyhow::Result<(Arc<Admin>, Option<Arc<Reloader>>)> {
+    let Components { config, control, registry, kernel, options, .. } = parts;
+    let identity = identity(config);
+    let stats_tls = config.load_stats_tls().map_err(|error| anyhow!("stats_tls: {error}"))?.map(Arc::new);
+    tokio::spawn(workers.follow_certificates(stats_tls.clone()));
+    let access = Arc::new(AccessControl::new(reload::rules(config, &identity.host_name, stats_tls.clone())));
+    let service = options.examine.clone().map(|examine| {
+        Arc::new(Reloader {
+            examine,
+            control: control.clone(),
+            log: options.log.clone(),
+            access: access.clone(),
+            stats_tls,
+            source: workers.source.clone(),
+            workers: workers.mailboxes(),
+            cluster: cluster.clone(),
+            seed_lists: seed_lists.clone(),
+            host_name: identity.host_name.clone(),
+            in_use: Mutex::new(in_use),
+            orders,
+        })
+    });
+    let command_counts = Arc::new(CommandCounts { registry: registry.clone(), protocol: config.protocol });
+    let admin = Admin {
+        access,
+        control: control.clone(),
+        registry: registry.clone(),
+        stats: registry.control(),
+        identity,
+        log: options.log.clone(),
+        started,
+        // The kernel's section brings the counts of what the kernel answers up to date, so the commands come after it.
+        sections: vec![cluster.peer_registry.clone(), cluster.clone(), kernel.clone(), healer.clone(), command_counts],
+        peer_registry: Some(cluster.peer_registry.clone()),
+        kernel: Some(kernel.clone()),
+        join: Some(jobs),
+        ring: Some(cluster.clone()),
+        heal: Some(healer),
+        service: service.clone().map(|service| service as Arc<dyn Service>),
+    };
+    Ok((Arc::new(admin), service))
+}
+
+/// Starts the periodic tasks, and returns the one that serves the stats port.
+pub fn serve(
+    parts: &Components,
+    node: &RunningNode,
+    admin: Arc<Admin>,
+    listener: tokio::net::TcpListener,
+) -> anyhow::Result<JoinHandle<()>> {
+    parts.control.console.install(admin.clone());
+    spawn_exporter(parts, &admin)?;
+    tokio::spawn(parts.resolver.clone().run());
+    tokio::spawn(clockwork(parts.registry.clone()));
+    let (notifier, mailboxes, status) = (parts.notifier.clone(), node.workers.mailboxes(), status(parts, &admin));
+    tokio::spawn(async move { notifier.follow(mailboxes, status).await });
+    Ok(tokio::spawn(admin::serve(listener, admin)))
+}
+
+/// Interval for resetting the histograms, so that old peaks do not hide new ones.
+const HISTOGRAMS_RESET: Duration = Duration::from_secs(5 * 60);
+
+/// Resets the histograms periodically.
+async fn clockwork(registry: Arc<Registry>) {
+    let mut reset = tokio::time::interval(HISTOGRAMS_RESET);
+    reset.tick().await; // the first one is at once
+    loop {
+        reset.tick().await;
+        registry.reset_histograms();
+    }
+}
+
+/// Returns what a service manager shows about the node.
+fn status(parts: &Components, admin: &Arc<Admin>) -> impl Fn() -> String + Send + 'static {
+    let (control, admin) = (parts.control.clone(), admin.clone());
+    move || {
+        let why = match admin.not_ready() {
+            reasons if reasons.is_empty() => "ready".to_owned(),
+            reasons => format!("not ready: {}", reasons.join(", ")),
+        };
+        format!("{why}; {} clients", control.clients.count())
+    }
+}
+
+#[cfg(feature = "otlp")]
+fn spawn_exporter(parts: &Components, admin: &Admin) -> anyhow::Result<()> {
+    if let Some(collector) = parts.config.trace_endpoint.clone() {
+        let (registry, identity) = (parts.registry.clone(), admin.identity.clone());
+        tokio::spawn(super::traces::Exporter { collector, registry, identity, protocol: parts.config.protocol }.run());
+    }
+    Ok(())
+}
+
+#[cfg(not(feature = "otlp"))]
+fn spawn_exporter(parts: &Components, _: &Admin) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        parts.config.trace_endpoint.is_none(),
+        "trace_endpoint: this program was built without the feature otlp"
+    );
+    Ok(())
+}
+
+fn identity(config: &Config) -> NodeIdentity {
+    NodeIdentity {
+        host_name: nix::unistd::gethostname()
+            .map_or_else(|_| String::new(), |name| name.to_string_lossy().into_owned()),
+        version: VERSION.to_owned(),
+        rack: config.rack.clone(),
+        datacenter: config.datacenter.clone(),
+        pool: config.pool.clone(),
+        datastore: config.datastore.name.clone(),
+    }
+}
+
+pub fn listen(
+    address: &HostPort,
+    backlog: i32,
+    takeover: &mut Option<Takeover>,
+) -> io::Result<tokio::net::TcpListener> {
+    let address = address.resolve()?;
+    let taken = takeover.as_mut().and_then(|takeover| takeover.take(ListenerRole::Stats).pop()).map(Socket::from);
+    if let Some(socket) = taken
+        && socket.local_addr()?.as_socket() == Some(address)
+    {
+        return tokio::net::TcpListener::from_std(TcpListener::from(socket));
+    }
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    // A restart must not wait until old connections have timed out.
+    socket.set_reuse_address(true)?;
+    socket.bind(&address.into())?;
+    socket.listen(backlog)?;
+    socket.set_nonblocking(true)?;
+    tokio::net::TcpListener::from_std(TcpListener::from(socket))
+}
+
+impl admin::MembershipActions for MemberJobs {
+    fn start(self: Arc<Self>) -> Result<u64, String> {
+        MemberJobs::start(self)
+    }
+    fn clean_up(self: Arc<Self>) -> Result<u64, String> {
+        MemberJobs::clean_up(self)
+    }
+    fn relocate(self: Arc<Self>, tokens: &str) -> Result<(), String> {
+        MemberJobs::relocate(self, tokens)
+    }
+    fn replace(self: Arc<Self>, name: &str) -> Result<(), String> {
+        MemberJobs::replace(self, name)
+    }
+    fn remove(&self, name: &str) -> Result<(), String> {
+        MemberJobs::remove(self, name)
+    }
+    fn leave(self: Arc<Self>, is_forced: bool) -> Result<(), String> {
+        MemberJobs::leave(self, is_forced)
+    }
+}

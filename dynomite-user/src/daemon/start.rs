@@ -1,0 +1,326 @@
+//! The stages in which a node starts. `daemon::run` calls them in order.
+
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow};
+use dynomite_base::always;
+use dynomite_base::moment::Clock;
+use dynomite_base::stats::{Registry, Stat};
+use dynomite_cluster::gossip::discovery::MemberList;
+use dynomite_cluster::peer_registry::PeerRegistry;
+use dynomite_cluster::resolver::Resolver;
+use dynomite_cluster::seeds::{Provider, TIMEOUT_FIRST, environment};
+use dynomite_protocol::Protocol;
+use dynomite_replication::MemberJobs;
+use dynomite_replication::healing::absence::others_serve;
+use dynomite_ring::NodeState;
+use dynomite_state::identity::Verifier;
+use dynomite_state::inbox::GossipInbox;
+use dynomite_state::settings::Setting;
+use dynomite_state::{Control, MissingData, fence};
+use tokio::sync::oneshot;
+
+use super::cluster::{Cluster, SeedLists, member_settings};
+use super::handover::Takeover;
+use super::handover::predecessors::{PredecessorEvent, PredecessorLinks};
+use super::healing::HealerThread;
+use super::healing::file::HintFile;
+use super::kernel::Kernel;
+use super::members_file::MembersFile;
+use super::notify::Notifier;
+use super::process::{ProcessRequest, ProcessRequests};
+use super::workers::Workers;
+use super::{Components, RunOptions, handover, hot_keys, identity, kernel, members, workers_of};
+use crate::admin::Service;
+use crate::config::{Config, advertise};
+
+/// The sources of the members that the node knows at its start.
+pub struct Seeds {
+    pub provider: Option<Provider>,
+    verifier: Arc<Verifier>,
+    members_file: Option<MembersFile>,
+    list: MemberList,
+    /// The first seeds of the configuration stand in its file. The others were added by `find_seeds`.
+    of_file: usize,
+}
+
+/// A node whose workers run.
+pub struct RunningNode {
+    pub workers: Workers,
+    pub cluster: Arc<Cluster>,
+    pub seed_lists: SeedLists,
+}
+
+/// Adds the members that a seed provider names, or that the node has saved, to the configuration.
+pub fn find_seeds(config: &mut Config) -> anyhow::Result<Seeds> {
+    let of_file = config.seeds.len();
+    let mut provider = advertise::seed_provider(config, &environment).map_err(anyhow::Error::msg)?;
+    let verifier = identity::load(config, provider.is_some());
+    if let Some(provider) = &mut provider {
+        provider.verifier = Some(verifier.clone());
+        match provider.start() {
+            Ok(seeds) => members::add_seeds(config, seeds),
+            Err(why) => tracing::warn!("{why}; the node starts with the members of dyn_seeds"),
+        }
+    }
+    let members_file = MembersFile::of(config).filter(|_| provider.is_none());
+    let list = match members_file.as_ref().and_then(MembersFile::load) {
+        _ if provider.is_some() => MemberList::Awaited,
+        Some(saved) => {
+            members::add_seeds(config, saved);
+            MemberList::Loaded
+        }
+        None => MemberList::None,
+    };
+    Ok(Seeds { provider, verifier, members_file, list, of_file })
+}
+
+/// Returns true if the node must not be read before it is known whether its datastore is empty.
+fn fills_at_start(config: &Config, options: &RunOptions) -> bool {
+    config.fill_empty_datastore
+        && config.enable_gossip
+        && config.protocol == Protocol::Resp
+        && !options.embedded_datastore
+}
+
+/// Creates the ring, the shared state and the counters, loads the hints, and starts the fast path.
+pub fn create_components(
+    config: Config,
+    settings: Vec<Setting>,
+    options: RunOptions,
+    seeds: &Seeds,
+    takeover: &mut Option<Takeover>,
+) -> anyhow::Result<Components> {
+    let topology = members::topology(&config).map_err(|problems| {
+        let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
+        anyhow!("these nodes do not form a valid ring: {}", problems.join("; "))
+    })?;
+    let (workers, resolver) = (workers_of(&config), Arc::<Resolver>::default());
+    let control = Arc::new(create_control(&config, &options, seeds.verifier.clone(), workers)?);
+    control.switches.set_settings(settings);
+    control.members.set_cluster(members::view(&config, &topology, &resolver));
+    // A replaced process was there until now.
+    let may_copy = config.protocol == Protocol::Resp && !options.embedded_datastore;
+    if takeover.is_none() && may_copy && others_serve(&topology, |_| true) {
+        control.replication.lack(MissingData::Writes);
+    }
+    let registry = Arc::new(Registry::new(workers));
+    let slow_micros = u64::try_from(config.slow_request_time.as_micros()).unwrap_or(u64::MAX);
+    registry.thresholds.set(slow_micros, config.large_request_bytes);
+    registry.thresholds.trace(if config.trace_endpoint.is_some() { config.trace_one_in } else { 0 });
+    let hint_file = Arc::new(HintFile::new(config.clone(), control.replication.clone(), registry.control()));
+    // A replaced process writes the file until this one serves.
+    if takeover.is_none() {
+        hint_file.keep().context("hints_directory")?;
+    }
+    let clock = Clock::start();
+    if config.enable_gossip && options.admin_operation == 0 {
+        control.fence.change(|fence| fence.unknown_since = Some(clock.now()));
+    }
+    let dependencies = kernel::KernelDependencies {
+        control: control.clone(),
+        topology: Arc::new(topology.clone()),
+        resolver: resolver.clone(),
+        clock,
+        stats: registry.kernel(),
+        embedded: options.embedded_datastore,
+        shared: workers * config.datastore_connections.max(1),
+        guard_links: takeover.as_mut().map(Takeover::take_guard_links),
+    };
+    let kernel = Kernel::start(&config, dependencies)?;
+    let (notifier, predecessors) =
+        (Arc::new(Notifier::of_environment()), PredecessorLinks::new(control.clone(), clock));
+    Ok(Components {
+        config,
+        options,
+        topology,
+        control,
+        registry,
+        workers,
+        kernel,
+        resolver,
+        clock,
+        hint_file,
+        notifier,
+        predecessors,
+    })
+}
+
+fn create_control(
+    config: &Config,
+    options: &RunOptions,
+    verifier: Arc<Verifier>,
+    workers: usize,
+) -> anyhow::Result<Control> {
+    // `MemberJobs::begin` ends JOINING.
+    let state = if fills_at_start(config, options) { NodeState::Joining } else { NodeState::Normal };
+    let mut control =
+        Control::new(config.read_consistency, config.write_consistency, config.read_repairs_enabled, state);
+    control.members.verifier = verifier;
+    let users = config.load_users().map_err(|error| anyhow!("acl_file: {error}"))?;
+    let source = config.acl_file.is_some().then(|| config.clone());
+    control.accounts.set_users(
+        users,
+        source.map(|config| Box::new(move || config.load_users()) as _),
+        config.wrong_passwords_max,
+    );
+    if let Some(shared) = hot_keys::shared(config, workers, options) {
+        control.requests.set_hot_cache(shared);
+    }
+    Ok(control)
+}
+
+/// Starts the workers, which serve peers at once, and begins to follow the members.
+pub fn start_workers(
+    parts: &Components,
+    runtime: &tokio::runtime::Runtime,
+    seeds: &mut Seeds,
+    takeover: &mut Option<Takeover>,
+) -> anyhow::Result<RunningNode> {
+    let Components { config, control, kernel, registry, .. } = parts;
+    let peer_registry = PeerRegistry::new(&parts.resolver, registry.control());
+    let (inbox, received) = GossipInbox::new();
+    let inbox = Some(inbox).filter(|_| config.enable_gossip);
+    let workers = Workers::start(parts, parts.clock, peer_registry.clone(), inbox.clone(), takeover)?;
+    kernel.spawn(runtime);
+    if takeover.is_some() {
+        if let Ok(switched) = std::env::var(handover::switches::VARIABLE) {
+            handover::switches::restore(&switched, config, &control.switches, &parts.options.log, &**kernel);
+        }
+        runtime.spawn(hot_keys::wait_for_replaced(control.clone(), config.handover_time));
+    }
+    runtime.spawn(workers.follow_datastore(kernel.clone()));
+    let cluster = Arc::new(Cluster {
+        config: config.clone(),
+        control: control.clone(),
+        resolver: parts.resolver.clone(),
+        peer_registry,
+        kernel: kernel.clone(),
+        workers: workers.mailboxes(),
+        stats: registry.control(),
+        registry: registry.clone(),
+        shown: Mutex::new(Arc::new(parts.topology.clone())),
+        tls: workers.peer_tls(),
+        inbox,
+        settings: member_settings(config, parts.options.embedded_datastore),
+        news: Default::default(),
+        unlisted: Mutex::default(),
+        members_file: seeds.members_file.take(),
+        was_away: takeover.is_none(),
+        clock: parts.clock,
+    });
+    let seed_lists = cluster.follow(runtime, received, &config.seeds[seeds.of_file..], seeds.list);
+    Ok(RunningNode { workers, cluster, seed_lists })
+}
+
+/// Lets clients in as soon as the members are known, and then takes over from the process that this one replaces.
+pub fn serve_clients(
+    parts: &Components,
+    node: &RunningNode,
+    provider: Option<Provider>,
+    takeover: Option<Takeover>,
+    orders: ProcessRequests,
+    when_serving: Box<dyn FnOnce() + Send>,
+) {
+    let open = node.workers.open_when_settled(node.cluster.peer_registry.clone());
+    let take_over = takeover.map(|takeover| take_over(parts, takeover, orders));
+    let open = open_to_clients(open, parts, take_over, when_serving);
+    let Some(provider) = provider else { return drop(tokio::spawn(open)) };
+    let (first, first_list) = oneshot::channel();
+    tokio::spawn(provider.follow(parts.registry.control(), node.seed_lists.clone(), first));
+    let known = members::until_known(first_list, parts.config.clone(), parts.control.clone());
+    tokio::spawn(async move {
+        if tokio::time::timeout(TIMEOUT_FIRST, known).await.is_err() {
+            tracing::warn!(
+                "some nodes that the seed provider names are not known yet: clients are served without them"
+            );
+        }
+        open.await;
+    });
+}
+
+/// Returns the step that ends a takeover, and follows the replaced processes from then on.
+fn take_over(
+    parts: &Components,
+    takeover: Takeover,
+    orders: ProcessRequests,
+) -> impl FnOnce() -> io::Result<()> + use<> {
+    let (predecessors, guard) = (parts.predecessors.clone(), parts.kernel.guard().cloned());
+    let mut hint_file = Some(parts.hint_file.clone());
+    let on_event = move |event| match event {
+        PredecessorEvent::FileIsLeft => {
+            if let Some(Err(error)) = hint_file.take().map(|file| file.keep()) {
+                tracing::error!("hints are only in memory: {error}");
+            }
+        }
+        PredecessorEvent::ParentIsGone => {
+            always!("the process that was started first was killed: the node stops");
+            let _ = orders.try_send(ProcessRequest::Stop);
+        }
+    };
+    move || {
+        let sockets = takeover.finish();
+        guard.iter().for_each(|guard| guard.take_over());
+        sockets.and_then(|sockets| predecessors.follow(sockets, on_event))
+    }
+}
+
+/// Starts the healer, and a bootstrap if the datastore needs one.
+pub fn start_replication(parts: &Components, node: &RunningNode) -> (Arc<MemberJobs>, Arc<HealerThread>) {
+    let jobs = MemberJobs::new(node.cluster.clone());
+    jobs.begin(fills_at_start(&parts.config, &parts.options));
+    (jobs, HealerThread::start(node.cluster.clone()))
+}
+
+/// How long a service manager and a replaced process wait for the datastore. After that the node serves without it.
+const DATASTORE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long clients that connect during the start wait until it is known whether this node has missed writes. After that other replicas
+/// answer reads for it.
+const ABSENCE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Serves clients when `open` is done, and reports readiness.
+fn open_to_clients(
+    open: impl Future<Output = ()> + Send + 'static,
+    parts: &Components,
+    take_over: Option<impl FnOnce() -> io::Result<()> + Send + 'static>,
+    when_serving: Box<dyn FnOnce() + Send>,
+) -> impl Future<Output = ()> + Send + 'static {
+    let (registry, preconnects, control) = (parts.registry.clone(), parts.config.preconnect, parts.control.clone());
+    let notifier = parts.notifier.clone();
+    async move {
+        let has_writes = async {
+            while control.replication.catches_up() {
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+        };
+        let _ = tokio::time::timeout(ABSENCE_TIMEOUT, has_writes).await;
+        let has_datastore = async {
+            while preconnects && registry.total(Stat::datastore_connections) == 0 {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        // The replaced process serves meanwhile.
+        let is_awaited = take_over.is_some();
+        if is_awaited {
+            let knows_ring = async {
+                while !control.fence.knows_ring() {
+                    tokio::time::sleep(Duration::from_millis(2)).await;
+                }
+            };
+            let _ = tokio::time::timeout(fence::WAIT_MAX, knows_ring).await;
+            let _ = tokio::time::timeout(DATASTORE_TIMEOUT, has_datastore).await;
+            open.await;
+        } else {
+            open.await;
+            let _ = tokio::time::timeout(DATASTORE_TIMEOUT, has_datastore).await;
+        }
+        if let Some(Err(error)) = take_over.map(|take_over| take_over()) {
+            tracing::warn!("the replaced process cannot be asked: {error}");
+        }
+        when_serving();
+        notifier.ready();
+    }
+}
