@@ -111,8 +111,8 @@ pub fn admin(arguments: &CommandLine, words: &[String], as_json: bool) -> anyhow
         Err(why) => return Ok(fail(UNREACHED, &why)),
     };
     if !answer.is_good() {
-        return Ok(match answer.code() {
-            Some(400) => fail(MISUSED, &client::misuse(words, &answer)),
+        return Ok(match answer.code {
+            400 => fail(MISUSED, &client::misuse(words, &answer)),
             _ => fail(REFUSED, &client::refusal(&answer)),
         });
     }

@@ -177,21 +177,22 @@ pub async fn ask(host: &str, port: u16, path: &str) -> Result<FetchedDocument, S
 }
 
 async fn ask_as(host: &str, port: u16, question: &AdminCall, operator: &Operator) -> Result<FetchedDocument, String> {
-    let AdminCall { method, path } = question;
-    // Every node may be asked by this name, wherever it is.
-    let authorization = operator.token.as_ref().map(|token| format!("Authorization: Bearer {token}\r\n"));
-    let authorization = authorization.unwrap_or_default();
-    let length = if *method == "POST" { "Content-Length: 0\r\n" } else { "" };
-    let request = format!("{method} {path} HTTP/1.0\r\nHost: localhost\r\n{length}{authorization}\r\n");
+    let mut head = http::stats_request(question.method, &question.path);
+    if question.method == "POST" {
+        head = head.header("Content-Length", 0);
+    }
+    if let Some(token) = &operator.token {
+        head = head.header("Authorization", format!("Bearer {}", token.trim_end()));
+    }
     let late = |_| "no complete answer in time".to_owned();
     let stream = tokio::time::timeout(CONNECT_TIMEOUT, http::connect(host, port)).await.map_err(late)??;
     let exchange = async {
         let Some(tls) = &operator.tls else {
-            return http::exchange(stream, request.as_bytes(), ANSWER_BYTES_MAX).await;
+            return http::send(stream, head, String::new(), ANSWER_BYTES_MAX).await;
         };
         let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
         let stream = TlsConnector::from(tls.clone()).connect(name, stream).await.map_err(|error| error.to_string())?;
-        http::exchange(stream, request.as_bytes(), ANSWER_BYTES_MAX).await
+        http::send(stream, head, String::new(), ANSWER_BYTES_MAX).await
     };
     tokio::time::timeout(TIMEOUT, exchange).await.map_err(late)?
 }

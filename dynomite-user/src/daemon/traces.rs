@@ -48,11 +48,10 @@ impl Exporter {
     async fn send(&self, spans: &[Span]) -> Result<(), String> {
         let body = self.document(spans).to_string();
         let HttpUrl { host, port, path } = &self.collector;
-        let request = format!(
-            "POST {path} HTTP/1.1\r\nHost: {host}:{port}\r\nContent-Type: application/json\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
-            body.len()
-        );
-        http::ask(host, *port, request.as_bytes(), ANSWER_BYTES_MAX, TIMEOUT).await?.good().map(|_| ())
+        let head = hyper::Request::post(path).header("Host", format!("{host}:{port}"));
+        let head = head.header("Content-Type", "application/json").header("Connection", "close");
+        let exchange = async { http::send(http::connect(host, *port).await?, head, body, ANSWER_BYTES_MAX).await };
+        http::within(TIMEOUT, exchange).await?.good().map(|_| ())
     }
 
     fn document(&self, spans: &[Span]) -> Value {

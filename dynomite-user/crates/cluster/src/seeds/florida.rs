@@ -29,11 +29,10 @@ impl Florida {
 
     pub async fn ask(&self) -> Result<SeedReply, String> {
         let HostPort { host, port } = &self.server;
-        let answer = http::ask(host, *port, &self.request, list::BYTES_MAX, TIMEOUT).await;
-        let list = answer
-            .and_then(http::FetchedDocument::good)
-            .and_then(|body| list::parse(&body))
-            .map_err(|why| format!("{}: {why}", self.server))?;
+        let exchange =
+            async { http::send_raw(http::connect(host, *port).await?, &self.request, list::BYTES_MAX).await?.good() };
+        let body = http::within(TIMEOUT, exchange).await;
+        let list = body.and_then(|body| list::parse(&body)).map_err(|why| format!("{}: {why}", self.server))?;
         match list {
             SeedList { seeds, refused } if seeds.is_empty() && refused.is_empty() => {
                 Err(format!("{}: the list is empty", self.server))
@@ -58,7 +57,7 @@ fn request(text: &str, server: &HostPort) -> Vec<u8> {
     (text + end).into_bytes()
 }
 
-pub fn get(path: &str, host: &str) -> String {
+fn get(path: &str, host: &str) -> String {
     format!("GET {path} HTTP/1.0\r\nHost: {host}\r\nUser-Agent: dynomite/{}\r\n\r\n", dynomite_base::VERSION)
 }
 

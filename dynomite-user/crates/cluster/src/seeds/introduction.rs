@@ -8,11 +8,12 @@ use std::time::Duration;
 use dynomite_base::http;
 use dynomite_state::identity::hello::NodePlace;
 use dynomite_state::identity::{IDENTITY_PATH, MismatchKind, Verifier};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 use super::dns::{RecordType, Records};
 use super::list::{self, SeedList};
-use super::{SeedReply, dns_client, florida};
+use super::{SeedReply, dns_client};
 use crate::seeds::florida::SEEDS_PATH;
 use crate::seeds::seed::Seed;
 
@@ -109,15 +110,18 @@ pub async fn ask(
     SeedReply { list, missing: why }
 }
 
+async fn get(stream: TcpStream, path: &str) -> Result<Vec<u8>, String> {
+    let head = http::stats_request("GET", path).header("User-Agent", format!("dynomite/{}", dynomite_base::VERSION));
+    http::send(stream, head, String::new(), BYTES_MAX).await?.good()
+}
+
 /// Returns the node, and whether it is on this machine.
 async fn ask_one(contact: &Contact, stats_port: u16) -> Result<(Seed, bool), String> {
-    // A name by which the stats port of every node may be asked.
-    let request = florida::get(SEEDS_PATH, "localhost");
     let exchange = async {
         let stream = http::connect(&contact.host, stats_port).await?;
         // A machine speaks with itself from the address that it asks.
         let is_here = stream.peer_addr().ok().map(|to| to.ip()) == stream.local_addr().ok().map(|from| from.ip());
-        let body = http::exchange(stream, request.as_bytes(), BYTES_MAX).await?.good()?;
+        let body = get(stream, SEEDS_PATH).await?;
         Ok((own_entry(&body, contact)?, is_here))
     };
     let late = |_| Err(format!("no answer within {} s", TIMEOUT.as_secs()));
@@ -126,11 +130,7 @@ async fn ask_one(contact: &Contact, stats_port: u16) -> Result<(Seed, bool), Str
 
 /// Returns why the node must not be in the list. One that does not say, as C Dynomite, is left to its links.
 async fn mismatch(seed: &Seed, stats_port: u16, (own, verifier): (&NodePlace, &Verifier)) -> Option<String> {
-    let request = florida::get(IDENTITY_PATH, "localhost");
-    let exchange = async {
-        let stream = http::connect(&seed.host, stats_port).await?;
-        http::exchange(stream, request.as_bytes(), BYTES_MAX).await?.good()
-    };
+    let exchange = async { get(http::connect(&seed.host, stats_port).await?, IDENTITY_PATH).await };
     let hello = tokio::time::timeout(TIMEOUT, exchange).await.ok()?.ok().filter(|body| body.starts_with(b"{"))?;
     let address = format!("{}:{}", seed.host, seed.port);
     let mismatch = verifier.check_introduced(own, address.clone(), &hello).err()?;
