@@ -9,7 +9,7 @@ use dynomite_base::address::HostPort;
 use dynomite_tls::operators;
 use dynomite_user::admin::client::{self, Operator};
 use dynomite_user::admin::status::{self, StatusFormat};
-use dynomite_user::admin::text;
+use dynomite_user::admin::{api, text};
 use dynomite_user::config::{self, LoadedConfig};
 
 use crate::arguments::CommandLine;
@@ -147,9 +147,9 @@ pub fn differences(loaded: &LoadedConfig) -> Vec<String> {
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return Vec::new() };
     let asked = async { tokio::time::timeout(TIMEOUT, client::ask(host, listen.port, "/v1/config")).await };
     let Ok(Ok(answer)) = runtime.block_on(asked) else { return Vec::new() };
-    let running: Vec<serde_json::Value> = serde_json::from_str(&answer.text()).unwrap_or_default();
+    let running: Vec<api::Setting> = serde_json::from_str(&answer.text()).unwrap_or_default();
     let settings = loaded.settings();
-    let value_of = |name: &str| running.iter().find(|option| option["option"] == name)?["value"].as_str();
+    let value_of = |name: &str| running.iter().find(|old| old.option == name).map(|old| old.value.as_str());
     let is_same = |name: &str| settings.iter().any(|new| new.name == name && value_of(name) == Some(new.shown()));
     if !is_same("dyn_listen") {
         return Vec::new();

@@ -10,6 +10,7 @@ use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
+use super::api;
 use super::request::encoded;
 use super::routes::{Effect, HttpRoute, Parameter, ROUTES};
 
@@ -129,9 +130,7 @@ pub async fn send(host: &str, port: u16, question: &AdminCall, operator: &Operat
 /// Returns why a node has refused a request.
 pub fn refusal(answer: &FetchedDocument) -> String {
     let text = answer.text();
-    let error =
-        serde_json::from_str(&text).ok().and_then(|value: serde_json::Value| Some(value["error"].as_str()?.into()));
-    error.unwrap_or(text)
+    serde_json::from_str(&text).ok().and_then(|reply: api::ErrorReply| reply.error).unwrap_or(text)
 }
 
 /// Returns why an argument is wrong: what the node says, with the command in place of the path.
@@ -161,7 +160,7 @@ pub async fn until_ended(host: &str, port: u16) {
         // A node that is slow to answer has not ended.
         let question = AdminCall { method: "GET", path: "/v1/server".to_owned() };
         let answer = ask_as(host, port, &question, &Operator::default()).await.ok()?;
-        serde_json::from_str::<serde_json::Value>(&answer.text()).ok()?["pid"].as_u64()
+        serde_json::from_str::<api::Server>(&answer.text()).ok()?.pid
     };
     let first = pid().await;
     while first.is_some() && pid().await == first {

@@ -4,6 +4,7 @@
 //! may change something), `v1` and `actions` (what the paths do). `client` and `status` ask the ports of this and other nodes.
 
 mod actions;
+pub mod api;
 mod authority;
 pub mod client;
 mod console;

@@ -14,11 +14,11 @@ use dynomite_ring::topology::{Node, Topology};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use hyper::header::{CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY, VARY};
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use super::request::HttpRequest;
 use super::routes::{AccessDenial, Handled, HttpReply};
-use super::{Admin, v1};
+use super::{Admin, api, v1};
 
 /// Number of keys and requests in a list.
 const KEYS_MAX: usize = 20;
@@ -79,15 +79,13 @@ fn rounded(value: f64) -> f64 {
     (value * 1000.0).round() / 1000.0
 }
 
-fn keys(admin: &Admin, most: usize) -> Value {
+fn keys(admin: &Admin, most: usize) -> Vec<api::HotKey> {
     let keys = admin.registry.hot_keys(most, moment::epoch_micros());
-    let value = |HotKey { key, requests_per_second, writes_per_second, share }: HotKey| {
-        json!({
-            "key": text_of(&key),
-            "requests_per_second": requests_per_second.round(),
-            "writes_per_second": writes_per_second.round(),
-            "share": rounded(share),
-        })
+    let value = |HotKey { key, requests_per_second, writes_per_second, share }: HotKey| api::HotKey {
+        key: text_of(&key),
+        requests_per_second: requests_per_second.round(),
+        writes_per_second: writes_per_second.round(),
+        share: rounded(share),
     };
     // A single sample says nothing.
     let is_certain = |key: &HotKey| key.requests_per_second * 10.0 >= (2 * SAMPLED) as f64;
@@ -104,25 +102,23 @@ fn time_of(epoch_micros: u64) -> String {
 }
 
 /// The newest first; a request may be of several kinds.
-fn requests(admin: &Admin, kinds: &[SlowLogKind], most: usize) -> Value {
+fn requests(admin: &Admin, kinds: &[SlowLogKind], most: usize) -> Vec<api::SlowRequest> {
     let mut entries: Vec<(SlowLogKind, SlowLogEntry)> = Vec::new();
     for kind in kinds {
         entries.extend(admin.registry.slow_log(*kind, most).into_iter().map(|entry| (*kind, entry)));
     }
     entries.sort_by_key(|(_, entry)| std::cmp::Reverse(entry.at));
     let now = moment::epoch_micros();
-    let value = |(kind, entry): (SlowLogKind, SlowLogEntry)| {
-        json!({
-            "at": time_of(entry.at),
-            "age_seconds": rounded(now.saturating_sub(entry.at) as f64 / 1e6),
-            "kind": kind.name(),
-            "duration_seconds": entry.micros as f64 / 1e6,
-            "command": entry.command,
-            "key": text_of(&entry.key),
-            "client": entry.client,
-            "request_bytes": entry.request_bytes,
-            "reply_bytes": entry.reply_bytes,
-        })
+    let value = |(kind, entry): (SlowLogKind, SlowLogEntry)| api::SlowRequest {
+        at: time_of(entry.at),
+        age_seconds: rounded(now.saturating_sub(entry.at) as f64 / 1e6),
+        kind: kind.name().to_owned(),
+        duration_seconds: entry.micros as f64 / 1e6,
+        command: entry.command.to_owned(),
+        key: text_of(&entry.key),
+        client: entry.client,
+        request_bytes: entry.request_bytes,
+        reply_bytes: entry.reply_bytes,
     };
     entries.into_iter().take(most).map(value).collect()
 }
@@ -142,40 +138,39 @@ pub fn slow_log(admin: &Admin, request: &HttpRequest) -> Handled {
 pub fn overview(admin: &Admin, request: &HttpRequest) -> Handled {
     let (process, sections) = (admin.process(), admin.sections());
     let count = |stat: Stat| admin.registry.total(stat);
-    let identity = &admin.identity;
-    let document = json!({
-        "at": moment::epoch_micros(),
-        "node": {
-            "host": identity.host_name,
-            "datacenter": identity.datacenter,
-            "rack": identity.rack,
-            "version": identity.version,
-            "state": admin.control.node.state().name(),
-            "not_ready": admin.not_ready(),
-            "datastore_up": !admin.is_datastore_away(),
-            "uptime_seconds": process.uptime_secs,
+    let identity = admin.identity.clone();
+    let document = api::Overview {
+        at: moment::epoch_micros(),
+        node: api::OverviewNode {
+            host: identity.host_name,
+            datacenter: identity.datacenter,
+            rack: identity.rack,
+            version: identity.version,
+            state: admin.control.node.state().name().to_owned(),
+            not_ready: admin.not_ready(),
+            datastore_up: Some(!admin.is_datastore_away()),
+            uptime_seconds: process.uptime_secs,
         },
-        // They only grow, so two samples give the rates.
-        "counters": {
-            "requests": count(Stat::client_requests),
-            "kernel": answered_by_kernel(&sections),
-            "memory": count(Stat::hot_key_hits),
-            "errors": count(Stat::forward_error),
-            "missed_writes": count(Stat::writes_missed),
-            "cpu_seconds": process.cpu_seconds,
+        counters: api::Counters {
+            requests: count(Stat::client_requests),
+            kernel: answered_by_kernel(&sections),
+            memory: count(Stat::hot_key_hits),
+            errors: count(Stat::forward_error),
+            missed_writes: count(Stat::writes_missed),
+            cpu_seconds: process.cpu_seconds,
         },
-        "gauges": {
-            "clients": count(Stat::client_connections),
-            "in_progress": count(Stat::alloc_msgs),
-            "datastore_connections": count(Stat::datastore_connections),
-            "memory_bytes": process.resident_bytes,
+        gauges: api::Gauges {
+            clients: count(Stat::client_connections),
+            in_progress: count(Stat::alloc_msgs),
+            datastore_connections: count(Stat::datastore_connections),
+            memory_bytes: process.resident_bytes,
         },
-        "latency": latency(admin),
-        "peers": peers(admin, &sections),
-        "ring": admin.ring.as_ref().map_or_else(|| json!([]), |ring| nodes(admin, &ring.topology())),
-        "hot_keys": keys(admin, SHOWN_MAX),
-        "slow_log": requests(admin, &SlowLogKind::ALL, SHOWN_MAX),
-    });
+        latency: latency(admin),
+        peers: peers(admin, &sections),
+        ring: admin.ring.as_ref().map_or_else(Vec::new, |ring| nodes(admin, &ring.topology())),
+        hot_keys: keys(admin, SHOWN_MAX),
+        slow_log: requests(admin, &SlowLogKind::ALL, SHOWN_MAX),
+    };
     compressed(HttpReply::json(&document), request)
 }
 
@@ -185,17 +180,16 @@ fn answered_by_kernel(sections: &[Section]) -> u64 {
     routed.map_or(0, |entry| if let render::StatValue::Counter(count) = entry.value { count } else { 0 })
 }
 
-/// The buckets since the last reset, whose number is `epoch`. The limits are in microseconds.
-fn latency(admin: &Admin) -> Value {
+fn latency(admin: &Admin) -> api::Latency {
     let (registry, epoch) = (&admin.registry, admin.registry.resets());
     let of = |histogram| registry.summary(histogram).counts().to_vec();
-    json!({
-        "epoch": epoch,
-        "limits": histogram::OFFSETS.to_vec(),
-        "read": of(Histogram::latency_read),
-        "write": of(Histogram::latency_write),
-        "datastore": of(Histogram::server_latency),
-    })
+    api::Latency {
+        epoch,
+        limits: histogram::OFFSETS.to_vec(),
+        read: of(Histogram::latency_read),
+        write: of(Histogram::latency_write),
+        datastore: of(Histogram::server_latency),
+    }
 }
 
 /// Returns the buckets of each peer's latency without the empty ones at the end.
@@ -212,7 +206,7 @@ fn latencies_of_peers(sections: &[Section]) -> BTreeMap<&str, &[u64]> {
     latencies.collect()
 }
 
-fn peers(admin: &Admin, sections: &[Section]) -> Value {
+fn peers(admin: &Admin, sections: &[Section]) -> Vec<api::OverviewPeer> {
     let latencies = latencies_of_peers(sections);
     let value = |(address, mut fields): (&str, Map<String, Value>)| {
         let number = |name: &str| fields.get(name).and_then(Value::as_u64).unwrap_or(0);
@@ -220,57 +214,48 @@ fn peers(admin: &Admin, sections: &[Section]) -> Value {
         let (is_up, missed) = (number("reachable") > 0, number("missed_writes"));
         let registry = admin.peer_registry.as_ref();
         let peer = address.rsplit_once(':').and_then(|(host, port)| registry?.find(host, port.parse().ok()?));
-        let mut peer = json!({
-            "address": address,
-            "datacenter": fields.remove("datacenter"),
-            "rack": fields.remove("rack"),
-            "state": peer.as_ref().map_or("-", |peer| peer.effective_state().name()),
-            "up": is_up,
-            "datastore_up": peer.as_ref().is_none_or(|peer| !peer.is_datastore_away()),
-            "latency": latencies.get(address),
-            "waiting": waiting,
-            "missed_writes": missed,
-        });
-        // How far it is behind.
-        for (name, value) in fields.into_iter().filter(|(name, _)| name.starts_with("hints_")) {
-            peer[name] = value;
+        let mut take = |name| fields.remove(name).as_ref().and_then(Value::as_str).unwrap_or_default().to_owned();
+        api::OverviewPeer {
+            address: address.to_owned(),
+            datacenter: take("datacenter"),
+            rack: take("rack"),
+            state: peer.as_ref().map_or("-", |peer| peer.effective_state().name()).to_owned(),
+            up: is_up,
+            datastore_up: Some(peer.as_ref().is_none_or(|peer| !peer.is_datastore_away())),
+            latency: latencies.get(address).map(|counts| counts.to_vec()),
+            waiting,
+            missed_writes: missed,
+            hints: fields.into_iter().filter(|(name, _)| name.starts_with("hints_")).collect(),
         }
-        peer
     };
     v1::figures_of_peers(sections).into_iter().map(value).collect()
 }
 
-fn nodes(admin: &Admin, topology: &Topology) -> Value {
-    let shares = shares(topology);
-    let nodes = topology.nodes().map(|(id, node)| {
-        let mut fields = v1::describe(admin, id, node);
-        fields.insert("host".to_owned(), node.host.as_str().into());
-        fields.insert("tokens".to_owned(), node.tokens.iter().map(|token| token.0).collect());
-        fields.insert("share".to_owned(), rounded(shares.get(&address_of(node)).copied().unwrap_or(0.0)).into());
-        Value::Object(fields)
+fn nodes(admin: &Admin, topology: &Topology) -> Vec<api::OverviewMember> {
+    let tokens = |node: &Node| node.tokens.iter().map(|token| token.0).collect::<Vec<_>>();
+    let shares = shares(topology.nodes().map(|(_, node)| (&*node.datacenter, &*node.rack, tokens(node))));
+    let nodes = topology.nodes().zip(shares).map(|((id, node), share)| {
+        let member = v1::describe(admin, id, node);
+        api::OverviewMember { member, host: node.host.clone(), tokens: tokens(node), share: rounded(share) }
     });
     nodes.collect()
 }
 
-fn address_of(node: &Node) -> (&str, u16) {
-    (&node.host, node.port)
-}
-
-/// Returns the part of its rack's keys that each node owns: those above the token before, up to its own.
-fn shares(topology: &Topology) -> BTreeMap<(&str, u16), f64> {
-    let mut racks = BTreeMap::<(&str, &str), Vec<(u32, (&str, u16))>>::new();
-    for (_, node) in topology.nodes() {
-        let tokens = node.tokens.iter().map(|token| (token.0, address_of(node)));
-        racks.entry((&node.datacenter, &node.rack)).or_default().extend(tokens);
+/// Takes the datacenter, rack and tokens of each node, and returns the part of its rack's keys that each node owns.
+/// A token ends the range that starts after the previous token of the rack.
+pub(super) fn shares<'a>(nodes: impl Iterator<Item = (&'a str, &'a str, Vec<u32>)>) -> Vec<f64> {
+    let (mut racks, mut shares) = (BTreeMap::<_, Vec<(u32, usize)>>::new(), Vec::new());
+    for (index, (datacenter, rack, tokens)) in nodes.enumerate() {
+        racks.entry((datacenter, rack)).or_default().extend(tokens.into_iter().map(|token| (token, index)));
+        shares.push(0.0);
     }
-    let mut shares = BTreeMap::new();
     for tokens in racks.values_mut() {
         tokens.sort_unstable();
         let mut before = tokens.last().map_or(0, |(token, _)| *token);
-        for (token, node) in tokens.iter() {
+        for (token, index) in tokens.iter() {
             // The only token of a rack has the whole ring.
             let range = if tokens.len() == 1 { 1 << 32 } else { u64::from(token.wrapping_sub(before)) };
-            *shares.entry(*node).or_default() += range as f64 / (1_u64 << 32) as f64;
+            shares[*index] += range as f64 / (1_u64 << 32) as f64;
             before = *token;
         }
     }

@@ -14,12 +14,11 @@ use dynomite_state::identity::IDENTITY_PATH;
 use hyper::body::Bytes;
 use hyper::header::{ALLOW, HeaderName};
 use hyper::{Method, StatusCode};
-use serde_json::json;
 
 use super::authority::RequestChannel;
 use super::request::HttpRequest;
 use super::visitor::Headers;
-use super::{AccessRules, Admin, actions, monitoring, v1};
+use super::{AccessRules, Admin, actions, api, monitoring, v1};
 
 /// One path of the stats port.
 pub struct HttpRoute {
@@ -366,8 +365,8 @@ impl HttpReply {
         HttpReply { status: StatusCode::OK, content_type, headers: Vec::new(), body: body.into() }
     }
 
-    pub fn json(value: &serde_json::Value) -> HttpReply {
-        HttpReply::new(JSON, format!("{value}\n"))
+    pub fn json(document: &impl serde::Serialize) -> HttpReply {
+        HttpReply::new(JSON, api::to_line(document))
     }
 
     pub fn refused(status: StatusCode, why: &str) -> HttpReply {
@@ -415,7 +414,7 @@ pub async fn answer(admin: &Arc<Admin>, request: HttpRequest, from: RequestChann
         Ok(answer) => answer,
         Err(HttpError { status, why, headers }) => {
             let answer = match is_json {
-                true => HttpReply { status, ..HttpReply::json(&json!({ "error": why })) },
+                true => HttpReply { status, ..HttpReply::json(&api::ErrorReply { error: Some(why) }) },
                 false if status == StatusCode::SERVICE_UNAVAILABLE => {
                     HttpReply { status, ..HttpReply::new(TEXT, format!("not ready: {why}\r\n")) }
                 }

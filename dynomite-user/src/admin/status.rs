@@ -9,7 +9,7 @@ use dynomite_cluster::seeds::florida::SEEDS_PATH;
 use tokio::task::JoinSet;
 
 use self::table::{Figures, NodeReport};
-use super::client;
+use super::{api, client};
 
 /// Requests are counted for this time.
 const SAMPLE: Duration = Duration::from_secs(1);
@@ -60,7 +60,8 @@ async fn report(host: &str, port: u16, address: &str) -> Option<NodeReport> {
     let requests_per_second = requests / SAMPLE.as_secs();
     let kernel_percent = second.by_kernel.map(|_| (by_kernel * 100 / requests.max(1)).min(100));
     let state = state.trim().trim_start_matches("State: ").to_owned();
-    let denied_commands = table::denied_commands(&get(host, port, "/v1/server").await.unwrap_or_default());
+    let server = get(host, port, "/v1/server").await.unwrap_or_default();
+    let denied_commands = serde_json::from_str::<api::Server>(&server).unwrap_or_default().datastore_denies;
     Some(NodeReport { state, requests_per_second, kernel_percent, figures: second, denied_commands })
 }
 

@@ -18,10 +18,10 @@ use serde_json::{Map, Value, json};
 use super::actions::{find_peers, number};
 use super::request::HttpRequest;
 use super::routes::{AccessDenial, Awaited, Handled, HttpReply, JSON};
-use super::{Admin, ComparisonJob, MembershipActions, RackName, Service, actions};
+use super::{Admin, ComparisonJob, MembershipActions, RackName, Service, actions, api};
 
-fn done(value: Value) -> Handled {
-    Ok(HttpReply::json(&value))
+fn done(document: impl serde::Serialize) -> Handled {
+    Ok(HttpReply::json(&document))
 }
 
 /// The value of a parameter that the table requires.
@@ -30,40 +30,38 @@ fn required<'r>(request: &'r HttpRequest, name: &str) -> Result<&'r str, AccessD
 }
 
 pub fn server(admin: &Admin, _: &HttpRequest) -> Handled {
-    let (identity, process) = (&admin.identity, admin.process());
+    let (identity, process) = (admin.identity.clone(), admin.process());
     let (not_ready, missing) = (admin.not_ready(), admin.control.datastore.missing_commands());
-    done(json!({
-        "version": identity.version,
-        "pid": std::process::id(),
-        "uptime_seconds": process.uptime_secs,
-        "host": identity.host_name,
-        "pool": identity.pool,
-        "datacenter": identity.datacenter,
-        "rack": identity.rack,
-        "datastore": identity.datastore,
-        "state": admin.control.node.state().name(),
-        "ready": not_ready.is_empty(),
-        "not_ready": not_ready,
-        "datastore_denies": ([missing.required, missing.optional].concat()),
-        "clients": admin.control.clients.count(),
+    done(api::Server {
+        version: identity.version,
+        pid: Some(std::process::id()),
+        uptime_seconds: process.uptime_secs,
+        host: identity.host_name,
+        pool: identity.pool,
+        datacenter: identity.datacenter,
+        rack: identity.rack,
+        datastore: identity.datastore,
+        state: admin.control.node.state().name().to_owned(),
+        ready: not_ready.is_empty(),
+        not_ready,
+        datastore_denies: missing.required.into_iter().chain(missing.optional).map(str::to_owned).collect(),
+        clients: admin.control.clients.count(),
         // They disconnect gradually after a restart.
-        "clients_of_replaced": admin.control.node.predecessors.clients(),
-        "log_level": admin.log.level(),
-    }))
+        clients_of_replaced: admin.control.node.predecessors.clients(),
+        log_level: admin.log.level(),
+    })
 }
 
 pub fn config(admin: &Admin, request: &HttpRequest) -> Handled {
     let settings = admin.control.switches.settings();
     let is_asked = |name: &str| request.parameter("option").is_none_or(|option| option == name);
-    let settings = settings.iter().filter(|setting| is_asked(&setting.name)).map(|setting| {
-        json!({
-            "option": setting.name,
-            "value": setting.shown(),
-            "origin": setting.origin.name(),
-            "live": setting.is_live,
-        })
+    let settings = settings.iter().filter(|setting| is_asked(&setting.name)).map(|setting| api::Setting {
+        option: setting.name.clone(),
+        value: setting.shown().to_owned(),
+        origin: setting.origin.name().to_owned(),
+        live: setting.is_live,
     });
-    done(settings.collect())
+    done(settings.collect::<Vec<_>>())
 }
 
 fn service(admin: &Admin) -> Result<Arc<dyn Service>, AccessDenial> {
@@ -91,7 +89,7 @@ pub fn reload(admin: Arc<Admin>, _: HttpRequest) -> Awaited {
         };
         let (changed, waiting): (Vec<_>, Vec<_>) = differences.iter().partition(|difference| difference.after.is_live);
         let texts = |list: Vec<&Difference>| list.iter().map(ToString::to_string).collect::<Vec<_>>();
-        done(json!({ "changed": texts(changed), "needs_restart": texts(waiting) }))
+        done(api::Reload { changed: texts(changed), needs_restart: texts(waiting) })
     })
 }
 
@@ -116,7 +114,7 @@ fn topology(admin: &Admin) -> Result<Arc<Topology>, AccessDenial> {
     Ok(ring.topology())
 }
 
-pub(super) fn describe(admin: &Admin, id: PeerId, node: &Node) -> Map<String, Value> {
+pub(super) fn describe(admin: &Admin, id: PeerId, node: &Node) -> api::Member {
     let (state, is_up, is_datastore_away) = match &admin.peer_registry {
         _ if id == PeerId::SELF => (admin.control.node.state(), true, admin.is_datastore_away()),
         registry => match registry.as_ref().and_then(|registry| registry.find(&node.host, node.port)) {
@@ -124,29 +122,26 @@ pub(super) fn describe(admin: &Admin, id: PeerId, node: &Node) -> Map<String, Va
             None => (NodeState::Unknown, false, false),
         },
     };
-    let value = json!({
-        "datacenter": node.datacenter,
-        "rack": node.rack,
-        "address": format!("{}:{}", node.host, node.port),
-        "up": is_up,
-        "state": state.name(),
-        "datastore_up": !is_datastore_away,
-        "this_node": id == PeerId::SELF,
-    });
-    if let Value::Object(fields) = value { fields } else { Map::new() }
+    api::Member {
+        datacenter: node.datacenter.clone(),
+        rack: node.rack.clone(),
+        address: format!("{}:{}", node.host, node.port),
+        up: is_up,
+        state: state.name().to_owned(),
+        datastore_up: !is_datastore_away,
+        this_node: id == PeerId::SELF,
+    }
 }
 
 pub fn ring(admin: &Admin, _: &HttpRequest) -> Handled {
     let topology = topology(admin)?;
     let nodes = topology.nodes().map(|(id, node)| {
-        let mut fields = describe(admin, id, node);
-        fields.insert("tokens".to_owned(), node.tokens.iter().map(|token| token.0).collect());
         let release = admin.ring.as_ref().and_then(|ring| ring.release(id));
-        fields.insert("version".to_owned(), release.map(Release::version).into());
-        fields.insert("features".to_owned(), release.into_iter().flat_map(Release::features).collect());
-        Value::Object(fields)
+        let features = release.into_iter().flat_map(Release::features).map(str::to_owned).collect();
+        let tokens = node.tokens.iter().map(|token| token.0).collect();
+        api::RingMember { member: describe(admin, id, node), tokens, version: release.map(Release::version), features }
     });
-    done(Value::Array(nodes.collect()))
+    done(nodes.collect::<Vec<_>>())
 }
 
 pub fn identity(admin: &Admin, _: &HttpRequest) -> Handled {
@@ -159,11 +154,11 @@ pub fn owners(admin: &Admin, request: &HttpRequest) -> Handled {
     let token = admin.ring.as_ref().map(|ring| ring.token(key.as_bytes())).ok_or(AccessDenial::Argument)?;
     let owners = topology.owners(token);
     let owners = owners.into_iter().filter_map(|(_, _, id)| Some(describe(admin, id, topology.node(id)?)));
-    done(json!({ "key": key, "token": token.0, "owners": owners.map(Value::Object).collect::<Vec<_>>() }))
+    done(api::Owners { key: key.to_owned(), token: token.0, owners: owners.collect() })
 }
 
 pub fn peers(admin: &Admin, _: &HttpRequest) -> Handled {
-    done(figures_of_peers(&admin.sections()).into_values().map(Value::Object).collect())
+    done(figures_of_peers(&admin.sections()).into_values().collect::<Vec<_>>())
 }
 
 /// Returns what the node counts of each peer, in the order of their addresses.
@@ -237,7 +232,7 @@ pub fn set_state(admin: &Admin, request: &HttpRequest) -> Handled {
 
 pub fn consistency(admin: &Admin, _: &HttpRequest) -> Handled {
     let (read, write) = (admin.control.switches.read_consistency(), admin.control.switches.write_consistency());
-    done(json!({ "read": read.name(), "write": write.name() }))
+    done(api::Consistency { read: read.name().to_owned(), write: write.name().to_owned() })
 }
 
 pub fn set_consistency(admin: &Admin, request: &HttpRequest) -> Handled {
@@ -254,19 +249,13 @@ pub fn set_consistency(admin: &Admin, request: &HttpRequest) -> Handled {
 }
 
 pub fn read_repairs(admin: &Admin, _: &HttpRequest) -> Handled {
-    // They also need both levels above dc_one.
-    done(
-        json!({ "repairs": on_or_off(admin.control.switches.read_repairs()), "effective": admin.control.switches.repairs_reads() }),
-    )
+    let repairs = if admin.control.switches.read_repairs() { "on" } else { "off" };
+    done(api::ReadRepairs { repairs: repairs.to_owned(), effective: admin.control.switches.repairs_reads() })
 }
 
 pub fn set_read_repairs(admin: &Admin, request: &HttpRequest) -> Handled {
     admin.control.switches.set_read_repairs(is_on(required(request, "repairs")?));
     read_repairs(admin, request)
-}
-
-fn on_or_off(is_on: bool) -> &'static str {
-    if is_on { "on" } else { "off" }
 }
 
 fn is_on(text: &str) -> bool {
@@ -309,7 +298,7 @@ pub fn reset_histograms(admin: &Admin, _: &HttpRequest) -> Handled {
 
 pub fn join(admin: &Admin, _: &HttpRequest) -> Handled {
     let job = members(admin)?.start().map_err(AccessDenial::Impossible)?;
-    done(json!({ "started": true, "job": job }))
+    done(api::JobStarted { started: true, job })
 }
 
 pub fn hints(admin: &Admin, _: &HttpRequest) -> Handled {
@@ -343,17 +332,17 @@ pub fn jobs(admin: &Admin, _: &HttpRequest) -> Handled {
         };
         let percent = if job.phase == JobPhase::Done { 100 } else { job.percent.unwrap_or(percent).min(99) };
         let compares = job.kind == JobKind::Compare;
-        json!({
-            "job": job.id,
-            "name": job.name,
-            "state": job.phase.name(),
-            "percent": percent,
-            "seconds": until.saturating_sub(job.began_at) / 1000,
-            "keys_compared": compares.then_some(compared),
-            "keys_differing": compares.then(|| after.differing.saturating_sub(job.before.differing)),
-        })
+        api::Job {
+            job: job.id,
+            name: job.name.to_owned(),
+            state: job.phase.name().to_owned(),
+            percent,
+            seconds: until.saturating_sub(job.began_at) / 1000,
+            keys_compared: compares.then_some(compared),
+            keys_differing: compares.then(|| after.differing.saturating_sub(job.before.differing)),
+        }
     };
-    done(admin.control.replication.jobs.all().into_iter().map(show).collect())
+    done(admin.control.replication.jobs.all().into_iter().map(show).collect::<Vec<_>>())
 }
 
 pub fn cancel_job(admin: &Admin, request: &HttpRequest) -> Handled {
@@ -373,7 +362,7 @@ fn begin_repair(admin: &Admin, name: &'static str, repair: ComparisonJob) -> Han
         .replication
         .jobs
         .begin(JobKind::Compare, name, epoch_millis(), progress(admin), || heal.repair(repair));
-    done(json!({ "started": true, "job": job.map_err(AccessDenial::Impossible)? }))
+    done(api::JobStarted { started: true, job: job.map_err(AccessDenial::Impossible)? })
 }
 
 fn members(admin: &Admin) -> Result<Arc<dyn MembershipActions>, AccessDenial> {
@@ -397,7 +386,7 @@ pub fn relocate(admin: &Admin, request: &HttpRequest) -> Handled {
 
 pub fn clean_up(admin: &Admin, _: &HttpRequest) -> Handled {
     let job = members(admin)?.clean_up().map_err(AccessDenial::Impossible)?;
-    done(json!({ "started": true, "job": job }))
+    done(api::JobStarted { started: true, job })
 }
 
 pub fn leave(admin: &Admin, request: &HttpRequest) -> Handled {

@@ -3,23 +3,7 @@
 
 use serde_json::Value;
 
-/// A peer or node as the asked node sees it.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct PeerRow {
-    pub address: String,
-    pub datacenter: String,
-    pub rack: String,
-    pub state: String,
-    pub is_up: bool,
-    pub is_datastore_up: bool,
-    /// 99 % of its replies took no longer, in seconds; `None`: there were none.
-    pub latency: Option<f64>,
-    pub missed_writes: u64,
-    pub waiting: u64,
-    /// `None`: the node keeps no hints.
-    pub hints: Option<u64>,
-    pub hints_oldest_seconds: u64,
-}
+use crate::admin::api::{Counters, Overview, OverviewPeer};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Percentiles {
@@ -28,113 +12,69 @@ pub struct Percentiles {
     pub values: Option<[f64; 3]>,
 }
 
-/// The displayed data: the newest document, and rates since the one before.
-#[derive(Clone, Debug, Default)]
-pub struct Snapshot {
-    document: Value,
-}
+/// The state of a node at one time.
+pub type Snapshot = Overview;
 
 impl Snapshot {
     pub fn of(document: Value) -> Option<Snapshot> {
         document.get("counters")?;
-        Some(Snapshot { document })
-    }
-
-    fn at(&self, path: &str) -> &Value {
-        self.document.pointer(path).unwrap_or(&Value::Null)
-    }
-
-    pub fn text(&self, path: &str) -> &str {
-        self.at(path).as_str().unwrap_or("-")
-    }
-
-    pub fn number(&self, path: &str) -> f64 {
-        self.at(path).as_f64().unwrap_or(0.0)
-    }
-
-    pub fn flag(&self, path: &str) -> Option<bool> {
-        self.at(path).as_bool()
-    }
-
-    pub fn list(&self, path: &str) -> &[Value] {
-        self.at(path).as_array().map_or(&[], Vec::as_slice)
+        serde_json::from_value(document).ok()
     }
 
     /// Returns how much a counter grew per second. A node that was restarted begins at 0.
-    pub fn rate(&self, before: &Snapshot, counter: &str) -> f64 {
-        let path = format!("/counters/{counter}");
+    pub fn rate(&self, before: &Snapshot, counter: fn(&Counters) -> f64) -> f64 {
         let seconds = self.since(before);
-        if seconds <= 0.0 {
-            return 0.0;
-        }
-        (self.number(&path) - before.number(&path)).max(0.0) / seconds
+        if seconds <= 0.0 { 0.0 } else { (counter(&self.counters) - counter(&before.counters)).max(0.0) / seconds }
+    }
+
+    pub fn request_rate(&self, before: &Snapshot) -> f64 {
+        self.rate(before, |counters| counters.requests as f64)
     }
 
     /// Returns the seconds from another sample to this one.
     pub fn since(&self, before: &Snapshot) -> f64 {
-        (self.number("/at") - before.number("/at")) / 1e6
+        (self.at as f64 - before.at as f64) / 1e6
     }
 
     /// Returns the part of the requests that the kernel answered.
     pub fn kernel_share(&self, before: &Snapshot) -> Option<f64> {
-        let requests = self.rate(before, "requests");
-        (requests > 0.0).then(|| (self.rate(before, "kernel") / requests).min(1.0))
+        let requests = self.request_rate(before);
+        (requests > 0.0).then(|| (self.rate(before, |counters| counters.kernel as f64) / requests).min(1.0))
     }
 
     pub fn latencies(&self, before: &Snapshot) -> [Percentiles; 3] {
-        ["read", "write", "datastore"].map(|name| Percentiles {
-            name,
-            values: {
-                let path = format!("/latency/{name}");
-                percentiles(&self.buckets(self.list(&path), before, before.list(&path)), self.list("/latency/limits"))
-            },
-        })
+        let (now, old) = (&self.latency, &before.latency);
+        [
+            ("read", &now.read, &old.read),
+            ("write", &now.write, &old.write),
+            ("datastore", &now.datastore, &old.datastore),
+        ]
+        .map(|(name, now, old)| Percentiles { name, values: self.percentiles_since(now, before, old) })
     }
 
-    /// Returns what came into the buckets since the sample `before`. Empty buckets at the end may be left out.
-    fn buckets(&self, now: &[Value], before: &Snapshot, earlier: &[Value]) -> Vec<f64> {
-        let number = |value: &Value| value.as_f64().unwrap_or(0.0);
+    /// Returns the 99th percentile of a peer's latency in seconds, or `None` if it sent no reply since `before`.
+    pub fn peer_latency(&self, peer: &OverviewPeer, before: &Snapshot) -> Option<f64> {
+        let old = before.peers.iter().find(|old| old.address == peer.address).and_then(|old| old.latency.as_deref());
+        self.percentiles_since(peer.latency.as_deref()?, before, old.unwrap_or_default()).map(|[_, p99, _]| p99)
+    }
+
+    /// Returns the percentiles of what was counted since the sample `before`. Empty buckets at the end may be left out.
+    fn percentiles_since(&self, now: &[u64], before: &Snapshot, old: &[u64]) -> Option<[f64; 3]> {
         // The node empties its buckets from time to time.
-        let is_comparable = self.at("/latency/epoch") == before.at("/latency/epoch");
-        let earlier = earlier.iter().map(|count| if is_comparable { number(count) } else { 0.0 });
-        now.iter()
-            .zip(earlier.chain(std::iter::repeat(0.0)))
-            .map(|(now, before)| (number(now) - before).max(0.0))
-            .collect()
-    }
-
-    pub fn peers(&self, before: &Snapshot) -> Vec<PeerRow> {
-        let text = |peer: &Value, name: &str| peer[name].as_str().unwrap_or("-").to_owned();
-        let buckets = |peer: &Value| {
-            let earlier = before.list("/peers").iter().find(|earlier| earlier["address"] == peer["address"]);
-            let list =
-                |peer: Option<&Value>| peer.and_then(|peer| peer["latency"].as_array()).cloned().unwrap_or_default();
-            self.buckets(&list(Some(peer)), before, &list(earlier))
-        };
-        let peers = self.list("/peers").iter().map(|peer| PeerRow {
-            address: text(peer, "address"),
-            datacenter: text(peer, "datacenter"),
-            rack: text(peer, "rack"),
-            state: text(peer, "state"),
-            is_up: peer["up"].as_bool().unwrap_or(false),
-            is_datastore_up: peer["datastore_up"].as_bool().unwrap_or(true),
-            latency: percentiles(&buckets(peer), self.list("/latency/limits")).map(|[_, most, _]| most),
-            missed_writes: peer["missed_writes"].as_u64().unwrap_or(0),
-            waiting: peer["waiting"].as_u64().unwrap_or(0),
-            hints: peer["hints_pending"].as_u64(),
-            hints_oldest_seconds: peer["hints_oldest_seconds"].as_u64().unwrap_or(0),
-        });
-        peers.collect()
+        let old = if self.latency.epoch == before.latency.epoch { old } else { &[] };
+        let added =
+            now.iter().zip(old.iter().chain(std::iter::repeat(&0))).map(|(now, old)| now.saturating_sub(*old) as f64);
+        percentiles(&added.collect::<Vec<_>>(), &self.latency.limits)
     }
 }
 
 /// A value lies between the start of its bucket and that of the next one: the middle is taken.
-fn percentiles(buckets: &[f64], limits: &[Value]) -> Option<[f64; 3]> {
+fn percentiles(buckets: &[f64], limits: &[u64]) -> Option<[f64; 3]> {
     let all: f64 = buckets.iter().sum();
     if all == 0.0 {
         return None;
     }
-    let start = |index: usize| limits.get(index).and_then(Value::as_f64);
+    let start = |index: usize| limits.get(index).map(|limit| *limit as f64);
     Some([0.5, 0.99, 0.999].map(|part| {
         let mut seen = 0.0;
         let found = buckets.iter().position(|count| {
@@ -165,9 +105,9 @@ mod tests {
     #[test]
     fn rates_are_per_second_and_never_below_zero() {
         let (first, second) = (sample(10, 100, 0, [0; 4]), sample(12, 500, 0, [0; 4]));
-        assert_eq!((second.rate(&first, "requests"), second.kernel_share(&first)), (200.0, Some(0.25)));
-        assert_eq!(sample(14, 7, 0, [0; 4]).rate(&second, "requests"), 0.0, "it was started anew");
-        assert_eq!((first.rate(&first, "requests"), first.kernel_share(&first)), (0.0, None));
+        assert_eq!((second.request_rate(&first), second.kernel_share(&first)), (200.0, Some(0.25)));
+        assert_eq!(sample(14, 7, 0, [0; 4]).request_rate(&second), 0.0, "it was started anew");
+        assert_eq!((first.request_rate(&first), first.kernel_share(&first)), (0.0, None));
     }
 
     #[test]
@@ -184,17 +124,18 @@ mod tests {
     fn peer_latency_covers_the_interval_between_samples() {
         let with_peer = |latency: &[u64]| {
             let mut sample = sample(1, 0, 0, [0; 4]);
-            sample.document["peers"] =
-                json!([{ "address": "a", "latency": latency, "datastore_up": latency.len() < 2 }]);
+            let peers = json!([{ "address": "a", "latency": latency, "datastore_up": latency.len() < 2 }]);
+            sample.peers = serde_json::from_value(peers).expect("peers");
             sample
         };
-        let of = |now: &[u64], before: &[u64]| with_peer(now).peers(&with_peer(before))[0].latency;
+        let since = |now: Snapshot, before: Snapshot| now.peer_latency(&now.peers[0], &before);
+        let of = |now: &[u64], before: &[u64]| since(with_peer(now), with_peer(before));
         assert_eq!(of(&[5, 0, 7], &[5]), Some(0.0006), "the longer list is the newer one");
         assert_eq!((of(&[5, 7], &[5, 7]), of(&[], &[])), (None, None));
-        assert_eq!(with_peer(&[1]).peers(&Snapshot::default())[0].latency, Some(0.00015), "it is a new peer");
+        assert_eq!(since(with_peer(&[1]), Snapshot::default()), Some(0.00015), "it is a new peer");
         assert_eq!(
-            [with_peer(&[1]), with_peer(&[1, 2])].map(|sample| sample.peers(&sample)[0].is_datastore_up),
-            [true, false]
+            [with_peer(&[1]), with_peer(&[1, 2])].map(|sample| sample.peers[0].datastore_up),
+            [Some(true), Some(false)]
         );
     }
 

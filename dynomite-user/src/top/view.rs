@@ -9,7 +9,8 @@ use ratatui::style::{Color, Modifier, Style, Stylize as _};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Cell, Gauge, Paragraph, Row, Sparkline, Table};
 
-use super::sample::{PeerRow, Snapshot};
+use super::sample::Snapshot;
+use crate::admin::api::{OverviewNode, OverviewPeer};
 
 /// The lists, in the order in which the Tab key visits them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,14 +49,14 @@ impl History {
     pub fn add(&mut self, sample: Snapshot) {
         self.before = std::mem::replace(&mut self.now, sample);
         // The first one has nothing to be compared with.
-        if self.before.number("/at") == 0.0 {
+        if self.before.at == 0 {
             self.before = self.now.clone();
             return;
         }
         if self.rates.len() == RATES_MAX {
             self.rates.pop_front();
         }
-        self.rates.push_back(self.now.rate(&self.before, "requests").round() as u64);
+        self.rates.push_back(self.now.request_rate(&self.before).round() as u64);
         self.recent.push_back(self.before.clone());
         while self.recent.len() > 1 && self.now.since(&self.recent[0]) > RECENT_SECONDS + 0.5 {
             self.recent.pop_front();
@@ -123,8 +124,7 @@ struct Columns {
 }
 
 pub fn draw(frame: &mut Frame, history: &mut History) {
-    let peers = history.now.peers(history.earlier());
-    let listed = (peers.len() as u16 + 3).clamp(4, frame.area().height.saturating_sub(14).max(4));
+    let listed = (history.now.peers.len() as u16 + 3).clamp(4, frame.area().height.saturating_sub(14).max(4));
     let [head, charts, figures, lists, foot] = Layout::vertical([
         Constraint::Length(1),
         Constraint::Length(7),
@@ -141,13 +141,13 @@ pub fn draw(frame: &mut Frame, history: &mut History) {
     if lists.width >= WIDE {
         let [left, right] = Layout::horizontal([Constraint::Fill(1), Constraint::Fill(1)]).areas(lists);
         let [keys, slow] = Layout::vertical([Constraint::Fill(1), Constraint::Fill(1)]).areas(right);
-        table_of_peers(frame, left, &peers, history);
+        table_of_peers(frame, left, history);
         hot_keys(frame, keys, history);
         slow_log(frame, slow, history);
     } else {
         let [top, bottom] = Layout::vertical([Constraint::Length(listed), Constraint::Min(3)]).areas(lists);
         let [keys, slow] = Layout::horizontal([Constraint::Fill(2), Constraint::Fill(3)]).areas(bottom);
-        table_of_peers(frame, top, &peers, history);
+        table_of_peers(frame, top, history);
         hot_keys(frame, keys, history);
         slow_log(frame, slow, history);
     }
@@ -161,25 +161,23 @@ fn block(title: impl Into<String>) -> Block<'static> {
 }
 
 fn title(frame: &mut Frame, area: Rect, history: &History) {
-    let now = &history.now;
-    let state = now.text("/node/state").to_owned();
+    let OverviewNode { host, datacenter, rack, version, state, not_ready, uptime_seconds, .. } = &history.now.node;
     let style = if state == "NORMAL" { Style::new().fg(Color::Green) } else { Style::new().fg(Color::Yellow) };
-    let text = |path| now.text(path);
-    let place = format!(" {}  {}/{}  ", text("/node/host"), text("/node/datacenter"), text("/node/rack"));
+    let place = format!(" {host}  {datacenter}/{rack}  ");
     let mut spans = vec![Span::from(" dynomite ").reversed(), Span::from(place), Span::styled(state, style.bold())];
     if let Some(fault) = &history.fault {
         spans.push(Span::from(format!("  no answer: {fault}")).red().bold());
-    } else if let Some(why) = now.list("/node/not_ready").first().and_then(|why| why.as_str()) {
+    } else if let Some(why) = not_ready.first() {
         spans.push(Span::from(format!("  not ready: {why}")).yellow());
     }
     // Last, because a narrow terminal cuts it off.
-    let uptime = duration(now.number("/node/uptime_seconds"));
-    spans.push(Span::from(format!("  up {uptime}  {}", text("/node/version"))));
+    let uptime = duration(*uptime_seconds as f64);
+    spans.push(Span::from(format!("  up {uptime}  {version}")));
     frame.render_widget(Line::from(spans), area);
 }
 
 fn requests(frame: &mut Frame, area: Rect, history: &History) {
-    let rate = history.now.rate(&history.before, "requests");
+    let rate = history.now.request_rate(&history.before);
     let block = block(format!(" Requests {}/s ", short(rate)));
     let inner = block.inner(area);
     frame.render_widget(block, area);
@@ -222,14 +220,14 @@ fn totals(frame: &mut Frame, area: Rect, history: &History) {
         let style = if is_bad { Style::new().fg(Color::Red).add_modifier(Modifier::BOLD) } else { Style::new() };
         spans.extend([Span::from(format!(" {name} ")).dim(), Span::styled(value, style)]);
     };
-    show("clients", short(now.number("/gauges/clients")), false);
-    show("waiting", short(now.number("/gauges/in_progress")), false);
-    let errors = now.rate(before, "errors");
+    show("clients", short(now.gauges.clients as f64), false);
+    show("waiting", short(now.gauges.in_progress as f64), false);
+    let errors = now.rate(before, |counters| counters.errors as f64);
     show("errors", format!("{}/s", short(errors)), errors > 0.0);
-    let missed = now.rate(before, "missed_writes");
+    let missed = now.rate(before, |counters| counters.missed_writes as f64);
     show("missed", format!("{}/s", short(missed)), missed > 0.0);
-    let is_away = now.flag("/node/datastore_up") == Some(false);
-    let is_idle = now.number("/gauges/datastore_connections") == 0.0;
+    let is_away = now.node.datastore_up == Some(false);
+    let is_idle = now.gauges.datastore_connections == 0;
     let datastore = if is_away {
         "AWAY"
     } else if is_idle {
@@ -238,40 +236,41 @@ fn totals(frame: &mut Frame, area: Rect, history: &History) {
         "up"
     };
     show("datastore", datastore.to_owned(), is_away);
-    show("CPU", format!("{:.0} %", now.rate(before, "cpu_seconds") * 100.0), false);
-    show("memory", format!("{}B", short(now.number("/gauges/memory_bytes"))), false);
+    show("CPU", format!("{:.0} %", now.rate(before, |counters| counters.cpu_seconds) * 100.0), false);
+    show("memory", format!("{}B", short(now.gauges.memory_bytes as f64)), false);
     frame.render_widget(Line::from(spans), area);
 }
 
-fn table_of_peers(frame: &mut Frame, area: Rect, peers: &[PeerRow], history: &mut History) {
-    let down = peers.iter().filter(|peer| !peer.is_up).count();
+fn table_of_peers(frame: &mut Frame, area: Rect, history: &mut History) {
+    let peers = &history.now.peers;
+    let down = peers.iter().filter(|peer| !peer.up).count();
     let title = match (peers.len(), down) {
         (0, _) => "Peers: none".to_owned(),
         (all, 0) => format!("Peers: {all}"),
         (all, down) => format!("Peers: {all}, {down} down"),
     };
-    let state = |peer: &PeerRow| match peer {
-        PeerRow { is_up: false, .. } => "DOWN".to_owned(),
-        PeerRow { is_datastore_up: false, .. } => "no datastore".to_owned(),
-        PeerRow { state, .. } => state.clone(),
+    let state = |peer: &OverviewPeer| match peer {
+        OverviewPeer { up: false, .. } => "DOWN".to_owned(),
+        OverviewPeer { datastore_up: Some(false), .. } => "no datastore".to_owned(),
+        OverviewPeer { state, .. } => state.clone(),
     };
     let width_of_state = peers.iter().map(|peer| state(peer).len()).max().unwrap_or(0).clamp(6, 12) as u16;
-    let is_good = |peer: &PeerRow| peer.is_up && peer.is_datastore_up;
+    let is_good = |peer: &OverviewPeer| peer.up && peer.datastore_up != Some(false);
+    let hints = |peer: &OverviewPeer, name: &str| peer.hints.get(name)?.as_u64();
     // Those that need a look come first.
-    let mut sorted: Vec<&PeerRow> = peers.iter().collect();
-    sorted.sort_by_key(|peer| (peer.is_up, is_good(peer), std::cmp::Reverse(peer.hints), &peer.address));
+    let mut sorted: Vec<&OverviewPeer> = peers.iter().collect();
+    sorted.sort_by_key(|peer| (peer.up, is_good(peer), std::cmp::Reverse(hints(peer, "hints_pending")), &peer.address));
     let rows = sorted.into_iter().map(|peer| {
-        let lag =
-            if peer.hints_oldest_seconds > 0 { duration(peer.hints_oldest_seconds as f64) } else { "-".to_owned() };
+        let lag = hints(peer, "hints_oldest_seconds").filter(|seconds| *seconds > 0);
         let cells = [
             peer.address.clone(),
             format!("{}/{}", peer.datacenter, peer.rack),
             state(peer),
-            peer.latency.map_or_else(|| "-".to_owned(), seconds),
+            history.now.peer_latency(peer, history.earlier()).map_or_else(|| "-".to_owned(), seconds),
             short(peer.waiting as f64),
             short(peer.missed_writes as f64),
-            peer.hints.map_or_else(|| "-".to_owned(), |hints| short(hints as f64)),
-            lag,
+            hints(peer, "hints_pending").map_or_else(|| "-".to_owned(), |hints| short(hints as f64)),
+            lag.map_or_else(|| "-".to_owned(), |seconds| duration(seconds as f64)),
         ];
         let row = Row::new(cells);
         if is_good(peer) { row } else { row.red() }
@@ -287,18 +286,17 @@ fn table_of_peers(frame: &mut Frame, area: Rect, peers: &[PeerRow], history: &mu
         Constraint::Length(6),
     ];
     let titles = Row::new(["ADDRESS", "PLACE", "STATE", "99 %", "WAITING", "MISSED", "HINTS", "LAG"]);
-    let columns = Columns { titles: Some(titles), widths: widths.into() };
-    history.list(frame, area, Pane::Peers, &title, columns, rows.collect());
+    let (rows, columns) = (rows.collect(), Columns { titles: Some(titles), widths: widths.into() });
+    history.list(frame, area, Pane::Peers, &title, columns, rows);
 }
 
 fn hot_keys(frame: &mut Frame, area: Rect, history: &mut History) {
-    let rows = history.now.list("/hot_keys").iter().map(|key| {
-        let share = format!("{:.0} %", key["share"].as_f64().unwrap_or(0.0) * 100.0);
-        let rate = format!("{}/s", short(key["requests_per_second"].as_f64().unwrap_or(0.0)));
-        Row::new([key["key"].as_str().unwrap_or("-").to_owned(), rate, share])
+    let rows = history.now.hot_keys.iter().map(|key| {
+        let (rate, share) = (short(key.requests_per_second), key.share * 100.0);
+        Row::new([key.key.clone(), format!("{rate}/s"), format!("{share:.0} %")])
     });
     let (rows, widths) = (rows.collect(), [Constraint::Fill(1), Constraint::Length(7), Constraint::Length(5)]);
-    let title = match history.now.rate(&history.before, "memory") {
+    let title = match history.now.rate(&history.before, |counters| counters.memory as f64) {
         0.0 => "Hot keys".to_owned(),
         rate => format!("Hot keys, {}/s from memory", short(rate)),
     };
@@ -306,12 +304,10 @@ fn hot_keys(frame: &mut Frame, area: Rect, history: &mut History) {
 }
 
 fn slow_log(frame: &mut Frame, area: Rect, history: &mut History) {
-    let rows = history.now.list("/slow_log").iter().map(|entry| {
-        let size = entry["request_bytes"].as_f64().unwrap_or(0.0).max(entry["reply_bytes"].as_f64().unwrap_or(0.0));
-        let text = |name: &str| entry[name].as_str().unwrap_or("-").to_owned();
-        let ago = entry["age_seconds"].as_f64().unwrap_or(0.0);
-        let took = seconds(entry["duration_seconds"].as_f64().unwrap_or(0.0));
-        Row::new([format!("{} ago", duration(ago)), took, format!("{}B", short(size)), text("command"), text("key")])
+    let rows = history.now.slow_log.iter().map(|entry| {
+        let size = short(entry.request_bytes.max(entry.reply_bytes) as f64);
+        let (ago, took) = (duration(entry.age_seconds), seconds(entry.duration_seconds));
+        Row::new([format!("{ago} ago"), took, format!("{size}B"), entry.command.clone(), entry.key.clone()])
     });
     let widths = [
         Constraint::Length(8),

@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use serde_json::{Value, json};
+use serde_json::Value;
+
+use crate::admin::api::{self, Comparison, Healing};
+use crate::admin::monitoring::shares;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct MemberRow {
@@ -22,7 +25,7 @@ pub struct MemberRow {
 }
 
 /// A node's own report of its state, from its stats port.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeReport {
     pub state: String,
     pub requests_per_second: u64,
@@ -33,15 +36,8 @@ pub struct NodeReport {
     pub denied_commands: Vec<String>,
 }
 
-/// Returns the commands that a datastore denies, from the document at `/v1/server`.
-pub fn denied_commands(server: &str) -> Vec<String> {
-    let mut server: Value = serde_json::from_str(server).unwrap_or_default();
-    let names = server.get_mut("datastore_denies").map(Value::take);
-    names.and_then(|names| serde_json::from_value(names).ok()).unwrap_or_default()
-}
-
 /// The part of `/info` that is shown.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Figures {
     pub version: String,
     pub uptime_secs: u64,
@@ -61,17 +57,6 @@ pub struct Figures {
     pub mismatches: Vec<String>,
 }
 
-/// A node's hints for others, and its last comparison.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Healing {
-    pub hints: u64,
-    pub hint_bytes: u64,
-    pub dropped: u64,
-    pub keys_healed: u64,
-    /// Its age in seconds, the keys that differed, and those of them that were left. `None`: there was none yet.
-    pub comparison: Option<(u64, u64, u64)>,
-}
-
 impl Healing {
     fn of(info: &Value) -> Healing {
         let of_node = |name: &str| info["node"][name].as_u64().unwrap_or(0);
@@ -79,41 +64,35 @@ impl Healing {
             let hints = info["hints"].as_object().into_iter().flatten();
             hints.filter(|(name, _)| name.starts_with(prefix)).filter_map(|(_, count)| count.as_u64()).sum()
         };
-        let age = info["timestamp"].as_u64().unwrap_or(0).saturating_sub(of_node("compared_at") / 1000);
+        let (keys_differing, keys_undecided) = (of_node("keys_divergent"), of_node("keys_undecided"));
+        let age_seconds = info["timestamp"].as_u64().unwrap_or(0).saturating_sub(of_node("compared_at") / 1000);
         Healing {
             hints: sum("pending_"),
             hint_bytes: sum("bytes_"),
-            dropped: sum("dropped"),
+            hints_dropped: sum("dropped"),
             keys_healed: of_node("keys_healed"),
-            comparison: (of_node("compared_at") > 0)
-                .then(|| (age, of_node("keys_divergent"), of_node("keys_undecided"))),
+            comparison: (of_node("compared_at") > 0).then_some(Comparison {
+                age_seconds,
+                keys_differing,
+                keys_undecided,
+            }),
         }
     }
 
     fn text(&self) -> String {
-        let Healing { hints, hint_bytes, dropped, keys_healed, comparison } = self;
-        let comparison = comparison.map_or_else(
+        let Healing { hints, hint_bytes, hints_dropped: dropped, keys_healed, comparison } = self;
+        let comparison = comparison.as_ref().map_or_else(
             || "not compared yet".to_owned(),
-            |(age, differing, undecided)| {
-                format!("compared {} ago: {differing} differed, {undecided} undecided", duration(age))
+            |Comparison { age_seconds, keys_differing, keys_undecided }| {
+                format!(
+                    "compared {} ago: {keys_differing} differed, {keys_undecided} undecided",
+                    duration(*age_seconds)
+                )
             },
         );
         format!(
             "{hints} hints for others ({hint_bytes} bytes, {dropped} dropped); {keys_healed} keys healed; {comparison}"
         )
-    }
-
-    fn json(&self) -> Value {
-        let comparison = self.comparison.map(|(age, differing, undecided)| {
-            json!({ "age_seconds": age, "keys_differing": differing, "keys_undecided": undecided })
-        });
-        json!({
-            "hints": self.hints,
-            "hint_bytes": self.hint_bytes,
-            "hints_dropped": self.dropped,
-            "keys_healed": self.keys_healed,
-            "comparison": comparison,
-        })
     }
 }
 
@@ -167,26 +146,22 @@ impl Figures {
 
 /// `described`: `/cluster_describe`. `entries`: the same nodes as in dyn_seeds, with all their tokens, if the node has that.
 pub fn members(described: &str, entries: &str) -> Option<Vec<MemberRow>> {
-    let described: Value = serde_json::from_str(described).ok()?;
+    let described: api::Cluster = serde_json::from_str(described).ok()?;
     let all_tokens: BTreeMap<&str, Vec<u32>> = entries.split('|').filter_map(tokens_of).collect();
     // A node begins with itself.
     let asked = entries.split('|').find_map(tokens_of).map(|(address, _)| address);
-    let text = |value: &Value, name: &str| value.get(name).and_then(Value::as_str).unwrap_or_default().to_owned();
-    let list = |value: &Value, name: &str| value.get(name).and_then(Value::as_array).cloned().unwrap_or_default();
     let mut members = Vec::new();
-    for datacenter in described.get("dcs")?.as_array()? {
-        for rack in list(datacenter, "racks") {
-            for node in list(&rack, "servers") {
-                let (host, port) = (text(&node, "host"), node.get("port").and_then(Value::as_u64).unwrap_or(0));
-                let token = node.get("token").and_then(Value::as_u64).unwrap_or(0) as u32;
+    for datacenter in described.dcs? {
+        for rack in datacenter.racks {
+            for api::ClusterNode { host, port, token, state } in rack.servers {
                 let address = format!("{host}:{port}");
                 members.push(MemberRow {
-                    datacenter: text(datacenter, "name"),
-                    rack: text(&rack, "name"),
-                    tokens: all_tokens.get(address.as_str()).cloned().unwrap_or(vec![token]),
+                    datacenter: datacenter.name.clone(),
+                    rack: rack.name.clone(),
+                    tokens: all_tokens.get(address.as_str()).cloned().unwrap_or(vec![token as u32]),
                     host,
-                    port: port as u16,
-                    seen: node.get("state").and_then(Value::as_str).map(str::to_owned),
+                    port,
+                    seen: state,
                     is_asked: asked == Some(address.as_str()),
                     ..MemberRow::default()
                 });
@@ -220,22 +195,9 @@ fn lags(members: &[MemberRow]) -> Vec<Option<u64>> {
     members.iter().map(lag).collect()
 }
 
-/// A token is the end of a range that begins behind the token before it in the same rack.
 fn share_out(members: &mut [MemberRow]) {
-    let mut racks: BTreeMap<(String, String), Vec<(u32, usize)>> = BTreeMap::new();
-    for (number, member) in members.iter().enumerate() {
-        let rack = racks.entry((member.datacenter.clone(), member.rack.clone())).or_default();
-        rack.extend(member.tokens.iter().map(|token| (*token, number)));
-    }
-    for mut rack in racks.into_values() {
-        rack.sort_unstable();
-        let mut before = rack[rack.len() - 1].0;
-        for (token, number) in &rack {
-            let range = if rack.len() == 1 { 1 << 32 } else { u64::from(token.wrapping_sub(before)) };
-            members[*number].share += range as f64 / (1_u64 << 32) as f64;
-            before = *token;
-        }
-    }
+    let shares = shares(members.iter().map(|member| (&*member.datacenter, &*member.rack, member.tokens.clone())));
+    members.iter_mut().zip(shares).for_each(|(member, share)| member.share = share);
 }
 
 impl MemberRow {
@@ -367,34 +329,36 @@ fn duration(secs: u64) -> String {
 pub fn json(members: &[MemberRow]) -> String {
     let member = |(member, lag): (&MemberRow, Option<u64>)| {
         let report = member.report.as_ref();
-        json!({
-            "datacenter": member.datacenter,
-            "rack": member.rack,
-            "host": member.host,
-            "port": member.port,
-            "tokens": member.tokens,
-            "owns": member.share,
-            "up": member.seen.as_ref().map(|seen| seen != "DOWN"),
-            "state": report.map(|report| &report.state),
-            "datastore_up": report.and_then(|report| report.figures.is_datastore_up),
-            "version": report.map(|report| &report.figures.version),
-            "uptime": report.map(|report| report.figures.uptime_secs),
-            "clients": report.map(|report| report.figures.clients),
-            "filling_percent": report.and_then(|report| Some(report.figures.filling.as_ref()?.percent)),
-            "requests_per_second": report.map(|report| report.requests_per_second),
-            "kernel_percent": report.and_then(|report| report.kernel_percent),
-            "lag_seconds": lag,
-            "excluded": report.map(|report| report.figures.is_excluded),
-            "mismatches": report.map(|report| &report.figures.mismatches),
-            "datastore_denies": report.map(|report| &report.denied_commands),
-            "healing": report.map(|report| report.figures.healing.json()),
-        })
+        api::MemberStatus {
+            datacenter: member.datacenter.clone(),
+            rack: member.rack.clone(),
+            host: member.host.clone(),
+            port: member.port,
+            tokens: member.tokens.clone(),
+            owns: member.share,
+            up: member.seen.as_ref().map(|seen| seen != "DOWN"),
+            state: report.map(|report| report.state.clone()),
+            datastore_up: report.and_then(|report| report.figures.is_datastore_up),
+            version: report.map(|report| report.figures.version.clone()),
+            uptime: report.map(|report| report.figures.uptime_secs),
+            clients: report.map(|report| report.figures.clients),
+            filling_percent: report.and_then(|report| Some(report.figures.filling.as_ref()?.percent)),
+            requests_per_second: report.map(|report| report.requests_per_second),
+            kernel_percent: report.and_then(|report| report.kernel_percent),
+            lag_seconds: lag,
+            excluded: report.map(|report| report.figures.is_excluded),
+            mismatches: report.map(|report| report.figures.mismatches.clone()),
+            datastore_denies: report.map(|report| report.denied_commands.clone()),
+            healing: report.map(|report| report.figures.healing.clone()),
+        }
     };
-    format!("{}\n", Value::Array(members.iter().zip(lags(members)).map(member).collect()))
+    api::to_line(&members.iter().zip(lags(members)).map(member).collect::<Vec<_>>())
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

@@ -1,0 +1,125 @@
+//! The JSON documents of the admin API, shared by the server, `dynomite admin` and `dynomite top`.
+//! Programs depend on the names and the order of the fields. `None` is written as `null`.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+/// Declares public structs that tolerate other releases: missing fields get defaults, and unknown ones are ignored.
+macro_rules! documents {
+    ($($(#[$meta:meta])* struct $name:ident { $($(#[$field_meta:meta])* $field:ident: $type:ty),* $(,)? })*) => {$(
+        $(#[$meta])*
+        #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+        #[serde(default)]
+        pub struct $name { $($(#[$field_meta])* pub $field: $type),* }
+    )*};
+}
+
+documents! {
+    /// The reply to a refused request below `/v1`.
+    struct ErrorReply { error: Option<String> }
+
+    /// `/v1/server`.
+    struct Server {
+        version: String, pid: Option<u32>, uptime_seconds: u64,
+        host: String, pool: String, datacenter: String, rack: String, datastore: String,
+        state: String, ready: bool, not_ready: Vec<String>, datastore_denies: Vec<String>,
+        clients: usize, clients_of_replaced: usize, log_level: u8,
+    }
+
+    /// An entry of `/v1/config`.
+    struct Setting { option: String, value: String, origin: String, live: bool }
+    /// `/v1/reload`.
+    struct Reload { changed: Vec<String>, needs_restart: Vec<String> }
+    /// `/v1/consistency`.
+    struct Consistency { read: String, write: String }
+    /// `/v1/read-repairs`. Repairs are `effective` only if both consistency levels are above `dc_one`.
+    struct ReadRepairs { repairs: String, effective: bool }
+
+    /// The reply to a request that starts a job.
+    struct JobStarted { started: bool, job: u64 }
+    /// An entry of `/v1/jobs`. Only comparisons count keys.
+    struct Job {
+        job: u64, name: String, state: String, percent: u64, seconds: u64,
+        keys_compared: Option<u64>, keys_differing: Option<u64>,
+    }
+
+    /// A member of the cluster as the replying node sees it.
+    struct Member {
+        datacenter: String, rack: String, address: String, up: bool, state: String, datastore_up: bool, this_node: bool,
+    }
+    /// An entry of `/v1/ring`.
+    struct RingMember {
+        #[serde(flatten)] member: Member, tokens: Vec<u32>, version: Option<String>, features: Vec<String>,
+    }
+    /// `/v1/owners`.
+    struct Owners { key: String, token: u32, owners: Vec<Member> }
+
+    /// An entry of `/v1/hot-keys`.
+    struct HotKey { key: String, requests_per_second: f64, writes_per_second: f64, share: f64 }
+    /// An entry of `/v1/slow-log`.
+    struct SlowRequest {
+        at: String, age_seconds: f64, kind: String, duration_seconds: f64,
+        command: String, key: String, client: String, request_bytes: u64, reply_bytes: u64,
+    }
+
+    /// `/v1/overview`. `at` is in microseconds since the Unix epoch.
+    struct Overview {
+        at: u64, node: OverviewNode, counters: Counters, gauges: Gauges, latency: Latency,
+        peers: Vec<OverviewPeer>, ring: Vec<OverviewMember>, hot_keys: Vec<HotKey>, slow_log: Vec<SlowRequest>,
+    }
+    struct OverviewNode {
+        host: String, datacenter: String, rack: String, version: String,
+        state: String, not_ready: Vec<String>, datastore_up: Option<bool>, uptime_seconds: u64,
+    }
+    /// Counters only grow, so two samples give the rates.
+    struct Counters { requests: u64, kernel: u64, memory: u64, errors: u64, missed_writes: u64, cpu_seconds: f64 }
+    struct Gauges { clients: u64, in_progress: u64, datastore_connections: u64, memory_bytes: u64 }
+    /// Histogram buckets since the reset with the number `epoch`. The limits are in microseconds.
+    struct Latency { epoch: u32, limits: Vec<u64>, read: Vec<u64>, write: Vec<u64>, datastore: Vec<u64> }
+    struct OverviewPeer {
+        address: String, datacenter: String, rack: String, state: String, up: bool, datastore_up: Option<bool>,
+        latency: Option<Vec<u64>>, waiting: u64, missed_writes: u64,
+        /// The peer's `hints_*` stats, whose names come from the stats table.
+        #[serde(flatten)] hints: Map<String, Value>,
+    }
+    struct OverviewMember { #[serde(flatten)] member: Member, host: String, tokens: Vec<u32>, share: f64 }
+
+    /// `/cluster_describe`, for reading only: the server writes it with the white space of C Dynomite.
+    struct Cluster { dcs: Option<Vec<ClusterDatacenter>> }
+    struct ClusterDatacenter { name: String, racks: Vec<ClusterRack> }
+    struct ClusterRack { name: String, servers: Vec<ClusterNode> }
+    struct ClusterNode { host: String, port: u16, token: u64, state: Option<String> }
+
+    /// An entry of `dynomite admin status --json`. Most fields are `None` if the member's stats port does not reply.
+    struct MemberStatus {
+        datacenter: String, rack: String, host: String, port: u16, tokens: Vec<u32>, owns: f64, up: Option<bool>,
+        state: Option<String>, datastore_up: Option<bool>, version: Option<String>, uptime: Option<u64>,
+        clients: Option<u64>, filling_percent: Option<u64>, requests_per_second: Option<u64>,
+        kernel_percent: Option<u64>, lag_seconds: Option<u64>, excluded: Option<bool>,
+        mismatches: Option<Vec<String>>, datastore_denies: Option<Vec<String>>, healing: Option<Healing>,
+    }
+    /// A node's hints for others, and its last anti-entropy run if there was one.
+    struct Healing { hints: u64, hint_bytes: u64, hints_dropped: u64, keys_healed: u64, comparison: Option<Comparison> }
+    struct Comparison { age_seconds: u64, keys_differing: u64, keys_undecided: u64 }
+}
+
+/// Returns a document as one line of JSON.
+pub fn to_line(document: &impl Serialize) -> String {
+    // Serialization fails only for a map whose keys are not strings, and no document has one.
+    serde_json::to_string(document).unwrap_or_default() + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn documents_of_other_releases_can_be_read() {
+        let text =
+            r#"{"new":[1],"node":{"rack":"r","new":null},"peers":[{"latency":null,"hints_pending":2}],"ring":[{}]}"#;
+        let overview: Overview = serde_json::from_str(text).expect("an overview");
+        assert_eq!(overview.node, OverviewNode { rack: "r".into(), ..OverviewNode::default() });
+        assert_eq!(overview.peers[0].hints["hints_pending"], 2);
+        assert_eq!((overview.counters, overview.ring), (Counters::default(), vec![OverviewMember::default()]));
+    }
+}
