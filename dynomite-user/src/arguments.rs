@@ -180,49 +180,59 @@ pub fn help() -> String {
     command().render_help().to_string()
 }
 
-// Values. An error is the whole message.
+/// Why the value of an option is refused.
+#[derive(Debug, thiserror::Error)]
+enum OptionError {
+    #[error("option {0}")]
+    Usage(String),
+    /// The message is the one for the same value in the configuration file, and no help follows it.
+    #[error("{0}")]
+    Config(&'static str),
+}
 
-fn number<const OPTION: char>(text: &str) -> Result<u64, String> {
+fn number<const OPTION: char>(text: &str) -> Result<u64, OptionError> {
     match !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         // A number with too many digits is above every limit.
         true => Ok(text.parse().unwrap_or(u64::MAX)),
-        false => Err(format!("option -{OPTION} requires a number")),
+        false => Err(OptionError::Usage(format!("-{OPTION} requires a number"))),
     }
 }
 
-fn verbosity(text: &str) -> Result<u8, String> {
+fn verbosity(text: &str) -> Result<u8, OptionError> {
     Ok(number::<'v'>(text)?.min(u64::from(LEVEL_MAX)) as u8)
 }
 
-fn stats_port(text: &str) -> Result<u16, String> {
+fn stats_port(text: &str) -> Result<u16, OptionError> {
     let port = u16::try_from(number::<'s'>(text)?).ok().filter(|port| *port > 0);
-    port.ok_or_else(|| "option -s value is not a valid port".to_owned())
+    port.ok_or_else(|| OptionError::Usage("-s value is not a valid port".to_owned()))
 }
 
-fn admin_operation(text: &str) -> Result<u32, String> {
+fn admin_operation(text: &str) -> Result<u32, OptionError> {
     let operation = text.parse().ok().filter(|operation| *operation > 0);
-    operation.ok_or_else(|| "option -x requires a non-zero positive number".to_owned())
+    operation.ok_or_else(|| OptionError::Usage("-x requires a non-zero positive number".to_owned()))
 }
 
-fn workers(text: &str) -> Result<usize, String> {
+fn workers(text: &str) -> Result<usize, OptionError> {
     let count = text.parse().ok().filter(|count| (1..=1024).contains(count));
-    count.ok_or_else(|| "option --workers requires a number from 1 to 1024".to_owned())
+    count.ok_or_else(|| OptionError::Usage("--workers requires a number from 1 to 1024".to_owned()))
 }
 
-fn mbuf_size(text: &str) -> Result<usize, String> {
+fn mbuf_size(text: &str) -> Result<usize, OptionError> {
     match number::<'m'>(text)? {
         bytes if !(512..=512_000).contains(&bytes) => {
-            Err("mbuf_size: mbuf chunk size must be between 512 and 512000 bytes".to_owned())
+            Err(OptionError::Config("mbuf_size: mbuf chunk size must be between 512 and 512000 bytes"))
         }
-        bytes if bytes % 16 != 0 => Err("mbuf_size: mbuf size must be a multiple of 16".to_owned()),
+        bytes if bytes % 16 != 0 => Err(OptionError::Config("mbuf_size: mbuf size must be a multiple of 16")),
         bytes => Ok(bytes as usize),
     }
 }
 
-fn max_msgs(text: &str) -> Result<usize, String> {
+fn max_msgs(text: &str) -> Result<usize, OptionError> {
     match number::<'M'>(text)? {
         count @ 100_000..=1_000_000 => Ok(count as usize),
-        _ => Err("max_msgs: max allocated messages buffer must be between 100000 and 1000000 messages".to_owned()),
+        _ => Err(OptionError::Config(
+            "max_msgs: max allocated messages buffer must be between 100000 and 1000000 messages",
+        )),
     }
 }
 
@@ -237,14 +247,10 @@ fn refused(error: &clap::Error) -> UsageError {
     // `--conf-file <FILE>` or `--help`: only the name.
     let name = argument.split([' ', '=']).next().unwrap_or("").trim_start_matches('-');
     let message = match error.kind() {
-        ErrorKind::ValueValidation => {
-            let message = std::error::Error::source(error).map(ToString::to_string).unwrap_or_default();
-            // Messages about values of the configuration are the same as for the file.
-            if !message.starts_with("option ") {
-                return UsageError { message, help: false };
-            }
-            message
-        }
+        ErrorKind::ValueValidation => match std::error::Error::source(error) {
+            Some(why) if matches!(why.downcast_ref(), Some(OptionError::Usage(_))) => why.to_string(),
+            why => return UsageError { message: why.map(ToString::to_string).unwrap_or_default(), help: false },
+        },
         ErrorKind::UnknownArgument if !argument.starts_with('-') => format!("invalid argument '{argument}'"),
         ErrorKind::InvalidSubcommand => format!("invalid argument '{}'", text(ContextKind::InvalidSubcommand)),
         // A word that must be one of several. Options have names that begin with dashes.
