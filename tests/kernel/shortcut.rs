@@ -160,7 +160,7 @@ fn shortcut_and_a_client_that_does_not_read() {
     }
     let cpu = datastore.process().cpu();
     std::thread::sleep(Duration::from_secs(1));
-    let used = datastore.process().cpu() - cpu;
+    let used = datastore.process().cpu().checked_sub(cpu).unwrap();
     assert!(used < Duration::from_millis(100), "the datastore used {used:?} in a second");
     for number in 0..3 {
         holds(&stalled.reply(), &value, &format!("reply {number}"));

@@ -12,7 +12,7 @@ use crate::{adopted, node, verdicts};
 fn used_in_a_second(datastore: &Datastore) -> Duration {
     let before = datastore.process().cpu();
     std::thread::sleep(Duration::from_secs(1));
-    datastore.process().cpu() - before
+    datastore.process().cpu().checked_sub(before).unwrap()
 }
 
 fn check(value_bytes: usize, requests: usize) {

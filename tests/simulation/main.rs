@@ -181,6 +181,14 @@ mod tests {
         assert!(total.acknowledged > 0 && total.errors > 0, "the runs try nothing: {total:?}");
     }
 
+    /// Seed 1 lets a node leave one of three racks while it has clients.
+    #[test]
+    fn members_change_without_a_loss() {
+        let Results { total, failures, .. } = play(0..6, 2, Options { changes_members: true, ..Options::default() });
+        assert!(failures.is_empty(), "{failures:?}");
+        assert!(total.acknowledged > 0 && total.errors > 0, "the runs try nothing: {total:?}");
+    }
+
     #[test]
     fn reads_from_memory_are_checked() {
         let is_suited =

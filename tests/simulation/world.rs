@@ -14,7 +14,7 @@ use std::time::Duration;
 use dynomite_base::moment::Moment;
 use dynomite_proxy::coordinator::CoordinatorSettings;
 use dynomite_replication::healing::absence::others_serve;
-use dynomite_ring::{Node as RingNode, NodeState, PeerId, Topology};
+use dynomite_ring::{Node as RingNode, NodeState, Topology};
 use dynomite_state::MissingData;
 use dynomite_state::hints::{HintLimits, hint_log};
 use dynomite_tests::random::Random;

@@ -51,6 +51,7 @@ const COMMANDS: &[&[&str]] = &[
     &["upgrade"],
     PACKAGES,
     &["sim", "--seeds", "45", "--commit-seeds", "15"],
+    &["sim", "--changes", "--seeds", "40", "--commit-seeds", "10"],
     KERNELS,
 ];
 

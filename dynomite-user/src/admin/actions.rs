@@ -337,7 +337,7 @@ mod tests {
         let is_ready = |admin: &Arc<Admin>| get(admin, "/readyz").status.as_u16() == 200;
         let new = admin(std::time::Instant::now() + std::time::Duration::from_secs(60));
         assert!(!is_ready(&new));
-        assert!(is_ready(&admin(std::time::Instant::now() - std::time::Duration::from_secs(3))));
+        assert!(is_ready(&admin(std::time::Instant::now().checked_sub(std::time::Duration::from_secs(3)).unwrap())));
         peer.came_up(true);
         assert!(is_ready(&new));
     }

@@ -27,6 +27,7 @@ use dynomite_base::stats::render::{NodeIdentity, ProcessStats, Section, Sections
 use dynomite_base::stats::{Registry, Stats};
 use dynomite_cluster::peer_registry::PeerRegistry;
 use dynomite_common::token::Token;
+use dynomite_replication::MemberJobs;
 pub use dynomite_replication::healing::healer::ComparisonJob;
 pub use dynomite_replication::healing::pass::RackName;
 use dynomite_ring::release::Release;
@@ -46,22 +47,6 @@ pub trait KernelSwitch: Send + Sync {
     fn describe(&self) -> String;
     /// Switches the fast path on or off at run time. The error gives the reason if that is impossible.
     fn switch(&self, on: bool) -> Result<(), String>;
-}
-
-/// How this node becomes a complete member and ceases to be one, which the daemon implements.
-pub trait MembershipActions: Send + Sync {
-    /// Begins, and returns the id of the job at once. The error gives the reason if that is impossible.
-    fn start(self: Arc<Self>) -> Result<u64, String>;
-    /// Deletes the keys that other nodes of this rack own and have. Returns the id of the job at once.
-    fn clean_up(self: Arc<Self>) -> Result<u64, String>;
-    /// Gives this node these tokens, and the keys that belong to them.
-    fn relocate(self: Arc<Self>, tokens: &str) -> Result<(), String>;
-    /// Gives this node the tokens and the keys of the member at this address, which is away.
-    fn replace(self: Arc<Self>, name: &str) -> Result<(), String>;
-    /// Announces that the unreachable member at this address is removed.
-    fn remove(&self, name: &str) -> Result<(), String>;
-    /// Announces that this node leaves the cluster. `is_forced`: also if its neighbours would miss data.
-    fn leave(self: Arc<Self>, is_forced: bool) -> Result<(), String>;
 }
 
 /// The ring, by which keys are placed. The daemon implements it.
@@ -134,7 +119,7 @@ pub struct Admin {
     /// Which peers are connected; `None`: unknown.
     pub peer_registry: Option<Arc<PeerRegistry>>,
     pub kernel: Option<Arc<dyn KernelSwitch>>,
-    pub join: Option<Arc<dyn MembershipActions>>,
+    pub join: Option<Arc<MemberJobs>>,
     pub ring: Option<Arc<dyn Ring>>,
     pub heal: Option<Arc<dyn Heal>>,
     pub service: Option<Arc<dyn Service>>,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use dynomite_base::moment::epoch_millis;
 use dynomite_base::stats::{Stat, render};
+use dynomite_replication::MemberJobs;
 use dynomite_ring::release::Release;
 use dynomite_ring::topology::{Node, Topology};
 use dynomite_ring::{ConsistencyLevel, NodeState, PeerId};
@@ -18,7 +19,7 @@ use serde_json::{Map, Value, json};
 use super::actions::{find_peers, number};
 use super::request::HttpRequest;
 use super::routes::{AccessDenial, Awaited, Handled, HttpReply, JSON};
-use super::{Admin, ComparisonJob, MembershipActions, RackName, Service, actions, api};
+use super::{Admin, ComparisonJob, RackName, Service, actions, api};
 
 fn done(document: impl serde::Serialize) -> Handled {
     Ok(HttpReply::json(&document))
@@ -365,7 +366,7 @@ fn begin_repair(admin: &Admin, name: &'static str, repair: ComparisonJob) -> Han
     done(api::JobStarted { started: true, job: job.map_err(AccessDenial::Impossible)? })
 }
 
-fn members(admin: &Admin) -> Result<Arc<dyn MembershipActions>, AccessDenial> {
+fn members(admin: &Admin) -> Result<Arc<MemberJobs>, AccessDenial> {
     admin.join.clone().ok_or_else(|| AccessDenial::Impossible("this node has no cluster".to_owned()))
 }
 

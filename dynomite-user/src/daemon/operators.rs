@@ -166,24 +166,3 @@ pub fn listen(
     socket.set_nonblocking(true)?;
     tokio::net::TcpListener::from_std(TcpListener::from(socket))
 }
-
-impl admin::MembershipActions for MemberJobs {
-    fn start(self: Arc<Self>) -> Result<u64, String> {
-        MemberJobs::start(self)
-    }
-    fn clean_up(self: Arc<Self>) -> Result<u64, String> {
-        MemberJobs::clean_up(self)
-    }
-    fn relocate(self: Arc<Self>, tokens: &str) -> Result<(), String> {
-        MemberJobs::relocate(self, tokens)
-    }
-    fn replace(self: Arc<Self>, name: &str) -> Result<(), String> {
-        MemberJobs::replace(self, name)
-    }
-    fn remove(&self, name: &str) -> Result<(), String> {
-        MemberJobs::remove(self, name)
-    }
-    fn leave(self: Arc<Self>, is_forced: bool) -> Result<(), String> {
-        MemberJobs::leave(self, is_forced)
-    }
-}

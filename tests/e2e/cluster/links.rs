@@ -23,7 +23,7 @@ fn a_link_to_another_datacenter_is_not_used_faster_than_it_may() {
     // 200 at once, the others at 200 a second.
     assert!(start.elapsed() > Duration::from_millis(1400), "all arrived after {:?}", start.elapsed());
     assert!(answered < Duration::from_secs(1), "clients do not wait for it: {answered:?}");
-    let used = cluster.members[0].node.process().cpu() - cpu;
+    let used = cluster.members[0].node.process().cpu().checked_sub(cpu).unwrap();
     assert!(used < Duration::from_millis(700), "waiting took {used:?} of a processor");
 }
 

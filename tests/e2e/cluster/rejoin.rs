@@ -47,6 +47,17 @@ fn a_node_with_the_only_copy_of_writes_leaves_when_its_replica_has_them() {
 }
 
 #[test]
+fn a_node_that_has_left_acknowledges_no_write_that_its_neighbour_would_miss() {
+    let Some(cluster) = Cluster::start(gossiping(Shape::redis(1, 2, 2))) else { return };
+    let leaving = &cluster.members[0].node;
+    assert_eq!(leaving.get("/leave/now"), "OK\r\n");
+    let mut client = leaving.client();
+    until("it refuses keys", || client.ask("SET k v").text().contains("no member of the ring"));
+    assert!(has_state(leaving, "LEFT"));
+    assert!((0..KEYS).all(|key| client.ask(&format!("SET k:{key} v")).is_error()));
+}
+
+#[test]
 fn a_node_that_had_left_copies_its_keys() {
     let Some(mut cluster) = Cluster::start(gossiping(Shape::redis(1, 2, 1))) else { return };
     // An empty datastore is compared in any case.

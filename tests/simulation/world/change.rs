@@ -110,7 +110,7 @@ impl MemberChange {
             0 if self.has_one_rack() => faults.push((at, Fault::Cut { nodes: (node, other), until })),
             1 if self.has_one_rack() => faults.push((at, Fault::Crash { node, has_disk: true, until })),
             2 if self.has_one_rack() || self.goal == Goal::Join => {
-                faults.push((at, Fault::Crash { node: other, has_disk: true, until }))
+                faults.push((at, Fault::Crash { node: other, has_disk: true, until }));
             }
             _ => {}
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use dynomite_base::moment::Moment;
 use dynomite_base::stats::Stat;
 use dynomite_replication::healing::healer::ComparisonJob;
-use dynomite_ring::{ConsistencyLevel, NodeState, PeerId};
+use dynomite_ring::{ConsistencyLevel, NodeState};
 use dynomite_tests::resp::Value;
 
 use super::{Member, Phase, World};

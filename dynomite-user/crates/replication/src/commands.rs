@@ -32,6 +32,7 @@ const ONE_RACK: &str = "this cluster has one rack, where moving keys needs Redis
 const NO_REPLICA: &str = "this cluster has one rack, so no other node has the keys of that range";
 
 impl MemberJobs {
+    /// Begins to join, and returns the id of the job at once. The error gives the reason if that is impossible.
     pub fn start(self: Arc<Self>) -> Result<u64, String> {
         if self.cluster.member_settings().is_embedded {
             return Err("only a Redis datastore or a memcached can be filled from another one".to_owned());
@@ -64,6 +65,7 @@ impl MemberJobs {
         self.spawn_fill("join", move |jobs| if has_redis { jobs.run() } else { jobs.warm() })
     }
 
+    /// Deletes the keys that other nodes of this rack own and have. Returns the id of the job at once.
     pub fn clean_up(self: Arc<Self>) -> Result<u64, String> {
         if self.cluster.settings().protocol != Protocol::Resp || self.cluster.member_settings().is_embedded {
             return Err("only a Redis datastore can be cleaned up".to_owned());
@@ -79,6 +81,7 @@ impl MemberJobs {
         self.spawn(JobKind::Cleanup, "cleanup", MemberJobs::report_clean_up)
     }
 
+    /// Gives this node these tokens, and the keys that belong to them.
     pub fn relocate(self: Arc<Self>, tokens: &str) -> Result<(), String> {
         let topology = self.cluster.topology();
         self.may_move()?;
@@ -94,6 +97,7 @@ impl MemberJobs {
         Ok(())
     }
 
+    /// Gives this node the tokens and the keys of the member at this address, which is away.
     pub fn replace(self: Arc<Self>, name: &str) -> Result<(), String> {
         // This node was started with its tokens.
         if self.cluster.own_membership().replaced.is_some_and(|node| is_called(&node, name)) {
@@ -114,6 +118,7 @@ impl MemberJobs {
         Ok(())
     }
 
+    /// Announces that the unreachable member at this address is removed.
     pub fn remove(&self, name: &str) -> Result<(), String> {
         // A node that was about to join is no member.
         let was_driver = member::abandon(&self.cluster, |node| is_called(node, name));
@@ -125,6 +130,7 @@ impl MemberJobs {
         Ok(())
     }
 
+    /// Announces that this node leaves the cluster. `is_forced`: also if its neighbours would miss data.
     pub fn leave(self: Arc<Self>, is_forced: bool) -> Result<(), String> {
         if self.cluster.member_settings().lacks_gossip {
             return Err("the other nodes only learn of it with enable_gossip: true".to_owned());

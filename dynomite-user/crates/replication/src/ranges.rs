@@ -11,12 +11,22 @@ use crate::environment::ClusterEnvironment;
 /// Tells transfers the ring by which all workers route now.
 pub fn note_ring(cluster: &dyn ClusterEnvironment, topology: &Topology) {
     let (shared, can_transfer) = (cluster.shared(), cluster.can_transfer(topology));
-    let is_outside = can_transfer && matches!(shared.node.state(), NodeState::Joining | NodeState::Left);
+    let is_outside = match shared.node.state() {
+        NodeState::Joining => can_transfer,
+        // Its own ring still has it, so it would send no write to the neighbours that own its range now.
+        NodeState::Left => can_transfer || !cluster.member_settings().lacks_gossip && has_neighbours(topology),
+        _ => false,
+    };
     if shared.fence.state().is_outside != is_outside {
         shared.fence.change(|fence| fence.is_outside = is_outside);
     }
     let ring = if can_transfer || shared.fence.has_transfer() { fingerprint(topology, !is_outside) } else { 0 };
     shared.fence.state().ring = ring;
+}
+
+fn has_neighbours(topology: &Topology) -> bool {
+    let own = topology.own();
+    topology.nodes().skip(1).any(|(_, node)| (&node.datacenter, &node.rack) == (&own.datacenter, &own.rack))
 }
 
 /// Returns the place for which writes are paused if it is that of this peer, and every write reaches the peer from now on: its state

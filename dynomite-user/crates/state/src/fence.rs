@@ -31,7 +31,7 @@ pub struct Fence {
 pub struct FenceState {
     /// The start of this node, until it has learned the members: see `cluster::gossip::discovery`.
     pub unknown_since: Option<Moment>,
-    /// This node joins or has left the only rack. It takes no part in the transfers of others, so its ring may be old.
+    /// This node joins the only rack, or has left a rack whose other nodes have its range now. Its ring is not that of the members.
     pub is_outside: bool,
     /// The members refuse this node: see `cluster::identity`.
     pub is_excluded: bool,

@@ -177,7 +177,7 @@ impl ClusterEnvironment for Cluster {
     }
 
     fn addresses(&self, host: &str) -> Vec<IpAddr> {
-        self.resolver.addresses(host).to_vec()
+        self.resolver.addresses(host)
     }
 
     fn datastore_at(&self, address: Option<HostPort>) -> io::Result<Conversation> {

@@ -12,9 +12,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use dynomite_base::moment::Moment;
 use dynomite_base::stats::spans::SpanContext;
-use dynomite_base::stats::{Histogram, PeerStat, PeerStats, Stat, Stats};
+use dynomite_base::stats::{PeerStat, PeerStats, Stat, Stats};
 use dynomite_protocol::Protocol;
 use dynomite_protocol::codec::PING;
 use dynomite_protocol::peer::encode::write_generation;
@@ -152,7 +153,7 @@ pub struct PeerLink<T: Transport> {
 pub struct HeldRequest {
     ask: Ask,
     leg: Leg,
-    frame: Vec<u8>,
+    frame: Bytes,
     expect: Expect,
     is_write: bool,
     is_awaited: bool,
@@ -259,7 +260,7 @@ impl<T: Transport> PeerLink<T> {
             }
             let Outgoing { leg, frame, expect, is_write } = outgoing;
             *bytes += frame.len();
-            held.push(HeldRequest { ask, leg, frame: frame.to_vec(), expect, is_write, is_awaited });
+            held.push(HeldRequest { ask, leg, frame: Bytes::copy_from_slice(frame), expect, is_write, is_awaited });
             return Ok(());
         }
         if !self.is_up() {

@@ -147,7 +147,7 @@ pub fn abandon(cluster: &Arc<dyn ClusterEnvironment>, is_meant: impl Fn(&Node) -
     id.is_some_and(|id| {
         let own = cluster.clone();
         let run = move || {
-            _ = call_members(&*own).and_then(|mut members| tell(&*own, &mut members, id, &TransferCall::Abandon))
+            _ = call_members(&*own).and_then(|mut members| tell(&*own, &mut members, id, &TransferCall::Abandon));
         };
         cluster.spawn("transfer", Box::new(run)).is_ok()
     })

@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use dynomite_base::stats::{Stat, Stats};
 use dynomite_protocol::commands::Kind;
 use dynomite_protocol::reply::Expect;
@@ -32,7 +33,7 @@ pub(in crate::coordinator) struct LocalDatastore {
 struct Parked {
     lane: u32,
     leg: Leg,
-    frame: Vec<u8>,
+    frame: Bytes,
     expect: Expect,
 }
 
@@ -78,7 +79,7 @@ impl LocalDatastore {
                 self.bytes += outgoing.frame.len();
                 self.stats.bump(Stat::writes_parked);
                 let (leg, expect) = (outgoing.leg, outgoing.expect);
-                self.parked.push_back(Parked { lane, leg, frame: outgoing.frame.to_vec(), expect });
+                self.parked.push_back(Parked { lane, leg, frame: Bytes::copy_from_slice(outgoing.frame), expect });
                 Ok(())
             }
             LocalAccess::Park | LocalAccess::Refuse => {
