@@ -41,10 +41,9 @@ use std::time::Instant;
 
 use anyhow::Context as _;
 use dynomite_base::log::Log;
-use dynomite_base::moment::Clock;
-use dynomite_base::stats::Registry;
-use dynomite_cluster::resolver::Resolver;
-use dynomite_ring::topology::Topology;
+use dynomite_base::{Clock, Registry};
+use dynomite_cluster::Resolver;
+use dynomite_ring::Topology;
 use dynomite_state::Control;
 
 use crate::config::{Config, LoadedConfig};

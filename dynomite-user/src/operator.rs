@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use dynomite_base::address::HostPort;
+use dynomite_base::HostPort;
 use dynomite_tls::operators;
 use dynomite_user::admin::client::{self, Operator};
 use dynomite_user::admin::status::{self, StatusFormat};

@@ -3,10 +3,8 @@
 
 use std::fmt::Write as _;
 
-use dynomite_protocol::commands::Routing;
 use dynomite_protocol::memcache::{Decoder, QuietMode, ReplyScanner, merge, rewrite};
-use dynomite_protocol::reply::{Expect, Scanned};
-use dynomite_protocol::request::{Decoded, Limits, Request};
+use dynomite_protocol::{Decoded, Expect, Limits, Request, Routing, Scanned};
 use dynomite_tests::random::seed;
 use dynomite_tests::{Client, Datastore, Random};
 

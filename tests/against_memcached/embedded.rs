@@ -3,7 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use dynomite_embedded::memcache::MemcacheStore;
-use dynomite_protocol::commands::Routing;
+use dynomite_protocol::Routing;
 use dynomite_tests::random::seed;
 use dynomite_tests::{Client, Datastore, Random};
 

@@ -10,12 +10,12 @@ mod resp3;
 mod session;
 mod table;
 
-use dynomite_protocol::request::{Decoded, Limits};
 use dynomite_protocol::resp::decode::Decoder;
+use dynomite_protocol::{Decoded, Limits};
 use dynomite_tests::{Datastore, Kind, need};
 
 /// Decodes one request: the result of `with`, or the error that rejects the request.
-fn decode<T>(frame: &[u8], with: impl FnOnce(dynomite_protocol::request::Request) -> T) -> Result<T, Vec<u8>> {
+fn decode<T>(frame: &[u8], with: impl FnOnce(dynomite_protocol::Request) -> T) -> Result<T, Vec<u8>> {
     match Decoder::default().decode(frame, &Limits::default()) {
         Decoded::Request { request, consumed } => {
             assert_eq!(consumed, frame.len());

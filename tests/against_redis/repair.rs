@@ -4,7 +4,7 @@
 mod collections;
 
 use dynomite_embedded::redis::{Store, scripts};
-use dynomite_protocol::commands::Routing;
+use dynomite_protocol::Routing;
 use dynomite_protocol::resp::repair::{Call, Rewrite, TimedValue, is_unknown_script, plain};
 use dynomite_tests::samples::{Likeness, SAMPLES, SETUP};
 use dynomite_tests::{Client, Datastore, Random, Value, random, resp};

@@ -1,7 +1,7 @@
 //! The command table compared with `COMMAND` and `COMMAND GETKEYS`.
 
-use dynomite_protocol::commands::{Kind, Needs, Routing};
 use dynomite_protocol::resp::commands::{COMMANDS, find};
+use dynomite_protocol::{Kind, Needs, Routing};
 use dynomite_tests::samples::{SAMPLES, SETUP};
 use dynomite_tests::{Client, Random, Value, random, resp};
 

@@ -3,7 +3,7 @@
 
 use anyhow::{Result, bail};
 use clap::ValueEnum;
-use dynomite_ring::hash::HashKind;
+use dynomite_ring::HashKind;
 use dynomite_tests::cluster::{self, Shape};
 use dynomite_tests::node::serves;
 use dynomite_tests::process::Process;

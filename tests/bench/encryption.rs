@@ -5,7 +5,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use anyhow::{Result, bail};
-use dynomite_ring::hash::HashKind;
+use dynomite_ring::HashKind;
 use dynomite_tests::address::{CLIENT_PORT, Host};
 use dynomite_tests::certificates::Authority;
 use dynomite_tests::cluster::{self, Shape};

@@ -7,9 +7,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
-use dynomite_common::token::Token;
-use dynomite_ring::{self as ring, HashKind, Place, Topology, snitch};
-use dynomite_state::hints::{HintLimits, Hints, Missed};
+use dynomite_ring::{self as ring, HashKind, Place, Token, Topology, snitch};
+use dynomite_state::{HintLimits, Hints, Missed};
 use dynomite_tests::need::target;
 use dynomite_tests::resp::words;
 use dynomite_tests::{Client, Datastore, Node};

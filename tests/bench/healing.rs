@@ -6,13 +6,11 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use dynomite_base::stats::MissedWrite;
-use dynomite_common::token::Token;
+use dynomite_base::MissedWrite;
 use dynomite_protocol::Protocol;
 use dynomite_replication::healing::compare::command;
-use dynomite_ring::{PeerId, Topology, topology};
-use dynomite_state::hints::Hints;
-use dynomite_state::hints::missed::MissedWrites;
+use dynomite_ring::{PeerId, Token, Topology, topology};
+use dynomite_state::{Hints, MissedWrites};
 use dynomite_tests::cluster::{self, Shape};
 use dynomite_tests::{Client, Datastore, Node, Random, Value, until};
 use serde_json::json;

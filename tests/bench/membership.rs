@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use dynomite_cluster::membership::Announcement;
+use dynomite_cluster::Announcement;
 use dynomite_ring::NodeState;
 use dynomite_tests::cluster::{self, Placement, Shape};
 use dynomite_tests::gossip::{self, Seen, Simulation};

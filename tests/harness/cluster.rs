@@ -1,6 +1,6 @@
 //! A cluster for tests: datacenters of racks of nodes, each with its own datastore.
 
-use dynomite_ring::hash::HashKind;
+use dynomite_ring::HashKind;
 
 use crate::address::{Host, PEER_PORT};
 use crate::client::Client;

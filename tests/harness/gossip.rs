@@ -4,14 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
-use dynomite_cluster::gossip::rounds::Rounds;
-use dynomite_cluster::gossip::text::{GossipEntry, GossipFormat, parse, write};
-use dynomite_cluster::membership::{Announcement, Membership, Observed, entry};
-use dynomite_common::token::Token;
-use dynomite_ring::NodeState;
-use dynomite_ring::release::Release;
-use dynomite_ring::topology::{Node, Topology};
+use dynomite_base::Moment;
+use dynomite_cluster::gossip::text::{parse, write};
+use dynomite_cluster::membership::entry;
+use dynomite_cluster::{Announcement, GossipEntry, GossipFormat, Membership, Observed, Rounds};
+use dynomite_ring::{Node, NodeState, Release, Token, Topology};
 
 use crate::Random;
 
@@ -189,7 +186,7 @@ impl Simulation {
 
 #[cfg(test)]
 mod tests {
-    use dynomite_cluster::membership::OperatorDecision;
+    use dynomite_cluster::OperatorDecision;
 
     use super::*;
 

@@ -5,9 +5,8 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use dynomite_common::token::Token;
-use dynomite_ring::Place;
-use dynomite_state::hints::Hints;
+use dynomite_ring::{Place, Token};
+use dynomite_state::Hints;
 use dynomite_tests::address::PEER_PORT;
 use dynomite_tests::cluster::{Placement, settings};
 use dynomite_tests::{Datastore, Host, Node, NodeOptions, Shape, Value, until};

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 use dynomite_ring::ConsistencyLevel;
 use dynomite_tests::random::Random;
 

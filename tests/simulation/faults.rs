@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 use dynomite_tests::random::Random;
 
 #[derive(Clone, Debug)]

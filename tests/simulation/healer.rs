@@ -3,10 +3,8 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
-use dynomite_base::lock;
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_replication::environment::Environment as _;
+use dynomite_base::{Moment, Stat, lock};
+use dynomite_replication::Environment as _;
 use dynomite_replication::healing::absence;
 use dynomite_replication::healing::healer::{self, ComparisonJob, PERIOD};
 use dynomite_state::Change;

@@ -10,7 +10,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 use dynomite_tests::random::Random;
 
 /// A machine. A node and its datastore share one. So do the clients of a node, which are never cut off from it.

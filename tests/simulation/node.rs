@@ -6,20 +6,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dynomite_base::address::Address;
-use dynomite_base::lock;
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::{Stat, Stats};
-use dynomite_protocol::reply::Reply;
+use dynomite_base::{Address, Moment, Stat, Stats, lock};
+use dynomite_protocol::Reply;
 use dynomite_proxy::connection::memory::{FixedPeers, InMemory, Input, StreamId, StreamOutput};
 use dynomite_proxy::connection::peer_server::Role;
 use dynomite_proxy::connection::transport::PollToken;
 use dynomite_proxy::connection::worker::{self, HOUSEKEEPING, Worker};
 use dynomite_proxy::coordinator::{ClientId, CoordinatorSettings, Leg, Requester};
 use dynomite_ring::{ConsistencyLevel, NodeState, Place, Topology};
-use dynomite_state::hot_cache::{HotCacheSettings, SharedHotCache, Versions};
-use dynomite_state::peer_status::{PeerDirectory, PeerStatus};
-use dynomite_state::{Change, Control};
+use dynomite_state::{Change, Control, HotCacheSettings, PeerDirectory, PeerStatus, SharedHotCache, Versions};
 use dynomite_tests::resp::Value;
 use dynomite_user::daemon::in_memory_settings;
 

@@ -17,7 +17,7 @@ mod transactions;
 
 use std::collections::BTreeSet;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 use dynomite_ring::ConsistencyLevel;
 use dynomite_tests::random::Random;
 use dynomite_tests::resp::Value;

@@ -6,22 +6,15 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dynomite_base::address::HostPort;
-use dynomite_base::lock;
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::{Stat, Stats};
-use dynomite_cluster::gossip::reports::MemberReports;
-use dynomite_cluster::membership::{Observed, OperatorDecision};
-use dynomite_common::token::Token;
+use dynomite_base::{HostPort, Moment, Stat, Stats, lock};
+use dynomite_cluster::{MemberReports, Observed, OperatorDecision};
 use dynomite_protocol::Protocol;
-use dynomite_replication::conversation::{Conversation, send_greeting};
-use dynomite_replication::environment::{
-    ClusterEnvironment, Environment, HealingSettings, MemberSettings, OwnMembership, Tunnel,
+use dynomite_replication::conversation::send_greeting;
+use dynomite_replication::{
+    ClusterEnvironment, Conversation, Environment, HealingSettings, MemberSettings, OwnMembership, Tunnel,
 };
-use dynomite_ring::{HashKind, Node, NodeState, PeerId, Topology};
-use dynomite_state::identity::{Handshake, LinkPurpose, Verifier};
-use dynomite_state::peer_status::PeerStatus;
-use dynomite_state::{Control, ReplicationState};
+use dynomite_ring::{HashKind, Node, NodeState, PeerId, Token, Topology};
+use dynomite_state::{Control, Handshake, LinkPurpose, PeerStatus, ReplicationState, Verifier};
 
 use crate::node::{self, Ring, Target, epoch_micros, member_at};
 use crate::threads::{Call, Exchange, Stream};

@@ -8,7 +8,7 @@ mod replication;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 use dynomite_embedded::redis::{Store as Data, scripts};
 use dynomite_tests::random::Random;
 use dynomite_tests::resp::Value;

@@ -9,8 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dynomite_base::lock;
-use dynomite_base::moment::Moment;
+use dynomite_base::{Moment, lock};
 use dynomite_replication::healing::healer::{PendingTasks, Tasks};
 use generator::{Generator, Gn};
 

@@ -11,12 +11,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 use dynomite_proxy::coordinator::CoordinatorSettings;
 use dynomite_replication::healing::absence::others_serve;
 use dynomite_ring::{Node as RingNode, NodeState, Topology};
-use dynomite_state::MissingData;
-use dynomite_state::hints::{HintLimits, hint_log};
+use dynomite_state::hints::hint_log;
+use dynomite_state::{HintLimits, MissingData};
 use dynomite_tests::random::Random;
 
 pub use self::build::{Scenario, ring_node};

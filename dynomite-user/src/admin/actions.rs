@@ -247,11 +247,10 @@ pub fn number(text: &str) -> Result<u64, AccessDenial> {
 mod tests {
     use std::sync::{Arc, Mutex};
 
-    use dynomite_base::stats::Stats;
-    use dynomite_cluster::peer_registry::PeerRegistry;
-    use dynomite_ring::topology::Node;
-    use dynomite_state::Change;
-    use dynomite_state::peer_status::PeerDirectory;
+    use dynomite_base::Stats;
+    use dynomite_cluster::PeerRegistry;
+    use dynomite_ring::Node;
+    use dynomite_state::{Change, PeerDirectory};
 
     use super::*;
     use crate::admin::admin;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use dynomite_tls::operators::OperatorTls;
+use dynomite_tls::OperatorTls;
 use hyper::StatusCode;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
@@ -75,7 +75,7 @@ impl Authority {
 
 #[cfg(test)]
 mod tests {
-    use dynomite_tls::files::Files;
+    use dynomite_tls::Files;
     use dynomite_tls::testing::Authority as Issuer;
 
     use super::*;

@@ -1,9 +1,8 @@
 //! This node's part in INFO, SLOWLOG, LATENCY HISTOGRAM and CONFIG SET.
 
-use dynomite_base::moment::epoch_millis;
 use dynomite_base::stats::histogram::MICROSECONDS;
 use dynomite_base::stats::slow_log::{SlowLogEntry, SlowLogKind};
-use dynomite_base::stats::{Histogram, Stat};
+use dynomite_base::{Histogram, Stat, epoch_millis};
 use dynomite_state::console::{Console, Info};
 
 use super::Admin;

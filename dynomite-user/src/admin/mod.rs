@@ -21,19 +21,15 @@ mod visitor;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use dynomite_base::lock;
 use dynomite_base::log::Log;
 use dynomite_base::stats::render::{NodeIdentity, ProcessStats, Section, Sections};
-use dynomite_base::stats::{Registry, Stats};
-use dynomite_cluster::peer_registry::PeerRegistry;
-use dynomite_common::token::Token;
+use dynomite_base::{Registry, Stats, lock};
+use dynomite_cluster::PeerRegistry;
 use dynomite_replication::MemberJobs;
 pub use dynomite_replication::healing::healer::ComparisonJob;
 pub use dynomite_replication::healing::pass::RackName;
-use dynomite_ring::release::Release;
-use dynomite_ring::{NodeState, PeerId, Topology};
-use dynomite_state::settings::Difference;
-use dynomite_state::{Control, DatastoreFault};
+use dynomite_ring::{NodeState, PeerId, Release, Token, Topology};
+use dynomite_state::{Control, DatastoreFault, Difference};
 use tokio::sync::oneshot;
 
 pub use authority::Authority;

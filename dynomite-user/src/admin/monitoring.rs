@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::io::Write as _;
 
-use dynomite_base::moment;
+use dynomite_base::stats::histogram;
 use dynomite_base::stats::hot_keys::{HotKey, SAMPLED};
 use dynomite_base::stats::metrics::{self, MetricsFormat};
 use dynomite_base::stats::render::{self, Section};
 use dynomite_base::stats::slow_log::{SlowLogEntry, SlowLogKind};
-use dynomite_base::stats::{Histogram, Stat, histogram};
-use dynomite_ring::topology::{Node, Topology};
+use dynomite_base::{Histogram, Stat, moment};
+use dynomite_ring::{Node, Topology};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use hyper::header::{CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY, VARY};

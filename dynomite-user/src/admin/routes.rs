@@ -8,7 +8,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use dynomite_base::stats::Stat;
+use dynomite_base::Stat;
 use dynomite_cluster::seeds::florida::SEEDS_PATH;
 use dynomite_state::identity::IDENTITY_PATH;
 use hyper::body::Bytes;

@@ -5,15 +5,11 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
-use dynomite_base::moment::epoch_millis;
-use dynomite_base::stats::{Stat, render};
+use dynomite_base::stats::render;
+use dynomite_base::{Stat, epoch_millis};
 use dynomite_replication::MemberJobs;
-use dynomite_ring::release::Release;
-use dynomite_ring::topology::{Node, Topology};
-use dynomite_ring::{ConsistencyLevel, NodeState, PeerId};
-use dynomite_state::jobs::{Job, JobKind, JobPhase, JobProgress};
-use dynomite_state::settings::Difference;
-use dynomite_state::{PeerVerb, Switches};
+use dynomite_ring::{ConsistencyLevel, Node, NodeState, PeerId, Release, Topology};
+use dynomite_state::{Difference, Job, JobKind, JobPhase, JobProgress, PeerVerb, Switches};
 use serde_json::{Map, Value, json};
 
 use super::actions::{find_peers, number};

@@ -3,10 +3,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use dynomite_base::address::{ConfiguredAddress, HostPort};
-use dynomite_cluster::seeds::seed::Seed;
-use dynomite_cluster::seeds::source::ProviderSettings;
-use dynomite_cluster::seeds::{Provider, Variable};
+use dynomite_base::{ConfiguredAddress, HostPort};
+use dynomite_cluster::{Provider, ProviderSettings, Seed, Variable};
 use dynomite_ring::HashKind;
 
 use crate::config::Config;

@@ -3,11 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dynomite_base::address::ConfiguredAddress;
-use dynomite_base::value_error::ValueError;
+use dynomite_base::{ConfiguredAddress, ValueError};
 use dynomite_protocol::Protocol;
-use dynomite_ring::ConsistencyLevel;
-use dynomite_ring::hash::{HashKind, HashTag};
+use dynomite_ring::{ConsistencyLevel, HashKind, HashTag};
 
 use super::options::{self, OptionKind, OptionRow, Unset};
 use super::parse::variables::{self, LITERAL_TAG};

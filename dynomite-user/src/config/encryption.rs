@@ -3,16 +3,10 @@
 
 use std::path::Path;
 
-use dynomite_base::address::{ConfiguredAddress, HostPort};
-use dynomite_cluster::seeds::seed::Seed;
-use dynomite_cluster::seeds::source::SeedProvider;
+use dynomite_base::{ConfiguredAddress, HostPort};
+use dynomite_cluster::{Seed, SeedProvider};
 use dynomite_protocol::peer::encryption;
-use dynomite_tls::clients::ClientTls;
-use dynomite_tls::datastore::DatastoreTls;
-use dynomite_tls::files::Files;
-use dynomite_tls::operators::OperatorTls;
-use dynomite_tls::peers::{Migration, PeerTls, Policy};
-use dynomite_tls::pem_key;
+use dynomite_tls::{ClientTls, DatastoreTls, Files, Migration, OperatorTls, PeerTls, Policy, pem_key};
 
 use super::Config;
 use super::nodes::LineOf;

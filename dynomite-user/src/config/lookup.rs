@@ -6,9 +6,8 @@ use std::net::IpAddr;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 
-use dynomite_base::address::{ConfiguredAddress, HostPort};
-use dynomite_tls::members::MemberNames;
-use dynomite_tls::{self as tls, Reload};
+use dynomite_base::{ConfiguredAddress, HostPort};
+use dynomite_tls::{self as tls, MemberNames, Reload};
 
 use super::problem::Problem;
 use super::{Config, LoadedConfig, nodes, secrets, users};

@@ -24,16 +24,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dynomite_base::address::{ConfiguredAddress, HostPort};
-use dynomite_base::text_file;
-use dynomite_cluster::seeds::seed::Seed;
-use dynomite_cluster::seeds::source::SeedProvider;
-use dynomite_common::token::Token;
+use dynomite_base::{ConfiguredAddress, HostPort, text_file};
+use dynomite_cluster::{Seed, SeedProvider};
 use dynomite_protocol::Protocol;
-use dynomite_ring::ConsistencyLevel;
-use dynomite_ring::hash::{HashKind, HashTag};
-use dynomite_tls::files::Files;
-use dynomite_tls::peers::Migration;
+use dynomite_ring::{ConsistencyLevel, HashKind, HashTag, Token};
+use dynomite_tls::{Files, Migration};
 
 pub use check::check;
 pub use lookup::Lookup;

@@ -6,9 +6,8 @@ pub mod names;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use dynomite_base::address::{ConfiguredAddress, HostPort};
-use dynomite_cluster::seeds::seed::Seed;
-use dynomite_cluster::seeds::source::SeedProvider;
+use dynomite_base::{ConfiguredAddress, HostPort};
+use dynomite_cluster::{Seed, SeedProvider};
 
 use super::problem::Problem;
 use super::{Config, ConfiguredDatastore};

@@ -7,13 +7,13 @@ mod row;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use dynomite_base::ValueError;
 use dynomite_base::address::{address, advertised, host_port};
-use dynomite_base::value_error::ValueError;
+use dynomite_cluster::SeedProvider;
 use dynomite_cluster::seeds::seed::seed;
-use dynomite_cluster::seeds::source::SeedProvider;
 use dynomite_protocol::Protocol;
-use dynomite_ring::token::tokens_of;
-use dynomite_tls::peers::Migration;
+use dynomite_ring::tokens_of;
+use dynomite_tls::Migration;
 
 use super::Platform;
 use super::value::{

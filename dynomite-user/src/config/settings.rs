@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use dynomite_base::value_error::ValueError;
-use dynomite_state::settings::{Setting, SettingOrigin};
+use dynomite_base::ValueError;
+use dynomite_state::{Setting, SettingOrigin};
 
 use super::options::{self, OptionKind, OptionRow, Unset};
 use super::parse::{YamlEntry, YamlNode};

@@ -1,8 +1,8 @@
 //! Parses the values of a configuration: addresses, datastores, seeds, choices.
 //! Owns: the types in a `Config` and their text forms. Knows nothing of: the option to which a text belongs.
 
-use dynomite_base::address::{ConfiguredAddress, HostPort, host_port, host_text, port, unix};
-use dynomite_base::value_error::ValueError;
+use dynomite_base::address::{host_port, host_text, port, unix};
+use dynomite_base::{ConfiguredAddress, HostPort, ValueError};
 
 /// The local datastore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -189,8 +189,7 @@ impl std::str::FromStr for HttpUrl {
 #[cfg(test)]
 mod tests {
     use dynomite_base::address::{address, advertised};
-    use dynomite_common::token::Token;
-    use dynomite_ring::token::tokens_of;
+    use dynomite_ring::{Token, tokens_of};
 
     use super::*;
 

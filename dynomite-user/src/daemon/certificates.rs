@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_tls::files::FileChange;
-use dynomite_tls::{Reload, warnings};
+use dynomite_tls::{FileChange, Reload, warnings};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 

@@ -11,32 +11,22 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use dynomite_base::lock;
 use dynomite_base::log::shown;
-use dynomite_base::moment::{Clock, epoch_millis};
 use dynomite_base::stats::render::{Section, Sections};
-use dynomite_base::stats::{Registry, Stat, Stats};
-use dynomite_cluster::gossip::discovery::{MemberList, RingKnowledge};
-use dynomite_cluster::gossip::reports::MemberReports;
-use dynomite_cluster::membership::{ClaimRefusal, Membership, Observed, OperatorDecision};
-use dynomite_cluster::peer_registry::PeerRegistry;
-use dynomite_cluster::publish::{Consumers, publish};
-use dynomite_cluster::resolver::Resolver;
+use dynomite_base::{Clock, Registry, Stat, Stats, epoch_millis, lock};
+use dynomite_cluster::publish::publish;
 use dynomite_cluster::seeds::list;
-use dynomite_cluster::seeds::seed::Seed;
-use dynomite_common::token::Token;
+use dynomite_cluster::{
+    ClaimRefusal, Consumers, MemberList, MemberReports, Membership, Observed, OperatorDecision, PeerRegistry, Resolver,
+    RingKnowledge, Seed,
+};
 use dynomite_proxy::connection::peers::member;
 use dynomite_replication::commands::SETTLED;
-use dynomite_replication::environment::{ClusterEnvironment, MemberSettings};
 use dynomite_replication::ranges::takes_writes;
-use dynomite_ring::hash::HashTag;
-use dynomite_ring::release::Release;
-use dynomite_ring::topology::{NODES_MAX, Node};
-use dynomite_ring::{PeerId, Place, Topology};
-use dynomite_state::inbox::{GossipInbox, ReceivedGossip};
-use dynomite_state::peer_status::PeerStatus;
-use dynomite_state::{Change, Control, MissingData};
-use dynomite_tls::peers::PeerTls;
+use dynomite_replication::{ClusterEnvironment, MemberSettings};
+use dynomite_ring::{HashTag, NODES_MAX, Node, PeerId, Place, Release, Token, Topology};
+use dynomite_state::{Change, Control, GossipInbox, MissingData, PeerStatus, ReceivedGossip};
+use dynomite_tls::PeerTls;
 use tokio::sync::{Notify, mpsc};
 
 use super::gossip::Gossip;

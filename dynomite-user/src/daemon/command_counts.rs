@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use dynomite_base::Registry;
+use dynomite_base::stats::COMMANDS_MAX;
 use dynomite_base::stats::render::{Section, Sections};
-use dynomite_base::stats::{COMMANDS_MAX, Registry};
 use dynomite_protocol::{self as protocol, Protocol};
 
 const _: () = assert!(protocol::resp::commands::COMMANDS.len() <= COMMANDS_MAX);

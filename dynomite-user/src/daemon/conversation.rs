@@ -4,9 +4,10 @@ use std::io;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use dynomite_base::address::ConfiguredAddress;
-use dynomite_replication::conversation::{Conversation, Duplex, greet_node};
-use dynomite_tls::{self as tls, Connector as _};
+use dynomite_base::ConfiguredAddress;
+use dynomite_replication::conversation::greet_node;
+use dynomite_replication::{Conversation, Duplex};
+use dynomite_tls::Connector as _;
 use rustls::StreamOwned;
 
 use crate::config::{Config, DatastoreTlsOptions};
@@ -26,7 +27,7 @@ pub fn with_datastore(config: &Config, address: &ConfiguredAddress) -> io::Resul
                 true => {
                     let DatastoreTlsOptions { files, server_name } = &config.datastore_tls;
                     let name = server_name.as_ref().unwrap_or(&address.host);
-                    let tls = tls::datastore::DatastoreTls::new(files.clone(), name).map_err(io::Error::other)?;
+                    let tls = dynomite_tls::DatastoreTls::new(files.clone(), name).map_err(io::Error::other)?;
                     Box::new(StreamOwned::new(tls.connect().map_err(io::Error::other)?, stream))
                 }
             }

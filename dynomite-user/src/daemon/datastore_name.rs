@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use dynomite_base::address::HostPort;
+use dynomite_base::HostPort;
 
 /// While the datastore answers. One that was replaced may still be there, and refuse writes as a replica.
 const LOOKUP_PERIOD: Duration = Duration::from_secs(5);

@@ -5,14 +5,12 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use dynomite_base::moment::epoch_millis;
+use dynomite_base::epoch_millis;
 use dynomite_embedded::memcache;
 use dynomite_embedded::redis::{AfterCommand, SessionId, Sessions, Store, scripts};
-use dynomite_protocol::Protocol;
-use dynomite_protocol::codec::Decoder;
-use dynomite_protocol::request::{Decoded, Limits, Request};
 use dynomite_protocol::resp::resp3::{self, Shape};
 use dynomite_protocol::resp::scan::ReplyScanner;
+use dynomite_protocol::{Decoded, Decoder, Limits, Protocol, Request};
 use dynomite_proxy::connection::buffer::{Inbox, Outbox, Pool};
 use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Token};
@@ -297,7 +295,7 @@ impl ProtocolState {
         out.extend_from_slice(&bytes[..head]);
         let mut rest = &bytes[head..];
         for shape in shapes {
-            let dynomite_protocol::reply::Scanned::Reply { len, .. } = ReplyScanner::default().scan(rest) else {
+            let dynomite_protocol::Scanned::Reply { len, .. } = ReplyScanner::default().scan(rest) else {
                 break;
             };
             resp3::convert(shape, &rest[..len], out);

@@ -1,7 +1,7 @@
 //! Exchanges gossip with other nodes, over connections of its own to their peer ports.
 //! Owns: which exchanges are in progress. `cluster::gossip` says how an exchange goes and what is believed.
 
-use dynomite_replication::environment::ClusterEnvironment as _;
+use dynomite_replication::ClusterEnvironment as _;
 mod discovery;
 mod exchange;
 mod greeting;
@@ -14,21 +14,17 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_base::lock;
-use dynomite_base::moment::{Clock, Moment};
-use dynomite_base::stats::Stat;
-use dynomite_cluster::gossip::discovery::{Discovery, MemberList, RingKnowledge};
-use dynomite_cluster::gossip::gaining::Gaining;
-use dynomite_cluster::gossip::newcomers::Newcomers;
-use dynomite_cluster::gossip::rounds::{Round, Rounds};
-use dynomite_cluster::gossip::text::{GossipEntry, GossipFormat, parse, write};
-use dynomite_cluster::membership::{Announcement, ClaimRefusal, Membership, entry};
+use dynomite_base::{Clock, Moment, Stat, lock};
+use dynomite_cluster::gossip::text::{parse, write};
+use dynomite_cluster::membership::entry;
+use dynomite_cluster::{
+    Announcement, ClaimRefusal, Discovery, Gaining, GossipEntry, GossipFormat, MemberList, Membership, Newcomers,
+    RingKnowledge, Round, Rounds,
+};
 use dynomite_protocol::peer::{Message, encode};
 use dynomite_replication::ranges::is_at as is_at_place;
-use dynomite_ring::topology::Node;
-use dynomite_ring::{NodeState, PeerId};
-use dynomite_state::identity::{Handshake, LinkPurpose};
-use dynomite_state::inbox::{GossipKind, ReceivedGossip};
+use dynomite_ring::{Node, NodeState, PeerId};
+use dynomite_state::{GossipKind, Handshake, LinkPurpose, ReceivedGossip};
 use tokio::task::JoinSet;
 
 use self::exchange::{GossipRequest, talk};

@@ -10,10 +10,9 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use dynomite_base::address::ConfiguredAddress;
 use dynomite_base::stats::render::Section;
-use dynomite_base::{always, lock};
-use dynomite_cluster::resolver::Resolver;
+use dynomite_base::{ConfiguredAddress, always, lock};
+use dynomite_cluster::Resolver;
 use dynomite_common::guard::Mode;
 use dynomite_fastpath::guard::{Guard, NotAttached, XdpMode};
 use dynomite_fastpath::probe::{self, Off};

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dynomite_protocol::Protocol;
-use dynomite_state::Control;
-use dynomite_state::hot_cache::{HotCacheSettings, SharedHotCache, Versions};
+use dynomite_state::{Control, HotCacheSettings, SharedHotCache, Versions};
 
 use super::RunOptions;
 use crate::config::{Config, HotKeysMode};

@@ -5,12 +5,10 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
-use dynomite_base::moment::{epoch_micros, epoch_millis};
+use dynomite_base::{epoch_micros, epoch_millis};
 use dynomite_cluster::seeds::environment;
 use dynomite_protocol::Protocol;
-use dynomite_state::identity::Verifier;
-use dynomite_state::identity::cluster_id::ClusterId;
-use dynomite_state::identity::hello::NodeProfile;
+use dynomite_state::{ClusterId, NodeProfile, Verifier};
 use tokio::sync::Notify;
 
 use super::state_file;

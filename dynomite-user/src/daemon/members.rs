@@ -6,13 +6,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_base::address::{ConfiguredAddress, HostPort};
-use dynomite_cluster::gossip::text::GossipEntry;
-use dynomite_cluster::membership::Announcement;
-use dynomite_cluster::resolver::Resolver;
-use dynomite_cluster::seeds::seed::Seed;
+use dynomite_base::{ConfiguredAddress, HostPort};
 use dynomite_cluster::seeds::{environment, list};
-use dynomite_ring::topology::{Node, Topology};
+use dynomite_cluster::{Announcement, GossipEntry, Resolver, Seed};
+use dynomite_ring::{Node, Topology};
 use dynomite_state::{ClusterView, Control, NodeView};
 use tokio::sync::oneshot;
 

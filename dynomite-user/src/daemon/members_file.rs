@@ -3,8 +3,8 @@
 
 use std::path::PathBuf;
 
+use dynomite_cluster::Seed;
 use dynomite_cluster::seeds::list;
-use dynomite_cluster::seeds::seed::Seed;
 use dynomite_ring::Topology;
 
 use super::{members, state_file};

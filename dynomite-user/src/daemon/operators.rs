@@ -6,10 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
-use dynomite_base::VERSION;
-use dynomite_base::address::HostPort;
-use dynomite_base::stats::Registry;
 use dynomite_base::stats::render::NodeIdentity;
+use dynomite_base::{HostPort, Registry, VERSION};
 use dynomite_replication::MemberJobs;
 use socket2::{Domain, Socket, Type};
 use tokio::task::JoinHandle;

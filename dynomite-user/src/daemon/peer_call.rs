@@ -5,14 +5,13 @@ use std::io;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
-use dynomite_base::address::Address;
+use dynomite_base::Address;
 use dynomite_protocol::Protocol;
 use dynomite_proxy::connection::peers::member;
-pub use dynomite_replication::conversation::Duplex;
-use dynomite_ring::topology::Node;
-use dynomite_state::identity::{Handshake, LinkPurpose, Mismatch};
-use dynomite_tls::Connector;
-use dynomite_tls::peers::ToMember;
+pub use dynomite_replication::Duplex;
+use dynomite_ring::Node;
+use dynomite_state::{Handshake, LinkPurpose, Mismatch};
+use dynomite_tls::{Connector, ToMember};
 use rustls::StreamOwned;
 
 use super::cluster::Cluster;

@@ -6,9 +6,8 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use dynomite_base::always;
 use dynomite_base::log::Log;
-use dynomite_base::moment::Clock;
+use dynomite_base::{Clock, always};
 use dynomite_ring::NodeState;
 use dynomite_state::Control;
 use nix::sys::signal::{Signal, kill};

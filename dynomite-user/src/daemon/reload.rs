@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use dynomite_base::lock;
 use dynomite_base::log::{LineFormat, Log};
-use dynomite_cluster::seeds::seed::Seed;
-use dynomite_state::Control;
-use dynomite_state::settings::{Difference, Setting, differences};
-use dynomite_tls::operators::OperatorTls;
+use dynomite_cluster::Seed;
+use dynomite_state::settings::differences;
+use dynomite_state::{Control, Difference, Setting};
+use dynomite_tls::OperatorTls;
 use tokio::sync::oneshot;
 
 use super::cluster::{Cluster, SeedLists};

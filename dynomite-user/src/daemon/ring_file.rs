@@ -4,10 +4,7 @@
 use std::collections::BTreeSet;
 
 use dynomite_cluster::seeds::list;
-use dynomite_common::token::Token;
-use dynomite_ring::Topology;
-use dynomite_ring::token::tokens_of;
-use dynomite_ring::topology::Node;
+use dynomite_ring::{Node, Token, Topology, tokens_of};
 
 use super::{members, state_file};
 use crate::config::Config;
@@ -80,8 +77,8 @@ pub fn save(config: &Config, topology: &Topology, role: Option<RingRole>) {
 mod tests {
     use std::fs;
 
-    use dynomite_cluster::membership::Membership;
-    use dynomite_ring::change::fingerprint;
+    use dynomite_cluster::Membership;
+    use dynomite_ring::fingerprint;
     use dynomite_ring::topology::sketch;
 
     use super::*;

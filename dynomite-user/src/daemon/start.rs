@@ -5,21 +5,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
-use dynomite_base::always;
-use dynomite_base::moment::Clock;
-use dynomite_base::stats::{Registry, Stat};
-use dynomite_cluster::gossip::discovery::MemberList;
-use dynomite_cluster::peer_registry::PeerRegistry;
-use dynomite_cluster::resolver::Resolver;
-use dynomite_cluster::seeds::{Provider, TIMEOUT_FIRST, environment};
+use dynomite_base::{Clock, Registry, Stat, always};
+use dynomite_cluster::seeds::{TIMEOUT_FIRST, environment};
+use dynomite_cluster::{MemberList, PeerRegistry, Provider, Resolver};
 use dynomite_protocol::Protocol;
 use dynomite_replication::MemberJobs;
 use dynomite_replication::healing::absence::others_serve;
 use dynomite_ring::NodeState;
-use dynomite_state::identity::Verifier;
-use dynomite_state::inbox::GossipInbox;
-use dynomite_state::settings::Setting;
-use dynomite_state::{Control, MissingData, fence};
+use dynomite_state::{Control, GossipInbox, MissingData, Setting, Verifier, fence};
 use tokio::sync::oneshot;
 
 use super::cluster::{Cluster, SeedLists, member_settings};

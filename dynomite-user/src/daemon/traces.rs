@@ -5,10 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_base::http;
-use dynomite_base::stats::Registry;
 use dynomite_base::stats::render::NodeIdentity;
 use dynomite_base::stats::spans::Span;
+use dynomite_base::{Registry, http};
 use dynomite_protocol::Protocol;
 use serde_json::{Value, json};
 

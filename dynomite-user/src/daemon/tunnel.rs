@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use dynomite_base::address::{Address, ConfiguredAddress, HostPort};
+use dynomite_base::{Address, ConfiguredAddress, HostPort};
 use dynomite_protocol::peer::{Message, encode};
-use dynomite_replication::environment::Tunnel;
+use dynomite_replication::Tunnel;
 use dynomite_state::identity::address_of;
 use dynomite_tls::Connector;
 

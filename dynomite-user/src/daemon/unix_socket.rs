@@ -6,8 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_base::address::ConfiguredAddress;
-use dynomite_base::stats::{Registry, Stat};
+use dynomite_base::{ConfiguredAddress, Registry, Stat};
 use dynomite_protocol::Protocol;
 use dynomite_proxy::connection::transport::UnixSocket;
 

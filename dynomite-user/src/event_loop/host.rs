@@ -1,8 +1,8 @@
 //! Connects the steps of `connection::worker` to the fast path and the listeners.
 
-use dynomite_base::address::Address;
+use dynomite_base::Address;
 use dynomite_fastpath::{Corked, push};
-use dynomite_protocol::commands::Command;
+use dynomite_protocol::Command;
 use dynomite_proxy::connection::buffer::Pool;
 use dynomite_proxy::connection::worker::Host;
 use mio::Registry;

@@ -1,12 +1,11 @@
 //! Accepts connections of peers, and starts their encryption.
 
-use dynomite_base::stats::Stat;
+use dynomite_base::Stat;
 use dynomite_protocol::peer::PeerServerCodec;
 use dynomite_proxy::connection::descriptors::DescriptorUse;
 use dynomite_proxy::connection::peer_server::{PeerServer, Role};
 use dynomite_proxy::coordinator::Requester;
-use dynomite_state::inbox::{GossipKind, ReceivedGossip};
-use dynomite_state::peer_status::PeerDirectory;
+use dynomite_state::{GossipKind, PeerDirectory, ReceivedGossip};
 use easy_ext::ext;
 
 use super::Worker;

@@ -4,7 +4,7 @@
 use std::io::{self, Read as _};
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 use dynomite_proxy::connection::client::WorkList;
 use dynomite_proxy::connection::peer_server::Role;
 use dynomite_proxy::coordinator::ClientId;

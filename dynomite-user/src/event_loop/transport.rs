@@ -5,9 +5,8 @@ use std::net::IpAddr;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
-use dynomite_base::address::Address;
-use dynomite_base::moment::{Moment, epoch_micros};
-use dynomite_cluster::peer_registry::PeerRegistry;
+use dynomite_base::{Address, Moment, epoch_micros};
+use dynomite_cluster::PeerRegistry;
 use dynomite_fastpath::{FastPath, Shortcut};
 use dynomite_proxy::connection::transport::{self, Dial, Interest, PollToken, Readiness, Socket, Transport};
 use dynomite_tls::reason;

@@ -6,12 +6,9 @@ use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use dynomite_base::address::Address;
-use dynomite_base::moment::{Clock, Moment};
-use dynomite_protocol::Protocol;
-use dynomite_protocol::codec::ReplyScanner;
-use dynomite_protocol::reply::{Expect, Scanned};
+use dynomite_base::{Address, Clock, Moment};
 use dynomite_protocol::resp::arguments::Arguments;
+use dynomite_protocol::{Expect, Protocol, ReplyScanner, Scanned};
 use dynomite_tls::Connector;
 use mio::{Events, Interest, Poll, Token};
 

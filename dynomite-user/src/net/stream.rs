@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_base::address::Address;
+use dynomite_base::Address;
 use dynomite_protocol::peer::encryption;
 use dynomite_proxy::connection::transport::UnixSocket;
 use mio::event::Source;

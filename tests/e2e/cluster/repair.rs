@@ -1,7 +1,7 @@
 //! Read repair over three racks: reads bring a rack the writes that it missed while its node was down, and removed keys
 //! do not come back.
 
-use dynomite_protocol::commands::Routing;
+use dynomite_protocol::Routing;
 use dynomite_protocol::resp::commands::find;
 use dynomite_tests::samples::{Likeness, SAMPLES, SETUP};
 use dynomite_tests::{Cluster, Random, Shape, Value, random, resp, until};

@@ -5,8 +5,8 @@ mod arguments;
 mod compare;
 mod memcache;
 
-use dynomite_protocol::commands::{Routing, Stateful};
 use dynomite_protocol::resp::commands::COMMANDS;
+use dynomite_protocol::{Routing, Stateful};
 use dynomite_tests::resp::request;
 use dynomite_tests::{Client, Datastore, Node, Random, random, until};
 

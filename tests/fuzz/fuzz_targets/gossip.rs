@@ -1,7 +1,8 @@
 //! Tables of members, whatever is in them: nothing panics, and what is understood is written and understood again.
 #![no_main]
 
-use dynomite_cluster::gossip::text::{GossipFormat, PAYLOAD_BYTES_MAX, parse, write};
+use dynomite_cluster::GossipFormat;
+use dynomite_cluster::gossip::text::{PAYLOAD_BYTES_MAX, parse, write};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {

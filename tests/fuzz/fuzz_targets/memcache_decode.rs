@@ -4,10 +4,8 @@
 
 mod walk;
 
-use dynomite_protocol::Protocol;
 use dynomite_protocol::memcache::{Decoder, merge, reply, rewrite};
-use dynomite_protocol::reply::Expect;
-use dynomite_protocol::request::{Decoded, Limits, Request};
+use dynomite_protocol::{Decoded, Expect, Limits, Protocol, Request};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {

@@ -8,8 +8,7 @@ use std::sync::LazyLock;
 use dynomite_common::abi::{CommandRow, Name};
 use dynomite_common::limits::HEAD_BYTES;
 use dynomite_common::peek::{Head, Peek, PeekState};
-use dynomite_protocol::request::{Decoded, Limits, Request};
-use dynomite_protocol::{Protocol, memcache, resp};
+use dynomite_protocol::{Decoded, Limits, Protocol, Request, memcache, resp};
 use dynomite_user::daemon::kernel;
 use libfuzzer_sys::fuzz_target;
 

@@ -3,10 +3,9 @@
 #![no_main]
 
 use dynomite_protocol::peer::{GossipScan, Matcher, Message, MessageScan, gossip, scan};
-use dynomite_protocol::reply::Scanned;
-use dynomite_protocol::request::{Decoded, Limits};
 use dynomite_protocol::resp::decode::Decoder;
 use dynomite_protocol::resp::scan::ReplyScanner;
+use dynomite_protocol::{Decoded, Limits, Scanned};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {

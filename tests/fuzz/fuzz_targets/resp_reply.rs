@@ -2,7 +2,7 @@
 //! reply that became a RESP3 one is still one whole reply.
 #![no_main]
 
-use dynomite_protocol::reply::Scanned;
+use dynomite_protocol::Scanned;
 use dynomite_protocol::resp::commands::COMMANDS;
 use dynomite_protocol::resp::resp3::convert;
 use dynomite_protocol::resp::scan::ReplyScanner;

@@ -2,12 +2,10 @@
 //! are cut, and what goes on to datastores and peers is canonical.
 #![no_main]
 
-use dynomite_protocol::c_peer;
-use dynomite_protocol::merge::Merge;
-use dynomite_protocol::request::{Decoded, Limits, Request};
 use dynomite_protocol::resp::decode::Decoder;
 use dynomite_protocol::resp::resp3::{convert, shape_of};
 use dynomite_protocol::split::{Split, is_splittable, split};
+use dynomite_protocol::{Decoded, Limits, Merge, Request, c_peer};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {

@@ -7,9 +7,8 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use dynomite_base::address::Address;
-use dynomite_tls::clients::ClientTls;
-use dynomite_tls::files::Files;
+use dynomite_base::Address;
+use dynomite_tls::{ClientTls, Files};
 use dynomite_user::net::stream::Stream;
 use libfuzzer_sys::fuzz_target;
 use rustls::pki_types::ServerName;

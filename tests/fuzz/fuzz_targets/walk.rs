@@ -1,9 +1,6 @@
 //! Decodes any bytes of clients and datastores in whole and in pieces: nothing panics, every step advances, and both ways find the same.
 
-use dynomite_protocol::Protocol;
-use dynomite_protocol::codec::{Decoder, ReplyScanner};
-use dynomite_protocol::reply::{Expect, Scanned};
-use dynomite_protocol::request::{Decoded, Limits};
+use dynomite_protocol::{Decoded, Decoder, Expect, Limits, Protocol, ReplyScanner, Scanned};
 
 /// Small enough that the limits are met too.
 const LIMITS: Limits = Limits { request_bytes_max: 3000, arguments_max: 40, line_bytes_max: 1000 };

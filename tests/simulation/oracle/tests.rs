@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 use dynomite_ring::ConsistencyLevel::DcSafeQuorum;
 use dynomite_tests::resp::Value;
 

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 use dynomite_embedded::redis::{Store as Data, scripts};
-use dynomite_protocol::commands::Kind;
+use dynomite_protocol::Kind;
 use dynomite_protocol::resp::commands::find;
 use dynomite_tests::resp::request;
 

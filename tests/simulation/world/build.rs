@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
-use dynomite_common::token::Token;
+use dynomite_base::Moment;
 use dynomite_protocol::Protocol;
 use dynomite_proxy::coordinator::CoordinatorSettings;
 use dynomite_proxy::coordinator::plan::route::RouteSettings;
-use dynomite_ring::{ConsistencyLevel, HashKind, Node as RingNode, Topology};
-use dynomite_state::hints::HintLimits;
+use dynomite_ring::{ConsistencyLevel, HashKind, Node as RingNode, Token, Topology};
+use dynomite_state::HintLimits;
 use dynomite_tests::random::Random;
 
 use super::change::MemberChange;

@@ -6,11 +6,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
-use dynomite_common::token::Token;
+use dynomite_base::Moment;
 use dynomite_replication::commands::SETTLED;
-use dynomite_ring::change::fingerprint;
-use dynomite_ring::{ConsistencyLevel, Node, NodeState, Topology};
+use dynomite_ring::{ConsistencyLevel, Node, NodeState, Token, Topology, fingerprint};
 use dynomite_tests::random::Random;
 use dynomite_tests::resp::{Value, words};
 

@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
+use dynomite_base::{Moment, Stat};
 use dynomite_replication::healing::healer::ComparisonJob;
 use dynomite_ring::{ConsistencyLevel, NodeState};
 use dynomite_tests::resp::Value;

@@ -6,16 +6,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dynomite_base::lock;
-use dynomite_base::moment::Moment;
-use dynomite_cluster::gossip::discovery::{Discovery, MemberList, RingKnowledge};
-use dynomite_cluster::gossip::gaining::Gaining;
-use dynomite_cluster::gossip::text::GossipEntry;
-use dynomite_cluster::membership::{Announcement, Membership, Observed as _, OperatorDecision, entry};
-use dynomite_replication::environment::{ClusterEnvironment as _, Environment as _, OwnMembership};
-use dynomite_replication::{MemberJobs, ranges};
-use dynomite_ring::release::Release;
-use dynomite_ring::{Node, NodeState, PeerId};
+use dynomite_base::{Moment, lock};
+use dynomite_cluster::membership::entry;
+use dynomite_cluster::{
+    Announcement, Discovery, Gaining, GossipEntry, MemberList, Membership, Observed as _, OperatorDecision,
+    RingKnowledge,
+};
+use dynomite_replication::{ClusterEnvironment as _, Environment as _, MemberJobs, OwnMembership, ranges};
+use dynomite_ring::{Node, NodeState, PeerId, Release};
 use dynomite_state::{Change, MissingData};
 
 use super::{Member, World, place};

@@ -10,9 +10,13 @@ pub mod moment;
 pub mod random;
 pub mod stats;
 pub mod text_file;
-pub mod value_error;
+mod value_error;
 
+pub use address::{Address, ConfiguredAddress, HostPort};
 pub use lock::lock;
+pub use moment::{Clock, Moment, epoch_micros, epoch_millis};
+pub use stats::{Histogram, MissedWrite, PeerStat, PeerStats, Registry, Stat, Stats};
+pub use value_error::ValueError;
 
 /// The version, as shown by `-V` and in the stats document.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

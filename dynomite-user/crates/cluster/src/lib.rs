@@ -4,7 +4,21 @@
 
 pub mod gossip;
 pub mod membership;
-pub mod peer_registry;
+mod peer_registry;
 pub mod publish;
-pub mod resolver;
+mod resolver;
 pub mod seeds;
+
+pub use gossip::discovery::{Discovery, MemberList, RingKnowledge};
+pub use gossip::gaining::Gaining;
+pub use gossip::newcomers::Newcomers;
+pub use gossip::reports::MemberReports;
+pub use gossip::rounds::{Round, Rounds};
+pub use gossip::text::{GossipEntry, GossipFormat};
+pub use membership::{Announcement, ClaimRefusal, Membership, Observed, OperatorDecision};
+pub use peer_registry::PeerRegistry;
+pub use publish::Consumers;
+pub use resolver::Resolver;
+pub use seeds::seed::Seed;
+pub use seeds::source::{ProviderSettings, SeedProvider};
+pub use seeds::{Provider, Variable};

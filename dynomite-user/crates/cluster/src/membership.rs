@@ -19,10 +19,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 use std::sync::Arc;
 
-use dynomite_common::token::Token;
-use dynomite_ring::release::Release;
-use dynomite_ring::topology::{Node, TopologyError};
-use dynomite_ring::{NodeState, PeerId, Topology};
+use dynomite_ring::{Node, NodeState, PeerId, Release, Token, Topology, TopologyError};
 
 use super::gossip::discovery::RingKnowledge;
 use super::gossip::text::GossipEntry;

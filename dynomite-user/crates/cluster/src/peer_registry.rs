@@ -6,14 +6,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
-use dynomite_base::lock;
-use dynomite_base::moment::Clock;
+use dynomite_base::stats::peers;
 use dynomite_base::stats::render::{Section, Sections};
-use dynomite_base::stats::{MissedWrite, PeerStat, PeerStats, Stat, Stats, peers};
-use dynomite_ring::Topology;
-use dynomite_ring::topology::Node;
-use dynomite_state::peer_status::{PeerDirectory, PeerStatus, is_same_machine};
-use dynomite_state::rate_limited_log::LoggedFault;
+use dynomite_base::{Clock, MissedWrite, PeerStat, PeerStats, Stat, Stats, lock};
+use dynomite_ring::{Node, Topology};
+use dynomite_state::peer_status::is_same_machine;
+use dynomite_state::{LoggedFault, PeerDirectory, PeerStatus};
 use tokio::sync::Notify;
 
 use crate::resolver::{Resolution, Resolver};
@@ -248,7 +246,7 @@ impl Sections for PeerRegistry {
 pub(super) mod tests {
     use std::time::Duration;
 
-    use dynomite_base::address::Address;
+    use dynomite_base::Address;
 
     use super::*;
 

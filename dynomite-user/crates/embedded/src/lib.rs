@@ -4,7 +4,7 @@
 //! `redis::Sessions` is a Redis with its connections, `redis::Store` one without them; `memcache::MemcacheStore` is a
 //! memcached.
 
-pub mod dict;
+mod dict;
 pub mod memcache;
-pub mod number;
+mod number;
 pub mod redis;

@@ -15,7 +15,7 @@
 
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 
 use super::adoption_policy::{AdoptionPolicy, ReadKind};
 use super::busy::Concurrency;

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 
 /// The kind of data read from a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

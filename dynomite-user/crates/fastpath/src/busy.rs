@@ -15,7 +15,7 @@
 
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 
 /// How many clients wait for an answer at the same time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

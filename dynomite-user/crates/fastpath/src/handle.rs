@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 
 use super::busy::Concurrency;
 use super::choice::{LoadReport, ServedBy};

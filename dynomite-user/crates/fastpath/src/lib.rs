@@ -48,8 +48,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use dynomite_base::lock;
-use dynomite_base::moment::Moment;
+use dynomite_base::{Moment, lock};
 use dynomite_common::abi::{Name, Table};
 use dynomite_common::event::Event;
 pub use dynomite_common::limits::SHORTCUT_FRAME_BYTES_MAX;

@@ -8,7 +8,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 use dynomite_common::abi::Port;
 use dynomite_common::limits::{SHORTCUT_BUFFER_BYTES, SHORTCUT_BYTES_MAX, SHORTCUTS_MAX};
 use dynomite_common::pair::{End, Pair};

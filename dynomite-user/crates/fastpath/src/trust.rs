@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Trust {

@@ -4,11 +4,9 @@
 use std::hint::black_box;
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use dynomite_protocol::memcache;
-use dynomite_protocol::reply::Scanned;
-use dynomite_protocol::request::{Decoded, Limits};
 use dynomite_protocol::resp::decode::Decoder;
 use dynomite_protocol::resp::scan::ReplyScanner;
+use dynomite_protocol::{Decoded, Limits, Scanned, memcache};
 
 /// Decodes all of `inbox`. Returns the number of requests and the total length of their keys.
 fn drain(decoder: &mut Decoder, mut inbox: &[u8], limits: &Limits) -> (u32, usize) {

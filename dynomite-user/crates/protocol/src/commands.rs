@@ -3,7 +3,7 @@
 
 mod columns;
 
-use dynomite_base::stats::Stat;
+use dynomite_base::Stat;
 
 use super::resp::commands::CONTAINERS;
 use super::resp::resp3::Shape;

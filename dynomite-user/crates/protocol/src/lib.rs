@@ -5,13 +5,24 @@ pub mod codec;
 pub mod commands;
 pub mod keys;
 pub mod memcache;
-pub mod merge;
+mod merge;
 pub mod peer;
-pub mod refusal;
-pub mod reply;
-pub mod request;
+mod refusal;
+mod reply;
+mod request;
 pub mod resp;
 pub mod split;
+
+pub use codec::{Decoder, ReplyScanner};
+pub use commands::{
+    Across, Command, CommandFamily, Flags, Handler, Keys, Kind, Needs, PeerCall, Replay, Routing, ScriptUse, Stateful,
+    Ttl, Verb,
+};
+pub use keys::Key;
+pub use merge::Merge;
+pub use refusal::Refusal;
+pub use reply::{Expect, Fault, Reply, Scanned, reply_too_large, write_error};
+pub use request::{Decoded, Limits, Request};
 
 /// The protocol of clients and datastore: `data_store` in the configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

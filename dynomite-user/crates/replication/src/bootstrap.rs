@@ -48,10 +48,9 @@ mod source;
 
 use std::time::Duration;
 
-use dynomite_common::token::Token;
 use dynomite_protocol::resp::info_fields::{keys_in, value_of};
-use dynomite_ring::{PeerId, Topology};
-use dynomite_state::write_pause::PauseStatus;
+use dynomite_ring::{PeerId, Token, Topology};
+use dynomite_state::PauseStatus;
 
 /// How long a member pauses writes at most, in a cluster with one datacenter.
 pub const LIMIT: Duration = Duration::from_secs(1);

@@ -11,14 +11,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_cluster::membership::OperatorDecision;
+use dynomite_base::{Moment, Stat};
+use dynomite_cluster::OperatorDecision;
 use dynomite_protocol::Protocol;
-use dynomite_ring::token::tokens_of;
-use dynomite_ring::topology::Node;
-use dynomite_ring::{NodeState, PeerId};
-use dynomite_state::jobs::JobKind;
+use dynomite_ring::{Node, NodeState, PeerId, tokens_of};
+use dynomite_state::JobKind;
 
 use crate::bootstrap::sources;
 use crate::healing::absence::can_wait;

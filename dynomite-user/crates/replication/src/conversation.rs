@@ -5,15 +5,13 @@ use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 
-use dynomite_protocol::Protocol;
-use dynomite_protocol::codec::{ReplyScanner, question};
+use dynomite_protocol::codec::question;
 use dynomite_protocol::peer::decode::hello;
 use dynomite_protocol::peer::{DecodedReply, GossipScan, Message, MessageScan, PeerClientCodec, scan};
-use dynomite_protocol::reply::{Expect, Scanned};
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::encode;
-use dynomite_state::hot_cache::{Versions, WriteTracker};
-use dynomite_state::identity::Handshake;
+use dynomite_protocol::{Expect, Protocol, ReplyScanner, Scanned};
+use dynomite_state::{Handshake, Versions, WriteTracker};
 
 /// No reply is longer, whatever a key holds.
 const REPLY_BYTES_MAX: usize = 600 << 20;

@@ -6,18 +6,11 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dynomite_base::address::HostPort;
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stats;
-use dynomite_cluster::gossip::reports::MemberReports;
-use dynomite_cluster::membership::OperatorDecision;
-use dynomite_common::token::Token;
+use dynomite_base::{HostPort, Moment, Stats};
+use dynomite_cluster::{MemberReports, OperatorDecision};
 use dynomite_protocol::Protocol;
-use dynomite_ring::topology::Node;
-use dynomite_ring::{NodeState, PeerId, Topology};
-use dynomite_state::ReplicationState;
-use dynomite_state::identity::Verifier;
-use dynomite_state::peer_status::{PeerStatus, PeerView};
+use dynomite_ring::{Node, NodeState, PeerId, Token, Topology};
+use dynomite_state::{PeerStatus, PeerView, ReplicationState, Verifier};
 
 use crate::conversation::Conversation;
 

@@ -9,10 +9,10 @@
 //!
 //! `commands` starts and refuses an operator's changes of the members. `runner` has the status, cancelling and retries of all jobs.
 
-pub mod bootstrap;
+mod bootstrap;
 pub mod commands;
 pub mod conversation;
-pub mod environment;
+mod environment;
 pub mod healing;
 mod member_calls;
 mod member_jobs;
@@ -20,4 +20,6 @@ mod range_transfer;
 pub mod ranges;
 pub mod runner;
 
+pub use conversation::{Conversation, Duplex};
+pub use environment::{ClusterEnvironment, Environment, HealingSettings, MemberSettings, OwnMembership, Tunnel};
 pub use member_jobs::MemberJobs;

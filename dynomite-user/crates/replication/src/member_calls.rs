@@ -4,12 +4,10 @@
 use std::io;
 use std::time::Duration;
 
-use dynomite_protocol::keys::Key;
-use dynomite_ring::topology::Node;
-use dynomite_ring::{PeerId, Place};
-use dynomite_state::calls::{HintsCall, PauseCall};
-use dynomite_state::hints::Backlog;
-use dynomite_state::write_pause::{PAUSE_MAX, PauseStatus, PauseStep};
+use dynomite_protocol::Key;
+use dynomite_ring::{Node, PeerId, Place};
+use dynomite_state::write_pause::PAUSE_MAX;
+use dynomite_state::{Backlog, HintsCall, PauseCall, PauseStatus, PauseStep};
 
 use super::environment::Environment;
 use crate::conversation::Conversation;

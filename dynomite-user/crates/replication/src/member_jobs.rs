@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use dynomite_ring::Place;
-use dynomite_state::jobs::JobKind;
+use dynomite_state::JobKind;
 
 use crate::bootstrap::credentials::Credentials;
 use crate::environment::ClusterEnvironment;

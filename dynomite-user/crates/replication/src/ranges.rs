@@ -1,10 +1,7 @@
 //! Applies a new ring and new states of peers to the fence and to write pauses. The code that follows gossip calls these functions.
 
-use dynomite_ring::change::fingerprint;
-use dynomite_ring::{Node, NodeState, Place, Topology};
-use dynomite_state::ReplicationState;
-use dynomite_state::access::PeerAccess;
-use dynomite_state::peer_status::PeerStatus;
+use dynomite_ring::{Node, NodeState, Place, Topology, fingerprint};
+use dynomite_state::{PeerAccess, PeerStatus, ReplicationState};
 
 use crate::environment::ClusterEnvironment;
 

@@ -4,9 +4,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_base::stats::Stat;
+use dynomite_base::Stat;
 use dynomite_ring::NodeState;
-use dynomite_state::jobs::{JobKind, JobProgress};
+use dynomite_state::{JobKind, JobProgress};
 
 use crate::environment::{ClusterEnvironment, Environment};
 

@@ -1,27 +1,34 @@
 //! The token ring: maps keys to their owners, and has the values that describe a member or a consistency level.
 //! The crate is pure, and knows no protocol.
 
-pub mod change;
+mod change;
 mod consistency;
-pub mod continuum;
+mod continuum;
 pub mod describe;
-pub mod hash;
+mod hash;
 mod node_state;
-pub mod places;
+mod places;
 pub mod release;
 pub mod slots;
 pub mod snitch;
 pub mod together;
-pub mod token;
+mod token;
 pub mod topology;
 
+pub use dynomite_common::token::Token;
+
+pub use change::{RingChange, fingerprint};
 pub use consistency::ConsistencyLevel;
+pub use continuum::Continuum;
 pub use describe::describe;
 pub use hash::{HashKind, HashTag};
 pub use node_state::NodeState;
-pub use places::Place;
+pub use places::{Place, RackIndex};
+pub use release::Release;
+pub use slots::SlotRange;
 pub use together::{Reach, together};
-pub use topology::{Node, Topology};
+pub use token::tokens_of;
+pub use topology::{NODES_MAX, Node, Rack, TOKENS_PER_NODE_MAX, Topology, TopologyError};
 
 /// Index of a node: 0 is this node, then the seeds in file order, then nodes learned later. An index is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -1,7 +1,7 @@
 //! Parses the text of a token in the same way as every other node of the cluster.
 //! Owns: the rules. Knows nothing of: which node a token belongs to.
 
-use dynomite_base::value_error::ValueError;
+use dynomite_base::ValueError;
 use dynomite_common::token::Token;
 
 /// More digits than any valid token has. A longer text is a mistake.

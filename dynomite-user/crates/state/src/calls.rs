@@ -8,8 +8,7 @@ mod transfer;
 use std::borrow::Cow;
 use std::str::FromStr;
 
-use dynomite_common::token::Token;
-use dynomite_ring::Place;
+use dynomite_ring::{Place, Token};
 
 pub use hints::{HintsCall, StaleReplica};
 pub use pause::PauseCall;

@@ -1,15 +1,14 @@
 //! The clients of all workers: their number, their list, and the pause that an operator has set for them.
 
-pub mod activity;
-pub mod info;
+pub(crate) mod activity;
+pub(crate) mod info;
 mod pause;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
-use dynomite_base::lock;
-use dynomite_base::moment::Moment;
+use dynomite_base::{Moment, lock};
 
 use crate::{Change, Changes};
 use info::ClientInfo;

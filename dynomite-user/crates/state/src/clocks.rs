@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
-use dynomite_base::lock;
-use dynomite_base::moment::Moment;
+use dynomite_base::{Moment, lock};
 use dynomite_protocol::resp::expiry::MinimumRedis;
 use dynomite_ring::PeerId;
 

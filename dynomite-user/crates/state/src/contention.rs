@@ -4,8 +4,7 @@ use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use dynomite_base::lock;
-use dynomite_base::moment::Moment;
+use dynomite_base::{Moment, lock};
 use dynomite_common::token::Token;
 
 /// Keys that are remembered. With more, each counts as contended.

@@ -5,10 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use dynomite_base::lock;
-use dynomite_base::moment::Moment;
-use dynomite_ring::NodeState;
-use dynomite_ring::change::RingChange;
+use dynomite_base::{Moment, lock};
+use dynomite_ring::{NodeState, RingChange};
 
 use super::transfer::Transfer;
 use super::{Change, Changes};

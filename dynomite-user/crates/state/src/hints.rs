@@ -5,10 +5,10 @@
 //! still known to be complete for all others. Without that, two sides of a long partition could not tell which of them wrote a key.
 
 pub mod derived;
-pub mod failed_keys;
+pub(crate) mod failed_keys;
 pub mod hint_log;
 mod keys;
-pub mod missed;
+pub(crate) mod missed;
 pub mod written;
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};

@@ -11,8 +11,8 @@
 //! Both ends apply `verdict::judge` to the same two messages, so they reach the same result and log the same reason.
 //! After a mismatch the caller sends no request, and the callee closes the connection.
 
-pub mod cluster_id;
-pub mod hello;
+pub(crate) mod cluster_id;
+pub(crate) mod hello;
 mod refusals;
 #[cfg(test)]
 mod tests;
@@ -23,10 +23,8 @@ use std::fmt;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
-use dynomite_base::lock;
-use dynomite_base::moment::Moment;
-use dynomite_ring::Topology;
-use dynomite_ring::topology::Node;
+use dynomite_base::{Moment, lock};
+use dynomite_ring::{Node, Topology};
 
 use self::cluster_id::{ClusterId, address_mark, place_mark};
 use self::hello::{Expectation, Hello, NodePlace, NodeProfile, PlaceCheck};

@@ -4,35 +4,35 @@
 //! reports it through `Changes`. The request path (`dynomite-proxy`) and replication (`dynomite-replication`) do not know
 //! each other, and meet in `ReplicationState`.
 
-pub mod access;
+mod access;
 pub mod calls;
 mod changes;
-pub mod clients;
-pub mod clocks;
+mod clients;
+mod clocks;
 mod cluster_view;
 pub mod console;
 mod contention;
 mod datastore_health;
 pub mod fence;
-pub mod generations;
+mod generations;
 pub mod hints;
-pub mod hot_cache;
+mod hot_cache;
 pub mod identity;
 pub mod inbox;
-pub mod jobs;
+mod jobs;
 mod lack;
-pub mod lagging_writes;
+mod lagging_writes;
 mod lifecycle;
 mod members;
 mod peer_filter;
 pub mod peer_status;
 mod peer_switches;
-pub mod predecessors;
+mod predecessors;
 pub mod rate_limited_log;
 mod reads;
 mod replication;
 mod requests;
-pub mod scripts;
+mod scripts;
 pub mod settings;
 mod switches;
 pub mod transfer;
@@ -43,17 +43,39 @@ use std::sync::Arc;
 
 use dynomite_ring::{ConsistencyLevel, NodeState};
 
+pub use access::PeerAccess;
+pub use calls::{HintsCall, PauseCall, TransferCall, TransferChanges, TransferStatus};
 pub use changes::{Change, Changes};
 pub use clients::Clients;
+pub use clients::activity::Activity;
+pub use clients::info::ClientInfo;
+pub use clocks::{ClockReading, SharedClocks};
 pub use cluster_view::{ClusterView, DatacenterView, NodeView, RackView};
 pub use datastore_health::{DatastoreFault, DatastoreHealth, MissingCommands};
+pub use generations::Generation;
+pub use hints::missed::MissedWrites;
+pub use hints::written::Written;
+pub use hints::{Backlog, HintCounts, HintLimits, Hints, Missed, MissedAt, UnknownCause};
+pub use hot_cache::{HotCache, HotCacheSettings, SharedHotCache, Text, Versions, WriteTracker};
+pub use identity::cluster_id::ClusterId;
+pub use identity::hello::{Hello, NodePlace, NodeProfile};
+pub use identity::{Handshake, LinkDirection, LinkPurpose, Mismatch, MismatchKind, Verifier, Voter};
+pub use inbox::{GossipInbox, GossipKind, ReceivedGossip};
+pub use jobs::{Job, JobKind, JobPhase, JobProgress};
 pub use lack::MissingData;
+pub use lagging_writes::{LaggingWrite, LaggingWrites};
 pub use lifecycle::Lifecycle;
 pub use members::MemberState;
+pub use peer_status::{PeerDirectory, PeerStatus, PeerView};
+pub use predecessors::Predecessors;
+pub use rate_limited_log::{LoggedFault, RateLimitedLog};
 pub use replication::ReplicationState;
 pub use requests::RequestTables;
+pub use scripts::Texts;
+pub use settings::{Difference, Setting, SettingOrigin};
 pub use switches::{PeerVerb, Switches, TIMEOUT_FACTOR_MAX};
 pub use users::Accounts;
+pub use write_pause::{PauseScope, PauseStatus, PauseStep, Reported, WritePause};
 
 /// All shared state of a process.
 pub struct Control {

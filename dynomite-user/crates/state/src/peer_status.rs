@@ -6,13 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dynomite_base::address::Address;
-use dynomite_base::lock;
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::{PeerStats, Stats};
-use dynomite_ring::NodeState;
-use dynomite_ring::release::Release;
-use dynomite_ring::topology::Node;
+use dynomite_base::{Address, Moment, PeerStats, Stats, lock};
+use dynomite_ring::{Node, NodeState, Release};
 
 use super::access::{PeerAccess, access};
 use super::rate_limited_log::{Condition, LoggedFault};

@@ -6,8 +6,7 @@ use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
-use dynomite_base::address::Address;
-use dynomite_base::moment::Moment;
+use dynomite_base::{Address, Moment};
 
 #[derive(Debug, Default)]
 pub struct RateLimitedLog {

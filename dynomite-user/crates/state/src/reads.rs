@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use dynomite_base::lock;
-use dynomite_protocol::keys::Key;
+use dynomite_protocol::Key;
 
 /// Keys that wait for the next round. Others are noted when they are read again.
 const WAITING_MAX: usize = 10_000;

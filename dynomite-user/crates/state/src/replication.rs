@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 use dynomite_ring::NodeState;
 
 use crate::calls::PauseCall;

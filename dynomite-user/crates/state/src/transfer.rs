@@ -2,12 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use dynomite_base::address::HostPort;
-use dynomite_base::moment::Moment;
-use dynomite_common::token::Token;
-use dynomite_ring::change::RingChange;
-use dynomite_ring::topology::Node;
-use dynomite_ring::{PeerId, Topology};
+use dynomite_base::{HostPort, Moment};
+use dynomite_ring::{Node, PeerId, RingChange, Token, Topology};
 
 use super::ReplicationState;
 use super::fence::FenceState;

@@ -13,10 +13,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dynomite_base::lock;
-use dynomite_base::moment::Moment;
-use dynomite_common::token::Token;
-use dynomite_ring::Place;
+use dynomite_base::{Moment, lock};
+use dynomite_ring::{Place, Token};
 
 /// No pause lasts longer, whatever is asked for. Clients notice it as latency.
 pub const PAUSE_MAX: Duration = Duration::from_secs(5);

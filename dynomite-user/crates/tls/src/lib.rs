@@ -2,12 +2,12 @@
 //! Owns: the settings of new connections, rebuilt when a file changes. Knows nothing of: sockets (`net::tls` is one
 //! connection), config.
 
-pub mod clients;
-pub mod datastore;
-pub mod files;
-pub mod members;
+mod clients;
+mod datastore;
+mod files;
+mod members;
 pub mod operators;
-pub mod peers;
+mod peers;
 pub mod pem_key;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -20,7 +20,12 @@ use std::sync::Arc;
 use rustls::crypto::CryptoProvider;
 use rustls::{AlertDescription, CertificateError, ClientConnection, Error, OtherError};
 
-use files::FileChange;
+pub use clients::ClientTls;
+pub use datastore::DatastoreTls;
+pub use files::{FileChange, Files};
+pub use members::MemberNames;
+pub use operators::OperatorTls;
+pub use peers::{Migration, PeerTls, Policy, ToMember};
 
 /// Starts the TLS of outgoing connections.
 pub trait Connector: Debug + Send + Sync {

@@ -2,9 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use dynomite_base::value_error::ValueError;
-use dynomite_ring::ConsistencyLevel;
-use dynomite_ring::hash::HashKind;
+use dynomite_base::ValueError;
+use dynomite_ring::{ConsistencyLevel, HashKind};
 
 pub const HASHES: &[&str] = &{
     let mut names = [""; HashKind::NAMES.len()];

@@ -4,7 +4,7 @@ mod units;
 
 use std::time::Duration;
 
-use dynomite_base::value_error::ValueError;
+use dynomite_base::ValueError;
 use dynomite_cluster::seeds::seed::seed_entries;
 
 use crate::config::Config;

@@ -7,25 +7,14 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dynomite_base::address::{ConfiguredAddress, HostPort};
-use dynomite_base::lock;
-use dynomite_base::moment::{Moment, epoch_millis};
-use dynomite_base::stats::{Stat, Stats};
-use dynomite_cluster::gossip::reports::MemberReports;
-use dynomite_cluster::membership::{Observed as _, OperatorDecision};
-use dynomite_cluster::seeds;
-use dynomite_common::token::Token;
+use dynomite_base::{ConfiguredAddress, HostPort, Moment, Stat, Stats, epoch_millis, lock};
+use dynomite_cluster::{MemberReports, Observed as _, OperatorDecision, seeds};
 use dynomite_protocol::Protocol;
-use dynomite_replication::conversation::Conversation;
-use dynomite_replication::environment::{
-    ClusterEnvironment, Environment, HealingSettings, MemberSettings, OwnMembership, Tunnel,
+use dynomite_replication::{
+    ClusterEnvironment, Conversation, Environment, HealingSettings, MemberSettings, OwnMembership, Tunnel,
 };
-use dynomite_ring::topology::Node;
-use dynomite_ring::{NodeState, PeerId, Place, Topology};
-use dynomite_state::ReplicationState;
-use dynomite_state::calls::HintsCall;
-use dynomite_state::identity::Verifier;
-use dynomite_state::peer_status::PeerStatus;
+use dynomite_ring::{Node, NodeState, PeerId, Place, Token, Topology};
+use dynomite_state::{HintsCall, PeerStatus, ReplicationState, Verifier};
 
 use super::Cluster;
 use crate::admin::Ring;

@@ -2,18 +2,13 @@
 
 use std::sync::Arc;
 
-use dynomite_base::lock;
-use dynomite_base::moment::epoch_millis;
-use dynomite_base::stats::Stat;
-use dynomite_cluster::gossip::discovery::{MemberList, RingKnowledge};
-use dynomite_cluster::membership::{Membership, OperatorDecision};
+use dynomite_base::{Stat, epoch_millis, lock};
 use dynomite_cluster::seeds::list;
-use dynomite_replication::environment::ClusterEnvironment as _;
+use dynomite_cluster::{MemberList, Membership, OperatorDecision, RingKnowledge};
 use dynomite_replication::healing::absence::others_serve;
-use dynomite_replication::ranges;
+use dynomite_replication::{ClusterEnvironment as _, ranges};
 use dynomite_ring::{NodeState, Place, Topology};
-use dynomite_state::MissingData;
-use dynomite_state::hints::{Missed, UnknownCause};
+use dynomite_state::{Missed, MissingData, UnknownCause};
 
 use super::{Cluster, epoch_seconds};
 use crate::daemon::gossip::Gossip;

@@ -1,10 +1,9 @@
 //! The exchanges by which a node that has started learns the ring. `cluster::gossip::discovery` decides when it has.
 
-use dynomite_base::stats::Stat;
-use dynomite_cluster::gossip::discovery::RingKnowledge;
+use dynomite_base::Stat;
 use dynomite_cluster::gossip::reports::unreached_text;
-use dynomite_cluster::membership::{Membership, Observed as _};
-use dynomite_replication::environment::ClusterEnvironment as _;
+use dynomite_cluster::{Membership, Observed as _, RingKnowledge};
+use dynomite_replication::ClusterEnvironment as _;
 use dynomite_ring::PeerId;
 use dynomite_state::fence::WAIT_MAX;
 

@@ -2,13 +2,15 @@
 
 use std::io;
 
-use dynomite_cluster::gossip::text::{GossipFormat, parse};
+use dynomite_cluster::GossipFormat;
+use dynomite_cluster::gossip::text::parse;
 use dynomite_protocol::peer::decode::hello;
 use dynomite_protocol::peer::header::{HELLO_BYTES_MAX, VERSION, VERSION_HELLO};
 use dynomite_protocol::peer::{GossipScan, Message, MessageScan, encode, gossip, scan};
-use dynomite_replication::conversation::{Duplex, answer_hello};
-use dynomite_ring::topology::NODES_MAX;
-use dynomite_state::identity::Handshake;
+use dynomite_replication::Duplex;
+use dynomite_replication::conversation::answer_hello;
+use dynomite_ring::NODES_MAX;
+use dynomite_state::Handshake;
 
 use super::MemberTable;
 

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
-use dynomite_cluster::gossip::text::{GossipFormat, write};
-use dynomite_cluster::membership::Membership;
+use dynomite_base::Moment;
+use dynomite_cluster::gossip::text::write;
+use dynomite_cluster::{GossipFormat, Membership};
 use dynomite_protocol::peer::{Message, encode};
-use dynomite_ring::topology::Node;
+use dynomite_ring::Node;
 
 use super::{Gossip, REPLY_TIMEOUT};
 use crate::daemon::members;

@@ -2,17 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use dynomite_base::lock;
-use dynomite_base::stats::Stat;
-use dynomite_cluster::gossip::discovery::RingKnowledge;
+use dynomite_base::{Stat, lock};
 use dynomite_cluster::gossip::newcomers::is_newcomer;
 use dynomite_cluster::gossip::reports::is_working;
-use dynomite_cluster::gossip::text::GossipEntry;
-use dynomite_cluster::membership::{Membership, Observed as _};
-use dynomite_replication::environment::ClusterEnvironment as _;
-use dynomite_ring::NodeState;
+use dynomite_cluster::{GossipEntry, Membership, Observed as _, RingKnowledge};
+use dynomite_replication::ClusterEnvironment as _;
 use dynomite_ring::release::ADMITS_NEWCOMERS;
-use dynomite_ring::topology::Node;
+use dynomite_ring::{Node, NodeState};
 
 use super::{Gossip, GossipTarget, is_of};
 use crate::daemon::members;

@@ -4,9 +4,8 @@
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
-use dynomite_common::token::Token;
-use dynomite_ring::{NodeState, Place};
-use dynomite_state::write_pause::{PauseScope, PauseStep};
+use dynomite_ring::{NodeState, Place, Token};
+use dynomite_state::{PauseScope, PauseStep};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HandoverRequest {

@@ -6,12 +6,9 @@ use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use dynomite_base::lock;
-use dynomite_base::moment::{Clock, Moment};
+use dynomite_base::{Clock, Moment, lock};
 use dynomite_ring::Place;
-use dynomite_state::predecessors::Predecessors;
-use dynomite_state::write_pause::{PauseScope, PauseStatus, PauseStep};
-use dynomite_state::{Change, Control};
+use dynomite_state::{Change, Control, PauseScope, PauseStatus, PauseStep, Predecessors};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::message::{HandoverRequest, PredecessorReport, Switches, receive, send};

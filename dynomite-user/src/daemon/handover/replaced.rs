@@ -7,10 +7,8 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use dynomite_base::lock;
-use dynomite_base::moment::{Clock, epoch_millis};
-use dynomite_state::Control;
-use dynomite_state::calls::PauseCall;
+use dynomite_base::{Clock, epoch_millis, lock};
+use dynomite_state::{Control, PauseCall};
 use rustix::event::{PollFd, PollFlags, poll};
 use tokio::sync::Notify;
 

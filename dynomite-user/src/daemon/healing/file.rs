@@ -8,10 +8,9 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use dynomite_base::lock;
-use dynomite_base::stats::{Stat, Stats};
-use dynomite_state::ReplicationState;
-use dynomite_state::hints::{HintLimits, Hints, hint_log};
+use dynomite_base::{Stat, Stats, lock};
+use dynomite_state::hints::hint_log;
+use dynomite_state::{HintLimits, Hints, ReplicationState};
 
 use crate::config::Config;
 use crate::daemon::state_file;
@@ -168,9 +167,8 @@ impl Saved {
 
 #[cfg(test)]
 mod tests {
-    use dynomite_common::token::Token;
-    use dynomite_ring::Place;
-    use dynomite_state::hints::Missed;
+    use dynomite_ring::{Place, Token};
+    use dynomite_state::Missed;
 
     use super::*;
 

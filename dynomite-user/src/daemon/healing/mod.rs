@@ -8,10 +8,9 @@ mod report;
 use std::sync::{Arc, Condvar, PoisonError};
 use std::time::{Duration, Instant};
 
-use dynomite_replication::environment::{ClusterEnvironment as _, Environment as _};
 use dynomite_replication::healing::healer::{self, PERIOD, PendingTasks, Tasks};
 use dynomite_replication::healing::{absence, job, required_commands};
-use dynomite_replication::runner;
+use dynomite_replication::{ClusterEnvironment as _, Environment as _, runner};
 use dynomite_state::Change;
 
 use super::cluster::Cluster;

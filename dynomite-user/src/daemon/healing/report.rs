@@ -1,10 +1,10 @@
 //! How far other replicas are behind, as far as this node knows: for `/info` and `/metrics`. And how far the repair of an operator is.
 
-use dynomite_base::moment::epoch_millis;
+use dynomite_base::epoch_millis;
 use dynomite_base::stats::render::{Section, Sections};
-use dynomite_replication::environment::Environment as _;
+use dynomite_replication::Environment as _;
 use dynomite_ring::Place;
-use dynomite_state::hints::{Backlog, HintCounts};
+use dynomite_state::{Backlog, HintCounts};
 
 use super::HealerThread;
 

@@ -14,11 +14,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use anyhow::bail;
-use dynomite_base::address::ConfiguredAddress;
-use dynomite_base::moment::Clock;
-use dynomite_base::stats::Stats;
-use dynomite_base::{always, lock};
-use dynomite_cluster::resolver::Resolver;
+use dynomite_base::{Clock, ConfiguredAddress, Stats, always, lock};
+use dynomite_cluster::Resolver;
 use dynomite_fastpath::guard::NotAttached;
 use dynomite_fastpath::probe::{self, Off, Proven};
 use dynomite_fastpath::program_log::ProgramLog;

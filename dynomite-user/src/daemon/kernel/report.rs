@@ -4,12 +4,11 @@
 use std::array;
 
 use dynomite_base::stats::render::{Section, Sections};
-use dynomite_base::stats::{Histogram, Stat, Stats};
+use dynomite_base::{Histogram, Stat, Stats};
 use dynomite_common::reason::{Answers, Reason, Tally};
 use dynomite_fastpath::choice::{LoadHistory, ServedBy};
 use dynomite_fastpath::{FastPath, probe};
-use dynomite_protocol::commands::{Command, Kind};
-use dynomite_protocol::{Protocol, kernel_commands};
+use dynomite_protocol::{Command, Kind, Protocol, kernel_commands};
 use serde_json::json;
 
 use super::Kernel;

@@ -3,11 +3,9 @@
 
 use dynomite_common::abi::{CommandRow, KernelHash, Name, TokenRange};
 use dynomite_common::limits::{ARGS_MAX, RANGES_MAX};
-use dynomite_common::token::Token;
 use dynomite_fastpath::{KernelRouting, OwnedKeys};
-use dynomite_protocol::commands::{Command, Keys};
-use dynomite_protocol::{Protocol, kernel_commands};
-use dynomite_ring::{NodeState, PeerId, Topology};
+use dynomite_protocol::{Command, Keys, Protocol, kernel_commands};
+use dynomite_ring::{NodeState, PeerId, Token, Topology};
 use dynomite_state::Control;
 use dynomite_state::fence::{EXCLUDED, RING_UNKNOWN};
 
@@ -130,7 +128,7 @@ mod tests {
     /// The kernel's ranges and the ring's search agree about every token, where tokens meet above all.
     #[test]
     fn ranges_are_what_the_ring_says() {
-        let continuum = dynomite_ring::continuum::Continuum::new(vec![
+        let continuum = dynomite_ring::Continuum::new(vec![
             (Token(5), PeerId(1)),
             (Token(1000), PeerId::SELF),
             (Token(1 << 31), PeerId(2)),

@@ -8,8 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_base::address::Address;
-use dynomite_base::stats::Stat;
+use dynomite_base::{Address, Stat};
 use dynomite_proxy::connection::memory::{InMemory, Input, StreamId, StreamOutput};
 use dynomite_proxy::connection::worker::{HOUSEKEEPING, Worker, WorkerSettings};
 use dynomite_proxy::coordinator::Requester;

@@ -2,7 +2,7 @@
 
 use std::os::fd::AsFd;
 
-use dynomite_base::stats::Stat;
+use dynomite_base::Stat;
 use dynomite_fastpath::adoption::{Action, AdoptionEvent};
 use dynomite_fastpath::{AdoptError, Released};
 use dynomite_protocol::codec::question;

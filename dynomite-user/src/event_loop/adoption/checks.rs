@@ -1,6 +1,6 @@
 //! Checks of all flows of a worker: their counters, stalls, and the descriptors that they take.
 
-use dynomite_base::stats::Stat;
+use dynomite_base::Stat;
 use dynomite_fastpath::DescriptorLimit;
 use dynomite_fastpath::adoption::{AdoptionEvent, FlowCheck};
 use dynomite_fastpath::busy::Concurrency;

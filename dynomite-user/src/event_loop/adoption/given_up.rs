@@ -4,15 +4,10 @@
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use dynomite_base::stats::Stat;
+use dynomite_base::Stat;
 use dynomite_fastpath::adoption::{AdoptionEvent, GiveUp};
 use dynomite_fastpath::{Flow, Reset};
-use dynomite_protocol::codec::Decoder;
-use dynomite_protocol::commands::Kind;
-use dynomite_protocol::kernel_commands;
-use dynomite_protocol::refusal::Refusal;
-use dynomite_protocol::reply::{Fault, write_error};
-use dynomite_protocol::request::Decoded;
+use dynomite_protocol::{Decoded, Decoder, Fault, Kind, Refusal, kernel_commands, write_error};
 use dynomite_proxy::coordinator::ClientId;
 use easy_ext::ext;
 use socket2::SockRef;

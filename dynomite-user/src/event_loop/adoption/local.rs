@@ -3,13 +3,12 @@
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 use dynomite_fastpath::adoption::AdoptionEvent;
 use dynomite_fastpath::hot::{HotTable, SAMPLE_ONE_IN, Sample};
 use dynomite_fastpath::{ClientEnd, FastPath, LocalUse};
-use dynomite_protocol::codec::Decoder;
-use dynomite_protocol::request::Decoded;
 use dynomite_protocol::resp::encode::Version;
+use dynomite_protocol::{Decoded, Decoder};
 use easy_ext::ext;
 
 use super::{ClientAdoption, Worker, WorkerFastPath, number};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dynomite_base::moment::Clock;
+use dynomite_base::Clock;
 use dynomite_proxy::connection::buffer::{Outbox, Pool};
 use dynomite_tls::testing::Authority;
 use rustls::crypto::aws_lc_rs;

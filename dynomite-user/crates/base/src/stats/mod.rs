@@ -11,7 +11,7 @@ pub mod peers;
 pub mod render;
 pub mod slow_log;
 pub mod spans;
-pub mod table;
+pub(crate) mod table;
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};

@@ -14,9 +14,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
-use dynomite_common::token::Token;
-use dynomite_ring::{NodeState, PeerId, Topology};
+use dynomite_base::Moment;
+use dynomite_ring::{NodeState, PeerId, Token, Topology};
 
 use super::discovery::RingKnowledge;
 use super::text::GossipEntry;

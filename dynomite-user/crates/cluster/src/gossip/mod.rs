@@ -21,9 +21,9 @@
 //! A node that joins at a new place gets its range only when it reaches all members: see `newcomers`.
 //! ARCHITECTURE.md compares this with the libraries.
 
-pub mod discovery;
-pub mod gaining;
+pub(crate) mod discovery;
+pub(crate) mod gaining;
 pub mod newcomers;
 pub mod reports;
-pub mod rounds;
+pub(crate) mod rounds;
 pub mod text;

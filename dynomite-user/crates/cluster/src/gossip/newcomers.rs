@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 use dynomite_ring::{NodeState, Topology};
 
 use super::discovery::RingKnowledge;

@@ -5,8 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dynomite_ring::topology::Node;
-use dynomite_ring::{NodeState, PeerId, Topology};
+use dynomite_ring::{Node, NodeState, PeerId, Topology};
 
 use super::text::GossipEntry;
 
@@ -87,7 +86,7 @@ pub fn unreached_text(addresses: &BTreeSet<String>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use dynomite_ring::release::Release;
+    use dynomite_ring::Release;
     use dynomite_ring::topology::sketch;
 
     use super::*;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 
 /// How many members are asked in a round. A change reaches all of n nodes in about log(n) rounds, and a few more than one make up for
 /// members that do not answer.

@@ -6,9 +6,7 @@
 //! follows: `host:port/host:port`. The version and the features follow the state: `4/0.1.0+5`. A sender that does not know the ring
 //! adds why: `4/0.1.0+5/starting`.
 
-use dynomite_common::token::Token;
-use dynomite_ring::NodeState;
-use dynomite_ring::release::Release;
+use dynomite_ring::{NodeState, Release, Token};
 
 use super::discovery::RingKnowledge;
 

@@ -4,8 +4,7 @@
 //! that the other member has left. That is right if the two have swapped. Otherwise its links are refused or fail until
 //! it announces its new address.
 
-use dynomite_ring::topology::{Node, TopologyError};
-use dynomite_ring::{NodeState, PeerId, Topology};
+use dynomite_ring::{Node, NodeState, PeerId, Topology, TopologyError};
 
 use super::{Announcement, Membership, Observed, is_in_rack_of, is_same_address, shares_place};
 

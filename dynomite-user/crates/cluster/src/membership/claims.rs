@@ -15,9 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use dynomite_common::token::Token;
-use dynomite_ring::NodeState;
-use dynomite_ring::topology::{NODES_MAX, Node};
+use dynomite_ring::{NODES_MAX, Node, NodeState, Token};
 
 use super::{
     Announcement, ClaimRefusal, MemberOrigin, Membership, Observed, PeerRecord, address, entry, is_in_rack_of,

@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use dynomite_common::token::Token;
-use dynomite_ring::topology::Node;
-use dynomite_ring::{NodeState, PeerId};
+use dynomite_ring::{Node, NodeState, PeerId, Token};
 
 use super::{Announcement, CONFIGURED, ClaimRefusal, Membership, Observed, PeerRecord, shares_place};
 

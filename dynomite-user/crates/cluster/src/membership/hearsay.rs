@@ -1,8 +1,7 @@
 //! Reports of other nodes and of seed providers about a member that works. They are only a reason to ask that member, so a node that lies can
 //! neither take it out of service nor give it another range.
 
-use dynomite_ring::topology::Node;
-use dynomite_ring::{NodeState, PeerId};
+use dynomite_ring::{Node, NodeState, PeerId};
 
 use super::{Announcement, Membership, Observed, PeerRecord, is_in_rack_of};
 

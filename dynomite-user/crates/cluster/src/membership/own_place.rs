@@ -4,9 +4,7 @@
 //! duplicate when most of the members that it has asked last name another node, and that node confirms it. The confirmation rules out a node
 //! that has just died, and another address of this node itself.
 
-use dynomite_common::token::Token;
-use dynomite_ring::NodeState;
-use dynomite_ring::topology::Node;
+use dynomite_ring::{Node, NodeState, Token};
 
 use super::{
     Announcement, ClaimRefusal, Membership, Observed, address, is_in_rack_of, is_same_address, place, shares_place,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dynomite_ring::topology::Node;
+use dynomite_ring::Node;
 
 use super::{MemberOrigin, Membership};
 

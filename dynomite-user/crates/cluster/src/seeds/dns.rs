@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use dynomite_base::log::shown;
-use dynomite_state::identity::Verifier;
+use dynomite_state::Verifier;
 use simple_dns::rdata::RData;
 use simple_dns::{Packet, TYPE};
 

@@ -3,8 +3,7 @@
 
 use std::time::Duration;
 
-use dynomite_base::address::HostPort;
-use dynomite_base::http;
+use dynomite_base::{HostPort, http};
 
 use super::list::{self, SeedList};
 use super::{SeedReply, Variable};

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dynomite_base::http;
-use dynomite_state::identity::hello::NodePlace;
-use dynomite_state::identity::{IDENTITY_PATH, MismatchKind, Verifier};
+use dynomite_state::identity::IDENTITY_PATH;
+use dynomite_state::{MismatchKind, NodePlace, Verifier};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 

@@ -4,10 +4,8 @@
 use std::collections::HashMap;
 
 use dynomite_base::log::shown;
-use dynomite_base::text_file;
-use dynomite_base::value_error::ValueError;
-use dynomite_ring::Node;
-use dynomite_ring::topology::{NODES_MAX, TOKENS_PER_NODE_MAX};
+use dynomite_base::{ValueError, text_file};
+use dynomite_ring::{NODES_MAX, Node, TOKENS_PER_NODE_MAX};
 
 use crate::seeds::seed;
 use crate::seeds::seed::Seed;

@@ -18,8 +18,8 @@ pub mod source;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_base::stats::{Stat, Stats};
-use dynomite_state::identity::Verifier;
+use dynomite_base::{Stat, Stats};
+use dynomite_state::Verifier;
 use tokio::sync::{mpsc, oneshot};
 
 use self::dns::Dns;

@@ -1,9 +1,8 @@
 //! The text of a seed, `host:port:rack:datacenter:tokens [name]`, and of several seeds in one line.
 
-use dynomite_base::address::{HostPort, host_text, is_invisible, is_ipv6, port};
-use dynomite_base::value_error::ValueError;
-use dynomite_common::token::Token;
-use dynomite_ring::token::tokens_of;
+use dynomite_base::address::{host_text, is_invisible, is_ipv6, port};
+use dynomite_base::{HostPort, ValueError};
+use dynomite_ring::{Token, tokens_of};
 
 /// Characters that may stand between two seeds, beside white space.
 const SEPARATORS: [char; 3] = [',', ';', '|'];

@@ -1,8 +1,8 @@
 //! The classic commands.
 
+use dynomite_protocol::Request;
 use dynomite_protocol::memcache::commands::{self, Form, row};
 use dynomite_protocol::memcache::line::{signed, unsigned, write_number};
-use dynomite_protocol::request::Request;
 
 use super::{MemcacheStore, NOT_NUMERIC, NewItem, StoreMode, Stored, TOO_LARGE, VERSION};
 

@@ -1,7 +1,7 @@
 //! The meta commands.
 
+use dynomite_protocol::Request;
 use dynomite_protocol::memcache::line::{encode_base64, signed, unsigned, write_number};
-use dynomite_protocol::request::Request;
 
 use super::{Item, MemcacheStore, NOT_NUMERIC, NewItem, StoreMode, Stored, TOO_LARGE};
 

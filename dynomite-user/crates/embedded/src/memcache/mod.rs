@@ -7,11 +7,10 @@
 mod classic;
 mod meta;
 
-use dynomite_protocol::commands::Routing;
 use dynomite_protocol::memcache::commands::{Form, row};
 use dynomite_protocol::memcache::line::split_line;
 use dynomite_protocol::memcache::{Decoder, QuietMode, Words};
-use dynomite_protocol::request::{Decoded, Limits, Request};
+use dynomite_protocol::{Decoded, Limits, Request, Routing};
 
 use super::dict::Dict;
 

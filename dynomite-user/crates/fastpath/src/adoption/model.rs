@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 use dynomite_common::flow::{Armed, Slot};
 use dynomite_common::gate::{Carry, Gate, ReplyHead, carry};
 use dynomite_common::limits::REPLY_BYTES_MAX;

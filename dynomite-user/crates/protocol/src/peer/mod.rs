@@ -4,13 +4,13 @@
 //! They are built from `decode` (finds heads), `encode`, and `matching` (assigns replies to requests).
 
 mod cipher;
-pub mod client_codec;
+pub(crate) mod client_codec;
 pub mod decode;
 pub mod encode;
 pub mod encryption;
 pub mod header;
 pub mod matching;
-pub mod server_codec;
+pub(crate) mod server_codec;
 #[cfg(test)]
 mod testing;
 

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 
 /// With more reply bytes than this outstanding, a client must read before more requests are read.
 pub const WAITING_BYTES_MAX: usize = 1 << 20;

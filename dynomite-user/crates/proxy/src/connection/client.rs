@@ -3,9 +3,8 @@
 
 use std::cell::OnceCell;
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_protocol::codec::Decoder;
+use dynomite_base::{Moment, Stat};
+use dynomite_protocol::Decoder;
 use dynomite_ring::PeerId;
 use smallvec::SmallVec;
 

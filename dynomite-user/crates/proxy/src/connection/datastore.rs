@@ -6,13 +6,11 @@ use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::{Histogram, Stat, Stats};
+use dynomite_base::{Histogram, Moment, Stat, Stats};
 use dynomite_common::limits::SHORTCUT_FRAME_BYTES_MAX;
-use dynomite_protocol::codec::ReplyScanner;
 use dynomite_protocol::memcache::pairing::{self, Pairing};
-use dynomite_protocol::reply::{Expect, Scanned};
-use dynomite_state::hot_cache::WriteTracker;
+use dynomite_protocol::{Expect, ReplyScanner, Scanned};
+use dynomite_state::WriteTracker;
 use dynomite_state::rate_limited_log::words_of;
 
 use super::buffer::Pool;

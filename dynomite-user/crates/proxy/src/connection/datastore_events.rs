@@ -4,10 +4,8 @@
 use core::net::SocketAddr;
 use std::io;
 
-use dynomite_base::address::Address;
-use dynomite_base::stats::Stat;
-use dynomite_protocol::codec::ReplyScanner;
-use dynomite_protocol::reply::{Expect, Fault, Reply, Scanned, reply_too_large};
+use dynomite_base::{Address, Stat};
+use dynomite_protocol::{Expect, Fault, Reply, ReplyScanner, Scanned, reply_too_large};
 
 use super::buffer::Inbox;
 use super::datastore::{Datastore, ReplyOf, SentToDatastore};

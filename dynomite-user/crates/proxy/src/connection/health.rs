@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use dynomite_base::stats::Stat;
-use dynomite_protocol::reply::Expect;
+use dynomite_base::Stat;
+use dynomite_protocol::Expect;
 use dynomite_protocol::resp::info_fields::value_of;
 use dynomite_ring::PeerId;
 use dynomite_state::DatastoreFault;

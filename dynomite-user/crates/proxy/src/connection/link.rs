@@ -6,8 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_base::address::Address;
-use dynomite_base::moment::Moment;
+use dynomite_base::{Address, Moment};
 use dynomite_protocol::peer::encryption;
 use dynomite_tls::Connector;
 

@@ -1,6 +1,6 @@
 //! The counters of links within this datacenter, and of links to other ones.
 
-use dynomite_base::stats::{Histogram, Stat};
+use dynomite_base::{Histogram, Stat};
 
 /// The counters for a kind of connection.
 pub(super) struct LinkStats {

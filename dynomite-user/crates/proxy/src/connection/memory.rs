@@ -7,14 +7,11 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 
-use dynomite_base::address::Address;
-use dynomite_base::lock;
-use dynomite_base::stats::{PeerStats, Stat, Stats};
-use dynomite_protocol::codec::Decoder;
+use dynomite_base::{Address, PeerStats, Stat, Stats, lock};
+use dynomite_protocol::Decoder;
 use dynomite_protocol::peer::PeerServerCodec;
 use dynomite_ring::{Node, Topology};
-use dynomite_state::Control;
-use dynomite_state::peer_status::{PeerDirectory, PeerStatus};
+use dynomite_state::{Control, PeerDirectory, PeerStatus};
 
 use super::client::Client;
 use super::descriptors::{DescriptorUse, Descriptors, ReservedDescriptors};

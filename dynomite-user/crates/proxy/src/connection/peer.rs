@@ -13,16 +13,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dynomite_base::moment::Moment;
 use dynomite_base::stats::spans::SpanContext;
-use dynomite_base::stats::{PeerStat, PeerStats, Stat, Stats};
-use dynomite_protocol::Protocol;
+use dynomite_base::{Moment, PeerStat, PeerStats, Stat, Stats};
 use dynomite_protocol::codec::PING;
 use dynomite_protocol::peer::encode::write_generation;
 use dynomite_protocol::peer::{Message, PeerClientCodec, encryption};
-use dynomite_protocol::reply::{Expect, Fault, Reply};
-use dynomite_state::peer_status::{PeerDirectory, PeerStatus};
-use dynomite_tls::peers::PeerTls;
+use dynomite_protocol::{Expect, Fault, Protocol, Reply};
+use dynomite_state::{PeerDirectory, PeerStatus};
+use dynomite_tls::PeerTls;
 
 use super::buffer::Pool;
 use super::descriptors::{DescriptorUse, Descriptors, Lease};

@@ -4,10 +4,10 @@
 use std::fmt::Display;
 use std::io;
 
-use dynomite_base::stats::Stat;
+use dynomite_base::Stat;
 use dynomite_protocol::peer::DecodedReply;
-use dynomite_protocol::reply::{Fault, reply_too_large};
-use dynomite_state::identity::{Handshake, LinkPurpose};
+use dynomite_protocol::{Fault, reply_too_large};
+use dynomite_state::{Handshake, LinkPurpose};
 
 use super::buffer::Inbox;
 use super::lifecycle::LinkEnd;

@@ -3,14 +3,13 @@
 
 use std::collections::VecDeque;
 
-use dynomite_base::stats::{Histogram, Stat, Stats};
-use dynomite_protocol::codec::{Decoder, is_of_a_limit};
+use dynomite_base::{Histogram, Stat, Stats};
+use dynomite_protocol::Decoder;
+use dynomite_protocol::codec::is_of_a_limit;
 use dynomite_protocol::peer::matching::Responder;
 use dynomite_protocol::peer::{DecodedRequest, Message, PeerServerCodec};
-use dynomite_state::generations::Generation;
-use dynomite_state::identity::hello::Hello;
-use dynomite_state::inbox::{GossipKind, ReceivedGossip, is_empty_announcement};
-use dynomite_state::peer_status::PeerDirectory;
+use dynomite_state::inbox::is_empty_announcement;
+use dynomite_state::{Generation, GossipKind, Hello, PeerDirectory, ReceivedGossip};
 
 use super::transport::Socket;
 use super::worker::{Host, Worker};

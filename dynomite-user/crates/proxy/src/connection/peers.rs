@@ -9,22 +9,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::{MissedWrite, PeerStat, PeerStats, Stat, Stats};
-use dynomite_protocol::Protocol;
+use dynomite_base::{MissedWrite, Moment, PeerStat, PeerStats, Stat, Stats};
 use dynomite_protocol::codec::PING;
 use dynomite_protocol::peer::Message;
 use dynomite_protocol::peer::encode::write as write_message;
-use dynomite_protocol::reply::Fault;
-use dynomite_ring::topology::Node;
-use dynomite_ring::{NodeState, PeerId, Topology};
-use dynomite_state::PeerVerb;
-use dynomite_state::access::PeerAccess;
-use dynomite_state::identity::{Verifier, Voter};
-use dynomite_state::peer_status::{PeerDirectory, PeerStatus};
-use dynomite_tls::Connector;
-use dynomite_tls::members::MemberNames;
-use dynomite_tls::peers::ToMember;
+use dynomite_protocol::{Fault, Protocol};
+use dynomite_ring::{Node, NodeState, PeerId, Topology};
+use dynomite_state::{PeerAccess, PeerDirectory, PeerStatus, PeerVerb, Verifier, Voter};
+use dynomite_tls::{Connector, MemberNames, ToMember};
 use slab::Slab;
 
 use super::lifecycle::LinkEnd;

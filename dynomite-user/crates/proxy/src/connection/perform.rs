@@ -7,19 +7,12 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_base::address::Address;
-use dynomite_base::moment::Moment;
 use dynomite_base::stats::spans::Traced;
-use dynomite_base::stats::{MissedWrite, PeerStat, Stat, Stats};
-use dynomite_protocol::Protocol;
-use dynomite_protocol::codec::ReplyScanner;
-use dynomite_protocol::reply::{Expect, Fault};
+use dynomite_base::{Address, MissedWrite, Moment, PeerStat, Stat, Stats};
 use dynomite_protocol::resp::encode::Version;
+use dynomite_protocol::{Expect, Fault, Protocol, ReplyScanner};
 use dynomite_ring::{NodeState, PeerId, Place, Topology};
-use dynomite_state::Control;
-use dynomite_state::hints::missed::MissedWrites;
-use dynomite_state::hot_cache::WriteTracker;
-use dynomite_state::rate_limited_log::RateLimitedLog;
+use dynomite_state::{Control, MissedWrites, RateLimitedLog, WriteTracker};
 use dynomite_tls::Connector;
 use slab::Slab;
 

@@ -1,6 +1,6 @@
 //! Whether an accepted connection is read, and how far it is from being closed.
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 
 use super::backpressure::Backpressure;
 

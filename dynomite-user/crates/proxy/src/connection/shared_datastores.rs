@@ -1,12 +1,11 @@
 //! The connections to the local datastore that the clients of a worker share.
 //! Owns: which of them a request takes, and in which version of RESP it is answered there.
 
-use dynomite_base::stats::Stat;
-use dynomite_protocol::Protocol;
+use dynomite_base::Stat;
 use dynomite_protocol::codec::question;
-use dynomite_protocol::reply::Expect;
 use dynomite_protocol::resp::encode::Version;
 use dynomite_protocol::resp::state::MULTI;
+use dynomite_protocol::{Expect, Protocol};
 
 use super::lifecycle::LinkEnd;
 use super::perform::{HELLO_3, Io};

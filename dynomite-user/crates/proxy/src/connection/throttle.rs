@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 
 const SECOND: u64 = 1_000_000_000;
 /// A shorter pause is not worth a wake-up. The messages that accumulate meanwhile are sent in one write.

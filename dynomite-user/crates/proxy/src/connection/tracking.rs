@@ -1,7 +1,7 @@
 //! The connection on which the local datastore reports changed keys (`CLIENT TRACKING`), for the values that a worker keeps in memory.
 //! It is connected when there is a hot key.
 
-use dynomite_protocol::reply::{Expect, Reply};
+use dynomite_protocol::{Expect, Reply};
 
 use super::perform::Io;
 use super::transport::Transport;

@@ -8,10 +8,9 @@ use std::io::{self, Read, Write};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dynomite_base::address::Address;
-use dynomite_base::moment::Moment;
+use dynomite_base::{Address, Moment};
 use dynomite_protocol::peer::encryption;
-use dynomite_state::peer_status::PeerDirectory;
+use dynomite_state::PeerDirectory;
 use dynomite_tls::Connector;
 
 pub trait Transport: Sized {

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 
 /// An entry stays until it is checked, even if its connection is proven or closed by then.
 #[derive(Debug, Default)]

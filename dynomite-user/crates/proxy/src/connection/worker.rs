@@ -10,12 +10,9 @@ mod settings;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::{Stat, Stats};
+use dynomite_base::{Moment, Stat, Stats};
 use dynomite_ring::Topology;
-use dynomite_state::inbox::GossipInbox;
-use dynomite_state::write_pause::{PauseScope, Reported};
-use dynomite_state::{Control, DatastoreFault};
+use dynomite_state::{Control, DatastoreFault, GossipInbox, PauseScope, Reported};
 
 use super::perform::{self, Io};
 use super::transport::{PollToken, Readiness};

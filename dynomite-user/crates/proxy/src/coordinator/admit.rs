@@ -1,10 +1,7 @@
 //! The conditions under which a request waits, is refused, or belongs to the state of its connection, in the order in which they are checked.
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_protocol::commands::{CommandFamily, Flags, Routing};
-use dynomite_protocol::reply::Fault;
-use dynomite_protocol::request::Request;
+use dynomite_base::{Moment, Stat};
+use dynomite_protocol::{CommandFamily, Fault, Flags, Request, Routing};
 
 use crate::coordinator::clients::client_mut;
 use crate::coordinator::{Admission, ClientId, Coordinator, Effects, Requester};

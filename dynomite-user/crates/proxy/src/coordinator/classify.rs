@@ -2,13 +2,9 @@
 
 use std::borrow::Cow;
 
-use dynomite_common::token::Token;
-use dynomite_protocol::commands::{Keys, Kind, Routing, ScriptUse};
-use dynomite_protocol::reply::Fault;
-use dynomite_protocol::request::Request;
 use dynomite_protocol::resp::replay;
-use dynomite_protocol::split;
-use dynomite_ring::{ConsistencyLevel, PeerId, Reach, snitch, together};
+use dynomite_protocol::{Fault, Keys, Kind, Request, Routing, ScriptUse, split};
+use dynomite_ring::{ConsistencyLevel, PeerId, Reach, Token, snitch, together};
 use smallvec::SmallVec;
 
 use crate::coordinator::Coordinator;
@@ -137,7 +133,7 @@ fn unsplittable(request: &Request<'_>) -> Cow<'static, str> {
 
 #[cfg(test)]
 mod tests {
-    use dynomite_base::moment::Moment;
+    use dynomite_base::Moment;
 
     use super::*;
     use crate::coordinator::Requester;

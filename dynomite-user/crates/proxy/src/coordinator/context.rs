@@ -2,9 +2,8 @@
 
 use std::borrow::Cow;
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stats;
-use dynomite_protocol::reply::Reply;
+use dynomite_base::{Moment, Stats};
+use dynomite_protocol::Reply;
 use dynomite_ring::Topology;
 use dynomite_state::Control;
 

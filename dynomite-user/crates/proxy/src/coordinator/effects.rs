@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use dynomite_base::stats::{MissedWrite, PeerStat};
-use dynomite_protocol::reply::Expect;
+use dynomite_base::{MissedWrite, PeerStat};
+use dynomite_protocol::Expect;
 use dynomite_protocol::resp::encode::Version;
 use dynomite_ring::{NodeState, PeerId};
 

@@ -3,16 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::{MissedWrite, PeerStat, Stats};
-use dynomite_protocol::Protocol;
-use dynomite_protocol::reply::Reply;
-use dynomite_protocol::request::{Decoded, Limits, Request};
+use dynomite_base::{MissedWrite, Moment, PeerStat, Stats};
 use dynomite_protocol::resp::decode::Decoder;
 use dynomite_protocol::resp::encode::Version;
-use dynomite_ring::hash::HashKind;
+use dynomite_protocol::{Decoded, Limits, Protocol, Reply, Request};
 use dynomite_ring::topology::sketch;
-use dynomite_ring::{ConsistencyLevel, NodeState, PeerId};
+use dynomite_ring::{ConsistencyLevel, HashKind, NodeState, PeerId};
 use dynomite_state::Control;
 
 use crate::coordinator::effects::{Ask, ClientId, Dialect, Effects, Leg, Outgoing, SendError};

@@ -1,9 +1,8 @@
 //! Fills a datastore that cannot become the replica of another one. The node takes writes meanwhile, in the state RESUMING.
 
-use dynomite_base::stats::Stat;
+use dynomite_base::Stat;
 use dynomite_ring::NodeState;
-use dynomite_state::MissingData;
-use dynomite_state::jobs::JobKind;
+use dynomite_state::{JobKind, MissingData};
 
 use super::informed::call_informed_members;
 use crate::conversation::Conversation;

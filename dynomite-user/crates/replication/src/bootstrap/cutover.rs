@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use dynomite_base::stats::Stat;
+use dynomite_base::Stat;
 use dynomite_ring::NodeState;
-use dynomite_state::calls::PauseCall;
-use dynomite_state::write_pause::{PauseScope, PauseStatus, PauseStep};
+use dynomite_state::{PauseCall, PauseScope, PauseStatus, PauseStep};
 
 use super::informed::call_informed_members;
 use super::snapshot::catch_up;

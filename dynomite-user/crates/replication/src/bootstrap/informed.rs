@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use dynomite_base::lock;
-use dynomite_cluster::gossip::reports::{MemberReports, unreached_text};
-use dynomite_ring::PeerId;
-use dynomite_ring::topology::Node;
+use dynomite_cluster::MemberReports;
+use dynomite_cluster::gossip::reports::unreached_text;
+use dynomite_ring::{Node, PeerId};
 
 use crate::environment::ClusterEnvironment;
 use crate::member_calls::{CalledMember, call_members};

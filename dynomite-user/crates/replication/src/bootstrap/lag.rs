@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 
 use crate::bootstrap::Replication;
 use crate::member_jobs::ROUND_PAUSE;

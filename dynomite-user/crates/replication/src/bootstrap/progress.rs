@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
+use dynomite_base::{Moment, Stat};
 
 use crate::bootstrap::Replication;
 use crate::environment::Environment;

@@ -5,10 +5,10 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 use dynomite_base::random::Random;
 use dynomite_ring::Place;
-use dynomite_state::write_pause::{self, PauseStatus, Reported, WritePause};
+use dynomite_state::{PauseStatus, Reported, WritePause, write_pause};
 
 use super::{FillDecision, Quiet, all_are};
 

@@ -5,13 +5,10 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dynomite_base::address::HostPort;
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
+use dynomite_base::{HostPort, Moment, Stat};
 use dynomite_protocol::resp::info_fields::{keys_in, value_of};
-use dynomite_ring::topology::Node;
-use dynomite_ring::{NodeState, Place};
-use dynomite_state::jobs::JobKind;
+use dynomite_ring::{Node, NodeState, Place};
+use dynomite_state::JobKind;
 
 use super::lag;
 use crate::bootstrap::progress::FillProgress;

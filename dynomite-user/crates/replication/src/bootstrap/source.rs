@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use dynomite_base::address::HostPort;
+use dynomite_base::HostPort;
 use dynomite_protocol::resp::info_fields::{keys_in, value_of};
-use dynomite_ring::Place;
-use dynomite_ring::topology::Node;
+use dynomite_ring::{Node, Place};
 
 use crate::bootstrap::snapshot::{FillSource, run_of};
 use crate::bootstrap::{SourceCandidate, sources};

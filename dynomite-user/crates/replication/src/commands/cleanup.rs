@@ -4,10 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dynomite_base::stats::Stat;
+use dynomite_base::Stat;
 use dynomite_ring::{Node, NodeState, PeerId, Topology};
-use dynomite_state::identity::LinkDirection;
-use dynomite_state::jobs::JobKind;
+use dynomite_state::{JobKind, LinkDirection};
 
 use crate::conversation::Conversation;
 use crate::member_jobs::MemberJobs;

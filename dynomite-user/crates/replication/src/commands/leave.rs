@@ -3,8 +3,7 @@
 
 use std::sync::Arc;
 
-use dynomite_ring::topology::Node;
-use dynomite_ring::{NodeState, PeerId, Place};
+use dynomite_ring::{Node, NodeState, PeerId, Place};
 
 use crate::environment::ClusterEnvironment;
 use crate::healing::pass::other_racks;

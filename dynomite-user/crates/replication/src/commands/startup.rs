@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use dynomite_protocol::Protocol;
 use dynomite_protocol::resp::info_fields::keys_in;
-use dynomite_ring::topology::Node;
-use dynomite_ring::{NodeState, PeerId};
-use dynomite_state::hints::{Missed, UnknownCause};
+use dynomite_ring::{Node, NodeState, PeerId};
+use dynomite_state::{Missed, UnknownCause};
 
 use crate::bootstrap::Replication;
 use crate::commands::ONE_RACK;

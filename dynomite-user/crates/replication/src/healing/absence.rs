@@ -40,12 +40,10 @@
 
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
+use dynomite_base::{Moment, Stat};
 use dynomite_ring::{PeerId, Place, Topology};
-use dynomite_state::MissingData;
-use dynomite_state::calls::{HintsCall, PauseCall};
-use dynomite_state::write_pause::{PAUSE_MAX, PauseScope, PauseStatus, PauseStep};
+use dynomite_state::write_pause::PAUSE_MAX;
+use dynomite_state::{HintsCall, MissingData, PauseCall, PauseScope, PauseStatus, PauseStep};
 
 use super::functions;
 use super::session::HealingSession;

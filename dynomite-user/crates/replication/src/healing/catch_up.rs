@@ -4,10 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use dynomite_protocol::keys::Key;
+use dynomite_protocol::Key;
 use dynomite_ring::PeerId;
-use dynomite_state::hints::MissedAt;
-use dynomite_state::write_pause::{PauseStatus, PauseStep};
+use dynomite_state::{MissedAt, PauseStatus, PauseStep};
 
 use super::compare::is_missing;
 use crate::bootstrap::{FillDecision, Quiet};

@@ -5,13 +5,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_protocol::keys::Key;
+use dynomite_base::{Moment, Stat};
+use dynomite_protocol::Key;
 use dynomite_ring::{PeerId, Topology, snitch};
-use dynomite_state::calls::{HintsCall, PauseCall};
-use dynomite_state::hints::MissedAt;
-use dynomite_state::write_pause::{PauseStatus, PauseStep};
+use dynomite_state::{HintsCall, MissedAt, PauseCall, PauseStatus, PauseStep};
 
 use super::catch_up::{BatchContext, CatchUpError, Digest, Healed, Replica, StaleKey, catch_up, postponed};
 use super::pass::{add_hints, in_order, named, receive_digests, request_digests};

@@ -5,17 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use dynomite_base::lock;
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
+use dynomite_base::{Moment, Stat, lock};
 use dynomite_protocol::Protocol;
 use dynomite_protocol::resp::info_fields::keys_in;
-use dynomite_ring::topology::Node;
-use dynomite_ring::{PeerId, Place, Topology};
-use dynomite_state::calls::HintsCall;
-use dynomite_state::hints::{Backlog, Missed, UnknownCause};
-use dynomite_state::jobs::JobKind;
-use dynomite_state::{DatastoreFault, MissingData};
+use dynomite_ring::{Node, PeerId, Place, Topology};
+use dynomite_state::{Backlog, DatastoreFault, HintsCall, JobKind, Missed, MissingData, UnknownCause};
 
 use super::missed::follow_owners;
 use super::pass::{Pass, RackName, URGENT_PERCENT, other_racks};

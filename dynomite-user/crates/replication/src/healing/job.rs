@@ -1,7 +1,6 @@
 //! The healer's rounds as a job that operators see, and may start and cancel.
 
-use dynomite_state::MissingData;
-use dynomite_state::jobs::JobKind;
+use dynomite_state::{JobKind, MissingData};
 
 use super::healer::{ComparisonJob, Healer, Tasks};
 use super::pass::other_racks;

@@ -8,11 +8,10 @@ use std::collections::btree_map::Entry;
 use std::io;
 use std::time::Duration;
 
-use dynomite_base::stats::Stat;
-use dynomite_protocol::keys::Key;
-use dynomite_protocol::reply::Expect;
+use dynomite_base::Stat;
+use dynomite_protocol::{Expect, Key};
 use dynomite_ring::{PeerId, Place, snitch};
-use dynomite_state::hints::MissedAt;
+use dynomite_state::MissedAt;
 
 pub use self::item::ItemVersion;
 use self::item::{FetchedItem, is_changed, is_flushed};

@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use dynomite_common::token::Token;
-use dynomite_ring::{PeerId, Place, Topology};
-use dynomite_state::calls::HintsCall;
-use dynomite_state::hints::{Hints, Missed, hint_log};
+use dynomite_ring::{PeerId, Place, Token, Topology};
+use dynomite_state::hints::hint_log;
+use dynomite_state::{Hints, HintsCall, Missed};
 
 use crate::environment::Environment;
 use crate::member_calls::call_members;

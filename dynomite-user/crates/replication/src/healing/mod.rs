@@ -54,19 +54,19 @@
 //! arrives through it in the same moment may be executed twice or not at all there.
 
 pub mod absence;
-pub mod catch_up;
+pub(crate) mod catch_up;
 pub mod compare;
-pub mod copy;
-pub mod functions;
+pub(crate) mod copy;
+pub(crate) mod functions;
 pub mod healer;
 pub mod job;
 mod memcached;
 pub mod missed;
 pub mod pass;
-pub mod rebuild;
+pub(crate) mod rebuild;
 pub mod required_commands;
 mod restarts;
-pub mod session;
+pub(crate) mod session;
 #[cfg(test)]
 mod simulation;
-pub mod warming;
+pub(crate) mod warming;

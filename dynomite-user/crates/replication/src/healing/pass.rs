@@ -6,14 +6,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_common::token::Token;
-use dynomite_protocol::keys::Key;
+use dynomite_base::{Moment, Stat};
+use dynomite_protocol::Key;
 use dynomite_protocol::resp::info_fields::value_of;
-use dynomite_ring::topology::{Node, Rack};
-use dynomite_ring::{PeerId, Place, Topology};
-use dynomite_state::hints::Missed;
+use dynomite_ring::{Node, PeerId, Place, Rack, Token, Topology};
+use dynomite_state::Missed;
 
 use super::catch_up::Digest;
 use super::compare::{KeyComparison, command, compare, differ, is_compared, is_missing, shown};

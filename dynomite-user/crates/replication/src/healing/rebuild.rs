@@ -5,13 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_protocol::keys::Key;
+use dynomite_base::{Moment, Stat};
+use dynomite_protocol::Key;
 use dynomite_ring::{PeerId, Place, Topology};
-use dynomite_state::MissingData;
-use dynomite_state::hints::{Missed, UnknownCause};
-use dynomite_state::jobs::JobKind;
+use dynomite_state::{JobKind, Missed, MissingData, UnknownCause};
 
 use super::compare::{differ, expires, is_compared, is_partial, shown};
 use super::copy::string;

@@ -4,15 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_protocol::keys::Key;
+use dynomite_base::{Moment, Stat};
+use dynomite_protocol::Key;
 use dynomite_ring::{PeerId, Place};
-use dynomite_state::MissingData;
-use dynomite_state::calls::{HintsCall, PauseCall};
-use dynomite_state::hints::Missed;
 use dynomite_state::hints::written::FUNCTIONS_HINT;
-use dynomite_state::write_pause::PauseScope;
+use dynomite_state::{HintsCall, Missed, MissingData, PauseCall, PauseScope};
 
 use super::catch_up::{CatchUpError, Healed};
 use super::compare::shown;

@@ -5,13 +5,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 use dynomite_base::random::Random;
-use dynomite_common::token::Token;
-use dynomite_protocol::keys::Key;
-use dynomite_ring::{PeerId, Place};
-use dynomite_state::hints::{Hints, Missed};
-use dynomite_state::write_pause::{PauseScope, PauseStatus, PauseStep, Reported, WritePause};
+use dynomite_protocol::Key;
+use dynomite_ring::{PeerId, Place, Token};
+use dynomite_state::{Hints, Missed, PauseScope, PauseStatus, PauseStep, Reported, WritePause};
 
 use super::catch_up::{BatchContext, Digest, Replica, StaleKey, catch_up};
 

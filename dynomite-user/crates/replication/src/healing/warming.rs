@@ -9,10 +9,10 @@ use std::collections::HashSet;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
-use dynomite_base::stats::Stat;
-use dynomite_protocol::keys::Key;
+use dynomite_base::Stat;
+use dynomite_protocol::Key;
 use dynomite_ring::{NodeState, PeerId, Place};
-use dynomite_state::hints::Missed;
+use dynomite_state::Missed;
 
 use super::memcached::{ItemVersion, Replicas, SETTLED, source};
 use crate::environment::Environment;

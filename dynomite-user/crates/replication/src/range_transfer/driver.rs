@@ -2,15 +2,11 @@
 
 use std::time::Duration;
 
-use dynomite_base::stats::Stat;
-use dynomite_cluster::membership::OperatorDecision;
-use dynomite_common::token::Token;
-use dynomite_ring::change::{RingChange, fingerprint};
-use dynomite_ring::{NodeState, PeerId};
-use dynomite_state::calls::{TransferCall, TransferStatus};
+use dynomite_base::Stat;
+use dynomite_cluster::OperatorDecision;
+use dynomite_ring::{NodeState, PeerId, RingChange, Token, fingerprint};
 use dynomite_state::fence::WAIT_MAX;
-use dynomite_state::jobs::JobKind;
-use dynomite_state::write_pause::PauseStep;
+use dynomite_state::{JobKind, PauseStep, TransferCall, TransferStatus};
 
 use super::member;
 use crate::conversation::Conversation;

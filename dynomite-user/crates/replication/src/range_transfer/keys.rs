@@ -3,13 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dynomite_protocol::keys::Key;
-use dynomite_ring::PeerId;
-use dynomite_ring::change::RingChange;
-use dynomite_state::calls::{TransferCall, TransferChanges};
+use dynomite_protocol::Key;
+use dynomite_ring::{PeerId, RingChange};
 use dynomite_state::fence::WAIT_MAX;
-use dynomite_state::jobs::JobKind;
 use dynomite_state::transfer::CHANGES_MAX;
+use dynomite_state::{JobKind, TransferCall, TransferChanges};
 
 use super::member::{ask, ask_own};
 use crate::bootstrap::snapshot::run_of;

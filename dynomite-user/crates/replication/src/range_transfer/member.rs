@@ -7,11 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dynomite_protocol::resp::arguments::Arguments;
-use dynomite_ring::PeerId;
-use dynomite_ring::change::RingChange;
-use dynomite_ring::topology::Node;
-use dynomite_state::Change;
-use dynomite_state::calls::{TransferCall, TransferStatus};
+use dynomite_ring::{Node, PeerId, RingChange};
+use dynomite_state::{Change, TransferCall, TransferStatus};
 
 use crate::conversation::Conversation;
 use crate::environment::ClusterEnvironment;

@@ -2,9 +2,8 @@
 
 use std::borrow::Cow;
 
-use dynomite_common::token::Token;
-use dynomite_protocol::keys::Key;
-use dynomite_ring::Place;
+use dynomite_protocol::Key;
+use dynomite_ring::{Place, Token};
 
 use super::{Words, next, next_place, parsed, place_words, word};
 use crate::hints::{Backlog, MissedAt, UnknownCause};

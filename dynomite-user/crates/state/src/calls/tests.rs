@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dynomite_base::address::HostPort;
+use dynomite_base::HostPort;
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::encode;
 

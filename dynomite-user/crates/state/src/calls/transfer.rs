@@ -2,9 +2,8 @@
 
 use std::borrow::Cow;
 
-use dynomite_base::address::HostPort;
-use dynomite_common::token::Token;
-use dynomite_ring::token::tokens_of;
+use dynomite_base::HostPort;
+use dynomite_ring::{Token, tokens_of};
 
 use super::{Words, next, parsed, word};
 

@@ -2,10 +2,10 @@
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use dynomite_base::moment::Moment;
-use dynomite_protocol::commands::{Command, Verb};
+use dynomite_base::Moment;
 use dynomite_protocol::resp::commands::COMMANDS;
 use dynomite_protocol::resp::session::{Sizes, Totals};
+use dynomite_protocol::{Command, Verb};
 
 #[derive(Debug, Default)]
 pub struct Activity {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 use dynomite_protocol::resp::selection::ClientProperties;
 use dynomite_protocol::resp::session::{ClientFacts, Session};
 use dynomite_protocol::resp::state::StateSummary;

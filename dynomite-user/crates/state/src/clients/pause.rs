@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 
 #[derive(Default)]
 pub struct ClientPause {

@@ -18,14 +18,11 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use dynomite_base::lock;
-use dynomite_base::moment::Moment;
-use dynomite_protocol::commands::Across;
-use dynomite_protocol::keys::Key;
-use dynomite_protocol::request::Request;
+use dynomite_base::{Moment, lock};
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::encode;
 use dynomite_protocol::resp::repair::holds_times;
+use dynomite_protocol::{Across, Key, Request};
 use smallvec::SmallVec;
 
 /// A replica learns of a missed write within this time: the timeout for another datacenter, and a round of the sender's healer.

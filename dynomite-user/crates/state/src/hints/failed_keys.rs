@@ -4,9 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
-use dynomite_base::lock;
-use dynomite_base::moment::Moment;
-use dynomite_protocol::keys::Key;
+use dynomite_base::{Moment, lock};
+use dynomite_protocol::Key;
 
 /// Keys that are remembered. With more, the one that is due first is forgotten.
 const KEYS_MAX: usize = 1000;

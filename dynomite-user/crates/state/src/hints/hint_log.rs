@@ -3,8 +3,7 @@
 //!
 //! `crc32 length kind time datacenter 0 rack 0 token key`: numbers are little-endian; the checksum covers what follows it.
 
-use dynomite_common::token::Token;
-use dynomite_ring::Place;
+use dynomite_ring::{Place, Token};
 
 use crate::hints::UnknownCause;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dynomite_base::stats::MissedWrite;
+use dynomite_base::MissedWrite;
 use dynomite_protocol::Protocol;
 use dynomite_protocol::resp::repair::holds_times;
 use dynomite_ring::{PeerId, Place, Topology};

@@ -2,10 +2,7 @@
 
 use std::borrow::Cow;
 
-use dynomite_protocol::Protocol;
-use dynomite_protocol::codec::Decoder;
-use dynomite_protocol::commands::Flags;
-use dynomite_protocol::request::{Decoded, Limits};
+use dynomite_protocol::{Decoded, Decoder, Flags, Limits, Protocol};
 use smallvec::SmallVec;
 
 /// A hint for this key says that a node has missed a change of the functions. No datastore has the key.

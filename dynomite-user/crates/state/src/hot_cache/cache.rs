@@ -10,7 +10,7 @@ use std::mem::size_of;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::encode;
 

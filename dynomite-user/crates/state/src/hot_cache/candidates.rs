@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 
 /// A key that was sampled so often within a window is hot. One request in 32 is sampled, so it is about a hundred requests a second.
 const HOT: u16 = 4;

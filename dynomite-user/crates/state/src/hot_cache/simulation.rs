@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 use dynomite_base::random::Random;
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::encode;

@@ -7,8 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
-use dynomite_base::lock;
-use dynomite_base::moment::Moment;
+use dynomite_base::{Moment, lock};
 
 use super::writes::Touched;
 

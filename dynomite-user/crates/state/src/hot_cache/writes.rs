@@ -5,12 +5,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use dynomite_protocol::Protocol;
-use dynomite_protocol::codec::Decoder;
-use dynomite_protocol::commands::{Command, Keys, Kind, ONE, Routing};
-use dynomite_protocol::request::{Decoded, Limits, Request};
+use dynomite_protocol::commands::ONE;
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::commands::find;
+use dynomite_protocol::{Command, Decoded, Decoder, Keys, Kind, Limits, Protocol, Request, Routing};
 use smallvec::{SmallVec, smallvec};
 
 use super::versions::Versions;

@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use dynomite_base::log::shown;
-use dynomite_common::token::Token;
 use dynomite_protocol::peer::{Message, encode};
-use dynomite_ring::topology::Node;
+use dynomite_ring::{Node, Token};
 use serde_json::{Value, json};
 
 use super::cluster_id::{ClusterId, marks_of_text, marks_text};

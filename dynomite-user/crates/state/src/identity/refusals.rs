@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
+use dynomite_base::Moment;
 use dynomite_base::log::shown;
-use dynomite_base::moment::Moment;
-use dynomite_ring::topology::NODES_MAX;
+use dynomite_ring::NODES_MAX;
 
 use super::hello::Hello;
 use super::verdict::{Mismatch, MismatchKind};

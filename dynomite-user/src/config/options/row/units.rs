@@ -1,6 +1,6 @@
 //! Numbers with units: `64MB`, `1Gi`, `1.5s`, `1h30m`. Results may exceed the range of an option, which the row checks.
 
-use dynomite_base::value_error::ValueError;
+use dynomite_base::ValueError;
 use jiff::{Span, SpanRelativeTo};
 
 /// Parses a number without a unit. Underscores may group its digits.

@@ -1,6 +1,6 @@
 //! When a client is read, and how its connection ends.
 
-use dynomite_base::stats::Stat;
+use dynomite_base::Stat;
 use dynomite_proxy::connection::backpressure::WAITING_BYTES_MAX;
 use dynomite_proxy::connection::memory::{Input, StreamOutput};
 

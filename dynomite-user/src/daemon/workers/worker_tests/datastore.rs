@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dynomite_base::stats::Stat;
+use dynomite_base::Stat;
 use dynomite_proxy::connection::memory::{Input, StreamOutput};
 
 use super::Rig;

@@ -1,6 +1,6 @@
 //! Greeting, dialect, proof, throttle and limits of a link between two nodes.
 
-use dynomite_base::stats::Stat;
+use dynomite_base::Stat;
 use dynomite_protocol::Protocol;
 use dynomite_protocol::peer::{DecodedRequest, PeerServerCodec};
 use dynomite_proxy::connection::memory::{Input, StreamId, StreamOutput};

@@ -3,10 +3,9 @@
 
 use std::io;
 
-use dynomite_base::stats::{Histogram, Stat};
-use dynomite_protocol::commands::Routing;
-use dynomite_protocol::request::{Decoded, Limits};
+use dynomite_base::{Histogram, Stat};
 use dynomite_protocol::resp::session::Totals;
+use dynomite_protocol::{Decoded, Limits, Routing};
 
 use super::{Host, READS_PER_WAKEUP, Worker};
 use crate::connection::client::{Read, WorkList};

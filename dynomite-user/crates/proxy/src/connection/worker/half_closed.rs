@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use dynomite_base::stats::Stat;
+use dynomite_base::Stat;
 
 use super::{Host, Worker};
 use crate::connection::transport::Socket;

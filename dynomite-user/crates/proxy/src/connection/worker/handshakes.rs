@@ -7,7 +7,7 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use dynomite_base::stats::Stat;
+use dynomite_base::Stat;
 
 use super::{Host, Worker};
 use crate::connection::peer_server::Role;

@@ -2,8 +2,8 @@
 
 use std::io;
 
-use dynomite_base::address::Address;
-use dynomite_protocol::commands::Command;
+use dynomite_base::Address;
+use dynomite_protocol::Command;
 
 use super::Worker;
 use crate::connection::buffer::Pool;

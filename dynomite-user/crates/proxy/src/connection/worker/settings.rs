@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use dynomite_protocol::Protocol;
-use dynomite_protocol::request::Limits;
+use dynomite_protocol::{Limits, Protocol};
 
 use crate::connection::perform;
 use crate::coordinator;

@@ -11,18 +11,13 @@
 //! - XREAD takes nothing away. It waits in the client's own rack.
 //! - CLIENT UNBLOCK goes to the datastore at which the client waits, which knows whether it has given it something already.
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_protocol::commands::Kind;
-use dynomite_protocol::reply::{Expect, Fault, Reply};
-use dynomite_protocol::request::Request;
+use dynomite_base::{Moment, Stat};
 use dynomite_protocol::resp::repair::Rewrite;
 use dynomite_protocol::resp::session::Mute;
 use dynomite_protocol::resp::state::{EXEC, MULTI};
 use dynomite_protocol::resp::{give_back, transaction};
-use dynomite_ring::hash::HashTag;
-use dynomite_ring::together::{Reach, together};
-use dynomite_ring::{ConsistencyLevel, PeerId, snitch};
+use dynomite_protocol::{Expect, Fault, Kind, Reply, Request};
+use dynomite_ring::{ConsistencyLevel, HashTag, PeerId, Reach, snitch, together};
 use smallvec::SmallVec;
 
 use crate::coordinator::clients::private::Private;

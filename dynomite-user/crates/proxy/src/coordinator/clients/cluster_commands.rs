@@ -8,17 +8,14 @@
 use core::net::IpAddr;
 use std::fmt::Write as _;
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
+use dynomite_base::{Moment, Stat};
 use dynomite_common::token::{SLOTS, slot_of};
-use dynomite_protocol::commands::{Kind, Routing};
-use dynomite_protocol::request::Request;
 use dynomite_protocol::resp::encode::{self, Version};
 use dynomite_protocol::resp::errors;
 use dynomite_protocol::resp::repair::sha;
-use dynomite_ring::slots::{SlotRange, ranges};
-use dynomite_ring::topology::Node;
-use dynomite_ring::{HashKind, PeerId};
+use dynomite_protocol::{Kind, Request, Routing};
+use dynomite_ring::slots::ranges;
+use dynomite_ring::{HashKind, Node, PeerId, SlotRange};
 use smallvec::SmallVec;
 
 use crate::coordinator::clients::client_mut;

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
-use dynomite_protocol::request::Request;
+use dynomite_base::Moment;
+use dynomite_protocol::Request;
 use dynomite_protocol::resp::encode::Version;
 use dynomite_protocol::resp::head::canonical;
 use dynomite_protocol::resp::{commands, encode, glob, info};
@@ -137,7 +137,7 @@ impl Coordinator {
         let state = client_mut(&mut self.clients, client)?;
         let is_client = state.requester == Requester::Client && request.command.name == "info";
         is_client.then(|| ReplyTransform::Info {
-            is_cluster: self.settings.hash == dynomite_ring::hash::HashKind::RedisCluster,
+            is_cluster: self.settings.hash == dynomite_ring::HashKind::RedisCluster,
             with_node: info::wants_node(request.arguments().skip(1)),
         })
     }

@@ -1,9 +1,8 @@
 //! Passes the final reply of a ticket to its receiver, in the form that the receiver expects.
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_protocol::reply::{Fault, Reply, write_error};
+use dynomite_base::{Moment, Stat};
 use dynomite_protocol::resp::{info, resp3};
+use dynomite_protocol::{Fault, Reply, write_error};
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::clients::{ClientPhase, Requester, client_mut};

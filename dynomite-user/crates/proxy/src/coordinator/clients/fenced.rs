@@ -1,10 +1,8 @@
 //! Requests that are not routed because their keys have no owner that could take them: see `control::fence`.
 
-use dynomite_base::moment::Moment;
-use dynomite_protocol::commands::{Kind, Routing, Stateful};
-use dynomite_protocol::request::Request;
-use dynomite_ring::change::RingChange;
-use dynomite_ring::{NodeState, PeerId, snitch};
+use dynomite_base::Moment;
+use dynomite_protocol::{Kind, Request, Routing, Stateful};
+use dynomite_ring::{NodeState, PeerId, RingChange, snitch};
 
 use crate::coordinator::clients::{ClientPhase, Requester, client_mut};
 use crate::coordinator::effects::{ClientId, Effects};

@@ -1,36 +1,31 @@
 //! The state of client connections: the order of replies, sessions, and commands about the connection itself.
 
-pub mod blocking;
-pub mod cluster_commands;
-pub mod console;
-pub mod delivery;
+pub(crate) mod blocking;
+pub(crate) mod cluster_commands;
+pub(crate) mod console;
+pub(crate) mod delivery;
 mod fenced;
-pub mod node_commands;
-pub mod operator_commands;
-pub mod paused;
+pub(crate) mod node_commands;
+pub(crate) mod operator_commands;
+pub(crate) mod paused;
 mod peer_calls;
-pub mod peer_requests;
-pub mod private;
-pub mod reply_queue;
-pub mod request_info;
-pub mod transactions;
+pub(crate) mod peer_requests;
+pub(crate) mod private;
+pub(crate) mod reply_queue;
+pub(crate) mod request_info;
+pub(crate) mod transactions;
 
 use std::sync::Arc;
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_common::token::Token;
-use dynomite_protocol::commands::Kind;
+use dynomite_base::{Moment, Stat};
 use dynomite_protocol::memcache::QuietMode;
-use dynomite_protocol::reply::write_error;
-use dynomite_protocol::request::Request;
 use dynomite_protocol::resp::encode::Version;
 use dynomite_protocol::resp::resp3;
 use dynomite_protocol::resp::session::{Mute, Session, Totals};
 use dynomite_protocol::resp::state::ConnectionState;
-use dynomite_protocol::{Protocol, kernel_commands};
-use dynomite_ring::{ConsistencyLevel, PeerId};
-use dynomite_state::clients::activity::Activity;
+use dynomite_protocol::{Kind, Protocol, Request, kernel_commands, write_error};
+use dynomite_ring::{ConsistencyLevel, PeerId, Token};
+use dynomite_state::Activity;
 
 use crate::coordinator::clients::reply_queue::ReplyQueue;
 use crate::coordinator::dispatch::leader::AtLeader;

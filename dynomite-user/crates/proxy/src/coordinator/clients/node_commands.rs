@@ -2,21 +2,17 @@
 //! Owns: the effect of these commands on the coordinator's state of a client. `protocol::resp::session` writes the
 //! replies.
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_protocol::Protocol;
+use dynomite_base::{Moment, Stat};
 use dynomite_protocol::codec::is_of_a_limit;
-use dynomite_protocol::commands::{Flags, Handler, Kind};
-use dynomite_protocol::reply::Expect;
-use dynomite_protocol::request::Request;
 use dynomite_protocol::resp::acl::log::AclDenial;
 use dynomite_protocol::resp::head::canonical;
 use dynomite_protocol::resp::selection::Selection;
 use dynomite_protocol::resp::session::{Mute, NodeFacts, Session, SessionRefusal, SessionResult};
 use dynomite_protocol::resp::state::ConnectionState;
 use dynomite_protocol::resp::{acl, encode};
+use dynomite_protocol::{Expect, Flags, Handler, Kind, Protocol, Request};
 use dynomite_ring::{ConsistencyLevel, HashKind, PeerId};
-use dynomite_state::clients::info::ClientInfo;
+use dynomite_state::ClientInfo;
 
 use crate::coordinator::clients::{ClientState, client_mut};
 use crate::coordinator::effects::{Ask, ClientId, Effects, Outgoing};

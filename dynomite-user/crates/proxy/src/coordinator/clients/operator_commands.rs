@@ -2,9 +2,8 @@
 //! Owns: which clients may send them, and when. An operator uses them to fill a datastore from another one while the node does
 //! not serve it. `REPLICAOF NO ONE` drops nothing, so it is restricted only while it could interrupt a fill.
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_protocol::request::Request;
+use dynomite_base::{Moment, Stat};
+use dynomite_protocol::Request;
 use dynomite_ring::NodeState;
 
 use crate::coordinator::effects::{ClientId, Effects};

@@ -1,12 +1,10 @@
 //! Clients whose writes wait while another node begins to take writes, or gets keys that it has missed: see `control::write_pause`.
 //! Owns: which clients wait. Requests of peers never do, because they are parts of writes that are under way elsewhere.
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_protocol::commands::{Kind, Routing, Stateful};
-use dynomite_protocol::request::Request;
-use dynomite_state::hints::written::{Written, written};
-use dynomite_state::write_pause::PauseScope;
+use dynomite_base::{Moment, Stat};
+use dynomite_protocol::{Kind, Request, Routing, Stateful};
+use dynomite_state::hints::written::written;
+use dynomite_state::{PauseScope, Written};
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::clients::{ClientPhase, Requester, client_mut};

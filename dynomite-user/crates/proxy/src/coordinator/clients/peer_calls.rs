@@ -1,11 +1,10 @@
 //! Answers the calls of other nodes (`dynomite_state::calls`).
 
-use dynomite_base::moment::Moment;
-use dynomite_protocol::commands::PeerCall;
-use dynomite_protocol::request::Request;
+use dynomite_base::Moment;
 use dynomite_protocol::resp::encode;
+use dynomite_protocol::{PeerCall, Request};
 use dynomite_ring::Place;
-use dynomite_state::calls::{HintsCall, PauseCall, TransferCall};
+use dynomite_state::{HintsCall, PauseCall, TransferCall};
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::clients::client_mut;
@@ -105,11 +104,9 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
-    use dynomite_base::moment::Moment;
-    use dynomite_common::token::Token;
-    use dynomite_state::MissingData;
-    use dynomite_state::hints::{Missed, MissedAt};
-    use dynomite_state::write_pause::{PauseScope, PauseStep};
+    use dynomite_base::Moment;
+    use dynomite_ring::Token;
+    use dynomite_state::{Missed, MissedAt, MissingData, PauseScope, PauseStep};
 
     use super::*;
     use crate::coordinator::Requester;

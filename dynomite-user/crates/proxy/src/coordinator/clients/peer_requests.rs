@@ -1,15 +1,11 @@
 //! Requests from peers, for the local datastore or for our whole datacenter, and deletions in admin mode.
 //! Owns: which commands a peer may send.
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_protocol::commands::{CommandFamily, Handler, Needs, Routing};
-use dynomite_protocol::reply::{Fault, write_error};
-use dynomite_protocol::request::Request;
+use dynomite_base::{Moment, Stat};
 use dynomite_protocol::resp::encode::Version;
 use dynomite_protocol::resp::transaction;
-use dynomite_ring::PeerId;
-use dynomite_ring::hash::HashTag;
+use dynomite_protocol::{CommandFamily, Fault, Handler, Needs, Request, Routing, write_error};
+use dynomite_ring::{HashTag, PeerId};
 
 use crate::coordinator::clients::client_mut;
 use crate::coordinator::clients::request_info::RequestInfo;

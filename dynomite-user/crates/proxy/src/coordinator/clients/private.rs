@@ -5,15 +5,12 @@
 //! Requests keep their order although they use two connections. A request goes to the private connection when all
 //! earlier ones are answered, and the client is not read until it is answered. Only subscriptions are pipelined.
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_protocol::commands::{Kind, Routing, Stateful};
-use dynomite_protocol::reply::{Expect, Fault, Reply};
-use dynomite_protocol::request::Request;
+use dynomite_base::{Moment, Stat};
 use dynomite_protocol::resp::encode::Version;
 use dynomite_protocol::resp::resp3::{self, Shape};
 use dynomite_protocol::resp::state::{EXEC, MULTI, NextStep, Push};
 use dynomite_protocol::resp::transaction;
+use dynomite_protocol::{Expect, Fault, Kind, Reply, Request, Routing, Stateful};
 use dynomite_ring::PeerId;
 
 use crate::coordinator::clients::{ClientPhase, client_mut, transform_of};

@@ -1,13 +1,10 @@
 //! Notes about a request until it is answered, for latencies, the slow log and hot keys.
 //! Owns: which requests are measured (those of clients, not of peers) and in which class.
 
-use dynomite_base::moment::Moment;
 use dynomite_base::stats::hot_keys::SAMPLED;
 use dynomite_base::stats::slow_log::{KEY_BYTES_MAX, SlowLogEntry};
-use dynomite_base::stats::{Histogram, Stats};
-use dynomite_protocol::commands::{Command, Kind, Routing, Stateful};
-use dynomite_protocol::reply::Reply;
-use dynomite_protocol::request::Request;
+use dynomite_base::{Histogram, Moment, Stats};
+use dynomite_protocol::{Command, Kind, Reply, Request, Routing, Stateful};
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::clients::Requester;

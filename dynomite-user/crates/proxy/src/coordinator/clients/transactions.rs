@@ -4,17 +4,12 @@
 //! the client gets its replies. The others get one with the same effects (`protocol::resp::transaction`). So each of them
 //! executes all or nothing, and none does if the first one refuses.
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_common::token::Token;
-use dynomite_protocol::commands::{Kind, Routing, Stateful};
-use dynomite_protocol::reply::{Expect, Fault, Reply};
-use dynomite_protocol::request::Request;
+use dynomite_base::{Moment, Stat};
 use dynomite_protocol::resp::encode::{self, Version};
 use dynomite_protocol::resp::state::Transaction;
 use dynomite_protocol::resp::transaction;
-use dynomite_ring::together::{Reach, together};
-use dynomite_ring::{ConsistencyLevel, PeerId, snitch};
+use dynomite_protocol::{Expect, Fault, Kind, Reply, Request, Routing, Stateful};
+use dynomite_ring::{ConsistencyLevel, PeerId, Reach, Token, snitch, together};
 use smallvec::SmallVec;
 
 use crate::coordinator::clients::client_mut;

@@ -6,16 +6,13 @@
 
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_protocol::commands::{Command, Kind};
-use dynomite_protocol::reply::Reply;
-use dynomite_protocol::request::Request;
+use dynomite_base::{Moment, Stat};
 use dynomite_protocol::resp::encode::{self, Version};
 use dynomite_protocol::resp::head;
 use dynomite_protocol::resp::session::Mute;
+use dynomite_protocol::{Command, Kind, Reply, Request};
 use dynomite_ring::{ConsistencyLevel, PeerId, snitch};
-use dynomite_state::hot_cache::Text;
+use dynomite_state::Text;
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::clients::{Requester, client_mut};
@@ -231,7 +228,7 @@ mod tests {
     use std::time::Duration;
 
     use dynomite_ring::NodeState;
-    use dynomite_state::hot_cache::{HotCache, HotCacheSettings, SharedHotCache, Versions};
+    use dynomite_state::{HotCache, HotCacheSettings, SharedHotCache, Versions};
 
     use super::*;
     use crate::coordinator::testing::Dialogue;

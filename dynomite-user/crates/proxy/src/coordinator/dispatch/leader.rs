@@ -14,17 +14,12 @@
 //! - Until the leader has replied, the client's next commands on that key must wait: the other replicas would execute
 //!   them first. More requests with the same command may follow at once.
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::MissedWrite;
-use dynomite_common::token::Token;
-use dynomite_protocol::commands::{Kind, Routing, Stateful, Verb};
-use dynomite_protocol::reply::{Fault, Reply};
-use dynomite_protocol::request::Request;
+use dynomite_base::{MissedWrite, Moment};
 use dynomite_protocol::resp::commands::find;
 use dynomite_protocol::resp::repair::Rewrite;
 use dynomite_protocol::resp::{replay, transaction};
-use dynomite_ring::hash::HashTag;
-use dynomite_ring::{ConsistencyLevel, PeerId};
+use dynomite_protocol::{Fault, Kind, Reply, Request, Routing, Stateful, Verb};
+use dynomite_ring::{ConsistencyLevel, HashTag, PeerId, Token};
 use smallvec::SmallVec;
 
 use crate::coordinator::clients::client_mut;

@@ -1,9 +1,7 @@
 //! PUBLISH in a cluster. A client subscribes at the datastore of its node, so every datastore gets every message once.
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::PeerStat;
-use dynomite_common::token::Token;
-use dynomite_ring::{ConsistencyLevel, PeerId};
+use dynomite_base::{Moment, PeerStat};
+use dynomite_ring::{ConsistencyLevel, PeerId, Token};
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::effects::{ClientId, Effects};

@@ -1,20 +1,17 @@
 //! Chooses how a request is executed, and starts it: from memory, at one target, at a leader first, or at all replicas.
 //! Next on the walk: `plan` for the targets, `run` for the ticket.
 
-pub mod from_memory;
-pub mod leader;
-pub mod messages;
-pub mod resend;
-pub mod single;
+pub(crate) mod from_memory;
+pub(crate) mod leader;
+pub(crate) mod messages;
+pub(crate) mod resend;
+pub(crate) mod single;
 
-use dynomite_base::moment::Moment;
-use dynomite_common::token::Token;
-use dynomite_protocol::commands::{Flags, Kind, Replay, ScriptUse, Ttl};
-use dynomite_protocol::reply::Expect;
-use dynomite_protocol::request::Request;
+use dynomite_base::Moment;
 use dynomite_protocol::resp::repair::Rewrite;
 use dynomite_protocol::resp::transaction;
-use dynomite_ring::{ConsistencyLevel, PeerId};
+use dynomite_protocol::{Expect, Flags, Kind, Replay, Request, ScriptUse, Ttl};
+use dynomite_ring::{ConsistencyLevel, PeerId, Token};
 use dynomite_state::hints::derived::derives_keys;
 
 use crate::coordinator::Coordinator;

@@ -1,8 +1,7 @@
 //! Sends a replayed command again to a replica that got it too early: see `run::early`.
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_protocol::reply::Reply;
+use dynomite_base::{Moment, Stat};
+use dynomite_protocol::Reply;
 use dynomite_protocol::resp::replay;
 use dynomite_ring::ConsistencyLevel;
 

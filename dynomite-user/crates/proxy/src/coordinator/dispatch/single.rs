@@ -1,14 +1,10 @@
 //! A request to one target, whose reply goes to the client as it is: every request of a node without a cluster, and
 //! those for the only owner of a key.
 
-use dynomite_base::moment::Moment;
-use dynomite_common::token::Token;
-use dynomite_protocol::commands::{Kind, Routing};
-use dynomite_protocol::reply::Expect;
-use dynomite_protocol::request::Request;
+use dynomite_base::Moment;
 use dynomite_protocol::resp::encode::Version;
-use dynomite_protocol::{Protocol, memcache};
-use dynomite_ring::PeerId;
+use dynomite_protocol::{Expect, Kind, Protocol, Request, Routing, memcache};
+use dynomite_ring::{PeerId, Token};
 use smallvec::SmallVec;
 
 use crate::coordinator::Coordinator;

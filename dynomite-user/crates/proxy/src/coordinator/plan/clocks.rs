@@ -10,16 +10,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_protocol::Protocol;
-use dynomite_protocol::reply::Reply;
-use dynomite_protocol::request::Request;
+use dynomite_base::{Moment, Stat};
 use dynomite_protocol::resp::commands::find;
 use dynomite_protocol::resp::expiry::{self, Lifetime, MinimumRedis};
-use dynomite_ring::hash::HashTag;
-use dynomite_ring::{ConsistencyLevel, PeerId};
-use dynomite_state::clocks::{ClockReading, SharedClocks};
+use dynomite_protocol::{Protocol, Reply, Request};
+use dynomite_ring::{ConsistencyLevel, HashTag, PeerId};
+use dynomite_state::{ClockReading, SharedClocks};
 use smallvec::SmallVec;
 
 use crate::coordinator::Coordinator;

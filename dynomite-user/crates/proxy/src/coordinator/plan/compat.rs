@@ -4,12 +4,9 @@
 
 use std::fmt::Write;
 
-use dynomite_base::stats::Stat;
-use dynomite_protocol::Protocol;
+use dynomite_base::Stat;
 use dynomite_protocol::c_peer::{self, Translation};
-use dynomite_protocol::codec::Decoder;
-use dynomite_protocol::commands::Kind;
-use dynomite_protocol::request::{Decoded, Limits, Request};
+use dynomite_protocol::{Decoded, Decoder, Kind, Limits, Protocol, Request};
 use dynomite_ring::PeerId;
 
 use crate::coordinator::Coordinator;
@@ -136,7 +133,7 @@ impl Coordinator {
 
 #[cfg(test)]
 mod tests {
-    use dynomite_base::moment::Moment;
+    use dynomite_base::Moment;
 
     use super::*;
     use crate::coordinator::Requester;

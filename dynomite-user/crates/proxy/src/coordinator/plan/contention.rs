@@ -18,13 +18,10 @@
 
 use std::sync::Arc;
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_common::token::Token;
-use dynomite_protocol::commands::Flags;
-use dynomite_protocol::request::Request;
+use dynomite_base::{Moment, Stat};
 use dynomite_protocol::resp::repair::{Script, holds_times};
-use dynomite_ring::{PeerId, snitch};
+use dynomite_protocol::{Flags, Request};
+use dynomite_ring::{PeerId, Token, snitch};
 use smallvec::SmallVec;
 
 use crate::coordinator::Coordinator;

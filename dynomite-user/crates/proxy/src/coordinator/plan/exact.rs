@@ -2,10 +2,9 @@
 //! each of them, and `MAXLEN ~` leaves more entries where a stream happens to be stored in other pieces. They are converted to
 //! requests that say exactly what to do.
 
-use dynomite_base::moment::Moment;
-use dynomite_protocol::Protocol;
-use dynomite_protocol::request::Request;
+use dynomite_base::Moment;
 use dynomite_protocol::resp::{transaction, trimming};
+use dynomite_protocol::{Protocol, Request};
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::effects::Effects;

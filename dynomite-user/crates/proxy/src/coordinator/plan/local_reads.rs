@@ -1,6 +1,6 @@
 //! Decides whether a read may use this node's datastore before other replicas.
 
-use dynomite_protocol::request::Request;
+use dynomite_protocol::Request;
 
 use crate::coordinator::Coordinator;
 

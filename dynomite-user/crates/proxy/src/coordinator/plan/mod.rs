@@ -1,11 +1,11 @@
 //! Which nodes get a request: by key, consistency level and health, and in which form they understand it.
 
-pub mod clocks;
-pub mod compat;
-pub mod contention;
-pub mod exact;
+pub(crate) mod clocks;
+pub(crate) mod compat;
+pub(crate) mod contention;
+pub(crate) mod exact;
 mod local_reads;
 pub mod route;
-pub mod scripts;
-pub mod supported;
-pub mod suspects;
+pub(crate) mod scripts;
+pub(crate) mod supported;
+pub(crate) mod suspects;

@@ -4,9 +4,8 @@
 
 use std::collections::HashSet;
 
-use dynomite_common::token::Token;
-use dynomite_protocol::commands::{Kind, Routing};
-use dynomite_ring::{ConsistencyLevel, PeerId, Topology, snitch};
+use dynomite_protocol::{Kind, Routing};
+use dynomite_ring::{ConsistencyLevel, PeerId, Token, Topology, snitch};
 use smallvec::SmallVec;
 
 use crate::coordinator::effects::Ask;

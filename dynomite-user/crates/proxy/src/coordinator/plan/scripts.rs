@@ -6,16 +6,14 @@
 //! - A C Dynomite node cannot parse replies with nested arrays, so it gets the text of the script inside another one
 //!   (`c_peer::envelop`), never only a digest.
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_common::token::{Token, murmur3};
-use dynomite_protocol::commands::{Keys, Kind, Routing, ScriptUse};
-use dynomite_protocol::request::Request;
+use dynomite_base::{Moment, Stat};
+use dynomite_common::token::murmur3;
 use dynomite_protocol::resp::commands::find;
 use dynomite_protocol::resp::repair::Sha;
 use dynomite_protocol::resp::{encode, replay, script_text};
-use dynomite_ring::{ConsistencyLevel, snitch};
-use dynomite_state::scripts::Texts;
+use dynomite_protocol::{Keys, Kind, Request, Routing, ScriptUse};
+use dynomite_ring::{ConsistencyLevel, Token, snitch};
+use dynomite_state::Texts;
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::clients::client_mut;
@@ -156,8 +154,7 @@ impl Coordinator {
 #[cfg(test)]
 mod tests {
 
-    use dynomite_protocol::reply::Reply;
-    use dynomite_protocol::request::{Decoded, Limits};
+    use dynomite_protocol::{Decoded, Limits, Reply};
 
     use super::*;
     use crate::coordinator::plan::route::RouteSettings;

@@ -1,11 +1,10 @@
 //! Refuses commands that cannot work correctly in this cluster, before anything is sent.
 //! Owns: the comparison of a command's requirements with the cluster. The command table contains the requirements.
 
-use dynomite_protocol::commands::Needs;
 use dynomite_protocol::keys::sort_patterns;
-use dynomite_protocol::request::Request;
 use dynomite_protocol::resp::head::canonical;
-use dynomite_ring::hash::HashTag;
+use dynomite_protocol::{Needs, Request};
+use dynomite_ring::HashTag;
 
 use crate::coordinator::Coordinator;
 
@@ -56,10 +55,8 @@ impl Coordinator {
 
 #[cfg(test)]
 mod tests {
-    use dynomite_base::moment::Moment;
-    use dynomite_protocol::Protocol;
-    use dynomite_protocol::codec::Decoder;
-    use dynomite_protocol::request::{Decoded, Limits};
+    use dynomite_base::Moment;
+    use dynomite_protocol::{Decoded, Decoder, Limits, Protocol};
     use dynomite_ring::ConsistencyLevel;
 
     use crate::coordinator::Requester;

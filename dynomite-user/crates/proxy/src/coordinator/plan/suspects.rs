@@ -4,11 +4,8 @@
 
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_protocol::Protocol;
-use dynomite_protocol::commands::Kind;
-use dynomite_protocol::reply::{Expect, Fault, Reply};
+use dynomite_base::{Moment, Stat};
+use dynomite_protocol::{Expect, Fault, Kind, Protocol, Reply};
 use dynomite_ring::PeerId;
 
 use crate::coordinator::Coordinator;

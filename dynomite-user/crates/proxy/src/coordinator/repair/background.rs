@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use dynomite_base::stats::Stat;
-use dynomite_protocol::commands::Kind;
-use dynomite_protocol::reply::{Expect, Reply};
+use dynomite_base::Stat;
 use dynomite_protocol::resp::repair::{self as wire, Call, TimedValue};
+use dynomite_protocol::{Expect, Kind, Reply};
 use dynomite_ring::PeerId;
 use smallvec::SmallVec;
 

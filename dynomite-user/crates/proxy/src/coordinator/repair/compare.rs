@@ -5,7 +5,7 @@
 //! was emptied, or the key expired or was removed long ago. It gets the newest value if most racks of one datacenter
 //! have it, or, once all replicas have replied, if most racks in the datacenter that has it do not contradict it.
 
-use dynomite_protocol::reply::Reply;
+use dynomite_protocol::Reply;
 use dynomite_protocol::resp::repair::{KeyStatus, TimedValue};
 use dynomite_ring::PeerId;
 use smallvec::SmallVec;

@@ -1,14 +1,10 @@
 //! The two hooks of read repair. `prepare_repair` returns `None` while it is off, and `observe` is called only for requests for which it
 //! returned a script.
 
-use dynomite_base::stats::Stat;
-use dynomite_protocol::Protocol;
-use dynomite_protocol::commands::Kind;
-use dynomite_protocol::reply::{Fault, Reply, write_error};
-use dynomite_protocol::request::Request;
+use dynomite_base::Stat;
 use dynomite_protocol::resp::repair::{Rewrite, TimedValue};
-use dynomite_ring::ConsistencyLevel;
-use dynomite_ring::hash::HashTag;
+use dynomite_protocol::{Fault, Kind, Protocol, Reply, Request, write_error};
+use dynomite_ring::{ConsistencyLevel, HashTag};
 use smallvec::SmallVec;
 
 use super::{Repair, ScriptCall, TRIES_MAX, Tokens};

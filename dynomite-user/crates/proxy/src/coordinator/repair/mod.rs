@@ -22,8 +22,8 @@ mod times;
 
 use std::collections::{BTreeSet, VecDeque};
 
-use dynomite_base::moment::Moment;
-use dynomite_protocol::reply::Reply;
+use dynomite_base::Moment;
+use dynomite_protocol::Reply;
 use dynomite_protocol::resp::repair::{self as wire, Call, Rewrite, Script};
 use dynomite_ring::PeerId;
 use smallvec::SmallVec;

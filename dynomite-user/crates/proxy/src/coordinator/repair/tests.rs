@@ -4,8 +4,8 @@ mod write_order;
 
 use std::time::Duration;
 
-use dynomite_base::stats::Stat;
-use dynomite_protocol::reply::Fault;
+use dynomite_base::Stat;
+use dynomite_protocol::Fault;
 use dynomite_protocol::resp::encode;
 use dynomite_ring::ConsistencyLevel;
 

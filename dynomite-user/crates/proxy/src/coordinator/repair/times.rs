@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use dynomite_protocol::reply::Reply;
+use dynomite_protocol::Reply;
 
 use crate::coordinator::repair::Repair;
 

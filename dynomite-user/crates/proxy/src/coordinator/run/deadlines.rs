@@ -34,10 +34,8 @@
 
 use std::time::Duration;
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::{MissedWrite, PeerStat, Stat};
-use dynomite_protocol::commands::Kind;
-use dynomite_protocol::reply::Fault;
+use dynomite_base::{MissedWrite, Moment, PeerStat, Stat};
+use dynomite_protocol::{Fault, Kind};
 use dynomite_ring::PeerId;
 use dynomite_state::Control;
 use smallvec::SmallVec;
@@ -311,7 +309,7 @@ pub(in crate::coordinator) fn timeout_for(
 
 #[cfg(test)]
 mod tests {
-    use dynomite_base::stats::Stat;
+    use dynomite_base::Stat;
     use dynomite_ring::ConsistencyLevel::{DcOne, DcQuorum, DcSafeQuorum};
 
     use crate::coordinator::testing::Dialogue;

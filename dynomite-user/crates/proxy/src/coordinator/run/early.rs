@@ -15,10 +15,8 @@
 
 use std::time::Duration;
 
-use dynomite_protocol::commands::Kind;
-use dynomite_protocol::reply::Reply;
-use dynomite_protocol::request::Request;
 use dynomite_protocol::resp::replay;
+use dynomite_protocol::{Kind, Reply, Request};
 use smallvec::SmallVec;
 
 use crate::coordinator::context::Context;

@@ -3,8 +3,7 @@
 
 use std::fmt::Write;
 
-use dynomite_protocol::Protocol;
-use dynomite_protocol::reply::{Fault, write_error};
+use dynomite_protocol::{Fault, Protocol, write_error};
 use dynomite_ring::{ConsistencyLevel, Topology};
 
 use crate::coordinator::run::gather::Gather;

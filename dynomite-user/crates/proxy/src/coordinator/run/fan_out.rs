@@ -3,13 +3,10 @@
 
 use std::cell::OnceCell;
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::{MissedWrite, Stat, Stats};
-use dynomite_protocol::c_peer;
-use dynomite_protocol::commands::Kind;
-use dynomite_protocol::reply::{Expect, Fault, Reply};
+use dynomite_base::{MissedWrite, Moment, Stat, Stats};
+use dynomite_protocol::{Expect, Fault, Kind, Reply, c_peer};
 use dynomite_ring::{ConsistencyLevel, PeerId};
-use dynomite_state::write_pause::PauseScope;
+use dynomite_state::PauseScope;
 use smallvec::SmallVec;
 
 use crate::coordinator::context::Context;

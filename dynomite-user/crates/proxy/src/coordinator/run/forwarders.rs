@@ -14,8 +14,7 @@
 
 use std::collections::HashMap;
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
+use dynomite_base::{Moment, Stat};
 use dynomite_ring::PeerId;
 use smallvec::SmallVec;
 

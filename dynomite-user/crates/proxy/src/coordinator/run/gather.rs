@@ -23,8 +23,7 @@ mod hedge;
 
 use std::hash::{DefaultHasher, Hasher as _};
 
-use dynomite_protocol::Protocol;
-use dynomite_protocol::reply::{Fault, Reply};
+use dynomite_protocol::{Fault, Protocol, Reply};
 use dynomite_ring::{ConsistencyLevel, PeerId, Topology};
 use smallvec::SmallVec;
 

@@ -1,7 +1,7 @@
 //! Tickets: requests in progress and their deadlines.
 //! Owns: a slab of entries. Knows nothing of: the meaning of an entry.
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 
 use crate::coordinator::effects::Leg;
 

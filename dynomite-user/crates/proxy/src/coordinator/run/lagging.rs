@@ -3,11 +3,10 @@
 
 use std::sync::Arc;
 
-use dynomite_common::token::Token;
-use dynomite_protocol::commands::Kind;
-use dynomite_ring::PeerId;
-use dynomite_state::hints::written::{Written, written};
-use dynomite_state::lagging_writes::{LaggingWrite, LaggingWrites};
+use dynomite_protocol::Kind;
+use dynomite_ring::{PeerId, Token};
+use dynomite_state::hints::written::written;
+use dynomite_state::{LaggingWrite, LaggingWrites, Written};
 
 use crate::coordinator::context::Context;
 use crate::coordinator::run::in_flight::Ticket;

@@ -9,9 +9,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dynomite_base::stats::{Stat, Stats};
-use dynomite_protocol::commands::Kind;
-use dynomite_protocol::reply::Expect;
+use dynomite_base::{Stat, Stats};
+use dynomite_protocol::{Expect, Kind};
 use dynomite_ring::NodeState;
 use dynomite_state::Control;
 

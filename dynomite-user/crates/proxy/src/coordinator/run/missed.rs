@@ -2,9 +2,8 @@
 //! brings them there.
 //! Owns: which replicas are counted. A node that hands a write on in its datacenter counts the replicas there itself.
 
-use dynomite_base::stats::{MissedWrite, Stat, Stats};
-use dynomite_protocol::refusal::Refusal;
-use dynomite_protocol::reply::{Fault, Reply};
+use dynomite_base::{MissedWrite, Stat, Stats};
+use dynomite_protocol::{Fault, Refusal, Reply};
 use smallvec::SmallVec;
 
 use crate::coordinator::effects::{Ask, Effects};

@@ -1,35 +1,31 @@
 //! A request in progress: sent to its targets, their replies counted, its deadline kept.
 //! Owns: the tickets, in `Flight`. Never calls the coordinator, which lends it a `Context` and delivers the `Step` that it returns.
 
-pub mod deadlines;
-pub mod early;
-pub mod explain;
-pub mod fan_out;
+pub(crate) mod deadlines;
+pub(crate) mod early;
+pub(crate) mod explain;
+pub(crate) mod fan_out;
 mod forwarders;
-pub mod gather;
-pub mod in_flight;
-pub mod lagging;
-pub mod local_datastore;
-pub mod missed;
-pub mod outcome;
-pub mod per_element;
-pub mod repeat;
+pub(crate) mod gather;
+pub(crate) mod in_flight;
+pub(crate) mod lagging;
+pub(crate) mod local_datastore;
+pub(crate) mod missed;
+pub(crate) mod outcome;
+pub(crate) mod per_element;
+pub(crate) mod repeat;
 
 use std::borrow::Cow;
 
-use dynomite_base::moment::Moment;
-use dynomite_common::token::Token;
-use dynomite_protocol::Protocol;
-use dynomite_protocol::commands::Kind;
+use dynomite_base::Moment;
 use dynomite_protocol::memcache::QuietMode;
-use dynomite_protocol::reply::{Expect, Fault};
-use dynomite_protocol::request::Request;
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::commands::find;
 use dynomite_protocol::resp::encode::Version;
 use dynomite_protocol::resp::resp3::Shape;
 use dynomite_protocol::resp::transaction;
-use dynomite_ring::PeerId;
+use dynomite_protocol::{Expect, Fault, Kind, Protocol, Request};
+use dynomite_ring::{PeerId, Token};
 use smallvec::SmallVec;
 
 use crate::coordinator::clients::private::Private;

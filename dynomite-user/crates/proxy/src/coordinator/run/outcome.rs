@@ -1,9 +1,8 @@
 //! Passes the replies and failures of a fan-out to `gather`, and acts on the outcome: asks a standby, answers, or waits.
 //! A request that is sent as a script of read repair goes to `observe` instead.
 
-use dynomite_base::stats::Stat;
-use dynomite_protocol::commands::Kind;
-use dynomite_protocol::reply::{Fault, Reply};
+use dynomite_base::Stat;
+use dynomite_protocol::{Fault, Kind, Reply};
 
 use crate::coordinator::context::Context;
 use crate::coordinator::effects::Effects;

@@ -2,9 +2,9 @@
 //! by key; sets, whose members come in any order; times to live, which decrease while the replicas answer.
 //! Owns: how the replies of a command are compared. Knows nothing of: racks, consistency levels.
 
-use dynomite_protocol::commands::{Across, Command, Flags};
 use dynomite_protocol::resp::encode;
 use dynomite_protocol::resp::resp3::Shape;
+use dynomite_protocol::{Across, Command, Flags};
 use smallvec::SmallVec;
 
 use crate::coordinator::run::gather::Comparison;

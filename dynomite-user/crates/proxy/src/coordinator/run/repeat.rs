@@ -2,9 +2,8 @@
 //! and the replicas agree a moment later.
 //! Owns: when that may help. Knows nothing of: the request.
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_protocol::commands::Kind;
+use dynomite_base::{Moment, Stat};
+use dynomite_protocol::Kind;
 
 use crate::coordinator::clients::client_mut;
 use crate::coordinator::clients::reply_queue::ReplyPosition;

@@ -5,11 +5,8 @@
 //! If it succeeds, the nodes that have missed it get a hint. If it fails, those that have executed it get one, and their keys back from
 //! the others: a node that is cut off must not empty the cluster when it returns.
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::{Stat, Stats};
-use dynomite_protocol::Protocol;
-use dynomite_protocol::reply::{Fault, Reply};
-use dynomite_protocol::request::Request;
+use dynomite_base::{Moment, Stat, Stats};
+use dynomite_protocol::{Fault, Protocol, Reply, Request};
 use dynomite_ring::ConsistencyLevel;
 use smallvec::SmallVec;
 

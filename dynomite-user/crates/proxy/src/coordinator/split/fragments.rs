@@ -2,13 +2,9 @@
 //! are merged.
 //! Owns: the replies of fragments until the last one has arrived.
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_protocol::merge::Merge;
-use dynomite_protocol::reply::{Fault, Reply};
-use dynomite_protocol::request::Request;
+use dynomite_base::{Moment, Stat};
 use dynomite_protocol::resp::repair::Rewrite;
-use dynomite_protocol::{c_peer, split};
+use dynomite_protocol::{Fault, Merge, Reply, Request, c_peer, split};
 use dynomite_ring::ConsistencyLevel;
 use smallvec::SmallVec;
 

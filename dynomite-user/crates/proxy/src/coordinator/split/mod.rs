@@ -1,6 +1,6 @@
 //! Requests whose keys have several owners: split into fragments, their replies merged.
 
-pub mod flush;
-pub mod fragments;
-pub mod owner_scan;
-pub mod slot_scan;
+pub(crate) mod flush;
+pub(crate) mod fragments;
+pub(crate) mod owner_scan;
+pub(crate) mod slot_scan;

@@ -9,17 +9,11 @@
 
 use std::sync::Arc;
 
-use dynomite_base::moment::Moment;
-use dynomite_base::stats::Stat;
-use dynomite_protocol::Protocol;
+use dynomite_base::{Moment, Stat};
 use dynomite_protocol::c_peer::{self, Translation};
-use dynomite_protocol::commands::{Across, Command, Kind};
-use dynomite_protocol::merge::Merge;
-use dynomite_protocol::reply::{Fault, Reply, write_error};
-use dynomite_protocol::request::Request;
 use dynomite_protocol::resp::cursor::{Cursor, OWNERS_MAX};
-use dynomite_ring::places::RackIndex;
-use dynomite_ring::{ConsistencyLevel, PeerId, Topology};
+use dynomite_protocol::{Across, Command, Fault, Kind, Merge, Protocol, Reply, Request, write_error};
+use dynomite_ring::{ConsistencyLevel, PeerId, RackIndex, Topology};
 use smallvec::SmallVec;
 
 use crate::coordinator::Coordinator;

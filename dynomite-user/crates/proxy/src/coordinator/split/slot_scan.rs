@@ -4,13 +4,12 @@
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use dynomite_base::moment::Moment;
+use dynomite_base::Moment;
 use dynomite_common::token::{SLOTS, slot_of};
-use dynomite_protocol::reply::Reply;
-use dynomite_protocol::request::Request;
 use dynomite_protocol::resp::cursor::scanned_keys;
 use dynomite_protocol::resp::encode;
 use dynomite_protocol::resp::head::canonical;
+use dynomite_protocol::{Reply, Request};
 use dynomite_ring::{ConsistencyLevel, PeerId};
 
 use crate::coordinator::Coordinator;
@@ -122,7 +121,7 @@ impl Coordinator {
             self.flight.tickets.get(parent).is_some_and(|entry| matches!(entry.reply_to, ReplyTo::Nobody));
         let Some(Join::Slot(scan)) = join_mut(&mut self.flight.tickets, parent) else { return };
         let slot = scan.slot;
-        let is_there = |key: &&[u8]| slot_of(hash.token(dynomite_ring::hash::HashTag::of(tag, key))) == slot;
+        let is_there = |key: &&[u8]| slot_of(hash.token(dynomite_ring::HashTag::of(tag, key))) == slot;
         keys.filter(is_there).for_each(|key| scan.add(key));
         if cursor != b"0" && !scan.is_full() && !is_given_up {
             return self.scan_slot(parent, cursor, now, effects);

@@ -1,6 +1,6 @@
 //! Asks other replicas in place of slow ones.
 
-use dynomite_protocol::reply::Fault;
+use dynomite_protocol::Fault;
 use dynomite_ring::PeerId;
 
 use super::{Gather, GatherState, Outcome, Vote};
