@@ -1,4 +1,4 @@
-//! Gives `cluster::identity` the node's configuration, and keeps its `ClusterId` in a file.
+//! Gives `state::identity` the node's configuration, and keeps its `ClusterId` in a file.
 //! Owns: that file. Its second line says since when the node has had its configuration, so that a restart does not
 //! make it lose a tie (`identity::refusals`).
 

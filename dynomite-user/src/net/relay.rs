@@ -1,4 +1,4 @@
-//! Lets a datastore replicate another one through their nodes, where it cannot reach it: `daemon::fill` asks for that.
+//! Lets a datastore replicate another one through their nodes, where it cannot reach it: `replication::bootstrap` asks for that.
 //! Owns: the bytes on their way, and which commands may pass. Each connection has a thread of its own, because copies are large and
 //! the workers have others to serve.
 

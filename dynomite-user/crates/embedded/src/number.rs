@@ -1,7 +1,7 @@
 //! Parses and formats numbers as Redis does.
 
 /// Parses an integer in its canonical form only: no `+`, no blanks, no leading zeros.
-pub fn parse_integer(text: &[u8]) -> Option<i64> {
+pub(crate) fn parse_integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     match digits {
         b"0" => return (text.len() == 1).then_some(0),
@@ -12,7 +12,7 @@ pub fn parse_integer(text: &[u8]) -> Option<i64> {
 }
 
 /// Parses a floating-point number as C does. Never returns NaN.
-pub fn parse_float(text: &[u8]) -> Option<f64> {
+pub(crate) fn parse_float(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?;
     let digits = text.trim_start_matches(['+', '-']);
     if text.len() - digits.len() > 1 {
@@ -27,7 +27,7 @@ pub fn parse_float(text: &[u8]) -> Option<f64> {
 }
 
 /// Formats with seventeen significant digits in the shorter of the two notations, without trailing zeros: C's `%.17g`.
-pub fn format_float(number: f64) -> String {
+pub(crate) fn format_float(number: f64) -> String {
     if number.is_infinite() {
         return if number > 0.0 { "inf".into() } else { "-inf".into() };
     }
@@ -55,7 +55,7 @@ const SCALE: u128 = 10u128.pow(PLACES);
 
 /// Adds two numbers in text form, as INCRBYFLOAT does: with a 64-bit mantissa, as Redis on x86. Numbers beyond 10^20,
 /// or with more than 17 decimal places, are computed with 53 bits.
-pub fn add_floats(left: &[u8], right: &[u8]) -> Option<String> {
+pub(crate) fn add_floats(left: &[u8], right: &[u8]) -> Option<String> {
     if let (Some(left), Some(right)) = (decimal(left), decimal(right))
         && let Some(text) = Extended::of(left).add(Extended::of(right)).format()
     {

@@ -46,12 +46,12 @@ impl AdoptionPolicy {
         .min(SCORE_MAX);
     }
 
-    pub fn may_adopt(&self, now: Moment) -> bool {
+    pub(crate) fn may_adopt(&self, now: Moment) -> bool {
         self.score >= SCORE_IN && now >= self.not_before
     }
 
     /// Returns true if an adopted client should be released. Call it after `on_read`.
-    pub fn should_release(&self) -> bool {
+    pub(crate) fn should_release(&self) -> bool {
         self.score == 0
     }
 
@@ -70,14 +70,14 @@ impl AdoptionPolicy {
     }
 
     /// The release was not caused by the client, so there is no delay.
-    pub fn reset_delay(&mut self) {
+    pub(crate) fn reset_delay(&mut self) {
         self.delays = 0;
         self.not_before = Moment(0);
     }
 
     /// The state of a client that may be adopted at once.
     #[cfg(test)]
-    pub fn willing() -> AdoptionPolicy {
+    pub(crate) fn willing() -> AdoptionPolicy {
         AdoptionPolicy { score: SCORE_MAX, ..AdoptionPolicy::default() }
     }
 }

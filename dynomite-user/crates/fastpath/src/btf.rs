@@ -58,13 +58,13 @@ impl Btf {
     }
 
     /// Returns the offset of a field in `struct <name>` in bytes. Also searches unnamed inner structures and unions.
-    pub fn offset_of(&self, name: &str, field: &str) -> Option<u32> {
+    pub(crate) fn offset_of(&self, name: &str, field: &str) -> Option<u32> {
         let bits = self.find(*self.structs.get(name.as_bytes())?, field.as_bytes(), 0)?;
         bits.is_multiple_of(8).then_some(bits / 8)
     }
 
     /// Returns true if a type, a function or a field has this name.
-    pub fn has_name(&self, name: &str) -> bool {
+    pub(crate) fn has_name(&self, name: &str) -> bool {
         memchr::memmem::find(&self.strings, format!("\0{name}\0").as_bytes()).is_some()
     }
 

@@ -83,7 +83,7 @@ pub fn listen(path: &Arc<FastPath>, mut records: RingBuf<MapData>) -> io::Result
 const REST: Duration = Duration::from_millis(250);
 
 /// Starts the thread that recycles retired slots.
-pub fn retire(path: &Arc<FastPath>, used: Receiver<RetiredSlot>) -> io::Result<()> {
+pub(crate) fn retire(path: &Arc<FastPath>, used: Receiver<RetiredSlot>) -> io::Result<()> {
     let path: Weak<FastPath> = Arc::downgrade(path);
     let run = move || {
         while let Ok(first) = used.recv() {

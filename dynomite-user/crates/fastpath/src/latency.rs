@@ -50,7 +50,7 @@ impl LatencySampler {
     }
 
     /// Returns the mean of the samples since the last call. One that is pending is dropped: its client may be gone.
-    pub fn take_mean(&mut self) -> Option<Duration> {
+    pub(crate) fn take_mean(&mut self) -> Option<Duration> {
         // Odd, so that it is not always the same one of 2, 8 or 16 clients.
         let next = LatencySampler { interval: (self.events / SAMPLES) | 1, ..LatencySampler::default() };
         let LatencySampler { waited, samples, .. } = std::mem::replace(self, next);

@@ -290,7 +290,7 @@ impl LoadedPrograms {
     }
 
     /// Sets all counters to zero.
-    pub fn forget_tallies(&self) {
+    pub(crate) fn forget_tallies(&self) {
         let Maps { tallies, answers, .. } = &mut *self.maps();
         (0..Reason::COUNT).for_each(|index| clear(tallies, index));
         (0..COMMANDS_MAX).for_each(|index| clear(answers, index));

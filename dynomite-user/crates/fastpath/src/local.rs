@@ -48,7 +48,7 @@ pub(super) struct LocalRoute {
 }
 
 impl LocalRoute {
-    pub fn set_map_sizes(loader: &mut EbpfLoader<'_>, slots: u32) {
+    pub(crate) fn set_map_sizes(loader: &mut EbpfLoader<'_>, slots: u32) {
         for (name, entries) in [
             (map::HANDSHAKES, LOCAL_CLIENTS_MAX),
             (map::LOCAL_CLIENTS, LOCAL_CLIENTS_MAX),

@@ -14,16 +14,16 @@ use mio::{Events, Interest, Poll, Token};
 use super::load::LoadError;
 
 /// Name of the constant in the kernel object that sets the log level, and its values.
-pub const LEVEL: &str = aya_log::LEVEL;
-pub const SILENT: u8 = 0;
-pub const LOUD: u8 = Level::Warn as u8;
+pub(crate) const LEVEL: &str = aya_log::LEVEL;
+pub(crate) const SILENT: u8 = 0;
+pub(crate) const LOUD: u8 = Level::Warn as u8;
 
 /// Size of the buffer for messages: about a hundred lines.
 pub const MAP: &str = "AYA_LOGS";
 pub const BYTES: u32 = 16 * 1024;
 
 /// Loads programs with log messages, or without them if the verifier rejects the messages.
-pub fn if_possible<T>(load: impl Fn(u8) -> Result<T, LoadError>) -> Result<T, LoadError> {
+pub(crate) fn if_possible<T>(load: impl Fn(u8) -> Result<T, LoadError>) -> Result<T, LoadError> {
     match load(LOUD) {
         Err(LoadError::Refused { program, words }) => {
             let silent = load(SILENT)?;

@@ -56,7 +56,7 @@ impl Relay {
         Relay { format: ReplyFormat::Resp, head: Vec::new(), place: RelayPosition::Body(bytes) }
     }
 
-    pub fn feed(&mut self, bytes: &[u8]) -> RelayProgress {
+    pub(crate) fn feed(&mut self, bytes: &[u8]) -> RelayProgress {
         match &mut self.place {
             RelayPosition::Head => self.feed_head(bytes),
             RelayPosition::Line => line(bytes),

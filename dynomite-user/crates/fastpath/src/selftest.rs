@@ -118,7 +118,7 @@ pub enum LocalPart {
 }
 
 /// Runs tests of the local route up to the first failure.
-pub fn run_local(path: &Arc<FastPath>, part: LocalPart) -> Vec<Trial> {
+pub(crate) fn run_local(path: &Arc<FastPath>, part: LocalPart) -> Vec<Trial> {
     let all = match part {
         LocalPart::Requests => local::REQUESTS,
         LocalPart::Fionread => local::FIONREAD,

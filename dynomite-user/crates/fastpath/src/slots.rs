@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 /// Additional slots: for flows that start while used slots are still being retired, and for the self-test.
-pub const SPARE: u32 = 64;
+pub(crate) const SPARE: u32 = 64;
 
 /// All slots: free, in use, and retired.
 #[derive(Debug)]
@@ -33,12 +33,12 @@ impl Slots {
 
     /// The slot was removed from all maps. It stays unavailable until `recycle`, because a program may still be using
     /// it.
-    pub fn retire(&mut self, _slot: u32) {
+    pub(crate) fn retire(&mut self, _slot: u32) {
         self.in_use -= 1;
     }
 
     /// All programs that ran when the slot was retired have ended: the slot is free.
-    pub fn recycle(&mut self, slot: u32) {
+    pub(crate) fn recycle(&mut self, slot: u32) {
         self.free.push_back(slot);
     }
 

@@ -99,13 +99,13 @@ pub fn sequences(socket: BorrowedFd<'_>) -> io::Result<Sequences> {
 }
 
 /// Returns the kernel's identifier of a socket, which is unique until the next boot.
-pub fn cookie(socket: BorrowedFd<'_>) -> io::Result<u64> {
+pub(crate) fn cookie(socket: BorrowedFd<'_>) -> io::Result<u64> {
     get_option(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_COOKIE)
 }
 
 /// Lets a socket accept data regardless of the amount of unsent data: a limit on that (`net.ipv4.tcp_notsent_lowat`)
 /// would truncate replies that the kernel moves. `false` restores the system's setting.
-pub fn take_unsent(socket: BorrowedFd<'_>, always: bool) -> io::Result<()> {
+pub(crate) fn take_unsent(socket: BorrowedFd<'_>, always: bool) -> io::Result<()> {
     let limit: u32 = if always { u32::MAX } else { 0 };
     set_option(socket.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, &limit)
 }
@@ -153,19 +153,19 @@ pub fn traffic(socket: BorrowedFd<'_>) -> io::Result<Traffic> {
 
 /// Sets the send buffer, even above the system's limit. Needs CAP_NET_ADMIN. `bytes` is the value after the kernel's
 /// adjustment.
-pub fn force_send_buffer(socket: BorrowedFd<'_>, bytes: u32) -> io::Result<()> {
+pub(crate) fn force_send_buffer(socket: BorrowedFd<'_>, bytes: u32) -> io::Result<()> {
     // The kernel doubles the given value.
     set_option(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_SNDBUFFORCE, &((bytes / 2) as i32))
 }
 
 /// The same for the receive buffer.
-pub fn force_receive_buffer(socket: BorrowedFd<'_>, bytes: u32) -> io::Result<()> {
+pub(crate) fn force_receive_buffer(socket: BorrowedFd<'_>, bytes: u32) -> io::Result<()> {
     set_option(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, &((bytes / 2) as i32))
 }
 
 /// Does the kernel load a program of two instructions within this time, or refuse to? One whose BPF part is stuck does
 /// neither, and the calling process sleeps until the machine is restarted, whatever signals come. So a child process asks.
-pub fn answers_loading(limit: Duration) -> io::Result<bool> {
+pub(crate) fn answers_loading(limit: Duration) -> io::Result<bool> {
     const PROG_LOAD: libc::c_int = 5;
     const SOCKET_FILTER: u32 = 1;
     /// The start of the command's part of `union bpf_attr`. The kernel treats missing fields as zeros.
@@ -238,7 +238,7 @@ impl Drop for PausedReceive<'_> {
 
 /// Attaches an XDP program to an interface as long as the link exists, in the driver or in the network stack. aya's
 /// function may fall back to a method that replaces any existing program and stays attached after our process ends.
-pub fn attach_xdp(program: BorrowedFd<'_>, interface: u32, native: bool) -> io::Result<OwnedFd> {
+pub(crate) fn attach_xdp(program: BorrowedFd<'_>, interface: u32, native: bool) -> io::Result<OwnedFd> {
     const LINK_CREATE: libc::c_int = 28;
     /// The start of the command's part of `union bpf_attr`. The kernel treats missing fields as zeros.
     #[repr(C)]
@@ -265,7 +265,7 @@ pub fn attach_xdp(program: BorrowedFd<'_>, interface: u32, native: bool) -> io::
 }
 
 /// Replaces the program of a link. Every packet is seen by the old program or by the new one.
-pub fn update_link(link: BorrowedFd<'_>, program: BorrowedFd<'_>) -> io::Result<()> {
+pub(crate) fn update_link(link: BorrowedFd<'_>, program: BorrowedFd<'_>) -> io::Result<()> {
     const LINK_UPDATE: libc::c_int = 29;
     /// The start of the command's part of `union bpf_attr`. The kernel treats missing fields as zeros.
     #[repr(C)]
@@ -281,7 +281,7 @@ pub fn update_link(link: BorrowedFd<'_>, program: BorrowedFd<'_>) -> io::Result<
 }
 
 /// Returns the interface of an XDP link, or 0 if it was removed or the link was detached.
-pub fn interface_of_link(link: BorrowedFd<'_>) -> io::Result<u32> {
+pub(crate) fn interface_of_link(link: BorrowedFd<'_>) -> io::Result<u32> {
     const OBJ_GET_INFO_BY_FD: libc::c_int = 15;
     /// The start of `struct bpf_link_info` with the fields for XDP. The kernel fills in what fits.
     #[repr(C)]

@@ -181,13 +181,13 @@ impl Turns {
     }
 
     /// The forwarded reply is in the socket. Returns the new value of `relay_acked`.
-    pub fn on_relayed(&mut self) -> u64 {
+    pub(crate) fn on_relayed(&mut self) -> u64 {
         self.relay_acked += 1;
         self.relay_acked
     }
 
     /// Returns true if only the daemon has data of this client. With a closed gate, it can be removed from the maps.
-    pub fn all_here(&self, view: &View) -> bool {
+    pub(crate) fn all_here(&self, view: &View) -> bool {
         self.quiet(view) && self.read_all(view)
     }
 
@@ -197,12 +197,12 @@ impl Turns {
     }
 
     /// Returns true if the daemon has read everything that was passed to it.
-    pub fn has_read(&self, view: &View) -> bool {
+    pub(crate) fn has_read(&self, view: &View) -> bool {
         self.read >= self.before + view.passed
     }
 
     /// Is what is to be relayed the rest of a reply that the client has a part of?
-    pub fn is_rest(&self, view: &View) -> bool {
+    pub(crate) fn is_rest(&self, view: &View) -> bool {
         !self.is_given_up && view.relayed != self.relay_acked && view.cut == view.relayed
     }
 

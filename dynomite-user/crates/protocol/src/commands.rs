@@ -116,7 +116,7 @@ impl Command {
         Command { flags: self.flags.union(flags), ..self }
     }
 
-    pub const fn answered_by_leader(self) -> Command {
+    pub(crate) const fn answered_by_leader(self) -> Command {
         Command { leader: Leader::Answers, ..self }
     }
 

@@ -121,7 +121,7 @@ pub struct StreamOptions {
 }
 
 /// Parses the options before STREAMS in XREAD and XREADGROUP.
-pub fn stream_options<'a>(arguments: impl Iterator<Item = &'a [u8]>) -> StreamOptions {
+pub(crate) fn stream_options<'a>(arguments: impl Iterator<Item = &'a [u8]>) -> StreamOptions {
     let mut options = StreamOptions::default();
     let mut arguments = arguments.enumerate().skip(1);
     while let Some((at, option)) = arguments.next() {

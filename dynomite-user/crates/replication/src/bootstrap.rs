@@ -55,7 +55,7 @@ use dynomite_state::PauseStatus;
 /// How long a member pauses writes at most, in a cluster with one datacenter.
 pub const LIMIT: Duration = Duration::from_secs(1);
 /// The pause is given up if writes are still under way after this time.
-pub const QUIET_PATIENCE: Duration = Duration::from_millis(300);
+pub(crate) const QUIET_PATIENCE: Duration = Duration::from_millis(300);
 
 /// A node of another rack that has everything that this node is to have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,7 +111,7 @@ pub struct Quiet {
 
 impl Quiet {
     /// Takes the answers of all members to one question. The next question must be asked after all of them have come.
-    pub fn on_round(&mut self, answers: &[PauseStatus]) -> FillDecision {
+    pub(crate) fn on_round(&mut self, answers: &[PauseStatus]) -> FillDecision {
         let is_over =
             |status: &PauseStatus| matches!(status, PauseStatus::Expired | PauseStatus::Ended | PauseStatus::Busy);
         if let Some(number) = answers.iter().position(is_over) {
@@ -127,7 +127,7 @@ impl Quiet {
 }
 
 /// Decides whether all members have come so far.
-pub fn all_are(wanted: PauseStatus, answers: &[PauseStatus]) -> FillDecision {
+pub(crate) fn all_are(wanted: PauseStatus, answers: &[PauseStatus]) -> FillDecision {
     let is_over = |status: &PauseStatus| matches!(status, PauseStatus::Expired | PauseStatus::Busy);
     match answers.iter().position(is_over) {
         Some(number) => FillDecision::Failed(number),
@@ -138,7 +138,7 @@ pub fn all_are(wanted: PauseStatus, answers: &[PauseStatus]) -> FillDecision {
 
 /// Decides between two datastores that were made replicas of each other, because both nodes were asked to join at the same time. Each waits for
 /// the other one. That with more keys keeps them, and the other one is filled from it.
-pub fn keeps_its_data(own: &str, theirs: &str) -> bool {
+pub(crate) fn keeps_its_data(own: &str, theirs: &str) -> bool {
     let waits = |info: &str| {
         let replication = Replication::parse(info);
         replication.is_replica && !replication.follows
@@ -163,10 +163,7 @@ pub struct Replication {
 
 impl Replication {
     pub fn parse(info: &str) -> Replication {
-        let value = |name: &str| {
-            let line = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-            line.unwrap_or_default().trim()
-        };
+        let value = |name: &str| value_of(info, name).unwrap_or_default();
         let number = |name: &str| value(name).parse().unwrap_or(0);
         let is_replica = value("role") == "slave";
         Replication {

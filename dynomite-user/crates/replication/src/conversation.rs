@@ -93,33 +93,23 @@ impl Conversation {
     }
 
     /// Returns the reply as text. An error that the other end replies is one here.
-    pub fn ask(&mut self, words: &[&str]) -> io::Result<String> {
+    pub fn ask(&mut self, words: &[impl AsRef<[u8]>]) -> io::Result<String> {
         self.send(words)?;
         self.receive()
     }
 
-    /// The same for keys, which may be any bytes.
-    pub fn ask_bytes(&mut self, words: &[impl AsRef<[u8]>]) -> io::Result<String> {
-        self.send_bytes(words)?;
-        self.receive()
-    }
-
     /// Returns the number of keys in the datastore; `None`: it cannot be read.
-    pub fn key_count(&mut self) -> Option<u64> {
+    pub(crate) fn key_count(&mut self) -> Option<u64> {
         self.ask(&["DBSIZE"]).ok()?.parse().ok()
     }
 
     /// Returns the next cursor and some keys.
     pub fn scan(&mut self, cursor: &[u8], count: &str) -> io::Result<(Vec<u8>, Vec<Vec<u8>>)> {
-        self.send_bytes(&[&b"SCAN"[..], cursor, b"COUNT", count.as_bytes()])?;
+        self.send(&[&b"SCAN"[..], cursor, b"COUNT", count.as_bytes()])?;
         self.receive_as(|frame| if frame.starts_with(b"*") { scanned(frame) } else { Err(refusal(frame)) })
     }
 
-    pub fn send(&mut self, words: &[&str]) -> io::Result<()> {
-        self.send_bytes(words)
-    }
-
-    pub fn send_bytes(&mut self, words: &[impl AsRef<[u8]>]) -> io::Result<()> {
+    pub fn send(&mut self, words: &[impl AsRef<[u8]>]) -> io::Result<()> {
         self.queue_words(words);
         self.send_queued().map(drop)
     }
@@ -156,13 +146,13 @@ impl Conversation {
     }
 
     /// Sends the queued commands, and converts the frames of their replies. All replies are read, even if `read` refuses one.
-    pub fn ask_queued<T>(&mut self, read: impl Fn(&[u8]) -> io::Result<T>) -> io::Result<Vec<T>> {
+    pub(crate) fn ask_queued<T>(&mut self, read: impl Fn(&[u8]) -> io::Result<T>) -> io::Result<Vec<T>> {
         let replies: Vec<_> = (0..self.send_queued()?).map(|_| self.receive_as(&read)).collect();
         replies.into_iter().collect()
     }
 
     /// Sends several commands of memcached, and returns the frames of their replies.
-    pub fn ask_memcached(&mut self, requests: &[Vec<u8>], expect: Expect) -> io::Result<Vec<Vec<u8>>> {
+    pub(crate) fn ask_memcached(&mut self, requests: &[Vec<u8>], expect: Expect) -> io::Result<Vec<Vec<u8>>> {
         requests.iter().for_each(|request| self.queue_frame(request, expect));
         (0..self.send_queued()?).map(|_| self.receive_of(expect, |frame| Ok(frame.to_vec()))).collect()
     }
@@ -177,22 +167,16 @@ impl Conversation {
     }
 
     /// Sends several commands, and returns the frames of their replies. An error that the other end replies is a reply.
-    pub fn ask_many(&mut self, commands: &[Vec<&[u8]>]) -> io::Result<Vec<Vec<u8>>> {
+    pub(crate) fn ask_many(&mut self, commands: &[Vec<&[u8]>]) -> io::Result<Vec<Vec<u8>>> {
         commands.iter().for_each(|words| self.queue(words));
         self.ask_queued(|frame| Ok(frame.to_vec()))
-    }
-
-    /// Returns the elements of an array of strings.
-    pub fn ask_list(&mut self, words: &[impl AsRef<[u8]>]) -> io::Result<Vec<Vec<u8>>> {
-        self.send_bytes(words)?;
-        self.receive_list()
     }
 
     pub fn receive_frame(&mut self) -> io::Result<Vec<u8>> {
         self.receive_as(|frame| Ok(frame.to_vec()))
     }
 
-    pub fn receive_list(&mut self) -> io::Result<Vec<Vec<u8>>> {
+    pub(crate) fn receive_list(&mut self) -> io::Result<Vec<Vec<u8>>> {
         self.receive_as(|frame| match frame.first() {
             Some(b'*') => Ok(Arguments::of(frame).map(<[u8]>::to_vec).collect()),
             _ => Err(refusal(frame)),
@@ -360,13 +344,17 @@ fn scanned(frame: &[u8]) -> io::Result<(Vec<u8>, Vec<Vec<u8>>)> {
     Ok((cursor.to_vec(), Arguments::of(&frame[keys..]).map(<[u8]>::to_vec).collect()))
 }
 
+/// Converts the text of an error reply.
+pub(crate) fn error_of(text: &str) -> io::Error {
+    io::Error::new(if text.starts_with("OOM ") { io::ErrorKind::OutOfMemory } else { io::ErrorKind::Other }, text)
+}
+
 /// Returns the content of a reply. The elements of an array are lines.
 fn text_of(frame: &[u8]) -> io::Result<String> {
     let text = String::from_utf8_lossy(frame);
     let (first, rest) = text.split_once("\r\n").unwrap_or((&text, ""));
     match first.as_bytes().first() {
-        Some(b'-') if first.starts_with("-OOM ") => Err(io::Error::new(io::ErrorKind::OutOfMemory, &first[1..])),
-        Some(b'-') => Err(io::Error::other(first[1..].to_owned())),
+        Some(b'-') => Err(error_of(&first[1..])),
         Some(b'+' | b':') => Ok(first[1..].to_owned()),
         Some(b'$') => Ok(rest.trim_end_matches("\r\n").to_owned()),
         _ => {

@@ -19,7 +19,7 @@ pub struct CalledMember {
 }
 
 /// Calls every other member that can be reached. C nodes understand nothing of what is asked here: they are left out.
-pub fn call_members(environment: &dyn Environment) -> Result<Vec<CalledMember>, String> {
+pub(crate) fn call_members(environment: &dyn Environment) -> Result<Vec<CalledMember>, String> {
     let topology = environment.topology();
     let nodes: Vec<(PeerId, &Node)> =
         topology.nodes().skip(1).filter(|(_, node)| !environment.peer(node).is_c).collect();
@@ -41,7 +41,7 @@ pub fn call_members(environment: &dyn Environment) -> Result<Vec<CalledMember>, 
 }
 
 /// Returns true if `call_members` has reached all members.
-pub fn are_all(environment: &dyn Environment, members: &[CalledMember]) -> bool {
+pub(crate) fn are_all(environment: &dyn Environment, members: &[CalledMember]) -> bool {
     members.len() >= environment.topology().nodes().skip(1).filter(|(_, node)| !environment.peer(node).is_c).count()
 }
 
@@ -59,7 +59,7 @@ pub fn ask_all<T>(
     receive: fn(&mut Conversation) -> io::Result<T>,
 ) -> Result<Vec<T>, String> {
     for CalledMember { name, node, .. } in &mut *members {
-        node.send_bytes(words).map_err(|error| format!("{name}: {error}"))?;
+        node.send(words).map_err(|error| format!("{name}: {error}"))?;
     }
     members
         .iter_mut()
@@ -73,7 +73,11 @@ pub fn tell(members: &mut [CalledMember], place: &Place, call: &HintsCall<'_>) -
 }
 
 /// Returns what each member knows of a replica that has missed writes: how far it is behind, and at most `max` of the keys.
-pub fn list_hints(members: &mut [CalledMember], place: &Place, max: usize) -> Result<Vec<(Backlog, Vec<Key>)>, String> {
+pub(crate) fn list_hints(
+    members: &mut [CalledMember],
+    place: &Place,
+    max: usize,
+) -> Result<Vec<(Backlog, Vec<Key>)>, String> {
     let replies = ask_all(members, &HintsCall::List(max).encode(place), Conversation::receive_list)?;
     let parse = |(member, reply): (&CalledMember, _)| {
         HintsCall::parse_list(reply).ok_or_else(|| format!("{} sent an invalid reply about hints", member.name))
@@ -83,7 +87,7 @@ pub fn list_hints(members: &mut [CalledMember], place: &Place, max: usize) -> Re
 
 /// The datastore of the node for which writes are paused has everything now that the one at `source` has. If that one has missed writes
 /// itself, the hints stay.
-pub fn remove_hints(
+pub(crate) fn remove_hints(
     environment: &dyn Environment,
     pause: &PauseCall,
     source: &Place,
@@ -100,18 +104,18 @@ pub fn remove_hints(
 
 /// Returns the limit for a pause in which keys are copied, if a question to all members takes `round_trip`. Such a pause has about nine
 /// questions.
-pub fn pause_limit(round_trip: Duration) -> Duration {
+pub(crate) fn pause_limit(round_trip: Duration) -> Duration {
     (round_trip * 16).clamp(Duration::from_secs(2), PAUSE_MAX)
 }
 
 /// Returns the time between two questions to all members, if they have been asked the same for so long.
-pub fn round_pause(taken: Duration) -> Duration {
+pub(crate) fn round_pause(taken: Duration) -> Duration {
     (taken / 8).clamp(Duration::from_micros(100), Duration::from_millis(20))
 }
 
 /// Begins a pause at one member, which is the same for all nodes that want one. Of several pauses that exclude each other only one
 /// gets past it, so they do not block each other at different members.
-pub fn begin_pause(
+pub(crate) fn begin_pause(
     environment: &dyn Environment,
     pause: &PauseCall,
     members: &mut [CalledMember],
@@ -130,7 +134,7 @@ pub fn begin_pause(
 }
 
 fn ask_member(pause: &PauseCall, step: PauseStep, member: &mut CalledMember) -> Result<(), String> {
-    member.node.send_bytes(&pause.encode(step)).map_err(|error| format!("{}: {error}", member.name))
+    member.node.send(&pause.encode(step)).map_err(|error| format!("{}: {error}", member.name))
 }
 
 fn answer_of(member: &mut CalledMember) -> Result<PauseStatus, String> {

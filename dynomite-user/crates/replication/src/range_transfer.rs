@@ -5,7 +5,7 @@
 //!
 //! 1. **Copy.** The old owners serve. Their datastores report every key that changes (`CLIENT TRACKING`), whoever changes it. The driver
 //!    deletes what the new owners have in these ranges, copies all keys, and copies the changed ones again until few are left.
-//! 2. **Fence.** Every member holds the requests for these ranges (`control::fence`); its fast path is off since step 1. A write pause
+//! 2. **Fence.** Every member holds the requests for these ranges (`state::fence`); its fast path is off since step 1. A write pause
 //!    shows when no write is under way any more. The driver copies the last changes. Both copies are equal now.
 //! 3. **Switch.** The driver checks that all fences still stand, and changes its own entry in gossip.
 //! 4. **Open.** When *all* members route by the new ring, the fences end. The driver deletes the old copies.
@@ -39,7 +39,7 @@ pub enum DriverStatus {
 }
 
 /// Returns true if a member may end its fence by itself. `before`: the ring at the begin. `rings`: those of all members but the driver.
-pub fn may_open(before: u64, rings: &[u64], driver: DriverStatus) -> bool {
+pub(crate) fn may_open(before: u64, rings: &[u64], driver: DriverStatus) -> bool {
     let agreed = rings.first().filter(|first| **first != 0 && rings.iter().all(|ring| ring == *first));
     agreed.is_some_and(|ring| match driver {
         DriverStatus::Drives => false,

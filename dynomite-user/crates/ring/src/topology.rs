@@ -18,8 +18,8 @@ pub const NODES_MAX: usize = 10_000;
 pub const TOKENS_PER_NODE_MAX: usize = 1024;
 /// A rack holds a full copy of the data. A request may have to count one vote for each rack of each datacenter, and
 /// numbers the votes in one byte.
-pub const RACKS_PER_DATACENTER_MAX: usize = 16;
-pub const DATACENTERS_MAX: usize = 15;
+pub(crate) const RACKS_PER_DATACENTER_MAX: usize = 16;
+pub(crate) const DATACENTERS_MAX: usize = 15;
 
 /// A member of the cluster, as it was configured or announced.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

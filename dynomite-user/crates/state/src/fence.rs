@@ -31,7 +31,7 @@ pub struct FenceState {
     pub unknown_since: Option<Moment>,
     /// This node joins the only rack, or has left a rack whose other nodes have its range now. Its ring is not that of the members.
     pub is_outside: bool,
-    /// The members refuse this node: see `cluster::identity`.
+    /// The members refuse this node: see `identity`.
     pub is_excluded: bool,
     pub transfer: Option<Transfer>,
     /// The id of the transfer that this node drives.

@@ -73,7 +73,7 @@ pub use replication::ReplicationState;
 pub use requests::RequestTables;
 pub use scripts::Texts;
 pub use settings::{Difference, Setting, SettingOrigin};
-pub use switches::{PeerVerb, Switches, TIMEOUT_FACTOR_MAX};
+pub use switches::{PeerVerb, Switches};
 pub use users::Accounts;
 pub use write_pause::{PauseScope, PauseStatus, PauseStep, Reported, WritePause};
 

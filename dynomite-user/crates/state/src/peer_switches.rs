@@ -18,7 +18,7 @@ impl PeerSwitches {
         }
     }
 
-    pub fn in_force(&self) -> Vec<(PeerVerb, Option<String>)> {
+    pub(crate) fn in_force(&self) -> Vec<(PeerVerb, Option<String>)> {
         self.0.clone()
     }
 }

@@ -2,22 +2,13 @@
 //! Knows nothing of: how they are asked.
 
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
-use dynomite_ring::Place;
-
-use super::write_pause::{PauseScope, PauseStatus, PauseStep};
+use super::write_pause::{PauseStatus, PauseStep};
+use crate::PauseCall;
 
 pub trait Predecessors: Send + Sync {
     /// Their clients write, too, so a pause of writes concerns them. `None`: there are no such processes.
-    fn pause_writes(
-        &self,
-        id: u64,
-        place: &Place,
-        scope: &PauseScope,
-        limit: Duration,
-        step: PauseStep,
-    ) -> Option<PauseStatus>;
+    fn pause_writes(&self, call: &PauseCall, step: PauseStep) -> Option<PauseStatus>;
     fn clients(&self) -> usize;
 }
 
@@ -32,16 +23,8 @@ impl PredecessorsSlot {
     }
 
     /// Returns how far a pause is in all processes of this node. `own`: how far it is in this one.
-    pub fn pause_writes(
-        &self,
-        id: u64,
-        place: &Place,
-        scope: &PauseScope,
-        limit: Duration,
-        step: PauseStep,
-        own: PauseStatus,
-    ) -> PauseStatus {
-        let others = self.0.get().and_then(|others| others.pause_writes(id, place, scope, limit, step));
+    pub fn pause_writes(&self, call: &PauseCall, step: PauseStep, own: PauseStatus) -> PauseStatus {
+        let others = self.0.get().and_then(|others| others.pause_writes(call, step));
         others.map_or(own, |others| own.and(others))
     }
 

@@ -73,7 +73,7 @@ impl ReplicationState {
         if self.write_pause.awaited().is_some() {
             self.changes.notify(&Change::Learn(place.clone()));
         }
-        self.node.predecessors.pause_writes(id, place, scope, limit, step, status)
+        self.node.predecessors.pause_writes(call, step, status)
     }
 
     /// Sets the state that an operator asks for. With NORMAL the node also serves with the members that it knows so far.

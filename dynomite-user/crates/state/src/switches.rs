@@ -12,7 +12,7 @@ use crate::peer_switches::PeerSwitches;
 use crate::settings::Setting;
 use crate::{Change, Changes};
 
-pub const TIMEOUT_FACTOR_MAX: u8 = 10;
+pub(crate) const TIMEOUT_FACTOR_MAX: u8 = 10;
 
 /// The action of `/peer/<verb>/<name>`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

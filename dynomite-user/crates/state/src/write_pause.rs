@@ -1,4 +1,4 @@
-//! Pauses of writes in the whole cluster: of all writes, while a node that was filled begins to take writes itself (`cluster::fill` says
+//! Pauses of writes in the whole cluster: of all writes, while a node that was filled begins to take writes itself (`replication::bootstrap` says
 //! why that is needed), or of the writes of some keys, while these are copied to a replica that has missed writes (`healing`).
 //! Owns: this node's part, between the node that asks for the pause and the workers. Knows nothing of: connections, requests.
 //!

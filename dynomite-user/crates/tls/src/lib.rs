@@ -9,6 +9,7 @@ mod members;
 pub mod operators;
 mod peers;
 pub mod pem_key;
+mod signatures;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod trust;

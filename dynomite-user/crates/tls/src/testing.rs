@@ -32,7 +32,7 @@ impl Authority {
     }
 
     /// The same, valid until the start of this year.
-    pub fn issue_until(&self, names: &[&str], year: i32) -> Issued {
+    pub(crate) fn issue_until(&self, names: &[&str], year: i32) -> Issued {
         let (uris, names): (Vec<&str>, Vec<&str>) = names.iter().partition(|name| name.contains("://"));
         let names: Vec<String> = names.into_iter().map(str::to_owned).collect();
         let mut params = CertificateParams::new(names).expect("valid names");

@@ -24,7 +24,7 @@ pub fn fault(chain: &[CertificateDer<'_>], now: UnixTime) -> Option<String> {
 }
 
 /// Returns a reminder if the certificate ends soon.
-pub fn reminder(chain: &[CertificateDer<'_>], now: UnixTime) -> Option<String> {
+pub(crate) fn reminder(chain: &[CertificateDer<'_>], now: UnixTime) -> Option<String> {
     let then = UnixTime::since_unix_epoch(Duration::from_secs(now.as_secs()) + REMINDER);
     let end = chain.iter().find_map(|certificate| match check_time(certificate, then) {
         Some(Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => Some(not_after),

@@ -29,7 +29,7 @@ const CALLS_MAX: usize = 64;
 /// Asks a node a harmless question about hints. Release 091a0e6 does not know the command. `None`: the node did not answer.
 fn knows_hints(node: &mut Conversation) -> Option<bool> {
     let nowhere = Place { datacenter: "-".to_owned(), rack: "-".to_owned(), token: Token(0) };
-    node.send_bytes(&HintsCall::Confirmed.encode(&nowhere)).ok()?;
+    node.send(&HintsCall::Confirmed.encode(&nowhere)).ok()?;
     Some(!node.receive_frame().ok()?.starts_with(b"-ERR unknown command"))
 }
 

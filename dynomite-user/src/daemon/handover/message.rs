@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use std::time::Duration;
 
 use dynomite_ring::{NodeState, Place, Token};
-use dynomite_state::{PauseScope, PauseStep};
+use dynomite_state::{PauseCall, PauseScope, PauseStep};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HandoverRequest {
@@ -13,13 +13,7 @@ pub enum HandoverRequest {
     Serves(i32),
     Report,
     Switches(Switches),
-    PauseWrites {
-        id: u64,
-        place: Place,
-        scope: PauseScope,
-        limit: Duration,
-        step: PauseStep,
-    },
+    PauseWrites(PauseCall, PauseStep),
     /// Read the users again, and disconnect those that were removed or changed.
     Users,
     /// The node is to end: close the connections of clients.
@@ -98,7 +92,7 @@ impl HandoverRequest {
                 let [state, factor, repairs, pause, reads] = numbers.map(|number| number.to_string());
                 join(&["switches", &state, &factor, &repairs, &pause, &reads], b"")
             }
-            HandoverRequest::PauseWrites { id, place, scope, limit, step } => {
+            HandoverRequest::PauseWrites(PauseCall { id, place, scope, limit }, step) => {
                 let numbers =
                     [*id, limit.as_millis() as u64, u64::from(place.token.0), u64::from(*scope == PauseScope::All)];
                 let [id, limit, token, is_all] = numbers.map(|number| number.to_string());
@@ -129,7 +123,7 @@ impl HandoverRequest {
                 let place = Place { datacenter, rack, token: Token(number(bytes)?) };
                 let is_all = number::<u8>(bytes)? == 1;
                 let scope = if is_all { PauseScope::default() } else { PauseScope::parse(bytes)? };
-                HandoverRequest::PauseWrites { id, place, scope, limit, step }
+                HandoverRequest::PauseWrites(PauseCall { id, place, scope, limit }, step)
             }
             "users" => HandoverRequest::Users,
             "leave" => HandoverRequest::Leave,
@@ -178,12 +172,11 @@ mod tests {
     #[test]
     fn messages_arrive_as_they_were_sent() {
         let place = Place { datacenter: "d c".to_owned(), rack: "r".to_owned(), token: Token(7) };
-        let pause = |scope| HandoverRequest::PauseWrites {
-            id: u64::MAX,
-            place: place.clone(),
-            scope,
-            limit: Duration::from_millis(300),
-            step: PauseStep::Learn,
+        let pause = |scope| {
+            HandoverRequest::PauseWrites(
+                PauseCall { id: u64::MAX, place: place.clone(), scope, limit: Duration::from_millis(300) },
+                PauseStep::Learn,
+            )
         };
         let switches = Switches {
             state: NodeState::WritesOnly,

@@ -7,8 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use dynomite_base::{Clock, Moment, lock};
-use dynomite_ring::Place;
-use dynomite_state::{Change, Control, PauseScope, PauseStatus, PauseStep, Predecessors};
+use dynomite_state::{Change, Control, PauseCall, PauseStatus, PauseStep, Predecessors};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::message::{HandoverRequest, PredecessorReport, Switches, receive, send};
@@ -196,17 +195,10 @@ impl PredecessorLinks {
 }
 
 impl Predecessors for PredecessorLinks {
-    fn pause_writes(
-        &self,
-        id: u64,
-        place: &Place,
-        scope: &PauseScope,
-        limit: Duration,
-        step: PauseStep,
-    ) -> Option<PauseStatus> {
+    fn pause_writes(&self, call: &PauseCall, step: PauseStep) -> Option<PauseStatus> {
         // Another node waits for the answer, and asks again.
         let Ok(mut links) = self.links.try_lock() else { return Some(PauseStatus::Busy) };
-        let question = HandoverRequest::PauseWrites { id, place: place.clone(), scope: scope.clone(), limit, step };
+        let question = HandoverRequest::PauseWrites(call.clone(), step);
         let mut all: Option<PauseStatus> = None;
         self.each(&mut links, |link| {
             if link.report.serves {

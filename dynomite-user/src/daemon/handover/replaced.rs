@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use dynomite_base::{Clock, epoch_millis, lock};
-use dynomite_state::{Control, PauseCall};
+use dynomite_state::Control;
 use rustix::event::{PollFd, PollFlags, poll};
 use tokio::sync::Notify;
 
@@ -110,12 +110,8 @@ impl Replaced {
                     control.clients.pause_clients(self.clock.now() + client_pause, pauses_reads);
                 }
             }
-            HandoverRequest::PauseWrites { id, place, scope, limit, step } => {
-                return control
-                    .replication
-                    .pause_writes(&PauseCall { id, place, scope, limit }, step, self.clock.now())
-                    .text()
-                    .into_bytes();
+            HandoverRequest::PauseWrites(call, step) => {
+                return control.replication.pause_writes(&call, step, self.clock.now()).text().into_bytes();
             }
             HandoverRequest::Users => {
                 if let Err(why) = control.accounts.reload_users() {

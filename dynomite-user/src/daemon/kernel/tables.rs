@@ -39,7 +39,7 @@ pub(super) fn routing(config: &Config, control: &Control, topology: &Topology) -
     Ok(KernelRouting { keys, commands: commands(config.protocol, writes) })
 }
 
-/// Returns the command table of the kernel. `writes`: see `Control::kernel_may_write`.
+/// Returns the command table of the kernel. `writes`: see `RequestTables::kernel_may_write`.
 pub fn commands(protocol: Protocol, writes: bool) -> Vec<(Name, CommandRow)> {
     match protocol {
         Protocol::Resp => {

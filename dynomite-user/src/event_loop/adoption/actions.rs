@@ -1,4 +1,4 @@
-//! Executes the actions of `kernel::adoption`: dials, adopts, relays and releases.
+//! Executes the actions of `fastpath::adoption`: dials, adopts, relays and releases.
 
 use std::os::fd::AsFd;
 

@@ -1,4 +1,4 @@
-//! The worker's side of clients that the kernel answers: reports events to `kernel::adoption`, whose results `actions` executes.
+//! The worker's side of clients that the kernel answers: reports events to `fastpath::adoption`, whose results `actions` executes.
 //! Owns: which flow belongs to which client. Decides only how a request is classified.
 
 use crate::event_loop::adoption::actions::FlowActions as _;
@@ -117,7 +117,7 @@ impl ClientAdoption {
     }
 }
 
-/// Converts the version of a client's protocol to a number for `kernel::adoption`.
+/// Converts the version of a client's protocol to a number for `fastpath::adoption`.
 fn number(version: encode::Version) -> ProtocolVersion {
     match version {
         encode::Version::Resp2 => 2,

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-pub const BUCKETS: usize = 94;
+pub(crate) const BUCKETS: usize = 94;
 
 /// The smallest value of each bucket: next = max(⌊1.2 · last⌋, last + 1).
 pub const OFFSETS: [u64; BUCKETS] = {
@@ -41,7 +41,7 @@ const NEAREST: [u8; 64 * 8] = {
 
 /// Returns the last bucket whose offset is not above `value`. Zero belongs to the first bucket.
 #[inline]
-pub fn bucket_of(value: u64) -> usize {
+pub(crate) fn bucket_of(value: u64) -> usize {
     let value = value.max(1);
     let bits = 63 - value.leading_zeros() as usize;
     let fraction = if bits >= 3 { (value >> (bits - 3)) & 7 } else { (value << (3 - bits)) & 7 };
@@ -60,7 +60,8 @@ const BYTES: [u64; 9] = [256, 1 << 10, 4 << 10, 16 << 10, 64 << 10, 256 << 10, 1
 const LIMITS_MAX: usize = 15;
 
 /// Metrics of which there are many, and whose values need not be known as well, show only some of these limits.
-pub const OF_PEERS: [u64; 11] = [250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000];
+pub(crate) const OF_PEERS: [u64; 11] =
+    [250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000];
 const OF_QUEUES: [u64; 5] = [100, 1_000, 10_000, 100_000, 1_000_000];
 
 /// The first bucket of `/metrics` for the values of each of the 94 buckets; a value may belong to the next one.

@@ -113,7 +113,7 @@ impl Section {
     }
 
     /// Makes the last entry part of a metric.
-    pub fn grouped(&mut self, group: Group) {
+    pub(crate) fn grouped(&mut self, group: Group) {
         if let Some(entry) = self.entries.last_mut() {
             entry.group = Some(group);
         }

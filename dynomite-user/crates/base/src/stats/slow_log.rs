@@ -61,7 +61,7 @@ impl Thresholds {
     }
 
     #[inline]
-    pub fn are_reached(&self, micros: u64, bytes: u64) -> bool {
+    pub(crate) fn are_reached(&self, micros: u64, bytes: u64) -> bool {
         micros >= self.micros.load(Ordering::Relaxed) || bytes >= self.bytes.load(Ordering::Relaxed)
     }
 }

@@ -105,7 +105,7 @@ impl Spans {
 
 /// In the head of a message between nodes.
 impl SpanContext {
-    pub const TEXT_BYTES: usize = 49;
+    pub(crate) const TEXT_BYTES: usize = 49;
 
     pub fn to_text(self) -> [u8; SpanContext::TEXT_BYTES] {
         let mut text = [b't'; SpanContext::TEXT_BYTES];

@@ -1,4 +1,4 @@
-//! Decides when a node that has started knows the ring. Until then it routes no request (`control::fence`).
+//! Decides when a node that has started knows the ring. Until then it routes no request (`state::fence`).
 //!
 //! With only its seeds, a node takes the ranges of its other neighbours for its own, and would acknowledge writes that no other node
 //! finds. An answer is not always enough: the seed may have just started as well. So a node knows the ring when
@@ -24,7 +24,7 @@ pub enum RingKnowledge {
     Known,
     /// It has just started, and may lack members or have old tokens.
     Starting,
-    /// A transfer is changing the ring, and members may disagree: see `cluster::transfer`.
+    /// A transfer is changing the ring, and members may disagree: see `replication::range_transfer`.
     Switching,
 }
 

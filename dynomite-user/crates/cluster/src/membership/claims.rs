@@ -214,7 +214,7 @@ impl Membership {
             && self.topology.find(&node.host, node.port).is_none()
     }
 
-    /// Returns true for a new node that waits for keys which only its neighbours have. The range is theirs until it has them (`cluster::transfer`).
+    /// Returns true for a new node that waits for keys which only its neighbours have. The range is theirs until it has them (`replication::range_transfer`).
     fn divides_only_rack(&self, announced: &Announcement) -> bool {
         let (node, own) = (&announced.node, self.topology.own());
         announced.is_own

@@ -38,7 +38,7 @@ pub(super) struct OwnPlace {
 impl OwnPlace {
     /// The members knew this node's address as that of another place. The node keeps its tokens, but its datastore may
     /// be that of the other place.
-    pub fn note_other_member(&mut self, own_tokens: &[Token]) {
+    pub(crate) fn note_other_member(&mut self, own_tokens: &[Token]) {
         if !std::mem::replace(&mut self.had_other_range, true) {
             self.remembered_tokens = Some(own_tokens.to_vec());
         }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 /// After a first failure. It doubles up to the usual period.
-pub const PAUSE_FIRST: Duration = Duration::from_secs(1);
+pub(crate) const PAUSE_FIRST: Duration = Duration::from_secs(1);
 /// Nodes that are started together do not know each other at once, so it is said only when it lasts: after 1 + 2 + 4 s.
 const INCOMPLETE_MAX: u32 = 3;
 

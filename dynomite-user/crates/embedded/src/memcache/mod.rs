@@ -9,8 +9,8 @@ mod meta;
 
 use dynomite_protocol::memcache::commands::{Form, row};
 use dynomite_protocol::memcache::line::split_line;
-use dynomite_protocol::memcache::{Decoder, QuietMode, Words};
-use dynomite_protocol::{Decoded, Limits, Request, Routing};
+use dynomite_protocol::memcache::{QuietMode, Words};
+use dynomite_protocol::{Request, Routing};
 
 use super::dict::Dict;
 
@@ -92,15 +92,6 @@ impl MemcacheStore {
         self.run(request, out);
         if QuietMode::of(request).hides(&out[start..]) {
             out.truncate(start);
-        }
-    }
-
-    /// The same for the bytes of exactly one request.
-    pub fn execute_frame(&mut self, frame: &[u8], now_millis: u64, out: &mut Vec<u8>) {
-        match Decoder::default().decode(frame, &Limits::default()) {
-            Decoded::Request { request, .. } => self.execute(&request, now_millis, out),
-            Decoded::Refused { error, .. } | Decoded::Broken { error } => out.extend_from_slice(&error),
-            Decoded::Skip { .. } | Decoded::Incomplete { .. } => {}
         }
     }
 

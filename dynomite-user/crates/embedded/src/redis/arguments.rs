@@ -42,7 +42,7 @@ pub fn counted_keys(arguments: Argv<'_>, at: usize, bad_count: CommandError) -> 
 }
 
 /// Parses the timeout of a blocking command, in seconds with a fraction. Returns milliseconds; 0 means no timeout.
-pub fn timeout_millis(argument: &[u8]) -> CommandResult<u64> {
+pub(crate) fn timeout_millis(argument: &[u8]) -> CommandResult<u64> {
     let seconds = parse_float(argument).ok_or(CommandError::of("ERR timeout is not a float or out of range"))?;
     if seconds < 0.0 {
         return Err(CommandError::of("ERR timeout is negative"));
@@ -58,11 +58,11 @@ pub fn null(out: &mut Vec<u8>) {
     out.extend_from_slice(b"$-1\r\n");
 }
 
-pub fn null_array(out: &mut Vec<u8>) {
+pub(crate) fn null_array(out: &mut Vec<u8>) {
     out.extend_from_slice(b"*-1\r\n");
 }
 
-pub fn bulk_or_null(bytes: Option<&[u8]>, out: &mut Vec<u8>) {
+pub(crate) fn bulk_or_null(bytes: Option<&[u8]>, out: &mut Vec<u8>) {
     match bytes {
         Some(bytes) => encode::bulk(bytes, out),
         None => null(out),
@@ -73,7 +73,7 @@ pub fn count(number: usize, out: &mut Vec<u8>) {
     encode::integer(number as i64, out);
 }
 
-pub fn count_or_null(number: Option<usize>, out: &mut Vec<u8>) {
+pub(crate) fn count_or_null(number: Option<usize>, out: &mut Vec<u8>) {
     match number {
         Some(number) => count(number, out),
         None => null(out),

@@ -21,19 +21,20 @@ impl CommandError {
         CommandError::text(format!("ERR wrong number of arguments for '{name}' command"))
     }
 
-    pub fn expire_time(name: &str) -> CommandError {
+    pub(crate) fn expire_time(name: &str) -> CommandError {
         CommandError::text(format!("ERR invalid expire time in '{name}' command"))
     }
 }
 
-pub const WRONG_TYPE: CommandError =
+pub(crate) const WRONG_TYPE: CommandError =
     CommandError::of("WRONGTYPE Operation against a key holding the wrong kind of value");
 pub const SYNTAX: CommandError = CommandError::of("ERR syntax error");
-pub const NOT_INTEGER: CommandError = CommandError::of("ERR value is not an integer or out of range");
-pub const NOT_FLOAT: CommandError = CommandError::of("ERR value is not a valid float");
-pub const NOT_POSITIVE: CommandError = CommandError::of("ERR value is out of range, must be positive");
+pub(crate) const NOT_INTEGER: CommandError = CommandError::of("ERR value is not an integer or out of range");
+pub(crate) const NOT_FLOAT: CommandError = CommandError::of("ERR value is not a valid float");
+pub(crate) const NOT_POSITIVE: CommandError = CommandError::of("ERR value is out of range, must be positive");
 pub const OUT_OF_RANGE: CommandError = CommandError::of("ERR value is out of range");
 pub const NO_KEY: CommandError = CommandError::of("ERR no such key");
-pub const OVERFLOW: CommandError = CommandError::of("ERR increment or decrement would overflow");
-pub const TOO_LONG: CommandError = CommandError::of("ERR string exceeds maximum allowed size (proto-max-bulk-len)");
+pub(crate) const OVERFLOW: CommandError = CommandError::of("ERR increment or decrement would overflow");
+pub(crate) const TOO_LONG: CommandError =
+    CommandError::of("ERR string exceeds maximum allowed size (proto-max-bulk-len)");
 pub const NOT_A_NUMBER: CommandError = CommandError::of("ERR increment would produce NaN or Infinity");

@@ -18,7 +18,7 @@ pub fn exists(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> Comm
     Ok(())
 }
 
-pub fn type_of(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
+pub(crate) fn type_of(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     encode::status(store.value(arguments[1]).map_or("none", super::value::Value::type_name), out);
     Ok(())
 }

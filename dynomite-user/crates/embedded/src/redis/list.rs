@@ -378,7 +378,7 @@ fn pop_many<'a>(
 }
 
 /// Parses `COUNT n`, or no options at all.
-pub fn pop_count(options: Argv<'_>) -> CommandResult<usize> {
+pub(crate) fn pop_count(options: Argv<'_>) -> CommandResult<usize> {
     match options {
         [] => Ok(1),
         [word, wanted] if is(word, "count") => match parse_integer(wanted) {

@@ -213,7 +213,7 @@ pub fn sintercard(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> 
 }
 
 /// Parses `numkeys key… [LIMIT n]`. Returns the keys and the limit.
-pub fn card_options(arguments: Argv<'_>, no_keys: CommandError) -> CommandResult<(Argv<'_>, usize)> {
+pub(crate) fn card_options(arguments: Argv<'_>, no_keys: CommandError) -> CommandResult<(Argv<'_>, usize)> {
     let count = parse_integer(arguments[1]).filter(|&count| count > 0).ok_or(no_keys)?;
     if count > arguments.len() as i64 - 2 {
         return Err(CommandError::of("ERR Number of keys can't be greater than number of args"));

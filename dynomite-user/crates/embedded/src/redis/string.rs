@@ -11,7 +11,7 @@ use super::value::Value;
 use crate::number::{add_floats, parse_float, parse_integer};
 
 /// Redis' `proto-max-bulk-len`.
-pub const TEXT_BYTES_MAX: usize = 512 << 20;
+pub(crate) const TEXT_BYTES_MAX: usize = 512 << 20;
 
 pub fn get(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     bulk_or_null(store.text(arguments[1])?.map(Vec::as_slice), out);

@@ -201,7 +201,7 @@ pub fn check(arguments: Argv<'_>) -> CommandResult<&'static EmbeddedCommand> {
 }
 
 /// The same for commands of two words.
-pub fn check_second(rows: &[(&str, i16)], arguments: Argv<'_>) -> CommandResult {
+pub(crate) fn check_second(rows: &[(&str, i16)], arguments: Argv<'_>) -> CommandResult {
     let container = String::from_utf8_lossy(arguments[0]);
     match rows.iter().find(|(name, _)| is(arguments[1], name)) {
         Some((_, arity)) if takes(*arity, arguments.len()) => Ok(()),

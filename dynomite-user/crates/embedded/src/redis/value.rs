@@ -15,7 +15,7 @@ pub enum Value {
 }
 
 impl Value {
-    pub fn type_name(&self) -> &'static str {
+    pub(crate) fn type_name(&self) -> &'static str {
         match self {
             Value::Text(_) => "string",
             Value::List(_) => "list",
@@ -109,7 +109,7 @@ impl SortedSet {
         Some(first)
     }
 
-    pub fn pop_last(&mut self) -> Option<Ranked> {
+    pub(crate) fn pop_last(&mut self) -> Option<Ranked> {
         let last = self.order.pop_last()?;
         self.scores.remove(&last.member);
         Some(last)
@@ -129,7 +129,7 @@ impl SortedSet {
         Some(self.order.range(..Ranked { score, member: member.to_vec() }).count())
     }
 
-    pub fn by_member(&self) -> &Dict<f64> {
+    pub(crate) fn by_member(&self) -> &Dict<f64> {
         &self.scores
     }
 }

@@ -15,7 +15,7 @@ use crate::number::{format_float, parse_float};
 
 const NOT_A_SCORE: CommandError = CommandError::of("ERR resulting score is not a number (NaN)");
 
-pub fn write_score(score: f64, out: &mut Vec<u8>) {
+pub(crate) fn write_score(score: f64, out: &mut Vec<u8>) {
     encode::bulk(format_float(score).as_bytes(), out);
 }
 
@@ -26,7 +26,11 @@ fn score_or_null(score: Option<f64>, out: &mut Vec<u8>) {
     }
 }
 
-pub fn write_members<'a>(members: impl Iterator<Item = &'a Ranked> + Clone, with_scores: bool, out: &mut Vec<u8>) {
+pub(crate) fn write_members<'a>(
+    members: impl Iterator<Item = &'a Ranked> + Clone,
+    with_scores: bool,
+    out: &mut Vec<u8>,
+) {
     encode::array_head(members.clone().count() * if with_scores { 2 } else { 1 }, out);
     for ranked in members {
         encode::bulk(&ranked.member, out);

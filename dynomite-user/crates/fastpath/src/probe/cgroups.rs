@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 /// Returns the cgroup of this process if it is `top` or below it. `/proc/self/cgroup` cannot tell this: in a container
 /// its path is relative to another root than the mounted hierarchy of the host.
-pub fn own_cgroup_below(top: &Path) -> Option<PathBuf> {
+pub(crate) fn own_cgroup_below(top: &Path) -> Option<PathBuf> {
     let own = std::process::id().to_string();
     let mut pending = vec![top.to_owned()];
     while let Some(cgroup) = pending.pop() {

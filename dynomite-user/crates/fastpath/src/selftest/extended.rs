@@ -16,7 +16,7 @@ use super::{
     words,
 };
 
-pub const TRIALS: &[FlowTrial] = &[
+pub(crate) const TRIALS: &[FlowTrial] = &[
     (Resp, "300 requests, one at a time", |rig| echo(rig, 100)),
     (Resp, "100 requests that pass", |rig| pass(rig, 100)),
     (Resp, "two requests at once", several),

@@ -26,7 +26,7 @@ pub const REQUESTS: &[LocalTrial] = &[
 pub const FIONREAD: &[LocalTrial] = &[("local: FIONREAD sees bytes that came over TCP", tcp_reply)];
 
 /// With these, replies do, too.
-pub const REPLIES: &[LocalTrial] = &[
+pub(crate) const REPLIES: &[LocalTrial] = &[
     ("local: poll, FIONREAD and MSG_PEEK see a reply", replies),
     ("local: the daemon waits until a reply is read", order),
     ("local: a reply is read before FIN", reply_before_fin),

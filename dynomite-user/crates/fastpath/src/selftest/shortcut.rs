@@ -16,7 +16,7 @@ use super::{ATTACH_TIMEOUT, TIMEOUT, TrialError, TrialResult, UNSEEN, hold, unti
 
 pub type ShortcutTrial = (&'static str, fn(&ShortcutRig) -> TrialResult);
 
-pub const TRIALS: &[ShortcutTrial] = &[
+pub(crate) const TRIALS: &[ShortcutTrial] = &[
     ("shortcut: one request, one reply", echo),
     ("shortcut: 1 MB both ways at once", large),
     ("shortcut: a daemon that does not read", stalled),
@@ -26,7 +26,7 @@ pub const TRIALS: &[ShortcutTrial] = &[
 ];
 
 /// The tests that a start leaves out.
-pub const EXTENDED: &[ShortcutTrial] = &[("shortcut: 1 000 frames in order", mixed)];
+pub(crate) const EXTENDED: &[ShortcutTrial] = &[("shortcut: 1 000 frames in order", mixed)];
 
 pub struct ShortcutRig {
     path: Arc<FastPath>,

@@ -16,7 +16,7 @@ use super::{Rig, TIMEOUT, TrialError, TrialFlow, TrialResult, bulk, get, hold, s
 /// The protocol, the name and the function of a test.
 pub type FlowTrial = (DatastoreProtocol, &'static str, fn(&Rig) -> TrialResult);
 
-pub const TRIALS: &[FlowTrial] = &[
+pub(crate) const TRIALS: &[FlowTrial] = &[
     (Resp, "one request, one reply", |rig| echo(rig, 3)),
     (Resp, "requests that pass wake the daemon", |rig| pass(rig, 3)),
     (Resp, "bytes that came before adoption", before),

@@ -51,7 +51,7 @@ pub enum Form {
 
 impl Form {
     /// Returns true if the last word may be `noreply`.
-    pub fn may_be_quiet(self) -> bool {
+    pub(crate) fn may_be_quiet(self) -> bool {
         use Form::{Arithmetic, Cas, Delete, Flush, Setting, Store, Touch};
         matches!(self, Store | Cas | Arithmetic | Touch | Delete | Flush | Setting)
     }

@@ -46,7 +46,7 @@ pub fn split_line(frame: &[u8]) -> Option<(usize, usize)> {
 }
 
 /// Returns the number of bytes before the first blank or control character.
-pub fn word_len(bytes: &[u8]) -> usize {
+pub(crate) fn word_len(bytes: &[u8]) -> usize {
     const LOW: u64 = u64::from_ne_bytes([0x21; 8]);
     const HIGH: u64 = u64::from_ne_bytes([0x80; 8]);
     let mut len = 0;
@@ -88,7 +88,7 @@ pub fn signed(word: &[u8]) -> Option<i64> {
 }
 
 /// Decodes base64 into `out` and returns the length. `None`: it is invalid or too long.
-pub fn decode_base64(text: &[u8], out: &mut [u8]) -> Option<usize> {
+pub(crate) fn decode_base64(text: &[u8], out: &mut [u8]) -> Option<usize> {
     if text.is_empty() || !text.len().is_multiple_of(4) {
         return None;
     }

@@ -86,7 +86,7 @@ impl<'a> LineTokens<'a> {
     }
 
     /// Decodes the first argument into `scratch`.
-    pub fn key_in_base64(&self, scratch: &mut [u8; KEY_BYTES_MAX]) -> Option<KeyWord> {
+    pub(crate) fn key_in_base64(&self, scratch: &mut [u8; KEY_BYTES_MAX]) -> Option<KeyWord> {
         decode_base64(self.get(1)?, scratch).map(KeyWord::Decoded)
     }
 }

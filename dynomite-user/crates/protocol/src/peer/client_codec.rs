@@ -80,11 +80,6 @@ impl<T> PeerClientCodec<T> {
         encode::write_head_with(b"d", Message::Execute, id, VERSION_HELLO, same_datacenter, len, out);
     }
 
-    /// Appends a gossip message. It has no reply.
-    pub fn write_gossip(&mut self, same_datacenter: bool, payload: &[u8], out: &mut Vec<u8>) {
-        encode::write(Message::Gossip, self.matcher.sent_for_good(), same_datacenter, payload, out);
-    }
-
     /// Decodes the next reply. Requests that were skipped by the peer are passed to `lost`, oldest first.
     pub fn decode<'a>(&mut self, inbox: &'a [u8], mut lost: impl FnMut(T)) -> DecodedReply<'a, T> {
         let (header, head) = match scan(inbox) {
@@ -229,12 +224,8 @@ mod tests {
         let mut codec = PeerClientCodec::new(Protocol::Resp);
         let mut out = Vec::new();
         codec.write_request(Message::Execute, true, 22, Expect::Resp, (), &mut out);
-        codec.write_gossip(true, b"x", &mut out);
         codec.write_request(Message::Forward, false, 31, Expect::Resp, (), &mut out);
-        assert_eq!(
-            out,
-            b"   $2014$ 1 3 0 2 1 *1 d *22\r\n   $2014$ 2 7 0 2 1 *1 a *1\r\nx   $2014$ 3 4 0 2 0 *1 d *31\r\n"
-        );
+        assert_eq!(out, b"   $2014$ 1 3 0 2 1 *1 d *22\r\n   $2014$ 2 4 0 2 0 *1 d *31\r\n");
     }
 
     #[test]

@@ -18,7 +18,7 @@ pub fn write_generation(link: u64, generation: u64, out: &mut Vec<u8>) {
 }
 
 /// Appends a head without an encryption key. The caller appends `payload_len` bytes.
-pub fn write_head(message: Message, id: u64, same_datacenter: bool, payload_len: usize, out: &mut Vec<u8>) {
+pub(crate) fn write_head(message: Message, id: u64, same_datacenter: bool, payload_len: usize, out: &mut Vec<u8>) {
     let data: &[u8] = if message.is_gossip() { b"a" } else { b"d" };
     write_head_with(data, message, id, VERSION, same_datacenter, payload_len, out);
 }

@@ -38,9 +38,6 @@ impl CipherSettings {
     }
 }
 
-/// The smallest `mbuf_size` of C Dynomite is larger.
-pub const BUFFER_BYTES_MIN: usize = 128;
-
 /// Returns the encrypted length: there is always some padding.
 fn padded(len: usize) -> usize {
     len / BLOCK_BYTES * BLOCK_BYTES + BLOCK_BYTES

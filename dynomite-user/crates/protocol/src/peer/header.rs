@@ -6,12 +6,12 @@
 /// The magic number at the start of a head. Nodes write three blanks before it but do not require them.
 pub const MAGIC: &[u8; 6] = b"$2014$";
 /// The bytes that nodes write before the id.
-pub const HEAD_START: &[u8; 10] = b"   $2014$ ";
+pub(crate) const HEAD_START: &[u8; 10] = b"   $2014$ ";
 /// The version of RESP in which our nodes want the reply. C nodes write 1 and ignore this field, so it also identifies
 /// the sender.
 pub const VERSION: u64 = 2;
 /// In a request: the client speaks RESP3, and the reply is that of a script, which chooses its types itself.
-pub const VERSION_RESP3: u64 = 3;
+pub(crate) const VERSION_RESP3: u64 = 3;
 /// In the first message of a connection: the sender wants a `Message::Hello`. Nodes that do not know that ignore it.
 pub const VERSION_HELLO: u64 = 4;
 /// More than the tokens and places of the largest `Message::Hello`.
@@ -19,15 +19,15 @@ pub const HELLO_BYTES_MAX: usize = 128 << 10;
 /// Six numbers of up to twenty digits, blanks, and the longest data. Anything longer is not a head.
 pub const HEAD_BYTES_MAX: usize = 1024;
 /// The session key encrypted with a 4096-bit RSA key. C nodes send 128 bytes.
-pub const DATA_BYTES_MAX: usize = 512;
+pub(crate) const DATA_BYTES_MAX: usize = 512;
 /// Twice as much as C nodes accept in one message.
-pub const GOSSIP_BYTES_MAX: usize = 32 << 10;
+pub(crate) const GOSSIP_BYTES_MAX: usize = 32 << 10;
 /// The length of the payload of `Message::Generation`.
-pub const LINK_ID_DIGITS: usize = 16;
+pub(crate) const LINK_ID_DIGITS: usize = 16;
 
 /// Returns the bytes between the id and the payload length of a head without flags whose other fields have one character each.
 #[inline(always)]
-pub fn short_fields([message, version, same_datacenter, data]: [u8; 4]) -> [u8; 15] {
+pub(crate) fn short_fields([message, version, same_datacenter, data]: [u8; 4]) -> [u8; 15] {
     [b' ', message, b' ', b'0', b' ', version, b' ', same_datacenter, b' ', b'*', b'1', b' ', data, b' ', b'*']
 }
 
@@ -56,9 +56,9 @@ pub enum Message {
     /// and to close it: the process is about to end.
     Farewell,
     /// Only between our nodes, and not answered. The id is the number of this connection, the payload the id of its link in hexadecimal: see
-    /// `control::generations`.
+    /// `state::generations`.
     Generation,
-    /// Only between nodes that know `VERSION_HELLO`. The payload is one line: see `cluster::identity`.
+    /// Only between nodes that know `VERSION_HELLO`. The payload is one line: see `state::identity`.
     Hello,
     /// An unknown kind. It is not answered, and everything up to the next head is skipped. In a reply, 0 means `Reply`.
     Other(u64),
@@ -142,7 +142,7 @@ impl Header<'_> {
         self.version == VERSION_RESP3
     }
 
-    pub fn wants_hello(&self) -> bool {
+    pub(crate) fn wants_hello(&self) -> bool {
         self.version == VERSION_HELLO
     }
 

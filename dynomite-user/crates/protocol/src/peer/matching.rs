@@ -27,12 +27,6 @@ impl<T> Matcher<T> {
         self.last_id
     }
 
-    /// Returns an id for a message that has no reply.
-    pub fn sent_for_good(&mut self) -> u64 {
-        self.last_id += 1;
-        self.last_id
-    }
-
     /// Returns the request with this `id`. Earlier requests have lost their reply and are passed to `lost`, oldest
     /// first. `None`: no request is waiting for this reply; drop it.
     pub fn replied(&mut self, id: u64, mut lost: impl FnMut(T)) -> Option<T> {
@@ -174,16 +168,6 @@ mod tests {
     #[test]
     fn an_id_that_was_never_sent_affects_no_request() {
         check(2, &[u64::MAX, 9, 1, 2], "? ? 1 2", 2);
-    }
-
-    #[test]
-    fn gossip_between_requests_leaves_gaps() {
-        let mut matcher = Matcher::default();
-        assert_eq!(matcher.sent("a"), 1);
-        assert_eq!(matcher.sent_for_good(), 2);
-        assert_eq!(matcher.sent("b"), 3);
-        assert_eq!(matcher.replied(2, |_| panic!()), None);
-        assert_eq!(matcher.replied(3, |lost| assert_eq!(lost, "a")), Some("b"));
     }
 
     #[test]

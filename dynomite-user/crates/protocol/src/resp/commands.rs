@@ -8,7 +8,8 @@
 //! SUNIONSTORE, ZINTERSTORE, ZUNIONSTORE and every command with a STORE option write). `c(min, max)` is the number of
 //! arguments that the parser of a C peer accepts.
 
-pub use super::lookup::{CONTAINERS, find};
+pub(crate) use super::lookup::CONTAINERS;
+pub use super::lookup::find;
 use super::resp3::{self, ByOption, Shape};
 use super::transaction;
 use crate::commands::{

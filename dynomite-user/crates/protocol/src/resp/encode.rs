@@ -33,7 +33,7 @@ pub fn map_head(pairs: usize, version: Version, out: &mut Vec<u8>) {
     }
 }
 
-pub fn set_head(elements: usize, version: Version, out: &mut Vec<u8>) {
+pub(crate) fn set_head(elements: usize, version: Version, out: &mut Vec<u8>) {
     match version {
         Version::Resp2 => head(b'*', elements, out),
         Version::Resp3 => head(b'~', elements, out),
@@ -41,7 +41,7 @@ pub fn set_head(elements: usize, version: Version, out: &mut Vec<u8>) {
 }
 
 /// Writes the head of a message. In RESP2 it is an ordinary array.
-pub fn push_head(elements: usize, version: Version, out: &mut Vec<u8>) {
+pub(crate) fn push_head(elements: usize, version: Version, out: &mut Vec<u8>) {
     match version {
         Version::Resp2 => head(b'*', elements, out),
         Version::Resp3 => head(b'>', elements, out),

@@ -8,7 +8,7 @@ use crate::request::Limits;
 /// Redis shows at most this many bytes of a name, and of all arguments together.
 const SHOWN_BYTES: usize = 128;
 
-pub fn unknown_command<'a>(name: &[u8], arguments: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+pub(crate) fn unknown_command<'a>(name: &[u8], arguments: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut shown = Vec::with_capacity(SHOWN_BYTES);
     for argument in arguments {
         if shown.len() >= SHOWN_BYTES {
@@ -22,16 +22,16 @@ pub fn unknown_command<'a>(name: &[u8], arguments: impl Iterator<Item = &'a [u8]
     error(&[b"ERR unknown command '", text(name, SHOWN_BYTES), b"', with args beginning with: ", &shown])
 }
 
-pub fn unknown_subcommand(container: &str, second: &[u8]) -> Vec<u8> {
+pub(crate) fn unknown_subcommand(container: &str, second: &[u8]) -> Vec<u8> {
     let container = container.to_uppercase();
     let second = text(second, SHOWN_BYTES);
     error(&[b"ERR unknown subcommand '", second, b"'. Try ", container.as_bytes(), b" HELP."])
 }
 
 /// Begins the error for an EXEC with arguments. Unlike other refused commands it ends the transaction.
-pub const EXEC_REFUSED: &[u8] = b"-EXECABORT Transaction discarded because of: ";
+pub(crate) const EXEC_REFUSED: &[u8] = b"-EXECABORT Transaction discarded because of: ";
 
-pub fn wrong_arguments(name: &str) -> Vec<u8> {
+pub(crate) fn wrong_arguments(name: &str) -> Vec<u8> {
     let code = if name == "exec" { &EXEC_REFUSED[1..] } else { b"ERR " };
     error(&[code, b"wrong number of arguments for '", name.replace(' ', "|").as_bytes(), b"' command"])
 }
@@ -44,18 +44,18 @@ pub fn protocol(what: &str) -> Vec<u8> {
     error(&[b"ERR Protocol error: ", what.as_bytes()])
 }
 
-pub fn not_a_bulk(byte: u8) -> Vec<u8> {
+pub(crate) fn not_a_bulk(byte: u8) -> Vec<u8> {
     error(&[b"ERR Protocol error: expected '$', got '", &[byte], b"'"])
 }
 
-pub fn too_many_arguments(args: i64, limits: &Limits) -> Vec<u8> {
+pub(crate) fn too_many_arguments(args: i64, limits: &Limits) -> Vec<u8> {
     if i32::try_from(args).is_err() {
         return protocol("invalid multibulk length");
     }
     protocol(&format!("{args}{MANY_ARGUMENTS}{}", limits.arguments_max))
 }
 
-pub fn too_long_line() -> Vec<u8> {
+pub(crate) fn too_long_line() -> Vec<u8> {
     protocol(LONG_LINE)
 }
 

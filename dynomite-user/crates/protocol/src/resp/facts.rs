@@ -49,7 +49,7 @@ pub fn tips(name: &str) -> impl Iterator<Item = &'static str> {
 }
 
 /// Returns true if the command does not do the same with all its keys.
-pub fn has_other_access(command: &Command) -> bool {
+pub(crate) fn has_other_access(command: &Command) -> bool {
     FACTS.get(command.full_name().as_str()).is_some_and(|facts| facts.access.contains(';'))
 }
 
@@ -61,7 +61,7 @@ pub fn access(command: &Command, number: usize) -> impl Iterator<Item = &'static
 }
 
 /// The same for a key specification.
-pub fn access_of_spec(command: &Command, number: usize) -> impl Iterator<Item = &'static str> + Clone {
+pub(crate) fn access_of_spec(command: &Command, number: usize) -> impl Iterator<Item = &'static str> + Clone {
     access_of_all(command).split("; ").nth(number).unwrap_or_default().split_whitespace()
 }
 

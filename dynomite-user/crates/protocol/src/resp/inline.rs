@@ -9,7 +9,7 @@ use super::encode;
 pub struct Unbalanced;
 
 /// Converts the words of `line` to a frame in `array` and returns their number. If it is 0, `array` must not be used.
-pub fn to_array(line: &[u8], array: &mut Vec<u8>) -> Result<u32, Unbalanced> {
+pub(crate) fn to_array(line: &[u8], array: &mut Vec<u8>) -> Result<u32, Unbalanced> {
     let mut words = InlineWords { rest: line };
     let mut word = Vec::new();
     let mut count = 0;

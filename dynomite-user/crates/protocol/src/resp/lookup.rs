@@ -6,7 +6,7 @@ use super::commands::{COMMANDS, ROWS};
 use crate::commands::Command;
 
 /// Names that need a second word. `command` is also a command by itself.
-pub const CONTAINERS: &[&str] = &[
+pub(crate) const CONTAINERS: &[&str] = &[
     "acl", "client", "cluster", "command", "config", "function", "latency", "memory", "module", "object", "pubsub",
     "script", "slowlog", "xgroup", "xinfo",
 ];

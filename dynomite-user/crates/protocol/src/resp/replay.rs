@@ -27,7 +27,8 @@ static XADD_INSERT: LazyLock<String> = LazyLock::new(|| lean(include_str!("repla
 pub static REMOVE_ELEMENTS: LazyLock<String> =
     LazyLock::new(|| lean(include_str!("replay/remove_elements.lua").lines()));
 pub static MOVE_ELEMENT: LazyLock<String> = LazyLock::new(|| lean(include_str!("replay/move_element.lua").lines()));
-pub static MOVE_MEMBER: LazyLock<String> = LazyLock::new(|| lean(include_str!("replay/move_member.lua").lines()));
+pub(crate) static MOVE_MEMBER: LazyLock<String> =
+    LazyLock::new(|| lean(include_str!("replay/move_member.lua").lines()));
 static REMOVE_VALUE: LazyLock<String> = LazyLock::new(|| lean(include_str!("replay/remove_value.lua").lines()));
 static CLAIM_ENTRIES: LazyLock<String> = LazyLock::new(|| lean(include_str!("replay/claim_entries.lua").lines()));
 
@@ -67,7 +68,7 @@ fn makes_id(request: &Request<'_>) -> bool {
 }
 
 /// Returns the id of XADD and its position among the arguments.
-pub fn xadd_id<'a>(request: &Request<'a>) -> Option<(usize, &'a [u8])> {
+pub(crate) fn xadd_id<'a>(request: &Request<'a>) -> Option<(usize, &'a [u8])> {
     let mut arguments = request.arguments().enumerate().skip(2);
     while let Some((at, argument)) = arguments.next() {
         let is = |word: &str| argument.eq_ignore_ascii_case(word.as_bytes());

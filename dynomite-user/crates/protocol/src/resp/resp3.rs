@@ -60,25 +60,25 @@ pub enum ByOption {
 /// Pairs become a map whose values do not change.
 pub const MAP: Shape = Shape::Map { known: &[], rest: &Shape::Same };
 /// An array of such maps.
-pub const MAPS: Shape = Shape::Each(&MAP);
-pub const DOUBLES: Shape = Shape::Each(&Shape::Double);
-pub const POSITIONS: Shape = Shape::Each(&DOUBLES);
+pub(crate) const MAPS: Shape = Shape::Each(&MAP);
+pub(crate) const DOUBLES: Shape = Shape::Each(&Shape::Double);
+pub(crate) const POSITIONS: Shape = Shape::Each(&DOUBLES);
 const SCORED: Shape = Shape::Tuple(&[Shape::Same, Shape::Double]);
 /// The key, then pairs of members and scores.
-pub const ZMPOP: Shape = Shape::Tuple(&[Shape::Same, Shape::Each(&SCORED)]);
+pub(crate) const ZMPOP: Shape = Shape::Tuple(&[Shape::Same, Shape::Each(&SCORED)]);
 /// Key, member, score.
-pub const BZPOP: Shape = Shape::Tuple(&[Shape::Same, Shape::Same, Shape::Double]);
+pub(crate) const BZPOP: Shape = Shape::Tuple(&[Shape::Same, Shape::Same, Shape::Double]);
 const FUNCTION: Shape = Shape::Map { known: &[("flags", Shape::Set)], rest: &Shape::Same };
-pub const FUNCTION_LIST: Shape =
+pub(crate) const FUNCTION_LIST: Shape =
     Shape::Each(&Shape::Map { known: &[("functions", Shape::Each(&FUNCTION))], rest: &Shape::Same });
-pub const FUNCTION_STATS: Shape = Shape::Map {
+pub(crate) const FUNCTION_STATS: Shape = Shape::Map {
     known: &[("running_script", MAP), ("engines", Shape::Map { known: &[], rest: &MAP })],
     rest: &Shape::Same,
 };
-pub const LATENCY_HISTOGRAM: Shape =
+pub(crate) const LATENCY_HISTOGRAM: Shape =
     Shape::Map { known: &[], rest: &Shape::Map { known: &[("histogram_usec", MAP)], rest: &Shape::Same } };
 /// An array in this reply is the map of one database.
-pub const MEMORY_STATS: Shape = Shape::Map {
+pub(crate) const MEMORY_STATS: Shape = Shape::Map {
     known: &[
         ("dataset.percentage", Shape::Double),
         ("peak.percentage", Shape::Double),

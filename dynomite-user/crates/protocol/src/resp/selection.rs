@@ -45,7 +45,7 @@ impl<'a> Selection<'a> {
         Selection { id: Some(id), ..Selection::default() }
     }
 
-    pub fn of_list(request: &Request<'a>) -> Result<Selection<'a>, String> {
+    pub(crate) fn of_list(request: &Request<'a>) -> Result<Selection<'a>, String> {
         let mut rest = request.arguments();
         let (option, value) = (rest.nth(2), rest.clone().next());
         let (Some(option), Some(value)) = (option, value) else {
@@ -64,7 +64,7 @@ impl<'a> Selection<'a> {
     }
 
     /// `own` is the client that asks. It is skipped by default.
-    pub fn of_kill(request: &Request<'a>, own: u64, users: &Users) -> Result<Selection<'a>, String> {
+    pub(crate) fn of_kill(request: &Request<'a>, own: u64, users: &Users) -> Result<Selection<'a>, String> {
         let mut arguments = request.arguments().skip(2);
         if request.args == 3 {
             return Ok(Selection { address: arguments.next(), is_one_address: true, ..Selection::default() });

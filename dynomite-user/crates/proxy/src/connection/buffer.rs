@@ -106,7 +106,7 @@ impl Inbox {
         self.start == self.end
     }
 
-    pub fn with_space(bytes: usize) -> Inbox {
+    pub(crate) fn with_space(bytes: usize) -> Inbox {
         Inbox { space: vec![0; bytes], start: 0, end: 0 }
     }
 
@@ -180,7 +180,7 @@ impl Inbox {
     }
 
     /// For inboxes that keep their buffer: frees the space that a large frame needed.
-    pub fn shrink(&mut self, bytes: usize) {
+    pub(crate) fn shrink(&mut self, bytes: usize) {
         if self.is_empty() && self.space.len() > bytes {
             self.space = vec![0; bytes];
         }
@@ -262,7 +262,7 @@ impl Outbox {
 
     /// Queues data. Large data is written to `sink` directly if nothing is queued before it, which avoids a copy.
     #[inline(always)]
-    pub fn write_or_push(&mut self, bytes: &[u8], sink: Option<&mut impl Write>, pool: &mut Pool) {
+    pub(crate) fn write_or_push(&mut self, bytes: &[u8], sink: Option<&mut impl Write>, pool: &mut Pool) {
         let mut rest = bytes;
         if let Some(sink) = sink
             && self.is_empty()
@@ -300,7 +300,7 @@ impl Outbox {
     }
 
     /// The same for the first `limit` bytes.
-    pub fn flush_part(&mut self, limit: usize, sink: &mut impl Write, pool: &mut Pool) -> io::Result<bool> {
+    pub(crate) fn flush_part(&mut self, limit: usize, sink: &mut impl Write, pool: &mut Pool) -> io::Result<bool> {
         let end = self.end.min(self.start.saturating_add(limit));
         while self.start < end {
             match sink.write(&self.space[self.start..end]) {
@@ -325,7 +325,7 @@ impl Outbox {
     }
 
     /// Returns the number of bytes sent since the last call.
-    pub fn take_written(&mut self) -> u64 {
+    pub(crate) fn take_written(&mut self) -> u64 {
         std::mem::take(&mut self.written)
     }
 

@@ -133,7 +133,7 @@ const SCRIPT_TIMEOUT: Duration = Duration::from_millis(10);
 const END_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum number of outstanding requests on one connection.
-pub const SENT_MAX: usize = 1 << 20;
+pub(crate) const SENT_MAX: usize = 1 << 20;
 
 impl<T: Transport> Datastore<T> {
     pub fn new(link: Link<T>, scanner: ReplyScanner, owner: Option<ClientId>) -> Datastore<T> {
@@ -274,7 +274,7 @@ impl<T: Transport> Datastore<T> {
     }
 
     /// Finds the request to which a complete reply belongs, and removes it with its last reply.
-    pub fn match_reply(&mut self, frame: &[u8]) -> ReplyOf {
+    pub(crate) fn match_reply(&mut self, frame: &[u8]) -> ReplyOf {
         // RESP3 marks frames that are not replies.
         if frame.starts_with(b">") {
             return ReplyOf::Nothing;
@@ -316,13 +316,13 @@ impl<T: Transport> Datastore<T> {
     }
 
     /// Replies were processed. Returns true if more data may be written now.
-    pub fn may_continue(&mut self) -> bool {
+    pub(crate) fn may_continue(&mut self) -> bool {
         self.settle();
         self.shortcut.is_some() && !self.link.outbox.is_empty()
     }
 
     /// The shortcut may have been switched on or off. Returns true if more data may be written now.
-    pub fn refresh_shortcut(&mut self) -> bool {
+    pub(crate) fn refresh_shortcut(&mut self) -> bool {
         if let Some(shortcut) = &mut self.shortcut {
             shortcut.refresh();
         }
@@ -392,7 +392,7 @@ impl<T: Transport> Datastore<T> {
     }
 
     /// Updates the gauges: after each write and each read, not for each request.
-    pub fn update_gauges(&mut self, stats: &Stats) {
+    pub(crate) fn update_gauges(&mut self, stats: &Stats) {
         let queued = self.link.outbox.len() as u64;
         let waiting = self.queue.settle(&self.sent, queued) as u64;
         let asked = (self.sent.len() as u64).saturating_sub(waiting);
@@ -460,7 +460,7 @@ impl<T: Transport> Datastore<T> {
     }
 
     /// How a connection ended that the datastore closed. Without outstanding requests it is not a failure.
-    pub fn end_of_closed(&self) -> LinkEnd {
+    pub(crate) fn end_of_closed(&self) -> LinkEnd {
         if self.link.life().is_up() && self.written() == 0 { LinkEnd::Idle } else { LinkEnd::Failed }
     }
 
@@ -482,12 +482,12 @@ impl<T: Transport> Datastore<T> {
 
     /// Returns true if the datastore is busy with a script that was sent on this connection. Requests behind it wait, but on
     /// another connection they are answered with BUSY. Replies to requests before it are also held back.
-    pub fn waits_for_script(&self, now: Moment) -> bool {
+    pub(crate) fn waits_for_script(&self, now: Moment) -> bool {
         self.heard_at + SCRIPT_TIMEOUT <= now && self.sent.iter().any(|sent| sent.runs_script)
     }
 
     /// Returns true if a greeting is due: there was no valid reply so far, or the datastore loads its data.
-    pub fn wants_greeting(&self, now: Moment) -> bool {
+    pub(crate) fn wants_greeting(&self, now: Moment) -> bool {
         self.is_unproven() && self.sent.is_empty() && self.heard_at + GREETING_PAUSE <= now
             || self.may_be_loading && self.sent.iter().all(|sent| sent.leg.is_some())
     }
@@ -512,7 +512,7 @@ impl<T: Transport> Datastore<T> {
     }
 
     /// Stores the text of an error that precedes any valid reply.
-    pub fn note_refusal(&mut self, frame: &[u8]) {
+    pub(crate) fn note_refusal(&mut self, frame: &[u8]) {
         if !self.link.life().is_up() && self.refusal.is_none() {
             self.refusal = Some(words_of(frame));
             if frame.starts_with(b"-ERR max number of clients") {
@@ -522,7 +522,7 @@ impl<T: Transport> Datastore<T> {
     }
 
     /// Handles the reply to a greeting.
-    pub fn on_greeted(&mut self, frame: &[u8]) {
+    pub(crate) fn on_greeted(&mut self, frame: &[u8]) {
         self.is_loading = self.owner.is_none() && frame.starts_with(b"-LOADING");
         self.may_be_loading = self.is_loading;
     }
@@ -533,7 +533,7 @@ impl<T: Transport> Datastore<T> {
     }
 
     /// Returns true if its client disconnected and a reply is still outstanding.
-    pub fn is_ending(&self) -> bool {
+    pub(crate) fn is_ending(&self) -> bool {
         self.ended_at.is_some() && self.sent.iter().any(|sent| sent.leg.is_some())
     }
 
@@ -543,13 +543,13 @@ impl<T: Transport> Datastore<T> {
     }
 
     /// Returns true if the datastore neither replied nor closed the connection after its client disconnected.
-    pub fn ignores_end(&self, now: Moment) -> bool {
+    pub(crate) fn ignores_end(&self, now: Moment) -> bool {
         self.is_ending() && self.ended_at.is_some_and(|at| at + END_TIMEOUT <= now)
     }
 
     /// Returns true if there are outstanding requests and nothing has arrived for this long. A single client may be blocked for any
     /// time, and the coordinator has a deadline for its other requests.
-    pub fn is_stuck(&self, patience: Duration, now: Moment) -> bool {
+    pub(crate) fn is_stuck(&self, patience: Duration, now: Moment) -> bool {
         self.owner.is_none() && !self.sent.is_empty() && self.heard_at + patience <= now
     }
 }

@@ -5,6 +5,7 @@ use core::net::SocketAddr;
 use std::io;
 
 use dynomite_base::{Address, Stat};
+use dynomite_protocol::resp::replay;
 use dynomite_protocol::{Expect, Fault, Reply, ReplyScanner, Scanned, reply_too_large};
 
 use super::buffer::Inbox;
@@ -168,7 +169,7 @@ impl<H: Host> Worker<H> {
                         }
                         None if sent.expect == Expect::Multi => self.io.refuses_transactions = is_error,
                         None if sent.expect == Expect::ConnectionId => {
-                            if let (Some(owner), Some(id)) = (datastore.owner, integer(frame)) {
+                            if let (Some(owner), Some(id)) = (datastore.owner, replay::found(frame)) {
                                 self.coordinator.on_connection_id(owner, self.io.replica_of(index), id);
                             }
                         }
@@ -381,9 +382,4 @@ impl<H: Host> Worker<H> {
             self.coordinator.on_lost(leg, Fault::DatastoreUnavailable, self.io.now, &mut self.io);
         }
     }
-}
-
-/// Parses an integer reply.
-fn integer(frame: &[u8]) -> Option<i64> {
-    std::str::from_utf8(frame.strip_prefix(b":")?.trim_ascii_end()).ok()?.parse().ok()
 }

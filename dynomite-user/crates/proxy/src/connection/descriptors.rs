@@ -107,7 +107,7 @@ impl Descriptors {
     }
 
     /// Returns true if none is left for any purpose.
-    pub fn are_gone(&self) -> bool {
+    pub(crate) fn are_gone(&self) -> bool {
         self.taken.load(Ordering::Relaxed) >= self.free_max
     }
 

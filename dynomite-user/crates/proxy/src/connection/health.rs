@@ -1,4 +1,4 @@
-//! Reports the state of a worker's connections to `control::datastore_health`.
+//! Reports the state of a worker's connections to `state::datastore_health`.
 //! Owns: the question for the `run_id` on new connections, and which fault this worker reports.
 
 use std::time::Duration;

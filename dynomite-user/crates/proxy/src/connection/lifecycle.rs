@@ -72,7 +72,7 @@ impl Lifecycle {
     }
 
     /// Returns true if it is connected, connecting, or due for an attempt.
-    pub fn may_be_tried(&self, now: Moment) -> bool {
+    pub(crate) fn may_be_tried(&self, now: Moment) -> bool {
         !matches!(self.phase, LinkPhase::Down { retry_at } if retry_at > now)
     }
 
@@ -105,7 +105,7 @@ impl Lifecycle {
     }
 
     /// Records a valid reply, which resets the number of failures. Returns true for the first one on this connection.
-    pub fn proved(&mut self) -> bool {
+    pub(crate) fn proved(&mut self) -> bool {
         (self.failures, self.has_refused) = (0, false);
         std::mem::replace(&mut self.phase, LinkPhase::Up) != LinkPhase::Up
     }

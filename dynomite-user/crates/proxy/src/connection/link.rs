@@ -73,17 +73,17 @@ impl<T: Transport> Link<T> {
 
     /// A link to another node. It always ends with a reset, so the kernel must not end it: a frozen node would later execute what it has
     /// received, after others took over its part. The owner notices that the node does not answer.
-    pub fn to_node(address: Option<Address>, settings: RetrySettings, token: PollToken) -> Link<T> {
+    pub(crate) fn to_node(address: Option<Address>, settings: RetrySettings, token: PollToken) -> Link<T> {
         Link { user_timeout: None, ..Link::new(address, settings, token) }
     }
 
     /// Uses TLS on all further connections.
-    pub fn set_tls(&mut self, tls: Arc<dyn Connector>) {
+    pub(crate) fn set_tls(&mut self, tls: Arc<dyn Connector>) {
         self.tls = Some(tls);
     }
 
     /// Uses the encryption of C Dynomite on all further connections.
-    pub fn set_c_encryption(&mut self, settings: encryption::CipherSettings) {
+    pub(crate) fn set_c_encryption(&mut self, settings: encryption::CipherSettings) {
         self.c_encryption = Some(settings);
     }
 
@@ -98,7 +98,7 @@ impl<T: Transport> Link<T> {
     }
 
     /// Sets the address for the next attempt.
-    pub fn point_at(&mut self, address: Address) {
+    pub(crate) fn point_at(&mut self, address: Address) {
         self.address = Some(address);
     }
 
@@ -122,7 +122,7 @@ impl<T: Transport> Link<T> {
     }
 
     /// The same, with another function to connect.
-    pub fn ready_by(&mut self, now: Moment, dial: impl FnOnce(&Dial<'_>) -> io::Result<T::Stream>) -> bool {
+    pub(crate) fn ready_by(&mut self, now: Moment, dial: impl FnOnce(&Dial<'_>) -> io::Result<T::Stream>) -> bool {
         if self.life.dials(now)
             && let Err(error) = self.dial(dial)
         {
@@ -182,7 +182,7 @@ impl<T: Transport> Link<T> {
         }
     }
 
-    pub fn take_failure(&mut self) -> Option<io::Error> {
+    pub(crate) fn take_failure(&mut self) -> Option<io::Error> {
         self.failure.take()
     }
 
@@ -192,7 +192,7 @@ impl<T: Transport> Link<T> {
     }
 
     /// Records a valid reply. Returns true for the first one on this connection.
-    pub fn proved(&mut self) -> bool {
+    pub(crate) fn proved(&mut self) -> bool {
         self.life.proved()
     }
 
@@ -209,7 +209,7 @@ impl<T: Transport> Link<T> {
     }
 
     /// Frees the space that a large frame needed.
-    pub fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         self.inbox.shrink(INBOX_BYTES);
     }
 
@@ -225,7 +225,7 @@ impl<T: Transport> Link<T> {
     }
 
     /// Writes data ahead of what is queued, as far as the socket takes it. Only for the last bytes of a connection.
-    pub fn write_last(&mut self, bytes: &[u8]) {
+    pub(crate) fn write_last(&mut self, bytes: &[u8]) {
         if let Some(stream) = self.connected() {
             // If the connection is already lost, the next read reports it.
             let _ = io::Write::write_all(stream, bytes).and_then(|()| stream.flush_encrypted());
@@ -233,7 +233,7 @@ impl<T: Transport> Link<T> {
     }
 
     /// Writes at most the first `limit` bytes of the queued data.
-    pub fn flush_part(&mut self, limit: usize, registry: &T::Registry, pool: &mut Pool) -> io::Result<()> {
+    pub(crate) fn flush_part(&mut self, limit: usize, registry: &T::Registry, pool: &mut Pool) -> io::Result<()> {
         let Some(stream) = self.stream.as_mut().filter(|_| self.life.is_connected()) else { return Ok(()) };
         let all = self.outbox.flush_part(limit, stream, pool)? && stream.flush_encrypted()?;
         if all == self.waits_to_write {
@@ -273,7 +273,7 @@ impl<T: Transport> Link<T> {
     }
 
     /// The same for a connection that is replaced. Unsent data must not arrive after data of the next connection.
-    pub fn break_off(&mut self, end: LinkEnd, registry: &T::Registry, now: Moment) {
+    pub(crate) fn break_off(&mut self, end: LinkEnd, registry: &T::Registry, now: Moment) {
         self.forget_unsent();
         self.lose(end, registry, now);
     }

@@ -17,6 +17,7 @@ mod health;
 pub mod lifecycle;
 pub mod link;
 mod link_stats;
+#[cfg(feature = "testing")]
 pub mod memory;
 pub mod peer;
 mod peer_client;

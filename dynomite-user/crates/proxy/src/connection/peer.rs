@@ -3,7 +3,7 @@
 //!
 //! A link is usable once the other node has answered a greeting, a harmless request in the pool's own protocol. So a
 //! node that only accepts connections gets no requests, and the reply shows whether it is a C node. Earlier requests
-//! wait until the greeting is answered. The greeting also begins the handshake of `cluster::identity`.
+//! wait until the greeting is answered. The greeting also begins the handshake of `state::identity`.
 
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -140,7 +140,7 @@ pub struct PeerLink<T: Transport> {
     /// The last stall to which this connection has reacted.
     stalls: u32,
     closing: Option<Closing>,
-    /// See `control::generations`.
+    /// See `state::generations`.
     id: u64,
     generation: u64,
     /// Both were queued on this connection.
@@ -209,7 +209,7 @@ impl<T: Transport> PeerLink<T> {
         }
     }
 
-    pub fn on_farewell(&mut self) {
+    pub(crate) fn on_farewell(&mut self) {
         self.closing.get_or_insert_default();
     }
 
@@ -229,7 +229,7 @@ impl<T: Transport> PeerLink<T> {
     }
 
     /// Sends what waited for this connection. Returns what cannot be sent.
-    pub fn send_held(&mut self, held: Vec<HeldRequest>, out: &mut SendContext<'_, T>) -> Vec<(Leg, Fault)> {
+    pub(crate) fn send_held(&mut self, held: Vec<HeldRequest>, out: &mut SendContext<'_, T>) -> Vec<(Leg, Fault)> {
         let failed = held.into_iter().filter_map(|held| {
             let HeldRequest { ask, leg, frame, expect, is_write, is_awaited } = &held;
             let outgoing = Outgoing { leg: *leg, frame, expect: *expect, is_write: *is_write };
@@ -371,7 +371,7 @@ impl<T: Transport> PeerLink<T> {
     }
 
     /// Sends this node's half of the handshake. After a refusal the requests that wait for the greeting are never written.
-    pub fn send_hello(&mut self, hello: &[u8], is_accepted: bool, pool: &mut Pool) {
+    pub(crate) fn send_hello(&mut self, hello: &[u8], is_accepted: bool, pool: &mut Pool) {
         if is_accepted {
             self.handshake = HandshakeStage::Accepted;
             self.pushed += hello.len() as u64;
@@ -446,7 +446,7 @@ impl<T: Transport> PeerLink<T> {
     }
 
     /// Counts a request that was answered, or whose reply was skipped.
-    pub fn count_answered(&mut self, sent: SentToPeer, reply: Option<Reply<'_>>, now: Moment, stats: &Stats) {
+    pub(crate) fn count_answered(&mut self, sent: SentToPeer, reply: Option<Reply<'_>>, now: Moment, stats: &Stats) {
         let link_stats = self.link_stats();
         self.counts.sub(PeerStat::out_queue, 1);
         stats.sub(link_stats.outstanding, 1);
@@ -475,7 +475,7 @@ impl<T: Transport> PeerLink<T> {
 
     /// Records the version of the other end: the link is usable from now on. Returns false if the waiting requests were
     /// encoded for another version.
-    pub fn set_dialect(&mut self, is_ours: bool) -> bool {
+    pub(crate) fn set_dialect(&mut self, is_ours: bool) -> bool {
         let dialect = if is_ours { Dialect::Native } else { Dialect::CDynomite };
         let LinkPhase::Greeting { presumed, .. } = self.phase else { return true };
         self.phase = LinkPhase::Up(dialect);
@@ -489,12 +489,12 @@ impl<T: Transport> PeerLink<T> {
     }
 
     /// Returns true if it is being opened to a peer that probably answers.
-    pub fn is_opening(&self) -> bool {
+    pub(crate) fn is_opening(&self) -> bool {
         !self.is_up() && !self.link.life().is_down() && self.peer_status.has_links()
     }
 
     /// Returns true if requests can be sent on it, at once or after its greeting.
-    pub fn is_usable(&self, now: Moment) -> bool {
+    pub(crate) fn is_usable(&self, now: Moment) -> bool {
         self.is_up() || self.peer_status.has_links() && self.link.life().may_be_tried(now)
     }
 
@@ -508,7 +508,7 @@ impl<T: Transport> PeerLink<T> {
     }
 
     /// Takes what one of our nodes says of itself in its reply to a greeting.
-    pub fn read_greeting(&self, sent: &SentToPeer, reply: Reply<'_>) {
+    pub(crate) fn read_greeting(&self, sent: &SentToPeer, reply: Reply<'_>) {
         if sent.leg.is_none() {
             match reply.frame {
                 PONG => self.peer_status.set_behind(false),
@@ -519,7 +519,7 @@ impl<T: Transport> PeerLink<T> {
     }
 
     /// Returns true if this node must ask again whether the peer has all writes by now.
-    pub fn awaits_peer(&self) -> bool {
+    pub(crate) fn awaits_peer(&self) -> bool {
         self.is_kept && self.is_up() && self.peer_status.is_behind()
     }
 
@@ -534,12 +534,12 @@ impl<T: Transport> PeerLink<T> {
     }
 
     /// How a link ended that the peer closed. Without outstanding requests it is not a failure.
-    pub fn end_of_closed(&self) -> LinkEnd {
+    pub(crate) fn end_of_closed(&self) -> LinkEnd {
         if self.is_up() && self.codec.outstanding() == 0 { LinkEnd::Idle } else { LinkEnd::Failed }
     }
 
     /// Reports why there is no link.
-    pub fn report_failure(&self, why: &dyn Display, now: Moment) {
+    pub(crate) fn report_failure(&self, why: &dyn Display, now: Moment) {
         self.peer_status.missed(why, now);
     }
 
@@ -596,12 +596,12 @@ impl<T: Transport> PeerLink<T> {
     }
 
     /// Returns true if the throttle delays any bytes.
-    pub fn is_throttled(&self) -> bool {
+    pub(crate) fn is_throttled(&self) -> bool {
         self.queue.len() > self.queue_released
     }
 
     /// Returns true if the peer has been silent for longer than a working node can be.
-    pub fn is_stuck(&self, timeout: Duration, now: Moment) -> bool {
+    pub(crate) fn is_stuck(&self, timeout: Duration, now: Moment) -> bool {
         let is_asked = self.codec.outstanding() > 0 && self.link.life().is_connected();
         // One of our nodes answers a test itself, without its datastore.
         let timeout = match self.phase {
@@ -611,14 +611,14 @@ impl<T: Transport> PeerLink<T> {
         is_asked && self.heard_at + peer_time_limit(timeout, self.is_near) <= now
     }
 
-    pub fn count_stuck(&self, stats: &Stats) {
+    pub(crate) fn count_stuck(&self, stats: &Stats) {
         stats.bump(self.link_stats().timed_out);
         self.peer_status.report_stall();
     }
 
     /// Returns true if this idle connection should be tested: another worker's connection to the peer stopped answering, or
     /// a permanent one was silent for `PROOF_PERIOD`.
-    pub fn wants_proof(&mut self, now: Moment) -> bool {
+    pub(crate) fn wants_proof(&mut self, now: Moment) -> bool {
         let stalls = self.peer_status.stalls();
         let is_new = std::mem::replace(&mut self.stalls, stalls) != stalls;
         let is_due = self.is_kept && self.heard_at + PROOF_PERIOD <= now;
@@ -630,25 +630,25 @@ impl<T: Transport> PeerLink<T> {
     }
 
     /// Connects if an attempt is due and this worker keeps the link.
-    pub fn keep_connected(&mut self, out: &mut SendContext<'_, T>) {
+    pub(crate) fn keep_connected(&mut self, out: &mut SendContext<'_, T>) {
         if self.is_kept {
             self.dial(out);
         }
     }
 
     /// Returns true if it has been idle for so long that it should be closed.
-    pub fn is_unused(&self, are_few: bool, now: Moment) -> bool {
+    pub(crate) fn is_unused(&self, are_few: bool, now: Moment) -> bool {
         let unused_max = if are_few { UNUSED_MAX_OF_FEW } else { UNUSED_MAX };
         self.idle_since().is_some_and(|since| since + unused_max <= now)
     }
 
     /// Returns when it last had something to do, if it may be closed.
-    pub fn idle_since(&self) -> Option<Moment> {
+    pub(crate) fn idle_since(&self) -> Option<Moment> {
         (!self.is_kept && self.is_up() && self.codec.outstanding() == 0).then_some(self.heard_at)
     }
 
     /// Returns true if it must be dialled for the next request, and no descriptor is left for it.
-    pub fn lacks_descriptor(&self, descriptors: &Descriptors) -> bool {
+    pub(crate) fn lacks_descriptor(&self, descriptors: &Descriptors) -> bool {
         self.link.life().is_down() && !self.is_kept && descriptors.are_gone()
     }
 }

@@ -63,7 +63,7 @@ pub struct PeerServer {
 
 impl Role {
     /// The other end is a node that finishes and closes its connection when it is asked to.
-    pub fn knows_farewell(&self) -> bool {
+    pub(crate) fn knows_farewell(&self) -> bool {
         matches!(self, Role::Peer(peer) if peer.farewell().is_some())
     }
 }

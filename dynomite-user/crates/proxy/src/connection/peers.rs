@@ -148,7 +148,7 @@ impl<T: Transport> Peers<T> {
     }
 
     /// Creates a connection to a peer for a single client. It is not connected yet.
-    pub fn link_for_client(&self, peer: PeerId, token: PollToken) -> Option<Link<T>> {
+    pub(crate) fn link_for_client(&self, peer: PeerId, token: PollToken) -> Option<Link<T>> {
         let peer = self.peer(peer).filter(|peer| !peer.is_disabled)?;
         let mut link = Link::to_node(Some(peer.peer_status.address()?), self.settings.life.clone(), token);
         if let Some(tls) = &peer.tls {
@@ -159,7 +159,7 @@ impl<T: Transport> Peers<T> {
     }
 
     /// Returns the messages that begin such a connection. Their reply is that to PING.
-    pub fn delegation_frame(&self, peer: PeerId, verifier: Option<&Verifier>) -> Vec<u8> {
+    pub(crate) fn delegation_frame(&self, peer: PeerId, verifier: Option<&Verifier>) -> Vec<u8> {
         let hello =
             self.peer(peer).zip(verifier).map(|(peer, verifier)| verifier.further_hello(&peer.peer_status.id()));
         let mut frame = hello.unwrap_or_default();
@@ -215,14 +215,14 @@ impl<T: Transport> Peers<T> {
     }
 
     /// A replica has confirmed a write after its client had been answered.
-    pub fn count_lag(&self, peer: PeerId, by: Duration) {
+    pub(crate) fn count_lag(&self, peer: PeerId, by: Duration) {
         let counts = self.peer(peer).map_or(&self.own_counts, |peer| &peer.counts);
         counts.bump(PeerStat::late_writes);
         counts.add(PeerStat::replication_lag_micros, by.as_micros() as u64);
     }
 
     /// Counts a write that this peer, or else the node's own datastore, has not applied.
-    pub fn count_missed(&self, peer: PeerId, why: MissedWrite) {
+    pub(crate) fn count_missed(&self, peer: PeerId, why: MissedWrite) {
         let counts = self.peer(peer).map_or(&self.own_counts, |peer| &peer.counts);
         counts.bump(PeerStat::missed_writes);
         counts.bump_missed(why);
@@ -230,7 +230,7 @@ impl<T: Transport> Peers<T> {
 
     /// Resets the link of this lane, so that the peer does not get what it has not received yet. The link is dialled again
     /// at once, since other requests need it. Returns the requests that will not be answered.
-    pub fn withdraw(&mut self, peer: PeerId, lane: u32, out: &mut SendContext<'_, T>) -> Vec<(Leg, Fault)> {
+    pub(crate) fn withdraw(&mut self, peer: PeerId, lane: u32, out: &mut SendContext<'_, T>) -> Vec<(Leg, Fault)> {
         let links = self.peer(peer).map_or(&[][..], |peer| &peer.links);
         let Some(index) = (lane as usize).checked_rem(links.len()).map(|at| links[at]) else { return Vec::new() };
         let Some(link) = self.links.get_mut(index).filter(|link| link.codec.outstanding() > 0) else {
@@ -243,7 +243,7 @@ impl<T: Transport> Peers<T> {
     }
 
     /// Connects permanent links, and repeats the greeting if the state of a link is uncertain.
-    pub fn keep_connected(&mut self, index: usize, out: &mut SendContext<'_, T>) {
+    pub(crate) fn keep_connected(&mut self, index: usize, out: &mut SendContext<'_, T>) {
         let link = &mut self.links[index];
         link.keep_connected(out);
         if link.wants_proof(out.now) || link.awaits_peer() {
@@ -290,7 +290,7 @@ impl<T: Transport> Peers<T> {
     }
 
     /// Returns true if a link to this peer is open.
-    pub fn has_link(&self, peer: PeerId) -> bool {
+    pub(crate) fn has_link(&self, peer: PeerId) -> bool {
         self.peer(peer).is_some_and(|peer| peer.links.iter().any(|index| self.links[*index].is_up()))
     }
 
@@ -300,7 +300,7 @@ impl<T: Transport> Peers<T> {
     }
 
     /// Returns the peers that decide whether the cluster refuses this node.
-    pub fn voters(&self) -> impl Iterator<Item = Voter> {
+    pub(crate) fn voters(&self) -> impl Iterator<Item = Voter> {
         let peers = self.by_id.iter().flatten().filter(|peer| !peer.is_disabled).map(|peer| &peer.peer_status);
         peers.map(|peer| Voter { address: peer.id(), has_links: peer.has_links(), is_untried: peer.awaits_first_try() })
     }

@@ -99,7 +99,7 @@ impl<T: Transport> Io<T> {
     /// Returns how many writes may still be executed although no request waits for them: by the datastore, and by the node at this place,
     /// for which writes are paused. In another datacenter every node may pass them on to it. `counts`: whether a request of this leg is to be
     /// counted.
-    pub fn queued_writes(&self, topology: &Topology, place: &Place, counts: impl Fn(Leg) -> bool) -> usize {
+    pub(crate) fn queued_writes(&self, topology: &Topology, place: &Place, counts: impl Fn(Leg) -> bool) -> usize {
         let frames = self.datastores.iter().flat_map(|(_, datastore)| &datastore.sent);
         let awaited = topology.holder(&place.datacenter, &place.rack, place.token);
         let sent: usize = match awaited {
@@ -155,7 +155,7 @@ impl<T: Transport> Io<T> {
         io
     }
 
-    pub fn set_control(&mut self, control: Arc<Control>) {
+    pub(crate) fn set_control(&mut self, control: Arc<Control>) {
         self.datastores
             .iter_mut()
             .for_each(|(_, datastore)| datastore.writes = WriteTracker::new(control.requests.versions()));
@@ -201,7 +201,7 @@ impl<T: Transport> Io<T> {
     }
 
     /// Counts and logs a failed attempt to connect, if there was one.
-    pub fn note_failure(&mut self, index: usize) {
+    pub(crate) fn note_failure(&mut self, index: usize) {
         if let Some(error) = self.datastores.get_mut(index).and_then(|datastore| datastore.link.take_failure()) {
             self.stats.bump(Stat::datastore_connects_failed);
             if let Some((address, _)) = self.shared(index) {
@@ -211,7 +211,7 @@ impl<T: Transport> Io<T> {
     }
 
     /// Reports why a shared connection is lost. `log_datastore_recovered` reports that one works again.
-    pub fn log_datastore_lost(&self, index: usize, why: &dyn Display) {
+    pub(crate) fn log_datastore_lost(&self, index: usize, why: &dyn Display) {
         if let Some((address, datastore)) = self.shared(index) {
             let was_good = datastore.link.life().is_up();
             match &datastore.refusal {
@@ -225,7 +225,7 @@ impl<T: Transport> Io<T> {
     }
 
     /// Call this after the first good reply on a connection.
-    pub fn log_datastore_recovered(&self, index: usize) {
+    pub(crate) fn log_datastore_recovered(&self, index: usize) {
         if let Some((address, _)) = self.shared(index) {
             self.limited_log.found(address);
         }
@@ -253,7 +253,7 @@ impl<T: Transport> Io<T> {
         }
     }
 
-    pub fn mark_datastore(&mut self, index: usize) {
+    pub(crate) fn mark_datastore(&mut self, index: usize) {
         let datastore = &mut self.datastores[index];
         if !datastore.dirty {
             datastore.dirty = true;
@@ -306,7 +306,7 @@ impl<T: Transport> Io<T> {
 
     /// Signals to the datastore that no more data will be sent on a client's own connections. This is written at once: an element
     /// that another client adds a moment later must not reach the blocked one.
-    pub fn end_private(&mut self, client: usize) {
+    pub(crate) fn end_private(&mut self, client: usize) {
         let Some(client) = self.clients.get(client) else { return };
         for index in client.private.into_iter().chain(client.replica.map(|(_, index)| index)) {
             let datastore = &mut self.datastores[index];
@@ -321,27 +321,27 @@ impl<T: Transport> Io<T> {
 
     /// Closes a client's private datastore connection, if there is one. Returns the unanswered requests.
     #[must_use]
-    pub fn close_private(&mut self, client: usize) -> VecDeque<SentToDatastore> {
+    pub(crate) fn close_private(&mut self, client: usize) -> VecDeque<SentToDatastore> {
         let private = self.clients.get_mut(client).and_then(|client| client.private.take());
         private.map(|index| self.close_own(index)).unwrap_or_default()
     }
 
     /// The same for the connection to a single replica.
     #[must_use]
-    pub fn close_replica(&mut self, client: usize) -> VecDeque<SentToDatastore> {
+    pub(crate) fn close_replica(&mut self, client: usize) -> VecDeque<SentToDatastore> {
         let replica = self.clients.get_mut(client).and_then(|client| client.replica.take());
         replica.map(|(_, index)| self.close_own(index)).unwrap_or_default()
     }
 
     /// Returns the replica if this is a client's connection to a single one.
-    pub fn replica_of(&self, index: usize) -> Option<PeerId> {
+    pub(crate) fn replica_of(&self, index: usize) -> Option<PeerId> {
         let owner = self.datastores.get(index).and_then(|datastore| datastore.owner)?;
         let (peer, at) = self.clients.get(owner.0 as usize)?.replica?;
         (at == index).then_some(peer)
     }
 
     /// Returns true for a client's connection to a peer that is lost. The end of its connections may never arrive.
-    pub fn is_at_lost_peer(&self, index: usize) -> bool {
+    pub(crate) fn is_at_lost_peer(&self, index: usize) -> bool {
         self.replica_of(index).is_some_and(|peer| peer != PeerId::SELF && !self.peers.is_up(peer, self.now))
     }
 

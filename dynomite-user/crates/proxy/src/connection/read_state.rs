@@ -83,7 +83,12 @@ impl SocketInput {
 
 impl ReadState {
     /// Returns the limit that the client has reached with this many bytes of unread replies.
-    pub fn check_limits(&mut self, unread_bytes: usize, has_too_many_requests: bool, now: Moment) -> Option<ReadLimit> {
+    pub(crate) fn check_limits(
+        &mut self,
+        unread_bytes: usize,
+        has_too_many_requests: bool,
+        now: Moment,
+    ) -> Option<ReadLimit> {
         self.limit = match self.backpressure.admits(unread_bytes, now) {
             true => has_too_many_requests.then_some(ReadLimit::OutstandingRequests),
             false => Some(ReadLimit::UnreadReplies),
@@ -91,7 +96,7 @@ impl ReadState {
         self.limit
     }
 
-    pub fn is_over_limit(&self) -> bool {
+    pub(crate) fn is_over_limit(&self) -> bool {
         self.limit.is_some()
     }
 
@@ -106,7 +111,7 @@ impl ReadState {
         }
     }
 
-    pub fn start_unblocking(&mut self, now: Moment) {
+    pub(crate) fn start_unblocking(&mut self, now: Moment) {
         self.hold = Hold::Unblocking(now);
     }
 
@@ -118,7 +123,7 @@ impl ReadState {
         self.hold != Hold::None
     }
 
-    pub fn unblocked_at(&self) -> Option<Moment> {
+    pub(crate) fn unblocked_at(&self) -> Option<Moment> {
         if let Hold::Unblocking(at) = self.hold { Some(at) } else { None }
     }
 
@@ -130,11 +135,11 @@ impl ReadState {
         self.phase = self.phase.max(ClientPhase::Closing);
     }
 
-    pub fn await_receipt(&mut self, until: Moment) {
+    pub(crate) fn await_receipt(&mut self, until: Moment) {
         self.phase = ClientPhase::AwaitingReceipt(until);
     }
 
-    pub fn ignores_input(&self) -> bool {
+    pub(crate) fn ignores_input(&self) -> bool {
         self.phase != ClientPhase::Open
     }
 
@@ -142,7 +147,7 @@ impl ReadState {
         self.phase >= ClientPhase::Closing
     }
 
-    pub fn receipt_until(&self) -> Option<Moment> {
+    pub(crate) fn receipt_until(&self) -> Option<Moment> {
         if let ClientPhase::AwaitingReceipt(until) = self.phase { Some(until) } else { None }
     }
 }

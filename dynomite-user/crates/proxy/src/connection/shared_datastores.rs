@@ -18,7 +18,7 @@ const HELLO_2: &[u8] = b"*2\r\n$5\r\nHELLO\r\n$1\r\n2\r\n";
 impl<T: Transport> Io<T> {
     /// Returns the number of shared connections for ordinary requests. The slab contains as many again for clients that speak
     /// RESP3, one for urgent requests (SCRIPT KILL), and one for scripts. Those are dialled when they are first needed.
-    pub fn shared_datastores(&self) -> usize {
+    pub(crate) fn shared_datastores(&self) -> usize {
         self.settings.datastore_connections.max(1)
     }
 
@@ -58,7 +58,7 @@ impl<T: Transport> Io<T> {
     }
 
     /// Connects shared connections when it is time for another attempt.
-    pub fn dial_datastores(&mut self) {
+    pub(crate) fn dial_datastores(&mut self) {
         for index in 0..self.all_shared() {
             // A failure counts against the datastore until the connection works again, even if no request needs it.
             if index < self.shared_datastores() || self.datastores[index].link.life().has_failed() {
@@ -68,7 +68,7 @@ impl<T: Transport> Io<T> {
     }
 
     /// Moves shared connections to the datastore's unix socket. Only those without requests move, so the order is kept.
-    pub fn move_to_unix_socket(&mut self) {
+    pub(crate) fn move_to_unix_socket(&mut self) {
         for index in 0..self.all_shared() {
             let (scanner, datastore) = (self.scanner(), &mut self.datastores[index]);
             if datastore.link.unix_socket == self.unix_socket || !datastore.sent.is_empty() || datastore.is_unproven() {
@@ -94,7 +94,7 @@ impl<T: Transport> Io<T> {
     }
 
     /// Prepares a connection for frames. A new connection starts with the greeting.
-    pub fn ready_datastore(&mut self, index: usize) -> bool {
+    pub(crate) fn ready_datastore(&mut self, index: usize) -> bool {
         let datastore = &mut self.datastores[index];
         let was_down = datastore.link.life().is_down();
         let (registry, greeting) = (&self.registry, &self.settings.greeting);
@@ -123,7 +123,7 @@ impl<T: Transport> Io<T> {
     }
 
     /// Sends a harmless request: a connection may be established although the datastore does not answer, or rejects it.
-    pub fn greet_datastore(&mut self, index: usize) {
+    pub(crate) fn greet_datastore(&mut self, index: usize) {
         let (frame, expect) = question(self.settings.protocol);
         self.datastores[index].offer(frame, expect, self.now, &mut self.pool);
         self.mark_datastore(index);

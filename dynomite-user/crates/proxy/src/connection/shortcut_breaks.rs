@@ -17,19 +17,19 @@ impl ShortcutBreaks {
 
     /// Returns true if the next connection must be made at once: a datastore that has ended refuses it, however soon it is
     /// started again.
-    pub fn is_pending(&self) -> bool {
+    pub(crate) fn is_pending(&self) -> bool {
         self.0 > 0
     }
 
     /// A connection is established. Returns true if that proves a fault.
-    pub fn on_connected(&mut self, after_failed_attempt: bool) -> bool {
+    pub(crate) fn on_connected(&mut self, after_failed_attempt: bool) -> bool {
         let breaks = if after_failed_attempt { 0 } else { self.0 };
         self.0 = breaks.min(1);
         breaks > 1
     }
 
     /// The datastore has sent data. Returns true if that proves a fault.
-    pub fn on_data(&mut self) -> bool {
+    pub(crate) fn on_data(&mut self) -> bool {
         std::mem::take(&mut self.0) > 0
     }
 }

@@ -98,7 +98,7 @@ pub trait Socket: Read + Write {
     }
 }
 
-/// A path to the local datastore that bypasses TCP; see `kernel::Shortcut`. The defaults are those of one that is never used.
+/// A path to the local datastore that bypasses TCP; see `fastpath::Shortcut`. The defaults are those of one that is never used.
 pub trait ShortcutPath<T: Transport> {
     /// The connection is established, and nothing was written yet.
     fn join(&mut self, _stream: &T::Stream) {}

@@ -85,7 +85,7 @@ pub struct Coordinator {
     stats: Arc<Stats>,
     clients: Vec<Option<ClientState>>,
     flight: Flight,
-    /// Hash and length of the scripts that are in `Control::scripts`.
+    /// Hash and length of the scripts that are in `RequestTables::scripts`.
     scripts_seen: HashSet<(Token, usize)>,
     /// Whether scripts with these digests only read.
     digests_read: HashMap<Sha, bool>,
@@ -231,7 +231,7 @@ impl Coordinator {
     }
 
     /// Handles a reply that is already in RESP3, like its client. It needs no conversion.
-    pub fn on_resp3_reply(&mut self, leg: Leg, reply: Reply<'_>, now: Moment, effects: &mut impl Effects) {
+    pub(crate) fn on_resp3_reply(&mut self, leg: Leg, reply: Reply<'_>, now: Moment, effects: &mut impl Effects) {
         if let Some(entry) = self.flight.tickets.get_mut(Ticket::of_leg(leg).0) {
             if !matches!(entry.transform, ReplyTransform::Info { .. }) {
                 entry.transform = ReplyTransform::AsIs;
@@ -260,7 +260,7 @@ impl Coordinator {
     }
 
     /// Fails all requests whose deadline has passed.
-    pub fn on_wake(&mut self, now: Moment, effects: &mut impl Effects) {
+    pub(crate) fn on_wake(&mut self, now: Moment, effects: &mut impl Effects) {
         if self.flight.repair_state.wakes_at().is_some() {
             self.with_flight(now, effects, Flight::run_deferred);
         }

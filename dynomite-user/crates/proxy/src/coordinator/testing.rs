@@ -47,7 +47,7 @@ pub fn ask(
 }
 
 /// The same with a given recorder.
-pub fn ask_in(
+pub(crate) fn ask_in(
     coordinator: &mut Coordinator,
     mut recorder: Recorder,
     line: &str,
@@ -98,7 +98,7 @@ impl Dialogue {
     }
 
     /// An answer to what was asked last.
-    pub fn answer_last(&mut self, reply: &str) -> String {
+    pub(crate) fn answer_last(&mut self, reply: &str) -> String {
         self.answer(self.recorder.legs.len() - 1, reply)
     }
 

@@ -92,7 +92,7 @@ impl MemberJobs {
 
     fn delete(&self, own: &mut Conversation, keys: &[&[u8]]) -> Result<u64, String> {
         let words: Vec<&[u8]> = [&b"UNLINK"[..]].into_iter().chain(keys.iter().copied()).collect();
-        let deleted = own.ask_bytes(&words).map_err(|error| error.to_string())?.parse().unwrap_or(0);
+        let deleted = own.ask(&words).map_err(|error| error.to_string())?.parse().unwrap_or(0);
         self.cluster.stats().add(Stat::foreign_keys_deleted, deleted);
         Ok(deleted)
     }

@@ -156,23 +156,23 @@ pub fn end(environment: &dyn Environment, mut heal: impl FnMut() -> Result<(), S
 }
 
 /// Returns true if other replicas can be read meanwhile.
-pub fn can_wait(environment: &dyn Environment) -> bool {
+pub(crate) fn can_wait(environment: &dyn Environment) -> bool {
     let topology = environment.topology();
     let view = |peer: PeerId| topology.node(peer).map(|node| environment.peer(node)).unwrap_or_default();
     !has_c(environment) && others_serve(&topology, |peer| view(peer).is_up && view(peer).is_normal)
 }
 
 /// Returns true if this node could wait while all others work.
-pub fn has_other_racks(environment: &dyn Environment) -> bool {
+pub(crate) fn has_other_racks(environment: &dyn Environment) -> bool {
     !has_c(environment) && others_serve(&environment.topology(), |_| true)
 }
 
-pub fn has_c(environment: &dyn Environment) -> bool {
+pub(crate) fn has_c(environment: &dyn Environment) -> bool {
     environment.topology().nodes().skip(1).any(|(_, node)| environment.peer(node).is_c)
 }
 
 /// The datastore was restarted. This node is not read and leads nothing until it is compared, if others can answer.
-pub fn notice_restart(environment: &dyn Environment) -> Result<(), String> {
+pub(crate) fn notice_restart(environment: &dyn Environment) -> Result<(), String> {
     if !can_wait(environment) {
         return Ok(());
     }

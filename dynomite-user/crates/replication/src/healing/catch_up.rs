@@ -95,7 +95,7 @@ enum KeySource {
 ///
 /// `target`: the replica that has missed writes. C nodes cannot do this themselves, so another node does it for them. It cannot be exact then:
 /// see `daemon::healing`.
-pub fn catch_up(keys: &[Key], target: PeerId, around: &mut impl BatchContext) -> Result<Healed, CatchUpError> {
+pub(crate) fn catch_up(keys: &[Key], target: PeerId, around: &mut impl BatchContext) -> Result<Healed, CatchUpError> {
     let healed = under_pause(keys, target, around);
     let ended = around.pause(if healed.is_ok() { PauseStep::End } else { PauseStep::Cancel });
     let healed = healed?;

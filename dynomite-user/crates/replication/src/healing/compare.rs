@@ -19,7 +19,7 @@ pub fn is_missing(digest: &[u8]) -> bool {
 }
 
 /// Returns true if equal digests do not prove equal content.
-pub fn is_partial(digest: &[u8]) -> bool {
+pub(crate) fn is_partial(digest: &[u8]) -> bool {
     digest.starts_with(b"~")
 }
 

@@ -13,7 +13,7 @@ use dynomite_state::{HintsCall, MissedAt, PauseCall, PauseStatus, PauseStep};
 use super::catch_up::{BatchContext, CatchUpError, Digest, Healed, Replica, StaleKey, catch_up, postponed};
 use super::pass::{add_hints, in_order, named, receive_digests, request_digests};
 use super::restarts::uptime_in;
-use crate::conversation::Conversation;
+use crate::conversation::{Conversation, error_of};
 use crate::environment::Environment;
 use crate::member_calls::{CalledMember, are_all, ask_all, begin_pause, node_of, pause, round_pause};
 
@@ -27,7 +27,7 @@ const UPTIME_MIN: u64 = 4;
 /// The part of the pause that must be left for writing a chunk.
 const WRITE_TIME: Duration = Duration::from_millis(100);
 /// Keys whose content is in memory at the same time.
-pub const CHUNK: usize = 250;
+pub(crate) const CHUNK: usize = 250;
 /// If they turn out to be small, there are more in the next chunk, up to about this size.
 const CHUNK_BYTES: usize = 4 << 20;
 /// A datastore serves no client while it dumps or restores a chunk. That should take about as long as a round trip, at this time for a key.
@@ -63,7 +63,7 @@ pub struct Batch<'a> {
     copy_time: Duration,
     /// The members that have hints for these keys. Clients write through them, so other sources are preferred.
     coordinators: Vec<PeerId>,
-    /// The last choices as sources, the worst one last: see `Control::is_confirmed`.
+    /// The last choices as sources, the worst one last: see `ReplicationState::is_confirmed`.
     doubtful: &'a [PeerId],
 }
 
@@ -112,7 +112,7 @@ impl Batch<'_> {
     }
 
     /// Returns true if the copying was the smaller part of the pause, so that more keys would not make it much longer.
-    pub fn was_quick(&self) -> bool {
+    pub(crate) fn was_quick(&self) -> bool {
         let doubled = self.environment.now().since(self.started) + self.copy_time;
         doubled < self.pause.limit && self.rounds.iter().min().is_some_and(|round| self.copy_time < *round * ROUNDS_MAX)
     }
@@ -317,7 +317,7 @@ pub fn write(to: &mut Conversation, entries: &[KeyDump], is_c: bool) -> io::Resu
 pub fn string(frame: &[u8]) -> io::Result<Option<Vec<u8>>> {
     let end = memchr::memchr(b'\r', frame).unwrap_or(frame.len());
     match frame.first() {
-        Some(b'-') => Err(io::Error::other(String::from_utf8_lossy(&frame[1..end]).into_owned())),
+        Some(b'-') => Err(error_of(&String::from_utf8_lossy(&frame[1..end]))),
         Some(b'$') if frame[1] == b'-' => Ok(None),
         Some(b'$') => Ok(Some(frame[end + 2..frame.len() - 2].to_vec())),
         _ => Ok(Some(frame[1..end].to_vec())),

@@ -34,7 +34,7 @@ pub fn copy(environment: &dyn Environment, members: &mut [CalledMember], deletes
     let Some(payload) = string(&most).map_err(text)? else { return Ok(()) };
     let policy: &[u8] = if deletes { b"FLUSH" } else { b"REPLACE" };
     // An older version of Redis refuses the dump of a newer one. Keys are copied all the same.
-    match own.ask_bytes(&[&b"FUNCTION"[..], b"RESTORE", &payload, policy]) {
+    match own.ask(&[&b"FUNCTION"[..], b"RESTORE", &payload, policy]) {
         Ok(_) => tracing::info!("the functions of other nodes were copied, because this node had other ones"),
         Err(why) => tracing::warn!("this node may lack functions (FUNCTION LOAD) that others have: {why}"),
     }

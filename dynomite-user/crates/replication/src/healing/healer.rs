@@ -514,7 +514,7 @@ fn remove_unknown(session: &mut HealingSession<'_>, backlogs: &BTreeMap<PeerId, 
     for member in &mut session.members {
         let Some(at) = unknown_at(member.peer) else { continue };
         let words = HintsCall::Compared(at).encode(place);
-        member.node.ask_bytes(&words).map_err(|error| format!("{}: {error}", member.name))?;
+        member.node.ask(&words).map_err(|error| format!("{}: {error}", member.name))?;
     }
     Ok(())
 }
@@ -538,7 +538,7 @@ fn help(environment: &dyn Environment, place: &Place, own: &Place) -> Result<(),
     if peer.is_c {
         return heal_c_node(environment, id, node, place);
     }
-    let offered = environment.node(id, node).and_then(|mut node| node.ask_bytes(&HintsCall::Offer.encode(place)));
+    let offered = environment.node(id, node).and_then(|mut node| node.ask(&HintsCall::Offer.encode(place)));
     offered.map(drop).map_err(|error| error.to_string())
 }
 

@@ -10,7 +10,12 @@ use crate::environment::Environment;
 use crate::member_calls::call_members;
 
 /// Gives the hints of nodes that have left, or have other tokens, to the nodes that own these keys in the same rack now.
-pub fn follow_owners(hints: &Hints, (before, after): (&Topology, &Topology), token: &dyn Fn(&[u8]) -> Token, now: u64) {
+pub(crate) fn follow_owners(
+    hints: &Hints,
+    (before, after): (&Topology, &Topology),
+    token: &dyn Fn(&[u8]) -> Token,
+    now: u64,
+) {
     for (place, backlog) in hints.places(now) {
         let is_in = |topology: &Topology| topology.nodes().any(|(_, node)| Place::of(node) == place);
         // After a start the file may have hints for members that are not known yet.
@@ -50,7 +55,7 @@ pub fn pass_on(environment: &dyn Environment) -> Result<(), String> {
         let whole = hint_log::read(&rest[..PART_BYTES.min(rest.len())], |_, _| {});
         let (part, behind) = rest.split_at(if whole == 0 { rest.len() } else { whole });
         let words = HintsCall::Keep(part).encode(&place);
-        member.node.ask_bytes(&words).map_err(|error| format!("{}: {error}", member.name))?;
+        member.node.ask(&words).map_err(|error| format!("{}: {error}", member.name))?;
         rest = behind;
     }
     tracing::info!("{} keeps the hints of this node now", member.name);

@@ -21,10 +21,10 @@
 //! | `INCR k` arrives at both | 6 | 4 |
 //! | the healer writes 5 to R | 6 | **5** |
 //!
-//! So writes of the keys that are being copied wait for some milliseconds (`control::write_pause`), at every node and on behalf of every
+//! So writes of the keys that are being copied wait for some milliseconds (`state::write_pause`), at every node and on behalf of every
 //! client. Other keys are not affected.
 //!
-//! 1. R's node asks all members to pause writes of these keys, until none is under way: two rounds, for the reason that `cluster::fill`
+//! 1. R's node asks all members to pause writes of these keys, until none is under way: two rounds, for the reason that `bootstrap`
 //!    gives.
 //! 2. It asks all members which of these keys other replicas have missed as well, and chooses a source without such a hint.
 //! 3. It copies the keys.
@@ -34,10 +34,10 @@
 //! If anything fails before step 5, the hints are still there, and the keys are copied again. A member that R cannot reach cannot write to
 //! R either: it keeps a hint for what it writes meanwhile, so the key is copied again. That is why R's own node does this, and no other.
 //!
-//! A write on a connection that its sender has given up is not counted in step 1. `control::generations` keeps it from arriving after the copy.
+//! A write on a connection that its sender has given up is not counted in step 1. `state::generations` keeps it from arriving after the copy.
 //!
 //! The hints of a member that is away are missing in step 2. A replica that has come back meanwhile looks complete although it may not be, so it
-//! is the last choice until it has asked all members (`Control::is_confirmed`).
+//! is the last choice until it has asked all members (`ReplicationState::is_confirmed`).
 //!
 //! A write that R executes meanwhile may compute one key from another that it has not copied yet: see `derived`.
 //!

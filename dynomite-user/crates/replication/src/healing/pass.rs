@@ -35,7 +35,7 @@ const REST_STEP: Duration = Duration::from_millis(200);
 const NAMED_MAX: usize = 10;
 
 /// The share of the datastores' time, in percent, for a comparison that an operator asks for, or that this node needs.
-pub const URGENT_PERCENT: u32 = 25;
+pub(crate) const URGENT_PERCENT: u32 = 25;
 
 /// A rack as operators name it: `rack` in the datacenter of the node that is asked, or `datacenter:rack`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,7 +102,11 @@ pub struct PassResult {
 impl HealingSession<'_> {
     /// Compares the keys of this node with other replicas: its own keys, and if an operator asks for it those of another rack as well, in case
     /// this node lacks some. `None`: it was ended before that.
-    pub fn compare_all(&mut self, pass: Pass<'_>, meanwhile: UrgentTasks<'_>) -> Result<Option<PassResult>, String> {
+    pub(crate) fn compare_all(
+        &mut self,
+        pass: Pass<'_>,
+        meanwhile: UrgentTasks<'_>,
+    ) -> Result<Option<PassResult>, String> {
         let (mut found, topology) = (PassResult::default(), self.environment.topology());
         pass.from.map_or(Ok(()), |rack| self.check_rack(rack, &topology))?;
         let mut is_complete = self.compare_scanned(PeerId::SELF, pass, &mut found, meanwhile)?;
@@ -349,7 +353,7 @@ impl HealingSession<'_> {
     }
 
     /// Returns false if the other racks have less than half of this node's keys: they may have been lost there.
-    pub fn has_enough_sources(&mut self) -> Result<bool, String> {
+    pub(crate) fn has_enough_sources(&mut self) -> Result<bool, String> {
         let sources = self.readable_rack(&self.environment.topology());
         self.have_enough(&sources)
     }
@@ -362,18 +366,18 @@ impl HealingSession<'_> {
 }
 
 /// Keeps a hint for each of these replicas, whose state of the key is wrong.
-pub fn add_hints<'a>(environment: &dyn Environment, key: &Key, replicas: impl Iterator<Item = &'a Node>) {
+pub(crate) fn add_hints<'a>(environment: &dyn Environment, key: &Key, replicas: impl Iterator<Item = &'a Node>) {
     let missed = replicas.map(|node| (Arc::new(Place::of(node)), Missed::Key { key: key.clone(), is_certain: true }));
     environment.shared().hints.add(missed, environment.wall_millis());
 }
 
 /// Asks for a digest of each key; there is at least one. `node`: their datastore, directly or through its node.
-pub fn request_digests(node: &mut Conversation, keys: &[&[u8]], has_times: bool) -> io::Result<()> {
-    node.send_bytes(&command(keys, &keys.len().to_string(), has_times))
+pub(crate) fn request_digests(node: &mut Conversation, keys: &[&[u8]], has_times: bool) -> io::Result<()> {
+    node.send(&command(keys, &keys.len().to_string(), has_times))
 }
 
 /// Returns the digests that were requested. If the keys are large, the rest is requested in parts.
-pub fn receive_digests(node: &mut Conversation, keys: &[&[u8]], has_times: bool) -> io::Result<Vec<Digest>> {
+pub(crate) fn receive_digests(node: &mut Conversation, keys: &[&[u8]], has_times: bool) -> io::Result<Vec<Digest>> {
     let mut all = Vec::new();
     loop {
         let digests = node.receive_list()?;
@@ -402,7 +406,7 @@ pub fn in_order(topology: &Topology, token: Token) -> Vec<PeerId> {
 }
 
 /// Returns the nodes that have keys of this node, for each other rack from the nearest on.
-pub fn other_racks(topology: &Topology) -> Vec<BTreeSet<PeerId>> {
+pub(crate) fn other_racks(topology: &Topology) -> Vec<BTreeSet<PeerId>> {
     let racks = || topology.datacenters().iter().flat_map(|datacenter| datacenter.racks_from_nearest());
     let is_own = |rack: &&Rack| rack.nodes.contains(&PeerId::SELF);
     let Some(own) = racks().find(is_own) else { return Vec::new() };

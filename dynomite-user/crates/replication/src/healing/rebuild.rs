@@ -38,7 +38,7 @@ pub struct SourceRack {
 
 impl HealingSession<'_> {
     /// Returns the racks that can be a source, the nearest first. `doubtful`: these nodes are none, unless there is only one other rack.
-    pub fn source_racks(&mut self, doubtful: &BTreeSet<PeerId>) -> Result<Vec<SourceRack>, String> {
+    pub(crate) fn source_racks(&mut self, doubtful: &BTreeSet<PeerId>) -> Result<Vec<SourceRack>, String> {
         let (topology, hints) = (self.environment.topology(), &self.environment.shared().hints);
         let (mut readable, others, mut racks) = (self.readable(&topology), other_racks(&topology), Vec::new());
         readable.retain(|peer| others.len() == 1 || !doubtful.contains(peer));
@@ -64,13 +64,13 @@ impl HealingSession<'_> {
     }
 
     /// Returns true if another rack has all writes of the keys of this node.
-    pub fn has_complete_rack(&mut self) -> Result<bool, String> {
+    pub(crate) fn has_complete_rack(&mut self) -> Result<bool, String> {
         Ok(self.source_racks(&BTreeSet::new())?.iter().any(|rack| rack.hinted.is_empty()))
     }
 
     /// Returns true if keys that the first of these racks lacks were deleted, and not lost: it has most keys, and there is a second one, or
     /// its datastores were running long before that of this node. `is_restarted`: otherwise that time does not matter.
-    pub fn proves_deletions(&mut self, racks: &[SourceRack], is_restarted: bool) -> Result<bool, String> {
+    pub(crate) fn proves_deletions(&mut self, racks: &[SourceRack], is_restarted: bool) -> Result<bool, String> {
         let Some(SourceRack { nodes, .. }) = racks.first() else { return Ok(false) };
         let mut uptime_of = |peer| uptime(self.node(peer)?).map_err(|error| named(peer, &error));
         let long_before = uptime_of(PeerId::SELF)?.saturating_add(RECENT_SECONDS);
@@ -104,7 +104,7 @@ impl HealingSession<'_> {
 
     /// Does the same because an operator says that this datastore is wrong. It has a hint for unknown keys meanwhile, so that no node copies
     /// from it, and this one goes on after a crash.
-    pub fn rebuild_on_demand(&mut self, rack: SourceRack, pass: Pass<'_>) -> Result<Option<usize>, String> {
+    pub(crate) fn rebuild_on_demand(&mut self, rack: SourceRack, pass: Pass<'_>) -> Result<Option<usize>, String> {
         let (hints, now) = (&self.environment.shared().hints, self.environment.wall_millis());
         hints.add([(Arc::new(self.place.clone()), Missed::Unknown(UnknownCause::LostData))], now);
         let copied = self.rebuild(rack, pass, true);
@@ -209,7 +209,7 @@ impl HealingSession<'_> {
     }
 }
 
-/// Shows how far the copy is, in the same figures as `daemon::fill`.
+/// Shows how far the copy is, in the same figures as `bootstrap`.
 pub struct RebuildProgress<'a> {
     job: JobKind,
     environment: &'a dyn Environment,

@@ -16,13 +16,13 @@ pub fn uptime(datastore: &mut Conversation) -> io::Result<u64> {
 }
 
 /// The same from the reply to INFO.
-pub fn uptime_in(info: &str) -> u64 {
+pub(crate) fn uptime_in(info: &str) -> u64 {
     value_of(info, "uptime_in_seconds").and_then(|seconds| seconds.parse().ok()).unwrap_or(u64::MAX)
 }
 
 /// Connects to this node's datastore. Fails if that was restarted since the last check: the healer must notice that first, before other
 /// nodes copy from it.
-pub fn checked_datastore(environment: &dyn Environment) -> io::Result<Conversation> {
+pub(crate) fn checked_datastore(environment: &dyn Environment) -> io::Result<Conversation> {
     let mut datastore = environment.datastore()?;
     let found = datastore.ask(&["INFO", "server"]).ok().and_then(|info| value_of(&info, "run_id"));
     if found.is_some_and(|run_id| !environment.shared().datastore.verify_datastore(&run_id)) {

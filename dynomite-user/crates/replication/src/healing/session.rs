@@ -141,7 +141,7 @@ impl<'a> HealingSession<'a> {
     }
 
     /// Keeps hints for the keys that were computed from those that were copied (`derived`). Returns false if there are none.
-    pub fn hint_derived(&mut self) -> bool {
+    pub(crate) fn hint_derived(&mut self) -> bool {
         let copied = std::mem::take(&mut self.copied);
         if copied.is_empty() {
             return false;
@@ -158,7 +158,7 @@ impl<'a> HealingSession<'a> {
     }
 
     /// The error says which keys were not copied. Skipped keys count only while the node waits for them: they must not stop comparisons for ever.
-    pub fn check_complete(&self) -> Result<(), String> {
+    pub(crate) fn check_complete(&self) -> Result<(), String> {
         if !self.skipped.is_empty() && self.environment.shared().lacks(MissingData::Writes) {
             return Err(format!("{} keys cannot be copied", self.skipped.len()));
         }
@@ -196,7 +196,7 @@ impl<'a> HealingSession<'a> {
         topology.nodes().skip(1).all(|(peer, node)| self.reaches(peer) && self.environment.peer(node).is_normal)
     }
 
-    pub fn may_go_on(&self) -> bool {
+    pub(crate) fn may_go_on(&self) -> bool {
         self.environment.shared().may_heal()
     }
 
@@ -248,7 +248,7 @@ impl<'a> HealingSession<'a> {
 
     /// Removes the keys from the list as they are copied, and counts them. The error has the reason why the first of the others has failed,
     /// and the time at which that attempt began.
-    pub fn copy_until_failure(&mut self, keys: &mut &[Key], copied: &mut usize) -> Result<(), (String, Moment)> {
+    pub(crate) fn copy_until_failure(&mut self, keys: &mut &[Key], copied: &mut usize) -> Result<(), (String, Moment)> {
         let mut busy_since = self.environment.now();
         while !keys.is_empty() && self.may_go_on() {
             let started = self.environment.now();
@@ -311,7 +311,7 @@ impl<'a> HealingSession<'a> {
     }
 
     /// Returns true if keys can be copied from this member.
-    pub fn is_source(&self, peer: PeerId) -> bool {
+    pub(crate) fn is_source(&self, peer: PeerId) -> bool {
         let view = self.environment.topology().node(peer).map(|node| self.environment.peer(node)).unwrap_or_default();
         view.is_up && view.is_normal || self.unread_sources.contains(&peer)
     }

@@ -49,7 +49,7 @@ impl KeyCopy {
         Ok(copy)
     }
 
-    pub fn copy_all(&mut self, driver: &mut TransferDriver<'_>) -> Result<(), JobError> {
+    pub(crate) fn copy_all(&mut self, driver: &mut TransferDriver<'_>) -> Result<(), JobError> {
         let cluster = &*driver.jobs.cluster;
         let sizes = self.sources.iter().filter_map(|source| driver.at(*source, |node| Ok(node.key_count())).ok()?);
         let mut progress = RebuildProgress::begin(cluster, JobKind::Fill, sizes.sum());
@@ -73,7 +73,7 @@ impl KeyCopy {
     }
 
     /// Copies changes until that takes only a moment.
-    pub fn catch_up(&mut self, driver: &mut TransferDriver<'_>) -> Result<(), JobError> {
+    pub(crate) fn catch_up(&mut self, driver: &mut TransferDriver<'_>) -> Result<(), JobError> {
         for round in 1..=ROUNDS_MAX {
             let started = driver.jobs.cluster.now();
             self.finish(driver)?;
@@ -97,7 +97,7 @@ impl KeyCopy {
     }
 
     /// Deletes what the targets have in the moving ranges.
-    pub fn delete_new(&self, driver: &mut TransferDriver<'_>) -> Result<(), JobError> {
+    pub(crate) fn delete_new(&self, driver: &mut TransferDriver<'_>) -> Result<(), JobError> {
         // A node that had left may have the keys of another range.
         let is_join = matches!(driver.goal, TransferGoal::Join);
         self.targets.iter().try_for_each(|target| {
@@ -105,7 +105,7 @@ impl KeyCopy {
         })
     }
 
-    pub fn delete_old(&self, driver: &mut TransferDriver<'_>) -> Result<(), JobError> {
+    pub(crate) fn delete_old(&self, driver: &mut TransferDriver<'_>) -> Result<(), JobError> {
         self.sources
             .iter()
             .try_for_each(|source| self.delete(driver, *source, |owners| owners.is_some_and(|(old, _)| old == *source)))
@@ -185,7 +185,7 @@ impl KeyCopy {
             let words: Vec<&[u8]> = [&b"UNLINK"[..]].into_iter().chain(stale).collect();
             if words.len() > 1 {
                 check(driver, peer)?;
-                driver.at(peer, |node| node.ask_bytes(&words))?;
+                driver.at(peer, |node| node.ask(&words))?;
             }
             Ok(())
         })

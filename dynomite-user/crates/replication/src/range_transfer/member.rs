@@ -171,7 +171,7 @@ pub(super) fn ask(node: &mut Conversation, id: u64, call: &TransferCall) -> io::
 }
 
 fn send(node: &mut Conversation, id: u64, call: &TransferCall) -> io::Result<()> {
-    node.send_bytes(&call.encode(id))
+    node.send(&call.encode(id))
 }
 
 pub(super) fn ask_own(cluster: &dyn ClusterEnvironment, id: u64, call: &TransferCall) -> Result<Vec<Vec<u8>>, String> {

@@ -52,7 +52,7 @@ impl Activity {
         Totals { bytes_in, bytes_out, requests }
     }
 
-    pub fn last_request_at(&self) -> Moment {
+    pub(crate) fn last_request_at(&self) -> Moment {
         Moment(self.last_request_at.load(Ordering::Relaxed))
     }
 

@@ -31,7 +31,7 @@ impl Default for Candidates {
 
 impl Candidates {
     /// Starts a new window if it is time for one, and returns true then.
-    pub fn roll(&mut self, now: Moment) -> bool {
+    pub(crate) fn roll(&mut self, now: Moment) -> bool {
         let is_over = now.since(self.began_at) >= WINDOW;
         if is_over {
             self.began_at = now;

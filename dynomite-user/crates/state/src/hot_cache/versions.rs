@@ -14,7 +14,7 @@ use super::writes::Touched;
 /// Half a megabyte. At 50 000 writes of different keys a second, an entry is asked for again about every second without need.
 const PLACES: usize = 1 << 16;
 /// A datastore that has answered other requests for so long has executed or lost what was sent on connections that are closed.
-pub const DOUBT: Duration = Duration::from_secs(10);
+pub(crate) const DOUBT: Duration = Duration::from_secs(10);
 
 /// Two numbers that only grow.
 #[derive(Default)]
@@ -170,7 +170,7 @@ impl Versions {
     }
 
     /// Returns true if writes on lost connections may be executed yet.
-    pub fn has_doubts(&self) -> bool {
+    pub(crate) fn has_doubts(&self) -> bool {
         self.has_doubts.load(Ordering::Relaxed)
     }
 

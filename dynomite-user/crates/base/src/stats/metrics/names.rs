@@ -142,7 +142,7 @@ const OF_TLS: &[Metric] = metrics! {
 };
 
 /// Gauges without a label that say nothing until one of these stats is not 0.
-pub const GAUGES_LATER: &[(Stat, &[Stat])] = &[
+pub(crate) const GAUGES_LATER: &[(Stat, &[Stat])] = &[
     (Stat::seeds_known, &[Stat::seed_answers]),
     (Stat::keys_undecided, &[Stat::compared_at]),
     (Stat::keys_divergent, &[Stat::compared_at]),
@@ -158,7 +158,7 @@ pub const GAUGES_LATER: &[(Stat, &[Stat])] = &[
 
 /// Not in `/metrics`: always 0, the sum of what `dynomite_peers_…` reports for each peer, nearly the same as another one, or
 /// of use to developers alone.
-pub const HIDDEN: &[Stat] = &[
+pub(crate) const HIDDEN: &[Stat] = &[
     Stat::datastore_refuses,
     Stat::free_msgs,
     Stat::alloc_mbufs,

@@ -53,12 +53,12 @@ impl<'a> WriteTimes<'a> {
         Ok(self.call(&[b"ZSCORE", index, name])?.text().map(<[u8]>::to_vec))
     }
 
-    pub fn has_newer(&mut self, index: &[u8], name: &[u8], time: f64) -> CommandResult<bool> {
+    pub(crate) fn has_newer(&mut self, index: &[u8], name: &[u8], time: f64) -> CommandResult<bool> {
         Ok(self.score(index, name)?.is_some_and(|known| is_newer(&known, time)))
     }
 
     /// Returns the indexes with the recorded times of a key's fields.
-    pub fn kept_of(&self, key: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    pub(crate) fn kept_of(&self, key: &[u8]) -> (Vec<u8>, Vec<u8>) {
         ([self.first, b"_", key].concat(), [self.second, b"_", key].concat())
     }
 
@@ -68,7 +68,7 @@ impl<'a> WriteTimes<'a> {
         Ok(())
     }
 
-    pub fn forget_before(&mut self, index: &[u8], time: f64) -> CommandResult {
+    pub(crate) fn forget_before(&mut self, index: &[u8], time: f64) -> CommandResult {
         self.call(&[b"ZREMRANGEBYSCORE", index, b"-inf", time.to_string().as_bytes()])?;
         Ok(())
     }
@@ -242,10 +242,10 @@ pub fn too_late(times: &[Vec<u8>], out: &mut Vec<u8>) {
     times.iter().for_each(|time| encode::bulk(time, out));
 }
 
-pub fn is_newer(known: &[u8], time: f64) -> bool {
+pub(crate) fn is_newer(known: &[u8], time: f64) -> bool {
     parse_float(known).is_some_and(|known| known > time)
 }
 
-pub fn number_of(text: &[u8]) -> CommandResult<f64> {
+pub(crate) fn number_of(text: &[u8]) -> CommandResult<f64> {
     parse_float(text).ok_or(NOT_OURS)
 }

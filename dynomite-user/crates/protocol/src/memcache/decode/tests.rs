@@ -260,7 +260,7 @@ fn limits_have_answers() {
 }
 
 /// Generates bytes that are often almost a request.
-pub fn nearly_requests() -> impl Strategy<Value = Vec<u8>> {
+pub(crate) fn nearly_requests() -> impl Strategy<Value = Vec<u8>> {
     let word = prop_oneof![
         8 => prop::sample::select(vec![
             "get", "gets", "gat", "gats", "set", "add", "append", "cas", "incr", "touch", "delete", "mg", "ms", "md", "ma",

@@ -22,7 +22,7 @@ pub use rules::Denied;
 use rules::Selector;
 
 /// The user of clients that have not said another name.
-pub const DEFAULT: &str = "default";
+pub(crate) const DEFAULT: &str = "default";
 
 const SHA256_OUTPUT_LEN: usize = 32;
 
@@ -116,7 +116,7 @@ impl Users {
     }
 
     /// Returns the user of clients that have not logged in.
-    pub fn of_new_clients(&self) -> &Arc<User> {
+    pub(crate) fn of_new_clients(&self) -> &Arc<User> {
         &self.by_name[DEFAULT]
     }
 
@@ -263,7 +263,7 @@ impl User {
         &self.name
     }
 
-    pub fn needs_no_password(&self) -> bool {
+    pub(crate) fn needs_no_password(&self) -> bool {
         self.needs_no_password
     }
 
@@ -298,7 +298,7 @@ impl User {
     }
 
     /// Returns true if it may send this command with every key.
-    pub fn may_use(&self, command: &Command) -> bool {
+    pub(crate) fn may_use(&self, command: &Command) -> bool {
         !self.is_revoked() && self.selectors.iter().any(|selector| selector.permits_on_all_keys(command))
     }
 

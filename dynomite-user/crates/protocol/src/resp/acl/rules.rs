@@ -91,7 +91,7 @@ static CATEGORIES: LazyLock<Vec<Vec<&'static str>>> =
     LazyLock::new(|| COMMANDS.iter().map(introspection::categories).collect());
 
 /// Every category, in the order in which Redis lists them.
-pub const CATEGORY_NAMES: [&str; 21] = [
+pub(crate) const CATEGORY_NAMES: [&str; 21] = [
     "keyspace",
     "read",
     "write",
@@ -116,7 +116,7 @@ pub const CATEGORY_NAMES: [&str; 21] = [
 ];
 
 /// Returns the commands of a category, given without `@`.
-pub fn commands_of(category: &str) -> impl Iterator<Item = &'static Command> {
+pub(crate) fn commands_of(category: &str) -> impl Iterator<Item = &'static Command> {
     let is_in = move |command: &&Command| {
         CATEGORIES[usize::from(command.verb.0)].iter().any(|own| own.strip_prefix('@') == Some(category))
     };
@@ -267,15 +267,15 @@ impl Selector {
         self.channels.first().is_some_and(|channel| channel == "*")
     }
 
-    pub fn has_database(&self) -> bool {
+    pub(crate) fn has_database(&self) -> bool {
         self.has_database
     }
 
-    pub fn permits_everything(&self) -> bool {
+    pub(crate) fn permits_everything(&self) -> bool {
         self.has_all_keys && self.has_all_channels() && self.commands == CommandSet::all(true)
     }
 
-    pub fn permits_on_all_keys(&self, command: &Command) -> bool {
+    pub(crate) fn permits_on_all_keys(&self, command: &Command) -> bool {
         self.commands.has(command) && self.has_all_keys
     }
 
@@ -358,7 +358,7 @@ fn channels_of<'a>(request: &Request<'a>) -> (impl Iterator<Item = &'a [u8]>, bo
 }
 
 /// Returns the option of SORT by which other keys are read.
-pub fn option_with_other_keys(request: &Request<'_>) -> Option<&'static str> {
+pub(crate) fn option_with_other_keys(request: &Request<'_>) -> Option<&'static str> {
     if request.command.needs != Needs::OneOwner {
         return None;
     }

@@ -104,7 +104,7 @@ static BODIES: LazyLock<[(String, Sha); Script::ALL.len()]> = LazyLock::new(|| {
 });
 
 /// Removes comments and indentation, because the text is sent with every request to a C peer.
-pub fn lean<'a>(lines: impl Iterator<Item = &'a str>) -> String {
+pub(crate) fn lean<'a>(lines: impl Iterator<Item = &'a str>) -> String {
     let lines = lines.map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("--"));
     let text = lines.collect::<Vec<_>>().join("\n");
     text.replace("DAY", &REMEMBERED_MILLIS.to_string())

@@ -33,7 +33,7 @@ use crate::coordinator::{Admission, Coordinator};
 
 impl Coordinator {
     /// Handles the reply to a blocking command, `frame`, before the client gets it. Returns false if the client gets none: its connection ends.
-    pub(in crate::coordinator) fn end_wait(
+    pub(crate) fn end_wait(
         &mut self,
         client: ClientId,
         ticket: Ticket,
@@ -62,7 +62,7 @@ impl Coordinator {
     }
 
     /// All replies were sent to a client. One that can still send has them, as far as a datastore would know.
-    pub fn has_sent_all(&mut self, client: ClientId) {
+    pub(crate) fn has_sent_all(&mut self, client: ClientId) {
         if let Some(state) = client_mut(&mut self.clients, client).filter(|state| !state.has_ended) {
             state.taken = Vec::new();
         }
@@ -70,11 +70,11 @@ impl Coordinator {
 
     /// Returns true if a client that sends nothing more got nothing. As with a direct connection to the datastore, its connection
     /// ends without a reply.
-    pub(in crate::coordinator) fn is_abandoned_wait(&self, client: ClientId, reply: Reply<'_>) -> bool {
+    pub(crate) fn is_abandoned_wait(&self, client: ClientId, reply: Reply<'_>) -> bool {
         self.has_ended(client) && matches!(reply.frame, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
     }
 
-    pub(in crate::coordinator) fn has_written(&self, client: ClientId) -> bool {
+    pub(crate) fn has_written(&self, client: ClientId) -> bool {
         self.clients.get(client.0 as usize).and_then(Option::as_ref).is_some_and(|state| state.has_written)
     }
 
@@ -93,7 +93,7 @@ impl Coordinator {
     }
 
     /// Returns true if something is lost unless the client receives its last reply.
-    pub fn awaits_receipt(&self, client: ClientId) -> bool {
+    pub(crate) fn awaits_receipt(&self, client: ClientId) -> bool {
         let state = self.clients.get(client.0 as usize).and_then(Option::as_ref);
         state.is_some_and(|state| state.has_ended && !state.taken.is_empty())
     }
@@ -114,13 +114,13 @@ impl Coordinator {
     }
 
     /// Returns true if this node's datastore is all that the client's requests need.
-    pub(in crate::coordinator) fn is_served_alone(&self, client: ClientId) -> bool {
+    pub(crate) fn is_served_alone(&self, client: ClientId) -> bool {
         let state = self.clients.get(client.0 as usize).and_then(Option::as_ref);
         self.topology.is_alone() || state.is_some_and(|state| state.requester == Requester::Delegated)
     }
 
     /// Returns true if the client has been blocked since this node was the only one. What it took now would stay at other nodes.
-    pub fn was_blocked_alone(&self, client: ClientId) -> bool {
+    pub(crate) fn was_blocked_alone(&self, client: ClientId) -> bool {
         let state = self
             .clients
             .get(client.0 as usize)
@@ -131,20 +131,20 @@ impl Coordinator {
     }
 
     /// A peer's connection serves one of its clients from now on.
-    pub fn delegate(&mut self, client: ClientId) {
+    pub(crate) fn delegate(&mut self, client: ClientId) {
         if let Some(state) = client_mut(&mut self.clients, client) {
             state.requester = Requester::Delegated;
         }
     }
 
     /// The client's connection to a single replica is lost.
-    pub fn on_replica_lost(&mut self, client: ClientId) {
+    pub(crate) fn on_replica_lost(&mut self, client: ClientId) {
         if let Some(state) = client_mut(&mut self.clients, client) {
             state.begun.on_watch_lost();
         }
     }
 
-    pub(in crate::coordinator) fn block_in_cluster(
+    pub(crate) fn block_in_cluster(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -211,7 +211,7 @@ impl Coordinator {
 
     /// Returns true if the client must not stay with this replica, because another one executes commands first now. Two clients at different
     /// replicas would get the same element, and a key that is watched at one of them may be changed at the other.
-    pub fn must_leave(&mut self, client: ClientId, replica: PeerId, effects: &impl Effects) -> bool {
+    pub(crate) fn must_leave(&mut self, client: ClientId, replica: PeerId, effects: &impl Effects) -> bool {
         let Some(Some(state)) = self.clients.get(client.0 as usize) else { return false };
         if state.has_ended {
             return false;
@@ -233,7 +233,7 @@ impl Coordinator {
     }
 
     /// Sends the command to one replica, on a connection of its own.
-    pub(in crate::coordinator) fn wait_at(
+    pub(crate) fn wait_at(
         &mut self,
         replica: PeerId,
         parent: Ticket,

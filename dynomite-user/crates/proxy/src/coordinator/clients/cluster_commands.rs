@@ -34,7 +34,7 @@ struct Endpoint {
 
 impl Coordinator {
     /// Handles a command of `Handler::Cluster`.
-    pub(in crate::coordinator) fn on_cluster_command(
+    pub(crate) fn on_cluster_command(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -87,12 +87,12 @@ impl Coordinator {
     }
 
     /// Returns true for KEYS, SCAN and DBSIZE with `hash: redis_cluster`. Its clients ask every primary for its own keys.
-    pub(in crate::coordinator) fn shows_own_keys(&self, request: &Request<'_>) -> bool {
+    pub(crate) fn shows_own_keys(&self, request: &Request<'_>) -> bool {
         self.settings.hash == HashKind::RedisCluster && request.command.kind == Kind::Read
     }
 
     /// Sends a client of Redis Cluster the error that `moved` has returned.
-    pub(in crate::coordinator) fn redirect(&mut self, client: ClientId, moved: &str, effects: &mut impl Effects) {
+    pub(crate) fn redirect(&mut self, client: ClientId, moved: &str, effects: &mut impl Effects) {
         let mut reply = self.buffers.empty();
         encode::error(moved, &mut reply);
         self.stats.bump(Stat::clients_redirected);
@@ -100,12 +100,7 @@ impl Coordinator {
         self.buffers.keep(reply);
     }
 
-    pub(in crate::coordinator) fn moved(
-        &self,
-        client: ClientId,
-        request: &Request<'_>,
-        effects: &impl Effects,
-    ) -> Option<String> {
+    pub(crate) fn moved(&self, client: ClientId, request: &Request<'_>, effects: &impl Effects) -> Option<String> {
         let slot = slot_of(self.token(request.key?));
         let owner =
             self.topology.own_datacenter().racks_from_nearest().next()?.continuum.owner(self.token(request.key?))?;

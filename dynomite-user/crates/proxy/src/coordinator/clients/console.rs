@@ -74,7 +74,7 @@ fn latencies(console: &ConsoleSlot, request: &Request<'_>, version: Version, rep
 
 impl Coordinator {
     /// Answers a request that is about this node and not about its datastore. Returns false for all others.
-    pub(in crate::coordinator) fn answers_itself(
+    pub(crate) fn answers_itself(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -129,11 +129,7 @@ impl Coordinator {
     }
 
     /// Returns how the datastore's INFO is completed for this client.
-    pub(in crate::coordinator) fn info_transform(
-        &mut self,
-        client: ClientId,
-        request: &Request<'_>,
-    ) -> Option<ReplyTransform> {
+    pub(crate) fn info_transform(&mut self, client: ClientId, request: &Request<'_>) -> Option<ReplyTransform> {
         let state = client_mut(&mut self.clients, client)?;
         let is_client = state.requester == Requester::Client && request.command.name == "info";
         is_client.then(|| ReplyTransform::Info {
@@ -143,7 +139,7 @@ impl Coordinator {
     }
 
     /// Answers CONFIG SET, SLOWLOG RESET, CLIENT PAUSE and CLIENT UNPAUSE, which are for operators.
-    pub(in crate::coordinator) fn on_console_command(
+    pub(crate) fn on_console_command(
         &mut self,
         client: ClientId,
         request: &Request<'_>,

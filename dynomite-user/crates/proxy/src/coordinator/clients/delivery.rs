@@ -12,19 +12,13 @@ use crate::coordinator::run::{ReplyTo, ReplyTransform};
 
 impl Coordinator {
     /// Closes the ticket and delivers the reply.
-    pub(in crate::coordinator) fn close(
-        &mut self,
-        ticket: Ticket,
-        reply: Reply<'_>,
-        now: Moment,
-        effects: &mut impl Effects,
-    ) {
+    pub(crate) fn close(&mut self, ticket: Ticket, reply: Reply<'_>, now: Moment, effects: &mut impl Effects) {
         if let Some(entry) = self.flight.tickets.close(ticket) {
             self.deliver(entry.reply_to, entry.transform, entry.started, reply, now, effects);
         }
     }
 
-    pub(in crate::coordinator) fn deliver(
+    pub(crate) fn deliver(
         &mut self,
         reply_to: ReplyTo,
         transform: ReplyTransform,
@@ -81,13 +75,7 @@ impl Coordinator {
         }
     }
 
-    pub(in crate::coordinator) fn fail(
-        &mut self,
-        ticket: Ticket,
-        fault: Fault,
-        now: Moment,
-        effects: &mut impl Effects,
-    ) {
+    pub(crate) fn fail(&mut self, ticket: Ticket, fault: Fault, now: Moment, effects: &mut impl Effects) {
         let mut error = std::mem::take(&mut self.scratch);
         error.clear();
         write_error(self.settings.protocol, fault.text(), &mut error);

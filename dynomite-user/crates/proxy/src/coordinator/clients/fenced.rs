@@ -1,4 +1,4 @@
-//! Requests that are not routed because their keys have no owner that could take them: see `control::fence`.
+//! Requests that are not routed because their keys have no owner that could take them: see `state::fence`.
 
 use dynomite_base::Moment;
 use dynomite_protocol::{Kind, Request, Routing, Stateful};
@@ -11,7 +11,7 @@ use crate::coordinator::{Admission, Coordinator};
 impl Coordinator {
     /// Lets a request wait, or refuses it. `None`: it goes on.
     #[cold]
-    pub(in crate::coordinator) fn on_fence(
+    pub(crate) fn on_fence(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -46,7 +46,7 @@ impl Coordinator {
 
     /// Returns true for a write that only other datacenters would execute, because all replicas in this one are being filled. Its client
     /// would get an error all the same, and repeat it.
-    pub(in crate::coordinator) fn awaits_fill(&self, request: &Request<'_>, effects: &impl Effects) -> bool {
+    pub(crate) fn awaits_fill(&self, request: &Request<'_>, effects: &impl Effects) -> bool {
         let is_filled = |peer| {
             let state = if peer == PeerId::SELF { self.control.node.state() } else { effects.state_of(peer) };
             matches!(state, NodeState::Joining | NodeState::WritesOnly)

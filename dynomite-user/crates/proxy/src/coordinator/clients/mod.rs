@@ -44,7 +44,7 @@ pub enum Requester {
 
 /// The event for which the next request of a client waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::coordinator) enum ClientPhase {
+pub(crate) enum ClientPhase {
     /// The coordinator takes the next request at once.
     Reading,
     /// The client is resumed when all its requests are answered.
@@ -56,14 +56,14 @@ pub(in crate::coordinator) enum ClientPhase {
 }
 
 impl ClientPhase {
-    pub fn await_replies(&mut self) {
+    pub(crate) fn await_replies(&mut self) {
         if *self != ClientPhase::Blocked {
             *self = ClientPhase::AwaitsReplies;
         }
     }
 }
 
-pub(in crate::coordinator) struct ClientState {
+pub(crate) struct ClientState {
     pub reply_queue: ReplyQueue,
     pub requester: Requester,
     pub read_level: ConsistencyLevel,
@@ -95,11 +95,11 @@ pub(in crate::coordinator) struct ClientState {
 
 impl ClientState {
     /// In a cluster: the token of a watched key, if there is one.
-    pub fn watched_token(&self) -> Option<Token> {
+    pub(crate) fn watched_token(&self) -> Option<Token> {
         Some(self.watched).filter(|_| self.begun.summary().is_watching)
     }
 
-    pub fn level_of(&self, kind: Kind) -> ConsistencyLevel {
+    pub(crate) fn level_of(&self, kind: Kind) -> ConsistencyLevel {
         match kind {
             Kind::Read => self.read_level,
             Kind::Write => self.write_level,
@@ -160,7 +160,7 @@ impl Coordinator {
     }
 
     /// Notes how many bytes are kept for a client.
-    pub fn note_sizes(&self, client: ClientId, unread: usize, unsent: usize) {
+    pub(crate) fn note_sizes(&self, client: ClientId, unread: usize, unsent: usize) {
         if let Some(Some(state)) = self.clients.get(client.0 as usize) {
             state.activity.set_sizes(unread, unsent);
         }
@@ -207,7 +207,7 @@ impl Coordinator {
     }
 
     /// The client sends nothing more. Its earlier requests are still handled.
-    pub fn input_ended(&mut self, client: ClientId) {
+    pub(crate) fn input_ended(&mut self, client: ClientId) {
         if let Some(state) = client_mut(&mut self.clients, client) {
             state.has_ended = true;
         }
@@ -229,7 +229,7 @@ impl Coordinator {
     }
 
     /// Replies with an error, unless the client expects no reply.
-    pub(in crate::coordinator) fn refuse(
+    pub(crate) fn refuse(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -249,14 +249,11 @@ impl Coordinator {
     }
 }
 
-pub(in crate::coordinator) fn client_mut(
-    clients: &mut [Option<ClientState>],
-    client: ClientId,
-) -> Option<&mut ClientState> {
+pub(crate) fn client_mut(clients: &mut [Option<ClientState>], client: ClientId) -> Option<&mut ClientState> {
     clients.get_mut(client.0 as usize)?.as_mut()
 }
 
-pub(in crate::coordinator) fn transform_of(request: &Request<'_>, session: &Session) -> ReplyTransform {
+pub(crate) fn transform_of(request: &Request<'_>, session: &Session) -> ReplyTransform {
     match request.protocol {
         Protocol::Memcache if request.quiet => ReplyTransform::Quiet(QuietMode::of(request)),
         Protocol::Resp if session.version() == Version::Resp3 => ReplyTransform::Resp3(resp3::shape_of(request)),

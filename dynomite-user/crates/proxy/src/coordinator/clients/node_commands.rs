@@ -37,7 +37,7 @@ impl ClientState {
 
 impl Coordinator {
     /// Handles a command of `Routing::Node`.
-    pub(in crate::coordinator) fn on_node_command(
+    pub(crate) fn on_node_command(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -172,7 +172,7 @@ impl Coordinator {
     }
 
     /// Publishes a client's subscriptions and open transaction to the other workers.
-    pub(in crate::coordinator) fn note_begun(&self, client: ClientId) {
+    pub(crate) fn note_begun(&self, client: ClientId) {
         if let Some(Some(state)) = self.clients.get(client.0 as usize)
             && let Some(info) = self.control.clients.roster().get_mut(&state.session.id())
         {
@@ -234,7 +234,7 @@ impl Coordinator {
     }
 
     /// Records the number that a datastore gave to a client's own connection. `replica`: it leads there, otherwise to this node's datastore.
-    pub fn on_connection_id(&mut self, client: ClientId, replica: Option<PeerId>, id: i64) {
+    pub(crate) fn on_connection_id(&mut self, client: ClientId, replica: Option<PeerId>, id: i64) {
         let Some(state) = client_mut(&mut self.clients, client) else { return };
         match replica {
             Some(replica) => state.replica_id = Some((replica, id)),
@@ -261,7 +261,7 @@ impl Coordinator {
     }
 
     /// Handles the same request of another node, for a client that waits at this node's datastore.
-    pub(in crate::coordinator) fn unblock_delegated(
+    pub(crate) fn unblock_delegated(
         &mut self,
         peer: ClientId,
         request: &Request<'_>,
@@ -293,7 +293,7 @@ impl Coordinator {
 
     /// Lets the datastore unblock a client that sends nothing more. Returns false if it must learn of the end from its
     /// connection. Then an element that it has just given to the client may be lost.
-    pub fn unblock_ended(&mut self, client: ClientId, now: Moment, effects: &mut impl Effects) -> bool {
+    pub(crate) fn unblock_ended(&mut self, client: ClientId, now: Moment, effects: &mut impl Effects) -> bool {
         let is_served_alone = self.is_served_alone(client);
         let blocked_at = client_mut(&mut self.clients, client).and_then(|state| match is_served_alone {
             true => state.datastore_id.map(|id| (PeerId::SELF, id)),
@@ -354,7 +354,7 @@ impl Coordinator {
     }
 
     /// Answers a request that its client may not send.
-    pub(in crate::coordinator) fn on_not_permitted(
+    pub(crate) fn on_not_permitted(
         &mut self,
         client: ClientId,
         request: &Request<'_>,

@@ -14,13 +14,13 @@ use crate::coordinator::{Admission, Coordinator};
 const THIS_MACHINE: [&str; 4] = ["127.", "[::1]", "[::ffff:127.", "/"];
 
 /// Returns true if the client is a program on the machine of this node.
-pub(in crate::coordinator) fn is_of_this_machine(client: ClientId, effects: &impl Effects) -> bool {
+pub(crate) fn is_of_this_machine(client: ClientId, effects: &impl Effects) -> bool {
     let (address, _) = effects.addresses(client);
     THIS_MACHINE.iter().any(|here| address.starts_with(here))
 }
 
 impl Coordinator {
-    pub(in crate::coordinator) fn on_operator_command(
+    pub(crate) fn on_operator_command(
         &mut self,
         client: ClientId,
         request: &Request<'_>,

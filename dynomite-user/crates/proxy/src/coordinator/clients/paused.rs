@@ -1,4 +1,4 @@
-//! Clients whose writes wait while another node begins to take writes, or gets keys that it has missed: see `control::write_pause`.
+//! Clients whose writes wait while another node begins to take writes, or gets keys that it has missed: see `state::write_pause`.
 //! Owns: which clients wait. Requests of peers never do, because they are parts of writes that are under way elsewhere.
 
 use dynomite_base::{Moment, Stat};
@@ -14,12 +14,7 @@ use crate::coordinator::split::fragments::Join;
 
 impl Coordinator {
     /// Returns true if the request must be passed again later.
-    pub(in crate::coordinator) fn waits_for_pause(
-        &mut self,
-        client: ClientId,
-        request: &Request<'_>,
-        now: Moment,
-    ) -> bool {
+    pub(crate) fn waits_for_pause(&mut self, client: ClientId, request: &Request<'_>, now: Moment) -> bool {
         let writes = match request.command.routing {
             Routing::Node | Routing::Operator | Routing::Refused(_) => false,
             Routing::Stateful(what) => matches!(what, Stateful::Exec | Stateful::Blocking),
@@ -55,12 +50,12 @@ impl Coordinator {
     }
 
     /// Some clients may have to wait.
-    pub(in crate::coordinator) fn has_pause(&self) -> bool {
+    pub(crate) fn has_pause(&self) -> bool {
         self.control.replication.write_pause.is_on() || self.control.clients.client_pause().is_on()
     }
 
     /// Lets clients go on after the pause.
-    pub(in crate::coordinator) fn end_pause(&mut self, now: Moment, effects: &mut impl Effects) {
+    pub(crate) fn end_pause(&mut self, now: Moment, effects: &mut impl Effects) {
         // Also if no client waits here, so that the other parts of the node learn of the end.
         self.control.clients.expire_client_pause(now);
         let of_clients = self.control.clients.client_pause().until(true);
@@ -84,7 +79,7 @@ impl Coordinator {
     }
 
     /// Returns how many requests in progress may change one of these keys.
-    pub fn writes_under_way(&self, scope: &PauseScope) -> usize {
+    pub(crate) fn writes_under_way(&self, scope: &PauseScope) -> usize {
         self.flight.tickets.iter().filter(|entry| entry.kind == Kind::Write && self.may_write(entry, scope)).count()
     }
 

@@ -17,11 +17,11 @@ use crate::coordinator::{Admission, Coordinator};
 
 /// The replies to a greeting. The second one says that this node was away, and copies what it has missed.
 pub const PONG: &[u8] = b"+PONG\r\n";
-pub const PONG_BEHIND: &[u8] = b"+PONG behind\r\n";
+pub(crate) const PONG_BEHIND: &[u8] = b"+PONG behind\r\n";
 
 impl Coordinator {
     /// Handles a request from a peer's connection. `origin` is its scope. It gets exactly one reply, in order.
-    pub fn on_peer_request(
+    pub(crate) fn on_peer_request(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -82,7 +82,7 @@ impl Coordinator {
     }
 
     /// Sets the version of RESP in which a peer wants the reply to its next request.
-    pub fn set_peer_version(&mut self, client: ClientId, wants_resp3: bool) {
+    pub(crate) fn set_peer_version(&mut self, client: ClientId, wants_resp3: bool) {
         if let Some(state) = client_mut(&mut self.clients, client) {
             state.session.set_version(if wants_resp3 { Version::Resp3 } else { Version::Resp2 });
         }
@@ -94,7 +94,7 @@ impl Coordinator {
     }
 
     /// Replies to a peer with an error, in order.
-    pub fn refuse_peer(&mut self, client: ClientId, text: &str, effects: &mut impl Effects) {
+    pub(crate) fn refuse_peer(&mut self, client: ClientId, text: &str, effects: &mut impl Effects) {
         let mut error = self.buffers.empty();
         write_error(self.settings.protocol, text, &mut error);
         self.stats.bump(Stat::peer_refused_requests);
@@ -104,7 +104,7 @@ impl Coordinator {
     }
 
     /// Admin mode: deletes a key only if this node owns it, and only here.
-    pub(in crate::coordinator) fn on_admin_delete(
+    pub(crate) fn on_admin_delete(
         &mut self,
         client: ClientId,
         request: &Request<'_>,

@@ -22,7 +22,7 @@ use crate::coordinator::{Admission, Coordinator};
 
 /// A request on a client's private datastore connection.
 #[derive(Debug)]
-pub(in crate::coordinator) enum Private {
+pub(crate) enum Private {
     Watch,
     /// A transaction with watched keys, and the conversions of its replies to RESP3.
     Transaction(Vec<Shape>),
@@ -39,7 +39,7 @@ pub(in crate::coordinator) enum Private {
     Other,
 }
 
-pub(in crate::coordinator) const UNWATCH: &[u8] = b"*1\r\n$7\r\nUNWATCH\r\n";
+pub(crate) const UNWATCH: &[u8] = b"*1\r\n$7\r\nUNWATCH\r\n";
 
 /// A request for a client's private datastore connection.
 struct PrivateRequest<'a> {
@@ -54,7 +54,7 @@ struct PrivateRequest<'a> {
 
 impl Coordinator {
     /// Handles a request that depends on the connection state. Returns `None` if it is served as for any client.
-    pub(in crate::coordinator) fn on_stateful(
+    pub(crate) fn on_stateful(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -224,7 +224,7 @@ impl Coordinator {
 
     /// Changes the protocol version of the private connection after the client said HELLO. `reply` is the reply to HELLO.
     /// The client gets it after all messages in the old version.
-    pub(in crate::coordinator) fn change_version(
+    pub(crate) fn change_version(
         &mut self,
         client: ClientId,
         reply: &[u8],
@@ -255,7 +255,7 @@ impl Coordinator {
     }
 
     /// Handles the reply to a transaction, or a reply on a private connection.
-    pub(in crate::coordinator) fn on_stateful_reply(
+    pub(crate) fn on_stateful_reply(
         &mut self,
         ticket: Ticket,
         reply: Reply<'_>,
@@ -318,12 +318,7 @@ impl Coordinator {
     }
 
     /// Handles a timeout on the private connection. Its state is unknown afterwards, so the connection is closed.
-    pub(in crate::coordinator) fn on_private_deadline(
-        &mut self,
-        ticket: Ticket,
-        now: Moment,
-        effects: &mut impl Effects,
-    ) {
+    pub(crate) fn on_private_deadline(&mut self, ticket: Ticket, now: Moment, effects: &mut impl Effects) {
         let reply_to = self.flight.tickets.get(ticket).map(|entry| entry.reply_to);
         self.fail(ticket, Fault::DatastoreUnavailable, now, effects);
         if let Some(ReplyTo::Client(position)) = reply_to {
@@ -376,7 +371,7 @@ impl Coordinator {
     }
 
     /// Returns the time limit for a request to the datastore.
-    pub(in crate::coordinator) fn datastore_timeout(&self) -> std::time::Duration {
+    pub(crate) fn datastore_timeout(&self) -> std::time::Duration {
         self.settings.timeout * u32::from(self.control.switches.timeout_factor())
     }
 }

@@ -68,7 +68,7 @@ impl ReplyQueue {
     }
 
     /// The same for a request that is for this key alone.
-    pub fn take_for(&mut self, client: ClientId, token: Option<Token>) -> ReplyPosition {
+    pub(crate) fn take_for(&mut self, client: ClientId, token: Option<Token>) -> ReplyPosition {
         let number = self.head + self.slots.len() as u64;
         let state = match self.mute {
             Mute::Nothing => ReplyState::Waiting(None),
@@ -86,14 +86,14 @@ impl ReplyQueue {
     }
 
     /// Are all requests behind this one for other keys?
-    pub fn is_apart(&self, position: ReplyPosition) -> bool {
+    pub(crate) fn is_apart(&self, position: ReplyPosition) -> bool {
         let Some(at) = position.number.checked_sub(self.head) else { return false };
         let mut from_here = self.slots.iter().skip(at as usize).map(|slot| slot.token);
         let Some(own) = from_here.next() else { return false };
         from_here.all(|token| own.is_some() && token.is_some() && token != own)
     }
 
-    pub fn set_ticket(&mut self, position: ReplyPosition, ticket: Ticket) {
+    pub(crate) fn set_ticket(&mut self, position: ReplyPosition, ticket: Ticket) {
         if let Some(QueuedReply { state: ReplyState::Waiting(slot) | ReplyState::Muted(slot), .. }) =
             self.slot_mut(position)
         {
@@ -102,7 +102,7 @@ impl ReplyQueue {
     }
 
     /// Delivers the reply at this position even if the client does not want replies. For confirmations of subscriptions.
-    pub fn unmute(&mut self, position: ReplyPosition) {
+    pub(crate) fn unmute(&mut self, position: ReplyPosition) {
         if let Some(slot) = self.slot_mut(position)
             && let ReplyState::Muted(ticket) = slot.state
         {
@@ -111,7 +111,7 @@ impl ReplyQueue {
     }
 
     /// Returns the ticket of the first position.
-    pub fn next_ticket(&self) -> Option<Ticket> {
+    pub(crate) fn next_ticket(&self) -> Option<Ticket> {
         match &self.slots.front()?.state {
             ReplyState::Waiting(ticket) | ReplyState::Muted(ticket) => *ticket,
             ReplyState::Ready(_) => None,
@@ -195,7 +195,7 @@ impl BufferPool {
         buffer
     }
 
-    pub fn copy_of(&mut self, bytes: &[u8]) -> Vec<u8> {
+    pub(crate) fn copy_of(&mut self, bytes: &[u8]) -> Vec<u8> {
         let mut buffer = self.empty();
         buffer.extend_from_slice(bytes);
         buffer

@@ -70,7 +70,7 @@ impl RequestInfo {
 
 /// Chooses the requests whose keys are counted. The distances vary, so that a client's rhythm does not matter.
 #[derive(Debug)]
-pub(in crate::coordinator) struct Sampler {
+pub(crate) struct Sampler {
     left: u64,
     random: u64,
 }
@@ -98,7 +98,7 @@ impl Sampler {
 }
 
 impl Coordinator {
-    pub(in crate::coordinator) fn sample(&mut self, request: &Request<'_>, now: Moment, effects: &impl Effects) {
+    pub(crate) fn sample(&mut self, request: &Request<'_>, now: Moment, effects: &impl Effects) {
         if request.key.is_some() && self.sampler.is_chosen() {
             self.count_sample(request, now, effects);
         }

@@ -25,7 +25,7 @@ use crate::coordinator::{Admission, Coordinator};
 
 impl Coordinator {
     /// Keeps a command between MULTI and EXEC. If the command cannot be executed, the transaction is aborted.
-    pub(in crate::coordinator) fn enqueue(
+    pub(crate) fn enqueue(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -147,7 +147,7 @@ impl Coordinator {
 
     /// Watches keys in a cluster. The replica that executes transactions first does it, on a connection of the client's own. So of
     /// several clients of this datacenter that watch a key, one can change it.
-    pub(in crate::coordinator) fn watch_in_cluster(
+    pub(crate) fn watch_in_cluster(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -190,7 +190,7 @@ impl Coordinator {
 
     /// Returns the replica that watches keys for the client, if this is a read of such keys or of others that it has. EXEC succeeds if nothing has
     /// changed there, so that is what the client must see before.
-    pub(in crate::coordinator) fn watching_replica(
+    pub(crate) fn watching_replica(
         &self,
         client: ClientId,
         request: &Request<'_>,
@@ -232,7 +232,7 @@ impl Coordinator {
     }
 
     /// Sends a transaction to the datastore as one frame.
-    pub(in crate::coordinator) fn execute(
+    pub(crate) fn execute(
         &mut self,
         client: ClientId,
         transaction: Transaction,
@@ -278,7 +278,7 @@ impl Coordinator {
     }
 
     /// The replica that watched the keys has executed a transaction: the others are next.
-    pub(in crate::coordinator) fn continue_elsewhere(
+    pub(crate) fn continue_elsewhere(
         &mut self,
         ticket: Ticket,
         reply: Reply<'_>,

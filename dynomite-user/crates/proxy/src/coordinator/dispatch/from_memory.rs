@@ -63,7 +63,7 @@ fn range_of<'a>(text: Text<'a>, request: &Request<'_>) -> Option<&'a [u8]> {
 impl Coordinator {
     /// Counts the keys of a sampled request. Those that are hot, and whose value a client of this node gets from its own datastore, are
     /// kept in memory.
-    pub(in crate::coordinator) fn sample_for_memory(&mut self, request: &Request<'_>, now: Moment) {
+    pub(crate) fn sample_for_memory(&mut self, request: &Request<'_>, now: Moment) {
         if !self.hot_cache.is_on() || request.command.kind == Kind::Write || CachedRead::of(request.command).is_none() {
             return;
         }
@@ -83,7 +83,7 @@ impl Coordinator {
 
     /// Answers a client's read if the values of all its keys are in memory.
     #[inline]
-    pub(in crate::coordinator) fn answers_from_memory(
+    pub(crate) fn answers_from_memory(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -208,16 +208,16 @@ impl Coordinator {
     }
 
     /// Handles a reply on the connection of `Effects::to_tracking`. Returns false if the datastore cannot report changes.
-    pub fn on_tracking_reply(&mut self, reply: Reply<'_>, now: Moment) -> bool {
+    pub(crate) fn on_tracking_reply(&mut self, reply: Reply<'_>, now: Moment) -> bool {
         self.hot_cache.on_reply(reply.frame, reply.is_error, now)
     }
 
     /// Handles a report on that connection.
-    pub fn on_tracking_push(&mut self, frame: &[u8]) {
+    pub(crate) fn on_tracking_push(&mut self, frame: &[u8]) {
         self.hot_cache.on_push(frame);
     }
 
-    pub fn on_tracking_lost(&mut self, now: Moment) {
+    pub(crate) fn on_tracking_lost(&mut self, now: Moment) {
         self.hot_cache.on_lost(now);
     }
 }

@@ -35,7 +35,7 @@ use crate::coordinator::split::fragments::{Join, join_mut};
 use crate::coordinator::{Coordinator, CoordinatorSettings};
 
 /// A command that was sent to its leader, or then to the other replicas.
-pub(in crate::coordinator) struct LeaderRequest {
+pub(crate) struct LeaderRequest {
     frame: Vec<u8>,
     client: ClientId,
     level: ConsistencyLevel,
@@ -89,14 +89,14 @@ impl LeaderRequest {
     }
 
     /// The first candidate has been asked already.
-    pub fn already_sent(self) -> LeaderRequest {
+    pub(crate) fn already_sent(self) -> LeaderRequest {
         LeaderRequest { tried: 1, ..self }
     }
 }
 
 /// A client's command that a leader has not answered yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::coordinator) struct AtLeader {
+pub(crate) struct AtLeader {
     verb: Verb,
     tokens: SmallVec<[u32; 2]>,
 }
@@ -113,7 +113,7 @@ const FIRST: u32 = 0;
 
 /// A replica that has executed a command before the others.
 #[derive(Clone, Copy)]
-pub(in crate::coordinator) struct Executed<'a> {
+pub(crate) struct Executed<'a> {
     pub by: PeerId,
     /// The reply that it would give.
     pub vote: &'a [u8],
@@ -122,7 +122,7 @@ pub(in crate::coordinator) struct Executed<'a> {
 }
 
 impl Executed<'_> {
-    pub fn begun_in(&self, plan: &Plan) -> Option<PriorExecution> {
+    pub(crate) fn begun_in(&self, plan: &Plan) -> Option<PriorExecution> {
         let number = |peer: PeerId| {
             let is_there = |target: &Target| target.peer == peer && target.role == TargetRole::Vote;
             u8::try_from(plan.targets.iter().position(is_there)?).ok()
@@ -164,7 +164,7 @@ impl Coordinator {
     }
 
     /// Notes that the client's request is at a leader, and returns the replicas that may lead, in the order to try them.
-    pub(in crate::coordinator) fn begin_led(
+    pub(crate) fn begin_led(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -181,7 +181,7 @@ impl Coordinator {
 
     /// Returns the replicas of this datacenter in an order that is the same at every node, starting with those that
     /// answer. Keys with the same owners have the same leader, so it can execute transactions with several of them.
-    pub(in crate::coordinator) fn candidates(
+    pub(crate) fn candidates(
         &self,
         replicas: SmallVec<[Target; 4]>,
         token: Token,
@@ -206,7 +206,7 @@ impl Coordinator {
         candidates
     }
 
-    pub(in crate::coordinator) fn ask_leader(&mut self, parent: Ticket, now: Moment, effects: &mut impl Effects) {
+    pub(crate) fn ask_leader(&mut self, parent: Ticket, now: Moment, effects: &mut impl Effects) {
         let datacenters = self.topology.datacenters();
         // By name, so that every node has the same order.
         let position = datacenters.iter().filter(|datacenter| datacenter.name < datacenters[0].name).count();
@@ -238,7 +238,7 @@ impl Coordinator {
     }
 
     /// The leader has replied, or the others have at the client's level.
-    pub(in crate::coordinator) fn on_led_part(
+    pub(crate) fn on_led_part(
         &mut self,
         parent: Ticket,
         number: u32,
@@ -337,12 +337,7 @@ impl Coordinator {
     }
 
     /// Returns whose reply a client gets if the replicas execute a write together and answer differently.
-    pub(in crate::coordinator) fn leaders_of(
-        &self,
-        request: &Request<'_>,
-        plan: &Plan,
-        effects: &impl Effects,
-    ) -> Leaders {
+    pub(crate) fn leaders_of(&self, request: &Request<'_>, plan: &Plan, effects: &impl Effects) -> Leaders {
         let is_compared = request.command.kind == Kind::Write && plan.need != Need::One && !replay::says_ok(request);
         let Some(token) = self.routing_token(request).filter(|_| is_compared) else { return Leaders::default() };
         let near = plan.targets.iter().filter(|target| target.datacenter == 0 && target.role == TargetRole::Vote);
@@ -354,7 +349,7 @@ impl Coordinator {
 
     /// Returns true if the client's request must wait until a leader has replied. Executed now, it would overtake the
     /// leader's command on the way to the other replicas.
-    pub(in crate::coordinator) fn waits_for_leader(&mut self, client: ClientId, request: &Request<'_>) -> bool {
+    pub(crate) fn waits_for_leader(&mut self, client: ClientId, request: &Request<'_>) -> bool {
         let Some(state) = client_mut(&mut self.clients, client) else { return false };
         let is_open = state.begun.transaction_mut().is_some();
         let verb = match request.command.routing {
@@ -379,10 +374,7 @@ impl Coordinator {
     }
 }
 
-pub(in crate::coordinator) fn led_mut(
-    in_flight: &mut InFlight<RequestState>,
-    parent: Ticket,
-) -> Option<&mut LeaderRequest> {
+pub(crate) fn led_mut(in_flight: &mut InFlight<RequestState>, parent: Ticket) -> Option<&mut LeaderRequest> {
     match join_mut(in_flight, parent)? {
         Join::Led(led) => Some(led),
         _ => None,

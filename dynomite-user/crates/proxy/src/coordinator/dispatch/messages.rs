@@ -10,7 +10,7 @@ use crate::coordinator::run::request_of;
 
 impl Coordinator {
     /// Removes C nodes from the plan for a message. They have no subscribers, and would close the link.
-    pub(in crate::coordinator) fn skip_c_nodes(&self, client: ClientId, plan: &mut Plan, effects: &mut impl Effects) {
+    pub(crate) fn skip_c_nodes(&self, client: ClientId, plan: &mut Plan, effects: &mut impl Effects) {
         plan.targets.retain(|target| {
             let is_c = self.is_c(target.peer, client.0, effects);
             if is_c {
@@ -22,7 +22,7 @@ impl Coordinator {
 
     /// Sends a message of a transaction to the nodes that do not execute the transaction. The `leader` has executed it, and the owners of
     /// what it has `written` get it with its messages.
-    pub(in crate::coordinator) fn publish_elsewhere(
+    pub(crate) fn publish_elsewhere(
         &mut self,
         client: ClientId,
         message: &[u8],

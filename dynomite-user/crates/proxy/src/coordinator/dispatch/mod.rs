@@ -29,7 +29,7 @@ use crate::coordinator::run::{Delivery, ReplyTo, ReplyTransform, per_element, re
 
 /// The context of a request: where its reply goes, and in which form.
 #[derive(Clone, Copy)]
-pub(in crate::coordinator) struct RequestContext<'a> {
+pub(crate) struct RequestContext<'a> {
     pub reply_to: ReplyTo,
     pub transform: ReplyTransform,
     pub lane: u32,
@@ -40,7 +40,7 @@ pub(in crate::coordinator) struct RequestContext<'a> {
 
 impl Coordinator {
     /// Sends a client's request to the replicas, in a form that has the same effect on each of them.
-    pub(in crate::coordinator) fn ask_replicas_exactly(
+    pub(crate) fn ask_replicas_exactly(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -61,7 +61,7 @@ impl Coordinator {
     }
 
     /// Sends a request to the owners of its keys. It comes from a client, or from a peer for our whole datacenter.
-    pub(in crate::coordinator) fn ask_replicas(
+    pub(crate) fn ask_replicas(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -123,12 +123,12 @@ impl Coordinator {
         plan.targets.iter().any(|target| self.is_c(target.peer, client.0, effects))
     }
 
-    pub(in crate::coordinator) fn token(&self, key: &[u8]) -> Token {
+    pub(crate) fn token(&self, key: &[u8]) -> Token {
         self.settings.token(key)
     }
 
     /// `token` is that of the request's first key.
-    pub(in crate::coordinator) fn plan(
+    pub(crate) fn plan(
         &self,
         request: &Request<'_>,
         token: Option<Token>,
@@ -161,7 +161,7 @@ impl Coordinator {
     }
 
     /// Opens a ticket and sends the request to the targets of the plan, in the form of `repair` if there is one.
-    pub(in crate::coordinator) fn dispatch(
+    pub(crate) fn dispatch(
         &mut self,
         request: &Request<'_>,
         plan: route::Plan,

@@ -15,7 +15,7 @@ use crate::coordinator::run::{RequestState, Work, request_of};
 
 impl Coordinator {
     /// The pause is over.
-    pub(in crate::coordinator) fn send_again(&mut self, ticket: Ticket, now: Moment, effects: &mut impl Effects) {
+    pub(crate) fn send_again(&mut self, ticket: Ticket, now: Moment, effects: &mut impl Effects) {
         self.flight.tickets.postpone(ticket, NO_DEADLINE, now);
         let Some(RequestState { work: Work::Early(early), .. }) = self.flight.tickets.get_mut(ticket) else { return };
         early.tries += 1;
@@ -27,13 +27,7 @@ impl Coordinator {
         }
     }
 
-    pub(in crate::coordinator) fn on_sent_again(
-        &mut self,
-        ticket: Ticket,
-        reply: Reply<'_>,
-        now: Moment,
-        effects: &mut impl Effects,
-    ) {
+    pub(crate) fn on_sent_again(&mut self, ticket: Ticket, reply: Reply<'_>, now: Moment, effects: &mut impl Effects) {
         let Some(RequestState { work: Work::Early(early), .. }) = self.flight.tickets.get_mut(ticket) else { return };
         let is_early = replay::found(reply.frame).is_some_and(|found| found < early.expected);
         if is_early && early.tries < TRIES {

@@ -18,7 +18,7 @@ use crate::coordinator::run::{ReplyTo, RequestState, Work, dialect_of, fault_of,
 
 impl Coordinator {
     /// Sends a request to the local datastore only.
-    pub(in crate::coordinator) fn ask_datastore(
+    pub(crate) fn ask_datastore(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -47,7 +47,7 @@ impl Coordinator {
 
     /// Sends a read to the only replica of its key, without a plan.
     #[inline]
-    pub(in crate::coordinator) fn ask_only_replica(
+    pub(crate) fn ask_only_replica(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -64,7 +64,7 @@ impl Coordinator {
 
     /// Returns the kind of reply that a request in a cluster has. Replies are compared in RESP2 and then converted, but only the
     /// datastore knows the types that a script has chosen.
-    pub(in crate::coordinator) fn expect_of(&self, request: &Request<'_>, lane: u32) -> Expect {
+    pub(crate) fn expect_of(&self, request: &Request<'_>, lane: u32) -> Expect {
         let state = self.clients.get(lane as usize).and_then(Option::as_ref);
         let is_resp3 = || state.is_some_and(|state| state.session.version() == Version::Resp3);
         match request.expect() {
@@ -74,7 +74,7 @@ impl Coordinator {
     }
 
     /// Sends a request to the only target of its plan, which has no standby.
-    pub(in crate::coordinator) fn ask_one(
+    pub(crate) fn ask_one(
         &mut self,
         request: &Request<'_>,
         target: Target,
@@ -141,11 +141,7 @@ impl Coordinator {
 }
 
 /// Passes the bytes to send for a request to `act`: its frame, or the form that the protocol's `rewrite` creates.
-pub(in crate::coordinator) fn with_frame<R>(
-    scratch: &mut Vec<u8>,
-    request: &Request<'_>,
-    act: impl FnOnce(&[u8]) -> R,
-) -> R {
+pub(crate) fn with_frame<R>(scratch: &mut Vec<u8>, request: &Request<'_>, act: impl FnOnce(&[u8]) -> R) -> R {
     if request.verbatim {
         return act(request.frame);
     }

@@ -40,7 +40,7 @@ const BETWEEN_ROUNDS: Duration = Duration::from_secs(1);
 
 const INFO: &[u8] = b"*2\r\n$4\r\nINFO\r\n$6\r\nserver\r\n";
 
-pub(in crate::coordinator) struct Clocks {
+pub(crate) struct Clocks {
     shared: Arc<SharedClocks>,
     /// Indexed by the peer's number.
     datastores: Vec<DatastoreClock>,
@@ -138,7 +138,7 @@ fn version_and_time(info: &[u8]) -> Option<(MinimumRedis, u64)> {
 impl Coordinator {
     /// Converts a request with a time to live to one with a time of expiry, if the clocks of all replicas agree. Returns false if
     /// nothing was written.
-    pub(in crate::coordinator) fn write_with_expiry(
+    pub(crate) fn write_with_expiry(
         &mut self,
         request: &Request<'_>,
         out: &mut Vec<u8>,
@@ -168,7 +168,7 @@ impl Coordinator {
     }
 
     /// After a start: asks every datastore that has not replied.
-    pub(in crate::coordinator) fn ask_clocks(&mut self, now: Moment, effects: &mut impl Effects) {
+    pub(crate) fn ask_clocks(&mut self, now: Moment, effects: &mut impl Effects) {
         let Some((rounds, at)) = self.clocks.first.filter(|(_, at)| *at <= now) else { return };
         let topology = self.topology.clone();
         let mut is_missing = false;
@@ -206,7 +206,7 @@ impl Coordinator {
         self.dispatch(&request, Plan::of(Target::vote(peer, datacenter)), None, context, now, effects);
     }
 
-    pub(in crate::coordinator) fn on_clock(&mut self, peer: PeerId, reply: Reply<'_>, asked_at: Moment, now: Moment) {
+    pub(crate) fn on_clock(&mut self, peer: PeerId, reply: Reply<'_>, asked_at: Moment, now: Moment) {
         if !reply.is_error {
             self.clocks.learn(peer, reply.frame, asked_at, now);
         }

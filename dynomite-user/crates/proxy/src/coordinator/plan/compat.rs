@@ -16,7 +16,7 @@ use crate::coordinator::repair::Repair;
 
 /// The form of a frame for C nodes. Computed when the first C node is asked, because most clusters have none.
 #[derive(Debug, Default)]
-pub(in crate::coordinator) enum FrameForC {
+pub(crate) enum FrameForC {
     #[default]
     Unknown,
     Verbatim,
@@ -61,18 +61,18 @@ impl FrameForC {
     }
 
     /// Returns true if replies to the frame must be unwrapped.
-    pub fn is_enveloped(&self) -> bool {
+    pub(crate) fn is_enveloped(&self) -> bool {
         matches!(self, FrameForC::Enveloped(_))
     }
 }
 
 impl Coordinator {
-    pub(in crate::coordinator) fn is_c(&self, peer: PeerId, lane: u32, effects: &impl Effects) -> bool {
+    pub(crate) fn is_c(&self, peer: PeerId, lane: u32, effects: &impl Effects) -> bool {
         peer != PeerId::SELF && effects.dialect(peer, lane) == Dialect::CDynomite
     }
 
     /// The same for a request that may be sent as a script. A script is supported wherever its keys are.
-    pub(in crate::coordinator) fn adapt_rewritten(
+    pub(crate) fn adapt_rewritten(
         &self,
         request: &Request<'_>,
         repair: Option<&Repair>,
@@ -88,7 +88,7 @@ impl Coordinator {
 
     /// Removes targets that cannot execute the request, if one reply is enough. Returns an error text if the request
     /// cannot be sent at all.
-    pub(in crate::coordinator) fn adapt(
+    pub(crate) fn adapt(
         &self,
         request: &Request<'_>,
         plan: &mut Plan,
@@ -118,7 +118,7 @@ impl Coordinator {
     }
 
     /// Returns the error for a request that was not sent because of a C node.
-    pub(in crate::coordinator) fn not_sent(&self, request: &Request<'_>, culprit: Option<PeerId>) -> String {
+    pub(crate) fn not_sent(&self, request: &Request<'_>, culprit: Option<PeerId>) -> String {
         self.stats.bump(Stat::peer_untranslatable);
         self.stats.bump(Stat::client_refused_commands);
         let mut text = format!("Dynomite: '{}' was not sent: ", request.command.name);

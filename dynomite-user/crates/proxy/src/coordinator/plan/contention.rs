@@ -31,7 +31,7 @@ use crate::coordinator::plan::route::Target;
 
 impl Coordinator {
     /// This node's datastore is about to execute a request. `is_apart`: on a connection of the client's own.
-    pub(in crate::coordinator) fn note_order(
+    pub(crate) fn note_order(
         &mut self,
         client: ClientId,
         request: &Request<'_>,

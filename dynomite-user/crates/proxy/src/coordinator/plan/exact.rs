@@ -11,7 +11,7 @@ use crate::coordinator::effects::Effects;
 
 impl Coordinator {
     /// Appends the converted request. Returns false if there is none.
-    pub(in crate::coordinator) fn write_exact(
+    pub(crate) fn write_exact(
         &mut self,
         request: &Request<'_>,
         out: &mut Vec<u8>,
@@ -25,12 +25,7 @@ impl Coordinator {
     }
 
     /// The same for each command in the frames of a transaction.
-    pub(in crate::coordinator) fn exact_transaction(
-        &mut self,
-        frames: Vec<u8>,
-        now: Moment,
-        effects: &mut impl Effects,
-    ) -> Vec<u8> {
+    pub(crate) fn exact_transaction(&mut self, frames: Vec<u8>, now: Moment, effects: &mut impl Effects) -> Vec<u8> {
         let mut exact = Vec::with_capacity(frames.len());
         let is_valid = transaction::each(&frames, |request| {
             if !self.write_exact(request, &mut exact, now, effects) {

@@ -11,11 +11,7 @@ impl Coordinator {
     }
 
     /// Returns true if a read of this node's datastore sees every write of its keys that this node has acknowledged.
-    pub(in crate::coordinator) fn datastore_is_current(
-        &self,
-        read: &Request<'_>,
-        has_one_connection: impl Fn() -> bool,
-    ) -> bool {
+    pub(crate) fn datastore_is_current(&self, read: &Request<'_>, has_one_connection: impl Fn() -> bool) -> bool {
         let of_node = &self.control.requests.lagging_writes;
         // On the same connection the read waits behind the write.
         let ordered = |token| if has_one_connection() { self.flight.lagging.of_key(token) } else { 0 };

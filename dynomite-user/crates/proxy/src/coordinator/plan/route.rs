@@ -43,7 +43,7 @@ pub struct Target {
 
 impl Target {
     /// Executes the request, and its reply counts.
-    pub fn vote(peer: PeerId, datacenter: usize) -> Target {
+    pub(crate) fn vote(peer: PeerId, datacenter: usize) -> Target {
         Target { peer, ask: Ask::Execute, datacenter: datacenter as u8, role: TargetRole::Vote, is_failover: false }
     }
 }
@@ -130,7 +130,7 @@ pub fn plan(
 }
 
 /// Returns all nodes, those of our own rack first.
-pub fn every_node(topology: &Topology) -> Plan {
+pub(crate) fn every_node(topology: &Topology) -> Plan {
     let mut plan = Plan { targets: SmallVec::new(), need: Need::Quorum };
     for (datacenter, racks) in topology.datacenters().iter().enumerate() {
         let nodes = racks.racks_from_nearest().flat_map(|rack| rack.nodes.iter());
@@ -140,7 +140,7 @@ pub fn every_node(topology: &Topology) -> Plan {
 }
 
 /// Returns a plan for each different set of owners, as for a write, with only the targets whose reply counts.
-pub fn owner_sets(
+pub(crate) fn owner_sets(
     topology: &Topology,
     level: ConsistencyLevel,
     settings: RouteSettings,
@@ -180,7 +180,7 @@ impl Plan {
 
     /// Sends a quorum read first to as many replicas as must agree; the others become standbys. Replicas that will
     /// probably answer come first, then our own rack.
-    pub fn defer_standbys(&mut self, health: &dyn Fn(PeerId) -> bool) {
+    pub(crate) fn defer_standbys(&mut self, health: &dyn Fn(PeerId) -> bool) {
         let enough = self.targets.len() / 2 + 1;
         if self.need == Need::One || self.targets.iter().any(|target| target.datacenter != 0) {
             return;
@@ -190,24 +190,24 @@ impl Plan {
     }
 
     /// Returns the role of a target. A standby has the role of the target that it replaces.
-    pub fn role_of(&self, index: usize) -> TargetRole {
+    pub(crate) fn role_of(&self, index: usize) -> TargetRole {
         let before = self.targets[..=index].iter().rev().map(|target| target.role);
         before.into_iter().find(|role| *role != TargetRole::Standby).unwrap_or(TargetRole::Vote)
     }
 
-    pub fn in_datacenter(&self, datacenter: u8) -> impl Iterator<Item = &Target> {
+    pub(crate) fn in_datacenter(&self, datacenter: u8) -> impl Iterator<Item = &Target> {
         self.targets.iter().filter(move |target| target.datacenter == datacenter)
     }
 
     /// Returns true if a quorum is needed, and this datacenter has none without the targets with these numbers.
-    pub fn lacks_quorum_without(&self, failed: impl Iterator<Item = u8>) -> bool {
+    pub(crate) fn lacks_quorum_without(&self, failed: impl Iterator<Item = u8>) -> bool {
         let failed = failed.filter_map(|number| self.targets.get(usize::from(number)));
         self.need != Need::One
             && failed.filter(|target| target.datacenter == 0).count() * 2 >= self.in_datacenter(0).count()
     }
 
     /// Returns the standby for the target at `index`.
-    pub fn standby_of(&self, index: usize) -> Option<usize> {
+    pub(crate) fn standby_of(&self, index: usize) -> Option<usize> {
         self.targets.get(index + 1).filter(|next| next.role == TargetRole::Standby).map(|_| index + 1)
     }
 

@@ -29,7 +29,7 @@ const UNKNOWN: &[u8] = b"-NOSCRIPT No matching script. Please use EVAL.\r\n";
 
 /// Returns true if the request may concern scripts, so its targets must be checked.
 #[inline]
-pub(in crate::coordinator) fn concerns(request: &Request<'_>) -> bool {
+pub(crate) fn concerns(request: &Request<'_>) -> bool {
     matches!(request.command.keys, Keys::Counted { count: 2 }) || request.command.routing == Routing::AllNodes
 }
 
@@ -45,13 +45,13 @@ fn without_writes(request: &Request<'_>) -> Vec<u8> {
 impl Coordinator {
     /// Returns the token that selects the targets of a request. A script that declares no keys may write any: where the nodes of all racks
     /// have all keys, it goes to all of them.
-    pub(in crate::coordinator) fn routing_token(&self, request: &Request<'_>) -> Option<Token> {
+    pub(crate) fn routing_token(&self, request: &Request<'_>) -> Option<Token> {
         let is_for_all = || replay::is_script(request) && self.topology.has_single_node_racks();
         request.key.map(|key| self.token(key)).or_else(|| is_for_all().then_some(Token(0)))
     }
 
     /// Lets this node's datastore execute a script, and refuse its writes.
-    pub(in crate::coordinator) fn on_keyless_script(
+    pub(crate) fn on_keyless_script(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -66,7 +66,7 @@ impl Coordinator {
     }
 
     /// Returns true for a client's script that cannot write, as far as its text shows.
-    pub(in crate::coordinator) fn only_reads(&mut self, request: &Request<'_>) -> bool {
+    pub(crate) fn only_reads(&mut self, request: &Request<'_>) -> bool {
         match (request.command.script, request.argument(1)) {
             _ if request.command.kind == Kind::Read => false,
             (ScriptUse::Text, Some(text)) => script_text::only_reads(text),
@@ -87,7 +87,7 @@ impl Coordinator {
 
     /// Returns the request as a read if it is a script that cannot write, and one reply is enough for the client. Then only one replica
     /// executes it. C nodes do not know the command as a read.
-    pub(in crate::coordinator) fn as_read<'a>(
+    pub(crate) fn as_read<'a>(
         &mut self,
         client: ClientId,
         request: &Request<'a>,
@@ -105,7 +105,7 @@ impl Coordinator {
         Some(Request { command: find(name.as_bytes())?, ..*request })
     }
 
-    pub(in crate::coordinator) fn remember_script(&mut self, request: &Request<'_>) {
+    pub(crate) fn remember_script(&mut self, request: &Request<'_>) {
         match (request.command.script, request.argument(1), request.argument(2)) {
             _ if request.command.kind == Kind::Read => {}
             (ScriptUse::Text, Some(text), _) | (ScriptUse::Load, _, Some(text)) => {
@@ -126,7 +126,7 @@ impl Coordinator {
     }
 
     /// Converts an EVALSHA to an EVAL for a C node.
-    pub(in crate::coordinator) fn on_digest(
+    pub(crate) fn on_digest(
         &mut self,
         client: ClientId,
         request: &Request<'_>,

@@ -10,7 +10,7 @@ use crate::coordinator::Coordinator;
 
 impl Coordinator {
     /// Returns the reason if a request cannot be served in this cluster.
-    pub(in crate::coordinator) fn unsupported_reason(&self, request: &Request<'_>) -> Option<String> {
+    pub(crate) fn unsupported_reason(&self, request: &Request<'_>) -> Option<String> {
         let name = request.command.name;
         let racks = || self.topology.datacenters().iter().map(|datacenter| datacenter.racks.len()).sum::<usize>();
         match request.command.needs {

@@ -17,7 +17,7 @@ use crate::coordinator::run::{Flight, ReplyTo, ReplyTransform, RequestState, Wor
 
 /// How a replica answered lately; the worst is the last.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::coordinator) enum Standing {
+pub(crate) enum Standing {
     #[default]
     Prompt,
     /// An answer took longer than `HEDGE_AFTER`.
@@ -47,7 +47,7 @@ struct Suspect {
 
 /// By `PeerId`; `PeerId::SELF` is this node's own datastore.
 #[derive(Debug, Default)]
-pub(in crate::coordinator) struct Suspects {
+pub(crate) struct Suspects {
     replicas: Vec<Suspect>,
     /// So many are not `Prompt`. Each of them has a ticket of its own, on which it is probed.
     count: usize,
@@ -62,7 +62,7 @@ impl Suspects {
         self.count
     }
 
-    pub fn standing(&self, peer: PeerId) -> Standing {
+    pub(crate) fn standing(&self, peer: PeerId) -> Standing {
         match self.count {
             0 => Standing::Prompt,
             _ => self.replicas.get(peer.0 as usize).map_or(Standing::Prompt, |replica| replica.standing),
@@ -88,7 +88,7 @@ impl Suspects {
     }
 
     /// The probe is lost, or its reply is no answer.
-    pub fn lose_probe(&mut self, peer: PeerId) {
+    pub(crate) fn lose_probe(&mut self, peer: PeerId) {
         self.replica_mut(peer).probed_at = None;
     }
 
@@ -118,7 +118,7 @@ impl Suspects {
 
 impl Coordinator {
     /// Returns true if clients that wait at this replica should wait elsewhere.
-    pub fn is_hung(&self, peer: PeerId) -> bool {
+    pub(crate) fn is_hung(&self, peer: PeerId) -> bool {
         self.flight.suspects.standing(peer) == Standing::Hung
     }
 
@@ -142,13 +142,7 @@ impl Coordinator {
     }
 
     /// Is the replica likely to answer a request of this kind, and has its standing been no worse?
-    pub(in crate::coordinator) fn answers(
-        &self,
-        peer: PeerId,
-        kind: Kind,
-        at_worst: Standing,
-        effects: &impl Effects,
-    ) -> bool {
+    pub(crate) fn answers(&self, peer: PeerId, kind: Kind, at_worst: Standing, effects: &impl Effects) -> bool {
         // A datastore that lacks data takes writes, but would answer an INCR with an old number.
         let may_serve =
             peer != PeerId::SELF || self.flight.local_datastore.serves(kind) && !self.control.replication.catches_up();
@@ -161,7 +155,7 @@ impl Coordinator {
 
     /// Lowers the standing of a peer that replies that its datastore has not answered in time. That reply comes shortly before this node's
     /// own deadline, and means the same.
-    pub(in crate::coordinator) fn note_timeout_at_peer(&mut self, leg: Leg, reply: Reply<'_>, now: Moment) {
+    pub(crate) fn note_timeout_at_peer(&mut self, leg: Leg, reply: Reply<'_>, now: Moment) {
         let (ticket, number) = Ticket::of_leg(leg);
         let Some(entry) = self.flight.tickets.get(ticket) else { return };
         let peer = match &entry.work {
@@ -177,13 +171,7 @@ impl Coordinator {
 
     /// It is time for a replica's next probe: a read of a key that does not exist. Peers would answer a PING without asking
     /// their datastore.
-    pub(in crate::coordinator) fn on_probe_due(
-        &mut self,
-        ticket: Ticket,
-        peer: PeerId,
-        now: Moment,
-        effects: &mut impl Effects,
-    ) {
+    pub(crate) fn on_probe_due(&mut self, ticket: Ticket, peer: PeerId, now: Moment, effects: &mut impl Effects) {
         if peer != PeerId::SELF && self.topology.node(peer).is_none() {
             self.flight.suspects.forget(peer);
             return self.end_probes(ticket);
@@ -203,13 +191,7 @@ impl Coordinator {
         }
     }
 
-    pub(in crate::coordinator) fn on_probe_answered(
-        &mut self,
-        ticket: Ticket,
-        peer: PeerId,
-        reply: Reply<'_>,
-        now: Moment,
-    ) {
+    pub(crate) fn on_probe_answered(&mut self, ticket: Ticket, peer: PeerId, reply: Reply<'_>, now: Moment) {
         if Fault::of_node(&reply).is_some() {
             self.flight.suspects.lose_probe(peer);
         } else if self.flight.suspects.end_probe(peer, now) {
@@ -226,7 +208,7 @@ impl Coordinator {
 impl Flight {
     /// Lowers a replica's standing; it is probed from now on. Those of other datacenters are not judged: while a link there is
     /// slow, writes that took another one would overtake those that are in it.
-    pub fn suspect<E>(&mut self, peer: PeerId, standing: Standing, cx: &Context<'_, E>) {
+    pub(crate) fn suspect<E>(&mut self, peer: PeerId, standing: Standing, cx: &Context<'_, E>) {
         let is_judged = cx.topology.is_near(peer) && !cx.topology.is_alone();
         if !is_judged || !self.suspects.lower(peer, standing) {
             return;

@@ -86,7 +86,7 @@ impl Flight {
     }
 
     /// Runs the delayed work that is due.
-    pub fn run_deferred(&mut self, cx: &mut Context<'_, impl Effects>) {
+    pub(crate) fn run_deferred(&mut self, cx: &mut Context<'_, impl Effects>) {
         while self.repair_state.wakes_at().is_some_and(|at| at <= cx.now) {
             match self.repair_state.later.pop_front() {
                 Some((_, DeferredWork::Cleanup(background))) => self.start_background(background, cx),
@@ -144,7 +144,7 @@ impl Flight {
     }
 
     /// Handles the reply to a background request; `None` if there will be none.
-    pub fn on_background(
+    pub(crate) fn on_background(
         &mut self,
         ticket: Ticket,
         number: u8,
@@ -202,7 +202,7 @@ impl Flight {
     }
 
     /// The deadline of a background request has passed.
-    pub fn on_background_deadline(&mut self, ticket: Ticket, cx: &mut Context<'_, impl Effects>) {
+    pub(crate) fn on_background_deadline(&mut self, ticket: Ticket, cx: &mut Context<'_, impl Effects>) {
         let Some(RequestState { work: Work::Background(background), .. }) = self.tickets.get_mut(ticket) else {
             return;
         };

@@ -46,7 +46,7 @@ fn age(held: &TimedValue<'_>) -> (u64, bool) {
 
 /// Returns the reply for the client: the newest one of all datacenters, or `winner`, which was chosen by the
 /// consistency level.
-pub fn newest_of_all<'a>(gather: &'a Gather, winner: Reply<'a>) -> &'a [u8] {
+pub(crate) fn newest_of_all<'a>(gather: &'a Gather, winner: Reply<'a>) -> &'a [u8] {
     let answers = ValidReplies::of(gather);
     let newest = newest(&answers.frames, answers.frames.len(), false);
     let newest = newest.or_else(|| {

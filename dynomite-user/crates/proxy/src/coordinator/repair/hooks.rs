@@ -18,7 +18,7 @@ use crate::coordinator::run::in_flight::Ticket;
 use crate::coordinator::run::{Delivery, Flight, ReplyTo, RequestState, Step, Work};
 
 /// An event of a request that has a script.
-pub(in crate::coordinator) enum RepairEvent<'a, 'r> {
+pub(crate) enum RepairEvent<'a, 'r> {
     /// The script is about to be sent in place of the request.
     Opened(&'a Repair),
     /// The request itself was sent. The script follows it, and only records the time.
@@ -44,7 +44,7 @@ pub(in crate::coordinator) enum RepairEvent<'a, 'r> {
 impl Coordinator {
     /// The first hook: returns the script for a request, if read repair is on and the key has several replicas.
     /// `form` says which script a request gets.
-    pub(in crate::coordinator) fn prepare_repair(
+    pub(crate) fn prepare_repair(
         &mut self,
         form: fn(&Request<'_>) -> Option<Rewrite>,
         request: &Request<'_>,

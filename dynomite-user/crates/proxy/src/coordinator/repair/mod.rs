@@ -38,7 +38,7 @@ pub(super) use hooks::RepairEvent;
 use times::{PendingWrites, Times};
 
 /// State of a request that is sent as a script; its `FanOut` has the rest.
-pub(super) struct Repair {
+pub(crate) struct Repair {
     pub rewrite: Rewrite,
     script_call: ScriptCall,
     tokens: Tokens,

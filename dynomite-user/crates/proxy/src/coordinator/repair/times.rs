@@ -139,7 +139,7 @@ impl PendingWrites {
 
     /// Returns true if the write may be repeated with a later timestamp. It must not overwrite a later write of one of
     /// its keys.
-    pub fn may_come_again(&self, repair: &Repair) -> bool {
+    pub(crate) fn may_come_again(&self, repair: &Repair) -> bool {
         let writes = repair.tokens.iter().filter_map(|token| self.keys.get(token));
         let mut later = writes.flat_map(|writes| &writes.asked).filter(|write| write.first > repair.first);
         later.all(|write| write.may_come_again)
@@ -147,7 +147,7 @@ impl PendingWrites {
 
     /// Returns the latest timestamp with which an earlier write was repeated, if it is after that of this write. The
     /// earlier write would then win.
-    pub fn passed_by(&self, repair: &Repair) -> Option<u64> {
+    pub(crate) fn passed_by(&self, repair: &Repair) -> Option<u64> {
         let own = repair.script_call.call.time();
         let writes = repair.tokens.iter().filter_map(|token| self.keys.get(token));
         let again =
@@ -156,7 +156,7 @@ impl PendingWrites {
     }
 
     /// Returns true if the replica skipped the write only because of later writes of ours.
-    pub fn is_overtaken_at(&self, repair: &Repair, reply: Reply<'_>) -> bool {
+    pub(crate) fn is_overtaken_at(&self, repair: &Repair, reply: Reply<'_>) -> bool {
         let Some(mut times) = repair.rewrite.late_behind(reply.frame) else { return false };
         let own = repair.script_call.call.time();
         times.all(|time| {

@@ -51,7 +51,7 @@ use crate::coordinator::run::in_flight::Ticket;
 use crate::coordinator::run::{Flight, ReplyTo, RequestState, Step, Work, missed};
 
 /// Deadline classes of `InFlight`: how long the farthest replica may take.
-pub(in crate::coordinator) const CLASS_DATASTORE: u8 = 0;
+pub(crate) const CLASS_DATASTORE: u8 = 0;
 const CLASS_NEAR_READ: u8 = 1;
 const CLASS_NEAR_WRITE: u8 = 2;
 const CLASS_FAR_READ: u8 = 3;
@@ -59,18 +59,18 @@ const CLASS_FAR_WRITE: u8 = 4;
 const CLASS_HEDGE: u8 = 5;
 const CLASS_STALLED: u8 = 6;
 const CLASS_FAILOVER: u8 = 7;
-pub(in crate::coordinator) const CLASS_PROBE: u8 = 8;
-pub(in crate::coordinator) const CLASS_EARLY: u8 = 9;
+pub(crate) const CLASS_PROBE: u8 = 8;
+pub(crate) const CLASS_EARLY: u8 = 9;
 
 /// After so long a quorum's read asks the replicas that it held back, and a write at `dc_one` takes any replica's answer.
-pub(in crate::coordinator) const HEDGE_AFTER: Duration = Duration::from_millis(20);
+pub(crate) const HEDGE_AFTER: Duration = Duration::from_millis(20);
 /// After so long another replica is asked for what the first one should have read in no time. (A command that may take long
 /// is asked elsewhere after half of the timeout: it would take as long there.)
-pub(in crate::coordinator) const STALLED_AFTER: Duration = Duration::from_millis(100);
+pub(crate) const STALLED_AFTER: Duration = Duration::from_millis(100);
 
 /// The next timer of a request to several replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::coordinator) enum Timer {
+pub(crate) enum Timer {
     /// `HEDGE_AFTER`.
     Hedge,
     /// `STALLED_AFTER`.
@@ -83,7 +83,7 @@ pub(in crate::coordinator) enum Timer {
 
 /// A request's deadline, and what comes before it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::coordinator) struct Schedule {
+pub(crate) struct Schedule {
     timer: Timer,
     class: u8,
     half: Moment,
@@ -92,7 +92,7 @@ pub(in crate::coordinator) struct Schedule {
 
 impl Schedule {
     /// Returns the timers of a request that is sent now.
-    pub(in crate::coordinator) fn of(kind: Kind, fan: &FanOut, cx: &Context<'_, impl Effects>) -> Schedule {
+    pub(crate) fn of(kind: Kind, fan: &FanOut, cx: &Context<'_, impl Effects>) -> Schedule {
         let (plan, has_deferred) = (fan.gather.plan(), fan.gather.has_deferred());
         let (class, timeout) = cx.timeout_of(kind, plan);
         let votes = || plan.targets.iter().filter(|target| target.role == TargetRole::Vote);
@@ -133,7 +133,7 @@ impl Schedule {
 
 impl Flight {
     /// The timer of a request to several replicas has run out.
-    pub fn on_fan_timer(&mut self, ticket: Ticket, cx: &mut Context<'_, impl Effects>) -> Step<'static> {
+    pub(crate) fn on_fan_timer(&mut self, ticket: Ticket, cx: &mut Context<'_, impl Effects>) -> Step<'static> {
         let Some(RequestState { work: Work::FanOut(fan), kind, .. }) = self.tickets.get_mut(ticket) else {
             return Step::Waiting;
         };
@@ -248,7 +248,7 @@ impl Flight {
     }
 
     /// The only replica that was asked has not answered. Returns the error for the receiver.
-    pub fn on_single_deadline(&mut self, ticket: Ticket, cx: &mut Context<'_, impl Effects>) -> Option<Fault> {
+    pub(crate) fn on_single_deadline(&mut self, ticket: Ticket, cx: &mut Context<'_, impl Effects>) -> Option<Fault> {
         let Some(RequestState { work: Work::Single { peer, lane, .. }, kind, .. }) = self.tickets.get_mut(ticket)
         else {
             return None;
@@ -272,7 +272,7 @@ impl<E: Effects> Context<'_, E> {
         timeout_for(self.settings, self.control, kind, is_far, is_near)
     }
 
-    pub(in crate::coordinator) fn count_timeout(&mut self, peer: PeerId) -> Fault {
+    pub(crate) fn count_timeout(&mut self, peer: PeerId) -> Fault {
         if peer == PeerId::SELF {
             self.stats.bump(Stat::datastore_timeouts);
             self.stats.bump(Stat::server_timedout_requests);
@@ -288,7 +288,7 @@ impl<E: Effects> Context<'_, E> {
 }
 
 /// Returns deadline class and timeout for a target in another datacenter (`is_far`), a peer in this one (`is_near`), or the local datastore.
-pub(in crate::coordinator) fn timeout_for(
+pub(crate) fn timeout_for(
     settings: &CoordinatorSettings,
     control: &Control,
     kind: Kind,

@@ -26,14 +26,14 @@ use crate::coordinator::run::deadlines::CLASS_EARLY;
 use crate::coordinator::run::{Flight, ReplyTo, ReplyTransform, RequestState, Work, request_of};
 
 /// A write from another node arrives within this time, unless a machine is overloaded.
-pub(in crate::coordinator) const DELAY: Duration = Duration::from_millis(50);
-pub(in crate::coordinator) const TRIES: u8 = 40;
+pub(crate) const DELAY: Duration = Duration::from_millis(50);
+pub(crate) const TRIES: u8 = 40;
 /// Beyond this number commands are not sent again.
 const EARLY_MAX: usize = 8192;
 
 /// The number of elements that a replayed command must find, and the replicas that found fewer.
 #[derive(Default)]
-pub(in crate::coordinator) struct RemovalCheck {
+pub(crate) struct RemovalCheck {
     /// 0: the command removes nothing.
     expected: i64,
     early: SmallVec<[Target; 2]>,
@@ -55,7 +55,7 @@ impl RemovalCheck {
 }
 
 /// A command that one replica will get again.
-pub(in crate::coordinator) struct EarlyReplay {
+pub(crate) struct EarlyReplay {
     pub frame: Vec<u8>,
     pub target: Target,
     pub lane: u32,
@@ -67,7 +67,7 @@ pub(in crate::coordinator) struct EarlyReplay {
 
 impl Flight {
     /// All replicas have answered a replayed command.
-    pub fn send_again_later(
+    pub(crate) fn send_again_later(
         &mut self,
         finds: RemovalCheck,
         frame: &[u8],
@@ -101,7 +101,7 @@ impl Flight {
     }
 
     /// A client acknowledges entries of a stream.
-    pub fn acknowledge_early(&mut self, request: &Request<'_>) {
+    pub(crate) fn acknowledge_early(&mut self, request: &Request<'_>) {
         for entry in self.tickets.iter_mut() {
             let (frame, acknowledged) = match &mut entry.work {
                 Work::Early(early) => (&early.frame, &mut early.acknowledged),

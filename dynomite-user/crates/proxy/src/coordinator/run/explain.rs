@@ -11,7 +11,7 @@ use crate::coordinator::run::gather::Gather;
 /// Maximum number of missing replicas in one error, so that it fits into a log line.
 const MISSING_MAX: usize = 8;
 
-pub(in crate::coordinator) fn write(
+pub(crate) fn write(
     gather: &Gather,
     datacenter: u8,
     level: ConsistencyLevel,

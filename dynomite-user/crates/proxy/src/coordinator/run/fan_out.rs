@@ -25,7 +25,7 @@ use crate::coordinator::run::repeat::Repeats;
 use crate::coordinator::run::{self, Delivery, Flight, RequestState, Step, Work, dialect_of, fault_of};
 
 /// A request to several replicas.
-pub(in crate::coordinator) struct FanOut {
+pub(crate) struct FanOut {
     pub gather: Gather,
     pub frame: Vec<u8>,
     for_c: FrameForC,
@@ -140,7 +140,7 @@ impl FanOut {
     }
 
     /// Returns the peer whose node could not ask its datastore, if the reply says so.
-    pub fn unanswering(&self, number: u8, reply: Reply<'_>) -> Option<PeerId> {
+    pub(crate) fn unanswering(&self, number: u8, reply: Reply<'_>) -> Option<PeerId> {
         let target = self.gather.plan().targets.get(usize::from(number)).filter(|target| target.ask == Ask::Execute)?;
         Fault::of_node(&reply).map(|_| target.peer)
     }
@@ -178,7 +178,7 @@ impl FanOut {
 
 impl FanOut {
     /// Handles a target that will not reply. If no standby takes a write to another datacenter, it is lost there.
-    pub fn on_fault(
+    pub(crate) fn on_fault(
         &mut self,
         number: u8,
         fault: Fault,
@@ -216,7 +216,7 @@ impl FanOut {
 
     /// Handles a target's reply to a write. `Some`: the target was to forward the write in its datacenter and has refused
     /// it because it is overloaded, so another rack there may be asked.
-    pub fn on_write_answered(
+    pub(crate) fn on_write_answered(
         &mut self,
         number: u8,
         reply: Reply<'_>,
@@ -248,7 +248,7 @@ impl FanOut {
 }
 
 /// The target that has executed a command before the others, its vote, and the targets that may have executed it.
-pub(in crate::coordinator) struct PriorExecution {
+pub(crate) struct PriorExecution {
     pub by: u8,
     pub vote: Vec<u8>,
     pub in_doubt: SmallVec<[u8; 2]>,
@@ -258,7 +258,7 @@ pub(in crate::coordinator) struct PriorExecution {
 const NOBODY: u8 = u8::MAX;
 
 impl Flight {
-    pub fn open_fan(
+    pub(crate) fn open_fan(
         &mut self,
         mut fan: FanOut,
         delivery: Delivery,

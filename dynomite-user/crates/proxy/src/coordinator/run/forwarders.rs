@@ -23,7 +23,7 @@ use crate::coordinator::effects::{Ask, Effects};
 use crate::coordinator::plan::route::{Plan, Target};
 
 #[derive(Default)]
-pub(in crate::coordinator) struct Forwarders {
+pub(crate) struct Forwarders {
     /// The forwarder for these replicas, which are sorted, unless it is the usual one.
     failovers: HashMap<SmallVec<[PeerId; 4]>, PeerId>,
     replaced_at: HashMap<PeerId, Moment>,
@@ -32,7 +32,7 @@ pub(in crate::coordinator) struct Forwarders {
 impl Forwarders {
     /// A request was sent to this target of its plan.
     #[inline]
-    pub fn on_sent(&mut self, plan: &Plan, target: Target, now: Moment) {
+    pub(crate) fn on_sent(&mut self, plan: &Plan, target: Target, now: Moment) {
         if target.ask != Ask::Forward || !target.is_failover && self.failovers.is_empty() {
             return;
         }

@@ -157,7 +157,7 @@ impl Gather {
     }
 
     /// For a write: when it is said to have failed, nothing of it may be under way (see `deadlines`).
-    pub fn waiting_for_all(self) -> Gather {
+    pub(crate) fn waiting_for_all(self) -> Gather {
         Gather { waits_for_all: true, ..self }
     }
 
@@ -168,14 +168,14 @@ impl Gather {
     }
 
     /// The same for all of the plan's targets at once.
-    pub fn restarted_with_standbys(&self, bytes: Vec<u8>) -> Gather {
+    pub(crate) fn restarted_with_standbys(&self, bytes: Vec<u8>) -> Gather {
         let mut plan = self.plan.clone();
         plan.targets.iter_mut().for_each(|target| target.role = TargetRole::Vote);
         Gather::new(plan, self.comparison, bytes)
     }
 
     /// Have enough replicas answered well, and only not agreed?
-    pub fn has_disagreement(&self) -> bool {
+    pub(crate) fn has_disagreement(&self) -> bool {
         self.datacenters().all(|datacenter| {
             let count = self.count(datacenter);
             count.good >= count.quorum()
@@ -206,7 +206,7 @@ impl Gather {
     }
 
     /// Handles a target that skipped a write because a later one arrived first.
-    pub fn on_overtaken(&mut self, index: u8, reply: Reply<'_>) -> Outcome {
+    pub(crate) fn on_overtaken(&mut self, index: u8, reply: Reply<'_>) -> Outcome {
         self.take(index, reply, Vote::Overtaken)
     }
 
@@ -258,7 +258,7 @@ impl Gather {
     }
 
     /// Handles a target that failed or could not be asked.
-    pub fn on_fault(&mut self, index: u8, fault: Fault) -> Outcome {
+    pub(crate) fn on_fault(&mut self, index: u8, fault: Fault) -> Outcome {
         let at = usize::from(index);
         self.slow.retain(|slow| *slow != index);
         if self.votes.get(at) != Some(&Vote::Waiting) {
@@ -287,14 +287,14 @@ impl Gather {
     }
 
     /// The same for one of several targets that fail at once. The last one determines the outcome.
-    pub fn record_fault(&mut self, index: u8, fault: Fault) {
+    pub(crate) fn record_fault(&mut self, index: u8, fault: Fault) {
         if let Some(vote @ Vote::Waiting) = self.votes.get_mut(usize::from(index)) {
             *vote = Vote::Failed(fault);
         }
     }
 
     /// Returns a standby to ask if the replicas asked so far cannot form a quorum any more.
-    pub fn continue_asking(&mut self) -> Outcome {
+    pub(crate) fn continue_asking(&mut self) -> Outcome {
         let has_disagreement = self.kept.len() > 1 || self.votes.iter().any(|vote| matches!(vote, Vote::Failed(_)));
         if has_disagreement && self.plan.need != Need::One && self.has_deferred() {
             let count = self.count(0);
@@ -306,7 +306,7 @@ impl Gather {
     }
 
     /// Ends the waiting for replies. Never returns `Pending` or `Ask`.
-    pub fn on_deadline(&mut self) -> Outcome {
+    pub(crate) fn on_deadline(&mut self) -> Outcome {
         self.slow.clear();
         let is_quorum = self.plan.need != Need::One;
         for at in 0..self.votes.len() {
@@ -329,7 +329,7 @@ impl Gather {
     }
 
     /// Returns the winning reply, after `Answer::Stored`.
-    pub fn winner(&self) -> Option<Reply<'_>> {
+    pub(crate) fn winner(&self) -> Option<Reply<'_>> {
         match self.decision {
             GatherState::Won(Some(kept)) => Some(self.reply(kept)),
             _ => None,
@@ -346,7 +346,7 @@ impl Gather {
 
     /// Writes the error for a failed request. It starts with the text of C Dynomite, followed by the required and
     /// received replies and the missing replicas.
-    pub fn explain(&self, level: ConsistencyLevel, topology: &Topology, protocol: Protocol, out: &mut Vec<u8>) {
+    pub(crate) fn explain(&self, level: ConsistencyLevel, topology: &Topology, protocol: Protocol, out: &mut Vec<u8>) {
         let is_lost =
             |datacenter: &u8| matches!(self.verdict(*datacenter), DatacenterResult::Lost | DatacenterResult::Split);
         let lost = self.datacenters().find(is_lost).unwrap_or(0);
@@ -354,7 +354,7 @@ impl Gather {
     }
 
     /// For `explain`: numbers of racks, required replies, and replies with and without an error.
-    pub(in crate::coordinator) fn vote_summary(&self, datacenter: u8) -> VoteSummary<'_> {
+    pub(crate) fn vote_summary(&self, datacenter: u8) -> VoteSummary<'_> {
         let count = self.count(datacenter);
         let of_here = |kept: &&StoredReply| kept.datacenter == datacenter;
         let good = |kept: &&StoredReply| of_here(kept) && !kept.is_error;
@@ -374,7 +374,7 @@ impl Gather {
     }
 
     /// For `explain`: the failed targets, nearest first. Targets that may still answer are not included.
-    pub(in crate::coordinator) fn missing(&self, datacenter: u8) -> impl Iterator<Item = (PeerId, Fault)> + '_ {
+    pub(crate) fn missing(&self, datacenter: u8) -> impl Iterator<Item = (PeerId, Fault)> + '_ {
         let one = self.plan.need == Need::One;
         self.votes.iter().enumerate().filter_map(move |(at, vote)| {
             let target = self.plan.targets[at];
@@ -571,7 +571,7 @@ impl Gather {
 }
 
 /// The state of one datacenter, for `explain`.
-pub(in crate::coordinator) struct VoteSummary<'a> {
+pub(crate) struct VoteSummary<'a> {
     pub racks: usize,
     pub needed: usize,
     pub good: usize,

@@ -24,7 +24,7 @@ impl Ticket {
         Leg((u64::from(self.index) << 32) | (u64::from(self.generation & GENERATION_MASK) << 8) | u64::from(replica))
     }
 
-    pub fn of_leg(leg: Leg) -> (Ticket, u8) {
+    pub(crate) fn of_leg(leg: Leg) -> (Ticket, u8) {
         let index = (leg.0 >> 32) as u32;
         let generation = (leg.0 >> 8) as u32 & GENERATION_MASK;
         (Ticket { index, generation }, leg.0 as u8)
@@ -56,9 +56,9 @@ pub struct InFlight<T> {
 }
 
 /// Number of deadline classes: the coordinator's `CLASS_…`.
-pub const CLASSES: usize = 10;
+pub(crate) const CLASSES: usize = 10;
 /// The class for entries without a deadline.
-pub const NO_DEADLINE: u8 = u8::MAX;
+pub(crate) const NO_DEADLINE: u8 = u8::MAX;
 
 impl<T> Default for InFlight<T> {
     fn default() -> Self {
@@ -129,7 +129,7 @@ impl<T> InFlight<T> {
     }
 
     /// Changes the deadline of an entry.
-    pub fn postpone(&mut self, ticket: Ticket, class: u8, deadline: Moment) {
+    pub(crate) fn postpone(&mut self, ticket: Ticket, class: u8, deadline: Moment) {
         if self.get(ticket).is_some() {
             self.dequeue(ticket.index);
             let slot = &mut self.slots[ticket.index as usize];
@@ -147,7 +147,7 @@ impl<T> InFlight<T> {
     }
 
     /// Returns when `expired` must be called next.
-    pub fn next_deadline(&self) -> Option<Moment> {
+    pub(crate) fn next_deadline(&self) -> Option<Moment> {
         self.deadline_lists
             .iter()
             .filter_map(|list| self.slots.get(list.first as usize))

@@ -1,4 +1,4 @@
-//! Counts the writes that were acknowledged before this node's datastore has answered them (`control::lagging_writes`).
+//! Counts the writes that were acknowledged before this node's datastore has answered them (`state::lagging_writes`).
 //! `plan::local_reads` keeps reads from overtaking them.
 
 use std::sync::Arc;
@@ -13,13 +13,13 @@ use crate::coordinator::run::in_flight::Ticket;
 use crate::coordinator::run::{Flight, RequestState, Work};
 
 /// The entries of one write in the node's table and in its worker's.
-pub(in crate::coordinator) struct WriteLag {
+pub(crate) struct WriteLag {
     _of_node: LaggingWrite,
     _of_worker: LaggingWrite,
 }
 
 /// The lagging writes of one worker.
-pub(in crate::coordinator) type WorkerLag = Arc<LaggingWrites>;
+pub(crate) type WorkerLag = Arc<LaggingWrites>;
 
 impl Flight {
     /// Counts a write from its client's reply until this node's datastore has answered it or failed.

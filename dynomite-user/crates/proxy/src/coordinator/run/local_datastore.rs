@@ -20,12 +20,12 @@ use crate::coordinator::effects::{Effects, Leg, Outgoing, SendError};
 const PARKED_BYTES_MAX: usize = 256 << 20;
 const PARKED_MAX: usize = 1 << 20;
 
-pub(in crate::coordinator) struct LocalDatastore {
+pub(crate) struct LocalDatastore {
     control: Arc<Control>,
     stats: Arc<Stats>,
     parked: VecDeque<Parked>,
     bytes: usize,
-    /// The value of `Control::fills` when they were stored.
+    /// The value of `ReplicationState::fills` when they were stored.
     fills: u64,
 }
 
@@ -55,7 +55,7 @@ impl LocalDatastore {
 
     /// Returns true if the datastore may answer what does not depend on its keys, such as INFO and subscriptions. A node that copies what
     /// it has missed has clients all the while.
-    pub fn serves_without_keys(&self) -> bool {
+    pub(crate) fn serves_without_keys(&self) -> bool {
         self.serves(Kind::Read) || self.serves(Kind::Write) && self.control.replication.catches_up()
     }
 

@@ -11,7 +11,7 @@ use crate::coordinator::plan::route::{Plan, Target};
 
 /// The replies of a write's replicas: whether any has applied it, and which returned an error.
 #[derive(Default)]
-pub(in crate::coordinator) struct Applied {
+pub(crate) struct Applied {
     /// A replica has applied it.
     by_any: bool,
     /// Targets, by their numbers, whose datastore answered with an error while no replica had applied it yet.
@@ -43,7 +43,7 @@ impl Applied {
 
 /// A target has not applied a write, for this reason. Where it was to hand the write on and no other rack does so instead,
 /// its whole datacenter misses it.
-pub(in crate::coordinator) fn count_target(
+pub(crate) fn count_target(
     (plan, frame): (&Plan, &[u8]),
     number: u8,
     why: MissedWrite,
@@ -60,19 +60,13 @@ pub(in crate::coordinator) fn count_target(
 }
 
 /// `frame`: the write, or the script that replaces it.
-pub(in crate::coordinator) fn count(
-    target: &Target,
-    why: MissedWrite,
-    frame: &[u8],
-    stats: &Stats,
-    effects: &mut impl Effects,
-) {
+pub(crate) fn count(target: &Target, why: MissedWrite, frame: &[u8], stats: &Stats, effects: &mut impl Effects) {
     stats.bump(Stat::writes_missed);
     effects.missed(target.peer, why, frame);
 }
 
 /// The reason of a replica that could not be asked, failed, or said that it does not execute.
-pub(in crate::coordinator) fn reason(fault: Fault) -> MissedWrite {
+pub(crate) fn reason(fault: Fault) -> MissedWrite {
     match fault {
         Fault::PeerNotConnected => MissedWrite::peer_down,
         Fault::PeerLost => MissedWrite::link_lost,

@@ -42,7 +42,7 @@ use crate::coordinator::run::local_datastore::LocalDatastore;
 use crate::coordinator::split::fragments::Fragments;
 
 /// The requests in progress of one worker.
-pub(in crate::coordinator) struct Flight {
+pub(crate) struct Flight {
     pub tickets: InFlight<RequestState>,
     pub local_datastore: LocalDatastore,
     pub suspects: Suspects,
@@ -55,7 +55,7 @@ pub(in crate::coordinator) struct Flight {
 
 /// The result of an event for the receiver of a request.
 #[must_use]
-pub(in crate::coordinator) enum Step<'a> {
+pub(crate) enum Step<'a> {
     /// There is nothing to deliver now.
     Waiting,
     /// The final reply. It borrows the reply that decided the request, or owns a buffer of the pool.
@@ -64,7 +64,7 @@ pub(in crate::coordinator) enum Step<'a> {
 
 /// The receiver of a fan-out's reply, its conversion, and since when the receiver has been waiting.
 #[derive(Clone, Copy)]
-pub(in crate::coordinator) struct Delivery {
+pub(crate) struct Delivery {
     pub reply_to: ReplyTo,
     pub transform: ReplyTransform,
     pub started: Moment,
@@ -72,7 +72,7 @@ pub(in crate::coordinator) struct Delivery {
 
 /// The receiver of a reply.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::coordinator) enum ReplyTo {
+pub(crate) enum ReplyTo {
     Client(ReplyPosition),
     /// Another request, of which this one is a fragment.
     Fragment {
@@ -87,7 +87,7 @@ pub(in crate::coordinator) enum ReplyTo {
 
 /// How the reply is converted before it is sent to the client.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::coordinator) enum ReplyTransform {
+pub(crate) enum ReplyTransform {
     AsIs,
     Resp3(Shape),
     Quiet(QuietMode),
@@ -99,7 +99,7 @@ pub(in crate::coordinator) enum ReplyTransform {
 }
 
 /// The state of one ticket.
-pub(in crate::coordinator) struct RequestState {
+pub(crate) struct RequestState {
     pub reply_to: ReplyTo,
     pub transform: ReplyTransform,
     pub kind: Kind,
@@ -107,7 +107,7 @@ pub(in crate::coordinator) struct RequestState {
     pub work: Work,
 }
 
-pub(in crate::coordinator) enum Work {
+pub(crate) enum Work {
     /// One target, whose reply goes to the client.
     Single {
         peer: PeerId,
@@ -166,7 +166,7 @@ impl Flight {
     }
 
     /// Returns the fan-out of a ticket that is still open.
-    pub fn fan(&mut self, ticket: Ticket) -> Option<(&mut FanOut, Kind)> {
+    pub(crate) fn fan(&mut self, ticket: Ticket) -> Option<(&mut FanOut, Kind)> {
         match self.tickets.get_mut(ticket)? {
             RequestState { work: Work::FanOut(fan), kind, .. } => Some((fan, *kind)),
             _ => None,
@@ -176,7 +176,7 @@ impl Flight {
 
 impl RequestState {
     /// Takes the receiver out of the ticket, so that it is answered only once.
-    pub fn take_delivery(&mut self) -> Delivery {
+    pub(crate) fn take_delivery(&mut self) -> Delivery {
         let reply_to = std::mem::replace(&mut self.reply_to, ReplyTo::Nobody);
         Delivery { reply_to, transform: self.transform, started: self.started }
     }
@@ -210,7 +210,7 @@ impl<'a> Step<'a> {
 
 /// Sends a frame to one target: the only way to a peer, and to the keys of the datastore. `ask_one` bypasses the node's state for
 /// commands of operators, those without keys, and peers that copy keys.
-pub(in crate::coordinator) fn send(
+pub(crate) fn send(
     local_datastore: &mut LocalDatastore,
     (peer, ask): (PeerId, Ask),
     lane: u32,
@@ -229,11 +229,11 @@ pub(in crate::coordinator) fn send(
 }
 
 /// Returns the form in which the target understands requests.
-pub(in crate::coordinator) fn dialect_of(peer: PeerId, lane: u32, effects: &impl Effects) -> Dialect {
+pub(crate) fn dialect_of(peer: PeerId, lane: u32, effects: &impl Effects) -> Dialect {
     if peer == PeerId::SELF { Dialect::Native } else { effects.dialect(peer, lane) }
 }
 
-pub(in crate::coordinator) fn fault_of(error: SendError, peer: PeerId) -> Fault {
+pub(crate) fn fault_of(error: SendError, peer: PeerId) -> Fault {
     match error {
         SendError::Full => Fault::Busy,
         SendError::Forbidden => Fault::State,
@@ -244,7 +244,7 @@ pub(in crate::coordinator) fn fault_of(error: SendError, peer: PeerId) -> Fault 
 }
 
 /// Decodes a frame that this node has encoded.
-pub(in crate::coordinator) fn request_of(frame: &[u8]) -> Option<Request<'_>> {
+pub(crate) fn request_of(frame: &[u8]) -> Option<Request<'_>> {
     let mut words = Arguments::of(frame);
     let (args, command) = (words.clone().count() as u32, find(words.next()?)?);
     let key = words.next();

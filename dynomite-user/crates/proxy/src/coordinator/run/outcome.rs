@@ -59,7 +59,7 @@ impl Flight {
     }
 
     /// Acts on an outcome. `current` is the reply that caused it.
-    pub fn on_outcome<'a>(
+    pub(crate) fn on_outcome<'a>(
         &mut self,
         ticket: Ticket,
         mut outcome: Outcome,
@@ -142,7 +142,7 @@ impl Flight {
     }
 
     /// Closes the ticket. Later replies are dropped.
-    pub fn drop_fan(&mut self, ticket: Ticket, cx: &mut Context<'_, impl Effects>) {
+    pub(crate) fn drop_fan(&mut self, ticket: Ticket, cx: &mut Context<'_, impl Effects>) {
         let Some(RequestState { work: Work::FanOut(mut fan), .. }) = self.tickets.close(ticket) else { return };
         if let Some(repair) = fan.repair.take() {
             _ = self.observe(RepairEvent::Closed(repair, &fan), cx);
@@ -155,7 +155,7 @@ impl Flight {
 
 impl RequestState {
     /// Counts a fan-out that has met its consistency level, and takes its receiver.
-    pub fn count_win(&mut self, agreed: bool, cx: &Context<'_, impl Effects>) -> Option<(Delivery, &FanOut)> {
+    pub(crate) fn count_win(&mut self, agreed: bool, cx: &Context<'_, impl Effects>) -> Option<(Delivery, &FanOut)> {
         let delivery = self.take_delivery();
         let Work::FanOut(fan) = &mut self.work else { return None };
         if agreed {

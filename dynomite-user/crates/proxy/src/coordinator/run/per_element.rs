@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 use crate::coordinator::run::gather::Comparison;
 
 /// Returns how replies to a command are compared.
-pub fn comparison_of(command: &Command) -> Comparison {
+pub(crate) fn comparison_of(command: &Command) -> Comparison {
     match command.shape {
         _ if command.across == Across::Array => Comparison::PerElement,
         Shape::Set => Comparison::Alike(same_elements),
@@ -60,7 +60,7 @@ pub fn majority(answers: &[&[u8]], quorum: usize, safe: bool) -> Option<Vec<u8>>
 }
 
 /// Returns true if two arrays have the same elements in any order.
-pub fn same_elements(one: &[u8], other: &[u8]) -> bool {
+pub(crate) fn same_elements(one: &[u8], other: &[u8]) -> bool {
     if one.len() != other.len() {
         return false;
     }

@@ -16,7 +16,7 @@ use crate::coordinator::run::{Flight, ReplyTo, Step};
 
 /// How often a read was asked already.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::coordinator) struct Repeats {
+pub(crate) struct Repeats {
     count: u8,
     /// So often in a row the replicas gave these answers.
     alike: u8,
@@ -55,7 +55,7 @@ impl Flight {
 
     /// May what is asked for this client now be asked behind its later requests? They must not be for the same keys: it would
     /// get the later value first.
-    pub fn may_come_late(&self, reply_to: ReplyTo, cx: &mut Context<'_, impl Effects>) -> bool {
+    pub(crate) fn may_come_late(&self, reply_to: ReplyTo, cx: &mut Context<'_, impl Effects>) -> bool {
         let position: ReplyPosition = match reply_to {
             ReplyTo::Client(position) => position,
             ReplyTo::Fragment { parent, .. } => match self.tickets.get(parent).map(|entry| entry.reply_to) {

@@ -20,7 +20,7 @@ use crate::coordinator::run::in_flight::{InFlight, Ticket};
 use crate::coordinator::run::{Delivery, RequestState, missed};
 use crate::coordinator::split::fragments::{Join, join_mut};
 
-pub(in crate::coordinator) struct Flush {
+pub(crate) struct Flush {
     sets: Vec<Gather>,
     /// The nodes that are asked.
     fragments: SmallVec<[route::Target; 8]>,
@@ -129,7 +129,7 @@ impl Flush {
 }
 
 impl Coordinator {
-    pub(in crate::coordinator) fn on_flush(
+    pub(crate) fn on_flush(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -159,7 +159,7 @@ impl Coordinator {
     }
 
     /// Handles a node's reply, or its failure.
-    pub(in crate::coordinator) fn on_flush_reply(
+    pub(crate) fn on_flush_reply(
         &mut self,
         parent: Ticket,
         fragment: u32,

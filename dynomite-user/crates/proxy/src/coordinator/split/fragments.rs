@@ -21,13 +21,13 @@ use crate::coordinator::split::owner_scan::OwnerScan;
 use crate::coordinator::split::slot_scan::SlotScan;
 
 /// A request that waits for the replies of its fragments.
-pub(in crate::coordinator) struct Fragments {
+pub(crate) struct Fragments {
     pub join: Join,
     pub replies: Vec<Vec<u8>>,
     pub missing: usize,
 }
 
-pub(in crate::coordinator) enum Join {
+pub(crate) enum Join {
     Merge(Merge),
     /// The same for a request to every node. Nodes that cannot answer are left out.
     Nodes(Merge),
@@ -40,7 +40,7 @@ pub(in crate::coordinator) enum Join {
 }
 
 /// Returns the state of the request that `parent` stands for, if it is still waiting for fragments.
-pub(in crate::coordinator) fn join_mut(in_flight: &mut InFlight<RequestState>, parent: Ticket) -> Option<&mut Join> {
+pub(crate) fn join_mut(in_flight: &mut InFlight<RequestState>, parent: Ticket) -> Option<&mut Join> {
     match &mut in_flight.get_mut(parent)?.work {
         Work::Fragments(fragments) => Some(&mut fragments.join),
         _ => None,
@@ -49,7 +49,7 @@ pub(in crate::coordinator) fn join_mut(in_flight: &mut InFlight<RequestState>, p
 
 impl Coordinator {
     /// Sends a fragment of the request to each group of owners. `groups` has the group of each key.
-    pub(in crate::coordinator) fn on_split(
+    pub(crate) fn on_split(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -86,7 +86,7 @@ impl Coordinator {
     }
 
     /// Sends a request to every node that can be asked, and combines the replies.
-    pub(in crate::coordinator) fn ask_every_node(
+    pub(crate) fn ask_every_node(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -108,7 +108,7 @@ impl Coordinator {
         }
     }
 
-    pub(in crate::coordinator) fn open_fragments(
+    pub(crate) fn open_fragments(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -131,7 +131,7 @@ impl Coordinator {
         Some(ticket)
     }
 
-    pub(in crate::coordinator) fn fragment_context(
+    pub(crate) fn fragment_context(
         &self,
         parent: Option<Ticket>,
         number: usize,
@@ -143,7 +143,7 @@ impl Coordinator {
     }
 
     /// Handles the reply to a fragment. The last one completes the request.
-    pub(in crate::coordinator) fn on_fragment(
+    pub(crate) fn on_fragment(
         &mut self,
         parent: Ticket,
         number: u32,

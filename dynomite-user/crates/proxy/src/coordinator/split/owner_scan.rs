@@ -24,7 +24,7 @@ use crate::coordinator::run::in_flight::{InFlight, Ticket};
 use crate::coordinator::run::{RequestState, Work};
 use crate::coordinator::split::fragments::{Join, join_mut};
 
-pub(in crate::coordinator) struct OwnerScan {
+pub(crate) struct OwnerScan {
     topology: Arc<Topology>,
     /// Racks that may be asked, nearest first.
     racks: Vec<RackIndex>,
@@ -196,7 +196,7 @@ impl OwnerScan {
 
 impl Coordinator {
     /// Handles a read of every owner.
-    pub(in crate::coordinator) fn on_owner_scan(
+    pub(crate) fn on_owner_scan(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -278,7 +278,7 @@ impl Coordinator {
     }
 
     /// Handles a share that was not answered: another node is asked, or the request fails.
-    pub(in crate::coordinator) fn continue_scan(
+    pub(crate) fn continue_scan(
         &mut self,
         parent: Ticket,
         number: u32,

@@ -21,7 +21,7 @@ use crate::coordinator::split::fragments::{Join, join_mut};
 
 const STEP: &[u8] = b"1000";
 
-pub(in crate::coordinator) struct SlotScan {
+pub(crate) struct SlotScan {
     slot: u32,
     /// The most keys to return; `None`: only their number.
     wanted: Option<usize>,
@@ -75,7 +75,7 @@ impl SlotScan {
 }
 
 impl Coordinator {
-    pub(in crate::coordinator) fn on_slot_command(
+    pub(crate) fn on_slot_command(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -108,13 +108,7 @@ impl Coordinator {
     }
 
     /// The datastore has returned some keys and the next cursor.
-    pub(in crate::coordinator) fn on_slot_part(
-        &mut self,
-        parent: Ticket,
-        reply: Reply<'_>,
-        now: Moment,
-        effects: &mut impl Effects,
-    ) {
+    pub(crate) fn on_slot_part(&mut self, parent: Ticket, reply: Reply<'_>, now: Moment, effects: &mut impl Effects) {
         let Some((cursor, keys)) = scanned_keys(reply.frame) else { return self.close(parent, reply, now, effects) };
         let (hash, tag) = (self.settings.hash, self.settings.hash_tag);
         let is_given_up =

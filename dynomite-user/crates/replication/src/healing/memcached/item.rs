@@ -114,7 +114,7 @@ pub fn invalidate(key: &[u8], held: &FetchedItem) -> Vec<u8> {
 }
 
 /// Returns a request that replaces or deletes whatever a C node holds. `None`: C nodes cannot hold this key.
-pub fn write_for_c(key: &[u8], wanted: Option<&FetchedItem>, now: u64) -> Option<Vec<u8>> {
+pub(crate) fn write_for_c(key: &[u8], wanted: Option<&FetchedItem>, now: u64) -> Option<Vec<u8>> {
     is_plain(key).then(|| match wanted {
         None => [b"delete ", key, b"\r\n"].concat(),
         Some(item) => {
@@ -149,7 +149,7 @@ pub fn is_changed(reply: &[u8]) -> io::Result<bool> {
 }
 
 /// Parses the reply to `flush_all`. Returns false if the datastore never allows it.
-pub fn is_flushed(reply: &[u8]) -> io::Result<bool> {
+pub(crate) fn is_flushed(reply: &[u8]) -> io::Result<bool> {
     if reply.starts_with(b"CLIENT_ERROR flush_all not allowed") { Ok(false) } else { is_changed(reply) }
 }
 

@@ -27,7 +27,7 @@ pub struct Leaders {
 }
 
 impl Gather {
-    pub fn with_leaders(self, leaders: Leaders) -> Gather {
+    pub(crate) fn with_leaders(self, leaders: Leaders) -> Gather {
         Gather { leaders, ..self }
     }
 

@@ -9,7 +9,7 @@ use crate::coordinator::plan::route::{Need, TargetRole};
 impl Gather {
     /// The replicas are slow: returns a standby to ask. A single replica counts as failed then, unless it still
     /// answers.
-    pub fn hedge(&mut self) -> Outcome {
+    pub(crate) fn hedge(&mut self) -> Outcome {
         if self.decision != GatherState::Open {
             return Outcome::Pending;
         }
@@ -32,19 +32,19 @@ impl Gather {
     }
 
     /// `Need::One`: the first target is slow. From now on the reply of any target is taken.
-    pub fn take_any(&mut self) -> Outcome {
+    pub(crate) fn take_any(&mut self) -> Outcome {
         self.takes_any = true;
         if self.decision == GatherState::Open { self.decide(None) } else { Outcome::Pending }
     }
 
     /// Returns the standby of the first target that has not answered.
-    pub fn next_standby(&self) -> Option<PeerId> {
+    pub(crate) fn next_standby(&self) -> Option<PeerId> {
         let waiting = self.votes.iter().position(|vote| *vote == Vote::Waiting)?;
         self.plan.standby_of(waiting).map(|standby| self.plan.targets[standby].peer)
     }
 
     /// Returns true if a standby whose reply would count was not asked yet.
-    pub fn has_deferred(&self) -> bool {
+    pub(crate) fn has_deferred(&self) -> bool {
         let unasked = self.votes.iter().enumerate().filter(|(_, vote)| **vote == Vote::Unasked);
         unasked.into_iter().any(|(at, _)| self.plan.role_of(at) == TargetRole::Vote)
     }
