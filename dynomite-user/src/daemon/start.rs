@@ -26,7 +26,6 @@ use super::notify::Notifier;
 use super::process::{ProcessRequest, ProcessRequests};
 use super::workers::Workers;
 use super::{Components, RunOptions, handover, hot_keys, identity, kernel, members, workers_of};
-use crate::admin::Service;
 use crate::config::{Config, advertise};
 
 /// The sources of the members that the node knows at its start.

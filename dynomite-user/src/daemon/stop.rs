@@ -14,7 +14,6 @@ use super::process::{ExitCause, Process};
 use super::start::RunningNode;
 use super::workers::Workers;
 use super::{Components, Ended};
-use crate::admin::Service;
 
 /// Stopping takes as long as the slowest request may take, plus this time.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);

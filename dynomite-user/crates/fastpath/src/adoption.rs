@@ -17,15 +17,12 @@ use std::time::Duration;
 
 use dynomite_base::Moment;
 
+use super::ProtocolVersion;
 use super::adoption_policy::{AdoptionPolicy, ReadKind};
 use super::busy::Concurrency;
 use super::counts::Reset;
 use super::flow::Owed;
 use super::turn::{FlowTraffic, Turn, View};
-
-/// The protocol version of a client, as a number chosen by the caller. The datastore connection of a flow has one
-/// version.
-pub type ProtocolVersion = u8;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum AdoptionPhase {

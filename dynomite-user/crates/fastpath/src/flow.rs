@@ -5,12 +5,11 @@
 mod local;
 
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dynomite_common::abi::{self, Ip, Port};
+use dynomite_common::abi::Port;
 use dynomite_common::flow::{Armed, Slot};
 use dynomite_common::limits::{HEAD_BYTES, SEND_BUFFER_BYTES};
 use mio::net::TcpStream;
@@ -620,19 +619,6 @@ fn wait_until(limit: Duration, condition: impl Fn() -> bool) -> bool {
     true
 }
 
-/// Converts an address to the kernel's format.
-pub(super) fn address_words(address: SocketAddr) -> Ip {
-    match address {
-        SocketAddr::V4(address) => abi::mapped(u32::from_ne_bytes(address.ip().octets())),
-        SocketAddr::V6(address) => {
-            let bytes = address.ip().octets();
-            std::array::from_fn(|word| {
-                u32::from_ne_bytes([bytes[4 * word], bytes[4 * word + 1], bytes[4 * word + 2], bytes[4 * word + 3]])
-            })
-        }
-    }
-}
-
 impl AsFd for Flow {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.datastore.as_fd()
@@ -644,3 +630,7 @@ impl AsRawFd for Flow {
         self.datastore.as_raw_fd()
     }
 }
+
+/// The protocol version of a client, as a number chosen by the caller. The datastore connection of a flow has one
+/// version.
+pub type ProtocolVersion = u8;

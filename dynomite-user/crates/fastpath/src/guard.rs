@@ -22,11 +22,12 @@ use dynomite_common::reason::Tally;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::if_nametoindex;
 
-use super::flow::address_words;
-use super::load::{LoadError, OBJECT, get, not_read, refused, take, walked};
+use super::load::OBJECT;
+use super::local::address_words;
 use super::program_log::{self, ProgramLog};
 use super::selftest::Trial;
 use super::sys;
+use crate::object::{LoadError, get, not_read, refused, take, walked};
 
 /// The decision of the program about a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,8 +12,8 @@ use dynomite_common::hot::{ENTRIES, Entry, KEY_COUNTERS, SAMPLES_BYTES, Validity
 pub use dynomite_common::hot::{SAMPLE_ONE_IN, Sample};
 
 use super::LoadError;
-use super::load::{shared, take};
 use super::sys::Mapping;
+use crate::object::{shared, take};
 
 pub struct HotTable {
     entries: Mapping<Entry>,

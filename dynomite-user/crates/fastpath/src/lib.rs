@@ -28,6 +28,7 @@ pub mod hot;
 pub mod latency;
 mod load;
 mod local;
+mod object;
 pub mod probe;
 pub mod program_log;
 mod relay;
@@ -57,6 +58,7 @@ use dynomite_common::reason::{Answers, Reason, Tally};
 use mio::Waker;
 use socket2::{Domain, Protocol, Socket, Type};
 
+pub use crate::object::LoadError;
 pub use adopt_error::AdoptError;
 use choice::Choice;
 pub use client_shortcut::ClientShortcut;
@@ -65,9 +67,8 @@ pub use cork::{Corked, push};
 pub use counts::{KernelCounts, Reset};
 pub use descriptors::DescriptorLimit;
 pub use events::PendingSlots;
-pub use flow::{Flow, FlowProgress, LocalUse, Owed, Released};
+pub use flow::{Flow, FlowProgress, LocalUse, Owed, ProtocolVersion, Released};
 pub use handle::FastPathHandle;
-pub use load::LoadError;
 use load::{Constants, LoadedPrograms};
 pub use local::{ClientEnd, LocalSettings};
 use program_log::ProgramLog;
@@ -364,7 +365,7 @@ impl FastPath {
                 DatastoreProtocol::Memcache => 1,
             },
             datastore_port: u32::from(aim.datastore.port()),
-            daemon_ip: flow::address_words(SocketAddr::new(aim.own_ip, 0)),
+            daemon_ip: local::address_words(SocketAddr::new(aim.own_ip, 0)),
             ..Table::EMPTY
         }
     }

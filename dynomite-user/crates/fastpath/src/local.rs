@@ -11,17 +11,17 @@ use aya::maps::{HashMap, MapData, SockHash};
 use aya::programs::links::CgroupAttachMode;
 use aya::programs::{SkMsg, SockOps, SocketFilter, TestRun as _, TestRunOptions};
 use aya::{Ebpf, EbpfLoader};
-use dynomite_common::abi::{map, program};
+use dynomite_common::abi::{Ip, map, program};
 use dynomite_common::client_pair::ClientPair;
-use dynomite_common::hot;
 use dynomite_common::limits::LOCAL_CLIENTS_MAX;
 use dynomite_common::local::{LocalConfig, Queue};
+use dynomite_common::{abi, hot};
 
 use super::hot::HotTable;
-use super::load::{get, not_attached, refused, shared, take};
 use super::slots::Slots;
 use super::sys::{self, Mapping};
-use super::{FastPath, LoadError, flow, lock};
+use super::{FastPath, LoadError, lock};
+use crate::object::{get, not_attached, refused, shared, take};
 
 /// The settings of the local route while it is on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,7 +98,7 @@ impl FastPath {
             // Workers end their client shortcuts.
             return self.wake_workers();
         };
-        let ip = if listen.ip().is_unspecified() { [0; 4] } else { flow::address_words(listen) };
+        let ip = if listen.ip().is_unspecified() { [0; 4] } else { address_words(listen) };
         config.ip.iter().zip(ip).for_each(|(word, value)| word.set(value.into()));
         config.replies.set(replies.into());
         config.hot_keys.set(hot_keys.into());
@@ -161,5 +161,18 @@ impl FastPath {
 
     fn local_config(&self) -> Option<&LocalConfig> {
         self.loaded.local.as_ref().map(|local| &local.config[0])
+    }
+}
+
+/// Converts an address to the kernel's format.
+pub(super) fn address_words(address: SocketAddr) -> Ip {
+    match address {
+        SocketAddr::V4(address) => abi::mapped(u32::from_ne_bytes(address.ip().octets())),
+        SocketAddr::V6(address) => {
+            let bytes = address.ip().octets();
+            std::array::from_fn(|word| {
+                u32::from_ne_bytes([bytes[4 * word], bytes[4 * word + 1], bytes[4 * word + 2], bytes[4 * word + 3]])
+            })
+        }
     }
 }

@@ -11,7 +11,7 @@ use log::{Level, Log, Metadata, Record};
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
 
-use super::load::LoadError;
+use crate::object::LoadError;
 
 /// Name of the constant in the kernel object that sets the log level, and its values.
 pub(crate) const LEVEL: &str = aya_log::LEVEL;

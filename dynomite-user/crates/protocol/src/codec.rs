@@ -3,6 +3,8 @@
 use super::reply::{Expect, Scanned};
 use super::request::{Decoded, Limits};
 use super::{Protocol, memcache, resp};
+use crate::commands::Needs;
+use crate::request::Request;
 
 /// Decodes requests at the start of an inbox. Remembers how far it has looked into an incomplete one.
 pub enum Decoder {
@@ -74,5 +76,17 @@ pub fn question(protocol: Protocol) -> (&'static [u8], Expect) {
     match protocol {
         Protocol::Resp => (PING, Expect::Resp),
         Protocol::Memcache => (VERSION, Expect::Line),
+    }
+}
+
+impl Request<'_> {
+    /// Returns the kind of reply that this request has.
+    pub fn expect(&self) -> Expect {
+        match self.protocol {
+            Protocol::Resp if self.command.urgent => Expect::Urgent,
+            Protocol::Resp if self.command.needs == Needs::AnotherNode => Expect::Transaction,
+            Protocol::Resp => Expect::Resp,
+            Protocol::Memcache => memcache::reply::expect_of(self),
+        }
     }
 }

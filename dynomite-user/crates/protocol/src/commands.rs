@@ -2,12 +2,12 @@
 //! The rows are in `resp/commands.rs` and `memcache/commands.rs`.
 
 mod columns;
+mod shape;
 
 use dynomite_base::Stat;
 
-use super::resp::commands::CONTAINERS;
-use super::resp::resp3::Shape;
 pub use columns::{Flags, Handler, Leader, PeerCall, PopFrom, Replay, ScriptUse, Ttl};
+pub use shape::{ByOption, Shape};
 
 /// One command: its name, the positions of its keys, which nodes answer it, and how the replies of several owners are
 /// combined. Rows are written with `read`, `write` and the setters, so that a row mentions only what differs from the
@@ -45,6 +45,12 @@ pub struct Command {
     /// The `redis_req_*` counter of the command.
     pub tally: CommandFamily,
 }
+
+/// Names that need a second word. `command` is also a command by itself.
+pub(crate) const CONTAINERS: &[&str] = &[
+    "acl", "client", "cluster", "command", "config", "function", "latency", "memory", "module", "object", "pubsub",
+    "script", "slowlog", "xgroup", "xinfo",
+];
 
 /// The most common case: one key after the name.
 pub const ONE: Keys = Keys::At(1);

@@ -2,7 +2,7 @@
 //! Owns: the interpretation of the table's `Keys` column. Knows nothing of: frames, owners.
 
 use super::commands::Keys;
-use super::resp::head::canonical;
+use super::syntax::head::canonical;
 
 /// Positions of the keys: `first`, then every `step`-th up to but not including `end`, and possibly `also`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

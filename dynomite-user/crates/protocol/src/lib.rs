@@ -12,6 +12,7 @@ mod reply;
 mod request;
 pub mod resp;
 pub mod split;
+mod syntax;
 
 pub use codec::{Decoder, ReplyScanner};
 pub use commands::{

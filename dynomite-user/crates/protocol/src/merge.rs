@@ -4,12 +4,12 @@
 use std::collections::BTreeSet;
 
 use super::commands::Across;
-use super::reply::{Scanned, write_error};
+use super::reply::write_error;
 use super::request::Request;
 use super::resp::encode;
 use super::resp::head::{ValueHead, number};
-use super::resp::scan::ReplyScanner;
 use super::{Protocol, memcache};
+use crate::resp::elements::Elements;
 
 /// How the replies to the fragments of one request are combined.
 #[derive(Debug)]
@@ -136,30 +136,6 @@ fn flags(replies: &[&[u8]], out: &mut Vec<u8>) -> Option<()> {
         out.extend_from_slice(replies.iter_mut().map(Elements::next).min()??);
     }
     Some(())
-}
-
-/// Iterates over the elements of an array.
-pub(super) struct Elements<'a> {
-    count: usize,
-    rest: &'a [u8],
-}
-
-impl<'a> Elements<'a> {
-    pub fn of(reply: &'a [u8]) -> Option<Elements<'a>> {
-        match (reply.first()?, number(reply, 1)) {
-            (b'*', ValueHead::Number { value, next }) => {
-                Some(Elements { count: usize::try_from(value).ok()?, rest: &reply[next..] })
-            }
-            _ => None,
-        }
-    }
-
-    pub fn next(&mut self) -> Option<&'a [u8]> {
-        let Scanned::Reply { len, .. } = ReplyScanner::default().scan(self.rest) else { return None };
-        let (element, rest) = self.rest.split_at(len);
-        self.rest = rest;
-        Some(element)
-    }
 }
 
 #[cfg(test)]

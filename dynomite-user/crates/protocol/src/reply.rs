@@ -2,7 +2,6 @@
 
 use super::Protocol;
 use super::refusal::Refusal;
-use super::resp::encode::Version;
 
 /// One complete reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -175,4 +174,12 @@ impl Expect {
             _ => Protocol::Resp,
         }
     }
+}
+
+/// The protocol version that the client has selected with HELLO.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Version {
+    #[default]
+    Resp2,
+    Resp3,
 }

@@ -1,9 +1,10 @@
 //! A request as ranges of the received bytes.
 //! Owns: nothing. Knows nothing of: where it comes from and where it goes.
 
-use super::commands::{Command, Keys, Needs};
-use super::reply::Expect;
-use super::{Protocol, keys, memcache, resp};
+use super::commands::{Command, Keys};
+use super::{Protocol, keys};
+use crate::syntax::arguments::Arguments;
+use crate::syntax::line::Words;
 
 /// Limits on the size of a request. A request beyond them is answered with the protocol's own error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,23 +56,13 @@ impl<'a> Request<'a> {
     /// Returns the arguments in order, starting with the command's name(s).
     pub fn arguments(&self) -> RequestArguments<'a> {
         match self.protocol {
-            Protocol::Resp => RequestArguments::Resp(resp::arguments::Arguments::of(self.frame)),
-            Protocol::Memcache => RequestArguments::Memcache(memcache::Words::of(self.frame)),
+            Protocol::Resp => RequestArguments::Resp(Arguments::of(self.frame)),
+            Protocol::Memcache => RequestArguments::Memcache(Words::of(self.frame)),
         }
     }
 
     pub fn argument(&self, index: usize) -> Option<&'a [u8]> {
         self.arguments().nth(index)
-    }
-
-    /// Returns the kind of reply that this request has.
-    pub fn expect(&self) -> Expect {
-        match self.protocol {
-            Protocol::Resp if self.command.urgent => Expect::Urgent,
-            Protocol::Resp if self.command.needs == Needs::AnotherNode => Expect::Transaction,
-            Protocol::Resp => Expect::Resp,
-            Protocol::Memcache => memcache::reply::expect_of(self),
-        }
     }
 
     /// Returns every key, including destinations, in the order of the arguments.
@@ -115,8 +106,8 @@ pub enum Decoded<'a> {
 /// See [`Request::arguments`].
 #[derive(Clone, Debug)]
 pub enum RequestArguments<'a> {
-    Resp(resp::arguments::Arguments<'a>),
-    Memcache(memcache::Words<'a>),
+    Resp(Arguments<'a>),
+    Memcache(Words<'a>),
 }
 
 impl<'a> Iterator for RequestArguments<'a> {

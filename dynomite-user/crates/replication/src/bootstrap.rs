@@ -36,7 +36,6 @@
 //! new owner, both would acknowledge, and neither copy would be complete. A cluster with one rack therefore uses `transfer`.
 
 mod by_keys;
-pub(crate) mod credentials;
 mod cutover;
 mod informed;
 mod lag;
@@ -46,16 +45,8 @@ mod simulation;
 pub(crate) mod snapshot;
 mod source;
 
-use std::time::Duration;
-
 use dynomite_protocol::resp::info_fields::{keys_in, value_of};
 use dynomite_ring::{PeerId, Token, Topology};
-use dynomite_state::PauseStatus;
-
-/// How long a member pauses writes at most, in a cluster with one datacenter.
-pub const LIMIT: Duration = Duration::from_secs(1);
-/// The pause is given up if writes are still under way after this time.
-pub(crate) const QUIET_PATIENCE: Duration = Duration::from_millis(300);
 
 /// A node of another rack that has everything that this node is to have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,48 +83,6 @@ pub fn sources(topology: &Topology) -> Vec<SourceCandidate> {
     let mut candidates: Vec<SourceCandidate> = candidates.collect();
     candidates.sort_by_key(|candidate| (candidate.is_far, candidate.has_more));
     candidates
-}
-
-/// The decision that follows from the members' answers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FillDecision {
-    Wait,
-    Done,
-    /// This member, by its number, has ended its pause, or is in that of another node.
-    Failed(usize),
-}
-
-/// Decides when no write is under way anywhere.
-#[derive(Debug, Default)]
-pub struct Quiet {
-    rounds: u32,
-}
-
-impl Quiet {
-    /// Takes the answers of all members to one question. The next question must be asked after all of them have come.
-    pub(crate) fn on_round(&mut self, answers: &[PauseStatus]) -> FillDecision {
-        let is_over =
-            |status: &PauseStatus| matches!(status, PauseStatus::Expired | PauseStatus::Ended | PauseStatus::Busy);
-        if let Some(number) = answers.iter().position(is_over) {
-            return FillDecision::Failed(number);
-        }
-        if answers.iter().any(|status| *status != PauseStatus::Waits(0)) {
-            self.rounds = 0;
-            return FillDecision::Wait;
-        }
-        self.rounds += 1;
-        if self.rounds < 2 { FillDecision::Wait } else { FillDecision::Done }
-    }
-}
-
-/// Decides whether all members have come so far.
-pub(crate) fn all_are(wanted: PauseStatus, answers: &[PauseStatus]) -> FillDecision {
-    let is_over = |status: &PauseStatus| matches!(status, PauseStatus::Expired | PauseStatus::Busy);
-    match answers.iter().position(is_over) {
-        Some(number) => FillDecision::Failed(number),
-        None if answers.iter().all(|status| *status == wanted) => FillDecision::Done,
-        None => FillDecision::Wait,
-    }
 }
 
 /// Decides between two datastores that were made replicas of each other, because both nodes were asked to join at the same time. Each waits for
@@ -183,6 +132,7 @@ impl Replication {
 
 #[cfg(test)]
 mod tests {
+
     use dynomite_ring::topology::sketch;
 
     use super::*;
@@ -204,21 +154,6 @@ mod tests {
         check_sources("a/r1:100,300 a/r1:200 a/r2:100,300 a/r2:200 a/r3:100 a/r3:200 a/r3:300", "2");
         // A rack that has got another node is ahead of the other one.
         check_sources("a/r1:50 a/r1:100 a/r1:200 a/r2:100 a/r2:200", "3+");
-    }
-
-    #[test]
-    fn two_rounds_without_writes_are_needed() {
-        let mut quiet = Quiet::default();
-        let (none, some) = (PauseStatus::Waits(0), PauseStatus::Waits(1));
-        assert_eq!(quiet.on_round(&[none, PauseStatus::Begins]), FillDecision::Wait);
-        assert_eq!(quiet.on_round(&[none, none]), FillDecision::Wait);
-        assert_eq!(quiet.on_round(&[none, some]), FillDecision::Wait);
-        assert_eq!(quiet.on_round(&[none, none]), FillDecision::Wait);
-        assert_eq!(quiet.on_round(&[none, none]), FillDecision::Done);
-        assert_eq!(quiet.on_round(&[none, PauseStatus::Expired]), FillDecision::Failed(1));
-        assert_eq!(all_are(PauseStatus::Knows, &[PauseStatus::Knows, none]), FillDecision::Wait);
-        assert_eq!(all_are(PauseStatus::Knows, &[PauseStatus::Knows, PauseStatus::Knows]), FillDecision::Done);
-        assert_eq!(all_are(PauseStatus::Ended, &[PauseStatus::Expired, PauseStatus::Ended]), FillDecision::Failed(0));
     }
 
     #[test]

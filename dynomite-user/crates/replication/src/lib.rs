@@ -12,10 +12,12 @@
 mod bootstrap;
 pub mod commands;
 pub mod conversation;
+mod credentials;
 mod environment;
 pub mod healing;
 mod member_calls;
 mod member_jobs;
+mod quiescence;
 mod range_transfer;
 pub mod ranges;
 pub mod runner;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use dynomite_ring::Place;
 use dynomite_state::JobKind;
 
-use crate::bootstrap::credentials::Credentials;
+use crate::credentials::Credentials;
 use crate::environment::ClusterEnvironment;
 
 /// The time between two calls to all members during a pause of writes.

@@ -1,14 +1,14 @@
 //! The fence: requests of clients wait while this node does not know the owner of their keys, and are refused if that takes long.
 //! Owns: the reasons for that. Unlike a write pause, a fence never ends by itself: a write would be acknowledged at the wrong node.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use dynomite_base::{Moment, lock};
-use dynomite_ring::{NodeState, RingChange};
+use dynomite_ring::{Node, NodeState, PeerId, RingChange};
 
-use super::transfer::Transfer;
 use super::{Change, Changes};
 use crate::identity::Mismatch;
 
@@ -115,5 +115,28 @@ impl Fence {
             Some(why) => tracing::error!("{EXCLUDED}, so it serves no keys: {why}"),
             None => tracing::info!("the cluster no longer refuses this node"),
         }
+    }
+}
+
+pub struct Transfer {
+    pub id: u64,
+    pub driver: Node,
+    /// Its id in the ring before the transfer.
+    pub driver_id: Option<PeerId>,
+    /// The fingerprint of that ring.
+    pub before: u64,
+    pub change: RingChange,
+    pub fenced_since: Option<Moment>,
+    pub is_abandoned: bool,
+    /// Moving keys that have changed in this node's datastore, or why they are not known.
+    pub changed: Result<BTreeSet<Vec<u8>>, String>,
+    /// How often the reports of the datastore were read.
+    pub polls: u64,
+}
+
+impl FenceState {
+    pub fn transfer(&mut self, id: u64) -> Result<&mut Transfer, String> {
+        let transfer = self.transfer.as_mut().filter(|transfer| transfer.id == id);
+        transfer.ok_or_else(|| "it does not take part in the transfer any more".to_owned())
     }
 }

@@ -67,13 +67,14 @@ pub use lagging_writes::{LaggingWrite, LaggingWrites};
 pub use lifecycle::Lifecycle;
 pub use members::MemberState;
 pub use peer_status::{PeerDirectory, PeerStatus, PeerView};
+pub use peer_switches::PeerVerb;
 pub use predecessors::Predecessors;
 pub use rate_limited_log::{LoggedFault, RateLimitedLog};
 pub use replication::ReplicationState;
 pub use requests::RequestTables;
 pub use scripts::Texts;
 pub use settings::{Difference, Setting, SettingOrigin};
-pub use switches::{PeerVerb, Switches};
+pub use switches::Switches;
 pub use users::Accounts;
 pub use write_pause::{PauseScope, PauseStatus, PauseStep, Reported, WritePause};
 

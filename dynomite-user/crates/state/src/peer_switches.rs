@@ -1,6 +1,6 @@
 //! Which peers an operator has disabled. Pure: the links themselves belong to the workers.
 
-use super::PeerVerb;
+use std::str::FromStr;
 
 /// The commands that are still in force, in their order. `None`: every peer.
 #[derive(Clone, Debug, Default)]
@@ -20,6 +20,30 @@ impl PeerSwitches {
 
     pub(crate) fn in_force(&self) -> Vec<(PeerVerb, Option<String>)> {
         self.0.clone()
+    }
+}
+
+/// The action of `/peer/<verb>/<name>`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PeerVerb {
+    /// Send no requests to the peer until `Up`.
+    Down,
+    /// Ends `Down`. Connections that wait for a retry are made at once.
+    Up,
+    /// Close the connections to the peer and reconnect.
+    Reset,
+}
+
+impl FromStr for PeerVerb {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<PeerVerb, ()> {
+        match text {
+            "down" => Ok(PeerVerb::Down),
+            "up" => Ok(PeerVerb::Up),
+            "reset" => Ok(PeerVerb::Reset),
+            _ => Err(()),
+        }
     }
 }
 

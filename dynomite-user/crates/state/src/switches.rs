@@ -1,7 +1,6 @@
 //! The settings that an operator can change at run time. Workers read them relaxed, because the very next request need not
 //! see a change.
 
-use std::str::FromStr;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
@@ -10,33 +9,9 @@ use dynomite_ring::ConsistencyLevel;
 
 use crate::peer_switches::PeerSwitches;
 use crate::settings::Setting;
-use crate::{Change, Changes};
+use crate::{Change, Changes, PeerVerb};
 
 pub(crate) const TIMEOUT_FACTOR_MAX: u8 = 10;
-
-/// The action of `/peer/<verb>/<name>`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PeerVerb {
-    /// Send no requests to the peer until `Up`.
-    Down,
-    /// Ends `Down`. Connections that wait for a retry are made at once.
-    Up,
-    /// Close the connections to the peer and reconnect.
-    Reset,
-}
-
-impl FromStr for PeerVerb {
-    type Err = ();
-
-    fn from_str(text: &str) -> Result<PeerVerb, ()> {
-        match text {
-            "down" => Ok(PeerVerb::Down),
-            "up" => Ok(PeerVerb::Up),
-            "reset" => Ok(PeerVerb::Reset),
-            _ => Err(()),
-        }
-    }
-}
 
 pub struct Switches {
     changes: Changes,

@@ -6,35 +6,12 @@ use dynomite_base::{HostPort, Moment};
 use dynomite_ring::{Node, PeerId, RingChange, Token, Topology};
 
 use super::ReplicationState;
-use super::fence::FenceState;
+use super::fence::Transfer;
 use super::jobs::JobKind;
 use crate::calls::{TransferCall, TransferChanges, TransferStatus, Words};
 
 /// Keys in one reply to `changes`.
 pub const CHANGES_MAX: usize = 10_000;
-
-pub struct Transfer {
-    pub id: u64,
-    pub driver: Node,
-    /// Its id in the ring before the transfer.
-    pub driver_id: Option<PeerId>,
-    /// The fingerprint of that ring.
-    pub before: u64,
-    pub change: RingChange,
-    pub fenced_since: Option<Moment>,
-    pub is_abandoned: bool,
-    /// Moving keys that have changed in this node's datastore, or why they are not known.
-    pub changed: Result<BTreeSet<Vec<u8>>, String>,
-    /// How often the reports of the datastore were read.
-    pub polls: u64,
-}
-
-impl FenceState {
-    pub fn transfer(&mut self, id: u64) -> Result<&mut Transfer, String> {
-        let transfer = self.transfer.as_mut().filter(|transfer| transfer.id == id);
-        transfer.ok_or_else(|| "it does not take part in the transfer any more".to_owned())
-    }
-}
 
 impl ReplicationState {
     /// Handles a call of a driver or of another member.

@@ -2,7 +2,6 @@
 
 use dynomite_base::epoch_millis;
 use dynomite_base::stats::render::{Section, Sections};
-use dynomite_replication::Environment as _;
 use dynomite_ring::Place;
 use dynomite_state::{Backlog, HintCounts};
 

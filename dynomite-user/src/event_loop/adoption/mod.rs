@@ -17,11 +17,11 @@ use std::net::UdpSocket;
 use std::os::fd::AsFd;
 
 use dynomite_base::Stat;
-use dynomite_fastpath::adoption::{Adoption, AdoptionContext, AdoptionEvent, ProtocolVersion};
+use dynomite_fastpath::adoption::{Adoption, AdoptionContext, AdoptionEvent};
 use dynomite_fastpath::adoption_policy::ReadKind;
 use dynomite_fastpath::busy::{self, Busy, Concurrency};
 use dynomite_fastpath::choice::{Measuring, ServedBy};
-use dynomite_fastpath::{FastPathHandle, Flow, FlowProgress, Turn, latency, push};
+use dynomite_fastpath::{FastPathHandle, Flow, FlowProgress, ProtocolVersion, Turn, latency, push};
 use dynomite_protocol::resp::encode;
 use dynomite_protocol::{Command, Routing, Stateful};
 use dynomite_proxy::connection::peer_server::Role;

@@ -6,8 +6,7 @@ use std::net::Shutdown;
 
 use dynomite_common::local::Queue;
 
-use super::{DatastoreProtocol, Flow, FlowProgress, FlowStage};
-use crate::adoption::ProtocolVersion;
+use super::{DatastoreProtocol, Flow, FlowProgress, FlowStage, ProtocolVersion};
 use crate::local::ClientEnd;
 
 /// The state of the client's end, as far as the kernel's programs have seen it.

@@ -6,7 +6,6 @@
 
 pub mod commands;
 pub mod decode;
-pub mod line;
 pub mod merge;
 pub mod pairing;
 pub mod quiet;
@@ -14,8 +13,10 @@ pub mod reply;
 pub mod rewrite;
 mod tokens;
 
-pub use decode::Decoder;
 pub use line::Words;
+
+pub use crate::syntax::line;
+pub use decode::Decoder;
 pub use quiet::QuietMode;
 pub use reply::ReplyScanner;
 

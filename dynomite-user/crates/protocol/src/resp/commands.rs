@@ -8,10 +8,10 @@
 //! SUNIONSTORE, ZINTERSTORE, ZUNIONSTORE and every command with a STORE option write). `c(min, max)` is the number of
 //! arguments that the parser of a C peer accepts.
 
-pub(crate) use super::lookup::CONTAINERS;
 pub use super::lookup::find;
 use super::resp3::{self, ByOption, Shape};
 use super::transaction;
+pub(crate) use crate::commands::CONTAINERS;
 use crate::commands::{
     Across, Command, CommandFamily, Flags, Handler, Keys, Needs, ONE, PeerCall, PopFrom, Replay, Routing, ScriptUse,
     Stateful, Topic, Ttl,

@@ -1,13 +1,7 @@
 //! Writes RESP.
 //! Owns: the format of headers. Every function appends to its output.
 
-/// The protocol version that the client has selected with HELLO.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum Version {
-    #[default]
-    Resp2,
-    Resp3,
-}
+pub use crate::reply::Version;
 
 pub fn bulk(bytes: &[u8], out: &mut Vec<u8>) {
     head(b'$', bytes.len(), out);

@@ -3,13 +3,7 @@
 //! bits.
 
 use super::commands::{COMMANDS, ROWS};
-use crate::commands::Command;
-
-/// Names that need a second word. `command` is also a command by itself.
-pub(crate) const CONTAINERS: &[&str] = &[
-    "acl", "client", "cluster", "command", "config", "function", "latency", "memory", "module", "object", "pubsub",
-    "script", "slowlog", "xgroup", "xinfo",
-];
+use crate::commands::{CONTAINERS, Command};
 
 /// Returns the row of a name in any letter case. Two words are separated by a blank or, as in Redis, by a bar.
 pub fn find(name: &[u8]) -> Option<&'static Command> {

@@ -1,17 +1,16 @@
 //! RESP, versions 2 and 3.
 
 pub mod acl;
-pub mod arguments;
 pub mod commands;
 pub mod cursor;
 pub mod decode;
+pub(crate) mod elements;
 pub mod encode;
 pub mod errors;
 pub mod expiry;
 mod facts;
 pub mod give_back;
 pub mod glob;
-pub mod head;
 pub mod info;
 pub mod info_fields;
 mod inline;
@@ -27,3 +26,5 @@ pub mod session;
 pub mod state;
 pub mod transaction;
 pub mod trimming;
+
+pub use crate::syntax::{arguments, head};

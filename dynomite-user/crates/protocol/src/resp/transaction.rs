@@ -6,10 +6,10 @@
 //! Owns: this form, and which commands may be part of it. Knows nothing of: owners, connections.
 
 use super::decode::Decoder;
+use super::elements::Elements;
 use super::state::{EXEC, MULTI};
 use super::{encode, replay};
 use crate::commands::{Flags, Kind, Routing, Stateful};
-use crate::merge::Elements;
 use crate::request::{Decoded, Limits, Request};
 
 pub const NAME: &str = "dyno_transaction";

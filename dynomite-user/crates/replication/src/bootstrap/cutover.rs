@@ -9,10 +9,10 @@ use dynomite_state::{PauseCall, PauseScope, PauseStatus, PauseStep};
 use super::informed::call_informed_members;
 use super::snapshot::catch_up;
 use crate::bootstrap::snapshot::FillSource;
-use crate::bootstrap::{FillDecision, LIMIT, QUIET_PATIENCE, Quiet, all_are};
 use crate::conversation::Conversation;
 use crate::member_calls::{CalledMember, ask_all, pause, pause_limit, remove_hints};
 use crate::member_jobs::{MemberJobs, ROUND_PAUSE};
+use crate::quiescence::{FillDecision, LIMIT, QUIET_PATIENCE, Quiet, all_are};
 
 /// How long the datastore may take for the writes that were kept for it.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(5);

@@ -10,7 +10,7 @@ use dynomite_base::random::Random;
 use dynomite_ring::Place;
 use dynomite_state::{PauseStatus, Reported, WritePause, write_pause};
 
-use super::{FillDecision, Quiet, all_are};
+use crate::quiescence::{FillDecision, Quiet, all_are};
 
 /// The far member sends its writes to `FORWARDER`, which distributes them.
 const FAR: usize = 3;

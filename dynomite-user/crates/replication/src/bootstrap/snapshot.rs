@@ -12,10 +12,11 @@ use dynomite_state::JobKind;
 
 use super::lag;
 use crate::bootstrap::progress::FillProgress;
-use crate::bootstrap::{LIMIT, Replication, keeps_its_data, sources};
+use crate::bootstrap::{Replication, keeps_its_data, sources};
 use crate::conversation::Conversation;
 use crate::environment::{Environment, Tunnel};
 use crate::member_jobs::MemberJobs;
+use crate::quiescence::LIMIT;
 use crate::runner::{Attempts, JobError, PERIOD};
 
 /// The datastore may be so far behind its source when writes are paused.

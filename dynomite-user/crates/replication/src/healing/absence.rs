@@ -47,9 +47,9 @@ use dynomite_state::{HintsCall, MissingData, PauseCall, PauseScope, PauseStatus,
 
 use super::functions;
 use super::session::HealingSession;
-use crate::bootstrap::{FillDecision, LIMIT, Quiet, all_are};
 use crate::environment::Environment;
 use crate::member_calls::{CalledMember, begin_pause, call_members, list_hints, pause, round_pause, tell};
+use crate::quiescence::{FillDecision, LIMIT, Quiet, all_are};
 
 /// For each step of the pause. Writes that are under way may have to reach another continent.
 const STEP_PATIENCE: Duration = Duration::from_millis(500);

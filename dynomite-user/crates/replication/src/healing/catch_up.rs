@@ -9,7 +9,7 @@ use dynomite_ring::PeerId;
 use dynomite_state::{MissedAt, PauseStatus, PauseStep};
 
 use super::compare::is_missing;
-use crate::bootstrap::{FillDecision, Quiet};
+use crate::quiescence::{FillDecision, Quiet};
 
 /// In the form of `compare::SCRIPT`.
 pub type Digest = Vec<u8>;

@@ -111,7 +111,7 @@ pub(super) struct RepairState {
 /// Scripts that each datastore has. A script that has not run there yet is sent as text: a request that is refused for an
 /// unknown digest would be overtaken by the requests behind it.
 #[derive(Default)]
-pub(super) struct LoadedScripts {
+pub(crate) struct LoadedScripts {
     /// By peer number: one bit for each script.
     scripts: Vec<u16>,
 }
