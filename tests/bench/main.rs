@@ -5,6 +5,7 @@ mod encryption;
 mod growth;
 mod healing;
 mod hot_keys;
+mod instructions;
 mod interval;
 mod kernel;
 mod load;
@@ -89,6 +90,8 @@ impl Args {
 enum Benchmark {
     /// One node without the fast path, in front of one Redis
     Node,
+    /// Instructions for each request, counted by callgrind
+    Instructions,
     /// Nodes that must ask other nodes: forwarding, and three racks
     Cluster,
     /// The node with and without the fast path in the kernel
@@ -117,6 +120,7 @@ fn main() -> Result<()> {
     let args = Args::parse();
     match args.what {
         Benchmark::Node => node::run(&args),
+        Benchmark::Instructions => instructions::run(&args),
         Benchmark::Cluster => cluster::run(&args),
         Benchmark::Kernel => kernel::run(&args),
         Benchmark::Local => local::run(&args),

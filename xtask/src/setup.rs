@@ -31,8 +31,12 @@ pub const TESTS: &[Need] = &[
 ];
 
 /// Programs that the benchmarks need.
-pub const BENCH: &[Need] =
-    &[need("redis-server", "redis-server"), need("nutcracker", "nutcracker"), need("stunnel", "stunnel4")];
+pub const BENCH: &[Need] = &[
+    need("redis-server", "redis-server"),
+    need("nutcracker", "nutcracker"),
+    need("stunnel", "stunnel4"),
+    need("valgrind", "valgrind"),
+];
 
 /// Programs that the fault suite needs. It uses the library that comes with `faketime`.
 pub const FAULTS: &[Need] = &[

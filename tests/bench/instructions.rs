@@ -1,0 +1,103 @@
+//! Counts the user-space instructions of one node for each request, with callgrind. The count hardly depends on the machine or its load.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+use dynomite_tests::need::find;
+use dynomite_tests::resp::words;
+use dynomite_tests::{Client, Cluster, Shape};
+
+use crate::Args;
+
+const CONNECTIONS: usize = 4;
+const DEPTH: usize = 16;
+const VALUE_BYTES: usize = 100;
+const WARM_ROUNDS: usize = 50;
+const ROUNDS: usize = 500;
+
+/// The name of a row, the racks, the nodes in each, the consistency level, and the command.
+const CASES: [(&str, usize, usize, &str, &str); 4] = [
+    ("GET, one node", 1, 1, "dc_one", "GET"),
+    ("GET, forwarded", 1, 2, "dc_one", "GET"),
+    ("SET, three racks", 3, 1, "dc_one", "SET"),
+    ("GET at `dc_quorum`", 3, 1, "dc_quorum", "GET"),
+];
+
+pub fn run(args: &Args) -> Result<()> {
+    ensure!(find("valgrind").is_some(), "this benchmark needs valgrind");
+    let cases: Vec<_> = CASES.into_iter().filter(|(name, ..)| args.wants(name)).collect();
+    ensure!(!cases.is_empty(), "no measurement has a name with {:?}", args.only);
+    println!(
+        "{CONNECTIONS} connections, pipeline depth {DEPTH}, values of {VALUE_BYTES} bytes, one worker, slow log off\n"
+    );
+    println!("| request | instructions |\n|---|---|");
+    for (name, racks, nodes, level, command) in cases {
+        let levels = ["read_consistency", "write_consistency"].map(|option| format!("{option}: {level}"));
+        let fixed =
+            ["workers: 1", "slow_request_time: 0", "large_request_bytes: 0", "compare_percent: 0", "timeout: 10000"];
+        let lines = levels.into_iter().chain(fixed.map(String::from)).chain(args.conf.clone()).collect();
+        println!("| {name} | {} |", count(args, Shape { lines, ..Shape::redis(1, racks, nodes) }, command)?);
+    }
+    Ok(())
+}
+
+fn count(args: &Args, shape: Shape, command: &str) -> Result<u64> {
+    let (directory, last) = (tempfile::tempdir()?, shape.nodes - 1);
+    let mut cluster = Cluster::start(shape).context("this benchmark needs redis-server")?;
+    let node = &mut cluster.members[0].node;
+    let (script, output) = (directory.path().join("callgrind"), directory.path().join("counts"));
+    fs::write(
+        &script,
+        "#!/bin/sh\nexec valgrind --tool=callgrind --callgrind-out-file=\"$COUNTS\" \"$DAEMON\" \"$@\"\n",
+    )?;
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o755))?;
+    let built = std::mem::replace(&mut node.settings.program, script);
+    let daemon = std::path::absolute(args.dynomite.as_ref().unwrap_or(&built))?;
+    let paths = [("COUNTS", &output), ("DAEMON", &daemon)];
+    node.settings.variables.extend(paths.map(|(name, path)| (name.to_owned(), path.display().to_string())));
+    node.restart();
+    cluster.until_connected();
+
+    // With two nodes in a rack, the second one owns all of these keys.
+    let keys: Vec<String> =
+        (0..).map(|key| format!("key:{key}")).filter(|key| cluster.owners(key)[0] == last).take(DEPTH).collect();
+    let value = "v".repeat(VALUE_BYTES);
+    let pipeline = |command: &str| -> Vec<u8> {
+        keys.iter()
+            .flat_map(|key| words(&if command == "SET" { format!("SET {key} {value}") } else { format!("GET {key}") }))
+            .collect()
+    };
+    let mut clients: Vec<Client> = (0..CONNECTIONS).map(|_| cluster.client(0)).collect();
+    load(&mut clients, &pipeline("SET"), 1)?;
+    load(&mut clients, &pipeline(command), WARM_ROUNDS)?;
+    let tell = |order: &str| -> Result<()> {
+        let done = Command::new("vgdb")
+            .arg(format!("--pid={}", cluster.members[0].node.process().pid()))
+            .arg(order)
+            .output()?;
+        ensure!(done.status.success(), "vgdb {order}: {}", String::from_utf8_lossy(&done.stderr));
+        Ok(())
+    };
+    tell("zero")?;
+    load(&mut clients, &pipeline(command), ROUNDS)?;
+    tell("dump")?;
+    let counts = fs::read_to_string(output.with_extension("1"))?;
+    let total: u64 = counts
+        .lines()
+        .find_map(|line| line.strip_prefix("totals: ")?.parse().ok())
+        .context("callgrind has written no total")?;
+    Ok(total / (ROUNDS * CONNECTIONS * DEPTH) as u64)
+}
+
+fn load(clients: &mut [Client], pipeline: &[u8], rounds: usize) -> Result<()> {
+    for _ in 0..rounds {
+        clients.iter_mut().for_each(|client| client.send(pipeline));
+        for client in &mut *clients {
+            let error = (0..DEPTH).map(|_| client.reply()).find(|reply| reply.is_error());
+            ensure!(error.is_none(), "a request has failed: {error:?}");
+        }
+    }
+    Ok(())
+}
