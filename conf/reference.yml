@@ -1,5 +1,5 @@
 # Every key, with its default. Generated from the table in dynomite-user/src/config/options.rs: change it there, then
-# `DYNOMITE_DOCS=write cargo test -p dynomite-user config::` writes this file.
+# `cargo xtask docs` writes this file.
 #
 # Keys that stand behind a `#` are unset when they are left out. `listen`, `dyn_listen`, `servers` and `tokens` must be
 # given. Where 0 makes no sense it stands for the default. The pool may have any name; the stats document uses it.
@@ -95,7 +95,7 @@ dyn_o_mite:
   # The same, in the only line of a file. requirepass: ${NAME} is the value of an environment variable.
   # requirepass_file: /etc/dynomite/password
 
-  # Users of clients with their passwords and rights, as in the aclfile of Redis. ACL LOAD reads it again. See docs/access.md.
+  # Users of clients with their passwords and rights, as in the aclfile of Redis. ACL LOAD reads it again. See docs/security.md.
   # acl_file: /etc/dynomite/users.acl
 
   # Users of acl_file with fewer than all rights may run scripts, too. The datastore runs these with all rights.
@@ -128,7 +128,7 @@ dyn_o_mite:
     # PEM: the key of that certificate, without a password.
     # key: /etc/dynomite/datastore.key
 
-  # Any client may send REPLICAOF, which makes the datastore drop its data. false: see docs/operating.md.
+  # Any client may send REPLICAOF, which makes the datastore drop its data. false: see docs/repair.md.
   # true or false. Live
   allow_dangerous_commands: false
 
@@ -207,7 +207,7 @@ dyn_o_mite:
   # dyn_seeds:
   # - 127.0.0.2:8101:rack1:dc1:1383429731
 
-  # More nodes, looked up while the node runs: file_provider, dns_provider or florida_provider (HTTP); see docs/configuration.md.
+  # More nodes, looked up while the node runs: file_provider, dns_provider or florida_provider (HTTP); see docs/membership.md.
   dyn_seed_provider: simple_provider
 
   # For file_provider: entries as in dyn_seeds, one in a line. The file is read again when it changes.
@@ -238,7 +238,7 @@ dyn_o_mite:
 
   # --- Consistency
 
-  # How many replicas must answer a read: see the levels in README.
+  # How many replicas must answer a read: see docs/consistency.md.
   # One of: dc_one, dc_quorum, dc_safe_quorum, dc_each_safe_quorum. Live
   read_consistency: dc_one
 
@@ -276,7 +276,7 @@ dyn_o_mite:
   # Milliseconds, 1 to 2147483647
   gos_interval: 30000
 
-  # Which hosts may connect to dyn_listen without a certificate: any host, as with C Dynomite, or only the addresses of members. See docs/access.md.
+  # Which hosts may connect to dyn_listen without a certificate: any host, as with C Dynomite, or only the addresses of members. See docs/security.md.
   # One of: any, members
   peer_allow: any
 
@@ -300,11 +300,11 @@ dyn_o_mite:
     # true or false
     verify_name: true
 
-  # require: no plaintext on links that use TLS. To switch a running cluster: prefer on one node after the other, then require. See docs/encryption.md.
+  # require: no plaintext on links that use TLS. To switch a running cluster: prefer on one node after the other, then require. See docs/security.md.
   # One of: accept, prefer, require
   tls_migration: require
 
-  # The RSA key of C Dynomite's encryption, the same on all nodes. Only used without peer_tls. See docs/encryption.md.
+  # The RSA key of C Dynomite's encryption, the same on all nodes. Only used without peer_tls. See docs/migrating.md.
   # pem_key_file: conf/dynomite.pem
 
   # --- Limits

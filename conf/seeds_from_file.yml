@@ -1,4 +1,4 @@
-# A node that finds the others in a file, which may change while it runs: docs/configuration.md, "How nodes find each other".
+# A node that finds the others in a file, which may change while it runs: see docs/membership.md.
 dyn_o_mite:
   datacenter: dc1
   rack: rack1

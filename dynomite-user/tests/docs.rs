@@ -1,4 +1,4 @@
-//! Checks what documents quote: lines of the log, and the version.
+//! Checks what documents quote: error replies, lines of the log, and the version.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -31,15 +31,15 @@ fn quoted(document: &str, title: &str) -> Vec<String> {
 }
 
 #[test]
-fn lines_of_the_log_are_as_the_documents_quote_them() {
+fn errors_and_log_lines_are_as_the_documents_quote_them() {
     let mut code = String::new();
     for directory in ["dynomite-user/src", "dynomite-user/crates"] {
         sources(&repository().join(directory), &mut code);
     }
-    let document = fs::read_to_string(repository().join("docs/operating.md")).expect("docs/operating.md");
-    let lines = quoted(&document, "\n## What the log says, and what to do\n");
-    assert!(lines.len() >= 10, "{lines:?}");
-    for line in lines {
+    let document = fs::read_to_string(repository().join("docs/troubleshooting.md")).expect("the page");
+    let lines = ["\n## Error replies\n", "\n## Log lines\n"].map(|title| quoted(&document, title));
+    assert!(lines.iter().all(|lines| lines.len() >= 10), "{lines:?}");
+    for line in lines.concat() {
         for part in line.split(['…', ':']).map(|part| part.trim_matches([' ', '"'])).filter(|part| part.len() > 2) {
             assert!(code.contains(part), "no source says '{part}', of the line '{line}'");
         }

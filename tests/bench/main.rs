@@ -69,8 +69,7 @@ pub struct Args {
     /// Measure only the datastore itself and this node
     #[arg(long)]
     alone: bool,
-    /// Also write the report into this file, replacing the section with the same title; README quotes
-    /// tests/bench/results.md
+    /// Also write the report into this file, replacing the section with the same title
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
 }

@@ -103,8 +103,8 @@ impl Report {
     pub fn table(&self) -> String {
         let mut text = format!(
             "{}; {:.0} % busy with other work before, load average {} before and {} after. Medians of {} rounds in which servers take turns: with a fixed number of requests over open \
-             connections, or for {} s where something else is measured. After the semicolon: in proportion to the first server in the same round, the median with its middle half. \
-             A claim gets more rounds; where it stays open, the 95 % interval of the median is given instead.{}\n\n",
+             connections, or for {} s where something else is measured. After the semicolon: in proportion to the first server in the same round, the median with its interquartile range. \
+             Results near a threshold get more rounds; if still inconclusive, the 95 % confidence interval is shown.{}\n\n",
             machine::describe(),
             self.busy * 100.0,
             self.load_average,

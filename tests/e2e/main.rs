@@ -13,6 +13,7 @@ mod failures;
 mod hot_keys;
 mod limits;
 mod logged;
+mod manual;
 mod memcached;
 mod monitoring;
 mod operation;

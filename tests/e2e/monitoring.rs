@@ -69,7 +69,10 @@ fn names(text: &str) -> BTreeSet<String> {
 fn documented() -> BTreeSet<String> {
     let mut all = BTreeSet::new();
     for entry in fs::read_dir(monitoring("../../docs")).expect("docs") {
-        all.extend(names(&fs::read_to_string(entry.expect("an entry").path()).expect("a document")));
+        let path = entry.expect("an entry").path();
+        if path.extension().is_some_and(|extension| extension == "md") {
+            all.extend(names(&fs::read_to_string(path).expect("a document")));
+        }
     }
     // Not the names of files.
     all.retain(|name| !name.ends_with('_') && !name.contains(|c: char| c.is_ascii_digit()));

@@ -1,4 +1,4 @@
-//! The fault suite: real nodes and real datastores under faults, with recorded client histories. See docs/faults.md.
+//! The fault suite: real nodes and real datastores under faults, with recorded client histories. See docs/internals/faults.md.
 //!
 //! `suite` takes a row of `scenarios` or a `random` one, and `record` plays it in a `sandbox`. The result is a
 //! `history`, in which `check` finds anomalies. `known` says which of them are expected.

@@ -12,7 +12,7 @@ pub fn run(_: Args) -> Result<()> {
     let mut command = shell::cargo();
     shell::run(
         command
-            .args(["test", "--quiet", "--workspace", "--lib", "the_reference_is_fresh"])
+            .args(["test", "--quiet", "--workspace", "--lib", "--test=e2e", "reference_is_fresh"])
             .env("DYNOMITE_DOCS", "write"),
     )
 }

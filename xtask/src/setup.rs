@@ -28,6 +28,8 @@ pub const TESTS: &[Need] = &[
     need("ip", "iproute2"),
     need("promtool", "prometheus"),
     need("chromium", "chromium"),
+    need("openssl", "openssl"),
+    need("curl", "curl"),
 ];
 
 /// Programs that the benchmarks need.

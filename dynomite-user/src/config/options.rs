@@ -116,7 +116,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "The same, in the only line of a file. requirepass: ${NAME} is the value of an environment variable.",
                 |config, value| config.requirepass_file = Some(value.text().into());
             "acl_file" Path, Absent("/etc/dynomite/users.acl"),
-                "Users of clients with their passwords and rights, as in the aclfile of Redis. ACL LOAD reads it again. See docs/access.md.",
+                "Users of clients with their passwords and rights, as in the aclfile of Redis. ACL LOAD reads it again. See docs/security.md.",
                 |config, value| config.acl_file = Some(value.text().into());
             "acl_scripts" Flag, Is("false"),
                 "Users of acl_file with fewer than all rights may run scripts, too. The datastore runs these with all rights.",
@@ -133,7 +133,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "datastore_tls" Map(DATASTORE_TLS), Absent(""),
                 "Connections to the datastore use TLS. The fast path in the kernel is off then.";
             "allow_dangerous_commands" Flag, Is("false"), live allow_dangerous_commands,
-                "Any client may send REPLICAOF, which makes the datastore drop its data. false: see docs/operating.md.",
+                "Any client may send REPLICAOF, which makes the datastore drop its data. false: see docs/repair.md.",
                 |config, value| config.allow_dangerous_commands = value.flag();
             "datastore_connections" Count(1, 255), Is("1"),
                 "Connections to the datastore, shared by all clients, of each worker.",
@@ -198,7 +198,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "The other nodes: host:port:rack:datacenter:token [name].",
                 |config, value| config.seeds.push(seed(value.text())?);
             "dyn_seed_provider" Text, Is("simple_provider"),
-                "More nodes, looked up while the node runs: file_provider, dns_provider or florida_provider (HTTP); see docs/configuration.md.",
+                "More nodes, looked up while the node runs: file_provider, dns_provider or florida_provider (HTTP); see docs/membership.md.",
                 |config, value| config.seed_provider = SeedProvider::parse(value.text());
             "dyn_seed_file" Path, Absent("/etc/dynomite/seeds"),
                 "For file_provider: entries as in dyn_seeds, one in a line. The file is read again when it changes.",
@@ -233,7 +233,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
         "Consistency",
         rows! {
             "read_consistency" Choice(LEVELS), Is("dc_one"), live read_consistency,
-                "How many replicas must answer a read: see the levels in README.",
+                "How many replicas must answer a read: see docs/consistency.md.",
                 |config, value| config.read_consistency = level("read_consistency", value.text())?;
             "write_consistency" Choice(LEVELS), Is("dc_one"), live write_consistency,
                 "How many replicas must answer a write. All replicas get it, whatever the level.",
@@ -265,7 +265,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "The pause between two rounds of gossip, and between two questions to dyn_seed_provider, at least a second. Changes are passed on at once.",
                 |config, value| config.gossip_interval = value.millis();
             "peer_allow" Choice(PeerAllow::NAMES), Is("any"),
-                "Which hosts may connect to dyn_listen without a certificate: any host, as with C Dynomite, or only the addresses of members. See docs/access.md.",
+                "Which hosts may connect to dyn_listen without a certificate: any host, as with C Dynomite, or only the addresses of members. See docs/security.md.",
                 |config, value| config.peer_allow = choose(value.text(), PeerAllow::parse, PeerAllow::NAMES)?;
             "secure_server_option" Choice(Secure::NAMES), Is("none"),
                 "Links that are encrypted: none, those to other racks and datacenters (rack), to other datacenters (datacenter), or all. The same on all nodes. With peer_tls they use TLS, else C Dynomite's encryption.",
@@ -274,10 +274,10 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "peer_tls" Map(PEER_TLS), Absent(""),
                 "Certificates for links between nodes. Both ends show one. Files that change are read again; links stay.";
             "tls_migration" Choice(Migration::NAMES), Is("require"),
-                "require: no plaintext on links that use TLS. To switch a running cluster: prefer on one node after the other, then require. See docs/encryption.md.",
+                "require: no plaintext on links that use TLS. To switch a running cluster: prefer on one node after the other, then require. See docs/security.md.",
                 |config, value| config.tls_migration = choose(value.text(), Migration::parse, Migration::NAMES)?;
             "pem_key_file" Path, Absent("conf/dynomite.pem"),
-                "The RSA key of C Dynomite's encryption, the same on all nodes. Only used without peer_tls. See docs/encryption.md.",
+                "The RSA key of C Dynomite's encryption, the same on all nodes. Only used without peer_tls. See docs/migrating.md.",
                 |config, value| config.pem_key_file = Some(value.text().into());
         },
     ),

@@ -6,7 +6,7 @@ use super::options::{GROUPS, OptionKind, OptionRow, Unset};
 
 const HEAD: &str = "\
 # Every key, with its default. Generated from the table in dynomite-user/src/config/options.rs: change it there, then
-# `DYNOMITE_DOCS=write cargo test -p dynomite-user config::` writes this file.
+# `cargo xtask docs` writes this file.
 #
 # Keys that stand behind a `#` are unset when they are left out. `listen`, `dyn_listen`, `servers` and `tokens` must be
 # given. Where 0 makes no sense it stands for the default. The pool may have any name; the stats document uses it.

@@ -1,5 +1,5 @@
 //! Finds out whether a warning of the kernel would stop the machine. The fast path can cause one warning per boot, in
-//! `inet_sock_destruct`: see docs/fast-path.md.
+//! `inet_sock_destruct`: see docs/internals/fast-path.md.
 
 use std::fs;
 
