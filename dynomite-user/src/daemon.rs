@@ -9,7 +9,6 @@ mod conversation;
 mod datastore_name;
 mod embedded_server;
 mod flow_budget;
-mod gossip;
 mod guard;
 pub mod handover;
 mod healing;

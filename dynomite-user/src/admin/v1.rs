@@ -217,13 +217,7 @@ pub fn state(admin: &Admin, _: &HttpRequest) -> Handled {
 }
 
 pub fn set_state(admin: &Admin, request: &HttpRequest) -> Handled {
-    admin.control.replication.order_state(match required(request, "state")?.to_ascii_lowercase().as_str() {
-        "standby" => NodeState::Standby,
-        "writes_only" => NodeState::WritesOnly,
-        "resuming" => NodeState::Resuming,
-        "normal" => NodeState::Normal,
-        _ => return Err(AccessDenial::Argument),
-    });
+    super::actions::set_state(admin, &required(request, "state")?.to_ascii_lowercase())?;
     state(admin, request)
 }
 

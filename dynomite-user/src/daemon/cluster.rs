@@ -3,6 +3,7 @@
 //! has the order.
 
 mod environment;
+mod gossip;
 mod ranges;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,8 +30,9 @@ use dynomite_state::{Change, Control, GossipInbox, MissingData, PeerStatus, Rece
 use dynomite_tls::PeerTls;
 use tokio::sync::{Notify, mpsc};
 
-use super::gossip::Gossip;
+use self::gossip::Gossip;
 use super::kernel::Kernel;
+use dynomite_replication::ranges::{fetch_range, hint_gaining};
 use super::members_file::MembersFile;
 use super::ring_file::{self, RingRole};
 use super::{identity, members, state_file};
@@ -171,7 +173,7 @@ impl Cluster {
                 Some(received) = received.recv() => gossip.on_received(received, &mut membership),
                 Some(exchanged) = gossip.exchanged() => {
                     // The table of a peer that was restarted does not show that it has its keys.
-                    self.hint_gaining(&mut gossip, membership.topology());
+                    hint_gaining(&*self, &mut gossip.gaining, membership.topology());
                     gossip.on_exchanged(exchanged, &mut membership)
                 }
                 () = tokio::time::sleep(until_round.unwrap_or_default()), if until_round.is_some() => {
@@ -197,7 +199,7 @@ impl Cluster {
                 }
                 _ = tick.tick() => {
                     gossip.update_reply(&membership);
-                    self.hint_gaining(&mut gossip, membership.topology());
+                    hint_gaining(&*self, &mut gossip.gaining, membership.topology());
                     gossip.ask_returned(&membership);
                     gossip.ask_gaining(&membership);
                     gossip.newcomers.ask_all();
@@ -243,7 +245,7 @@ impl Cluster {
             }
             if !gaining.is_empty() {
                 gossip.add_gaining(&gaining, &membership);
-                self.hint_gaining(&mut gossip, &topology);
+                hint_gaining(&*self, &mut gossip.gaining, &topology);
                 self.set_peer_states(&membership, &gossip);
             }
             if is_changed
@@ -274,7 +276,7 @@ impl Cluster {
                 self.learn(node, &peer);
             }
             if !is_range_checked && membership.had_other_range() && gossip.has_place(&membership) {
-                is_range_checked = self.fetch_range(&topology);
+                is_range_checked = fetch_range(&*self, &topology);
             }
             self.news.has_place.fetch_or(gossip.has_place(&membership), Ordering::Relaxed);
             if gossip.knowledge != RingKnowledge::Starting && in_use == topology.epoch() {

@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use super::command_counts::CommandCounts;
 use super::handover::Takeover;
 use super::healing::HealerThread;
-use super::process::ProcessRequests;
+use super::signals::ProcessRequests;
 use super::reload::{InUse, Reloader};
 use super::start::RunningNode;
 use super::{Components, reload};

@@ -1,20 +1,16 @@
 //! Connections of the control thread's own to the peer ports of other nodes. They block, so they belong into a thread that may.
 //! Owns: where to connect, and with TLS or without. Knows nothing of: what is said.
 
+use dynomite_ring::Node;
 use std::io;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
-use dynomite_base::Address;
 use dynomite_protocol::Protocol;
-use dynomite_proxy::connection::peers::member;
 pub use dynomite_replication::Duplex;
-use dynomite_ring::Node;
-use dynomite_state::{Handshake, LinkPurpose, Mismatch};
+use dynomite_state::{Handshake, Mismatch};
 use dynomite_tls::{Connector, ToMember};
 use rustls::StreamOwned;
-
-use super::cluster::Cluster;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -25,22 +21,11 @@ pub struct Callee {
     /// That of the cluster's datastores.
     pub protocol: Protocol,
     /// The address that its links use.
-    known: Option<SocketAddr>,
-    tls: Option<ToMember>,
+    pub known: Option<SocketAddr>,
+    pub tls: Option<ToMember>,
 }
 
 impl Callee {
-    pub fn new(cluster: &Cluster, node: Node) -> Callee {
-        let known = cluster.peer_registry.find(&node.host, node.port).and_then(|peer| peer.address());
-        let known = known.and_then(|known| if let Address::Tcp(address) = known { Some(address) } else { None });
-        let tls = cluster.tls.clone().filter(|tls| node.secured && tls.connects());
-        let tls = tls.map(|tls| ToMember { tls, member: member(&node) });
-        let (verifier, topology, now) =
-            (cluster.control.members.verifier.clone(), cluster.shown().clone(), cluster.clock.now());
-        let handshake = Handshake { verifier, topology, callee: node, purpose: LinkPurpose::Requests, now };
-        Callee { handshake, protocol: cluster.config.protocol, known, tls }
-    }
-
     pub fn address(&self) -> io::Result<SocketAddr> {
         let look_up = || {
             let Node { host, port, .. } = &self.handshake.callee;

@@ -1,6 +1,7 @@
 //! The life of the process between start and end: what signals and the stats port ask for.
 //! Owns: the order of the steps of a restart and of a stop. `handover` passes the sockets, `reload` reads the configuration.
 
+use crate::daemon::signals::ProcessRequests;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -12,7 +13,7 @@ use dynomite_ring::NodeState;
 use dynomite_state::Control;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 use super::handover::predecessors::PredecessorLinks;
 use super::handover::replaced::Replaced;
@@ -20,7 +21,7 @@ use super::handover::{ListenerRole, Starting, Successor, switches};
 use super::kernel::Kernel;
 use super::notify::Notifier;
 use super::reload::Reloader;
-use super::signals::Signals;
+use super::signals::{ProcessRequest, Signals};
 use super::workers::Workers;
 use crate::admin::Service as _;
 
@@ -28,20 +29,6 @@ use crate::admin::Service as _;
 const ORDERS_MAX: usize = 16;
 /// While a replaced process waits for its clients to leave.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
-
-/// An operator's request to the process.
-pub enum ProcessRequest {
-    Reload,
-    /// A second one ends the wait for clients.
-    Stop,
-    /// The same, but a repetition changes nothing, and the `Stop` of a service manager that follows only waits.
-    Drain,
-    /// The answer is the id of the process that serves now, or why there is none. `None`: only the log says it.
-    Restart(Option<ProcessReply>),
-}
-
-pub type ProcessReply = oneshot::Sender<Result<u32, String>>;
-pub type ProcessRequests = mpsc::Sender<ProcessRequest>;
 
 /// Why the node ends.
 pub enum ExitCause {

@@ -1,7 +1,7 @@
 //! Changes the configuration while the node runs: SIGHUP, `dynomite admin reload`, `dynomite admin config`, CONFIG SET.
 //! Owns: what is in use, and how a change reaches the parts that use it. The options table says what can be changed.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use dynomite_base::lock;
 use dynomite_base::log::{LineFormat, Log};
@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::cluster::{Cluster, SeedLists};
 use super::members;
-use super::process::{ProcessRequest, ProcessRequests};
+use super::signals::{ProcessRequest, ProcessRequests};
 use super::workers::SettingsSource;
 use crate::admin::{AccessControl, AccessRules, Authority, LegacyChanges, Names, Service};
 use crate::config::{Config, LoadedConfig, LogFormat, StatsLegacy};
@@ -44,13 +44,9 @@ pub struct InUse {
 }
 
 impl Reloader {
-    fn lock(&self) -> MutexGuard<'_, InUse> {
-        lock(&self.in_use)
-    }
-
     /// Returns the configuration in use.
     pub fn config(&self) -> Config {
-        self.lock().config.clone()
+        lock(&self.in_use).config.clone()
     }
 
     /// Lets these options take effect as they are in `config`.
@@ -106,7 +102,7 @@ impl Service for Reloader {
             tracing::error!("reload: the configuration is invalid, the node goes on with the one it has");
             return Err(problems);
         }
-        let mut in_use = self.lock();
+        let mut in_use = lock(&self.in_use);
         let file = loaded.settings();
         let differences = differences(&in_use.file, &file);
         let live: Vec<&str> =
@@ -138,7 +134,7 @@ impl Service for Reloader {
     }
 
     fn set(&self, options: &[(String, String)]) -> Result<(), String> {
-        let mut in_use = self.lock();
+        let mut in_use = lock(&self.in_use);
         let mut config = in_use.config.clone();
         let set = options.iter().map(|(name, value)| config.set_live(name, value).map(|value| (name.as_str(), value)));
         let options = set.collect::<Result<Vec<(&str, String)>, String>>()?;

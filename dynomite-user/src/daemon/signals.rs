@@ -1,4 +1,4 @@
-//! Signals: change the log level, reopen the log file and read the configuration again, restart, stop.
+//! Signals, and the requests to the process that they share with the stats port: reload, restart, stop.
 
 use std::io;
 use std::sync::Arc;
@@ -10,7 +10,22 @@ use nix::sys::signal::{Signal as Number, kill};
 use nix::unistd::Pid;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::process::ProcessRequest;
+use tokio::sync::{mpsc, oneshot};
+
+/// An operator's request to the process.
+pub enum ProcessRequest {
+    Reload,
+    /// A second one ends the wait for clients.
+    Stop,
+    /// The same, but a repetition changes nothing, and the `Stop` of a service manager that follows only waits.
+    Drain,
+    /// The answer is the id of the process that serves now, or why there is none. `None`: only the log says it.
+    Restart(Option<ProcessReply>),
+}
+
+pub type ProcessReply = oneshot::Sender<Result<u32, String>>;
+pub type ProcessRequests = mpsc::Sender<ProcessRequest>;
+
 
 /// Signals are caught from the creation of this value on, and handled in `next`.
 pub struct Signals {

@@ -23,7 +23,7 @@ use super::healing::file::HintFile;
 use super::kernel::Kernel;
 use super::members_file::MembersFile;
 use super::notify::Notifier;
-use super::process::{ProcessRequest, ProcessRequests};
+use super::signals::{ProcessRequest, ProcessRequests};
 use super::workers::Workers;
 use super::{Components, RunOptions, handover, hot_keys, identity, kernel, members, workers_of};
 use crate::config::{Config, advertise};

@@ -4,8 +4,8 @@
 
 mod walk;
 
-use dynomite_protocol::memcache::{Decoder, merge, reply, rewrite};
-use dynomite_protocol::{Decoded, Expect, Limits, Protocol, Request};
+use dynomite_protocol::memcache::{Decoder, merge, rewrite};
+use dynomite_protocol::{Decoded, Limits, Protocol, Request};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
@@ -22,9 +22,6 @@ fuzz_target!(|data: &[u8]| {
             Decoded::Incomplete { .. } | Decoded::Broken { .. } => break,
         };
         left = &left[consumed..];
-    }
-    for expect in [Expect::Line, Expect::Values, Expect::Stats, Expect::Meta] {
-        reply::essence(expect, data, |part| assert!(part.len() <= data.len()));
     }
 });
 

@@ -53,6 +53,7 @@ impl Gossip {
 
     fn on_table(&mut self, table: &[GossipEntry], now: Moment) {
         let (site, sender, topology) = (&*self.site, &table[0], self.membership.topology().clone());
+        ranges::hint_gaining(site, &mut self.gaining, &topology);
         let own = (&*topology, self.membership.advertised());
         lock(site.reports()).on_table(&(sender.host.clone(), 8101), table, own, |_, node| site.is_up(node));
         // The tokens of a node that is starting may be old, and a newcomer gets its range when it knows the members.

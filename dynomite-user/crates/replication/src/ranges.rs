@@ -1,7 +1,11 @@
-//! Applies a new ring and new states of peers to the fence and to write pauses. The code that follows gossip calls these functions.
+//! Applies a new ring and new states of peers to the fence, hints and write pauses. The code that follows gossip calls these functions.
 
+use std::sync::Arc;
+
+use dynomite_base::Stat;
+use dynomite_cluster::Gaining;
 use dynomite_ring::{Node, NodeState, Place, Topology, fingerprint};
-use dynomite_state::{PeerAccess, PeerStatus, ReplicationState};
+use dynomite_state::{Missed, MissingData, PeerAccess, PeerStatus, ReplicationState, UnknownCause};
 
 use crate::environment::ClusterEnvironment;
 
@@ -19,6 +23,31 @@ pub fn note_ring(cluster: &dyn ClusterEnvironment, topology: &Topology) {
     }
     let ring = if can_transfer || shared.fence.has_transfer() { fingerprint(topology, !is_outside) } else { 0 };
     shared.fence.state().ring = ring;
+}
+
+/// Keeps a hint for each peer that is down before it has copied the keys that it has gained.
+pub fn hint_gaining(cluster: &dyn ClusterEnvironment, gaining: &mut Gaining, topology: &Topology) {
+    let status = |peer| cluster.status(topology.node(peer)?);
+    let is_down = |peer| status(peer).is_some_and(|status| !status.has_links() || status.was_lost());
+    for node in gaining.take_away(is_down, cluster.now()).into_iter().filter_map(|peer| topology.node(peer)) {
+        tracing::warn!("{}:{} is away and owns more keys now: it copies them when it is back", node.host, node.port);
+        let missed = (Arc::new(Place::of(node)), Missed::Unknown(UnknownCause::MissedWrites));
+        cluster.shared().hints.add([missed], cluster.wall_millis());
+    }
+}
+
+/// Copies the keys of a range that this node did not have before its start. Returns false if that must wait for another state.
+pub fn fetch_range(cluster: &dyn ClusterEnvironment, topology: &Topology) -> bool {
+    if !cluster.shared().may_heal() {
+        // A fill brings them, too.
+        return cluster.stats().get(Stat::filling) > 0;
+    }
+    if cluster.can_fetch(topology) {
+        tracing::warn!("this node had left, or had other tokens: its keys are copied from other racks");
+        cluster.shared().lack(MissingData::Keys);
+        cluster.shared().fetch_gained();
+    }
+    true
 }
 
 fn has_neighbours(topology: &Topology) -> bool {

@@ -11,7 +11,7 @@ mod keys;
 pub(crate) mod missed;
 pub mod written;
 
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use dynomite_base::lock;
@@ -251,22 +251,22 @@ impl Hints {
     }
 
     pub fn set_limits(&self, limits: HintLimits) {
-        self.lock().limits = limits;
+        lock(&self.book).limits = limits;
     }
 
     /// Returns false if the limits allow no hint.
     pub fn are_kept(&self) -> bool {
-        self.lock().limits.bytes_max > 0
+        lock(&self.book).limits.bytes_max > 0
     }
 
     /// Stops collecting records for `unsaved`, because there is no file.
     pub fn keep_in_memory(&self) {
-        self.lock().unsaved = Unsaved(None);
+        lock(&self.book).unsaved = Unsaved(None);
     }
 
     /// Takes what was saved before this node was stopped. Returns false if the file is damaged, so that some may be missing.
     pub fn load(&self, saved: &[u8]) -> bool {
-        let mut book = self.lock();
+        let mut book = lock(&self.book);
         let records = saved.strip_prefix(hint_log::MAGIC);
         let end = hint_log::read(records.unwrap_or_default(), |place, record| book.apply(place, record));
         book.replicas.iter_mut().for_each(|replica| replica.counts = HintCounts::default());
@@ -277,12 +277,12 @@ impl Hints {
 
     /// Returns true once if hints were lost with the file.
     pub fn take_damaged(&self) -> bool {
-        std::mem::take(&mut self.lock().is_damaged)
+        std::mem::take(&mut lock(&self.book).is_damaged)
     }
 
     /// Keeps hints for writes that were missed at `now`, in milliseconds since 1970.
     pub fn add(&self, missed: impl IntoIterator<Item = (Arc<Place>, Missed)>, now: u64) {
-        let mut book = self.lock();
+        let mut book = lock(&self.book);
         if book.limits.bytes_max == 0 {
             return;
         }
@@ -298,12 +298,12 @@ impl Hints {
 
     /// This node is cut off from most others. They are not the ones that are away, so its hints for them do not expire.
     pub fn reset_age(&self, now: u64) {
-        self.lock().ages_from = now;
+        lock(&self.book).ages_from = now;
     }
 
     /// Gives up the keys of replicas that have been away too long. Returns the places of all replicas that are behind.
     pub fn places(&self, now: u64) -> Vec<(Place, Backlog)> {
-        let mut book = self.lock();
+        let mut book = lock(&self.book);
         let age_max = book.limits.age_max.as_millis() as u64;
         let is_old = |replica: &&ReplicaHints| {
             replica.backlog.keys > 0 && now.saturating_sub(replica.backlog.since.max(book.ages_from)) > age_max
@@ -315,12 +315,12 @@ impl Hints {
     }
 
     pub fn backlog(&self, place: &Place) -> Backlog {
-        self.lock().find(place).map_or_else(Backlog::default, |replica| replica.backlog)
+        lock(&self.book).find(place).map_or_else(Backlog::default, |replica| replica.backlog)
     }
 
     /// Returns some of the keys.
     pub fn some(&self, place: &Place, max: usize) -> Vec<Box<[u8]>> {
-        let book = self.lock();
+        let book = lock(&self.book);
         book.find(place)
             .map_or_else(Vec::new, |replica| replica.keys.iter().take(max).map(|(key, _)| key.into()).collect())
     }
@@ -336,7 +336,7 @@ impl Hints {
             let times: Vec<_> = keys.iter().map(|key| replica.missed_at(key)).collect();
             times.iter().any(|at| *at != MissedAt::default()).then(|| (replica.place.clone(), times))
         };
-        self.lock().replicas.iter().filter(|replica| !replica.backlog.is_empty()).filter_map(of_replica).collect()
+        lock(&self.book).replicas.iter().filter(|replica| !replica.backlog.is_empty()).filter_map(of_replica).collect()
     }
 
     /// The replica has these keys now as the others have them.
@@ -355,7 +355,7 @@ impl Hints {
         keys: impl IntoIterator<Item = &'a [u8]>,
         is_healed: impl Fn(&ReplicaHints, &[u8]) -> bool,
     ) {
-        let mut book = self.lock();
+        let mut book = lock(&self.book);
         let HintTable { replicas, unsaved, .. } = &mut *book;
         let Some(replica) = replicas.iter_mut().find(|replica| replica.place == *place) else { return };
         for key in keys {
@@ -369,7 +369,7 @@ impl Hints {
 
     /// The replica was compared with another one after this time, and all keys that differed are known.
     pub fn remove_unknown(&self, place: &Place, unknown_at: u64) {
-        let mut book = self.lock();
+        let mut book = lock(&self.book);
         let replica = book.of(place);
         if replica.backlog.unknown_at != unknown_at {
             return;
@@ -381,7 +381,7 @@ impl Hints {
 
     /// The replica has everything that the others have.
     pub fn remove_all(&self, place: &Place) {
-        let mut book = self.lock();
+        let mut book = lock(&self.book);
         let Some(backlog) = book.find(place).map(|replica| replica.backlog).filter(|backlog| !backlog.is_empty())
         else {
             return;
@@ -394,7 +394,7 @@ impl Hints {
 
     /// Returns the counters of all replicas together.
     pub fn counts(&self) -> HintCounts {
-        self.lock().replicas.iter().fold(HintCounts::default(), |all, ReplicaHints { counts, .. }| HintCounts {
+        lock(&self.book).replicas.iter().fold(HintCounts::default(), |all, ReplicaHints { counts, .. }| HintCounts {
             recorded: all.recorded + counts.recorded,
             healed: all.healed + counts.healed,
             dropped: all.dropped + counts.dropped,
@@ -403,7 +403,7 @@ impl Hints {
 
     /// Returns those of each replica for which there have been hints.
     pub fn counts_by_place(&self) -> Vec<(Place, HintCounts)> {
-        let book = self.lock();
+        let book = lock(&self.book);
         let counted = book.replicas.iter().filter(|replica| replica.counts != HintCounts::default());
         counted.map(|replica| (replica.place.clone(), replica.counts)).collect()
     }
@@ -412,19 +412,19 @@ impl Hints {
     pub fn unsaved(&self, patience: Duration) -> Vec<u8> {
         let waited = self
             .news
-            .wait_timeout_while(self.lock(), patience, |book| book.unsaved.0.as_ref().is_none_or(Vec::is_empty));
+            .wait_timeout_while(lock(&self.book), patience, |book| book.unsaved.0.as_ref().is_none_or(Vec::is_empty));
         let (mut book, _) = waited.unwrap_or_else(PoisonError::into_inner);
         book.unsaved.take()
     }
 
     /// Returns everything in the form in which it is saved. It includes the unsaved records.
     pub fn snapshot(&self) -> Vec<u8> {
-        self.lock().snapshot()
+        lock(&self.book).snapshot()
     }
 
     /// Returns everything, and forgets it: another process keeps the hints of this node now.
     pub fn hand_over(&self) -> Vec<u8> {
-        let mut book = self.lock();
+        let mut book = lock(&self.book);
         let all = book.snapshot();
         book.replicas.iter_mut().for_each(ReplicaHints::clear);
         all
@@ -432,19 +432,15 @@ impl Hints {
 
     /// Keeps what `hand_over` has returned in another process.
     pub fn take_over(&self, all: &[u8]) {
-        let mut book = self.lock();
+        let mut book = lock(&self.book);
         hint_log::read(all, |place, record| book.apply(place, record));
         self.news.notify_one();
     }
 
     /// Returns the bytes of all hints in memory, with the hashes of dropped keys.
     pub fn bytes(&self) -> usize {
-        let book = self.lock();
+        let book = lock(&self.book);
         book.bytes() + book.dropped_bytes()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HintTable> {
-        lock(&self.book)
     }
 }
 

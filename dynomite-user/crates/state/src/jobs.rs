@@ -1,7 +1,7 @@
 //! Long tasks of a node: each has an id, says how far it is, and can be cancelled. One of each kind runs at a time.
 //! Knows nothing of: what they do. Their threads call `is_cancelled`, and report the end.
 
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use dynomite_base::lock;
 
@@ -77,13 +77,9 @@ fn current(jobs: &mut [Job], kind: JobKind) -> Option<&mut Job> {
 }
 
 impl Jobs {
-    fn lock(&self) -> MutexGuard<'_, Vec<Job>> {
-        lock(&self.0)
-    }
-
     /// All that are remembered, the newest first.
     pub fn all(&self) -> Vec<Job> {
-        self.lock().iter().rev().cloned().collect()
+        lock(&self.0).iter().rev().cloned().collect()
     }
 
     /// Calls `begin` and notes a new job, unless another one of its kind runs. Returns its id.
@@ -95,7 +91,7 @@ impl Jobs {
         before: JobProgress,
         begin: impl FnOnce() -> Result<(), String>,
     ) -> Result<u64, String> {
-        let mut jobs = self.lock();
+        let mut jobs = lock(&self.0);
         if let Some(job) = current(&mut jobs, kind) {
             return Err(format!("job {} ({}) is {}: wait, or cancel it", job.id, job.name, job.phase.name()));
         }
@@ -124,11 +120,11 @@ impl Jobs {
 
     /// Returns a job that has not ended, if there is one.
     pub fn unfinished(&self) -> Option<Job> {
-        self.lock().iter().find(|job| !job.phase.has_ended()).cloned()
+        lock(&self.0).iter().find(|job| !job.phase.has_ended()).cloned()
     }
 
     pub fn cancel(&self, id: u64) -> Result<(), String> {
-        let mut jobs = self.lock();
+        let mut jobs = lock(&self.0);
         let job = jobs.iter_mut().find(|job| job.id == id).ok_or_else(|| format!("there is no job {id}"))?;
         if job.phase.has_ended() {
             return Err(format!("job {id} is {} already", job.phase.name()));
@@ -139,25 +135,25 @@ impl Jobs {
 
     /// The thread that does the job should end it now.
     pub fn is_cancelled(&self, kind: JobKind) -> bool {
-        current(&mut self.lock(), kind).is_some_and(|job| job.phase == JobPhase::IsCancelled)
+        current(&mut lock(&self.0), kind).is_some_and(|job| job.phase == JobPhase::IsCancelled)
     }
 
     /// Cancels the job of this kind, if there is one.
     pub fn cancel_kind(&self, kind: JobKind) {
-        if let Some(job) = current(&mut self.lock(), kind) {
+        if let Some(job) = current(&mut lock(&self.0), kind) {
             job.phase = JobPhase::IsCancelled;
         }
     }
 
     pub fn set_percent(&self, kind: JobKind, percent: u64) {
-        if let Some(job) = current(&mut self.lock(), kind) {
+        if let Some(job) = current(&mut lock(&self.0), kind) {
             job.percent = Some(percent);
         }
     }
 
     /// Ends a job that has a thread of its own.
     pub fn end(&self, kind: JobKind, is_done: bool, now: u64) {
-        if let Some(job) = current(&mut self.lock(), kind) {
+        if let Some(job) = current(&mut lock(&self.0), kind) {
             let unfinished = if job.phase == JobPhase::IsCancelled { JobPhase::Cancelled } else { JobPhase::Failed };
             (job.phase, job.ended_at, job.after) =
                 (if is_done { JobPhase::Done } else { unfinished }, now, Some(job.before));
@@ -168,7 +164,7 @@ impl Jobs {
     pub fn begin_round(&self, before: JobProgress, keys: impl FnOnce() -> u64) {
         // It asks the datastore, which may hang. So the lock is taken afterwards.
         let keys = keys();
-        if let Some(job) = current(&mut self.lock(), JobKind::Compare).filter(|job| job.phase == JobPhase::Waits) {
+        if let Some(job) = current(&mut lock(&self.0), JobKind::Compare).filter(|job| job.phase == JobPhase::Waits) {
             (job.phase, job.before, job.keys) = (JobPhase::Runs, before, keys);
         }
     }
@@ -176,7 +172,7 @@ impl Jobs {
     /// The healer has done what it found. `is_left`: the job is not among that, or must be tried again. No job begins
     /// while that is asked.
     pub fn end_round(&self, is_left: impl FnOnce() -> bool, now: u64, after: JobProgress) {
-        let mut jobs = self.lock();
+        let mut jobs = lock(&self.0);
         let Some(job) = current(&mut jobs, JobKind::Compare) else { return };
         job.phase = match job.phase {
             JobPhase::IsCancelled => JobPhase::Cancelled,

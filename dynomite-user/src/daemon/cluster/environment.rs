@@ -7,14 +7,16 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dynomite_base::{ConfiguredAddress, HostPort, Moment, Stat, Stats, epoch_millis, lock};
+use dynomite_proxy::connection::peers::member;
+use dynomite_tls::ToMember;
+use dynomite_base::{Address, ConfiguredAddress, HostPort, Moment, Stat, Stats, epoch_millis, lock};
 use dynomite_cluster::{MemberReports, Observed as _, OperatorDecision, seeds};
 use dynomite_protocol::Protocol;
 use dynomite_replication::{
     ClusterEnvironment, Conversation, Environment, HealingSettings, MemberSettings, OwnMembership, Tunnel,
 };
 use dynomite_ring::{Node, NodeState, PeerId, Place, Token, Topology};
-use dynomite_state::{HintsCall, PeerStatus, ReplicationState, Verifier};
+use dynomite_state::{Handshake, HintsCall, LinkPurpose, PeerStatus, ReplicationState, Verifier};
 
 use super::Cluster;
 use crate::admin::Ring;
@@ -31,6 +33,19 @@ fn knows_hints(node: &mut Conversation) -> Option<bool> {
     let nowhere = Place { datacenter: "-".to_owned(), rack: "-".to_owned(), token: Token(0) };
     node.send(&HintsCall::Confirmed.encode(&nowhere)).ok()?;
     Some(!node.receive_frame().ok()?.starts_with(b"-ERR unknown command"))
+}
+
+impl Cluster {
+    pub(super) fn callee(&self, node: Node) -> Callee {
+        let known = self.peer_registry.find(&node.host, node.port).and_then(|peer| peer.address());
+        let known = known.and_then(|known| if let Address::Tcp(address) = known { Some(address) } else { None });
+        let tls = self.tls.clone().filter(|tls| node.secured && tls.connects());
+        let tls = tls.map(|tls| ToMember { tls, member: member(&node) });
+        let (verifier, topology, now) =
+            (self.control.members.verifier.clone(), self.shown().clone(), self.clock.now());
+        let handshake = Handshake { verifier, topology, callee: node, purpose: LinkPurpose::Requests, now };
+        Callee { handshake, protocol: self.config.protocol, known, tls }
+    }
 }
 
 impl Environment for Cluster {
@@ -73,7 +88,7 @@ impl Environment for Cluster {
         let call_some = |some: &[(PeerId, &Node)]| {
             std::thread::scope(|scope| {
                 let call = |(id, node): &(PeerId, &Node)| {
-                    let (callee, is_near) = (Callee::new(self, Node::clone(node)), topology.is_near(*id));
+                    let (callee, is_near) = (self.callee(Node::clone(node)), topology.is_near(*id));
                     let peer = self.status(node).filter(|_| self.settings.has_redis);
                     scope.spawn(move || {
                         let mut conversation = conversation::with_node(&callee, is_near)?;
@@ -175,11 +190,11 @@ impl ClusterEnvironment for Cluster {
     }
 
     fn call(&self, node: &Node, is_near: bool) -> io::Result<Conversation> {
-        conversation::with_node(&Callee::new(self, node.clone()), is_near)
+        conversation::with_node(&self.callee(node.clone()), is_near)
     }
 
     fn tunnel(&self, node: &Node, limit: u64) -> io::Result<Box<dyn Tunnel>> {
-        Ok(Box::new(TcpTunnel::open(Callee::new(self, node.clone()), &self.config.datastore.address, limit)?))
+        Ok(Box::new(TcpTunnel::open(self.callee(node.clone()), &self.config.datastore.address, limit)?))
     }
 
     fn spawn(&self, name: &str, work: Box<dyn FnOnce() + Send>) -> io::Result<()> {

@@ -1,17 +1,16 @@
 //! Keeps nodes from serving ranges that are not theirs, or whose keys they lack: after a start, and when ranges grow.
 
-use std::sync::Arc;
 
-use dynomite_base::{Stat, epoch_millis, lock};
+use dynomite_base::lock;
 use dynomite_cluster::seeds::list;
 use dynomite_cluster::{MemberList, Membership, OperatorDecision, RingKnowledge};
 use dynomite_replication::healing::absence::others_serve;
 use dynomite_replication::{ClusterEnvironment as _, ranges};
-use dynomite_ring::{NodeState, Place, Topology};
-use dynomite_state::{Missed, MissingData, UnknownCause};
+use dynomite_ring::{NodeState, Topology};
+use dynomite_state::MissingData;
 
 use super::{Cluster, epoch_seconds};
-use crate::daemon::gossip::Gossip;
+use crate::daemon::cluster::gossip::Gossip;
 use crate::daemon::ring_file::{self, RingRole};
 
 impl Cluster {
@@ -103,36 +102,5 @@ impl Cluster {
     pub(super) fn note_ring(&self, topology: &Topology) {
         self.save_ring(topology);
         ranges::note_ring(self, topology);
-    }
-
-    /// Keeps a hint for each peer that is away before it has copied the keys that it has gained: see `gossip::gaining`.
-    pub(super) fn hint_gaining(&self, gossip: &mut Gossip, topology: &Topology) {
-        let status = |peer| topology.node(peer).and_then(|node| self.peer_registry.find(&node.host, node.port));
-        let is_away = |peer| status(peer).is_some_and(|status| !status.has_links() || status.was_lost());
-        for node in
-            gossip.gaining.take_away(is_away, self.clock.now()).into_iter().filter_map(|peer| topology.node(peer))
-        {
-            tracing::warn!(
-                "{}:{} is away and owns more keys now: it copies them when it is back",
-                node.host,
-                node.port
-            );
-            let missed = (Arc::new(Place::of(node)), Missed::Unknown(UnknownCause::MissedWrites));
-            self.control.replication.hints.add([missed], epoch_millis());
-        }
-    }
-
-    /// Copies the keys of a range that this node did not have before its start. Returns false if that must wait for another state.
-    pub(super) fn fetch_range(&self, topology: &Topology) -> bool {
-        if !self.control.replication.may_heal() {
-            // A fill brings them, too.
-            return self.stats.get(Stat::filling) > 0;
-        }
-        if self.can_fetch(topology) {
-            tracing::warn!("this node had left, or had other tokens: its keys are copied from other racks");
-            self.control.replication.lack(MissingData::Keys);
-            self.control.replication.fetch_gained();
-        }
-        true
     }
 }

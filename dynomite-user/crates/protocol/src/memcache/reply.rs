@@ -150,45 +150,6 @@ fn is_answer(line: &[u8]) -> bool {
     }
 }
 
-/// Passes on a reply without the values that differ between replicas (cas ids, times, hits), so that equal data
-/// compares equal.
-pub fn essence(expect: Expect, mut frame: &[u8], mut take: impl FnMut(&[u8])) {
-    if !matches!(expect, Expect::Values | Expect::Meta) {
-        return take(frame);
-    }
-    while let Some((text, head)) = super::line::split_line(frame) {
-        let mut words = Words::of_line(&frame[..text]);
-        let Some(code) = words.next() else { break };
-        take(code);
-        let mut data = 0;
-        match code {
-            b"VALUE" => {
-                for word in words.take(3) {
-                    take(b" ");
-                    take(word);
-                    data = unsigned(word).unwrap_or(0);
-                }
-                data = data.saturating_add(2);
-            }
-            b"VA" | b"HD" | b"EN" | b"NF" | b"NS" | b"EX" => {
-                if code == b"VA" {
-                    data = words.clone().next().and_then(unsigned).unwrap_or(0).saturating_add(2);
-                }
-                for word in words.filter(|word| !matches!(word[0], b'c' | b'h' | b'l' | b't')) {
-                    take(b" ");
-                    take(word);
-                }
-            }
-            _ => take(&frame[code.len()..text]),
-        }
-        take(b"\r\n");
-        let rest = &frame[head..];
-        let (block, rest) = rest.split_at(rest.len().min(usize::try_from(data).unwrap_or(usize::MAX)));
-        take(block);
-        frame = rest;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -310,27 +271,6 @@ mod tests {
         let line = "x".repeat(LINE_BYTES_MAX + 2);
         check(Expect::Stats, &line, &["broken"]);
         check(Expect::Stats, &format!("{line}|END|"), &["broken"]);
-    }
-
-    #[test]
-    fn equal_values_are_equal_whatever_a_replica_adds() {
-        let essence_of = |expect, reply: &str| {
-            let mut bytes = Vec::new();
-            essence(expect, reply.replace('|', "\r\n").as_bytes(), |part| bytes.extend_from_slice(part));
-            bytes
-        };
-        let check = |expect, one: &str, other: &str, equal: bool| {
-            assert_eq!(essence_of(expect, one) == essence_of(expect, other), equal, "{one} {other}");
-        };
-        check(Expect::Values, "VALUE a 0 1 7|x|END|", "VALUE a 0 1 8|x|END|", true);
-        check(Expect::Values, "VALUE a 0 1 7|x|END|", "VALUE a 0 1 7|y|END|", false);
-        check(Expect::Values, "VALUE a 0 1 7|x|END|", "VALUE a 1 1 7|x|END|", false);
-        check(Expect::Values, "VALUE a 0 1|x|VALUE b 0 1|y|END|", "VALUE a 0 1|x|END|", false);
-        check(Expect::Meta, "VA 1 c5 t10 ka|x|", "VA 1 c6 t9 ka|x|", true);
-        check(Expect::Meta, "VA 1 f5|x|", "VA 1 f6|x|", false);
-        check(Expect::Meta, "VA 1|x|", "VA 1|X|", false);
-        check(Expect::Meta, "HD|", "NF|", false);
-        check(Expect::Line, "STORED|", "EXISTS|", false);
     }
 
     proptest! {

@@ -15,7 +15,7 @@
 //! The log is in memory and has a limit. The comparison of replicas finds what was lost with it.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use dynomite_base::{Moment, lock};
@@ -70,7 +70,7 @@ impl DerivedKeys {
         }
         let mut entry = (now, Vec::new());
         encode::command(keys, &mut entry.1);
-        let mut log = self.lock();
+        let mut log = lock(&self.0);
         log.bytes += bytes_of(&entry);
         log.entries.push_back(entry);
         log.drop_oldest_while(|log, _| log.bytes > BYTES_MAX);
@@ -78,17 +78,17 @@ impl DerivedKeys {
 
     /// Forgets the writes that are older than `NOTICE_TIME`. To be called while this node is known to have missed nothing.
     pub fn expire(&self, now: Moment) {
-        self.lock().drop_oldest_while(|_, at| now.since(at) > NOTICE_TIME);
+        lock(&self.0).drop_oldest_while(|_, at| now.since(at) > NOTICE_TIME);
     }
 
     pub fn is_empty(&self) -> bool {
-        self.lock().entries.is_empty()
+        lock(&self.0).entries.is_empty()
     }
 
     /// Returns the keys that may have been computed from these wrong ones, and forgets their writes.
     pub fn take(&self, wrong: &BTreeSet<Key>) -> BTreeSet<Key> {
         // Workers do not wait for the search.
-        let WriteLog { mut entries, .. } = std::mem::take(&mut *self.lock());
+        let WriteLog { mut entries, .. } = std::mem::take(&mut *lock(&self.0));
         let mut derived = BTreeSet::<Key>::new();
         entries.retain(|(_, keys)| {
             let is_affected = Arguments::of(keys).any(|key| wrong.contains(key) || derived.contains(key));
@@ -98,14 +98,10 @@ impl DerivedKeys {
             !is_affected
         });
         let bytes: usize = entries.iter().map(bytes_of).sum();
-        let mut log = self.lock();
+        let mut log = lock(&self.0);
         entries.append(&mut log.entries);
         *log = WriteLog { entries, bytes: bytes + log.bytes };
         derived
-    }
-
-    fn lock(&self) -> MutexGuard<'_, WriteLog> {
-        lock(&self.0)
     }
 }
 
@@ -140,13 +136,13 @@ mod tests {
         log.expire(Moment(0) + NOTICE_TIME);
         assert!(!log.is_empty());
         log.expire(Moment(1) + NOTICE_TIME);
-        assert_eq!((log.is_empty(), log.lock().bytes), (true, 0));
+        assert_eq!((log.is_empty(), lock(&log.0).bytes), (true, 0));
     }
 
     #[test]
     fn the_oldest_writes_are_dropped_at_the_limit() {
         let (log, long) = (logged("ab"), vec![b'x'; BYTES_MAX / 8]);
         (0..8).for_each(|_| log.log(&[b"c", &long], Moment(0)));
-        assert!(log.lock().bytes <= BYTES_MAX && log.take(&keys("a")).is_empty() && !log.take(&keys("c")).is_empty());
+        assert!(lock(&log.0).bytes <= BYTES_MAX && log.take(&keys("a")).is_empty() && !log.take(&keys("c")).is_empty());
     }
 }

@@ -2,7 +2,7 @@
 //! Owns: when each is tried again. An attempt may block two datastores for seconds.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use dynomite_base::{Moment, lock};
 use dynomite_protocol::Key;
@@ -23,7 +23,7 @@ struct FailedCopy {
 impl FailedKeys {
     /// An attempt that began at `started` has failed. Returns how many have.
     pub fn add(&self, key: &Key, started: Moment, now: Moment) -> u32 {
-        let mut keys = self.lock();
+        let mut keys = lock(&self.0);
         let before = keys.remove(key).map_or(0, |before| before.failures);
         if keys.len() >= KEYS_MAX
             && let Some(first) = keys.iter().min_by_key(|(_, failed)| failed.retry_at).map(|(key, _)| key.clone())
@@ -37,15 +37,11 @@ impl FailedKeys {
 
     /// `None`: the key has not failed.
     pub fn retry_at(&self, key: &[u8]) -> Option<Moment> {
-        self.lock().get(key).map(|failed| failed.retry_at)
+        lock(&self.0).get(key).map(|failed| failed.retry_at)
     }
 
     pub fn remove(&self, key: &[u8]) {
-        self.lock().remove(key);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, FailedCopy>> {
-        lock(&self.0)
+        lock(&self.0).remove(key);
     }
 }
 
@@ -64,7 +60,7 @@ mod tests {
         });
         assert_eq!(waits, [1, 2, 4, 8, 16, 32, 64, 64].map(Some));
         (0..2 * KEYS_MAX).for_each(|key| _ = failed.add(&key.to_be_bytes().into(), Moment(0), Moment(0)));
-        assert_eq!(failed.lock().len(), KEYS_MAX);
+        assert_eq!(lock(&failed.0).len(), KEYS_MAX);
         assert!(failed.retry_at(&key).is_some());
     }
 }

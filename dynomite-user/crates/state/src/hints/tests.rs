@@ -134,7 +134,7 @@ fn a_replica_whose_keys_were_dropped_is_complete_for_all_others() {
         [Missed::Unknown(UnknownCause::MissedWrites), key("1"), key("2"), key("3")].map(|missed| (place("a"), missed)),
         9,
     );
-    hints.lock().drop_keys(&place("b"), &vec![hash(b"1"); DROPPED_BYTES_MIN], 9);
+    dynomite_base::lock(&hints.book).drop_keys(&place("b"), &vec![hash(b"1"); DROPPED_BYTES_MIN], 9);
     assert_eq!(missed(&hints), [2; 5]);
 }
 

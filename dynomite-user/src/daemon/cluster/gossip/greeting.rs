@@ -16,7 +16,6 @@ use dynomite_ring::Node;
 
 use super::{Gossip, REPLY_TIMEOUT};
 use crate::daemon::members;
-use crate::daemon::peer_call::Callee;
 
 /// Each host is greeted once in this time, and only so many hosts.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -38,7 +37,7 @@ impl Gossip {
             encode::write(Message::Gossip, 0, true, &payload, &mut message);
         }
         let unknown = || Node { host: ip.to_string(), ..members::own(&self.cluster.config) };
-        let callee = Callee::new(&self.cluster, self.member_at(ip, membership).unwrap_or_else(unknown));
+        let callee = self.cluster.callee(self.member_at(ip, membership).unwrap_or_else(unknown));
         // Most hosts are no C nodes, so a failure means nothing.
         tokio::task::spawn_blocking(move || {
             let _ = callee.call(REPLY_TIMEOUT, |stream| stream.write_all(&message).and_then(|()| stream.flush()));

@@ -28,9 +28,8 @@ use dynomite_state::{GossipKind, Handshake, LinkPurpose, ReceivedGossip};
 use tokio::task::JoinSet;
 
 use self::exchange::{GossipRequest, talk};
-use super::cluster::{Cluster, epoch_seconds};
-use super::members;
-use super::peer_call::Callee;
+use super::{Cluster, epoch_seconds};
+use crate::daemon::members;
 use crate::daemon::conversation;
 
 /// A node that has not replied after this time is C Dynomite, which never does.
@@ -274,7 +273,7 @@ impl Gossip {
             introduction: write(&entries[..1], GossipFormat::Native),
             has_news,
         };
-        let callee = Callee::new(&self.cluster, node);
+        let callee = self.cluster.callee(node);
         self.exchanges.spawn_blocking(move || {
             let handshake = Handshake { purpose: LinkPurpose::Gossip, ..callee.handshake.clone() };
             let answer =
