@@ -118,6 +118,7 @@ impl Flight {
         cx: &mut Context<'_, impl Effects>,
     ) -> Option<Step<'r>> {
         let RequestState { work: Work::FanOut(fan), kind, .. } = self.tickets.get_mut(ticket)? else { return None };
+        let fan = &mut **fan;
         let (outcome, current) = if let Some(target) = fan.gather.plan().targets.get(usize::from(number))
             && fan.repair.as_mut()?.needs_script_text(number, *target, reply, &mut self.repair_state.known)
         {
@@ -166,6 +167,7 @@ impl Flight {
     ) -> Option<Step<'static>> {
         let entry = self.tickets.get_mut(ticket)?;
         let Work::FanOut(fan) = &mut entry.work else { return None };
+        let fan = &mut **fan;
         let Some(repair) = &mut fan.repair else { return None };
         let clock = cx.effects.epoch_micros() / 1000;
         let winner = fan.gather.winner().or(current).map(|reply| reply.frame);

@@ -105,7 +105,10 @@ impl Flight {
         for entry in self.tickets.iter_mut() {
             let (frame, acknowledged) = match &mut entry.work {
                 Work::Early(early) => (&early.frame, &mut early.acknowledged),
-                Work::FanOut(fan) if fan.finds.expected > 0 => (&fan.frame, &mut fan.finds.acknowledged),
+                Work::FanOut(fan) if fan.finds.expected > 0 => {
+ let fan = &mut **fan;
+(&fan.frame, &mut fan.finds.acknowledged)
+}
                 _ => continue,
             };
             if request_of(frame).is_some_and(|early| early.keys().any(|key| request.key == Some(key))) {

@@ -2,6 +2,7 @@
 //! Owns: the bytes of the request, as long as another replica may have to be asked.
 
 use std::cell::OnceCell;
+use std::ops::{Deref, DerefMut};
 
 use dynomite_base::{MissedWrite, Moment, Stat, Stats};
 use dynomite_protocol::{Expect, Fault, Kind, Reply, c_peer};
@@ -52,6 +53,44 @@ pub(crate) struct FanOut {
     pub keys: OnceCell<PauseScope>,
     /// Set while the client has its reply, and this node's datastore has not answered the write.
     pub lag: Option<Box<WriteLag>>,
+}
+
+/// A fan-out on the heap. Its allocation is reused: it is empty only among the `SpareFans`.
+#[derive(Default)]
+pub(crate) struct BoxedFan(Box<Option<FanOut>>);
+
+impl Deref for BoxedFan {
+    type Target = FanOut;
+
+    fn deref(&self) -> &FanOut {
+        (*self.0).as_ref().expect("a fan-out in progress")
+    }
+}
+
+impl DerefMut for BoxedFan {
+    fn deref_mut(&mut self) -> &mut FanOut {
+        (*self.0).as_mut().expect("a fan-out in progress")
+    }
+}
+
+#[derive(Default)]
+pub(super) struct SpareFans(Vec<BoxedFan>);
+
+impl SpareFans {
+    const MAX: usize = 256;
+
+    fn boxed(&mut self, fan: FanOut) -> BoxedFan {
+        let mut boxed = self.0.pop().unwrap_or_default();
+        *boxed.0 = Some(fan);
+        boxed
+    }
+
+    pub(super) fn keep(&mut self, mut boxed: BoxedFan) {
+        *boxed.0 = None;
+        if self.0.len() < Self::MAX {
+            self.0.push(boxed);
+        }
+    }
 }
 
 impl FanOut {
@@ -271,7 +310,7 @@ impl Flight {
             _ = self.observe(RepairEvent::Opened(repair), cx);
         }
         let Delivery { reply_to, transform, started } = delivery;
-        let entry = RequestState { reply_to, transform, kind, started, work: Work::FanOut(Box::new(fan)) };
+        let entry = RequestState { reply_to, transform, kind, started, work: Work::FanOut(self.spare_fans.boxed(fan)) };
         let ticket = self.open(entry, class, due, cx.clients);
         self.ask_all(ticket, cx)
     }

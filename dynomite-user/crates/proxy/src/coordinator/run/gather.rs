@@ -146,7 +146,7 @@ enum DatacenterResult {
 
 impl Gather {
     /// Creates the state for a request that will be sent to the plan's targets. `bytes` is a buffer to reuse; see
-    /// `into_buffer`.
+    /// `take_buffer`.
     pub fn new(plan: Plan, comparison: Comparison, mut bytes: Vec<u8>) -> Gather {
         bytes.clear();
         let vote = |role| if role == TargetRole::Standby { Vote::Unasked } else { Vote::Waiting };
@@ -192,8 +192,8 @@ impl Gather {
         self.kept.iter().map(hash).fold(0, u64::wrapping_add)
     }
 
-    pub fn into_buffer(self) -> Vec<u8> {
-        self.bytes
+    pub fn take_buffer(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.bytes)
     }
 
     pub fn plan(&self) -> &Plan {

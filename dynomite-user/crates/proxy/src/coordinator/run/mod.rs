@@ -35,7 +35,7 @@ use crate::coordinator::effects::{Ask, Dialect, Effects, Outgoing, SendError};
 use crate::coordinator::plan::suspects::Suspects;
 use crate::coordinator::repair::{BackgroundTask, RepairState};
 use crate::coordinator::run::early::EarlyReplay;
-use crate::coordinator::run::fan_out::FanOut;
+use crate::coordinator::run::fan_out::{BoxedFan, FanOut, SpareFans};
 use crate::coordinator::run::forwarders::Forwarders;
 use crate::coordinator::run::in_flight::{InFlight, Ticket};
 use crate::coordinator::run::local_datastore::LocalDatastore;
@@ -48,6 +48,7 @@ pub(crate) struct Flight {
     pub suspects: Suspects,
     pub lagging: lagging::WorkerLag,
     forwarders: Forwarders,
+    spare_fans: SpareFans,
     pub repair_state: RepairState,
     /// Number of `Work::Early`.
     pub early: usize,
@@ -118,7 +119,7 @@ pub(crate) enum Work {
     /// The frame of a blocking command that is sent inside a transaction, so that it returns at once. There is one leg.
     Unblocked(Vec<u8>),
     /// Several targets, or one with standbys.
-    FanOut(Box<FanOut>),
+    FanOut(BoxedFan),
     /// A split request. Its fragments have their own tickets.
     Fragments(Box<Fragments>),
     /// A transaction on the local datastore, and the conversions of its replies to RESP3.
@@ -140,6 +141,7 @@ impl Flight {
             local_datastore,
             suspects: Suspects::default(),
             forwarders: Forwarders::default(),
+            spare_fans: SpareFans::default(),
             repair_state: RepairState::default(),
             early: 0,
             lagging: Default::default(),

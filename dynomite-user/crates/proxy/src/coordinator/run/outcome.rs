@@ -147,9 +147,10 @@ impl Flight {
         if let Some(repair) = fan.repair.take() {
             _ = self.observe(RepairEvent::Closed(repair, &fan), cx);
         }
-        self.send_again_later(fan.finds, &fan.frame, fan.lane, cx);
-        cx.buffers.keep(fan.gather.into_buffer());
-        cx.buffers.keep(fan.frame);
+        self.send_again_later(std::mem::take(&mut fan.finds), &fan.frame, fan.lane, cx);
+        cx.buffers.keep(fan.gather.take_buffer());
+        cx.buffers.keep(std::mem::take(&mut fan.frame));
+        self.spare_fans.keep(fan);
     }
 }
 
