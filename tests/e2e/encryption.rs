@@ -203,6 +203,25 @@ fn a_cluster_is_switched_node_by_node() {
 }
 
 #[test]
+fn a_reset_ends_the_plaintext_that_hot_restarts_have_kept() {
+    let certificates = Certificates::new();
+    let mut cluster = start(Shape::embedded(1, 2, 1).line("workers: 1"), |settings, _| settings);
+    for member in 0..2 {
+        let Member { place, node, .. } = &mut cluster.members[member];
+        let lines = [&certificates.line(place), "secure_server_option: all", "tls_migration: prefer"];
+        node.settings.lines.extend(lines.map(str::to_owned));
+        node.write_configuration();
+        node.replace().expect("a new process");
+        cluster.until_connected();
+    }
+    let plaintext = || cluster.members[1].node.stat("peer_plaintext_connections");
+    until("the first node keeps its link in plaintext", || plaintext() > 0);
+    cluster.members[0].node.get("/peer/reset/all");
+    until("nothing would be refused", || plaintext() == 0);
+    check_replicas(&cluster, "key");
+}
+
+#[test]
 fn certificates_are_replaced_while_links_stay() {
     let certificates = Certificates::new();
     let shape = Shape::embedded(1, 2, 1).line("secure_server_option: all");

@@ -323,7 +323,13 @@ impl<T: Transport> Peers<T> {
                     peer.is_disabled = verb == PeerVerb::Down;
                     peer.peer_status.disable(peer.is_disabled);
                 }
-                PeerVerb::Reset => reset.extend_from_slice(&peer.links),
+                PeerVerb::Reset => {
+                    // The peer may have been given TLS by a hot restart, through which its links stayed in plaintext.
+                    if peer.peer_status.is_ours() {
+                        peer.peer_status.set_plain(false);
+                    }
+                    reset.extend_from_slice(&peer.links);
+                }
             }
             if verb == PeerVerb::Up {
                 peer.links.iter().for_each(|index| self.links[*index].link.retry_now(now));

@@ -106,9 +106,9 @@ impl Flight {
             let (frame, acknowledged) = match &mut entry.work {
                 Work::Early(early) => (&early.frame, &mut early.acknowledged),
                 Work::FanOut(fan) if fan.finds.expected > 0 => {
- let fan = &mut **fan;
-(&fan.frame, &mut fan.finds.acknowledged)
-}
+                    let fan = &mut **fan;
+                    (&fan.frame, &mut fan.finds.acknowledged)
+                }
                 _ => continue,
             };
             if request_of(frame).is_some_and(|early| early.keys().any(|key| request.key == Some(key))) {
