@@ -421,7 +421,7 @@ dyn_o_mite:
     # One of: auto, native, generic, off
     xdp: auto
 
-    # observe: count what should not come in. enforce: drop it, and do not start if that is not possible. A node that joins must then be in the dyn_seeds of all others.
+    # observe: count what should not come in. enforce: drop it, and do not start if that is not possible. A node that joins must then be in the dyn_seeds of a member.
     # One of: observe, enforce
     guard: observe
 

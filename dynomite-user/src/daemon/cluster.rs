@@ -32,13 +32,13 @@ use tokio::sync::{Notify, mpsc};
 
 use self::gossip::Gossip;
 use super::kernel::Kernel;
-use dynomite_replication::ranges::{fetch_range, hint_gaining};
 use super::members_file::MembersFile;
 use super::ring_file::{self, RingRole};
 use super::{identity, members, state_file};
 use crate::admin::Ring;
 use crate::config::Config;
 use crate::event_loop::{ControlMessage, Mailbox};
+use dynomite_replication::ranges::{fetch_range, hint_gaining};
 pub use environment::member_settings;
 
 /// How long workers may take to change to another topology, until it is published again.

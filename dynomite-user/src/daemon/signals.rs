@@ -26,7 +26,6 @@ pub enum ProcessRequest {
 pub type ProcessReply = oneshot::Sender<Result<u32, String>>;
 pub type ProcessRequests = mpsc::Sender<ProcessRequest>;
 
-
 /// Signals are caught from the creation of this value on, and handled in `next`.
 pub struct Signals {
     interrupt: Signal,

@@ -7,16 +7,16 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dynomite_proxy::connection::peers::member;
-use dynomite_tls::ToMember;
 use dynomite_base::{Address, ConfiguredAddress, HostPort, Moment, Stat, Stats, epoch_millis, lock};
 use dynomite_cluster::{MemberReports, Observed as _, OperatorDecision, seeds};
 use dynomite_protocol::Protocol;
+use dynomite_proxy::connection::peers::member;
 use dynomite_replication::{
     ClusterEnvironment, Conversation, Environment, HealingSettings, MemberSettings, OwnMembership, Tunnel,
 };
 use dynomite_ring::{Node, NodeState, PeerId, Place, Token, Topology};
 use dynomite_state::{Handshake, HintsCall, LinkPurpose, PeerStatus, ReplicationState, Verifier};
+use dynomite_tls::ToMember;
 
 use super::Cluster;
 use crate::admin::Ring;
@@ -41,8 +41,7 @@ impl Cluster {
         let known = known.and_then(|known| if let Address::Tcp(address) = known { Some(address) } else { None });
         let tls = self.tls.clone().filter(|tls| node.secured && tls.connects());
         let tls = tls.map(|tls| ToMember { tls, member: member(&node) });
-        let (verifier, topology, now) =
-            (self.control.members.verifier.clone(), self.shown().clone(), self.clock.now());
+        let (verifier, topology, now) = (self.control.members.verifier.clone(), self.shown().clone(), self.clock.now());
         let handshake = Handshake { verifier, topology, callee: node, purpose: LinkPurpose::Requests, now };
         Callee { handshake, protocol: self.config.protocol, known, tls }
     }

@@ -29,8 +29,8 @@ use tokio::task::JoinSet;
 
 use self::exchange::{GossipRequest, talk};
 use super::{Cluster, epoch_seconds};
-use crate::daemon::members;
 use crate::daemon::conversation;
+use crate::daemon::members;
 
 /// A node that has not replied after this time is C Dynomite, which never does.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);

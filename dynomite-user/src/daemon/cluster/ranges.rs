@@ -1,6 +1,5 @@
 //! Keeps nodes from serving ranges that are not theirs, or whose keys they lack: after a start, and when ranges grow.
 
-
 use dynomite_base::lock;
 use dynomite_cluster::seeds::list;
 use dynomite_cluster::{MemberList, Membership, OperatorDecision, RingKnowledge};
