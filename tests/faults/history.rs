@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Write};
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 
 /// Microseconds since the start of the load, on the one monotonic clock of the test program.
@@ -150,12 +150,12 @@ enum Line {
 }
 
 impl History {
-    /// Writes one JSON value a line, with requests and events in the order of their start.
+    /// Writes one JSON value a line, with requests and events in the order of their start. `Run` marks the end.
     pub fn save(self, path: &Path) -> Result<()> {
-        let mut lines = vec![(0, Line::Run { promise: self.promise, converged_after: self.converged_after })];
-        lines.extend(self.events.into_iter().map(|(at, event)| (at, Line::Event(at, event))));
+        let mut lines: Vec<_> = self.events.into_iter().map(|(at, event)| (at, Line::Event(at, event))).collect();
         lines.extend(self.operations.into_iter().map(|operation| (operation.start, Line::Operation(operation))));
         lines.extend(self.replicas.into_iter().map(|replica| (Micros::MAX, Line::Replica(replica))));
+        lines.push((Micros::MAX, Line::Run { promise: self.promise, converged_after: self.converged_after }));
         lines.sort_by_key(|(at, _)| *at);
         let mut file = BufWriter::new(File::create(path).with_context(|| format!("cannot write {}", path.display()))?);
         for (_, line) in lines {
@@ -166,10 +166,11 @@ impl History {
 
     pub fn load(path: &Path) -> Result<History> {
         let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
-        let mut history = History::default();
+        let (mut history, mut has_end) = (History::default(), false);
         for (index, line) in BufReader::new(file).lines().enumerate() {
             match serde_json::from_str(&line?).with_context(|| format!("{}:{}", path.display(), index + 1))? {
                 Line::Run { promise, converged_after } => {
+                    has_end = true;
                     history.promise = promise;
                     history.converged_after = converged_after;
                 }
@@ -178,7 +179,9 @@ impl History {
                 Line::Replica(replica) => history.replicas.push(replica),
             }
         }
-        anyhow::ensure!(!history.replicas.is_empty(), "{} is incomplete: it has no replicas", path.display());
+        let is_complete = has_end && !history.replicas.is_empty() && !history.operations.is_empty();
+        ensure!(is_complete, "{} is incomplete: it needs requests, replicas and a line Run", path.display());
+        ensure!(history.operations.iter().all(|it| it.start <= it.end), "a request ends before its start");
         Ok(history)
     }
 }

@@ -127,6 +127,22 @@ impl Scenario {
         unroll(self.steps)
     }
 
+    /// Returns a step that would have no effect, because the cluster lacks its host or link.
+    pub fn void_step(&self) -> Option<Step> {
+        let hosts = self.datacenters().len();
+        self.schedule().into_iter().find(|step| match *step {
+            Step::Cut(from, to) | Step::CutOneWay(from, to) => from == to || from.max(to) >= hosts,
+            Step::CutDatacenters | Step::DelayDatacenters(_) => self.racks.len() < 2,
+            Step::Isolate(host) | Step::Delay(host, _) | Step::Skew(host, _) => host >= hosts,
+            Step::HotRestart(host) | Step::Install(host) | Step::ForgetScripts(host) => host >= hosts,
+            Step::Kill(target) | Step::Stop(target) | Step::Start(target) => target.host() >= hosts,
+            Step::Pause(target) | Step::Resume(target) => target.host() >= hosts,
+            Step::FillDisk(target) | Step::FreeDisk(target) => target.host() >= hosts,
+            Step::Wait(_) | Step::Writes(_) | Step::Ready | Step::ReadyWithin(_) => false,
+            Step::Repeat(..) | Step::Reconnect => false,
+        })
+    }
+
     pub fn is_upgrade(&self) -> bool {
         self.schedule().iter().any(|step| matches!(step, Step::Install(_)))
     }

@@ -152,6 +152,16 @@ mod tests {
     }
 
     #[test]
+    fn every_step_has_its_host_and_link() {
+        for scenario in SCENARIOS.iter().copied().chain((0..100).map(crate::random::scenario)) {
+            assert_eq!(scenario.void_step(), None, "{}", scenario.name);
+        }
+        for steps in [&[Cut(0, 3)], &[CutDatacenters], &[Kill(Node(7))]] {
+            assert_eq!(Scenario { steps, ..BASE }.void_step(), Some(steps[0]));
+        }
+    }
+
+    #[test]
     fn watch_is_used_only_where_transactions_exclude_each_other() {
         for scenario in SCENARIOS.iter().filter(|scenario| scenario.workloads.contains(&Watch)) {
             assert_eq!(scenario.promise(), Promise::Linearizable, "{}", scenario.name);

@@ -79,18 +79,20 @@ pub fn run(args: Args) -> Result<()> {
     println!("seed {seed}\n{}", table::header());
     let next = || runs.lock().expect("no thread has panicked").next();
     let job = || std::iter::from_fn(next).map(|(scenario, seed)| run_one(&args, &scenario, seed)).collect::<Vec<_>>();
-    let results: Vec<bool> = thread::scope(|scope| {
+    let results: Vec<Option<Verdict>> = thread::scope(|scope| {
         let jobs: Vec<_> = (0..args.jobs.get()).map(|_| scope.spawn(job)).collect();
         jobs.into_iter().flat_map(|job| job.join().expect("no thread has panicked")).collect()
     });
-    let failed = results.iter().filter(|is_accepted| !**is_accepted).count();
-    println!("faults: {} passed, {failed} failed", results.len() - failed);
+    let count = |verdict: Verdict| results.iter().flatten().filter(|result| **result == verdict).count();
+    let (passed, known) = (count(Verdict::Passed), count(Verdict::FailedAsKnown));
+    let failed = results.len() - passed - known;
+    println!("faults: {passed} passed, {known} failed as known, {failed} failed");
     ensure!(failed == 0, "{failed} of {} scenarios failed", results.len());
     Ok(())
 }
 
 fn choose(args: &Args, seed: u64) -> Result<Vec<Scenario>> {
-    if args.sample {
+    if args.sample && args.programs.previous.is_none() {
         SAMPLE.iter().map(|name| find(name, seed)).collect()
     } else if args.names.is_empty() {
         let is_chosen = |scenario: &Scenario| scenario.is_upgrade() == args.programs.previous.is_some();
@@ -109,8 +111,17 @@ fn find(name: &str, seed: u64) -> Result<Scenario> {
     }
 }
 
-/// Runs a scenario and prints its row. Returns true if it passes, or fails as it is known to.
-fn run_one(args: &Args, scenario: &Scenario, seed: u64) -> bool {
+/// Returns the options that a repetition of a run needs.
+fn repeated_options(args: &Args) -> String {
+    let Programs { daemon, previous, datastore, options } = &args.programs;
+    let paths = [("daemon", Some(daemon)), ("previous", previous.as_ref()), ("datastore", Some(datastore))];
+    let paths = paths.into_iter().filter_map(|(name, path)| Some(format!("--{name} {}", path?.display())));
+    let options = options.iter().map(|option| format!("--option '{option}'"));
+    paths.chain(options).chain(args.strict.then(|| "--strict".into())).collect::<Vec<_>>().join(" ")
+}
+
+/// Runs a scenario and prints its row. `None`: the run did not take place.
+fn run_one(args: &Args, scenario: &Scenario, seed: u64) -> Option<Verdict> {
     let start = Instant::now();
     let name = if scenario.name == random::NAME { format!("random-{seed}") } else { scenario.name.into() };
     let directory = args.output.join(&name);
@@ -123,15 +134,16 @@ fn run_one(args: &Args, scenario: &Scenario, seed: u64) -> bool {
     for host in 0..scenario.datacenters().len() {
         let _ = fs::remove_file(directory.join(format!("host{host}/dynomite")));
     }
-    let files = format!("\n    files: {}\n    again with: {} --seed {seed}", directory.display(), scenario.name);
+    let again = format!("{} --seed {seed} {}", scenario.name, repeated_options(args));
+    let files = format!("\n    files: {}\n    again with: {again}", directory.display());
     let report = match recorded {
         Ok(history) => check(&history),
         Err(error) => {
             println!("{name}: FAILED to run: {error:#}{files}");
-            return false;
+            return None;
         }
     };
-    let verdict = known::verdict(known, &report.anomalies());
+    let verdict = known::verdict(known, &report.anomalies(), report.lost_percent());
     let text = match &verdict {
         Verdict::Passed => {
             let _ = fs::remove_dir_all(&directory);
@@ -139,10 +151,11 @@ fn run_one(args: &Args, scenario: &Scenario, seed: u64) -> bool {
         }
         Verdict::FailedAsKnown => format!("known: {:?}", Vec::from_iter(report.anomalies())),
         Verdict::Unexpected(anomalies) => format!("FAILED{}{files}", table::examples(&report, anomalies.clone())),
+        Verdict::LostMore(limit) => format!("FAILED: known.rs allows a loss of {limit} % of the writes{files}"),
         Verdict::Gone(anomalies) => format!("FAILED: known.rs lists {anomalies:?}, which did not occur{files}"),
     };
     println!("{}", table::row(&name, &report, Some(start.elapsed()), &text));
-    matches!(verdict, Verdict::Passed | Verdict::FailedAsKnown)
+    Some(verdict)
 }
 
 /// The arguments of the process in the sandbox.
@@ -163,6 +176,9 @@ fn record_in_sandbox(
     quiet_time: Duration,
     directory: &Path,
 ) -> Result<History> {
+    if let Some(step) = scenario.void_step() {
+        bail!("the cluster has no host or link for {step:?}");
+    }
     if directory.exists() {
         fs::remove_dir_all(directory)?;
     }

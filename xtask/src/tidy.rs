@@ -89,11 +89,12 @@ pub fn run(_: Args) -> Result<()> {
 
 /// Returns every file that is tracked by git or would be added, relative to the top directory.
 pub fn files() -> Result<Vec<PathBuf>> {
-    let output = shell::program("git").args(["ls-files", "--cached", "--others", "--exclude-standard"]).output()?;
+    let output =
+        shell::program("git").args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"]).output()?;
     if !output.status.success() {
         bail!("git ls-files: {}", String::from_utf8_lossy(&output.stderr));
     }
-    Ok(String::from_utf8(output.stdout)?.lines().map(PathBuf::from).collect())
+    Ok(String::from_utf8(output.stdout)?.split_terminator('\0').map(PathBuf::from).collect())
 }
 
 fn words(path: &Path, text: &str, problems: &mut Vec<String>) {

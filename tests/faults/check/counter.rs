@@ -11,6 +11,10 @@ pub fn check(key: &KeyHistory) -> Vec<Finding> {
     let read = key.replies(Action::Read).map(|(read, values)| (read, number(values)));
     let replies: Vec<_> = given.iter().copied().chain(read).collect();
 
+    for (increment, _) in given.iter().filter(|(_, value)| *value == 0) {
+        findings.push(Finding::one(Anomaly::Invented, format!("{increment} returned no positive number")));
+    }
+
     // Under linearizability a reply also proves increments that were not acknowledged.
     let proven = replies.iter().filter(|_| key.is_linearizable).map(|(_, value)| *value).max().unwrap_or(0);
     let most = starts.len() as u64;
@@ -56,7 +60,7 @@ fn number(values: &[u64]) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use crate::check::Anomaly::{Differing, Duplicated, GivenTwice, Lost, Stale};
+    use crate::check::Anomaly::{Differing, Duplicated, GivenTwice, Invented, Lost, Stale};
     use crate::check::testing::check_cases;
     use crate::history::Workload;
 
@@ -70,6 +74,7 @@ mod tests {
                 ("0-1 incr ?; 2-3 incr =1; 4-5 read =1; 6-7 read =2", "2|2", &[], &[]),
                 ("0-1 incr =1; 2-3 incr =2; 4-5 incr =3", "1|1", &[Lost, Lost], &[Lost, Lost]),
                 ("0-1 incr ?; 2-3 incr =2", "1|1", &[], &[Lost]),
+                ("0-1 incr =0", "1|1", &[Invented], &[Invented]),
                 ("0-1 incr =1", "1|", &[Differing], &[Differing]),
                 ("0-1 incr =1; 2-3 incr no; 4-5 incr !", "2|2", &[Duplicated], &[Duplicated]),
                 ("0-1 incr =1; 2-3 read =2; 4-5 incr ?", "2|2", &[Duplicated], &[Duplicated]),

@@ -50,13 +50,20 @@ pub fn check_sequence(key: &KeyHistory) -> Vec<Finding> {
     if !key.is_linearizable {
         return findings;
     }
-    let (additions, surviving) = (key.additions(), key.surviving());
+    let surviving = key.surviving();
     for (read, values) in key.replies(Action::Read) {
         let kept: Vec<u64> = values.iter().copied().filter(|element| surviving.contains(element)).collect();
         if !key.replicas.iter().any(|replica| replica.starts_with(&kept)) {
             findings.push(Finding::one(Anomaly::Reordered, format!("{read} is not the beginning of any replica")));
         }
     }
+    findings.extend(check_order(key));
+    findings
+}
+
+/// Checks that the elements which remain at each replica are in the order of real time.
+pub fn check_order(key: &KeyHistory) -> Vec<Finding> {
+    let (mut findings, additions) = (Vec::new(), key.additions());
     let mut overtaken = BTreeSet::new();
     for replica in &key.replicas {
         let (mut latest_start, mut seen) = (0, BTreeSet::new());
@@ -94,6 +101,7 @@ mod tests {
                 ("0-1 add:1 ?", "1,1|1,1", &[Duplicated], &[Duplicated]),
                 ("0-1 add:1 !", "1|1", &[Invented], &[Invented]),
                 ("0-1 add:1 =; 2-3 read =1,7", "1|1", &[Invented], &[Invented]),
+                ("0-1 read =1; 2-3 add:1 =", "1|1", &[Invented], &[Invented]),
                 ("0-1 add:1 =; 2-3 read =", "1|1", &[], &[Stale]),
                 ("0-1 add:1 ?; 2-3 read =1; 4-5 read =", "1|1", &[], &[Stale]),
                 ("0-1 add:1 ?; 2-3 read =1", "|", &[], &[Lost]),

@@ -35,7 +35,7 @@ pub enum Anomaly {
     Invented,
     /// A process ended although the schedule did not end it, or did not stop cleanly.
     Crashed,
-    /// A node did not serve although no fault was left, or a workload had no acknowledged write.
+    /// A node did not serve although no fault was left, or all writes or all reads of a workload failed.
     Unavailable,
 }
 
@@ -59,6 +59,11 @@ pub struct Report {
 impl Report {
     pub fn count(&self, anomaly: Anomaly) -> u64 {
         self.findings.iter().filter(|finding| finding.anomaly == anomaly).map(|finding| finding.count).sum()
+    }
+
+    /// Returns the share of lost writes among those that may have taken effect, rounded up.
+    pub fn lost_percent(&self) -> u64 {
+        (100 * self.count(Anomaly::Lost)).div_ceil((self.acknowledged_writes + self.unknown_writes).max(1) as u64)
     }
 
     pub fn anomalies(&self) -> BTreeSet<Anomaly> {
@@ -153,6 +158,12 @@ fn check_key(history: &History, key: &str, operations: Vec<&Operation>) -> Vec<F
         Workload::Locks => lock::check(&key),
         Workload::Queues => queue::check(&key),
     };
+    let additions = key.additions();
+    for (request, values) in key.replies(Action::Read).chain(key.replies(Action::Pop)) {
+        if let Some(add) = values.iter().filter_map(|value| additions.get(value)).find(|add| request.end < add.start) {
+            findings.push(Finding::one(Anomaly::Invented, format!("{request} got the element of the later {add}")));
+        }
+    }
     if contents.iter().any(|content| *content != contents[0]) {
         let ends: Vec<_> = key.replicas.iter().map(|values| (values.len(), values.last())).collect();
         findings.push(Finding::one(Anomaly::Differing, format!("length and last value at each replica: {ends:?}")));
@@ -167,13 +178,14 @@ fn availability(history: &History) -> Vec<Finding> {
         Event::Crashed(text) => Some(Finding::one(Anomaly::Crashed, text.clone())),
         Event::Unavailable(text) => Some(Finding::one(Anomaly::Unavailable, text.clone())),
     });
-    let mut has_written: BTreeMap<Workload, bool> = BTreeMap::new();
+    let mut has_succeeded: BTreeMap<(Workload, &str), bool> = BTreeMap::new();
     for operation in &history.operations {
-        *has_written.entry(operation.workload).or_default() |=
-            operation.action != Action::Read && operation.is_acknowledged();
+        let kind = if operation.action == Action::Read { "read" } else { "write" };
+        has_succeeded.entry((operation.workload, "write")).or_default();
+        *has_succeeded.entry((operation.workload, kind)).or_default() |= operation.is_acknowledged();
     }
-    let idle = has_written.into_iter().filter(|(_, has_written)| !has_written);
-    let idle = idle.map(|(workload, _)| format!("no write of the workload {workload:?} was acknowledged"));
+    let idle = has_succeeded.into_iter().filter(|(_, has_succeeded)| !has_succeeded);
+    let idle = idle.map(|((workload, kind), _)| format!("no {kind} of the workload {workload:?} has succeeded"));
     events.chain(idle.map(|text| Finding::one(Anomaly::Unavailable, text))).collect()
 }
 
@@ -210,7 +222,8 @@ mod tests {
     }
 
     #[test]
-    fn a_history_without_an_acknowledged_write_does_not_pass() {
+    fn a_history_without_a_successful_write_or_read_does_not_pass() {
+        assert_eq!(anomalies(&history(Workload::Sets, "0-1 add:1 =; 2-3 read ?", "1|1")), [Unavailable]);
         assert_eq!(anomalies(&history(Workload::Sets, "0-1 add:1 ?; 2-3 read =", "|")), [Unavailable]);
     }
 
@@ -251,6 +264,9 @@ mod tests {
         let path = std::env::temp_dir().join(format!("dynomite-history-{}.jsonl", std::process::id()));
         make().save(&path).unwrap();
         let loaded = History::load(&path);
+        let text = std::fs::read_to_string(&path).unwrap();
+        std::fs::write(&path, text.trim_end().rsplit_once('\n').unwrap().0).unwrap();
+        assert!(History::load(&path).unwrap_err().to_string().contains("incomplete"));
         std::fs::remove_file(&path).unwrap();
         assert_eq!(loaded.unwrap(), make());
     }

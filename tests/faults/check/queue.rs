@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Anomaly, Finding, KeyHistory, repeated};
+use super::{Anomaly, Finding, KeyHistory, elements, repeated};
 use crate::history::{Action, Micros, Operation, Outcome};
 
 pub fn check(key: &KeyHistory) -> Vec<Finding> {
@@ -33,6 +33,7 @@ pub fn check(key: &KeyHistory) -> Vec<Finding> {
         return findings;
     }
 
+    findings.extend(elements::check_order(key));
     for element in repeated(pops().map(|(element, _)| element)) {
         findings.push(Finding::one(Anomaly::GivenTwice, format!("two pops returned {element}")));
     }
@@ -76,6 +77,8 @@ mod tests {
                 ("0-1 add:1 =; 2-3 pop =1", "1|1", &[], &[Lost]),
                 ("0-1 add:1 =", "1,1|1,1", &[Duplicated], &[Duplicated]),
                 ("0-1 add:1 !; 2-3 pop =1", "|", &[Invented], &[Invented]),
+                ("0-1 pop =1; 2-3 add:1 =", "|", &[Invented], &[Invented]),
+                ("0-1 add:1 =; 2-3 add:2 =", "2,1|2,1", &[], &[Reordered]),
                 ("0-1 add:1 =; 2-3 pop =", "1|1", &[], &[Stale]),
                 ("0-1 add:1 =; 2-3 add:2 =; 4-5 pop =2; 6-7 pop =1", "|", &[], &[Reordered]),
             ],

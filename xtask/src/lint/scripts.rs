@@ -59,6 +59,11 @@ impl Checker {
 pub fn check(fix: bool) -> Result<()> {
     let mut failed = Vec::new();
     for path in tidy::files()?.iter().filter(|path| shell::root().join(path).is_file()) {
+        let text = fs::read_to_string(shell::root().join(path)).unwrap_or_default();
+        let interpreter = text.strip_prefix("#!").and_then(|rest| rest.lines().next()).unwrap_or_default();
+        if path.extension().is_none() && ["python", "node"].iter().any(|name| interpreter.contains(name)) {
+            failed.push(format!("{} needs an extension, by which its checkers are chosen", path.display()));
+        }
         // One file at a time: scripts are programs of their own, and may use the same names.
         for checker in CHECKERS.iter().filter(|checker| checker.checks(path)) {
             if shell::run((checker.command)(fix)?.arg(Path::new(".").join(path))).is_err() {
