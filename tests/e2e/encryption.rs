@@ -205,20 +205,23 @@ fn a_cluster_is_switched_node_by_node() {
 #[test]
 fn a_reset_ends_the_plaintext_that_hot_restarts_have_kept() {
     let certificates = Certificates::new();
-    let mut cluster = start(Shape::embedded(1, 2, 1).line("workers: 1"), |settings, _| settings);
+    let Some(mut cluster) = Cluster::start(Shape::redis(1, 2, 1).line("workers: 1")) else { return };
     for member in 0..2 {
         let Member { place, node, .. } = &mut cluster.members[member];
         let lines = [&certificates.line(place), "secure_server_option: all", "tls_migration: prefer"];
         node.settings.lines.extend(lines.map(str::to_owned));
         node.write_configuration();
+        until("the node may be restarted", || node.get("/readyz").starts_with("OK"));
         node.replace().expect("a new process");
+        until("the old process has handed over", || node.log().contains("it stays until the node ends"));
         cluster.until_connected();
     }
     let plaintext = || cluster.members[1].node.stat("peer_plaintext_connections");
     until("the first node keeps its link in plaintext", || plaintext() > 0);
+    check_replicas(&cluster, "before");
     cluster.members[0].node.get("/peer/reset/all");
+    check_replicas(&cluster, "after");
     until("nothing would be refused", || plaintext() == 0);
-    check_replicas(&cluster, "key");
 }
 
 #[test]
