@@ -98,12 +98,29 @@ impl HttpActivity {
     }
 }
 
-/// Serves requests until it is cancelled.
-pub async fn serve(listener: TcpListener, admin: Arc<Admin>) {
+/// Serves requests. After `stop` it accepts no connection, and returns when the requests in progress are answered.
+pub async fn serve(listener: TcpListener, admin: Arc<Admin>, stop: impl Future<Output = ()>) {
     let mut visitors: Vec<HttpConnection> = Vec::new();
+    tokio::select! {
+        biased;
+        () = stop => {}
+        () = accept(&listener, admin, &mut visitors) => {}
+    }
+    let is_busy = |visitor: &HttpConnection| !visitor.task.is_finished() && visitor.activity.idle_for().is_none();
+    let answered = async {
+        // A task that has not run yet may look idle.
+        tokio::task::yield_now().await;
+        while visitors.iter().any(is_busy) {
+            tokio::time::sleep(IDLE_AT_LEAST).await;
+        }
+    };
+    let _ = timeout(REST_TIMEOUT, answered).await;
+}
+
+async fn accept(listener: &TcpListener, admin: Arc<Admin>, visitors: &mut Vec<HttpConnection>) {
     let mut logged_at: Option<Instant> = None;
     loop {
-        make_room(&mut visitors, &admin).await;
+        make_room(visitors, &admin).await;
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {

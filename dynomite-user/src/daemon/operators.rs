@@ -10,6 +10,7 @@ use dynomite_base::stats::render::NodeIdentity;
 use dynomite_base::{HostPort, Registry, VERSION};
 use dynomite_replication::MemberJobs;
 use socket2::{Domain, Socket, Type};
+use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use super::command_counts::CommandCounts;
@@ -73,20 +74,27 @@ pub fn create_admin(
     Ok((Arc::new(admin), service))
 }
 
+/// The task that serves the stats port. It ends after `stop` is notified.
+pub struct StatsPort {
+    pub task: JoinHandle<()>,
+    pub stop: Arc<Notify>,
+}
+
 /// Starts the periodic tasks, and returns the one that serves the stats port.
 pub fn serve(
     parts: &Components,
     node: &RunningNode,
     admin: Arc<Admin>,
     listener: tokio::net::TcpListener,
-) -> anyhow::Result<JoinHandle<()>> {
+) -> anyhow::Result<StatsPort> {
     parts.control.console.install(admin.clone());
     spawn_exporter(parts, &admin)?;
     tokio::spawn(parts.resolver.clone().run());
     tokio::spawn(clockwork(parts.registry.clone()));
     let (notifier, mailboxes, status) = (parts.notifier.clone(), node.workers.mailboxes(), status(parts, &admin));
     tokio::spawn(async move { notifier.follow(mailboxes, status).await });
-    Ok(tokio::spawn(admin::serve(listener, admin)))
+    let stop = Arc::new(Notify::new());
+    Ok(StatsPort { task: tokio::spawn(admin::serve(listener, admin, stop.clone().notified_owned())), stop })
 }
 
 /// Interval for resetting the histograms, so that old peaks do not hide new ones.

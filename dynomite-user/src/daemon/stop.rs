@@ -7,7 +7,7 @@ use std::time::Duration;
 use dynomite_base::always;
 use dynomite_replication::healing::missed::pass_on;
 use tokio::runtime::Runtime;
-use tokio::task::JoinHandle;
+use super::operators::StatsPort;
 
 use super::handover::replaced::Replaced;
 use super::process::{ExitCause, Process};
@@ -31,7 +31,7 @@ pub fn serve_and_drain(
     runtime: &Runtime,
     node: RunningNode,
     mut process: Process,
-    stats_port: JoinHandle<()>,
+    stats_port: StatsPort,
 ) -> Stopped {
     let RunningNode { mut workers, cluster, .. } = node;
     let cause = runtime.block_on(async {
@@ -46,7 +46,7 @@ pub fn serve_and_drain(
             process.linger().await;
             return None;
         };
-        stats_port.abort();
+        stats_port.stop.notify_one();
         if let Some(file) = workers.socket_file.take() {
             file.leave();
         }
@@ -66,6 +66,9 @@ pub fn serve_and_drain(
     {
         tracing::warn!("the hints of this node are lost, because it has no hints_directory: {why}");
     }
+    // The reply to `restart` or `drain` may not be written yet.
+    stats_port.stop.notify_one();
+    let _ = runtime.block_on(stats_port.task);
     Stopped { replaced, is_success: is_drained && !is_refused }
 }
 

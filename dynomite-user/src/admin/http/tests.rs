@@ -14,7 +14,7 @@ fn with_port<F: Future<Output = ()>>(script: impl FnOnce(SocketAddr, Arc<Admin>)
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let (address, admin) = (listener.local_addr().expect("bound"), Arc::new(admin()));
         tokio::select! {
-            () = serve(listener, admin.clone()) => {}
+            () = serve(listener, admin.clone(), std::future::pending()) => {}
             done = timeout(Duration::from_secs(20), script(address, admin)) => done.expect("in time"),
         }
     });
