@@ -117,7 +117,7 @@ fn the_metrics_reference_is_fresh() {
     Histogram::ALL.iter().for_each(|histogram| registry.worker(0).record(*histogram, 1));
     let (identity, process) = (NodeIdentity::default(), ProcessStats::default());
     describe(&metrics(&registry, &identity, &process, &[], MetricsFormat::Text, false), &mut rows);
-    // The manual names the metrics of rare events at peers. The others are in every scrape of a cluster.
+    // The metrics of peers and members exist only in a running cluster.
     let shape = Shape::embedded(1, 2, 1).line("legacy_metrics: false");
     let Some(cluster) = Cluster::start(shape) else { return };
     describe(&cluster.members[0].node.get("/metrics"), &mut rows);

@@ -4,10 +4,10 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::operators::StatsPort;
 use dynomite_base::always;
 use dynomite_replication::healing::missed::pass_on;
 use tokio::runtime::Runtime;
-use super::operators::StatsPort;
 
 use super::handover::replaced::Replaced;
 use super::process::{ExitCause, Process};

@@ -107,7 +107,9 @@ pub fn metrics(
             let kind = if row.kind == StatKind::Counter { MetricType::Counter } else { MetricType::Gauge };
             let (name, divisor) = in_base_units(row.name.trim_start_matches("server_"), kind);
             let name = format!("dynomite_{scope}{name}");
-            out.head(&name, kind, row.help.trim_start_matches("# "));
+            let help = row.help.trim_start_matches("# ").to_owned();
+            let convert = |help: String, (unit, base): &(&str, &str)| help.replace(unit, base);
+            out.head(&name, kind, &if divisor == 1.0 { help } else { UNIT_WORDS.iter().fold(help, convert) });
             out.line(&name, &[], registry.total(*stat) as f64 / divisor);
         }
     }
@@ -275,6 +277,10 @@ fn kind_of(entry: &StatEntry) -> Option<MetricType> {
         StatValue::Detail(_) => None,
     }
 }
+
+/// The units in descriptions of `/info`, and the words for the base units of `/metrics`.
+const UNIT_WORDS: [(&str, &str); 4] =
+    [("microseconds", "seconds"), ("milliseconds", "seconds"), ("msec", "seconds"), ("in percent", "as a share")];
 
 /// Returns a metric's name with its unit and suffix, and by what the values of the stat are divided.
 fn in_base_units(name: &str, kind: MetricType) -> (String, f64) {
