@@ -4,12 +4,12 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::operators::StatsPort;
 use dynomite_base::always;
 use dynomite_replication::healing::missed::pass_on;
 use tokio::runtime::Runtime;
 
 use super::handover::replaced::Replaced;
+use super::operators::StatsPort;
 use super::process::{ExitCause, Process};
 use super::start::RunningNode;
 use super::workers::Workers;
