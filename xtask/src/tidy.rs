@@ -44,8 +44,7 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
 ];
 
 /// Input, output and the wall clock, which the code that the simulation runs gets from its caller. `clippy.toml` has the other clocks.
-const IO: &[&str] =
-    &["tokio::", "std::net", "std::fs", "std::thread", "epoch_millis", "epoch_micros()", "Clock::", "text_file"];
+const IO: &[&str] = &["tokio::", "std::net", "std::fs", "std::thread", "epoch_millis", "Clock::start", "text_file"];
 
 /// Files and directories in which unsafe code is allowed.
 const UNSAFE_ALLOWED: &[&str] =

@@ -70,6 +70,7 @@ impl Transport for EventLoop {
         let _ = registry.deregister(stream);
     }
 
+    #[expect(clippy::disallowed_methods, reason = "the workers get the wall clock from here")]
     fn epoch_micros(_: &Registry) -> u64 {
         epoch_micros()
     }
