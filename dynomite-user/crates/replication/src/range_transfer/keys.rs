@@ -62,7 +62,9 @@ impl KeyCopy {
                 progress.copied += copied;
                 progress.show();
                 let pace = Duration::from_secs_f64(copied as f64 / f64::from(cluster.settings().keys_per_second));
-                while let Some(left) = pace.checked_sub(driver.jobs.cluster.elapsed(started)) {
+                while let Some(left) =
+                    pace.checked_sub(driver.jobs.cluster.elapsed(started)).filter(|left| left.as_micros() > 0)
+                {
                     driver.jobs.cluster.sleep(left.min(ROUND_TIME));
                     driver.check_stopped()?;
                 }
