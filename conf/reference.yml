@@ -156,7 +156,15 @@ dyn_o_mite:
   # 1 to 86400
   warm_seconds: 300
 
-  # Where the node saves which replicas have missed writes of which keys. If unset, systemd's StateDirectory=, else they are in memory only.
+  # plain: a node sends each write to all replicas. log: replicas apply one log, so they converge and lose no acknowledged write. The same on all nodes.
+  # One of: plain, log
+  replication: plain
+
+  # With replication: log, the size of the entries that are kept for other replicas, in memory and on disk.
+  # Bytes, 1048576 to 1099511627776
+  log_bytes_max: 268435456
+
+  # Where the node saves its log, or which replicas have missed writes of which keys. If unset, systemd's StateDirectory=, else they are in memory only.
   # hints_directory: /var/lib/dynomite
 
   # Memory for these hints. Beyond it replicas are compared with each other instead. 0: no hints.

@@ -15,6 +15,7 @@ mod healing;
 mod hot_keys;
 mod identity;
 pub mod kernel;
+mod log;
 pub mod members;
 mod members_file;
 mod notify;

@@ -6,6 +6,7 @@ pub mod config;
 #[expect(clippy::disallowed_methods, reason = "shell: it asks the clock")]
 pub mod daemon;
 pub mod event_loop;
+pub mod log_writer;
 pub mod net;
 #[cfg(feature = "top")]
 #[expect(clippy::disallowed_methods, reason = "shell: it asks the clock")]

@@ -14,6 +14,7 @@ mod identity;
 mod join;
 mod links;
 mod load;
+mod log;
 mod one_rack;
 mod order;
 mod partitions;

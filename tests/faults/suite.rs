@@ -18,10 +18,11 @@ use crate::scenario::Scenario;
 use crate::scenarios::{SAMPLE, SCENARIOS};
 use crate::{random, record, sandbox, table};
 
+const LOG: &str = "replication=log";
 const HISTORY_FILE: &str = "history.jsonl";
 /// Replicas that differ get this time for a change. It is longer than every retry interval of a node.
 const QUIET_TIME: Duration = Duration::from_secs(45);
-/// The same where differing replicas are a known failure, so that waiting longer cannot prevent a false alarm.
+/// The same with the log, and where differing replicas are a known failure, so that waiting longer cannot prevent a false alarm.
 const QUIET_TIME_IF_KNOWN: Duration = Duration::from_secs(10);
 
 #[derive(clap::Args)]
@@ -125,10 +126,12 @@ fn run_one(args: &Args, scenario: &Scenario, seed: u64) -> Option<Verdict> {
     let start = Instant::now();
     let name = if scenario.name == random::NAME { format!("random-{seed}") } else { scenario.name.into() };
     let directory = args.output.join(&name);
-    let known = known::find(scenario.name).filter(|_| !args.strict);
+    // The known failures are those of `replication: plain`.
+    let has_log = args.programs.options.iter().any(|option| option == LOG);
+    let known = known::find(scenario.name).filter(|_| !args.strict && !has_log);
     // A write counts as lost only when the last replica has given it up, so a known loss needs the whole wait.
     let may_differ = known.is_some_and(|it| it.lists(Anomaly::Differing) && !it.always.contains(&Anomaly::Lost));
-    let quiet_time = if may_differ { QUIET_TIME_IF_KNOWN } else { QUIET_TIME };
+    let quiet_time = if may_differ || has_log { QUIET_TIME_IF_KNOWN } else { QUIET_TIME };
     let recorded = record_in_sandbox(&args.programs, scenario, seed, quiet_time, &directory);
     // The programs are large, and of no use in finding a cause.
     for host in 0..scenario.datacenters().len() {

@@ -1,5 +1,7 @@
 //! A cluster for tests: datacenters of racks of nodes, each with its own datastore.
 
+use std::collections::BTreeSet;
+
 use dynomite_ring::HashKind;
 
 use crate::address::{Host, PEER_PORT};
@@ -7,7 +9,8 @@ use crate::client::Client;
 use crate::datastore::{Datastore, Kind};
 use crate::netns::Lan;
 use crate::node::{Node, NodeOptions};
-use crate::until::until;
+use crate::resp::Value;
+use crate::until::{TIMEOUT, holds_within, until};
 
 /// The cluster to start. Every rack has a full copy of the data, divided into equal ranges.
 #[derive(Clone, Debug)]
@@ -30,6 +33,11 @@ impl Shape {
 
     pub fn redis(datacenters: usize, racks: usize, nodes: usize) -> Shape {
         Shape { embedded: false, ..Shape::embedded(datacenters, racks, nodes) }
+    }
+
+    /// A cluster with `replication: log`. The log is only in memory, unless a test adds `hints_directory`.
+    pub fn log(datacenters: usize, racks: usize, nodes: usize) -> Shape {
+        Shape::redis(datacenters, racks, nodes).line("replication: log")
     }
 
     pub fn memcached(datacenters: usize, racks: usize, nodes: usize) -> Shape {
@@ -127,6 +135,36 @@ impl Cluster {
         }
     }
 
+    /// Waits until every node is ready and has a leader. Returns the member that leads the first one's shard.
+    #[track_caller]
+    pub fn until_led(&self) -> usize {
+        let mut leader = None;
+        until("every node is ready and has a leader", || {
+            let log = |member: &Member| {
+                serde_json::from_str::<serde_json::Value>(&member.node.get("/info")).unwrap()["log"].take()
+            };
+            let logs: Vec<_> = self.members.iter().map(log).collect();
+            leader = self.members.iter().position(|member| logs[0]["leader"] == member.node.peer_address().to_string());
+            leader.is_some() && logs.iter().all(|log| log["ready"] == 1 && log["has_leader"] == 1)
+        });
+        leader.unwrap_or_default()
+    }
+
+    /// Waits until the datastores of the replicas have the same keys, values and deadlines.
+    #[track_caller]
+    pub fn until_equal(&self) {
+        let mut datastores = self.datastores();
+        let mut contents = Vec::new();
+        let is_equal = holds_within(TIMEOUT, || {
+            contents = datastores.iter_mut().map(content).collect();
+            contents.iter().enumerate().all(|(at, content)| *content == contents[at % self.shape.nodes])
+        });
+        for (at, content) in contents.iter().enumerate().filter(|_| !is_equal) {
+            let differing: Vec<_> = content.symmetric_difference(&contents[at % self.shape.nodes]).collect();
+            assert!(differing.is_empty(), "member {at} differs: {differing:#?}");
+        }
+    }
+
     pub fn client(&self, member: usize) -> Client {
         self.members[member].node.client()
     }
@@ -147,6 +185,46 @@ impl Cluster {
         };
         self.members.iter().map(connect).collect()
     }
+}
+
+/// Returns a line for each key and library of a datastore. It leaves out the times at which entries were delivered.
+fn content(datastore: &mut Client) -> BTreeSet<String> {
+    let sorted = |mut parts: Vec<String>| {
+        parts.sort_unstable();
+        parts.join(" ")
+    };
+    let parts =
+        |value: Value, width| value.elements().chunks(width).map(|part| format!("{part:?}")).collect::<Vec<_>>();
+    let mut lines: BTreeSet<String> =
+        datastore.ask("FUNCTION LIST").elements().iter().map(|one| format!("{:?}", one.elements()[1])).collect();
+    for key in datastore.ask("KEYS *").elements() {
+        let Value::Bulk(key) = key else { continue };
+        let mut ask = |before: &str, after: &[&str]| {
+            datastore.call(
+                before.split(' ').map(str::as_bytes).chain([&key[..]]).chain(after.iter().map(|word| word.as_bytes())),
+            )
+        };
+        let value = match ask("TYPE", &[]).text().as_str() {
+            "list" => parts(ask("LRANGE", &["0", "-1"]), 1).concat(),
+            "set" => sorted(parts(ask("SMEMBERS", &[]), 1)),
+            "hash" => sorted(parts(ask("HGETALL", &[]), 2)),
+            "zset" => parts(ask("ZRANGE", &["0", "-1", "WITHSCORES"]), 2).concat(),
+            "stream" => {
+                let mut text = parts(ask("XRANGE", &["-", "+"]), 1).concat();
+                for group in ask("XINFO GROUPS", &[]).elements() {
+                    let [name, last] = [1, 7].map(|at| group.elements()[at].text());
+                    let pending = ask("XPENDING", &[&name, "-", "+", "1000"]);
+                    let pending =
+                        pending.elements().iter().map(|entry| [0, 1, 3].map(|at| entry.elements()[at].clone()));
+                    text += &format!(" {name} {last} {:?}", pending.collect::<Vec<_>>());
+                }
+                text
+            }
+            _ => format!("{:?}", ask("GET", &[])),
+        };
+        lines.insert(format!("{}: {value} until {:?}", key.escape_ascii(), ask("PEXPIRETIME", &[])));
+    }
+    lines
 }
 
 /// Returns the positions of all nodes of a shape.

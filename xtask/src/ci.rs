@@ -48,10 +48,13 @@ const COMMANDS: &[&[&str]] = &[
     &["test", "--all", "--strict"],
     &["fuzz", "--quick"],
     &["faults", "--sample"],
+    &["faults", "--sample", "--option", "replication=log"],
     &["upgrade"],
     PACKAGES,
     &["sim", "--seeds", "45", "--commit-seeds", "15"],
     &["sim", "--changes", "--seeds", "40", "--commit-seeds", "10"],
+    &["sim", "log", "--seeds", "300"],
+    &["sim", "log", "--planted", "--seeds", "1000"],
     KERNELS,
 ];
 

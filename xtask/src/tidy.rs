@@ -24,6 +24,7 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
     ("dynomite-user/crates/cluster/src/gossip", IO),
     ("dynomite-user/crates/cluster/src/membership", IO),
     ("dynomite-user/crates/embedded", IO),
+    ("dynomite-user/crates/log", IO),
     ("dynomite-user/crates/protocol", IO),
     ("dynomite-user/crates/proxy", IO),
     ("dynomite-user/crates/replication", IO),
@@ -40,6 +41,7 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
         &["crate::admin", "crate::daemon", "crate::event_loop", "crate::net", "TcpStream", "tokio::"],
     ),
     ("dynomite-user/src/event_loop", &["crate::admin", "crate::config", "crate::daemon", "dynomite_common::abi"]),
+    ("dynomite-user/src/log_writer", &["crate::admin", "crate::config", "crate::daemon", "crate::event_loop"]),
     ("dynomite-user/src/net", &["crate::admin", "crate::config", "crate::daemon", "crate::event_loop"]),
 ];
 

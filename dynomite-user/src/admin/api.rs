@@ -70,6 +70,8 @@ documents! {
     struct OverviewNode {
         host: String, datacenter: String, rack: String, version: String,
         state: String, not_ready: Vec<String>, datastore_up: Option<bool>, uptime_seconds: u64,
+        /// The `log` section of `/info`; it is empty without `replication: log`.
+        log: Map<String, Value>,
     }
     /// Counters only grow, so two samples give the rates.
     struct Counters { requests: u64, kernel: u64, memory: u64, errors: u64, missed_writes: u64, cpu_seconds: f64 }
@@ -97,7 +99,10 @@ documents! {
         clients: Option<u64>, filling_percent: Option<u64>, requests_per_second: Option<u64>,
         kernel_percent: Option<u64>, lag_seconds: Option<u64>, excluded: Option<bool>,
         mismatches: Option<Vec<String>>, datastore_denies: Option<Vec<String>>, healing: Option<Healing>,
+        log: Option<LogStatus>,
     }
+    /// A node with `replication: log`. `leader` is empty while there is none; an election then needs the `awaited` replicas.
+    struct LogStatus { state: String, leader: String, awaited: String, bytes: u64, conflicts: u64, images: u64 }
     /// A node's hints for others, and its last anti-entropy run if there was one.
     struct Healing { hints: u64, hint_bytes: u64, hints_dropped: u64, keys_healed: u64, comparison: Option<Comparison> }
     struct Comparison { age_seconds: u64, keys_differing: u64, keys_undecided: u64 }

@@ -150,6 +150,7 @@ pub fn overview(admin: &Admin, request: &HttpRequest) -> Handled {
             not_ready: admin.not_ready(),
             datastore_up: Some(!admin.is_datastore_away()),
             uptime_seconds: process.uptime_secs,
+            log: log(&sections),
         },
         counters: api::Counters {
             requests: count(Stat::client_requests),
@@ -178,6 +179,23 @@ fn answered_by_kernel(sections: &[Section]) -> u64 {
     let mut entries = sections.iter().flat_map(|section| &section.entries);
     let routed = entries.find(|entry| entry.name == "verdicts" && entry.labels.iter().any(|(_, of)| of == "routed"));
     routed.map_or(0, |entry| if let render::StatValue::Counter(count) = entry.value { count } else { 0 })
+}
+
+fn log(sections: &[Section]) -> Map<String, Value> {
+    let field = |entry: &render::StatEntry| {
+        let value = match &entry.value {
+            render::StatValue::Counter(number) | render::StatValue::Gauge(number) => Value::from(*number),
+            render::StatValue::Text(text) => text.as_str().into(),
+            _ => return None,
+        };
+        Some((entry.labels.iter().fold(entry.name.to_owned(), |name, (_, label)| format!("{name}_{label}")), value))
+    };
+    sections
+        .iter()
+        .filter(|section| section.name == "log")
+        .flat_map(|section| &section.entries)
+        .filter_map(field)
+        .collect()
 }
 
 fn latency(admin: &Admin) -> api::Latency {

@@ -316,6 +316,7 @@ impl Checker {
             let text = "directive \"cluster_redirects\" needs \"hash: redis_cluster\"";
             problems.push(Problem { line: line("cluster_redirects"), text: text.to_owned() });
         }
+        nodes::log(config, &line, &mut problems);
         users::check(config, &line, &mut problems);
         self.problems.append(&mut problems);
         self.warnings.append(&mut warnings);

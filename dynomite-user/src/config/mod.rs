@@ -32,11 +32,12 @@ use dynomite_tls::{Files, Migration};
 
 pub use check::check;
 pub use lookup::Lookup;
+pub use nodes::UNEQUAL_RACKS;
 pub use problem::{Invalid, Problem, located};
 pub use reference::reference;
 pub use value::{
     ConfiguredDatastore, GuardMode, HotKeysMode, HttpUrl, KernelMode, LocalClients, LogFormat, PeerAllow, ReadFailover,
-    Secure, StatsLegacy, Xdp,
+    Replication, Secure, StatsLegacy, Xdp,
 };
 
 /// The configuration of one node (a pool). The fields have the names of the options, which `options` describes.
@@ -78,6 +79,8 @@ pub struct Config {
     /// 0: no limit.
     pub fill_bytes_per_second: u64,
     pub warm_time: Duration,
+    pub replication: Replication,
+    pub log_bytes_max: usize,
     /// `None`: hints are only in memory, unless systemd names a directory.
     pub hints_directory: Option<PathBuf>,
     pub hints_bytes_max: usize,
@@ -249,6 +252,8 @@ impl Config {
             fill_empty_datastore: false,
             fill_bytes_per_second: 0,
             warm_time: Duration::ZERO,
+            replication: Replication::Plain,
+            log_bytes_max: 256 << 20,
             hints_directory: None,
             hints_bytes_max: 64 << 20,
             hints_age_max: Duration::from_secs(3 * 3600),

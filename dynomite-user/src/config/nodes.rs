@@ -8,9 +8,10 @@ use std::net::IpAddr;
 
 use dynomite_base::{ConfiguredAddress, HostPort};
 use dynomite_cluster::{Seed, SeedProvider};
+use dynomite_protocol::Protocol;
 
 use super::problem::Problem;
-use super::{Config, ConfiguredDatastore};
+use super::{Config, ConfiguredDatastore, Replication};
 
 /// Returns the line in which the file sets an option.
 pub type LineOf<'a> = &'a dyn Fn(&str) -> Option<usize>;
@@ -42,6 +43,25 @@ fn is_same(one: &ConfiguredAddress, other: &ConfiguredAddress) -> bool {
         (ConfiguredAddress::Unix(one), ConfiguredAddress::Unix(other)) => one == other,
         _ => false,
     }
+}
+
+pub const UNEQUAL_RACKS: &str =
+    "directive \"replication\": log needs the same tokens in all racks, and all nodes of one rack in the file";
+
+/// The requirements of `replication: log`.
+pub fn log(config: &Config, line: LineOf<'_>, problems: &mut Vec<Problem>) {
+    let mut racks: BTreeMap<(&str, &str), BTreeSet<BTreeSet<u32>>> = BTreeMap::new();
+    let seeds = config.seeds.iter().map(|seed| (&seed.datacenter, &seed.rack, &seed.tokens));
+    for (datacenter, rack, tokens) in seeds.chain([(&config.datacenter, &config.rack, &config.tokens)]) {
+        racks.entry((datacenter, rack)).or_default().insert(tokens.iter().map(|token| token.0).collect());
+    }
+    let reasons = [
+        (config.protocol != Protocol::Resp, "directive \"replication\": log needs Redis or Valkey"),
+        (config.read_repairs_enabled, "directive \"replication\": log replaces read_repairs_enabled; remove that"),
+        (!racks.values().any(|full| racks.values().all(|rack| rack.is_subset(full))), UNEQUAL_RACKS),
+    ];
+    let applying = reasons.into_iter().filter(|(applies, _)| *applies && config.replication == Replication::Log);
+    problems.extend(applying.map(|(_, text)| Problem { line: line("replication"), text: text.to_owned() }));
 }
 
 /// The provider of more seeds, and what it needs.

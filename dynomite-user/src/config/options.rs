@@ -17,8 +17,8 @@ use dynomite_tls::Migration;
 
 use super::Platform;
 use super::value::{
-    GuardMode, HotKeysMode, KernelMode, LocalClients, LogFormat, PeerAllow, ReadFailover, Secure, StatsLegacy, Xdp,
-    datastore,
+    GuardMode, HotKeysMode, KernelMode, LocalClients, LogFormat, PeerAllow, ReadFailover, Replication, Secure,
+    StatsLegacy, Xdp, datastore,
 };
 use parsers::{HASHES, LEVELS, choose, directory, interface, level, mbuf_size};
 pub use row::{OptionKind, OptionRow, OptionValue, Unset};
@@ -153,8 +153,14 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "warm_seconds" Count(1, 86_400), Is("300"),
                 "How long a memcached that joins gets the items that clients read, before it is read itself.",
                 |config, value| config.warm_time = Duration::from_secs(value.number());
+            "replication" Choice(Replication::NAMES), Is("plain"),
+                "plain: a node sends each write to all replicas. log: replicas apply one log, so they converge and lose no acknowledged write. The same on all nodes.",
+                |config, value| config.replication = choose(value.text(), Replication::parse, Replication::NAMES)?;
+            "log_bytes_max" Bytes(1 << 20, 1 << 40), Is("268435456"),
+                "With replication: log, the size of the entries that are kept for other replicas, in memory and on disk.",
+                |config, value| config.log_bytes_max = value.number();
             "hints_directory" Path, Absent("/var/lib/dynomite"),
-                "Where the node saves which replicas have missed writes of which keys. If unset, systemd's StateDirectory=, else they are in memory only.",
+                "Where the node saves its log, or which replicas have missed writes of which keys. If unset, systemd's StateDirectory=, else they are in memory only.",
                 |config, value| config.hints_directory = Some(directory(value.text())?);
             "hints_bytes_max" Bytes(0, 1 << 40), Is("67108864"),
                 "Memory for these hints. Beyond it replicas are compared with each other instead. 0: no hints.",

@@ -103,6 +103,12 @@ choices! {
         Racks = "racks",
         Datacenters = "datacenters",
     }
+    /// How writes reach the other replicas.
+    Replication {
+        #[default]
+        Plain = "plain",
+        Log = "log",
+    }
     LocalClients {
         /// As far as the kernel passes the self-test.
         Auto = "auto",

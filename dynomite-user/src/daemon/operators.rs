@@ -27,7 +27,7 @@ use crate::net::listener::ListenerRole;
 /// Creates what the stats port shows and changes. Returns the part that reloads the configuration, too.
 pub fn create_admin(
     parts: &Components,
-    RunningNode { workers, cluster, seed_lists }: &RunningNode,
+    RunningNode { workers, cluster, seed_lists, log }: &RunningNode,
     (jobs, healer): (Arc<MemberJobs>, Arc<HealerThread>),
     (in_use, orders): (InUse, ProcessRequests),
     started: Instant,
@@ -54,7 +54,7 @@ pub fn create_admin(
         })
     });
     let command_counts = Arc::new(CommandCounts { registry: registry.clone(), protocol: config.protocol });
-    let admin = Admin {
+    let mut admin = Admin {
         access,
         control: control.clone(),
         registry: registry.clone(),
@@ -71,6 +71,7 @@ pub fn create_admin(
         heal: Some(healer),
         service: service.clone().map(|service| service as Arc<dyn Service>),
     };
+    admin.sections.extend(log.iter().map(|log| log.shown.clone() as _));
     Ok((Arc::new(admin), service))
 }
 

@@ -11,8 +11,8 @@ use dynomite_cluster::{MemberList, PeerRegistry, Provider, Resolver};
 use dynomite_protocol::Protocol;
 use dynomite_replication::MemberJobs;
 use dynomite_replication::healing::absence::others_serve;
-use dynomite_ring::NodeState;
-use dynomite_state::{Control, GossipInbox, MissingData, Setting, Verifier, fence};
+use dynomite_ring::{NodeState, Shards};
+use dynomite_state::{Control, DatastoreFault, GossipInbox, MissingData, Setting, Verifier, fence};
 use tokio::sync::oneshot;
 
 use super::cluster::{Cluster, SeedLists, member_settings};
@@ -21,12 +21,14 @@ use super::handover::predecessors::{PredecessorEvent, PredecessorLinks};
 use super::healing::HealerThread;
 use super::healing::file::HintFile;
 use super::kernel::Kernel;
+use super::log::LogThread;
 use super::members_file::MembersFile;
 use super::notify::Notifier;
 use super::signals::{ProcessRequest, ProcessRequests};
 use super::workers::Workers;
 use super::{Components, RunOptions, handover, hot_keys, identity, kernel, members, workers_of};
-use crate::config::{Config, advertise};
+use crate::config::{Config, Replication, advertise};
+use crate::log_writer;
 
 /// The sources of the members that the node knows at its start.
 pub struct Seeds {
@@ -34,6 +36,8 @@ pub struct Seeds {
     verifier: Arc<Verifier>,
     members_file: Option<MembersFile>,
     list: MemberList,
+    /// `None`: the node does not replicate by log.
+    shards: Option<Shards>,
     /// The first seeds of the configuration stand in its file. The others were added by `find_seeds`.
     of_file: usize,
 }
@@ -43,13 +47,19 @@ pub struct RunningNode {
     pub workers: Workers,
     pub cluster: Arc<Cluster>,
     pub seed_lists: SeedLists,
+    pub log: Option<LogThread>,
 }
 
 /// Adds the members that a seed provider names, or that the node has saved, to the configuration.
 pub fn find_seeds(config: &mut Config) -> anyhow::Result<Seeds> {
     let of_file = config.seeds.len();
     let mut provider = advertise::seed_provider(config, &environment).map_err(anyhow::Error::msg)?;
-    let verifier = identity::load(config, provider.is_some());
+    // A seed provider may name further nodes later, so only the file decides the shards.
+    let shards = (config.replication == Replication::Log)
+        .then(|| members::shards(config))
+        .transpose()
+        .map_err(anyhow::Error::msg)?;
+    let verifier = identity::load(config, provider.is_some(), shards.as_ref().map(Shards::fingerprint));
     if let Some(provider) = &mut provider {
         provider.verifier = Some(verifier.clone());
         match provider.start() {
@@ -66,7 +76,7 @@ pub fn find_seeds(config: &mut Config) -> anyhow::Result<Seeds> {
         }
         None => MemberList::None,
     };
-    Ok(Seeds { provider, verifier, members_file, list, of_file })
+    Ok(Seeds { provider, verifier, members_file, list, shards, of_file })
 }
 
 /// Returns true if the node must not be read before it is known whether its datastore is empty.
@@ -74,6 +84,7 @@ fn fills_at_start(config: &Config, options: &RunOptions) -> bool {
     config.fill_empty_datastore
         && config.enable_gossip
         && config.protocol == Protocol::Resp
+        && config.replication == Replication::Plain
         && !options.embedded_datastore
 }
 
@@ -93,8 +104,16 @@ pub fn create_components(
     let control = Arc::new(create_control(&config, &options, seeds.verifier.clone(), workers)?);
     control.switches.set_settings(settings);
     control.members.set_cluster(members::view(&config, &topology, &resolver));
+    if let Some(shards) = seeds.shards.clone() {
+        anyhow::ensure!(
+            !options.embedded_datastore,
+            "replication: log needs Redis or Valkey, not the embedded datastore"
+        );
+        control.requests.set_shards(shards);
+        control.datastore.report_datastore(None, Some(DatastoreFault::Log));
+    }
     // A replaced process was there until now.
-    let may_copy = config.protocol == Protocol::Resp && !options.embedded_datastore;
+    let may_copy = config.protocol == Protocol::Resp && !options.embedded_datastore && seeds.shards.is_none();
     if takeover.is_none() && may_copy && others_serve(&topology, |_| true) {
         control.replication.lack(MissingData::Writes);
     }
@@ -175,7 +194,9 @@ pub fn start_workers(
     let peer_registry = PeerRegistry::new(&parts.resolver, registry.control());
     let (inbox, received) = GossipInbox::new();
     let inbox = Some(inbox).filter(|_| config.enable_gossip);
-    let workers = Workers::start(parts, parts.clock, peer_registry.clone(), inbox.clone(), takeover)?;
+    let log = seeds.shards.is_some().then(log_writer::prepare).transpose().context("the log's writer")?;
+    let log_inbox = log.as_ref().map(|(_, inbox)| inbox.clone());
+    let workers = Workers::start(parts, parts.clock, peer_registry.clone(), inbox.clone(), log_inbox, takeover)?;
     kernel.spawn(runtime);
     if takeover.is_some() {
         if let Ok(switched) = std::env::var(handover::switches::VARIABLE) {
@@ -204,7 +225,9 @@ pub fn start_workers(
         clock: parts.clock,
     });
     let seed_lists = cluster.follow(runtime, received, &config.seeds[seeds.of_file..], seeds.list);
-    Ok(RunningNode { workers, cluster, seed_lists })
+    let log =
+        log.map(|log| LogThread::start(parts, cluster.clone(), workers.source.settings(config).io, log)).transpose()?;
+    Ok(RunningNode { workers, cluster, seed_lists, log })
 }
 
 /// Lets clients in as soon as the members are known, and then takes over from the process that this one replaces.
@@ -281,10 +304,11 @@ fn open_to_clients(
     when_serving: Box<dyn FnOnce() + Send>,
 ) -> impl Future<Output = ()> + Send + 'static {
     let (registry, preconnects, control) = (parts.registry.clone(), parts.config.preconnect, parts.control.clone());
-    let notifier = parts.notifier.clone();
+    let (notifier, is_first) = (parts.notifier.clone(), take_over.is_none());
     async move {
         let has_writes = async {
-            while control.replication.catches_up() {
+            // A process that replaces another one gets the log only after it serves.
+            while control.replication.catches_up() || is_first && control.datastore.has(DatastoreFault::Log) {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };

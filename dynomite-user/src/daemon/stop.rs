@@ -9,6 +9,7 @@ use dynomite_replication::healing::missed::pass_on;
 use tokio::runtime::Runtime;
 
 use super::handover::replaced::Replaced;
+use super::log::LogThread;
 use super::operators::StatsPort;
 use super::process::{ExitCause, Process};
 use super::start::RunningNode;
@@ -33,7 +34,7 @@ pub fn serve_and_drain(
     mut process: Process,
     stats_port: StatsPort,
 ) -> Stopped {
-    let RunningNode { mut workers, cluster, .. } = node;
+    let RunningNode { mut workers, cluster, log, .. } = node;
     let cause = runtime.block_on(async {
         tokio::select! {
             cause = process.until_end(&workers) => Some(cause),
@@ -58,6 +59,7 @@ pub fn serve_and_drain(
             .ok()
     });
     let is_drained = runtime.block_on(drain(parts, workers, &mut process));
+    log.into_iter().for_each(LogThread::stop);
     if is_drained
         && replaced.is_none()
         && !parts.hint_file.is_kept()

@@ -26,6 +26,7 @@ use super::handover::Takeover;
 use super::kernel::Kernel;
 use super::{Components, certificates, datastore_name, embedded_server, unix_socket};
 use crate::config::{Config, KernelMode, PeerAllow, ReadFailover};
+use crate::log_writer::Inbox;
 use crate::net::listener::{ListenSocket, ListenerRole, SocketFile};
 use crate::net::open_files;
 use crate::{admin, event_loop};
@@ -63,6 +64,7 @@ impl Workers {
         clock: Clock,
         peer_registry: Arc<PeerRegistry>,
         inbox: Option<Arc<GossipInbox>>,
+        log: Option<Inbox>,
         takeover: &mut Option<Takeover>,
     ) -> anyhow::Result<Workers> {
         let config = &parts.config;
@@ -126,6 +128,7 @@ impl Workers {
             descriptors: Descriptors::new(open_files::limit(), &needs(config, parts.workers)),
             workers: parts.workers,
             kernel: parts.kernel.path(),
+            log,
         };
         // Every worker is built before one starts, so that a failed start has not served any client.
         let built = listeners.into_iter().zip(peer_listeners).enumerate().map(|(number, (clients, peers))| {

@@ -2,6 +2,7 @@
 
 use dynomite_base::Address;
 use dynomite_fastpath::{Corked, push};
+use dynomite_log::call::Submission;
 use dynomite_protocol::Command;
 use dynomite_proxy::connection::buffer::Pool;
 use dynomite_proxy::connection::worker::Host;
@@ -13,6 +14,7 @@ use crate::event_loop::adoption::Adopt as _;
 use crate::event_loop::adoption::actions::FlowActions as _;
 use crate::event_loop::adoption::checks::FlowChecks as _;
 use crate::event_loop::adoption::local::LocalRoute as _;
+use crate::log_writer;
 use crate::net::relay;
 use crate::net::stream::Stream;
 
@@ -33,6 +35,18 @@ impl Host for EventLoop {
 
     fn serve_replication(stream: Stream, datastore: Address) {
         relay::serve(stream, datastore);
+    }
+
+    fn serve_log(worker: &mut Worker, stream: Stream) {
+        if let Some(log) = &worker.host.log {
+            log.send(log_writer::Command::Link(stream));
+        }
+    }
+
+    fn submit(worker: &mut Worker, submissions: Vec<Submission>) {
+        if let Some(log) = &worker.host.log {
+            log.send(log_writer::Command::Submit(submissions));
+        }
     }
 
     fn is_adopted(adoption: &ClientAdoption) -> bool {

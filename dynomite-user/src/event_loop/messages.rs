@@ -8,6 +8,7 @@ use std::sync::mpsc::{Sender, TryRecvError};
 use std::time::Duration;
 
 use dynomite_fastpath::{FastPath, FastPathHandle};
+use dynomite_log::call::Outcome;
 use dynomite_proxy::connection::transport::UnixSocket;
 use dynomite_ring::Topology;
 use dynomite_state::PeerVerb;
@@ -49,6 +50,8 @@ pub enum ControlMessage {
     Settings(Box<WorkerSettings>),
     /// Another topology. The worker drops `PendingConfirmation` when the kernel may answer clients by it.
     Topology(Arc<Topology>, PendingConfirmation),
+    /// The log's writer has answered the calls with these numbers.
+    Answers(Vec<(u64, Outcome)>),
     /// A fast path that was unavailable at the start.
     Kernel(FastPathHandle),
 }
@@ -146,6 +149,17 @@ pub(super) impl Worker {
                     self.confirm_topology();
                 }
                 Ok(ControlMessage::Settings(settings)) => self.set_settings(*settings),
+                Ok(ControlMessage::Answers(answers)) => {
+                    for (number, outcome) in answers {
+                        self.coordinator.on_call_answered(
+                            number,
+                            outcome,
+                            self.settings.reply_bytes_max,
+                            self.io.now,
+                            &mut self.io,
+                        );
+                    }
+                }
                 Ok(ControlMessage::Kernel(handle)) => self.set_fast_path(handle),
                 Err(TryRecvError::Empty) => return,
                 Err(TryRecvError::Disconnected) => {

@@ -41,6 +41,7 @@ use mio::event::Event;
 use mio::{Events, Poll, Waker};
 
 use crate::event_loop::transport::{mio_token, poll_token, readiness};
+use crate::log_writer::Inbox;
 use crate::net::listener::ListenSocket;
 use crate::net::stream::Stream;
 pub use adoption::ClientAdoption;
@@ -64,6 +65,8 @@ pub struct WorkerShared {
     pub workers: usize,
     /// The fast path, if it is available.
     pub kernel: Option<Arc<FastPath>>,
+    /// `None`: the node does not replicate by log.
+    pub log: Option<Inbox>,
 }
 
 /// The listening sockets of a worker.
@@ -88,10 +91,11 @@ pub fn build(
     for (index, listener) in listeners.peers.iter_mut().enumerate() {
         listener.register(poll.registry(), mio_token(PollToken::PeerListener(index)))?;
     }
-    let WorkerShared { clock, control, topology, peer_registry, inbox, limited_log, descriptors, workers, .. } = shared;
+    let WorkerShared { clock, control, topology, peer_registry, inbox, limited_log, descriptors, workers, log, .. } =
+        shared;
     let registry = poll.registry().try_clone()?;
     let io = Io::new(settings.io.clone(), peer_registry, limited_log, descriptors, registry, stats, (number, workers));
-    let host = EventLoop { poll, messages: receiver, clock, farewell: None };
+    let host = EventLoop { poll, messages: receiver, clock, log, farewell: None };
     let mut worker = Worker::new(host, listeners, settings, io, topology, control, inbox);
     if let Some(handle) = handle {
         worker.set_fast_path(handle);
@@ -109,6 +113,7 @@ pub struct EventLoop {
     poll: Poll,
     messages: Receiver<ControlMessage>,
     clock: Clock,
+    log: Option<Inbox>,
     /// Peers are about to close their connections.
     farewell: Option<Farewell>,
 }

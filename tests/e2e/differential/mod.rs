@@ -3,6 +3,7 @@
 
 mod arguments;
 mod compare;
+mod log;
 mod memcache;
 
 use dynomite_protocol::resp::commands::COMMANDS;
@@ -61,6 +62,8 @@ struct Pair {
     random: Random,
     through: Client,
     direct: Client,
+    /// The commands that the node serves between MULTI and EXEC.
+    may_queue: fn(&str) -> bool,
 }
 
 #[test]
@@ -74,23 +77,35 @@ fn resp3_answers_are_those_of_redis() {
 }
 
 fn every_command_answers_alike(version: u8) {
-    let (Some(behind), Some(alone)) = (Datastore::redis(), Datastore::redis()) else { return };
+    let Some(behind) = Datastore::redis() else { return };
     let node = Node::before(&behind);
+    answers_alike(node.client(), version, ROUNDS, [|_| true, |_| true], |_| ());
+}
+
+/// Compares the commands that `includes` accepts. `after_round` gets the generator of arguments.
+fn answers_alike(
+    through: Client,
+    version: u8,
+    rounds: usize,
+    [includes, may_queue]: [fn(&str) -> bool; 2],
+    mut after_round: impl FnMut(&mut Pair),
+) {
+    let Some(alone) = Datastore::redis() else { return };
     let mut random = Random::from_seed(random::seed());
     let arguments = Arguments::ask(&mut alone.client());
-    let mut pair = Pair { arguments, through: node.client(), direct: alone.client(), random: random.clone() };
+    let mut pair = Pair { arguments, through, direct: alone.client(), random: random.clone(), may_queue };
     if version == 3 {
         assert!(!pair.through.ask("HELLO 3").is_error());
         pair.direct.ask("HELLO 3");
     }
     let mut rows: Vec<_> =
         COMMANDS.iter().filter(|row| is_compared(row.name, row.routing)).map(|row| row.name).collect();
-    rows.retain(|name| pair.arguments.knows(name));
+    rows.retain(|name| pair.arguments.knows(name) && includes(name));
     assert!(rows.len() > 200, "only {} commands are compared", rows.len());
     let seldom = |routing| matches!(routing, Routing::Stateful(Stateful::Blocking));
     let mut seldom: Vec<_> = COMMANDS.iter().filter(|row| seldom(row.routing)).map(|row| row.name).collect();
     seldom.extend(["flushall", "flushdb", "script flush", "function flush", "function delete"]);
-    for round in 0..ROUNDS {
+    for round in 0..rounds {
         // Shuffled: the result of one command is the input of the next one.
         for index in (1..rows.len()).rev() {
             rows.swap(index, random.below(index + 1));
@@ -101,6 +116,7 @@ fn every_command_answers_alike(version: u8) {
         for part in rows.chunks(1 + random.below(24)) {
             pair.compare(part);
         }
+        after_round(&mut pair);
     }
 }
 
@@ -125,7 +141,9 @@ impl Pair {
         let mut requests: Vec<(String, Words, Same)> = Vec::new();
         for name in names {
             // An error in the pairs of MSET is reported by Redis at EXEC and by the node at once. ZRANK has the arity of Redis 7.2.
-            let transaction = self.random.one_in(60) && !matches!(*name, "mset" | "msetnx" | "zrank" | "zrevrank");
+            let transaction = self.random.one_in(60)
+                && !matches!(*name, "mset" | "msetnx" | "zrank" | "zrevrank")
+                && (self.may_queue)(name);
             if transaction {
                 requests.push(("multi".into(), vec![b"MULTI".to_vec()], Same::Exactly));
             }

@@ -16,8 +16,8 @@ mod syntax;
 
 pub use codec::{Decoder, ReplyScanner};
 pub use commands::{
-    Across, Command, CommandFamily, Flags, Handler, Keys, Kind, Needs, PeerCall, Replay, Routing, ScriptUse, Stateful,
-    Ttl, Verb,
+    Across, Command, CommandFamily, Flags, Handler, Keys, Kind, Needs, PeerCall, PopFrom, Replay, Routing, ScriptUse,
+    Stateful, Ttl, Verb,
 };
 pub use keys::Key;
 pub use merge::Merge;

@@ -67,8 +67,10 @@ impl dyn Environment + '_ {
 #[derive(Clone, Debug, Default)]
 pub struct MemberSettings {
     pub lacks_gossip: bool,
-    /// The datastore is a Redis, so its keys can be compared and copied.
+    /// The datastore is a Redis, whose keys are compared and copied by this crate.
     pub has_redis: bool,
+    /// The log's writer copies the keys instead, and the tokens are fixed.
+    pub has_log: bool,
     pub is_embedded: bool,
     /// The address at which other nodes reach this one.
     pub advertised: HostPort,

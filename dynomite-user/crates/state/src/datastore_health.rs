@@ -29,10 +29,13 @@ pub enum DatastoreFault {
     Unverified,
     /// The datastore was unreachable or restarted, and the healer has not brought it what it lacks yet.
     Behind,
+    /// The log's writer says that the datastore lacks writes.
+    Log,
 }
 
 impl DatastoreFault {
-    const ALL: [DatastoreFault; 5] = [Self::Restarted, Self::Unreachable, Self::Silent, Self::Unverified, Self::Behind];
+    const ALL: [DatastoreFault; 6] =
+        [Self::Restarted, Self::Unreachable, Self::Silent, Self::Unverified, Self::Behind, Self::Log];
 
     pub fn text(self) -> &'static str {
         match self {
@@ -41,6 +44,7 @@ impl DatastoreFault {
             DatastoreFault::Silent => "the datastore does not answer",
             DatastoreFault::Unverified => "the connection to the datastore is being opened",
             DatastoreFault::Behind => "the datastore may lack writes since its outage",
+            DatastoreFault::Log => "the datastore is not up to date with the log (see `dynomite admin status`)",
         }
     }
 }

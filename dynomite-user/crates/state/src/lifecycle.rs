@@ -76,6 +76,10 @@ impl Lifecycle {
         self.replaced.store(true, Ordering::Relaxed);
     }
 
+    pub fn is_replaced(&self) -> bool {
+        self.replaced.load(Ordering::Relaxed)
+    }
+
     /// Returns true if this process does nothing more for its node than to serve the clients that it has.
     pub fn is_leaving(&self) -> bool {
         self.is_draining() || self.replaced.load(Ordering::Relaxed)

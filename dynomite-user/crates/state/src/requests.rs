@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use dynomite_base::lock;
-use dynomite_ring::Topology;
+use dynomite_ring::{Shards, Topology};
 
 use crate::clocks::SharedClocks;
 use crate::contention::Contention;
@@ -19,6 +19,7 @@ pub struct RequestTables {
     pub lagging_writes: Arc<LaggingWrites>,
     /// Scripts that C nodes may have to run.
     scripts: Mutex<Texts>,
+    shards: OnceLock<Shards>,
     hot_cache: OnceLock<hot_cache::SharedHotCache>,
 }
 
@@ -26,6 +27,17 @@ impl RequestTables {
     /// Lock it only briefly, and only for scripts that concern a C node.
     pub fn scripts(&self) -> MutexGuard<'_, Texts> {
         lock(&self.scripts)
+    }
+
+    /// Switches to `replication: log`, before the workers start.
+    pub fn set_shards(&self, shards: Shards) {
+        let _ = self.shards.set(shards);
+    }
+
+    /// Returns the shards if the node replicates by log.
+    #[inline]
+    pub fn shards(&self) -> Option<&Shards> {
+        self.shards.get()
     }
 
     /// Workers that start after this keep hot keys in memory.
@@ -42,8 +54,8 @@ impl RequestTables {
         self.hot_cache.get().map(|shared| shared.versions.clone())
     }
 
-    /// Returns true if writes may bypass the daemon: keys have one replica, and no hot keys are kept in memory.
+    /// Returns true if writes may bypass the daemon: keys have one replica and no log, and no hot keys are kept in memory.
     pub fn kernel_may_write(&self, topology: &Topology) -> bool {
-        topology.has_one_copy() && self.hot_cache.get().is_none()
+        topology.has_one_copy() && self.shards().is_none() && self.hot_cache.get().is_none()
     }
 }

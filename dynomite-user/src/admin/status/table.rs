@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use serde_json::Value;
 
-use crate::admin::api::{self, Comparison, Healing};
+use crate::admin::api::{self, Comparison, Healing, LogStatus};
 use crate::admin::monitoring::shares;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -51,6 +51,7 @@ pub struct Figures {
     /// Peers that have missed writes, as far as this node knows, and for how many seconds they have been behind.
     pub behind: BTreeMap<String, u64>,
     pub healing: Healing,
+    pub log: Option<LogStatus>,
     /// The cluster refuses this node.
     pub is_excluded: bool,
     /// Why links of this node are refused.
@@ -96,6 +97,28 @@ impl Healing {
     }
 }
 
+impl LogStatus {
+    fn of(info: &Value) -> Option<LogStatus> {
+        let log = info.get("log")?;
+        let [state, leader, awaited] =
+            ["state", "leader", "awaited"].map(|name| log[name].as_str().unwrap_or_default().to_owned());
+        let [bytes, conflicts, images] = ["bytes", "conflicts", "images"].map(|name| log[name].as_u64().unwrap_or(0));
+        Some(LogStatus { state, leader, awaited, bytes, conflicts, images })
+    }
+
+    fn text(&self) -> String {
+        let LogStatus { state, leader, awaited, bytes, conflicts, images } = self;
+        let leader = match (leader.as_str(), awaited.as_str()) {
+            ("", "") => "NO LEADER".to_owned(),
+            ("", _) => format!(
+                "NO LEADER without {awaited}: start them, or `dynomite admin remove` those that are gone for good"
+            ),
+            _ => format!("leader {leader}"),
+        };
+        format!("{state}; {leader}; {bytes} bytes, {conflicts} conflicts, {images} images")
+    }
+}
+
 /// How far a node is that gets its data from a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filling {
@@ -119,6 +142,10 @@ impl Figures {
                 ["pending", "unknown"].iter().any(|name| number(&info["hints"], &format!("{name}_{peer}")) > 0);
             Some((peer.to_owned(), seconds.as_u64().filter(|_| is_behind)?))
         });
+        let lags = info["log"].as_object().into_iter().flatten();
+        let lags =
+            lags.filter_map(|(name, seconds)| Some((name.strip_prefix("lag_seconds_")?.to_owned(), seconds.as_u64()?)));
+        let behind = behind.chain(lags);
         let of_node = |name| info.get("node").map_or(0, |node| number(node, name));
         let membership = info["membership"].as_object().into_iter().flatten();
         let mismatches =
@@ -138,6 +165,7 @@ impl Figures {
             by_kernel: kernel.map(|kernel| number(kernel, "verdicts_routed")),
             behind: behind.collect(),
             healing: Healing::of(&info),
+            log: LogStatus::of(&info),
             is_excluded: number(&info["membership"], "excluded") > 0,
             mismatches: mismatches.map(str::to_owned).collect(),
         })
@@ -276,6 +304,17 @@ pub fn text(members: &[MemberRow]) -> String {
         let title = if number == 0 { "\nHealing\n" } else { "" };
         let _ = writeln!(out, "{title}{}:{}  {}", member.host, member.port, healing.text());
     }
+    let logs = members.iter().filter_map(|member| Some((member, member.report.as_ref()?.figures.log.as_ref()?)));
+    for (number, (member, log)) in logs.enumerate() {
+        let _ = writeln!(
+            out,
+            "{}{}:{}  {}",
+            if number == 0 { "\nLog\n" } else { "" },
+            member.host,
+            member.port,
+            log.text()
+        );
+    }
     let filling = members.iter().filter_map(|member| Some((member, member.report.as_ref()?.figures.filling.as_ref()?)));
     for (member, Filling { percent, keys, keys_per_second, seconds_left }) in filling {
         let _ = write!(
@@ -350,6 +389,7 @@ pub fn json(members: &[MemberRow]) -> String {
             mismatches: report.map(|report| report.figures.mismatches.clone()),
             datastore_denies: report.map(|report| report.denied_commands.clone()),
             healing: report.map(|report| report.figures.healing.clone()),
+            log: report.and_then(|report| report.figures.log.clone()),
         }
     };
     api::to_line(&members.iter().zip(lags(members)).map(member).collect::<Vec<_>>())
@@ -433,6 +473,7 @@ Datacenter dc2
             "unknown_a:1":0,"pending_b:1":0,"oldest_seconds_b:1":9,"unknown_b:1":0}, "datastore": {"up":1},
             "membership": {"excluded":1,"mismatches":1,"mismatch_b:1":"why"}}"#;
         let wanted = Figures {
+            log: None,
             version: "v0.6".into(),
             uptime_secs: 9,
             clients: 2,

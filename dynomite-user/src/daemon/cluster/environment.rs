@@ -20,7 +20,7 @@ use dynomite_tls::ToMember;
 
 use super::Cluster;
 use crate::admin::Ring;
-use crate::config::{Config, advertise};
+use crate::config::{Config, Replication, advertise};
 use crate::daemon::conversation;
 use crate::daemon::peer_call::Callee;
 use crate::daemon::tunnel::TcpTunnel;
@@ -204,7 +204,8 @@ impl ClusterEnvironment for Cluster {
 pub fn member_settings(config: &Config, is_embedded: bool) -> MemberSettings {
     MemberSettings {
         lacks_gossip: !config.enable_gossip,
-        has_redis: config.protocol == Protocol::Resp && !is_embedded,
+        has_redis: config.protocol == Protocol::Resp && !is_embedded && config.replication == Replication::Plain,
+        has_log: config.replication == Replication::Log,
         is_embedded,
         advertised: advertise::address(config, &seeds::environment),
         secures_own_rack: config.secure.covers(true, true),

@@ -52,7 +52,7 @@ impl HealerThread {
             (Change::Gained, Some(healer)) => healer.fetch(),
             _ => {}
         });
-        if !healer.cluster.settings.is_embedded {
+        if !healer.cluster.settings.is_embedded && !healer.cluster.settings.has_log {
             let running = healer.clone();
             let _ = std::thread::Builder::new().name("healing".to_owned()).spawn(move || running.run());
         }

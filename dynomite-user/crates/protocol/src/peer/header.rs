@@ -60,6 +60,8 @@ pub enum Message {
     Generation,
     /// Only between nodes that know `VERSION_HELLO`. The payload is one line: see `state::identity`.
     Hello,
+    /// Only between nodes with `replication: log`. The connection belongs to their writers from now on.
+    Log,
     /// An unknown kind. It is not answered, and everything up to the next head is skipped. In a reply, 0 means `Reply`.
     Other(u64),
 }
@@ -78,6 +80,7 @@ impl Message {
             13 => Message::Farewell,
             14 => Message::Generation,
             15 => Message::Hello,
+            16 => Message::Log,
             other => Message::Other(other),
         }
     }
@@ -95,6 +98,7 @@ impl Message {
             Message::Farewell => 13,
             Message::Generation => 14,
             Message::Hello => 15,
+            Message::Log => 16,
             Message::Other(number) => number,
         }
     }

@@ -47,6 +47,8 @@ pub enum DecodedRequest<'a> {
     Delegation { consumed: usize },
     /// The replication stream of two datastores follows. The sender waits for an answer first.
     Replication,
+    /// The same for the messages of two writers.
+    Log,
     /// This connection replaces those of the same link with a lower number.
     Generation { consumed: usize, link: u64, generation: u64 },
     /// The sender begins a handshake. Send this node's `Hello`; the next call decodes the message itself.
@@ -110,6 +112,9 @@ impl PeerServerCodec {
         }
         if header.message == Message::Replication && header.is_ours() && self.protocol == Protocol::Resp {
             return DecodedRequest::Replication;
+        }
+        if header.message == Message::Log && header.is_ours() && self.protocol == Protocol::Resp {
+            return DecodedRequest::Log;
         }
         if header.message == Message::Delegation && header.is_ours() && self.protocol == Protocol::Resp {
             return DecodedRequest::Delegation { consumed: head };
@@ -176,7 +181,7 @@ mod tests {
                             assert!(need > inbox.len());
                             break;
                         }
-                        DecodedRequest::Delegation { .. } | DecodedRequest::Replication => {
+                        DecodedRequest::Delegation { .. } | DecodedRequest::Replication | DecodedRequest::Log => {
                             incoming.push("delegation".to_owned());
                             break 'all;
                         }

@@ -8,7 +8,7 @@ pub(crate) mod elements;
 pub mod encode;
 pub mod errors;
 pub mod expiry;
-mod facts;
+pub mod facts;
 pub mod give_back;
 pub mod glob;
 pub mod info;

@@ -209,10 +209,10 @@ impl<H: Host> Worker<H> {
                     self.on_caller_hello(index, payload);
                     done += consumed;
                 }
-                DecodedRequest::Replication => {
+                DecodedRequest::Replication | DecodedRequest::Log => {
                     if let Some(client) = self.io.clients.get_mut(index) {
                         client.state.ignore_input();
-                        self.io.replicating.push(index);
+                        self.io.replicating.push((index, matches!(incoming, DecodedRequest::Log)));
                     }
                     done = bytes.len();
                 }
@@ -278,9 +278,9 @@ impl<H: Host> Worker<H> {
         self.coordinator.delegate(ClientId(index as u32));
     }
 
-    /// Hands connections over to threads on which the datastore is replicated.
+    /// Hands connections over to threads on which the datastore is replicated, or to the log's writer.
     pub(super) fn hand_over_replicating(&mut self) {
-        for index in std::mem::take(&mut self.io.replicating) {
+        for (index, is_log) in std::mem::take(&mut self.io.replicating) {
             let Some(mut client) = self.io.clients.try_remove(index) else { continue };
             H::deregister(&self.io.registry, &mut client.stream);
             client.outbox.clear(&mut self.io.pool);
@@ -289,6 +289,7 @@ impl<H: Host> Worker<H> {
                 self.on_peer_gone(*peer, Stat::client_eof);
             }
             match self.io.settings.datastore_tls {
+                _ if is_log => H::serve_log(self, client.stream),
                 None => H::serve_replication(client.stream, self.io.settings.datastore.clone()),
                 Some(_) => tracing::warn!(
                     "a datastore cannot replicate this one through its node, because datastore_tls is set"

@@ -78,8 +78,10 @@ pub struct Io<T: Transport> {
     pub queued_clients: Vec<usize>,
     /// Clients to disconnect because they do not read their replies.
     pub overflowed: Vec<usize>,
-    /// Connections of peers on which their datastores replicate this node's.
-    pub replicating: Vec<usize>,
+    /// Connections of peers on which their datastores replicate this node's, or, with the flag, their writers speak.
+    pub replicating: Vec<(usize, bool)>,
+    /// The number of this worker.
+    pub worker: u32,
     /// Writes that replicas have missed in this wake-up.
     pub missed: MissedWrites,
     /// Requests on links that were reset. They get no reply.
@@ -140,6 +142,7 @@ impl<T: Transport> Io<T> {
             queued_clients: Vec::new(),
             overflowed: Vec::new(),
             replicating: Vec::new(),
+            worker: worker.0 as u32,
             missed: MissedWrites::default(),
             withdrawn: Vec::new(),
             privates: 0,

@@ -154,6 +154,7 @@ impl<H: Host> Worker<H> {
                     self.lose_datastore(index, Stat::server_err);
                 }
             }
+            self.submit_calls();
             if self.flush_peers() {
                 continue;
             }
@@ -168,9 +169,20 @@ impl<H: Host> Worker<H> {
                 self.io.limited_log.client_overflowed(self.io.now);
                 self.drop_client(index, Stat::client_err);
             }
+            self.submit_calls();
             let io = &self.io;
             if io.dirty_datastores.is_empty() && io.peers.dirty.is_empty() && io.dirty_clients.is_empty() {
                 return;
+            }
+        }
+    }
+
+    #[inline]
+    fn submit_calls(&mut self) {
+        if self.coordinator.has_log() {
+            let submissions = self.coordinator.take_submissions(self.io.worker, self.io.now);
+            if !submissions.is_empty() {
+                H::submit(self, submissions);
             }
         }
     }

@@ -4,6 +4,7 @@ use dynomite_base::{Moment, Stat};
 use dynomite_protocol::{CommandFamily, Fault, Flags, Request, Routing};
 
 use crate::coordinator::clients::client_mut;
+use crate::coordinator::dispatch::logged;
 use crate::coordinator::{Admission, ClientId, Coordinator, Effects, Requester};
 
 impl Coordinator {
@@ -43,6 +44,15 @@ impl Coordinator {
             self.on_not_permitted(client, request, &why, now, effects);
             return Some(Admission::Accepted);
         }
+        if self.has_log {
+            if requester == Requester::Delegated && logged::changes_data(request) {
+                return Some(self.refuse(client, request, logged::NOT_FROM_PEERS, effects));
+            }
+            if logged::exec_waits(state, request) {
+                state.phase.await_replies();
+                return Some(Admission::RetryLater);
+            }
+        }
         if (!state.begun.is_idle() || matches!(request.command.routing, Routing::Stateful(_)))
             && let Some(taken) = self.on_stateful(client, request, now, effects)
         {
@@ -56,7 +66,7 @@ impl Coordinator {
             self.stats.bump(Stat::client_shed);
             return Some(self.refuse(client, request, Fault::Busy.text(), effects));
         }
-        if self.settings.route.deletes_own_keys && request.command.tally == CommandFamily::Del {
+        if self.settings.route.deletes_own_keys && !self.has_log && request.command.tally == CommandFamily::Del {
             return Some(self.on_admin_delete(client, request, now, effects));
         }
         if requester == Requester::Client {

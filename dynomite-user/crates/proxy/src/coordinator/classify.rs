@@ -12,7 +12,7 @@ use crate::coordinator::clients::ClientState;
 use crate::coordinator::effects::{ClientId, Effects};
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Route {
+pub(crate) enum Route {
     /// This node answers without a datastore.
     Node,
     Operator,
@@ -39,6 +39,10 @@ pub(super) enum Route {
     KeylessScript,
     /// The replicas of the keys execute the request.
     Replicas,
+    /// The log's writer executes the request.
+    Logged,
+    /// The request could overtake earlier ones of its client, so it waits for their replies.
+    AfterReplies,
 }
 
 impl Coordinator {
@@ -51,6 +55,12 @@ impl Coordinator {
         request: &Request<'_>,
         peers: &impl Effects,
     ) -> Route {
+        if self.has_log
+            && let Some(route) = self.classify_logged(state, request)
+        {
+            let may_move = self.settings.redirects && request.key.is_some() && route == Route::Logged;
+            return may_move.then(|| self.moved(client, request, peers)).flatten().map_or(route, Route::Redirect);
+        }
         match request.command.routing {
             Routing::Node => Route::Node,
             Routing::Operator => Route::Operator,
@@ -123,7 +133,7 @@ impl Coordinator {
     }
 }
 
-fn unsplittable(request: &Request<'_>) -> Cow<'static, str> {
+pub(super) fn unsplittable(request: &Request<'_>) -> Cow<'static, str> {
     let name = request.command.name;
     match request.command.script {
         ScriptUse::Text | ScriptUse::Digest => Fault::KeysSpanNodes.text().into(),

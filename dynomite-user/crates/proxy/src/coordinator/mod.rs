@@ -27,11 +27,12 @@ use dynomite_state::{Control, HotCache, PauseScope};
 
 use crate::coordinator::run::Flight;
 use classify::Route;
-use clients::ClientState;
 pub use clients::Requester;
 use clients::private::Private;
 use clients::reply_queue::BufferPool;
 use clients::request_info::Sampler;
+use clients::{ClientState, client_mut};
+use dispatch::lanes::Lanes;
 pub use effects::{Ask, ClientId, Dialect, Effects, Leg, Outgoing, SendError};
 use plan::clocks::Clocks;
 use plan::route::RouteSettings;
@@ -100,6 +101,8 @@ pub struct Coordinator {
     scratch: Vec<u8>,
     sampler: Sampler,
     hot_cache: HotCache,
+    has_log: bool,
+    lanes: Lanes,
 }
 
 impl Coordinator {
@@ -114,6 +117,8 @@ impl Coordinator {
             settings,
             flight: Flight::new(LocalDatastore::new(control.clone(), stats.clone())),
             hot_cache: HotCache::new(control.requests.hot_cache().cloned()),
+            has_log: control.requests.shards().is_some(),
+            lanes: Lanes::default(),
             control,
             topology,
             stats,
@@ -133,6 +138,11 @@ impl Coordinator {
     /// Requests that are under way; probes of replicas are not.
     pub fn in_flight(&self) -> usize {
         self.flight.tickets.len() - self.flight.suspects.len()
+    }
+
+    #[inline]
+    pub fn has_log(&self) -> bool {
+        self.has_log
     }
 
     pub fn topology(&self) -> &Arc<Topology> {
@@ -173,7 +183,10 @@ impl Coordinator {
         }
         let Some(Some(state)) = self.clients.get(client.0 as usize) else { return Admission::Accepted };
         let route = self.classify(client, state, request, effects);
-        if !matches!(route, Route::Node | Route::Operator | Route::Refused(_) | Route::Redirect(_)) {
+        if !matches!(
+            route,
+            Route::Node | Route::Operator | Route::Refused(_) | Route::Redirect(_) | Route::AfterReplies
+        ) {
             self.count(request);
         }
         if matches!(route, Route::OnlyReplica(..) | Route::Split(_) | Route::Replicas)
@@ -193,6 +206,11 @@ impl Coordinator {
                 self.stats.bump(Stat::client_refused_commands);
                 self.refuse(client, request, &why, effects);
             }
+            Route::AfterReplies => {
+                client_mut(&mut self.clients, client).into_iter().for_each(|state| state.phase.await_replies());
+                return Admission::RetryLater;
+            }
+            Route::Logged => self.on_logged(client, request, now, effects),
             Route::Unavailable => _ = self.refuse(client, request, Fault::State.text(), effects),
             Route::Redirect(moved) => self.redirect(client, &moved, effects),
             Route::Datastore => self.ask_datastore(client, request, now, effects),
@@ -214,7 +232,7 @@ impl Coordinator {
             self.note_timeout_at_peer(leg, reply, now);
         }
         match self.flight.tickets.get(ticket).map(|entry| &entry.work) {
-            None | Some(Work::Fragments(_) | Work::Early(_)) => self.stats.bump(Stat::late_replies),
+            None | Some(Work::Fragments(_) | Work::Early(_) | Work::Logged) => self.stats.bump(Stat::late_replies),
             Some(Work::Single { .. }) => self.close(ticket, reply, now, effects),
             Some(Work::Probe(peer)) => {
                 let peer = *peer;
@@ -247,7 +265,7 @@ impl Coordinator {
     pub fn on_lost(&mut self, leg: Leg, fault: Fault, now: Moment, effects: &mut impl Effects) {
         let (ticket, replica) = Ticket::of_leg(leg);
         match self.flight.tickets.get(ticket).map(|entry| &entry.work) {
-            None | Some(Work::Fragments(_) | Work::Early(_)) => {}
+            None | Some(Work::Fragments(_) | Work::Early(_) | Work::Logged) => {}
             Some(Work::Single { .. } | Work::Transaction(_) | Work::Unblocked(_) | Work::Private(_)) => {
                 self.fail(ticket, fault, now, effects);
             }
@@ -285,7 +303,7 @@ impl Coordinator {
                     self.fail(ticket, fault, now, effects);
                 }
                 Work::Private(_) => self.on_private_deadline(ticket, now, effects),
-                Work::Fragments(_) => self.fail(ticket, Fault::DatastoreUnavailable, now, effects),
+                Work::Fragments(_) | Work::Logged => self.fail(ticket, Fault::DatastoreUnavailable, now, effects),
                 Work::FanOut(_) => self.run(now, effects, |flight, cx| flight.on_fan_timer(ticket, cx)),
                 Work::Probe(peer) => {
                     let peer = *peer;

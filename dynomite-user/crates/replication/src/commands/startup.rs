@@ -38,6 +38,7 @@ impl MemberJobs {
         if self.cluster.member_settings().is_embedded
             || self.cluster.settings().protocol != Protocol::Resp
             || self.cluster.member_settings().lacks_gossip
+            || self.cluster.member_settings().has_log
         {
             return;
         }

@@ -31,6 +31,8 @@ pub struct NodeProfile {
     pub hash: String,
     pub hash_tag: String,
     pub data_store: String,
+    /// With `replication: log`: the fingerprint of the shards.
+    pub log: Option<String>,
     /// The advertised address.
     pub address: String,
     /// Since when the node has had this address, place and options, in microseconds since 1970. Without a directory
@@ -90,6 +92,7 @@ impl Hello {
             "hash": profile.hash,
             "hash_tag": profile.hash_tag,
             "data_store": profile.data_store,
+            "log": profile.log,
             "address": profile.address,
             "started": profile.started,
             "gossips": profile.gossips,
@@ -118,6 +121,7 @@ impl Hello {
                 hash: text(&value["hash"])?,
                 hash_tag: text(&value["hash_tag"])?,
                 data_store: text(&value["data_store"])?,
+                log: text(&value["log"]),
                 address: text(&value["address"])?,
                 started: value["started"].as_u64()?,
                 gossips: value["gossips"].as_bool()?,

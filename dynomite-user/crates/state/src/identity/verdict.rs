@@ -22,7 +22,7 @@ use super::hello::{Expectation, Hello, NodeProfile, PlaceCheck};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MismatchKind {
     Cluster,
-    /// `hash`, `hash_tag` or `data_store`.
+    /// `hash`, `hash_tag`, `data_store` or `replication`.
     Option,
     Place,
 }
@@ -67,6 +67,9 @@ pub(super) fn judge(caller: &Hello, expects: &Expectation, callee: &Hello) -> Re
     differs(MismatchKind::Option, "data_store", &ours.data_store, &theirs.data_store)?;
     differs(MismatchKind::Option, "hash", &ours.hash, &theirs.hash)?;
     differs(MismatchKind::Option, "hash_tag", &ours.hash_tag, &theirs.hash_tag)?;
+    let replication =
+        |one: &NodeProfile| one.log.as_ref().map_or_else(|| "plain".to_owned(), |log| format!("log with {log}"));
+    differs(MismatchKind::Option, "replication", &replication(ours), &replication(theirs))?;
     let has_place = match expects.check {
         PlaceCheck::None => true,
         PlaceCheck::Rack => callee.place.is_in_rack_of(&expects.place),

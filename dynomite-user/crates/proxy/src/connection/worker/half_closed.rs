@@ -31,6 +31,9 @@ impl<H: Host> Worker<H> {
         {
             return;
         }
+        if self.coordinator.unblock_logged(id) {
+            return;
+        }
         match client.state.unblocked_at() {
             _ if self.drain_until.is_some() => self.io.end_private(index),
             // The command may have reached the datastore later than the request to end it.

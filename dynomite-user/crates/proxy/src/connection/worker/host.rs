@@ -3,6 +3,7 @@
 use std::io;
 
 use dynomite_base::Address;
+use dynomite_log::call::Submission;
 use dynomite_protocol::Command;
 
 use super::Worker;
@@ -23,6 +24,11 @@ pub trait Host: Transport {
     fn before_replies(_worker: &mut Worker<Self>) {}
     /// Takes over the connection of a peer whose datastore replicates the one at this address.
     fn serve_replication(_stream: Self::Stream, _datastore: Address) {}
+
+    /// Passes the connection of another node's writer to this node's.
+    fn serve_log(_worker: &mut Worker<Self>, _stream: Self::Stream) {}
+    /// Passes calls to the log's writer.
+    fn submit(_worker: &mut Worker<Self>, _submissions: Vec<Submission>) {}
 
     fn is_adopted(_adoption: &Self::Adoption) -> bool {
         false

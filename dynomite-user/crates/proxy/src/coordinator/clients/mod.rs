@@ -29,6 +29,7 @@ use dynomite_state::Activity;
 
 use crate::coordinator::clients::reply_queue::ReplyQueue;
 use crate::coordinator::dispatch::leader::AtLeader;
+use crate::coordinator::dispatch::logged::LoggedClient;
 use crate::coordinator::effects::{ClientId, Effects};
 use crate::coordinator::run::{ReplyTo, ReplyTransform};
 use crate::coordinator::{Admission, Coordinator};
@@ -89,6 +90,7 @@ pub(crate) struct ClientState {
     pub has_ended: bool,
     /// The request that puts back what was taken for it after that. Empty: nothing.
     pub taken: Vec<u8>,
+    pub logged: LoggedClient,
     pub since: Moment,
     pub activity: Arc<Activity>,
 }
@@ -130,6 +132,7 @@ impl Coordinator {
             copies_keys: false,
             has_ended: false,
             taken: Vec::new(),
+            logged: LoggedClient::default(),
             since: now,
             activity: Arc::new(Activity::connected(now)),
         });
@@ -137,6 +140,7 @@ impl Coordinator {
 
     /// The client has disconnected. Its requests continue, but their replies are dropped.
     pub fn disconnect(&mut self, client: ClientId) {
+        self.unblock_logged(client);
         let Some(mut gone) = self.clients.get_mut(client.0 as usize).and_then(Option::take) else { return };
         if gone.requester == Requester::Client {
             self.control.clients.roster().remove(&gone.session.id());
@@ -200,6 +204,7 @@ impl Coordinator {
         let state = self.clients.get(client.0 as usize)?.as_ref()?;
         let is_plain = state.requester == Requester::Client
             && state.begun.is_idle()
+            && state.logged.outstanding == 0
             && state.reply_queue.mute == Mute::Nothing
             && state.session.suits_kernel();
         let one_is_enough = self.topology.is_alone() || state.read_level == ConsistencyLevel::DcOne;

@@ -9,6 +9,7 @@ use dynomite_ring::{HashTag, PeerId};
 
 use crate::coordinator::clients::client_mut;
 use crate::coordinator::clients::request_info::RequestInfo;
+use crate::coordinator::dispatch::logged;
 use crate::coordinator::effects::{ClientId, Effects, Leg};
 use crate::coordinator::plan::route::Origin;
 use crate::coordinator::plan::scripts;
@@ -48,6 +49,9 @@ impl Coordinator {
         }
         if request.command.needs == Needs::AnotherNode && !transaction::is_valid(request.frame) {
             return self.refuse_peer(client, "Dynomite: the transaction is invalid", effects);
+        }
+        if self.has_log && logged::changes_data(request) {
+            return self.refuse_peer(client, logged::NOT_FROM_PEERS, effects);
         }
         match request.command.routing {
             Routing::Normal | Routing::OwnRack

@@ -99,6 +99,13 @@ impl Coordinator {
     ) -> Admission {
         let Routing::Stateful(stateful) = request.command.routing else { return Admission::Accepted };
         match stateful {
+            Stateful::Watch | Stateful::Blocking
+                if self.has_log
+                    && !self.is_served_alone(client)
+                    && (stateful == Stateful::Watch || request.command.kind == Kind::Write) =>
+            {
+                return self.log_stateful(client, request, now, effects);
+            }
             Stateful::Blocking if !self.is_served_alone(client) => {
                 return self.block_in_cluster(client, request, now, effects);
             }

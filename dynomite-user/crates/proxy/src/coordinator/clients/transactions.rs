@@ -240,6 +240,10 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) -> Admission {
+        if self.has_log && !self.is_served_alone(client) {
+            self.log_transaction(client, transaction, is_watched, now);
+            return Admission::Accepted;
+        }
         if !self.is_served_alone(client) {
             return self.execute_everywhere(client, transaction, is_watched, now, effects);
         }

@@ -2,7 +2,9 @@
 //! Next on the walk: `plan` for the targets, `run` for the ticket.
 
 pub(crate) mod from_memory;
+pub(crate) mod lanes;
 pub(crate) mod leader;
+pub(crate) mod logged;
 pub(crate) mod messages;
 pub(crate) mod resend;
 pub(crate) mod single;

@@ -34,7 +34,7 @@ pub(crate) fn concerns(request: &Request<'_>) -> bool {
 }
 
 /// Returns the form of a script in which the datastore refuses its writes.
-fn without_writes(request: &Request<'_>) -> Vec<u8> {
+pub(crate) fn without_writes(request: &Request<'_>) -> Vec<u8> {
     let (name, mut frame) = (format!("{}_RO", request.command.name.to_uppercase()), Vec::new());
     encode::array_head(request.args as usize, &mut frame);
     encode::bulk(name.as_bytes(), &mut frame);
@@ -120,6 +120,9 @@ impl Coordinator {
             (ScriptUse::Flush, ..) => {
                 self.scripts_seen.clear();
                 *self.control.requests.scripts() = Texts::default();
+                if self.has_log {
+                    self.lanes.send(None, |_| dynomite_log::call::Submission::ForgetScripts);
+                }
             }
             _ => {}
         }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use dynomite_base::{Stat, Stats};
 use dynomite_protocol::{Expect, Kind};
 use dynomite_ring::NodeState;
-use dynomite_state::Control;
+use dynomite_state::{Control, DatastoreFault};
 
 use crate::coordinator::effects::{Effects, Leg, Outgoing, SendError};
 
@@ -50,13 +50,22 @@ impl LocalDatastore {
 
     /// Returns true if the datastore may execute such a request now.
     pub fn serves(&self, kind: Kind) -> bool {
-        access(self.control.node.state(), kind == Kind::Write) == LocalAccess::Serve
+        self.access(kind == Kind::Write) == LocalAccess::Serve
+    }
+
+    #[inline]
+    fn access(&self, is_write: bool) -> LocalAccess {
+        match !is_write && self.control.datastore.has(DatastoreFault::Log) {
+            true => LocalAccess::Refuse,
+            false => access(self.control.node.state(), is_write),
+        }
     }
 
     /// Returns true if the datastore may answer what does not depend on its keys, such as INFO and subscriptions. A node that copies what
     /// it has missed has clients all the while.
     pub(crate) fn serves_without_keys(&self) -> bool {
-        self.serves(Kind::Read) || self.serves(Kind::Write) && self.control.replication.catches_up()
+        access(self.control.node.state(), false) == LocalAccess::Serve
+            || self.serves(Kind::Write) && self.control.replication.catches_up()
     }
 
     pub fn is_parking(&self) -> bool {
@@ -64,7 +73,7 @@ impl LocalDatastore {
     }
 
     pub fn ask(&mut self, lane: u32, outgoing: Outgoing<'_>, effects: &mut impl Effects) -> Result<(), SendError> {
-        let mut access = access(self.control.node.state(), outgoing.is_write);
+        let mut access = self.access(outgoing.is_write);
         self.forget_filled();
         if !self.parked.is_empty() {
             self.release(effects);

@@ -130,6 +130,8 @@ pub(crate) enum Work {
     Early(Box<EarlyReplay>),
     /// Started by this node itself, not by a client.
     Background(Box<BackgroundTask>),
+    /// The log's writer has it: see `dispatch::logged`.
+    Logged,
     /// This replica is asked whether it is prompt again.
     Probe(PeerId),
 }

@@ -1,0 +1,224 @@
+//! One transaction on the datastore. Owns: its encoding, and the reaction to commands that the datastore refuses.
+//!
+//! A refused command aborts the whole transaction. The batch is then sent again without it, and the refusal becomes its reply. A
+//! datastore that is out of memory refuses every transaction, so it gets the batch in a script that may exceed the limit.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use dynomite_protocol::resp::arguments::Arguments;
+use dynomite_protocol::resp::commands::find;
+use dynomite_protocol::resp::head::{ValueHead, number};
+use dynomite_protocol::resp::scan::ReplyScanner;
+use dynomite_protocol::resp::state::{EXEC, MULTI};
+use dynomite_protocol::resp::{encode, facts, transaction};
+use dynomite_protocol::{Request, Scanned};
+
+use crate::recorder::APPLY;
+
+/// Passes each request to `act`, up to the first invalid one.
+pub fn each_request(frames: &[u8], act: impl FnMut(&Request<'_>)) {
+    transaction::each(frames, act);
+}
+
+/// Iterates over the complete values at the start of some bytes. Commands are values, too.
+pub struct Frames<'a>(pub &'a [u8]);
+
+impl<'a> Iterator for Frames<'a> {
+    type Item = &'a [u8];
+
+    #[inline]
+    fn next(&mut self) -> Option<&'a [u8]> {
+        let len = match self.0 {
+            [b'+', b'O', b'K', b'\r', b'\n', ..] => 5,
+            bytes => match ReplyScanner::default().scan(bytes) {
+                Scanned::Reply { len, .. } => len,
+                _ => return None,
+            },
+        };
+        let (frame, rest) = self.0.split_at(len);
+        self.0 = rest;
+        Some(frame)
+    }
+}
+
+impl<'a> Frames<'a> {
+    /// Returns the next value, or nothing at the end.
+    pub fn take_one(&mut self) -> &'a [u8] {
+        self.next().unwrap_or_default()
+    }
+}
+
+#[derive(Default)]
+pub struct Batch {
+    commands: Vec<u8>,
+    count: usize,
+    /// The commands of each client's request. They are executed together or not at all.
+    requests: Vec<Range<usize>>,
+    /// The first command of the marker. Without the marker nothing is executed.
+    marker: usize,
+    refusals: BTreeMap<usize, Vec<u8>>,
+    is_scripted: bool,
+    scanner: ReplyScanner,
+    /// The replies that have come so far, counting that to MULTI.
+    received: usize,
+    /// The errors among them, by the position in what was sent.
+    errors: Vec<(usize, Vec<u8>)>,
+}
+
+pub enum Progress<'a> {
+    Incomplete,
+    /// The datastore has executed nothing. `send` has another form of the batch.
+    Again,
+    /// The datastore has executed nothing, and would refuse any batch with this error.
+    Refused(String),
+    /// One reply for each command.
+    Executed(std::borrow::Cow<'a, [u8]>),
+    Broken,
+}
+
+const QUEUED: &[u8] = b"+QUEUED\r\n";
+
+impl Batch {
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.commands.len()
+    }
+
+    #[inline]
+    pub fn push(&mut self, command: &[u8]) {
+        self.commands.extend_from_slice(command);
+        self.count += 1;
+    }
+
+    pub fn push_words(&mut self, words: &[&[u8]]) {
+        encode::command(words, &mut self.commands);
+        self.count += 1;
+    }
+
+    /// Adds an XADD that may come behind entries with greater ids. Its reply is in an array.
+    pub fn push_insertion(&mut self, xadd: &[u8]) {
+        write_script(&[xadd], &mut self.commands);
+        self.count += 1;
+    }
+
+    /// The commands from this one on are one request of a client.
+    pub fn end_request(&mut self, first: usize) {
+        self.requests.push(first..self.count);
+    }
+
+    pub fn begin_marker(&mut self) {
+        self.marker = self.count;
+    }
+
+    pub fn refusal(&self, command: usize) -> Option<&[u8]> {
+        self.refusals.get(&command).map(Vec::as_slice)
+    }
+
+    fn unrefused(&self) -> impl Iterator<Item = (usize, &[u8])> {
+        Frames(&self.commands).enumerate().filter(|(at, _)| !self.refusals.contains_key(at))
+    }
+
+    pub fn send(&mut self, out: &mut Vec<u8>) {
+        (self.received, self.errors) = (0, Vec::new());
+        if self.is_scripted {
+            return write_script(&self.unrefused().map(|(_, command)| command).collect::<Vec<_>>(), out);
+        }
+        out.extend_from_slice(MULTI);
+        match self.refusals.is_empty() {
+            true => out.extend_from_slice(&self.commands),
+            false => self.unrefused().for_each(|(_, command)| out.extend_from_slice(command)),
+        }
+        out.extend_from_slice(EXEC);
+    }
+
+    /// Reads replies. Returns how many bytes it has used.
+    pub fn receive<'a>(&mut self, inbox: &'a [u8]) -> (usize, Progress<'a>) {
+        let before_result = if self.is_scripted { 0 } else { self.count - self.refusals.len() + 1 };
+        let mut used = 0;
+        loop {
+            while self.received < before_result && inbox[used..].starts_with(QUEUED) {
+                (used, self.received, self.scanner) = (used + QUEUED.len(), self.received + 1, ReplyScanner::default());
+            }
+            let reply = match self.scanner.scan(&inbox[used..]) {
+                Scanned::Reply { len, .. } => &inbox[used..used + len],
+                Scanned::Incomplete { .. } => return (used, Progress::Incomplete),
+                Scanned::Broken => return (used, Progress::Broken),
+            };
+            used += reply.len();
+            match (self.received, reply[0]) {
+                (received, _) if received == before_result => return (used, self.on_result(reply)),
+                // Without MULTI the commands are executed one by one.
+                (0, b'-') => return (used, Progress::Broken),
+                (received, b'-') => self.errors.push((received - 1, reply.to_vec())),
+                _ => {}
+            }
+            self.received += 1;
+        }
+    }
+
+    fn on_result<'a>(&mut self, result: &'a [u8]) -> Progress<'a> {
+        if let (b'*', ValueHead::Number { value, next }) = (result[0], number(result, 1)) {
+            if usize::try_from(value) != Ok(self.count - self.refusals.len()) {
+                return Progress::Broken;
+            }
+            if self.refusals.is_empty() {
+                return Progress::Executed(result[next..].into());
+            }
+            let mut executed = Frames(&result[next..]);
+            let replies = (0..self.count).flat_map(|at| self.refusal(at).unwrap_or_else(|| executed.take_one()));
+            return Progress::Executed(replies.copied().collect::<Vec<u8>>().into());
+        }
+        let sent: Vec<usize> = self.unrefused().map(|(at, _)| at).collect();
+        let errors: Vec<_> = self.errors.drain(..).map(|(at, error)| (sent[at], error)).collect();
+        let of_marker = errors.iter().find(|(at, _)| *at >= self.marker).map(|(_, error)| &error[..]);
+        let Some(error) = of_marker.or(errors.is_empty().then_some(result)) else {
+            errors.iter().for_each(|(at, error)| self.refuse(*at, error));
+            return Progress::Again;
+        };
+        let out_of_memory = error.windows(4).position(|word| word == b"OOM ").filter(|_| !self.is_scripted);
+        let Some(at) = out_of_memory else {
+            return Progress::Refused(String::from_utf8_lossy(error[1..].trim_ascii_end()).into_owned());
+        };
+        self.is_scripted = true;
+        let is_of_client = |at: usize| self.requests.iter().any(|request| request.contains(&at));
+        let growing = self.unrefused().filter(|(at, command)| may_grow(command) && is_of_client(*at));
+        let (growing, error): (Vec<usize>, _) = (growing.map(|(at, _)| at).collect(), [b"-", &error[at..]].concat());
+        growing.into_iter().for_each(|at| self.refuse(at, &error));
+        Progress::Again
+    }
+
+    fn refuse(&mut self, command: usize, error: &[u8]) {
+        let request = self.requests.iter().find(|request| request.contains(&command));
+        for at in request.cloned().unwrap_or(command..command + 1) {
+            self.refusals.entry(at).or_insert_with(|| error.to_vec());
+        }
+    }
+}
+
+/// Returns true for a client's command that a datastore refuses when it is out of memory, or that no script can run.
+fn may_grow(command: &[u8]) -> bool {
+    let row = Arguments::of(command).next().and_then(find);
+    row.is_none_or(|row| facts::flags(row).any(|flag| matches!(flag, "denyoom" | "noscript")))
+}
+
+/// Appends the call of `apply.lua` that executes these commands.
+fn write_script(commands: &[&[u8]], out: &mut Vec<u8>) {
+    let (mut arguments, mut count) = (Vec::new(), 3);
+    for command in commands {
+        let mut words: Vec<&[u8]> = Arguments::of(command).collect();
+        // This is an insertion: the script's name, text, keys and one length precede the XADD.
+        if words.get(1) == Some(&APPLY.as_bytes()) {
+            words.drain(..4);
+        }
+        encode::bulk(words.len().to_string().as_bytes(), &mut arguments);
+        words.iter().for_each(|word| encode::bulk(word, &mut arguments));
+        count += 1 + words.len();
+    }
+    encode::array_head(count, out);
+    [b"EVAL", APPLY.as_bytes(), b"0"].iter().for_each(|word| encode::bulk(word, out));
+    out.extend_from_slice(&arguments);
+}

@@ -1,0 +1,123 @@
+//! The interface between the workers and the writer: a call is a run of one client's requests for one shard.
+//! A client has one call in progress for each shard, which keeps its requests in order.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+pub use crate::effect::forms::needs_leader;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Level {
+    #[default]
+    One,
+    Quorum,
+    /// A quorum of every datacenter.
+    Everywhere,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Call {
+    pub shard: u32,
+    pub level: Level,
+    /// The leader executes the call at `Level::One`, too.
+    pub needs_leader: bool,
+    pub has_writes: bool,
+    /// Scripts reply in RESP3.
+    pub is_resp3: bool,
+    /// Requests in RESP. A transaction runs from MULTI to EXEC, and has one reply.
+    pub frames: Bytes,
+    /// The guards from the replies to WATCH. With them, `frames` is one transaction.
+    pub guards: Vec<Guard>,
+    /// A request runs a script or a function.
+    pub has_scripts: bool,
+    /// The texts for EVALSHA, as far as the client's node knows them.
+    pub scripts: Vec<Arc<[u8]>>,
+    /// `frames` is one blocking command.
+    pub wait: Option<Wait>,
+    /// The time limit in milliseconds, unless the call waits.
+    pub timeout: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Wait {
+    /// The client's id at its node.
+    pub client: u64,
+    /// `None`: the client waits without a limit.
+    pub millis: Option<u64>,
+}
+
+/// Shows later whether a watched key has been written.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Guard {
+    pub(crate) key: Bytes,
+    /// Identifies the table that watches the key.
+    pub(crate) table: u64,
+    pub(crate) since: u64,
+    /// The moment of the key's deadline, by the clock of that table's process.
+    pub(crate) expires: Option<u64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replies {
+    /// One reply for each request.
+    pub frames: Bytes,
+    pub guards: Vec<Guard>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Failure {
+    /// No replica could execute the call. It was not executed.
+    NoReplica,
+    /// No leader was elected in time. The call was not executed.
+    NoLeader,
+    /// The call was not executed, because the log has no room.
+    LogFull,
+    /// The call was not executed, because the log's file cannot be written.
+    DiskFailed,
+    /// The call may have been executed.
+    Unconfirmed,
+    /// The call may have been executed.
+    PeerLost,
+    /// The call may have been executed.
+    DatastoreLost,
+}
+
+impl Failure {
+    /// Returns the text of the error reply. It begins like the error of C Dynomite for the same cause.
+    pub fn text(self) -> &'static str {
+        match self {
+            Failure::NoReplica => "Peer: Peer Node is not connected (no replica of the key can serve)",
+            Failure::NoLeader => "Dynomite: Failed to achieve Quorum (the replicas of the key have no leader)",
+            Failure::LogFull => "Dynomite: The replication log is full (log_bytes_max), so nothing is executed",
+            Failure::DiskFailed => "Dynomite: The replication log cannot be written, so nothing is executed",
+            Failure::Unconfirmed => "Dynomite: Failed to achieve Quorum (the request is not confirmed)",
+            Failure::PeerLost => "Peer: Peer Node refused connection",
+            Failure::DatastoreLost => "Storage: Datastore refused connection",
+        }
+    }
+}
+
+pub type Outcome = Result<Replies, Failure>;
+
+/// The worker that waits for a call, and its own number for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Caller {
+    pub worker: u32,
+    pub number: u64,
+}
+
+/// A message from a worker to the writer.
+#[derive(Debug)]
+pub enum Submission {
+    Call(Caller, Call),
+    /// Ends the wait of a client. The caller gets the reply to CLIENT UNBLOCK.
+    Unblock {
+        caller: Option<Caller>,
+        client: u64,
+        with_error: bool,
+    },
+    /// SCRIPT FLUSH.
+    ForgetScripts,
+}

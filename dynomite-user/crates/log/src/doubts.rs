@@ -1,0 +1,96 @@
+//! The keys that may differ from those of the other replicas.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use dynomite_base::Moment;
+use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
+
+use crate::position::NodeId;
+
+/// The reason why a key needs a copy, the least serious one first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Trouble {
+    /// The value is one of several that are right. This replica logs an image, which all others take.
+    Differs,
+    /// Another replica probably has a better value. This replica asks for it.
+    Lacks,
+    /// The value is wrong. This replica asks for another one, and makes no decision until it has it.
+    Tainted,
+}
+
+#[derive(Debug)]
+pub struct Doubt {
+    pub trouble: Trouble,
+    pub since: Moment,
+    /// The replicas that have no better value.
+    pub lacking: SmallVec<[NodeId; 2]>,
+    /// False for the keys of a rebuild, which starts again after a restart.
+    pub is_recorded: bool,
+}
+
+#[derive(Default)]
+pub struct Doubts {
+    keys: BTreeMap<Bytes, Doubt>,
+    counts: [usize; 3],
+}
+
+impl Doubts {
+    pub fn len(&self) -> usize {
+        self.keys.len()
+    }
+
+    pub fn count(&self, trouble: Trouble) -> usize {
+        self.counts[trouble as usize]
+    }
+
+    /// Returns the number of keys for which another replica is asked.
+    pub fn wanted(&self) -> usize {
+        self.len() - self.count(Trouble::Differs)
+    }
+
+    pub fn get(&self, key: &[u8]) -> Option<&Doubt> {
+        self.keys.get(key)
+    }
+
+    pub fn trouble(&self, key: &[u8]) -> Option<Trouble> {
+        self.get(key).map(|doubt| doubt.trouble)
+    }
+
+    pub fn is_wanted(&self, key: &[u8]) -> bool {
+        self.trouble(key) > Some(Trouble::Differs)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&Bytes, &Doubt)> {
+        self.keys.iter()
+    }
+
+    pub fn lacking_mut(&mut self, key: &[u8]) -> Option<&mut SmallVec<[NodeId; 2]>> {
+        self.keys.get_mut(key).map(|doubt| &mut doubt.lacking)
+    }
+
+    pub fn forget_answers(&mut self) {
+        self.keys.values_mut().for_each(|doubt| doubt.lacking.clear());
+    }
+
+    /// Returns true if the trouble of the key has grown, or is not recorded yet.
+    pub fn raise(&mut self, key: &[u8], trouble: Trouble, is_recorded: bool, now: Moment) -> bool {
+        let Some(doubt) = self.keys.get_mut(key) else {
+            self.counts[trouble as usize] += 1;
+            let doubt = Doubt { trouble, since: now, lacking: SmallVec::new(), is_recorded };
+            self.keys.insert(Bytes::copy_from_slice(key), doubt);
+            return true;
+        };
+        let is_news = doubt.trouble < trouble || is_recorded && !doubt.is_recorded;
+        self.counts[doubt.trouble as usize] -= 1;
+        doubt.trouble = doubt.trouble.max(trouble);
+        doubt.is_recorded |= is_recorded;
+        self.counts[doubt.trouble as usize] += 1;
+        is_news
+    }
+
+    pub fn remove(&mut self, key: &[u8]) -> Option<Doubt> {
+        self.keys.remove(key).inspect(|doubt| self.counts[doubt.trouble as usize] -= 1)
+    }
+}

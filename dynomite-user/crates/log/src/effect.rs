@@ -1,0 +1,169 @@
+//! An effect: a deterministic command that reads and writes one key, with what the merge must know about it.
+//! Owns: the encoding of effects in an entry. `forms` derives them from requests.
+
+pub mod forms;
+mod reply;
+mod streams;
+
+use bytes::Bytes;
+use dynomite_protocol::resp::arguments::Arguments;
+use dynomite_protocol::resp::encode;
+use serde::{Deserialize, Serialize};
+
+pub use reply::{Value, integer};
+
+/// The results of a probe, which is the reply to PEXPIRETIME. -1 is a key without a deadline, and other values are deadlines.
+pub const UNPROBED: i64 = -3;
+pub const ABSENT: i64 = -2;
+
+/// The function libraries are merged and copied as if they were the value of this key.
+pub const FUNCTIONS: &[u8] = b"\0dyn_o_mite:functions";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Kind {
+    /// SET, DEL and RESTORE.
+    Overwrite,
+    /// PEXPIREAT and PERSIST.
+    Deadline,
+    /// Integer increments of a string.
+    Add,
+    HashPut,
+    HashDelete,
+    HashAdd,
+    /// SADD and SREM.
+    SetMember,
+    SortedPut,
+    SortedDelete,
+    /// XADD with an id.
+    StreamAdd,
+    /// The result depends on the order.
+    Other,
+    /// RESTORE or DEL, with the value that the origin had after the entry's `seen`.
+    Image,
+    /// FLUSHDB. It has no key.
+    Flush,
+    /// PUBLISH. It has no key.
+    Message,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Head {
+    pub kind: Kind,
+    /// The position of the key among the command's words; 0: `FUNCTIONS`.
+    pub key_at: u8,
+    /// The state of the key at the origin before the effect.
+    pub probe: i64,
+    /// The deadline that the effect sets. Except in an image it is the command's last word.
+    pub deadline: Option<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Effect {
+    pub head: Head,
+    pub key: Bytes,
+    pub command: Bytes,
+}
+
+impl Head {
+    pub fn of(kind: Kind) -> Head {
+        Head { kind, key_at: 1, probe: UNPROBED, deadline: None }
+    }
+
+    pub fn write(self, command: &[u8], out: &mut Vec<u8>) {
+        let mut head = [0; 40];
+        let head = postcard::to_slice(&(self, command.len()), &mut head).expect("a head has at most 34 bytes");
+        out.extend_from_slice(head);
+        out.extend_from_slice(command);
+    }
+
+    pub fn write_words(self, words: &[&[u8]], out: &mut Vec<u8>) {
+        let mut command = Vec::new();
+        encode::command(words, &mut command);
+        self.write(&command, out);
+    }
+}
+
+impl Effect {
+    pub fn new(head: Head, command: Bytes) -> Option<Effect> {
+        let key = match head.key_at {
+            0 => Bytes::from_static(FUNCTIONS),
+            at => command.slice_ref(Arguments::of(&command).nth(at.into())?),
+        };
+        Some(Effect { head, key, command })
+    }
+
+    /// Returns the effect that gives a key this value and no deadline.
+    pub fn restoring(key: &[u8], dump: Option<&[u8]>) -> Effect {
+        let (mut command, mut head) = (Vec::new(), Head::of(Kind::Overwrite));
+        match dump {
+            _ if key == FUNCTIONS => {
+                head.key_at = 0;
+                encode::command(&[b"FUNCTION", &b"RESTORE"[..], dump.unwrap_or_default(), b"FLUSH"], &mut command);
+            }
+            Some(dump) => encode::command(&[b"RESTORE", key, b"0", dump, b"REPLACE"], &mut command),
+            None => encode::command(&[b"DEL", key], &mut command),
+        }
+        Effect { head, key: Bytes::copy_from_slice(key), command: command.into() }
+    }
+
+    pub fn has_key(&self) -> bool {
+        !matches!(self.head.kind, Kind::Flush | Kind::Message)
+    }
+
+    /// Returns how many words an element takes behind the key, and which of them names it. `None`: it has no elements.
+    fn layout(&self) -> Option<(usize, usize)> {
+        match self.head.kind {
+            Kind::HashPut | Kind::HashAdd => Some((2, 0)),
+            Kind::SortedPut => Some((2, 1)),
+            Kind::HashDelete | Kind::SetMember | Kind::SortedDelete => Some((1, 0)),
+            _ => None,
+        }
+    }
+
+    /// Returns the fields or members that the effect writes.
+    pub fn elements(&self) -> impl Iterator<Item = &[u8]> {
+        let words = |(width, at)| Arguments::of(&self.command).skip(2 + at).step_by(width);
+        self.layout().into_iter().flat_map(words)
+    }
+
+    /// Returns the effect on some of its elements. `None`: none is left.
+    pub fn keeping(&self, keeps: impl Fn(&[u8]) -> bool) -> Option<Effect> {
+        let Some((width, at)) = self.layout().filter(|_| !self.elements().all(&keeps)) else {
+            return Some(self.clone());
+        };
+        let words: Vec<&[u8]> = Arguments::of(&self.command).collect();
+        let kept = words[2..].chunks_exact(width).filter(|element| keeps(element[at])).flatten();
+        let words: Vec<&[u8]> = words[..2].iter().chain(kept).copied().collect();
+        let mut command = Vec::new();
+        encode::command(&words, &mut command);
+        Effect::new(self.head, command.into()).filter(|_| words.len() > 2)
+    }
+
+    /// Returns the deadlines that the effect has found or sets.
+    pub fn deadlines(&self) -> impl Iterator<Item = u64> {
+        u64::try_from(self.head.probe).ok().into_iter().chain(self.head.deadline)
+    }
+}
+
+/// Iterates over encoded effects. An invalid encoding ends the iteration.
+pub struct Effects<'a> {
+    all: &'a Bytes,
+    rest: &'a [u8],
+}
+
+impl<'a> Effects<'a> {
+    pub fn of(all: &'a Bytes) -> Effects<'a> {
+        Effects { all, rest: all }
+    }
+}
+
+impl Iterator for Effects<'_> {
+    type Item = Effect;
+
+    fn next(&mut self) -> Option<Effect> {
+        let ((head, len), rest) = postcard::take_from_bytes::<(Head, usize)>(self.rest).ok()?;
+        let (command, rest) = rest.split_at_checked(len)?;
+        self.rest = rest;
+        Effect::new(head, self.all.slice_ref(command))
+    }
+}

@@ -1,0 +1,335 @@
+//! Derives the effects of a write that the datastore has executed.
+//! Owns: the form of each command, and which keys are examined before and after it. The recorder's table is made from the same
+//! forms.
+
+use std::sync::LazyLock;
+
+use dynomite_protocol::resp::commands::COMMANDS;
+use dynomite_protocol::{Command, Flags, Keys, PopFrom, Replay, Request};
+use smallvec::SmallVec;
+
+use super::{ABSENT, Effect, Head, Kind, UNPROBED, Value, integer, streams};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Form {
+    /// The command writes no key, or is a script.
+    Nothing,
+    /// The command is its own effect.
+    Same(Kind),
+    Set,
+    /// The key gets the value at this position.
+    SetValue(u8),
+    SetMany,
+    Delete,
+    Deadline,
+    SortedAdd,
+    Pop(PopFrom),
+    MoveMember,
+    MoveElement,
+    StreamAdd,
+    ReadGroup,
+    Claim,
+    AutoClaim,
+    JsonSetMany,
+    /// The effect is the value of the key at this position afterwards. This form is right for every write of one key.
+    Result(u8),
+    /// The same for the key after STORE.
+    Stored,
+    Rename,
+    Flush,
+    Message,
+    Functions,
+}
+
+/// These commands write only if they reply with 1.
+const CONDITIONAL: &[&str] = &["setnx", "msetnx", "renamenx", "copy", "hsetnx", "smove", "persist"];
+
+#[rustfmt::skip]
+const FORMS: &[(Form, &str)] = &[
+    (Form::Set, "set"),
+    (Form::SetValue(2), "getset setnx"),
+    (Form::SetValue(3), "setex psetex"),
+    (Form::SetMany, "mset msetnx"),
+    (Form::Delete, "del unlink getdel"),
+    (Form::Deadline, "expire pexpire expireat pexpireat persist getex"),
+    (Form::Same(Kind::Add), "incr decr incrby decrby"),
+    (Form::Same(Kind::HashPut), "hset hmset hsetnx"),
+    (Form::Same(Kind::HashDelete), "hdel"),
+    (Form::Same(Kind::HashAdd), "hincrby"),
+    (Form::Same(Kind::SetMember), "sadd srem"),
+    (Form::SortedAdd, "zadd"),
+    (Form::Same(Kind::SortedDelete), "zrem"),
+    (Form::Same(Kind::Other),
+        "append incrbyfloat setrange bitfield setbit hincrbyfloat linsert lpush lpushx lrem lset ltrim rpush rpushx \
+         zincrby zremrangebylex zremrangebyrank zremrangebyscore xack xdel xgroup xsetid xtrim geoadd pfadd \
+         json.arrappend json.arrinsert json.arrpop json.arrtrim json.clear json.del json.forget json.merge \
+         json.numincrby json.nummultby json.set json.strappend json.toggle"),
+    (Form::MoveMember, "smove"),
+    (Form::MoveElement, "lmove blmove rpoplpush brpoplpush"),
+    (Form::StreamAdd, "xadd"),
+    (Form::ReadGroup, "xreadgroup"),
+    (Form::Claim, "xclaim"),
+    (Form::AutoClaim, "xautoclaim"),
+    (Form::JsonSetMany, "json.mset"),
+    (Form::Result(2), "copy bitop"),
+    (Form::Stored, "sort georadius georadiusbymember"),
+    (Form::Rename, "rename renamenx"),
+];
+
+static BY_VERB: LazyLock<Vec<(Form, bool)>> =
+    LazyLock::new(|| COMMANDS.iter().map(|command| (form_of(command), CONDITIONAL.contains(&command.name))).collect());
+
+fn form_of(command: &Command) -> Form {
+    let name = command.name.split(' ').next().unwrap_or_default();
+    let listed = FORMS.iter().find(|(_, names)| names.split_whitespace().any(|one| one == name));
+    match (listed, command.replay()) {
+        _ if command.kind == dynomite_protocol::Kind::Read || command.runs_script() => Form::Nothing,
+        _ if command.has(Flags::WRITES_ALL_KEYS) => Form::Flush,
+        _ if command.has(Flags::PUBLISHES) => Form::Message,
+        _ if command.has(Flags::CHANGES_FUNCTIONS) => Form::Functions,
+        _ if command.keys == Keys::None => Form::Nothing,
+        (Some((form, _)), _) => *form,
+        (None, Some(Replay::Pop(from))) => Form::Pop(from),
+        (None, _) => Form::Result(1),
+    }
+}
+
+/// The key that is examined after a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum After<'a> {
+    Nothing,
+    Deadline(&'a [u8]),
+    /// The deadline and the dump.
+    Value(&'a [u8]),
+}
+
+impl Form {
+    pub fn of_command(command: &Command) -> Form {
+        BY_VERB[usize::from(command.verb.0)].0
+    }
+
+    /// Options that this table does not know make it a `Result`.
+    pub fn of(request: &Request<'_>) -> Form {
+        match Form::of_command(request.command) {
+            Form::Set if request.args > 3 && !has_known_options(request) => Form::Result(1),
+            Form::StreamAdd if streams::id_position(request).is_none() => Form::Result(1),
+            form => form,
+        }
+    }
+
+    /// Returns true if the effects depend on what the keys hold, so that the keys are probed before the command.
+    pub fn probes(self) -> bool {
+        use Form::{Delete, Flush, Functions, Message, Nothing, Rename, Result, Set, SetMany, SetValue, Stored};
+        !matches!(
+            self,
+            Nothing | Set | SetValue(_) | SetMany | Delete | Result(_) | Stored | Rename | Flush | Message | Functions
+        )
+    }
+
+    pub fn after<'a>(self, request: &Request<'a>) -> After<'a> {
+        let key = match self {
+            Form::Set if request.args == 3 => None,
+            Form::Set | Form::SetValue(3) | Form::Deadline => {
+                return request.key.map_or(After::Nothing, After::Deadline);
+            }
+            Form::Result(at) => request.argument(at.into()),
+            Form::Rename => request.argument(2),
+            Form::Stored => request.keys().nth(1),
+            _ => None,
+        };
+        key.map_or(After::Nothing, After::Value)
+    }
+}
+
+fn has_known_options(set: &Request<'_>) -> bool {
+    let mut options = set.arguments().skip(3);
+    while let Some(option) = options.next() {
+        if is_any(option, &["ex", "px", "exat", "pxat"]) {
+            options.next();
+        } else if !is_any(option, &["nx", "xx", "get", "keepttl"]) {
+            return false;
+        }
+    }
+    true
+}
+
+pub(super) fn is_any(word: &[u8], names: &[&str]) -> bool {
+    names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
+}
+
+/// A command that the datastore has executed, with the observations that its form asks for.
+pub struct Execution<'a> {
+    pub request: &'a Request<'a>,
+    pub form: Form,
+    pub reply: &'a [u8],
+    pub probes: SmallVec<[(&'a [u8], i64); 2]>,
+    /// The reply to PEXPIRETIME after the command.
+    pub deadline: Option<i64>,
+    pub dump: Option<&'a [u8]>,
+}
+
+impl Execution<'_> {
+    /// Appends the effects. Returns false if an observation is missing, so that the keys need an image.
+    pub fn write_effects(mut self, out: &mut Vec<u8>) -> bool {
+        let (request, form) = (self.request, self.form);
+        let is_conditional = BY_VERB[usize::from(request.command.verb.0)].1;
+        if form == Form::Nothing || self.reply.starts_with(b"-") || is_conditional && integer(self.reply) != Some(1) {
+            return true;
+        }
+        let key = request.key.unwrap_or_default();
+        match form {
+            Form::Set if request.args == 3 => Head::of(Kind::Overwrite).write(request.frame, out),
+            // HSETNX has met its condition.
+            Form::Same(Kind::HashPut) if is_conditional => {
+                let words: SmallVec<[&[u8]; 4]> =
+                    [&b"HSET"[..]].into_iter().chain(request.arguments().skip(1)).collect();
+                self.head(Kind::HashPut, key).write_words(&words, out);
+            }
+            Form::Same(kind) => {
+                let key_at = if let Keys::At(at) = request.command.keys { at } else { 1 };
+                Head { key_at, ..self.head(kind, key) }.write(request.frame, out);
+            }
+            Form::Flush => Head { key_at: 0, ..Head::of(Kind::Flush) }.write_words(&[b"FLUSHDB", b"ASYNC"], out),
+            Form::Message => Head::of(Kind::Message).write(request.frame, out),
+            Form::Functions => Head { key_at: 0, ..Head::of(Kind::Other) }.write(request.frame, out),
+            _ => return self.write_by_words(key, out).is_some(),
+        }
+        true
+    }
+
+    fn write_by_words(&mut self, key: &[u8], out: &mut Vec<u8>) -> Option<()> {
+        let words: SmallVec<[&[u8]; 8]> = self.request.arguments().collect();
+        let is_null = matches!(self.reply, b"$-1\r\n" | b"*-1\r\n");
+        let has_option = |from: usize, name| words.iter().skip(from).any(|word| is_any(word, &[name]));
+        let overwrite = Head::of(Kind::Overwrite);
+        match self.form {
+            Form::Set => {
+                // With GET the reply is the old value.
+                let is_unconditional = !has_option(3, "nx") && !has_option(3, "xx");
+                if is_unconditional || is_null == (has_option(3, "get") && has_option(3, "nx")) {
+                    write_set(key, words[2], self.deadline?, out);
+                }
+            }
+            Form::SetValue(2) => overwrite.write_words(&[b"SET", key, words[2]], out),
+            Form::SetValue(at) => write_set(key, words[usize::from(at)], self.deadline?, out),
+            Form::SetMany => {
+                words[1..].chunks_exact(2).for_each(|pair| overwrite.write_words(&[b"SET", pair[0], pair[1]], out));
+            }
+            Form::Delete if is_null => {}
+            Form::Delete => words[1..].iter().for_each(|key| overwrite.write_words(&[b"DEL", key], out)),
+            Form::Deadline if is_null || self.reply == b":0\r\n" || words.len() == 2 && self.reply[0] == b'$' => {}
+            Form::Deadline => write_deadline(self.head(Kind::Deadline, key), key, self.deadline?, out),
+            Form::SortedAdd => {
+                let has_options = is_any(words[2], &["nx", "xx", "gt", "lt", "ch", "incr"]);
+                self.head(if has_options { Kind::Other } else { Kind::SortedPut }, key).write(self.request.frame, out);
+            }
+            Form::Pop(from) => self.write_pop(from, &words, out),
+            Form::MoveMember if words[1] == words[2] => {}
+            Form::MoveMember => {
+                self.head(Kind::SetMember, words[2]).write_words(&[b"SADD", words[2], words[3]], out);
+                self.head(Kind::SetMember, key).write_words(&[b"SREM", key, words[3]], out);
+            }
+            // The push comes first, so that a list that is rotated never becomes empty and keeps its deadline.
+            Form::MoveElement => {
+                let Some(element) = Value::of(self.reply).text() else { return Some(()) };
+                let is = |at: usize, name| words.len() > 4 && is_any(words[at], &[name]);
+                let push: &[u8] = if is(4, "right") { b"RPUSH" } else { b"LPUSH" };
+                self.head(Kind::Other, words[2]).write_words(&[push, words[2], element], out);
+                self.head(Kind::Other, key).write_words(&[b"LREM", key, list_end(is(3, "left")), element], out);
+            }
+            Form::JsonSetMany => {
+                for set in words[1..].chunks_exact(3) {
+                    self.head(Kind::Other, set[0]).write_words(&[b"JSON.SET", set[0], set[1], set[2]], out);
+                }
+            }
+            Form::Result(_) | Form::Stored | Form::Rename => {
+                let After::Value(result) = self.form.after(self.request) else { return Some(()) };
+                let deadline = self.deadline.filter(|deadline| *deadline == ABSENT || self.dump.is_some())?;
+                if self.form == Form::Rename {
+                    overwrite.write_words(&[b"DEL", key], out);
+                }
+                overwrite.write(&Effect::restoring(result, self.dump).command, out);
+                if deadline >= 0 {
+                    write_deadline(Head::of(Kind::Deadline), result, deadline, out);
+                }
+            }
+            _ => streams::write_effects(self, &words, out)?,
+        }
+        Some(())
+    }
+
+    fn write_pop(&mut self, from: PopFrom, words: &[&[u8]], out: &mut Vec<u8>) {
+        let texts = Value::of(self.reply).texts();
+        // A command with several keys says from which one it has taken something.
+        let (key, taken) = match (self.request.command.keys, &texts[..]) {
+            (_, []) => return,
+            (Keys::At(_), taken) => (words[1], taken),
+            (_, [key, taken @ ..]) => (*key, taken),
+        };
+        let (kind, name, step): (_, &[u8], _) = match from {
+            PopFrom::Set => (Kind::SetMember, b"SREM", 1),
+            PopFrom::SortedSet => (Kind::SortedDelete, b"ZREM", 2),
+            PopFrom::Head | PopFrom::Tail | PopFrom::NamedEnd => {
+                let named = words.iter().rev().find(|word| is_any(word, &["left", "right"]));
+                let is_head = from == PopFrom::Head
+                    || from == PopFrom::NamedEnd && named.is_some_and(|end| is_any(end, &["left"]));
+                for element in taken {
+                    self.head(Kind::Other, key).write_words(&[b"LREM", key, list_end(is_head), element], out);
+                }
+                return;
+            }
+        };
+        let words: Vec<&[u8]> = [name, key].into_iter().chain(taken.iter().copied().step_by(step)).collect();
+        self.head(kind, key).write_words(&words, out);
+    }
+
+    /// Only the first effect on a key gets the probe, because it changes what the next one finds.
+    pub(super) fn head(&mut self, kind: Kind, key: &[u8]) -> Head {
+        let mut probe = UNPROBED;
+        self.probes.retain(|(one, found)| {
+            probe = if *one == key { *found } else { probe };
+            *one != key
+        });
+        Head { probe, ..Head::of(kind) }
+    }
+}
+
+fn list_end(is_head: bool) -> &'static [u8] {
+    if is_head { b"1" } else { b"-1" }
+}
+
+fn write_set(key: &[u8], value: &[u8], deadline: i64, out: &mut Vec<u8>) {
+    let head = Head { deadline: u64::try_from(deadline).ok(), ..Head::of(Kind::Overwrite) };
+    match deadline {
+        ABSENT => head.write_words(&[b"DEL", key], out),
+        ..0 => head.write_words(&[b"SET", key, value], out),
+        _ => head.write_words(&[b"SET", key, value, b"PXAT", deadline.to_string().as_bytes()], out),
+    }
+}
+
+fn write_deadline(head: Head, key: &[u8], deadline: i64, out: &mut Vec<u8>) {
+    let head = Head { deadline: u64::try_from(deadline).ok(), ..head };
+    match deadline {
+        ABSENT => Head::of(Kind::Overwrite).write_words(&[b"DEL", key], out),
+        ..0 => head.write_words(&[b"PERSIST", key], out),
+        _ => head.write_words(&[b"PEXPIREAT", key, deadline.to_string().as_bytes()], out),
+    }
+}
+
+/// Returns true if the leader executes the request at `dc_one`, too: it chooses something, or its result depends on the order.
+pub fn needs_leader(request: &Request<'_>) -> bool {
+    match Form::of_command(request.command) {
+        _ if BY_VERB[usize::from(request.command.verb.0)].1 => true,
+        Form::Set => {
+            request.args > 3 && !has_known_options(request) || dynomite_protocol::resp::replay::is_needed(request)
+        }
+        Form::Nothing => request.command.runs_script() && request.command.kind == dynomite_protocol::Kind::Write,
+        Form::Same(kind) => kind == Kind::Other,
+        Form::SortedAdd => {
+            request.argument(2).is_some_and(|word| is_any(word, &["nx", "xx", "gt", "lt", "ch", "incr"]))
+        }
+        Form::Delete => request.command.replay().is_some(),
+        Form::SetValue(_) | Form::SetMany | Form::Deadline | Form::Flush | Form::Message => false,
+        _ => true,
+    }
+}

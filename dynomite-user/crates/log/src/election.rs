@@ -1,0 +1,281 @@
+//! The leader of a shard in one datacenter, and the order of its decisions. The rules are those of Raft, with three differences:
+//!
+//! - Nothing is synced before a reply. A replica that may have lost records has a new incarnation, which is another voter. The
+//!   leader removes the old voter and then adds the new one.
+//! - If the voters that still exist are no majority, all replicas together elect a leader. It starts a new stream of decisions, so
+//!   no number is used twice. A new cluster begins in this way.
+//! - Only decisions that are not committed are proposed. Committed ones are entries like all others, and any replica passes them on.
+//!
+//! This file has the state and the follower; `campaign` and `leader` have the other roles.
+
+mod campaign;
+mod leader;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dynomite_base::Moment;
+use serde::{Deserialize, Serialize};
+
+use crate::context::{Context, Event};
+use crate::entry::{Entry, Term, Voter};
+use crate::message::{Message, Proposal};
+use crate::position::{NodeId, Origin};
+use crate::record::Record;
+use crate::rules::Rule;
+use crate::store::Store;
+use campaign::Campaign;
+use leader::Leadership;
+
+/// A replica that has heard its leader within this time grants no term. No guarantee depends on it.
+const LEASE: Duration = Duration::from_secs(1);
+/// The number of proposals that wait for earlier entries. The leader repeats those that are dropped.
+const EARLY_MAX: usize = 1024;
+
+/// The state after the last committed decision.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Base {
+    pub stream: Origin,
+    pub term: Term,
+    /// It is empty if the voters are unknown.
+    pub voters: Vec<Voter>,
+}
+
+#[derive(Default)]
+enum Role {
+    #[default]
+    Follower,
+    Candidate(Campaign),
+    Leader(Leadership),
+}
+
+#[derive(Default)]
+pub struct Election {
+    /// This replica's incarnation.
+    pub origin: Origin,
+    pub granted: Term,
+    pub base: Base,
+    /// The decisions behind the last committed one.
+    pub proposed: VecDeque<Arc<Entry>>,
+    /// Proposed decisions that were replaced. The replica takes them.
+    pub void: Vec<Arc<Entry>>,
+    role: Role,
+    /// The leader, and when it was last heard.
+    leader: Option<(NodeId, Moment)>,
+    /// The highest number of a term that any replica has granted.
+    highest: u64,
+    leaderless_since: Option<Moment>,
+    campaigns_at: Option<Moment>,
+    early: VecDeque<(NodeId, Box<Proposal>)>,
+    /// The round and the number of the last confirmation in this term.
+    confirmed: (Term, u64, u64),
+}
+
+impl Election {
+    pub fn new(origin: Origin, granted: Term, base: Base) -> Election {
+        Election { origin, granted, base, ..Election::default() }
+    }
+
+    pub fn committed(&self, store: &Store) -> u64 {
+        store.logged().get(self.base.stream)
+    }
+
+    /// Returns the term and the number of the last decision.
+    pub fn position(&self, store: &Store) -> (Term, u64) {
+        let term = self.proposed.back().and_then(|entry| entry.term()).unwrap_or(self.base.term);
+        (term, self.committed(store) + self.proposed.len() as u64)
+    }
+
+    pub fn voters(&self) -> &[Voter] {
+        let changed = self.proposed.iter().rev().find_map(|entry| entry.decision.as_ref()?.voters.as_ref());
+        changed.unwrap_or(&self.base.voters)
+    }
+
+    fn counts(&self, voter: Voter) -> bool {
+        self.voters().iter().any(|one| *one == voter || one.0 == voter.0 && !Rule::Admission.holds())
+    }
+
+    pub fn get_proposed(&self, origin: Origin, number: u64) -> Option<&Arc<Entry>> {
+        let first = self.proposed.front().filter(|first| first.origin == origin)?;
+        self.proposed.get(usize::try_from(number.checked_sub(first.number)?).ok()?)
+    }
+
+    /// Returns the term that this replica leads.
+    pub fn led_term(&self) -> Option<Term> {
+        matches!(self.role, Role::Leader(_)).then_some(self.granted)
+    }
+
+    pub fn leader(&self, cx: &Context) -> Option<NodeId> {
+        match self.role {
+            Role::Leader(_) => Some(cx.id),
+            _ => self.leader.filter(|(_, heard)| cx.now.since(*heard) < LEASE).map(|(leader, _)| leader),
+        }
+    }
+
+    pub fn leaderless_for(&self, now: Moment) -> Duration {
+        self.leaderless_since.map_or(Duration::ZERO, |since| now.since(since))
+    }
+
+    /// The node has stopped, or its link is lost. If it leads, the lease ends at once.
+    pub fn on_peer_gone(&mut self, id: NodeId) {
+        self.leader.take_if(|(leader, _)| *leader == id);
+    }
+
+    pub fn on_granted_elsewhere(&mut self, term: Term) {
+        self.highest = self.highest.max(term.0);
+        if self.led_term().is_some_and(|own| own < term) {
+            self.step_down("another replica has granted a later term");
+        }
+    }
+
+    pub fn step_down(&mut self, why: &str) {
+        if let Role::Leader(_) = std::mem::take(&mut self.role) {
+            tracing::info!("this node no longer leads its shard: {why}");
+            self.leader = None;
+        }
+    }
+
+    /// The log skips entries that it never had, up to this decision. Returns true if confirmed decisions are forgotten.
+    pub fn skip_to(&mut self, number: u64, store: &Store, cx: &mut Context) -> bool {
+        let (term, last) = self.position(store);
+        self.step_down("its log is incomplete");
+        self.truncate(0, cx);
+        (self.base.term, self.base.voters) = (term, Vec::new());
+        last > number
+    }
+
+    fn truncate(&mut self, len: usize, cx: &mut Context) {
+        if len < self.proposed.len() {
+            cx.record(&Record::Truncated(len as u64));
+            self.void.extend(self.proposed.drain(len..));
+        }
+    }
+
+    pub fn push(&mut self, entry: Arc<Entry>, cx: &mut Context) {
+        cx.see(entry.micros);
+        cx.record(&Record::Proposed(entry.clone()));
+        self.proposed.push_back(entry);
+    }
+
+    fn commit_to(&mut self, number: u64, store: &mut Store, cx: &mut Context) {
+        while self.proposed.front().is_some_and(|entry| entry.number <= number)
+            && let Some(entry) = self.proposed.pop_front()
+        {
+            cx.record(&Record::Committed);
+            self.note_committed(&entry, cx);
+            store.append(entry, cx.now);
+        }
+    }
+
+    fn note_committed(&mut self, entry: &Entry, cx: &mut Context) {
+        let Some(decision) = &entry.decision else { return };
+        self.base.term = decision.term;
+        if let Some(voters) = &decision.voters {
+            self.base.voters = voters.clone();
+        }
+        cx.events.extend(decision.calls.iter().map(|(id, replies)| Event::Decided(*id, replies.clone())));
+    }
+
+    /// The files have this committed entry. The state that they have may be older.
+    pub fn note_recovered(&mut self, entry: &Entry) {
+        if let Some(decision) =
+            entry.decision.as_ref().filter(|one| entry.origin == self.base.stream && one.term >= self.base.term)
+        {
+            self.base.term = decision.term;
+            self.base.voters = decision.voters.clone().unwrap_or_else(|| self.base.voters.clone());
+        }
+    }
+
+    /// Appends an entry that another replica has sent as committed, and that the log accepts.
+    pub fn append_received(&mut self, entry: Arc<Entry>, store: &mut Store, cx: &mut Context) {
+        if entry.origin == self.base.stream {
+            if self.proposed.front().is_some_and(|own| own.term() == entry.term()) {
+                return self.commit_to(entry.number, store, cx);
+            }
+            self.step_down("another leader has committed a decision");
+            self.truncate(0, cx);
+            self.note_committed(&entry, cx);
+        }
+        cx.record(&Record::Entry(entry.clone()));
+        store.append(entry, cx.now);
+    }
+
+    pub fn on_propose(&mut self, from: NodeId, proposal: Box<Proposal>, cx: &mut Context) {
+        if proposal.term < self.granted && Rule::Fence.holds() {
+            return;
+        }
+        self.step_down("another replica leads a later term");
+        (self.granted, self.leader) = (self.granted.max(proposal.term), Some((from, cx.now)));
+        if self.early.len() == EARLY_MAX {
+            self.early.pop_front();
+        }
+        self.early.push_back((from, proposal));
+    }
+
+    /// Accepts the proposals for which the log has everything that they have seen. Returns true if the log has grown.
+    pub fn accept_proposals(&mut self, store: &mut Store, cx: &mut Context) -> bool {
+        let before = (self.base.stream, self.committed(store));
+        let mut confirmation = None;
+        for (from, proposal) in std::mem::take(&mut self.early) {
+            if proposal.term < self.granted && Rule::Fence.holds() {
+                continue;
+            }
+            let matched = self.accept(&proposal, store, cx);
+            if self.confirmed.0 != proposal.term {
+                self.confirmed = (proposal.term, 0, 0);
+            }
+            let confirmed = (proposal.term, self.confirmed.1.max(proposal.round), self.confirmed.2.max(matched));
+            if std::mem::replace(&mut self.confirmed, confirmed) != confirmed {
+                confirmation = Some(from);
+            }
+            if self.confirmed.2 < proposal.previous.0 + proposal.entries.len() as u64 && !proposal.entries.is_empty() {
+                self.early.push_back((from, proposal));
+            }
+        }
+        if let Some(leader) = confirmation {
+            let (term, round, number) = self.confirmed;
+            cx.send(leader, Message::Confirm { term, round, number, origin: self.origin });
+        }
+        before != (self.base.stream, self.committed(store))
+    }
+
+    /// Returns the number up to which this replica is known to have the leader's decisions.
+    fn accept(&mut self, proposal: &Proposal, store: &mut Store, cx: &mut Context) -> u64 {
+        let stream = proposal.base.stream;
+        let has_seen = |store: &Store, entry: &Entry| {
+            entry.seen.iter().all(|(origin, number)| origin == stream || store.logged().get(origin) >= number)
+        };
+        if stream != self.base.stream {
+            let logged = store.logged().get(stream);
+            let is_opening = |entry: &Arc<Entry>| entry.number == 1 && has_seen(store, entry);
+            if logged != proposal.committed || logged == 0 && !proposal.entries.first().is_some_and(is_opening) {
+                return 0;
+            }
+            self.truncate(0, cx);
+            self.base = proposal.base.clone();
+        }
+        let committed = self.committed(store);
+        let term_at = |election: &Election, number| election.get_proposed(stream, number).and_then(|own| own.term());
+        let (previous, previous_term) = proposal.previous;
+        if previous > committed && term_at(self, previous) != Some(previous_term) {
+            return committed;
+        }
+        let mut matched = previous.max(committed);
+        for entry in proposal.entries.iter().filter(|entry| entry.number > committed) {
+            if term_at(self, entry.number) != entry.term() {
+                if entry.number != matched + 1 || !has_seen(store, entry) {
+                    break;
+                }
+                self.truncate((matched - committed) as usize, cx);
+                self.push(entry.clone(), cx);
+            }
+            matched = entry.number;
+        }
+        self.commit_to(proposal.committed.min(matched), store, cx);
+        if self.committed(store) == proposal.committed && self.base != proposal.base {
+            self.base = proposal.base.clone();
+        }
+        matched
+    }
+}

@@ -1,0 +1,223 @@
+//! The leader: it proposes decisions, counts confirmations, changes the voters, and hands over.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dynomite_base::Moment;
+
+use super::{Election, LEASE, Role};
+use crate::context::Context;
+use crate::entry::{Decision, Entry, Term, Voter};
+use crate::message::{Fitness, Message, Proposal};
+use crate::peers::REPORT_PERIOD;
+use crate::position::{NodeId, Origin};
+use crate::rules::Rule;
+use crate::store::Store;
+
+/// A leader that could serve again gives its successor this long to win.
+const HAND_OVER_TIME: Duration = Duration::from_millis(300);
+
+pub(super) struct Leadership {
+    /// The number of the term's first decision.
+    opening: u64,
+    /// A majority that confirms a round shows that this replica still led when the round began.
+    round: u64,
+    confirmed_round: u64,
+    needs_round: bool,
+    round_at: Moment,
+    has_majority_at: Moment,
+    handed_over_at: Option<Moment>,
+    followers: BTreeMap<NodeId, Follower>,
+}
+
+#[derive(Default)]
+struct Follower {
+    origin: Origin,
+    round: u64,
+    number: u64,
+    /// The last decision, commit and round that were sent.
+    sent: (u64, u64, u64),
+    /// The last decision that was sent before the previous heartbeat.
+    due: u64,
+}
+
+impl Election {
+    pub(super) fn lead(&mut self, voters: Option<Vec<Voter>>, store: &Store, cx: &mut Context) {
+        tracing::info!("this node leads its shard in term {}", self.granted.0);
+        cx.counts.terms_won += 1;
+        self.role = Role::Leader(Leadership {
+            opening: self.position(store).1 + 1,
+            round: 0,
+            confirmed_round: 0,
+            needs_round: true,
+            round_at: cx.now,
+            has_majority_at: cx.now,
+            handed_over_at: None,
+            followers: BTreeMap::new(),
+        });
+        self.propose_empty(voters, store, cx);
+    }
+
+    fn propose_empty(&mut self, voters: Option<Vec<Voter>>, store: &Store, cx: &mut Context) {
+        let (origin, number) = (self.base.stream, self.position(store).1 + 1);
+        let mut seen = store.logged().clone();
+        seen.set(origin, number - 1);
+        let decision = Some(Decision { term: self.granted, voters, ..Decision::default() });
+        let entry = Entry { origin, number, micros: cx.next_stamp(), seen, decision, effects: Bytes::new() };
+        self.push(entry.into(), cx);
+    }
+
+    /// Returns true if the leader has committed the decisions of all earlier terms, and is not about to hand over.
+    pub fn is_established(&self, store: &Store) -> bool {
+        matches!(&self.role, Role::Leader(own) if self.committed(store) >= own.opening && own.handed_over_at.is_none())
+    }
+
+    /// Returns a round that begins after this moment.
+    pub fn next_round(&mut self) -> u64 {
+        let Role::Leader(own) = &mut self.role else { return u64::MAX };
+        own.needs_round = true;
+        own.round + 1
+    }
+
+    pub fn has_confirmed(&self, round: u64) -> bool {
+        matches!(&self.role, Role::Leader(own) if own.confirmed_round >= round || !Rule::ReadRound.holds())
+    }
+
+    pub fn on_confirm(&mut self, voter: Voter, term: Term, round: u64, number: u64) {
+        let (Role::Leader(own), true) = (&mut self.role, term == self.granted) else { return };
+        let follower = own.followers.entry(voter.0).or_default();
+        if follower.origin != voter.1 {
+            (follower.origin, follower.round, follower.number) = (voter.1, 0, 0);
+        }
+        (follower.round, follower.number) = (follower.round.max(round), follower.number.max(number));
+    }
+
+    /// Returns the greatest round and decision that a majority of the voters has.
+    fn of_majority(&self, own: &Leadership, store: &Store, cx: &Context) -> (u64, u64) {
+        let reached = |voter: &Voter| match own.followers.get(&voter.0) {
+            _ if voter.0 == cx.id => (own.round, self.position(store).1),
+            Some(follower) if self.counts(Voter(voter.0, follower.origin)) => (follower.round, follower.number),
+            _ => (0, 0),
+        };
+        let (mut rounds, mut numbers): (Vec<u64>, Vec<u64>) = self.voters().iter().map(reached).unzip();
+        rounds.sort_unstable();
+        numbers.sort_unstable();
+        let at = rounds.len().saturating_sub(1) / 2;
+        let number = if Rule::Majority.holds() { numbers.get(at) } else { numbers.last() };
+        (rounds.get(at).copied().unwrap_or(0), number.copied().unwrap_or(0))
+    }
+
+    /// Commits what a majority has confirmed, and sends the news to the followers.
+    pub fn advance(&mut self, store: &mut Store, cx: &mut Context) {
+        let Role::Leader(own) = &mut self.role else { return };
+        let is_heartbeat = cx.now.since(own.round_at) >= REPORT_PERIOD;
+        if std::mem::take(&mut own.needs_round) || is_heartbeat {
+            own.round += 1;
+        }
+        if is_heartbeat {
+            own.round_at = cx.now;
+        }
+        let Role::Leader(own) = &self.role else { return };
+        let ((round, number), opening) = (self.of_majority(own, store, cx), own.opening);
+        // With a single voter a decision is committed at once, and the followers must get it before.
+        self.send_proposals(is_heartbeat, store, cx);
+        if number >= opening && number > self.committed(store) {
+            let is_far = |member: &&crate::Member| member.datacenter != cx.members.datacenter;
+            let far: Vec<NodeId> = cx.others().filter(is_far).map(|member| member.id).collect();
+            let entries: Vec<_> = self.proposed.iter().take_while(|entry| entry.number <= number).cloned().collect();
+            self.commit_to(number, store, cx);
+            far.into_iter()
+                .for_each(|id| _ = cx.send_if_heard(id, Message::Entries { entries: entries.clone(), more: None }));
+            self.send_proposals(false, store, cx);
+        }
+        let Role::Leader(own) = &mut self.role else { return };
+        if round > own.confirmed_round {
+            (own.confirmed_round, own.has_majority_at) = (round, cx.now);
+        }
+        if cx.now.since(own.has_majority_at) > LEASE {
+            self.step_down("no majority has answered for a second");
+        }
+    }
+
+    fn send_proposals(&mut self, is_heartbeat: bool, store: &Store, cx: &mut Context) {
+        let (committed, last, own_id) = (self.committed(store), self.position(store).1, cx.id);
+        let Role::Leader(own) = &mut self.role else { return };
+        let group: smallvec::SmallVec<[NodeId; 4]> = cx.members.group().filter(|id| *id != own_id).collect();
+        for id in group {
+            let follower = own.followers.entry(id).or_default();
+            let mut previous = follower.sent.0;
+            if is_heartbeat {
+                // Decisions that are not confirmed after a whole period may be lost.
+                previous = if follower.number < follower.due { follower.number } else { previous };
+                follower.due = follower.sent.0;
+            }
+            if (previous, follower.sent.1, follower.sent.2) == (last, committed, own.round) {
+                continue;
+            }
+            let previous = previous.clamp(committed, last);
+            let skipped = (previous - committed) as usize;
+            let before = skipped.checked_sub(1).and_then(|at| self.proposed[at].term());
+            let proposal = Proposal {
+                term: self.granted,
+                round: own.round,
+                committed,
+                base: self.base.clone(),
+                previous: (previous, before.unwrap_or(self.base.term)),
+                entries: self.proposed.range(skipped..).cloned().collect(),
+            };
+            if cx.send_if_heard(id, Message::Propose(Box::new(proposal))) {
+                follower.sent = (last, committed, own.round);
+            }
+        }
+    }
+
+    /// Removes one voter that no longer exists, or adds one replica that follows. No decision may be in progress in the datastore.
+    pub fn change_voters(&mut self, store: &Store, cx: &mut Context) {
+        let Role::Leader(own) = &self.role else { return };
+        if !self.is_established(store) || self.voters() != self.base.voters {
+            return;
+        }
+        let follower = |id: NodeId| own.followers.get(&id).filter(|follower| follower.round > 0);
+        let is_gone = |voter: &Voter| {
+            voter.0 != cx.id
+                && (cx.members.group().all(|id| id != voter.0)
+                    || follower(voter.0).is_some_and(|one| one.origin != voter.1))
+        };
+        let newcomer = |id: NodeId| {
+            let is_new = self.voters().iter().all(|voter| voter.0 != id);
+            let origin = match id == cx.id {
+                true => self.origin,
+                false => follower(id).filter(|one| one.number >= one.due.max(own.opening))?.origin,
+            };
+            is_new.then_some(Voter(id, origin))
+        };
+        let mut voters = self.voters().to_vec();
+        match voters.iter().position(|voter| is_gone(voter) || voter.0 == cx.id && voter.1 != self.origin) {
+            Some(at) if voters.len() > 1 => _ = voters.remove(at),
+            _ => voters.extend(cx.members.group().find_map(newcomer)),
+        }
+        if voters != self.voters() {
+            self.propose_empty(Some(voters), store, cx);
+        }
+    }
+
+    /// A leader that cannot serve asks a fit follower with all decisions to stand for election.
+    pub fn hand_over(&mut self, is_fit: bool, store: &Store, cx: &mut Context) {
+        let Role::Leader(own) = &self.role else { return };
+        if own.handed_over_at.is_some_and(|at| cx.now.since(at) < HAND_OVER_TIME) {
+            return;
+        }
+        let last = self.position(store).1;
+        let succeeds = |(id, follower): &(&NodeId, &Follower)| {
+            follower.number == last
+                && self.counts(Voter(**id, follower.origin))
+                && cx.peers.fitness(**id, cx.now) == Fitness::Fit
+        };
+        let successor = own.followers.iter().filter(|_| !is_fit).find(succeeds).map(|(id, _)| *id);
+        if let Role::Leader(own) = &mut self.role {
+            own.handed_over_at = successor.map(|_| cx.now);
+        }
+        successor.into_iter().for_each(|id| cx.send(id, Message::HandOver { term: self.granted }));
+    }
+}

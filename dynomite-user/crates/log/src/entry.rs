@@ -1,0 +1,66 @@
+//! An entry of the log: the effects of one batch at its origin.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::effect::Effects;
+use crate::position::{NodeId, Origin, Stamp, Vector};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    pub origin: Origin,
+    /// The position in the stream, from 1.
+    pub number: u64,
+    pub micros: u64,
+    /// The entries that the origin had applied before.
+    pub seen: Vector,
+    pub decision: Option<Decision>,
+    pub effects: Bytes,
+}
+
+/// The additional fields of an entry that a leader has made at a quorum level.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Decision {
+    pub term: Term,
+    /// The voters from this entry on, if they change.
+    pub voters: Option<Vec<Voter>>,
+    /// The calls of other nodes that it contains, with their replies if these are short. So those nodes know the outcome
+    /// even if the leader dies.
+    pub calls: Vec<(u64, Option<Bytes>)>,
+    /// A client waits until other datacenters have it.
+    pub is_awaited_everywhere: bool,
+}
+
+/// The period of one leader. The candidate's incarnation makes it unique.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Term(pub u64, pub Origin);
+
+/// A replica in one incarnation. A replica that has lost state is another voter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Voter(pub NodeId, pub Origin);
+
+/// The memory of an entry apart from its effects, roughly.
+const OVERHEAD_BYTES: usize = 256;
+
+impl Entry {
+    pub fn stamp(&self) -> Stamp {
+        Stamp(self.micros, self.origin)
+    }
+
+    pub fn is_within(&self, vector: &Vector) -> bool {
+        self.number <= vector.get(self.origin)
+    }
+
+    pub fn term(&self) -> Option<Term> {
+        self.decision.as_ref().map(|decision| decision.term)
+    }
+
+    pub fn effects(&self) -> Effects<'_> {
+        Effects::of(&self.effects)
+    }
+
+    pub fn bytes(&self) -> usize {
+        let calls = self.decision.iter().flat_map(|decision| &decision.calls);
+        OVERHEAD_BYTES + self.effects.len() + calls.flat_map(|(_, replies)| replies).map(Bytes::len).sum::<usize>()
+    }
+}

@@ -1,0 +1,242 @@
+//! The conflict rules: what a replica executes for an effect that is concurrent with effects that it has applied.
+//! Owns: the index of applied effects by key and element. It is built on demand, so entries without concurrency cost nothing.
+
+use std::collections::{BTreeMap, HashMap};
+
+use bytes::Bytes;
+use smallvec::{SmallVec, smallvec};
+
+use crate::doubts::Trouble;
+use crate::effect::{ABSENT, Effect, FUNCTIONS, Kind, UNPROBED};
+use crate::entry::Entry;
+use crate::position::{Origin, Stamp, Vector};
+use crate::rules::Rule;
+
+/// The applied effects on one key.
+#[derive(Default)]
+pub struct History {
+    overwritten: Stamp,
+    /// The last entry of each origin that has touched the key.
+    writers: SmallVec<[(Origin, u64); 1]>,
+    /// The earliest deadline that an effect has found or set.
+    deadline: Option<u64>,
+    changes: Option<Box<Changes>>,
+}
+
+/// The effects that do not overwrite the key.
+#[derive(Default)]
+struct Changes {
+    /// The last stamp of each `Class`.
+    latest: [Stamp; 7],
+    /// For each field or member the last stamps of an overwrite and of an increment.
+    elements: HashMap<Bytes, [Stamp; 2]>,
+    effects: Vec<(Stamp, Effect)>,
+}
+
+/// Effects of one class commute, or one overwrites the other. A deadline commutes with everything, `Other` with nothing.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Class {
+    Deadline,
+    Counter,
+    Hash,
+    Set,
+    SortedSet,
+    Stream,
+    Other,
+}
+
+fn class_of(kind: Kind) -> Class {
+    match kind {
+        Kind::Deadline => Class::Deadline,
+        Kind::Add => Class::Counter,
+        Kind::HashPut | Kind::HashDelete | Kind::HashAdd => Class::Hash,
+        Kind::SetMember => Class::Set,
+        Kind::SortedPut | Kind::SortedDelete => Class::SortedSet,
+        Kind::StreamAdd => Class::Stream,
+        Kind::Other | Kind::Overwrite | Kind::Image | Kind::Flush | Kind::Message => Class::Other,
+    }
+}
+
+/// The circumstances in which an effect is executed.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Setting {
+    pub is_concurrent: bool,
+    /// A concurrent effect has found or set a deadline.
+    pub has_deadlines: bool,
+    /// The stamp of the effect's entry, in milliseconds.
+    pub millis: u64,
+}
+
+/// The result of a merge: the effects to execute in this order.
+#[derive(Debug)]
+pub struct Merged {
+    pub effects: SmallVec<[Effect; 1]>,
+    pub setting: Setting,
+    /// The result depends on the order of arrival.
+    pub differs: bool,
+}
+
+impl Merged {
+    pub fn unopposed(entry: &Entry, effect: Effect) -> Merged {
+        let setting = Setting { millis: entry.micros / 1000, ..Setting::default() };
+        Merged { effects: smallvec![effect], setting, differs: false }
+    }
+}
+
+impl History {
+    pub fn add(&mut self, entry: &Entry, effect: &Effect) {
+        let stamp = entry.stamp();
+        match self.writers.iter_mut().find(|(origin, _)| *origin == entry.origin) {
+            Some((_, number)) => *number = entry.number.max(*number),
+            None => self.writers.push((entry.origin, entry.number)),
+        }
+        self.deadline = self.deadline.into_iter().chain(effect.deadlines()).min();
+        match effect.head.kind {
+            Kind::Overwrite | Kind::Flush => self.overwritten = self.overwritten.max(stamp),
+            Kind::Image => {}
+            kind => {
+                let changes = self.changes.get_or_insert_default();
+                let latest = &mut changes.latest[class_of(kind) as usize];
+                *latest = stamp.max(*latest);
+                for element in effect.elements() {
+                    let stamps = changes.elements.entry(effect.command.slice_ref(element)).or_default();
+                    let last = &mut stamps[usize::from(kind == Kind::HashAdd)];
+                    *last = stamp.max(*last);
+                }
+                changes.effects.push((stamp, effect.clone()));
+            }
+        }
+    }
+
+    /// Merges an effect that has not been added yet. `now` is the wall clock in milliseconds.
+    pub fn merge(&self, entry: &Entry, effect: Effect, now: u64) -> Merged {
+        let (stamp, kind) = (entry.stamp(), effect.head.kind);
+        let is_other = |(origin, number): &(Origin, u64)| *origin != entry.origin && *number > entry.seen.get(*origin);
+        if !self.writers.iter().any(is_other) {
+            return Merged::unopposed(entry, effect);
+        }
+        let setting =
+            Setting { is_concurrent: true, has_deadlines: self.deadline.is_some(), millis: entry.micros / 1000 };
+        let mut merged = Merged { effects: SmallVec::new(), setting, differs: false };
+        if self.overwritten > stamp && Rule::Skip.holds() {
+            return merged;
+        }
+        let is_later = |class: usize| self.changes.as_ref().is_some_and(|changes| changes.latest[class] > stamp);
+        let has_expired = self.deadline.into_iter().chain(effect.deadlines()).any(|deadline| deadline <= now);
+        if kind == Kind::Overwrite {
+            merged.effects.push(effect);
+            merged.effects.extend(self.later(stamp, |later| Some(later.clone())));
+            merged.differs = has_expired && merged.effects.len() > 1;
+            return merged;
+        }
+        let class = class_of(kind);
+        let conflicts = |other: usize| other != class as usize || class == Class::Other;
+        let is_unordered = class != Class::Deadline && (1..7).any(|other| conflicts(other) && is_later(other));
+        merged.differs = is_unordered && Rule::Doubt.holds() || has_expired;
+        let Some(changes) = self.changes.as_ref().filter(|_| is_later(class as usize)) else {
+            merged.effects.push(effect);
+            return merged;
+        };
+        let has_later =
+            |element: &[u8], at: usize| changes.elements.get(element).is_some_and(|stamps| stamps[at] > stamp);
+        let kept = effect.keeping(|element| !has_later(element, 0) || !Rule::Skip.holds());
+        let Some(effect) = kept.filter(|_| class != Class::Deadline) else { return merged };
+        merged.effects.push(effect.clone());
+        if matches!(kind, Kind::HashPut | Kind::HashDelete) && effect.elements().any(|field| has_later(field, 1)) {
+            let is_overwritten = |field: &[u8]| effect.elements().any(|one| one == field);
+            let redo = |later: &Effect| later.keeping(is_overwritten).filter(|_| later.head.kind == Kind::HashAdd);
+            merged.effects.extend(self.later(stamp, redo));
+        }
+        merged
+    }
+
+    /// Returns the selected effects with a greater stamp, in stamp order.
+    fn later(&self, stamp: Stamp, select: impl Fn(&Effect) -> Option<Effect>) -> Vec<Effect> {
+        let changes = self.changes.iter().filter(|changes| changes.latest.iter().any(|latest| *latest > stamp));
+        let later = changes.flat_map(|changes| &changes.effects).filter(|(at, _)| *at > stamp && Rule::Redo.holds());
+        let mut later: Vec<_> = later.filter_map(|(at, effect)| Some((*at, select(effect)?))).collect();
+        later.sort_by_key(|(at, _)| *at);
+        later.into_iter().map(|(_, effect)| effect).collect()
+    }
+}
+
+/// Compares what this replica has found under a key with what the origin of an effect found.
+pub fn judge_probe(here: i64, there: i64, setting: Setting) -> Option<Trouble> {
+    /// A key whose deadline is at most this far behind an entry's stamp may have expired at the origin.
+    const SKEW_MILLIS: u64 = 1000;
+    let has_deadlines = setting.has_deadlines || here >= 0 || there >= 0;
+    let has_expired_there = there == ABSENT && here >= 0 && here as u64 <= setting.millis + SKEW_MILLIS;
+    if here.min(0) == there.min(0) || here == UNPROBED || !Rule::Probe.holds() {
+        None
+    } else if setting.is_concurrent && !has_deadlines {
+        // One of the concurrent effects has created or removed the key, and the conflict rules cover that.
+        None
+    } else if here < there || has_expired_there && !setting.is_concurrent {
+        Some(Trouble::Lacks)
+    } else {
+        Some(Trouble::Differs)
+    }
+}
+
+/// The histories of the keys of some applied entries. It may be cleared at any time.
+#[derive(Default)]
+pub struct Window {
+    keys: HashMap<Bytes, History>,
+    pub flushed: Stamp,
+    /// The first and the last entry of each stream that the histories contain.
+    covered: BTreeMap<Origin, (u64, u64)>,
+    pub effects: usize,
+}
+
+impl Window {
+    /// Adds the applied entries that `seen` does not include. Returns false if there are none.
+    pub fn cover<'a>(
+        &mut self,
+        seen: &Vector,
+        applied: &Vector,
+        get: impl Fn(Origin, u64) -> Option<&'a Entry>,
+    ) -> bool {
+        let mut has_any = false;
+        for (origin, last) in applied.iter().filter(|(origin, last)| *last > seen.get(*origin)) {
+            has_any = true;
+            let first = seen.get(origin) + 1;
+            let (from, to) = self.covered.get(&origin).copied().unwrap_or((first, first - 1));
+            self.covered.insert(origin, (from.min(first), to.max(last)));
+            // The walk goes backwards, so that it ends at the first entry that was dropped.
+            (first..from).rev().map_while(|number| get(origin, number)).for_each(|entry| self.add(entry));
+            (to + 1..=last).rev().map_while(|number| get(origin, number)).for_each(|entry| self.add(entry));
+        }
+        has_any
+    }
+
+    fn add(&mut self, entry: &Entry) {
+        for effect in entry.effects() {
+            self.effects += 1;
+            match effect.head.kind {
+                Kind::Flush => self.flushed = self.flushed.max(entry.stamp()),
+                Kind::Message => {}
+                _ => self.keys.entry(effect.key.clone()).or_default().add(entry, &effect),
+            }
+        }
+    }
+
+    pub fn merge(&self, entry: &Entry, effect: Effect, now: u64) -> Merged {
+        let is_flushed = self.flushed > entry.stamp() && effect.key != FUNCTIONS;
+        let mut merged = match self.keys.get(&effect.key) {
+            Some(history) => history.merge(entry, effect, now),
+            None => Merged::unopposed(entry, effect),
+        };
+        if is_flushed {
+            (merged.effects, merged.differs) = (SmallVec::new(), false);
+        }
+        // A concurrent flush explains a key that is missing.
+        merged.setting.is_concurrent |= self.flushed != Stamp::default();
+        merged
+    }
+
+    pub fn clear(&mut self) {
+        self.keys.clear();
+        self.keys.shrink_to(1 << 16);
+        (self.covered, self.flushed, self.effects) = Default::default();
+    }
+}

@@ -1,0 +1,245 @@
+//! The messages between the writers of two nodes. A message may be lost or come late, and each one is complete in itself.
+//! Owns: their encoding: a length of four bytes, then the message in the format of `postcard`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::call::{Call, Outcome};
+use crate::doubts::Trouble;
+use crate::election::Base;
+use crate::entry::{Entry, Term};
+use crate::position::{NodeId, Origin, Vector};
+
+/// A message with the sender's hybrid logical clock.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Envelope {
+    pub(crate) from: NodeId,
+    /// The receiver passes the message on if it is not that node.
+    pub(crate) to: NodeId,
+    pub(crate) micros: u64,
+    pub(crate) message: Message,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Message {
+    Report(Box<Report>),
+    /// Entries in causal order. `more`: they answer a `Fetch`, and the sender has further ones or not.
+    Entries {
+        entries: Vec<Arc<Entry>>,
+        more: Option<bool>,
+    },
+    Fetch {
+        logged: Vector,
+    },
+
+    /// A trial only asks whether the term would be granted. An urged candidate was chosen by the leader.
+    Ask {
+        term: Term,
+        position: (Term, u64),
+        is_trial: bool,
+        is_urged: bool,
+    },
+    Grant {
+        term: Term,
+        is_trial: bool,
+        origin: Origin,
+    },
+    Propose(Box<Proposal>),
+    Confirm {
+        term: Term,
+        round: u64,
+        number: u64,
+        origin: Origin,
+    },
+    HandOver {
+        term: Term,
+    },
+
+    /// A call without a receipt is sent only once.
+    Call {
+        id: u64,
+        call: Box<Call>,
+        route: Route,
+        receipt: Option<Receipt>,
+    },
+    /// `applied`: the entries that the call has seen or made.
+    Answer {
+        id: u64,
+        outcome: Outcome,
+        applied: Vector,
+    },
+    /// The call was not executed, and never will be.
+    Bounce {
+        id: u64,
+    },
+    Unblock {
+        id: u64,
+        with_error: bool,
+    },
+    /// The sender stops. It has executed no call that it has not answered.
+    Goodbye,
+
+    /// Asks for the values of keys, as they are when the receiver has applied `after`.
+    Want {
+        id: u64,
+        keys: Vec<Bytes>,
+        after: Vector,
+    },
+    /// `taken`: the entries that the images contain.
+    Images {
+        id: u64,
+        images: Vec<Image>,
+        taken: Vector,
+    },
+    Scan {
+        id: u64,
+        cursor: Bytes,
+    },
+    /// `session` identifies the datastore's connection, without which a cursor means nothing.
+    Keys {
+        id: u64,
+        keys: Vec<Bytes>,
+        cursor: Bytes,
+        session: u64,
+    },
+}
+
+/// The state of a node, which it sends ten times a second.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Report {
+    /// Identifies the sender's process.
+    pub process: u64,
+    pub fitness: Fitness,
+    /// Only for the other replicas of the sender's shard.
+    pub replica: Option<ReplicaReport>,
+    /// The replicas that the sender hears directly.
+    pub hears: Vec<NodeId>,
+}
+
+/// How well a node can execute calls.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Fitness {
+    #[default]
+    Unable,
+    /// It executes calls if no other replica is fit. It may lack recent writes.
+    Behind,
+    Fit,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReplicaReport {
+    pub origin: Origin,
+    pub logged: Vector,
+    pub applied: Vector,
+    pub floor: Vector,
+    pub granted: Term,
+    pub is_leader: bool,
+    pub content: Content,
+}
+
+/// The content of a replica's datastore.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Content {
+    /// The datastore has not answered yet.
+    #[default]
+    Unknown,
+    /// The datastore needs a rebuild. If all replicas do, the one with the highest numbers is the source.
+    Partial {
+        entries: u64,
+        keys: u64,
+    },
+    Whole,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Proposal {
+    pub term: Term,
+    pub round: u64,
+    /// The leader's last committed decision: its number, and the state after it.
+    pub committed: u64,
+    pub base: Base,
+    /// The number and the term of the decision before `entries`.
+    pub previous: (u64, Term),
+    pub entries: Vec<Arc<Entry>>,
+}
+
+/// The role in which a node gets a call.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Route {
+    /// The sender has no replica that serves. The receiver acts as for a client of its own.
+    Home,
+    /// The receiver executes the call when it has applied `after`. At quorum levels it must lead this term.
+    Final { term: Term, after: Vector, is_patient: bool },
+}
+
+/// Lets the receiver of a call recognise a repetition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Receipt {
+    /// The processes at both ends. Another receiver does not know what its predecessor has executed.
+    pub sender: u64,
+    pub receiver: u64,
+    pub is_repetition: bool,
+    /// The lowest id for which the sender waits at this receiver.
+    pub oldest: u64,
+}
+
+/// The value of a key for one other replica.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Image {
+    pub key: Bytes,
+    pub dump: Option<Bytes>,
+    pub deadline: Option<u64>,
+    /// The sender's own trouble with the key.
+    pub trouble: Option<Trouble>,
+}
+
+const LENGTH_BYTES: usize = 4;
+
+/// Appends a length of four bytes and the value.
+pub(crate) fn write_framed(value: &impl Serialize, out: &mut Vec<u8>) {
+    struct Append<'a>(&'a mut Vec<u8>);
+    impl postcard::ser_flavors::Flavor for Append<'_> {
+        type Output = ();
+        fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+            self.0.extend_from_slice(bytes);
+            Ok(())
+        }
+        fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+            self.0.push(byte);
+            Ok(())
+        }
+        fn finalize(self) -> postcard::Result<()> {
+            Ok(())
+        }
+    }
+    let start = out.len() + LENGTH_BYTES;
+    out.extend_from_slice(&[0; LENGTH_BYTES]);
+    postcard::serialize_with_flavor(value, Append(out)).expect("the types of the log can be serialized");
+    let len = u32::try_from(out.len() - start).unwrap_or(u32::MAX);
+    out[start - LENGTH_BYTES..start].copy_from_slice(&len.to_le_bytes());
+}
+
+/// Returns the bytes behind a length, and the rest. `None`: they are incomplete.
+pub(crate) fn split_framed(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (len, rest) = bytes.split_first_chunk::<LENGTH_BYTES>()?;
+    rest.split_at_checked(u32::from_le_bytes(*len) as usize)
+}
+
+/// The bytes of a link are no message.
+#[derive(Debug, PartialEq, Eq)]
+pub struct InvalidMessage;
+
+impl Envelope {
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        write_framed(self, out);
+    }
+
+    /// Returns the first message and its length. `None`: it is incomplete.
+    pub fn decode(bytes: &[u8]) -> Result<Option<(Envelope, usize)>, InvalidMessage> {
+        let Some((body, _)) = split_framed(bytes) else { return Ok(None) };
+        let envelope = postcard::from_bytes(body).map_err(|_| InvalidMessage)?;
+        Ok(Some((envelope, LENGTH_BYTES + body.len())))
+    }
+}

@@ -1,0 +1,119 @@
+//! The reports of the other nodes, and the way on which a message reaches each of them.
+//!
+//! A message for a replica that is not heard goes through a third replica that hears it. So one dead link stops neither the
+//! entries, nor the leader, nor the calls.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dynomite_base::Moment;
+
+use crate::message::{Fitness, ReplicaReport, Report};
+use crate::position::NodeId;
+
+pub const REPORT_PERIOD: Duration = Duration::from_millis(100);
+/// A node counts as reachable for this long after its last message.
+const HEARD_FOR: Duration = Duration::from_millis(450);
+
+#[derive(Default)]
+struct Peer {
+    is_linked: bool,
+    heard_directly: Option<Moment>,
+    heard: Option<Moment>,
+    report: Report,
+}
+
+#[derive(Default)]
+pub struct Peers {
+    peers: BTreeMap<NodeId, Peer>,
+}
+
+fn is_recent(at: Option<Moment>, now: Moment) -> bool {
+    at.is_some_and(|at| now.since(at) < HEARD_FOR)
+}
+
+impl Peers {
+    pub fn link(&mut self, id: NodeId) {
+        self.peers.entry(id).or_default().is_linked = true;
+    }
+
+    /// The last link to the node is lost. Its last report stays, because the log is kept for it.
+    pub fn unlink(&mut self, id: NodeId, is_member: bool) {
+        match self.peers.get_mut(&id) {
+            Some(peer) if is_member => (peer.is_linked, peer.heard_directly, peer.heard) = (false, None, None),
+            _ => _ = self.peers.remove(&id),
+        }
+    }
+
+    /// The link is lost, and the node is still heard through a relay.
+    pub fn unlink_only(&mut self, id: NodeId) {
+        self.peers.entry(id).or_default().is_linked = false;
+    }
+
+    pub fn hear(&mut self, id: NodeId, is_direct: bool, now: Moment) {
+        let peer = self.peers.entry(id).or_default();
+        peer.heard = Some(now);
+        if is_direct {
+            peer.heard_directly = Some(now);
+        }
+    }
+
+    /// Returns the previous report.
+    pub fn set_report(&mut self, id: NodeId, report: Report) -> Report {
+        std::mem::replace(&mut self.peers.entry(id).or_default().report, report)
+    }
+
+    pub fn linked(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.peers.iter().filter(|(_, peer)| peer.is_linked).map(|(id, _)| *id)
+    }
+
+    pub fn is_linked(&self, id: NodeId) -> bool {
+        self.peers.get(&id).is_some_and(|peer| peer.is_linked)
+    }
+
+    pub fn hears_directly(&self, id: NodeId, now: Moment) -> bool {
+        self.peers.get(&id).is_some_and(|peer| peer.is_linked && is_recent(peer.heard_directly, now))
+    }
+
+    pub fn is_reachable(&self, id: NodeId, now: Moment) -> bool {
+        self.peers.get(&id).is_some_and(|peer| is_recent(peer.heard, now))
+    }
+
+    pub fn heard_at(&self, id: NodeId) -> Option<Moment> {
+        self.peers.get(&id)?.heard
+    }
+
+    /// Returns the node to whose link a message for `to` is written.
+    pub fn next_hop(&self, to: NodeId, now: Moment) -> Option<NodeId> {
+        if self.hears_directly(to, now) {
+            return Some(to);
+        }
+        let relays = |(id, peer): &(&NodeId, &Peer)| peer.report.hears.contains(&to) && self.hears_directly(**id, now);
+        self.peers.iter().find(relays).map(|(id, _)| *id)
+    }
+
+    pub fn fitness(&self, id: NodeId, now: Moment) -> Fitness {
+        self.peers
+            .get(&id)
+            .filter(|peer| is_recent(peer.heard, now))
+            .map_or(Fitness::Unable, |peer| peer.report.fitness)
+    }
+
+    pub fn process(&self, id: NodeId) -> u64 {
+        self.peers.get(&id).map_or(0, |peer| peer.report.process)
+    }
+
+    pub fn set_unable(&mut self, id: NodeId) {
+        self.peers.entry(id).or_default().report.fitness = Fitness::Unable;
+    }
+
+    /// Returns the last report of a replica, however old it is.
+    pub fn last_report(&self, id: NodeId) -> Option<&ReplicaReport> {
+        self.peers.get(&id)?.report.replica.as_ref()
+    }
+
+    /// Returns the report of a replica that is reachable.
+    pub fn report(&self, id: NodeId, now: Moment) -> Option<&ReplicaReport> {
+        self.last_report(id).filter(|_| self.is_reachable(id, now))
+    }
+}

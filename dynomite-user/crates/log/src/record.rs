@@ -1,0 +1,184 @@
+//! The log on disk: files of records. A file begins with `HEADER` and with all state apart from the entries, so older files are
+//! needed only for their entries.
+//!
+//! A record is a length of four bytes, the record in the format of `postcard`, and the CRC-32 of both. Numbers are little-endian.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::doubts::Trouble;
+use crate::election::Base;
+use crate::entry::{Entry, Term};
+use crate::marker::Lineage;
+use crate::message::{split_framed, write_framed};
+use crate::position::{Origin, Vector};
+
+/// The last word is the version of the format.
+pub const HEADER: &[u8] = b"dynomite log 1\n";
+const HEADER_START: &[u8] = b"dynomite log ";
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Record {
+    /// The first record of a file. The state, the proposed decisions and the doubts follow.
+    Begin,
+    State(Box<State>),
+    /// An entry of another replica, or a plain entry of this one.
+    Entry(Arc<Entry>),
+    /// A decision that is not committed.
+    Proposed(Arc<Entry>),
+    /// The oldest proposed decision is committed.
+    Committed,
+    /// Only so many proposed decisions stay.
+    Truncated(u64),
+    /// `None` ends the doubt.
+    Doubt(Bytes, Option<Trouble>),
+    /// The doubts of the batches up to here are recorded.
+    Applied(Vector),
+    /// The process has ended in order, and has synced all records before this one.
+    Closed,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct State {
+    pub origin: Origin,
+    pub boot: String,
+    pub lineage: Lineage,
+    pub is_whole: bool,
+    /// The datastore had keys before the log knew it. A rebuild keeps those that no other replica has.
+    pub has_own_keys: bool,
+    pub floor: Vector,
+    pub granted: Term,
+    pub base: Base,
+}
+
+/// The start of a new file.
+#[derive(Debug)]
+pub struct Segment {
+    /// The first bytes of the file.
+    pub start: Vec<u8>,
+    /// The entries of all files before it.
+    pub logged: Vector,
+    /// Files whose entries this vector includes may be deleted.
+    pub floor: Vector,
+}
+
+impl Record {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        let start = out.len();
+        write_framed(self, out);
+        let checksum = crc32fast::hash(&out[start..]);
+        out.extend_from_slice(&checksum.to_le_bytes());
+    }
+
+    /// Returns the first record and the rest. `None`: the record is incomplete or damaged.
+    fn decode(bytes: &[u8]) -> Option<(Record, &[u8])> {
+        let (body, rest) = split_framed(bytes)?;
+        let (checksum, after) = rest.split_first_chunk()?;
+        let is_intact = crc32fast::hash(&bytes[..bytes.len() - rest.len()]) == u32::from_le_bytes(*checksum);
+        Some((postcard::from_bytes(Some(body).filter(|_| is_intact)?).ok()?, after))
+    }
+}
+
+/// The content of the files of a log.
+#[derive(Debug, Default)]
+pub struct Recovered {
+    pub(crate) state: Option<State>,
+    pub(crate) entries: Vec<Arc<Entry>>,
+    pub(crate) proposed: VecDeque<Arc<Entry>>,
+    pub(crate) doubts: BTreeMap<Bytes, Trouble>,
+    pub(crate) applied: Vector,
+    pub(crate) is_closed: bool,
+    /// A record before the end is unreadable, so the records behind it are lost.
+    pub(crate) is_damaged: bool,
+}
+
+/// A file was written by a newer release.
+#[derive(Debug, PartialEq, Eq)]
+pub struct NewerFormat;
+
+impl Recovered {
+    /// Reads the next file. Returns the entries of all files so far.
+    pub fn read(&mut self, file: &[u8]) -> Result<Vector, NewerFormat> {
+        let mut rest = match file.strip_prefix(HEADER) {
+            Some(rest) => rest,
+            None if file.starts_with(HEADER_START) && file.len() >= HEADER.len() => return Err(NewerFormat),
+            None => file,
+        };
+        while let Some((record, after)) = Record::decode(rest).filter(|_| rest.len() < file.len()) {
+            self.add(record);
+            rest = after;
+        }
+        // A process that dies within a write leaves an incomplete record. It has sent nothing that depends on it.
+        let is_cut = rest.len() < file.len() && split_framed(rest).is_none_or(|(_, after)| after.len() < 4);
+        self.is_damaged |= !is_cut;
+        let mut logged = Vector::default();
+        self.entries.iter().for_each(|entry| logged.raise(entry.origin, entry.number));
+        Ok(logged)
+    }
+
+    pub fn is_damaged(&self) -> bool {
+        self.is_damaged
+    }
+
+    fn add(&mut self, record: Record) {
+        self.is_closed = record == Record::Closed;
+        match record {
+            Record::Begin => (self.proposed, self.doubts) = Default::default(),
+            Record::State(state) => self.state = Some(*state),
+            Record::Entry(entry) => self.entries.push(entry),
+            Record::Proposed(entry) => self.proposed.push_back(entry),
+            Record::Committed => self.entries.extend(self.proposed.pop_front()),
+            Record::Truncated(len) => self.proposed.truncate(len as usize),
+            Record::Doubt(key, Some(trouble)) => _ = self.doubts.insert(key, trouble),
+            Record::Doubt(key, None) => _ = self.doubts.remove(&key),
+            Record::Applied(applied) => self.applied = applied,
+            Record::Closed => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn file() -> Vec<u8> {
+        let mut file = HEADER.to_vec();
+        let entry = Entry {
+            origin: Origin(7),
+            number: 1,
+            micros: 9,
+            seen: Vector::default(),
+            decision: None,
+            effects: "e".into(),
+        };
+        for record in [Record::Begin, Record::Entry(entry.into()), Record::Doubt("k".into(), Some(Trouble::Lacks))] {
+            record.encode(&mut file);
+        }
+        file
+    }
+
+    #[test]
+    fn a_cut_file_keeps_its_complete_records_and_is_not_damaged() {
+        let file = file();
+        for len in HEADER.len()..file.len() {
+            let mut recovered = Recovered::default();
+            recovered.read(&file[..len]).unwrap();
+            assert!(!recovered.is_damaged && recovered.doubts.is_empty(), "{len}");
+        }
+        let mut recovered = Recovered::default();
+        assert_eq!(recovered.read(&file), Ok(Vector::of(Origin(7), 1)));
+        assert_eq!((recovered.doubts.len(), recovered.is_damaged), (1, false));
+    }
+
+    #[test]
+    fn a_changed_record_is_damage_and_a_newer_format_is_refused() {
+        let (mut file, mut recovered) = (file(), Recovered::default());
+        file[HEADER.len() + 15] ^= 1;
+        recovered.read(&file).unwrap();
+        assert!(recovered.is_damaged && recovered.entries.is_empty());
+        assert_eq!(Recovered::default().read(b"dynomite log 2\nrecords"), Err(NewerFormat));
+    }
+}

@@ -1,0 +1,348 @@
+//! This node's replica: its log, its part in elections, and the one connection on which its datastore is written.
+//! One batch is in progress at a time, so the next one is planned with everything known. The files below extend `Replica`:
+//!
+//! | file | job |
+//! |---|---|
+//! | `batches` | plans a batch, and handles its replies |
+//! | `apply`, `execute` | the parts of a batch: entries of other replicas, and calls |
+//! | `held` | replies that wait for a majority |
+//! | `streams`, `truncation` | receives entries, and drops them |
+//! | `copying`, `rebuild` | gets and gives the values of single keys, or of all |
+//! | `recovery` | finds the position of a datastore after a restart |
+
+mod apply;
+mod batches;
+mod copying;
+mod execute;
+mod held;
+mod rebuild;
+mod recovery;
+mod streams;
+mod truncation;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dynomite_base::Moment;
+
+use crate::context::Context;
+use crate::doubts::{Doubts, Trouble};
+use crate::effect::Kind;
+use crate::election::Election;
+use crate::entry::{Entry, Voter};
+use crate::marker::{Executed, Lineage};
+use crate::merge::Window;
+use crate::message::{Content, Fitness, Message, ReplicaReport};
+use crate::position::{NodeId, Origin, Vector};
+use crate::record::{HEADER, Record, Segment, State};
+use crate::rules::Rule;
+use crate::status::{PeerLag, Status};
+use crate::store::Store;
+use batches::Flight;
+pub use execute::Job;
+
+#[derive(Default)]
+enum Connection {
+    #[default]
+    Down,
+    /// The replies to the first commands are awaited.
+    Greeting,
+    Idle,
+    Busy(Box<Flight>),
+}
+
+#[derive(Default)]
+pub struct Replica {
+    pub store: Store,
+    pub election: Election,
+    /// The committed entries that the datastore has.
+    pub applied: Vector,
+    /// How often the log has skipped entries.
+    pub skips: u64,
+    executed: Option<Executed>,
+    doubts: Doubts,
+    window: Window,
+    window_cleared_at: Moment,
+    lineage: Lineage,
+    /// The datastore has every key, apart from those in `doubts`.
+    is_whole: bool,
+    has_own_keys: bool,
+    /// The last `Record::State`.
+    saved: State,
+    /// The bytes that were recorded since the current file began.
+    segment_bytes: usize,
+
+    connection: Connection,
+    /// Identifies the connection.
+    session: u64,
+    /// The marker in the datastore, and its `applied`.
+    marker: Option<Vec<u8>>,
+    stored: Vector,
+    /// The datastore may evict the marker.
+    evicts: bool,
+    checks_libraries: bool,
+    /// Libraries that must be loaded again with the recorder.
+    bare_libraries: Vec<Vec<u8>>,
+    /// Why the datastore cannot be used, and since when that is known.
+    refusal: Option<(String, Moment)>,
+    last_batch_at: Moment,
+
+    held: VecDeque<held::Held>,
+    streams: streams::Streams,
+    checkpoints: VecDeque<truncation::Checkpoint>,
+    copying: copying::Copying,
+    rebuild: rebuild::Rebuild,
+}
+
+impl Replica {
+    pub fn on_message(&mut self, from: NodeId, message: Message, cx: &mut Context) {
+        let is_in_group = cx.members.group().any(|id| id == from);
+        match message {
+            // A node that has left may still deliver its last entries.
+            Message::Entries { entries, more } => self.on_entries(from, entries, more, cx),
+            _ if !cx.members.is_replica(from) => {}
+            Message::Fetch { logged } => self.on_fetch(from, &logged, cx),
+            Message::Want { .. } | Message::Scan { .. } => self.copying.serve(from, message, cx.now),
+            Message::Images { id, images, taken } => self.on_images(from, id, images, taken, cx),
+            Message::Keys { id, keys, cursor, session } => self.on_keys(id, &keys, cursor, session, cx),
+            _ if !is_in_group => {}
+            Message::Ask { .. } => self.election.on_ask(from, &message, &self.store, cx),
+            Message::Grant { term, is_trial, origin } => {
+                self.election.on_grant(Voter(from, origin), term, is_trial, &mut self.store, cx);
+            }
+            Message::Propose(proposal) => self.election.on_propose(from, proposal, cx),
+            Message::Confirm { term, round, number, origin } => {
+                self.election.on_confirm(Voter(from, origin), term, round, number);
+            }
+            Message::HandOver { term } => self.election.on_hand_over(term, &mut self.store, cx),
+            _ => {}
+        }
+    }
+
+    /// Accepts what has arrived, and does what the election needs.
+    pub fn advance(&mut self, cx: &mut Context) {
+        self.accept_entries(cx);
+        while self.election.accept_proposals(&mut self.store, cx) && self.accept_entries(cx) {}
+        let is_fit = self.fitness(cx) == Fitness::Fit;
+        if cx.members.is_replica(cx.id) {
+            self.election.campaign_if_due(is_fit, &mut self.store, cx);
+        } else {
+            self.election.step_down("it is no member");
+        }
+        if !matches!(&self.connection, Connection::Busy(flight) if flight.decides()) {
+            self.election.change_voters(&self.store, cx);
+        }
+        self.election.advance(&mut self.store, cx);
+        self.election.hand_over(is_fit, &self.store, cx);
+        for entry in std::mem::take(&mut self.election.void) {
+            self.on_void(&entry, cx);
+        }
+        self.release_held(cx);
+        self.give_up_decisions(cx);
+        self.continue_rebuild(cx);
+        self.ask_for_keys(cx);
+    }
+
+    /// Does the periodic work.
+    pub fn tick(&mut self, cx: &mut Context) {
+        self.fetch_missing(cx);
+        self.truncate(cx);
+        self.settle_unanswerable(cx);
+    }
+
+    /// A decision was replaced by that of a later leader. If this replica has executed it, its keys are wrong here.
+    fn on_void(&mut self, entry: &Entry, cx: &mut Context) {
+        let executed = self.executed.as_mut().filter(|executed| executed.includes(entry));
+        let is_own = executed.is_some() || entry.term().is_some_and(|term| term.1 == self.election.origin);
+        executed.into_iter().for_each(|executed| executed.number = entry.number - 1);
+        // Before the marker is read it is unknown what the datastore has.
+        if entry.effects.is_empty() || !is_own && self.session != 0 || !Rule::Void.holds() {
+            return;
+        }
+        cx.counts.decisions_void += 1;
+        self.taint(&entry.effects, cx);
+    }
+
+    fn taint(&mut self, effects: &bytes::Bytes, cx: &mut Context) {
+        self.window.clear();
+        if let Connection::Busy(flight) = &mut self.connection {
+            flight.is_overtaken = true;
+        }
+        for effect in crate::effect::Effects::of(effects) {
+            match effect.head.kind {
+                Kind::Flush => self.lose_wholeness("a flush of its datastore was not confirmed", cx),
+                Kind::Message | Kind::Image => {}
+                _ => self.raise(&effect.key, Trouble::Tainted, cx),
+            }
+        }
+    }
+
+    fn raise(&mut self, key: &[u8], trouble: Trouble, cx: &mut Context) {
+        if self.doubts.raise(key, trouble, true, cx.now) {
+            cx.record(&Record::Doubt(bytes::Bytes::copy_from_slice(key), self.doubts.trouble(key)));
+        }
+    }
+
+    fn settle(&mut self, key: &[u8], cx: &mut Context) {
+        if self.doubts.remove(key).is_some_and(|doubt| doubt.is_recorded) {
+            cx.record(&Record::Doubt(bytes::Bytes::copy_from_slice(key), None));
+        }
+    }
+
+    /// Returns an entry of the log, or a proposed decision.
+    fn entry<'a>(store: &'a Store, election: &'a Election, origin: Origin, number: u64) -> Option<&'a Arc<Entry>> {
+        store.get(origin, number).or_else(|| election.get_proposed(origin, number))
+    }
+
+    /// Returns the vector together with the decisions that this replica has executed as the leader.
+    fn reached(&self, applied: &Vector) -> Vector {
+        let mut reached = applied.clone();
+        self.executed.into_iter().for_each(|executed| reached.raise(executed.stream, executed.number));
+        reached
+    }
+
+    /// Returns the last decision that the datastore has, if it is not committed.
+    fn speculation(&self) -> Option<Executed> {
+        self.executed.filter(|executed| executed.number > self.store.logged().get(executed.stream))
+    }
+
+    /// Returns why the datastore must not be read, and whether it can execute calls all the same.
+    fn obstacle(&self, now: Moment) -> Option<(&str, Fitness)> {
+        let why = match (&self.connection, &self.refusal) {
+            (_, Some((why, _))) => why,
+            (Connection::Down | Connection::Greeting, _) => "the log has no connection to the datastore",
+            (Connection::Busy(flight), _) if flight.is_overdue(now) => "the datastore does not answer the log",
+            _ if !self.is_whole => self.rebuild.describe(),
+            _ if self.doubts.count(Trouble::Tainted) > 0 => {
+                return Some(("keys are being copied from another replica", Fitness::Behind));
+            }
+            _ if self.streams.is_catching_up() => return Some(("the datastore is catching up", Fitness::Behind)),
+            _ => return None,
+        };
+        Some((why, Fitness::Unable))
+    }
+
+    pub fn is_busy(&self) -> bool {
+        matches!(self.connection, Connection::Busy(_) | Connection::Greeting)
+    }
+
+    /// Returns true while timers may have something to do between two reports.
+    pub fn is_unsettled(&self, cx: &Context) -> bool {
+        self.election.leader(cx).is_none() || self.doubts.len() > 0 || self.fitness(cx) != Fitness::Fit
+    }
+
+    pub fn is_readable(&self, now: Moment) -> bool {
+        self.obstacle(now).is_none()
+    }
+
+    pub fn fitness(&self, cx: &Context) -> Fitness {
+        match cx.is_willing && cx.members.is_replica(cx.id) {
+            true => self.obstacle(cx.now).map_or(Fitness::Fit, |(_, fitness)| fitness),
+            false => Fitness::Unable,
+        }
+    }
+
+    pub fn report(&self) -> ReplicaReport {
+        let content = match self.connection {
+            _ if self.is_whole => Content::Whole,
+            Connection::Down | Connection::Greeting => Content::Unknown,
+            _ => self.rebuild.content(),
+        };
+        ReplicaReport {
+            origin: self.election.origin,
+            logged: self.store.logged().clone(),
+            applied: self.applied.clone(),
+            floor: self.store.floor().clone(),
+            granted: self.election.granted,
+            is_leader: self.election.led_term().is_some(),
+            content,
+        }
+    }
+
+    fn state(&self, cx: &Context) -> State {
+        State {
+            origin: self.election.origin,
+            boot: cx.settings.boot.clone(),
+            lineage: self.lineage,
+            is_whole: self.is_whole,
+            has_own_keys: self.has_own_keys,
+            floor: self.saved.floor.clone(),
+            granted: self.election.granted,
+            base: self.election.base.clone(),
+        }
+    }
+
+    /// Records the state if it has changed, and begins a new file if the current one is long.
+    pub fn save(&mut self, cx: &mut Context) {
+        let State { origin, lineage, is_whole, has_own_keys, granted, base, .. } = &self.saved;
+        let election = &self.election;
+        if (*origin, *lineage, *is_whole, *has_own_keys, *granted, base)
+            != (election.origin, self.lineage, self.is_whole, self.has_own_keys, election.granted, &election.base)
+        {
+            self.record_state(cx);
+        }
+        self.segment_bytes += cx.out.records.len();
+        // A file begins with the doubts, which must stay a small part of it.
+        if self.segment_bytes > cx.settings.bytes_max / 16 + 256 * self.doubts.len() {
+            self.begin_segment(cx);
+        }
+    }
+
+    fn record_state(&mut self, cx: &mut Context) {
+        self.saved = self.state(cx);
+        cx.record(&Record::State(Box::new(self.saved.clone())));
+    }
+
+    fn begin_segment(&mut self, cx: &mut Context) {
+        self.saved.floor = self.store.floor().clone();
+        self.saved = self.state(cx);
+        let mut start = HEADER.to_vec();
+        let proposed = self.election.proposed.iter().cloned().map(Record::Proposed);
+        let doubts = self.doubts.iter().filter(|(_, doubt)| doubt.is_recorded);
+        let doubts = doubts.map(|(key, doubt)| Record::Doubt(key.clone(), Some(doubt.trouble)));
+        let first = [Record::Begin, Record::State(Box::new(self.saved.clone())), Record::Applied(self.applied.clone())];
+        first.into_iter().chain(proposed).chain(doubts).for_each(|record| record.encode(&mut start));
+        self.segment_bytes = 0;
+        cx.out.segment = Some(Segment { start, logged: self.store.logged().clone(), floor: self.saved.floor.clone() });
+    }
+
+    /// Returns true if a stop would now disturb no other node: this one does not lead, and the others have its entries.
+    pub fn may_stop(&self, cx: &Context) -> bool {
+        let has_successor = cx.members.group().any(|id| cx.peers.fitness(id, cx.now) == Fitness::Fit);
+        let has_all = |report: &ReplicaReport| {
+            [self.election.origin, self.election.base.stream].iter().all(|origin| {
+                let is_own = *origin == self.election.origin || self.executed.is_some();
+                !is_own || report.logged.get(*origin) >= self.executed_or_logged(*origin)
+            })
+        };
+        let is_needed =
+            self.election.led_term().is_some() && has_successor || matches!(self.connection, Connection::Busy(_));
+        !is_needed && cx.reachable().all(|(_, report)| has_all(report))
+    }
+
+    fn executed_or_logged(&self, origin: Origin) -> u64 {
+        let executed = self.executed.filter(|executed| executed.stream == origin).map(|executed| executed.number);
+        executed.unwrap_or(u64::MAX).min(self.store.logged().get(origin))
+    }
+
+    pub fn describe(&self, status: &mut Status, cx: &Context) {
+        let lag = |member: &crate::Member| {
+            let applied = cx.peers.last_report(member.id).map(|report| report.applied.clone()).unwrap_or_default();
+            PeerLag {
+                id: member.id,
+                is_reachable: cx.peers.is_reachable(member.id, cx.now),
+                entries: self.store.logged().beyond(&applied),
+                age: self.store.waiting_since(&applied).map_or(Duration::ZERO, |since| cx.now.since(since)),
+            }
+        };
+        status.obstacle = self.obstacle(cx.now).map(|(why, _)| why.to_owned());
+        status.leader = self.election.leader(cx);
+        status.term = self.election.granted.0;
+        status.awaited = self.election.awaited(cx);
+        (status.bytes, status.is_full) = (self.store.bytes(), self.is_full(cx));
+        status.unapplied = self.store.logged().beyond(&self.applied);
+        status.keys_in_doubt = self.doubts.len();
+        status.peers = cx.others().map(lag).collect();
+    }
+}

@@ -1,0 +1,292 @@
+//! Turns the entries of other replicas into commands, by the rules of `merge`, and checks the datastore's replies to them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dynomite_protocol::resp::arguments::Arguments;
+
+use super::Replica;
+use super::batches::Flight;
+use crate::batch::Frames;
+use crate::context::Context;
+use crate::doubts::Trouble;
+use crate::effect::{ABSENT, Effect, FUNCTIONS, Kind, UNPROBED, integer};
+use crate::entry::Entry;
+use crate::merge::{History, Merged, Setting, judge_probe};
+use crate::position::Vector;
+use crate::rules::Rule;
+
+/// A batch takes no further entry beyond these sizes, so that it holds up the datastore only briefly.
+const COMMANDS_MAX: usize = 4096;
+const BYTES_MAX: usize = 4 << 20;
+/// A subscriber gets no message that was published longer ago.
+const MESSAGE_AGE_MAX: Duration = Duration::from_secs(10);
+/// A deadline that stands for one that a later effect replaces.
+const FAR: &[u8] = b"9000000000000";
+
+/// The use of the next reply. `Raise` has none.
+pub enum Step {
+    Ignored,
+    Probe {
+        key: Bytes,
+        there: i64,
+        setting: Setting,
+    },
+    Effect {
+        key: Bytes,
+        is_concurrent: bool,
+    },
+    /// The key has the value of an image, and afterwards this trouble.
+    Restored {
+        key: Bytes,
+        trouble: Option<Trouble>,
+    },
+    Raise(Bytes, Trouble),
+    Flushed,
+}
+
+/// The value of a key at another replica.
+pub struct Copy {
+    pub restore: Effect,
+    pub deadline: Option<u64>,
+    pub trouble: Option<Trouble>,
+}
+
+type Applied = Vec<(Arc<Entry>, Effect)>;
+
+impl Replica {
+    pub(super) fn plan_entries(&mut self, flight: &mut Flight, cx: &mut Context) {
+        // Building the index again takes a small part of the time.
+        if cx.now.since(self.window_cleared_at).as_micros() > 500_000.max(5 * self.window.effects as u128) {
+            self.window.clear();
+            self.window_cleared_at = cx.now;
+        }
+        while flight.batch.count() < COMMANDS_MAX
+            && flight.batch.bytes() < BYTES_MAX
+            && let Some(entry) = self.store.next(&flight.applied).cloned()
+        {
+            if !entry.effects.is_empty() && !self.executed.is_some_and(|executed| executed.includes(&entry)) {
+                self.plan_entry(&entry, flight, cx);
+            }
+            flight.applied.set(entry.origin, entry.number);
+        }
+    }
+
+    fn plan_entry(&mut self, entry: &Arc<Entry>, flight: &mut Flight, cx: &mut Context) {
+        let reached = self.reached(&flight.applied);
+        let Replica { window, store, election, .. } = self;
+        let get = |origin, number| Replica::entry(store, election, origin, number).map(|entry| &**entry);
+        let is_concurrent = window.cover(&entry.seen, &reached, get);
+        // Entries that are concurrent with this one were dropped.
+        let is_unmergeable = !entry.seen.includes(self.store.floor());
+        let mut copies = Vec::new();
+        for effect in entry.effects() {
+            match effect.head.kind {
+                Kind::Message => {
+                    if self.streams.is_new(entry) && self.store.age_of(entry, cx.now) < MESSAGE_AGE_MAX {
+                        flight.batch.push(&effect.command);
+                        flight.steps.push(Step::Ignored);
+                    }
+                }
+                Kind::Flush => self.plan_flush(entry, &effect, &reached, flight, cx),
+                Kind::Image if is_unmergeable => flight.steps.push(Step::Raise(effect.key, Trouble::Differs)),
+                Kind::Image => copies.push(Copy { deadline: effect.head.deadline, restore: effect, trouble: None }),
+                kind => {
+                    let key = effect.key.clone();
+                    let merged = match is_concurrent {
+                        true => self.window.merge(entry, effect, cx.wall_micros / 1000),
+                        false => Merged::unopposed(entry, effect),
+                    };
+                    cx.counts.conflicts += u64::from(merged.setting.is_concurrent);
+                    self.plan_merged(&key, &[merged], flight, cx);
+                    if self.rebuild.is_scanning() && (kind != Kind::Overwrite || is_concurrent) {
+                        // The effect may have met a value that the rebuild has not replaced yet.
+                        self.doubts.raise(&key, Trouble::Tainted, false, cx.now);
+                    } else if is_unmergeable {
+                        flight.steps.push(Step::Raise(key, Trouble::Lacks));
+                    }
+                }
+            }
+        }
+        if !copies.is_empty() {
+            self.plan_restores(copies, &entry.seen, Some(entry), flight, cx);
+        }
+    }
+
+    /// A flush overwrites every key, so the effects with later stamps are executed again.
+    fn plan_flush(&mut self, entry: &Entry, flush: &Effect, reached: &Vector, flight: &mut Flight, cx: &mut Context) {
+        if self.window.flushed > entry.stamp() {
+            return;
+        }
+        cx.watches.touch_all();
+        flight.batch.push(&flush.command);
+        flight.steps.push(Step::Flushed);
+        let mut concurrent = self.effects_between(&entry.seen, reached, |effect| effect.key != FUNCTIONS);
+        concurrent.retain(|(_, effect)| effect.has_key());
+        for (other, effect) in concurrent {
+            let key = effect.key.clone();
+            if effect.head.kind == Kind::Image {
+                flight.steps.push(Step::Raise(key, Trouble::Differs));
+            } else if other.stamp() > entry.stamp() {
+                let mut merged = Merged::unopposed(&other, effect);
+                merged.setting.is_concurrent = true;
+                self.plan_merged(&key, &[merged], flight, cx);
+            }
+        }
+    }
+
+    /// Adds the commands for a sequence of effects on one key.
+    fn plan_merged(&mut self, key: &Bytes, sequence: &[Merged], flight: &mut Flight, cx: &mut Context) {
+        cx.watches.touch(key);
+        let effects =
+            || sequence.iter().flat_map(|merged| merged.effects.iter().map(|effect| (effect, merged.setting)));
+        for (at, (effect, setting)) in effects().enumerate() {
+            if effect.head.probe != UNPROBED {
+                flight.batch.push_words(&[b"PEXPIRETIME", key]);
+                flight.steps.push(Step::Probe { key: key.clone(), there: effect.head.probe, setting });
+            }
+            if effect.head.deadline.is_some() && is_extended(effects().skip(at + 1).map(|(effect, _)| effect)) {
+                let mut words: Vec<&[u8]> = Arguments::of(&effect.command).collect();
+                words.pop();
+                flight.batch.push_words(&[&words[..], &[FAR]].concat());
+            } else if effect.head.kind == Kind::StreamAdd && setting.is_concurrent {
+                flight.batch.push_insertion(&effect.command);
+            } else {
+                flight.batch.push(&effect.command);
+            }
+            flight.steps.push(Step::Effect { key: key.clone(), is_concurrent: setting.is_concurrent });
+        }
+        if sequence.iter().any(|merged| merged.differs) {
+            flight.steps.push(Step::Raise(key.clone(), Trouble::Differs));
+        }
+        self.checks_libraries |= key == FUNCTIONS;
+    }
+
+    /// Returns the selected effects of the entries that `to` includes and `from` does not, in stamp order.
+    fn effects_between(&self, from: &Vector, to: &Vector, selects: impl Fn(&Effect) -> bool) -> Applied {
+        let mut found = Vec::new();
+        for (origin, last) in to.iter() {
+            let numbers = from.get(origin).max(self.store.floor().get(origin)) + 1..=last;
+            for entry in numbers.filter_map(|number| Replica::entry(&self.store, &self.election, origin, number)) {
+                found.extend(entry.effects().filter(&selects).map(|effect| (entry.clone(), effect)));
+            }
+        }
+        found.sort_by_key(|(entry, _)| entry.stamp());
+        found
+    }
+
+    /// The same for each of these keys. A flush counts as the deletion of each.
+    fn effects_by_key(&self, from: &Vector, to: &Vector, keys: &[Copy]) -> BTreeMap<Bytes, Applied> {
+        let mut by_key: BTreeMap<Bytes, Applied> =
+            keys.iter().map(|copy| (copy.restore.key.clone(), Vec::new())).collect();
+        let selects = |effect: &Effect| match effect.head.kind {
+            Kind::Message => false,
+            kind => kind == Kind::Flush || by_key.contains_key(&effect.key),
+        };
+        for (entry, effect) in self.effects_between(from, to, selects) {
+            if effect.head.kind == Kind::Flush {
+                let keys = by_key.iter_mut().filter(|(key, _)| *key != FUNCTIONS);
+                keys.for_each(|(key, effects)| effects.push((entry.clone(), Effect::restoring(key, None))));
+            } else if let Some(effects) = by_key.get_mut(&effect.key) {
+                effects.push((entry, effect));
+            }
+        }
+        by_key
+    }
+
+    /// Gives keys the values that another replica had after `taken`, and merges the effects that came later or were concurrent.
+    /// `logged` is the entry of the images, unless they were sent to this replica alone.
+    pub(super) fn plan_restores(
+        &mut self,
+        copies: Vec<Copy>,
+        taken: &Vector,
+        logged: Option<&Entry>,
+        flight: &mut Flight,
+        cx: &mut Context,
+    ) {
+        let missing = self.effects_by_key(taken, &self.reached(&flight.applied), &copies);
+        let mut common = taken.clone();
+        missing.values().flatten().for_each(|(entry, _)| common.meet(&entry.seen));
+        let contained = self.effects_by_key(&common, taken, &copies);
+        for Copy { restore, deadline, trouble } in copies {
+            let (key, missing) = (restore.key.clone(), &missing[&restore.key]);
+            let supersedes =
+                |other: &Entry| logged.is_none_or(|own| other.stamp() > own.stamp() && Rule::ImageOrder.holds());
+            if missing.iter().any(|(other, effect)| effect.head.kind == Kind::Image && supersedes(other)) {
+                continue;
+            }
+            // The sender has missed an extension for so long that the key may have expired there.
+            let is_suspect = |own: &Entry| {
+                let has_passed = |probe: i64| u64::try_from(probe).is_ok_and(|deadline| deadline <= own.micros / 1000);
+                missing.iter().any(|(_, effect)| effect.head.kind == Kind::Deadline && has_passed(effect.head.probe))
+            };
+            if logged.is_some_and(is_suspect) && !self.doubts.is_wanted(&key) {
+                flight.steps.push(Step::Raise(key, Trouble::Differs));
+                continue;
+            }
+            let mut history = History::default();
+            contained[&key].iter().for_each(|(entry, effect)| history.add(entry, effect));
+            let mut sequence = Vec::new();
+            for (entry, effect) in missing.iter().filter(|(_, effect)| effect.head.kind != Kind::Image) {
+                sequence.push(history.merge(entry, effect.clone(), cx.wall_micros / 1000));
+                history.add(entry, effect);
+            }
+            sequence.retain(|_| Rule::ImageReplay.holds());
+            flight.batch.push(&restore.command);
+            flight.steps.push(Step::Restored { key: key.clone(), trouble });
+            if let Some(deadline) = deadline.map(|deadline| deadline.to_string()) {
+                let is_extended = is_extended(sequence.iter().flat_map(|merged| &merged.effects));
+                flight.batch.push_words(&[b"PEXPIREAT", &key, if is_extended { FAR } else { deadline.as_bytes() }]);
+                flight.steps.push(Step::Ignored);
+            }
+            self.plan_merged(&key, &sequence, flight, cx);
+        }
+    }
+
+    pub(super) fn complete_steps(&mut self, flight: &Flight, replies: &mut Frames<'_>, cx: &mut Context) {
+        for step in &flight.steps {
+            let reply = if let Step::Raise(..) = step { &[] } else { replies.take_one() };
+            // The reply to an insertion is in an array.
+            let is_error = matches!(reply, [b'-', ..] | [b'*', b'1', b'\r', b'\n', b'-', ..]);
+            match step {
+                Step::Ignored => {}
+                Step::Probe { key, there, setting } => {
+                    let trouble = judge_probe(integer(reply).unwrap_or(UNPROBED), *there, *setting);
+                    trouble.into_iter().for_each(|trouble| self.raise(key, trouble, cx));
+                }
+                Step::Effect { key, is_concurrent } => {
+                    cx.waiters.touch(key);
+                    if is_error {
+                        cx.counts.effects_failed += u64::from(!is_concurrent);
+                        self.raise(key, if *is_concurrent { Trouble::Differs } else { Trouble::Lacks }, cx);
+                    }
+                }
+                Step::Restored { key, .. } if is_error => {
+                    cx.counts.effects_failed += 1;
+                    self.copying.on_refused(reply, cx.now);
+                    self.raise(key, Trouble::Lacks, cx);
+                }
+                Step::Restored { key, trouble } => {
+                    cx.waiters.touch(key);
+                    if !flight.is_overtaken {
+                        self.settle(key, cx);
+                    }
+                    trouble.iter().for_each(|trouble| self.raise(key, *trouble, cx));
+                }
+                Step::Raise(key, trouble) => self.raise(key, *trouble, cx),
+                Step::Flushed if is_error => self.lose_wholeness("its datastore refuses FLUSHDB", cx),
+                Step::Flushed => cx.waiters.touch_all(),
+            }
+        }
+    }
+}
+
+/// Returns true if one of the next effects changes the deadline of a key that was alive at their origins. The key must not expire
+/// before that effect, although its present deadline may have passed.
+fn is_extended<'a>(mut next: impl Iterator<Item = &'a Effect>) -> bool {
+    let ends =
+        |effect: &&Effect| effect.head.probe == ABSENT || matches!(effect.head.kind, Kind::Deadline | Kind::Overwrite);
+    next.find(ends).is_some_and(|effect| effect.head.kind == Kind::Deadline)
+}

@@ -1,0 +1,328 @@
+//! Plans a batch and handles its replies. A batch has these parts, in this order: entries of other replicas, keys that were
+//! copied from them, reads for them, the work that makes one entry of this replica, and the marker.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dynomite_base::Moment;
+
+use super::apply::Step;
+use super::copying::Reading;
+use super::execute::{Job, Running};
+use super::{Connection, Replica};
+use crate::batch::{Batch, Frames, Progress};
+use crate::call::Failure;
+use crate::context::{Context, Event};
+use crate::doubts::Trouble;
+use crate::effect::Value;
+use crate::entry::{Decision, Entry, Term};
+use crate::marker::{Executed, Marker};
+use crate::message::Message;
+use crate::position::{NodeId, Vector};
+use crate::record::Record;
+
+/// After this time without a reply the replica is unable, and a leader hands over. A call that is repeated after that may take
+/// until its deadline.
+const SILENCE: Duration = Duration::from_secs(1);
+/// An idle datastore is asked for its marker so often.
+const IDLE_PERIOD: Duration = Duration::from_millis(500);
+/// A datastore that refuses batches is tried so often.
+const REFUSAL_PERIOD: Duration = Duration::from_millis(100);
+
+/// A batch that is being planned or executed.
+#[derive(Default)]
+pub struct Flight {
+    pub batch: Batch,
+    pub steps: Vec<Step>,
+    pub readings: Vec<Reading>,
+    /// The keys of which this replica logs an image.
+    pub imaged: Vec<Bytes>,
+    pub jobs: Vec<Running>,
+    /// The committed entries that the datastore has after the batch.
+    pub applied: Vector,
+    /// The term in which the leader decides the calls or images.
+    pub term: Option<Term>,
+    /// The number of the entry that the batch makes.
+    number: Option<u64>,
+    /// The keys that this entry may write, in RESP.
+    pub written: Vec<u8>,
+    pub has_writes: bool,
+    pub has_scripts: bool,
+    pub has_copies: bool,
+    /// A decision has become void meanwhile, so copied keys may be wrong again.
+    pub is_overtaken: bool,
+    lists_libraries: bool,
+    /// The new marker. `None`: it is only read.
+    marker: Option<Vec<u8>>,
+    pub sent_at: Moment,
+    pub overdue_at: Moment,
+}
+
+impl Flight {
+    pub fn decides(&self) -> bool {
+        self.term.is_some()
+    }
+
+    pub fn is_overdue(&self, now: Moment) -> bool {
+        self.overdue_at <= now
+    }
+}
+
+impl Replica {
+    /// Sends the next batch, if the datastore is idle and there is something to do. It takes jobs from the queue.
+    pub fn send_batch(&mut self, jobs: &mut VecDeque<Job>, cx: &mut Context) {
+        let is_waiting = self.refusal.as_ref().is_some_and(|(_, at)| cx.now.since(*at) < REFUSAL_PERIOD);
+        if !matches!(self.connection, Connection::Idle) || is_waiting {
+            return;
+        }
+        self.applied.join(self.store.floor());
+        let mut flight = Flight {
+            applied: self.applied.clone(),
+            sent_at: cx.now,
+            overdue_at: cx.now + SILENCE,
+            ..Flight::default()
+        };
+        if self.is_whole || self.rebuild.has_source() {
+            self.plan_entries(&mut flight, cx);
+            self.plan_copies(&mut flight, cx);
+        }
+        self.plan_readings(&mut flight, cx);
+        let has_bare_libraries = self.plan_libraries(&mut flight);
+        if self.is_whole && self.refusal.is_none() && !self.plan_images(&mut flight, cx) && !has_bare_libraries {
+            self.plan_jobs(&mut flight, jobs, cx);
+        }
+        if flight.batch.count() == 0 {
+            // These entries have nothing that the datastore lacks.
+            self.applied = flight.applied.clone();
+            if flight.jobs.is_empty() && cx.now.since(self.last_batch_at) < IDLE_PERIOD && self.refusal.is_none() {
+                return;
+            }
+        }
+        self.plan_marker(&mut flight, cx);
+        flight.batch.send(&mut cx.out.to_datastore);
+        cx.counts.batches += 1;
+        self.last_batch_at = cx.now;
+        self.connection = Connection::Busy(Box::new(flight));
+    }
+
+    /// A library without the recorder would write past the log. Returns true while there may be one.
+    fn plan_libraries(&mut self, flight: &mut Flight) -> bool {
+        let reloads = std::mem::take(&mut self.bare_libraries);
+        flight.lists_libraries = self.checks_libraries && reloads.is_empty();
+        if flight.lists_libraries {
+            flight.batch.push_words(&[b"FUNCTION", b"LIST", b"WITHCODE"]);
+            flight.readings.push(Reading::Libraries);
+        }
+        for library in &reloads {
+            flight.batch.push_words(&[b"FUNCTION", b"LOAD", b"REPLACE", library]);
+            flight.readings.push(Reading::Ignored);
+        }
+        self.checks_libraries || !reloads.is_empty()
+    }
+
+    pub(super) fn on_libraries(&mut self, reply: &[u8], cx: &Context) {
+        let libraries = Value::of(reply);
+        let texts = libraries.list().iter().filter_map(|library| library.list().last()?.text());
+        let rewrap = |text: &[u8]| Some(cx.recorder.wrap_library(text)).filter(|wrapped| wrapped != text);
+        (self.bare_libraries, self.checks_libraries) = (texts.filter_map(rewrap).collect(), false);
+    }
+
+    fn plan_marker(&mut self, flight: &mut Flight, cx: &Context) {
+        let mut marker = Marker {
+            lineage: self.lineage,
+            is_whole: self.is_whole,
+            applied: flight.applied.clone(),
+            executed: self.executed,
+        };
+        marker.lineage.copies += u64::from(flight.has_copies);
+        if flight.has_writes {
+            let origin = self.election.origin;
+            let number = match flight.term {
+                Some(_) => self.election.position(&self.store).1 + 1,
+                None => self.store.logged().get(origin) + 1,
+            };
+            match flight.term {
+                Some(term) => marker.executed = Some(Executed { stream: self.election.base.stream, term, number }),
+                None => marker.applied.set(origin, number),
+            }
+            flight.number = Some(number);
+        }
+        let encoded = marker.encode();
+        // Until a rebuild has a source, the marker says how good the datastore's data are.
+        let may_write = self.is_whole || self.rebuild.has_source();
+        let is_written = may_write && (self.marker.as_ref() != Some(&encoded) || self.refusal.is_some() || self.evicts);
+        let (batch, key) = (&mut flight.batch, |name| cx.settings.own_key(name));
+        batch.begin_marker();
+        batch.push_words(&[b"SELECT", cx.settings.own_database().to_string().as_bytes()]);
+        match is_written {
+            true => batch.push_words(&[b"SET", key("position").as_bytes(), &encoded, b"GET"]),
+            false => batch.push_words(&[b"GET", key("position").as_bytes()]),
+        }
+        if flight.has_scripts {
+            batch.push_words(&[b"LRANGE", key("recording").as_bytes(), b"1", b"-1"]);
+            batch.push_words(&[b"RENAME", key("recording").as_bytes(), key("recorded").as_bytes()]);
+        }
+        if flight.has_writes {
+            flight.written.insert(0, b'0' + u8::from(flight.has_scripts));
+            batch.push_words(&[b"SET", key("written").as_bytes(), &flight.written]);
+        }
+        batch.push_words(&[b"SELECT", cx.settings.database.to_string().as_bytes()]);
+        flight.marker = is_written.then_some(encoded);
+    }
+
+    /// Handles bytes from the datastore. Returns how many it has used.
+    pub fn on_datastore(&mut self, inbox: &[u8], cx: &mut Context) -> usize {
+        let flight = match &mut self.connection {
+            Connection::Greeting => return self.on_greeting(inbox, cx),
+            Connection::Busy(flight) => flight,
+            Connection::Down | Connection::Idle => {
+                cx.out.closes_datastore |= !inbox.is_empty();
+                return inbox.len();
+            }
+        };
+        let (used, progress) = flight.batch.receive(inbox);
+        match progress {
+            Progress::Incomplete => {}
+            Progress::Again => flight.batch.send(&mut cx.out.to_datastore),
+            Progress::Broken => cx.out.closes_datastore = true,
+            Progress::Refused(error) => {
+                let Some(flight) = self.take_flight(Connection::Idle) else { return used };
+                self.refuse(format!("the datastore refuses the log's writes: {error}"), cx);
+                self.window.clear();
+                self.checks_libraries = true;
+                cx.recorder.loaded.clear();
+                cx.events
+                    .extend(flight.jobs.iter().filter(|job| job.is_awaited).map(|job| Event::Returned(job.task())));
+            }
+            Progress::Executed(replies) => {
+                let Some(flight) = self.take_flight(Connection::Idle) else { return used };
+                self.refusal = None;
+                self.complete(*flight, &replies, cx);
+            }
+        }
+        used
+    }
+
+    pub(super) fn refuse(&mut self, why: String, cx: &Context) {
+        if self.refusal.as_ref().is_none_or(|(before, _)| *before != why) {
+            tracing::warn!("{why}");
+        }
+        self.refusal = Some((why, cx.now));
+    }
+
+    fn take_flight(&mut self, next: Connection) -> Option<Box<Flight>> {
+        if let Connection::Busy(flight) = std::mem::replace(&mut self.connection, next) { Some(flight) } else { None }
+    }
+
+    pub fn on_datastore_lost(&mut self, cx: &mut Context) {
+        if let Some(flight) = self.take_flight(Connection::Down) {
+            // A decision that was never proposed is void, unless there is no other replica to repair its keys from.
+            let is_void = flight.decides() && cx.others().next().is_some();
+            for job in flight.jobs.iter().filter(|job| job.is_awaited) {
+                cx.events.push(match is_void || !job.has_writes() {
+                    true => Event::Returned(job.task()),
+                    false => Event::Done(job.task(), Err(Failure::DatastoreLost), Vector::default()),
+                });
+            }
+            // The number of that decision must not be used again in this term.
+            if flight.decides() {
+                self.election.step_down("its datastore has not answered a decision");
+            }
+        }
+    }
+
+    /// A replica that no longer leads cannot propose the batch in progress, so its calls may go to the new leader.
+    pub(super) fn give_up_decisions(&mut self, cx: &mut Context) {
+        if let Connection::Busy(flight) = &mut self.connection
+            && flight.decides()
+            && flight.term != self.election.led_term()
+            && cx.others().next().is_some()
+        {
+            for job in flight.jobs.iter_mut().filter(|job| job.is_awaited) {
+                job.is_awaited = false;
+                cx.events.push(Event::Returned(job.task()));
+            }
+        }
+    }
+
+    fn complete(&mut self, mut flight: Flight, all: &[u8], cx: &mut Context) {
+        let mut replies = Frames(all);
+        self.complete_steps(&flight, &mut replies, cx);
+        self.applied.join(&flight.applied);
+        self.lineage.copies += u64::from(flight.has_copies);
+        for reading in std::mem::take(&mut flight.readings) {
+            self.complete_reading(reading, &flight, &mut replies, cx);
+        }
+        let mut effects = Vec::new();
+        self.complete_images(&flight, &mut replies, &mut effects, cx);
+        // The records of scripts stand behind the marker, and are needed before it.
+        let commands: usize = flight.jobs.iter().map(Running::commands).sum();
+        let records = flight.has_scripts.then(|| Frames(replies.0).nth(commands + 2)).flatten().map(Value::of);
+        let answers =
+            self.complete_jobs(&flight, &mut replies, records.as_ref().map_or(&[], Value::list), &mut effects, cx);
+        let found = replies.nth(1).map(Value::of).and_then(|marker| marker.text());
+        if found != self.marker.as_deref() && !(self.evicts && found.is_none()) {
+            self.lose_wholeness("its datastore was flushed, or another process has written its position", cx);
+            cx.out.closes_datastore = true;
+        }
+        if let Some(marker) = flight.marker.take() {
+            self.stored = Marker::decode(&marker).map(|marker| marker.applied).unwrap_or_default();
+            self.marker = Some(marker);
+        }
+        let is_deposed = flight.decides() && flight.term != self.election.led_term();
+        if is_deposed {
+            self.taint(&effects.into(), cx);
+            flight.imaged.iter().for_each(|key| self.raise(key, Trouble::Differs, cx));
+            cx.events.extend(flight.jobs.iter().filter(|job| job.is_awaited).map(|job| Event::Returned(job.task())));
+        } else {
+            if let Some(number) = flight.number {
+                self.make_entry(&flight, number, effects.into(), &answers, cx);
+            }
+            self.answer(&flight, answers, cx);
+        }
+        if !flight.steps.is_empty() {
+            cx.record(&Record::Applied(self.applied.clone()));
+        }
+    }
+
+    fn make_entry(
+        &mut self,
+        flight: &Flight,
+        number: u64,
+        effects: Bytes,
+        answers: &[crate::call::Replies],
+        cx: &mut Context,
+    ) {
+        /// Longer replies are not repeated in a decision.
+        const REPLIES_BYTES_MAX: usize = 16 << 10;
+        cx.counts.entries_made += 1;
+        let (micros, mut seen) = (cx.next_stamp(), flight.applied.clone());
+        let Some(term) = flight.term else {
+            let entry = Entry { origin: self.election.origin, number, micros, seen, decision: None, effects };
+            return self.append_own(entry, cx);
+        };
+        let stream = self.election.base.stream;
+        seen.set(stream, number - 1);
+        let is_awaited_everywhere = flight.jobs.iter().any(Running::is_awaited_everywhere);
+        let call = |(job, replies): (&Running, &crate::call::Replies)| {
+            let is_short = replies.frames.len() <= REPLIES_BYTES_MAX && replies.guards.is_empty();
+            Some((job.tag()?, (is_short && !job.is_awaited_everywhere()).then(|| replies.frames.clone())))
+        };
+        let calls = flight.jobs.iter().zip(answers).filter_map(call).collect();
+        let decision = Some(Decision { term, voters: None, calls, is_awaited_everywhere });
+        self.election.push(Entry { origin: stream, number, micros, seen, decision, effects }.into(), cx);
+        self.executed = Some(Executed { stream, term, number });
+    }
+
+    /// Appends an entry that the datastore has, and sends it to the other replicas.
+    pub(super) fn append_own(&mut self, entry: Entry, cx: &mut Context) {
+        let entry = std::sync::Arc::new(entry);
+        cx.record(&Record::Entry(entry.clone()));
+        self.applied.set(entry.origin, entry.number);
+        self.store.append(entry.clone(), cx.now);
+        for id in cx.others().map(|member| member.id).collect::<smallvec::SmallVec<[NodeId; 8]>>() {
+            cx.send_if_heard(id, Message::Entries { entries: vec![entry.clone()], more: None });
+        }
+    }
+}

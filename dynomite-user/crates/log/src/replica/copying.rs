@@ -1,0 +1,320 @@
+//! Ends doubts. A replica logs an image of a key that differs, and asks another replica for a key that it lacks.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dynomite_base::Moment;
+use dynomite_protocol::resp::encode;
+
+use super::Replica;
+use super::apply::Copy;
+use super::batches::Flight;
+use super::execute::push_dump;
+use crate::batch::Frames;
+use crate::context::Context;
+use crate::doubts::Trouble;
+use crate::effect::{Effect, FUNCTIONS, Head, Kind, Value, integer};
+use crate::message::{Content, Image, Message};
+use crate::position::{NodeId, Vector};
+
+/// A replica logs an image this long after its doubt, and a turn later for each replica before it. Usually only one does.
+const IMAGE_DELAY: Duration = Duration::from_millis(150);
+const IMAGE_TURN: Duration = Duration::from_millis(120);
+/// The doubts are searched for due images so often.
+const IMAGE_PERIOD: Duration = Duration::from_millis(20);
+/// The number of keys in one batch adapts, so that their values have about this size.
+const BYTES_WANTED: usize = 2 << 20;
+const KEYS_MAX: usize = 500;
+const SCAN_COUNT: &[u8] = b"1000";
+/// A question to another replica is given up after this time.
+pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub struct Copying {
+    /// The `Want` and `Scan` messages of other replicas.
+    questions: VecDeque<(NodeId, Message, Moment)>,
+    /// The `Want` that is not answered yet: its id and receiver, and when it was sent.
+    asked: Option<(u64, NodeId, Moment)>,
+    /// Its answer waits until the datastore has the entries that the images contain.
+    answer: Option<(Vec<Image>, Vector, Moment)>,
+    asks_at: Moment,
+    turn: usize,
+    keys: usize,
+    images_at: Moment,
+    forgets_at: Moment,
+    refusal: Vec<u8>,
+}
+
+/// The commands of a batch that read for another purpose than a call.
+pub enum Reading {
+    Images { to: NodeId, id: u64, keys: Vec<Bytes> },
+    Keys { to: NodeId, id: u64 },
+    OwnKeys,
+    Libraries,
+    Ignored,
+}
+
+impl Copying {
+    pub fn serve(&mut self, from: NodeId, question: Message, now: Moment) {
+        let is_replaced = |other: &Message| std::mem::discriminant(other) == std::mem::discriminant(&question);
+        self.questions.retain(|(asker, other, _)| *asker != from || !is_replaced(other));
+        self.questions.push_back((from, question, now));
+    }
+
+    pub fn pending(&self) -> impl Iterator<Item = &Vector> {
+        self.answer.iter().map(|(_, taken, _)| taken)
+    }
+
+    fn keys_max(&self) -> usize {
+        self.keys.max(8)
+    }
+
+    fn adapt(&mut self, keys: usize, bytes: usize) {
+        self.keys = (BYTES_WANTED * keys / bytes.max(1)).min(2 * self.keys_max()).clamp(1, KEYS_MAX);
+    }
+
+    /// The datastore has refused an image.
+    pub fn on_refused(&mut self, error: &[u8], now: Moment) {
+        self.asks_at = now + ANSWER_TIMEOUT;
+        if self.refusal != error {
+            tracing::warn!("the datastore refuses the copy of a key: {}", error[1..].trim_ascii_end().escape_ascii());
+            self.refusal = error.to_vec();
+        }
+    }
+}
+
+impl Replica {
+    /// Asks one replica at a time for the keys that this one lacks.
+    pub(super) fn ask_for_keys(&mut self, cx: &mut Context) {
+        let copying = &mut self.copying;
+        if self.doubts.wanted() == 0 || cx.now < copying.asks_at || !self.is_whole && !self.rebuild.has_source() {
+            return;
+        }
+        let is_pending = |(_, to, at): &(u64, NodeId, Moment)| {
+            cx.now.since(*at) < ANSWER_TIMEOUT && cx.peers.is_reachable(*to, cx.now)
+        };
+        copying.turn += usize::from(copying.asked.take_if(|asked| !is_pending(asked)).is_some());
+        copying.answer.take_if(|(_, _, at)| cx.now.since(*at) >= ANSWER_TIMEOUT);
+        if copying.asked.is_some()
+            || copying.answer.is_some()
+            || matches!(&self.connection, super::Connection::Busy(flight) if flight.has_copies)
+        {
+            return;
+        }
+        let sources = cx.reachable().filter(|(_, report)| report.content == Content::Whole);
+        let mut sources: Vec<NodeId> = sources.map(|(member, _)| member.id).collect();
+        let turn = copying.turn % sources.len().max(1);
+        sources.rotate_left(turn);
+        copying.asks_at = cx.now + IMAGE_PERIOD;
+        for source in sources {
+            let wanted = self
+                .doubts
+                .iter()
+                .filter(|(_, doubt)| doubt.trouble != Trouble::Differs && !doubt.lacking.contains(&source));
+            let keys: Vec<Bytes> = wanted.map(|(key, _)| key.clone()).take(copying.keys_max()).collect();
+            if !keys.is_empty() {
+                let id = cx.random.u64(..);
+                copying.asked = Some((id, source, cx.now));
+                copying.asks_at =
+                    cx.now + Duration::from_secs(1) * keys.len() as u32 / cx.settings.keys_per_second.max(1);
+                return cx.send(source, Message::Want { id, keys, after: self.applied.clone() });
+            }
+        }
+    }
+
+    pub(super) fn on_images(&mut self, from: NodeId, id: u64, mut images: Vec<Image>, taken: Vector, cx: &mut Context) {
+        if self.copying.asked.take_if(|(asked, ..)| *asked == id).is_none() {
+            return;
+        }
+        self.copying.adapt(images.len(), images.iter().flat_map(|image| &image.dump).map(Bytes::len).sum());
+        images.retain(|image| {
+            let is_better = image.trouble < self.doubts.trouble(&image.key);
+            if let Some(lacking) =
+                self.doubts.lacking_mut(&image.key).filter(|lacking| !is_better && !lacking.contains(&from))
+            {
+                lacking.push(from);
+            }
+            is_better
+        });
+        self.copying.answer = Some((images, taken, cx.now)).filter(|(images, ..)| !images.is_empty());
+    }
+
+    pub(super) fn plan_copies(&mut self, flight: &mut Flight, cx: &mut Context) {
+        let Some((images, taken, _)) = self.copying.answer.take_if(|(_, taken, _)| flight.applied.includes(taken))
+        else {
+            return;
+        };
+        // Otherwise effects that the images lack were dropped, and the keys are asked for again.
+        if !taken.includes(self.store.floor()) {
+            return;
+        }
+        let mut copies = Vec::new();
+        for Image { key, dump, deadline, trouble } in images {
+            match self.doubts.get(&key).filter(|doubt| doubt.trouble != Trouble::Differs) {
+                // The key was there before the log, and the other replica does not have it.
+                Some(doubt)
+                    if self.has_own_keys && dump.is_none() && self.rebuild.checks_own_keys() && !doubt.is_recorded =>
+                {
+                    self.settle(&key, cx);
+                    self.raise(&key, Trouble::Differs, cx);
+                }
+                Some(_) => copies.push(Copy { restore: Effect::restoring(&key, dump.as_deref()), deadline, trouble }),
+                None => {}
+            }
+        }
+        cx.counts.keys_copied += copies.len() as u64;
+        flight.has_copies = !copies.is_empty();
+        self.plan_restores(copies, &taken, None, flight, cx);
+    }
+
+    /// If no replica has a better value for a key, this one's value is as good as any.
+    pub(super) fn settle_unanswerable(&mut self, cx: &mut Context) {
+        if self.doubts.wanted() == 0 || !self.is_whole {
+            return;
+        }
+        let is_partial =
+            |id| cx.peers.report(id, cx.now).is_some_and(|report| matches!(report.content, Content::Partial { .. }));
+        let others: Vec<NodeId> = cx.others().map(|member| member.id).filter(|id| !is_partial(*id)).collect();
+        let unanswerable = self.doubts.iter().filter(|(_, doubt)| {
+            doubt.trouble != Trouble::Differs && others.iter().all(|id| doubt.lacking.contains(id))
+        });
+        for key in unanswerable.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+            self.settle(&key, cx);
+            self.raise(&key, Trouble::Differs, cx);
+        }
+        // A replica that had no better value may have got one since.
+        if self.copying.forgets_at <= cx.now && self.copying.asked.is_none() {
+            self.copying.forgets_at = cx.now + ANSWER_TIMEOUT;
+            self.doubts.forget_answers();
+        }
+    }
+
+    pub(super) fn plan_readings(&mut self, flight: &mut Flight, cx: &mut Context) {
+        self.copying.questions.retain(|(.., at)| cx.now.since(*at) < ANSWER_TIMEOUT);
+        let reached = self.reached(&flight.applied);
+        let is_ready = |(_, question, _): &(NodeId, Message, Moment)| match question {
+            Message::Want { after, .. } => reached.includes(after),
+            _ => true,
+        };
+        while let Some(at) = self.copying.questions.iter().position(is_ready).filter(|_| self.is_whole) {
+            match self.copying.questions.remove(at) {
+                Some((to, Message::Want { id, keys, .. }, _)) => {
+                    keys.iter().for_each(|key| push_dump(key, &mut flight.batch));
+                    flight.readings.push(Reading::Images { to, id, keys });
+                }
+                Some((to, Message::Scan { id, cursor }, _)) => {
+                    flight.batch.push_words(&[b"SCAN", &cursor, b"COUNT", SCAN_COUNT]);
+                    flight.readings.push(Reading::Keys { to, id });
+                }
+                _ => {}
+            }
+        }
+        if let Some(cursor) = self.rebuild.own_cursor(self.doubts.wanted()) {
+            flight.batch.push_words(&[b"SCAN", cursor, b"COUNT", SCAN_COUNT]);
+            flight.readings.push(Reading::OwnKeys);
+        }
+    }
+
+    pub(super) fn complete_reading(
+        &mut self,
+        reading: Reading,
+        flight: &Flight,
+        replies: &mut Frames<'_>,
+        cx: &mut Context,
+    ) {
+        match reading {
+            Reading::Images { to, id, keys } => {
+                let image = |key: Bytes| {
+                    let (value, trouble) = (read_dump(&key, replies), self.doubts.trouble(&key));
+                    let trouble = if value.is_some() { trouble } else { Some(Trouble::Tainted) };
+                    let (dump, deadline) = value.filter(|_| trouble != Some(Trouble::Tainted)).unwrap_or_default();
+                    Image { key, dump: dump.map(Bytes::copy_from_slice), deadline, trouble }
+                };
+                let images = keys.into_iter().map(image).collect();
+                if self.is_whole && !flight.is_overtaken {
+                    let taken = self.reached(&flight.applied);
+                    self.send_when_committed(to, Message::Images { id, images, taken }, cx.now + ANSWER_TIMEOUT, cx);
+                }
+            }
+            Reading::Keys { to, id } => {
+                let Some((cursor, mut keys)) = read_scan(replies.take_one()) else { return };
+                // The datastore may lack these keys, although they exist.
+                if cursor == "0" {
+                    let wanted = self.doubts.iter().filter(|(_, doubt)| doubt.trouble != Trouble::Differs);
+                    keys.extend(wanted.map(|(key, _)| key.clone()));
+                }
+                cx.send(to, Message::Keys { id, keys, cursor, session: self.session });
+            }
+            Reading::OwnKeys => {
+                if let Some((cursor, keys)) = read_scan(replies.take_one()) {
+                    self.on_own_keys(&keys, cursor, cx);
+                }
+            }
+            Reading::Libraries => self.on_libraries(replies.take_one(), cx),
+            Reading::Ignored => _ = replies.next(),
+        }
+    }
+
+    /// Returns true if the batch makes an entry of images.
+    pub(super) fn plan_images(&mut self, flight: &mut Flight, cx: &mut Context) -> bool {
+        if self.doubts.count(Trouble::Differs) == 0 || cx.now < self.copying.images_at {
+            return false;
+        }
+        self.copying.images_at = cx.now + IMAGE_PERIOD;
+        // An image that contains an open decision shares its fate, so it is a decision itself.
+        let is_decision = self.reached(&flight.applied) != flight.applied;
+        let has_backlog = self.streams.is_fetching() || self.store.next(&flight.applied).is_some();
+        if is_decision && !self.may_decide(flight) || has_backlog || self.is_full(cx) || flight.has_copies {
+            return false;
+        }
+        let delay = IMAGE_DELAY + IMAGE_TURN * cx.rank();
+        let due = self
+            .doubts
+            .iter()
+            .filter(|(_, doubt)| doubt.trouble == Trouble::Differs && cx.now.since(doubt.since) >= delay);
+        flight.imaged = due.map(|(key, _)| key.clone()).take(self.copying.keys_max()).collect();
+        if flight.imaged.is_empty() {
+            return false;
+        }
+        for key in &flight.imaged {
+            push_dump(key, &mut flight.batch);
+            encode::bulk(key, &mut flight.written);
+        }
+        (flight.has_writes, flight.term) = (true, self.election.led_term().filter(|_| is_decision));
+        true
+    }
+
+    pub(super) fn complete_images(
+        &mut self,
+        flight: &Flight,
+        replies: &mut Frames<'_>,
+        effects: &mut Vec<u8>,
+        cx: &mut Context,
+    ) {
+        for key in &flight.imaged {
+            let value = read_dump(key, replies).filter(|_| self.doubts.trouble(key) == Some(Trouble::Differs));
+            let Some((dump, deadline)) = value else { continue };
+            let restore = Effect::restoring(key, dump);
+            Head { kind: Kind::Image, deadline, ..restore.head }.write(&restore.command, effects);
+            cx.counts.images_logged += 1;
+            self.settle(key, cx);
+        }
+        if !flight.imaged.is_empty() {
+            self.copying.adapt(flight.imaged.len(), effects.len());
+        }
+    }
+}
+
+/// Reads the replies to `push_dump`. `None`: the datastore has refused one.
+fn read_dump<'a>(key: &[u8], replies: &mut Frames<'a>) -> Option<(Option<&'a [u8]>, Option<u64>)> {
+    let (deadline, dump) = (integer(replies.take_one()), Value::of(replies.take_one()));
+    let deadline = u64::try_from(deadline?).ok().filter(|_| key != FUNCTIONS);
+    (dump != Value::Line).then(|| (dump.text(), deadline))
+}
+
+fn read_scan(reply: &[u8]) -> Option<(Bytes, Vec<Bytes>)> {
+    let texts = Value::of(reply).texts();
+    let (cursor, keys) = texts.split_first()?;
+    Some((Bytes::copy_from_slice(cursor), keys.iter().copied().map(Bytes::copy_from_slice).collect()))
+}

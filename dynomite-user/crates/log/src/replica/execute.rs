@@ -1,0 +1,444 @@
+//! Executes calls: turns their requests into commands, and the replies into effects and answers.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dynomite_base::Moment;
+use dynomite_protocol::resp::arguments::Arguments;
+use dynomite_protocol::resp::repair::Sha;
+use dynomite_protocol::resp::{encode, replay, trimming};
+use dynomite_protocol::{Command, Flags, Protocol, Request, Routing, ScriptUse, Stateful};
+use smallvec::SmallVec;
+
+use super::Replica;
+use super::batches::Flight;
+use crate::batch::{Batch, Frames, each_request};
+use crate::call::{Call, Level, Replies};
+use crate::context::{Context, Event};
+use crate::doubts::Trouble;
+use crate::effect::forms::{After, Execution, Form};
+use crate::effect::{Effects, FUNCTIONS, Kind, UNPROBED, Value, integer};
+use crate::entry::Term;
+use crate::position::Vector;
+use crate::recorder;
+
+/// A batch takes no further call beyond these sizes.
+const COMMANDS_MAX: usize = 4096;
+const BYTES_MAX: usize = 8 << 20;
+/// A call waits so long for the entries that its client's node has applied, and a decision for a key that this replica lacks.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// A call that this replica is to execute.
+pub struct Job {
+    pub task: u64,
+    pub call: Arc<Call>,
+    /// The term whose leader decides it. `None`: it makes a plain entry.
+    pub term: Option<Term>,
+    /// The id by which another node knows the call.
+    pub tag: Option<u64>,
+    pub after: Vector,
+    pub since: Moment,
+    pub deadline: Moment,
+    /// It may keep the datastore busy until its deadline.
+    pub is_patient: bool,
+}
+
+/// A job in a batch.
+pub struct Running {
+    pub job: Job,
+    requests: Vec<Planned>,
+    commands: Range<usize>,
+    pub is_awaited: bool,
+}
+
+enum Planned {
+    Command {
+        frame: Bytes,
+        command: &'static Command,
+        args: u32,
+        key: Option<Bytes>,
+        form: Form,
+    },
+    /// `skipped`: the commands before the script.
+    Script {
+        digest: Option<Sha>,
+        skipped: usize,
+        is_resp3: bool,
+    },
+    Watch(Vec<Bytes>),
+    Libraries,
+    /// So many commands belong to no request.
+    Ignored(usize),
+    /// The reply needs no command.
+    Known(&'static [u8]),
+    /// So many requests follow in a transaction, whose commands begin here.
+    Multi {
+        requests: usize,
+        first: usize,
+    },
+    Exec,
+}
+
+impl Running {
+    pub fn task(&self) -> u64 {
+        self.job.task
+    }
+
+    pub fn tag(&self) -> Option<u64> {
+        self.job.tag
+    }
+
+    pub fn commands(&self) -> usize {
+        self.commands.len()
+    }
+
+    pub fn has_writes(&self) -> bool {
+        self.job.call.has_writes
+    }
+
+    pub fn is_awaited_everywhere(&self) -> bool {
+        self.job.call.level == Level::Everywhere && self.has_writes()
+    }
+}
+
+impl Replica {
+    /// Returns true if the datastore has all decisions, so that the leader may execute the next one.
+    pub(super) fn may_decide(&self, flight: &Flight) -> bool {
+        let is_executed = |entry: &Arc<crate::entry::Entry>| {
+            entry.effects.is_empty() || self.executed.is_some_and(|executed| executed.includes(entry))
+        };
+        self.election.is_established(&self.store)
+            && flight.applied.get(self.election.base.stream) == self.election.committed(&self.store)
+            && self.election.proposed.iter().all(is_executed)
+            && self.doubts.count(Trouble::Tainted) == 0
+    }
+
+    /// A batch makes at most one entry, so it takes either decisions or plain calls.
+    pub(super) fn plan_jobs(&mut self, flight: &mut Flight, jobs: &mut VecDeque<Job>, cx: &mut Context) {
+        let (may_decide, is_full) = (!jobs.is_empty() && self.may_decide(flight), self.is_full(cx));
+        let first = flight.batch.count();
+        for _ in 0..jobs.len() {
+            let Some(job) = jobs.pop_front() else { break };
+            if job.term.is_some() && job.term != self.election.led_term() {
+                cx.events.push(Event::Returned(job.task));
+                continue;
+            }
+            let is_late = cx.now.since(job.since) > PATIENCE;
+            let is_ready = (flight.jobs.is_empty() || job.term == flight.term)
+                && flight.batch.count() - first < COMMANDS_MAX
+                && (flight.batch.bytes() < BYTES_MAX || flight.jobs.is_empty())
+                && !self.checks_libraries
+                && !(is_full && job.call.has_writes)
+                && (is_late || flight.applied.includes(&job.after))
+                && (job.term.is_none() || may_decide && !self.lacks_keys_of(&job.call, cx))
+                && !may_break_guards(flight, &job.call);
+            if !is_ready {
+                jobs.push_back(job);
+                continue;
+            }
+            if job.is_patient {
+                flight.overdue_at = flight.overdue_at.max(job.deadline);
+            }
+            flight.term = job.term;
+            let running = self.plan_job(job, flight, cx);
+            flight.jobs.push(running);
+        }
+    }
+
+    fn lacks_keys_of(&self, call: &Call, cx: &Context) -> bool {
+        let lacks = |key: &[u8]| {
+            self.doubts
+                .get(key)
+                .is_some_and(|doubt| doubt.trouble != Trouble::Differs && cx.now.since(doubt.since) < PATIENCE)
+        };
+        let mut lacks_any = false;
+        if self.doubts.wanted() > 0 {
+            each_request(&call.frames, |request| lacks_any |= request.keys().any(lacks));
+        }
+        lacks_any
+    }
+
+    fn plan_job(&mut self, job: Job, flight: &mut Flight, cx: &mut Context) -> Running {
+        let (call, start) = (job.call.clone(), flight.batch.count());
+        let mut requests = Vec::new();
+        if !call.guards.iter().all(|guard| cx.watches.holds(guard, cx.now)) {
+            return Running {
+                job,
+                requests: vec![Planned::Known(b"*-1\r\n")],
+                commands: start..start,
+                is_awaited: true,
+            };
+        }
+        flight.has_writes |= call.has_writes;
+        if call.has_scripts && !std::mem::replace(&mut flight.has_scripts, true) {
+            // A list cannot be empty, so its first element is no record.
+            in_own_database(&[b"RPUSH"], &[b""], &mut flight.batch, cx);
+            requests.push(Planned::Ignored(3));
+        }
+        let (mut first, mut transaction) = (flight.batch.count(), None);
+        each_request(&call.frames, |request| {
+            let planned = match request.command.routing {
+                Routing::Stateful(Stateful::Multi) => {
+                    transaction = Some(requests.len());
+                    Planned::Multi { requests: 0, first }
+                }
+                Routing::Stateful(Stateful::Exec) => {
+                    if let Some(at) = transaction.take() {
+                        requests[at] = Planned::Multi { requests: requests.len() - at - 1, first };
+                    }
+                    Planned::Exec
+                }
+                _ => self.plan_request(request, &call, flight, cx),
+            };
+            requests.push(planned);
+            if transaction.is_none() {
+                flight.batch.end_request(first);
+                first = flight.batch.count();
+            }
+        });
+        Running { job, requests, commands: start..flight.batch.count(), is_awaited: true }
+    }
+
+    fn plan_request(&mut self, request: &Request<'_>, call: &Call, flight: &mut Flight, cx: &mut Context) -> Planned {
+        let (command, form) = (request.command, Form::of(request));
+        if form == Form::Nothing {
+            if command.runs_script() {
+                return plan_script(request, call.is_resp3, flight, cx);
+            }
+            if command.routing == Routing::Stateful(Stateful::Watch) {
+                request.keys().for_each(|key| flight.batch.push_words(&[b"PTTL", key]));
+                return Planned::Watch(request.keys().map(Bytes::copy_from_slice).collect());
+            }
+            if command.routing == Routing::Local && command.name == "function list" {
+                flight.batch.push(request.frame);
+                return Planned::Libraries;
+            }
+        }
+        let mut rewritten = Vec::new();
+        match form {
+            Form::Flush => {
+                let words: Vec<&[u8]> = [&b"FLUSHDB"[..]].into_iter().chain(request.arguments().skip(1)).collect();
+                encode::command(&words, &mut rewritten);
+                flight.written.extend_from_slice(b"$-1\r\n");
+            }
+            Form::Functions => {
+                let mut words: Vec<&[u8]> = request.arguments().collect();
+                let library =
+                    words.last().filter(|_| command.name == "function load").map(|text| cx.recorder.wrap_library(text));
+                if let Some(library) = &library {
+                    words.pop();
+                    encode::command(&[&words[..], &[library]].concat(), &mut rewritten);
+                }
+                encode::bulk(FUNCTIONS, &mut flight.written);
+                self.checks_libraries = true;
+            }
+            _ if command.has(Flags::TRIMS) => _ = trimming::write_exact(request, &mut rewritten),
+            _ => {}
+        }
+        let frame = if rewritten.is_empty() { call.frames.slice_ref(request.frame) } else { rewritten.into() };
+        let (args, key) = (request.args, request.key.map(|key| call.frames.slice_ref(key)));
+        let args = if frame.len() == request.frame.len() { args } else { Arguments::of(&frame).count() as u32 };
+        let request = &Request { frame: &frame, args, ..*request };
+        if form != Form::Nothing {
+            request.keys().for_each(|key| encode::bulk(key, &mut flight.written));
+        }
+        if form.probes() {
+            request.keys().for_each(|key| flight.batch.push_words(&[b"PEXPIRETIME", key]));
+        }
+        if form == Form::StreamAdd && cx.members.datacenters() > 1 && replay::is_needed(request) {
+            let mut append = Vec::new();
+            replay::first(request, cx.members.datacenter as usize, cx.members.datacenters() as usize, &mut append);
+            flight.batch.push(&append);
+        } else {
+            flight.batch.push(&frame);
+        }
+        match form.after(request) {
+            After::Nothing => {}
+            After::Deadline(key) => flight.batch.push_words(&[b"PEXPIRETIME", key]),
+            After::Value(key) => push_dump(key, &mut flight.batch),
+        }
+        Planned::Command { command, args, key, form, frame: frame.clone() }
+    }
+
+    /// Appends the effects of the jobs, and returns their replies. `records` are those of their scripts.
+    pub(super) fn complete_jobs(
+        &mut self,
+        flight: &Flight,
+        replies: &mut Frames<'_>,
+        records: &[Value<'_>],
+        effects: &mut Vec<u8>,
+        cx: &mut Context,
+    ) -> Vec<Replies> {
+        let (mut answers, mut recorded) = (Vec::with_capacity(flight.jobs.len()), 0);
+        for running in &flight.jobs {
+            let (mut out, mut guards, mut aborted) = (Vec::new(), Vec::new(), None);
+            for planned in &running.requests {
+                let start = effects.len();
+                match planned {
+                    Planned::Command { frame, command, args, key, form } => {
+                        let (key, protocol) = (key.as_deref(), Protocol::Resp);
+                        let request =
+                            Request { frame, verbatim: true, command, args: *args, key, quiet: false, protocol };
+                        self.complete_command(&request, *form, replies, &mut out, effects, cx);
+                    }
+                    Planned::Script { digest, skipped, is_resp3 } => {
+                        let reply = replies.nth(*skipped).unwrap_or_default();
+                        cx.recorder.write_reply(&digest.unwrap_or([0; 40]), reply, &mut out);
+                        if reply.starts_with(b"-") {
+                            // The datastore may have lost the script, or may never have got it.
+                            digest.iter().for_each(|digest| _ = cx.recorder.loaded.remove(digest));
+                        }
+                        let length = replies.nth(usize::from(*is_resp3) + 1).and_then(integer);
+                        replies.next();
+                        let end = length.map_or(recorded, |length| (length as usize).saturating_sub(1));
+                        let own = records.get(recorded..end).unwrap_or_default();
+                        recorded += own.len();
+                        for key in recorder::write_effects(own, effects) {
+                            cx.watches.touch(key);
+                            self.raise(key, Trouble::Differs, cx);
+                        }
+                    }
+                    Planned::Watch(keys) => {
+                        for key in keys {
+                            let millis = integer(replies.take_one()).and_then(|millis| u64::try_from(millis).ok());
+                            guards.push(
+                                cx.watches
+                                    .watch(key, millis.map(|millis| flight.sent_at + Duration::from_millis(millis))),
+                            );
+                        }
+                        out.extend_from_slice(b"+OK\r\n");
+                    }
+                    Planned::Libraries => match replies.take_one() {
+                        error @ [b'-', ..] => out.extend_from_slice(error),
+                        reply => recorder::write_libraries(&Value::of(reply), &mut out),
+                    },
+                    Planned::Ignored(commands) => _ = replies.nth(commands - 1),
+                    Planned::Known(reply) => out.extend_from_slice(reply),
+                    Planned::Multi { requests, first } => {
+                        aborted =
+                            flight.batch.refusal(*first).filter(|_| *requests > 0).map(|error| (out.len(), error));
+                        encode::array_head(*requests, &mut out);
+                    }
+                    Planned::Exec => {
+                        if let Some((start, error)) = aborted.take() {
+                            out.truncate(start);
+                            out.extend_from_slice(b"-EXECABORT Transaction discarded because of: ");
+                            out.extend_from_slice(&error[1..]);
+                        }
+                    }
+                }
+                if effects.len() > start && !(cx.watches.is_empty() && cx.waiters.is_empty()) {
+                    touch(&Bytes::copy_from_slice(&effects[start..]), cx);
+                }
+            }
+            answers.push(Replies { frames: out.into(), guards });
+        }
+        answers
+    }
+
+    fn complete_command(
+        &mut self,
+        request: &Request<'_>,
+        form: Form,
+        replies: &mut Frames<'_>,
+        out: &mut Vec<u8>,
+        effects: &mut Vec<u8>,
+        cx: &mut Context,
+    ) {
+        let mut probes = SmallVec::new();
+        for key in form.probes().then(|| request.keys()).into_iter().flatten() {
+            // A value that is known to be wrong must not make other replicas doubt theirs.
+            let probe = integer(replies.take_one()).filter(|_| !self.doubts.is_wanted(key));
+            probes.push((key, probe.unwrap_or(UNPROBED)));
+        }
+        let (reply, after) = (replies.take_one(), form.after(request));
+        out.extend_from_slice(reply);
+        let deadline = if after == After::Nothing { None } else { integer(replies.take_one()) };
+        let dump = if let After::Value(_) = after { Value::of(replies.take_one()).text() } else { None };
+        if !(Execution { request, form, reply, probes, deadline, dump }).write_effects(effects) {
+            request.keys().for_each(|key| self.raise(key, Trouble::Differs, cx));
+        }
+    }
+}
+
+fn touch(effects: &Bytes, cx: &mut Context) {
+    for effect in Effects::of(effects) {
+        match effect.head.kind {
+            Kind::Message => {}
+            Kind::Flush => {
+                cx.watches.touch_all();
+                cx.waiters.touch_all();
+            }
+            _ => {
+                cx.watches.touch(&effect.key);
+                cx.waiters.touch(&effect.key);
+            }
+        }
+    }
+}
+
+/// Adds the two commands that read the deadline and the value of a key.
+pub fn push_dump(key: &[u8], batch: &mut Batch) {
+    batch.push_words(&[b"PEXPIRETIME", key]);
+    match key {
+        FUNCTIONS => batch.push_words(&[b"FUNCTION", b"DUMP"]),
+        _ => batch.push_words(&[b"DUMP", key]),
+    }
+}
+
+/// Returns the keys that a batch has declared. `None` stands for all keys.
+pub fn written_keys(written: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
+    Frames(written).map(|key| Value::of(key).text())
+}
+
+/// Returns true if an earlier call of the batch may write a watched key. That is known only when the batch has ended.
+fn may_break_guards(flight: &Flight, call: &Call) -> bool {
+    let is_watched = |key: Option<&[u8]>| call.guards.iter().any(|guard| key.is_none_or(|key| guard.key == key));
+    !call.guards.is_empty() && (flight.has_scripts || written_keys(&flight.written).any(is_watched))
+}
+
+fn plan_script(request: &Request<'_>, is_resp3: bool, flight: &mut Flight, cx: &mut Context) -> Planned {
+    let mut words: Vec<&[u8]> = request.arguments().collect();
+    let digest = match request.command.script {
+        ScriptUse::Text => Some(cx.recorder.remember(words[1])),
+        ScriptUse::Digest => Sha::try_from(words[1].to_ascii_lowercase()).ok(),
+        _ => None,
+    };
+    let known = digest.and_then(|digest| cx.recorder.find(&digest)).cloned();
+    let (batch, mut skipped) = (&mut flight.batch, usize::from(is_resp3));
+    let wrapped = match (&known, digest) {
+        (Some((text, _)), _) if request.command.script == ScriptUse::Text => cx.recorder.wrap_script(text),
+        (Some((text, wrapped)), Some(digest)) => {
+            if cx.recorder.loaded.insert(digest) {
+                batch.push_words(&[b"SCRIPT", b"LOAD", &cx.recorder.wrap_script(text)]);
+                skipped += 1;
+            }
+            wrapped.to_vec()
+        }
+        // The datastore checks the arguments, and must not find the script without the recorder.
+        (None, Some(_)) => vec![b'0'; size_of::<Sha>()],
+        _ => words[1].to_vec(),
+    };
+    words[1] = &wrapped;
+    if is_resp3 {
+        batch.push_words(&[b"HELLO", b"3"]);
+    }
+    batch.push_words(&words);
+    if is_resp3 {
+        batch.push_words(&[b"HELLO", b"2"]);
+    }
+    // The length of the list says where the records of this script end.
+    in_own_database(&[b"LLEN"], &[], batch, cx);
+    request.keys().for_each(|key| encode::bulk(key, &mut flight.written));
+    Planned::Script { digest, skipped, is_resp3 }
+}
+
+/// Adds three commands, of which the second one works on the list of records.
+fn in_own_database(before: &[&[u8]], after: &[&[u8]], batch: &mut Batch, cx: &Context) {
+    batch.push_words(&[b"SELECT", cx.settings.own_database().to_string().as_bytes()]);
+    batch.push_words(&[before, &[cx.settings.own_key("recording").as_bytes()], after].concat());
+    batch.push_words(&[b"SELECT", cx.settings.database.to_string().as_bytes()]);
+}

@@ -1,0 +1,116 @@
+//! Replies and images that contain decisions. They leave when the fate of these decisions is known.
+
+use dynomite_base::Moment;
+
+use super::Replica;
+use super::batches::Flight;
+use crate::call::Replies;
+use crate::context::{Context, Event};
+use crate::entry::Term;
+use crate::marker::Executed;
+use crate::message::Message;
+use crate::position::{NodeId, Vector};
+
+pub struct Held {
+    /// The last decision that the datastore had executed.
+    decision: Option<Executed>,
+    /// For a read: a majority must confirm this round, or another leader may have decided something newer.
+    round: Option<(Term, u64)>,
+    is_awaited_everywhere: bool,
+    deadline: Moment,
+    release: Release,
+}
+
+enum Release {
+    Answer(u64, Replies, Vector),
+    Message(NodeId, Message),
+}
+
+#[derive(PartialEq, Eq)]
+enum Fate {
+    Open,
+    Committed,
+    Void,
+}
+
+impl Replica {
+    pub(super) fn answer(&mut self, flight: &Flight, answers: Vec<Replies>, cx: &mut Context) {
+        let Some(term) = flight.term else {
+            let done = |(job, replies): (&super::execute::Running, _)| {
+                Event::Done(job.task(), Ok(replies), self.applied.clone())
+            };
+            return cx.events.extend(flight.jobs.iter().zip(answers).map(done));
+        };
+        let round = (!flight.has_writes).then(|| (term, self.election.next_round()));
+        let reached = self.reached(&self.applied);
+        for (running, replies) in flight.jobs.iter().zip(answers) {
+            self.held.push_back(Held {
+                decision: self.speculation(),
+                round,
+                is_awaited_everywhere: running.is_awaited_everywhere(),
+                deadline: running.job.deadline,
+                release: Release::Answer(running.task(), replies, reached.clone()),
+            });
+        }
+    }
+
+    /// Sends a message with values of the datastore, as soon as they contain no open decision.
+    pub(super) fn send_when_committed(&mut self, to: NodeId, message: Message, deadline: Moment, cx: &mut Context) {
+        match self.speculation() {
+            None => cx.send(to, message),
+            decision => {
+                let release = Release::Message(to, message);
+                self.held.push_back(Held { decision, round: None, is_awaited_everywhere: false, deadline, release });
+            }
+        }
+    }
+
+    fn fate(&self, Executed { stream, term, number }: Executed) -> Fate {
+        let base = &self.election.base;
+        match self.store.get(stream, number) {
+            Some(entry) if entry.term() == Some(term) => Fate::Committed,
+            Some(_) => Fate::Void,
+            None if number > self.store.logged().get(stream) && base.term > term && !base.voters.is_empty() => {
+                Fate::Void
+            }
+            None => Fate::Open,
+        }
+    }
+
+    /// Returns true if a majority of every other datacenter has logged the decision, and its leader has applied it.
+    fn is_everywhere(&self, decision: Executed, cx: &Context) -> bool {
+        let has_it = |datacenter| {
+            let members = cx.members.replicas().filter(move |member| member.datacenter == datacenter);
+            let reports = members.clone().filter_map(|member| cx.peers.last_report(member.id));
+            let has = |vector: &Vector| vector.get(decision.stream) >= decision.number;
+            2 * reports.clone().filter(|report| has(&report.logged)).count() > members.count()
+                && reports.clone().any(|report| report.is_leader && has(&report.applied))
+        };
+        cx.others().map(|member| member.datacenter).filter(|other| *other != cx.members.datacenter).all(has_it)
+    }
+
+    pub(super) fn release_held(&mut self, cx: &mut Context) {
+        for _ in 0..self.held.len() {
+            let Some(held) = self.held.pop_front() else { break };
+            let mut fate = held.decision.map_or(Fate::Committed, |decision| self.fate(decision));
+            match held.round {
+                Some((term, _)) if self.election.led_term() != Some(term) => fate = Fate::Void,
+                Some((_, round)) if fate == Fate::Committed && !self.election.has_confirmed(round) => fate = Fate::Open,
+                _ => {}
+            }
+            let is_awaited = |decision| held.is_awaited_everywhere && !self.is_everywhere(decision, cx);
+            if fate == Fate::Committed && held.decision.is_some_and(is_awaited) {
+                fate = Fate::Open;
+            }
+            match (fate, held.release) {
+                (Fate::Committed, Release::Answer(task, replies, applied)) => {
+                    cx.events.push(Event::Done(task, Ok(replies), applied));
+                }
+                (Fate::Committed, Release::Message(to, message)) => cx.send(to, message),
+                (Fate::Void, Release::Answer(task, ..)) => cx.events.push(Event::Returned(task)),
+                (Fate::Open, release) if cx.now < held.deadline => self.held.push_back(Held { release, ..held }),
+                _ => {}
+            }
+        }
+    }
+}

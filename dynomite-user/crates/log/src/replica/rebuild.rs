@@ -1,0 +1,221 @@
+//! Rebuilds a datastore that the log cannot bring up to date. The replica follows the log, and copies each key that another replica
+//! has, then each key that it had itself. No write waits for that, and no key is deleted before another replica has said so.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use dynomite_base::Moment;
+
+use super::copying::ANSWER_TIMEOUT;
+use super::{Connection, Replica};
+use crate::context::Context;
+use crate::doubts::Trouble;
+use crate::effect::FUNCTIONS;
+use crate::marker::Marker;
+use crate::message::{Content, Message};
+use crate::position::{NodeId, Origin, Vector};
+
+/// The next keys are listed when fewer than these wait for their copies.
+const WAITING_MAX: usize = 2000;
+/// A new replica with an empty datastore that hears of no data for this long begins a cluster.
+const ALONE_TIMEOUT: Duration = Duration::from_secs(2);
+const START: Bytes = Bytes::from_static(b"0");
+
+#[derive(Default)]
+pub struct Rebuild {
+    stage: Stage,
+    /// The marker and the number of keys that the datastore had at the start of its connection.
+    found: Option<Marker>,
+    keys: u64,
+    since: Moment,
+}
+
+#[derive(Default)]
+enum Stage {
+    #[default]
+    WithoutSource,
+    /// `asked`: the id of the `Scan` that is not answered yet.
+    TheirKeys {
+        source: NodeId,
+        cursor: Bytes,
+        session: Option<u64>,
+        asked: Option<(u64, Moment)>,
+    },
+    OwnKeys(Bytes),
+    Finishing,
+}
+
+impl Rebuild {
+    pub fn new(found: Option<Marker>, keys: u64, now: Moment) -> Rebuild {
+        Rebuild { stage: Stage::WithoutSource, found, keys, since: now }
+    }
+
+    pub fn restart(&mut self) {
+        // The datastore may have got keys meanwhile.
+        self.keys += u64::from(self.has_source());
+        self.stage = Stage::WithoutSource;
+    }
+
+    pub fn has_source(&self) -> bool {
+        !matches!(self.stage, Stage::WithoutSource)
+    }
+
+    /// Returns true while the datastore may have wrong keys that are not in doubt.
+    pub fn is_scanning(&self) -> bool {
+        matches!(self.stage, Stage::TheirKeys { .. } | Stage::OwnKeys(_))
+    }
+
+    pub fn checks_own_keys(&self) -> bool {
+        matches!(self.stage, Stage::OwnKeys(_) | Stage::Finishing)
+    }
+
+    pub fn own_cursor(&self, waiting: usize) -> Option<&[u8]> {
+        if let (Stage::OwnKeys(cursor), ..WAITING_MAX) = (&self.stage, waiting) { Some(cursor) } else { None }
+    }
+
+    pub fn content(&self) -> Content {
+        let whole = self.found.as_ref().filter(|marker| marker.is_whole);
+        Content::Partial {
+            entries: whole.map_or(0, |marker| marker.reached().beyond(&Vector::default())),
+            keys: self.keys,
+        }
+    }
+
+    pub fn describe(&self) -> &'static str {
+        match self.stage {
+            Stage::WithoutSource => "the datastore waits for a complete replica, or for all replicas",
+            _ => "the datastore is being rebuilt from another replica",
+        }
+    }
+}
+
+impl Replica {
+    pub(super) fn lose_wholeness(&mut self, why: &str, cx: &mut Context) {
+        if std::mem::take(&mut self.is_whole) {
+            tracing::warn!("this node's replica must be rebuilt: {why}");
+            // No earlier marker counts any more.
+            self.lineage.copies += 1;
+            let found = self.marker.as_deref().and_then(Marker::decode);
+            self.rebuild = Rebuild::new(found, self.rebuild.keys.max(1), cx.now);
+            cx.watches.touch_all();
+        }
+    }
+
+    pub(super) fn continue_rebuild(&mut self, cx: &mut Context) {
+        if self.is_whole || matches!(self.connection, Connection::Down | Connection::Greeting) {
+            return;
+        }
+        let is_source = |id| cx.peers.report(id, cx.now).is_some_and(|report| report.content == Content::Whole);
+        let has_any_source = cx.others().any(|member| is_source(member.id));
+        let is_copied = self.doubts.count(Trouble::Tainted) == 0;
+        match &mut self.rebuild.stage {
+            Stage::WithoutSource => self.find_source(cx),
+            Stage::TheirKeys { source, .. } if !is_source(*source) => self.rebuild.restart(),
+            Stage::TheirKeys { source, cursor, asked, .. } => {
+                if asked.is_none_or(|(_, at)| cx.now.since(at) >= ANSWER_TIMEOUT) && self.doubts.wanted() < WAITING_MAX
+                {
+                    let id = cx.random.u64(..);
+                    *asked = Some((id, cx.now));
+                    cx.send(*source, Message::Scan { id, cursor: cursor.clone() });
+                }
+            }
+            Stage::Finishing if is_copied => {
+                tracing::info!("this node's replica is complete");
+                self.become_whole(cx);
+            }
+            Stage::OwnKeys(_) | Stage::Finishing if !has_any_source => self.rebuild.restart(),
+            Stage::OwnKeys(_) | Stage::Finishing => {}
+        }
+    }
+
+    fn become_whole(&mut self, cx: &mut Context) {
+        (self.is_whole, self.has_own_keys, self.rebuild.stage) = (true, false, Stage::WithoutSource);
+        self.streams.begin_catch_up(cx.now);
+        self.fetch_missing(cx);
+    }
+
+    fn find_source(&mut self, cx: &mut Context) {
+        let logged = self.store.logged();
+        let mut whole = cx.reachable().filter(|(_, report)| report.content == Content::Whole).peekable();
+        if whole.peek().is_some() {
+            let source =
+                whole.find(|(_, report)| report.applied.includes(self.store.floor()) && logged.includes(&report.floor));
+            let Some(source) = source.map(|(member, _)| member.id) else { return };
+            drop(whole);
+            cx.counts.rebuilds += 1;
+            self.doubts.raise(FUNCTIONS, Trouble::Tainted, false, cx.now);
+            self.rebuild.stage = Stage::TheirKeys { source, cursor: START, session: None, asked: None };
+            return;
+        }
+        drop(whole);
+        if !cx.members.is_replica(cx.id) || matches!(self.connection, Connection::Busy(_)) {
+            return;
+        }
+        let score =
+            |content| if let Content::Partial { entries, keys } = content { Some((entries, keys)) } else { None };
+        let score_of = |id| match id == cx.id {
+            true => score(self.rebuild.content()),
+            false => cx.peers.report(id, cx.now).and_then(|report| score(report.content)),
+        };
+        let scores: Vec<_> = cx.members.replicas().map(|member| (score_of(member.id), member.id)).collect();
+        let is_new =
+            self.store.floor().is_empty() && scores.iter().all(|(score, _)| score.is_none_or(|score| score == (0, 0)));
+        let is_first_heard = scores.iter().find(|(score, _)| score.is_some()).is_some_and(|(_, id)| *id == cx.id);
+        let is_source = match scores.iter().all(|(score, _)| score.is_some()) {
+            true => scores.iter().rev().max_by_key(|(score, _)| *score).is_some_and(|(_, id)| *id == cx.id),
+            false => {
+                is_new
+                    && is_first_heard
+                    && self.store.logged().is_empty()
+                    && cx.now.since(self.rebuild.since) >= ALONE_TIMEOUT
+            }
+        };
+        if is_source {
+            self.adopt_datastore(is_new, cx);
+        }
+    }
+
+    /// No replica is complete, and none has better data. The others are rebuilt from this datastore.
+    fn adopt_datastore(&mut self, is_new: bool, cx: &mut Context) {
+        if !is_new {
+            tracing::warn!(
+                "no replica is complete: the others are rebuilt from the {} keys of this datastore",
+                self.rebuild.keys
+            );
+            // An entry that no log has stands for these keys. So every other replica sees that it needs a rebuild.
+            let mut floor = Vector::of(Origin(cx.random.u64(1..)), 1);
+            self.rebuild.found.iter().for_each(|marker| floor.join(&marker.applied));
+            if floor.get(self.election.origin) > self.store.logged().get(self.election.origin) {
+                self.renew_incarnation(cx);
+            }
+            self.skip_to(&floor, cx);
+            self.applied.join(&floor);
+        }
+        for key in self.doubts.iter().map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+            self.settle(&key, cx);
+        }
+        self.become_whole(cx);
+    }
+
+    pub(super) fn on_keys(&mut self, id: u64, keys: &[Bytes], next: Bytes, theirs: u64, cx: &mut Context) {
+        let Stage::TheirKeys { cursor, session, asked, .. } = &mut self.rebuild.stage else { return };
+        if asked.take_if(|(asked, _)| *asked == id).is_none() {
+            return;
+        }
+        if *session.get_or_insert(theirs) != theirs {
+            return self.rebuild.restart();
+        }
+        *cursor = next;
+        if *cursor == START {
+            self.rebuild.stage = if self.rebuild.keys > 0 { Stage::OwnKeys(START) } else { Stage::Finishing };
+        }
+        keys.iter().for_each(|key| _ = self.doubts.raise(key, Trouble::Tainted, false, cx.now));
+    }
+
+    pub(super) fn on_own_keys(&mut self, keys: &[Bytes], next: Bytes, cx: &mut Context) {
+        if let Stage::OwnKeys(_) = self.rebuild.stage {
+            self.rebuild.stage = if next == START { Stage::Finishing } else { Stage::OwnKeys(next) };
+            keys.iter().for_each(|key| _ = self.doubts.raise(key, Trouble::Tainted, false, cx.now));
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Starts a replica from its files, and finds out on each new connection which entries the datastore has.
+
+use bytes::Bytes;
+use dynomite_protocol::resp::encode;
+
+use super::execute::written_keys;
+use super::rebuild::Rebuild;
+use super::{Connection, Replica};
+use crate::batch::Frames;
+use crate::context::Context;
+use crate::doubts::Trouble;
+use crate::effect::{Effects, Kind, Value, integer};
+use crate::election::Election;
+use crate::entry::Entry;
+use crate::marker::{Executed, Lineage, Marker};
+use crate::position::Origin;
+use crate::record::{Record, Recovered, State};
+use crate::recorder;
+use crate::rules::Rule;
+
+/// The commands of `on_datastore_connected` behind those of the settings. The last one may fail.
+const QUESTIONS: usize = 10;
+
+impl Replica {
+    pub fn open(recovered: Recovered, cx: &mut Context) -> Replica {
+        let Recovered { state, entries, proposed, doubts, applied, is_closed, mut is_damaged } = recovered;
+        let is_new = state.is_none();
+        let lineage = Lineage { log: cx.random.u64(..), copies: 0 };
+        let state = state.unwrap_or(State { lineage, has_own_keys: true, ..State::default() });
+        let mut replica = Replica {
+            election: Election::new(state.origin, state.granted, state.base.clone()),
+            applied,
+            lineage: state.lineage,
+            is_whole: state.is_whole,
+            has_own_keys: state.has_own_keys,
+            ..Replica::default()
+        };
+        replica.store.drop_to(&state.floor);
+        for entry in entries {
+            cx.see(entry.micros);
+            if replica.store.accepts(&entry) {
+                // The process may have ended between a commit and the record of the state behind it.
+                replica.election.note_recovered(&entry);
+                replica.store.append(entry, cx.now);
+            } else {
+                is_damaged |= !entry.is_within(replica.store.logged());
+            }
+        }
+        let (stream, committed) = (replica.election.base.stream, replica.election.committed(&replica.store));
+        let is_next =
+            |(entry, number): &(std::sync::Arc<Entry>, u64)| (entry.origin, entry.number) == (stream, *number);
+        let count = proposed.len();
+        replica.election.proposed =
+            proposed.into_iter().zip(committed + 1..).take_while(is_next).map(|(entry, _)| entry).collect();
+        replica.election.proposed.iter().for_each(|entry| cx.see(entry.micros));
+        is_damaged |= replica.election.proposed.len() < count;
+        doubts.iter().for_each(|(key, trouble)| _ = replica.doubts.raise(key, *trouble, true, cx.now));
+        replica.applied.meet(replica.store.logged());
+        replica.applied.join(replica.store.floor());
+        replica.streams.known = replica.store.logged().clone();
+        if is_damaged {
+            replica.lose_wholeness("a file of its log is damaged", cx);
+        }
+        if is_new || (is_damaged || !is_closed && state.boot != cx.settings.boot) && Rule::Incarnation.holds() {
+            replica.election.origin = Origin(cx.random.u64(1..));
+        }
+        replica.begin_segment(cx);
+        replica
+    }
+
+    /// From now on this replica is another origin and another voter.
+    pub(super) fn renew_incarnation(&mut self, cx: &mut Context) {
+        self.election.step_down("it has a new incarnation");
+        self.election.origin = Origin(cx.random.u64(1..));
+        if matches!(self.connection, Connection::Busy(_)) {
+            cx.out.closes_datastore = true;
+        }
+    }
+
+    pub fn close(&mut self, is_synced: bool, cx: &mut Context) {
+        self.save(cx);
+        if is_synced && cx.out.segment.is_none() {
+            cx.record(&Record::Closed);
+        }
+    }
+
+    pub fn on_datastore_connected(&mut self, cx: &mut Context) {
+        self.connection = Connection::Greeting;
+        let settings = &cx.settings;
+        let [own, served] = [settings.own_database(), settings.database].map(|number| number.to_string());
+        let [position, written, recorded] = ["position", "written", "recorded"].map(|name| settings.own_key(name));
+        let questions: [&[&str]; QUESTIONS] = [
+            &["MULTI"],
+            &["DISCARD"],
+            &["SELECT", &own],
+            &["GET", &position],
+            &["GET", &written],
+            &["LRANGE", &recorded, "1", "-1"],
+            &["PEXPIRETIME", &position],
+            &["SELECT", &served],
+            &["DBSIZE"],
+            &["INFO", "memory"],
+        ];
+        settings.greeting.iter().for_each(|frame| cx.out.to_datastore.extend_from_slice(frame));
+        questions.iter().for_each(|words| encode::command(words, &mut cx.out.to_datastore));
+    }
+
+    pub(super) fn on_greeting(&mut self, inbox: &[u8], cx: &mut Context) -> usize {
+        let count = cx.settings.greeting.len() + QUESTIONS;
+        let replies: Vec<&[u8]> = Frames(inbox).take(count).collect();
+        if let Some(at) = replies.iter().take(count - 1).position(|reply| reply.starts_with(b"-")) {
+            let need = match at.checked_sub(cx.settings.greeting.len()) {
+                Some(2) => format!(" (the log keeps its position in database {})", cx.settings.own_database()),
+                Some(6) => " (the log needs Redis 7.0 or later)".to_owned(),
+                _ => String::new(),
+            };
+            let error = replies[at][1..].trim_ascii_end().escape_ascii();
+            self.refuse(format!("the datastore refuses the log's connection{need}: {error}"), cx);
+            cx.out.closes_datastore = true;
+            return inbox.len();
+        }
+        let Some([_, _, _, position, written, recorded, _, _, keys, memory]) = replies.get(count - QUESTIONS..) else {
+            return 0;
+        };
+        self.marker = Value::of(position).text().map(<[u8]>::to_vec);
+        self.evicts = String::from_utf8_lossy(memory).contains("maxmemory_policy:allkeys");
+        (self.connection, self.refusal, self.session) = (Connection::Idle, None, cx.random.u64(1..));
+        self.checks_libraries = true;
+        self.window.clear();
+        cx.recorder.loaded.clear();
+        cx.watches.touch_all();
+        cx.waiters.touch_all();
+        self.streams.known.join(&self.applied);
+        let marker = self.marker.as_deref().and_then(Marker::decode);
+        self.locate(marker.as_ref(), Value::of(written).text().unwrap_or_default(), Value::of(recorded).list(), cx);
+        let keys = integer(keys).unwrap_or_default() as u64;
+        self.has_own_keys &= marker.as_ref().is_none_or(|marker| marker.lineage.log == self.lineage.log) && keys > 0;
+        self.rebuild = Rebuild::new(marker, keys, cx.now);
+        self.streams.begin_catch_up(cx.now);
+        replies.iter().map(|reply| reply.len()).sum()
+    }
+
+    /// Sets the position from the marker. `written` and `recorded` name the keys of the last batch that made an entry.
+    fn locate(&mut self, marker: Option<&Marker>, written: &[u8], recorded: &[Value<'_>], cx: &mut Context) {
+        let nothing = Marker::default();
+        let Marker { lineage, applied, executed, .. } = marker.unwrap_or(&nothing);
+        let (origin, checked) = (self.election.origin, self.applied.clone());
+        let mut before = applied.clone();
+        let is_unlogged = applied.get(origin) == self.store.logged().get(origin) + 1;
+        if is_unlogged {
+            before.set(origin, applied.get(origin) - 1);
+        }
+        if lineage.log != self.lineage.log || lineage.copies < self.lineage.copies {
+            self.lose_wholeness("its datastore has lost data", cx);
+        } else if !self.store.logged().includes(&before) {
+            self.lose_wholeness("its datastore has writes that the log has lost", cx);
+        } else if !before.includes(self.store.floor()) {
+            self.lose_wholeness("its datastore has lost more writes than the log holds", cx);
+        }
+        if lineage.log == self.lineage.log {
+            self.lineage.copies = self.lineage.copies.max(lineage.copies);
+        }
+        if Rule::Marker.holds() || !self.is_whole {
+            self.applied = before.clone();
+        }
+        self.applied.meet(self.store.logged());
+        self.applied.join(self.store.floor());
+        self.stored = self.applied.clone();
+        let is_logged = |last: &Executed| {
+            let entry = Replica::entry(&self.store, &self.election, last.stream, last.number);
+            last.number <= self.applied.get(last.stream) || entry.is_some_and(|entry| last.includes(entry))
+        };
+        let mut earlier =
+            executed.iter().flat_map(|last| (0..=last.number).rev().map(|number| Executed { number, ..*last }));
+        self.executed = earlier.find(is_logged);
+        if !self.is_whole {
+            return;
+        }
+        // The replies to these effects were not checked.
+        let unchecked = self.store.beyond(&checked).filter(|entry| entry.is_within(&before) && entry.origin != origin);
+        let is_checked = |kind| matches!(kind, Kind::Overwrite | Kind::Flush | Kind::Message);
+        let effects = unchecked.flat_map(|entry| entry.effects()).filter(|effect| !is_checked(effect.head.kind));
+        for key in effects.map(|effect| effect.key).collect::<Vec<_>>() {
+            self.raise(&key, Trouble::Lacks, cx);
+        }
+        if is_unlogged {
+            let (number, micros) = (applied.get(origin), cx.next_stamp());
+            // The entry follows all own ones, which the datastore has.
+            self.append_own(Entry { origin, number, micros, seen: before, decision: None, effects: Bytes::new() }, cx);
+            self.doubt_last_batch(Trouble::Differs, written, recorded, cx);
+        }
+        if self.executed != *executed {
+            self.doubt_last_batch(Trouble::Tainted, written, recorded, cx);
+        }
+    }
+
+    /// The datastore has executed a batch whose effects are in no log.
+    fn doubt_last_batch(&mut self, trouble: Trouble, written: &[u8], recorded: &[Value<'_>], cx: &mut Context) {
+        let Some((has_scripts, written)) = written.split_first().filter(|_| Rule::LostReply.holds()) else { return };
+        let mut effects = Vec::new();
+        let unknown = recorder::write_effects(if *has_scripts == b'1' { recorded } else { &[] }, &mut effects);
+        let effects: Vec<_> = Effects::of(&effects.into()).filter(|effect| effect.head.kind != Kind::Message).collect();
+        let of_scripts = effects.iter().map(|effect| effect.has_key().then_some(&effect.key[..]));
+        for key in written_keys(written).chain(unknown.into_iter().map(Some)).chain(of_scripts) {
+            match key {
+                Some(key) => self.raise(key, trouble, cx),
+                None => self.lose_wholeness("a flush of its datastore was not logged", cx),
+            }
+        }
+    }
+}

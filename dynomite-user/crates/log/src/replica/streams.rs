@@ -1,0 +1,221 @@
+//! Receives entries. An origin sends each entry once to every replica that it hears. A replica that sees from a report that it
+//! lacks entries fetches them, from any replica that has them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dynomite_base::Moment;
+
+use super::Replica;
+use crate::context::Context;
+use crate::entry::Entry;
+use crate::message::{Message, ReplicaReport};
+use crate::position::{NodeId, Origin, Vector};
+
+/// The limit of the entries that wait for earlier ones. Those that are dropped are fetched later.
+const EARLY_BYTES_MAX: usize = 64 << 20;
+/// The size of the answer to one `Fetch`.
+const FETCH_BYTES: usize = 2 << 20;
+/// A `Fetch` without an answer is repeated after this time, or when its receiver is no longer heard.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
+/// After a start the replica waits so long for the reports of its datacenter.
+const REPORTS_TIMEOUT: Duration = Duration::from_millis(500);
+/// A replica with data waits so long for another one that still has the entries that it lacks.
+const GAP_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub struct Streams {
+    early: BTreeMap<(Origin, u64), Arc<Entry>>,
+    early_bytes: usize,
+    fetch: Option<(NodeId, Moment)>,
+    /// The replicas that have had entries for a whole period of reports which this one lacks.
+    ahead: Vec<NodeId>,
+    gap_since: Option<Moment>,
+    /// Since when the replica catches up, and with which entries.
+    catch_up: Option<(Moment, Option<Vector>)>,
+    is_cut_off: bool,
+    /// The entries that the log had at the start, or that the datastore has had before.
+    pub known: Vector,
+    /// A client of another datacenter waits for this replica's report on these entries.
+    awaited: Vector,
+}
+
+impl Streams {
+    pub fn is_catching_up(&self) -> bool {
+        self.catch_up.is_some()
+    }
+
+    pub fn is_fetching(&self) -> bool {
+        self.fetch.is_some()
+    }
+
+    pub fn begin_catch_up(&mut self, now: Moment) {
+        self.catch_up = Some((now, None));
+    }
+
+    /// Returns false for an entry that is applied again.
+    pub fn is_new(&self, entry: &Entry) -> bool {
+        !entry.is_within(&self.known)
+    }
+}
+
+impl Replica {
+    pub(super) fn on_entries(&mut self, from: NodeId, entries: Vec<Arc<Entry>>, more: Option<bool>, cx: &mut Context) {
+        for entry in entries {
+            if self.store.accepts(&entry) {
+                self.accept(entry, cx);
+            } else if !entry.is_within(self.store.logged()) {
+                self.streams.early_bytes += entry.bytes();
+                let replaced = self.streams.early.insert((entry.origin, entry.number), entry);
+                self.streams.early_bytes -= replaced.map_or(0, |entry| entry.bytes());
+            }
+        }
+        if self.streams.early_bytes > EARLY_BYTES_MAX {
+            (self.streams.early, self.streams.early_bytes) = Default::default();
+        }
+        if more.is_some() && self.streams.fetch.take_if(|(source, _)| *source == from).is_some() && more == Some(true) {
+            self.fetch(from, cx);
+        }
+    }
+
+    fn accept(&mut self, entry: Arc<Entry>, cx: &mut Context) {
+        cx.counts.entries_received += 1;
+        cx.see(entry.micros);
+        if entry.decision.as_ref().is_some_and(|decision| decision.is_awaited_everywhere) {
+            self.streams.awaited.raise(entry.origin, entry.number);
+        }
+        self.election.append_received(entry, &mut self.store, cx);
+    }
+
+    /// Accepts the entries that have waited for earlier ones. Returns true if there were any.
+    pub(super) fn accept_entries(&mut self, cx: &mut Context) -> bool {
+        let mut has_accepted = false;
+        let mut from = (Origin(0), 0);
+        while let Some((&(origin, number), entry)) = self.streams.early.range(from..).next() {
+            let is_accepted = self.store.accepts(entry);
+            if is_accepted || entry.is_within(self.store.logged()) {
+                let Some(entry) = self.streams.early.remove(&(origin, number)) else { break };
+                self.streams.early_bytes -= entry.bytes();
+                if is_accepted {
+                    self.accept(entry, cx);
+                    (has_accepted, from) = (true, (Origin(0), 0));
+                }
+            } else if let Some(next) = origin.0.checked_add(1) {
+                from = (Origin(next), 0);
+            } else {
+                break;
+            }
+        }
+        has_accepted
+    }
+
+    /// Returns true once when the datastore has entries for whose report another datacenter waits.
+    pub fn take_urgent_report(&mut self) -> bool {
+        let is_due = !self.streams.awaited.is_empty() && self.applied.includes(&self.streams.awaited);
+        if is_due {
+            self.streams.awaited = Vector::default();
+        }
+        is_due
+    }
+
+    pub(super) fn on_fetch(&mut self, from: NodeId, logged: &Vector, cx: &mut Context) {
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut missing = self.store.beyond(logged).filter(|_| logged.includes(self.store.floor())).peekable();
+        while let Some(entry) = missing.next_if(|_| bytes < FETCH_BYTES) {
+            bytes += entry.bytes();
+            entries.push(entry.clone());
+        }
+        cx.send(from, Message::Entries { entries, more: Some(missing.peek().is_some()) });
+    }
+
+    fn fetch(&mut self, from: NodeId, cx: &mut Context) {
+        self.streams.fetch = Some((from, cx.now));
+        cx.send(from, Message::Fetch { logged: self.store.logged().clone() });
+    }
+
+    /// A replica has sent a report. `before` is its previous one, unless it was not heard for a while.
+    pub fn on_report(&mut self, from: NodeId, before: Option<&ReplicaReport>, cx: &mut Context) {
+        let Some(report) = cx.peers.last_report(from) else { return };
+        if cx.members.group().any(|id| id == from) {
+            self.election.on_granted_elsewhere(report.granted);
+        }
+        // The newest entries are probably on their way.
+        if !self.store.logged().includes(&before.unwrap_or(report).logged) && !self.streams.ahead.contains(&from) {
+            self.streams.ahead.push(from);
+        }
+        self.fetch_missing(cx);
+    }
+
+    pub(super) fn fetch_missing(&mut self, cx: &mut Context) {
+        self.follow_catch_up(cx);
+        let is_pending = |(source, at): &(NodeId, Moment)| {
+            cx.now.since(*at) < FETCH_TIMEOUT && cx.peers.is_reachable(*source, cx.now)
+        };
+        self.streams.fetch.take_if(|fetch| !is_pending(fetch));
+        if self.streams.fetch.is_some() {
+            return;
+        }
+        let (logged, ahead) = (self.store.logged(), std::mem::take(&mut self.streams.ahead));
+        let can_supply = |report: &ReplicaReport| logged.includes(&report.floor) && !logged.includes(&report.logged);
+        let source = cx.reachable().find(|(member, report)| ahead.contains(&member.id) && can_supply(report));
+        let source = source.map(|(member, _)| member.id);
+        let gap =
+            cx.reachable().find(|(_, report)| !logged.includes(&report.floor)).map(|(_, report)| report.floor.clone());
+        let has_supply = cx
+            .reachable()
+            .any(|(_, report)| gap.as_ref().is_some_and(|gap| report.logged.includes(gap)) && can_supply(report));
+        match gap.filter(|_| !has_supply) {
+            Some(floor) => {
+                if cx.now.since(*self.streams.gap_since.get_or_insert(cx.now)) >= GAP_TIMEOUT || !self.is_whole {
+                    self.lose_wholeness("the other replicas no longer have the entries that it lacks", cx);
+                    self.skip_to(&floor, cx);
+                    return;
+                }
+            }
+            None => self.streams.gap_since = None,
+        }
+        source.into_iter().for_each(|source| self.fetch(source, cx));
+    }
+
+    /// Lets the log go on behind entries that it never had.
+    pub(super) fn skip_to(&mut self, floor: &Vector, cx: &mut Context) {
+        let number = floor.get(self.election.base.stream);
+        let forgets = number > self.election.committed(&self.store) && self.election.skip_to(number, &self.store, cx);
+        if forgets {
+            self.renew_incarnation(cx);
+        }
+        self.store.drop_to(floor);
+        self.window.clear();
+        self.skips += 1;
+        self.streams.gap_since = None;
+        self.saved.floor = self.store.floor().clone();
+        self.record_state(cx);
+    }
+
+    /// A replica that has returned is read when it has what the others of its datacenter had at its return.
+    fn follow_catch_up(&mut self, cx: &Context) {
+        let near = || cx.members.group().filter(|id| *id != cx.id).map(|id| cx.peers.report(id, cx.now));
+        let is_cut_off = near().next().is_some() && near().all(|report| report.is_none());
+        if std::mem::replace(&mut self.streams.is_cut_off, is_cut_off) && !is_cut_off {
+            self.streams.begin_catch_up(cx.now);
+        }
+        let Some((since, target)) = &mut self.streams.catch_up else { return };
+        let mut available = self.store.logged().clone();
+        near().flatten().for_each(|report| available.join(&report.logged));
+        if target.is_some() || near().all(|report| report.is_some()) || cx.now.since(*since) >= REPORTS_TIMEOUT {
+            let target = target.get_or_insert_with(|| available.clone());
+            target.meet(&available);
+            if self.applied.includes(target) {
+                self.streams.catch_up = None;
+            }
+        }
+    }
+
+    /// A client of this node has got a reply that contains these entries. The datastore is not read before it has them.
+    pub fn catch_up_with(&mut self, entries: &Vector) {
+        if let Some((_, Some(target))) = &mut self.streams.catch_up {
+            target.join(entries);
+        }
+    }
+}

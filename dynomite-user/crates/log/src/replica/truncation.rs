@@ -1,0 +1,93 @@
+//! Drops entries: those that every replica has applied, and at the size limit those that a majority has applied.
+//!
+//! A minority drops nothing, and takes no more writes when its log is full. So an entry that was dropped is always part of the
+//! data from which the other replicas are rebuilt.
+
+use std::time::Duration;
+
+use dynomite_base::Moment;
+
+use super::Replica;
+use crate::context::Context;
+use crate::message::Content;
+use crate::position::Vector;
+use crate::rules::Rule;
+
+/// Until its oldest entry is so old, a full log only slows its writers down.
+const OVERFLOW_AFTER: Duration = Duration::from_secs(2);
+
+/// The reports of all replicas at one moment.
+pub struct Checkpoint {
+    at: Moment,
+    /// The entries that all had applied.
+    everywhere: Vector,
+    /// The entries that any had applied. No other entry is concurrent with those of `everywhere`.
+    anywhere: Vector,
+}
+
+impl Replica {
+    pub fn is_full(&self, cx: &Context) -> bool {
+        self.store.bytes() > cx.settings.bytes_max
+    }
+
+    pub(super) fn truncate(&mut self, cx: &mut Context) {
+        if !cx.members.is_replica(cx.id) {
+            return;
+        }
+        let (mut everywhere, mut anywhere) = (self.stored.clone(), self.applied.clone());
+        everywhere.meet(&self.applied);
+        for member in cx.others().filter(|_| Rule::Stability.holds()) {
+            let applied = cx.peers.last_report(member.id).map(|report| report.applied.clone()).unwrap_or_default();
+            everywhere.meet(&applied);
+            anywhere.join(&applied);
+        }
+        self.copying.pending().for_each(|taken| everywhere.meet(taken));
+        if !self.store.floor().includes(&everywhere)
+            && self.checkpoints.back().is_none_or(|last| last.everywhere != everywhere)
+        {
+            self.checkpoints.push_back(Checkpoint { at: cx.now, everywhere: everywhere.clone(), anywhere });
+        }
+        let retention =
+            if self.store.bytes() > cx.settings.bytes_max / 2 { Duration::ZERO } else { cx.settings.retention };
+        let is_due = |one: &Checkpoint| cx.now.since(one.at) >= retention && self.applied.includes(&one.anywhere);
+        if let Some(at) = self.checkpoints.iter().rposition(is_due)
+            && let Some(mut checkpoint) = self.checkpoints.drain(..=at).next_back()
+        {
+            checkpoint.everywhere.meet(&everywhere);
+            self.store.drop_to(&checkpoint.everywhere);
+        }
+        let oldest = self.store.waiting_since(self.store.floor());
+        if self.is_full(cx) && oldest.is_some_and(|since| cx.now.since(since) >= OVERFLOW_AFTER) {
+            self.overflow(cx);
+        }
+    }
+
+    fn overflow(&mut self, cx: &mut Context) {
+        let nothing = Vector::default();
+        let applied_at = |id| match cx.peers.last_report(id) {
+            _ if id == cx.id && self.is_whole => &self.applied,
+            Some(report) if report.content == Content::Whole => &report.applied,
+            _ => &nothing,
+        };
+        let vectors: Vec<&Vector> = cx.members.replicas().map(|member| applied_at(member.id)).collect();
+        let (mut floor, mut bytes) = (self.store.floor().clone(), self.store.bytes());
+        for entry in self.store.beyond(self.store.floor()) {
+            let holders = 2 * vectors.iter().filter(|applied| entry.is_within(applied)).count();
+            // The first replica breaks the tie between two halves.
+            let has_majority = holders > vectors.len() || holders == vectors.len() && entry.is_within(vectors[0]);
+            if bytes < cx.settings.bytes_max / 4 * 3 {
+                break;
+            }
+            if has_majority && floor.includes(&entry.seen) {
+                floor.set(entry.origin, entry.number);
+                bytes -= entry.bytes();
+            }
+        }
+        cx.counts.entries_overflowed += floor.beyond(self.store.floor());
+        if !self.applied.includes(&floor) {
+            self.lose_wholeness("its datastore has missed more than the log holds", cx);
+            self.rebuild.restart();
+        }
+        self.store.drop_to(&floor);
+    }
+}

@@ -1,0 +1,577 @@
+//! Follows each call from its arrival to its answer: to this node's replica, to the leader, or to the replica of another node.
+//!
+//! A call goes to another node only when it is certain that it was not executed: it has bounced, or a later term has begun without
+//! it. It goes to the same process again when the way there changes, because `receipts` makes that harmless.
+
+mod choice;
+mod receipts;
+pub mod waiters;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dynomite_base::Moment;
+use dynomite_protocol::resp::repair::Sha;
+use dynomite_protocol::{PopFrom, Replay, ScriptUse};
+
+use crate::batch::each_request;
+use crate::call::{Call, Caller, Failure, Outcome, Replies};
+use crate::context::{Context, Event};
+use crate::entry::Term;
+use crate::message::{Fitness, Message, Receipt, Route};
+use crate::position::{NodeId, Vector};
+use crate::replica::{Job, Replica};
+use choice::{Choice, choose};
+use receipts::{Arrival, Receipts};
+
+/// Calls that wait are routed again so often.
+pub const RETRY_PERIOD: Duration = Duration::from_millis(10);
+/// A node that passes a call on has its answer before the sender's deadline.
+const HOP_TIME: Duration = Duration::from_millis(50);
+/// A reply waits so long for this node's datastore to apply the call's entry.
+const APPLY_TIME: Duration = Duration::from_secs(1);
+/// A call counts as lost when its receiver has not been heard for this long.
+const LOST_AFTER: Duration = Duration::from_secs(2);
+/// A short call without an answer is repeated so often.
+const REPEAT_AFTER: Duration = Duration::from_millis(500);
+const SHORT_BYTES: usize = 16 << 10;
+const NOTHING: &[u8] = b"*-1\r\n";
+const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sender {
+    Worker(Caller),
+    /// A node, and its id for the call.
+    Node(NodeId, u64),
+}
+
+enum State {
+    Waiting(Failure),
+    /// In the queue of jobs, in a batch, or held for a majority.
+    Here,
+    /// `decided`: the term in which the receiver is to decide it, and `Replica::skips` at that time.
+    Sent {
+        to: NodeId,
+        id: u64,
+        is_home: bool,
+        decided: Option<(Term, u64)>,
+    },
+    /// The reply waits until this node's datastore has these entries, so that the client reads its own writes.
+    Applying(Replies, Vector),
+    /// A blocking command has found nothing.
+    Parked,
+}
+
+struct Task {
+    call: Arc<Call>,
+    sender: Sender,
+    route: Option<Route>,
+    since: Moment,
+    deadline: Moment,
+    state: State,
+    is_repeated: bool,
+    /// In the state `Sent`: the message, the node through which it went, and when.
+    last_sent: Option<(Message, Option<NodeId>, Moment)>,
+    blocking: Option<Blocking>,
+}
+
+#[derive(Default)]
+struct Blocking {
+    until: Option<Moment>,
+    /// It is empty until the call waits at this node.
+    keys: Vec<Bytes>,
+    has_waited: bool,
+    /// An entry has touched a key since the last attempt began.
+    is_woken: bool,
+    /// The reply with which the wait ends, unless an attempt in progress finds something.
+    end: Option<&'static [u8]>,
+}
+
+#[derive(Default)]
+pub struct Router {
+    tasks: BTreeMap<u64, Task>,
+    last_task: u64,
+    /// The tasks in the states `Sent` and `Applying`.
+    sent: BTreeMap<u64, u64>,
+    applying: Vec<u64>,
+    calls_sent: u64,
+    receipts: Receipts,
+    pub jobs: VecDeque<Job>,
+    /// The scripts that other nodes have got on their present links.
+    scripts_sent: BTreeSet<(NodeId, Sha)>,
+    /// The other shards that this node's clients use.
+    pub shards: BTreeSet<u32>,
+    /// Why this node has no replica.
+    pub failure: Option<Failure>,
+    retries_at: Moment,
+    has_waiting: bool,
+}
+
+fn digests(call: &Call) -> Vec<Sha> {
+    let mut digests = Vec::new();
+    each_request(if call.has_scripts { &call.frames } else { &[] }, |request| {
+        let digest = request.argument(1).filter(|_| request.command.script == ScriptUse::Digest);
+        digests.extend(digest.and_then(|digest| Sha::try_from(digest.to_ascii_lowercase()).ok()));
+    });
+    digests
+}
+
+fn replies(frame: &'static [u8]) -> Outcome {
+    Ok(Replies { frames: Bytes::from_static(frame), guards: Vec::new() })
+}
+
+impl Router {
+    pub fn wakes_at(&self) -> Option<Moment> {
+        self.has_waiting.then_some(self.retries_at)
+    }
+
+    /// Returns true if no call is in progress, apart from those that wait.
+    pub fn is_quiet(&self) -> bool {
+        let is_independent = |task: &Task| {
+            let waits_elsewhere = matches!(task.state, State::Sent { is_home: true, .. }) && task.blocking.is_some();
+            matches!(task.sender, Sender::Worker(_)) && (matches!(task.state, State::Waiting(_)) || waits_elsewhere)
+        };
+        self.tasks.values().all(is_independent)
+    }
+
+    pub fn submit(&mut self, caller: Caller, call: Call, replica: Option<&mut Replica>, cx: &mut Context) {
+        self.shards.insert(call.shard);
+        self.open(Sender::Worker(caller), call, None, replica, cx);
+    }
+
+    fn open(
+        &mut self,
+        sender: Sender,
+        mut call: Call,
+        route: Option<Route>,
+        replica: Option<&mut Replica>,
+        cx: &mut Context,
+    ) {
+        let texts = std::mem::take(&mut call.scripts);
+        if !texts.is_empty() && digests(&call).iter().any(|digest| cx.recorder.find(digest).is_none()) {
+            texts.iter().for_each(|text| _ = cx.recorder.remember(text));
+        }
+        let wait = call.wait.filter(|_| !matches!(route, Some(Route::Final { .. })));
+        let until = |millis| cx.now + Duration::from_millis(millis);
+        let blocking = wait.map(|wait| Blocking { until: wait.millis.map(until), ..Blocking::default() });
+        let (deadline, state) = (until(call.timeout.into()), State::Waiting(Failure::NoReplica));
+        self.last_task += 1;
+        let task = Task {
+            call: call.into(),
+            sender,
+            route,
+            since: cx.now,
+            deadline,
+            state,
+            is_repeated: false,
+            last_sent: None,
+            blocking,
+        };
+        self.tasks.insert(self.last_task, task);
+        self.dispatch(self.last_task, replica.as_deref(), cx);
+    }
+
+    fn dispatch(&mut self, number: u64, replica: Option<&Replica>, cx: &mut Context) {
+        let Some(task) = self.tasks.get_mut(&number) else { return };
+        let choice = choose(&task.call, task.route.as_ref(), replica, cx);
+        let mut after = Vector::default();
+        if let (Choice::Execute(_) | Choice::Final(..), Some(replica)) = (choice, replica) {
+            // The leader must have this node's earlier writes, and whatever has woken a blocking command.
+            let own = replica.election.origin;
+            after = Vector::of(own, replica.applied.get(own));
+            if let Some(blocking) = &mut task.blocking {
+                if blocking.keys.is_empty() {
+                    each_request(&task.call.frames, |request| {
+                        blocking.keys = request.keys().map(Bytes::copy_from_slice).collect();
+                        let replay = request.command.replay();
+                        let kind = (replay != Some(Replay::ReadGroup))
+                            .then_some(replay == Some(Replay::Pop(PopFrom::SortedSet)));
+                        cx.waiters.add(number, kind, &blocking.keys);
+                    });
+                }
+                (blocking.is_woken, after, task.since) = (false, replica.applied.clone(), cx.now);
+                task.deadline = cx.now + Duration::from_millis(task.call.timeout.into());
+            }
+        }
+        let (to, route, term) = match choice {
+            Choice::Wait(failure) => {
+                self.has_waiting = true;
+                return task.state =
+                    State::Waiting(self.failure.filter(|_| failure == Failure::NoReplica).unwrap_or(failure));
+            }
+            Choice::Bounce => return self.bounce(number, cx),
+            Choice::Execute(term) => {
+                let (after, tag, is_patient) = match (&task.route, task.sender) {
+                    (Some(Route::Final { after, is_patient, .. }), Sender::Node(_, id)) => {
+                        (after.clone(), Some(id), *is_patient)
+                    }
+                    _ => (Vector::default(), None, task.is_repeated),
+                };
+                let (call, since, deadline) = (task.call.clone(), task.since, task.deadline);
+                self.jobs.push_back(Job { task: number, call, term, tag, after, since, deadline, is_patient });
+                return task.state = State::Here;
+            }
+            Choice::Final(to, term) => {
+                (to, Route::Final { term: term.unwrap_or_default(), after, is_patient: task.is_repeated }, term)
+            }
+            Choice::Home(to) => (to, Route::Home, None),
+        };
+        let mut call = Call::clone(&task.call);
+        if let (Some(blocking), Some(wait)) = (&task.blocking, &mut call.wait) {
+            wait.millis = blocking.until.map(|until| until.since(cx.now).as_millis() as u64);
+        } else {
+            call.timeout = (task.deadline - HOP_TIME).since(cx.now).as_millis() as u32;
+        }
+        let unsent = digests(&call)
+            .into_iter()
+            .filter(|digest| cx.recorder.find(digest).is_some() && self.scripts_sent.insert((to, *digest)));
+        call.scripts = unsent.filter_map(|digest| Some(cx.recorder.find(&digest)?.0.clone())).collect();
+        self.calls_sent += 1;
+        let (id, decided) = (cx.process + self.calls_sent, term.zip(replica.map(|replica| replica.skips)));
+        task.state = State::Sent { to, id, is_home: route == Route::Home, decided };
+        // A call that waits at another node has no deadline, and would keep all later answers there.
+        let has_receipt = call.has_writes && !(route == Route::Home && call.wait.is_some());
+        let is_awaited = |number: &u64| {
+            self.tasks.get(number).is_some_and(|task| {
+                matches!(task.state, State::Sent { to: other, .. } if other == to) && task.last_sent.is_some()
+            })
+        };
+        let oldest = self.sent.iter().find(|(_, number)| is_awaited(number)).map_or(id, |(id, _)| *id);
+        let receipt = Receipt { sender: cx.process, receiver: cx.peers.process(to), is_repetition: false, oldest };
+        let (is_repeatable, receipt) = (has_receipt || !call.has_writes, has_receipt.then_some(receipt));
+        let message = Message::Call { id, call: Box::new(call), route, receipt };
+        if let Some(task) = self.tasks.get_mut(&number) {
+            task.last_sent = is_repeatable.then(|| (message.clone(), cx.peers.next_hop(to, cx.now), cx.now));
+        }
+        self.sent.insert(id, number);
+        cx.counts.calls_forwarded += 1;
+        cx.send(to, message);
+    }
+
+    /// Repeats a call that may have been lost on its way, or whose answer may have.
+    fn send_again(&mut self, number: u64, to: NodeId, cx: &mut Context) {
+        let Some(Task { last_sent: Some((message, hop, at)), call, .. }) = self.tasks.get_mut(&number) else { return };
+        let next = cx.peers.next_hop(to, cx.now);
+        if next.is_some() && (next != *hop || call.frames.len() < SHORT_BYTES && cx.now.since(*at) >= REPEAT_AFTER) {
+            if let Message::Call { receipt: Some(receipt), .. } = message {
+                receipt.is_repetition = true;
+            }
+            (*hop, *at) = (next, cx.now);
+            cx.send(to, message.clone());
+        }
+    }
+
+    fn on_call(&mut self, from: NodeId, message: Message, replica: Option<&mut Replica>, cx: &mut Context) {
+        let Message::Call { id, call, route, receipt } = message else { return };
+        let arrival = match receipt {
+            Some(receipt) if receipt.is_repetition && receipt.receiver != cx.process => return,
+            // The first message may reach another process than its sender has expected. It is not repeated there.
+            Some(receipt) => self.receipts.on_call(from, id, receipt, cx.now),
+            None => Arrival::First,
+        };
+        match arrival {
+            Arrival::First => self.open(Sender::Node(from, id), *call, Some(route), replica, cx),
+            Arrival::Repeated(answer) => answer.into_iter().for_each(|answer| cx.send(from, answer)),
+        }
+    }
+
+    fn reply(&mut self, to: NodeId, id: u64, answer: Message, cx: &mut Context) {
+        self.receipts.on_answer(to, id, &answer);
+        cx.send(to, answer);
+    }
+
+    fn close(&mut self, number: u64, cx: &mut Context) -> Option<Task> {
+        let task = self.tasks.remove(&number)?;
+        if let State::Sent { id, .. } = task.state {
+            self.sent.remove(&id);
+        }
+        task.blocking.iter().for_each(|blocking| cx.waiters.remove(number, &blocking.keys));
+        Some(task)
+    }
+
+    fn bounce(&mut self, number: u64, cx: &mut Context) {
+        if let Some(Task { sender: Sender::Node(node, id), .. }) = self.close(number, cx) {
+            self.reply(node, id, Message::Bounce { id }, cx);
+        }
+    }
+
+    fn finish(&mut self, number: u64, outcome: Outcome, applied: Vector, cx: &mut Context) {
+        match self.close(number, cx).map(|task| task.sender) {
+            Some(Sender::Worker(caller)) => {
+                cx.counts.calls_failed += u64::from(outcome.is_err());
+                cx.out.answers.push((caller, outcome));
+            }
+            Some(Sender::Node(node, id)) => self.reply(node, id, Message::Answer { id, outcome, applied }, cx),
+            None => {}
+        }
+    }
+
+    /// The call was not executed, or may be executed again without harm.
+    fn repeat(&mut self, number: u64, cx: &mut Context) {
+        let Some(task) = self.tasks.get_mut(&number) else { return };
+        if let State::Sent { id, .. } = std::mem::replace(&mut task.state, State::Waiting(Failure::NoLeader)) {
+            self.sent.remove(&id);
+        }
+        (task.is_repeated, self.has_waiting) = (true, true);
+        if let Some(Route::Final { .. }) = task.route {
+            self.bounce(number, cx);
+        }
+    }
+
+    /// An attempt has ended.
+    fn on_outcome(
+        &mut self,
+        number: u64,
+        outcome: Outcome,
+        applied: Vector,
+        replica: Option<&mut Replica>,
+        cx: &mut Context,
+    ) {
+        let Some(task) = self.tasks.get_mut(&number) else { return };
+        let before = std::mem::replace(&mut task.state, State::Parked);
+        if let State::Sent { id, .. } = before {
+            self.sent.remove(&id);
+        }
+        let is_from_home = matches!(before, State::Sent { is_home: true, .. });
+        if let Some(blocking) = &mut task.blocking {
+            let is_empty = |replies: &Replies| {
+                matches!(&replies.frames[..], b"*-1\r\n" | b"$-1\r\n")
+                    || blocking.has_waited && replies.frames.starts_with(b"-WRONGTYPE")
+            };
+            let goes_on = match &outcome {
+                Ok(replies) => is_empty(replies) && !is_from_home,
+                // An attempt that may have taken an element ends with an error.
+                Err(failure) => matches!(failure, Failure::NoReplica | Failure::NoLeader | Failure::LogFull),
+            };
+            let end = blocking.end.or(blocking.until.filter(|until| *until <= cx.now).map(|_| NOTHING));
+            blocking.has_waited |= outcome.is_ok();
+            match end {
+                _ if !goes_on => {}
+                Some(end) => return self.finish(number, replies(end), applied, cx),
+                None if outcome.is_err() => return self.repeat(number, cx),
+                None if blocking.is_woken => return self.dispatch(number, replica.as_deref(), cx),
+                None => return self.has_waiting |= blocking.until.is_some(),
+            }
+        }
+        let replica =
+            replica.filter(|_| task.call.shard == cx.members.shard && !matches!(task.route, Some(Route::Final { .. })));
+        match (outcome, replica) {
+            (Ok(replies), Some(replica)) if matches!(before, State::Sent { .. }) && task.call.has_writes => {
+                replica.catch_up_with(&applied);
+                (task.state, task.deadline) = (State::Applying(replies, applied), cx.now + APPLY_TIME);
+                self.applying.push(number);
+            }
+            (outcome, _) => self.finish(number, outcome, applied, cx),
+        }
+    }
+
+    /// The receiver of a call will not answer. Its decision, if there is one, shows in the log.
+    fn on_lost(&mut self, number: u64, replica: Option<&mut Replica>, cx: &mut Context) {
+        match self.tasks.get(&number) {
+            Some(task) if !task.call.has_writes => self.repeat(number, cx),
+            Some(Task { state: State::Sent { decided: Some(_), .. }, .. }) if replica.is_some() => {}
+            _ => self.on_outcome(number, Err(Failure::PeerLost), Vector::default(), replica, cx),
+        }
+    }
+
+    fn sent_to(&self, node: NodeId) -> Vec<u64> {
+        let is_there = |number: &u64| matches!(self.tasks[number].state, State::Sent { to, .. } if to == node);
+        self.sent.values().copied().filter(is_there).collect()
+    }
+
+    pub fn on_link_lost(&mut self, node: NodeId, mut replica: Option<&mut Replica>, cx: &mut Context) {
+        self.scripts_sent.retain(|(to, _)| *to != node);
+        for number in self.sent_to(node) {
+            self.on_lost(number, replica.as_deref_mut(), cx);
+        }
+        // Its clients wait elsewhere now, and must take nothing here.
+        let is_from_there =
+            |task: &Task| matches!(task.sender, Sender::Node(from, _) if from == node) && task.blocking.is_some();
+        for number in self.numbers(is_from_there) {
+            self.end_wait(number, NOTHING, cx);
+        }
+    }
+
+    fn numbers(&self, selects: impl Fn(&Task) -> bool) -> Vec<u64> {
+        self.tasks.iter().filter(|(_, task)| selects(task)).map(|(number, _)| *number).collect()
+    }
+
+    pub fn forget_scripts(&mut self, cx: &mut Context) {
+        self.scripts_sent.clear();
+        cx.recorder.forget();
+    }
+
+    /// Ends the wait of a client of this node. Returns false if it does not wait.
+    pub fn unblock(&mut self, client: u64, with_error: bool, cx: &mut Context) -> bool {
+        let waits = |task: &Task| {
+            matches!(task.sender, Sender::Worker(_)) && task.call.wait.is_some_and(|wait| wait.client == client)
+        };
+        let numbers = self.numbers(waits);
+        numbers.iter().for_each(|number| self.end_wait(*number, if with_error { UNBLOCKED } else { NOTHING }, cx));
+        !numbers.is_empty()
+    }
+
+    fn end_wait(&mut self, number: u64, end: &'static [u8], cx: &mut Context) {
+        let Some(Task { blocking: Some(blocking), state, .. }) = self.tasks.get_mut(&number) else { return };
+        blocking.end = Some(end);
+        match *state {
+            State::Parked | State::Waiting(_) => self.finish(number, replies(end), Vector::default(), cx),
+            State::Sent { to, id, is_home: true, .. } => {
+                cx.send(to, Message::Unblock { id, with_error: end == UNBLOCKED });
+            }
+            State::Sent { .. } | State::Here | State::Applying(..) => {}
+        }
+    }
+
+    pub fn on_message(&mut self, from: NodeId, message: Message, replica: Option<&mut Replica>, cx: &mut Context) {
+        match message {
+            Message::Call { .. } => self.on_call(from, message, replica, cx),
+            Message::Answer { id, outcome, applied } => {
+                if let Some(number) = self.sent.get(&id) {
+                    self.on_outcome(*number, outcome, applied, replica, cx);
+                }
+            }
+            Message::Bounce { id } => {
+                self.sent.get(&id).copied().into_iter().for_each(|number| self.repeat(number, cx));
+            }
+            Message::Unblock { id, with_error } => {
+                for number in self.numbers(|task| task.sender == Sender::Node(from, id)) {
+                    self.end_wait(number, if with_error { UNBLOCKED } else { NOTHING }, cx);
+                }
+            }
+            Message::Goodbye => self.sent_to(from).into_iter().for_each(|number| self.repeat(number, cx)),
+            _ => {}
+        }
+    }
+
+    /// The replica has ended. Calls that it was executing get an error, and the others go to other nodes.
+    pub fn on_replica_gone(&mut self, cx: &mut Context) {
+        self.take_jobs().into_iter().for_each(|number| self.repeat(number, cx));
+        for number in self.numbers(|task| matches!(task.state, State::Here)) {
+            self.on_outcome(number, Err(Failure::DatastoreLost), Vector::default(), None, cx);
+        }
+        self.retries_at = cx.now;
+    }
+
+    fn take_jobs(&mut self) -> Vec<u64> {
+        self.jobs.drain(..).map(|job| job.task).collect()
+    }
+
+    /// Handles the replica's events, and the calls whose time has come.
+    pub fn advance(&mut self, mut replica: Option<&mut Replica>, cx: &mut Context) {
+        for event in std::mem::take(&mut cx.events) {
+            match event {
+                Event::Done(number, outcome, applied) => {
+                    self.on_outcome(number, outcome, applied, replica.as_deref_mut(), cx);
+                }
+                Event::Returned(number) => self.repeat(number, cx),
+                Event::Decided(id, frames) => match (self.sent.get(&id).copied(), frames, replica.as_deref_mut()) {
+                    (Some(number), Some(frames), Some(replica)) => {
+                        let stream = replica.election.base.stream;
+                        let applied = Vector::of(stream, replica.store.logged().get(stream));
+                        self.on_outcome(number, Ok(Replies { frames, guards: Vec::new() }), applied, Some(replica), cx);
+                    }
+                    (Some(number), ..) => {
+                        if let Some(Task { state: State::Sent { decided, .. }, .. }) = self.tasks.get_mut(&number) {
+                            *decided = None;
+                        }
+                    }
+                    _ => {}
+                },
+            }
+        }
+        if self.retries_at <= cx.now {
+            self.retries_at = cx.now + RETRY_PERIOD;
+            self.retry(replica.as_deref_mut(), cx);
+        }
+        let replica = replica.as_deref();
+        while !cx.waiters.woken.is_empty() {
+            for number in std::mem::take(&mut cx.waiters.woken) {
+                match self.tasks.get_mut(&number) {
+                    Some(Task { state: State::Parked, .. }) => self.dispatch(number, replica, cx),
+                    Some(Task { blocking: Some(blocking), .. }) => blocking.is_woken = true,
+                    _ => {}
+                }
+            }
+        }
+        // A datastore that is not read needs no waiting.
+        let applied = replica.filter(|replica| replica.is_readable(cx.now)).map(|replica| &replica.applied);
+        for number in std::mem::take(&mut self.applying) {
+            let Some(Task { state: State::Applying(replies, wanted), deadline, .. }) = self.tasks.get_mut(&number)
+            else {
+                continue;
+            };
+            if applied.is_none_or(|applied| applied.includes(wanted)) || *deadline <= cx.now {
+                let (replies, wanted) = (std::mem::take(replies), std::mem::take(wanted));
+                self.finish(number, Ok(replies), wanted, cx);
+            } else {
+                self.applying.push(number);
+            }
+        }
+    }
+
+    fn retry(&mut self, mut replica: Option<&mut Replica>, cx: &mut Context) {
+        let own = replica.as_deref().map_or(Fitness::Unable, |replica| replica.fitness(cx));
+        let is_full = replica.as_deref().is_some_and(|replica| replica.is_full(cx));
+        // Jobs in the queue have not been executed, and another replica may be better now.
+        let is_stale = |job: &Job| own == Fitness::Unable || job.deadline <= cx.now;
+        let (stale, jobs) = self.jobs.drain(..).partition(is_stale);
+        self.jobs = jobs;
+        for job in Vec::from(stale) {
+            if let Some(task) = self.tasks.get_mut(&job.task) {
+                task.state = State::Waiting(if is_full { Failure::LogFull } else { Failure::NoReplica });
+            }
+        }
+        self.has_waiting = !self.jobs.is_empty();
+        for number in self.numbers(|_| true) {
+            let Some(task) = self.tasks.get(&number) else { continue };
+            let (is_late, until) =
+                (task.deadline <= cx.now, task.blocking.as_ref().and_then(|blocking| blocking.until));
+            let has_ended = until.is_some_and(|until| until <= cx.now)
+                || task.blocking.as_ref().is_some_and(|one| one.end.is_some());
+            match task.state {
+                State::Parked | State::Waiting(_) if has_ended => {
+                    let end = task.blocking.as_ref().and_then(|blocking| blocking.end);
+                    self.end_wait(number, end.unwrap_or(NOTHING), cx);
+                }
+                State::Parked if own == Fitness::Unable => self.dispatch(number, replica.as_deref(), cx),
+                State::Parked => {
+                    self.has_waiting |= until.is_some_and(|until| until.since(cx.now) < Duration::from_millis(200));
+                }
+                State::Waiting(failure) if is_late && task.blocking.is_none() => {
+                    self.finish(number, Err(failure), Vector::default(), cx);
+                }
+                State::Waiting(_) => self.dispatch(number, replica.as_deref(), cx),
+                State::Here if is_late => {
+                    let failure = if task.call.level == crate::call::Level::One {
+                        Failure::DatastoreLost
+                    } else {
+                        Failure::Unconfirmed
+                    };
+                    // A blocking command that is tried again could take two elements.
+                    self.finish(number, Err(failure), Vector::default(), cx);
+                }
+                State::Sent { to, is_home, decided, .. } => {
+                    let is_void = |(term, skips): (Term, u64)| {
+                        replica.as_deref().is_some_and(|one| one.skips == skips && one.election.base.term > term)
+                    };
+                    let is_lost = cx.peers.heard_at(to).is_none_or(|at| cx.now.since(at) >= LOST_AFTER);
+                    self.has_waiting |= !cx.peers.is_reachable(to, cx.now);
+                    if decided.is_some_and(is_void) {
+                        self.repeat(number, cx);
+                        self.dispatch(number, replica.as_deref(), cx);
+                    } else if is_late && !(is_home && task.blocking.is_some()) {
+                        self.finish(number, Err(Failure::PeerLost), Vector::default(), cx);
+                    } else if is_lost || !task.call.has_writes && !cx.peers.is_reachable(to, cx.now) {
+                        self.on_lost(number, replica.as_deref_mut(), cx);
+                    } else {
+                        self.send_again(number, to, cx);
+                    }
+                }
+                State::Here | State::Applying(..) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Decides where a call goes next. The decision changes nothing.
+
+use std::time::Duration;
+
+use crate::call::{Call, Failure, Level};
+use crate::context::Context;
+use crate::entry::Term;
+use crate::message::{Fitness, Route};
+use crate::position::NodeId;
+use crate::replica::Replica;
+
+/// At `Level::One` a call waits so long for a leader. Then the first replica that is reachable executes it.
+const ELECTION_TIME: Duration = Duration::from_millis(800);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Choice {
+    /// This replica executes the call, with a term as its leader.
+    Execute(Option<Term>),
+    /// Another replica executes it.
+    Final(NodeId, Option<Term>),
+    /// Another replica chooses, because this node has none that serves the shard.
+    Home(NodeId),
+    /// The call waits, and fails in this way at its deadline.
+    Wait(Failure),
+    /// The sender must choose again.
+    Bounce,
+}
+
+/// `route` is `None` for a call of this node's workers.
+pub fn choose(call: &Call, route: Option<&Route>, replica: Option<&Replica>, cx: &Context) -> Choice {
+    let replica = replica.filter(|_| call.shard == cx.members.shard);
+    let own = replica.map_or(Fitness::Unable, |replica| replica.fitness(cx));
+    let is_decision = call.level != Level::One;
+    if let Some(Route::Final { term, .. }) = route {
+        return match replica.filter(|_| own != Fitness::Unable) {
+            Some(replica) if is_decision && replica.election.led_term() == Some(*term) => Choice::Execute(Some(*term)),
+            Some(_) if !is_decision => Choice::Execute(None),
+            _ => Choice::Bounce,
+        };
+    }
+    if cx.is_closing && route.is_none() {
+        return Choice::Wait(Failure::NoReplica);
+    }
+    let fitness = |id| if id == cx.id { own } else { cx.peers.fitness(id, cx.now) };
+    let replicas = cx.members.near(call.shard);
+    if own != Fitness::Fit && route.is_none() {
+        // Among equals the own rack comes first, then the order of the racks.
+        let best = replicas
+            .clone()
+            .collect::<Vec<_>>()
+            .into_iter()
+            .rev()
+            .max_by_key(|one| (fitness(one.id), one.is_in_own_rack));
+        match best.filter(|best| fitness(best.id) != Fitness::Unable) {
+            None => return Choice::Wait(Failure::NoReplica),
+            Some(best) if best.id != cx.id => return Choice::Home(best.id),
+            Some(_) => {}
+        }
+    }
+    let Some(replica) = replica.filter(|_| own != Fitness::Unable) else { return Choice::Bounce };
+    if !is_decision && !call.needs_leader {
+        return Choice::Execute(None);
+    }
+    let term = is_decision.then_some(replica.election.granted);
+    let at = |id| if id == cx.id { Choice::Execute(term) } else { Choice::Final(id, term) };
+    let leader = replica.election.leader(cx);
+    if let Some(leader) = leader.filter(|leader| fitness(*leader) != Fitness::Unable) {
+        return at(leader);
+    }
+    let reachable = replicas.clone().filter(|one| one.id == cx.id || cx.peers.is_reachable(one.id, cx.now)).count();
+    let is_hopeless = 2 * reachable <= replicas.clone().count() && leader.is_none();
+    let first = replicas.map(|one| one.id).find(|id| fitness(*id) != Fitness::Unable);
+    match first.filter(|_| !is_decision && (is_hopeless || replica.election.leaderless_for(cx.now) >= ELECTION_TIME)) {
+        Some(first) => at(first),
+        None => Choice::Wait(Failure::NoLeader),
+    }
+}

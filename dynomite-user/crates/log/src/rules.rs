@@ -1,0 +1,59 @@
+//! The rules of the design that the simulation can leave out, one at a time. Its checks must notice each absence.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rule {
+    /// A replay starts at the position that the datastore holds.
+    Marker,
+    /// An entry waits for everything that its origin had applied.
+    Causal,
+    /// A stamp is greater than all stamps that its origin has seen.
+    Clock,
+    /// A late effect is skipped if a later one overwrites it.
+    Skip,
+    /// After a late overwrite the later effects are executed again.
+    Redo,
+    /// A late effect that does not commute puts its key in doubt.
+    Doubt,
+    /// A replica compares what it finds under a key with what the origin found.
+    Probe,
+    /// The effects that an image does not contain are merged into it.
+    ImageReplay,
+    /// Of two images the later one counts.
+    ImageOrder,
+    /// The keys of a batch whose reply was lost need a copy.
+    LostReply,
+    /// An entry stays until all replicas have it.
+    Stability,
+    /// A replica that may have lost the tail of its log becomes a new origin.
+    Incarnation,
+    /// A decision counts when a majority has confirmed it.
+    Majority,
+    /// A read waits until a majority has confirmed its leader.
+    ReadRound,
+    /// A replica confirms nothing of a term before the one that it has granted.
+    Fence,
+    /// A term is granted only to a replica whose decisions are at least as recent.
+    Position,
+    /// A replica that has executed a void decision copies its keys.
+    Void,
+    /// Only the votes of admitted incarnations count.
+    Admission,
+    /// A transaction fails if a watched key was written.
+    Watch,
+}
+
+#[cfg(feature = "testing")]
+thread_local! {
+    /// The rule that the writers of this thread leave out.
+    pub static WITHOUT: std::cell::Cell<Option<Rule>> = const { std::cell::Cell::new(None) };
+}
+
+impl Rule {
+    #[inline(always)]
+    pub(crate) fn holds(self) -> bool {
+        #[cfg(feature = "testing")]
+        return WITHOUT.get() != Some(self);
+        #[cfg(not(feature = "testing"))]
+        true
+    }
+}

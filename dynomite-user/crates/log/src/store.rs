@@ -1,0 +1,102 @@
+//! The entries of the log in memory, by stream. The log is causally closed: it has everything that its entries have seen.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use dynomite_base::Moment;
+
+use crate::entry::Entry;
+use crate::position::{Origin, Vector};
+use crate::rules::Rule;
+
+struct Stored {
+    entry: Arc<Entry>,
+    /// The position among the entries of all streams. That order is causal.
+    order: u64,
+    at: Moment,
+}
+
+#[derive(Default)]
+pub struct Store {
+    streams: BTreeMap<Origin, VecDeque<Stored>>,
+    /// The entries up to here were dropped, or were never here.
+    floor: Vector,
+    logged: Vector,
+    appended: u64,
+    bytes: usize,
+}
+
+impl Store {
+    pub fn floor(&self) -> &Vector {
+        &self.floor
+    }
+
+    pub fn logged(&self) -> &Vector {
+        &self.logged
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns true if the entry is the next one of its stream, and the log has what it has seen.
+    pub fn accepts(&self, entry: &Entry) -> bool {
+        entry.number == self.logged.get(entry.origin) + 1
+            && (self.logged.includes(&entry.seen) || !Rule::Causal.holds())
+    }
+
+    pub fn append(&mut self, entry: Arc<Entry>, now: Moment) {
+        debug_assert!(self.accepts(&entry));
+        self.logged.set(entry.origin, entry.number);
+        self.bytes += entry.bytes();
+        self.appended += 1;
+        self.streams.entry(entry.origin).or_default().push_back(Stored { entry, order: self.appended, at: now });
+    }
+
+    fn stored(&self, origin: Origin, number: u64) -> Option<&Stored> {
+        let at = number.checked_sub(self.floor.get(origin) + 1)?;
+        self.streams.get(&origin)?.get(usize::try_from(at).ok()?)
+    }
+
+    pub fn get(&self, origin: Origin, number: u64) -> Option<&Arc<Entry>> {
+        self.stored(origin, number).map(|stored| &stored.entry)
+    }
+
+    /// Returns for how long the log has had an entry.
+    pub fn age_of(&self, entry: &Entry, now: Moment) -> std::time::Duration {
+        now.since(self.stored(entry.origin, entry.number).map_or(now, |stored| stored.at))
+    }
+
+    /// Returns the first entry of each stream that the vector does not include.
+    fn heads<'a>(&'a self, vector: &Vector) -> impl Iterator<Item = &'a Stored> {
+        let first = |origin: Origin| self.stored(origin, vector.get(origin).max(self.floor.get(origin)) + 1);
+        self.streams.keys().copied().filter_map(first)
+    }
+
+    /// Returns the first entry in causal order that the vector does not include.
+    pub fn next(&self, vector: &Vector) -> Option<&Arc<Entry>> {
+        self.heads(vector).min_by_key(|stored| stored.order).map(|stored| &stored.entry)
+    }
+
+    /// Returns all such entries.
+    pub fn beyond(&self, vector: &Vector) -> impl Iterator<Item = &Arc<Entry>> + use<'_> {
+        let mut vector = vector.clone();
+        std::iter::from_fn(move || self.next(&vector).inspect(|entry| vector.set(entry.origin, entry.number)))
+    }
+
+    /// Returns when the oldest such entry was appended.
+    pub fn waiting_since(&self, vector: &Vector) -> Option<Moment> {
+        self.heads(vector).map(|stored| stored.at).min()
+    }
+
+    /// Drops the entries up to this vector. Those that the log does not have count as dropped, too.
+    pub fn drop_to(&mut self, vector: &Vector) {
+        for stream in self.streams.values_mut() {
+            let dropped = stream.partition_point(|stored| stored.entry.is_within(vector));
+            self.bytes -= stream.drain(..dropped).map(|stored| stored.entry.bytes()).sum::<usize>();
+        }
+        self.streams.retain(|_, stream| !stream.is_empty());
+        self.floor.join(vector);
+        self.logged.join(vector);
+    }
+}

@@ -1,0 +1,452 @@
+//! Requests with `replication: log`. The log's writer executes every write, and every read that one datastore cannot answer alone.
+//! Owns: which requests those are, and their order relative to the others of their client.
+//!
+//! A read at `dc_one` goes straight to a datastore, unless its client has a call in progress. Then it follows that call through the
+//! writer. A request that must take the other way than its predecessors waits for their replies.
+
+use bytes::Bytes;
+use dynomite_base::{Moment, Stat};
+use dynomite_log::call::{self, Call, Guard, Level, Outcome, Submission, Wait};
+use dynomite_protocol::resp::encode::{self, Version};
+use dynomite_protocol::resp::scan::ReplyScanner;
+use dynomite_protocol::resp::state::Transaction;
+use dynomite_protocol::resp::{give_back, transaction};
+use dynomite_protocol::{
+    Across, Flags, Keys, Kind, Merge, Protocol, Reply, Request, Routing, Scanned, ScriptUse, Stateful, reply_too_large,
+    split, write_error,
+};
+use dynomite_ring::{ConsistencyLevel, Shards, Token};
+use dynomite_state::DatastoreFault;
+
+use crate::coordinator::classify::{Route, unsplittable};
+use crate::coordinator::clients::{ClientPhase, ClientState, Requester, client_mut, transform_of};
+use crate::coordinator::dispatch::lanes::Run;
+use crate::coordinator::effects::{ClientId, Effects};
+use crate::coordinator::plan::scripts::without_writes;
+use crate::coordinator::run::in_flight::{NO_DEADLINE, Ticket};
+use crate::coordinator::run::{ReplyTo, ReplyTransform, RequestState, Work, request_of};
+use crate::coordinator::split::fragments::Join;
+use crate::coordinator::{Admission, Coordinator};
+
+pub(crate) const NOT_FROM_PEERS: &str = "Dynomite: this node has replication: log, and the sender does not";
+
+/// The state of a client that concerns the log.
+#[derive(Default)]
+pub(crate) struct LoggedClient {
+    /// Its requests that the writer has not answered.
+    pub outstanding: usize,
+    /// It waits in the writer for an element.
+    pub is_blocked: bool,
+    guards: Vec<Guard>,
+}
+
+fn level_of(level: ConsistencyLevel, kind: Kind) -> Level {
+    match level {
+        ConsistencyLevel::DcOne => Level::One,
+        ConsistencyLevel::DcEachSafeQuorum if kind == Kind::Write => Level::Everywhere,
+        _ => Level::Quorum,
+    }
+}
+
+/// Returns true for a write that a peer must not ask for, because it would pass the log by.
+pub(crate) fn changes_data(request: &Request<'_>) -> bool {
+    let command = request.command;
+    command.kind == Kind::Write
+        && (command.keys != Keys::None || command.has(Flags::WRITES_ALL_KEYS) || command.has(Flags::CHANGES_FUNCTIONS))
+}
+
+/// Returns true if EXEC must wait for requests that have gone straight to a datastore.
+pub(crate) fn exec_waits(state: &ClientState, request: &Request<'_>) -> bool {
+    request.command.routing == Routing::Stateful(Stateful::Exec)
+        && state.logged.outstanding == 0
+        && !state.reply_queue.is_empty()
+}
+
+/// Returns how long a blocking command waits, in milliseconds. The datastore refuses an invalid time at the first attempt.
+fn wait_of(request: &Request<'_>) -> Option<u64> {
+    let (text, unit) = match request.command.keys {
+        Keys::Streams => {
+            (request.arguments().skip(4).skip_while(|word| !word.eq_ignore_ascii_case(b"block")).nth(1), 1.0)
+        }
+        Keys::Counted { .. } => (request.argument(1), 1000.0),
+        _ => (request.arguments().last(), 1000.0),
+    };
+    let time: f64 = std::str::from_utf8(text?).ok()?.parse().ok()?;
+    // About 30 years, so that no deadline overflows.
+    (time > 0.0).then(|| (time * unit).ceil().min(1e12) as u64)
+}
+
+impl Coordinator {
+    fn shards(&self) -> &Shards {
+        self.control.requests.shards().expect("only requests of the log come here")
+    }
+
+    /// Returns the route of a request that the log concerns. `None`: it takes the same way as without the log.
+    #[inline]
+    pub(crate) fn classify_logged(&self, state: &ClientState, request: &Request<'_>) -> Option<Route> {
+        let command = request.command;
+        let is_logged = match command.routing {
+            Routing::Node | Routing::Operator | Routing::Refused(_) => return None,
+            Routing::Normal | Routing::OwnRack => {
+                command.kind == Kind::Write
+                    || state.logged.outstanding > 0
+                    || state.read_level != ConsistencyLevel::DcOne
+                    || command.runs_script()
+                    || state.watched_token().is_some()
+                    || self.control.datastore.has(DatastoreFault::Log)
+            }
+            _ => changes_data(request) || command.across == Across::Flags || command.name == "function list",
+        };
+        match (is_logged && state.requester == Requester::Client, state.logged.outstanding) {
+            (true, 0) if !state.reply_queue.is_empty() => Some(Route::AfterReplies),
+            (true, _) => Some(Route::Logged),
+            (false, 0) => None,
+            (false, _) => Some(Route::AfterReplies),
+        }
+    }
+
+    pub(crate) fn on_logged(
+        &mut self,
+        client: ClientId,
+        request: &Request<'_>,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) {
+        let (command, shards) = (request.command, self.shards());
+        let shard_of = |key: &[u8]| if shards.count() == 1 { 0 } else { shards.of_token(self.token(key)) };
+        let shard = request.key.map_or(shards.own, shard_of);
+        if request.key.is_some() && request.has_many_keys() && request.keys().any(|key| shard_of(key) != shard) {
+            if !split::is_splittable(command) {
+                self.stats.bump(Stat::client_refused_commands);
+                self.refuse(client, request, &unsplittable(request), effects);
+                return;
+            }
+            let split = split::split(request, shard_of);
+            self.stats.bump(Stat::split_requests);
+            self.stats.add(Stat::fragments, split.fragments.len() as u64);
+            let parts: Vec<_> = split.fragments.iter().map(|fragment| (fragment.group, fragment.request())).collect();
+            return self.log_parts(client, request, split.merge, &parts, now);
+        }
+        if command.across == Across::Flags {
+            return self.answer_script_exists(client, request, effects);
+        }
+        if request.key.is_none() && shards.count() > 1 && command.kind == Kind::Write {
+            if command.runs_script() {
+                // The owners of the keys that it would write are unknown.
+                let frame = without_writes(request);
+                self.remember_script(request);
+                return request_of(&frame)
+                    .into_iter()
+                    .for_each(|request| self.on_logged(client, &request, now, effects));
+            }
+            let parts: Vec<_> = (0..shards.count()).map(|shard| (shard, *request)).collect();
+            return self.log_parts(client, request, Merge::whole(Across::Ok), &parts, now);
+        }
+        let Some(state) = client_mut(&mut self.clients, client) else { return };
+        let reply_to = ReplyTo::Client(state.reply_queue.take(client));
+        // The datastore gives the replies of scripts in RESP3 itself.
+        let is_whole = command.runs_script() && state.session.version() == Version::Resp3;
+        let transform = if is_whole { ReplyTransform::AsIs } else { transform_of(request, &state.session) };
+        let ticket = self.open_logged(reply_to, transform, Work::Logged, now);
+        self.log_request(client, shard, request, ticket, now);
+    }
+
+    fn log_parts(
+        &mut self,
+        client: ClientId,
+        whole: &Request<'_>,
+        merge: Merge,
+        parts: &[(u32, Request<'_>)],
+        now: Moment,
+    ) {
+        let Some(parent) = self.open_fragments(client, whole, Join::Merge(merge), parts.len(), now) else { return };
+        for ((shard, request), number) in parts.iter().zip(0..) {
+            let ticket =
+                self.open_logged(ReplyTo::Fragment { parent, number }, ReplyTransform::AsIs, Work::Logged, now);
+            self.log_request(client, *shard, request, ticket, now);
+        }
+    }
+
+    /// The datastores know scripts only in their wrapped form, so the node answers from the texts that it has seen.
+    fn answer_script_exists(&mut self, client: ClientId, request: &Request<'_>, effects: &mut impl Effects) {
+        let mut reply = Vec::new();
+        encode::array_head(request.args as usize - 2, &mut reply);
+        let scripts = self.control.requests.scripts();
+        request
+            .arguments()
+            .skip(2)
+            .for_each(|digest| encode::integer(scripts.get(digest).is_some().into(), &mut reply));
+        drop(scripts);
+        self.answer(client, &reply, effects);
+    }
+
+    /// The writer answers every call in time, so the ticket has no deadline.
+    fn open_logged(&mut self, reply_to: ReplyTo, transform: ReplyTransform, work: Work, now: Moment) -> Ticket {
+        let entry = RequestState { reply_to, transform, kind: Kind::Read, started: now, work };
+        self.flight.open(entry, NO_DEADLINE, now, &mut self.clients)
+    }
+
+    /// Returns a run without requests.
+    fn new_run(&self, client: ClientId, shard: u32, level: Level, now: Moment) -> Run {
+        let far = if level == Level::Everywhere { 5000 } else { 0 };
+        let timeout = u32::try_from(self.datastore_timeout().as_millis() + far).unwrap_or(u32::MAX);
+        let call = Call { shard, level, timeout, ..Call::default() };
+        Run { call, frames: Vec::new(), tickets: Vec::new(), client, started: now, is_closed: false }
+    }
+
+    #[inline]
+    fn log_request(&mut self, client: ClientId, shard: u32, request: &Request<'_>, ticket: Ticket, now: Moment) {
+        let (command, kind) = (request.command, request.command.kind);
+        let text = command.runs_script().then(|| self.script_text(request)).flatten();
+        let needs_leader = call::needs_leader(request) && !(command.runs_script() && self.only_reads(request));
+        let Some(state) = client_mut(&mut self.clients, client) else { return };
+        state.logged.outstanding += 1;
+        let (level, id) = (level_of(state.level_of(kind), kind), state.session.id());
+        let (is_resp3, is_watching) = (state.session.version() == Version::Resp3, state.watched_token().is_some());
+        let new = self.new_run(client, shard, level, now);
+        let joins = |call: &Call| call.level == level || kind == Kind::Read && call.level > level;
+        let run = self.lanes.run_for((id, shard), joins, || new);
+        run.frames.extend_from_slice(request.frame);
+        run.tickets.push(ticket);
+        run.call.has_writes |= kind == Kind::Write;
+        run.call.needs_leader |= needs_leader || is_watching;
+        run.call.has_scripts |= command.runs_script();
+        run.call.is_resp3 = is_resp3;
+        run.call.scripts.extend(text);
+        // A function must not run before its library has the recorder.
+        run.is_closed = command.has(Flags::CHANGES_FUNCTIONS);
+    }
+
+    /// Remembers the text of EVAL, and returns that of EVALSHA.
+    fn script_text(&mut self, request: &Request<'_>) -> Option<std::sync::Arc<[u8]>> {
+        self.remember_script(request);
+        self.control
+            .requests
+            .scripts()
+            .get(request.argument(1).filter(|_| request.command.script == ScriptUse::Digest)?)
+    }
+
+    /// Adds a call of one request or transaction that the leader executes at the client's level for writes.
+    fn log_alone(
+        &mut self,
+        client: ClientId,
+        token: Option<Token>,
+        frames: Vec<u8>,
+        work: (Work, ReplyTransform),
+        now: Moment,
+    ) -> Option<&mut Call> {
+        let shard = token.map_or(self.shards().own, |token| self.shards().of_token(token));
+        let state = client_mut(&mut self.clients, client)?;
+        state.logged.outstanding += 1;
+        let (level, id) = (level_of(state.write_level, Kind::Write), state.session.id());
+        let reply_to = ReplyTo::Client(state.reply_queue.take(client));
+        let tickets = vec![self.open_logged(reply_to, work.1, work.0, now)];
+        let new = Run { frames, tickets, is_closed: true, ..self.new_run(client, shard, level, now) };
+        let call = &mut self.lanes.run_for((id, shard), |_| false, || new).call;
+        call.needs_leader = true;
+        Some(call)
+    }
+
+    pub(crate) fn log_transaction(
+        &mut self,
+        client: ClientId,
+        transaction: Transaction,
+        is_watched: bool,
+        now: Moment,
+    ) {
+        let Some(state) = client_mut(&mut self.clients, client) else { return };
+        let guards = Some(std::mem::take(&mut state.logged.guards)).filter(|_| is_watched).unwrap_or_default();
+        let (token, read_level) =
+            (transaction.token.or(is_watched.then_some(state.watched)), level_of(state.read_level, Kind::Read));
+        let (frames, mut shapes) = transaction.into_frames();
+        shapes.retain(|_| state.session.version() == Version::Resp3);
+        let (mut has_writes, mut has_scripts, mut scripts) = (false, false, Vec::new());
+        transaction::each(&frames, |request| {
+            has_writes |= request.command.kind == Kind::Write;
+            has_scripts |= request.command.runs_script();
+            scripts.extend(request.command.runs_script().then(|| self.script_text(request)).flatten());
+        });
+        if let Some(call) =
+            self.log_alone(client, token, frames, (Work::Transaction(shapes), ReplyTransform::AsIs), now)
+        {
+            let level = if has_writes { call.level } else { call.level.max(read_level) };
+            *call = Call { level, has_writes, has_scripts, scripts, guards, ..std::mem::take(call) };
+        }
+    }
+
+    /// Handles WATCH, and a blocking command that takes something. The client is not read until the reply.
+    pub(crate) fn log_stateful(
+        &mut self,
+        client: ClientId,
+        request: &Request<'_>,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) -> Admission {
+        let is_watch = request.command.routing == Routing::Stateful(Stateful::Watch);
+        let tokens: Vec<Token> = request.keys().map(|key| self.token(key)).collect();
+        let watched =
+            client_mut(&mut self.clients, client).and_then(|state| state.watched_token()).filter(|_| is_watch);
+        let mut shards = tokens.iter().chain(&watched).map(|token| self.shards().of_token(*token));
+        let first = shards.next();
+        let is_split = shards.any(|shard| Some(shard) != first);
+        let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
+        if is_split {
+            if is_watch {
+                state.begun.lose_watch();
+            }
+            self.stats.bump(Stat::client_refused_commands);
+            let name = request.command.full_name();
+            let why = format!("Dynomite: Keys of '{name}' belong to different nodes; a hash_tag keeps them together");
+            return self.refuse(client, request, &why, effects);
+        }
+        let (transform, token) = (transform_of(request, &state.session), tokens.first().copied());
+        let millis = if state.has_ended { Some(0) } else { wait_of(request) };
+        let wait = (!is_watch).then_some(Wait { client: state.session.id(), millis });
+        if is_watch {
+            state.logged.guards.retain(|_| !state.begun.is_first_watch());
+            state.watched = token.unwrap_or_default();
+            state.begun.begin(request);
+            state.phase.await_replies();
+        } else {
+            (state.phase, state.logged.is_blocked) = (ClientPhase::Blocked, true);
+        }
+        if let Some(call) = self.log_alone(client, token, request.frame.to_vec(), (Work::Logged, transform), now) {
+            (call.wait, call.has_writes) = (wait, !is_watch);
+        }
+        Admission::Hold
+    }
+
+    /// Ends the wait of a client that waits in the writer. Returns false if it does not.
+    pub(crate) fn unblock_logged(&mut self, client: ClientId) -> bool {
+        let Some(state) = client_mut(&mut self.clients, client).filter(|state| state.logged.is_blocked) else {
+            return false;
+        };
+        let id = state.session.id();
+        self.lanes.send(None, |caller| Submission::Unblock { caller, client: id, with_error: false });
+        true
+    }
+
+    /// CLIENT UNBLOCK, for a client of any worker.
+    pub(crate) fn ask_writer_to_unblock(&mut self, client: ClientId, id: u64, with_error: bool, now: Moment) {
+        let Some(state) = client_mut(&mut self.clients, client) else { return };
+        let reply_to = ReplyTo::Client(state.reply_queue.take(client));
+        let tickets = vec![self.open_logged(reply_to, ReplyTransform::AsIs, Work::Logged, now)];
+        let run = Run { tickets, ..self.new_run(client, 0, Level::One, now) };
+        self.lanes.send(Some(run), |caller| Submission::Unblock { caller, client: id, with_error });
+    }
+
+    /// Executes a write for no client.
+    pub(crate) fn log_unasked(&mut self, request: &Request<'_>, level: Level, now: Moment) {
+        let shard = request.key.map_or(self.shards().own, |key| self.shards().of_token(self.token(key)));
+        let mut new =
+            Run { frames: request.frame.to_vec(), is_closed: true, ..self.new_run(ClientId(0), shard, level, now) };
+        (new.call.has_writes, new.call.needs_leader) = (true, true);
+        new.tickets.push(self.open_logged(ReplyTo::Nobody, ReplyTransform::AsIs, Work::Logged, now));
+        self.lanes.run_for((u64::MAX, shard), |_| false, || new);
+    }
+
+    pub(crate) fn write_level_for_log(&self, client: ClientId) -> Level {
+        let state = self.clients.get(client.0 as usize).and_then(Option::as_ref);
+        state.map_or(Level::One, |state| level_of(state.write_level, Kind::Write))
+    }
+
+    /// Returns what the writer must get at the end of this wake-up.
+    #[inline]
+    pub fn take_submissions(&mut self, worker: u32, now: Moment) -> Vec<Submission> {
+        self.lanes.take_submissions(worker, now)
+    }
+
+    /// The writer has answered a call.
+    pub fn on_call_answered(
+        &mut self,
+        number: u64,
+        outcome: Outcome,
+        reply_bytes_max: usize,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) {
+        let Some((id, run)) = self.lanes.end(number) else { return };
+        let mut error = Vec::new();
+        let replies = outcome.unwrap_or_else(|failure| {
+            self.stats.add(Stat::forward_error, run.tickets.len() as u64);
+            write_error(Protocol::Resp, failure.text(), &mut error);
+            call::Replies::default()
+        });
+        let mut state = client_mut(&mut self.clients, run.client).filter(|state| state.session.id() == id);
+        if let Some(state) = &mut state {
+            state.logged.outstanding -= run.tickets.len();
+            state.logged.is_blocked &= run.call.wait.is_none();
+            let is_watch = run.is_closed
+                && request_of(&run.call.frames)
+                    .is_some_and(|one| one.command.routing == Routing::Stateful(Stateful::Watch));
+            if is_watch && replies.guards.is_empty() {
+                state.begun.lose_watch();
+            }
+            state.logged.guards.extend(replies.guards);
+        }
+        let has_client = state.is_some();
+        let mut rest: &[u8] = &replies.frames;
+        for ticket in run.tickets.iter().copied() {
+            let reply = match ReplyScanner::default().scan(rest) {
+                Scanned::Reply { len, is_error } => {
+                    Reply { frame: rest.split_off(..len).unwrap_or_default(), is_error }
+                }
+                _ => Reply { frame: &error, is_error: true },
+            };
+            if run.call.wait.is_some() && !self.end_logged_wait(&run, has_client, ticket, reply, now, effects) {
+                continue;
+            }
+            let reply = if reply.frame.len() > reply_bytes_max { reply_too_large(Protocol::Resp) } else { reply };
+            match self.flight.tickets.get(ticket).map(|entry| &entry.work) {
+                Some(Work::Transaction(_)) => {
+                    self.publish_to_other_shards(&run.call.frames, &run, reply, now, effects);
+                    self.on_stateful_reply(ticket, reply, now, effects);
+                }
+                _ => self.close(ticket, reply, now, effects),
+            }
+        }
+    }
+
+    /// Returns false if the ticket is closed already.
+    fn end_logged_wait(
+        &mut self,
+        run: &Run,
+        has_client: bool,
+        ticket: Ticket,
+        reply: Reply<'_>,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) -> bool {
+        if has_client {
+            return self.end_wait(run.client, ticket, &run.call.frames, reply, now, effects);
+        }
+        let mut undo = Vec::new();
+        if request_of(&run.call.frames).is_some_and(|request| give_back::write(&request, reply.frame, &mut undo)) {
+            self.stats.bump(Stat::elements_given_back);
+            request_of(&undo).into_iter().for_each(|request| self.log_unasked(&request, run.call.level, now));
+        }
+        true
+    }
+
+    /// The replicas of a transaction's shard publish its messages when they apply it.
+    fn publish_to_other_shards(
+        &mut self,
+        frames: &Bytes,
+        run: &Run,
+        reply: Reply<'_>,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) {
+        if self.shards().count() == 1 || !transaction::is_executed(reply.frame) {
+            return;
+        }
+        let replica =
+            self.topology.nodes().find(|(_, node)| self.shards().of_node(&node.tokens) == Some(run.call.shard));
+        let Some((peer, token)) = replica.map(|(peer, node)| (peer, node.tokens.first().copied())) else { return };
+        transaction::each(frames, |request| {
+            if transaction::is_message(request) {
+                self.publish_elsewhere(run.client, request.frame, (peer, token), now, effects);
+            }
+        });
+    }
+}

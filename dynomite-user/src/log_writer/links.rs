@@ -1,0 +1,192 @@
+//! The links between writers: one connection to each node that is needed, on its peer port.
+//!
+//! The caller sends `Message::Log`, and a worker of the callee hands the connection to its writer. That sends `PREAMBLE` and its id,
+//! and the caller answers with its own. Messages follow in both directions.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use dynomite_base::Moment;
+use dynomite_log::message::Envelope;
+use dynomite_log::{NodeId, Writer};
+use mio::{Registry, Token};
+use slab::Slab;
+
+use super::Surroundings;
+use super::pipe::Pipe;
+use crate::net::stream::Stream;
+
+/// The last byte is the version of the messages.
+const PREAMBLE: &[u8] = b"dynomite log\x01";
+/// A link on which nothing comes for this long is closed. Reports come ten times a second.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+/// An attempt to connect is given up sooner, because TCP would repeat its first packet ever more rarely.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(900);
+const REDIAL: Duration = Duration::from_millis(100);
+/// Of two nodes the one with the greater id waits so long before it dials, so that usually only one does.
+const SECOND_DIAL: Duration = Duration::from_millis(300);
+/// A link whose receiver has left more than the largest request unread is closed. The receiver fetches the entries later.
+const UNSENT_MAX: usize = 640 << 20;
+/// The tokens below this one belong to the waker and the datastore.
+pub const FIRST_TOKEN: usize = 2;
+
+struct Link {
+    pipe: Pipe,
+    /// The node that was dialled. `None`: the link was accepted.
+    dialled: Option<NodeId>,
+    /// The other end, once it has said that.
+    peer: Option<NodeId>,
+    since: Moment,
+}
+
+#[derive(Default)]
+pub struct Links {
+    links: Slab<Link>,
+    by_peer: BTreeMap<NodeId, usize>,
+    /// When a node without a link is dialled next, and how often that was done.
+    dials: BTreeMap<NodeId, (Moment, u32)>,
+}
+
+fn preamble(writer: &Writer) -> Vec<u8> {
+    [PREAMBLE, &writer.id().0.to_le_bytes()].concat()
+}
+
+impl Links {
+    fn add(&mut self, stream: Stream, dialled: Option<NodeId>, first: Vec<u8>, registry: &Registry, now: Moment) {
+        let token = Token(FIRST_TOKEN + self.links.vacant_key());
+        if let Ok(mut pipe) = Pipe::new(stream, registry, token, now) {
+            (pipe.outbox, pipe.is_established) = (first, dialled.is_none());
+            self.links.insert(Link { pipe, dialled, peer: None, since: now });
+        }
+    }
+
+    pub fn accept(&mut self, stream: Stream, writer: &Writer, registry: &Registry, now: Moment) {
+        self.add(stream, None, preamble(writer), registry, now);
+    }
+
+    /// Closes silent links, and dials the nodes that have none.
+    pub fn maintain(&mut self, writer: &mut Writer, surroundings: &dyn Surroundings, registry: &Registry, now: Moment) {
+        let limit = |link: &Link| if link.pipe.is_established { SILENCE_MAX } else { CONNECT_TIMEOUT };
+        let silent = self.links.iter().filter(|(_, link)| now.since(link.pipe.heard_at) > limit(link));
+        for index in silent.map(|(index, _)| index).collect::<Vec<_>>() {
+            // This process may have been stopped itself.
+            if !self.on_event(index, false, writer, now) {
+                self.close(index, writer);
+            }
+        }
+        let is_needed = |id: &NodeId| {
+            !self.by_peer.contains_key(id) && self.links.iter().all(|(_, link)| link.dialled != Some(*id))
+        };
+        for id in writer.wanted_links().filter(is_needed).collect::<Vec<_>>() {
+            let first = if id < writer.id() && writer.is_replica(id) { now + SECOND_DIAL } else { now };
+            let (at, attempts) = self.dials.entry(id).or_insert((first, 0));
+            if *at <= now
+                && let Some((stream, greeting)) = surroundings.dial_node(id, *attempts)
+            {
+                (*at, *attempts) = (now + REDIAL, *attempts + 1);
+                self.add(stream, Some(id), greeting, registry, now);
+            }
+        }
+    }
+
+    /// Reads a link. Returns true if bytes have come.
+    pub fn on_event(&mut self, index: usize, is_closed: bool, writer: &mut Writer, now: Moment) -> bool {
+        let Some(link) = self.links.get_mut(index) else { return false };
+        let (has_bytes, read) = link.pipe.read(is_closed, now);
+        if let Err(error) = self.receive(index, has_bytes, writer, now).and(read) {
+            tracing::debug!("a link of the log is closed: {error}");
+            self.close(index, writer);
+        }
+        has_bytes
+    }
+
+    fn receive(&mut self, index: usize, has_bytes: bool, writer: &mut Writer, now: Moment) -> io::Result<()> {
+        if self.links[index].peer.is_none() {
+            self.receive_preamble(index, writer, now)?;
+        }
+        let link = &mut self.links[index];
+        let Some(peer) = link.peer.filter(|_| has_bytes) else { return Ok(()) };
+        writer.on_bytes(peer);
+        let mut used = 0;
+        while let Some((envelope, len)) =
+            Envelope::decode(&link.pipe.inbox[used..]).map_err(|_| io::ErrorKind::InvalidData)?
+        {
+            writer.on_message(peer, envelope);
+            used += len;
+        }
+        link.pipe.consume(used);
+        Ok(())
+    }
+
+    fn receive_preamble(&mut self, index: usize, writer: &mut Writer, now: Moment) -> io::Result<()> {
+        let link = &mut self.links[index];
+        let Some((start, rest)) = link.pipe.inbox.split_at_checked(PREAMBLE.len()) else { return Ok(()) };
+        let Some(id) = rest.first_chunk().map(|id| NodeId(u64::from_le_bytes(*id))) else { return Ok(()) };
+        if start != PREAMBLE || id == writer.id() || link.dialled.is_some_and(|dialled| dialled != id) {
+            return Err(io::Error::other("the other end is not the writer that was expected"));
+        }
+        link.pipe.consume(PREAMBLE.len() + 8);
+        let is_dialled_by_first = link.dialled.is_some() == (writer.id() < id);
+        if link.dialled.is_some() {
+            link.pipe.outbox.extend_from_slice(&preamble(writer));
+        }
+        if let Some(other) = self.by_peer.get(&id).copied() {
+            // If both nodes have dialled at once, both keep the link of the one with the smaller id.
+            if !is_dialled_by_first && now.since(self.links[other].since) < CONNECT_TIMEOUT {
+                return Err(io::Error::other("the nodes have a link already"));
+            }
+            self.close(other, writer);
+        }
+        self.links[index].peer = Some(id);
+        self.by_peer.insert(id, index);
+        self.dials.remove(&id);
+        writer.on_link(id);
+        Ok(())
+    }
+
+    fn close(&mut self, index: usize, writer: &mut Writer) {
+        let Some(link) = self.links.try_remove(index) else { return };
+        link.pipe.abort();
+        if let Some(peer) = link.peer {
+            self.by_peer.remove(&peer);
+            writer.on_link_lost(peer);
+        }
+    }
+
+    /// Closes all links in order, so that their last messages arrive.
+    pub fn close_all(&mut self, writer: &mut Writer) {
+        self.links.clear();
+        self.dials.clear();
+        std::mem::take(&mut self.by_peer).into_keys().for_each(|peer| writer.on_link_lost(peer));
+    }
+
+    /// Returns the links that may have bytes without another event.
+    pub fn readable(&self) -> Vec<usize> {
+        self.links
+            .iter()
+            .filter(|(_, link)| link.pipe.is_readable && link.pipe.is_established)
+            .map(|(index, _)| index)
+            .collect()
+    }
+
+    /// Sends messages. Returns true if a link was closed.
+    pub fn send(&mut self, messages: Vec<(NodeId, Envelope)>, writer: &mut Writer, now: Moment) -> bool {
+        let mut failed = Vec::new();
+        for (peer, envelope) in messages {
+            let Some(index) = self.by_peer.get(&peer).copied() else { continue };
+            let pipe = &mut self.links[index].pipe;
+            match pipe.unsent() > UNSENT_MAX {
+                true => failed.push(index),
+                false => envelope.encode(&mut pipe.outbox),
+            }
+        }
+        failed.extend(self.links.iter_mut().filter_map(|(index, link)| link.pipe.flush().err().map(|_| index)));
+        for index in &failed {
+            // The last messages of the other end say what it has executed.
+            self.on_event(*index, true, writer, now);
+            self.close(*index, writer);
+        }
+        !failed.is_empty()
+    }
+}

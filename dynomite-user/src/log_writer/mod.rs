@@ -1,0 +1,360 @@
+//! The thread of the log's writer: it gives `dynomite_log::Writer` its sockets, its files and its time.
+//! Owns: the order of the output. Records are written before anything that depends on them is sent.
+
+mod files;
+mod links;
+mod pipe;
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::io;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::Duration;
+
+use dynomite_base::{Clock, Moment};
+use dynomite_log::call::{Caller, Outcome, Submission};
+use dynomite_log::record::Recovered;
+use dynomite_log::{Members, NodeId, Output, Settings, Status, Writer};
+use dynomite_state::WriteTracker;
+use mio::{Events, Poll, Token, Waker};
+
+use crate::net::stream::Stream;
+use files::Files;
+use links::{FIRST_TOKEN, Links};
+use pipe::Pipe;
+
+const WAKER: Token = Token(0);
+const DATASTORE: Token = Token(1);
+/// The interval for dialling, and for looking at the members and at the node's state.
+const MAINTENANCE: Duration = Duration::from_millis(25);
+const DATASTORE_REDIAL: Duration = Duration::from_millis(50);
+/// A log that cannot be written is opened again so often.
+const REOPEN: Duration = Duration::from_secs(1);
+/// A replica waits so long for its calls and for a successor before it ends.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The rest of the node, as the writer needs it.
+pub trait Surroundings: Send {
+    /// Returns the members if they have changed.
+    fn changed_members(&mut self) -> Option<Members>;
+    fn is_willing(&self) -> bool;
+    /// Returns true if another process serves for this node.
+    fn is_replaced(&self) -> bool;
+    /// Starts to connect. Returns the stream and the first bytes to send.
+    fn dial_node(&self, id: NodeId, attempt: u32) -> Option<(Stream, Vec<u8>)>;
+    fn dial_datastore(&mut self) -> io::Result<Stream>;
+    fn answer(&self, answers: Vec<(Caller, Outcome)>);
+    /// When this returns, nothing reads a datastore that is not readable.
+    fn set_readable(&mut self, is_readable: bool);
+    fn show(&self, status: Status);
+}
+
+pub enum Command {
+    Submit(Vec<Submission>),
+    /// A connection that another node's writer has opened.
+    Link(Stream),
+    /// The workers have ended.
+    Stop,
+}
+
+/// Sends commands to the writer, from any thread.
+#[derive(Clone)]
+pub struct Inbox {
+    commands: Sender<Command>,
+    waker: Arc<Waker>,
+}
+
+impl Inbox {
+    pub fn send(&self, command: Command) {
+        if self.commands.send(command).is_ok() {
+            let _ = self.waker.wake();
+        }
+    }
+}
+
+/// A writer without a thread. Commands wait until it is started.
+pub struct Prepared {
+    poll: Poll,
+    commands: Receiver<Command>,
+}
+
+pub struct Options {
+    pub settings: Settings,
+    pub id: NodeId,
+    /// `None`: the log is only in memory.
+    pub directory: Option<PathBuf>,
+    /// Identifies the node on its host. Only one process with this name has the replica.
+    pub name: String,
+    pub clock: Clock,
+    pub writes: WriteTracker,
+}
+
+pub fn prepare() -> io::Result<(Prepared, Inbox)> {
+    let (poll, (sender, commands)) = (Poll::new()?, channel());
+    let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
+    Ok((Prepared { poll, commands }, Inbox { commands: sender, waker }))
+}
+
+impl Prepared {
+    pub fn start(
+        self,
+        options: Options,
+        surroundings: Box<dyn Surroundings>,
+    ) -> io::Result<std::thread::JoinHandle<()>> {
+        let writer = Writer::new(options.settings.clone(), options.id, RandomState::new().hash_one(0));
+        let run = move || Thread::new(self, options, writer, surroundings).run();
+        std::thread::Builder::new().name("log".to_owned()).spawn(run)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Serving,
+    /// The replica ends when it may, or at this time.
+    Closing(Moment),
+    /// Calls go to other processes.
+    Closed,
+}
+
+struct Thread {
+    poll: Poll,
+    commands: Receiver<Command>,
+    options: Options,
+    writer: Writer,
+    surroundings: Box<dyn Surroundings>,
+    links: Links,
+    datastore: Option<Pipe>,
+    dials_datastore_at: Moment,
+    /// The number of batches that `Options::writes` counts.
+    tracked: usize,
+    /// A socket with the node's name. The kernel frees it when the process dies.
+    claim: Option<UnixDatagram>,
+    files: Option<Files>,
+    opens_at: Moment,
+    last_error: String,
+    stage: Stage,
+    is_stopping: bool,
+    now: Moment,
+}
+
+impl Thread {
+    fn new(prepared: Prepared, options: Options, writer: Writer, surroundings: Box<dyn Surroundings>) -> Thread {
+        Thread {
+            poll: prepared.poll,
+            commands: prepared.commands,
+            options,
+            writer,
+            surroundings,
+            links: Links::default(),
+            datastore: None,
+            dials_datastore_at: Moment(0),
+            tracked: 0,
+            claim: None,
+            files: None,
+            opens_at: Moment(0),
+            last_error: String::new(),
+            stage: Stage::Serving,
+            is_stopping: false,
+            now: Moment(0),
+        }
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the writer gets the wall clock from here")]
+    fn look_at_clock(&mut self) {
+        self.now = self.options.clock.now();
+        self.writer.set_time(self.now, dynomite_base::epoch_micros());
+    }
+
+    fn run(mut self) {
+        let (mut events, mut maintains_at, mut has_more) = (Events::with_capacity(256), Moment(0), true);
+        while !(self.is_stopping && self.stage == Stage::Closed) {
+            let until = self.writer.wakes_at().min(maintains_at).since(self.options.clock.now());
+            // epoll counts milliseconds. Rounded up, so that the task is due when the thread wakes.
+            let timeout = if has_more { Duration::ZERO } else { until + Duration::from_micros(999) };
+            if let Err(error) = self.poll.poll(&mut events, Some(timeout)) {
+                assert!(error.kind() == io::ErrorKind::Interrupted, "poll has failed: {error}");
+            }
+            self.look_at_clock();
+            for event in &events {
+                let is_closed = event.is_read_closed() || event.is_error();
+                match event.token() {
+                    WAKER => {}
+                    DATASTORE => self.read_datastore(is_closed),
+                    Token(token) => _ = self.links.on_event(token - FIRST_TOKEN, is_closed, &mut self.writer, self.now),
+                }
+            }
+            if has_more {
+                self.read_datastore(true);
+                self.links
+                    .readable()
+                    .into_iter()
+                    .for_each(|index| _ = self.links.on_event(index, true, &mut self.writer, self.now));
+            }
+            self.take_commands();
+            if maintains_at <= self.now {
+                maintains_at = self.now + MAINTENANCE;
+                self.maintain();
+            }
+            let output = self.writer.advance();
+            has_more = self.perform(output) || self.close_if_due();
+            has_more |= self.datastore.as_ref().is_some_and(|pipe| pipe.is_readable && pipe.is_established);
+            has_more |= !self.links.readable().is_empty();
+        }
+    }
+
+    fn take_commands(&mut self) {
+        while let Ok(command) = self.commands.try_recv() {
+            match command {
+                Command::Submit(submissions) => submissions.into_iter().for_each(|one| self.writer.submit(one)),
+                // The caller dials again, and then reaches the process that has the replica.
+                Command::Link(_) if self.claim.is_none() => {}
+                Command::Link(stream) => self.links.accept(stream, &self.writer, self.poll.registry(), self.now),
+                Command::Stop => self.is_stopping = true,
+            }
+        }
+    }
+
+    fn maintain(&mut self) {
+        if let Some(members) = self.surroundings.changed_members() {
+            self.writer.set_members(members);
+        }
+        if self.stage == Stage::Serving && !self.writer.has_replica() && self.opens_at <= self.now {
+            self.open();
+        }
+        self.writer.set_willing(self.surroundings.is_willing());
+        // Until it has the claim, another process speaks for this node.
+        if self.claim.is_some() || self.stage == Stage::Closed {
+            self.links.maintain(&mut self.writer, &*self.surroundings, self.poll.registry(), self.now);
+        }
+        let is_stuck = |pipe: &Pipe| !pipe.is_established && self.now.since(pipe.heard_at) > REOPEN;
+        self.datastore.take_if(|pipe| is_stuck(pipe));
+        if self.datastore.is_none() && self.writer.has_replica() && self.dials_datastore_at <= self.now {
+            self.dials_datastore_at = self.now + DATASTORE_REDIAL;
+            let stream = self.surroundings.dial_datastore();
+            self.datastore =
+                stream.and_then(|stream| Pipe::new(stream, self.poll.registry(), DATASTORE, self.now)).ok();
+        }
+        self.surroundings.show(self.writer.status());
+    }
+
+    fn open(&mut self) {
+        if self.claim.is_none() {
+            let name = SocketAddr::from_abstract_name(&self.options.name);
+            self.claim = name.and_then(|name| UnixDatagram::bind_addr(&name)).ok();
+        }
+        let opened = match (&self.claim, &self.options.directory) {
+            (None, _) => return,
+            (_, None) => Ok((None, Recovered::default())),
+            (_, Some(directory)) => Files::open(directory).map(|(files, recovered)| (Some(files), recovered)),
+        };
+        self.look_at_clock();
+        match opened {
+            Ok((files, recovered)) => {
+                self.files = files;
+                self.writer.open(recovered);
+                if !std::mem::take(&mut self.last_error).is_empty() {
+                    tracing::info!("the log is written again");
+                }
+            }
+            Err(error) => self.fail(&error, Output::default()),
+        }
+    }
+
+    fn fail(&mut self, error: &io::Error, discarded: Output) {
+        let text = error.to_string();
+        if text != self.last_error {
+            let directory = self.options.directory.clone().unwrap_or_default();
+            tracing::error!(
+                "the log in {} cannot be used: {text}; other replicas serve this node's clients",
+                directory.display()
+            );
+        }
+        (self.files, self.last_error, self.opens_at) = (None, text, self.now + REOPEN);
+        self.writer.on_disk_failed(discarded);
+        self.lose_datastore();
+        // The other nodes must not wait for the messages that were discarded.
+        self.links.close_all(&mut self.writer);
+    }
+
+    fn read_datastore(&mut self, is_closed: bool) {
+        let Some(pipe) = &mut self.datastore else { return };
+        let was_established = pipe.is_established;
+        let (_, read) = pipe.read(is_closed, self.now);
+        if pipe.is_established && !was_established {
+            self.writer.on_datastore_connected();
+        }
+        if !pipe.inbox.is_empty() {
+            let used = self.writer.on_datastore(&pipe.inbox);
+            pipe.consume(used);
+        }
+        if !self.writer.awaits_datastore() {
+            (0..std::mem::take(&mut self.tracked)).for_each(|_| self.options.writes.end());
+        }
+        if read.is_err() {
+            self.lose_datastore();
+        }
+    }
+
+    fn lose_datastore(&mut self) {
+        self.datastore.take().into_iter().for_each(Pipe::abort);
+        self.options.writes.lose();
+        self.tracked = 0;
+        self.writer.on_datastore_lost();
+    }
+
+    /// Returns true if the writer has got news meanwhile.
+    fn perform(&mut self, mut output: Output) -> bool {
+        if let Some(files) = &mut self.files {
+            let appended = if output.records.is_empty() { Ok(()) } else { files.append(&output.records) };
+            if let Err(error) =
+                appended.and_then(|()| output.segment.take().map_or(Ok(()), |segment| files.begin(segment)))
+            {
+                self.fail(&error, output);
+                return true;
+            }
+        }
+        self.surroundings.set_readable(self.writer.is_readable());
+        let mut is_lost = output.closes_datastore;
+        if let Some(pipe) = self.datastore.as_mut().filter(|_| !is_lost) {
+            self.tracked +=
+                usize::from(!output.to_datastore.is_empty() && self.options.writes.begin(&output.to_datastore, false));
+            pipe.outbox.append(&mut output.to_datastore);
+            is_lost = pipe.flush().is_err();
+        }
+        if is_lost {
+            self.lose_datastore();
+        }
+        let has_lost_link = self.links.send(output.messages, &mut self.writer, self.now);
+        if !output.answers.is_empty() {
+            self.surroundings.answer(output.answers);
+        }
+        is_lost || has_lost_link
+    }
+
+    /// Ends the replica when the node stops, or another process takes over. Returns true if the stage has changed.
+    fn close_if_due(&mut self) -> bool {
+        match self.stage {
+            Stage::Serving if self.is_stopping || self.surroundings.is_replaced() => {
+                self.stage = Stage::Closing(self.now + CLOSE_TIMEOUT);
+                self.writer.begin_to_close();
+            }
+            Stage::Closing(until) if self.writer.may_close() || until <= self.now => {
+                // A power failure must not leave the last record without those before it.
+                let is_synced = self.is_stopping && self.files.as_ref().is_some_and(|files| files.sync().is_ok());
+                self.writer.close(is_synced);
+                let output = self.writer.advance();
+                self.perform(output);
+                self.files.take().filter(|_| is_synced).into_iter().for_each(|files| _ = files.sync());
+                self.lose_datastore();
+                self.links.close_all(&mut self.writer);
+                self.writer.leave_place();
+                (self.claim, self.stage) = (None, Stage::Closed);
+            }
+            _ => return false,
+        }
+        true
+    }
+}

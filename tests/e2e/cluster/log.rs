@@ -1,0 +1,230 @@
+//! Clusters with `replication: log`. `tests/faults` and `tests/log_simulation` have the random schedules.
+
+use std::time::Duration;
+
+use dynomite_tests::resp::words;
+use dynomite_tests::{Cluster, Shape, Value, until};
+
+fn start(shape: Shape) -> Option<(Cluster, usize)> {
+    let cluster = Cluster::start(shape)?;
+    let leader = cluster.until_led();
+    Some((cluster, leader))
+}
+
+fn at_quorum(shape: Shape) -> Shape {
+    shape.line("read_consistency: dc_quorum").line("write_consistency: dc_quorum")
+}
+
+#[test]
+fn scripts_and_functions_are_replicated_as_their_effects() {
+    let Some((cluster, _)) = start(Shape::log(1, 3, 1)) else { return };
+    let mut client = cluster.client(2);
+    let script = "redis.call('SET', 'time', redis.call('TIME')[2], 'PX', 99999) redis.call('XADD', 's', 'MAXLEN', '~', 2, '*', 'f', 0.1) \
+                  _G.redis.call('INCR', 'n') return redis.error_reply('BUSY of its own')";
+    for _ in 0..4 {
+        assert_eq!(client.call(["EVAL", script, "0"]).text(), "BUSY of its own");
+    }
+    let library = "#!lua name=l\nredis.register_function('f', function(keys) return redis.call('INCR', keys[1]) end)\n\
+                   redis.register_function{function_name='g', callback=function() return redis.call('GET', 'n') end, flags={'no-writes'}}";
+    assert_eq!(client.call(["FUNCTION", "LOAD", library]).text(), "l");
+    assert_eq!((client.ask("FCALL f 1 n").integer(), client.ask("FCALL_RO g 0").text()), (Some(5), "5".into()));
+    assert_eq!(client.ask("FUNCTION LIST WITHCODE").elements()[0].elements()[7].text(), library);
+    let digest = client.call(["SCRIPT", "LOAD", "return redis.call('INCR', 'n')"]).text();
+    cluster.datastores().iter_mut().for_each(|datastore| _ = datastore.ask("SCRIPT FLUSH"));
+    assert_eq!(client.ask(&format!("EVALSHA {digest} 0")).integer(), Some(6));
+    cluster.until_equal();
+    assert_eq!((client.ask("DBSIZE").integer(), client.ask("XLEN s").integer()), (Some(3), Some(2)));
+}
+
+#[test]
+fn a_blocked_client_keeps_waiting_when_the_leader_dies() {
+    let Some((mut cluster, leader)) = start(at_quorum(Shape::log(1, 3, 1))) else { return };
+    let [mut waiter, mut pusher] = [1, 2].map(|step| cluster.client((leader + step) % 3));
+    waiter.send(&words("BLPOP queue 0"));
+    assert!(waiter.is_silent(Duration::from_millis(200)));
+    cluster.members[leader].node.kill();
+    assert_eq!(pusher.ask("RPUSH queue a b").integer(), Some(2));
+    assert_eq!(waiter.reply(), Value::Array(vec![Value::bulk("queue"), Value::bulk("a")]));
+    assert_eq!(pusher.ask("LRANGE queue 0 -1"), Value::Array(vec![Value::bulk("b")]));
+    assert!(waiter.ask("BLPOP empty 0.05").elements().is_empty());
+}
+
+#[test]
+fn a_client_that_has_left_takes_no_element() {
+    let Some((cluster, _)) = start(Shape::log(1, 2, 2)) else { return };
+    for member in 0..4 {
+        let (mut waiter, mut other) = (cluster.client(member), cluster.client(member));
+        let id = waiter.ask("CLIENT ID").integer().unwrap();
+        waiter.send(&words("BLPOP queue 0"));
+        until("the client is unblocked", || other.ask(&format!("CLIENT UNBLOCK {id} ERROR")).integer() == Some(1));
+        assert!(waiter.reply().text().starts_with("UNBLOCKED"));
+        waiter.send(&words("BLPOP queue 0"));
+        waiter.half_close();
+        assert_eq!(waiter.rest(), b"");
+        assert_eq!((other.ask("RPUSH queue a").integer(), other.ask("LPOP queue").text()), (Some(1), "a".into()));
+    }
+}
+
+#[test]
+fn a_pipeline_keeps_its_order_across_shards_and_ways() {
+    let Some((cluster, _)) = start(Shape::log(2, 2, 2)) else { return };
+    let mut client = cluster.client(3);
+    let lines = |key: usize| {
+        [format!("GET k{key}"), format!("SET k{key} 1"), format!("APPEND k{key} 2"), format!("GET k{key}")]
+    };
+    client.send(&(0..50).flat_map(lines).flat_map(|line| words(&line)).collect::<Vec<u8>>());
+    for _ in 0..50 {
+        assert_eq!([(); 4].map(|()| client.reply()), [Value::Null, Value::ok(), Value::Integer(2), Value::bulk("12")]);
+    }
+    assert_eq!(
+        (client.ask("DEL k0 k1 k2 k3 k4 k5 k6 k7").integer(), client.ask("DBSIZE").integer()),
+        (Some(8), Some(42))
+    );
+    cluster.until_equal();
+    assert_eq!(client.ask("DYNO_CONFIG:CONN_CONSISTENCY dc_each_safe_quorum"), Value::ok());
+    assert_eq!(client.ask("FLUSHALL"), Value::ok());
+    assert_eq!(client.ask("SET far 1"), Value::ok());
+    let mut far = cluster.client(7);
+    far.ask("DYNO_CONFIG:CONN_CONSISTENCY dc_quorum");
+    assert_eq!((far.ask("GET far").text(), far.ask("GET k20")), ("1".into(), Value::Null));
+}
+
+#[test]
+fn of_two_watching_transactions_one_fails() {
+    let Some((cluster, _)) = start(at_quorum(Shape::log(1, 3, 1))) else { return };
+    let mut clients = [cluster.client(1), cluster.client(2)];
+    for client in &mut clients {
+        assert_eq!([client.ask("WATCH k"), client.ask("MULTI")], [Value::ok(), Value::ok()]);
+        client.ask("INCR k");
+    }
+    assert_eq!(clients.each_mut().map(|client| client.ask("EXEC").elements().len()), [1, 0]);
+    assert_eq!(clients[1].ask("GET k").text(), "1");
+}
+
+#[test]
+fn a_datastore_that_is_flushed_or_restarted_is_rebuilt() {
+    let Some((mut cluster, _)) = start(Shape::log(1, 3, 1)) else { return };
+    let mut client = cluster.client(0);
+    assert_eq!(client.call(["EVAL", "for n = 1, 1500 do redis.call('SET', n, n, 'EX', 999) end", "0"]), Value::Null);
+    client.call(["FUNCTION", "LOAD", "#!lua name=l\nredis.register_function('f', function() end)"]);
+    cluster.until_equal();
+    cluster.datastores()[0].ask("FLUSHALL");
+    cluster.members[1].datastore.as_mut().unwrap().restart();
+    assert_eq!(client.ask("INCR after").integer(), Some(1));
+    cluster.until_equal();
+    cluster.until_led();
+    assert_eq!(client.ask("DBSIZE").integer(), Some(1501));
+}
+
+#[test]
+fn the_keys_of_a_plain_cluster_are_kept() {
+    let Some(mut cluster) = Cluster::start(Shape::redis(1, 3, 1)) else { return };
+    cluster.members.iter_mut().for_each(|member| member.node.kill());
+    let mut datastores = cluster.datastores();
+    datastores[1].ask("MSET a 1 b 2");
+    datastores[2].ask("MSET c 3");
+    for member in &mut cluster.members {
+        member.node.settings.lines.push("replication: log".into());
+        member.node.launch();
+    }
+    cluster.until_connected();
+    cluster.until_equal();
+    assert_eq!(datastores[0].ask("MGET a b c"), Value::Array(["1", "2", "3"].map(Value::bulk).into()));
+}
+
+#[test]
+fn a_node_without_the_log_is_refused() {
+    let Some((mut cluster, _)) = start(Shape::log(1, 3, 1)) else { return };
+    let node = &mut cluster.members[2].node;
+    node.settings.lines.retain(|line| line != "replication: log");
+    node.kill();
+    node.launch();
+    until("the link is refused", || cluster.members[0].node.log().contains("replication is '"));
+    assert_eq!(cluster.client(0).ask("SET k v"), Value::ok());
+}
+
+#[test]
+fn a_datastore_without_memory_takes_deletions_and_the_writes_of_others() {
+    let Some((cluster, _)) = start(Shape::log(1, 2, 1)) else { return };
+    let mut client = cluster.client(0);
+    client.ask("MSET a 1 b 2");
+    cluster.datastores()[0].ask("CONFIG SET maxmemory 1");
+    assert!(client.ask("SET c 3").text().starts_with("OOM "));
+    assert_eq!((client.ask("DEL a").integer(), cluster.client(1).ask("SET d 4")), (Some(1), Value::ok()));
+    cluster.until_equal();
+    assert_eq!(
+        client.ask("MGET a b c d"),
+        Value::Array(vec![Value::Null, Value::bulk("2"), Value::Null, Value::bulk("4")])
+    );
+}
+
+#[test]
+fn a_refused_command_fails_only_its_own_request() {
+    let Some((cluster, _)) = start(Shape::log(1, 2, 1)) else { return };
+    let mut client = cluster.client(1);
+    let lines = ["INCR n", "JSON.SET j $ 1", "MULTI", "INCR n", "JSON.SET j $ 1", "EXEC", "INCR n"];
+    client.send(&lines.map(words).concat());
+    let starts = ["1", "ERR unknown command", "OK", "QUEUED", "QUEUED", "EXECABORT", "2"];
+    for start in starts {
+        let reply = client.reply();
+        assert!(
+            reply.text().starts_with(start) || reply.integer() == start.parse().ok() && reply.integer().is_some(),
+            "{reply:?}"
+        );
+    }
+}
+
+#[test]
+fn beyond_its_limit_the_log_drops_entries_and_the_absent_replica_is_rebuilt() {
+    let directory = tempfile::tempdir().unwrap();
+    let shape = Shape::log(1, 3, 1)
+        .line("log_bytes_max: 1MB")
+        .line(&format!("hints_directory: {}", directory.path().display()));
+    let Some((mut cluster, _)) = start(shape) else { return };
+    let mut client = cluster.client(0);
+    client.ask("SET deleted 1");
+    cluster.until_equal();
+    assert_eq!(cluster.members[2].node.stop(), Some(0));
+    client.ask("DEL deleted");
+    for key in 0..16 {
+        assert_eq!(client.call(["SET", &key.to_string(), &"x".repeat(100_000)]), Value::ok());
+    }
+    until("entries are dropped", || (0..2).all(|member| cluster.members[member].node.stat("entries_overflowed") > 0));
+    cluster.members[2].node.restart();
+    cluster.until_equal();
+    assert_eq!((client.ask("DBSIZE").integer(), cluster.members[2].node.stat("rebuilds")), (Some(16), 1));
+}
+
+#[test]
+fn a_replaced_process_serves_its_clients_through_its_successor() {
+    let directory = tempfile::tempdir().unwrap();
+    let shape = at_quorum(Shape::log(1, 3, 1)).line(&format!("hints_directory: {}", directory.path().display()));
+    let Some((mut cluster, leader)) = start(shape) else { return };
+    let mut clients = [cluster.client(leader), cluster.client((leader + 1) % 3)];
+    std::thread::scope(|scope| {
+        let node = &mut cluster.members[leader].node;
+        let restart = scope.spawn(move || {
+            node.replace().unwrap();
+            until("the successor is ready", || node.try_stat("ready") == Some(1));
+        });
+        let mut count = 0;
+        while !restart.is_finished() || count < 200 {
+            count += 1;
+            assert_eq!(clients[count as usize % 2].ask("INCR n"), Value::Integer(count));
+        }
+    });
+    cluster.until_equal();
+    assert_eq!(cluster.members[leader].node.stat("rebuilds"), 0);
+}
+
+#[test]
+fn entries_that_two_datacenters_add_to_a_stream_all_stay() {
+    let Some((cluster, _)) = start(Shape::log(2, 1, 1)) else { return };
+    let mut clients = [cluster.client(0), cluster.client(1)];
+    for _ in 0..20 {
+        clients.iter_mut().for_each(|client| client.send(&words("XADD s * f v").repeat(10)));
+        clients.iter_mut().for_each(|client| (0..10).for_each(|_| assert!(!client.reply().is_error())));
+    }
+    cluster.until_equal();
+    assert_eq!(clients[0].ask("XLEN s").integer(), Some(400));
+}

@@ -1,0 +1,66 @@
+//! The same comparison with `replication: log`. In addition the replicas must be equal after each round, also after every write was
+//! executed within a script, and without copying a key.
+
+use dynomite_protocol::resp::commands::COMMANDS;
+use dynomite_protocol::{Keys, Kind, Routing};
+use dynomite_tests::{Cluster, Shape};
+
+use super::answers_alike;
+
+const ROUNDS: usize = 8;
+
+/// A cluster refuses these, or answers them in another way than one Redis.
+fn is_included(name: &str) -> bool {
+    !matches!(name, "migrate" | "waitaof" | "script exists")
+}
+
+/// A transaction in a cluster needs keys. Random arguments may give other commands none.
+fn has_first_key(name: &str) -> bool {
+    COMMANDS
+        .iter()
+        .any(|row| row.name == name && matches!(row.keys, Keys::At(_) | Keys::Pair { .. } | Keys::Range { .. }))
+}
+
+fn check(level: &str, version: u8) {
+    let shape =
+        Shape::log(1, 3, 1).line(&format!("read_consistency: {level}")).line(&format!("write_consistency: {level}"));
+    let Some(cluster) = Cluster::start(shape) else { return };
+    let follower = (cluster.until_led() + 1) % 3;
+    let copies = || {
+        cluster.members.iter().map(|member| member.node.stat("keys_copied") + member.node.stat("images")).sum::<u64>()
+    };
+    let before = copies();
+    answers_alike(cluster.client(follower), version, ROUNDS, [is_included, has_first_key], |pair| {
+        cluster.until_equal();
+        pair.start_over();
+        let script = format!("redis.setresp({version}) redis.pcall(unpack(ARGV)) return 1");
+        let writes = COMMANDS
+            .iter()
+            .filter(|row| row.kind == Kind::Write && row.keys != Keys::None && row.routing == Routing::Normal);
+        for row in writes.filter(|row| !row.runs_script() && pair.arguments.knows(row.name)).collect::<Vec<_>>() {
+            let words = pair.arguments.make(row.name, &mut pair.random);
+            let reply = pair
+                .through
+                .call([b"EVAL", script.as_bytes(), b"0"].into_iter().chain(words.iter().map(Vec::as_slice)));
+            assert_eq!(reply.integer(), Some(1), "{}: {reply:?}", row.name);
+        }
+        cluster.until_equal();
+    });
+    let failed: u64 = cluster.members.iter().map(|member| member.node.stat("effects_failed")).sum();
+    assert!(
+        failed == 0 && cluster.members.iter().all(|member| member.node.stat("rebuilds") <= 1),
+        "{failed} effects have failed"
+    );
+    // A key that expires between the origin's write and a replica's is copied.
+    assert!(copies() - before < 20, "{} keys were copied", copies() - before);
+}
+
+#[test]
+fn every_write_has_the_same_effect_on_all_replicas_at_dc_one() {
+    check("dc_one", 2);
+}
+
+#[test]
+fn every_write_has_the_same_effect_on_all_replicas_at_a_quorum_in_resp3() {
+    check("dc_quorum", 3);
+}

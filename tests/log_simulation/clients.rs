@@ -1,0 +1,317 @@
+//! The clients, and the checks of what they see. A check uses only replies and the final values, never a writer's report.
+//!
+//! Each datacenter has keys of its own at the quorum level, which must behave as in one Redis. All datacenters share the keys of
+//! `dc_one`, whose acknowledged writes must survive. The only excuse is the loss of a log, for the writes that it may have had alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dynomite_log::call::{Call, Caller, Guard, Level, Replies, Submission, Wait, needs_leader};
+use dynomite_protocol::Kind;
+use dynomite_protocol::resp::{encode, transaction};
+
+use crate::datastore::{Datastore, texts};
+use crate::world::World;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Operation {
+    Count,
+    ReadCount,
+    Enqueue,
+    Dequeue,
+    /// WATCH and GET, then a transaction that writes the next number.
+    Watch,
+    Commit,
+    AddMember,
+    AddToSum,
+    Push,
+    /// SET of a key that has one writer, through any node.
+    Rewrite,
+    /// Any write. The replicas must only be equal.
+    Mixed,
+}
+
+const AT_QUORUM: &[Operation] =
+    &[Operation::Count, Operation::ReadCount, Operation::Enqueue, Operation::Dequeue, Operation::Watch];
+const AT_ONE: &[Operation] =
+    &[Operation::AddMember, Operation::AddToSum, Operation::Push, Operation::Mixed, Operation::Mixed, Operation::Mixed];
+
+struct Record {
+    operation: Operation,
+    datacenter: u32,
+    began: u64,
+    /// The time and the texts of the reply. `None`: the request may have been executed.
+    reply: Option<(u64, Vec<String>)>,
+}
+
+struct Client {
+    node: usize,
+    /// The record of its request in progress.
+    pending: Option<usize>,
+    next_at: u64,
+    watched: Option<(Vec<Guard>, u64)>,
+}
+
+pub struct Clients {
+    pub is_stopped: bool,
+    clients: Vec<Client>,
+    operations: Vec<Operation>,
+    mixed: Vec<&'static str>,
+    period: u64,
+    records: Vec<Record>,
+    /// The periods in which a host of a datacenter has lost its log.
+    excuses: Vec<(u64, u64, u32)>,
+    now: u64,
+    racks: BTreeMap<u32, usize>,
+}
+
+/// `K` is a key, `E` an element, `N` a unique number, and `T` a time to live.
+#[rustfmt::skip]
+const MIXED: &[&str] = &[
+    "SET K N", "SET K N PX T", "SET K N NX", "DEL K", "INCRBY K N", "INCRBY K N", "APPEND K E", "HSET K E N", "HSET K a N b N", "HDEL K E",
+    "HINCRBY K E N", "SADD K E", "SREM K E", "SPOP K", "ZADD K N E", "ZINCRBY K 1 E", "ZPOPMIN K", "RPUSH K N", "LPOP K", "LTRIM K -3 -1",
+    "PEXPIRE K T", "PEXPIRE K T", "PERSIST K", "RENAME K mixed0", "LMOVE K mixed1 LEFT RIGHT", "MULTI;INCRBY K N;PEXPIRE K T;EXEC",
+];
+
+impl Clients {
+    pub fn new(world: &mut World) -> Clients {
+        let client = |at| Client { node: at % world.nodes.len(), pending: None, next_at: 0, watched: None };
+        let clients = (0..world.nodes.len() + 3).map(client).collect();
+        let random = &mut world.random;
+        let operations = [[AT_QUORUM, AT_ONE].concat(), AT_QUORUM.to_vec(), AT_ONE.to_vec()][random.usize(..3)].clone();
+        let mixed = (0..random.usize(2..12)).map(|_| MIXED[random.usize(..MIXED.len())]).collect();
+        let mut racks = BTreeMap::new();
+        world.nodes.iter().for_each(|node| *racks.entry(node.datacenter).or_default() += 1);
+        let period = [30, 150][random.usize(..2)];
+        Clients {
+            is_stopped: false,
+            clients,
+            operations,
+            mixed,
+            period,
+            records: Vec::new(),
+            excuses: Vec::new(),
+            now: 0,
+            racks,
+        }
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.clients.iter().all(|client| client.pending.is_none())
+    }
+
+    /// A host of this datacenter loses its log now. Its writes since this time may have reached no other replica.
+    pub fn excuse_since(&mut self, since: u64, datacenter: u32) {
+        self.excuses.push((since, self.now, datacenter));
+    }
+
+    fn is_excused(&self, record: &Record) -> bool {
+        let is_alone = self.racks[&record.datacenter] == 1
+            || !AT_QUORUM.contains(&record.operation) && record.operation != Operation::Commit;
+        let ended = record.reply.as_ref().map_or(u64::MAX, |(at, _)| *at);
+        is_alone
+            && self
+                .excuses
+                .iter()
+                .any(|(from, to, datacenter)| *datacenter == record.datacenter && ended >= *from && record.began <= *to)
+    }
+
+    pub fn step(&mut self, world: &mut World) -> Result<(), String> {
+        self.now = world.now;
+        for (Caller { worker, number }, outcome) in std::mem::take(&mut world.answers) {
+            let client = &mut self.clients[worker as usize];
+            if client.pending.take() != Some(number as usize) {
+                return Err("a call was answered twice".to_owned());
+            }
+            let (record, Ok(Replies { frames, guards })) = (&mut self.records[number as usize], outcome) else {
+                continue;
+            };
+            let reply = texts(&frames);
+            if record.operation == Operation::Watch {
+                client.watched = Some((guards, reply.get(1).map_or(0, |seen| number_of(seen))));
+            }
+            record.reply = Some((world.now, reply));
+        }
+        for node in std::mem::take(&mut world.deaths) {
+            self.clients.iter_mut().filter(|client| client.node == node).for_each(|client| client.pending = None);
+        }
+        for at in 0..self.clients.len() {
+            let Client { node, pending, next_at, .. } = self.clients[at];
+            let runs = world.nodes[node].writer.is_some() && world.nodes[node].paused_until <= world.now;
+            if pending.is_none() && next_at <= world.now && runs && !self.is_stopped {
+                self.ask(at, world);
+            }
+        }
+        Ok(())
+    }
+
+    fn ask(&mut self, at: usize, world: &mut World) {
+        let (client, number, random) = (&mut self.clients[at], self.records.len(), &mut world.random);
+        let (datacenter, watched) = (world.nodes[client.node].datacenter, client.watched.take());
+        let operation = match self.operations[random.usize(..self.operations.len())] {
+            _ if watched.is_some() => Operation::Commit,
+            Operation::Mixed if at == 0 => Operation::Rewrite,
+            operation => operation,
+        };
+        let (guards, seen) = watched.unwrap_or_default();
+        let is_blocking = operation == Operation::Dequeue && random.bool();
+        let text = match operation {
+            Operation::Count => format!("INCR count{datacenter}"),
+            Operation::ReadCount => format!("GET count{datacenter}"),
+            Operation::Enqueue => format!("RPUSH queue{datacenter} {number}"),
+            Operation::Dequeue if is_blocking => format!("BLPOP queue{datacenter} 0.2"),
+            Operation::Dequeue => format!("LPOP queue{datacenter}"),
+            Operation::Watch => format!("WATCH watched{datacenter};GET watched{datacenter}"),
+            Operation::Commit => format!(
+                "MULTI;SET watched{datacenter} {};INCR commits{datacenter};GET watched{datacenter};EXEC",
+                seen + 1
+            ),
+            Operation::AddMember => format!("SADD members{} {number}", number % 4),
+            Operation::AddToSum => "INCR sum".to_owned(),
+            Operation::Push => format!("RPUSH list{} {number}", number % 4),
+            Operation::Rewrite => format!("SET rewritten {number}"),
+            Operation::Mixed => {
+                let words = [
+                    (" K", format!(" mixed{}", random.u8(..2) + 2 * (world.now / 1500) as u8)),
+                    (" E", format!(" {}", random.char('a'..='c'))),
+                    (" NX", " nx".to_owned()),
+                    (" N", format!(" {number}")),
+                    (" T", format!(" {}", [30, 300, 600_000][random.usize(..3)])),
+                ];
+                words.iter().fold(self.mixed[random.usize(..self.mixed.len())].to_owned(), |text, (from, to)| {
+                    text.replace(from, to)
+                })
+            }
+        };
+        let mut frames = Vec::new();
+        text.split(';').for_each(|line| encode::command(&line.split(' ').collect::<Vec<_>>(), &mut frames));
+        let level =
+            if AT_QUORUM.contains(&operation) || operation == Operation::Commit { Level::Quorum } else { Level::One };
+        let wait = is_blocking.then_some(Wait { client: at as u64, millis: Some(200) });
+        let mut call =
+            Call { level, guards, wait, timeout: 3000, needs_leader: text.contains("MULTI"), ..Call::default() };
+        transaction::each(&frames, |request| {
+            call.has_writes |= request.command.kind == Kind::Write;
+            call.needs_leader |= needs_leader(request);
+        });
+        call.frames = frames.into();
+        (client.pending, client.next_at) =
+            (Some(number), world.now + if operation == Operation::Watch { 0 } else { random.u64(..self.period) });
+        self.records.push(Record { operation, datacenter, began: world.now, reply: None });
+        world.submit(client.node, Submission::Call(Caller { worker: at as u32, number: number as u64 }, call));
+    }
+
+    fn of(&self, operation: Operation, datacenter: Option<u32>) -> impl Iterator<Item = (u64, &Record)> + Clone {
+        let is_meant = move |(_, record): &(u64, &Record)| {
+            record.operation == operation && datacenter.is_none_or(|one| one == record.datacenter)
+        };
+        (0..).zip(&self.records).filter(is_meant)
+    }
+
+    /// Returns true if a write must have taken effect.
+    fn is_certain(&self, record: &Record) -> bool {
+        record.reply.is_some() && !self.is_excused(record)
+    }
+
+    pub fn check(&self, datastore: &mut Datastore, millis: u64) -> Result<(), String> {
+        let mut read = |line: String| -> Vec<u64> {
+            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            datastore.ask(&words, millis).iter().map(|text| number_of(text)).collect()
+        };
+        let members = (0..4).flat_map(|key| read(format!("SMEMBERS members{key}"))).collect();
+        self.check_elements("a member", Operation::AddMember, None, members, 0)?;
+        let pushed = (0..4).flat_map(|key| read(format!("LRANGE list{key} 0 -1"))).collect();
+        self.check_elements("a pushed element", Operation::Push, None, pushed, 0)?;
+        self.check_sum(Operation::AddToSum, None, read("GET sum".to_owned()).iter().sum())?;
+        let last = self
+            .of(Operation::Rewrite, None)
+            .filter(|(_, record)| self.is_certain(record))
+            .last()
+            .map(|(number, _)| number);
+        let found = read("GET rewritten".to_owned()).first().copied();
+        let may_be_late = |number| self.records[number as usize].reply.is_none();
+        if found < last && !found.is_some_and(may_be_late) && self.excuses.is_empty() && self.racks[&0] == 1 {
+            return Err(format!("an older write has replaced a newer one: {found:?} for {last:?}"));
+        }
+        // A datacenter of one replica keeps no promise when that loses its log.
+        let is_sound =
+            |datacenter: &u32| self.racks[datacenter] > 1 || self.excuses.iter().all(|(.., one)| one != datacenter);
+        for datacenter in self.racks.keys().copied().filter(is_sound) {
+            self.check_sum(Operation::Count, Some(datacenter), read(format!("GET count{datacenter}")).iter().sum())?;
+            self.check_counter(datacenter)?;
+            let pops = self.of(Operation::Dequeue, Some(datacenter)).map(|(_, record)| &record.reply);
+            let mut elements = read(format!("LRANGE queue{datacenter} 0 -1"));
+            elements.extend(pops.clone().flatten().filter_map(|(_, texts)| texts.last()).map(|text| number_of(text)));
+            let unknown = pops.filter(|reply| reply.is_none()).count();
+            self.check_elements("an element of a queue", Operation::Enqueue, Some(datacenter), elements, unknown)?;
+            let commits =
+                self.of(Operation::Commit, Some(datacenter)).filter_map(|(_, record)| record.reply.as_ref()?.1.last());
+            let [watched, count] = ["watched", "commits"].map(|key| read(format!("GET {key}{datacenter}")));
+            if commits.clone().collect::<BTreeSet<_>>().len() < commits.count() || watched != count {
+                return Err(format!("two watching transactions have both committed: {watched:?} after {count:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// `unknown`: so many elements may have been taken without a reply.
+    fn check_elements(
+        &self,
+        what: &str,
+        operation: Operation,
+        datacenter: Option<u32>,
+        found: Vec<u64>,
+        unknown: usize,
+    ) -> Result<(), String> {
+        let mut distinct = BTreeSet::new();
+        if let Some(twice) = found.iter().find(|element| !distinct.insert(**element)) {
+            return Err(format!("{what} exists twice: {twice}"));
+        }
+        let certain = self.of(operation, datacenter).filter(|(_, record)| self.is_certain(record));
+        let lost: Vec<_> = certain
+            .filter(|(number, _)| !distinct.contains(number))
+            .map(|(number, record)| (number, record.began))
+            .collect();
+        if lost.len() > unknown { Err(format!("{what} is lost\n{lost:?}")) } else { Ok(()) }
+    }
+
+    fn check_sum(&self, operation: Operation, datacenter: Option<u32>, sum: u64) -> Result<(), String> {
+        let all = self.of(operation, datacenter);
+        let possible = all.clone().filter(|(_, record)| self.is_certain(record)).count() as u64..=all.count() as u64;
+        if possible.contains(&sum) {
+            Ok(())
+        } else {
+            Err(format!("the sum of {operation:?} is wrong: {sum}, not {possible:?}"))
+        }
+    }
+
+    /// Each increment gets another number, and no request sees less than one that had ended before it began.
+    fn check_counter(&self, datacenter: u32) -> Result<(), String> {
+        let both = self.of(Operation::Count, Some(datacenter)).chain(self.of(Operation::ReadCount, Some(datacenter)));
+        let seen = |(_, record): (u64, &Record)| {
+            let (ended, texts) = record.reply.as_ref()?;
+            Some((
+                texts.first().map_or(0, |text| number_of(text)),
+                record.operation == Operation::ReadCount,
+                record.began,
+                *ended,
+            ))
+        };
+        let mut order: Vec<_> = both.filter_map(seen).collect();
+        order.sort_unstable();
+        if let Some(pair) = order.windows(2).find(|pair| pair[0].0 == pair[1].0 && !pair[1].1) {
+            return Err(format!("a number was given twice\n{pair:?}"));
+        }
+        let mut latest_start = 0;
+        for (value, _, began, ended) in order {
+            if ended < latest_start {
+                return Err(format!("a request has seen an old value\n{value} was known at {ended}"));
+            }
+            latest_start = latest_start.max(began);
+        }
+        Ok(())
+    }
+}
+
+fn number_of(text: &str) -> u64 {
+    text.parse().unwrap_or(u64::MAX)
+}

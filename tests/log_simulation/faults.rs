@@ -1,0 +1,187 @@
+//! The schedule of a seed: episodes of faults in quick succession, each followed by a recovery.
+//!
+//! In one episode only one host loses state, and no other replica is being rebuilt at its start. Beyond that, writes may be lost.
+
+use crate::clients::Clients;
+use crate::datastore::Datastore;
+use crate::world::World;
+
+const SHAPES: &[&[usize]] = &[&[3], &[3], &[3], &[5], &[2], &[3, 1], &[2, 2], &[3, 3], &[1, 1, 1]];
+/// After the faults all replicas must be ready within this time, and after the last write equal within that one.
+const RECOVERY: u64 = 10_000;
+const CONVERGENCE: u64 = 2000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    Isolate,
+    Cut,
+    OneWay,
+    CutDatacenter,
+    Reconnect,
+    Pause,
+    /// A pause in which the node's clock stands still, so that it does not notice it.
+    Suspend,
+    PauseDatastore,
+    Skew,
+    Kill,
+    Stop,
+    Start,
+    DatastoreDown,
+    DatastoreRefuses,
+    LostConnection,
+    DiskFull,
+    /// The last four lose state.
+    DatastoreRollback,
+    DatastoreEmptied,
+    PowerFailure,
+    DiskLost,
+}
+
+#[rustfmt::skip]
+const FAULTS: &[Fault] = &[
+    Fault::Isolate, Fault::Cut, Fault::OneWay, Fault::CutDatacenter, Fault::Reconnect, Fault::Pause, Fault::Suspend,
+    Fault::PauseDatastore, Fault::Skew, Fault::Kill, Fault::Stop, Fault::DatastoreDown, Fault::DatastoreRefuses, Fault::LostConnection, Fault::DiskFull,
+    Fault::DatastoreRollback, Fault::DatastoreEmptied, Fault::PowerFailure, Fault::DiskLost,
+];
+
+fn inject(fault: Fault, at: usize, world: &mut World) {
+    tracing::info!("{} ms: {fault:?} at node {at}", world.now);
+    let (count, until) = (world.nodes.len(), world.now + world.random.u64(50..2500));
+    let other = (at + world.random.usize(1..count)) % count;
+    match fault {
+        Fault::Isolate => world.cuts.extend((0..count).flat_map(|other| [(at, other), (other, at)])),
+        Fault::Cut => world.cuts.extend([(at, other), (other, at)]),
+        Fault::OneWay => world.cuts.extend([(at, other)]),
+        Fault::CutDatacenter => {
+            let is_inside = |node: usize| world.nodes[node].datacenter == world.nodes[at].datacenter;
+            let pairs = (0..count).flat_map(|one| (0..count).map(move |other| (one, other)));
+            world.cuts.extend(pairs.filter(|(one, other)| is_inside(*one) != is_inside(*other)));
+        }
+        Fault::Reconnect => world.cuts.clear(),
+        Fault::Pause | Fault::Suspend => {
+            let node = &mut world.nodes[at];
+            let added = until.saturating_sub(node.paused_until.max(world.now));
+            node.suspended += if fault == Fault::Suspend { added } else { 0 };
+            node.paused_until = node.paused_until.max(until);
+        }
+        Fault::PauseDatastore => world.nodes[at].datastore_paused_until = until,
+        Fault::Skew => world.nodes[at].skew += world.random.i64(0..400),
+        Fault::Kill => world.kill(at, true),
+        Fault::Stop => world.nodes[at].is_stopping = true,
+        Fault::Start => {
+            let node = &mut world.nodes[at];
+            (node.is_datastore_up, node.datastore.is_refusing, node.is_disk_full) = (true, false, false);
+            world.start(at);
+        }
+        Fault::DatastoreDown | Fault::LostConnection => {
+            world.nodes[at].is_datastore_up &= fault == Fault::LostConnection;
+            world.disconnect(at);
+        }
+        Fault::DatastoreRefuses => world.nodes[at].datastore.is_refusing = true,
+        Fault::DiskFull => world.nodes[at].is_disk_full = true,
+        Fault::DatastoreRollback | Fault::DatastoreEmptied | Fault::PowerFailure | Fault::DiskLost => {
+            if matches!(fault, Fault::PowerFailure | Fault::DiskLost) {
+                world.kill(at, false);
+                world.lose_files(at, fault == Fault::PowerFailure);
+            }
+            world.disconnect(at);
+            // The datastore may be on another host.
+            let is_kept = matches!(fault, Fault::PowerFailure | Fault::DiskLost) && world.random.u8(..3) == 0;
+            let node = &mut world.nodes[at];
+            match node.saves.pop_back().filter(|_| matches!(fault, Fault::DatastoreRollback | Fault::PowerFailure)) {
+                _ if is_kept => {}
+                Some(saved) => node.datastore = saved,
+                None => node.datastore = Datastore::new(world.random.u64(..)),
+            }
+            node.saves = [node.datastore.clone()].into();
+        }
+    }
+}
+
+/// Runs the world until the condition holds. Returns false if it does not within this time.
+fn run(
+    world: &mut World,
+    clients: &mut Clients,
+    limit: u64,
+    is_done: impl Fn(&World, &Clients) -> bool,
+) -> Result<bool, String> {
+    for _ in 0..limit {
+        world.step();
+        clients.step(world)?;
+        if world.now.is_multiple_of(20) && is_done(world, clients) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn stuck(what: &str, world: &World) -> String {
+    let status = |node: &crate::world::Node| format!("\n{:?}", node.writer.as_ref().map(dynomite_log::Writer::status));
+    format!("{what}{}", world.nodes.iter().map(status).collect::<String>())
+}
+
+pub fn play(seed: u64) -> Result<(), String> {
+    let mut random = fastrand::Rng::with_seed(seed);
+    let racks = SHAPES[random.usize(..SHAPES.len())];
+    let mut kinds: Vec<Fault> = (0..random.usize(2..7)).map(|_| FAULTS[random.usize(..FAULTS.len())]).collect();
+    kinds.extend([Fault::Start, Fault::Start, Fault::Reconnect]);
+    tracing::info!("racks {racks:?}, faults {kinds:?}");
+    let mut world = World::new(random, racks);
+    let mut clients = Clients::new(&mut world);
+    for _ in 0..world.random.usize(1..4) {
+        if !run(&mut world, &mut clients, RECOVERY, |world, _| world.is_settled(false))? {
+            return Err(stuck("the replicas do not become ready", &world));
+        }
+        run(&mut world, &mut clients, 600, |_, _| false)?;
+        let (began, lossy) = (world.now, world.random.usize(..world.nodes.len()));
+        let pause = [40, 300, 1200][world.random.usize(..3)];
+        for _ in 0..world.random.usize(2..10) {
+            let (fault, at) = (kinds[world.random.usize(..kinds.len())], world.random.usize(..world.nodes.len()));
+            let at = world.leader().filter(|_| world.random.bool()).unwrap_or(at);
+            let loses_state = fault as u8 >= Fault::DatastoreRollback as u8;
+            if matches!(fault, Fault::PowerFailure | Fault::DiskLost) {
+                clients.excuse_since(began - 300, world.nodes[lossy].datacenter);
+            }
+            inject(fault, if loses_state { lossy } else { at }, &mut world);
+            let time = world.random.u64(1..pause);
+            run(&mut world, &mut clients, time, |_, _| false)?;
+        }
+        world.cuts.clear();
+        // A node that stops ends within two seconds.
+        if !run(&mut world, &mut clients, 2000, |world, _| {
+            world.nodes.iter().all(|node| !node.is_stopping || node.writer.is_none())
+        })? {
+            (0..world.nodes.len())
+                .filter(|at| world.nodes[*at].is_stopping)
+                .collect::<Vec<_>>()
+                .into_iter()
+                .for_each(|at| world.kill(at, true));
+        }
+        (0..world.nodes.len()).for_each(|at| inject(Fault::Start, at, &mut world));
+        let resumes =
+            world.nodes.iter().map(|node| node.paused_until.max(node.datastore_paused_until)).max().unwrap_or(0);
+        let time = resumes.saturating_sub(world.now) + 300;
+        run(&mut world, &mut clients, time, |_, _| false)?;
+    }
+    clients.is_stopped = true;
+    if !run(&mut world, &mut clients, RECOVERY, |world, clients| world.is_settled(false) && clients.is_idle())? {
+        return Err(stuck("the replicas do not become ready", &world));
+    }
+    run(&mut world, &mut clients, CONVERGENCE, |_, _| false)?;
+    if !world.is_settled(true) {
+        return Err(stuck("the replicas do not come to rest", &world));
+    }
+    let millis = (0..world.nodes.len()).map(|at| world.wall_millis(at)).max().unwrap_or(0);
+    let contents: Vec<_> = world.nodes.iter_mut().map(|node| node.datastore.content(millis)).collect();
+    for (at, content) in contents.iter().enumerate() {
+        if let Some((key, _)) =
+            content.iter().chain(&contents[0]).find(|one| !content.contains(one) || !contents[0].contains(one))
+        {
+            let value = |content: &[(String, String)]| {
+                content.iter().find(|(one, _)| one == key).map(|(_, value)| value.clone())
+            };
+            return Err(format!("{key} differs at node {at}\n{:?}\n{:?}", value(&contents[0]), value(content)));
+        }
+    }
+    clients.check(&mut world.nodes[0].datastore, millis)
+}

@@ -1,0 +1,109 @@
+//! Runs the real writers of the log with datastores in memory, on virtual time. A seed decides the cluster, the clients and the faults.
+//!
+//! `world` has the nodes and the network, `faults` the schedule, and `clients` the requests with their checks. Each rule in `PLANTED`
+//! is left out once, and a seed that passes with the rule must then fail.
+
+mod clients;
+mod datastore;
+mod faults;
+mod world;
+
+use std::process::ExitCode;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use clap::Parser;
+use dynomite_log::rules::{Rule, WITHOUT};
+
+/// Each rule with a part of the message that its absence must cause.
+const PLANTED: &[(Rule, &str)] = &[
+    (Rule::Marker, ""),
+    (Rule::Causal, ""),
+    (Rule::Clock, ""),
+    (Rule::Skip, ""),
+    (Rule::Redo, ""),
+    (Rule::Doubt, ""),
+    (Rule::Probe, ""),
+    (Rule::ImageReplay, ""),
+    (Rule::ImageOrder, ""),
+    (Rule::LostReply, ""),
+    (Rule::Stability, ""),
+    (Rule::Incarnation, ""),
+    (Rule::Majority, ""),
+    (Rule::ReadRound, ""),
+    (Rule::Fence, ""),
+    (Rule::Position, ""),
+    (Rule::Void, ""),
+    (Rule::Admission, ""),
+    (Rule::Watch, ""),
+];
+
+#[derive(Parser)]
+struct Args {
+    /// The first seed
+    #[arg(long, default_value_t = 0)]
+    from: u64,
+    /// The number of seeds
+    #[arg(long, default_value_t = 200)]
+    seeds: u64,
+    /// Leave out each rule in turn, and look among the seeds for one that fails
+    #[arg(long)]
+    planted: bool,
+    /// Print the faults, and the log lines of the writers
+    #[arg(long)]
+    verbose: bool,
+}
+
+fn run(seed: u64, without: Option<Rule>) -> Result<(), String> {
+    WITHOUT.set(without);
+    let result = std::panic::catch_unwind(|| faults::play(seed));
+    result.unwrap_or_else(|_| Err("a writer has panicked".to_owned()))
+}
+
+/// Calls `act` with each number on all cores. Returns how often it returned false.
+fn count_failures(numbers: std::ops::Range<u64>, act: impl Fn(u64) -> bool + Sync) -> u64 {
+    let (next, failures) = (AtomicU64::new(numbers.start), AtomicU64::new(0));
+    let work = || {
+        let own =
+            std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed)).take_while(|number| *number < numbers.end);
+        own.for_each(|number| _ = failures.fetch_add((!act(number)).into(), Ordering::Relaxed));
+    };
+    std::thread::scope(|scope| {
+        (0..std::thread::available_parallelism().map_or(1, usize::from)).for_each(|_| _ = scope.spawn(work));
+    });
+    failures.into_inner()
+}
+
+fn main() -> ExitCode {
+    let args = Args::parse();
+    if args.verbose {
+        tracing_subscriber::fmt().without_time().with_target(false).with_level(false).init();
+    }
+    let seeds = args.from..args.from + args.seeds;
+    let passes = |seed| run(seed, None).inspect_err(|why| println!("seed {seed}: {why}")).is_ok();
+    let is_noticed = |at: u64| {
+        let (rule, message) = PLANTED[at as usize];
+        let fails = |seed: u64| Some((seed, run(seed, Some(rule)).err().filter(|why| why.contains(message))?));
+        let found = seeds.clone().filter_map(fails).find(|(seed, _)| run(*seed, None).is_ok());
+        match &found {
+            Some((seed, why)) => println!("without {rule:?}: seed {seed}: {}", why.lines().next().unwrap_or_default()),
+            None => println!("without {rule:?}: NOT NOTICED"),
+        }
+        found.is_some()
+    };
+    let (count, failures) = match args.planted {
+        true => (PLANTED.len() as u64, count_failures(0..PLANTED.len() as u64, is_noticed)),
+        false => (args.seeds, count_failures(seeds.clone(), passes)),
+    };
+    println!("log simulation: {} passed, {failures} failed", count - failures);
+    if failures == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_first_seeds_pass() {
+        for seed in 0..3 {
+            assert_eq!(super::run(seed, None), Ok(()), "seed {seed}");
+        }
+    }
+}
