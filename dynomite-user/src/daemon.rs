@@ -119,8 +119,8 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
 
     let node = start::start_workers(&parts, &runtime, &mut seeds, &mut takeover)?;
     start::serve_clients(&parts, &node, seeds.provider, takeover, orders.clone(), when_serving);
-    let (jobs, healer) = start::start_replication(&parts, &node);
-    let (admin, service) = operators::create_admin(&parts, &node, (jobs, healer), (in_use, orders), started)?;
+    let healer = start::start_replication(&parts, &node);
+    let (admin, service) = operators::create_admin(&parts, &node, healer, (in_use, orders), started)?;
     let stats_socket = stats_listener.as_fd().try_clone_to_owned().context("stats port")?;
     let stats_port = operators::serve(&parts, &node, admin, stats_listener)?;
 

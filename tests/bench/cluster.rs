@@ -183,7 +183,7 @@ fn start(args: &Args, shape: &Shape, datastores: &[Datastore], places: &mut Vec<
 /// Returns the settings of one of our nodes, with the program and the lines that the command line names.
 fn ours(args: &Args, mut settings: NodeOptions) -> NodeOptions {
     if let Some(program) = &args.dynomite {
-        settings.program = absolute(program);
+        (settings.program, settings.has_default_replication) = (absolute(program), true);
     }
     node::configured(args, settings)
 }

@@ -49,7 +49,7 @@ pub fn run(args: &Args) -> Result<()> {
     for (place, datastore) in hosts.iter().zip(&datastores) {
         let mut settings = cluster::settings(&shape, place, &hosts, Some(datastore));
         if let Some(program) = &args.dynomite {
-            settings.program = absolute(program);
+            (settings.program, settings.has_default_replication) = (absolute(program), true);
         }
         nodes.push(Node::start_unchecked(node::configured(args, settings)));
     }

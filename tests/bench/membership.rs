@@ -88,7 +88,7 @@ pub fn join(args: &Args) -> Result<()> {
     let start = |shape: &Shape, place: &Placement, known: &[Placement], datastore| {
         let mut settings = cluster::settings(shape, place, known, Some(datastore));
         if let Some(program) = &args.dynomite {
-            settings.program = absolute(program);
+            (settings.program, settings.has_default_replication) = (absolute(program), true);
         }
         Node::start_unchecked(node::configured(args, settings))
     };

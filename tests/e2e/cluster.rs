@@ -15,6 +15,7 @@ mod join;
 mod links;
 mod load;
 mod log;
+mod log_choice;
 mod one_rack;
 mod order;
 mod partitions;

@@ -1,4 +1,4 @@
-//! The scenarios that the product is known to fail, and the verdict on a run.
+//! The scenarios that plain replication is known to fail, and the verdict on a run.
 //!
 //! The list cannot go out of date unnoticed: a run fails if it shows an anomaly that is not listed, if a
 //! listed one has gone, and if it loses more writes than its cause explains.

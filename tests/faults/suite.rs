@@ -18,7 +18,7 @@ use crate::scenario::Scenario;
 use crate::scenarios::{SAMPLE, SCENARIOS};
 use crate::{random, record, sandbox, table};
 
-const LOG: &str = "replication=log";
+const PLAIN: &str = "replication=plain";
 const HISTORY_FILE: &str = "history.jsonl";
 /// Replicas that differ get this time for a change. It is longer than every retry interval of a node.
 const QUIET_TIME: Duration = Duration::from_secs(45);
@@ -126,8 +126,8 @@ fn run_one(args: &Args, scenario: &Scenario, seed: u64) -> Option<Verdict> {
     let start = Instant::now();
     let name = if scenario.name == random::NAME { format!("random-{seed}") } else { scenario.name.into() };
     let directory = args.output.join(&name);
-    // The known failures are those of `replication: plain`.
-    let has_log = args.programs.options.iter().any(|option| option == LOG);
+    // The known failures are those of plain replication, which a cluster of an earlier release keeps.
+    let has_log = args.programs.previous.is_none() && args.programs.options.iter().all(|option| option != PLAIN);
     let known = known::find(scenario.name).filter(|_| !args.strict && !has_log);
     // A write counts as lost only when the last replica has given it up, so a known loss needs the whole wait.
     let may_differ = known.is_some_and(|it| it.lists(Anomaly::Differing) && !it.always.contains(&Anomaly::Lost));

@@ -35,9 +35,9 @@ impl Shape {
         Shape { embedded: false, ..Shape::embedded(datacenters, racks, nodes) }
     }
 
-    /// A cluster with `replication: log`. The log is only in memory, unless a test adds `hints_directory`.
+    /// A cluster with the default replication, which is the log. The log is only in memory, unless a test adds `hints_directory`.
     pub fn log(datacenters: usize, racks: usize, nodes: usize) -> Shape {
-        Shape::redis(datacenters, racks, nodes).line("replication: log")
+        Shape::redis(datacenters, racks, nodes).line("replication: auto")
     }
 
     pub fn memcached(datacenters: usize, racks: usize, nodes: usize) -> Shape {

@@ -35,6 +35,8 @@ pub struct NodeOptions {
     pub program: PathBuf,
     /// The program is a C Dynomite: options that it does not know are left out.
     pub of_c: bool,
+    /// The file leaves out `replication`, which earlier releases do not know.
+    pub has_default_replication: bool,
     /// The network namespace in which it runs, if not that of the test.
     pub netns: Option<Arc<Netns>>,
 }
@@ -63,6 +65,7 @@ impl NodeOptions {
             variables: Vec::new(),
             program: dynomite(),
             of_c: false,
+            has_default_replication: false,
             netns: None,
         }
     }
@@ -110,6 +113,12 @@ impl NodeOptions {
         // Tests count the connections and commands that a datastore gets.
         if !given("prefer_unix_socket:") && !self.of_c {
             yaml.push_str("  prefer_unix_socket: false\n");
+        }
+        // Most tests look into the datastores, or write to them directly, to check plain replication.
+        // `DYNOMITE_REPLICATION=auto` shows which of them hold with the log.
+        if !given("replication:") && !self.of_c && !self.has_default_replication {
+            let replication = std::env::var("DYNOMITE_REPLICATION").unwrap_or_else(|_| "plain".into());
+            yaml.push_str(&format!("  replication: {replication}\n"));
         }
         // Several workers even where the default is one, so that data shared between workers is always tested.
         if !given("workers:") && !self.of_c {

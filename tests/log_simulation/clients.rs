@@ -77,7 +77,9 @@ impl Clients {
         let client = |at| Client { node: at % world.nodes.len(), pending: None, next_at: 0, watched: None };
         let clients = (0..world.nodes.len() + 3).map(client).collect();
         let random = &mut world.random;
-        let operations = [[AT_QUORUM, AT_ONE].concat(), AT_QUORUM.to_vec(), AT_ONE.to_vec()][random.usize(..3)].clone();
+        let mostly_reads = [&[Operation::Count][..], &[Operation::ReadCount; 7]].concat();
+        let mixes = [[AT_QUORUM, AT_ONE].concat(), AT_QUORUM.to_vec(), AT_ONE.to_vec(), mostly_reads];
+        let operations = mixes[[0, 0, 1, 1, 2, 2, 3][random.usize(..7)]].clone();
         let mixed = (0..random.usize(2..12)).map(|_| MIXED[random.usize(..MIXED.len())]).collect();
         let mut racks = BTreeMap::new();
         world.nodes.iter().for_each(|node| *racks.entry(node.datacenter).or_default() += 1);

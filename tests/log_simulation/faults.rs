@@ -12,7 +12,7 @@ const RECOVERY: u64 = 10_000;
 const CONVERGENCE: u64 = 2000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fault {
+pub enum Fault {
     Isolate,
     Cut,
     OneWay,
@@ -30,18 +30,22 @@ enum Fault {
     DatastoreRefuses,
     LostConnection,
     DiskFull,
-    /// The last four lose state.
+    /// This one and those below lose state. A node stops in order, and has kept its log only in memory.
+    StopWithoutFiles,
     DatastoreRollback,
     DatastoreEmptied,
     PowerFailure,
     DiskLost,
+    /// A node comes back without its disk just when the leader is cut off, and all other links work again.
+    Amnesia,
 }
 
 #[rustfmt::skip]
 const FAULTS: &[Fault] = &[
     Fault::Isolate, Fault::Cut, Fault::OneWay, Fault::CutDatacenter, Fault::Reconnect, Fault::Pause, Fault::Suspend,
     Fault::PauseDatastore, Fault::Skew, Fault::Kill, Fault::Stop, Fault::DatastoreDown, Fault::DatastoreRefuses, Fault::LostConnection, Fault::DiskFull,
-    Fault::DatastoreRollback, Fault::DatastoreEmptied, Fault::PowerFailure, Fault::DiskLost,
+    Fault::StopWithoutFiles, Fault::DatastoreRollback, Fault::DatastoreEmptied, Fault::PowerFailure,
+    Fault::DiskLost, Fault::Amnesia,
 ];
 
 fn inject(fault: Fault, at: usize, world: &mut World) {
@@ -59,6 +63,11 @@ fn inject(fault: Fault, at: usize, world: &mut World) {
         }
         Fault::Reconnect => world.cuts.clear(),
         Fault::Pause | Fault::Suspend => {
+            // The node may wake in the middle of the election that replaces it, or without hearing of that.
+            let until = if world.random.bool() { world.now + world.random.u64(950..1150) } else { until };
+            if fault == Fault::Suspend && world.random.u8(..3) == 0 {
+                inject(Fault::Isolate, at, world);
+            }
             let node = &mut world.nodes[at];
             let added = until.saturating_sub(node.paused_until.max(world.now));
             node.suspended += if fault == Fault::Suspend { added } else { 0 };
@@ -68,6 +77,7 @@ fn inject(fault: Fault, at: usize, world: &mut World) {
         Fault::Skew => world.nodes[at].skew += world.random.i64(0..400),
         Fault::Kill => world.kill(at, true),
         Fault::Stop => world.nodes[at].is_stopping = true,
+        Fault::StopWithoutFiles => (world.nodes[at].is_stopping, world.nodes[at].forgets) = (true, true),
         Fault::Start => {
             let node = &mut world.nodes[at];
             (node.is_datastore_up, node.datastore.is_refusing, node.is_disk_full) = (true, false, false);
@@ -78,6 +88,12 @@ fn inject(fault: Fault, at: usize, world: &mut World) {
             world.disconnect(at);
         }
         Fault::DatastoreRefuses => world.nodes[at].datastore.is_refusing = true,
+        Fault::Amnesia => {
+            let leader = world.leader().unwrap_or(other);
+            [(Fault::DiskLost, at), (Fault::Start, at), (Fault::Reconnect, at), (Fault::Isolate, leader)]
+                .into_iter()
+                .for_each(|(fault, at)| inject(fault, at, world));
+        }
         Fault::DiskFull => world.nodes[at].is_disk_full = true,
         Fault::DatastoreRollback | Fault::DatastoreEmptied | Fault::PowerFailure | Fault::DiskLost => {
             if matches!(fault, Fault::PowerFailure | Fault::DiskLost) {
@@ -120,10 +136,14 @@ fn stuck(what: &str, world: &World) -> String {
     format!("{what}{}", world.nodes.iter().map(status).collect::<String>())
 }
 
-pub fn play(seed: u64) -> Result<(), String> {
+/// With `focus` only these faults occur.
+pub fn play(seed: u64, focus: &[Fault]) -> Result<(), String> {
     let mut random = fastrand::Rng::with_seed(seed);
     let racks = SHAPES[random.usize(..SHAPES.len())];
     let mut kinds: Vec<Fault> = (0..random.usize(2..7)).map(|_| FAULTS[random.usize(..FAULTS.len())]).collect();
+    if !focus.is_empty() {
+        kinds = focus.to_vec();
+    }
     kinds.extend([Fault::Start, Fault::Start, Fault::Reconnect]);
     tracing::info!("racks {racks:?}, faults {kinds:?}");
     let mut world = World::new(random, racks);
@@ -134,12 +154,12 @@ pub fn play(seed: u64) -> Result<(), String> {
         }
         run(&mut world, &mut clients, 600, |_, _| false)?;
         let (began, lossy) = (world.now, world.random.usize(..world.nodes.len()));
-        let pause = [40, 300, 1200][world.random.usize(..3)];
+        let pause = [40, 300, 1800][world.random.usize(..3)];
         for _ in 0..world.random.usize(2..10) {
             let (fault, at) = (kinds[world.random.usize(..kinds.len())], world.random.usize(..world.nodes.len()));
             let at = world.leader().filter(|_| world.random.bool()).unwrap_or(at);
-            let loses_state = fault as u8 >= Fault::DatastoreRollback as u8;
-            if matches!(fault, Fault::PowerFailure | Fault::DiskLost) {
+            let loses_state = fault as u8 >= Fault::StopWithoutFiles as u8;
+            if matches!(fault, Fault::PowerFailure | Fault::DiskLost | Fault::Amnesia | Fault::StopWithoutFiles) {
                 clients.excuse_since(began - 300, world.nodes[lossy].datacenter);
             }
             inject(fault, if loses_state { lossy } else { at }, &mut world);
@@ -172,6 +192,7 @@ pub fn play(seed: u64) -> Result<(), String> {
         return Err(stuck("the replicas do not come to rest", &world));
     }
     let millis = (0..world.nodes.len()).map(|at| world.wall_millis(at)).max().unwrap_or(0);
+    clients.check(&mut world.nodes[0].datastore, millis)?;
     let contents: Vec<_> = world.nodes.iter_mut().map(|node| node.datastore.content(millis)).collect();
     for (at, content) in contents.iter().enumerate() {
         if let Some((key, _)) =
@@ -183,5 +204,5 @@ pub fn play(seed: u64) -> Result<(), String> {
             return Err(format!("{key} differs at node {at}\n{:?}\n{:?}", value(&contents[0]), value(content)));
         }
     }
-    clients.check(&mut world.nodes[0].datastore, millis)
+    Ok(())
 }

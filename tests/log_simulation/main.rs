@@ -14,27 +14,32 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use clap::Parser;
 use dynomite_log::rules::{Rule, WITHOUT};
 
-/// Each rule with a part of the message that its absence must cause.
-const PLANTED: &[(Rule, &str)] = &[
-    (Rule::Marker, ""),
-    (Rule::Causal, ""),
-    (Rule::Clock, ""),
-    (Rule::Skip, ""),
-    (Rule::Redo, ""),
-    (Rule::Doubt, ""),
-    (Rule::Probe, ""),
-    (Rule::ImageReplay, ""),
-    (Rule::ImageOrder, ""),
-    (Rule::LostReply, ""),
-    (Rule::Stability, ""),
-    (Rule::Incarnation, ""),
-    (Rule::Majority, ""),
-    (Rule::ReadRound, ""),
-    (Rule::Fence, ""),
-    (Rule::Position, ""),
-    (Rule::Void, ""),
-    (Rule::Admission, ""),
-    (Rule::Watch, ""),
+use faults::Fault::{
+    self, Amnesia, Cut, CutDatacenter, DatastoreRollback, Isolate, Kill, LostConnection, OneWay, PowerFailure,
+    Reconnect, Skew, Suspend,
+};
+
+/// Each rule with a part of the message that its absence must cause, and the faults that show it soonest.
+const PLANTED: &[(Rule, &str, &[Fault])] = &[
+    (Rule::Marker, "", &[DatastoreRollback]),
+    (Rule::Causal, "", &[OneWay, Cut]),
+    (Rule::Clock, "", &[Skew]),
+    (Rule::Skip, "differs", &[CutDatacenter]),
+    (Rule::Redo, "differs", &[CutDatacenter]),
+    (Rule::Doubt, "differs", &[CutDatacenter]),
+    (Rule::Probe, "differs", &[CutDatacenter]),
+    (Rule::ImageReplay, "", &[CutDatacenter]),
+    (Rule::ImageOrder, "differs", &[Isolate]),
+    (Rule::LostReply, "", &[LostConnection]),
+    (Rule::Stability, "is lost", &[Isolate]),
+    (Rule::Incarnation, "", &[PowerFailure]),
+    (Rule::Majority, "", &[Isolate]),
+    (Rule::ReadRound, "an old value", &[Suspend]),
+    (Rule::Fence, "", &[Suspend]),
+    (Rule::Position, "", &[Isolate, Kill]),
+    (Rule::Void, "", &[Isolate]),
+    (Rule::Admission, "", &[Isolate, Amnesia]),
+    (Rule::Watch, "both committed", &[Reconnect]),
 ];
 
 #[derive(Parser)]
@@ -53,9 +58,9 @@ struct Args {
     verbose: bool,
 }
 
-fn run(seed: u64, without: Option<Rule>) -> Result<(), String> {
+fn run(seed: u64, focus: &[Fault], without: Option<Rule>) -> Result<(), String> {
     WITHOUT.set(without);
-    let result = std::panic::catch_unwind(|| faults::play(seed));
+    let result = std::panic::catch_unwind(|| faults::play(seed, focus));
     result.unwrap_or_else(|_| Err("a writer has panicked".to_owned()))
 }
 
@@ -79,11 +84,11 @@ fn main() -> ExitCode {
         tracing_subscriber::fmt().without_time().with_target(false).with_level(false).init();
     }
     let seeds = args.from..args.from + args.seeds;
-    let passes = |seed| run(seed, None).inspect_err(|why| println!("seed {seed}: {why}")).is_ok();
+    let passes = |seed| run(seed, &[], None).inspect_err(|why| println!("seed {seed}: {why}")).is_ok();
     let is_noticed = |at: u64| {
-        let (rule, message) = PLANTED[at as usize];
-        let fails = |seed: u64| Some((seed, run(seed, Some(rule)).err().filter(|why| why.contains(message))?));
-        let found = seeds.clone().filter_map(fails).find(|(seed, _)| run(*seed, None).is_ok());
+        let (rule, message, focus) = PLANTED[at as usize];
+        let fails = |seed: u64| Some((seed, run(seed, focus, Some(rule)).err().filter(|why| why.contains(message))?));
+        let found = seeds.clone().filter_map(fails).find(|(seed, _)| run(*seed, focus, None).is_ok());
         match &found {
             Some((seed, why)) => println!("without {rule:?}: seed {seed}: {}", why.lines().next().unwrap_or_default()),
             None => println!("without {rule:?}: NOT NOTICED"),
@@ -103,7 +108,7 @@ mod tests {
     #[test]
     fn the_first_seeds_pass() {
         for seed in 0..3 {
-            assert_eq!(super::run(seed, None), Ok(()), "seed {seed}");
+            assert_eq!(super::run(seed, &[], None), Ok(()), "seed {seed}");
         }
     }
 }

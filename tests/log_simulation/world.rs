@@ -32,6 +32,8 @@ pub struct Node {
     /// The next write to the log fails.
     pub is_disk_full: bool,
     pub is_stopping: bool,
+    /// Its files are gone after the stop.
+    pub forgets: bool,
     files: Vec<File>,
     boot: u64,
     is_connected: bool,
@@ -84,6 +86,7 @@ impl World {
             suspended: 0,
             is_disk_full: false,
             is_stopping: false,
+            forgets: false,
             files: Vec::new(),
             boot: 0,
             is_connected: false,
@@ -129,7 +132,8 @@ impl World {
         };
         let all = self.nodes.iter().enumerate().map(member).collect();
         writer.set_members(Members { shard: 0, datacenter: self.nodes[at].datacenter, all });
-        (self.nodes[at].writer, self.nodes[at].is_stopping) = (Some(writer), false);
+        let node = &mut self.nodes[at];
+        (node.writer, node.is_stopping, node.forgets) = (Some(writer), false, false);
     }
 
     /// Ends a process. Its peers notice that at once, unless its host has failed.
@@ -273,6 +277,9 @@ impl World {
             self.perform(at, output);
             if closes {
                 self.kill(at, true);
+                if self.nodes[at].forgets {
+                    self.lose_files(at, false);
+                }
             }
         }
     }

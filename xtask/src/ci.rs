@@ -48,7 +48,7 @@ const COMMANDS: &[&[&str]] = &[
     &["test", "--all", "--strict"],
     &["fuzz", "--quick"],
     &["faults", "--sample"],
-    &["faults", "--sample", "--option", "replication=log"],
+    &["faults", "--option", "replication=plain", "racing-writes", "no-fault"],
     &["upgrade"],
     PACKAGES,
     &["sim", "--seeds", "45", "--commit-seeds", "15"],

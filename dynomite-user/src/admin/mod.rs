@@ -132,6 +132,10 @@ impl Admin {
         let reasons = [
             (is_new && lacks_links(), "the node was just started, and not all peers are connected"),
             (!self.control.fence.knows_ring(), dynomite_state::fence::RING_UNKNOWN),
+            (
+                self.control.replication.mode.phase() == dynomite_state::Phase::Undecided,
+                dynomite_state::fence::MODE_UNKNOWN,
+            ),
             (self.control.fence.is_excluded(), dynomite_state::fence::EXCLUDED),
             (self.control.node.is_stopping(), "the node is about to stop"),
             (self.control.node.state() != NodeState::Normal, "the node's state is not NORMAL"),

@@ -345,7 +345,8 @@ pub fn cancel_job(admin: &Admin, request: &HttpRequest) -> Handled {
 fn begin_repair(admin: &Admin, name: &'static str, repair: ComparisonJob) -> Handled {
     let heal = admin.heal.as_ref().ok_or_else(|| AccessDenial::Impossible("this node has no cluster".to_owned()))?;
     let state = admin.control.node.state();
-    if !matches!(state, NodeState::Normal | NodeState::Resuming) {
+    let is_for_log = repair == ComparisonJob::Rebuild && admin.control.replication.mode.has_log();
+    if !matches!(state, NodeState::Normal | NodeState::Resuming) && !is_for_log {
         return Err(AccessDenial::Impossible(format!("its state is {state}: it lacks keys that its replicas have")));
     }
     let job = admin

@@ -252,7 +252,7 @@ impl Config {
             fill_empty_datastore: false,
             fill_bytes_per_second: 0,
             warm_time: Duration::ZERO,
-            replication: Replication::Plain,
+            replication: Replication::Auto,
             log_bytes_max: 256 << 20,
             hints_directory: None,
             hints_bytes_max: 64 << 20,

@@ -153,11 +153,11 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "warm_seconds" Count(1, 86_400), Is("300"),
                 "How long a memcached that joins gets the items that clients read, before it is read itself.",
                 |config, value| config.warm_time = Duration::from_secs(value.number());
-            "replication" Choice(Replication::NAMES), Is("plain"),
-                "plain: a node sends each write to all replicas. log: replicas apply one log, so they converge and lose no acknowledged write. The same on all nodes.",
+            "replication" Choice(Replication::NAMES), Is("auto"),
+                "log: replicas apply one log, so they converge and lose no acknowledged write. plain: a node sends each write to all replicas. auto: the log in a new cluster whose racks have the same tokens, until that changes.",
                 |config, value| config.replication = choose(value.text(), Replication::parse, Replication::NAMES)?;
             "log_bytes_max" Bytes(1 << 20, 1 << 40), Is("268435456"),
-                "With replication: log, the size of the entries that are kept for other replicas, in memory and on disk.",
+                "The size of the log's entries that are kept for other replicas, in memory and on disk.",
                 |config, value| config.log_bytes_max = value.number();
             "hints_directory" Path, Absent("/var/lib/dynomite"),
                 "Where the node saves its log, or which replicas have missed writes of which keys. If unset, systemd's StateDirectory=, else they are in memory only.",

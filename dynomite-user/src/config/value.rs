@@ -105,7 +105,9 @@ choices! {
     }
     /// How writes reach the other replicas.
     Replication {
+        /// The log in a new cluster whose racks have the same tokens.
         #[default]
+        Auto = "auto",
         Plain = "plain",
         Log = "log",
     }

@@ -38,6 +38,7 @@ use super::{identity, members, state_file};
 use crate::admin::Ring;
 use crate::config::Config;
 use crate::event_loop::{ControlMessage, Mailbox};
+use crate::log_writer::Inbox;
 use dynomite_replication::ranges::{fetch_range, hint_gaining};
 pub use environment::member_settings;
 
@@ -64,6 +65,8 @@ pub struct Cluster {
     pub tls: Option<Arc<PeerTls>>,
     /// `None`: gossip is disabled.
     pub inbox: Option<Arc<GossipInbox>>,
+    /// `None`: the configuration rules out the log.
+    pub log: Option<Inbox>,
     pub settings: MemberSettings,
     pub registry: Arc<Registry>,
     pub news: ClusterChannels,
@@ -231,7 +234,8 @@ impl Cluster {
             self.news.is_listed.store(membership.is_listed(), Ordering::Relaxed);
             self.news.unconfirmed.store(membership.unconfirmed().len(), Ordering::Relaxed);
             let is_changed = topology.epoch() != in_use;
-            let gaining = match is_changed && (is_settled || is_decided) && self.can_fetch(&topology) {
+            let is_plain_change = is_changed && !self.keeps_log(&topology).await;
+            let gaining = match is_plain_change && (is_settled || is_decided) && self.can_fetch(&topology) {
                 true => topology.gaining_since(&self.shown()),
                 false => BTreeSet::new(),
             };

@@ -17,14 +17,14 @@ use crate::config::{Config, advertise};
 const PREFIX: &str = "identity";
 
 /// Returns the verifier of a node that starts.
-pub fn load(config: &Config, has_seed_provider: bool, log: Option<String>) -> Arc<Verifier> {
+pub fn load(config: &Config, has_seed_provider: bool, required_log: Option<String>) -> Arc<Verifier> {
     let path = state_file::path_of_rack(config, PREFIX);
     let mut profile = NodeProfile {
         cluster_name: config.cluster_name.clone(),
         hash: config.hash.name().to_owned(),
         hash_tag: config.hash_tag.iter().flat_map(|tag| [tag.open, tag.close]).map(char::from).collect(),
         data_store: if config.protocol == Protocol::Resp { "redis" } else { "memcached" }.to_owned(),
-        log,
+        required_log,
         address: advertise::address(config, &environment).to_string(),
         started: epoch_micros(),
         gossips: config.enable_gossip,

@@ -26,7 +26,9 @@ pub fn topology(config: &Config) -> Result<Topology, Vec<Problem>> {
 pub fn shards(config: &Config) -> Result<Shards, String> {
     let topology =
         topology(config).map_err(|problems| problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))?;
-    Shards::of(&topology).ok_or_else(|| crate::config::UNEQUAL_RACKS.to_owned())
+    Some(Shards::of(&topology))
+        .filter(|shards| shards.fit(&topology))
+        .ok_or_else(|| crate::config::UNEQUAL_RACKS.to_owned())
 }
 
 /// Returns the node that a seed describes.

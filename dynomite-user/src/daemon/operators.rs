@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use anyhow::anyhow;
 use dynomite_base::stats::render::NodeIdentity;
 use dynomite_base::{HostPort, Registry, VERSION};
-use dynomite_replication::MemberJobs;
 use socket2::{Domain, Socket, Type};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
@@ -27,8 +26,8 @@ use crate::net::listener::ListenerRole;
 /// Creates what the stats port shows and changes. Returns the part that reloads the configuration, too.
 pub fn create_admin(
     parts: &Components,
-    RunningNode { workers, cluster, seed_lists, log }: &RunningNode,
-    (jobs, healer): (Arc<MemberJobs>, Arc<HealerThread>),
+    RunningNode { workers, cluster, seed_lists, jobs, log }: &RunningNode,
+    healer: Arc<HealerThread>,
     (in_use, orders): (InUse, ProcessRequests),
     started: Instant,
 ) -> anyhow::Result<(Arc<Admin>, Option<Arc<Reloader>>)> {
@@ -66,7 +65,7 @@ pub fn create_admin(
         sections: vec![cluster.peer_registry.clone(), cluster.clone(), kernel.clone(), healer.clone(), command_counts],
         peer_registry: Some(cluster.peer_registry.clone()),
         kernel: Some(kernel.clone()),
-        join: Some(jobs),
+        join: Some(jobs.clone()),
         ring: Some(cluster.clone()),
         heal: Some(healer),
         service: service.clone().map(|service| service as Arc<dyn Service>),

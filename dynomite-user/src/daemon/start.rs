@@ -1,10 +1,11 @@
 //! The stages in which a node starts. `daemon::run` calls them in order.
 
+use dynomite_ring::Topology;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, bail};
 use dynomite_base::{Clock, Registry, Stat, always};
 use dynomite_cluster::seeds::{TIMEOUT_FIRST, environment};
 use dynomite_cluster::{MemberList, PeerRegistry, Provider, Resolver};
@@ -12,7 +13,7 @@ use dynomite_protocol::Protocol;
 use dynomite_replication::MemberJobs;
 use dynomite_replication::healing::absence::others_serve;
 use dynomite_ring::{NodeState, Shards};
-use dynomite_state::{Control, DatastoreFault, GossipInbox, MissingData, Setting, Verifier, fence};
+use dynomite_state::{Control, DatastoreFault, GossipInbox, MissingData, Replicates, Setting, Verifier, fence};
 use tokio::sync::oneshot;
 
 use super::cluster::{Cluster, SeedLists, member_settings};
@@ -21,12 +22,12 @@ use super::handover::predecessors::{PredecessorEvent, PredecessorLinks};
 use super::healing::HealerThread;
 use super::healing::file::HintFile;
 use super::kernel::Kernel;
-use super::log::LogThread;
+use super::log::{LogStart, LogThread};
 use super::members_file::MembersFile;
 use super::notify::Notifier;
 use super::signals::{ProcessRequest, ProcessRequests};
 use super::workers::Workers;
-use super::{Components, RunOptions, handover, hot_keys, identity, kernel, members, workers_of};
+use super::{Components, RunOptions, handover, hot_keys, identity, kernel, members, state_file, workers_of};
 use crate::config::{Config, Replication, advertise};
 use crate::log_writer;
 
@@ -36,7 +37,7 @@ pub struct Seeds {
     verifier: Arc<Verifier>,
     members_file: Option<MembersFile>,
     list: MemberList,
-    /// `None`: the node does not replicate by log.
+    /// The shards of `replication: log`.
     shards: Option<Shards>,
     /// The first seeds of the configuration stand in its file. The others were added by `find_seeds`.
     of_file: usize,
@@ -47,6 +48,7 @@ pub struct RunningNode {
     pub workers: Workers,
     pub cluster: Arc<Cluster>,
     pub seed_lists: SeedLists,
+    pub jobs: Arc<MemberJobs>,
     pub log: Option<LogThread>,
 }
 
@@ -84,8 +86,26 @@ fn fills_at_start(config: &Config, options: &RunOptions) -> bool {
     config.fill_empty_datastore
         && config.enable_gossip
         && config.protocol == Protocol::Resp
-        && config.replication == Replication::Plain
         && !options.embedded_datastore
+}
+
+/// Returns true unless the configuration and the ring at the start rule out the log.
+fn may_have_log(config: &Config, options: &RunOptions, seeds: &Seeds, topology: &Topology) -> anyhow::Result<bool> {
+    let has_files = || state_file::path(config, "log").is_some_and(|path| path.exists());
+    Ok(match config.replication {
+        Replication::Plain => false,
+        Replication::Log if options.embedded_datastore => {
+            bail!("replication: log needs Redis or Valkey, not the embedded datastore")
+        }
+        Replication::Log => true,
+        Replication::Auto => {
+            let suits =
+                config.protocol == Protocol::Resp && !options.embedded_datastore && !config.read_repairs_enabled;
+            suits
+                && options.admin_operation == 0
+                && (!topology.has_one_copy() || seeds.provider.is_some() || has_files())
+        }
+    })
 }
 
 /// Creates the ring, the shared state and the counters, loads the hints, and starts the fast path.
@@ -104,16 +124,8 @@ pub fn create_components(
     let control = Arc::new(create_control(&config, &options, seeds.verifier.clone(), workers)?);
     control.switches.set_settings(settings);
     control.members.set_cluster(members::view(&config, &topology, &resolver));
-    if let Some(shards) = seeds.shards.clone() {
-        anyhow::ensure!(
-            !options.embedded_datastore,
-            "replication: log needs Redis or Valkey, not the embedded datastore"
-        );
-        control.requests.set_shards(shards);
-        control.datastore.report_datastore(None, Some(DatastoreFault::Log));
-    }
     // A replaced process was there until now.
-    let may_copy = config.protocol == Protocol::Resp && !options.embedded_datastore && seeds.shards.is_none();
+    let may_copy = config.protocol == Protocol::Resp && !options.embedded_datastore;
     if takeover.is_none() && may_copy && others_serve(&topology, |_| true) {
         control.replication.lack(MissingData::Writes);
     }
@@ -127,6 +139,10 @@ pub fn create_components(
         hint_file.keep().context("hints_directory")?;
     }
     let clock = Clock::start();
+    if may_have_log(&config, &options, seeds, &topology)? {
+        control.replication.mode.begin_to_choose(seeds.shards.is_some(), clock.now());
+        seeds.verifier.set_replicates(Replicates::Undecided);
+    }
     if config.enable_gossip && options.admin_operation == 0 {
         control.fence.change(|fence| fence.unknown_since = Some(clock.now()));
     }
@@ -194,9 +210,10 @@ pub fn start_workers(
     let peer_registry = PeerRegistry::new(&parts.resolver, registry.control());
     let (inbox, received) = GossipInbox::new();
     let inbox = Some(inbox).filter(|_| config.enable_gossip);
-    let log = seeds.shards.is_some().then(log_writer::prepare).transpose().context("the log's writer")?;
-    let log_inbox = log.as_ref().map(|(_, inbox)| inbox.clone());
-    let workers = Workers::start(parts, parts.clock, peer_registry.clone(), inbox.clone(), log_inbox, takeover)?;
+    let log =
+        control.replication.mode.is_changing().then(log_writer::prepare).transpose().context("the log's writer")?;
+    let (prepared, log) = log.unzip();
+    let workers = Workers::start(parts, parts.clock, peer_registry.clone(), inbox.clone(), log.clone(), takeover)?;
     kernel.spawn(runtime);
     if takeover.is_some() {
         if let Ok(switched) = std::env::var(handover::switches::VARIABLE) {
@@ -217,6 +234,7 @@ pub fn start_workers(
         shown: Mutex::new(Arc::new(parts.topology.clone())),
         tls: workers.peer_tls(),
         inbox,
+        log,
         settings: member_settings(config, parts.options.embedded_datastore),
         news: Default::default(),
         unlisted: Mutex::default(),
@@ -225,9 +243,13 @@ pub fn start_workers(
         clock: parts.clock,
     });
     let seed_lists = cluster.follow(runtime, received, &config.seeds[seeds.of_file..], seeds.list);
-    let log =
-        log.map(|log| LogThread::start(parts, cluster.clone(), workers.source.settings(config).io, log)).transpose()?;
-    Ok(RunningNode { workers, cluster, seed_lists, log })
+    let (jobs, fills) = (MemberJobs::new(cluster.clone()), fills_at_start(config, &parts.options));
+    let start = |prepared| {
+        let (io, required) = (workers.source.settings(config).io, seeds.shards.take());
+        LogThread::start(parts, cluster.clone(), LogStart { prepared, io, required, jobs: jobs.clone(), fills })
+    };
+    let log = prepared.map(start).transpose()?;
+    Ok(RunningNode { workers, cluster, seed_lists, jobs, log })
 }
 
 /// Lets clients in as soon as the members are known, and then takes over from the process that this one replaces.
@@ -283,10 +305,12 @@ fn take_over(
 }
 
 /// Starts the healer, and a bootstrap if the datastore needs one.
-pub fn start_replication(parts: &Components, node: &RunningNode) -> (Arc<MemberJobs>, Arc<HealerThread>) {
-    let jobs = MemberJobs::new(node.cluster.clone());
-    jobs.begin(fills_at_start(&parts.config, &parts.options));
-    (jobs, HealerThread::start(node.cluster.clone()))
+pub fn start_replication(parts: &Components, node: &RunningNode) -> Arc<HealerThread> {
+    node.jobs.listen();
+    if node.log.is_none() {
+        node.jobs.examine_datastore(fills_at_start(&parts.config, &parts.options));
+    }
+    HealerThread::start(node.cluster.clone())
 }
 
 /// How long a service manager and a replaced process wait for the datastore. After that the node serves without it.
@@ -308,7 +332,8 @@ fn open_to_clients(
     async move {
         let has_writes = async {
             // A process that replaces another one gets the log only after it serves.
-            while control.replication.catches_up() || is_first && control.datastore.has(DatastoreFault::Log) {
+            let awaits_log = || is_first && control.datastore.has(DatastoreFault::Log);
+            while control.replication.mode.is_changing() || control.replication.catches_up() || awaits_log() {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };

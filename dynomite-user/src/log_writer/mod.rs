@@ -15,9 +15,9 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
 use dynomite_base::{Clock, Moment};
-use dynomite_log::call::{Caller, Outcome, Submission};
+use dynomite_log::call::{Caller, Failure, Outcome, Submission};
 use dynomite_log::record::Recovered;
-use dynomite_log::{Members, NodeId, Output, Settings, Status, Writer};
+use dynomite_log::{Members, NodeId, Output, Remainder, Settings, Status, Writer};
 use dynomite_state::WriteTracker;
 use mio::{Events, Poll, Token, Waker};
 
@@ -33,7 +33,7 @@ const MAINTENANCE: Duration = Duration::from_millis(25);
 const DATASTORE_REDIAL: Duration = Duration::from_millis(50);
 /// A log that cannot be written is opened again so often.
 const REOPEN: Duration = Duration::from_secs(1);
-/// A replica waits so long for its calls and for a successor before it ends.
+/// A replica waits so long for its calls and for the other nodes before it ends.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The rest of the node, as the writer needs it.
@@ -43,6 +43,10 @@ pub trait Surroundings: Send {
     fn is_willing(&self) -> bool;
     /// Returns true if another process serves for this node.
     fn is_replaced(&self) -> bool;
+    /// Returns `Some` if the node gives up the log, with true once its workers make no more calls. `peer` has begun to do that.
+    fn is_ending(&self, peer: Option<NodeId>) -> Option<bool>;
+    /// The log has ended for good. `None`: this process had no replica.
+    fn on_end(&mut self, remainder: Option<Remainder>);
     /// Starts to connect. Returns the stream and the first bytes to send.
     fn dial_node(&self, id: NodeId, attempt: u32) -> Option<(Stream, Vec<u8>)>;
     fn dial_datastore(&mut self) -> io::Result<Stream>;
@@ -56,6 +60,10 @@ pub enum Command {
     Submit(Vec<Submission>),
     /// A connection that another node's writer has opened.
     Link(Stream),
+    /// Copy these keys from that replica.
+    Copy(NodeId, Vec<Box<[u8]>>),
+    /// Rebuild the datastore. The answer is false if no complete replica is reachable.
+    Rebuild(Sender<bool>),
     /// The workers have ended.
     Stop,
 }
@@ -136,6 +144,8 @@ struct Thread {
     opens_at: Moment,
     last_error: String,
     stage: Stage,
+    /// The log is given up when it may be, or at this time.
+    ends_at: Option<Moment>,
     is_stopping: bool,
     now: Moment,
 }
@@ -157,6 +167,7 @@ impl Thread {
             opens_at: Moment(0),
             last_error: String::new(),
             stage: Stage::Serving,
+            ends_at: None,
             is_stopping: false,
             now: Moment(0),
         }
@@ -198,8 +209,15 @@ impl Thread {
                 maintains_at = self.now + MAINTENANCE;
                 self.maintain();
             }
+            if let Some(is_idle) = self.surroundings.is_ending(self.writer.ending_peer()) {
+                self.writer.prepare_to_end(is_idle);
+                self.ends_at.get_or_insert(self.now + CLOSE_TIMEOUT);
+            }
             let output = self.writer.advance();
             has_more = self.perform(output) || self.close_if_due();
+            if self.ends_at.is_some_and(|at| at <= self.now || self.writer.may_end()) {
+                return self.end();
+            }
             has_more |= self.datastore.as_ref().is_some_and(|pipe| pipe.is_readable && pipe.is_established);
             has_more |= !self.links.readable().is_empty();
         }
@@ -212,6 +230,12 @@ impl Thread {
                 // The caller dials again, and then reaches the process that has the replica.
                 Command::Link(_) if self.claim.is_none() => {}
                 Command::Link(stream) => self.links.accept(stream, &self.writer, self.poll.registry(), self.now),
+                Command::Copy(source, keys) => self.writer.copy(source, &keys),
+                Command::Rebuild(answer) => {
+                    let has_begun = self.writer.rebuild();
+                    self.surroundings.set_readable(self.writer.is_readable());
+                    let _ = answer.send(has_begun);
+                }
                 Command::Stop => self.is_stopping = true,
             }
         }
@@ -332,6 +356,31 @@ impl Thread {
             self.surroundings.answer(output.answers);
         }
         is_lost || has_lost_link
+    }
+
+    /// Gives up the log for good.
+    fn end(mut self) {
+        let (output, remainder) = self.writer.end();
+        self.links.send(output.messages, &mut self.writer, self.now);
+        self.surroundings.answer(output.answers);
+        self.lose_datastore();
+        self.links.close_all(&mut self.writer);
+        self.surroundings.on_end(remainder);
+        if let (Some(_), Some(directory)) = (self.claim.take(), &self.options.directory)
+            && let Err(error) = std::fs::remove_dir_all(directory)
+        {
+            tracing::warn!("the log in {} is not deleted: {error}", directory.display());
+        }
+        self.files = None;
+        if self.is_stopping {
+            return;
+        }
+        // Calls come only from workers that were not idle in time.
+        for command in self.commands.iter().take_while(|command| !matches!(command, Command::Stop)) {
+            let Command::Submit(submissions) = command else { continue };
+            let callers = submissions.into_iter().filter_map(|one| one.caller());
+            self.surroundings.answer(callers.map(|caller| (caller, Err(Failure::NoReplica))).collect());
+        }
     }
 
     /// Ends the replica when the node stops, or another process takes over. Returns true if the stage has changed.

@@ -1,4 +1,4 @@
-//! Clusters with `replication: log`. `tests/faults` and `tests/log_simulation` have the random schedules.
+//! Clusters that replicate by log. `tests/faults` and `tests/log_simulation` have the random schedules.
 
 use std::time::Duration;
 
@@ -117,6 +117,49 @@ fn a_datastore_that_is_flushed_or_restarted_is_rebuilt() {
 }
 
 #[test]
+fn a_leader_whose_datastore_was_flushed_gives_no_lock_again() {
+    let Some((cluster, leader)) = start(at_quorum(Shape::log(1, 3, 1))) else { return };
+    let mut client = cluster.client((leader + 1) % 3);
+    assert_eq!(client.ask("SET lock first NX"), Value::ok());
+    cluster.datastores()[leader].ask("FLUSHALL");
+    assert_eq!([client.ask("SET lock second NX"), client.ask("GET lock")], [Value::Null, Value::bulk("first")]);
+    cluster.until_equal();
+}
+
+#[test]
+fn a_repair_undoes_writes_that_have_passed_the_log() {
+    let Some((cluster, _)) = start(Shape::log(1, 3, 1)) else { return };
+    assert_eq!(cluster.client(0).ask("MSET a 1 b 1"), Value::ok());
+    cluster.until_equal();
+    let mut datastores = cluster.datastores();
+    for (wrong, command, a) in
+        [(1, "/v1/repair", "1"), (0, "/v1/repair", "1"), (0, "/v1/rebuild", "1"), (2, "/v1/repair?from=rack2", "2")]
+    {
+        datastores[wrong].ask("SET a 2");
+        datastores[wrong].ask("DEL b");
+        until("the job begins", || cluster.members[0].node.http("POST", command, "").0 < 300);
+        cluster.until_equal();
+        assert_eq!(datastores[0].ask("GET a").text(), a, "{command}");
+        until("the job ends", || !cluster.members[0].node.get("/v1/jobs").contains("running"));
+        cluster.until_led();
+    }
+}
+
+#[test]
+fn a_node_without_a_directory_goes_on_after_a_stop_without_a_rebuild() {
+    let Some((mut cluster, _)) = start(Shape::log(1, 3, 1)) else { return };
+    for member in 0..3 {
+        assert_eq!(cluster.client(member).ask("INCR n").integer(), Some(2 * member as i64 + 1));
+        assert_eq!(cluster.members[member].node.stop(), Some(0));
+        assert_eq!(cluster.client((member + 1) % 3).ask("INCR n").integer(), Some(2 * member as i64 + 2));
+        cluster.members[member].node.restart();
+        cluster.until_led();
+        cluster.until_equal();
+        assert_eq!(cluster.members[member].node.stat("rebuilds"), 0);
+    }
+}
+
+#[test]
 fn the_keys_of_a_plain_cluster_are_kept() {
     let Some(mut cluster) = Cluster::start(Shape::redis(1, 3, 1)) else { return };
     cluster.members.iter_mut().for_each(|member| member.node.kill());
@@ -133,8 +176,8 @@ fn the_keys_of_a_plain_cluster_are_kept() {
 }
 
 #[test]
-fn a_node_without_the_log_is_refused() {
-    let Some((mut cluster, _)) = start(Shape::log(1, 3, 1)) else { return };
+fn a_cluster_that_requires_the_log_refuses_a_node_without_it() {
+    let Some((mut cluster, _)) = start(Shape::redis(1, 3, 1).line("replication: log")) else { return };
     let node = &mut cluster.members[2].node;
     node.settings.lines.retain(|line| line != "replication: log");
     node.kill();

@@ -159,7 +159,8 @@ impl World {
         let mut membership = Membership::new(topology.clone(), (topology.own().host.clone(), 8101));
         membership.confirm_seeds(Vec::new());
         let jobs = MemberJobs::new(site.clone());
-        jobs.begin(state == NodeState::Joining);
+        jobs.listen();
+        jobs.examine_datastore(state == NodeState::Joining);
         change.gossip.insert(
             number,
             Gossip {

@@ -114,6 +114,10 @@ impl Batch {
         self.marker = self.count;
     }
 
+    pub fn marker(&self) -> usize {
+        self.marker
+    }
+
     pub fn refusal(&self, command: usize) -> Option<&[u8]> {
         self.refusals.get(&command).map(Vec::as_slice)
     }

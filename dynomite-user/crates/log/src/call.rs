@@ -121,3 +121,14 @@ pub enum Submission {
     /// SCRIPT FLUSH.
     ForgetScripts,
 }
+
+impl Submission {
+    /// Returns the worker that waits for an answer.
+    pub fn caller(&self) -> Option<Caller> {
+        match self {
+            Submission::Call(caller, _) => Some(*caller),
+            Submission::Unblock { caller, .. } => *caller,
+            Submission::ForgetScripts => None,
+        }
+    }
+}

@@ -29,6 +29,8 @@ pub struct Settings {
     pub keys_per_second: u32,
     /// How long a stable entry is kept, for a datastore that restarts without its last writes.
     pub retention: Duration,
+    /// The keys that datastores had before the log may become the data of a new cluster.
+    pub adopts_keys: bool,
     /// Identifies the boot of the host. Records that were not synced may be lost after another boot.
     pub boot: String,
 }
@@ -41,6 +43,7 @@ impl Default for Settings {
             bytes_max: 256 << 20,
             keys_per_second: 25_000,
             retention: Duration::from_secs(3),
+            adopts_keys: true,
             boot: String::new(),
         }
     }
@@ -50,6 +53,11 @@ impl Settings {
     /// Returns the database of the writer's own keys. Clients see none of them, because it is not the one that is served.
     pub fn own_database(&self) -> u32 {
         if self.database == 15 { 14 } else { 15 }
+    }
+
+    /// Returns the names of the writer's own keys, that of the marker first.
+    pub fn own_keys(&self) -> [String; 3] {
+        ["position", "written", "recorded"].map(|name| self.own_key(name))
     }
 
     pub(crate) fn own_key(&self, name: &str) -> String {

@@ -109,7 +109,10 @@ impl Election {
     pub fn leader(&self, cx: &Context) -> Option<NodeId> {
         match self.role {
             Role::Leader(_) => Some(cx.id),
-            _ => self.leader.filter(|(_, heard)| cx.now.since(*heard) < LEASE).map(|(leader, _)| leader),
+            _ => {
+                let heard = self.leader.filter(|(_, heard)| cx.now.since(*heard) < LEASE);
+                heard.map(|(leader, _)| leader).filter(|leader| cx.members.group().any(|id| id == *leader))
+            }
         }
     }
 

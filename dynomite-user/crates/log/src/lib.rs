@@ -37,7 +37,10 @@ mod watches;
 mod writer;
 
 pub use context::{Output, Settings};
+pub use effect::FUNCTIONS;
 pub use members::{Member, Members};
 pub use position::{NodeId, Vector};
+pub use recorder::bare_libraries;
+pub use replica::{Left, Remainder};
 pub use status::{Counts, PeerLag, Status};
 pub use writer::Writer;

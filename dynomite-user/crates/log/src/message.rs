@@ -112,10 +112,21 @@ pub(crate) struct Report {
     /// Identifies the sender's process.
     pub process: u64,
     pub fitness: Fitness,
+    pub ending: Ending,
     /// Only for the other replicas of the sender's shard.
     pub replica: Option<ReplicaReport>,
     /// The replicas that the sender hears directly.
     pub hears: Vec<NodeId>,
+}
+
+/// How far a node is with giving up the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Ending {
+    #[default]
+    No,
+    Begun,
+    /// Its workers make no more calls, and its datastore has all of its log.
+    Level,
 }
 
 /// How well a node can execute calls.
@@ -137,6 +148,7 @@ pub(crate) struct ReplicaReport {
     pub granted: Term,
     pub is_leader: bool,
     pub content: Content,
+    pub founders: Vec<Origin>,
 }
 
 /// The content of a replica's datastore.

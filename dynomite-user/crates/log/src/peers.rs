@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use dynomite_base::Moment;
 
-use crate::message::{Fitness, ReplicaReport, Report};
+use crate::message::{Ending, Fitness, ReplicaReport, Report};
 use crate::position::NodeId;
 
 pub const REPORT_PERIOD: Duration = Duration::from_millis(100);
@@ -97,6 +97,10 @@ impl Peers {
             .get(&id)
             .filter(|peer| is_recent(peer.heard, now))
             .map_or(Fitness::Unable, |peer| peer.report.fitness)
+    }
+
+    pub fn ending(&self, id: NodeId) -> Ending {
+        self.peers.get(&id).map_or(Ending::No, |peer| peer.report.ending)
     }
 
     pub fn process(&self, id: NodeId) -> u64 {

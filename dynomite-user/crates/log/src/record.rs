@@ -47,8 +47,9 @@ pub(crate) struct State {
     pub boot: String,
     pub lineage: Lineage,
     pub is_whole: bool,
-    /// The datastore had keys before the log knew it. A rebuild keeps those that no other replica has.
+    /// The datastore had keys before the log knew it. The rebuild of a founder keeps those that no other replica has.
     pub has_own_keys: bool,
+    pub founders: Vec<Origin>,
     pub floor: Vector,
     pub granted: Term,
     pub base: Base,

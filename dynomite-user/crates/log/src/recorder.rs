@@ -118,6 +118,16 @@ fn unwrap(text: &[u8]) -> Vec<u8> {
     }
 }
 
+/// Returns the texts of the libraries in a reply to FUNCTION LIST WITHCODE.
+pub fn libraries(reply: &[u8]) -> Vec<&[u8]> {
+    Value::of(reply).list().iter().filter_map(|library| library.list().last()?.text()).collect()
+}
+
+/// Returns those of them that have the recorder, without it.
+pub fn bare_libraries(reply: &[u8]) -> Vec<Vec<u8>> {
+    libraries(reply).into_iter().filter_map(|text| Some(unwrap(text)).filter(|bare| bare != text)).collect()
+}
+
 /// Appends a part of the reply to FUNCTION LIST, with the texts as the clients have loaded them.
 pub fn write_libraries(value: &Value<'_>, out: &mut Vec<u8>) {
     match value {

@@ -8,11 +8,12 @@
 //! | `held` | replies that wait for a majority |
 //! | `streams`, `truncation` | receives entries, and drops them |
 //! | `copying`, `rebuild` | gets and gives the values of single keys, or of all |
-//! | `recovery` | finds the position of a datastore after a restart |
+//! | `recovery`, `ending` | finds the position of a datastore after a restart, and gives up the log |
 
 mod apply;
 mod batches;
 mod copying;
+mod ending;
 mod execute;
 mod held;
 mod rebuild;
@@ -40,6 +41,7 @@ use crate::rules::Rule;
 use crate::status::{PeerLag, Status};
 use crate::store::Store;
 use batches::Flight;
+pub use ending::{Left, Remainder};
 pub use execute::Job;
 
 #[derive(Default)]
@@ -50,6 +52,15 @@ enum Connection {
     Greeting,
     Idle,
     Busy(Box<Flight>),
+}
+
+/// The last batch of a replica that stops writes only the marker.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Seal {
+    #[default]
+    Open,
+    Wanted,
+    Sent,
 }
 
 #[derive(Default)]
@@ -68,6 +79,10 @@ pub struct Replica {
     /// The datastore has every key, apart from those in `doubts`.
     is_whole: bool,
     has_own_keys: bool,
+    /// The incarnations that were present when this datastore became the source of all.
+    founders: Vec<Origin>,
+    /// The replicas that were not heard when this one began a cluster, and never since. They may have data.
+    strangers: Vec<NodeId>,
     /// The last `Record::State`.
     saved: State,
     /// The bytes that were recorded since the current file began.
@@ -87,6 +102,7 @@ pub struct Replica {
     /// Why the datastore cannot be used, and since when that is known.
     refusal: Option<(String, Moment)>,
     last_batch_at: Moment,
+    seal: Seal,
 
     held: VecDeque<held::Held>,
     streams: streams::Streams,
@@ -247,6 +263,7 @@ impl Replica {
         let content = match self.connection {
             _ if self.is_whole => Content::Whole,
             Connection::Down | Connection::Greeting => Content::Unknown,
+            _ if self.rebuild.is_foreign => Content::Unknown,
             _ => self.rebuild.content(),
         };
         ReplicaReport {
@@ -257,6 +274,7 @@ impl Replica {
             granted: self.election.granted,
             is_leader: self.election.led_term().is_some(),
             content,
+            founders: self.founders.clone(),
         }
     }
 
@@ -267,6 +285,7 @@ impl Replica {
             lineage: self.lineage,
             is_whole: self.is_whole,
             has_own_keys: self.has_own_keys,
+            founders: self.founders.clone(),
             floor: self.saved.floor.clone(),
             granted: self.election.granted,
             base: self.election.base.clone(),
@@ -308,7 +327,7 @@ impl Replica {
     }
 
     /// Returns true if a stop would now disturb no other node: this one does not lead, and the others have its entries.
-    pub fn may_stop(&self, cx: &Context) -> bool {
+    fn may_stop(&self, cx: &Context) -> bool {
         let has_successor = cx.members.group().any(|id| cx.peers.fitness(id, cx.now) == Fitness::Fit);
         let has_all = |report: &ReplicaReport| {
             [self.election.origin, self.election.base.stream].iter().all(|origin| {
@@ -319,6 +338,30 @@ impl Replica {
         let is_needed =
             self.election.led_term().is_some() && has_successor || matches!(self.connection, Connection::Busy(_));
         !is_needed && cx.reachable().all(|(_, report)| has_all(report))
+    }
+
+    /// Call this while the node closes and has no call in progress.
+    pub fn seal_if_due(&mut self, cx: &Context) {
+        if self.seal == Seal::Open && self.may_stop(cx) {
+            self.seal = Seal::Wanted;
+        }
+    }
+
+    pub fn is_sealed(&self) -> bool {
+        match self.connection {
+            Connection::Down | Connection::Greeting => self.seal != Seal::Open,
+            Connection::Idle => self.seal == Seal::Sent || self.seal == Seal::Wanted && self.refusal.is_some(),
+            Connection::Busy(_) => false,
+        }
+    }
+
+    /// Returns true if the marker says all about the datastore, and another replica has this one's entries.
+    fn may_seal(&self, cx: &Context) -> bool {
+        let own = Vector::of(self.election.origin, self.applied.get(self.election.origin));
+        let has_own =
+            |member: &crate::Member| cx.peers.last_report(member.id).is_some_and(|report| report.logged.includes(&own));
+        let is_shared = cx.others().any(has_own) || cx.others().next().is_none();
+        self.is_whole && self.doubts.len() == 0 && self.reached(&self.applied) == self.applied && is_shared
     }
 
     fn executed_or_logged(&self, origin: Origin) -> u64 {
@@ -341,6 +384,7 @@ impl Replica {
         status.term = self.election.granted.0;
         status.awaited = self.election.awaited(cx);
         (status.bytes, status.is_full) = (self.store.bytes(), self.is_full(cx));
+        status.has_foreign_keys = self.rebuild.is_foreign;
         status.unapplied = self.store.logged().beyond(&self.applied);
         status.keys_in_doubt = self.doubts.len();
         status.peers = cx.others().map(lag).collect();

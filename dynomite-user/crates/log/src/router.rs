@@ -38,6 +38,7 @@ const LOST_AFTER: Duration = Duration::from_secs(2);
 const REPEAT_AFTER: Duration = Duration::from_millis(500);
 const SHORT_BYTES: usize = 16 << 10;
 const NOTHING: &[u8] = b"*-1\r\n";
+const ENDED: &[u8] = b"-ERR Dynomite: the cluster has changed to plain replication; send the command again\r\n";
 const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -341,7 +342,7 @@ impl Router {
                     || blocking.has_waited && replies.frames.starts_with(b"-WRONGTYPE")
             };
             let goes_on = match &outcome {
-                Ok(replies) => is_empty(replies) && !is_from_home,
+                Ok(replies) => is_empty(replies) && (!is_from_home || blocking.end.is_some()),
                 // An attempt that may have taken an element ends with an error.
                 Err(failure) => matches!(failure, Failure::NoReplica | Failure::NoLeader | Failure::LogFull),
             };
@@ -396,6 +397,29 @@ impl Router {
 
     fn numbers(&self, selects: impl Fn(&Task) -> bool) -> Vec<u64> {
         self.tasks.iter().filter(|(_, task)| selects(task)).map(|(number, _)| *number).collect()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.tasks.is_empty()
+    }
+
+    /// The log ends, so no client may wait in it.
+    pub fn end_waits(&mut self, cx: &mut Context) {
+        for number in self.numbers(|task| task.blocking.as_ref().is_some_and(|blocking| blocking.end.is_none())) {
+            self.end_wait(number, ENDED, cx);
+        }
+    }
+
+    /// Answers every call with an error.
+    pub fn fail_all(&mut self, cx: &mut Context) {
+        for number in self.numbers(|_| true) {
+            let outcome = match &mut self.tasks.get_mut(&number).map(|task| &mut task.state) {
+                Some(State::Applying(replies, _)) => Ok(std::mem::take(replies)),
+                Some(State::Waiting(failure)) => Err(*failure),
+                _ => Err(Failure::Unconfirmed),
+            };
+            self.finish(number, outcome, Vector::default(), cx);
+        }
     }
 
     pub fn forget_scripts(&mut self, cx: &mut Context) {
@@ -497,7 +521,9 @@ impl Router {
             }
         }
         // A datastore that is not read needs no waiting.
-        let applied = replica.filter(|replica| replica.is_readable(cx.now)).map(|replica| &replica.applied);
+        let applied = replica
+            .filter(|replica| replica.is_readable(cx.now) && cx.members.is_replica(cx.id))
+            .map(|replica| &replica.applied);
         for number in std::mem::take(&mut self.applying) {
             let Some(Task { state: State::Applying(replies, wanted), deadline, .. }) = self.tasks.get_mut(&number)
             else {

@@ -44,6 +44,8 @@ pub struct Status {
     pub awaited: Vec<NodeId>,
     pub bytes: usize,
     pub is_full: bool,
+    /// The datastore has keys that are not from the log, and the writer leaves it alone.
+    pub has_foreign_keys: bool,
     /// Entries in the log that the datastore does not have yet.
     pub unapplied: u64,
     pub keys_in_doubt: usize,

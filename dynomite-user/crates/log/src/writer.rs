@@ -10,12 +10,12 @@ use dynomite_base::Moment;
 use crate::call::{Failure, Replies, Submission};
 use crate::context::{Context, Output, Settings};
 use crate::members::Members;
-use crate::message::{Envelope, Fitness, Message, Report};
+use crate::message::{Ending, Envelope, Fitness, Message, Report};
 use crate::peers::{Peers, REPORT_PERIOD};
 use crate::position::NodeId;
 use crate::record::Recovered;
 use crate::recorder::Recorder;
-use crate::replica::Replica;
+use crate::replica::{Remainder, Replica};
 use crate::router::Router;
 use crate::router::waiters::Waiters;
 use crate::status::{Counts, Status};
@@ -29,8 +29,10 @@ pub struct Writer {
     router: Router,
     replica: Option<Replica>,
     reports_at: Moment,
-    /// The fitness in the last report. A change is reported at once.
-    reported: Fitness,
+    /// The state in the last report. A change is reported at once.
+    reported: (Fitness, Ending),
+    /// `Some`: the log ends. The flag is true once the workers make no more calls.
+    ends: Option<bool>,
 }
 
 impl Writer {
@@ -56,7 +58,14 @@ impl Writer {
             is_willing: true,
             is_closing: false,
         };
-        Writer { cx, router: Router::default(), replica: None, reports_at: Moment(0), reported: Fitness::Unable }
+        Writer {
+            cx,
+            router: Router::default(),
+            replica: None,
+            reports_at: Moment(0),
+            reported: Default::default(),
+            ends: None,
+        }
     }
 
     pub fn id(&self) -> NodeId {
@@ -97,7 +106,7 @@ impl Writer {
 
     /// Returns true if `close` would fail no call and leave no entry behind.
     pub fn may_close(&self) -> bool {
-        self.router.is_quiet() && self.replica.as_ref().is_none_or(|replica| replica.may_stop(&self.cx))
+        self.router.is_quiet() && self.replica.as_ref().is_none_or(Replica::is_sealed)
     }
 
     /// Ends the replica in order. The caller performs the output, and closes all links. The writer then has another id, and passes
@@ -117,6 +126,55 @@ impl Writer {
     pub fn leave_place(&mut self) {
         self.cx.id = NodeId(self.cx.random.u64(..));
         (self.cx.peers, self.cx.is_closing) = (Peers::default(), false);
+    }
+
+    /// Returns a node that has begun to give up the log.
+    pub fn ending_peer(&self) -> Option<NodeId> {
+        self.cx.peers.linked().find(|id| self.cx.peers.ending(*id) != Ending::No)
+    }
+
+    /// Begins to give up the log for good, or goes on with that. `is_idle`: the workers make no more calls.
+    pub fn prepare_to_end(&mut self, is_idle: bool) {
+        self.ends = Some(is_idle);
+        self.router.end_waits(&mut self.cx);
+    }
+
+    fn ending(&self) -> Ending {
+        match self.ends {
+            None => Ending::No,
+            Some(true) if self.router.is_empty() && self.replica.as_ref().is_none_or(Replica::is_level) => {
+                Ending::Level
+            }
+            Some(_) => Ending::Begun,
+        }
+    }
+
+    /// Returns true if no linked node makes further entries, and all complete replicas among them have the same ones.
+    pub fn may_end(&self) -> bool {
+        let is_equal = |replica: &Replica| replica.has_entries_of_all(&self.cx);
+        self.ending() == Ending::Level
+            && self.cx.peers.linked().all(|id| self.cx.peers.ending(id) == Ending::Level)
+            && self.replica.as_ref().is_none_or(is_equal)
+    }
+
+    /// Gives up the log. Returns the last output, and the writes that replicas may lack unless this process had no replica.
+    pub fn end(&mut self) -> (Output, Option<Remainder>) {
+        self.cx.peers.linked().collect::<Vec<_>>().into_iter().for_each(|id| self.send_report(id));
+        self.router.fail_all(&mut self.cx);
+        let remainder = self.replica.take().map(|replica| replica.remainder(&self.cx));
+        (std::mem::take(&mut self.cx.out), remainder)
+    }
+
+    /// Replaces all keys by those of another replica. Returns false if no complete one is reachable.
+    pub fn rebuild(&mut self) -> bool {
+        self.replica.as_mut().is_some_and(|replica| replica.order_rebuild(&mut self.cx))
+    }
+
+    /// Replaces these keys by those of another replica.
+    pub fn copy(&mut self, source: NodeId, keys: &[Box<[u8]>]) {
+        if let Some(replica) = &mut self.replica {
+            keys.iter().for_each(|key| replica.copy_from(source, key, &mut self.cx));
+        }
     }
 
     /// Records could not be written. The replica ends as if the process had died, and the caller discards the rest of that output,
@@ -245,6 +303,9 @@ impl Writer {
         self.router.advance(self.replica.as_mut(), cx);
         let mut is_urgent = false;
         if let Some(replica) = &mut self.replica {
+            if cx.is_closing && self.router.is_quiet() {
+                replica.seal_if_due(cx);
+            }
             if !cx.out.closes_datastore {
                 replica.send_batch(&mut self.router.jobs, cx);
             }
@@ -253,8 +314,9 @@ impl Writer {
         }
         // The batch may have returned jobs, and entries may count as applied without one.
         self.router.advance(self.replica.as_mut(), cx);
-        if is_due || is_urgent || self.fitness() != self.reported {
-            (self.reports_at, self.reported) = (self.cx.now + REPORT_PERIOD, self.fitness());
+        let state = (self.fitness(), self.ending());
+        if is_due || is_urgent || state != self.reported {
+            (self.reports_at, self.reported) = (self.cx.now + REPORT_PERIOD, state);
             let unlinked = self.cx.others().map(|member| member.id).filter(|id| !self.cx.peers.is_linked(*id));
             for id in self.cx.peers.linked().chain(unlinked).collect::<Vec<_>>() {
                 self.send_report(id);
@@ -269,12 +331,13 @@ impl Writer {
 
     /// A report goes on the direct link, so that the receiver notices when that works again, and also through a relay.
     fn send_report(&mut self, to: NodeId) {
-        let (fitness, cx) = (self.fitness(), &mut self.cx);
+        let (fitness, ending, cx) = (self.fitness(), self.ending(), &mut self.cx);
         let replica = self.replica.as_ref().filter(|_| cx.members.is_replica(to)).map(Replica::report);
         let heard = cx.others().map(|member| member.id).filter(|id| cx.peers.hears_directly(*id, cx.now));
         let report = Message::Report(Box::new(Report {
             process: cx.process,
             fitness,
+            ending,
             hears: heard.filter(|_| replica.is_some()).collect(),
             replica,
         }));

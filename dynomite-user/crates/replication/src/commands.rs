@@ -19,6 +19,7 @@ use dynomite_state::JobKind;
 
 use crate::bootstrap::sources;
 use crate::healing::absence::can_wait;
+use crate::healing::rebuild;
 use crate::range_transfer::driver::TransferGoal;
 use crate::range_transfer::member;
 
@@ -29,19 +30,13 @@ const ONE_RACK: &str = "this cluster has one rack, where moving keys needs Redis
 const NO_REPLICA: &str = "this cluster has one rack, so no other node has the keys of that range";
 
 impl MemberJobs {
-    fn refuse_with_log(&self) -> Result<(), String> {
-        match self.cluster.member_settings().has_log {
-            true => Err(
-                "with replication: log the tokens are fixed, and a node with the tokens of a shard copies it by itself"
-                    .to_owned(),
-            ),
-            false => Ok(()),
-        }
-    }
-
     /// Begins to join, and returns the id of the job at once. The error gives the reason if that is impossible.
     pub fn start(self: Arc<Self>) -> Result<u64, String> {
-        self.refuse_with_log()?;
+        if self.cluster.shared().mode.has_log() {
+            return self.spawn_fill("join", |jobs| {
+                rebuild::by_log(&*jobs.cluster).inspect_err(|why| tracing::warn!("the join has failed: {why}")).is_ok()
+            });
+        }
         if self.cluster.member_settings().is_embedded {
             return Err("only a Redis datastore or a memcached can be filled from another one".to_owned());
         }
@@ -75,7 +70,6 @@ impl MemberJobs {
 
     /// Deletes the keys that other nodes of this rack own and have. Returns the id of the job at once.
     pub fn clean_up(self: Arc<Self>) -> Result<u64, String> {
-        self.refuse_with_log()?;
         if self.cluster.settings().protocol != Protocol::Resp || self.cluster.member_settings().is_embedded {
             return Err("only a Redis datastore can be cleaned up".to_owned());
         }
@@ -110,7 +104,7 @@ impl MemberJobs {
     pub fn replace(self: Arc<Self>, name: &str) -> Result<(), String> {
         // This node was started with its tokens.
         if self.cluster.own_membership().replaced.is_some_and(|node| is_called(&node, name)) {
-            let is_copying = self.is_running.load(Ordering::Relaxed) || self.cluster.member_settings().has_log;
+            let is_copying = self.is_running.load(Ordering::Relaxed) || self.cluster.shared().mode.has_log();
             return if is_copying { Ok(()) } else { self.start().map(drop) };
         }
         let (node, config) = (self.member_that_is_away(name)?, self.place());
@@ -158,6 +152,11 @@ impl MemberJobs {
             return self.spawn_fill("leave", leave).map(drop);
         }
         let own = topology.own();
+        let has_replica =
+            topology.nodes().skip(1).any(|(_, node)| node.tokens.iter().any(|token| own.tokens.contains(token)));
+        if self.cluster.shared().mode.is_log_required() && !has_replica && !is_forced {
+            return Err("with replication: log no other node can take the keys of this last replica".to_owned());
+        }
         let is_neighbour = |node: &&Node| node.datacenter == own.datacenter && node.rack == own.rack;
         let is_read = |node: &&Node| {
             let peer = self.cluster.status(node);
@@ -165,8 +164,7 @@ impl MemberJobs {
         };
         let mut neighbours = topology.nodes().skip(1).map(|(_, node)| node).filter(is_neighbour);
         // Where another rack has the keys, the neighbours copy them from there.
-        let has_log = self.cluster.member_settings().has_log && !topology.has_one_copy();
-        let is_safe = is_forced || has_log || self.cluster.can_fetch(&topology);
+        let is_safe = is_forced || self.cluster.can_fetch(&topology);
         if let Some(node) = neighbours.find(is_read).filter(|_| !is_safe) {
             let why = if topology.has_one_copy() { ONE_RACK } else { "copying them needs Redis, and no C node" };
             return Err(format!(
@@ -217,7 +215,11 @@ impl MemberJobs {
     }
 
     fn may_move(&self) -> Result<(), String> {
-        self.refuse_with_log()?;
+        if self.cluster.shared().mode.is_log_required() {
+            return Err(
+                "with replication: log the tokens are fixed; with auto the cluster would leave the log".to_owned()
+            );
+        }
         let topology = self.cluster.topology();
         let has_replicas = !topology.has_one_copy();
         if !has_replicas && !self.cluster.can_transfer(&topology) {

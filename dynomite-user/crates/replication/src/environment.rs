@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use dynomite_base::{HostPort, Moment, Stats};
 use dynomite_cluster::{MemberReports, OperatorDecision};
-use dynomite_protocol::Protocol;
+use dynomite_protocol::{Key, Protocol};
 use dynomite_ring::{Node, NodeState, PeerId, Token, Topology};
 use dynomite_state::{PeerStatus, PeerView, ReplicationState, Verifier};
 
@@ -42,6 +42,12 @@ pub trait Environment: Sync {
     fn datastore(&self) -> io::Result<Conversation>;
     /// Connects to the peer ports of these nodes, to all at the same time.
     fn nodes(&self, nodes: &[(PeerId, &Node)]) -> Vec<io::Result<Conversation>>;
+    /// While the node has the log, only its writer may change the datastore. This lets it copy keys from another replica.
+    fn copy_by_log(&self, _source: &Node, _keys: &[&Key]) {}
+    /// The same for all keys. Returns false if no complete replica is reachable.
+    fn rebuild_by_log(&self) -> bool {
+        false
+    }
     fn now(&self) -> Moment;
     fn elapsed(&self, since: Moment) -> Duration {
         self.now().since(since)
@@ -67,10 +73,8 @@ impl dyn Environment + '_ {
 #[derive(Clone, Debug, Default)]
 pub struct MemberSettings {
     pub lacks_gossip: bool,
-    /// The datastore is a Redis, whose keys are compared and copied by this crate.
+    /// The datastore is a Redis, so its keys can be compared and copied.
     pub has_redis: bool,
-    /// The log's writer copies the keys instead, and the tokens are fixed.
-    pub has_log: bool,
     pub is_embedded: bool,
     /// The address at which other nodes reach this one.
     pub advertised: HostPort,

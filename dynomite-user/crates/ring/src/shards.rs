@@ -20,18 +20,25 @@ fn sorted(tokens: &[Token]) -> Vec<Token> {
 }
 
 impl Shards {
-    /// Returns `None` unless one rack has a node for every shard. Other racks may lack nodes.
-    pub fn of(topology: &Topology) -> Option<Shards> {
+    /// Returns one shard for each distinct set of tokens. They are a partition of the ring only if `fit` says so.
+    pub fn of(topology: &Topology) -> Shards {
         let tokens: BTreeSet<Vec<Token>> = topology.nodes().map(|(_, node)| sorted(&node.tokens)).collect();
-        let mut racks = topology.datacenters().iter().flat_map(|datacenter| &datacenter.racks);
-        racks.find(|rack| rack.nodes.len() == tokens.len())?;
+
         let tokens: Vec<Vec<Token>> = tokens.into_iter().collect();
         let mut ring: Vec<_> =
             tokens.iter().zip(0..).flat_map(|(all, shard)| all.iter().map(move |one| (*one, shard))).collect();
         ring.sort_unstable();
         let mut shards = Shards { tokens, ring, own: 0 };
-        shards.own = shards.of_node(&topology.own().tokens)?;
-        Some(shards)
+        shards.own = shards.of_node(&topology.own().tokens).unwrap_or_default();
+        shards
+    }
+
+    /// Returns true if every node has one of the shards, and one rack has a node for each. Other racks may lack nodes.
+    pub fn fit(&self, topology: &Topology) -> bool {
+        let mut racks = topology.datacenters().iter().flat_map(|datacenter| &datacenter.racks);
+        racks.any(|rack| rack.nodes.len() == self.tokens.len())
+            && topology.nodes().all(|(_, node)| self.of_node(&node.tokens).is_some())
+            && self.of_node(&topology.own().tokens) == Some(self.own)
     }
 
     pub fn count(&self) -> u32 {
@@ -75,13 +82,15 @@ mod tests {
     #[test]
     fn a_shard_is_the_range_of_a_node_in_a_complete_rack() {
         let topology = sketch("a/r1:20 a/r1:10 a/r2:10 a/r2:20 b/r3:20");
-        let shards = Shards::of(&topology).unwrap();
+        let shards = Shards::of(&topology);
         assert_eq!([0, 10, 11, 20, 21].map(|token| shards.of_token(Token(token))), [0, 0, 1, 1, 0]);
         assert_eq!((shards.own, shards.of_node(&[Token(15)])), (1, None));
         assert!(shards.fit_own_rack(&topology));
         let partial = sketch("b/r3:20 a/r1:20 a/r1:10");
-        assert_eq!(Shards::of(&partial).unwrap().fingerprint(), shards.fingerprint());
+        assert_eq!(Shards::of(&partial).fingerprint(), shards.fingerprint());
         assert!(!shards.fit_own_rack(&partial));
-        assert_eq!(Shards::of(&sketch("a/r1:10 a/r2:20")), None);
+        assert!(shards.fit(&topology) && shards.fit(&partial));
+        let (unequal, grown) = (sketch("a/r1:20 a/r2:10"), sketch("a/r1:20 a/r1:10 a/r1:15 a/r2:10 a/r2:20"));
+        assert!(!Shards::of(&unequal).fit(&unequal) && !shards.fit(&grown));
     }
 }

@@ -15,6 +15,7 @@ use crate::identity::Mismatch;
 /// Requests wait for so long after the begin of a fence. Later ones are refused.
 pub const WAIT_MAX: Duration = Duration::from_secs(4);
 pub const RING_UNKNOWN: &str = "the node does not know the ring yet";
+pub const MODE_UNKNOWN: &str = "the node does not know yet how the cluster replicates";
 pub const EXCLUDED: &str = "the cluster refuses this node";
 
 #[derive(Default)]
@@ -29,6 +30,8 @@ pub struct Fence {
 pub struct FenceState {
     /// The start of this node, until it has learned the members: see `cluster::gossip::discovery`.
     pub unknown_since: Option<Moment>,
+    /// Since when the node chooses how it replicates, or leaves the log: see `mode`.
+    pub mode_since: Option<Moment>,
     /// This node joins the only rack, or has left a rack whose other nodes have its range now. Its ring is not that of the members.
     pub is_outside: bool,
     /// The members refuse this node: see `identity`.
@@ -48,6 +51,9 @@ impl FenceState {
         }
         if let Some(since) = self.unknown_since {
             return Some((since + WAIT_MAX, RING_UNKNOWN));
+        }
+        if let Some(since) = self.mode_since {
+            return Some((since + WAIT_MAX, MODE_UNKNOWN));
         }
         if self.is_outside && !state.is_complete() {
             return Some((Moment(0), "the node is no member of the ring"));
@@ -96,7 +102,10 @@ impl Fence {
     pub fn change<T>(&self, change: impl FnOnce(&mut FenceState) -> T) -> T {
         let mut state = self.state();
         let result = change(&mut state);
-        let is_on = state.unknown_since.is_some() || state.is_outside || state.is_excluded || state.is_switching();
+        let is_on = state.unknown_since.or(state.mode_since).is_some()
+            || state.is_outside
+            || state.is_excluded
+            || state.is_switching();
         self.is_on.store(is_on, Ordering::Release);
         drop(state);
         self.changes.notify(&Change::Fence);

@@ -27,7 +27,7 @@ use dynomite_base::{Moment, lock};
 use dynomite_ring::{Node, Topology};
 
 use self::cluster_id::{ClusterId, address_mark, place_mark};
-use self::hello::{Expectation, Hello, NodePlace, NodeProfile, PlaceCheck};
+use self::hello::{Expectation, Hello, NodePlace, NodeProfile, PlaceCheck, Replicates};
 pub use self::refusals::{LinkDirection, LinkRefusal, Voter};
 use self::refusals::{Refusals, process_of};
 use self::verdict::judge;
@@ -58,6 +58,7 @@ pub struct Verifier {
 #[derive(Default)]
 struct VerifierState {
     profile: NodeProfile,
+    replicates: Replicates,
     cluster_id: ClusterId,
     refusals: Refusals,
     /// By address: the members with which the last handshake for requests has succeeded.
@@ -66,6 +67,7 @@ struct VerifierState {
 
 struct VerifiedPeer {
     process: u64,
+    replicates: Replicates,
     own_place: NodePlace,
     expects: Expectation,
 }
@@ -97,6 +99,7 @@ impl Handshake {
         if verdict.is_ok() && *purpose == LinkPurpose::Requests {
             let peer = VerifiedPeer {
                 process: process_of(&theirs),
+                replicates: theirs.replicates.clone(),
                 own_place: own.place.clone(),
                 expects: Expectation { check: PlaceCheck::Rack, ..expects.clone() },
             };
@@ -135,6 +138,15 @@ impl Verifier {
 
     pub fn profile(&self) -> NodeProfile {
         self.state().profile.clone()
+    }
+
+    pub fn set_replicates(&self, replicates: Replicates) {
+        self.state().replicates = replicates;
+    }
+
+    /// Returns what a member has said in the last handshake. `None`: there was none, or the member knows no handshake.
+    pub fn replicates_at(&self, address: &str) -> Option<Replicates> {
+        self.state().verified.get(address).map(|peer| peer.replicates.clone())
     }
 
     pub fn cluster_id(&self) -> ClusterId {
@@ -257,7 +269,14 @@ impl fmt::Debug for Verifier {
 
 impl VerifierState {
     fn hello(&self, place: NodePlace, members: BTreeMap<u32, u32>) -> Hello {
-        Hello { profile: self.profile.clone(), place, cluster_id: self.cluster_id.clone(), members, expects: None }
+        Hello {
+            profile: self.profile.clone(),
+            replicates: self.replicates.clone(),
+            place,
+            cluster_id: self.cluster_id.clone(),
+            members,
+            expects: None,
+        }
     }
 }
 

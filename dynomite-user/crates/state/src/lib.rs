@@ -24,6 +24,7 @@ mod lack;
 mod lagging_writes;
 mod lifecycle;
 mod members;
+mod mode;
 mod peer_filter;
 pub mod peer_status;
 mod peer_switches;
@@ -41,7 +42,7 @@ pub mod write_pause;
 
 use std::sync::Arc;
 
-use dynomite_ring::{ConsistencyLevel, NodeState};
+use dynomite_ring::{ConsistencyLevel, NodeState, Topology};
 
 pub use access::PeerAccess;
 pub use calls::{HintsCall, PauseCall, TransferCall, TransferChanges, TransferStatus};
@@ -58,7 +59,7 @@ pub use hints::written::Written;
 pub use hints::{Backlog, HintCounts, HintLimits, Hints, Missed, MissedAt, UnknownCause};
 pub use hot_cache::{HotCache, HotCacheSettings, SharedHotCache, Text, Versions, WriteTracker};
 pub use identity::cluster_id::ClusterId;
-pub use identity::hello::{Hello, NodePlace, NodeProfile};
+pub use identity::hello::{Hello, NodePlace, NodeProfile, Replicates};
 pub use identity::{Handshake, LinkDirection, LinkPurpose, Mismatch, MismatchKind, Verifier, Voter};
 pub use inbox::{GossipInbox, GossipKind, ReceivedGossip};
 pub use jobs::{Job, JobKind, JobPhase, JobProgress};
@@ -66,6 +67,7 @@ pub use lack::MissingData;
 pub use lagging_writes::{LaggingWrite, LaggingWrites};
 pub use lifecycle::Lifecycle;
 pub use members::MemberState;
+pub use mode::{Mode, Phase};
 pub use peer_status::{PeerDirectory, PeerStatus, PeerView};
 pub use peer_switches::PeerVerb;
 pub use predecessors::Predecessors;
@@ -118,5 +120,10 @@ impl Control {
             fence,
             datastore,
         }
+    }
+
+    /// Returns true if writes may bypass the daemon: keys have one replica and no log, and no hot keys are kept in memory.
+    pub fn kernel_may_write(&self, topology: &Topology) -> bool {
+        topology.has_one_copy() && self.replication.mode.phase() == Phase::Plain && self.requests.hot_cache().is_none()
     }
 }

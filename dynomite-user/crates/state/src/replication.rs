@@ -14,6 +14,7 @@ use crate::hints::Hints;
 use crate::hints::derived::DerivedKeys;
 use crate::hints::failed_keys::FailedKeys;
 use crate::jobs::Jobs;
+use crate::mode::Mode;
 use crate::reads::Reads;
 use crate::write_pause::{PauseStatus, PauseStep, WritePause};
 use crate::{Change, Changes, Lifecycle};
@@ -23,6 +24,7 @@ pub struct ReplicationState {
     pub node: Arc<Lifecycle>,
     pub fence: Arc<Fence>,
     pub datastore: Arc<DatastoreHealth>,
+    pub mode: Mode,
     pub jobs: Jobs,
     /// Keys of which other replicas have missed writes.
     pub hints: Hints,
@@ -48,6 +50,7 @@ impl ReplicationState {
         ReplicationState {
             changes,
             node,
+            mode: Mode::new(fence.clone()),
             fence,
             datastore,
             jobs: Jobs::default(),

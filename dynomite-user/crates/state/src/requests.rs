@@ -3,7 +3,6 @@
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use dynomite_base::lock;
-use dynomite_ring::{Shards, Topology};
 
 use crate::clocks::SharedClocks;
 use crate::contention::Contention;
@@ -19,7 +18,6 @@ pub struct RequestTables {
     pub lagging_writes: Arc<LaggingWrites>,
     /// Scripts that C nodes may have to run.
     scripts: Mutex<Texts>,
-    shards: OnceLock<Shards>,
     hot_cache: OnceLock<hot_cache::SharedHotCache>,
 }
 
@@ -27,17 +25,6 @@ impl RequestTables {
     /// Lock it only briefly, and only for scripts that concern a C node.
     pub fn scripts(&self) -> MutexGuard<'_, Texts> {
         lock(&self.scripts)
-    }
-
-    /// Switches to `replication: log`, before the workers start.
-    pub fn set_shards(&self, shards: Shards) {
-        let _ = self.shards.set(shards);
-    }
-
-    /// Returns the shards if the node replicates by log.
-    #[inline]
-    pub fn shards(&self) -> Option<&Shards> {
-        self.shards.get()
     }
 
     /// Workers that start after this keep hot keys in memory.
@@ -52,10 +39,5 @@ impl RequestTables {
     /// Counts the writes to this node's datastore. Every writer must use it. `None`: nothing is kept in memory.
     pub fn versions(&self) -> Option<Arc<Versions>> {
         self.hot_cache.get().map(|shared| shared.versions.clone())
-    }
-
-    /// Returns true if writes may bypass the daemon: keys have one replica and no log, and no hot keys are kept in memory.
-    pub fn kernel_may_write(&self, topology: &Topology) -> bool {
-        topology.has_one_copy() && self.shards().is_none() && self.hot_cache.get().is_none()
     }
 }

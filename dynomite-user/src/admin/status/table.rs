@@ -103,11 +103,14 @@ impl LogStatus {
         let [state, leader, awaited] =
             ["state", "leader", "awaited"].map(|name| log[name].as_str().unwrap_or_default().to_owned());
         let [bytes, conflicts, images] = ["bytes", "conflicts", "images"].map(|name| log[name].as_u64().unwrap_or(0));
-        Some(LogStatus { state, leader, awaited, bytes, conflicts, images })
+        Some(LogStatus { enabled: log["enabled"] == 1, state, leader, awaited, bytes, conflicts, images })
     }
 
     fn text(&self) -> String {
-        let LogStatus { state, leader, awaited, bytes, conflicts, images } = self;
+        let LogStatus { enabled, state, leader, awaited, bytes, conflicts, images } = self;
+        if !enabled {
+            return state.clone();
+        }
         let leader = match (leader.as_str(), awaited.as_str()) {
             ("", "") => "NO LEADER".to_owned(),
             ("", _) => format!(

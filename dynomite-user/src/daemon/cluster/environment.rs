@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use dynomite_base::{Address, ConfiguredAddress, HostPort, Moment, Stat, Stats, epoch_millis, lock};
 use dynomite_cluster::{MemberReports, Observed as _, OperatorDecision, seeds};
-use dynomite_protocol::Protocol;
+use dynomite_protocol::{Key, Protocol};
 use dynomite_proxy::connection::peers::member;
 use dynomite_replication::{
     ClusterEnvironment, Conversation, Environment, HealingSettings, MemberSettings, OwnMembership, Tunnel,
@@ -20,10 +20,12 @@ use dynomite_tls::ToMember;
 
 use super::Cluster;
 use crate::admin::Ring;
-use crate::config::{Config, Replication, advertise};
+use crate::config::{Config, advertise};
 use crate::daemon::conversation;
+use crate::daemon::log::id_of;
 use crate::daemon::peer_call::Callee;
 use crate::daemon::tunnel::TcpTunnel;
+use crate::log_writer::Command;
 
 /// Nodes that are called at the same time.
 const CALLS_MAX: usize = 64;
@@ -105,6 +107,17 @@ impl Environment for Cluster {
             })
         };
         nodes.chunks(CALLS_MAX).flat_map(call_some).collect()
+    }
+
+    fn copy_by_log(&self, source: &Node, keys: &[&Key]) {
+        let keys = || keys.iter().copied().cloned().collect();
+        self.log.iter().for_each(|log| log.send(Command::Copy(id_of(source), keys())));
+    }
+
+    fn rebuild_by_log(&self) -> bool {
+        let (answer, answered) = std::sync::mpsc::channel();
+        self.log.iter().zip([answer]).for_each(|(log, answer)| log.send(Command::Rebuild(answer)));
+        answered.recv().unwrap_or(false)
     }
 
     fn now(&self) -> Moment {
@@ -204,8 +217,7 @@ impl ClusterEnvironment for Cluster {
 pub fn member_settings(config: &Config, is_embedded: bool) -> MemberSettings {
     MemberSettings {
         lacks_gossip: !config.enable_gossip,
-        has_redis: config.protocol == Protocol::Resp && !is_embedded && config.replication == Replication::Plain,
-        has_log: config.replication == Replication::Log,
+        has_redis: config.protocol == Protocol::Resp && !is_embedded,
         is_embedded,
         advertised: advertise::address(config, &seeds::environment),
         secures_own_rack: config.secure.covers(true, true),

@@ -1,18 +1,32 @@
 //! Keeps nodes from serving ranges that are not theirs, or whose keys they lack: after a start, and when ranges grow.
 
+use std::time::Duration;
+
 use dynomite_base::lock;
 use dynomite_cluster::seeds::list;
 use dynomite_cluster::{MemberList, Membership, OperatorDecision, RingKnowledge};
 use dynomite_replication::healing::absence::others_serve;
 use dynomite_replication::{ClusterEnvironment as _, ranges};
 use dynomite_ring::{NodeState, Topology};
-use dynomite_state::MissingData;
+use dynomite_state::{MissingData, Phase};
 
 use super::{Cluster, epoch_seconds};
 use crate::daemon::cluster::gossip::Gossip;
+use crate::daemon::log;
 use crate::daemon::ring_file::{self, RingRole};
 
 impl Cluster {
+    /// Returns true if the log serves the next ring, too. Otherwise the log has ended when this returns.
+    pub(super) async fn keeps_log(&self, next: &Topology) -> bool {
+        let mode = &self.control.replication.mode;
+        let objection = mode.shards().and_then(|shards| log::change_objection(shards, &self.shown(), next));
+        objection.into_iter().for_each(|why| mode.object(|| why.to_owned(), self.clock.now()));
+        while mode.phase() == Phase::Ending && !self.control.node.is_draining() {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        mode.has_log()
+    }
+
     /// Lets clients in, because the ring is known and in use. `first`: the topology at the start.
     pub(super) fn end_discovery(&self, gossip: &mut Gossip, membership: &Membership, first: &Topology) {
         let (topology, control) = (membership.topology(), &self.control);

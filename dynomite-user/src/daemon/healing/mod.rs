@@ -52,7 +52,7 @@ impl HealerThread {
             (Change::Gained, Some(healer)) => healer.fetch(),
             _ => {}
         });
-        if !healer.cluster.settings.is_embedded && !healer.cluster.settings.has_log {
+        if !healer.cluster.settings.is_embedded {
             let running = healer.clone();
             let _ = std::thread::Builder::new().name("healing".to_owned()).spawn(move || running.run());
         }
@@ -125,6 +125,9 @@ impl HealerThread {
         let (mut was_cut_off, mut checked_at) = (false, None);
         while !control.node.is_leaving() {
             self.wait(&mut was_cut_off);
+            while control.replication.mode.is_changing() && !control.node.is_leaving() {
+                std::thread::sleep(LINKS_PERIOD / 20);
+            }
             self.check_commands(&mut checked_at);
             if rounds.round_of_job(&*self.cluster, &self.tasks).is_err() {
                 std::thread::sleep(PERIOD);

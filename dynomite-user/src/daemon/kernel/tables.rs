@@ -7,7 +7,7 @@ use dynomite_fastpath::{KernelRouting, OwnedKeys};
 use dynomite_protocol::{Command, Keys, Protocol, kernel_commands};
 use dynomite_ring::{NodeState, PeerId, Token, Topology};
 use dynomite_state::Control;
-use dynomite_state::fence::{EXCLUDED, RING_UNKNOWN};
+use dynomite_state::fence::{EXCLUDED, MODE_UNKNOWN, RING_UNKNOWN};
 
 use crate::config::Config;
 
@@ -29,17 +29,20 @@ pub(super) fn routing(config: &Config, control: &Control, topology: &Topology) -
     if !control.fence.knows_ring() {
         return Err(RING_UNKNOWN.into());
     }
+    if control.replication.mode.is_changing() {
+        return Err(MODE_UNKNOWN.into());
+    }
     if control.fence.is_excluded() {
         return Err(EXCLUDED.into());
     }
     if control.fence.has_transfer() {
         return Err("keys are moved between nodes".into());
     }
-    let writes = control.requests.kernel_may_write(topology);
+    let writes = control.kernel_may_write(topology);
     Ok(KernelRouting { keys, commands: commands(config.protocol, writes) })
 }
 
-/// Returns the command table of the kernel. `writes`: see `RequestTables::kernel_may_write`.
+/// Returns the command table of the kernel. `writes`: see `Control::kernel_may_write`.
 pub fn commands(protocol: Protocol, writes: bool) -> Vec<(Name, CommandRow)> {
     match protocol {
         Protocol::Resp => {

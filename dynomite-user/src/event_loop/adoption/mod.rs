@@ -223,7 +223,7 @@ pub(super) impl Worker {
         }
         // In a ring most writes may belong to other nodes, so they are no reason to adopt a client.
         let topology = self.coordinator.topology();
-        let adopts_writers = || topology.is_alone() && self.control.requests.kernel_may_write(topology);
+        let adopts_writers = || topology.is_alone() && self.control.kernel_may_write(topology);
         let seen = match command {
             Some(command) if requests == 1 && is_whole && bytes <= SMALL_BYTES => match command.routing {
                 // All others may change the state of the connection.

@@ -10,7 +10,7 @@ use dynomite_base::Moment;
 use super::apply::Step;
 use super::copying::Reading;
 use super::execute::{Job, Running};
-use super::{Connection, Replica};
+use super::{Connection, Replica, Seal};
 use crate::batch::{Batch, Frames, Progress};
 use crate::call::Failure;
 use crate::context::{Context, Event};
@@ -64,6 +64,10 @@ impl Flight {
         self.term.is_some()
     }
 
+    fn return_jobs(&self, cx: &mut Context) {
+        cx.events.extend(self.jobs.iter().filter(|job| job.is_awaited).map(|job| Event::Returned(job.task())));
+    }
+
     pub fn is_overdue(&self, now: Moment) -> bool {
         self.overdue_at <= now
     }
@@ -83,6 +87,14 @@ impl Replica {
             overdue_at: cx.now + SILENCE,
             ..Flight::default()
         };
+        match self.seal {
+            Seal::Open => {}
+            Seal::Wanted if self.may_seal(cx) => {
+                self.seal = Seal::Sent;
+                return self.send_flight(flight, cx);
+            }
+            _ => return self.seal = Seal::Sent,
+        }
         if self.is_whole || self.rebuild.has_source() {
             self.plan_entries(&mut flight, cx);
             self.plan_copies(&mut flight, cx);
@@ -99,6 +111,10 @@ impl Replica {
                 return;
             }
         }
+        self.send_flight(flight, cx);
+    }
+
+    fn send_flight(&mut self, mut flight: Flight, cx: &mut Context) {
         self.plan_marker(&mut flight, cx);
         flight.batch.send(&mut cx.out.to_datastore);
         cx.counts.batches += 1;
@@ -122,8 +138,7 @@ impl Replica {
     }
 
     pub(super) fn on_libraries(&mut self, reply: &[u8], cx: &Context) {
-        let libraries = Value::of(reply);
-        let texts = libraries.list().iter().filter_map(|library| library.list().last()?.text());
+        let texts = crate::recorder::libraries(reply).into_iter();
         let rewrap = |text: &[u8]| Some(cx.recorder.wrap_library(text)).filter(|wrapped| wrapped != text);
         (self.bare_libraries, self.checks_libraries) = (texts.filter_map(rewrap).collect(), false);
     }
@@ -132,6 +147,7 @@ impl Replica {
         let mut marker = Marker {
             lineage: self.lineage,
             is_whole: self.is_whole,
+            is_sealed: self.seal == Seal::Sent,
             applied: flight.applied.clone(),
             executed: self.executed,
         };
@@ -192,8 +208,7 @@ impl Replica {
                 self.window.clear();
                 self.checks_libraries = true;
                 cx.recorder.loaded.clear();
-                cx.events
-                    .extend(flight.jobs.iter().filter(|job| job.is_awaited).map(|job| Event::Returned(job.task())));
+                flight.return_jobs(cx);
             }
             Progress::Executed(replies) => {
                 let Some(flight) = self.take_flight(Connection::Idle) else { return used };
@@ -247,6 +262,15 @@ impl Replica {
     }
 
     fn complete(&mut self, mut flight: Flight, all: &[u8], cx: &mut Context) {
+        let found = Frames(all).nth(flight.batch.marker() + 1).map(Value::of).and_then(|marker| marker.text());
+        if found != self.marker.as_deref() && !(self.evicts && found.is_none()) {
+            self.lose_wholeness("its datastore was flushed, or another process has written its position", cx);
+            cx.out.closes_datastore = true;
+            // The batch has met wrong data. Other replicas execute its calls, and the rebuild removes its effects here.
+            if cx.others().next().is_some() {
+                return flight.return_jobs(cx);
+            }
+        }
         let mut replies = Frames(all);
         self.complete_steps(&flight, &mut replies, cx);
         self.applied.join(&flight.applied);
@@ -261,11 +285,7 @@ impl Replica {
         let records = flight.has_scripts.then(|| Frames(replies.0).nth(commands + 2)).flatten().map(Value::of);
         let answers =
             self.complete_jobs(&flight, &mut replies, records.as_ref().map_or(&[], Value::list), &mut effects, cx);
-        let found = replies.nth(1).map(Value::of).and_then(|marker| marker.text());
-        if found != self.marker.as_deref() && !(self.evicts && found.is_none()) {
-            self.lose_wholeness("its datastore was flushed, or another process has written its position", cx);
-            cx.out.closes_datastore = true;
-        }
+
         if let Some(marker) = flight.marker.take() {
             self.stored = Marker::decode(&marker).map(|marker| marker.applied).unwrap_or_default();
             self.marker = Some(marker);
@@ -274,7 +294,7 @@ impl Replica {
         if is_deposed {
             self.taint(&effects.into(), cx);
             flight.imaged.iter().for_each(|key| self.raise(key, Trouble::Differs, cx));
-            cx.events.extend(flight.jobs.iter().filter(|job| job.is_awaited).map(|job| Event::Returned(job.task())));
+            flight.return_jobs(cx);
         } else {
             if let Some(number) = flight.number {
                 self.make_entry(&flight, number, effects.into(), &answers, cx);

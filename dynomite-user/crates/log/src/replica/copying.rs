@@ -85,6 +85,14 @@ impl Copying {
 }
 
 impl Replica {
+    /// A comparison has found that another replica has the right value of this key.
+    pub fn copy_from(&mut self, source: NodeId, key: &[u8], cx: &mut Context) {
+        self.raise(key, Trouble::Lacks, cx);
+        if let Some(lacking) = self.doubts.lacking_mut(key) {
+            *lacking = cx.others().map(|member| member.id).filter(|id| *id != source).collect();
+        }
+    }
+
     /// Asks one replica at a time for the keys that this one lacks.
     pub(super) fn ask_for_keys(&mut self, cx: &mut Context) {
         let copying = &mut self.copying;

@@ -19,6 +19,10 @@ use crate::position::{NodeId, Origin, Vector};
 const WAITING_MAX: usize = 2000;
 /// A new replica with an empty datastore that hears of no data for this long begins a cluster.
 const ALONE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A datastore with foreign keys is examined again so often.
+const FOREIGN_PERIOD: Duration = Duration::from_secs(1);
+const FOREIGN: &str =
+    "the datastore has keys that are not from this cluster: empty it, or run `dynomite admin rebuild`";
 const START: Bytes = Bytes::from_static(b"0");
 
 #[derive(Default)]
@@ -28,6 +32,8 @@ pub struct Rebuild {
     found: Option<Marker>,
     keys: u64,
     since: Moment,
+    /// The datastore has keys of an unknown origin, which the rebuild would delete.
+    pub is_foreign: bool,
 }
 
 #[derive(Default)]
@@ -47,7 +53,7 @@ enum Stage {
 
 impl Rebuild {
     pub fn new(found: Option<Marker>, keys: u64, now: Moment) -> Rebuild {
-        Rebuild { stage: Stage::WithoutSource, found, keys, since: now }
+        Rebuild { stage: Stage::WithoutSource, found, keys, since: now, is_foreign: false }
     }
 
     pub fn restart(&mut self) {
@@ -83,6 +89,7 @@ impl Rebuild {
 
     pub fn describe(&self) -> &'static str {
         match self.stage {
+            Stage::WithoutSource if self.is_foreign => FOREIGN,
             Stage::WithoutSource => "the datastore waits for a complete replica, or for all replicas",
             _ => "the datastore is being rebuilt from another replica",
         }
@@ -99,6 +106,16 @@ impl Replica {
             self.rebuild = Rebuild::new(found, self.rebuild.keys.max(1), cx.now);
             cx.watches.touch_all();
         }
+    }
+
+    /// Replaces all keys by those of another replica. Returns false if no complete one is reachable.
+    pub fn order_rebuild(&mut self, cx: &mut Context) -> bool {
+        let has_source = cx.reachable().any(|(_, report)| report.content == Content::Whole);
+        if has_source {
+            self.has_own_keys = false;
+            self.lose_wholeness("an operator has asked for that", cx);
+        }
+        has_source
     }
 
     pub(super) fn continue_rebuild(&mut self, cx: &mut Context) {
@@ -135,6 +152,13 @@ impl Replica {
     }
 
     fn find_source(&mut self, cx: &mut Context) {
+        let is_founder = cx.reachable().any(|(_, report)| report.founders.contains(&self.election.origin));
+        let is_late = !is_founder && cx.reachable().any(|(_, report)| report.content == Content::Whole);
+        self.rebuild.is_foreign = self.has_own_keys && (is_late || !cx.settings.adopts_keys);
+        if self.rebuild.is_foreign {
+            cx.out.closes_datastore |= cx.now.since(self.rebuild.since) >= FOREIGN_PERIOD;
+            return;
+        }
         let logged = self.store.logged();
         let mut whole = cx.reachable().filter(|(_, report)| report.content == Content::Whole).peekable();
         if whole.peek().is_some() {
@@ -142,6 +166,7 @@ impl Replica {
                 whole.find(|(_, report)| report.applied.includes(self.store.floor()) && logged.includes(&report.floor));
             let Some(source) = source.map(|(member, _)| member.id) else { return };
             drop(whole);
+
             cx.counts.rebuilds += 1;
             self.doubts.raise(FUNCTIONS, Trouble::Tainted, false, cx.now);
             self.rebuild.stage = Stage::TheirKeys { source, cursor: START, session: None, asked: None };
@@ -171,6 +196,7 @@ impl Replica {
             }
         };
         if is_source {
+            self.strangers = scores.iter().filter(|(score, _)| score.is_none()).map(|(_, id)| *id).collect();
             self.adopt_datastore(is_new, cx);
         }
     }
@@ -179,7 +205,7 @@ impl Replica {
     fn adopt_datastore(&mut self, is_new: bool, cx: &mut Context) {
         if !is_new {
             tracing::warn!(
-                "no replica is complete: the others are rebuilt from the {} keys of this datastore",
+                "no replica is complete: the others are rebuilt from the {} keys of this datastore, and writes that it lacks are lost",
                 self.rebuild.keys
             );
             // An entry that no log has stands for these keys. So every other replica sees that it needs a rebuild.
@@ -191,6 +217,7 @@ impl Replica {
             self.skip_to(&floor, cx);
             self.applied.join(&floor);
         }
+        self.founders = cx.reachable().map(|(_, report)| report.origin).collect();
         for key in self.doubts.iter().map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             self.settle(&key, cx);
         }

@@ -33,6 +33,7 @@ impl Replica {
             lineage: state.lineage,
             is_whole: state.is_whole,
             has_own_keys: state.has_own_keys,
+            founders: state.founders.clone(),
             ..Replica::default()
         };
         replica.store.drop_to(&state.floor);
@@ -88,7 +89,7 @@ impl Replica {
         self.connection = Connection::Greeting;
         let settings = &cx.settings;
         let [own, served] = [settings.own_database(), settings.database].map(|number| number.to_string());
-        let [position, written, recorded] = ["position", "written", "recorded"].map(|name| settings.own_key(name));
+        let [position, written, recorded] = settings.own_keys();
         let questions: [&[&str]; QUESTIONS] = [
             &["MULTI"],
             &["DISCARD"],
@@ -132,12 +133,23 @@ impl Replica {
         cx.waiters.touch_all();
         self.streams.known.join(&self.applied);
         let marker = self.marker.as_deref().and_then(Marker::decode);
+        if let Some(sealed) = marker.as_ref().filter(|marker| marker.is_sealed && self.may_adopt(marker)) {
+            (self.lineage, self.is_whole, self.has_own_keys) = (sealed.lineage, true, false);
+            self.skip_to(&sealed.applied, cx);
+            self.applied = sealed.applied.clone();
+        }
         self.locate(marker.as_ref(), Value::of(written).text().unwrap_or_default(), Value::of(recorded).list(), cx);
         let keys = integer(keys).unwrap_or_default() as u64;
         self.has_own_keys &= marker.as_ref().is_none_or(|marker| marker.lineage.log == self.lineage.log) && keys > 0;
         self.rebuild = Rebuild::new(marker, keys, cx.now);
         self.streams.begin_catch_up(cx.now);
         replies.iter().map(|reply| reply.len()).sum()
+    }
+
+    /// Returns true if this log is new, and has dropped nothing that the datastore lacks.
+    fn may_adopt(&self, marker: &Marker) -> bool {
+        let is_new = !self.is_whole && self.lineage.copies == 0 && self.lineage.log != marker.lineage.log;
+        is_new && marker.applied.includes(self.store.floor())
     }
 
     /// Sets the position from the marker. `written` and `recorded` name the keys of the last batch that made an entry.

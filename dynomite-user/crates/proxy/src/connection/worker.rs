@@ -179,11 +179,8 @@ impl<H: Host> Worker<H> {
 
     #[inline]
     fn submit_calls(&mut self) {
-        if self.coordinator.has_log() {
-            let submissions = self.coordinator.take_submissions(self.io.worker, self.io.now);
-            if !submissions.is_empty() {
-                H::submit(self, submissions);
-            }
+        if let Some(submissions) = self.coordinator.take_submissions(self.io.worker, self.io.now) {
+            H::submit(self, submissions);
         }
     }
 

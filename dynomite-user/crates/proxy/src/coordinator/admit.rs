@@ -37,6 +37,7 @@ impl Coordinator {
         {
             return Some(admission);
         }
+        let has_log = self.has_log();
         let Some(state) = client_mut(&mut self.clients, client) else { return Some(Admission::Accepted) };
         if state.requester == Requester::Client
             && let Some(why) = state.session.refusal(request)
@@ -44,9 +45,13 @@ impl Coordinator {
             self.on_not_permitted(client, request, &why, now, effects);
             return Some(Admission::Accepted);
         }
-        if self.has_log {
+        if has_log {
             if requester == Requester::Delegated && logged::changes_data(request) {
-                return Some(self.refuse(client, request, logged::NOT_FROM_PEERS, effects));
+                // Unless the log is required it ends now, and the request waits for that.
+                return Some(match self.on_plain_write(now) {
+                    true => self.refuse(client, request, logged::NOT_FROM_PEERS, effects),
+                    false => self.on_fence(client, request, now, effects).unwrap_or(Admission::RetryLater),
+                });
             }
             if logged::exec_waits(state, request) {
                 state.phase.await_replies();
@@ -66,7 +71,7 @@ impl Coordinator {
             self.stats.bump(Stat::client_shed);
             return Some(self.refuse(client, request, Fault::Busy.text(), effects));
         }
-        if self.settings.route.deletes_own_keys && !self.has_log && request.command.tally == CommandFamily::Del {
+        if self.settings.route.deletes_own_keys && !has_log && request.command.tally == CommandFamily::Del {
             return Some(self.on_admin_delete(client, request, now, effects));
         }
         if requester == Requester::Client {

@@ -55,7 +55,7 @@ impl Coordinator {
         request: &Request<'_>,
         peers: &impl Effects,
     ) -> Route {
-        if self.has_log
+        if self.has_log()
             && let Some(route) = self.classify_logged(state, request)
         {
             let may_move = self.settings.redirects && request.key.is_some() && route == Route::Logged;

@@ -101,8 +101,9 @@ pub struct Coordinator {
     scratch: Vec<u8>,
     sampler: Sampler,
     hot_cache: HotCache,
-    has_log: bool,
     lanes: Lanes,
+    /// The log has ended, and this worker has reported that it has no request there.
+    has_left_log: bool,
 }
 
 impl Coordinator {
@@ -117,8 +118,8 @@ impl Coordinator {
             settings,
             flight: Flight::new(LocalDatastore::new(control.clone(), stats.clone())),
             hot_cache: HotCache::new(control.requests.hot_cache().cloned()),
-            has_log: control.requests.shards().is_some(),
             lanes: Lanes::default(),
+            has_left_log: false,
             control,
             topology,
             stats,
@@ -141,8 +142,8 @@ impl Coordinator {
     }
 
     #[inline]
-    pub fn has_log(&self) -> bool {
-        self.has_log
+    fn has_log(&self) -> bool {
+        self.control.replication.mode.has_log()
     }
 
     pub fn topology(&self) -> &Arc<Topology> {

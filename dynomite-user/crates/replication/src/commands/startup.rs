@@ -33,16 +33,23 @@ enum KeyLocation {
 }
 
 impl MemberJobs {
+    fn can_fill(&self) -> bool {
+        let settings = self.cluster.member_settings();
+        !settings.is_embedded && !settings.lacks_gossip && self.cluster.settings().protocol == Protocol::Resp
+    }
+
+    /// Takes part in the transfers of other nodes from now on.
+    pub fn listen(&self) {
+        if self.can_fill() {
+            member::listen(&self.cluster);
+        }
+    }
+
     /// Looks at the datastore after a start, and fills it if it is empty or was being filled when the node was stopped.
-    pub fn begin(self: &Arc<Self>, fills_empty: bool) {
-        if self.cluster.member_settings().is_embedded
-            || self.cluster.settings().protocol != Protocol::Resp
-            || self.cluster.member_settings().lacks_gossip
-            || self.cluster.member_settings().has_log
-        {
+    pub fn examine_datastore(self: &Arc<Self>, fills_empty: bool) {
+        if !self.can_fill() {
             return;
         }
-        member::listen(&self.cluster);
         let jobs = self.clone();
         let look = move || {
             // A datastore that is not there yet is not read either.

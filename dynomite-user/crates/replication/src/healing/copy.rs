@@ -187,12 +187,12 @@ impl BatchContext for Batch<'_> {
     }
 
     fn digests(&mut self, asked: &BTreeMap<PeerId, Vec<&[u8]>>) -> Result<Vec<Vec<Digest>>, String> {
-        let has_times = self.environment.settings().has_times;
+        let environment = self.environment;
         for (replica, keys) in asked {
-            request_digests(self.conversation(*replica)?, keys, has_times).map_err(|why| named(*replica, &why))?;
+            request_digests(self.conversation(*replica)?, keys, environment).map_err(|why| named(*replica, &why))?;
         }
         let receive = |(replica, keys): (&PeerId, &Vec<&[u8]>)| {
-            receive_digests(self.conversation(*replica)?, keys, has_times).map_err(|why| named(*replica, &why))
+            receive_digests(self.conversation(*replica)?, keys, environment).map_err(|why| named(*replica, &why))
         };
         asked.iter().map(receive).collect()
     }
@@ -203,6 +203,14 @@ impl BatchContext for Batch<'_> {
     }
 
     fn copy(&mut self, source: PeerId, keys: &[&Key]) -> Result<(), String> {
+        if self.environment.shared().mode.has_log() {
+            self.environment
+                .topology()
+                .node(source)
+                .into_iter()
+                .for_each(|node| self.environment.copy_by_log(node, keys));
+            return Ok(());
+        }
         let has_times = self.environment.settings().has_times;
         let started = self.environment.now();
         let round_trip = self.rounds.iter().min().map_or(0, Duration::as_micros);

@@ -17,7 +17,7 @@ use super::rebuild::INCOMPLETE;
 use super::restarts::{RECENT_SECONDS, RestartCheck, Restarts, uptime};
 use super::session::HealingSession;
 use super::warming::Warmer;
-use super::{absence, functions, memcached};
+use super::{absence, functions, memcached, rebuild};
 use crate::conversation::Conversation;
 use crate::environment::Environment;
 use crate::member_calls::{are_all, list_hints};
@@ -104,6 +104,9 @@ impl Healer {
     /// Does what is to be done now. The error says what has failed: it is tried again in the next round, which should begin after `PERIOD`.
     pub fn round(&mut self, environment: &dyn Environment, tasks: &Tasks) -> Result<(), String> {
         let mut wanted = std::mem::take(&mut *tasks.lock());
+        if environment.shared().mode.has_log() {
+            self.compare_at = environment.now() + COMPARE_FIRST;
+        }
         let is_due = environment.settings().compare_percent > 0 && self.compare_at <= environment.now();
         if wanted.repair.is_none() && is_due {
             wanted.repair = Some(ComparisonJob::Periodic);
@@ -113,6 +116,9 @@ impl Healer {
 
     fn work(&mut self, environment: &dyn Environment, tasks: &Tasks, mut wanted: PendingTasks) -> Result<(), String> {
         let shared = environment.shared();
+        if shared.mode.has_log() {
+            return self.work_beside_log(environment, tasks, &wanted);
+        }
         let outages = shared.datastore.ended_outage();
         wanted.heals |= outages.is_some();
         let done = self.run_tasks(environment, tasks, wanted);
@@ -132,6 +138,33 @@ impl Healer {
         if is_complete || !is_empty && behind_for >= BEHIND_TIMEOUT {
             shared.datastore.end_datastore_outages(outages);
             self.behind_since = None;
+        }
+        done
+    }
+
+    /// The log keeps the replicas equal. Only an operator's comparison makes hints then, for keys that were written past it.
+    fn work_beside_log(
+        &mut self,
+        environment: &dyn Environment,
+        tasks: &Tasks,
+        wanted: &PendingTasks,
+    ) -> Result<(), String> {
+        let (shared, own) = (environment.shared(), Place::of(environment.topology().own()));
+        let done = match &wanted.repair {
+            Some(ComparisonJob::Rebuild) => rebuild::by_log(environment),
+            Some(repair) => self.compare(environment, tasks, repair),
+            None if wanted.heals => HealingSession::open(environment).and_then(|mut session| session.heal()).map(drop),
+            None => Ok(()),
+        };
+        environment.stats().set(Stat::comparing, 0);
+        for (place, _) in shared.hints.places(environment.wall_millis()) {
+            if let Err(why) = help(environment, &place, &own) {
+                tracing::debug!("{}:{} has not received its hints yet: {why}", place.datacenter, place.rack);
+            }
+        }
+        if let (Err(why), Some(_)) = (&done, &wanted.repair) {
+            tracing::warn!("the job has failed: {why}");
+            shared.jobs.end(JobKind::Compare, false, environment.wall_millis());
         }
         done
     }

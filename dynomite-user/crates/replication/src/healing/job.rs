@@ -10,9 +10,6 @@ use crate::runner::progress;
 /// Returns why an operator cannot have this comparison.
 pub fn check(cluster: &dyn ClusterEnvironment, job: &ComparisonJob) -> Result<(), &'static str> {
     match job {
-        _ if cluster.member_settings().has_log => {
-            Err("with replication: log, replicas are not compared: the log keeps them equal")
-        }
         _ if !cluster.member_settings().has_redis => Err("only Redis datastores are compared"),
         _ if cluster.topology().has_one_copy() => Err("there is no other replica"),
         ComparisonJob::All { is_dry: false, .. } if !cluster.shared().hints.are_kept() => {

@@ -280,10 +280,11 @@ impl HealingSession<'_> {
     }
 
     pub(super) fn digests(&mut self, peer: PeerId, keys: &[Key]) -> Result<Vec<Digest>, String> {
-        let has_times = self.environment.settings().has_times;
+        let environment = self.environment;
         let keys: Vec<&[u8]> = keys.iter().map(|key| &**key).collect();
         let node = self.node(peer)?;
-        let digests = request_digests(node, &keys, has_times).and_then(|()| receive_digests(node, &keys, has_times));
+        let digests =
+            request_digests(node, &keys, environment).and_then(|()| receive_digests(node, &keys, environment));
         digests.map_err(|error| named(peer, &error))
     }
 
@@ -372,12 +373,26 @@ pub(crate) fn add_hints<'a>(environment: &dyn Environment, key: &Key, replicas: 
 }
 
 /// Asks for a digest of each key; there is at least one. `node`: their datastore, directly or through its node.
-pub(crate) fn request_digests(node: &mut Conversation, keys: &[&[u8]], has_times: bool) -> io::Result<()> {
-    node.send(&command(keys, &keys.len().to_string(), has_times))
+pub(crate) fn request_digests(
+    node: &mut Conversation,
+    keys: &[&[u8]],
+    environment: &dyn Environment,
+) -> io::Result<()> {
+    let count = keys.len().to_string();
+    let mut words = command(keys, &count, environment.settings().has_times);
+    // To a node with the log, EVAL from another node is a plain write.
+    if environment.shared().mode.has_log() {
+        words[0] = b"EVAL_RO";
+    }
+    node.send(&words)
 }
 
 /// Returns the digests that were requested. If the keys are large, the rest is requested in parts.
-pub(crate) fn receive_digests(node: &mut Conversation, keys: &[&[u8]], has_times: bool) -> io::Result<Vec<Digest>> {
+pub(crate) fn receive_digests(
+    node: &mut Conversation,
+    keys: &[&[u8]],
+    environment: &dyn Environment,
+) -> io::Result<Vec<Digest>> {
     let mut all = Vec::new();
     loop {
         let digests = node.receive_list()?;
@@ -385,7 +400,7 @@ pub(crate) fn receive_digests(node: &mut Conversation, keys: &[&[u8]], has_times
         all.extend(digests);
         match keys.get(all.len()..) {
             Some([]) => return Ok(all),
-            Some(rest) if count > 0 => request_digests(node, &rest[..rest.len().min(count * 2)], has_times)?,
+            Some(rest) if count > 0 => request_digests(node, &rest[..rest.len().min(count * 2)], environment)?,
             _ => return Err(io::Error::other("the script that compares keys does not run")),
         }
     }

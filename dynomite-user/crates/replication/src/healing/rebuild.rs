@@ -1,6 +1,7 @@
 //! Gives this node's datastore all keys of its range as a rack has them that has missed nothing: SCAN there, DUMP and RESTORE of what differs.
 //! Owns: which keys are copied, and the progress.
 
+use dynomite_state::DatastoreFault;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +35,18 @@ pub struct SourceRack {
     nodes: BTreeSet<PeerId>,
     /// The few keys of which it has missed writes itself. It may need this node for them, so neither must wait for the other.
     hinted: BTreeSet<Key>,
+}
+
+/// Lets the log's writer rebuild the datastore, and waits until it has.
+pub fn by_log(environment: &dyn Environment) -> Result<(), String> {
+    if !environment.rebuild_by_log() {
+        return Err("no other replica is reachable and complete".to_owned());
+    }
+    let shared = environment.shared();
+    while shared.datastore.has(DatastoreFault::Log) && !shared.node.is_leaving() {
+        environment.sleep(crate::runner::PERIOD);
+    }
+    Ok(())
 }
 
 impl HealingSession<'_> {

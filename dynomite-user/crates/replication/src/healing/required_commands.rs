@@ -95,7 +95,7 @@ fn find_missing(datastore: &mut Conversation) -> io::Result<MissingCommands> {
 }
 
 /// Returns true if the error concerns the command itself, and not its key or the state of the datastore.
-fn is_denial(reply: &[u8]) -> bool {
+pub fn is_denial(reply: &[u8]) -> bool {
     let reply = String::from_utf8_lossy(reply);
     reply.starts_with("-NOPERM") && reply.contains("to run the")
         || reply.starts_with("-ERR unknown command")

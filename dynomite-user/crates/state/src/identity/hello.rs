@@ -15,12 +15,23 @@ use super::cluster_id::{ClusterId, marks_of_text, marks_text};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
     pub profile: NodeProfile,
+    pub replicates: Replicates,
     pub place: NodePlace,
     pub cluster_id: ClusterId,
     /// Some other members of its ring: the marks of their places and addresses.
     pub members: BTreeMap<u32, u32>,
     /// Only in the caller's message.
     pub expects: Option<Expectation>,
+}
+
+/// How a node replicates at the moment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Replicates {
+    #[default]
+    Plain,
+    Undecided,
+    /// With the fingerprint of its shards.
+    Log(String),
 }
 
 /// The part of a `Hello` that does not change while a process runs.
@@ -31,8 +42,8 @@ pub struct NodeProfile {
     pub hash: String,
     pub hash_tag: String,
     pub data_store: String,
-    /// With `replication: log`: the fingerprint of the shards.
-    pub log: Option<String>,
+    /// With `replication: log`: the fingerprint of the shards. Such a node has links only to nodes with the same log.
+    pub required_log: Option<String>,
     /// The advertised address.
     pub address: String,
     /// Since when the node has had this address, place and options, in microseconds since 1970. Without a directory
@@ -83,26 +94,31 @@ impl Hello {
     }
 
     pub fn payload(&self) -> String {
-        let Hello { profile, place, cluster_id, members, expects } = self;
+        let Hello { profile, replicates, place, cluster_id, members, expects } = self;
         let expects = expects.as_ref().map(|Expectation { address, place, check }| {
             json!({ "address": address, "place": place.json(), "check": CHECKS[*check as usize].0 })
         });
         let value = json!({
-            "cluster_name": profile.cluster_name,
-            "hash": profile.hash,
-            "hash_tag": profile.hash_tag,
-            "data_store": profile.data_store,
-            "log": profile.log,
-            "address": profile.address,
-            "started": profile.started,
-            "gossips": profile.gossips,
-            "has_directory": profile.has_directory,
-            "has_seed_provider": profile.has_seed_provider,
-            "place": place.json(),
-            "cluster_id": cluster_id.to_string(),
-            "members": marks_text(members),
-            "expects": expects,
-        });
+                    "cluster_name": profile.cluster_name,
+                    "hash": profile.hash,
+                    "hash_tag": profile.hash_tag,
+                    "data_store": profile.data_store,
+                    "required_log": profile.required_log,
+                    "replicates": match replicates {
+         Replicates::Plain => Value::Null,
+         Replicates::Undecided => "".into(),
+         Replicates::Log(shards) => shards.as_str().into(),
+        },
+                    "address": profile.address,
+                    "started": profile.started,
+                    "gossips": profile.gossips,
+                    "has_directory": profile.has_directory,
+                    "has_seed_provider": profile.has_seed_provider,
+                    "place": place.json(),
+                    "cluster_id": cluster_id.to_string(),
+                    "members": marks_text(members),
+                    "expects": expects,
+                });
         format!("{value}\n")
     }
 
@@ -121,12 +137,17 @@ impl Hello {
                 hash: text(&value["hash"])?,
                 hash_tag: text(&value["hash_tag"])?,
                 data_store: text(&value["data_store"])?,
-                log: text(&value["log"]),
+                required_log: text(&value["required_log"]),
                 address: text(&value["address"])?,
                 started: value["started"].as_u64()?,
                 gossips: value["gossips"].as_bool()?,
                 has_directory: value["has_directory"].as_bool()?,
                 has_seed_provider: value["has_seed_provider"].as_bool()?,
+            },
+            replicates: match value["replicates"].as_str() {
+                None => Replicates::Plain,
+                Some("") => Replicates::Undecided,
+                Some(shards) => Replicates::Log(shards.to_owned()),
             },
             place: NodePlace::parse(&value["place"])?,
             cluster_id: ClusterId::parse(value["cluster_id"].as_str()?)?,

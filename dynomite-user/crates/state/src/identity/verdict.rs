@@ -17,7 +17,7 @@ use std::fmt;
 
 use dynomite_base::log::shown;
 
-use super::hello::{Expectation, Hello, NodeProfile, PlaceCheck};
+use super::hello::{Expectation, Hello, NodeProfile, PlaceCheck, Replicates};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MismatchKind {
@@ -67,9 +67,15 @@ pub(super) fn judge(caller: &Hello, expects: &Expectation, callee: &Hello) -> Re
     differs(MismatchKind::Option, "data_store", &ours.data_store, &theirs.data_store)?;
     differs(MismatchKind::Option, "hash", &ours.hash, &theirs.hash)?;
     differs(MismatchKind::Option, "hash_tag", &ours.hash_tag, &theirs.hash_tag)?;
-    let replication =
-        |one: &NodeProfile| one.log.as_ref().map_or_else(|| "plain".to_owned(), |log| format!("log with {log}"));
-    differs(MismatchKind::Option, "replication", &replication(ours), &replication(theirs))?;
+    let replication = |one: &Hello| match (&one.profile.required_log, &one.replicates) {
+        (Some(shards), _) | (None, Replicates::Log(shards)) => Some(format!("log with {shards}")),
+        (None, Replicates::Plain) => Some("plain".to_owned()),
+        (None, Replicates::Undecided) => None,
+    };
+    let is_required = ours.required_log.is_some() || theirs.required_log.is_some();
+    if let (true, Some(ours), Some(theirs)) = (is_required, replication(caller), replication(callee)) {
+        differs(MismatchKind::Option, "replication", &ours, &theirs)?;
+    }
     let has_place = match expects.check {
         PlaceCheck::None => true,
         PlaceCheck::Rack => callee.place.is_in_rack_of(&expects.place),

@@ -104,7 +104,7 @@ impl Coordinator {
         let frame = std::mem::take(&mut state.taken);
         let Some(request) = request_of(&frame).filter(|_| !frame.is_empty()) else { return };
         self.stats.bump(Stat::elements_given_back);
-        if self.has_log {
+        if self.has_log() {
             return self.log_unasked(&request, self.write_level_for_log(client), now);
         }
         let level = ConsistencyLevel::DcOne;
@@ -119,7 +119,8 @@ impl Coordinator {
     /// Returns true if this node's datastore is all that the client's requests need.
     pub(crate) fn is_served_alone(&self, client: ClientId) -> bool {
         let state = self.clients.get(client.0 as usize).and_then(Option::as_ref);
-        self.topology.is_alone() && !self.has_log || state.is_some_and(|state| state.requester == Requester::Delegated)
+        self.topology.is_alone() && !self.has_log()
+            || state.is_some_and(|state| state.requester == Requester::Delegated)
     }
 
     /// Returns true if the client has been blocked since this node was the only one. What it took now would stay at other nodes.

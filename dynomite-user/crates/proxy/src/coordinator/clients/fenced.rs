@@ -8,6 +8,8 @@ use crate::coordinator::clients::{ClientPhase, Requester, client_mut};
 use crate::coordinator::effects::{ClientId, Effects};
 use crate::coordinator::{Admission, Coordinator};
 
+use crate::coordinator::dispatch::logged::changes_data;
+
 impl Coordinator {
     /// Lets a request wait, or refuses it. `None`: it goes on.
     #[cold]
@@ -19,8 +21,10 @@ impl Coordinator {
         effects: &mut impl Effects,
     ) -> Option<Admission> {
         let is_exec = request.command.routing == Routing::Stateful(Stateful::Exec);
+        let is_changing = self.control.fence.state().mode_since.is_some();
         let needs_owner = match request.command.routing {
             Routing::Node | Routing::Operator | Routing::Refused(_) => false,
+            _ if is_changing && (self.has_log() || changes_data(request)) => true,
             Routing::EveryOwner => true,
             _ => is_exec || request.key.is_some() || request.command.runs_script(),
         };
@@ -32,8 +36,10 @@ impl Coordinator {
         };
         let (until, why) =
             self.control.fence.state().obstacle(self.control.node.state(), moves).filter(|_| needs_owner)?;
-        let state = client_mut(&mut self.clients, client)
-            .filter(|state| state.requester == Requester::Client && state.session.is_authenticated())?;
+        let state = client_mut(&mut self.clients, client).filter(|state| match state.requester {
+            Requester::Client => state.session.is_authenticated(),
+            requester => requester == Requester::Delegated && is_changing,
+        })?;
         if now < until {
             state.phase = ClientPhase::Paused;
             self.paused_until.get_or_insert(until);

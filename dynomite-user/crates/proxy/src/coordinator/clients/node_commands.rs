@@ -252,7 +252,7 @@ impl Coordinator {
     fn unblock(&mut self, client: ClientId, id: u64, with_error: bool, now: Moment, effects: &mut impl Effects) {
         // With the log only XREAD waits at a datastore.
         let is_reading = |info: &ClientInfo| info.activity.command().is_some_and(|command| command.kind == Kind::Read);
-        if self.has_log && !self.control.clients.roster().get(&id).is_some_and(is_reading) {
+        if self.has_log() && !self.control.clients.roster().get(&id).is_some_and(is_reading) {
             return self.ask_writer_to_unblock(client, id, with_error, now);
         }
         let found = self.control.clients.roster().get(&id).and_then(|info| {

@@ -6,6 +6,7 @@ use dynomite_protocol::resp::encode::Version;
 use dynomite_protocol::resp::transaction;
 use dynomite_protocol::{CommandFamily, Fault, Handler, Needs, Request, Routing, write_error};
 use dynomite_ring::{HashTag, PeerId};
+use dynomite_state::Phase;
 
 use crate::coordinator::clients::client_mut;
 use crate::coordinator::clients::request_info::RequestInfo;
@@ -50,7 +51,8 @@ impl Coordinator {
         if request.command.needs == Needs::AnotherNode && !transaction::is_valid(request.frame) {
             return self.refuse_peer(client, "Dynomite: the transaction is invalid", effects);
         }
-        if self.has_log && logged::changes_data(request) {
+        let is_plain = self.control.replication.mode.phase() == Phase::Plain;
+        if !is_plain && logged::changes_data(request) && self.on_plain_write(now) {
             return self.refuse_peer(client, logged::NOT_FROM_PEERS, effects);
         }
         match request.command.routing {

@@ -100,7 +100,7 @@ impl Coordinator {
         let Routing::Stateful(stateful) = request.command.routing else { return Admission::Accepted };
         match stateful {
             Stateful::Watch | Stateful::Blocking
-                if self.has_log
+                if self.has_log()
                     && !self.is_served_alone(client)
                     && (stateful == Stateful::Watch || request.command.kind == Kind::Write) =>
             {

@@ -240,7 +240,7 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) -> Admission {
-        if self.has_log && !self.is_served_alone(client) {
+        if self.has_log() && !self.is_served_alone(client) {
             self.log_transaction(client, transaction, is_watched, now);
             return Admission::Accepted;
         }

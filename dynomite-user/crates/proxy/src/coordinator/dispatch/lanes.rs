@@ -102,6 +102,10 @@ impl Lanes {
         submissions
     }
 
+    pub fn is_idle(&self) -> bool {
+        self.in_progress.is_empty() && self.queued.is_empty() && self.open.is_none()
+    }
+
     /// The writer has answered a call. Returns the id of its client's session, and its requests.
     pub fn end(&mut self, number: u64) -> Option<(u64, Run)> {
         let (lane, run) = self.in_progress.remove(&number)?;

@@ -1,4 +1,4 @@
-//! Requests with `replication: log`. The log's writer executes every write, and every read that one datastore cannot answer alone.
+//! Requests while the node replicates by log. The log's writer executes every write, and every read that one datastore cannot answer alone.
 //! Owns: which requests those are, and their order relative to the others of their client.
 //!
 //! A read at `dc_one` goes straight to a datastore, unless its client has a call in progress. Then it follows that call through the
@@ -16,7 +16,7 @@ use dynomite_protocol::{
     split, write_error,
 };
 use dynomite_ring::{ConsistencyLevel, Shards, Token};
-use dynomite_state::DatastoreFault;
+use dynomite_state::{DatastoreFault, Phase};
 
 use crate::coordinator::classify::{Route, unsplittable};
 use crate::coordinator::clients::{ClientPhase, ClientState, Requester, client_mut, transform_of};
@@ -78,7 +78,7 @@ fn wait_of(request: &Request<'_>) -> Option<u64> {
 
 impl Coordinator {
     fn shards(&self) -> &Shards {
-        self.control.requests.shards().expect("only requests of the log come here")
+        self.control.replication.mode.shards().expect("only requests of the log come here")
     }
 
     /// Returns the route of a request that the log concerns. `None`: it takes the same way as without the log.
@@ -352,8 +352,35 @@ impl Coordinator {
 
     /// Returns what the writer must get at the end of this wake-up.
     #[inline]
-    pub fn take_submissions(&mut self, worker: u32, now: Moment) -> Vec<Submission> {
-        self.lanes.take_submissions(worker, now)
+    pub fn take_submissions(&mut self, worker: u32, now: Moment) -> Option<Vec<Submission>> {
+        self.control.replication.mode.shards()?;
+        let submissions = self.lanes.take_submissions(worker, now);
+        let has_ended = matches!(self.control.replication.mode.phase(), Phase::Ending | Phase::Plain);
+        if !self.has_left_log && has_ended && self.lanes.is_idle() {
+            self.leave_log();
+        }
+        Some(submissions).filter(|submissions| !submissions.is_empty())
+    }
+
+    /// The log ends, and the fence keeps new requests from it.
+    #[cold]
+    fn leave_log(&mut self) {
+        // The writer's table of watched keys ends with it.
+        for state in self.clients.iter_mut().flatten() {
+            if !std::mem::take(&mut state.logged.guards).is_empty() && state.watched_token().is_some() {
+                state.begun.lose_watch();
+            }
+        }
+        self.has_left_log = true;
+        self.control.replication.mode.count_idle_worker();
+    }
+
+    /// Another node has sent a write past the log. Returns true if the write must be refused.
+    #[cold]
+    pub(crate) fn on_plain_write(&self, now: Moment) -> bool {
+        let mode = &self.control.replication.mode;
+        mode.object(|| "another node has sent a plain write".to_owned(), now);
+        mode.is_log_required()
     }
 
     /// The writer has answered a call.

@@ -120,7 +120,7 @@ impl Coordinator {
             (ScriptUse::Flush, ..) => {
                 self.scripts_seen.clear();
                 *self.control.requests.scripts() = Texts::default();
-                if self.has_log {
+                if self.has_log() {
                     self.lanes.send(None, |_| dynomite_log::call::Submission::ForgetScripts);
                 }
             }

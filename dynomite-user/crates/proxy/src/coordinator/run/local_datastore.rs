@@ -3,7 +3,7 @@
 //!
 //! A node in the state JOINING or STANDBY serves nothing. WRITES_ONLY stores the writes, RESUMING executes
 //! them in order, and reads are refused until NORMAL. A stored write is executed even if its client has timed out,
-//! because the other replicas have executed it.
+//! because the other replicas have executed it. Requests are also stored while the node leaves the log.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use dynomite_base::{Stat, Stats};
 use dynomite_protocol::{Expect, Kind};
 use dynomite_ring::NodeState;
-use dynomite_state::{Control, DatastoreFault};
+use dynomite_state::{Control, DatastoreFault, Phase};
 
 use crate::coordinator::effects::{Effects, Leg, Outgoing, SendError};
 
@@ -50,14 +50,19 @@ impl LocalDatastore {
 
     /// Returns true if the datastore may execute such a request now.
     pub fn serves(&self, kind: Kind) -> bool {
-        self.access(kind == Kind::Write) == LocalAccess::Serve
+        let access = self.access(kind == Kind::Write);
+        access == LocalAccess::Serve
+            || access == LocalAccess::Park && self.control.node.state() != NodeState::WritesOnly
     }
 
     #[inline]
     fn access(&self, is_write: bool) -> LocalAccess {
-        match !is_write && self.control.datastore.has(DatastoreFault::Log) {
-            true => LocalAccess::Refuse,
-            false => access(self.control.node.state(), is_write),
+        match (access(self.control.node.state(), is_write), self.control.replication.mode.phase()) {
+            (access, Phase::Plain) => access,
+            _ if !is_write && self.control.datastore.has(DatastoreFault::Log) => LocalAccess::Refuse,
+            (LocalAccess::Serve, Phase::Ending) => LocalAccess::Park,
+            (LocalAccess::Serve, Phase::Undecided) if is_write => LocalAccess::Park,
+            (access, _) => access,
         }
     }
 
@@ -109,7 +114,7 @@ impl LocalDatastore {
     /// Executes stored writes, as far as the state and the datastore allow.
     pub fn release(&mut self, effects: &mut impl Effects) {
         self.forget_filled();
-        if access(self.control.node.state(), true) != LocalAccess::Serve {
+        if self.access(true) != LocalAccess::Serve {
             return;
         }
         while let Some(Parked { lane, leg, frame, expect }) = self.parked.front() {

@@ -1,0 +1,181 @@
+//! Chooses between the log and plain replication at the start, and then watches for a reason to leave the log.
+
+use std::io;
+use std::time::Duration;
+
+use dynomite_base::lock;
+use dynomite_base::log::shown;
+use dynomite_log::Settings;
+use dynomite_replication::Environment as _;
+use dynomite_replication::healing::required_commands::is_denial;
+use dynomite_ring::{Node, Shards, Topology};
+use dynomite_state::identity::address_of;
+use dynomite_state::{Phase, Replicates};
+
+use super::shown::ShownLog;
+use crate::daemon::cluster::Cluster;
+use crate::daemon::state_file;
+
+const PERIOD: Duration = Duration::from_millis(5);
+/// The datastore, and members that have not chosen yet, are asked so often.
+const ASK_PERIOD: Duration = Duration::from_millis(100);
+/// The first attempts to reach the members may take so long.
+const LINKS_TIMEOUT: Duration = Duration::from_millis(500);
+/// A node that has had the log waits so long for its seed provider to name the other racks.
+const RING_TIMEOUT: Duration = Duration::from_secs(10);
+const HAD_KEYS: &str = "the datastore had keys before the log";
+/// The commands that the log needs, apart from those of clients.
+const NEEDED: [&str; 7] =
+    ["PEXPIRETIME k", "DUMP k", "RESTORE k 0 v", "SCAN 0", "EVAL s 0", "SCRIPT LOAD s", "FUNCTION DUMP"];
+
+/// Returns why the log cannot serve this ring.
+fn ring_objection(shards: &Shards, topology: &Topology) -> Option<&'static str> {
+    match topology.has_one_copy() {
+        true => Some("the cluster has one rack"),
+        false => (!shards.fit(topology)).then_some("the racks have different tokens"),
+    }
+}
+
+/// The same for a change of the ring. The neighbours of a node that leaves its rack must take over its range.
+pub fn change_objection(shards: &Shards, before: &Topology, after: &Topology) -> Option<&'static str> {
+    let size = |topology: &Topology, of: &Node| {
+        topology.nodes().filter(|(_, node)| (&node.datacenter, &node.rack) == (&of.datacenter, &of.rack)).count()
+    };
+    let has_shrunk = after.nodes().any(|(_, node)| size(after, node) < size(before, node));
+    ring_objection(shards, after).or(has_shrunk.then_some("a rack has lost a node"))
+}
+
+enum Content {
+    /// The datastore has the position of a log.
+    Logged,
+    Empty,
+    /// The reason why the log is not used.
+    Unsuited(String),
+}
+
+pub struct Chooser<'a> {
+    pub cluster: &'a Cluster,
+    pub settings: &'a Settings,
+    /// The shards of `replication: log`.
+    pub required: Option<Shards>,
+}
+
+impl Chooser<'_> {
+    fn object(&self, why: impl Into<String>) {
+        self.cluster.control.replication.mode.object(|| why.into(), self.cluster.clock.now());
+    }
+
+    /// Returns the shards if the writer must run, if only to deliver its last entries.
+    pub fn choose(&self) -> Option<Shards> {
+        let (cluster, mode) = (self.cluster, &self.cluster.control.replication.mode);
+        let has_files = state_file::path(&cluster.config, "log").is_some_and(|path| path.exists());
+        let has_provider = cluster.control.members.verifier.profile().has_seed_provider;
+        let (started, mut asks_at, mut content) = (cluster.now(), cluster.now(), None);
+        while !cluster.control.node.is_draining() {
+            let (knows_ring, topology) = (cluster.control.fence.knows_ring(), cluster.topology());
+            let (shards, waited) = (Shards::of(&topology), cluster.elapsed(started));
+            let has_member_with_log = self.look_at_members(&topology, Some(&shards).filter(|_| knows_ring));
+            let is_settled = cluster.peer_registry.is_settled() || waited >= LINKS_TIMEOUT;
+            if mode.objection().is_some() && !has_files {
+                return None;
+            }
+            if knows_ring {
+                if self.required.is_some() {
+                    return self.required.clone();
+                }
+                let had_log = has_files || matches!(content, Some(Content::Logged));
+                let awaits_ring = had_log && has_provider && waited < RING_TIMEOUT;
+                match (ring_objection(&shards, &topology), &content) {
+                    (None, _) if had_log => return Some(shards),
+                    (None, None) if has_member_with_log && waited >= LINKS_TIMEOUT => return Some(shards),
+                    (None, Some(Content::Empty)) if is_settled => return Some(shards),
+                    (None, Some(Content::Unsuited(why))) => self.object(why),
+                    (Some(why), _) if !awaits_ring && asks_at > started => {
+                        self.object(why);
+                        return has_files.then_some(shards);
+                    }
+                    _ => {}
+                }
+            }
+            if asks_at <= cluster.now() {
+                content = content.or_else(|| self.look_at_datastore().ok());
+                if content.is_none() && waited >= LINKS_TIMEOUT {
+                    self.ask_members(|_| false);
+                }
+                asks_at = cluster.now() + ASK_PERIOD;
+            } else {
+                cluster.sleep(PERIOD);
+            }
+        }
+        None
+    }
+
+    /// Returns when the log begins to end, or the node stops.
+    pub fn watch(&self, shown: &ShownLog) {
+        let (cluster, mode) = (self.cluster, &self.cluster.control.replication.mode);
+        let Some(shards) = mode.shards().filter(|_| !mode.is_log_required()) else { return };
+        for round in (0_u64..).take_while(|_| mode.phase() == Phase::Log && !cluster.control.node.is_draining()) {
+            // A replica that workers reach and the writer does not may have left the log.
+            self.ask_members(|node| round % 10 == 9 && shown.misses(node));
+            if lock(&shown.status).has_foreign_keys {
+                self.object(HAD_KEYS);
+            }
+            let topology = cluster.topology();
+            self.look_at_members(&topology, Some(shards));
+            ring_objection(shards, &topology).into_iter().for_each(|why| self.object(why));
+            cluster.sleep(ASK_PERIOD);
+        }
+    }
+
+    /// Objects if a member has no log, or other shards. Returns true if a member has the log.
+    fn look_at_members(&self, topology: &Topology, shards: Option<&Shards>) -> bool {
+        let (mut has_log, own) = (false, shards.map(Shards::fingerprint));
+        for (_, node) in topology.nodes().skip(1).filter(|(_, node)| self.cluster.peer(node).has_links) {
+            let address = address_of(node);
+            match self.cluster.control.members.verifier.replicates_at(&address) {
+                None | Some(Replicates::Plain) => self.object(format!("{} has no log", shown(&address))),
+                Some(Replicates::Log(theirs)) if own.as_ref().is_some_and(|own| *own != theirs) => {
+                    self.object(format!("{} knows other tokens", shown(&address)));
+                }
+                Some(Replicates::Log(_)) => has_log = true,
+                Some(Replicates::Undecided) => {}
+            }
+        }
+        has_log
+    }
+
+    /// Repeats the handshake with the members that had not chosen in the last one, and with those that `selects` names.
+    fn ask_members(&self, selects: impl Fn(&Node) -> bool) {
+        let (topology, verifier) = (self.cluster.topology(), &self.cluster.control.members.verifier);
+        let is_open = |node: &Node| verifier.replicates_at(&address_of(node)) == Some(Replicates::Undecided);
+        let is_asked = |node: &Node| self.cluster.peer(node).has_links && (is_open(node) || selects(node));
+        self.cluster.nodes(&topology.nodes().skip(1).filter(|(_, node)| is_asked(node)).collect::<Vec<_>>());
+    }
+
+    fn look_at_datastore(&self) -> io::Result<Content> {
+        let mut datastore = self.cluster.datastore()?;
+        let mut ask =
+            |line: &str| datastore.send(&line.split(' ').collect::<Vec<_>>()).and_then(|()| datastore.receive_frame());
+        let unsuited = |line: &str| Ok(Content::Unsuited(format!("the datastore refuses {line}")));
+        let (keys, select) = (ask("DBSIZE")?, format!("SELECT {}", self.settings.own_database()));
+        if is_denial(&keys) || ask(&select)?.starts_with(b"-") && keys.starts_with(b":") {
+            return unsuited(if keys.starts_with(b":") { &select } else { "DBSIZE" });
+        }
+        match (&keys[..], &ask(&format!("EXISTS {}", self.settings.own_keys()[0]))?[..]) {
+            (_, b":1\r\n") => return Ok(Content::Logged),
+            (b":0\r\n", _) => {}
+            ([b':', ..], _) => return Ok(Content::Unsuited(HAD_KEYS.to_owned())),
+            _ => return Err(io::Error::other("the datastore is loading, or busy")),
+        }
+        // The datastore checks each command when it queues it. The connection ends without EXEC.
+        if ask("MULTI")? != b"+OK\r\n" {
+            return unsuited("MULTI");
+        }
+        for line in NEEDED {
+            if is_denial(&ask(line)?) {
+                return unsuited(line.split(' ').next().unwrap_or(line));
+            }
+        }
+        Ok(Content::Empty)
+    }
+}

@@ -1,0 +1,191 @@
+//! The rest of the node, as the log's writer sees it.
+
+use std::io;
+use std::sync::Arc;
+
+use dynomite_base::log::shown;
+use dynomite_base::{Address, ConfiguredAddress, lock};
+use dynomite_log::call::{Caller, Outcome};
+use dynomite_log::{Member, Members, NodeId, Remainder, Status};
+use dynomite_protocol::peer::{Message, encode};
+use dynomite_proxy::connection::peers::member;
+use dynomite_proxy::connection::perform::IoSettings;
+use dynomite_ring::{Node, NodeState, Shards};
+use dynomite_state::identity::address_of;
+use dynomite_state::{DatastoreFault, MissingData, Phase};
+use dynomite_tls::{Connector, ToMember, reason};
+
+use super::id_of;
+use super::plain::ToPlain;
+use super::shown::ShownLog;
+use crate::daemon::cluster::Cluster;
+use crate::event_loop::ControlMessage;
+use crate::log_writer::Surroundings;
+use crate::net::stream::Stream;
+
+pub struct NodeOfLog {
+    cluster: Arc<Cluster>,
+    shards: Shards,
+    io: IoSettings,
+    shown: Arc<ShownLog>,
+    /// The epoch of the members that the writer has, and whether this node had left.
+    known: Option<(u64, bool)>,
+    fits_rack: bool,
+    is_readable: bool,
+    /// Until then the node keeps the state with which it has started.
+    was_readable: bool,
+    has_dialled: bool,
+    to_plain: Arc<ToPlain>,
+}
+
+impl NodeOfLog {
+    /// The datastore is not read from now on, until the writer allows that.
+    pub fn new(shards: Shards, io: IoSettings, shown: Arc<ShownLog>, to_plain: Arc<ToPlain>) -> NodeOfLog {
+        let cluster = shown.cluster.clone();
+        cluster.control.datastore.report_datastore(None, Some(DatastoreFault::Log));
+        NodeOfLog {
+            cluster,
+            shards,
+            io,
+            shown,
+            known: None,
+            fits_rack: true,
+            is_readable: false,
+            was_readable: false,
+            has_dialled: false,
+            to_plain,
+        }
+    }
+}
+
+fn with_tls(stream: Stream, tls: Option<&dyn Connector>) -> io::Result<Stream> {
+    let Some(tls) = tls else { return Ok(stream) };
+    Ok(stream.connect_tls(tls.connect().map_err(|error| io::Error::other(reason(&error)))?))
+}
+
+impl Surroundings for NodeOfLog {
+    fn changed_members(&mut self) -> Option<Members> {
+        let (control, topology) = (&self.cluster.control, self.cluster.shown().clone());
+        let known =
+            Some((topology.epoch(), control.node.state() == NodeState::Left)).filter(|_| control.fence.knows_ring())?;
+        if self.known.replace(known) == Some(known) {
+            return None;
+        }
+        let own = topology.own();
+        let mut names: Vec<&str> = topology.datacenters().iter().map(|datacenter| &*datacenter.name).collect();
+        names.sort_unstable();
+        let position = |name: &str| names.iter().position(|one| *one == name).unwrap_or_default() as u32;
+        let mut nodes: Vec<&Node> = topology.nodes().skip(known.1.into()).map(|(_, node)| node).collect();
+        nodes.sort_by_key(|node| (&node.datacenter, &node.rack, &node.tokens));
+        let member = |node: &&Node| {
+            Some(Member {
+                id: id_of(node),
+                shard: self.shards.of_node(&node.tokens)?,
+                datacenter: position(&node.datacenter),
+                is_in_own_rack: (&node.datacenter, &node.rack) == (&own.datacenter, &own.rack),
+            })
+        };
+        *lock(&self.shown.nodes) = nodes.iter().map(|node| (id_of(node), Node::clone(node))).collect();
+        self.fits_rack = self.shards.fit_own_rack(&topology);
+        let all = nodes.iter().filter_map(member).collect();
+        Some(Members { shard: self.shards.own, datacenter: position(&own.datacenter), all })
+    }
+
+    fn is_willing(&self) -> bool {
+        let state = self.cluster.control.node.state();
+        let is_starting = !self.was_readable && matches!(state, NodeState::Joining | NodeState::Resuming);
+        (state.is_complete() || is_starting) && !self.cluster.control.fence.is_excluded()
+    }
+
+    fn is_ending(&self, peer: Option<NodeId>) -> Option<bool> {
+        let mode = &self.cluster.control.replication.mode;
+        if let Some(peer) = peer {
+            let name = || {
+                lock(&self.shown.nodes).get(&peer).map_or_else(|| "a node".to_owned(), |node| shown(&address_of(node)))
+            };
+            mode.object(|| format!("{} has left the log", name()), self.cluster.clock.now());
+        }
+        (mode.phase() == Phase::Ending).then(|| mode.idle_workers() == self.cluster.workers.len())
+    }
+
+    fn on_end(&mut self, remainder: Option<Remainder>) {
+        let nodes = lock(&self.shown.nodes).clone();
+        for (id, keys) in remainder.iter().flat_map(|remainder| &remainder.missed) {
+            let keys = keys.as_ref().map(|keys| keys.iter().map(|key| &key[..]));
+            nodes.get(id).into_iter().zip([keys]).for_each(|(node, keys)| self.to_plain.add_hints(node, keys));
+        }
+        remainder.iter().for_each(|remainder| self.to_plain.note_datastore(remainder.datastore, self.fits_rack));
+        if !self.is_readable {
+            self.cluster.control.datastore.report_datastore(Some(DatastoreFault::Log), None);
+        }
+        let to_plain = self.to_plain.clone();
+        let _ =
+            std::thread::Builder::new().name("log-end".to_owned()).spawn(move || to_plain.begin(remainder.is_some()));
+    }
+
+    fn is_replaced(&self) -> bool {
+        self.cluster.control.node.is_replaced()
+    }
+
+    fn dial_node(&self, id: NodeId, attempt: u32) -> Option<(Stream, Vec<u8>)> {
+        let cluster = &self.cluster;
+        let node = lock(&self.shown.nodes).get(&id)?.clone();
+        // A process that was replaced calls its successor.
+        let is_own = id == id_of(cluster.shown().own());
+        let mut greeting = cluster.control.members.verifier.further_hello(&address_of(&node));
+        let address = match is_own {
+            true => Address::Tcp(cluster.settings.advertised.resolve().ok()?),
+            // Only a node that a worker has verified is called.
+            false => cluster.peer_registry.find(&node.host, node.port)?.address().filter(|_| !greeting.is_empty())?,
+        };
+        encode::write(Message::Log, 0, true, b"\n", &mut greeting);
+        let tls = cluster.tls.clone().filter(|tls| (node.secured || is_own) && tls.connects());
+        let tls = tls
+            .map(|tls| ToMember { tls, member: member(&node) })
+            .filter(|tls| attempt.is_multiple_of(2) || !tls.may_be_plain());
+        let stream = Stream::dial(&address, None)
+            .and_then(|stream| with_tls(stream, tls.as_ref().map(|tls| tls as &dyn Connector)));
+        Some((stream.ok()?, greeting))
+    }
+
+    fn dial_datastore(&mut self) -> io::Result<Stream> {
+        // The name may lead to another address after a failure.
+        if let (true, ConfiguredAddress::Tcp(name)) =
+            (std::mem::replace(&mut self.has_dialled, true), &self.cluster.config.datastore.address)
+        {
+            self.io.datastore = Address::Tcp(name.resolve()?);
+        }
+        let stream = Stream::dial(&self.io.datastore, Some(2 * self.cluster.config.timeout))?;
+        with_tls(stream, self.io.datastore_tls.as_deref())
+    }
+
+    fn answer(&self, mut answers: Vec<(Caller, Outcome)>) {
+        while let Some(worker) = answers.first().map(|(caller, _)| caller.worker) {
+            let own = answers.extract_if(.., |(caller, _)| caller.worker == worker);
+            let own = own.map(|(caller, outcome)| (caller.number, outcome)).collect();
+            self.cluster.workers[worker as usize].send(ControlMessage::Answers(own));
+        }
+    }
+
+    fn set_readable(&mut self, is_readable: bool) {
+        let is_readable = is_readable && self.fits_rack;
+        let fault = |is_readable: bool| (!is_readable).then_some(DatastoreFault::Log);
+        if is_readable != self.is_readable {
+            self.cluster.control.datastore.report_datastore(fault(self.is_readable), fault(is_readable));
+            self.is_readable = is_readable;
+        }
+        let control = &self.cluster.control;
+        if is_readable && !self.was_readable && control.replication.mode.phase() == Phase::Log {
+            self.was_readable = true;
+            [MissingData::Writes, MissingData::Keys].into_iter().for_each(|what| control.replication.has(what));
+            control.node.change_state(NodeState::Joining, NodeState::Normal);
+        }
+    }
+
+    fn show(&self, mut status: Status) {
+        if !self.fits_rack {
+            status.obstacle.get_or_insert_with(|| "this rack lacks a node for some tokens".to_owned());
+        }
+        *lock(&self.shown.status) = status;
+    }
+}

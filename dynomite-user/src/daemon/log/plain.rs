@@ -1,0 +1,84 @@
+//! Hands the node over to plain replication, from the start or at the end of the log.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dynomite_log::{FUNCTIONS, Left, Settings, bare_libraries};
+use dynomite_replication::{Environment as _, MemberJobs};
+use dynomite_ring::{Node, Place};
+use dynomite_state::hints::written::FUNCTIONS_HINT;
+use dynomite_state::{Missed, MissingData, Replicates, UnknownCause};
+
+use crate::daemon::cluster::Cluster;
+
+const RETRY: Duration = Duration::from_secs(1);
+
+pub struct ToPlain {
+    pub cluster: Arc<Cluster>,
+    pub jobs: Arc<MemberJobs>,
+    pub settings: Settings,
+    /// An empty datastore is filled.
+    pub fills: bool,
+}
+
+impl ToPlain {
+    /// Keeps hints for the keys that a replica may lack. `None` stands for any key.
+    pub fn add_hints<'a>(&self, node: &Node, keys: Option<impl Iterator<Item = &'a [u8]>>) {
+        let (hints, place, now) = (&self.cluster.shared().hints, Arc::new(Place::of(node)), self.cluster.wall_millis());
+        let Some(keys) = keys else { return hints.add([(place, Missed::Unknown(UnknownCause::MissedWrites))], now) };
+        let key = |key: &[u8]| if key == FUNCTIONS { FUNCTIONS_HINT.into() } else { key.into() };
+        hints.add(keys.map(|one| (place.clone(), Missed::Key { key: key(one), is_certain: false })), now);
+    }
+
+    /// Notes what this node's datastore lacks at the end of the log. `fits_rack`: its rack has a node for every shard.
+    pub fn note_datastore(&self, left: Left, fits_rack: bool) {
+        let shared = self.cluster.shared();
+        if left == Left::Partial {
+            let own = Arc::new(Place::of(self.cluster.topology().own()));
+            shared.hints.add([(own, Missed::Unknown(UnknownCause::LostData))], self.cluster.wall_millis());
+            shared.lack(MissingData::Lost);
+        }
+        if left != Left::Untouched && !fits_rack {
+            shared.lack(MissingData::Keys);
+            shared.fetch_gained();
+        }
+    }
+
+    /// Lets clients and the healer go on. `had_log`: this process has had the replica of a log.
+    pub fn begin(&self, had_log: bool) {
+        let (cluster, mode) = (&self.cluster, &self.cluster.shared().mode);
+        cluster.control.members.verifier.set_replicates(Replicates::Plain);
+        let why = mode.objection().unwrap_or_default();
+        match had_log {
+            true => tracing::warn!("the cluster has left the log and uses plain replication, because {why}"),
+            false => tracing::info!("this node uses plain replication, because {why}"),
+        }
+        // The libraries are replaced before a client can load newer ones.
+        let is_clean = had_log && self.remove_traces().is_ok();
+        mode.choose_plain();
+        self.jobs.examine_datastore(self.fills);
+        // A marker that stayed would make a later start choose the log.
+        while !is_clean && !cluster.control.node.is_leaving() && self.remove_traces().is_err() {
+            cluster.sleep(RETRY);
+        }
+    }
+
+    /// Deletes the log's keys, and takes the recorder out of the function libraries.
+    fn remove_traces(&self) -> io::Result<()> {
+        let (mut datastore, keys) = (self.cluster.datastore()?, self.settings.own_keys());
+        let mut ask = |words: &[&[u8]]| datastore.send(words).and_then(|()| datastore.receive_frame());
+        let is_selected = ask(&[b"SELECT", self.settings.own_database().to_string().as_bytes()])? == b"+OK\r\n";
+        match &ask(&[b"EXISTS", keys[0].as_bytes()])?[..] {
+            b":1\r\n" if is_selected => {}
+            reply if reply.starts_with(b"-LOADING") || reply.starts_with(b"-BUSY") => {
+                return Err(io::ErrorKind::ResourceBusy.into());
+            }
+            _ => return Ok(()),
+        }
+        for library in bare_libraries(&ask(&[b"FUNCTION", b"LIST", b"WITHCODE"])?) {
+            ask(&[b"FUNCTION", b"LOAD", b"REPLACE", &library])?;
+        }
+        datastore.ask(&["DEL", &keys[0], &keys[1], &keys[2]]).map(drop)
+    }
+}

@@ -1,0 +1,93 @@
+//! The state of the log, for operators.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use dynomite_base::lock;
+use dynomite_base::stats::render::{Section, Sections};
+use dynomite_log::{NodeId, Status};
+use dynomite_ring::Node;
+use dynomite_state::Phase;
+use dynomite_state::identity::address_of;
+
+use super::id_of;
+use crate::daemon::cluster::Cluster;
+
+pub struct ShownLog {
+    pub cluster: Arc<Cluster>,
+    pub status: Mutex<Status>,
+    pub nodes: Mutex<BTreeMap<NodeId, Node>>,
+}
+
+impl ShownLog {
+    /// Returns true for a replica that the writer does not hear.
+    pub fn misses(&self, node: &Node) -> bool {
+        lock(&self.status).peers.iter().any(|peer| peer.id == id_of(node) && !peer.is_reachable)
+    }
+}
+
+impl Sections for ShownLog {
+    fn sections(&self) -> Vec<Section> {
+        let (status, nodes) = (lock(&self.status).clone(), lock(&self.nodes).clone());
+        let name = |id: &NodeId| {
+            nodes.get(id).map_or_else(|| "?".to_owned(), |node| dynomite_base::log::shown(&address_of(node)))
+        };
+        let (mut section, mode) = (Section::new("log"), &self.cluster.control.replication.mode);
+        let state = match mode.phase() {
+            Phase::Plain if self.cluster.shown().has_one_copy() => return Vec::new(),
+            Phase::Plain => format!("off, because {}", mode.objection().unwrap_or_default()),
+            Phase::Undecided => "the node does not know yet whether the cluster has the log".to_owned(),
+            Phase::Log | Phase::Ending => status.obstacle.clone().unwrap_or_else(|| "ready".to_owned()),
+        };
+        section.text("state", "ready, or why the log is not used, or why the datastore is not read", state);
+        section.gauge("enabled", "1 while the node replicates by log", mode.has_log().into());
+        if !mode.has_log() {
+            return vec![section];
+        }
+        section.text(
+            "leader",
+            "the leader of this node's shard in its datacenter",
+            status.leader.iter().map(name).collect::<String>(),
+        );
+        let awaited: Vec<String> = status.awaited.iter().map(name).collect();
+        section.text("awaited", "without a leader: the replicas that are not reached", awaited.join(", "));
+        section.gauge("ready", "1 while the datastore is complete and current", status.obstacle.is_none().into());
+        section.gauge(
+            "has_leader",
+            "1 while the shard has a leader in this datacenter",
+            status.leader.is_some().into(),
+        );
+        section.gauge("term", "the last term that this replica has granted", status.term);
+        section.gauge("bytes", "the size of the entries that the log keeps", status.bytes as u64);
+        section.gauge("full", "1 while the log is at log_bytes_max, so that writes wait", status.is_full.into());
+        section.gauge("unapplied_entries", "entries that the datastore does not have yet", status.unapplied);
+        section.gauge("keys_in_doubt", "keys that wait for an image or a copy", status.keys_in_doubt as u64);
+        let counts = &status.counts;
+        for (name, help, count) in [
+            ("batches", "transactions on the datastore", counts.batches),
+            ("entries_made", "entries of this replica", counts.entries_made),
+            ("entries_received", "entries of other replicas, apart from proposed decisions", counts.entries_received),
+            ("conflicts", "effects that were concurrent with another one on their key", counts.conflicts),
+            ("images", "keys whose value this replica has logged to end a conflict", counts.images_logged),
+            ("keys_copied", "keys that were copied from another replica", counts.keys_copied),
+            ("effects_failed", "effects and copies that the datastore has refused", counts.effects_failed),
+            ("terms_won", "elections that this replica has won", counts.terms_won),
+            ("decisions_void", "decisions that were executed here and never committed", counts.decisions_void),
+            ("calls_forwarded", "runs of requests that were sent to another node", counts.calls_forwarded),
+            ("calls_failed", "runs of requests that got an error of the log", counts.calls_failed),
+            ("entries_overflowed", "entries that were dropped before all replicas had them", counts.entries_overflowed),
+            ("rebuilds", "rebuilds of the datastore that have begun", counts.rebuilds),
+        ] {
+            section.counter(name, help, count);
+        }
+        for peer in &status.peers {
+            section.gauge("lag_entries", "entries of this log that the replica has not applied", peer.entries);
+            section.labelled("peer", name(&peer.id));
+        }
+        for peer in &status.peers {
+            section.gauge("lag_seconds", "the age of the oldest such entry", peer.age.as_secs());
+            section.labelled("peer", name(&peer.id));
+        }
+        vec![section]
+    }
+}

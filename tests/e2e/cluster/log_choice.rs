@@ -1,0 +1,197 @@
+//! `replication: auto`: which clusters get the log, and how a cluster leaves it without losing a write.
+
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::time::Duration;
+
+use dynomite_tests::cluster::{Member, Placement, places, settings};
+use dynomite_tests::resp::words;
+use dynomite_tests::{Cluster, Datastore, Host, Kind, Node, Shape, Value, until};
+
+const COUNTERS: usize = 32;
+
+fn gossiping(racks: usize, nodes: usize) -> Shape {
+    Shape::log(1, racks, nodes).line("enable_gossip: true").line("gos_interval: 200").line("fill_empty_datastore: true")
+}
+
+fn start(shape: Shape) -> Option<Cluster> {
+    Cluster::start(shape).inspect(|cluster| _ = cluster.until_led())
+}
+
+fn state(node: &Node) -> String {
+    let info: serde_json::Value = serde_json::from_str(&node.get("/info")).unwrap();
+    info["log"]["state"].as_str().unwrap_or_default().to_owned()
+}
+
+#[track_caller]
+fn until_plain<'a>(members: impl IntoIterator<Item = &'a Member>) {
+    for Member { node, .. } in members {
+        until("the node has left the log", || state(node).starts_with("off, because"));
+        until("the node is ready", || node.get("/readyz").starts_with("OK"));
+    }
+}
+
+/// Starts another node, whose only seed is the first member.
+fn add(cluster: &mut Cluster, (rack, token): (usize, u32), datastore: Datastore) -> &Node {
+    let place = Placement { host: Host::fresh(), datacenter: 0, rack, token };
+    let seeds = [cluster.members[0].place.clone(), place.clone()];
+    let node = Node::start_unchecked(settings(&cluster.shape, &place, &seeds, Some(&datastore)));
+    cluster.members.push(Member { place, node, datastore: Some(datastore) });
+    let node = &cluster.members.last().unwrap().node;
+    until("the node answers", || node.try_stat("uptime").is_some());
+    node
+}
+
+/// Runs `change` while clients of these members increment counters. No request may fail, and every increment must count once.
+#[track_caller]
+fn while_counting(cluster: &mut Cluster, members: &[usize], change: impl FnOnce(&mut Cluster)) {
+    struct Stop<'a>(&'a AtomicBool);
+    impl Drop for Stop<'_> {
+        fn drop(&mut self) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+    let (is_stopped, count) = (AtomicBool::new(false), AtomicI64::new(0));
+    let until_more = || {
+        let before = count.load(Ordering::Relaxed);
+        until("clients write", || count.load(Ordering::Relaxed) > before + 200);
+    };
+    std::thread::scope(|scope| {
+        let _stop = Stop(&is_stopped);
+        for mut client in members.iter().map(|member| cluster.client(*member)) {
+            let (is_stopped, count) = (&is_stopped, &count);
+            scope.spawn(move || {
+                for key in (0..COUNTERS).cycle().take_while(|_| !is_stopped.load(Ordering::Relaxed)) {
+                    let reply = client.ask(&format!("INCR n{key}"));
+                    assert!(!reply.is_error(), "{}", reply.text());
+                    count.fetch_add(1, Ordering::Relaxed);
+                }
+            });
+        }
+        until_more();
+        change(cluster);
+        until_more();
+    });
+    for member in &cluster.members {
+        let mut client = member.node.client();
+        let mut sum =
+            || (0..COUNTERS).map(|key| client.ask(&format!("GET n{key}")).text().parse().unwrap_or(0)).sum::<i64>();
+        until("every node reads all increments", || sum() == count.load(Ordering::Relaxed));
+    }
+}
+
+#[test]
+fn a_cluster_with_keys_stays_plain_and_so_does_a_node_that_is_replaced_in_it() {
+    let Some(mut cluster) = Cluster::start(Shape::redis(1, 3, 1)) else { return };
+    assert_eq!(cluster.client(0).ask("SET k v"), Value::ok());
+    cluster.until_equal();
+    cluster.members.iter_mut().for_each(|member| member.node.kill());
+    cluster.members[2].datastore.as_mut().unwrap().restart();
+    for member in cluster.members.iter_mut().rev() {
+        member.node.settings.lines.push("replication: auto".into());
+        member.node.restart();
+        // The empty node is alone at first, and begins a log.
+        assert!(!member.node.client().ask("SADD restarts 1").is_error());
+    }
+    until_plain(&cluster.members);
+    cluster.until_equal();
+    assert_eq!(cluster.datastores()[2].ask("EXISTS k restarts").integer(), Some(2));
+}
+
+#[test]
+fn a_datastore_that_lacks_what_the_log_needs_makes_the_cluster_plain() {
+    for (options, why) in
+        [(&["--databases", "1"][..], "SELECT 15"), (&["--rename-command", "FUNCTION", ""], "FUNCTION")]
+    {
+        let shape = Shape::log(1, 2, 1);
+        let (places, Some(datastore)) = (places(&shape), Datastore::start_with(Kind::Redis, options)) else { return };
+        let node = Node::start(settings(&shape, &places[0], &places, Some(&datastore)));
+        assert_eq!(node.client().ask("SET k v"), Value::ok());
+        assert_eq!(state(&node), format!("off, because the datastore refuses {why}"));
+    }
+}
+
+#[test]
+fn a_node_that_comes_back_without_the_log_ends_it_and_gets_what_it_has_missed() {
+    let Some(mut cluster) = start(Shape::log(1, 3, 1)) else { return };
+    let (mut watcher, mut waiter) = (cluster.client(0), cluster.client(1));
+    let library = "#!lua name=l\nredis.register_function('f', function() end)";
+    assert_eq!(watcher.call(["FUNCTION", "LOAD", library]).text(), "l");
+    assert_eq!(watcher.ask("WATCH w"), Value::ok());
+    waiter.send(&words("BLPOP queue 0"));
+    assert!(waiter.is_silent(Duration::from_millis(50)));
+    while_counting(&mut cluster, &[0, 1], |cluster| {
+        assert_eq!(cluster.members[2].node.stop(), Some(0));
+        assert_eq!(cluster.client(0).ask("SET missed 1"), Value::ok());
+        let node = &mut cluster.members[2].node;
+        node.settings.lines.retain(|line| !line.starts_with("replication:"));
+        node.restart();
+        until_plain(&cluster.members[..2]);
+    });
+    cluster.until_equal();
+    assert!(waiter.reply().text().contains("changed to plain replication"));
+    let replies = ["MULTI", "SET w 1", "EXEC", "GET w", "GET missed"].map(|line| watcher.ask(line));
+    assert_eq!(replies[3..], [Value::Null, Value::bulk("1")], "{replies:?}");
+    let mut datastore = cluster.datastores().remove(0);
+    assert_eq!(datastore.ask("FUNCTION LIST WITHCODE").elements()[0].elements()[7].text(), library);
+    assert_eq!([datastore.ask("SELECT 15"), datastore.ask("DBSIZE")], [Value::ok(), Value::Integer(0)]);
+}
+
+#[test]
+fn a_node_with_a_new_token_ends_the_log_and_joins() {
+    let directory = tempfile::tempdir().unwrap();
+    let shape = gossiping(3, 2).line(&format!("hints_directory: {}", directory.path().display()));
+    let Some(mut cluster) = start(shape) else { return };
+    cluster.datastores().iter_mut().for_each(|datastore| _ = datastore.ask("CONFIG SET repl-diskless-sync-delay 0"));
+    while_counting(&mut cluster, &[0, 3, 4], |cluster| {
+        add(cluster, (1, 1 << 30), Datastore::redis().unwrap());
+        until_plain(&cluster.members);
+    });
+    let names: Vec<_> = directory.path().read_dir().unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    assert!(names.iter().all(|name| !name.to_string_lossy().starts_with("log-")), "{names:?}");
+}
+
+#[test]
+fn a_node_that_moves_or_leaves_its_rack_ends_the_log() {
+    for command in ["/v1/move?tokens=1000000000", "/v1/leave?when=now"] {
+        let Some(mut cluster) = start(gossiping(3, 2)) else { return };
+        while_counting(&mut cluster, &[1, 2, 5], |cluster| {
+            until("the command is accepted", || cluster.members[0].node.http("POST", command, "").0 < 300);
+            until_plain(&cluster.members[1..]);
+            cluster.members.retain(|member| !member.node.get("/state/get_state").contains("LEFT"));
+        });
+    }
+}
+
+#[test]
+fn a_rack_with_the_same_tokens_joins_and_leaves_the_log() {
+    let Some(mut cluster) = start(gossiping(3, 1)) else { return };
+    while_counting(&mut cluster, &[0, 1, 2], |cluster| {
+        let node = add(cluster, (3, u32::MAX), Datastore::redis().unwrap());
+        until("the new node is ready", || node.get("/readyz").starts_with("OK"));
+    });
+    cluster.until_equal();
+    let leader = cluster.until_led();
+    assert_eq!(cluster.members[leader].node.http("POST", "/v1/leave?when=now", "").0, 200);
+    let left = cluster.members.remove(leader);
+    until("it has left", || left.node.get("/state/get_state").contains("LEFT"));
+    cluster.until_led();
+    assert_eq!(left.node.client().ask("SET k v NX"), Value::ok());
+    cluster.until_equal();
+}
+
+#[test]
+fn a_required_log_neither_spreads_nor_deletes_the_keys_of_a_datastore_that_joins() {
+    let mut shape = gossiping(2, 1);
+    shape.lines[0] = "replication: log".into();
+    let Some(mut cluster) = start(shape) else { return };
+    assert_eq!(cluster.client(0).ask("SET k v"), Value::ok());
+    let datastore = Datastore::redis().unwrap();
+    datastore.client().ask("SET foreign 1");
+    let node = add(&mut cluster, (2, u32::MAX), datastore);
+    until("the node names the reason", || state(node).contains("keys that are not from this cluster"));
+    assert_eq!([node.client().ask("GET k"), node.client().ask("GET foreign")], [Value::bulk("v"), Value::Null]);
+    assert_eq!(cluster.datastores()[2].ask("KEYS *"), Value::Array(vec![Value::bulk("foreign")]));
+    assert!(cluster.members[2].node.http("POST", "/v1/rebuild", "").0 < 300);
+    cluster.until_equal();
+    assert_eq!(cluster.datastores()[0].ask("KEYS *"), Value::Array(vec![Value::bulk("k")]));
+}
