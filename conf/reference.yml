@@ -156,11 +156,11 @@ dyn_o_mite:
   # 1 to 86400
   warm_seconds: 300
 
-  # plain: a node sends each write to all replicas. log: replicas apply one log, so they converge and lose no acknowledged write. The same on all nodes.
-  # One of: plain, log
-  replication: plain
+  # log: replicas apply one log, so they converge and lose no acknowledged write. plain: a node sends each write to all replicas. auto: the log in a new cluster whose racks have the same tokens, until that changes.
+  # One of: auto, plain, log
+  replication: auto
 
-  # With replication: log, the size of the entries that are kept for other replicas, in memory and on disk.
+  # The size of the log's entries that are kept for other replicas, in memory and on disk.
   # Bytes, 1048576 to 1099511627776
   log_bytes_max: 268435456
 

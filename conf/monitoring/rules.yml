@@ -70,6 +70,20 @@ groups:
     annotations:
       summary: "{{ $labels.peer }} has been behind the other replicas for {{ $value | humanizeDuration }}"
       runbook_url: docs/monitoring.md#dynomitereplicabehind
+  - alert: DynomiteLogStalled
+    expr: min by (instance) (dynomite_log_ready * dynomite_log_has_leader * (1 - dynomite_log_full)) == 0
+    for: 5m
+    labels: {severity: critical}
+    annotations:
+      summary: "The log of {{ $labels.instance }} is not ready, has no leader, or is full"
+      runbook_url: docs/monitoring.md#dynomitelogstalled
+  - alert: DynomiteLogLeft
+    expr: dynomite_log_enabled == 0 and max_over_time(dynomite_log_enabled[1h]) == 1
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }} has changed to plain replication"
+      runbook_url: docs/monitoring.md#dynomitelogleft
   - alert: DynomiteOverloaded
     # What a datastore that is away brings about is no overload.
     expr: |

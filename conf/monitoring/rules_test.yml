@@ -163,3 +163,32 @@ tests:
       exp_annotations:
         summary: 1 % of read requests at a take 235ms or longer
         runbook_url: docs/monitoring.md#dynomitelatencyhigh
+- interval: 15s
+  input_series:
+  - series: 'dynomite_log_enabled{instance="a"}'
+    values: '1x20 0x20'
+  - series: 'dynomite_log_enabled{instance="plain"}'
+    values: '0x40'
+  - series: 'dynomite_log_ready{instance="b"}'
+    values: '1x40'
+  - series: 'dynomite_log_has_leader{instance="b"}'
+    values: '1x10 0x30'
+  - series: 'dynomite_log_full{instance="b"}'
+    values: '0x40'
+  alert_rule_test:
+  - {eval_time: 5m, alertname: DynomiteLogLeft, exp_alerts: []}
+  - eval_time: 7m
+    alertname: DynomiteLogLeft
+    exp_alerts:
+    - exp_labels: {severity: warning, instance: a}
+      exp_annotations:
+        summary: a has changed to plain replication
+        runbook_url: docs/monitoring.md#dynomitelogleft
+  - {eval_time: 7m, alertname: DynomiteLogStalled, exp_alerts: []}
+  - eval_time: 9m
+    alertname: DynomiteLogStalled
+    exp_alerts:
+    - exp_labels: {severity: critical, instance: b}
+      exp_annotations:
+        summary: The log of b is not ready, has no leader, or is full
+        runbook_url: docs/monitoring.md#dynomitelogstalled

@@ -43,8 +43,11 @@ fn metrics_and_rules_are_in_order() {
     assert_eq!(client.ask("SET k v"), Value::ok());
     client.ask("BLPOP none 0.01");
     let metrics = cluster.members[0].node.get("/metrics");
-    assert_eq!(promtool(&program, &["check", "metrics"], &metrics), "");
-    let has = |name: &str| metrics.contains(&format!("# TYPE {name} "));
+    let Some(logged) = Cluster::start(Shape::log(1, 2, 1).line("legacy_metrics: false")) else { return };
+    logged.until_led();
+    let all = [metrics, logged.members[0].node.get("/metrics")];
+    all.iter().for_each(|metrics| assert_eq!(promtool(&program, &["check", "metrics"], metrics), ""));
+    let has = |name: &str| all.iter().any(|metrics| metrics.contains(&format!("# TYPE {name} ")));
     for name in documented() {
         let may_be_empty = [MAY_BE_EMPTY, AFTER_EVENTS].concat().iter().any(|start| name.starts_with(start));
         assert!(has(&name) || may_be_empty, "no metric is called {name}");

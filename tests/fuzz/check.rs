@@ -7,6 +7,8 @@ extern crate self as libfuzzer_sys;
 
 #[path = "fuzz_targets/gossip.rs"]
 mod gossip;
+#[path = "fuzz_targets/log.rs"]
+mod log;
 #[path = "fuzz_targets/memcache_decode.rs"]
 mod memcache_decode;
 mod mutate;
@@ -46,6 +48,7 @@ type FuzzTarget = fn(&[u8]);
 
 const TARGETS: &[(&str, FuzzTarget)] = &[
     ("gossip", gossip::TARGET),
+    ("log", log::TARGET),
     ("memcache_decode", memcache_decode::TARGET),
     ("peek_agrees", peek_agrees::TARGET),
     ("peer_decode", peer_decode::TARGET),

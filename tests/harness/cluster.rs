@@ -220,7 +220,13 @@ fn content(datastore: &mut Client) -> BTreeSet<String> {
                 }
                 text
             }
-            _ => format!("{:?}", ask("GET", &[])),
+            _ => match ask("GET", &[]) {
+                // PFCOUNT caches its result in these bytes, at the replica that answers.
+                Value::Bulk(bytes) if bytes.starts_with(b"HYLL") && bytes.len() >= 16 => {
+                    format!("{:?}", Value::Bulk([&bytes[..8], &bytes[16..]].concat()))
+                }
+                value => format!("{value:?}"),
+            },
         };
         lines.insert(format!("{}: {value} until {:?}", key.escape_ascii(), ask("PEXPIRETIME", &[])));
     }

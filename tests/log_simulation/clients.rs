@@ -5,11 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dynomite_log::call::{Call, Caller, Guard, Level, Replies, Submission, Wait, needs_leader};
-use dynomite_protocol::Kind;
-use dynomite_protocol::resp::{encode, transaction};
+use dynomite_protocol::resp::encode;
 
-use crate::datastore::{Datastore, texts};
+use crate::datastore::{Datastore, frames, texts};
 use crate::world::World;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,14 +24,23 @@ enum Operation {
     Push,
     /// SET of a key that has one writer, through any node.
     Rewrite,
+    /// SET and GET of a client's own key, in one pipeline.
+    WriteAndRead,
     /// Any write. The replicas must only be equal.
     Mixed,
 }
 
 const AT_QUORUM: &[Operation] =
     &[Operation::Count, Operation::ReadCount, Operation::Enqueue, Operation::Dequeue, Operation::Watch];
-const AT_ONE: &[Operation] =
-    &[Operation::AddMember, Operation::AddToSum, Operation::Push, Operation::Mixed, Operation::Mixed, Operation::Mixed];
+const AT_ONE: &[Operation] = &[
+    Operation::AddMember,
+    Operation::AddToSum,
+    Operation::Push,
+    Operation::WriteAndRead,
+    Operation::Mixed,
+    Operation::Mixed,
+    Operation::Mixed,
+];
 
 struct Record {
     operation: Operation,
@@ -45,10 +52,12 @@ struct Record {
 
 struct Client {
     node: usize,
-    /// The record of its request in progress.
-    pending: Option<usize>,
+    /// The record of its requests in progress, and their number.
+    pending: Option<(usize, usize)>,
+    inbox: Vec<u8>,
     next_at: u64,
-    watched: Option<(Vec<Guard>, u64)>,
+    /// The number that it has read behind WATCH.
+    watched: Option<u64>,
 }
 
 pub struct Clients {
@@ -74,7 +83,8 @@ const MIXED: &[&str] = &[
 
 impl Clients {
     pub fn new(world: &mut World) -> Clients {
-        let client = |at| Client { node: at % world.nodes.len(), pending: None, next_at: 0, watched: None };
+        let client =
+            |at| Client { node: at % world.nodes.len(), pending: None, inbox: Vec::new(), next_at: 0, watched: None };
         let clients = (0..world.nodes.len() + 3).map(client).collect();
         let random = &mut world.random;
         let mostly_reads = [&[Operation::Count][..], &[Operation::ReadCount; 7]].concat();
@@ -119,22 +129,13 @@ impl Clients {
 
     pub fn step(&mut self, world: &mut World) -> Result<(), String> {
         self.now = world.now;
-        for (Caller { worker, number }, outcome) in std::mem::take(&mut world.answers) {
-            let client = &mut self.clients[worker as usize];
-            if client.pending.take() != Some(number as usize) {
-                return Err("a call was answered twice".to_owned());
-            }
-            let (record, Ok(Replies { frames, guards })) = (&mut self.records[number as usize], outcome) else {
-                continue;
-            };
-            let reply = texts(&frames);
-            if record.operation == Operation::Watch {
-                client.watched = Some((guards, reply.get(1).map_or(0, |seen| number_of(seen))));
-            }
-            record.reply = Some((world.now, reply));
+        for (at, bytes) in std::mem::take(&mut world.replies) {
+            self.receive(at, &bytes)?;
         }
         for node in std::mem::take(&mut world.deaths) {
-            self.clients.iter_mut().filter(|client| client.node == node).for_each(|client| client.pending = None);
+            for client in self.clients.iter_mut().filter(|client| client.node == node) {
+                (client.pending, client.inbox, client.watched) = (None, Vec::new(), None);
+            }
         }
         for at in 0..self.clients.len() {
             let Client { node, pending, next_at, .. } = self.clients[at];
@@ -146,6 +147,32 @@ impl Clients {
         Ok(())
     }
 
+    fn receive(&mut self, at: usize, bytes: &[u8]) -> Result<(), String> {
+        let client = &mut self.clients[at];
+        client.inbox.extend_from_slice(bytes);
+        let count = frames(&client.inbox).count();
+        let number = match client.pending {
+            Some((_, requests)) if count < requests => return Ok(()),
+            Some((number, requests)) if count == requests => number,
+            _ => return Err("a request was answered twice".to_owned()),
+        };
+        let (inbox, record) = (std::mem::take(&mut client.inbox), &mut self.records[number]);
+        client.pending = None;
+        if frames(&inbox).any(|reply| reply.starts_with(b"-")) {
+            return Ok(());
+        }
+        let reply = texts(frames(&inbox).last().unwrap_or_default());
+        match record.operation {
+            Operation::Watch => client.watched = Some(reply.first().map_or(0, |seen| number_of(seen))),
+            Operation::WriteAndRead if reply != [number.to_string()] => {
+                return Err(format!("a client has not read its own write\n{reply:?} for {number}"));
+            }
+            _ => {}
+        }
+        record.reply = Some((self.now, reply));
+        Ok(())
+    }
+
     fn ask(&mut self, at: usize, world: &mut World) {
         let (client, number, random) = (&mut self.clients[at], self.records.len(), &mut world.random);
         let (datacenter, watched) = (world.nodes[client.node].datacenter, client.watched.take());
@@ -154,7 +181,7 @@ impl Clients {
             Operation::Mixed if at == 0 => Operation::Rewrite,
             operation => operation,
         };
-        let (guards, seen) = watched.unwrap_or_default();
+        let seen = watched.unwrap_or_default();
         let is_blocking = operation == Operation::Dequeue && random.bool();
         let text = match operation {
             Operation::Count => format!("INCR count{datacenter}"),
@@ -171,6 +198,7 @@ impl Clients {
             Operation::AddToSum => "INCR sum".to_owned(),
             Operation::Push => format!("RPUSH list{} {number}", number % 4),
             Operation::Rewrite => format!("SET rewritten {number}"),
+            Operation::WriteAndRead => format!("SET own{at} {number};GET own{at}"),
             Operation::Mixed => {
                 let words = [
                     (" K", format!(" mixed{}", random.u8(..2) + 2 * (world.now / 1500) as u8)),
@@ -184,22 +212,17 @@ impl Clients {
                 })
             }
         };
-        let mut frames = Vec::new();
-        text.split(';').for_each(|line| encode::command(&line.split(' ').collect::<Vec<_>>(), &mut frames));
         let level =
-            if AT_QUORUM.contains(&operation) || operation == Operation::Commit { Level::Quorum } else { Level::One };
-        let wait = is_blocking.then_some(Wait { client: at as u64, millis: Some(200) });
-        let mut call =
-            Call { level, guards, wait, timeout: 3000, needs_leader: text.contains("MULTI"), ..Call::default() };
-        transaction::each(&frames, |request| {
-            call.has_writes |= request.command.kind == Kind::Write;
-            call.needs_leader |= needs_leader(request);
-        });
-        call.frames = frames.into();
-        (client.pending, client.next_at) =
-            (Some(number), world.now + if operation == Operation::Watch { 0 } else { random.u64(..self.period) });
+            if AT_QUORUM.contains(&operation) || operation == Operation::Commit { "dc_quorum" } else { "dc_one" };
+        let unwatch = if operation == Operation::Commit { "" } else { "UNWATCH;" };
+        let (text, mut requests) = (format!("{unwatch}DYNO_CONFIG:CONN_CONSISTENCY {level};{text}"), Vec::new());
+        text.split(';').for_each(|line| encode::command(&line.split(' ').collect::<Vec<_>>(), &mut requests));
+        (client.pending, client.next_at) = (
+            Some((number, text.split(';').count())),
+            world.now + if operation == Operation::Watch { 0 } else { random.u64(..self.period) },
+        );
         self.records.push(Record { operation, datacenter, began: world.now, reply: None });
-        world.submit(client.node, Submission::Call(Caller { worker: at as u32, number: number as u64 }, call));
+        world.send(client.node, at, &requests);
     }
 
     fn of(&self, operation: Operation, datacenter: Option<u32>) -> impl Iterator<Item = (u64, &Record)> + Clone {

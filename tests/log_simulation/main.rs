@@ -1,4 +1,4 @@
-//! Runs the real writers of the log with datastores in memory, on virtual time. A seed decides the cluster, the clients and the faults.
+//! Runs the real workers and writers of the log with datastores in memory, on virtual time. A seed decides the cluster, the clients and the faults.
 //!
 //! `world` has the nodes and the network, `faults` the schedule, and `clients` the requests with their checks. Each rule in `PLANTED`
 //! is left out once, and a seed that passes with the rule must then fail.
@@ -6,6 +6,7 @@
 mod clients;
 mod datastore;
 mod faults;
+mod worker;
 mod world;
 
 use std::process::ExitCode;
@@ -105,6 +106,23 @@ fn main() -> ExitCode {
 
 #[cfg(test)]
 mod tests {
+    use dynomite_log::message::Envelope;
+    use dynomite_log::record::Recovered;
+
+    /// A release must read what earlier ones have stored and sent.
+    #[test]
+    fn files_and_messages_of_version_1_are_read() {
+        let mut recovered = Recovered::default();
+        let logged = recovered.read(include_bytes!("../fuzz/seeds/log/file-1")).unwrap();
+        assert!(!recovered.is_damaged() && logged != dynomite_log::Vector::default());
+        let (mut rest, mut again) = (&include_bytes!("../fuzz/seeds/log/messages-1")[..], Vec::new());
+        while let Some((envelope, len)) = Envelope::decode(rest).unwrap() {
+            envelope.encode(&mut again);
+            rest = &rest[len..];
+        }
+        assert_eq!(again, include_bytes!("../fuzz/seeds/log/messages-1"));
+    }
+
     #[test]
     fn the_first_seeds_pass() {
         for seed in 0..3 {

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use dynomite_base::Moment;
-use dynomite_log::call::{Caller, Outcome, Submission};
 use dynomite_log::message::Envelope;
 use dynomite_log::record::Recovered;
 use dynomite_log::{Member, Members, NodeId, Output, Settings, Vector, Writer};
+use dynomite_ring::topology::sketch;
 
 use crate::datastore::Datastore;
+use crate::worker::Worker;
 
 /// All times are milliseconds.
 const LINK_SILENCE: u64 = 2000;
@@ -20,6 +21,7 @@ struct File(Vec<u8>, usize, Vector);
 pub struct Node {
     pub datacenter: u32,
     pub writer: Option<Writer>,
+    worker: Option<Worker>,
     pub datastore: Datastore,
     pub is_datastore_up: bool,
     /// The states of the datastore at the last two seconds.
@@ -59,7 +61,8 @@ pub struct World {
     pub nodes: Vec<Node>,
     /// Nothing passes from the first node to the second one.
     pub cuts: BTreeSet<(usize, usize)>,
-    pub answers: Vec<(Caller, Outcome)>,
+    /// Bytes for the clients with these numbers.
+    pub replies: Vec<(usize, Vec<u8>)>,
     /// Calls that were in progress at a node when it died.
     pub deaths: Vec<usize>,
     pub bytes_max: usize,
@@ -77,6 +80,7 @@ impl World {
         let node = |datacenter| Node {
             datacenter,
             writer: None,
+            worker: None,
             datastore: Datastore::new(random.u64(..)),
             is_datastore_up: true,
             saves: VecDeque::new(),
@@ -96,8 +100,8 @@ impl World {
         };
         let nodes = datacenters.map(node).collect();
         let (jitter, bytes_max) = ([1, 4, 30][random.usize(..3)], [64 << 20, 2 << 20][random.usize(..2)]);
-        let (cuts, answers, deaths, links) = Default::default();
-        let mut world = World { random, now: 0, nodes, cuts, answers, deaths, bytes_max, jitter, links };
+        let (cuts, replies, deaths, links) = Default::default();
+        let mut world = World { random, now: 0, nodes, cuts, replies, deaths, bytes_max, jitter, links };
         (0..world.nodes.len()).for_each(|node| world.start(node));
         world
     }
@@ -132,13 +136,17 @@ impl World {
         };
         let all = self.nodes.iter().enumerate().map(member).collect();
         writer.set_members(Members { shard: 0, datacenter: self.nodes[at].datacenter, all });
-        let node = &mut self.nodes[at];
+        let place = |node: usize| format!("d{}/r{node}:0", self.nodes[node].datacenter);
+        let others = (0..self.nodes.len()).filter(|node| *node != at);
+        let topology = sketch(&[at].into_iter().chain(others).map(place).collect::<Vec<_>>().join(" "));
+        let (worker, node) = (Worker::new(topology, self.moment(at)), &mut self.nodes[at]);
+        node.worker = Some(worker);
         (node.writer, node.is_stopping, node.forgets) = (Some(writer), false, false);
     }
 
     /// Ends a process. Its peers notice that at once, unless its host has failed.
     pub fn kill(&mut self, at: usize, is_noticed: bool) {
-        self.nodes[at].writer = None;
+        (self.nodes[at].writer, self.nodes[at].worker) = (None, None);
         self.deaths.push(at);
         self.disconnect(at);
         self.close_links(at, is_noticed);
@@ -170,13 +178,9 @@ impl World {
         }
     }
 
-    pub fn submit(&mut self, at: usize, submission: Submission) {
-        let (moment, wall) = (self.moment(at), self.wall_millis(at) * 1000);
-        if let Some(writer) = &mut self.nodes[at].writer {
-            writer.set_time(moment, wall);
-            writer.submit(submission);
-            self.nodes[at].has_news = true;
-        }
+    pub fn send(&mut self, at: usize, client: usize, bytes: &[u8]) {
+        let moment = self.moment(at);
+        self.nodes[at].worker.iter_mut().for_each(|worker| worker.send(client, bytes, moment));
     }
 
     pub fn step(&mut self) {
@@ -235,6 +239,11 @@ impl World {
         let Some(writer) = &mut node.writer else { return };
         writer.set_time(moment, wall);
         let mut has_news = std::mem::take(&mut node.has_news);
+        let Some(worker) = &mut node.worker else { return };
+        for submission in worker.run((&mut node.datastore, wall / 1000), &mut self.replies, moment) {
+            writer.submit(submission);
+            has_news = true;
+        }
         if !writer.has_replica() && !node.is_disk_full {
             let mut recovered = Recovered::default();
             node.files
@@ -274,6 +283,7 @@ impl World {
                 writer.close(false);
             }
             let output = writer.advance();
+            worker.set_readable(writer.is_readable());
             self.perform(at, output);
             if closes {
                 self.kill(at, true);
@@ -324,7 +334,12 @@ impl World {
             envelope.encode(&mut bytes);
             link.queues[usize::from(to > at)].push_back((self.now + distance + self.random.u64(..=self.jitter), bytes));
         }
-        self.answers.append(&mut output.answers);
+        let moment = self.moment(at);
+        self.nodes[at]
+            .worker
+            .iter_mut()
+            .zip([output.answers])
+            .for_each(|(worker, answers)| worker.answer(answers, moment));
     }
 
     /// Returns true if every replica is ready, has a leader and no doubt, and if `is_equal` also all entries.

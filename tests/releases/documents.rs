@@ -12,16 +12,19 @@ use super::probes::portable;
 pub struct Scene {
     /// The first one is observed.
     members: Vec<Member>,
+    pub is_new: bool,
     _lan: Option<Lan>,
 }
 
 impl Scene {
     /// Three racks, of which one is down and misses writes. `None`: Redis is missing, which is reported.
-    pub fn cluster() -> Option<Scene> {
+    /// Without `is_new` the datastores have a key, as in a cluster that is upgraded.
+    pub fn cluster(is_new: bool) -> Option<Scene> {
         let shape = Shape::redis(1, 3, 1);
         let places = places(&shape);
         let start = |place: &Placement| {
             let datastore = Datastore::redis()?;
+            datastore.client().ask(if is_new { "PING" } else { "SET k v" });
             let settings = portable(settings(&shape, place, &places, Some(&datastore)), "mode: off");
             Some(Member { place: place.clone(), node: Node::start_unchecked(settings), datastore: Some(datastore) })
         };
@@ -36,7 +39,7 @@ impl Scene {
         // An entry in the slow log, and one in the list of jobs.
         assert_eq!(node.client().call([b"SET".as_slice(), b"large", &vec![b'x'; 1 << 20]]), Value::ok());
         node.post("/v1/repair?mode=dry_run");
-        Some(Scene { members, _lan: None })
+        Some(Scene { members, is_new, _lan: None })
     }
 
     /// One node with the fast path and the guard. `None`: this machine cannot run them, which is reported.
@@ -51,7 +54,11 @@ impl Scene {
             return None;
         }
         let place = Placement { host, datacenter: 0, rack: 0, token: 0 };
-        Some(Scene { members: vec![Member { place, node, datastore: Some(datastore) }], _lan: Some(lan) })
+        Some(Scene {
+            members: vec![Member { place, node, datastore: Some(datastore) }],
+            is_new: false,
+            _lan: Some(lan),
+        })
     }
 
     pub fn node(&self) -> &Node {

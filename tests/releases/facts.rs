@@ -94,6 +94,11 @@ impl Facts {
         self.lines.iter().any(|(own_subject, own)| own_subject == subject && has_all(own))
     }
 
+    /// Removes the facts whose subjects contain one of these texts.
+    pub fn leave_out(&mut self, parts: &[&str]) {
+        self.lines.retain(|(subject, _)| parts.iter().all(|part| !subject.contains(part)));
+    }
+
     /// Keeps the facts that `observed` honours.
     pub fn keep_honoured(&mut self, observed: &Facts) {
         self.lines.retain(|line| observed.honours(line));

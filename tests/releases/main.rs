@@ -41,11 +41,18 @@ fn check_probes(fixture: &str, observe: impl Fn(&str, &[String]) -> Facts) {
     }
 }
 
+/// Counters that appear with their first event. A cluster with the log does not have these events.
+const PLAIN_EVENTS: &[&str] =
+    &["late_writes", "replication_lag", "missed_writes_by_reason", "hints_recorded", ".hints .recorded"];
+
 /// Observes the scene under load until every fact has been seen: some take a moment to appear.
 fn check_scene(scene: &Scene, release: &str, fixture: &str) {
     println!("release {release}, {fixture}");
     let (mut missing, mut observed) = (Facts::load(release, fixture), Facts::default());
     let paths = probes_of(&missing);
+    if scene.is_new {
+        missing.leave_out(PLAIN_EVENTS);
+    }
     holds_within(TIMEOUT, || {
         scene.load();
         observed = if fixture.ends_with("metrics.txt") { scene.metrics() } else { scene.fields(&paths) };
@@ -85,22 +92,26 @@ fn admin_commands_work() {
 
 #[test]
 fn json_fields_are_served() {
-    let Some(scene) = Scene::cluster() else { return };
-    releases_with("fields.txt").iter().for_each(|release| check_scene(&scene, release, "fields.txt"));
+    for scene in [false, true].into_iter().filter_map(Scene::cluster) {
+        releases_with("fields.txt").iter().for_each(|release| check_scene(&scene, release, "fields.txt"));
+    }
 }
 
 #[test]
 fn metrics_are_served_with_their_labels() {
-    let Some(scene) = Scene::cluster() else { return };
+    [false, true].into_iter().filter_map(Scene::cluster).for_each(|scene| check_metrics(&scene));
+}
+
+fn check_metrics(scene: &Scene) {
     let releases = releases_with("metrics.txt");
-    releases.iter().for_each(|release| check_scene(&scene, release, "metrics.txt"));
+    releases.iter().for_each(|release| check_scene(scene, release, "metrics.txt"));
     exposition::samples(&scene.node().get("/metrics"));
     // The option takes away only what the first release had.
     assert_eq!(scene.node().http("POST", "/v1/config?option=legacy_metrics&value=false", "").0, 200);
     let metrics = scene.node().get("/metrics");
     assert!(!metrics.contains("_microseconds") && metrics.matches("pool=").count() == 1, "{metrics}");
     let later = releases.iter().filter(|release| *release != "091a0e6");
-    later.for_each(|release| check_scene(&scene, release, "metrics.txt"));
+    later.for_each(|release| check_scene(scene, release, "metrics.txt"));
 }
 
 #[test]

@@ -40,7 +40,7 @@ fn record_a_release() {
     let is_document = |path: &&str| path.starts_with("/v1") || ["/info", "/cluster_describe", "/kernel"].contains(path);
     let paths: Vec<String> =
         reads.filter(is_document).filter(|path| !path.contains("kind=")).map(str::to_owned).collect();
-    record_scene(release, "", Scene::cluster, &paths);
+    record_scene(release, "", || Scene::cluster(false), &paths);
     record_scene(release, "kernel_", Scene::kernel, &["/info".to_owned(), "/kernel".to_owned()]);
     if reference.contains("hints_directory") {
         state::record(release);

@@ -15,9 +15,9 @@ pub struct Args {
 }
 
 pub fn run(args: Args) -> Result<()> {
-    let (package, program, rest) = match args.rest.split_first() {
-        Some((first, rest)) if first == "log" => ("dynomite-log-simulation", "log-simulation", rest),
-        _ => ("dynomite-tests", "simulation", &args.rest[..]),
+    let (program, rest) = match args.rest.split_first() {
+        Some((first, rest)) if first == "log" => ("log-simulation", rest),
+        _ => ("simulation", &args.rest[..]),
     };
-    shell::run(Command::new(build::program(package, program, "sim")?).args(rest))
+    shell::run(Command::new(build::program("dynomite-tests", program, "sim")?).args(rest))
 }

@@ -234,7 +234,7 @@ impl Cluster {
             self.news.is_listed.store(membership.is_listed(), Ordering::Relaxed);
             self.news.unconfirmed.store(membership.unconfirmed().len(), Ordering::Relaxed);
             let is_changed = topology.epoch() != in_use;
-            let is_plain_change = is_changed && !self.keeps_log(&topology).await;
+            let is_plain_change = is_changed && !self.keeps_log(&membership).await;
             let gaining = match is_plain_change && (is_settled || is_decided) && self.can_fetch(&topology) {
                 true => topology.gaining_since(&self.shown()),
                 false => BTreeSet::new(),

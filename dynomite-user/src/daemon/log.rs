@@ -24,7 +24,7 @@ use choice::Chooser;
 pub use choice::change_objection;
 use node::NodeOfLog;
 use plain::ToPlain;
-use shown::ShownLog;
+pub use shown::ShownLog;
 
 /// The inputs of `LogThread::start` from the stages of the start.
 pub struct LogStart {
@@ -83,7 +83,7 @@ impl LogThread {
             let mut writer = lock(&writer);
             let Some(shards) = chosen.filter(|_| !control.node.is_draining()) else {
                 drop((writer, prepared));
-                return control.replication.mode.objection().into_iter().for_each(|_| to_plain.begin(false));
+                return control.replication.mode.objection().into_iter().for_each(|_| to_plain.begin(None));
             };
             let node = NodeOfLog::new(shards.clone(), io, shown.clone(), to_plain.clone());
             control.members.verifier.set_replicates(Replicates::Log(shards.fingerprint()));

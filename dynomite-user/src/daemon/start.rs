@@ -89,11 +89,12 @@ fn fills_at_start(config: &Config, options: &RunOptions) -> bool {
         && !options.embedded_datastore
 }
 
-/// Returns true unless the configuration and the ring at the start rule out the log.
+/// Returns false if the node has no log, and the configuration or the ring at the start rule out one.
 fn may_have_log(config: &Config, options: &RunOptions, seeds: &Seeds, topology: &Topology) -> anyhow::Result<bool> {
     let has_files = || state_file::path(config, "log").is_some_and(|path| path.exists());
     Ok(match config.replication {
-        Replication::Plain => false,
+        // The writer delivers the last entries.
+        Replication::Plain => has_files() && config.protocol == Protocol::Resp && !options.embedded_datastore,
         Replication::Log if options.embedded_datastore => {
             bail!("replication: log needs Redis or Valkey, not the embedded datastore")
         }
@@ -142,6 +143,9 @@ pub fn create_components(
     if may_have_log(&config, &options, seeds, &topology)? {
         control.replication.mode.begin_to_choose(seeds.shards.is_some(), clock.now());
         seeds.verifier.set_replicates(Replicates::Undecided);
+        if config.replication == Replication::Plain {
+            control.replication.mode.object(|| "this node has replication: plain".to_owned(), clock.now());
+        }
     }
     if config.enable_gossip && options.admin_operation == 0 {
         control.fence.change(|fence| fence.unknown_since = Some(clock.now()));
@@ -310,7 +314,7 @@ pub fn start_replication(parts: &Components, node: &RunningNode) -> Arc<HealerTh
     if node.log.is_none() {
         node.jobs.examine_datastore(fills_at_start(&parts.config, &parts.options));
     }
-    HealerThread::start(node.cluster.clone())
+    HealerThread::start(node.cluster.clone(), node.log.as_ref().map(|log| log.shown.clone()))
 }
 
 /// How long a service manager and a replaced process wait for the datastore. After that the node serves without it.

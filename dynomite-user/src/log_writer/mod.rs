@@ -180,6 +180,9 @@ impl Thread {
     }
 
     fn run(mut self) {
+        if self.surroundings.is_ending(None).is_some() {
+            return self.end_at_start();
+        }
         let (mut events, mut maintains_at, mut has_more) = (Events::with_capacity(256), Moment(0), true);
         while !(self.is_stopping && self.stage == Stage::Closed) {
             let until = self.writer.wakes_at().min(maintains_at).since(self.options.clock.now());
@@ -356,6 +359,19 @@ impl Thread {
             self.surroundings.answer(output.answers);
         }
         is_lost || has_lost_link
+    }
+
+    /// The cluster has left the log without this node. The datastore may have newer plain writes, so no entry is applied.
+    fn end_at_start(mut self) {
+        self.surroundings.changed_members().into_iter().for_each(|members| self.writer.set_members(members));
+        let until = self.options.clock.now() + 2 * CLOSE_TIMEOUT;
+        self.open();
+        // A process that this one replaces still has the files.
+        while self.claim.is_none() && self.options.clock.now() < until {
+            std::thread::sleep(MAINTENANCE);
+            self.open();
+        }
+        self.end();
     }
 
     /// Gives up the log for good.

@@ -122,9 +122,7 @@ fn a_node_that_comes_back_without_the_log_ends_it_and_gets_what_it_has_missed() 
     while_counting(&mut cluster, &[0, 1], |cluster| {
         assert_eq!(cluster.members[2].node.stop(), Some(0));
         assert_eq!(cluster.client(0).ask("SET missed 1"), Value::ok());
-        let node = &mut cluster.members[2].node;
-        node.settings.lines.retain(|line| !line.starts_with("replication:"));
-        node.restart();
+        restart_as_plain(&mut cluster.members[2].node);
         until_plain(&cluster.members[..2]);
     });
     cluster.until_equal();
@@ -134,6 +132,53 @@ fn a_node_that_comes_back_without_the_log_ends_it_and_gets_what_it_has_missed() 
     let mut datastore = cluster.datastores().remove(0);
     assert_eq!(datastore.ask("FUNCTION LIST WITHCODE").elements()[0].elements()[7].text(), library);
     assert_eq!([datastore.ask("SELECT 15"), datastore.ask("DBSIZE")], [Value::ok(), Value::Integer(0)]);
+}
+
+fn restart_as_plain(node: &mut Node) {
+    node.settings.lines.retain(|line| !line.starts_with("replication:"));
+    node.restart();
+}
+
+#[test]
+fn a_replica_that_is_down_while_the_log_ends_brings_no_deleted_key_back() {
+    for has_directory in [true, false] {
+        let (directory, mut shape) =
+            (tempfile::tempdir().unwrap(), Shape::log(1, 3, 1).line("write_consistency: dc_quorum"));
+        shape.lines.extend(has_directory.then(|| format!("hints_directory: {}", directory.path().display())));
+        let Some(mut cluster) = start(shape) else { return };
+        assert_eq!(cluster.client(1).ask("MSET deleted 1 kept 1"), Value::ok());
+        cluster.until_equal();
+        assert_eq!(cluster.members[1].node.stop(), Some(0));
+        assert_eq!(cluster.client(0).ask("DEL deleted").integer(), Some(1));
+        assert_eq!(cluster.members[2].node.stop(), Some(0));
+        restart_as_plain(&mut cluster.members[2].node);
+        until_plain(&cluster.members[..1]);
+        cluster.members[1].node.restart();
+        until_plain(&cluster.members[..2]);
+        cluster.until_equal();
+        assert_eq!(cluster.datastores()[1].ask("KEYS *"), Value::Array(vec![Value::bulk("kept")]));
+    }
+}
+
+#[test]
+fn the_writes_that_one_replica_has_alone_survive_the_end_of_the_log() {
+    for plain in [1, 2] {
+        let directory = tempfile::tempdir().unwrap();
+        let shape = Shape::log(1, 3, 1).line(&format!("hints_directory: {}", directory.path().display()));
+        let Some(mut cluster) = start(shape) else { return };
+        assert_eq!(cluster.client(0).ask("SET n 10"), Value::ok());
+        cluster.until_equal();
+        [0, 2].into_iter().for_each(|member| assert_eq!(cluster.members[member].node.stop(), Some(0)));
+        assert_eq!(cluster.client(1).ask("INCRBY n 5").integer(), Some(15));
+        cluster.members[1].node.kill();
+        for member in [0, 2, 1] {
+            let node = &mut cluster.members[member].node;
+            if member == plain { restart_as_plain(node) } else { node.restart() }
+        }
+        until_plain(&cluster.members);
+        cluster.until_equal();
+        assert_eq!(cluster.datastores()[0].ask("GET n").text(), "15");
+    }
 }
 
 #[test]
@@ -160,6 +205,26 @@ fn a_node_that_moves_or_leaves_its_rack_ends_the_log() {
             cluster.members.retain(|member| !member.node.get("/state/get_state").contains("LEFT"));
         });
     }
+}
+
+#[test]
+fn the_log_stays_when_a_node_is_replaced_at_another_address() {
+    let Some(mut cluster) = start(gossiping(2, 2)) else { return };
+    assert_eq!(cluster.client(0).ask("MSET a 1 b 2 c 3 d 4"), Value::ok());
+    cluster.until_equal();
+    let mut old = cluster.members.pop().unwrap();
+    assert_eq!(old.node.stop(), Some(0));
+    let (place, datastore) = (Placement { host: Host::fresh(), ..old.place.clone() }, Datastore::redis());
+    for Member { node, .. } in &mut cluster.members {
+        node.settings.lines.iter_mut().for_each(|line| *line = line.replace(&old.place.seed(), &place.seed()));
+        node.write_configuration();
+        assert_eq!(node.http("POST", "/v1/reload", "").0, 200);
+    }
+    let all: Vec<_> = cluster.members.iter().map(|member| member.place.clone()).chain([place.clone()]).collect();
+    let node = Node::start(settings(&cluster.shape, &place, &all, datastore.as_ref()));
+    cluster.members.push(Member { place, node, datastore });
+    cluster.until_equal();
+    cluster.until_led();
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::election::Base;
 use crate::entry::{Entry, Term};
 use crate::marker::Lineage;
 use crate::message::{split_framed, write_framed};
-use crate::position::{Origin, Vector};
+use crate::position::{NodeId, Origin, Vector};
 
 /// The last word is the version of the format.
 pub const HEADER: &[u8] = b"dynomite log 1\n";
@@ -37,6 +37,8 @@ pub(crate) enum Record {
     Doubt(Bytes, Option<Trouble>),
     /// The doubts of the batches up to here are recorded.
     Applied(Vector),
+    /// Another replica has logged these entries. `None`: its datastore needs a rebuild.
+    Delivered(NodeId, Option<Vector>),
     /// The process has ended in order, and has synced all records before this one.
     Closed,
 }
@@ -91,6 +93,7 @@ pub struct Recovered {
     pub(crate) proposed: VecDeque<Arc<Entry>>,
     pub(crate) doubts: BTreeMap<Bytes, Trouble>,
     pub(crate) applied: Vector,
+    pub(crate) delivered: BTreeMap<NodeId, Option<Vector>>,
     pub(crate) is_closed: bool,
     /// A record before the end is unreadable, so the records behind it are lost.
     pub(crate) is_damaged: bool,
@@ -136,6 +139,7 @@ impl Recovered {
             Record::Doubt(key, Some(trouble)) => _ = self.doubts.insert(key, trouble),
             Record::Doubt(key, None) => _ = self.doubts.remove(&key),
             Record::Applied(applied) => self.applied = applied,
+            Record::Delivered(id, applied) => _ = self.delivered.insert(id, applied),
             Record::Closed => {}
         }
     }

@@ -21,7 +21,7 @@ mod recovery;
 mod streams;
 mod truncation;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ enum Connection {
     Busy(Box<Flight>),
 }
 
-/// The last batch of a replica that stops writes only the marker.
+/// A replica that stops takes no more messages, and applies its log. Its last batch writes only the marker.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Seal {
     #[default]
@@ -71,6 +71,10 @@ pub struct Replica {
     pub applied: Vector,
     /// How often the log has skipped entries.
     pub skips: u64,
+    /// The entries that each other replica is known to have logged, as the files say. `None`: it needs a rebuild.
+    delivered: BTreeMap<NodeId, Option<Vector>>,
+    /// The entries that each has reported to this process as applied. They outlast its last report.
+    applied_at: BTreeMap<NodeId, Vector>,
     executed: Option<Executed>,
     doubts: Doubts,
     window: Window,
@@ -113,6 +117,9 @@ pub struct Replica {
 
 impl Replica {
     pub fn on_message(&mut self, from: NodeId, message: Message, cx: &mut Context) {
+        if self.seal != Seal::Open {
+            return;
+        }
         let is_in_group = cx.members.group().any(|id| id == from);
         match message {
             // A node that has left may still deliver its last entries.
@@ -321,7 +328,8 @@ impl Replica {
         let doubts = self.doubts.iter().filter(|(_, doubt)| doubt.is_recorded);
         let doubts = doubts.map(|(key, doubt)| Record::Doubt(key.clone(), Some(doubt.trouble)));
         let first = [Record::Begin, Record::State(Box::new(self.saved.clone())), Record::Applied(self.applied.clone())];
-        first.into_iter().chain(proposed).chain(doubts).for_each(|record| record.encode(&mut start));
+        let delivered = self.delivered.iter().map(|(id, logged)| Record::Delivered(*id, logged.clone()));
+        first.into_iter().chain(delivered).chain(proposed).chain(doubts).for_each(|record| record.encode(&mut start));
         self.segment_bytes = 0;
         cx.out.segment = Some(Segment { start, logged: self.store.logged().clone(), floor: self.saved.floor.clone() });
     }

@@ -43,7 +43,10 @@ pub trait Environment: Sync {
     /// Connects to the peer ports of these nodes, to all at the same time.
     fn nodes(&self, nodes: &[(PeerId, &Node)]) -> Vec<io::Result<Conversation>>;
     /// While the node has the log, only its writer may change the datastore. This lets it copy keys from another replica.
-    fn copy_by_log(&self, _source: &Node, _keys: &[&Key]) {}
+    /// Returns false if a member has left the log, so that the copy might never be made.
+    fn copy_by_log(&self, _source: &Node, _keys: &[&Key]) -> bool {
+        false
+    }
     /// The same for all keys. Returns false if no complete replica is reachable.
     fn rebuild_by_log(&self) -> bool {
         false

@@ -102,6 +102,7 @@ impl LogStatus {
         let log = info.get("log")?;
         let [state, leader, awaited] =
             ["state", "leader", "awaited"].map(|name| log[name].as_str().unwrap_or_default().to_owned());
+        let state = if log["full"] == 1 { format!("{state}, but the log is FULL") } else { state };
         let [bytes, conflicts, images] = ["bytes", "conflicts", "images"].map(|name| log[name].as_u64().unwrap_or(0));
         Some(LogStatus { enabled: log["enabled"] == 1, state, leader, awaited, bytes, conflicts, images })
     }
@@ -145,10 +146,6 @@ impl Figures {
                 ["pending", "unknown"].iter().any(|name| number(&info["hints"], &format!("{name}_{peer}")) > 0);
             Some((peer.to_owned(), seconds.as_u64().filter(|_| is_behind)?))
         });
-        let lags = info["log"].as_object().into_iter().flatten();
-        let lags =
-            lags.filter_map(|(name, seconds)| Some((name.strip_prefix("lag_seconds_")?.to_owned(), seconds.as_u64()?)));
-        let behind = behind.chain(lags);
         let of_node = |name| info.get("node").map_or(0, |node| number(node, name));
         let membership = info["membership"].as_object().into_iter().flatten();
         let mismatches =

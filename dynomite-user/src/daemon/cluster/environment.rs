@@ -15,7 +15,8 @@ use dynomite_replication::{
     ClusterEnvironment, Conversation, Environment, HealingSettings, MemberSettings, OwnMembership, Tunnel,
 };
 use dynomite_ring::{Node, NodeState, PeerId, Place, Token, Topology};
-use dynomite_state::{Handshake, HintsCall, LinkPurpose, PeerStatus, ReplicationState, Verifier};
+use dynomite_state::identity::address_of;
+use dynomite_state::{Handshake, HintsCall, LinkPurpose, PeerStatus, Phase, Replicates, ReplicationState, Verifier};
 use dynomite_tls::ToMember;
 
 use super::Cluster;
@@ -109,9 +110,14 @@ impl Environment for Cluster {
         nodes.chunks(CALLS_MAX).flat_map(call_some).collect()
     }
 
-    fn copy_by_log(&self, source: &Node, keys: &[&Key]) {
-        let keys = || keys.iter().copied().cloned().collect();
-        self.log.iter().for_each(|log| log.send(Command::Copy(id_of(source), keys())));
+    fn copy_by_log(&self, source: &Node, keys: &[&Key]) -> bool {
+        let (topology, verifier) = (self.shown().clone(), &self.control.members.verifier);
+        let has_log = |node: &Node| matches!(verifier.replicates_at(&address_of(node)), Some(Replicates::Log(_)));
+        let is_common = self.control.replication.mode.phase() == Phase::Log
+            && topology.nodes().skip(1).all(|(_, node)| has_log(node) || !self.peer(node).has_links);
+        let Some(log) = self.log.as_ref().filter(|_| is_common) else { return false };
+        log.send(Command::Copy(id_of(source), keys.iter().copied().cloned().collect()));
+        true
     }
 
     fn rebuild_by_log(&self) -> bool {

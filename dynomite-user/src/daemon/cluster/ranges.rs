@@ -17,9 +17,12 @@ use crate::daemon::ring_file::{self, RingRole};
 
 impl Cluster {
     /// Returns true if the log serves the next ring, too. Otherwise the log has ended when this returns.
-    pub(super) async fn keeps_log(&self, next: &Topology) -> bool {
+    pub(super) async fn keeps_log(&self, membership: &Membership) -> bool {
+        let awaited: Vec<_> = membership.unconfirmed().collect();
         let mode = &self.control.replication.mode;
-        let objection = mode.shards().and_then(|shards| log::change_objection(shards, &self.shown(), next));
+        let objection = mode
+            .shards()
+            .and_then(|shards| log::change_objection(shards, (&self.shown(), membership.topology()), &awaited));
         objection.into_iter().for_each(|why| mode.object(|| why.to_owned(), self.clock.now()));
         while mode.phase() == Phase::Ending && !self.control.node.is_draining() {
             tokio::time::sleep(Duration::from_millis(2)).await;

@@ -14,6 +14,7 @@ use dynomite_replication::{ClusterEnvironment as _, Environment as _, runner};
 use dynomite_state::Change;
 
 use super::cluster::Cluster;
+use super::log::ShownLog;
 use crate::admin::{ComparisonJob, Heal};
 
 /// How often it looks whether it reaches the other nodes.
@@ -26,6 +27,7 @@ const COMMANDS_PERIOD: Duration = Duration::from_secs(60);
 
 pub struct HealerThread {
     cluster: Arc<Cluster>,
+    log: Option<Arc<ShownLog>>,
     tasks: Tasks,
     news: Condvar,
 }
@@ -43,8 +45,8 @@ impl Heal for HealerThread {
 }
 
 impl HealerThread {
-    pub fn start(cluster: Arc<Cluster>) -> Arc<HealerThread> {
-        let healer = Arc::new(HealerThread { cluster, tasks: Tasks::default(), news: Condvar::new() });
+    pub fn start(cluster: Arc<Cluster>, log: Option<Arc<ShownLog>>) -> Arc<HealerThread> {
+        let healer = Arc::new(HealerThread { cluster, log, tasks: Tasks::default(), news: Condvar::new() });
         healer.want(|wanted| wanted.heals = true);
         let weak = Arc::downgrade(&healer);
         healer.cluster.control.changes.listen(move |change| match (change, weak.upgrade()) {

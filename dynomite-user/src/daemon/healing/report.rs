@@ -8,9 +8,21 @@ use dynomite_state::{Backlog, HintCounts};
 use super::HealerThread;
 
 impl HealerThread {
+    /// Returns the replicas that are behind. The entries of the log that one lacks count as hints, so that the same figures
+    /// show a lag in every cluster.
+    fn backlogs(&self, now: u64) -> Vec<(Place, Backlog)> {
+        let mut places = self.cluster.control.replication.hints.places(now);
+        for (place, lag) in self.log.iter().flat_map(|log| log.behind()) {
+            let since = now.saturating_sub(lag.age.as_millis() as u64);
+            places.retain(|(other, _)| *other != place);
+            places.push((place, Backlog { keys: lag.entries as usize, since, ..Backlog::default() }));
+        }
+        places
+    }
+
     pub(super) fn describe(&self) -> Vec<serde_json::Value> {
         let now = epoch_millis();
-        let replicas = self.cluster.control.replication.hints.places(now).into_iter().map(|(place, backlog)| {
+        let replicas = self.backlogs(now).into_iter().map(|(place, backlog)| {
             serde_json::json!({
                 "datacenter": place.datacenter,
                 "rack": place.rack,
@@ -31,7 +43,7 @@ impl Sections for HealerThread {
             (epoch_millis(), self.cluster.shown().clone(), &self.cluster.control.replication.hints);
         // Hints for a node that has left are kept in case it returns, but no replica is behind. `/v1/hints` lists them.
         let is_member = |place: &Place| topology.holder(&place.datacenter, &place.rack, place.token).is_some();
-        let mut places = hints.places(now);
+        let mut places = self.backlogs(now);
         places.retain(|(place, _)| is_member(place));
         let mut section = Section::new("hints");
         let counts = hints.counts();
@@ -65,6 +77,11 @@ impl Sections for HealerThread {
         });
         let mut by_place = hints.counts_by_place();
         by_place.retain(|(place, _)| is_member(place));
+        for (place, _) in &places {
+            if by_place.iter().all(|(other, _)| other != place) {
+                by_place.push((place.clone(), HintCounts::default()));
+            }
+        }
         let mut count = |name, help, value: fn(&HintCounts) -> u64| {
             for (place, counts) in &by_place {
                 section.counter(name, help, value(counts));

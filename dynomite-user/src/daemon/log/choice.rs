@@ -8,7 +8,7 @@ use dynomite_base::log::shown;
 use dynomite_log::Settings;
 use dynomite_replication::Environment as _;
 use dynomite_replication::healing::required_commands::is_denial;
-use dynomite_ring::{Node, Shards, Topology};
+use dynomite_ring::{Node, Place, Shards, Topology};
 use dynomite_state::identity::address_of;
 use dynomite_state::{Phase, Replicates};
 
@@ -36,12 +36,17 @@ fn ring_objection(shards: &Shards, topology: &Topology) -> Option<&'static str> 
     }
 }
 
-/// The same for a change of the ring. The neighbours of a node that leaves its rack must take over its range.
-pub fn change_objection(shards: &Shards, before: &Topology, after: &Topology) -> Option<&'static str> {
-    let size = |topology: &Topology, of: &Node| {
-        topology.nodes().filter(|(_, node)| (&node.datacenter, &node.rack) == (&of.datacenter, &of.rack)).count()
-    };
-    let has_shrunk = after.nodes().any(|(_, node)| size(after, node) < size(before, node));
+/// The same for a change of the ring. The neighbours of a node that leaves its rack must take over its range, unless one of
+/// the `awaited` nodes takes its place.
+pub fn change_objection(
+    shards: &Shards,
+    (before, after): (&Topology, &Topology),
+    awaited: &[&Node],
+) -> Option<&'static str> {
+    let next = || after.nodes().map(|(_, node)| node);
+    let is_in_rack = |one: &Node, other: &Node| (&one.datacenter, &one.rack) == (&other.datacenter, &other.rack);
+    let stays = |old: &Node| next().chain(awaited.iter().copied()).any(|node| Place::of(node) == Place::of(old));
+    let has_shrunk = before.nodes().any(|(_, old)| !stays(old) && next().any(|node| is_in_rack(node, old)));
     ring_objection(shards, after).or(has_shrunk.then_some("a rack has lost a node"))
 }
 
@@ -86,7 +91,8 @@ impl Chooser<'_> {
                 let had_log = has_files || matches!(content, Some(Content::Logged));
                 let awaits_ring = had_log && has_provider && waited < RING_TIMEOUT;
                 match (ring_objection(&shards, &topology), &content) {
-                    (None, _) if had_log => return Some(shards),
+                    (None, _) if had_log && (is_settled || mode.objection().is_some()) => return Some(shards),
+                    (None, _) if had_log => {}
                     (None, None) if has_member_with_log && waited >= LINKS_TIMEOUT => return Some(shards),
                     (None, Some(Content::Empty)) if is_settled => return Some(shards),
                     (None, Some(Content::Unsuited(why))) => self.object(why),
@@ -116,7 +122,9 @@ impl Chooser<'_> {
         let Some(shards) = mode.shards().filter(|_| !mode.is_log_required()) else { return };
         for round in (0_u64..).take_while(|_| mode.phase() == Phase::Log && !cluster.control.node.is_draining()) {
             // A replica that workers reach and the writer does not may have left the log.
-            self.ask_members(|node| round % 10 == 9 && shown.misses(node));
+            self.ask_members(|node| {
+                round % 5 == 4 && shards.of_node(&node.tokens) == Some(shards.own) && !shown.hears(node)
+            });
             if lock(&shown.status).has_foreign_keys {
                 self.object(HAD_KEYS);
             }

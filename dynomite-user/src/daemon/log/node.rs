@@ -12,7 +12,7 @@ use dynomite_proxy::connection::peers::member;
 use dynomite_proxy::connection::perform::IoSettings;
 use dynomite_ring::{Node, NodeState, Shards};
 use dynomite_state::identity::address_of;
-use dynomite_state::{DatastoreFault, MissingData, Phase};
+use dynomite_state::{DatastoreFault, MissingData, Phase, Replicates};
 use dynomite_tls::{Connector, ToMember, reason};
 
 use super::id_of;
@@ -109,6 +109,7 @@ impl Surroundings for NodeOfLog {
     }
 
     fn on_end(&mut self, remainder: Option<Remainder>) {
+        self.cluster.control.members.verifier.set_replicates(Replicates::Plain);
         let nodes = lock(&self.shown.nodes).clone();
         for (id, keys) in remainder.iter().flat_map(|remainder| &remainder.missed) {
             let keys = keys.as_ref().map(|keys| keys.iter().map(|key| &key[..]));
@@ -120,7 +121,7 @@ impl Surroundings for NodeOfLog {
         }
         let to_plain = self.to_plain.clone();
         let _ =
-            std::thread::Builder::new().name("log-end".to_owned()).spawn(move || to_plain.begin(remainder.is_some()));
+            std::thread::Builder::new().name("log-end".to_owned()).spawn(move || to_plain.begin(remainder.as_ref()));
     }
 
     fn is_replaced(&self) -> bool {

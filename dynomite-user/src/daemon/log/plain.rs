@@ -4,7 +4,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_log::{FUNCTIONS, Left, Settings, bare_libraries};
+use dynomite_log::{FUNCTIONS, Left, Remainder, Settings, bare_libraries};
+use dynomite_replication::healing::absence;
 use dynomite_replication::{Environment as _, MemberJobs};
 use dynomite_ring::{Node, Place};
 use dynomite_state::hints::written::FUNCTIONS_HINT;
@@ -28,7 +29,7 @@ impl ToPlain {
         let (hints, place, now) = (&self.cluster.shared().hints, Arc::new(Place::of(node)), self.cluster.wall_millis());
         let Some(keys) = keys else { return hints.add([(place, Missed::Unknown(UnknownCause::MissedWrites))], now) };
         let key = |key: &[u8]| if key == FUNCTIONS { FUNCTIONS_HINT.into() } else { key.into() };
-        hints.add(keys.map(|one| (place.clone(), Missed::Key { key: key(one), is_certain: false })), now);
+        hints.add(keys.map(|one| (place.clone(), Missed::Key { key: key(one), is_certain: true })), now);
     }
 
     /// Notes what this node's datastore lacks at the end of the log. `fits_rack`: its rack has a node for every shard.
@@ -45,14 +46,20 @@ impl ToPlain {
         }
     }
 
-    /// Lets clients and the healer go on. `had_log`: this process has had the replica of a log.
-    pub fn begin(&self, had_log: bool) {
+    /// Lets clients and the healer go on. `ended` is what the replica of this process has left.
+    pub fn begin(&self, ended: Option<&Remainder>) {
+        let had_log = ended.is_some();
         let (cluster, mode) = (&self.cluster, &self.cluster.shared().mode);
         cluster.control.members.verifier.set_replicates(Replicates::Plain);
         let why = mode.objection().unwrap_or_default();
         match had_log {
             true => tracing::warn!("the cluster has left the log and uses plain replication, because {why}"),
             false => tracing::info!("this node uses plain replication, because {why}"),
+        }
+        if ended.is_some_and(|ended| ended.is_cut_off)
+            && let Err(why) = absence::notice(&**cluster)
+        {
+            tracing::debug!("it is not known whether this node has missed writes: {why}");
         }
         // The libraries are replaced before a client can load newer ones.
         let is_clean = had_log && self.remove_traces().is_ok();

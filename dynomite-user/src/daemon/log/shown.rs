@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use dynomite_base::lock;
 use dynomite_base::stats::render::{Section, Sections};
-use dynomite_log::{NodeId, Status};
-use dynomite_ring::Node;
+use dynomite_log::{NodeId, PeerLag, Status};
+use dynomite_ring::{Node, Place};
 use dynomite_state::Phase;
 use dynomite_state::identity::address_of;
 
@@ -20,9 +21,16 @@ pub struct ShownLog {
 }
 
 impl ShownLog {
-    /// Returns true for a replica that the writer does not hear.
-    pub fn misses(&self, node: &Node) -> bool {
-        lock(&self.status).peers.iter().any(|peer| peer.id == id_of(node) && !peer.is_reachable)
+    /// Returns the replicas that lack more than the entries on their way.
+    pub fn behind(&self) -> Vec<(Place, PeerLag)> {
+        let (mut peers, nodes) = (lock(&self.status).peers.clone(), lock(&self.nodes));
+        let has_log = self.cluster.control.replication.mode.has_log();
+        peers.retain(|peer| has_log && peer.entries > 0 && (!peer.is_reachable || peer.age >= Duration::from_secs(1)));
+        peers.into_iter().filter_map(|peer| Some((Place::of(nodes.get(&peer.id)?), peer))).collect()
+    }
+
+    pub fn hears(&self, node: &Node) -> bool {
+        lock(&self.status).peers.iter().any(|peer| peer.id == id_of(node) && peer.is_reachable)
     }
 }
 

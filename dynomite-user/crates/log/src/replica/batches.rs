@@ -89,6 +89,7 @@ impl Replica {
         };
         match self.seal {
             Seal::Open => {}
+            Seal::Wanted if self.is_whole && self.store.next(&self.applied).is_some() => {}
             Seal::Wanted if self.may_seal(cx) => {
                 self.seal = Seal::Sent;
                 return self.send_flight(flight, cx);

@@ -154,7 +154,10 @@ impl Replica {
     fn find_source(&mut self, cx: &mut Context) {
         let is_founder = cx.reachable().any(|(_, report)| report.founders.contains(&self.election.origin));
         let is_late = !is_founder && cx.reachable().any(|(_, report)| report.content == Content::Whole);
-        self.rebuild.is_foreign = self.has_own_keys && (is_late || !cx.settings.adopts_keys);
+        // With a marker the keys are those of a rebuild.
+        self.has_own_keys &= self.rebuild.found.is_none() || !is_late;
+        self.rebuild.is_foreign =
+            self.has_own_keys && self.rebuild.found.is_none() && (is_late || !cx.settings.adopts_keys);
         if self.rebuild.is_foreign {
             cx.out.closes_datastore |= cx.now.since(self.rebuild.since) >= FOREIGN_PERIOD;
             return;

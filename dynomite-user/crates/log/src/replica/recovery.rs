@@ -23,13 +23,14 @@ const QUESTIONS: usize = 10;
 
 impl Replica {
     pub fn open(recovered: Recovered, cx: &mut Context) -> Replica {
-        let Recovered { state, entries, proposed, doubts, applied, is_closed, mut is_damaged } = recovered;
+        let Recovered { state, entries, proposed, doubts, applied, delivered, is_closed, mut is_damaged } = recovered;
         let is_new = state.is_none();
         let lineage = Lineage { log: cx.random.u64(..), copies: 0 };
         let state = state.unwrap_or(State { lineage, has_own_keys: true, ..State::default() });
         let mut replica = Replica {
             election: Election::new(state.origin, state.granted, state.base.clone()),
             applied,
+            delivered,
             lineage: state.lineage,
             is_whole: state.is_whole,
             has_own_keys: state.has_own_keys,

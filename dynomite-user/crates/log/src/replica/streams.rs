@@ -10,7 +10,7 @@ use dynomite_base::Moment;
 use super::Replica;
 use crate::context::Context;
 use crate::entry::Entry;
-use crate::message::{Content, Message, ReplicaReport};
+use crate::message::{Message, ReplicaReport};
 use crate::position::{NodeId, Origin, Vector};
 
 /// The limit of the entries that wait for earlier ones. Those that are dropped are fetched later.
@@ -137,7 +137,6 @@ impl Replica {
     /// A replica has sent a report. `before` is its previous one, unless it was not heard for a while.
     pub fn on_report(&mut self, from: NodeId, before: Option<&ReplicaReport>, cx: &mut Context) {
         let Some(report) = cx.peers.last_report(from) else { return };
-        self.strangers.retain(|id| *id != from || report.content == Content::Unknown);
         if cx.members.group().any(|id| id == from) {
             self.election.on_granted_elsewhere(report.granted);
         }
@@ -145,6 +144,7 @@ impl Replica {
         if !self.store.logged().includes(&before.unwrap_or(report).logged) && !self.streams.ahead.contains(&from) {
             self.streams.ahead.push(from);
         }
+        self.note_delivered(from, cx);
         self.fetch_missing(cx);
     }
 

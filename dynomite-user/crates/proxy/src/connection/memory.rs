@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 
 use dynomite_base::{Address, PeerStats, Stat, Stats, lock};
+use dynomite_log::call::Submission;
 use dynomite_protocol::Decoder;
 use dynomite_protocol::peer::PeerServerCodec;
 use dynomite_ring::{Node, Topology};
@@ -21,7 +22,11 @@ use super::transport::{Dial, Interest, PollToken, Readiness, ShortcutPath, Socke
 use super::worker::{Host, Worker, WorkerSettings};
 use crate::coordinator::{ClientId, Requester};
 
-pub struct InMemory;
+#[derive(Default)]
+pub struct InMemory {
+    /// The calls for the log's writer. The test takes them.
+    pub submissions: Vec<Submission>,
+}
 
 /// Identifies a connection of one worker. It is never used again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -94,7 +99,7 @@ impl Worker<InMemory> {
         let descriptors = Descriptors::new(usize::MAX, &ReservedDescriptors::default());
         let (peers, log, streams) = (Arc::default(), Arc::default(), Streams::default());
         let io = Io::new(settings.io.clone(), peers, log, descriptors, streams, Stats::alone(), (0, 1));
-        Worker::new(InMemory, (), settings, io, topology, control, None)
+        Worker::new(InMemory::default(), (), settings, io, topology, control, None)
     }
 
     /// Adds a connection from a client or a peer.
@@ -200,6 +205,10 @@ impl Host for InMemory {
     type Listeners = ();
     type FastPath = ();
     type Unconfirmed = ();
+
+    fn submit(worker: &mut Worker<InMemory>, submissions: Vec<Submission>) {
+        worker.host.submissions.extend(submissions);
+    }
 }
 
 impl ShortcutPath<InMemory> for () {}

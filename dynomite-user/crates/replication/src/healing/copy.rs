@@ -204,12 +204,8 @@ impl BatchContext for Batch<'_> {
 
     fn copy(&mut self, source: PeerId, keys: &[&Key]) -> Result<(), String> {
         if self.environment.shared().mode.has_log() {
-            self.environment
-                .topology()
-                .node(source)
-                .into_iter()
-                .for_each(|node| self.environment.copy_by_log(node, keys));
-            return Ok(());
+            let is_ordered = self.topology.node(source).is_some_and(|node| self.environment.copy_by_log(node, keys));
+            return is_ordered.then_some(()).ok_or_else(|| "the cluster is leaving the log".to_owned());
         }
         let has_times = self.environment.settings().has_times;
         let started = self.environment.now();

@@ -5,6 +5,7 @@
 //! Requests keep their order although they use two connections. A request goes to the private connection when all
 //! earlier ones are answered, and the client is not read until it is answered. Only subscriptions are pipelined.
 
+use dynomite_protocol::Keys;
 use dynomite_base::{Moment, Stat};
 use dynomite_protocol::resp::encode::Version;
 use dynomite_protocol::resp::resp3::{self, Shape};
@@ -106,7 +107,10 @@ impl Coordinator {
             {
                 return self.log_stateful(client, request, now, effects);
             }
-            Stateful::Blocking if !self.is_served_alone(client) => {
+            // A command whose keys cannot be found gets the datastore's syntax error.
+            Stateful::Blocking
+                if !self.is_served_alone(client) && (request.key.is_some() || request.command.keys == Keys::None) =>
+            {
                 return self.block_in_cluster(client, request, now, effects);
             }
             Stateful::Watch if !self.is_served_alone(client) => {

@@ -393,6 +393,10 @@ impl Coordinator {
         effects: &mut impl Effects,
     ) {
         let Some((id, run)) = self.lanes.end(number) else { return };
+        if run.call.level != Level::One && run.call.wait.is_none() {
+            self.stats
+                .add(if outcome.is_ok() { Stat::quorum_agreed } else { Stat::quorum_lost }, run.tickets.len() as u64);
+        }
         let mut error = Vec::new();
         let replies = outcome.unwrap_or_else(|failure| {
             self.stats.add(Stat::forward_error, run.tickets.len() as u64);

@@ -1,0 +1,26 @@
+//! The log's files and messages, whatever is in them: nothing panics, also in a writer that acts on them.
+#![no_main]
+
+use dynomite_base::Moment;
+use dynomite_log::message::Envelope;
+use dynomite_log::record::Recovered;
+use dynomite_log::{Member, Members, NodeId, Settings, Writer};
+use libfuzzer_sys::fuzz_target;
+
+fuzz_target!(|data: &[u8]| {
+    let (mut writer, mut recovered) = (Writer::new(Settings::default(), NodeId(1), 0), Recovered::default());
+    let member = |id| Member { id: NodeId(id), shard: 0, datacenter: 0, is_in_own_rack: id == 1 };
+    writer.set_members(Members { shard: 0, datacenter: 0, all: (1..=3).map(member).collect() });
+    if recovered.read(data).is_err() {
+        return;
+    }
+    writer.open(recovered);
+    (2..=3).for_each(|id| writer.on_link(NodeId(id)));
+    let (mut rest, mut now) = (data, 0);
+    while let Ok(Some((envelope, len))) = Envelope::decode(rest) {
+        (rest, now) = (&rest[len..], now + 30_000_000);
+        writer.set_time(Moment(now), now / 1000);
+        writer.on_message(NodeId(2), envelope);
+        writer.advance();
+    }
+});

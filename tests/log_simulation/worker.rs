@@ -1,0 +1,93 @@
+//! The daemon's worker of one node, with its connections in memory. It has no link to another worker, so whatever its own
+//! datastore cannot answer goes through the writer.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use dynomite_base::{Address, Moment};
+use dynomite_log::call::{Caller, Outcome, Submission};
+use dynomite_proxy::connection::memory::{InMemory, Input, StreamId, StreamOutput};
+use dynomite_proxy::connection::worker::Worker as RealWorker;
+use dynomite_proxy::coordinator::Requester;
+use dynomite_ring::{ConsistencyLevel, NodeState, Shards, Topology};
+use dynomite_state::{Control, DatastoreFault};
+use dynomite_user::daemon::in_memory_settings;
+
+use crate::datastore::Datastore;
+
+pub struct Worker {
+    real: RealWorker<InMemory>,
+    /// The connection of each client.
+    clients: BTreeMap<usize, StreamId>,
+    datastores: Vec<StreamId>,
+    is_readable: bool,
+    has_news: bool,
+}
+
+impl Worker {
+    pub fn new(topology: Topology, now: Moment) -> Worker {
+        let level = ConsistencyLevel::DcOne;
+        let control = Arc::new(Control::new(level, level, false, NodeState::Normal));
+        control.datastore.report_datastore(None, Some(DatastoreFault::Log));
+        control.replication.mode.choose_log(Shards::of(&topology), now);
+        let mut real = RealWorker::in_memory(in_memory_settings(&["timeout: 3000"]), topology.into(), control);
+        real.begin_wakeup(now);
+        Worker { real, clients: BTreeMap::new(), datastores: Vec::new(), is_readable: false, has_news: true }
+    }
+
+    pub fn send(&mut self, client: usize, bytes: &[u8], now: Moment) {
+        self.real.begin_wakeup(now);
+        let stream = *self.clients.entry(client).or_insert_with(|| self.real.connect(Requester::Client));
+        self.real.input(stream, Input::Bytes(bytes));
+        self.has_news = true;
+    }
+
+    pub fn answer(&mut self, answers: Vec<(Caller, Outcome)>, now: Moment) {
+        for (caller, outcome) in answers {
+            self.real.begin_wakeup(now);
+            self.real.coordinator.on_call_answered(caller.number, outcome, usize::MAX, now, &mut self.real.io);
+            self.has_news = true;
+        }
+    }
+
+    pub fn set_readable(&mut self, is_readable: bool) {
+        let fault = |is_readable: bool| (!is_readable).then_some(DatastoreFault::Log);
+        if is_readable != self.is_readable {
+            self.real.control.datastore.report_datastore(fault(self.is_readable), fault(is_readable));
+            self.is_readable = is_readable;
+        }
+    }
+
+    /// Does what is due. Returns the calls for the writer, and appends the bytes for each client.
+    pub fn run(
+        &mut self,
+        (datastore, millis): (&mut Datastore, u64),
+        replies: &mut Vec<(usize, Vec<u8>)>,
+        now: Moment,
+    ) -> Vec<Submission> {
+        while std::mem::take(&mut self.has_news) {
+            self.real.begin_wakeup(now);
+            for (stream, output) in self.real.outputs() {
+                let client = self.clients.iter().find(|(_, own)| **own == stream).map(|(client, _)| *client);
+                match (output, client) {
+                    (StreamOutput::Bytes(bytes), Some(client)) => replies.push((client, bytes)),
+                    (output, Some(client)) => panic!("client {client} gets {output:?}"),
+                    (StreamOutput::Dial(Address::Unix(_)), None) => {
+                        self.datastores.push(stream);
+                        self.input(stream, Input::Connected);
+                    }
+                    (StreamOutput::Bytes(bytes), None) if self.datastores.contains(&stream) => {
+                        self.input(stream, Input::Bytes(&datastore.execute(&bytes, millis)));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        std::mem::take(&mut self.real.host.submissions)
+    }
+
+    fn input(&mut self, stream: StreamId, input: Input<'_>) {
+        self.real.input(stream, input);
+        self.has_news = true;
+    }
+}
