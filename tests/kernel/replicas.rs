@@ -64,6 +64,32 @@ fn another_rack_answers_when_redis_does_not() {
 }
 
 #[test]
+fn another_rack_answers_for_the_kernel_in_a_cluster_with_the_log() {
+    check(
+        Shape::log(1, 3, 1),
+        ["*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$5\r\nvalue\r\n", "+OK\r\n"],
+        ["*2\r\n$3\r\nGET\r\n$1\r\nk\r\n", "$5\r\nvalue\r\n"],
+    );
+}
+
+#[test]
+fn the_kernel_reads_what_its_client_has_written_through_the_log() {
+    let _alone = crate::alone();
+    let shape = Shape::log(1, 3, 1).line(FORCED).line("workers: 1");
+    let (Some(_), Some(cluster)) = (crate::cgroup(), Cluster::start(shape)) else { return };
+    let node = &cluster.members[(cluster.until_led() + 1) % 3].node;
+    let mut client = adopted_by(node, "*2\r\n$3\r\nGET\r\n$1\r\nk\r\n", "$-1\r\n");
+    let routed = verdicts(node, "routed");
+    // The leader executes APPEND, and this node's datastore gets it afterwards.
+    for length in 1..=200 {
+        assert_eq!(client.ask("APPEND k x").integer(), Some(length));
+        (0..5).for_each(|_| assert_eq!(client.ask("GET k").text().len(), length as usize));
+    }
+    assert!(verdicts(node, "routed") > routed + 500, "{} of 1000 reads", verdicts(node, "routed") - routed);
+    cluster.until_equal();
+}
+
+#[test]
 fn another_rack_answers_when_memcached_does_not() {
     check(
         Shape::memcached(1, 3, 1),

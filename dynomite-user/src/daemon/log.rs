@@ -4,6 +4,7 @@ mod choice;
 mod node;
 mod plain;
 mod shown;
+pub mod staleness;
 
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -55,7 +56,7 @@ impl LogThread {
         // Without it every start counts as one after a power failure.
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")
             .unwrap_or_else(|_| format!("{:?}", std::time::SystemTime::now()));
-        let options = Options {
+        let mut options = Options {
             settings: Settings {
                 database: config.database,
                 greeting: io.greeting.clone(),
@@ -78,7 +79,9 @@ impl LogThread {
         let run = move || {
             let (chooser, control) =
                 (Chooser { cluster: &cluster, settings: &to_plain.settings, required }, &cluster.control);
-            let chosen = chooser.choose();
+            let (started, chosen) = (cluster.clock.now(), chooser.choose());
+            // The wait for other members need not be repeated.
+            options.settings.alone_time = options.settings.alone_time.saturating_sub(chooser.alone_since(started));
             // `stop` must either find the writer, or prevent its start.
             let mut writer = lock(&writer);
             let Some(shards) = chosen.filter(|_| !control.node.is_draining()) else {

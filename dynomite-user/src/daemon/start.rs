@@ -22,7 +22,7 @@ use super::handover::predecessors::{PredecessorEvent, PredecessorLinks};
 use super::healing::HealerThread;
 use super::healing::file::HintFile;
 use super::kernel::Kernel;
-use super::log::{LogStart, LogThread};
+use super::log::{LogStart, LogThread, staleness};
 use super::members_file::MembersFile;
 use super::notify::Notifier;
 use super::signals::{ProcessRequest, ProcessRequests};
@@ -134,6 +134,10 @@ pub fn create_components(
     let slow_micros = u64::try_from(config.slow_request_time.as_micros()).unwrap_or(u64::MAX);
     registry.thresholds.set(slow_micros, config.large_request_bytes);
     registry.thresholds.trace(if config.trace_endpoint.is_some() { config.trace_one_in } else { 0 });
+    let is_log_stale = staleness::is_stale(&config);
+    if is_log_stale && config.replication == Replication::Log {
+        bail!("replication: log: an earlier release has run this node since it had the log; start it once with auto");
+    }
     let hint_file = Arc::new(HintFile::new(config.clone(), control.replication.clone(), registry.control()));
     // A replaced process writes the file until this one serves.
     if takeover.is_none() {
@@ -143,8 +147,12 @@ pub fn create_components(
     if may_have_log(&config, &options, seeds, &topology)? {
         control.replication.mode.begin_to_choose(seeds.shards.is_some(), clock.now());
         seeds.verifier.set_replicates(Replicates::Undecided);
-        if config.replication == Replication::Plain {
-            control.replication.mode.object(|| "this node has replication: plain".to_owned(), clock.now());
+        let objections = [
+            (config.replication == Replication::Plain, "this node has replication: plain"),
+            (is_log_stale, "an earlier release has run this node since it had the log"),
+        ];
+        for (_, why) in objections.into_iter().filter(|(applies, _)| *applies) {
+            control.replication.mode.object(|| why.to_owned(), clock.now());
         }
     }
     if config.enable_gossip && options.admin_operation == 0 {

@@ -160,6 +160,25 @@ fn a_node_without_a_directory_goes_on_after_a_stop_without_a_rebuild() {
 }
 
 #[test]
+fn a_hot_key_is_not_answered_from_memory_after_a_write_through_another_node() {
+    let Some((cluster, _)) = start(at_quorum(Shape::log(1, 2, 1)).line("hot_keys: {mode: auto, lease: 60s}")) else {
+        return;
+    };
+    let (mut reader, mut writer, mut datastore) =
+        (cluster.client(0), cluster.client(1), cluster.datastores().remove(0));
+    reader.ask("DYNO_CONFIG:CONN_CONSISTENCY dc_one");
+    for value in ["1", "2", "3"] {
+        assert_eq!(writer.ask(&format!("SET k {value}")), Value::ok());
+        until("the datastore has it", || datastore.ask("GET k").text() == value);
+        let hits = cluster.members[0].node.stat("hot_key_hits");
+        until("the key is hot", || {
+            (0..200).for_each(|_| assert_eq!(reader.ask("GET k").text(), value));
+            cluster.members[0].node.stat("hot_key_hits") > hits
+        });
+    }
+}
+
+#[test]
 fn the_keys_of_a_plain_cluster_are_kept() {
     let Some(mut cluster) = Cluster::start(Shape::redis(1, 3, 1)) else { return };
     cluster.members.iter_mut().for_each(|member| member.node.kill());

@@ -182,6 +182,24 @@ fn the_writes_that_one_replica_has_alone_survive_the_end_of_the_log() {
 }
 
 #[test]
+fn a_log_is_not_used_again_after_an_earlier_release_has_run() {
+    let directory = tempfile::tempdir().unwrap();
+    let shape = Shape::log(1, 2, 1).line(&format!("hints_directory: {}", directory.path().display()));
+    let Some(mut cluster) = start(shape) else { return };
+    for stays in [true, false] {
+        cluster.members.iter_mut().for_each(|member| assert_eq!(member.node.stop(), Some(0)));
+        // Such a release writes the hints file at its start.
+        for entry in directory.path().read_dir().unwrap().flatten().filter(|_| !stays) {
+            if entry.file_name().to_string_lossy().starts_with("hints-") {
+                std::fs::write(entry.path(), std::fs::read(entry.path()).unwrap()).unwrap();
+            }
+        }
+        cluster.members.iter_mut().for_each(|member| member.node.restart());
+        if stays { _ = cluster.until_led() } else { until_plain(&cluster.members) }
+    }
+}
+
+#[test]
 fn a_node_with_a_new_token_ends_the_log_and_joins() {
     let directory = tempfile::tempdir().unwrap();
     let shape = gossiping(3, 2).line(&format!("hints_directory: {}", directory.path().display()));

@@ -29,6 +29,8 @@ pub struct Settings {
     pub keys_per_second: u32,
     /// How long a stable entry is kept, for a datastore that restarts without its last writes.
     pub retention: Duration,
+    /// A new replica with an empty datastore that hears of no data for this long begins a cluster.
+    pub alone_time: Duration,
     /// The keys that datastores had before the log may become the data of a new cluster.
     pub adopts_keys: bool,
     /// Identifies the boot of the host. Records that were not synced may be lost after another boot.
@@ -43,6 +45,7 @@ impl Default for Settings {
             bytes_max: 256 << 20,
             keys_per_second: 25_000,
             retention: Duration::from_secs(3),
+            alone_time: Duration::from_secs(2),
             adopts_keys: true,
             boot: String::new(),
         }

@@ -13,6 +13,7 @@ use dynomite_state::hints::hint_log;
 use dynomite_state::{HintLimits, Hints, ReplicationState};
 
 use crate::config::Config;
+use crate::daemon::log::staleness;
 use crate::daemon::state_file;
 
 /// Records are collected for so long, so that this thread does not wake up for each write of a client.
@@ -89,7 +90,8 @@ fn keep(config: &Config, shared: &Arc<ReplicationState>, stats: Arc<Stats>) -> i
         let _ = fs::create_dir_all(directory);
     }
     let mut file = Saved::rewrite_file(&path, hints);
-    let shared = shared.clone();
+    staleness::keep_fresh(config);
+    let (config, shared) = (config.clone(), shared.clone());
     let run = move || {
         let mut is_failing = false;
         loop {
@@ -117,6 +119,7 @@ fn keep(config: &Config, shared: &Arc<ReplicationState>, stats: Arc<Stats>) -> i
                     file = Saved::rewrite_file(&path, &shared.hints);
                 }
             }
+            staleness::keep_fresh(&config);
             if is_last {
                 return;
             }

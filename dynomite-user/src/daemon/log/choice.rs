@@ -3,8 +3,8 @@
 use std::io;
 use std::time::Duration;
 
-use dynomite_base::lock;
 use dynomite_base::log::shown;
+use dynomite_base::{Moment, lock};
 use dynomite_log::Settings;
 use dynomite_replication::Environment as _;
 use dynomite_replication::healing::required_commands::is_denial;
@@ -70,6 +70,15 @@ impl Chooser<'_> {
         self.cluster.control.replication.mode.object(|| why.into(), self.cluster.clock.now());
     }
 
+    fn has_links(&self) -> bool {
+        self.cluster.topology().nodes().skip(1).any(|(_, node)| self.cluster.peer(node).has_links)
+    }
+
+    /// Returns for how long no member has answered since this time.
+    pub fn alone_since(&self, started: Moment) -> Duration {
+        if self.has_links() { Duration::ZERO } else { self.cluster.elapsed(started) }
+    }
+
     /// Returns the shards if the writer must run, if only to deliver its last entries.
     pub fn choose(&self) -> Option<Shards> {
         let (cluster, mode) = (self.cluster, &self.cluster.control.replication.mode);
@@ -94,7 +103,12 @@ impl Chooser<'_> {
                     (None, _) if had_log && (is_settled || mode.objection().is_some()) => return Some(shards),
                     (None, _) if had_log => {}
                     (None, None) if has_member_with_log && waited >= LINKS_TIMEOUT => return Some(shards),
-                    (None, Some(Content::Empty)) if is_settled => return Some(shards),
+                    // A member that answers within this time may rule out the log before a request has reached it.
+                    (None, Some(Content::Empty))
+                        if is_settled && (self.has_links() || waited >= self.settings.alone_time) =>
+                    {
+                        return Some(shards);
+                    }
                     (None, Some(Content::Unsuited(why))) => self.object(why),
                     (Some(why), _) if !awaits_ring && asks_at > started => {
                         self.object(why);

@@ -17,8 +17,6 @@ use crate::position::{NodeId, Origin, Vector};
 
 /// The next keys are listed when fewer than these wait for their copies.
 const WAITING_MAX: usize = 2000;
-/// A new replica with an empty datastore that hears of no data for this long begins a cluster.
-const ALONE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A datastore with foreign keys is examined again so often.
 const FOREIGN_PERIOD: Duration = Duration::from_secs(1);
 const FOREIGN: &str =
@@ -195,7 +193,7 @@ impl Replica {
                 is_new
                     && is_first_heard
                     && self.store.logged().is_empty()
-                    && cx.now.since(self.rebuild.since) >= ALONE_TIMEOUT
+                    && cx.now.since(self.rebuild.since) >= cx.settings.alone_time
             }
         };
         if is_source {

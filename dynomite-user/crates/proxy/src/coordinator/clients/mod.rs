@@ -204,7 +204,6 @@ impl Coordinator {
         let state = self.clients.get(client.0 as usize)?.as_ref()?;
         let is_plain = state.requester == Requester::Client
             && state.begun.is_idle()
-            && state.logged.outstanding == 0
             && state.reply_queue.mute == Mute::Nothing
             && state.session.suits_kernel();
         let one_is_enough = self.topology.is_alone() || state.read_level == ConsistencyLevel::DcOne;

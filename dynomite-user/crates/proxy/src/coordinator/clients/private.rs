@@ -5,8 +5,8 @@
 //! Requests keep their order although they use two connections. A request goes to the private connection when all
 //! earlier ones are answered, and the client is not read until it is answered. Only subscriptions are pipelined.
 
-use dynomite_protocol::Keys;
 use dynomite_base::{Moment, Stat};
+use dynomite_protocol::Keys;
 use dynomite_protocol::resp::encode::Version;
 use dynomite_protocol::resp::resp3::{self, Shape};
 use dynomite_protocol::resp::state::{EXEC, MULTI, NextStep, Push};
