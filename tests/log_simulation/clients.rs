@@ -107,8 +107,13 @@ impl Clients {
         }
     }
 
-    pub fn is_idle(&self) -> bool {
-        self.clients.iter().all(|client| client.pending.is_none())
+    /// Describes the requests that have no reply.
+    pub fn unanswered(&self) -> Vec<String> {
+        let describe = |client: &Client| {
+            let record = &self.records[client.pending?.0];
+            Some(format!("{:?} at node {} since {} ms", record.operation, client.node, record.began))
+        };
+        self.clients.iter().filter_map(describe).collect()
     }
 
     /// A host of this datacenter loses its log now. Its writes since this time may have reached no other replica.

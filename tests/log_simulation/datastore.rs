@@ -1,10 +1,15 @@
 //! A Redis in memory with the commands that the writer adds to those of the embedded one: transactions, a second database, and dumps.
 
+use std::sync::OnceLock;
+
 use dynomite_embedded::redis::Store;
 use dynomite_protocol::Scanned;
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::encode;
 use dynomite_protocol::resp::scan::ReplyScanner;
+
+/// The key whose commands are logged.
+pub static TRACED: OnceLock<String> = OnceLock::new();
 
 /// Splits bytes into values.
 pub fn frames(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
@@ -64,6 +69,14 @@ impl Datastore {
     }
 
     fn run(&mut self, words: &[&[u8]], selected: &mut usize, millis: u64, out: &mut Vec<u8>) {
+        let start = out.len();
+        self.run_quietly(words, selected, millis, out);
+        if TRACED.get().is_some_and(|key| words.contains(&key.as_bytes())) && *selected == 0 {
+            tracing::info!("{} -> {}", words.join(&b' ').escape_ascii(), out[start..].escape_ascii());
+        }
+    }
+
+    fn run_quietly(&mut self, words: &[&[u8]], selected: &mut usize, millis: u64, out: &mut Vec<u8>) {
         match words {
             [b"SELECT", number] => *selected = usize::from(*number != b"0"),
             [b"FUNCTION", b"LIST", ..] => return out.extend_from_slice(b"*0\r\n"),

@@ -184,8 +184,13 @@ pub fn play(seed: u64, focus: &[Fault]) -> Result<(), String> {
         run(&mut world, &mut clients, time, |_, _| false)?;
     }
     clients.is_stopped = true;
-    if !run(&mut world, &mut clients, RECOVERY, |world, clients| world.is_settled(false) && clients.is_idle())? {
-        return Err(stuck("the replicas do not become ready", &world));
+    if !run(&mut world, &mut clients, RECOVERY, |world, clients| {
+        world.is_settled(false) && clients.unanswered().is_empty()
+    })? {
+        return Err(stuck(
+            &format!("the replicas do not become ready, or do not answer {:?}", clients.unanswered()),
+            &world,
+        ));
     }
     run(&mut world, &mut clients, CONVERGENCE, |_, _| false)?;
     if !world.is_settled(true) {

@@ -58,6 +58,9 @@ struct Args {
     /// Print the faults, and the log lines of the writers
     #[arg(long)]
     verbose: bool,
+    /// With --verbose, also print the commands on this key that datastores execute
+    #[arg(long)]
+    key: Option<String>,
 }
 
 fn run(seed: u64, focus: &[Fault], without: Option<Rule>) -> Result<(), String> {
@@ -85,6 +88,7 @@ fn main() -> ExitCode {
     if args.verbose {
         tracing_subscriber::fmt().without_time().with_target(false).with_level(false).init();
     }
+    args.key.iter().for_each(|key| _ = datastore::TRACED.set(key.clone()));
     let seeds = args.from..args.from + args.seeds;
     let passes = |seed| run(seed, &[], None).inspect_err(|why| println!("seed {seed}: {why}")).is_ok();
     let is_noticed = |at: u64| {

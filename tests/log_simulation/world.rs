@@ -186,9 +186,10 @@ impl World {
     pub fn step(&mut self) {
         self.now += 1;
         for at in 0..self.nodes.len() {
+            let _span = tracing::info_span!("", ms = self.now, node = at).entered();
             self.run_datastore(at);
             if self.nodes[at].paused_until <= self.now {
-                tracing::info_span!("", ms = self.now, node = at).in_scope(|| self.run_writer(at));
+                self.run_writer(at);
             }
         }
         if self.now.is_multiple_of(50) {

@@ -28,6 +28,8 @@ pub struct Doubt {
     pub lacking: SmallVec<[NodeId; 2]>,
     /// False for the keys of a rebuild, which starts again after a restart.
     pub is_recorded: bool,
+    /// This replica has written the key meanwhile, in effects without a probe. So the key needs an image after its copy.
+    pub is_written: bool,
 }
 
 #[derive(Default)]
@@ -70,6 +72,12 @@ impl Doubts {
         self.keys.get_mut(key).map(|doubt| &mut doubt.lacking)
     }
 
+    /// Notes a write of this replica. Returns true if the key's value is known to be wrong.
+    pub fn note_write(&mut self, key: &[u8]) -> bool {
+        let wanted = self.keys.get_mut(key).filter(|doubt| doubt.trouble != Trouble::Differs);
+        wanted.map(|doubt| doubt.is_written = true).is_some()
+    }
+
     pub fn forget_answers(&mut self) {
         self.keys.values_mut().for_each(|doubt| doubt.lacking.clear());
     }
@@ -78,7 +86,7 @@ impl Doubts {
     pub fn raise(&mut self, key: &[u8], trouble: Trouble, is_recorded: bool, now: Moment) -> bool {
         let Some(doubt) = self.keys.get_mut(key) else {
             self.counts[trouble as usize] += 1;
-            let doubt = Doubt { trouble, since: now, lacking: SmallVec::new(), is_recorded };
+            let doubt = Doubt { trouble, since: now, lacking: SmallVec::new(), is_recorded, is_written: false };
             self.keys.insert(Bytes::copy_from_slice(key), doubt);
             return true;
         };

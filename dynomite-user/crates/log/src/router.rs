@@ -278,9 +278,10 @@ impl Router {
         }
     }
 
-    fn reply(&mut self, to: NodeId, id: u64, answer: Message, cx: &mut Context) {
+    fn reply(&mut self, task: &Task, (to, id): (NodeId, u64), answer: Message, cx: &mut Context) {
         self.receipts.on_answer(to, id, &answer);
-        cx.send(to, answer);
+        // A call that has waited here is not repeated, and a relay might lose its answer.
+        if task.blocking.is_some() { cx.send_through(to, to, answer) } else { cx.send(to, answer) }
     }
 
     fn close(&mut self, number: u64, cx: &mut Context) -> Option<Task> {
@@ -293,19 +294,19 @@ impl Router {
     }
 
     fn bounce(&mut self, number: u64, cx: &mut Context) {
-        if let Some(Task { sender: Sender::Node(node, id), .. }) = self.close(number, cx) {
-            self.reply(node, id, Message::Bounce { id }, cx);
+        if let Some(task @ Task { sender: Sender::Node(node, id), .. }) = &self.close(number, cx) {
+            self.reply(task, (*node, *id), Message::Bounce { id: *id }, cx);
         }
     }
 
     fn finish(&mut self, number: u64, outcome: Outcome, applied: Vector, cx: &mut Context) {
-        match self.close(number, cx).map(|task| task.sender) {
-            Some(Sender::Worker(caller)) => {
+        let Some(task) = self.close(number, cx) else { return };
+        match task.sender {
+            Sender::Worker(caller) => {
                 cx.counts.calls_failed += u64::from(outcome.is_err());
                 cx.out.answers.push((caller, outcome));
             }
-            Some(Sender::Node(node, id)) => self.reply(node, id, Message::Answer { id, outcome, applied }, cx),
-            None => {}
+            Sender::Node(node, id) => self.reply(&task, (node, id), Message::Answer { id, outcome, applied }, cx),
         }
     }
 

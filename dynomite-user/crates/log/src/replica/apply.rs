@@ -270,8 +270,12 @@ impl Replica {
                 }
                 Step::Restored { key, trouble } => {
                     cx.waiters.touch(key);
+                    let is_written = self.doubts.get(key).is_some_and(|doubt| doubt.is_written);
                     if !flight.is_overtaken {
                         self.settle(key, cx);
+                    }
+                    if is_written {
+                        self.raise(key, Trouble::Differs, cx);
                     }
                     trouble.iter().for_each(|trouble| self.raise(key, *trouble, cx));
                 }

@@ -351,7 +351,7 @@ impl Replica {
         let mut probes = SmallVec::new();
         for key in form.probes().then(|| request.keys()).into_iter().flatten() {
             // A value that is known to be wrong must not make other replicas doubt theirs.
-            let probe = integer(replies.take_one()).filter(|_| !self.doubts.is_wanted(key));
+            let probe = integer(replies.take_one()).filter(|_| !self.doubts.note_write(key));
             probes.push((key, probe.unwrap_or(UNPROBED)));
         }
         let (reply, after) = (replies.take_one(), form.after(request));

@@ -56,7 +56,11 @@ impl Replica {
             proposed.into_iter().zip(committed + 1..).take_while(is_next).map(|(entry, _)| entry).collect();
         replica.election.proposed.iter().for_each(|entry| cx.see(entry.micros));
         is_damaged |= replica.election.proposed.len() < count;
-        doubts.iter().for_each(|(key, trouble)| _ = replica.doubts.raise(key, *trouble, true, cx.now));
+        for (key, trouble) in &doubts {
+            replica.doubts.raise(key, *trouble, true, cx.now);
+            // The files do not say whether the key was written.
+            replica.doubts.note_write(key);
+        }
         replica.applied.meet(replica.store.logged());
         replica.applied.join(replica.store.floor());
         replica.streams.known = replica.store.logged().clone();

@@ -53,6 +53,10 @@ pub fn choose(call: &Call, route: Option<&Route>, replica: Option<&Replica>, cx:
             .max_by_key(|one| (fitness(one.id), one.is_in_own_rack));
         match best.filter(|best| fitness(best.id) != Fitness::Unable) {
             None => return Choice::Wait(Failure::NoReplica),
+            // Such a call is not repeated, so only the end of its link may lose it.
+            Some(best) if best.id != cx.id && call.wait.is_some() && !cx.peers.hears_directly(best.id, cx.now) => {
+                return Choice::Wait(Failure::NoReplica);
+            }
             Some(best) if best.id != cx.id => return Choice::Home(best.id),
             Some(_) => {}
         }
