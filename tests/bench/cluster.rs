@@ -1,7 +1,7 @@
 //! `bench cluster`: the cost of forwarding requests to other nodes. Compares our nodes with C Dynomite nodes in the
 //! same positions, in front of the same datastores.
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use clap::ValueEnum;
 use dynomite_ring::HashKind;
 use dynomite_tests::cluster::{self, Shape};
@@ -23,6 +23,7 @@ pub enum Part {
     Forwarded,
     Clients,
     Racks,
+    Log,
     Levels,
     Local,
     Twelve,
@@ -35,6 +36,7 @@ pub fn run(args: &Args) -> Result<()> {
         Part::Forwarded => forwarded(args),
         Part::Clients => cluster_clients(args),
         Part::Racks => replicated(args, "Three racks", &Shape::redis(1, 3, 1)),
+        Part::Log => log(args),
         Part::Levels => levels(args),
         Part::Local => local_clients(args),
         Part::Twelve => replicated(args, "Twelve nodes in three racks", &Shape::redis(1, 3, 4)),
@@ -139,6 +141,32 @@ fn local_clients(args: &Args) -> Result<()> {
     let loads = [load(Verb::Get, 1, 1), load(Verb::Get, 50, 1), load(Verb::Set, 50, 1), load(Verb::Get, 50, 16)];
     suite::run(args, "Three racks, dc_quorum, a local client", &places, loads.map(Task::throughput).into())?;
     show_ways(&places[2]);
+    Ok(())
+}
+
+/// Three racks with plain replication and with the log. Each cluster has its own datastores, and files.
+fn log(args: &Args) -> Result<()> {
+    for level in ["dc_one", "dc_quorum"] {
+        let (mut places, mut rest, mut kept) = (Vec::new(), Vec::new(), Vec::new());
+        for replication in ["plain", "log"] {
+            let (datastores, directory) = (datastores(3).context("redis-server is needed")?, tempfile::tempdir()?);
+            let lines = [
+                format!("replication: {replication}"),
+                format!("hints_directory: {}", directory.path().display()),
+                format!("read_consistency: {level}"),
+                format!("write_consistency: {level}"),
+            ];
+            let shape = Shape { lines: lines.into(), ..Shape::redis(1, 3, 1) };
+            places.push(start_cluster(replication, &shape, &datastores, &mut rest, |_, settings| ours(args, settings)));
+            Load::new(Verb::Get, 100, 1, 1).fill(places[places.len() - 1].address)?;
+            kept.push((datastores, directory));
+        }
+        let load = |verb, pipeline| Load::new(verb, 100, 50, pipeline);
+        let claims = suite::Claims { server: 1, rate_min: None, cpu_max: Some(1.15) };
+        let others = [load(Verb::Set, 1), load(Verb::Get, 16)].map(Task::throughput);
+        let tasks = [Task::Throughput(load(Verb::Set, 16), claims)].into_iter().chain(others).collect();
+        suite::run(args, &format!("The log in three racks, {level}"), &places, tasks)?;
+    }
     Ok(())
 }
 

@@ -59,6 +59,25 @@ fn ioredis() {
     check(command, "ioredis.js", &Node::before(&datastore));
 }
 
+#[test]
+fn bullmq_gets_every_event_and_loses_no_job_when_the_leader_is_killed() {
+    for (level, kills) in [("dc_one", false), ("dc_quorum", false), ("dc_quorum", true)] {
+        let shape = Shape::log(1, 3, 1)
+            .line(&format!("read_consistency: {level}"))
+            .line(&format!("write_consistency: {level}"));
+        let (Some(mut command), Some(cluster)) = (ioredis_command(), Cluster::start(shape)) else { return };
+        let leader = cluster.until_led();
+        let node = |step: usize| &cluster.members[(leader + step) % 3].node;
+        command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("e2e/clients/bullmq.js")).arg("300");
+        command.args([1, 2, usize::from(kills), 2].map(|step| node(step).address().to_string()));
+        let output = command.args(kills.then(|| node(0).process().pid().to_string())).output().expect("node starts");
+        let seen: serde_json::Value = serde_json::from_slice(&output.stdout)
+            .unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&output.stderr)));
+        let wanted = serde_json::json!({ "run": 300, "repeated": 0, "events": 300, "errors": [], "perSecond": seen["perSecond"] });
+        assert_eq!(seen, wanted, "{level}, with a kill: {kills}");
+    }
+}
+
 /// Returns the library with which `node` runs scripts.
 fn ioredis_command() -> Option<Command> {
     let modules = tools().join("node/node_modules");

@@ -27,6 +27,8 @@ pub enum Workload {
     Scripts,
     /// The same script by EVALSHA, and by EVAL after NOSCRIPT.
     CachedScripts,
+    /// The same write in a script that then replies with a BUSY error of its own.
+    FailingScripts,
     /// INCR.
     Counters,
     /// A counter that is incremented by WATCH, GET, MULTI, SET and EXEC.

@@ -46,6 +46,8 @@ pub const KNOWN_FAILURES: &[KnownFailure] = &[
     known("leader-killed", &[], &[Lost, Stale, Differing, GivenTwice, Reordered]),
     // One replica executes the script while the client is told NOSCRIPT.
     known("script-at-one-replica", &[Duplicated], &[Stale]),
+    // A script's own BUSY error is taken for the datastore's, so the script is sent again.
+    known("script-fails-after-its-write", &[Duplicated], &[]),
     // HGETALL is answered by the client's own rack at every level.
     known("hgetall-at-quorum", &[Stale], &[]),
     // With a second datacenter, a restarted node does not catch up with XADD on shared keys.

@@ -65,6 +65,8 @@ pub const SCENARIOS: &[Scenario] = &[
         is_cold_start: true, steps: &[Writes(300)], ..BASE },
     Scenario { name: "script-at-one-replica", level: Quorum, workloads: &[CachedScripts], period_ms: 20,
         steps: &[Repeat(20, &[Writes(10), ForgetScripts(0), ForgetScripts(1)])], ..BASE },
+    Scenario { name: "script-fails-after-its-write", workloads: &[Workload::FailingScripts], period_ms: 20,
+        steps: &[Writes(200)], ..AT_ONE },
 
     // Processes.
     Scenario { name: "node-killed", steps: &[Writes(200), Kill(Node(0)), Wait(3000)], ..AT_ONE },

@@ -21,6 +21,7 @@ const VALUES_PER_NODE: u64 = 1_000_000;
 const NOT_A_NUMBER: u64 = u64::MAX;
 
 const COUNT_SCRIPT: &str = "return redis.call('zincrby', KEYS[1], 1, ARGV[1])";
+const FAILING_SCRIPT: &str = "redis.call('zincrby', KEYS[1], 1, ARGV[1]) return redis.error_reply('BUSY by itself')";
 const COUNT_SCRIPT_SHA1: &str = "5c1c5276dfa11b5a7a8c088619d91fd264979c2d";
 const UNLOCK_SCRIPT: &str =
     "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end return 0";
@@ -177,6 +178,12 @@ fn send(connection: &mut Connection, workload: Workload, key: &str, action: Acti
                 reply => reply,
             }
         }
+        (Action::Add(_), Workload::FailingScripts) => {
+            match connection.call(&["EVAL", FAILING_SCRIPT, "1", key, &value])? {
+                Reply::Error(text) if text == "BUSY by itself" => Reply::Nil,
+                reply => reply,
+            }
+        }
         (Action::Add(_), _) => connection.call(&["RPUSH", key, &value])?,
         (Action::Increment, _) => connection.call(&["INCR", key])?,
         (Action::Write(_), _) => connection.call(&["SET", key, &value])?,
@@ -230,7 +237,9 @@ fn read_command(workload: Workload, key: &str) -> Vec<&str> {
     match workload {
         Workload::Sets => vec!["SMEMBERS", key],
         Workload::Hashes => vec!["HGETALL", key],
-        Workload::Scripts | Workload::CachedScripts => vec!["ZRANGE", key, "0", "-1", "WITHSCORES"],
+        Workload::Scripts | Workload::CachedScripts | Workload::FailingScripts => {
+            vec!["ZRANGE", key, "0", "-1", "WITHSCORES"]
+        }
         Workload::Lists | Workload::Queues => vec!["LRANGE", key, "0", "-1"],
         Workload::Streams => vec!["XRANGE", key, "-", "+"],
         Workload::Counters | Workload::Watch | Workload::Registers | Workload::Deletes | Workload::Locks => {
@@ -245,7 +254,7 @@ fn content(workload: Workload, reply: &Reply) -> Content {
     let mut content = Content::default();
     match workload {
         // A field or member stands once for each execution that it has counted, up to two.
-        Workload::Hashes | Workload::Scripts | Workload::CachedScripts => {
+        Workload::Hashes | Workload::Scripts | Workload::CachedScripts | Workload::FailingScripts => {
             let executions = |pair: &[&str]| vec![number(pair[0]); if pair.get(1) == Some(&"1") { 1 } else { 2 }];
             content.values = texts.chunks(2).flat_map(executions).collect();
         }

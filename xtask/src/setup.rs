@@ -122,9 +122,13 @@ fn distribution_client() {
     }
 }
 
-/// A client, and what opens the page at /ui in a browser and checks it.
-const NODE_PACKAGES: &[(&str, &str)] =
-    &[("ioredis", "ioredis@>=5"), ("playwright-core", "playwright-core@1"), ("axe-core", "axe-core@4")];
+/// Two clients, and what opens the page at /ui in a browser and checks it.
+const NODE_PACKAGES: &[(&str, &str)] = &[
+    ("bullmq", "bullmq@>=5"),
+    ("ioredis", "ioredis@>=5"),
+    ("playwright-core", "playwright-core@1"),
+    ("axe-core", "axe-core@4"),
+];
 
 fn node_packages() -> Result<()> {
     let place = tools().join("node");

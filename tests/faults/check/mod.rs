@@ -151,7 +151,9 @@ fn check_key(history: &History, key: &str, operations: Vec<&Operation>) -> Vec<F
         is_linearizable: history.promise == Promise::Linearizable,
     };
     let mut findings = match workload {
-        Workload::Sets | Workload::Hashes | Workload::Scripts | Workload::CachedScripts => elements::check(&key),
+        Workload::Sets | Workload::Hashes | Workload::Scripts | Workload::CachedScripts | Workload::FailingScripts => {
+            elements::check(&key)
+        }
         Workload::Lists | Workload::Streams => elements::check_sequence(&key),
         Workload::Counters | Workload::Watch => counter::check(&key),
         Workload::Registers | Workload::Deletes => register::check(&key),
