@@ -49,6 +49,12 @@ pub struct Programs {
     pub options: Vec<String>,
 }
 
+impl Programs {
+    pub fn previous(&self) -> Result<&Path> {
+        self.previous.as_deref().context("an upgrade needs --previous")
+    }
+}
+
 pub struct Host {
     pub node: Process,
     pub datastore: Process,
@@ -88,8 +94,7 @@ impl Host {
             }
         }
         let host = Host { node, datastore, namespace, is_down: Arc::default(), directory };
-        let previous = || programs.previous.as_ref().context("an upgrade needs --previous");
-        host.install(if scenario.is_upgrade() { previous()? } else { &programs.daemon })?;
+        host.install(if scenario.is_upgrade() { programs.previous()? } else { &programs.daemon })?;
         Ok(host)
     }
 
@@ -148,15 +153,31 @@ impl Host {
     }
 
     pub fn is_ready(&self) -> bool {
-        let get = || -> io::Result<bool> {
+        self.get("/readyz").is_ok_and(|reply| reply.starts_with("HTTP/1.1 200"))
+    }
+
+    pub fn has_log(&self) -> Option<bool> {
+        let is_on = |line: &str| line.starts_with("dynomite_log_enabled") && line.ends_with(" 1");
+        self.get("/metrics").ok().map(|reply| reply.lines().any(is_on))
+    }
+
+    fn get(&self, path: &str) -> io::Result<String> {
+        self.namespace.run(|| {
             let mut stream = TcpStream::connect_timeout(&STATS, REPLY_TIMEOUT)?;
             stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
-            stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n")?;
+            write!(stream, "GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n")?;
             let mut reply = String::new();
             stream.read_to_string(&mut reply)?;
-            Ok(reply.starts_with("HTTP/1.1 200"))
-        };
-        self.namespace.run(get).unwrap_or(false)
+            Ok(reply)
+        })
+    }
+
+    /// Changes the node's file. A running node is not affected.
+    pub fn set_option(&self, key: &str, value: &str) -> io::Result<()> {
+        let (path, start) = (self.directory.join("node.yml"), format!("  {key}: "));
+        let text = fs::read_to_string(&path)?;
+        let kept: Vec<&str> = text.lines().filter(|line| !line.starts_with(&start)).collect();
+        fs::write(path, format!("{}\n{start}{value}\n", kept.join("\n")))
     }
 }
 

@@ -34,6 +34,7 @@ pub fn scenario(seed: u64) -> Scenario {
         ..BASE
     };
     scenario.steps = schedule(&mut random, &scenario).leak();
+    scenario.in_scripts = random.u8(..4) == 0;
     if scenario.promise() == Promise::Convergent {
         // Transactions do not exclude each other here, and with skewed clocks the earlier of two writes may win.
         let has_skew = scenario.steps.iter().any(|step| matches!(step, Step::Skew(..)));

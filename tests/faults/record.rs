@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::history::{Event, History, Micros, Replica};
+use crate::history::{Event, History, Micros, Operation, Outcome, Replica};
 use crate::host::{Host, Programs};
 use crate::network::Network;
 use crate::process::{CONDITION_TIMEOUT, Process, wait_at_most, wait_for};
@@ -30,6 +30,7 @@ struct Recorder<'a> {
     hosts: Vec<Host>,
     origin: Instant,
     history: History,
+    performed: Vec<(Micros, Step)>,
 }
 
 /// Replicas that differ and have not changed for `quiet_time` are taken to differ for good.
@@ -42,6 +43,7 @@ pub fn record(
 ) -> Result<History> {
     let mut recorder = Recorder::start(scenario, programs, directory)?;
     recorder.run_schedule(seed)?;
+    recorder.record_errors();
     recorder.settle(quiet_time)?;
     Ok(recorder.history)
 }
@@ -62,7 +64,8 @@ impl<'a> Recorder<'a> {
         await_start(&mut hosts, |host| host.connect_node().is_ok())?;
 
         let history = History { promise: scenario.promise(), ..History::default() };
-        let mut recorder = Recorder { scenario, programs, network, hosts, origin: Instant::now(), history };
+        let mut recorder =
+            Recorder { scenario, programs, network, hosts, origin: Instant::now(), history, performed: Vec::new() };
         if !scenario.is_cold_start {
             ensure!(wait_for(|| recorder.is_connected()), "the new cluster does not replicate");
         }
@@ -110,6 +113,7 @@ impl<'a> Recorder<'a> {
     fn perform(&mut self, step: Step, load: &Load) -> Result<()> {
         self.record_crashes();
         self.record(Event::Step(format!("{step:?}")));
+        self.performed.push((self.origin.elapsed().as_micros() as Micros, step));
         if let Step::Kill(target) | Step::Stop(target) | Step::Pause(target) = step {
             self.hosts[target.host()].is_down.store(true, Ordering::Relaxed);
         }
@@ -130,6 +134,11 @@ impl<'a> Recorder<'a> {
             Step::ReadyWithin(ms) => {
                 self.await_nodes("is not ready in time", Duration::from_millis(ms), Host::is_ready);
             }
+            Step::HasLog(wanted) => {
+                self.await_nodes("keeps its way of replication", CONDITION_TIMEOUT, |host| {
+                    host.has_log() == Some(wanted)
+                });
+            }
             Step::Repeat(..) => unreachable!("a schedule is unrolled"),
             Step::Kill(target) => self.process(target).kill(),
             Step::Stop(target) => {
@@ -146,6 +155,8 @@ impl<'a> Recorder<'a> {
                 }
             }
             Step::Install(host) => self.hosts[host].install(&self.programs.daemon)?,
+            Step::Downgrade(host) => self.hosts[host].install(self.programs.previous()?)?,
+            Step::Replication(host, value) => self.hosts[host].set_option("replication", value)?,
             Step::ForgetScripts(host) => drop(self.hosts[host].connect_datastore()?.query(&["SCRIPT", "FLUSH"])?),
             Step::Cut(a, b) => self.cut(|from, to| (from, to) == (a, b) || (from, to) == (b, a)),
             Step::CutOneWay(a, b) => self.cut(|from, to| (from, to) == (a, b)),
@@ -235,6 +246,31 @@ impl<'a> Recorder<'a> {
         for index in pending {
             self.record(Event::Unavailable(format!("node {index} {failure}")));
         }
+    }
+
+    /// Records the errors that `Step::HasLog` forbids.
+    fn record_errors(&mut self) {
+        let is_forbidden = |one: &&Operation| {
+            let (mut has_log, mut is_previous) = (None, false);
+            for (_, step) in self.performed.iter().take_while(|(at, _)| *at <= one.end) {
+                match *step {
+                    Step::HasLog(wanted) => has_log = Some(wanted),
+                    Step::Stop(_) => has_log = has_log.filter(|has_log| *has_log),
+                    Step::Install(host) | Step::Downgrade(host) if host == one.node => {
+                        is_previous = *step == Step::Downgrade(host);
+                    }
+                    _ => {}
+                }
+            }
+            let (Outcome::Failed(text) | Outcome::Unknown(text)) = &one.outcome else { return false };
+            has_log.is_some()
+                && !is_previous
+                && !one.is_host_down
+                && (text.contains("ERR ") || text.contains("EXECABORT"))
+        };
+        let event =
+            |one: &Operation| (one.end, Event::Unavailable(format!("node {} answers {:?}", one.node, one.outcome)));
+        self.history.events.extend(self.history.operations.iter().filter(is_forbidden).map(event));
     }
 
     fn record_crashes(&mut self) {

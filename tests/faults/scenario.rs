@@ -19,6 +19,8 @@ pub struct Scenario {
     pub period_ms: u64,
     /// The load begins as soon as the nodes listen, and not when they are ready.
     pub is_cold_start: bool,
+    /// Each simple write is sent within a script, as job queues do.
+    pub in_scripts: bool,
     /// The steps run under load. After the last one every fault is undone.
     pub steps: &'static [Step],
 }
@@ -58,6 +60,9 @@ pub enum Step {
     Ready,
     /// The same, with a limit in milliseconds that the scenario is about.
     ReadyWithin(u64),
+    /// Waits until every node has the log, or until none has. From this step on, a node of this release that runs must answer
+    /// no request with an error. That ends when a node of a plain cluster stops.
+    HasLog(bool),
     /// Runs these steps so many times.
     Repeat(usize, &'static [Step]),
 
@@ -73,6 +78,10 @@ pub enum Step {
     HotRestart(usize),
     /// Replaces the node's program by the daemon under test. With such a step, nodes begin as the previous release.
     Install(usize),
+    /// Replaces the node's program by the previous release.
+    Downgrade(usize),
+    /// Sets `replication` in the node's file.
+    Replication(usize, &'static str),
     /// SCRIPT FLUSH at this host's datastore.
     ForgetScripts(usize),
 
@@ -135,11 +144,12 @@ impl Scenario {
             Step::CutDatacenters | Step::DelayDatacenters(_) => self.racks.len() < 2,
             Step::Isolate(host) | Step::Delay(host, _) | Step::Skew(host, _) => host >= hosts,
             Step::HotRestart(host) | Step::Install(host) | Step::ForgetScripts(host) => host >= hosts,
+            Step::Downgrade(host) | Step::Replication(host, _) => host >= hosts,
             Step::Kill(target) | Step::Stop(target) | Step::Start(target) => target.host() >= hosts,
             Step::Pause(target) | Step::Resume(target) => target.host() >= hosts,
             Step::FillDisk(target) | Step::FreeDisk(target) => target.host() >= hosts,
             Step::Wait(_) | Step::Writes(_) | Step::Ready | Step::ReadyWithin(_) => false,
-            Step::Repeat(..) | Step::Reconnect => false,
+            Step::Repeat(..) | Step::Reconnect | Step::HasLog(_) => false,
         })
     }
 

@@ -7,8 +7,9 @@ use crate::scenario::Keys::{OneWriter, Racing, Shared};
 use crate::scenario::Level::{One, Quorum, SafeQuorum};
 use crate::scenario::Scenario;
 use crate::scenario::Step::{
-    self, Cut, CutDatacenters, CutOneWay, Delay, DelayDatacenters, FillDisk, ForgetScripts, HotRestart, Install,
-    Isolate, Kill, Pause, Ready, ReadyWithin, Repeat, Resume, Skew, Start, Stop, Wait, Writes,
+    self, Cut, CutDatacenters, CutOneWay, Delay, DelayDatacenters, Downgrade, FillDisk, ForgetScripts, HasLog,
+    HotRestart, Install, Isolate, Kill, Pause, Ready, ReadyWithin, Repeat, Replication, Resume, Skew, Start, Stop,
+    Wait, Writes,
 };
 use crate::scenario::Target::{Datastore, Node};
 
@@ -30,6 +31,7 @@ pub const BASE: Scenario = Scenario {
     keys: OneWriter,
     period_ms: 100,
     is_cold_start: false,
+    in_scripts: false,
     steps: &[],
 };
 
@@ -76,6 +78,10 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario { name: "node-paused", steps: &[Writes(200), Pause(Node(0)), Wait(7000)], ..AT_ONE },
     Scenario { name: "leader-killed", keys: Shared, workloads: &[Locks, Queues, Counters, Watch], period_ms: 50,
         steps: &[Writes(200), Kill(Node(0)), Wait(3000)], ..BASE },
+    // The pattern of BullMQ: scripts move jobs and add events, and the leader is killed.
+    Scenario { name: "job-queue", level: Quorum, keys: Shared, workloads: &[Queues, Streams, Locks], in_scripts: true,
+        period_ms: 20, steps: &[Writes(200), Kill(Node(0)), Writes(200), Start(Node(0)), Ready,
+            Kill(Node(1)), Writes(200), Start(Node(1)), Ready, Kill(Node(2)), Writes(200)], ..BASE },
     Scenario { name: "pause-then-restart", level: Quorum, workloads: &[Deletes, Sets, Counters], period_ms: 20,
         steps: &[Writes(300), Pause(Node(0)), Wait(600), Resume(Node(0)), Wait(2000),
             Stop(Node(1)), Wait(500), Start(Node(1)), Ready], ..BASE },
@@ -120,20 +126,34 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario { name: "datastore-disk-full", has_aof: true,
         steps: &[Writes(200), FillDisk(Datastore(0)), Wait(4000)], ..BASE },
 
+    // The way of replication changes.
+    Scenario { name: "switch-and-back", period_ms: 20, steps: SWITCH_AND_BACK, ..BASE },
+    Scenario { name: "switch-across-datacenters", racks: &[2, 2], steps: SWITCH_AND_BACK, ..AT_ONE },
+
     // Upgrades from the previous release, node by node.
     Scenario { name: "upgrade-by-restart", steps: ROLLING_RESTART, ..BASE },
+    Scenario { name: "upgrade-with-hints", steps: &[Writes(200), Stop(Node(2)), Writes(200),
+        Install(0), Stop(Node(0)), Start(Node(0)), Writes(100), Install(2), Start(Node(2)), Ready, Writes(200),
+        Install(1), Stop(Node(1)), Writes(50), Start(Node(1)), HasLog(true), Writes(200)], ..AT_ONE },
     Scenario { name: "upgrade-at-dc-one", steps: ROLLING_RESTART, ..AT_ONE },
     Scenario { name: "upgrade-by-hot-restart", steps: &[Writes(200),
         Install(0), HotRestart(0), Ready, Wait(1500), Writes(200),
         Install(1), HotRestart(1), Ready, Wait(1500), Writes(200),
-        Install(2), HotRestart(2), Ready, Wait(1500), Writes(200)], ..BASE },
+        Install(2), HotRestart(2), HasLog(true), Writes(200)], ..BASE },
 ];
 
 #[rustfmt::skip]
 const ROLLING_RESTART: &[Step] = &[Writes(200),
     Install(0), Stop(Node(0)), Writes(50), Start(Node(0)), Ready, Writes(300),
     Install(1), Stop(Node(1)), Writes(50), Start(Node(1)), Ready, Writes(300),
-    Install(2), Stop(Node(2)), Writes(50), Start(Node(2)), Ready, Writes(200)];
+    Install(2), Stop(Node(2)), Writes(50), Start(Node(2)), HasLog(true), Writes(300),
+    Downgrade(1), Stop(Node(1)), Writes(50), Start(Node(1)), HasLog(false), Ready, Writes(300),
+    Install(1), Stop(Node(1)), Writes(50), Start(Node(1)), HasLog(true), Writes(200)];
+
+#[rustfmt::skip]
+const SWITCH_AND_BACK: &[Step] = &[Delay(0, 20), Writes(200), Repeat(2, &[
+    Replication(1, "plain"), Stop(Node(1)), Writes(50), Start(Node(1)), HasLog(false), Ready, Writes(300),
+    Replication(1, "auto"), Stop(Node(1)), Writes(50), Start(Node(1)), HasLog(true), Writes(300)])];
 
 #[cfg(test)]
 mod tests {

@@ -20,6 +20,7 @@ const VALUES_PER_NODE: u64 = 1_000_000;
 /// Stands for a reply that is not a number. No client writes it, so the checkers report it.
 const NOT_A_NUMBER: u64 = u64::MAX;
 
+const COMMAND_SCRIPT: &str = "return redis.call(unpack(ARGV))";
 const COUNT_SCRIPT: &str = "return redis.call('zincrby', KEYS[1], 1, ARGV[1])";
 const FAILING_SCRIPT: &str = "redis.call('zincrby', KEYS[1], 1, ARGV[1]) return redis.error_reply('BUSY by itself')";
 const COUNT_SCRIPT_SHA1: &str = "5c1c5276dfa11b5a7a8c088619d91fd264979c2d";
@@ -149,7 +150,7 @@ impl<'a> Client<'a> {
             Ok(connection) => connection,
             Err(error) => return Outcome::Failed(error.to_string()),
         };
-        let outcome = send(&mut connection, self.workload, key, action);
+        let outcome = send(&mut connection, self.workload, key, action, self.scenario.in_scripts);
         // After a timeout a late reply may still come, and after a failed transaction WATCH may still be in force.
         if !matches!(outcome, Err(_) | Ok(Outcome::Failed(_))) {
             self.connection = Some(connection);
@@ -158,16 +159,24 @@ impl<'a> Client<'a> {
     }
 }
 
-fn send(connection: &mut Connection, workload: Workload, key: &str, action: Action) -> io::Result<Outcome> {
+fn send(
+    connection: &mut Connection,
+    workload: Workload,
+    key: &str,
+    action: Action,
+    in_script: bool,
+) -> io::Result<Outcome> {
+    let head: &[&str] = if in_script { &["EVAL", COMMAND_SCRIPT, "1", key] } else { &[] };
+    let write = |connection: &mut Connection, words: &[&str]| connection.call(&[head, words].concat());
     let value = match action {
         Action::Add(value) | Action::Write(value) | Action::Lock(value) | Action::Unlock(value) => value.to_string(),
         _ => String::new(),
     };
     let reply = match (action, workload) {
         (Action::Increment, Workload::Watch) => return increment_watched(connection, key),
-        (Action::Add(_), Workload::Sets) => connection.call(&["SADD", key, &value])?,
-        (Action::Add(_), Workload::Hashes) => connection.call(&["HSET", key, &value, "1"])?,
-        (Action::Add(_), Workload::Streams) => connection.call(&["XADD", key, "*", "value", &value])?,
+        (Action::Add(_), Workload::Sets) => write(connection, &["SADD", key, &value])?,
+        (Action::Add(_), Workload::Hashes) => write(connection, &["HSET", key, &value, "1"])?,
+        (Action::Add(_), Workload::Streams) => write(connection, &["XADD", key, "*", "value", &value])?,
         (Action::Add(_), Workload::Scripts) => connection.call(&["EVAL", COUNT_SCRIPT, "1", key, &value])?,
         (Action::Add(_), Workload::CachedScripts) => {
             match connection.call(&["EVALSHA", COUNT_SCRIPT_SHA1, "1", key, &value])? {
@@ -184,14 +193,14 @@ fn send(connection: &mut Connection, workload: Workload, key: &str, action: Acti
                 reply => reply,
             }
         }
-        (Action::Add(_), _) => connection.call(&["RPUSH", key, &value])?,
-        (Action::Increment, _) => connection.call(&["INCR", key])?,
-        (Action::Write(_), _) => connection.call(&["SET", key, &value])?,
-        (Action::Delete, _) => connection.call(&["DEL", key])?,
+        (Action::Add(_), _) => write(connection, &["RPUSH", key, &value])?,
+        (Action::Increment, _) => write(connection, &["INCR", key])?,
+        (Action::Write(_), _) => write(connection, &["SET", key, &value])?,
+        (Action::Delete, _) => write(connection, &["DEL", key])?,
         (Action::Read, _) => connection.call(&read_command(workload, key))?,
-        (Action::Lock(_), _) => connection.call(&["SET", key, &value, "NX"])?,
+        (Action::Lock(_), _) => write(connection, &["SET", key, &value, "NX"])?,
         (Action::Unlock(_), _) => connection.call(&["EVAL", UNLOCK_SCRIPT, "1", key, &value])?,
-        (Action::Pop, _) => connection.call(&["LPOP", key])?,
+        (Action::Pop, _) => write(connection, &["LPOP", key])?,
     };
     Ok(match (action, reply) {
         (_, Reply::Error(text)) => Outcome::Unknown(text),

@@ -105,7 +105,7 @@ choices! {
     }
     /// How writes reach the other replicas.
     Replication {
-        /// The log in a new cluster whose racks have the same tokens.
+        /// The log while all racks have the same tokens and all nodes support it.
         #[default]
         Auto = "auto",
         Plain = "plain",

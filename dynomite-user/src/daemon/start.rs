@@ -89,6 +89,15 @@ fn fills_at_start(config: &Config, options: &RunOptions) -> bool {
         && !options.embedded_datastore
 }
 
+/// Returns true if the configuration lets the node change between plain replication and the log.
+fn may_switch(config: &Config, options: &RunOptions) -> bool {
+    config.replication == Replication::Auto
+        && config.protocol == Protocol::Resp
+        && !options.embedded_datastore
+        && !config.read_repairs_enabled
+        && options.admin_operation == 0
+}
+
 /// Returns false if the node has no log, and the configuration or the ring at the start rule out one.
 fn may_have_log(config: &Config, options: &RunOptions, seeds: &Seeds, topology: &Topology) -> anyhow::Result<bool> {
     let has_files = || state_file::path(config, "log").is_some_and(|path| path.exists());
@@ -100,11 +109,7 @@ fn may_have_log(config: &Config, options: &RunOptions, seeds: &Seeds, topology: 
         }
         Replication::Log => true,
         Replication::Auto => {
-            let suits =
-                config.protocol == Protocol::Resp && !options.embedded_datastore && !config.read_repairs_enabled;
-            suits
-                && options.admin_operation == 0
-                && (!topology.has_one_copy() || seeds.provider.is_some() || has_files())
+            may_switch(config, options) && (!topology.has_one_copy() || seeds.provider.is_some() || has_files())
         }
     })
 }
@@ -154,6 +159,8 @@ pub fn create_components(
         for (_, why) in objections.into_iter().filter(|(applies, _)| *applies) {
             control.replication.mode.object(|| why.to_owned(), clock.now());
         }
+    } else if may_switch(&config, &options) {
+        seeds.verifier.set_replicates(Replicates::PlainForNow);
     }
     if config.enable_gossip && options.admin_operation == 0 {
         control.fence.change(|fence| fence.unknown_since = Some(clock.now()));
@@ -222,8 +229,9 @@ pub fn start_workers(
     let peer_registry = PeerRegistry::new(&parts.resolver, registry.control());
     let (inbox, received) = GossipInbox::new();
     let inbox = Some(inbox).filter(|_| config.enable_gossip);
-    let log =
-        control.replication.mode.is_changing().then(log_writer::prepare).transpose().context("the log's writer")?;
+    let may_return = may_switch(config, &parts.options);
+    let has_writer = may_return || control.replication.mode.is_changing();
+    let log = has_writer.then(log_writer::prepare).transpose().context("the log's writer")?;
     let (prepared, log) = log.unzip();
     let workers = Workers::start(parts, parts.clock, peer_registry.clone(), inbox.clone(), log.clone(), takeover)?;
     kernel.spawn(runtime);
@@ -258,7 +266,7 @@ pub fn start_workers(
     let (jobs, fills) = (MemberJobs::new(cluster.clone()), fills_at_start(config, &parts.options));
     let start = |prepared| {
         let (io, required) = (workers.source.settings(config).io, seeds.shards.take());
-        LogThread::start(parts, cluster.clone(), LogStart { prepared, io, required, jobs: jobs.clone(), fills })
+        LogThread::start(cluster.clone(), LogStart { prepared, io, required, jobs: jobs.clone(), fills, may_return })
     };
     let log = prepared.map(start).transpose()?;
     Ok(RunningNode { workers, cluster, seed_lists, jobs, log })
@@ -319,7 +327,7 @@ fn take_over(
 /// Starts the healer, and a bootstrap if the datastore needs one.
 pub fn start_replication(parts: &Components, node: &RunningNode) -> Arc<HealerThread> {
     node.jobs.listen();
-    if node.log.is_none() {
+    if node.log.as_ref().is_none_or(|log| !log.chooses) {
         node.jobs.examine_datastore(fills_at_start(&parts.config, &parts.options));
     }
     HealerThread::start(node.cluster.clone(), node.log.as_ref().map(|log| log.shown.clone()))

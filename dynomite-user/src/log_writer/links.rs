@@ -138,7 +138,9 @@ impl Links {
             }
             self.close(other, writer);
         }
-        self.links[index].peer = Some(id);
+        // A second link would replace this one, and end the calls that are on it.
+        self.links.retain(|other, link| other == index || link.dialled != Some(id));
+        (self.links[index].peer, self.links[index].since) = (Some(id), now);
         self.by_peer.insert(id, index);
         self.dials.remove(&id);
         writer.on_link(id);

@@ -45,7 +45,7 @@ pub trait Surroundings: Send {
     fn is_replaced(&self) -> bool;
     /// Returns `Some` if the node gives up the log, with true once its workers make no more calls. `peer` has begun to do that.
     fn is_ending(&self, peer: Option<NodeId>) -> Option<bool>;
-    /// The log has ended for good. `None`: this process had no replica.
+    /// The log has ended. `None`: this process had no replica.
     fn on_end(&mut self, remainder: Option<Remainder>);
     /// Starts to connect. Returns the stream and the first bytes to send.
     fn dial_node(&self, id: NodeId, attempt: u32) -> Option<(Stream, Vec<u8>)>;
@@ -107,14 +107,28 @@ pub fn prepare() -> io::Result<(Prepared, Inbox)> {
 }
 
 impl Prepared {
+    /// Runs a writer. If its log ends before the node stops, `ended` gets this value back.
     pub fn start(
         self,
         options: Options,
         surroundings: Box<dyn Surroundings>,
+        ended: Sender<Prepared>,
     ) -> io::Result<std::thread::JoinHandle<()>> {
         let writer = Writer::new(options.settings.clone(), options.id, RandomState::new().hash_one(0));
-        let run = move || Thread::new(self, options, writer, surroundings).run();
+        let run = move || {
+            Thread::new(self, options, writer, surroundings).run().into_iter().for_each(|next| _ = ended.send(next));
+        };
         std::thread::Builder::new().name("log".to_owned()).spawn(run)
+    }
+
+    /// Drops the waiting commands, and returns the failures for the calls among them. Calls come only from workers that were
+    /// not idle in time at the end of a log.
+    pub fn refuse_commands(&self) -> Vec<(Caller, Outcome)> {
+        let submissions = self
+            .commands
+            .try_iter()
+            .filter_map(|command| if let Command::Submit(all) = command { Some(all) } else { None });
+        submissions.flatten().filter_map(|one| Some((one.caller()?, Err(Failure::NoReplica)))).collect()
     }
 }
 
@@ -179,7 +193,7 @@ impl Thread {
         self.writer.set_time(self.now, dynomite_base::epoch_micros());
     }
 
-    fn run(mut self) {
+    fn run(mut self) -> Option<Prepared> {
         if self.surroundings.is_ending(None).is_some() {
             return self.end_at_start();
         }
@@ -208,6 +222,11 @@ impl Thread {
                     .for_each(|index| _ = self.links.on_event(index, true, &mut self.writer, self.now));
             }
             self.take_commands();
+            if self.writer.drop_if_outdated() {
+                tracing::warn!("the cluster has begun a newer log without this node: its datastore is rebuilt");
+                self.delete_files();
+                self.lose_datastore();
+            }
             if maintains_at <= self.now {
                 maintains_at = self.now + MAINTENANCE;
                 self.maintain();
@@ -224,6 +243,7 @@ impl Thread {
             has_more |= self.datastore.as_ref().is_some_and(|pipe| pipe.is_readable && pipe.is_established);
             has_more |= !self.links.readable().is_empty();
         }
+        None
     }
 
     fn take_commands(&mut self) {
@@ -362,7 +382,7 @@ impl Thread {
     }
 
     /// The cluster has left the log without this node. The datastore may have newer plain writes, so no entry is applied.
-    fn end_at_start(mut self) {
+    fn end_at_start(mut self) -> Option<Prepared> {
         self.surroundings.changed_members().into_iter().for_each(|members| self.writer.set_members(members));
         let until = self.options.clock.now() + 2 * CLOSE_TIMEOUT;
         self.open();
@@ -371,32 +391,29 @@ impl Thread {
             std::thread::sleep(MAINTENANCE);
             self.open();
         }
-        self.end();
+        self.end()
     }
 
-    /// Gives up the log for good.
-    fn end(mut self) {
+    fn end(mut self) -> Option<Prepared> {
         let (output, remainder) = self.writer.end();
         self.links.send(output.messages, &mut self.writer, self.now);
         self.surroundings.answer(output.answers);
         self.lose_datastore();
         self.links.close_all(&mut self.writer);
         self.surroundings.on_end(remainder);
-        if let (Some(_), Some(directory)) = (self.claim.take(), &self.options.directory)
+        if self.claim.take().is_some() {
+            self.delete_files();
+        }
+        (!self.is_stopping).then_some(Prepared { poll: self.poll, commands: self.commands })
+    }
+
+    fn delete_files(&mut self) {
+        if let Some(directory) = &self.options.directory
             && let Err(error) = std::fs::remove_dir_all(directory)
         {
             tracing::warn!("the log in {} is not deleted: {error}", directory.display());
         }
         self.files = None;
-        if self.is_stopping {
-            return;
-        }
-        // Calls come only from workers that were not idle in time.
-        for command in self.commands.iter().take_while(|command| !matches!(command, Command::Stop)) {
-            let Command::Submit(submissions) = command else { continue };
-            let callers = submissions.into_iter().filter_map(|one| one.caller());
-            self.surroundings.answer(callers.map(|caller| (caller, Err(Failure::NoReplica))).collect());
-        }
     }
 
     /// Ends the replica when the node stops, or another process takes over. Returns true if the stage has changed.

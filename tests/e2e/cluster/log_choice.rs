@@ -1,4 +1,4 @@
-//! `replication: auto`: which clusters get the log, and how a cluster leaves it without losing a write.
+//! `replication: auto`: which clusters get the log, and how a cluster enters and leaves it without losing a write.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
@@ -80,7 +80,7 @@ fn while_counting(cluster: &mut Cluster, members: &[usize], change: impl FnOnce(
 }
 
 #[test]
-fn a_cluster_with_keys_stays_plain_and_so_does_a_node_that_is_replaced_in_it() {
+fn a_cluster_with_keys_begins_plain_and_so_does_a_node_that_is_replaced_in_it() {
     let Some(mut cluster) = Cluster::start(Shape::redis(1, 3, 1)) else { return };
     assert_eq!(cluster.client(0).ask("SET k v"), Value::ok());
     cluster.until_equal();
@@ -94,7 +94,99 @@ fn a_cluster_with_keys_stays_plain_and_so_does_a_node_that_is_replaced_in_it() {
     }
     until_plain(&cluster.members);
     cluster.until_equal();
+    cluster.until_led();
     assert_eq!(cluster.datastores()[2].ask("EXISTS k restarts").integer(), Some(2));
+}
+
+/// Starts a cluster that is plain because of its last node.
+fn start_plain(shape: Shape) -> Option<Cluster> {
+    let mut cluster = start(shape)?;
+    let (last, others) = cluster.members.split_last_mut().unwrap();
+    assert_eq!(last.node.stop(), Some(0));
+    restart_as_plain(&mut last.node);
+    until_plain(&*others);
+    let why = format!("off, because {} has no log", last.node.peer_address());
+    until("the reason is shown", || state(&others[0].node) == why);
+    Some(cluster)
+}
+
+fn restart_as_auto(node: &mut Node) {
+    assert_eq!(node.stop(), Some(0));
+    node.settings.lines.push("replication: auto".into());
+    node.restart();
+}
+
+#[test]
+fn clients_keep_waiting_and_counting_while_the_cluster_changes_to_the_log() {
+    let Some(mut cluster) = start_plain(Shape::log(1, 3, 2).line("write_consistency: dc_quorum")) else { return };
+    let (mut watcher, mut waiters) = (cluster.client(0), [1, 2, 3].map(|member| cluster.client(member)));
+    assert_eq!(watcher.ask("XGROUP CREATE stream g $ MKSTREAM"), Value::ok());
+    while_counting(&mut cluster, &[0, 1, 2, 3], |cluster| {
+        restart_as_auto(&mut cluster.members[5].node);
+        until("the node is ready", || cluster.members[5].node.get("/readyz").starts_with("OK"));
+        let lines = ["BLPOP queue 0", "BLMOVE ring ring LEFT LEFT 50", "XREADGROUP GROUP g c BLOCK 0 STREAMS stream >"];
+        waiters.iter_mut().zip(lines).for_each(|(waiter, line)| waiter.send(&[words(line), words("PING")].concat()));
+        assert_eq!(watcher.ask("WATCH w"), Value::ok());
+        assert!(state(&cluster.members[0].node).starts_with("off"));
+        cluster.until_led();
+    });
+    for waiter in &mut waiters {
+        assert!(waiter.is_silent(Duration::from_millis(20)), "{:?}", waiter.reply());
+    }
+    assert_eq!(["MULTI", "SET w 1", "EXEC"].map(|line| watcher.ask(line))[2], Value::Null);
+    for (waiter, line) in waiters.iter_mut().zip(["RPUSH queue job", "RPUSH ring job", "XADD stream * f job"]) {
+        assert!(!watcher.ask(line).is_error());
+        assert!(format!("{:?}", waiter.reply()).contains("job") && waiter.reply().text() == "PONG", "{line}");
+    }
+    cluster.until_equal();
+    assert_eq!(watcher.ask("EXISTS queue w").integer(), Some(0));
+}
+
+#[test]
+fn replicas_that_differ_become_equal_after_the_change_to_the_log() {
+    let Some(mut cluster) = start_plain(Shape::log(1, 3, 1)) else { return };
+    for (at, mut datastore) in cluster.datastores().into_iter().enumerate() {
+        datastore.ask(&format!("MSET all {at} most {} only{at} 1", at.min(1)));
+    }
+    restart_as_auto(&mut cluster.members[2].node);
+    cluster.until_led();
+    cluster.until_equal();
+    let values = cluster.client(1).ask("MGET all most only0 only1 only2");
+    assert_eq!(values.elements().iter().map(Value::text).collect::<Vec<_>>()[1..], ["1", "1", "1", "1"]);
+}
+
+#[test]
+fn a_node_with_the_files_of_an_earlier_log_is_rebuilt_and_changes_no_other_replica() {
+    let directory = tempfile::tempdir().unwrap();
+    let shape = Shape::log(1, 3, 1).line(&format!("hints_directory: {}", directory.path().display()));
+    let Some(mut cluster) = start(shape) else { return };
+    assert_eq!(cluster.client(2).ask("MSET old 1 k 1"), Value::ok());
+    until("the log has dropped its entries", || {
+        cluster.members[2].node.get("/info").contains("\"bytes\":0,\n\"full\"")
+    });
+    let mut away = cluster.members.pop().unwrap();
+    assert_eq!(away.node.stop(), Some(0));
+    let reseed = |cluster: &mut Cluster, (from, to): (&str, &str)| {
+        for Member { node, .. } in &mut cluster.members {
+            node.settings.lines.iter_mut().for_each(|line| *line = line.replace(from, to));
+            node.write_configuration();
+            assert_eq!(node.http("POST", "/v1/reload", "").0, 200);
+        }
+    };
+    let (listed, hidden) = (format!("- {}", away.place.seed()), format!("# {}", away.place.seed()));
+    reseed(&mut cluster, (&listed, &hidden));
+    assert_eq!(cluster.members[1].node.stop(), Some(0));
+    restart_as_plain(&mut cluster.members[1].node);
+    until_plain(&cluster.members[..1]);
+    restart_as_auto(&mut cluster.members[1].node);
+    cluster.until_led();
+    assert_eq!(["DEL old", "INCR k"].map(|line| cluster.client(0).ask(line).integer()), [Some(1), Some(2)]);
+    reseed(&mut cluster, (&hidden, &listed));
+    away.node.restart();
+    cluster.members.push(away);
+    cluster.until_equal();
+    assert_eq!(cluster.datastores()[2].ask("MGET old k"), Value::Array(vec![Value::Null, Value::bulk("2")]));
+    assert_eq!(cluster.members.iter().map(|member| member.node.stat("rebuilds")).collect::<Vec<_>>()[1..], [0, 1]);
 }
 
 #[test]
@@ -126,9 +218,10 @@ fn a_node_that_comes_back_without_the_log_ends_it_and_gets_what_it_has_missed() 
         until_plain(&cluster.members[..2]);
     });
     cluster.until_equal();
-    assert!(waiter.reply().text().contains("changed to plain replication"));
+    assert_eq!(cluster.client(0).ask("RPUSH queue job").integer(), Some(1));
+    assert_eq!(waiter.reply().elements()[1].text(), "job");
     let replies = ["MULTI", "SET w 1", "EXEC", "GET w", "GET missed"].map(|line| watcher.ask(line));
-    assert_eq!(replies[3..], [Value::Null, Value::bulk("1")], "{replies:?}");
+    assert_eq!(replies[2..], [Value::Null, Value::Null, Value::bulk("1")], "{replies:?}");
     let mut datastore = cluster.datastores().remove(0);
     assert_eq!(datastore.ask("FUNCTION LIST WITHCODE").elements()[0].elements()[7].text(), library);
     assert_eq!([datastore.ask("SELECT 15"), datastore.ask("DBSIZE")], [Value::ok(), Value::Integer(0)]);
@@ -200,7 +293,7 @@ fn a_log_is_not_used_again_after_an_earlier_release_has_run() {
 }
 
 #[test]
-fn a_node_with_a_new_token_ends_the_log_and_joins() {
+fn a_new_token_ends_the_log_until_every_rack_has_it() {
     let directory = tempfile::tempdir().unwrap();
     let shape = gossiping(3, 2).line(&format!("hints_directory: {}", directory.path().display()));
     let Some(mut cluster) = start(shape) else { return };
@@ -208,9 +301,14 @@ fn a_node_with_a_new_token_ends_the_log_and_joins() {
     while_counting(&mut cluster, &[0, 3, 4], |cluster| {
         add(cluster, (1, 1 << 30), Datastore::redis().unwrap());
         until_plain(&cluster.members);
+        let names: Vec<_> = directory.path().read_dir().unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        assert!(names.iter().all(|name| !name.to_string_lossy().starts_with("log-")), "{names:?}");
+        for rack in [0, 2] {
+            let node = add(cluster, (rack, 1 << 30), Datastore::redis().unwrap());
+            until("the new node is ready", || node.get("/readyz").starts_with("OK"));
+        }
+        cluster.until_led();
     });
-    let names: Vec<_> = directory.path().read_dir().unwrap().map(|entry| entry.unwrap().file_name()).collect();
-    assert!(names.iter().all(|name| !name.to_string_lossy().starts_with("log-")), "{names:?}");
 }
 
 #[test]

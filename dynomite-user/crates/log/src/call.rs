@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::effect::forms::needs_leader;
 
+/// The reply to a blocking command whose wait ends with the log. The command has taken nothing.
+pub const ENDED: &[u8] = b"-ERR Dynomite: the cluster has changed to plain replication; send the command again\r\n";
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Level {
     #[default]

@@ -58,9 +58,10 @@ impl Settings {
         if self.database == 15 { 14 } else { 15 }
     }
 
-    /// Returns the names of the writer's own keys, that of the marker first.
-    pub fn own_keys(&self) -> [String; 3] {
-        ["position", "written", "recorded"].map(|name| self.own_key(name))
+    /// Returns the names of the writer's own keys, that of the marker first. The last one exists from a change to the log
+    /// until the replicas are compared.
+    pub fn own_keys(&self) -> [String; 4] {
+        ["position", "written", "recorded", "uncompared"].map(|name| self.own_key(name))
     }
 
     pub(crate) fn own_key(&self, name: &str) -> String {

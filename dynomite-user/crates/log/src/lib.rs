@@ -38,6 +38,7 @@ mod writer;
 
 pub use context::{Output, Settings};
 pub use effect::FUNCTIONS;
+pub use marker::first_marker;
 pub use members::{Member, Members};
 pub use position::{NodeId, Vector};
 pub use recorder::bare_libraries;

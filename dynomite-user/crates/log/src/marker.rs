@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::entry::{Entry, Term};
-use crate::position::{Origin, Vector};
+use crate::position::{GENERATION, Origin, Vector};
 
 const VERSION: u8 = 1;
 
@@ -38,6 +38,13 @@ impl Executed {
     pub fn includes(self, entry: &Entry) -> bool {
         entry.origin == self.stream && entry.term() == Some(self.term) && entry.number <= self.number
     }
+}
+
+/// Returns the marker with which each datastore of a plain cluster begins a log. `generation` must be the same at all of them,
+/// and greater than that of any earlier log.
+pub fn first_marker(generation: u64) -> Vec<u8> {
+    let applied = Vector::of(GENERATION, generation);
+    Marker { is_whole: true, is_sealed: true, applied, ..Marker::default() }.encode()
 }
 
 impl Marker {

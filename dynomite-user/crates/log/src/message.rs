@@ -111,6 +111,8 @@ pub(crate) enum Message {
 pub(crate) struct Report {
     /// Identifies the sender's process.
     pub process: u64,
+    /// Counts the reports of that process. One that goes through a relay may arrive after a newer one.
+    pub number: u64,
     pub fitness: Fitness,
     pub ending: Ending,
     /// Only for the other replicas of the sender's shard.

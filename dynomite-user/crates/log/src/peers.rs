@@ -58,6 +58,12 @@ impl Peers {
         }
     }
 
+    pub fn has_newer_report(&self, id: NodeId, report: &Report) -> bool {
+        self.peers
+            .get(&id)
+            .is_some_and(|peer| peer.report.process == report.process && peer.report.number > report.number)
+    }
+
     /// Returns the previous report.
     pub fn set_report(&mut self, id: NodeId, report: Report) -> Report {
         std::mem::replace(&mut self.peers.entry(id).or_default().report, report)

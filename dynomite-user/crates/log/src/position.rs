@@ -11,6 +11,9 @@ pub struct NodeId(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Origin(pub u64);
 
+/// A stream without entries. Its number says when the cluster has changed from plain replication to this log.
+pub(crate) const GENERATION: Origin = Origin(1);
+
 /// The order of concurrent entries: a hybrid logical clock, and the origin to break ties.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Stamp(pub u64, pub Origin);
@@ -67,6 +70,11 @@ impl Vector {
     /// Returns the number of entries that this vector includes and the other one does not.
     pub(crate) fn beyond(&self, other: &Vector) -> u64 {
         self.iter().map(|(origin, number)| number.saturating_sub(other.get(origin))).sum()
+    }
+
+    /// Returns true if this floor is of a log that the cluster had before that of the other one.
+    pub(crate) fn is_outdated_by(&self, other: &Vector) -> bool {
+        !self.is_empty() && self.get(GENERATION) < other.get(GENERATION)
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -35,7 +35,7 @@ use crate::entry::{Entry, Voter};
 use crate::marker::{Executed, Lineage};
 use crate::merge::Window;
 use crate::message::{Content, Fitness, Message, ReplicaReport};
-use crate::position::{NodeId, Origin, Vector};
+use crate::position::{GENERATION, NodeId, Origin, Vector};
 use crate::record::{HEADER, Record, Segment, State};
 use crate::rules::Rule;
 use crate::status::{PeerLag, Status};
@@ -165,6 +165,12 @@ impl Replica {
         self.give_up_decisions(cx);
         self.continue_rebuild(cx);
         self.ask_for_keys(cx);
+    }
+
+    /// The link to this node is new, so an earlier question or its answer may be lost.
+    pub fn repeat_questions(&mut self, to: NodeId) {
+        self.copying.forget_question(to);
+        self.streams.forget_fetch(to);
     }
 
     /// Does the periodic work.
@@ -379,7 +385,8 @@ impl Replica {
 
     pub fn describe(&self, status: &mut Status, cx: &Context) {
         let lag = |member: &crate::Member| {
-            let applied = cx.peers.last_report(member.id).map(|report| report.applied.clone()).unwrap_or_default();
+            let mut applied = cx.peers.last_report(member.id).map(|report| report.applied.clone()).unwrap_or_default();
+            applied.raise(GENERATION, self.store.floor().get(GENERATION));
             PeerLag {
                 id: member.id,
                 is_reachable: cx.peers.is_reachable(member.id, cx.now),

@@ -17,7 +17,7 @@ use dynomite_protocol::resp::repair::Sha;
 use dynomite_protocol::{PopFrom, Replay, ScriptUse};
 
 use crate::batch::each_request;
-use crate::call::{Call, Caller, Failure, Outcome, Replies};
+use crate::call::{Call, Caller, ENDED, Failure, Outcome, Replies};
 use crate::context::{Context, Event};
 use crate::entry::Term;
 use crate::message::{Fitness, Message, Receipt, Route};
@@ -38,7 +38,6 @@ const LOST_AFTER: Duration = Duration::from_secs(2);
 const REPEAT_AFTER: Duration = Duration::from_millis(500);
 const SHORT_BYTES: usize = 16 << 10;
 const NOTHING: &[u8] = b"*-1\r\n";
-const ENDED: &[u8] = b"-ERR Dynomite: the cluster has changed to plain replication; send the command again\r\n";
 const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -28,11 +28,13 @@ pub struct Writer {
     cx: Context,
     router: Router,
     replica: Option<Replica>,
+    reports: u64,
     reports_at: Moment,
     /// The state in the last report. A change is reported at once.
     reported: (Fitness, Ending),
     /// `Some`: the log ends. The flag is true once the workers make no more calls.
     ends: Option<bool>,
+    is_outdated: bool,
 }
 
 impl Writer {
@@ -62,9 +64,11 @@ impl Writer {
             cx,
             router: Router::default(),
             replica: None,
+            reports: 0,
             reports_at: Moment(0),
             reported: Default::default(),
             ends: None,
+            is_outdated: false,
         }
     }
 
@@ -133,7 +137,7 @@ impl Writer {
         self.cx.peers.linked().find(|id| self.cx.peers.ending(*id) != Ending::No)
     }
 
-    /// Begins to give up the log for good, or goes on with that. `is_idle`: the workers make no more calls.
+    /// Begins to give up the log, or goes on with that. `is_idle`: the workers make no more calls.
     pub fn prepare_to_end(&mut self, is_idle: bool) {
         self.ends = Some(is_idle);
         self.router.end_waits(&mut self.cx);
@@ -190,6 +194,17 @@ impl Writer {
         self.router.on_replica_gone(&mut self.cx);
     }
 
+    /// Ends the replica if the cluster has begun a newer log without this node. If this returns true, the caller deletes the
+    /// files, closes the datastore's connection, and opens an empty log.
+    pub fn drop_if_outdated(&mut self) -> bool {
+        let is_outdated = std::mem::take(&mut self.is_outdated) && self.replica.take().is_some();
+        if is_outdated {
+            self.cx.events.clear();
+            self.router.on_replica_gone(&mut self.cx);
+        }
+        is_outdated
+    }
+
     pub fn submit(&mut self, submission: Submission) {
         match submission {
             Submission::Call(caller, call) => self.router.submit(caller, call, self.replica.as_mut(), &mut self.cx),
@@ -214,6 +229,7 @@ impl Writer {
 
     pub fn on_link(&mut self, id: NodeId) {
         self.cx.peers.link(id);
+        self.replica.iter_mut().for_each(|replica| replica.repeat_questions(id));
         self.send_report(id);
     }
 
@@ -243,7 +259,15 @@ impl Writer {
         cx.peers.hear(from, false, cx.now);
         cx.see(envelope.micros);
         match envelope.message {
-            Message::Report(report) => {
+            Message::Report(report) if cx.peers.has_newer_report(from, &report) => {}
+            Message::Report(mut report) => {
+                if let (Some(own), Some(theirs)) = (&self.replica, &report.replica) {
+                    let is_outdated = own.store.floor().is_outdated_by(&theirs.floor);
+                    if is_outdated || theirs.floor.is_outdated_by(own.store.floor()) {
+                        self.is_outdated |= is_outdated;
+                        (report.replica, report.fitness) = (None, Fitness::Unable);
+                    }
+                }
                 let before = cx.peers.set_report(from, *report).replica.filter(|_| was_reachable);
                 if let Some(replica) = self.replica.as_mut().filter(|_| cx.members.is_replica(from)) {
                     replica.on_report(from, before.as_ref(), cx);
@@ -331,11 +355,13 @@ impl Writer {
 
     /// A report goes on the direct link, so that the receiver notices when that works again, and also through a relay.
     fn send_report(&mut self, to: NodeId) {
+        self.reports += 1;
         let (fitness, ending, cx) = (self.fitness(), self.ending(), &mut self.cx);
         let replica = self.replica.as_ref().filter(|_| cx.members.is_replica(to)).map(Replica::report);
         let heard = cx.others().map(|member| member.id).filter(|id| cx.peers.hears_directly(*id, cx.now));
         let report = Message::Report(Box::new(Report {
             process: cx.process,
+            number: self.reports,
             fitness,
             ending,
             hears: heard.filter(|_| replica.is_some()).collect(),

@@ -8,6 +8,7 @@
 //! | to a replica that has missed writes or differs | `DUMP` and `RESTORE` under a write pause, or memcached's items | `healing` |
 //!
 //! `commands` starts and refuses an operator's changes of the members. `runner` has the status, cancelling and retries of all jobs.
+//! `log_switch` ends plain replication.
 
 mod bootstrap;
 pub mod commands;
@@ -15,6 +16,7 @@ pub mod conversation;
 mod credentials;
 mod environment;
 pub mod healing;
+mod log_switch;
 mod member_calls;
 mod member_jobs;
 mod quiescence;

@@ -2,6 +2,7 @@
 //! The words are part of the peer protocol, so they never change.
 
 mod hints;
+mod log;
 mod pause;
 mod transfer;
 
@@ -11,6 +12,7 @@ use std::str::FromStr;
 use dynomite_ring::{Place, Token};
 
 pub use hints::{HintsCall, StaleReplica};
+pub use log::LogCall;
 pub use pause::PauseCall;
 pub use transfer::{TransferCall, TransferChanges, TransferStatus};
 

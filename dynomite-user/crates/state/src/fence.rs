@@ -30,7 +30,7 @@ pub struct Fence {
 pub struct FenceState {
     /// The start of this node, until it has learned the members: see `cluster::gossip::discovery`.
     pub unknown_since: Option<Moment>,
-    /// Since when the node chooses how it replicates, or leaves the log: see `mode`.
+    /// Since when the node chooses how it replicates, or enters or leaves the log: see `mode`.
     pub mode_since: Option<Moment>,
     /// This node joins the only rack, or has left a rack whose other nodes have its range now. Its ring is not that of the members.
     pub is_outside: bool,

@@ -314,6 +314,10 @@ impl Hints {
         behind.map(|replica| (replica.place.clone(), replica.backlog)).collect()
     }
 
+    pub fn is_empty(&self) -> bool {
+        lock(&self.book).replicas.iter().all(|replica| replica.backlog.is_empty())
+    }
+
     pub fn backlog(&self, place: &Place) -> Backlog {
         lock(&self.book).find(place).map_or_else(Backlog::default, |replica| replica.backlog)
     }

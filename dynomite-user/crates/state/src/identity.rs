@@ -144,6 +144,13 @@ impl Verifier {
         self.state().replicates = replicates;
     }
 
+    /// The cluster begins to change to the log, so it is unknown how each member replicates until its next handshake.
+    pub fn set_all_undecided(&self) {
+        let mut state = self.state();
+        state.replicates = Replicates::Undecided;
+        state.verified.values_mut().for_each(|peer| peer.replicates = Replicates::Undecided);
+    }
+
     /// Returns what a member has said in the last handshake. `None`: there was none, or the member knows no handshake.
     pub fn replicates_at(&self, address: &str) -> Option<Replicates> {
         self.state().verified.get(address).map(|peer| peer.replicates.clone())

@@ -23,6 +23,7 @@ mod jobs;
 mod lack;
 mod lagging_writes;
 mod lifecycle;
+mod log_switch;
 mod members;
 mod mode;
 mod peer_filter;
@@ -45,7 +46,7 @@ use std::sync::Arc;
 use dynomite_ring::{ConsistencyLevel, NodeState, Topology};
 
 pub use access::PeerAccess;
-pub use calls::{HintsCall, PauseCall, TransferCall, TransferChanges, TransferStatus};
+pub use calls::{HintsCall, LogCall, PauseCall, TransferCall, TransferChanges, TransferStatus};
 pub use changes::{Change, Changes};
 pub use clients::Clients;
 pub use clients::activity::Activity;

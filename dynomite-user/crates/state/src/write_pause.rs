@@ -322,7 +322,7 @@ impl WritePause {
     }
 
     /// For a worker: it begins no writes that are paused. `under_way` counts its writes for a pause, given the node that has asked for it.
-    pub fn report(&self, reported: &Reported, under_way: impl Fn(&Place, &PauseScope) -> usize) {
+    pub fn report(&self, reported: &Reported, mut under_way: impl FnMut(&Place, &PauseScope) -> usize) {
         if self.is_on() {
             let on: Vec<_> =
                 lock(&self.group).on().map(|pause| (pause.id, pause.place.clone(), pause.scope.clone())).collect();

@@ -11,10 +11,11 @@ use std::time::{Duration, Instant};
 use dynomite_replication::healing::healer::{self, PERIOD, PendingTasks, Tasks};
 use dynomite_replication::healing::{absence, job, required_commands};
 use dynomite_replication::{ClusterEnvironment as _, Environment as _, runner};
-use dynomite_state::Change;
+use dynomite_state::{Change, Phase};
 
 use super::cluster::Cluster;
 use super::log::ShownLog;
+use super::log::switch::compare_once;
 use crate::admin::{ComparisonJob, Heal};
 
 /// How often it looks whether it reaches the other nodes.
@@ -124,7 +125,7 @@ impl HealerThread {
             std::thread::sleep(LINKS_PERIOD / 10);
         }
         let mut rounds = healer::Healer::new(self.cluster.clock.now());
-        let (mut was_cut_off, mut checked_at) = (false, None);
+        let (mut was_cut_off, mut checked_at, mut compared_logs) = (false, None, 0);
         while !control.node.is_leaving() {
             self.wait(&mut was_cut_off);
             while control.replication.mode.is_changing() && !control.node.is_leaving() {
@@ -133,6 +134,14 @@ impl HealerThread {
             self.check_commands(&mut checked_at);
             if rounds.round_of_job(&*self.cluster, &self.tasks).is_err() {
                 std::thread::sleep(PERIOD);
+            }
+            let (logs, phase) = (control.replication.mode.logs(), control.replication.mode.phase());
+            if phase == Phase::Log && compared_logs < logs {
+                match compare_once(&self.cluster, || rounds.make_equal(&*self.cluster, &self.tasks)) {
+                    Ok(true) => compared_logs = logs,
+                    Ok(false) => {}
+                    Err(why) => tracing::debug!("the replicas are not compared yet: {why}"),
+                }
             }
         }
     }

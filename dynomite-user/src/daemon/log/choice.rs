@@ -6,8 +6,8 @@ use std::time::Duration;
 use dynomite_base::log::shown;
 use dynomite_base::{Moment, lock};
 use dynomite_log::Settings;
-use dynomite_replication::Environment as _;
 use dynomite_replication::healing::required_commands::is_denial;
+use dynomite_replication::{Conversation, Environment as _};
 use dynomite_ring::{Node, Place, Shards, Topology};
 use dynomite_state::identity::address_of;
 use dynomite_state::{Phase, Replicates};
@@ -29,7 +29,7 @@ const NEEDED: [&str; 7] =
     ["PEXPIRETIME k", "DUMP k", "RESTORE k 0 v", "SCAN 0", "EVAL s 0", "SCRIPT LOAD s", "FUNCTION DUMP"];
 
 /// Returns why the log cannot serve this ring.
-fn ring_objection(shards: &Shards, topology: &Topology) -> Option<&'static str> {
+pub fn ring_objection(shards: &Shards, topology: &Topology) -> Option<&'static str> {
     match topology.has_one_copy() {
         true => Some("the cluster has one rack"),
         false => (!shards.fit(topology)).then_some("the racks have different tokens"),
@@ -155,7 +155,9 @@ impl Chooser<'_> {
         for (_, node) in topology.nodes().skip(1).filter(|(_, node)| self.cluster.peer(node).has_links) {
             let address = address_of(node);
             match self.cluster.control.members.verifier.replicates_at(&address) {
-                None | Some(Replicates::Plain) => self.object(format!("{} has no log", shown(&address))),
+                None | Some(Replicates::Plain | Replicates::PlainForNow) => {
+                    self.object(format!("{} has no log", shown(&address)));
+                }
                 Some(Replicates::Log(theirs)) if own.as_ref().is_some_and(|own| *own != theirs) => {
                     self.object(format!("{} knows other tokens", shown(&address)));
                 }
@@ -176,28 +178,40 @@ impl Chooser<'_> {
 
     fn look_at_datastore(&self) -> io::Result<Content> {
         let mut datastore = self.cluster.datastore()?;
-        let mut ask =
-            |line: &str| datastore.send(&line.split(' ').collect::<Vec<_>>()).and_then(|()| datastore.receive_frame());
-        let unsuited = |line: &str| Ok(Content::Unsuited(format!("the datastore refuses {line}")));
-        let (keys, select) = (ask("DBSIZE")?, format!("SELECT {}", self.settings.own_database()));
-        if is_denial(&keys) || ask(&select)?.starts_with(b"-") && keys.starts_with(b":") {
-            return unsuited(if keys.starts_with(b":") { &select } else { "DBSIZE" });
+        let keys = ask(&mut datastore, "DBSIZE")?;
+        let is_selected = !ask(&mut datastore, &format!("SELECT {}", self.settings.own_database()))?.starts_with(b"-");
+        let marker = ask(&mut datastore, &format!("EXISTS {}", self.settings.own_keys()[0]))?;
+        Ok(match &keys[..] {
+            _ if is_selected && marker == b":1\r\n" && !is_denial(&keys) => Content::Logged,
+            [b':', b'1'..=b'9', ..] => Content::Unsuited(HAD_KEYS.to_owned()),
+            _ => self.refusal()?.map_or(Content::Empty, Content::Unsuited),
+        })
+    }
+
+    /// Returns which of the commands that the log needs the datastore refuses.
+    pub fn refusal(&self) -> io::Result<Option<String>> {
+        let (mut datastore, select) = (self.cluster.datastore()?, format!("SELECT {}", self.settings.own_database()));
+        let refusal = |name: &str| Ok(Some(format!("the datastore refuses {name}")));
+        match ask(&mut datastore, "DBSIZE")? {
+            keys if is_denial(&keys) => return refusal("DBSIZE"),
+            keys if !keys.starts_with(b":") => return Err(io::Error::other("the datastore is loading, or busy")),
+            _ => {}
         }
-        match (&keys[..], &ask(&format!("EXISTS {}", self.settings.own_keys()[0]))?[..]) {
-            (_, b":1\r\n") => return Ok(Content::Logged),
-            (b":0\r\n", _) => {}
-            ([b':', ..], _) => return Ok(Content::Unsuited(HAD_KEYS.to_owned())),
-            _ => return Err(io::Error::other("the datastore is loading, or busy")),
-        }
-        // The datastore checks each command when it queues it. The connection ends without EXEC.
-        if ask("MULTI")? != b"+OK\r\n" {
-            return unsuited("MULTI");
-        }
-        for line in NEEDED {
-            if is_denial(&ask(line)?) {
-                return unsuited(line.split(' ').next().unwrap_or(line));
+        for line in [&select[..], "MULTI"] {
+            if ask(&mut datastore, line)? != b"+OK\r\n" {
+                return refusal(line);
             }
         }
-        Ok(Content::Empty)
+        // The datastore checks each command when it queues it. The connection ends without EXEC.
+        for line in NEEDED {
+            if is_denial(&ask(&mut datastore, line)?) {
+                return refusal(line.split(' ').next().unwrap_or(line));
+            }
+        }
+        Ok(None)
     }
+}
+
+fn ask(datastore: &mut Conversation, line: &str) -> io::Result<Vec<u8>> {
+    datastore.send(&line.split(' ').collect::<Vec<_>>()).and_then(|()| datastore.receive_frame())
 }

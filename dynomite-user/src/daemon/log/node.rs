@@ -12,7 +12,7 @@ use dynomite_proxy::connection::peers::member;
 use dynomite_proxy::connection::perform::IoSettings;
 use dynomite_ring::{Node, NodeState, Shards};
 use dynomite_state::identity::address_of;
-use dynomite_state::{DatastoreFault, MissingData, Phase, Replicates};
+use dynomite_state::{DatastoreFault, MissingData, Phase};
 use dynomite_tls::{Connector, ToMember, reason};
 
 use super::id_of;
@@ -39,10 +39,14 @@ pub struct NodeOfLog {
 }
 
 impl NodeOfLog {
-    /// The datastore is not read from now on, until the writer allows that.
+    /// At the node's start the datastore is not read until the writer allows that. One that enters the log is current.
     pub fn new(shards: Shards, io: IoSettings, shown: Arc<ShownLog>, to_plain: Arc<ToPlain>) -> NodeOfLog {
         let cluster = shown.cluster.clone();
-        cluster.control.datastore.report_datastore(None, Some(DatastoreFault::Log));
+        let is_readable = cluster.control.replication.mode.phase() == Phase::Entering;
+        if !is_readable {
+            cluster.control.datastore.report_datastore(None, Some(DatastoreFault::Log));
+        }
+        *lock(&shown.status) = Status::default();
         NodeOfLog {
             cluster,
             shards,
@@ -50,11 +54,19 @@ impl NodeOfLog {
             shown,
             known: None,
             fits_rack: true,
-            is_readable: false,
+            is_readable,
             was_readable: false,
             has_dialled: false,
             to_plain,
         }
+    }
+}
+
+pub fn answer(cluster: &Cluster, mut answers: Vec<(Caller, Outcome)>) {
+    while let Some(worker) = answers.first().map(|(caller, _)| caller.worker) {
+        let own = answers.extract_if(.., |(caller, _)| caller.worker == worker);
+        let own = own.map(|(caller, outcome)| (caller.number, outcome)).collect();
+        cluster.workers[worker as usize].send(ControlMessage::Answers(own));
     }
 }
 
@@ -109,7 +121,7 @@ impl Surroundings for NodeOfLog {
     }
 
     fn on_end(&mut self, remainder: Option<Remainder>) {
-        self.cluster.control.members.verifier.set_replicates(Replicates::Plain);
+        self.to_plain.announce();
         let nodes = lock(&self.shown.nodes).clone();
         for (id, keys) in remainder.iter().flat_map(|remainder| &remainder.missed) {
             let keys = keys.as_ref().map(|keys| keys.iter().map(|key| &key[..]));
@@ -160,16 +172,13 @@ impl Surroundings for NodeOfLog {
         with_tls(stream, self.io.datastore_tls.as_deref())
     }
 
-    fn answer(&self, mut answers: Vec<(Caller, Outcome)>) {
-        while let Some(worker) = answers.first().map(|(caller, _)| caller.worker) {
-            let own = answers.extract_if(.., |(caller, _)| caller.worker == worker);
-            let own = own.map(|(caller, outcome)| (caller.number, outcome)).collect();
-            self.cluster.workers[worker as usize].send(ControlMessage::Answers(own));
-        }
+    fn answer(&self, answers: Vec<(Caller, Outcome)>) {
+        answer(&self.cluster, answers);
     }
 
     fn set_readable(&mut self, is_readable: bool) {
-        let is_readable = is_readable && self.fits_rack;
+        let is_entering = self.cluster.control.replication.mode.phase() == Phase::Entering;
+        let is_readable = is_readable && self.fits_rack || is_entering;
         let fault = |is_readable: bool| (!is_readable).then_some(DatastoreFault::Log);
         if is_readable != self.is_readable {
             self.cluster.control.datastore.report_datastore(fault(self.is_readable), fault(is_readable));

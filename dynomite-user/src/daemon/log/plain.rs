@@ -21,9 +21,17 @@ pub struct ToPlain {
     pub settings: Settings,
     /// An empty datastore is filled.
     pub fills: bool,
+    /// The configuration lets the node change to the log later.
+    pub may_return: bool,
 }
 
 impl ToPlain {
+    /// Makes handshakes say that this node is plain.
+    pub fn announce(&self) {
+        let replicates = if self.may_return { Replicates::PlainForNow } else { Replicates::Plain };
+        self.cluster.control.members.verifier.set_replicates(replicates);
+    }
+
     /// Keeps hints for the keys that a replica may lack. `None` stands for any key.
     pub fn add_hints<'a>(&self, node: &Node, keys: Option<impl Iterator<Item = &'a [u8]>>) {
         let (hints, place, now) = (&self.cluster.shared().hints, Arc::new(Place::of(node)), self.cluster.wall_millis());
@@ -50,7 +58,7 @@ impl ToPlain {
     pub fn begin(&self, ended: Option<&Remainder>) {
         let had_log = ended.is_some();
         let (cluster, mode) = (&self.cluster, &self.cluster.shared().mode);
-        cluster.control.members.verifier.set_replicates(Replicates::Plain);
+        self.announce();
         let why = mode.objection().unwrap_or_default();
         match had_log {
             true => tracing::warn!("the cluster has left the log and uses plain replication, because {why}"),
@@ -72,7 +80,7 @@ impl ToPlain {
     }
 
     /// Deletes the log's keys, and takes the recorder out of the function libraries.
-    fn remove_traces(&self) -> io::Result<()> {
+    pub fn remove_traces(&self) -> io::Result<()> {
         let (mut datastore, keys) = (self.cluster.datastore()?, self.settings.own_keys());
         let mut ask = |words: &[&[u8]]| datastore.send(words).and_then(|()| datastore.receive_frame());
         let is_selected = ask(&[b"SELECT", self.settings.own_database().to_string().as_bytes()])? == b"+OK\r\n";
@@ -86,6 +94,6 @@ impl ToPlain {
         for library in bare_libraries(&ask(&[b"FUNCTION", b"LIST", b"WITHCODE"])?) {
             ask(&[b"FUNCTION", b"LOAD", b"REPLACE", &library])?;
         }
-        datastore.ask(&["DEL", &keys[0], &keys[1], &keys[2]]).map(drop)
+        datastore.ask(&["DEL", &keys[0], &keys[1], &keys[2], &keys[3]]).map(drop)
     }
 }

@@ -43,7 +43,11 @@ impl Sections for ShownLog {
         let (mut section, mode) = (Section::new("log"), &self.cluster.control.replication.mode);
         let state = match mode.phase() {
             Phase::Plain if self.cluster.shown().has_one_copy() => return Vec::new(),
-            Phase::Plain => format!("off, because {}", mode.objection().unwrap_or_default()),
+            Phase::Plain => format!(
+                "off, because {}",
+                mode.objection().unwrap_or_else(|| "another node is not ready for it".to_owned())
+            ),
+            Phase::Entering => "the cluster changes to the log".to_owned(),
             Phase::Undecided => "the node does not know yet whether the cluster has the log".to_owned(),
             Phase::Log | Phase::Ending => status.obstacle.clone().unwrap_or_else(|| "ready".to_owned()),
         };

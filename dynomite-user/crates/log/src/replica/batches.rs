@@ -68,6 +68,15 @@ impl Flight {
         cx.events.extend(self.jobs.iter().filter(|job| job.is_awaited).map(|job| Event::Returned(job.task())));
     }
 
+    /// The replies do not match the commands. The calls are not repeated, because they would break the next replica, too.
+    fn fail_jobs(&mut self, cx: &mut Context) {
+        tracing::warn!("the datastore has answered a command with more than one reply");
+        for job in self.jobs.iter_mut().filter(|job| job.is_awaited) {
+            job.is_awaited = false;
+            cx.events.push(Event::Done(job.task(), Err(Failure::DatastoreLost), Vector::default()));
+        }
+    }
+
     pub fn is_overdue(&self, now: Moment) -> bool {
         self.overdue_at <= now
     }
@@ -212,9 +221,14 @@ impl Replica {
                 flight.return_jobs(cx);
             }
             Progress::Executed(replies) => {
+                let Some(found) = marker_reply(&replies, flight.batch.marker()) else {
+                    flight.fail_jobs(cx);
+                    cx.out.closes_datastore = true;
+                    return inbox.len();
+                };
                 let Some(flight) = self.take_flight(Connection::Idle) else { return used };
                 self.refusal = None;
-                self.complete(*flight, &replies, cx);
+                self.complete(*flight, &replies, Value::of(found).text(), cx);
             }
         }
         used
@@ -262,8 +276,8 @@ impl Replica {
         }
     }
 
-    fn complete(&mut self, mut flight: Flight, all: &[u8], cx: &mut Context) {
-        let found = Frames(all).nth(flight.batch.marker() + 1).map(Value::of).and_then(|marker| marker.text());
+    /// `found` is the marker that the datastore had before.
+    fn complete(&mut self, mut flight: Flight, all: &[u8], found: Option<&[u8]>, cx: &mut Context) {
         if found != self.marker.as_deref() && !(self.evicts && found.is_none()) {
             self.lose_wholeness("its datastore was flushed, or another process has written its position", cx);
             cx.out.closes_datastore = true;
@@ -346,4 +360,14 @@ impl Replica {
             cx.send_if_heard(id, Message::Entries { entries: vec![entry.clone()], more: None });
         }
     }
+}
+
+/// Returns the reply with the previous marker. `None`: it does not stand where it must.
+fn marker_reply(replies: &[u8], marker: usize) -> Option<&[u8]> {
+    let mut replies = Frames(replies).skip(marker);
+    replies
+        .next()
+        .filter(|selected| *selected == b"+OK\r\n")
+        .and(replies.next())
+        .filter(|found| found.starts_with(b"$"))
 }

@@ -62,6 +62,10 @@ impl Copying {
         self.questions.push_back((from, question, now));
     }
 
+    pub fn forget_question(&mut self, to: NodeId) {
+        self.asked.take_if(|(_, asked, _)| *asked == to);
+    }
+
     pub fn pending(&self) -> impl Iterator<Item = &Vector> {
         self.answer.iter().map(|(_, taken, _)| taken)
     }

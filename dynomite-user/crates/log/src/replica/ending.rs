@@ -1,4 +1,4 @@
-//! Ends the log for good, when the cluster changes to plain replication. The replicas wait until all of them have all entries.
+//! Ends the log, when the cluster changes to plain replication. The replicas wait until all of them have all entries.
 //! Whatever is left when they stop waiting becomes hints.
 
 use std::collections::BTreeSet;

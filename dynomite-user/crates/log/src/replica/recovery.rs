@@ -94,7 +94,7 @@ impl Replica {
         self.connection = Connection::Greeting;
         let settings = &cx.settings;
         let [own, served] = [settings.own_database(), settings.database].map(|number| number.to_string());
-        let [position, written, recorded] = settings.own_keys();
+        let [position, written, recorded, _] = settings.own_keys();
         let questions: [&[&str]; QUESTIONS] = [
             &["MULTI"],
             &["DISCARD"],

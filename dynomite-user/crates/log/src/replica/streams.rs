@@ -50,6 +50,10 @@ impl Streams {
         self.fetch.is_some()
     }
 
+    pub fn forget_fetch(&mut self, from: NodeId) {
+        self.fetch.take_if(|(source, _)| *source == from);
+    }
+
     pub fn begin_catch_up(&mut self, now: Moment) {
         self.catch_up = Some((now, None));
     }

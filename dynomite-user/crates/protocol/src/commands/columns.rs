@@ -140,6 +140,7 @@ pub enum Handler {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerCall {
     Hints,
+    Log,
     Transfer,
     WritePause,
 }

@@ -404,6 +404,7 @@ pub(super) const ROWS: &[Command] = &[
     node("asking", 1).handler(Handler::Cluster),
     node("dyno_config:conn_consistency", 2),
     node("dyno_hints", -5).handler(Handler::Peer(PeerCall::Hints)),
+    node("dyno_log", 4).handler(Handler::Peer(PeerCall::Log)),
     node("dyno_transfer", -3).handler(Handler::Peer(PeerCall::Transfer)),
     node("dyno_write_pause", -7).handler(Handler::Peer(PeerCall::WritePause)),
     // The node and its datastore

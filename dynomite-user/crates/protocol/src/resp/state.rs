@@ -44,6 +44,8 @@ enum Watch {
     Keys,
     /// WATCH was refused, or its datastore connection was lost. The next transaction must not run without its guard.
     Lost,
+    /// The keys are no longer watched. The next transaction fails as if one of them had changed.
+    Broken,
 }
 
 /// How the coordinator continues with a request.
@@ -194,6 +196,11 @@ impl ConnectionState {
                 Some(Stateful::Watch) => say("ERR WATCH inside MULTI is not allowed", reply),
                 Some(Stateful::Exec) if transaction.is_aborted => begun.abort(ABORTED, reply),
                 Some(Stateful::Exec) if begun.watch == Watch::Lost => begun.abort(WATCH_LOST, reply),
+                Some(Stateful::Exec) if begun.watch == Watch::Broken => {
+                    begun.end_transaction();
+                    reply.extend_from_slice(if version == Version::Resp3 { b"_\r\n" } else { b"*-1\r\n" });
+                    NextStep::Reply
+                }
                 Some(Stateful::Exec) if begun.watch == Watch::Keys && !is_quiet => NextStep::Wait,
                 Some(Stateful::Exec) => begun.execute(),
                 Some(Stateful::Discard) => {
@@ -236,7 +243,7 @@ impl ConnectionState {
         let names = (request.args > 1).then_some(request.args - 1);
         match request.command.routing {
             // After one refused WATCH the transaction lacks a guard, whatever the others do.
-            Routing::Stateful(Stateful::Watch) if begun.watch != Watch::Lost => begun.watch = Watch::Keys,
+            Routing::Stateful(Stateful::Watch) if begun.watch == Watch::Nothing => begun.watch = Watch::Keys,
             Routing::Stateful(Stateful::Subscribe(topic) | Stateful::Unsubscribe(topic)) => {
                 begun.subscriptions.unconfirmed.push_back(Unconfirmed { topic, left: names });
             }
@@ -250,10 +257,10 @@ impl ConnectionState {
         self.0.as_ref().is_none_or(|begun| begun.watch != Watch::Keys)
     }
 
-    /// Records that the connection is lost on which keys are watched, if there are any.
-    pub fn on_watch_lost(&mut self) {
+    /// Lets the next transaction fail without an error, if keys are watched.
+    pub fn break_watch(&mut self) {
         if let Some(begun) = self.0.as_mut().filter(|begun| begun.watch == Watch::Keys) {
-            begun.watch = Watch::Lost;
+            begun.watch = Watch::Broken;
         }
     }
 

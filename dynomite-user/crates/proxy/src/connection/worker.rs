@@ -250,10 +250,12 @@ impl<H: Host> Worker<H> {
     fn report_writes(&mut self) {
         // A write that is not counted any more must have its hints.
         self.keep_hints();
-        self.control.replication.write_pause.report(&self.reported_writes, |place, scope| {
+        let (coordinator, io, shared) = (&mut self.coordinator, &mut self.io, &self.control.replication);
+        shared.write_pause.report(&self.reported_writes, |place, scope| {
+            let waiters = if shared.withdraws_waiters() { coordinator.withdraw_waiters(io.now, io) } else { 0 };
             // If other writes go on, the coordinator knows which of its requests count.
-            let counts = |leg| *scope == PauseScope::All || !self.coordinator.awaits(leg);
-            self.io.queued_writes(self.coordinator.topology(), place, counts) + self.coordinator.writes_under_way(scope)
+            let counts = |leg| *scope == PauseScope::All || !coordinator.awaits(leg);
+            io.queued_writes(coordinator.topology(), place, counts) + coordinator.writes_under_way(scope) + waiters
         });
     }
 

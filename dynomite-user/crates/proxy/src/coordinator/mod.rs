@@ -102,8 +102,8 @@ pub struct Coordinator {
     sampler: Sampler,
     hot_cache: HotCache,
     lanes: Lanes,
-    /// The log has ended, and this worker has reported that it has no request there.
-    has_left_log: bool,
+    /// For so many logs this worker has reported at their end that it has no request there.
+    logs_left: u64,
 }
 
 impl Coordinator {
@@ -119,7 +119,7 @@ impl Coordinator {
             flight: Flight::new(LocalDatastore::new(control.clone(), stats.clone())),
             hot_cache: HotCache::new(control.requests.hot_cache().cloned()),
             lanes: Lanes::default(),
-            has_left_log: false,
+            logs_left: 0,
             control,
             topology,
             stats,

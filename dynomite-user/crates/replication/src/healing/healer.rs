@@ -283,9 +283,28 @@ impl Healer {
             }
             ComparisonJob::Rebuild => return Ok(()),
         };
+        self.run_pass(environment, tasks, pass).map(drop)
+    }
+
+    /// Removes the differences that plain replication has left to the log. Returns false if that must be done again.
+    pub fn make_equal(&mut self, environment: &dyn Environment, tasks: &Tasks) -> Result<bool, String> {
+        let topology = environment.topology();
+        let is_read = |peer| topology.node(peer).is_some_and(|node| environment.peer(node).is_normal);
+        let are_read = || {
+            other_racks(&topology).into_iter().flatten().all(is_read) && environment.shared().datastore.is_readable()
+        };
+        let pass =
+            Pass { percent: URGENT_PERCENT, is_urgent: true, asks_all: true, decides_all: true, ..Pass::default() };
+        let done = if are_read() { self.run_pass(environment, tasks, pass) } else { Ok(false) };
+        environment.stats().set(Stat::comparing, 0);
+        Ok(done? && are_read())
+    }
+
+    /// Returns true if the pass has reached its end with the answers of all replicas.
+    fn run_pass(&mut self, environment: &dyn Environment, tasks: &Tasks, pass: Pass<'_>) -> Result<bool, String> {
         let mut session = HealingSession::open(environment)?;
         if session.members.is_empty() {
-            return Ok(());
+            return Ok(false);
         }
         environment.stats().set(Stat::comparing, 1);
         let started = environment.now();
@@ -300,6 +319,7 @@ impl Healer {
             }
             pass.is_urgent || tasks.lock().repair.is_none()
         })?;
+        let is_complete = found.as_ref().is_some_and(|found| found.unasked == 0);
         if let Some(found) = found.filter(|found| pass.is_urgent || !found.differing.is_empty()) {
             tracing::info!(
                 "{} keys were compared with another replica in {:?}: {} differ, for {} of them no replica is known to be right",
@@ -316,7 +336,7 @@ impl Healer {
                 environment.shared().jobs.end(JobKind::Compare, false, environment.wall_millis());
             }
         }
-        session.heal().map(drop)
+        session.heal().map(|_| is_complete)
     }
 
     /// Asks again whether other datastores have keys. Returns true if it is worth waiting for the answer.

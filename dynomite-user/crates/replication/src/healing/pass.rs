@@ -10,7 +10,7 @@ use dynomite_base::{Moment, Stat};
 use dynomite_protocol::Key;
 use dynomite_protocol::resp::info_fields::value_of;
 use dynomite_ring::{Node, PeerId, Place, Rack, Token, Topology};
-use dynomite_state::Missed;
+use dynomite_state::{Missed, Phase};
 
 use super::catch_up::Digest;
 use super::compare::{KeyComparison, command, compare, differ, is_compared, is_missing, shown};
@@ -76,6 +76,8 @@ pub struct Pass<'a> {
     pub restores: bool,
     /// This rack is right wherever replicas differ.
     pub from: Option<&'a RackName>,
+    /// Where no replica is known to be right, the first one that has the key is.
+    pub decides_all: bool,
 }
 
 impl Pass<'_> {
@@ -251,7 +253,14 @@ impl HealingSession<'_> {
                 replicas.iter().zip(&held).map(|(peer, held)| (datacenter(*peer), held.as_deref())).collect();
             let right = right.as_ref().and_then(|right| replicas.iter().position(|peer| right.contains(peer)));
             let own = replicas.iter().position(|peer| *peer == PeerId::SELF).and_then(|own| held[own].1);
-            match compare(&held, right) {
+            let first = held.iter().position(|(_, digest)| digest.is_some_and(|digest| !is_missing(digest)));
+            let comparison = match compare(&held, right) {
+                KeyComparison::Undecided if pass.decides_all && held.iter().all(|(_, digest)| digest.is_some()) => {
+                    compare(&held, first)
+                }
+                comparison => comparison,
+            };
+            match comparison {
                 KeyComparison::Equal => continue,
                 KeyComparison::Undecided if pass.restores && own.is_some_and(is_missing) => {
                     add_hints(self.environment, key, [topology.own()].into_iter());
@@ -381,7 +390,7 @@ pub(crate) fn request_digests(
     let count = keys.len().to_string();
     let mut words = command(keys, &count, environment.settings().has_times);
     // To a node with the log, EVAL from another node is a plain write.
-    if environment.shared().mode.has_log() {
+    if environment.shared().mode.phase() != Phase::Plain {
         words[0] = b"EVAL_RO";
     }
     node.send(&words)

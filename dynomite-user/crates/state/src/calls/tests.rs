@@ -99,3 +99,12 @@ fn transfer_calls_keep_their_words() {
     frame(&status.encode(), "9 0 1");
     assert_eq!(TransferStatus::parse(&owned(status.encode())), status);
 }
+
+#[test]
+fn log_calls_keep_their_words() {
+    for (call, text) in [(LogCall::Ask(9), "ask 9"), (LogCall::Prepare(9), "prepare 9"), (LogCall::Begin(5), "begin 5")]
+    {
+        let frame = frame(&call.encode(3), &format!("DYNO_LOG 3 {text}"));
+        assert_eq!(LogCall::parse(after_name(&frame)), Some((3, call)));
+    }
+}

@@ -27,8 +27,11 @@ pub struct Hello {
 /// How a node replicates at the moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Replicates {
+    /// Its release or its configuration rules out the log.
     #[default]
     Plain,
+    /// It is plain, and changes to the log when the cluster can have it.
+    PlainForNow,
     Undecided,
     /// With the fingerprint of its shards.
     Log(String),
@@ -98,27 +101,29 @@ impl Hello {
         let expects = expects.as_ref().map(|Expectation { address, place, check }| {
             json!({ "address": address, "place": place.json(), "check": CHECKS[*check as usize].0 })
         });
+        let replicates = match replicates {
+            Replicates::Plain => Value::Null,
+            Replicates::PlainForNow => true.into(),
+            Replicates::Undecided => "".into(),
+            Replicates::Log(shards) => shards.as_str().into(),
+        };
         let value = json!({
-                    "cluster_name": profile.cluster_name,
-                    "hash": profile.hash,
-                    "hash_tag": profile.hash_tag,
-                    "data_store": profile.data_store,
-                    "required_log": profile.required_log,
-                    "replicates": match replicates {
-         Replicates::Plain => Value::Null,
-         Replicates::Undecided => "".into(),
-         Replicates::Log(shards) => shards.as_str().into(),
-        },
-                    "address": profile.address,
-                    "started": profile.started,
-                    "gossips": profile.gossips,
-                    "has_directory": profile.has_directory,
-                    "has_seed_provider": profile.has_seed_provider,
-                    "place": place.json(),
-                    "cluster_id": cluster_id.to_string(),
-                    "members": marks_text(members),
-                    "expects": expects,
-                });
+            "cluster_name": profile.cluster_name,
+            "hash": profile.hash,
+            "hash_tag": profile.hash_tag,
+            "data_store": profile.data_store,
+            "required_log": profile.required_log,
+            "replicates": replicates,
+            "address": profile.address,
+            "started": profile.started,
+            "gossips": profile.gossips,
+            "has_directory": profile.has_directory,
+            "has_seed_provider": profile.has_seed_provider,
+            "place": place.json(),
+            "cluster_id": cluster_id.to_string(),
+            "members": marks_text(members),
+            "expects": expects,
+        });
         format!("{value}\n")
     }
 
@@ -145,6 +150,7 @@ impl Hello {
                 has_seed_provider: value["has_seed_provider"].as_bool()?,
             },
             replicates: match value["replicates"].as_str() {
+                None if value["replicates"] == true => Replicates::PlainForNow,
                 None => Replicates::Plain,
                 Some("") => Replicates::Undecided,
                 Some(shards) => Replicates::Log(shards.to_owned()),

@@ -69,7 +69,7 @@ pub(super) fn judge(caller: &Hello, expects: &Expectation, callee: &Hello) -> Re
     differs(MismatchKind::Option, "hash_tag", &ours.hash_tag, &theirs.hash_tag)?;
     let replication = |one: &Hello| match (&one.profile.required_log, &one.replicates) {
         (Some(shards), _) | (None, Replicates::Log(shards)) => Some(format!("log with {shards}")),
-        (None, Replicates::Plain) => Some("plain".to_owned()),
+        (None, Replicates::Plain | Replicates::PlainForNow) => Some("plain".to_owned()),
         (None, Replicates::Undecided) => None,
     };
     let is_required = ours.required_log.is_some() || theirs.required_log.is_some();

@@ -76,6 +76,11 @@ const OF_CLUSTERS: &[Metric] = metrics! {
     "replicas_avoided" "replicas asked last because they were slow; each worker counts", "": "" replicas_avoided;
     "writes_parked" "writes that wait for the state of this node", "": "" writes_parked;
     "topology_epoch" "version of the topology in use", "": "" topology_epoch;
+    "replication_events_total" "actions that keep replicas consistent", "event":
+        "read_repeated" reads_repeated, "read_widened" quorum_reads_widened, "write_repeated" write_retries,
+        "replay_repeated" replays_repeated, "late_reply" stragglers, "relative_expiry" relative_expiries,
+        "link_reset" links_reset,
+        "link_superseded" links_superseded;
 };
 
 /// Rare events. Stats that need no label and no other name are not here.
@@ -110,11 +115,6 @@ const EVENTS: &[Metric] = metrics! {
     "inbound_peer_disconnects_total" "connections from peers that ended", "reason":
         "closed" dnode_client_eof, "error" dnode_client_err;
     "inbound_peer_errors_total" "requests of peers answered with an error", "": "" peer_forward_error;
-    "replication_events_total" "actions that keep replicas consistent", "event":
-        "read_repeated" reads_repeated, "read_widened" quorum_reads_widened, "write_repeated" write_retries,
-        "replay_repeated" replays_repeated, "late_reply" stragglers, "relative_expiry" relative_expiries,
-        "link_reset" links_reset,
-        "link_superseded" links_superseded;
     "reads_failed_over_total" "reads sent elsewhere because the first choice failed or was slow", "": "" reads_failed_over;
     "reads_failed_over_datacenter_total" "reads that failed over to another datacenter", "": "" reads_failed_over_dc;
     "members_refused_total" "nodes that were not taken as members", "reason":

@@ -144,7 +144,7 @@ impl Coordinator {
     /// The client's connection to a single replica is lost.
     pub(crate) fn on_replica_lost(&mut self, client: ClientId) {
         if let Some(state) = client_mut(&mut self.clients, client) {
-            state.begun.on_watch_lost();
+            state.begun.break_watch();
         }
     }
 
@@ -175,7 +175,7 @@ impl Coordinator {
         if let Some(state) = client_mut(&mut self.clients, client) {
             state.phase = ClientPhase::Blocked;
             // The command may need another replica than the one that watches keys.
-            state.begun.on_watch_lost();
+            state.begun.break_watch();
         }
         self.ask_leader(parent, now, effects);
         Admission::Hold
@@ -221,7 +221,7 @@ impl Coordinator {
             return false;
         }
         let ticket = state.reply_queue.next_ticket().filter(|_| state.phase == ClientPhase::Blocked);
-        let watched = state.watched_token().filter(|_| state.reply_queue.is_empty());
+        let watched = state.watched_token().filter(|_| state.reply_queue.is_empty() && !self.has_log());
         let waiting = ticket.and_then(|ticket| led_mut(&mut self.flight.tickets, ticket)).and_then(|led| {
             let request = request_of(led.frame()).filter(|request| request.command.replay().is_some())?;
             request.key.map(|key| self.settings.hash.token(HashTag::of(self.settings.hash_tag, key)))

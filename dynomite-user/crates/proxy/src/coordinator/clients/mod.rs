@@ -14,6 +14,7 @@ pub(crate) mod private;
 pub(crate) mod reply_queue;
 pub(crate) mod request_info;
 pub(crate) mod transactions;
+pub(crate) mod withdrawn;
 
 use std::sync::Arc;
 
@@ -90,6 +91,10 @@ pub(crate) struct ClientState {
     pub has_ended: bool,
     /// The request that puts back what was taken for it after that. Empty: nothing.
     pub taken: Vec<u8>,
+    /// When the node last asked the datastore to end its wait: see `withdrawn`.
+    pub withdrawn_at: Option<Moment>,
+    /// Its blocking command, which goes on after the pause. Empty: there is none.
+    pub withdrawn: Vec<u8>,
     pub logged: LoggedClient,
     pub since: Moment,
     pub activity: Arc<Activity>,
@@ -98,7 +103,7 @@ pub(crate) struct ClientState {
 impl ClientState {
     /// In a cluster: the token of a watched key, if there is one.
     pub(crate) fn watched_token(&self) -> Option<Token> {
-        Some(self.watched).filter(|_| self.begun.summary().is_watching)
+        Some(self.watched).filter(|_| !self.begun.is_first_watch())
     }
 
     pub(crate) fn level_of(&self, kind: Kind) -> ConsistencyLevel {
@@ -132,6 +137,8 @@ impl Coordinator {
             copies_keys: false,
             has_ended: false,
             taken: Vec::new(),
+            withdrawn_at: None,
+            withdrawn: Vec::new(),
             logged: LoggedClient::default(),
             since: now,
             activity: Arc::new(Activity::connected(now)),

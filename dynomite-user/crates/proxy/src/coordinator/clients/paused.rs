@@ -68,12 +68,9 @@ impl Coordinator {
         if std::mem::replace(&mut self.pause_version, version) == version && self.paused_until.is_some() {
             return;
         }
-        for (number, state) in self.clients.iter_mut().enumerate() {
-            if let Some(state) = state
-                && state.phase == ClientPhase::Paused
-            {
-                state.phase = ClientPhase::Reading;
-                effects.resume(ClientId(number as u32));
+        for client in (0..self.clients.len() as u32).map(ClientId) {
+            if client_mut(&mut self.clients, client).is_some_and(|state| state.phase == ClientPhase::Paused) {
+                self.resume_paused(client, now, effects);
             }
         }
     }

@@ -4,7 +4,7 @@ use dynomite_base::Moment;
 use dynomite_protocol::resp::encode;
 use dynomite_protocol::{PeerCall, Request};
 use dynomite_ring::Place;
-use dynomite_state::{HintsCall, PauseCall, TransferCall};
+use dynomite_state::{HintsCall, LogCall, PauseCall, TransferCall};
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::clients::client_mut;
@@ -27,6 +27,11 @@ impl Coordinator {
         let done = match kind {
             PeerCall::Hints => HintsCall::parse(arguments).map(|(place, call)| {
                 self.on_hints_call(client, place, call, effects, &mut reply);
+                Ok(())
+            }),
+            PeerCall::Log => LogCall::parse(arguments).map(|(pause, call)| {
+                let done = shared.on_log_call(pause, call, &self.control.members.verifier, now);
+                encode::bulk(done.err().unwrap_or_default().as_bytes(), &mut reply);
                 Ok(())
             }),
             PeerCall::WritePause => PauseCall::parse(arguments).map(|(call, step)| {

@@ -81,6 +81,14 @@ impl ReplyQueue {
         ReplyPosition { client, number }
     }
 
+    /// Frees the newest position, because its request will take another one.
+    pub(crate) fn give_up_last(&mut self) {
+        let was_muted = matches!(self.slots.pop_back(), Some(QueuedReply { state: ReplyState::Muted(_), .. }));
+        if was_muted && self.mute == Mute::Nothing {
+            self.mute = Mute::Next;
+        }
+    }
+
     pub fn info(&mut self, position: ReplyPosition) -> Option<&RequestInfo> {
         self.slot_mut(position).map(|slot| &slot.info)
     }

@@ -406,7 +406,7 @@ mod tests {
         assert_eq!(client.ask("WATCH bar"), "at 0: UNWATCH WATCH bar");
         client.answer(2, "+OK");
         client.coordinator.on_replica_lost(Dialogue::CLIENT);
-        assert_eq!(["MULTI", "EXEC"].map(|line| client.ask(line)), ["=+OK", lost]);
+        assert_eq!(["MULTI", "EXEC"].map(|line| client.ask(line)), ["=+OK", "="]);
     }
 
     #[test]

@@ -275,7 +275,12 @@ impl Coordinator {
         let mut reply = reply;
         if led.is_blocking {
             let (client, frame) = (led.client, self.buffers.copy_of(&led.frame));
-            if led.is_transaction {
+            let is_withdrawn =
+                client_mut(&mut self.clients, client).and_then(|state| state.withdrawn_at.take()).is_some();
+            if is_withdrawn && matches!(reply.frame, b"*-1\r\n" | b"$-1\r\n") && !self.has_ended(client) {
+                return self.take_back(parent, &frame, now, effects);
+            }
+            if led_mut(&mut self.flight.tickets, parent).is_some_and(|led| led.is_transaction) {
                 reply.frame = reply.frame.strip_prefix(b"*1\r\n").unwrap_or(reply.frame);
             } else if self.is_abandoned_wait(client, reply) && self.has_written(client) {
                 // On its own connection the command may have overtaken what the client itself has added.

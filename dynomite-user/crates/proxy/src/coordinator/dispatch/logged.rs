@@ -19,6 +19,7 @@ use dynomite_ring::{ConsistencyLevel, Shards, Token};
 use dynomite_state::{DatastoreFault, Phase};
 
 use crate::coordinator::classify::{Route, unsplittable};
+use crate::coordinator::clients::withdrawn::wait_of;
 use crate::coordinator::clients::{ClientPhase, ClientState, Requester, client_mut, transform_of};
 use crate::coordinator::dispatch::lanes::Run;
 use crate::coordinator::effects::{ClientId, Effects};
@@ -60,20 +61,6 @@ pub(crate) fn exec_waits(state: &ClientState, request: &Request<'_>) -> bool {
     request.command.routing == Routing::Stateful(Stateful::Exec)
         && state.logged.outstanding == 0
         && !state.reply_queue.is_empty()
-}
-
-/// Returns how long a blocking command waits, in milliseconds. The datastore refuses an invalid time at the first attempt.
-fn wait_of(request: &Request<'_>) -> Option<u64> {
-    let (text, unit) = match request.command.keys {
-        Keys::Streams => {
-            (request.arguments().skip(4).skip_while(|word| !word.eq_ignore_ascii_case(b"block")).nth(1), 1.0)
-        }
-        Keys::Counted { .. } => (request.argument(1), 1000.0),
-        _ => (request.arguments().last(), 1000.0),
-    };
-    let time: f64 = std::str::from_utf8(text?).ok()?.parse().ok()?;
-    // About 30 years, so that no deadline overflows.
-    (time > 0.0).then(|| (time * unit).ceil().min(1e12) as u64)
 }
 
 impl Coordinator {
@@ -353,26 +340,23 @@ impl Coordinator {
     /// Returns what the writer must get at the end of this wake-up.
     #[inline]
     pub fn take_submissions(&mut self, worker: u32, now: Moment) -> Option<Vec<Submission>> {
-        self.control.replication.mode.shards()?;
+        let logs = Some(self.control.replication.mode.logs()).filter(|logs| *logs > 0)?;
         let submissions = self.lanes.take_submissions(worker, now);
-        let has_ended = matches!(self.control.replication.mode.phase(), Phase::Ending | Phase::Plain);
-        if !self.has_left_log && has_ended && self.lanes.is_idle() {
-            self.leave_log();
+        if self.logs_left < logs && matches!(self.control.replication.mode.phase(), Phase::Ending | Phase::Plain) {
+            self.leave_log(logs);
         }
         Some(submissions).filter(|submissions| !submissions.is_empty())
     }
 
     /// The log ends, and the fence keeps new requests from it.
     #[cold]
-    fn leave_log(&mut self) {
+    fn leave_log(&mut self, logs: u64) {
         // The writer's table of watched keys ends with it.
-        for state in self.clients.iter_mut().flatten() {
-            if !std::mem::take(&mut state.logged.guards).is_empty() && state.watched_token().is_some() {
-                state.begun.lose_watch();
-            }
+        self.break_watches();
+        if self.lanes.is_idle() {
+            self.logs_left = logs;
+            self.control.replication.mode.count_idle_worker();
         }
-        self.has_left_log = true;
-        self.control.replication.mode.count_idle_worker();
     }
 
     /// Another node has sent a write past the log. Returns true if the write must be refused.
@@ -424,6 +408,10 @@ impl Coordinator {
                 }
                 _ => Reply { frame: &error, is_error: true },
             };
+            if run.call.wait.is_some() && reply.frame == call::ENDED {
+                self.take_back(ticket, &run.call.frames, now, effects);
+                continue;
+            }
             if run.call.wait.is_some() && !self.end_logged_wait(&run, has_client, ticket, reply, now, effects) {
                 continue;
             }

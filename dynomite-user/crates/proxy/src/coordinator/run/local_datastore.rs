@@ -61,7 +61,7 @@ impl LocalDatastore {
             (access, Phase::Plain) => access,
             _ if !is_write && self.control.datastore.has(DatastoreFault::Log) => LocalAccess::Refuse,
             (LocalAccess::Serve, Phase::Ending) => LocalAccess::Park,
-            (LocalAccess::Serve, Phase::Undecided) if is_write => LocalAccess::Park,
+            (LocalAccess::Serve, Phase::Undecided | Phase::Entering) if is_write => LocalAccess::Park,
             (access, _) => access,
         }
     }

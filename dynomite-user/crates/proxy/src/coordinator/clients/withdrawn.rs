@@ -1,0 +1,134 @@
+//! Clients that wait for an element or watch keys while the node changes between the log and plain replication.
+//!
+//! A waiting command is taken back, and is passed to the coordinator again with the rest of its time. A transaction whose keys
+//! were watched in the other mode fails, as if one of them had changed.
+
+use std::time::Duration;
+
+use dynomite_base::Moment;
+use dynomite_protocol::resp::{encode, transaction};
+use dynomite_protocol::{Keys, Request};
+
+use crate::coordinator::clients::{ClientPhase, client_mut};
+use crate::coordinator::dispatch::leader::led_mut;
+use crate::coordinator::effects::{ClientId, Effects};
+use crate::coordinator::run::in_flight::Ticket;
+use crate::coordinator::run::{ReplyTo, request_of};
+use crate::coordinator::{Admission, Coordinator};
+
+/// CLIENT UNBLOCK is repeated so often, because it may overtake the command that it ends.
+const UNBLOCK_PERIOD: Duration = Duration::from_millis(20);
+
+/// Returns the position of a blocking command's time among its words, and the milliseconds of its unit.
+fn time_of(request: &Request<'_>) -> Option<(usize, f64)> {
+    match request.command.keys {
+        Keys::Streams => {
+            let block = request.arguments().skip(4).position(|word| word.eq_ignore_ascii_case(b"block"))?;
+            Some((4 + block + 1, 1.0))
+        }
+        Keys::Counted { .. } => Some((1, 1000.0)),
+        _ => Some((request.args as usize - 1, 1000.0)),
+    }
+}
+
+/// Returns how long a blocking command waits, in milliseconds. The datastore refuses an invalid time at the first attempt.
+pub(crate) fn wait_of(request: &Request<'_>) -> Option<u64> {
+    let (at, unit) = time_of(request)?;
+    let time: f64 = std::str::from_utf8(request.argument(at)?).ok()?.parse().ok()?;
+    // About 30 years, so that no deadline overflows.
+    (time > 0.0).then(|| (time * unit).ceil().min(1e12) as u64)
+}
+
+/// Returns the command with the rest of its time, which is at least two milliseconds.
+fn with_rest(request: &Request<'_>, waited: Duration) -> Vec<u8> {
+    let (Some(millis), Some((at, unit))) = (wait_of(request), time_of(request)) else { return request.frame.to_vec() };
+    let rest = (millis.saturating_sub(waited.as_millis() as u64).max(2) as f64 / unit).to_string();
+    let (mut words, mut frame): (Vec<&[u8]>, _) = (request.arguments().collect(), Vec::new());
+    words[at] = rest.as_bytes();
+    encode::command(&words, &mut frame);
+    frame
+}
+
+impl Coordinator {
+    pub(crate) fn break_watches(&mut self) {
+        self.clients.iter_mut().flatten().for_each(|state| state.begun.break_watch());
+    }
+
+    /// The cluster is about to change to the log. Returns how many clients may still take an element past it.
+    pub(crate) fn withdraw_waiters(&mut self, now: Moment, effects: &mut impl Effects) -> usize {
+        self.break_watches();
+        let mut count = 0;
+        for client in (0..self.clients.len() as u32).map(ClientId) {
+            let Some(state) = client_mut(&mut self.clients, client) else { continue };
+            let ticket = state.reply_queue.next_ticket().filter(|_| state.phase == ClientPhase::Blocked);
+            let led = ticket.and_then(|ticket| led_mut(&mut self.flight.tickets, ticket));
+            if led.and_then(|led| request_of(led.frame())?.command.replay()).is_none() {
+                continue;
+            }
+            count += 1;
+            if state.replica_id.is_some() && state.withdrawn_at.is_none_or(|at| now.since(at) >= UNBLOCK_PERIOD) {
+                state.withdrawn_at = Some(now);
+                self.unblock_ended(client, now, effects);
+            }
+        }
+        count
+    }
+
+    /// The wait of this ticket was ended by the node and has taken nothing, so the client gets no reply yet.
+    pub(crate) fn take_back(&mut self, ticket: Ticket, frame: &[u8], now: Moment, effects: &mut impl Effects) {
+        let (Some(entry), Some(request)) = (self.flight.tickets.close(ticket), request_of(frame)) else { return };
+        let ReplyTo::Client(position) = entry.reply_to else { return };
+        let Some(state) = client_mut(&mut self.clients, position.client) else { return };
+        state.reply_queue.give_up_last();
+        state.withdrawn = with_rest(&request, now.since(entry.started));
+        self.resume_paused(position.client, now, effects);
+    }
+
+    /// Lets a client go on, with its command that was taken back if it has one.
+    pub(crate) fn resume_paused(&mut self, client: ClientId, now: Moment, effects: &mut impl Effects) {
+        let Some(state) = client_mut(&mut self.clients, client) else { return };
+        state.phase = ClientPhase::Reading;
+        let frame = std::mem::take(&mut state.withdrawn);
+        let mut admission = Admission::Accepted;
+        transaction::each(&frame, |request| admission = self.on_request(client, request, now, effects));
+        match admission {
+            Admission::Accepted => effects.resume(client),
+            Admission::Hold => {}
+            Admission::RetryLater => {
+                client_mut(&mut self.clients, client)
+                    .into_iter()
+                    .zip([frame])
+                    .for_each(|(state, frame)| state.withdrawn = frame);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_keeps_the_rest_of_its_time() {
+        let frame = |line: &str| {
+            let mut frame = Vec::new();
+            encode::command(&line.split(' ').collect::<Vec<_>>(), &mut frame);
+            frame
+        };
+        for (line, rest) in [
+            ("blpop a b 5", "blpop a b 3.5"),
+            ("blpop a 0", "blpop a 0"),
+            ("blmpop 1 1 a left", "blmpop 0.002 1 a left"),
+            (
+                "xreadgroup group g c count 1 block 2000 streams s >",
+                "xreadgroup group g c count 1 block 500 streams s >",
+            ),
+        ] {
+            assert_eq!(
+                with_rest(&request_of(&frame(line)).unwrap(), Duration::from_millis(1500)),
+                frame(rest),
+                "{line}"
+            );
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! This node's part in a change to the log. `replication::log_switch` drives the change, and `daemon::log` starts the writer.
+
+use dynomite_base::Moment;
+use dynomite_ring::NodeState;
+
+use crate::{LogCall, PauseCall, PauseScope, PauseStep, ReplicationState, Verifier};
+
+impl ReplicationState {
+    /// Returns why the datastore may differ from its replicas, or why plain replication still has work to do.
+    pub fn unfinished_work(&self) -> Option<String> {
+        let obstacles = [
+            (self.node.is_stopping() || self.node.is_leaving(), "this node stops"),
+            (self.node.predecessors.clients() > 0, "the previous process of this node still has clients"),
+            (self.fence.is_on() || self.fence.has_transfer(), "the ring is changing"),
+            (self.node.state() != NodeState::Normal, "this node's state is not NORMAL"),
+            (self.datastore.fault().is_some(), "this node's datastore is not read"),
+            (self.jobs.unfinished().is_some(), "a job runs at this node"),
+            (!self.hints.are_kept(), "hints_bytes_max is 0, so missed writes are unknown"),
+            (self.lacks_anything() || !self.is_confirmed(), "this node may have missed writes"),
+            (!self.hints.is_empty(), "this node has hints for a replica"),
+        ];
+        obstacles.into_iter().find(|(applies, _)| *applies).map(|(_, why)| why.to_owned())
+    }
+
+    /// Returns true while blocked clients must leave their datastores, and count as writes in progress.
+    pub fn withdraws_waiters(&self) -> bool {
+        self.write_pause.is_on() && self.write_pause.has(self.mode.switch_pause())
+    }
+
+    pub fn on_log_call(&self, pause: u64, call: LogCall, verifier: &Verifier, now: Moment) -> Result<(), String> {
+        let is_paused = self.write_pause.until(now).is_some() && self.write_pause.has(pause);
+        match call {
+            LogCall::Ask(ring) => {
+                self.unfinished_work().map_or(Ok(()), Err)?;
+                self.mode.accept_offer(pause, ring, None)
+            }
+            LogCall::Prepare(ring) if is_paused => {
+                self.unfinished_work().map_or(Ok(()), Err)?;
+                self.mode.accept_offer(pause, ring, Some(now)).map(|()| verifier.set_all_undecided())
+            }
+            LogCall::Begin(generation) if self.mode.set_generation(pause, generation) => {
+                // The fence holds the clients now.
+                let call = PauseCall {
+                    id: pause,
+                    place: Default::default(),
+                    scope: PauseScope::All,
+                    limit: Default::default(),
+                };
+                self.pause_writes(&call, PauseStep::Cancel, now);
+                Ok(())
+            }
+            LogCall::Prepare(_) | LogCall::Begin(_) => Err("it has not paused its writes long enough".to_owned()),
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Watches a plain node for the moment at which its cluster can change to the log, and prepares its datastore for that.
+//! `replication::log_switch` has the steps between the nodes.
+
+use std::io;
+use std::time::Duration;
+
+use dynomite_base::log::shown;
+use dynomite_base::{Moment, lock};
+use dynomite_log::first_marker;
+use dynomite_replication::{Conversation, Environment as _};
+use dynomite_ring::fingerprint;
+use dynomite_ring::{Node, Shards, Topology};
+use dynomite_state::identity::address_of;
+use dynomite_state::{Phase, Replicates};
+
+use super::choice::{Chooser, ring_objection};
+use super::plain::ToPlain;
+use super::{ShownLog, settings_of};
+use crate::daemon::cluster::Cluster;
+use crate::daemon::state_file;
+
+const PERIOD: Duration = Duration::from_millis(250);
+const POLL: Duration = Duration::from_millis(2);
+/// The ring and its members must suit the log for so long. The time doubles after each log that has ended soon.
+const CALM_MIN: Duration = Duration::from_secs(2);
+const CALM_MAX: Duration = Duration::from_secs(300);
+const SOON: Duration = Duration::from_secs(60);
+/// The time after a failed attempt doubles up to this limit, because an attempt may pause writes.
+const RETRY_MAX: Duration = Duration::from_secs(16);
+/// The datastore's permissions are tried so often.
+const REFUSAL_PERIOD: Duration = Duration::from_secs(30);
+/// Clients are held for at most this time until the new log has a leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub struct Switch<'a> {
+    chooser: &'a Chooser<'a>,
+    to_plain: &'a ToPlain,
+    calm: Duration,
+    began_at: Option<Moment>,
+    /// The fingerprint of a ring that suits the log, and since when it does.
+    suits_since: Option<(u64, Moment)>,
+    refusal: Option<(Option<String>, Moment)>,
+    /// At the node that drives: why the last attempt has failed, when the next one is due, and the time between them.
+    failure: Option<(String, Moment, Duration)>,
+}
+
+/// Returns true if this node comes first among those that `selects` accepts.
+fn is_first(topology: &Topology, selects: impl Fn(&Node) -> bool) -> bool {
+    let place = |node: &Node| (node.datacenter.clone(), node.rack.clone(), node.tokens.iter().min().copied());
+    topology.nodes().all(|(_, node)| !selects(node) || place(topology.own()) <= place(node))
+}
+
+impl<'a> Switch<'a> {
+    pub fn new(chooser: &'a Chooser<'a>, to_plain: &'a ToPlain) -> Switch<'a> {
+        Switch { chooser, to_plain, calm: CALM_MIN, began_at: None, suits_since: None, refusal: None, failure: None }
+    }
+
+    /// Returns the shards when the writer must start. `None`: the node stops. `while_plain` is called in each period.
+    pub fn await_log(&mut self, while_plain: impl Fn()) -> Option<Shards> {
+        let (cluster, mode) = (self.chooser.cluster, &self.chooser.cluster.shared().mode);
+        let has_ended_soon = self.began_at.is_some_and(|at| cluster.elapsed(at) < SOON);
+        self.calm = if has_ended_soon { CALM_MAX.min(2 * self.calm) } else { CALM_MIN };
+        (self.suits_since, self.refusal, self.failure) = (None, None, None);
+        while !cluster.control.node.is_draining() {
+            match mode.phase() {
+                Phase::Plain => {
+                    while_plain();
+                    self.offer();
+                    mode.await_entering(PERIOD);
+                }
+                Phase::Entering => match self.enter() {
+                    Ok(()) => {
+                        self.began_at = Some(cluster.now());
+                        return mode.shards().cloned();
+                    }
+                    Err(why) => {
+                        tracing::warn!("the cluster stays with plain replication for now: {why}");
+                        self.to_plain.announce();
+                        mode.choose_plain();
+                        let _ = self.to_plain.remove_traces();
+                    }
+                },
+                _ => cluster.sleep(POLL),
+            }
+        }
+        None
+    }
+
+    /// Tells other nodes whether this one is ready. The first node of the cluster then tries the change.
+    fn offer(&mut self) {
+        let (cluster, topology) = (self.chooser.cluster, self.chooser.cluster.topology());
+        let ready = self.examine(&topology).map(|ring| (ring, Shards::of(&topology)));
+        let waits = self.failure.as_ref().filter(|(_, next, _)| cluster.now() < *next).map(|(why, ..)| why.clone());
+        let drives = ready.is_ok() && waits.is_none() && is_first(&topology, |_| true);
+        cluster.shared().mode.set_offer(ready.and_then(|ready| waits.map_or(Ok(ready), Err)));
+        if drives && let Err(why) = self.to_plain.jobs.switch_to_log() {
+            tracing::debug!("the cluster does not change to the log yet: {why}");
+            let pause = self.failure.as_ref().map_or(PERIOD, |(.., pause)| RETRY_MAX.min(2 * *pause));
+            self.failure = Some((why, cluster.now() + pause, pause));
+        }
+    }
+
+    /// Returns the fingerprint of the ring if this node is ready for the log, or why it is not.
+    fn examine(&mut self, topology: &Topology) -> Result<u64, String> {
+        let (cluster, ring) = (self.chooser.cluster, fingerprint(topology, true));
+        if let Some(why) = self.cluster_objection(topology) {
+            (self.suits_since, self.failure) = (None, None);
+            return Err(why);
+        }
+        self.suits_since.take_if(|(before, _)| *before != ring);
+        let (_, since) = *self.suits_since.get_or_insert((ring, cluster.now()));
+        match cluster.shared().unfinished_work() {
+            Some(why) => Err(why),
+            None if cluster.elapsed(since) < self.calm => {
+                Err(format!("the cluster must suit the log for {} s", self.calm.as_secs()))
+            }
+            None => Ok(ring),
+        }
+    }
+
+    fn cluster_objection(&mut self, topology: &Topology) -> Option<String> {
+        let (cluster, shards) = (self.chooser.cluster, Shards::of(topology));
+        let mut racks = topology.datacenters().iter().flat_map(|datacenter| &datacenter.racks);
+        let is_uneven = racks.any(|rack| rack.nodes.len() != shards.count() as usize);
+        let of_ring = ring_objection(&shards, topology).or(is_uneven.then_some("the racks have different tokens"));
+        let of_member = |(_, node): (_, &Node)| {
+            let (peer, address) = (cluster.peer(node), address_of(node));
+            let why = match cluster.control.members.verifier.replicates_at(&address) {
+                _ if !peer.has_links => "is not reachable",
+                None | Some(Replicates::Plain) => "has no log",
+                Some(_) if !peer.is_normal => "is not in the state NORMAL",
+                Some(_) => return None,
+            };
+            Some(format!("{} {why}", shown(&address)))
+        };
+        let repairs = || cluster.control.switches.repairs_reads().then(|| "this node repairs reads".to_owned());
+        let of_members = || topology.nodes().skip(1).find_map(of_member);
+        of_ring.map(str::to_owned).or_else(|| self.refusal()).or_else(of_members).or_else(repairs)
+    }
+
+    fn refusal(&mut self) -> Option<String> {
+        let cluster = self.chooser.cluster;
+        self.refusal.take_if(|(_, at)| cluster.elapsed(*at) >= REFUSAL_PERIOD);
+        if self.refusal.is_none() {
+            let Ok(refusal) = self.chooser.refusal() else { return Some("the datastore does not answer".to_owned()) };
+            self.refusal = Some((refusal, cluster.now()));
+        }
+        self.refusal.as_ref().and_then(|(refusal, _)| refusal.clone())
+    }
+
+    /// Waits until all members are prepared, and gives the datastore the first marker of the log.
+    fn enter(&self) -> Result<(), String> {
+        let (cluster, shared) = (self.chooser.cluster, self.chooser.cluster.shared());
+        while shared.write_pause.until(cluster.now()).is_some() && shared.withdraws_waiters() {
+            cluster.sleep(POLL);
+        }
+        let not_all = || shared.mode.objection().unwrap_or_else(|| "not all nodes were ready".to_owned());
+        let (marker, topology) = (first_marker(shared.mode.generation().ok_or_else(not_all)?), cluster.topology());
+        let shards = Shards::of(&topology);
+        let compares = is_first(&topology, |node| shards.of_node(&node.tokens) == Some(shards.own));
+        let write = || {
+            if let Some(files) = state_file::path(&cluster.config, "log").filter(|files| files.exists()) {
+                std::fs::remove_dir_all(files)?;
+            }
+            let (mut datastore, [position, .., uncompared]) = own_database(cluster)?;
+            let words: [&[u8]; 5] = [b"MSET", position.as_bytes(), &marker, uncompared.as_bytes(), b"1"];
+            datastore.ask(&words[..if compares { 5 } else { 3 }])
+        };
+        write().map(drop).map_err(|error| format!("the log cannot begin: {error}"))
+    }
+}
+
+/// Connects to the database of the log's keys, and returns their names.
+fn own_database(cluster: &Cluster) -> io::Result<(Conversation, [String; 4])> {
+    let (mut datastore, settings) = (cluster.datastore()?, settings_of(&cluster.config));
+    datastore.ask(&["SELECT", &settings.own_database().to_string()])?;
+    Ok((datastore, settings.own_keys()))
+}
+
+/// Returns when requests need not wait for the new writer, or after a time limit.
+pub fn await_leader(log: &ShownLog) {
+    let started = log.cluster.now();
+    let is_ready = |status: &dynomite_log::Status| status.obstacle.is_none() && status.leader.is_some();
+    while !is_ready(&lock(&log.status)) && log.cluster.elapsed(started) < LEADER_TIMEOUT {
+        log.cluster.sleep(POLL);
+    }
+    tracing::info!("the cluster has changed from plain replication to the log");
+}
+
+/// Calls `compare` if this node must still compare the replicas after a change to the log. Returns true if nothing is left to do.
+pub fn compare_once(cluster: &Cluster, compare: impl FnOnce() -> Result<bool, String>) -> Result<bool, String> {
+    let ask = |command: &str| {
+        let (mut datastore, [.., uncompared]) = own_database(cluster)?;
+        datastore.ask(&[command, &uncompared])
+    };
+    let ask = |command| ask(command).map_err(|error: io::Error| error.to_string());
+    let logs = cluster.shared().mode.logs();
+    let is_same_log = || cluster.shared().mode.logs() == logs && cluster.shared().mode.phase() == Phase::Log;
+    Ok(ask("EXISTS")? == "0" || compare()? && is_same_log() && ask("DEL").is_ok())
+}
