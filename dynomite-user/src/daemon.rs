@@ -6,6 +6,7 @@ mod certificates;
 mod cluster;
 mod command_counts;
 mod conversation;
+mod datastore_commands;
 mod datastore_name;
 mod embedded_server;
 mod flow_budget;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::check::Anomaly::{self, Differing, Duplicated, GivenTwice, Lost, Reordered, Stale, Unavailable};
+use crate::check::Anomaly::{self, Differing, Duplicated, GivenTwice, Invented, Lost, Reordered, Stale, Unavailable};
 
 pub struct KnownFailure {
     pub scenario: &'static str,
@@ -46,6 +46,8 @@ pub const KNOWN_FAILURES: &[KnownFailure] = &[
     known("leader-killed", &[], &[Lost, Stale, Differing, GivenTwice, Reordered]),
     // One replica executes the script while the client is told NOSCRIPT.
     known("script-at-one-replica", &[Duplicated], &[Stale]),
+    // Every replica runs each script, in an order of its own.
+    known("job-queue", &[Differing], &[Lost, Stale, GivenTwice, Reordered, Invented]),
     // A script's own BUSY error is taken for the datastore's, so the script is sent again.
     known("script-fails-after-its-write", &[Duplicated], &[]),
     // HGETALL is answered by the client's own rack at every level.

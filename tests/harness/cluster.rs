@@ -207,7 +207,13 @@ fn content(datastore: &mut Client) -> BTreeSet<String> {
         let value = match ask("TYPE", &[]).text().as_str() {
             "list" => parts(ask("LRANGE", &["0", "-1"]), 1).concat(),
             "set" => sorted(parts(ask("SMEMBERS", &[]), 1)),
-            "hash" => sorted(parts(ask("HGETALL", &[]), 2)),
+            "hash" => sorted(parts(ask("HGETALL", &[]), 2)) + &field_deadlines(datastore, key),
+            "array" => format!("{:?} {:?}", ask("ARSCAN", &["0", "1000000"]), ask("ARNEXT", &[])),
+            "vectorset" => {
+                let names = ask("VRANGE", &["-", "+"]).elements().iter().map(Value::text).collect::<Vec<_>>();
+                let of = |name: &String| format!("{name} {:?} {:?}", ask("VEMB", &[name]), ask("VGETATTR", &[name]));
+                names.iter().map(of).collect()
+            }
             "zset" => parts(ask("ZRANGE", &["0", "-1", "WITHSCORES"]), 2).concat(),
             "stream" => {
                 let mut text = parts(ask("XRANGE", &["-", "+"]), 1).concat();
@@ -228,9 +234,20 @@ fn content(datastore: &mut Client) -> BTreeSet<String> {
                 value => format!("{value:?}"),
             },
         };
-        lines.insert(format!("{}: {value} until {:?}", key.escape_ascii(), ask("PEXPIRETIME", &[])));
+        lines.insert(format!("{}: {value} until {:?}", key.escape_ascii(), datastore.call([b"PEXPIRETIME", &key[..]])));
     }
     lines
+}
+
+/// Returns the fields of a hash that have a deadline, with that deadline.
+fn field_deadlines(datastore: &mut Client, key: &[u8]) -> String {
+    let fields = datastore.call([b"HKEYS", key]);
+    let names =
+        fields.elements().iter().filter_map(|field| if let Value::Bulk(name) = field { Some(&name[..]) } else { None });
+    let count = fields.elements().len().to_string();
+    let deadlines = datastore.call([b"HPEXPIRETIME", key, b"FIELDS", count.as_bytes()].into_iter().chain(names));
+    let pairs = fields.elements().iter().zip(deadlines.elements()).filter(|(_, deadline)| deadline.integer() > Some(0));
+    pairs.map(|pair| format!(" {pair:?}")).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// Returns the positions of all nodes of a shape.

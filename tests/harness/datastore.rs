@@ -1,7 +1,8 @@
 //! A real datastore: redis-server or memcached on its own address. It can be paused, killed and restarted.
 
+use std::cell::RefCell;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use tempfile::TempDir;
 
 use crate::address::{DATASTORE_PORT, Host};
 use crate::client::Client;
-use crate::need::{find, need};
+use crate::need::{find, need, skip, tools};
 use crate::netns::{Netns, within};
 use crate::process::Process;
 use crate::until::until;
@@ -31,6 +32,26 @@ pub struct Datastore {
     process: Option<Process>,
 }
 
+thread_local! {
+    /// The program that this test starts in place of the system's Redis.
+    static NEWER: RefCell<Option<PathBuf>> = const { RefCell::new(None) };
+}
+
+/// Runs a test with Valkey 9 and with Redis 8, which `cargo xtask test` installs.
+pub fn with_newer(test: impl Fn()) {
+    for package in ["valkey-server", "redis-server"] {
+        let program = tools().join(package).join("bin").join(package);
+        if !program.is_file() {
+            skip(&format!("{} is missing", program.display()));
+            continue;
+        }
+        println!("with {}", program.display());
+        NEWER.set(Some(program));
+        test();
+        NEWER.set(None);
+    }
+}
+
 impl Datastore {
     /// Starts a datastore, or reports that the test is skipped.
     pub fn start(kind: Kind) -> Option<Datastore> {
@@ -45,7 +66,11 @@ impl Datastore {
     /// Starts a datastore at a given address, possibly in another network namespace.
     pub fn start_at(kind: Kind, options: &[&str], host: Host, netns: Option<Arc<Netns>>) -> Option<Datastore> {
         let program = match kind {
-            Kind::Redis => find("redis-server").or_else(|| find("valkey-server")).or_else(|| need("redis-server"))?,
+            Kind::Redis => NEWER
+                .with_borrow(Clone::clone)
+                .or_else(|| find("redis-server"))
+                .or_else(|| find("valkey-server"))
+                .or_else(|| need("redis-server"))?,
             Kind::Memcached => need("memcached")?,
         };
         let directory = tempfile::tempdir().expect("a temporary directory");
@@ -85,6 +110,15 @@ impl Datastore {
     /// Kills it. Its connections are reset or closed.
     pub fn kill(&mut self) {
         self.process = None;
+    }
+
+    pub fn program(&self) -> &Path {
+        &self.program
+    }
+
+    pub fn restart_as(&mut self, program: PathBuf) {
+        self.program = program;
+        self.restart();
     }
 
     /// Restarts it at the same address, without data.

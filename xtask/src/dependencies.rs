@@ -47,14 +47,10 @@ pub fn check() -> Result<String> {
 fn tool(name: &str, version: &str) -> Result<PathBuf> {
     let prefix = shell::target().join("tools").join(format!("{name}-{version}"));
     let program = shell::find(name).unwrap_or_else(|| prefix.join("bin").join(name));
-    if !program.exists() && shell::find("micromamba").is_some() {
-        let mut command = shell::program("micromamba");
-        command
-            .args(["create", "--quiet", "--yes", "--override-channels", "--channel=conda-forge", "--prefix"])
-            .arg(&prefix);
-        if let Err(error) = shell::run(command.arg(format!("{name}={version}"))) {
-            eprintln!("{error:#}");
-        }
+    if !program.exists()
+        && let Err(error) = crate::setup::from_conda_forge(name, version, &prefix)
+    {
+        eprintln!("{error:#}");
     }
     if !program.exists() {
         shell::run(

@@ -3,7 +3,7 @@
 //! tests that need them are skipped with a message.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 
@@ -93,6 +93,27 @@ pub fn bring_clients() {
     if let Err(error) = node_packages() {
         eprintln!("cannot install ioredis and playwright, their tests will be skipped: {error:#}");
     }
+}
+
+/// Installs current datastores from conda-forge below `target/tools`. If that fails, only their tests are skipped.
+pub fn bring_newer_datastores() {
+    for (package, version) in [("valkey-server", "9.1"), ("redis-server", "8.8")] {
+        let prefix = tools().join(package);
+        if !prefix.join("bin").join(package).exists()
+            && let Err(error) = from_conda_forge(package, version, &prefix)
+        {
+            eprintln!("cannot install {package} {version}, its tests will be skipped: {error:#}");
+        }
+    }
+}
+
+pub fn from_conda_forge(package: &str, version: &str, prefix: &Path) -> Result<()> {
+    if shell::find("micromamba").is_none() {
+        anyhow::bail!("no micromamba on PATH");
+    }
+    let mut command = shell::program("micromamba");
+    command.args(["create", "--quiet", "--yes", "--override-channels", "--channel=conda-forge", "--prefix"]);
+    shell::run(command.arg(prefix).arg(format!("{package}={version}")))
 }
 
 pub fn tools() -> PathBuf {

@@ -85,6 +85,7 @@ pub fn run(args: Args) -> Result<()> {
             scope.spawn(|| {
                 let _ = setup::bring(setup::TESTS);
                 setup::bring_clients();
+                setup::bring_newer_datastores();
             });
         }
         programs::build(&args.programs, args.lib)

@@ -9,7 +9,7 @@ use dynomite_base::stats::COMMANDS_MAX;
 use dynomite_base::stats::render::{Section, Sections};
 use dynomite_protocol::{self as protocol, Protocol};
 
-const _: () = assert!(protocol::resp::commands::COMMANDS.len() <= COMMANDS_MAX);
+const _: () = assert!(protocol::resp::commands::COMMANDS.len() + protocol::resp::learned::ROWS_MAX <= COMMANDS_MAX);
 
 pub struct CommandCounts {
     pub registry: Arc<Registry>,

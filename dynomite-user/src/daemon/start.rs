@@ -27,7 +27,9 @@ use super::members_file::MembersFile;
 use super::notify::Notifier;
 use super::signals::{ProcessRequest, ProcessRequests};
 use super::workers::Workers;
-use super::{Components, RunOptions, handover, hot_keys, identity, kernel, members, state_file, workers_of};
+use super::{
+    Components, RunOptions, datastore_commands, handover, hot_keys, identity, kernel, members, state_file, workers_of,
+};
 use crate::config::{Config, Replication, advertise};
 use crate::log_writer;
 
@@ -229,6 +231,9 @@ pub fn start_workers(
     let peer_registry = PeerRegistry::new(&parts.resolver, registry.control());
     let (inbox, received) = GossipInbox::new();
     let inbox = Some(inbox).filter(|_| config.enable_gossip);
+    if config.protocol == Protocol::Resp && !parts.options.embedded_datastore {
+        datastore_commands::follow(config.clone(), registry.clone()).context("cannot start a thread")?;
+    }
     let may_return = may_switch(config, &parts.options);
     let has_writer = may_return || control.replication.mode.is_changing();
     let log = has_writer.then(log_writer::prepare).transpose().context("the log's writer")?;

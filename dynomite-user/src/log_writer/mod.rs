@@ -26,6 +26,8 @@ use files::Files;
 use links::{FIRST_TOKEN, Links};
 use pipe::Pipe;
 
+type Key = Box<[u8]>;
+
 const WAKER: Token = Token(0);
 const DATASTORE: Token = Token(1);
 /// The interval for dialling, and for looking at the members and at the node's state.
@@ -61,7 +63,7 @@ pub enum Command {
     /// A connection that another node's writer has opened.
     Link(Stream),
     /// Copy these keys from that replica.
-    Copy(NodeId, Vec<Box<[u8]>>),
+    Copy(NodeId, Vec<Key>, Sender<()>),
     /// Rebuild the datastore. The answer is false if no complete replica is reachable.
     Rebuild(Sender<bool>),
     /// The workers have ended.
@@ -158,6 +160,8 @@ struct Thread {
     opens_at: Moment,
     last_error: String,
     stage: Stage,
+    /// The keys of the last `Command::Copy`, and who waits for them.
+    copying: Option<(Vec<Key>, Sender<()>)>,
     /// The log is given up when it may be, or at this time.
     ends_at: Option<Moment>,
     is_stopping: bool,
@@ -181,6 +185,7 @@ impl Thread {
             opens_at: Moment(0),
             last_error: String::new(),
             stage: Stage::Serving,
+            copying: None,
             ends_at: None,
             is_stopping: false,
             now: Moment(0),
@@ -237,6 +242,9 @@ impl Thread {
             }
             let output = self.writer.advance();
             has_more = self.perform(output) || self.close_if_due();
+            if let Some((_, done)) = self.copying.take_if(|(keys, _)| !self.writer.wants_any(keys)) {
+                let _ = done.send(());
+            }
             if self.ends_at.is_some_and(|at| at <= self.now || self.writer.may_end()) {
                 return self.end();
             }
@@ -253,7 +261,10 @@ impl Thread {
                 // The caller dials again, and then reaches the process that has the replica.
                 Command::Link(_) if self.claim.is_none() => {}
                 Command::Link(stream) => self.links.accept(stream, &self.writer, self.poll.registry(), self.now),
-                Command::Copy(source, keys) => self.writer.copy(source, &keys),
+                Command::Copy(source, keys, done) => {
+                    self.writer.copy(source, &keys);
+                    self.copying = Some((keys, done));
+                }
                 Command::Rebuild(answer) => {
                     let has_begun = self.writer.rebuild();
                     self.surroundings.set_readable(self.writer.is_readable());

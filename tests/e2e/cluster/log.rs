@@ -28,6 +28,11 @@ fn scripts_and_functions_are_replicated_as_their_effects() {
                    redis.register_function{function_name='g', callback=function() return redis.call('GET', 'n') end, flags={'no-writes'}}";
     assert_eq!(client.call(["FUNCTION", "LOAD", library]).text(), "l");
     assert_eq!((client.ask("FCALL f 1 n").integer(), client.ask("FCALL_RO g 0").text()), (Some(5), "5".into()));
+    let flagged =
+        "#!lua name=flagged\nredis.register_function{function_name='r', callback=function() end, flags={'no-writes'}}";
+    assert_eq!(client.call(["FUNCTION", "LOAD", flagged]).text(), "flagged");
+    assert!(format!("{:?}", client.ask("FUNCTION LIST LIBRARYNAME flagged")).contains("no-writes"));
+    assert_eq!(client.ask("FUNCTION DELETE flagged"), Value::ok());
     assert_eq!(client.ask("FUNCTION LIST WITHCODE").elements()[0].elements()[7].text(), library);
     let digest = client.call(["SCRIPT", "LOAD", "return redis.call('INCR', 'n')"]).text();
     cluster.datastores().iter_mut().for_each(|datastore| _ = datastore.ask("SCRIPT FLUSH"));

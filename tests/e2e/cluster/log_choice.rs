@@ -151,8 +151,35 @@ fn replicas_that_differ_become_equal_after_the_change_to_the_log() {
     restart_as_auto(&mut cluster.members[2].node);
     cluster.until_led();
     cluster.until_equal();
+    // Otherwise the odd replica could lead the log with its value.
+    let said = cluster.members[0].node.log();
+    assert!(said.find("were compared").is_some_and(|at| said[at..].contains("has changed from plain")), "{said}");
     let values = cluster.client(1).ask("MGET all most only0 only1 only2");
     assert_eq!(values.elements().iter().map(Value::text).collect::<Vec<_>>()[1..], ["1", "1", "1", "1"]);
+}
+
+#[test]
+fn a_datastore_that_restarts_after_the_change_to_the_log_is_rebuilt() {
+    let Some(mut cluster) = start_plain(Shape::log(1, 3, 1)) else { return };
+    assert_eq!(cluster.client(0).ask("SET k v"), Value::ok());
+    restart_as_auto(&mut cluster.members[2].node);
+    cluster.until_led();
+    cluster.members[1].datastore.as_mut().unwrap().restart();
+    cluster.until_equal();
+    until("the node is ready", || cluster.members[1].node.get("/readyz").starts_with("OK"));
+}
+
+#[test]
+fn a_replica_that_fails_to_begin_the_log_causes_no_error() {
+    let shape = Shape::log(1, 3, 1).line("read_consistency: dc_quorum").line("write_consistency: dc_quorum");
+    let Some(mut cluster) = start_plain(shape) else { return };
+    // The node writes its first marker with this command, and does not try it before.
+    assert_eq!(cluster.datastores()[1].ask("ACL SETUSER default -mset"), Value::ok());
+    while_counting(&mut cluster, &[0], |cluster| {
+        restart_as_auto(&mut cluster.members[2].node);
+        until("the others have given up", || cluster.members[0].node.log().matches("has left the log").count() > 1);
+        until("the reason is shown", || state(&cluster.members[1].node).contains("the log cannot begin"));
+    });
 }
 
 #[test]

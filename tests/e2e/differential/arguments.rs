@@ -132,7 +132,8 @@ impl Arguments {
         }
         let times = match (argument.multiple, argument.kind.as_str()) {
             (false, _) => 1,
-            (true, "key") => making.announced.take().unwrap_or_else(|| 1 + random.below(3)),
+            (true, _) if making.announced.is_some() => making.announced.take().unwrap_or(1),
+            (true, "key") => 1 + random.below(3),
             (true, _) if making.name.starts_with("xread") => making.keys,
             (true, _) if random.one_in(30) => 10 + random.below(60),
             (true, _) => 1 + random.below(3),
@@ -167,12 +168,13 @@ impl Arguments {
         let name = argument.name.as_str();
         match (argument.kind.as_str(), name) {
             ("key", _) => key(making.group, random),
-            (_, "numkeys") => {
+            (_, "numkeys" | "numfields" | "numids") => {
                 let count = 1 + random.below(3);
                 making.announced = Some(count);
                 // Sometimes a wrong number.
                 if random.one_in(25) { text(random.pick(&["0", "-1", "9", "many", "2"])) } else { number(count) }
             }
+            (_, "ifdeq-digest" | "ifdne-digest") => text("0123456789abcdef"),
             ("integer", _) => self.integer(argument, making, random),
             ("double", "longitude" | "latitude") => text(&format!("{}.5", random.between(-60, 60))),
             ("double", "radius" | "width" | "height") => number(random.between(1, 9000)),
@@ -248,6 +250,7 @@ impl Arguments {
             "type" => text(random.pick(&["string", "hash", "zset", "none"])),
             "channel" | "shardchannel" => text(random.pick(&["ch0", "ch1"])),
             "section" => text(random.pick(&["server", "everything"])),
+            "ifeq-value" | "ifne-value" | "comparison-value" => text(random.pick(&["100", "101", "nx"])),
             "value" if random.one_in(3) => number(random.between(-99, 99)),
             _ => something(random),
         }
@@ -266,6 +269,7 @@ fn key(group: &str, random: &mut Random) -> Vec<u8> {
         "stream" => 'x',
         "geo" => 'g',
         "hyperloglog" => 'p',
+        "array" => 'a',
         _ => random.pick(&['s', 'h', 'l', 'e', 'z', 'x', 'g', 'p']),
     };
     if random.one_in(25) {
@@ -354,6 +358,10 @@ fn argument(docs: &Value) -> Argument {
         multiple: flag("multiple"),
         multiple_token: flag("multiple_token"),
         // Ids that a stream creates from the clock cannot be compared.
-        arguments: inner.iter().map(argument).filter(|argument| argument.name != "auto_id").collect(),
+        arguments: inner
+            .iter()
+            .map(argument)
+            .filter(|argument| !matches!(argument.name.as_str(), "auto_id" | "auto-id"))
+            .collect(),
     }
 }

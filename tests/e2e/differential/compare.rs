@@ -39,6 +39,10 @@ pub fn how(name: &str, words: &[Vec<u8>]) -> Same {
         _ if name.starts_with("function stats") || name.starts_with("xinfo") || name.starts_with("xpending") => {
             Same::Shape
         }
+        // The reply has the time for which an entry was idle.
+        "xreadgroup" | "xreadgroup block" if has("CLAIM") => Same::Shape,
+        "httl" | "hexpiretime" => Same::Within(2),
+        "hpttl" | "hpexpiretime" => Same::Within(2_000),
         "ttl" | "expiretime" => Same::Within(2),
         "pttl" | "pexpiretime" => Same::Within(2_000),
         _ => Same::Exactly,
@@ -52,6 +56,9 @@ pub fn same(how: &Same, one: &Value, other: &Value) -> bool {
         Same::Shape => shape(one) == shape(other),
         Same::Within(limit) => match (one, other) {
             (Value::Integer(one), Value::Integer(other)) => (one - other).abs() <= *limit,
+            (Value::Array(one), Value::Array(other)) if one.len() == other.len() => {
+                one.iter().zip(other).all(|(one, other)| same(how, one, other))
+            }
             _ => one == other,
         },
         Same::Queued => one.is_error() == other.is_error(),

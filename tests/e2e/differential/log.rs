@@ -1,8 +1,8 @@
 //! The same comparison with `replication: log`. In addition the replicas must be equal after each round, also after every write was
 //! executed within a script, and without copying a key.
 
-use dynomite_protocol::resp::commands::COMMANDS;
-use dynomite_protocol::{Keys, Kind, Routing};
+use dynomite_protocol::{Keys, Kind, Protocol, Routing, commands};
+use dynomite_tests::datastore::with_newer;
 use dynomite_tests::{Cluster, Shape};
 
 use super::answers_alike;
@@ -16,8 +16,7 @@ fn is_included(name: &str) -> bool {
 
 /// A transaction in a cluster needs keys. Random arguments may give other commands none.
 fn has_first_key(name: &str) -> bool {
-    COMMANDS
-        .iter()
+    commands(Protocol::Resp)
         .any(|row| row.name == name && matches!(row.keys, Keys::At(_) | Keys::Pair { .. } | Keys::Range { .. }))
 }
 
@@ -34,8 +33,7 @@ fn check(level: &str, version: u8) {
         cluster.until_equal();
         pair.start_over();
         let script = format!("redis.setresp({version}) redis.pcall(unpack(ARGV)) return 1");
-        let writes = COMMANDS
-            .iter()
+        let writes = commands(Protocol::Resp)
             .filter(|row| row.kind == Kind::Write && row.keys != Keys::None && row.routing == Routing::Normal);
         for row in writes.filter(|row| !row.runs_script() && pair.arguments.knows(row.name)).collect::<Vec<_>>() {
             let words = pair.arguments.make(row.name, &mut pair.random);
@@ -63,4 +61,9 @@ fn every_write_has_the_same_effect_on_all_replicas_at_dc_one() {
 #[test]
 fn every_write_has_the_same_effect_on_all_replicas_at_a_quorum_in_resp3() {
     check("dc_quorum", 3);
+}
+
+#[test]
+fn every_write_has_the_same_effect_on_all_replicas_of_newer_datastores() {
+    with_newer(|| [("dc_one", 2), ("dc_quorum", 3)].into_iter().for_each(|(level, version)| check(level, version)));
 }

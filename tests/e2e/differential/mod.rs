@@ -6,8 +6,12 @@ mod compare;
 mod log;
 mod memcache;
 
+use std::io::{Read as _, Write as _};
+
 use dynomite_protocol::resp::commands::COMMANDS;
-use dynomite_protocol::{Routing, Stateful};
+use dynomite_protocol::resp::learned;
+use dynomite_protocol::{Protocol, Routing, Stateful, commands};
+use dynomite_tests::datastore::with_newer;
 use dynomite_tests::resp::request;
 use dynomite_tests::{Client, Datastore, Node, Random, random, until};
 
@@ -76,6 +80,18 @@ fn resp3_answers_are_those_of_redis() {
     every_command_answers_alike(3);
 }
 
+#[test]
+fn resp3_answers_are_those_of_newer_datastores() {
+    with_newer(|| every_command_answers_alike(3));
+}
+
+fn reply_to_command(datastore: &Datastore) -> Vec<u8> {
+    let (mut stream, mut reply) = (std::net::TcpStream::connect(datastore.address()).unwrap(), Vec::new());
+    stream.write_all(b"COMMAND\r\nQUIT\r\n").unwrap();
+    stream.read_to_end(&mut reply).unwrap();
+    reply
+}
+
 fn every_command_answers_alike(version: u8) {
     let Some(behind) = Datastore::redis() else { return };
     let node = Node::before(&behind);
@@ -91,6 +107,7 @@ fn answers_alike(
     mut after_round: impl FnMut(&mut Pair),
 ) {
     let Some(alone) = Datastore::redis() else { return };
+    learned::learn(b"", &reply_to_command(&alone));
     let mut random = Random::from_seed(random::seed());
     let arguments = Arguments::ask(&mut alone.client());
     let mut pair = Pair { arguments, through, direct: alone.client(), random: random.clone(), may_queue };
@@ -99,7 +116,7 @@ fn answers_alike(
         pair.direct.ask("HELLO 3");
     }
     let mut rows: Vec<_> =
-        COMMANDS.iter().filter(|row| is_compared(row.name, row.routing)).map(|row| row.name).collect();
+        commands(Protocol::Resp).filter(|row| is_compared(row.name, row.routing)).map(|row| row.name).collect();
     rows.retain(|name| pair.arguments.knows(name) && includes(name));
     assert!(rows.len() > 200, "only {} commands are compared", rows.len());
     let seldom = |routing| matches!(routing, Routing::Stateful(Stateful::Blocking));

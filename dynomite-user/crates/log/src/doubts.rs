@@ -30,6 +30,10 @@ pub struct Doubt {
     pub is_recorded: bool,
     /// This replica has written the key meanwhile, in effects without a probe. So the key needs an image after its copy.
     pub is_written: bool,
+    /// Effects were applied on top of the wrong value, so it may contain one write twice.
+    pub is_spoiled: bool,
+    /// Since when no other replica is known to have a better value.
+    pub unanswered_since: Option<Moment>,
 }
 
 #[derive(Default)]
@@ -78,6 +82,20 @@ impl Doubts {
         wanted.map(|doubt| doubt.is_written = true).is_some()
     }
 
+    /// Notes an effect of another replica.
+    #[inline]
+    pub fn note_effect(&mut self, key: &[u8]) {
+        if self.count(Trouble::Tainted) > 0
+            && let Some(doubt) = self.keys.get_mut(key)
+        {
+            doubt.is_spoiled |= doubt.trouble == Trouble::Tainted;
+        }
+    }
+
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = (&Bytes, &mut Doubt)> {
+        self.keys.iter_mut()
+    }
+
     pub fn forget_answers(&mut self) {
         self.keys.values_mut().for_each(|doubt| doubt.lacking.clear());
     }
@@ -86,7 +104,15 @@ impl Doubts {
     pub fn raise(&mut self, key: &[u8], trouble: Trouble, is_recorded: bool, now: Moment) -> bool {
         let Some(doubt) = self.keys.get_mut(key) else {
             self.counts[trouble as usize] += 1;
-            let doubt = Doubt { trouble, since: now, lacking: SmallVec::new(), is_recorded, is_written: false };
+            let doubt = Doubt {
+                trouble,
+                since: now,
+                lacking: SmallVec::new(),
+                is_recorded,
+                is_written: false,
+                is_spoiled: false,
+                unanswered_since: None,
+            };
             self.keys.insert(Bytes::copy_from_slice(key), doubt);
             return true;
         };

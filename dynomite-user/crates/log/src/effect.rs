@@ -1,6 +1,7 @@
 //! An effect: a deterministic command that reads and writes one key, with what the merge must know about it.
 //! Owns: the encoding of effects in an entry. `forms` derives them from requests.
 
+pub mod fields;
 pub mod forms;
 mod reply;
 mod streams;
@@ -11,6 +12,7 @@ use dynomite_protocol::resp::encode;
 use serde::{Deserialize, Serialize};
 
 pub use reply::{Value, integer};
+pub use streams::consumers;
 
 /// The results of a probe, which is the reply to PEXPIRETIME. -1 is a key without a deadline, and other values are deadlines.
 pub const UNPROBED: i64 = -3;
@@ -44,6 +46,8 @@ pub enum Kind {
     Flush,
     /// PUBLISH. It has no key.
     Message,
+    /// HPEXPIRETIME of one field. It writes nothing, and its probe is the origin's reply.
+    FieldProbe,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

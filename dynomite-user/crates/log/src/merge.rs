@@ -53,7 +53,7 @@ fn class_of(kind: Kind) -> Class {
         Kind::SetMember => Class::Set,
         Kind::SortedPut | Kind::SortedDelete => Class::SortedSet,
         Kind::StreamAdd => Class::Stream,
-        Kind::Other | Kind::Overwrite | Kind::Image | Kind::Flush | Kind::Message => Class::Other,
+        Kind::Other | Kind::Overwrite | Kind::Image | Kind::Flush | Kind::Message | Kind::FieldProbe => Class::Other,
     }
 }
 
@@ -93,7 +93,7 @@ impl History {
         self.deadline = self.deadline.into_iter().chain(effect.deadlines()).min();
         match effect.head.kind {
             Kind::Overwrite | Kind::Flush => self.overwritten = self.overwritten.max(stamp),
-            Kind::Image => {}
+            Kind::Image | Kind::FieldProbe => {}
             kind => {
                 let changes = self.changes.get_or_insert_default();
                 let latest = &mut changes.latest[class_of(kind) as usize];
@@ -123,6 +123,10 @@ impl History {
         }
         let is_later = |class: usize| self.changes.as_ref().is_some_and(|changes| changes.latest[class] > stamp);
         let has_expired = self.deadline.into_iter().chain(effect.deadlines()).any(|deadline| deadline <= now);
+        if kind == Kind::FieldProbe {
+            merged.effects.push(effect);
+            return merged;
+        }
         if kind == Kind::Overwrite {
             merged.effects.push(effect);
             merged.effects.extend(self.later(stamp, |later| Some(later.clone())));

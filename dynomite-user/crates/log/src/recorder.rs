@@ -7,15 +7,15 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use dynomite_protocol::resp::commands::COMMANDS;
-use dynomite_protocol::resp::encode;
 use dynomite_protocol::resp::head::canonical;
 use dynomite_protocol::resp::repair::{Sha, sha};
+use dynomite_protocol::resp::{encode, options};
 use dynomite_protocol::{Command, Flags, Keys, Kind};
 
 use crate::batch::each_request;
 use crate::context::Settings;
 use crate::effect::Value;
-use crate::effect::forms::{Execution, Form};
+use crate::effect::forms::{Execution, FORMS, Form};
 
 pub const APPLY: &str = include_str!("recorder/apply.lua");
 const BEGIN: &[u8] = b"--[[dynomite]] ";
@@ -42,7 +42,8 @@ impl Recorder {
                 .replace("@OWN_DATABASE@", &settings.own_database().to_string())
                 .replace("@DATABASE@", &settings.database.to_string())
                 .replace("@LIST@", &settings.own_key("recording"))
-                .replace("@FORMS@", &forms());
+                .replace("@FORMS@", &forms())
+                .replace("@OPTIONS@", &syntaxes());
             [BEGIN, text.as_bytes(), END].concat()
         };
         Recorder {
@@ -137,7 +138,8 @@ pub fn write_libraries(value: &Value<'_>, out: &mut Vec<u8>) {
             parts.iter().for_each(|part| write_libraries(part, out));
         }
         Value::Integer(number) => encode::integer(*number, out),
-        Value::Null | Value::Line => out.extend_from_slice(b"$-1\r\n"),
+        Value::Line(frame) => out.extend_from_slice(frame),
+        Value::Null => out.extend_from_slice(b"$-1\r\n"),
     }
 }
 
@@ -150,9 +152,23 @@ fn forms() -> String {
             *known = letters(command);
         }
     }
+    // A library keeps its recorder, so the table must not depend on what this node has learned.
+    for (form, names) in FORMS {
+        let letters = if *form == Form::Fields { *b"1f" } else { *b"1-" };
+        names.split_whitespace().for_each(|name| _ = forms.entry(name).or_insert(letters));
+    }
     // These write past the database that is replicated.
     forms.extend(["select", "move", "swapdb", "migrate", "flushall"].map(|name| (name, *b"x-")));
     forms.iter().map(|(name, [before, after])| format!(" {name}={}{}", *before as char, *after as char)).collect()
+}
+
+/// Returns `options::TABLE` for `record.lua`: each name with the position of its first option, and each option with its values.
+fn syntaxes() -> String {
+    let of = |syntax: &options::Syntax| {
+        let options = syntax.options.iter().map(|(option, values)| format!(" {}:{option}={values}", syntax.name));
+        format!(" {}={}{}", syntax.name, syntax.from + 1, options.collect::<String>())
+    };
+    options::TABLE.iter().map(of).collect()
 }
 
 fn letters(command: &Command) -> [u8; 2] {
@@ -169,6 +185,8 @@ fn letters(command: &Command) -> [u8; 2] {
         Form::Result(1) => b'1',
         Form::Result(_) | Form::Rename => b'2',
         Form::Stored => b's',
+        Form::FieldAdd(_) => b'a',
+        _ if form.names_consumer() => b'c',
         _ => b'-',
     };
     [before, after]
@@ -179,7 +197,9 @@ pub fn write_effects<'a>(mut records: &[Value<'a>], out: &mut Vec<u8>) -> Vec<&'
     let (mut unknown, mut frame) = (Vec::new(), Vec::new());
     while let [Value::Text(header), rest @ ..] = records {
         let header = Value::of(header);
-        let [Value::Integer(count), Value::List(probes), deadline, dump, Value::Text(reply)] = header.list() else {
+        let [Value::Integer(count), Value::List(probes), deadline, dump, Value::Text(reply), before, after] =
+            header.list()
+        else {
             break;
         };
         let Some((words, rest)) = rest.split_at_checked(*count as usize) else { break };
@@ -189,16 +209,16 @@ pub fn write_effects<'a>(mut records: &[Value<'a>], out: &mut Vec<u8>) -> Vec<&'
         encode::command(&words, &mut frame);
         let mut is_in_table = false;
         each_request(&frame, |request| {
-            let integer = |value: &Value<'_>| if let Value::Integer(number) = value { Some(*number) } else { None };
-            let probes = words[1..].iter().copied().zip(probes.iter().filter_map(integer)).collect();
-            let (form, deadline, dump) = (Form::of(request), integer(deadline), dump.text());
+            let probes = words[1..].iter().copied().zip(probes.iter().filter_map(Value::integer)).collect();
+            let (form, deadline, dump) = (Form::of(request), deadline.integer(), dump.text());
+            let numbers = [before, after].map(Value::integers);
             is_in_table = true;
-            if !(Execution { request, form, reply, probes, deadline, dump }).write_effects(out) {
+            if !(Execution { request, form, reply, probes, deadline, dump, numbers }).write_effects(out) {
                 unknown.extend(words.iter().filter(|word| request.keys().any(|key| key == **word)));
             }
         });
         if !is_in_table {
-            // The table lacks the command, so its keys stand behind its name, or behind their number.
+            // The node has not learned the command, so its keys stand behind its name, or behind their number.
             let count = words.get(1).and_then(|word| canonical(word)).and_then(|count| usize::try_from(count).ok());
             unknown.extend(words.iter().skip(1).take(count.map_or(1, |count| count.saturating_mul(2).max(2))));
         }

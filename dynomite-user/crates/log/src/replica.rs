@@ -16,6 +16,7 @@ mod copying;
 mod ending;
 mod execute;
 mod held;
+mod observe;
 mod rebuild;
 mod recovery;
 mod streams;

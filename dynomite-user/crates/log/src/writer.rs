@@ -181,6 +181,11 @@ impl Writer {
         }
     }
 
+    /// Returns true while one of these keys waits for its copy.
+    pub fn wants_any(&self, keys: &[Box<[u8]>]) -> bool {
+        self.replica.as_ref().is_none_or(|replica| keys.iter().any(|key| replica.wants(key)))
+    }
+
     /// Records could not be written. The replica ends as if the process had died, and the caller discards the rest of that output,
     /// apart from passing its answers here.
     pub fn on_disk_failed(&mut self, discarded: Output) {

@@ -152,6 +152,11 @@ impl Command {
         matches!(self.script, ScriptUse::Text | ScriptUse::Digest | ScriptUse::Function)
     }
 
+    /// Returns true if only the datastore knows the types that the reply has in RESP3.
+    pub fn has_own_types(&self) -> bool {
+        self.runs_script() || self.has(Flags::LEARNED)
+    }
+
     /// Returns true for the form of this use that may write, such as EVAL and not EVAL_RO.
     pub fn writes_by(&self, script: ScriptUse) -> bool {
         self.script == script && self.kind == Kind::Write
@@ -223,6 +228,11 @@ pub enum Keys {
     Counted {
         count: u8,
     },
+    /// The same, and each key begins a group of `step` arguments (`msetex`).
+    CountedGroups {
+        count: u8,
+        step: u8,
+    },
     /// A destination at argument 1, then counted sources (`zunionstore`: count at 2).
     DestinationCounted {
         count: u8,
@@ -293,6 +303,8 @@ pub enum Needs {
     OneReplica,
     /// One owner for all keys: the command names further keys by patterns (SORT with BY or GET).
     OneOwner,
+    /// No other node: the command has no keys, and may use any.
+    OneNode,
     /// No other database among its options (COPY … DB n).
     OneDatabase,
     /// Another node as its sender: this form of a request is only used between nodes.

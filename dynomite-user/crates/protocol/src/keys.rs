@@ -41,8 +41,9 @@ pub fn places<'a>(keys: Keys, args: usize, arguments: impl Iterator<Item = &'a [
             also: None,
         },
         Keys::Pair { first } => KeyPositions { first: first.into(), end: usize::from(first) + 2, step: 1, also: None },
-        Keys::Counted { count } => counted(count.into(), args, arguments)?,
-        Keys::DestinationCounted { count } => match counted(count.into(), args, arguments) {
+        Keys::Counted { count } => counted(count.into(), 1, args, arguments)?,
+        Keys::CountedGroups { count, step } => counted(count.into(), step.into(), args, arguments)?,
+        Keys::DestinationCounted { count } => match counted(count.into(), 1, args, arguments) {
             Some(sources) => KeyPositions { also: Some(1), ..sources },
             None => KeyPositions::one(1),
         },
@@ -61,13 +62,18 @@ pub fn places<'a>(keys: Keys, args: usize, arguments: impl Iterator<Item = &'a [
     (places.first < places.end && places.end <= args).then_some(places)
 }
 
-fn counted<'a>(count: usize, args: usize, mut arguments: impl Iterator<Item = &'a [u8]>) -> Option<KeyPositions> {
+fn counted<'a>(
+    count: usize,
+    step: usize,
+    args: usize,
+    mut arguments: impl Iterator<Item = &'a [u8]>,
+) -> Option<KeyPositions> {
     let first = count + 1;
     let keys = usize::try_from(canonical(arguments.nth(count)?)?).ok()?;
-    (keys > 0 && keys <= args.checked_sub(first)?).then_some(KeyPositions {
+    (keys > 0 && keys <= args.checked_sub(first)? / step).then(|| KeyPositions {
         first,
-        end: first + keys,
-        step: 1,
+        end: first + keys * step,
+        step,
         also: None,
     })
 }

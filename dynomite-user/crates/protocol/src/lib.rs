@@ -38,7 +38,8 @@ pub fn commands(protocol: Protocol) -> impl Iterator<Item = &'static commands::C
         Protocol::Resp => (&resp::commands::COMMANDS[..], &[][..]),
         Protocol::Memcache => (&[][..], &memcache::commands::ROWS[..]),
     };
-    resp.iter().chain(memcache.iter().map(|row| &row.command))
+    let learned = resp::learned::rows().filter(move |_| protocol == Protocol::Resp);
+    resp.iter().chain(learned).chain(memcache.iter().map(|row| &row.command))
 }
 
 /// All commands that the kernel may answer in any configuration, with the numbers by which it knows them.

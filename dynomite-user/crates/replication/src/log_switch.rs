@@ -34,6 +34,6 @@ impl MemberJobs {
         self.cluster.shared().on_log_call(paused.id, call, self.cluster.verifier(), self.cluster.now())?;
         let answers = ask_all(members, &call.encode(paused.id), Conversation::receive)?;
         let refusal = members.iter().zip(answers).find(|(_, why)| !why.is_empty());
-        refusal.map_or(Ok(()), |(member, why)| Err(format!("{} says that {why}", member.name)))
+        refusal.map_or(Ok(()), |(member, why)| Err(format!("{} reports \"{why}\"", member.name)))
     }
 }

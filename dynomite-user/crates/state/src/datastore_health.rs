@@ -200,6 +200,15 @@ impl DatastoreHealth {
         });
     }
 
+    /// The log notices a restart of the datastore by itself, so nothing waits for the healer.
+    pub fn leave_datastore_to_log(&self) {
+        self.change_health(|reports| {
+            reports.run_id = None;
+            reports.restarts.handle(Checkpoint(reports.restarts.seen));
+        });
+        self.set_datastore_replicated(false);
+    }
+
     /// The healer has looked for the writes that the datastore missed in these outages.
     pub fn end_datastore_outages(&self, outages: Checkpoint) {
         self.change_health(|reports| reports.outages.handle(outages));

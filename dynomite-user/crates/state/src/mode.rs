@@ -68,6 +68,8 @@ struct Choice {
     offer: Option<(u64, Shards)>,
     /// While the node enters the log: its generation, once all members are prepared.
     generation: Option<u64>,
+    /// While the node is plain: the number of the comparison that the change waits for, and of the last one that has ended.
+    comparisons: (u64, u64),
 }
 
 impl Mode {
@@ -153,6 +155,24 @@ impl Mode {
         if self.phase() == Phase::Plain {
             (choice.objection, choice.offer) = (offer.as_ref().err().cloned(), offer.ok());
         }
+    }
+
+    /// Asks the healer to compare the replicas before the change to the log. Returns the number of that comparison.
+    pub fn ask_for_comparison(&self) -> u64 {
+        let comparisons = &mut lock(&self.choice).comparisons;
+        comparisons.0 += 1;
+        comparisons.0
+    }
+
+    /// Returns the number of a comparison that has not ended.
+    pub fn awaited_comparison(&self) -> Option<u64> {
+        let (asked, ended) = lock(&self.choice).comparisons;
+        (asked > ended).then_some(asked)
+    }
+
+    pub fn end_comparison(&self, number: u64) {
+        let comparisons = &mut lock(&self.choice).comparisons;
+        comparisons.1 = comparisons.1.max(number);
     }
 
     /// Returns the id of the pause of writes during which the cluster may change to the log.

@@ -116,8 +116,10 @@ impl Environment for Cluster {
         let is_common = self.control.replication.mode.phase() == Phase::Log
             && topology.nodes().skip(1).all(|(_, node)| has_log(node) || !self.peer(node).has_links);
         let Some(log) = self.log.as_ref().filter(|_| is_common) else { return false };
-        log.send(Command::Copy(id_of(source), keys.iter().copied().cloned().collect()));
-        true
+        // The hints go when this returns, and other replicas then take this one for a source.
+        let (done, copied) = std::sync::mpsc::channel();
+        log.send(Command::Copy(id_of(source), keys.iter().copied().cloned().collect(), done));
+        copied.recv_timeout(Duration::from_secs(2)).is_ok()
     }
 
     fn rebuild_by_log(&self) -> bool {

@@ -136,6 +136,11 @@ impl HealerThread {
                 std::thread::sleep(PERIOD);
             }
             let (logs, phase) = (control.replication.mode.logs(), control.replication.mode.phase());
+            if let Some(number) = control.replication.mode.awaited_comparison().filter(|_| phase == Phase::Plain)
+                && rounds.make_equal(&*self.cluster, &self.tasks) == Ok(true)
+            {
+                control.replication.mode.end_comparison(number);
+            }
             if phase == Phase::Log && compared_logs < logs {
                 match compare_once(&self.cluster, || rounds.make_equal(&*self.cluster, &self.tasks)) {
                     Ok(true) => compared_logs = logs,

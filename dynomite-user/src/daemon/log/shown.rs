@@ -45,7 +45,9 @@ impl Sections for ShownLog {
             Phase::Plain if self.cluster.shown().has_one_copy() => return Vec::new(),
             Phase::Plain => format!(
                 "off, because {}",
-                mode.objection().unwrap_or_else(|| "another node is not ready for it".to_owned())
+                mode.objection().unwrap_or_else(|| {
+                    "the change has not begun; the first node of the first rack says why".to_owned()
+                })
             ),
             Phase::Entering => "the cluster changes to the log".to_owned(),
             Phase::Undecided => "the node does not know yet whether the cluster has the log".to_owned(),

@@ -27,10 +27,11 @@ const CALM_MAX: Duration = Duration::from_secs(300);
 const SOON: Duration = Duration::from_secs(60);
 /// The time after a failed attempt doubles up to this limit, because an attempt may pause writes.
 const RETRY_MAX: Duration = Duration::from_secs(16);
-/// The datastore's permissions are tried so often.
-const REFUSAL_PERIOD: Duration = Duration::from_secs(30);
-/// Clients are held for at most this time until the new log has a leader.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The datastore's permissions and the log's directory are tried so often when the change is near, and more rarely otherwise.
+const TRIAL_PERIOD: Duration = Duration::from_secs(1);
+const REFUSAL_PERIOD: Duration = Duration::from_secs(10);
+/// Clients are held for at most this time until the new log has a leader. Without one the cluster leaves the log again.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct Switch<'a> {
     chooser: &'a Chooser<'a>,
@@ -39,6 +40,8 @@ pub struct Switch<'a> {
     began_at: Option<Moment>,
     /// The fingerprint of a ring that suits the log, and since when it does.
     suits_since: Option<(u64, Moment)>,
+    /// The comparison that was asked for since then.
+    comparison: Option<u64>,
     refusal: Option<(Option<String>, Moment)>,
     /// At the node that drives: why the last attempt has failed, when the next one is due, and the time between them.
     failure: Option<(String, Moment, Duration)>,
@@ -50,9 +53,23 @@ fn is_first(topology: &Topology, selects: impl Fn(&Node) -> bool) -> bool {
     topology.nodes().all(|(_, node)| !selects(node) || place(topology.own()) <= place(node))
 }
 
+fn is_first_replica(topology: &Topology) -> bool {
+    let shards = Shards::of(topology);
+    is_first(topology, |node| shards.of_node(&node.tokens) == Some(shards.own))
+}
+
 impl<'a> Switch<'a> {
     pub fn new(chooser: &'a Chooser<'a>, to_plain: &'a ToPlain) -> Switch<'a> {
-        Switch { chooser, to_plain, calm: CALM_MIN, began_at: None, suits_since: None, refusal: None, failure: None }
+        Switch {
+            chooser,
+            to_plain,
+            calm: CALM_MIN,
+            began_at: None,
+            suits_since: None,
+            comparison: None,
+            refusal: None,
+            failure: None,
+        }
     }
 
     /// Returns the shards when the writer must start. `None`: the node stops. `while_plain` is called in each period.
@@ -105,17 +122,35 @@ impl<'a> Switch<'a> {
         let (cluster, ring) = (self.chooser.cluster, fingerprint(topology, true));
         if let Some(why) = self.cluster_objection(topology) {
             (self.suits_since, self.failure) = (None, None);
+            self.forget_comparison();
             return Err(why);
         }
-        self.suits_since.take_if(|(before, _)| *before != ring);
+        if self.suits_since.is_none_or(|(before, _)| before != ring) {
+            self.suits_since = None;
+            self.forget_comparison();
+        }
         let (_, since) = *self.suits_since.get_or_insert((ring, cluster.now()));
         match cluster.shared().unfinished_work() {
             Some(why) => Err(why),
             None if cluster.elapsed(since) < self.calm => {
                 Err(format!("the cluster must suit the log for {} s", self.calm.as_secs()))
             }
+            None if self.compares(topology) => Err("this node compares the replicas first".to_owned()),
             None => Ok(ring),
         }
+    }
+
+    /// A stale replica that leads the new log would spread its values. So one replica of each shard has the replicas repaired first.
+    fn compares(&mut self, topology: &Topology) -> bool {
+        let mode = &self.chooser.cluster.shared().mode;
+        is_first_replica(topology) && {
+            self.comparison.get_or_insert_with(|| mode.ask_for_comparison());
+            mode.awaited_comparison().is_some()
+        }
+    }
+
+    fn forget_comparison(&mut self) {
+        self.comparison.take().into_iter().for_each(|number| self.chooser.cluster.shared().mode.end_comparison(number));
     }
 
     fn cluster_objection(&mut self, topology: &Topology) -> Option<String> {
@@ -135,29 +170,36 @@ impl<'a> Switch<'a> {
         };
         let repairs = || cluster.control.switches.repairs_reads().then(|| "this node repairs reads".to_owned());
         let of_members = || topology.nodes().skip(1).find_map(of_member);
-        of_ring.map(str::to_owned).or_else(|| self.refusal()).or_else(of_members).or_else(repairs)
+        let of_others = of_members().or_else(repairs);
+        let is_urgent = of_others.is_none();
+        of_ring.map(str::to_owned).or_else(|| self.refusal(is_urgent)).or(of_others)
     }
 
-    fn refusal(&mut self) -> Option<String> {
+    fn refusal(&mut self, is_urgent: bool) -> Option<String> {
         let cluster = self.chooser.cluster;
-        self.refusal.take_if(|(_, at)| cluster.elapsed(*at) >= REFUSAL_PERIOD);
+        self.refusal.take_if(|(why, at)| {
+            cluster.elapsed(*at) >= if is_urgent && why.is_none() { TRIAL_PERIOD } else { REFUSAL_PERIOD }
+        });
         if self.refusal.is_none() {
             let Ok(refusal) = self.chooser.refusal() else { return Some("the datastore does not answer".to_owned()) };
-            self.refusal = Some((refusal, cluster.now()));
+            let files = state_file::path(&cluster.config, "log").filter(|files| !files.is_dir());
+            let error =
+                files.and_then(|files| std::fs::create_dir(&files).and_then(|()| std::fs::remove_dir(&files)).err());
+            let of_files = error.map(|error| format!("the log's directory cannot be created: {error}"));
+            self.refusal = Some((refusal.or(of_files), cluster.now()));
         }
         self.refusal.as_ref().and_then(|(refusal, _)| refusal.clone())
     }
 
     /// Waits until all members are prepared, and gives the datastore the first marker of the log.
-    fn enter(&self) -> Result<(), String> {
+    fn enter(&mut self) -> Result<(), String> {
         let (cluster, shared) = (self.chooser.cluster, self.chooser.cluster.shared());
         while shared.write_pause.until(cluster.now()).is_some() && shared.withdraws_waiters() {
             cluster.sleep(POLL);
         }
         let not_all = || shared.mode.objection().unwrap_or_else(|| "not all nodes were ready".to_owned());
         let (marker, topology) = (first_marker(shared.mode.generation().ok_or_else(not_all)?), cluster.topology());
-        let shards = Shards::of(&topology);
-        let compares = is_first(&topology, |node| shards.of_node(&node.tokens) == Some(shards.own));
+        let compares = is_first_replica(&topology);
         let write = || {
             if let Some(files) = state_file::path(&cluster.config, "log").filter(|files| files.exists()) {
                 std::fs::remove_dir_all(files)?;
@@ -166,7 +208,9 @@ impl<'a> Switch<'a> {
             let words: [&[u8]; 5] = [b"MSET", position.as_bytes(), &marker, uncompared.as_bytes(), b"1"];
             datastore.ask(&words[..if compares { 5 } else { 3 }])
         };
-        write().map(drop).map_err(|error| format!("the log cannot begin: {error}"))
+        let written = write().map(drop).map_err(|error| format!("the log cannot begin: {error}"));
+        self.refusal = written.clone().err().map(|why| (Some(why), cluster.now()));
+        written
     }
 }
 
@@ -177,12 +221,17 @@ fn own_database(cluster: &Cluster) -> io::Result<(Conversation, [String; 4])> {
     Ok((datastore, settings.own_keys()))
 }
 
-/// Returns when requests need not wait for the new writer, or after a time limit.
+/// Returns when requests need not wait for the new writer. A new log elects its first leader only with all replicas, so the log
+/// ends again if a member has failed during the change.
 pub fn await_leader(log: &ShownLog) {
-    let started = log.cluster.now();
+    let (cluster, started) = (&log.cluster, log.cluster.now());
     let is_ready = |status: &dynomite_log::Status| status.obstacle.is_none() && status.leader.is_some();
-    while !is_ready(&lock(&log.status)) && log.cluster.elapsed(started) < LEADER_TIMEOUT {
-        log.cluster.sleep(POLL);
+    let has_links = || cluster.topology().nodes().skip(1).all(|(_, node)| cluster.peer(node).has_links);
+    while !is_ready(&lock(&log.status)) {
+        if cluster.elapsed(started) >= LEADER_TIMEOUT || !has_links() {
+            return cluster.shared().mode.object(|| "not all replicas have begun the log".to_owned(), cluster.now());
+        }
+        cluster.sleep(POLL);
     }
     tracing::info!("the cluster has changed from plain replication to the log");
 }

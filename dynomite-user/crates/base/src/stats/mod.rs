@@ -25,7 +25,7 @@ use spans::{Span, SpanContext, Spans, Traced};
 pub use table::{Stat, StatKind, StatScope};
 
 /// More than a protocol has commands.
-pub const COMMANDS_MAX: usize = 512;
+pub const COMMANDS_MAX: usize = 1024;
 
 /// The counters of one thread. ONE WRITER: the thread it was made for. Any thread may read.
 ///

@@ -2,13 +2,14 @@
 //! Owns: the form of each command, and which keys are examined before and after it. The recorder's table is made from the same
 //! forms.
 
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 
-use dynomite_protocol::resp::commands::COMMANDS;
+use dynomite_base::stats::COMMANDS_MAX;
+use dynomite_protocol::resp::options;
 use dynomite_protocol::{Command, Flags, Keys, PopFrom, Replay, Request};
 use smallvec::SmallVec;
 
-use super::{ABSENT, Effect, Head, Kind, UNPROBED, Value, integer, streams};
+use super::{ABSENT, Effect, Head, Kind, UNPROBED, Value, fields, integer, streams};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
@@ -23,6 +24,10 @@ pub enum Form {
     Delete,
     Deadline,
     SortedAdd,
+    /// The command is its own effect, and depends on the field behind the key.
+    FieldAdd(Kind),
+    /// The command sets the deadlines of the fields behind FIELDS, or deletes those.
+    Fields,
     Pop(PopFrom),
     MoveMember,
     MoveElement,
@@ -31,8 +36,10 @@ pub enum Form {
     Claim,
     AutoClaim,
     JsonSetMany,
-    /// The effect is the value of the key at this position afterwards. This form is right for every write of one key.
+    /// The effect is the value of the key at this position afterwards.
     Result(u8),
+    /// The effects are the values of the keys that have changed. This form is right for every write.
+    Changes,
     /// The same for the key after STORE.
     Stored,
     Rename,
@@ -44,8 +51,9 @@ pub enum Form {
 /// These commands write only if they reply with 1.
 const CONDITIONAL: &[&str] = &["setnx", "msetnx", "renamenx", "copy", "hsetnx", "smove", "persist"];
 
+/// A learned command needs no entry, but `Form::Changes` copies its whole key.
 #[rustfmt::skip]
-const FORMS: &[(Form, &str)] = &[
+pub const FORMS: &[(Form, &str)] = &[
     (Form::Set, "set"),
     (Form::SetValue(2), "getset setnx"),
     (Form::SetValue(3), "setex psetex"),
@@ -55,15 +63,18 @@ const FORMS: &[(Form, &str)] = &[
     (Form::Same(Kind::Add), "incr decr incrby decrby"),
     (Form::Same(Kind::HashPut), "hset hmset hsetnx"),
     (Form::Same(Kind::HashDelete), "hdel"),
-    (Form::Same(Kind::HashAdd), "hincrby"),
+    (Form::FieldAdd(Kind::HashAdd), "hincrby"),
+    (Form::FieldAdd(Kind::Other), "hincrbyfloat"),
+    (Form::Fields, "hexpire hpexpire hexpireat hpexpireat hpersist hgetex hsetex hgetdel"),
     (Form::Same(Kind::SetMember), "sadd srem"),
     (Form::SortedAdd, "zadd"),
     (Form::Same(Kind::SortedDelete), "zrem"),
     (Form::Same(Kind::Other),
-        "append incrbyfloat setrange bitfield setbit hincrbyfloat linsert lpush lpushx lrem lset ltrim rpush rpushx \
+        "append incrbyfloat setrange bitfield setbit linsert lpush lpushx lrem lset ltrim rpush rpushx \
          zincrby zremrangebylex zremrangebyrank zremrangebyscore xack xdel xgroup xsetid xtrim geoadd pfadd \
          json.arrappend json.arrinsert json.arrpop json.arrtrim json.clear json.del json.forget json.merge \
-         json.numincrby json.nummultby json.set json.strappend json.toggle"),
+         json.numincrby json.nummultby json.set json.strappend json.toggle \
+         xackdel xdelex xnack ardel ardelrange arinsert armset arring arseek arset vadd vrem vsetattr"),
     (Form::MoveMember, "smove"),
     (Form::MoveElement, "lmove blmove rpoplpush brpoplpush"),
     (Form::StreamAdd, "xadd"),
@@ -76,8 +87,12 @@ const FORMS: &[(Form, &str)] = &[
     (Form::Rename, "rename renamenx"),
 ];
 
-static BY_VERB: LazyLock<Vec<(Form, bool)>> =
-    LazyLock::new(|| COMMANDS.iter().map(|command| (form_of(command), CONDITIONAL.contains(&command.name))).collect());
+/// Returns the form of a command, and whether it is conditional.
+#[inline]
+fn facts_of(command: &Command) -> (Form, bool) {
+    static BY_VERB: [OnceLock<(Form, bool)>; COMMANDS_MAX] = [const { OnceLock::new() }; COMMANDS_MAX];
+    *BY_VERB[usize::from(command.verb.0)].get_or_init(|| (form_of(command), CONDITIONAL.contains(&command.name)))
+}
 
 fn form_of(command: &Command) -> Form {
     let name = command.name.split(' ').next().unwrap_or_default();
@@ -90,6 +105,7 @@ fn form_of(command: &Command) -> Form {
         _ if command.keys == Keys::None => Form::Nothing,
         (Some((form, _)), _) => *form,
         (None, Some(Replay::Pop(from))) => Form::Pop(from),
+        (None, Some(Replay::Result)) => Form::Changes,
         (None, _) => Form::Result(1),
     }
 }
@@ -105,25 +121,39 @@ pub enum After<'a> {
 
 impl Form {
     pub fn of_command(command: &Command) -> Form {
-        BY_VERB[usize::from(command.verb.0)].0
+        facts_of(command).0
     }
 
-    /// Options that this table does not know make it a `Result`.
+    #[inline]
     pub fn of(request: &Request<'_>) -> Form {
-        match Form::of_command(request.command) {
-            Form::Set if request.args > 3 && !has_known_options(request) => Form::Result(1),
-            Form::StreamAdd if streams::id_position(request).is_none() => Form::Result(1),
-            form => form,
-        }
+        if options::has_unknown(request) { Form::Changes } else { Form::of_command(request.command) }
     }
 
     /// Returns true if the effects depend on what the keys hold, so that the keys are probed before the command.
     pub fn probes(self) -> bool {
-        use Form::{Delete, Flush, Functions, Message, Nothing, Rename, Result, Set, SetMany, SetValue, Stored};
+        use Form::{
+            Changes, Delete, Flush, Functions, Message, Nothing, Rename, Result, Set, SetMany, SetValue, Stored,
+        };
         !matches!(
             self,
-            Nothing | Set | SetValue(_) | SetMany | Delete | Result(_) | Stored | Rename | Flush | Message | Functions
+            Nothing
+                | Set
+                | SetValue(_)
+                | SetMany
+                | Delete
+                | Result(_)
+                | Changes
+                | Stored
+                | Rename
+                | Flush
+                | Message
+                | Functions
         )
+    }
+
+    /// Returns true if the command may create its consumer, also when it delivers nothing.
+    pub fn names_consumer(self) -> bool {
+        matches!(self, Form::ReadGroup | Form::Claim | Form::AutoClaim)
     }
 
     pub fn after<'a>(self, request: &Request<'a>) -> After<'a> {
@@ -141,18 +171,6 @@ impl Form {
     }
 }
 
-fn has_known_options(set: &Request<'_>) -> bool {
-    let mut options = set.arguments().skip(3);
-    while let Some(option) = options.next() {
-        if is_any(option, &["ex", "px", "exat", "pxat"]) {
-            options.next();
-        } else if !is_any(option, &["nx", "xx", "get", "keepttl"]) {
-            return false;
-        }
-    }
-    true
-}
-
 pub(super) fn is_any(word: &[u8], names: &[&str]) -> bool {
     names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
 }
@@ -166,13 +184,15 @@ pub struct Execution<'a> {
     /// The reply to PEXPIRETIME after the command.
     pub deadline: Option<i64>,
     pub dump: Option<&'a [u8]>,
+    /// Numbers from before and after the command: the deadlines of `fields::observed`, or the consumers of each probed key.
+    pub numbers: [Vec<i64>; 2],
 }
 
 impl Execution<'_> {
     /// Appends the effects. Returns false if an observation is missing, so that the keys need an image.
     pub fn write_effects(mut self, out: &mut Vec<u8>) -> bool {
         let (request, form) = (self.request, self.form);
-        let is_conditional = BY_VERB[usize::from(request.command.verb.0)].1;
+        let is_conditional = facts_of(request.command).1;
         if form == Form::Nothing || self.reply.starts_with(b"-") || is_conditional && integer(self.reply) != Some(1) {
             return true;
         }
@@ -189,6 +209,15 @@ impl Execution<'_> {
                 let key_at = if let Keys::At(at) = request.command.keys { at } else { 1 };
                 Head { key_at, ..self.head(kind, key) }.write(request.frame, out);
             }
+            Form::FieldAdd(kind) => {
+                if let (Some(field), Some(found)) = (request.argument(2), self.numbers[0].first()) {
+                    fields::write_probe(&self, field, *found, out);
+                }
+                self.head(kind, key).write(request.frame, out);
+            }
+            Form::Fields => return fields::write_effects(&mut self, key, out).is_some(),
+            // The caller compares the keys, unless it lacks their values.
+            Form::Changes => return false,
             Form::Flush => Head { key_at: 0, ..Head::of(Kind::Flush) }.write_words(&[b"FLUSHDB", b"ASYNC"], out),
             Form::Message => Head::of(Kind::Message).write(request.frame, out),
             Form::Functions => Head { key_at: 0, ..Head::of(Kind::Other) }.write(request.frame, out),
@@ -248,10 +277,7 @@ impl Execution<'_> {
                 if self.form == Form::Rename {
                     overwrite.write_words(&[b"DEL", key], out);
                 }
-                overwrite.write(&Effect::restoring(result, self.dump).command, out);
-                if deadline >= 0 {
-                    write_deadline(Head::of(Kind::Deadline), result, deadline, out);
-                }
+                write_value(result, deadline, self.dump, out);
             }
             _ => streams::write_effects(self, &words, out)?,
         }
@@ -298,6 +324,13 @@ fn list_end(is_head: bool) -> &'static [u8] {
     if is_head { b"1" } else { b"-1" }
 }
 
+pub fn write_value(key: &[u8], deadline: i64, dump: Option<&[u8]>, out: &mut Vec<u8>) {
+    Head::of(Kind::Overwrite).write(&Effect::restoring(key, dump).command, out);
+    if deadline >= 0 {
+        write_deadline(Head::of(Kind::Deadline), key, deadline, out);
+    }
+}
+
 fn write_set(key: &[u8], value: &[u8], deadline: i64, out: &mut Vec<u8>) {
     let head = Head { deadline: u64::try_from(deadline).ok(), ..Head::of(Kind::Overwrite) };
     match deadline {
@@ -318,13 +351,11 @@ fn write_deadline(head: Head, key: &[u8], deadline: i64, out: &mut Vec<u8>) {
 
 /// Returns true if the leader executes the request at `dc_one`, too: it chooses something, or its result depends on the order.
 pub fn needs_leader(request: &Request<'_>) -> bool {
-    match Form::of_command(request.command) {
-        _ if BY_VERB[usize::from(request.command.verb.0)].1 => true,
-        Form::Set => {
-            request.args > 3 && !has_known_options(request) || dynomite_protocol::resp::replay::is_needed(request)
-        }
+    match Form::of(request) {
+        _ if facts_of(request.command).1 => true,
+        Form::Set => dynomite_protocol::resp::replay::is_needed(request),
         Form::Nothing => request.command.runs_script() && request.command.kind == dynomite_protocol::Kind::Write,
-        Form::Same(kind) => kind == Kind::Other,
+        Form::Same(kind) | Form::FieldAdd(kind) => kind == Kind::Other,
         Form::SortedAdd => {
             request.argument(2).is_some_and(|word| is_any(word, &["nx", "xx", "gt", "lt", "ch", "incr"]))
         }

@@ -8,8 +8,8 @@ pub enum Value<'a> {
     Integer(i64),
     Text(&'a [u8]),
     List(Vec<Value<'a>>),
-    /// A status or an error.
-    Line,
+    /// A status or an error, as its whole frame.
+    Line(&'a [u8]),
 }
 
 /// The replies of commands are less deep than this.
@@ -31,8 +31,9 @@ impl<'a> Value<'a> {
     fn read(reply: &'a [u8], at: &mut usize, depth: usize) -> Option<Value<'a>> {
         let kind = *reply.get(*at)?;
         let (b':' | b'$' | b'*', ValueHead::Number { value, next }) = (kind, number(reply, *at + 1)) else {
-            *at += reply[*at..].iter().position(|byte| *byte == b'\n')? + 1;
-            return Some(Value::Line);
+            let line = &reply[*at..=*at + reply[*at..].iter().position(|byte| *byte == b'\n')?];
+            *at += line.len();
+            return Some(Value::Line(line));
         };
         *at = next;
         match (kind, usize::try_from(value)) {
@@ -52,6 +53,14 @@ impl<'a> Value<'a> {
 
     pub fn text(&self) -> Option<&'a [u8]> {
         if let Value::Text(text) = self { Some(text) } else { None }
+    }
+
+    pub fn integer(&self) -> Option<i64> {
+        if let Value::Integer(number) = self { Some(*number) } else { None }
+    }
+
+    pub fn integers(&self) -> Vec<i64> {
+        self.list().iter().filter_map(Value::integer).collect()
     }
 
     pub fn list(&self) -> &[Value<'a>] {

@@ -1,25 +1,13 @@
 //! The effects of stream commands whose result depends on the datastore's clock.
 
-use dynomite_protocol::Request;
+use dynomite_protocol::resp::replay::xadd_id;
 
 use super::forms::{Execution, Form, is_any};
 use super::{Kind, Value};
 
-/// Returns the position of the id in XADD. `None`: an option before it is unknown.
-pub fn id_position(xadd: &Request<'_>) -> Option<usize> {
-    let mut words = xadd.arguments().enumerate().skip(2);
-    while let Some((at, word)) = words.next() {
-        if is_any(word, &["maxlen", "minid"]) {
-            if matches!(words.next()?.1, b"=" | b"~") {
-                words.next()?;
-            }
-        } else if is_any(word, &["limit"]) {
-            words.next()?;
-        } else if !is_any(word, &["nomkstream", "keepref", "delref", "acked"]) {
-            return word.first().is_some_and(|first| matches!(first, b'*' | b'0'..=b'9')).then_some(at);
-        }
-    }
-    None
+/// Returns the number of consumers in a reply to XINFO GROUPS.
+pub fn consumers(reply: &[u8]) -> i64 {
+    Value::of(reply).list().iter().filter_map(|group| group.list().get(3)?.integer()).sum()
 }
 
 /// An idle time that no entry reaches.
@@ -27,15 +15,23 @@ const NEVER: &[u8] = b"4611686018427387904";
 
 pub fn write_effects(execution: &mut Execution<'_>, words: &[&[u8]], out: &mut Vec<u8>) -> Option<()> {
     let (reply, form, request) = (Value::of(execution.reply), execution.form, execution.request);
+    let [before, after] = std::mem::take(&mut execution.numbers);
+    let counts = execution.probes.iter().zip(before.iter().zip(&after));
+    let with_new_consumer: Vec<&[u8]> = counts.filter(|(_, (old, new))| old < new).map(|((key, _), _)| *key).collect();
     let mut write = |kind, key_at: usize, parts: &[&[&[u8]]]| {
         let words = parts.concat();
         let head = execution.head(kind, words[key_at]);
         super::Head { key_at: key_at as u8, ..head }.write_words(&words, out);
     };
+    for key in with_new_consumer {
+        let is_read = form == Form::ReadGroup;
+        let at = if is_read { words.iter().position(|word| is_any(word, &["group"]))? + 1 } else { 2 };
+        write(Kind::Other, 2, &[&[b"XGROUP", b"CREATECONSUMER", key], words.get(at..at + 2)?]);
+    }
     match form {
         Form::StreamAdd => {
             let Some(id) = reply.text() else { return Some(()) };
-            let at = id_position(request)?;
+            let (at, _) = xadd_id(request)?;
             write(Kind::StreamAdd, 1, &[&[b"XADD", words[1], id], &words[at + 1..]]);
             if let Some(trim) = words[..at].iter().skip(2).position(|word| is_any(word, &["maxlen", "minid"])) {
                 let options = words[2 + trim..at].iter().chain(&words[2..2 + trim]);
@@ -57,8 +53,16 @@ pub fn write_effects(execution: &mut Execution<'_>, words: &[&[u8]], out: &mut V
             let no_ack: Vec<&[u8]> = others.copied().filter(|word| is_any(word, &["noack"])).collect();
             for stream in reply.list() {
                 let [Value::Text(key), Value::List(entries)] = stream.list() else { continue };
-                let (id, count) = (ids[keys.iter().position(|one| one == key)?], entries.len().to_string());
-                if !entries.is_empty() {
+                // With CLAIM, an entry that was delivered before has a count behind its fields and its idle time.
+                let is_claimed =
+                    |entry: &&Value<'_>| entry.list().get(3).and_then(Value::integer).is_some_and(|count| count > 0);
+                let claimed = ids_of(&Value::List(entries.iter().filter(is_claimed).cloned().collect()));
+                if !claimed.is_empty() {
+                    write(Kind::Other, 1, &[&[b"XCLAIM", key], &options[group + 1..group + 3], &[b"0"], &claimed]);
+                }
+                let (id, count) =
+                    (ids[keys.iter().position(|one| one == key)?], (entries.len() - claimed.len()).to_string());
+                if entries.len() > claimed.len() {
                     let rest = [&b"COUNT"[..], count.as_bytes(), b"STREAMS", key, id];
                     write(
                         Kind::Other,

@@ -21,7 +21,7 @@ end
 -- Datastores cut a stream at different places for `~`, so the limit becomes exact.
 local function dyno_exact(...)
   local words, at = {...}, 3
-  while type(words[at]) == 'string' and at < 7 and words[at] ~= '*' do
+  while type(words[at]) == 'string' and at < 8 and words[at] ~= '*' do
     if words[at] == '~' and string.find(' maxlen minid ', ' ' .. string.lower(words[at - 1]) .. ' ', 1, true) then
       words[at] = '='
       if string.lower(tostring(words[at + 2])) == 'limit' then
@@ -34,8 +34,40 @@ local function dyno_exact(...)
   end
   return ...
 end
+local function dyno_record(header, ...)
+  redis.call('SELECT', @OWN_DATABASE@)
+  redis.call('RPUSHX', '@LIST@', dyno_encode(header), ...)
+  redis.call('SELECT', @DATABASE@)
+end
+-- Returns the deadlines of the fields that `effect/fields.rs` observes.
+local function dyno_fields(after, words)
+  local fields = {words[3]}
+  local has_deadlines = redis.REDIS_VERSION_NUM >= 0x70400 or (redis.VALKEY_VERSION_NUM or 0) >= 0x90000
+  if after == 'f' then
+    local at, step = 3, string.lower(words[1]) == 'hsetex' and 2 or 1
+    while at < #words and string.lower(tostring(words[at])) ~= 'fields' do at = at + 1 end
+    for number = 1, math.min(tonumber(words[at + 1] or 0) or 0, #words) do
+      fields[number] = words[at + 2 + (number - 1) * step]
+    end
+  end
+  local reply = has_deadlines and #fields > 0 and redis.pcall('HPEXPIRETIME', words[2], 'FIELDS', #fields, unpack(fields))
+  return reply and not reply.err and reply or {}
+end
+-- Returns `Execution::numbers`.
+local function dyno_numbers(after, words, probes)
+  if after ~= 'c' then return dyno_fields(after, words) end
+  local counts = {}
+  for at, probe in ipairs(probes) do
+    counts[at] = 0
+    local is_stream = probe >= -1 and redis.call('TYPE', words[at + 1]).ok == 'stream'
+    for _, group in ipairs(is_stream and redis.call('XINFO', 'GROUPS', words[at + 1]) or {}) do
+      counts[at] = counts[at] + (group.map and group.map.consumers or group[4])
+    end
+  end
+  return counts
+end
 local function dyno_write(call, before, after, ...)
-  local words, probes, key, dump, deadline = {...}, {}, nil, false, false
+  local words, probes, key, dump, deadline, numbers = {...}, {}, nil, false, false, {}
   for at = 2, before == '*' and #words or math.min(#words, before + 1) do
     local word = words[at]
     probes[at - 1] = (type(word) == 'string' or type(word) == 'number') and redis.call('PEXPIRETIME', word) or -3
@@ -46,6 +78,8 @@ local function dyno_write(call, before, after, ...)
       if word == 'store' or word == 'storedist' then key = words[at + 1] end
     end
     if not key then return call(...) end
+  elseif after == 'a' or after == 'f' or after == 'c' then
+    numbers = dyno_numbers(after, words, probes)
   elseif after ~= '-' and after ~= '~' then
     key = words[after == '2' and 3 or 2]
   end
@@ -55,20 +89,50 @@ local function dyno_write(call, before, after, ...)
     deadline = redis.call('PEXPIRETIME', key)
     if after ~= 't' then dump = redis.call('DUMP', key) or false end
   end
-  local header = dyno_encode({#words, probes, deadline, dump, dyno_encode(reply)})
-  redis.call('SELECT', @OWN_DATABASE@)
-  redis.call('RPUSHX', '@LIST@', header, ...)
-  redis.call('SELECT', @DATABASE@)
+  local later = (after == 'f' or after == 'c') and dyno_numbers(after, words, probes) or {}
+  dyno_record({#words, probes, deadline, dump, dyno_encode(reply), numbers, later}, ...)
   return reply
+end
+-- Records each key that the command has changed, as if RESTORE had written it.
+local function dyno_changes(call, ...)
+  local keys, before = redis.pcall('COMMAND', 'GETKEYSANDFLAGS', ...), {}
+  if keys.err then return dyno_write(call, '1', '-', ...) end
+  local function read(key) return {redis.call('PEXPIRETIME', key), redis.call('DUMP', key) or false} end
+  for at, key in ipairs(keys) do before[at] = not (key[2][1] and key[2][1].ok == 'RO') and read(key[1]) end
+  local reply = call(...)
+  for at, key in ipairs(keys) do
+    local after = before[at] and read(key[1])
+    if after and (after[1] ~= before[at][1] or after[2] ~= before[at][2]) then
+      dyno_record({4, {}, after[1], after[2], '+OK\r\n', {}, {}}, 'RESTORE', key[1], 0, '')
+    end
+  end
+  return reply
+end
+local function dyno_find(text)
+  local options = '@OPTIONS@'
+  local _, at = string.find(options, text, 1, true)
+  return at and tonumber(string.sub(options, at + 1, at + 1))
+end
+-- The same as `options::has_unknown`.
+local function dyno_has_unknown(name, ...)
+  local at = select('#', ...) > 3 and dyno_find(' ' .. name .. '=')
+  while at and type((select(at, ...))) == 'string' and string.find((select(at, ...)), '^%a') do
+    local values = dyno_find(' ' .. name .. ':' .. string.lower((select(at, ...))) .. '=')
+    if not values or values == 9 then return not values end
+    local value = select(at + 1, ...)
+    at = at + 1 + values + (values == 1 and (value == '=' or value == '~') and 1 or 0)
+  end
+  return false
 end
 local function dyno_call(call, ...)
   local name, forms = ..., '@FORMS@'
   if type(name) ~= 'string' then return call(...) end
   local _, at = string.find(forms, ' ' .. string.lower(name) .. '=', 1, true)
-  local before, after = '1', '-'
-  if at then before, after = string.sub(forms, at + 1, at + 1), string.sub(forms, at + 2, at + 2) end
+  if not at then return dyno_changes(call, ...) end
+  local before, after = string.sub(forms, at + 1, at + 1), string.sub(forms, at + 2, at + 2)
   if before == 'r' then return call(...) end
   if before == 'x' then error({err = 'ERR Dynomite: a script cannot use ' .. name .. ' with replication: log'}) end
+  if dyno_has_unknown(string.lower(name), ...) then return dyno_changes(call, ...) end
   if after == '~' then return dyno_write(call, before, after, dyno_exact(...)) end
   return dyno_write(call, before, after, ...)
 end

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dynomite_protocol::resp::arguments::Arguments;
+use dynomite_protocol::resp::learned;
 
 use super::Replica;
 use super::batches::Flight;
@@ -140,9 +141,17 @@ impl Replica {
     /// Adds the commands for a sequence of effects on one key.
     fn plan_merged(&mut self, key: &Bytes, sequence: &[Merged], flight: &mut Flight, cx: &mut Context) {
         cx.watches.touch(key);
+        self.doubts.note_effect(key);
         let effects =
             || sequence.iter().flat_map(|merged| merged.effects.iter().map(|effect| (effect, merged.setting)));
         for (at, (effect, setting)) in effects().enumerate() {
+            if effect.head.kind == Kind::FieldProbe {
+                if learned::has_field_deadlines() {
+                    flight.batch.push(&effect.command);
+                    flight.steps.push(Step::Probe { key: key.clone(), there: effect.head.probe, setting });
+                }
+                continue;
+            }
             if effect.head.probe != UNPROBED {
                 flight.batch.push_words(&[b"PEXPIRETIME", key]);
                 flight.steps.push(Step::Probe { key: key.clone(), there: effect.head.probe, setting });
@@ -253,6 +262,7 @@ impl Replica {
             match step {
                 Step::Ignored => {}
                 Step::Probe { key, there, setting } => {
+                    let reply = reply.strip_prefix(b"*1\r\n").unwrap_or(reply);
                     let trouble = judge_probe(integer(reply).unwrap_or(UNPROBED), *there, *setting);
                     trouble.into_iter().for_each(|trouble| self.raise(key, trouble, cx));
                 }
@@ -289,8 +299,10 @@ impl Replica {
 
 /// Returns true if one of the next effects changes the deadline of a key that was alive at their origins. The key must not expire
 /// before that effect, although its present deadline may have passed.
-fn is_extended<'a>(mut next: impl Iterator<Item = &'a Effect>) -> bool {
+fn is_extended<'a>(next: impl Iterator<Item = &'a Effect>) -> bool {
     let ends =
         |effect: &&Effect| effect.head.probe == ABSENT || matches!(effect.head.kind, Kind::Deadline | Kind::Overwrite);
-    next.find(ends).is_some_and(|effect| effect.head.kind == Kind::Deadline)
+    next.filter(|effect| effect.head.kind != Kind::FieldProbe)
+        .find(ends)
+        .is_some_and(|effect| effect.head.kind == Kind::Deadline)
 }

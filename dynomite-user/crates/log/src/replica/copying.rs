@@ -10,12 +10,12 @@ use dynomite_protocol::resp::encode;
 use super::Replica;
 use super::apply::Copy;
 use super::batches::Flight;
-use super::execute::push_dump;
+use super::observe::push_dump;
 use crate::batch::Frames;
 use crate::context::Context;
 use crate::doubts::Trouble;
 use crate::effect::{Effect, FUNCTIONS, Head, Kind, Value, integer};
-use crate::message::{Content, Image, Message};
+use crate::message::{Content, Fitness, Image, Message};
 use crate::position::{NodeId, Vector};
 
 /// A replica logs an image this long after its doubt, and a turn later for each replica before it. Usually only one does.
@@ -27,6 +27,7 @@ const IMAGE_PERIOD: Duration = Duration::from_millis(20);
 const BYTES_WANTED: usize = 2 << 20;
 const KEYS_MAX: usize = 500;
 const SCAN_COUNT: &[u8] = b"1000";
+const GIVE_WAY: Duration = Duration::from_secs(1);
 /// A question to another replica is given up after this time.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -97,6 +98,10 @@ impl Replica {
         }
     }
 
+    pub fn wants(&self, key: &[u8]) -> bool {
+        self.doubts.is_wanted(key)
+    }
+
     /// Asks one replica at a time for the keys that this one lacks.
     pub(super) fn ask_for_keys(&mut self, cx: &mut Context) {
         let copying = &mut self.copying;
@@ -118,6 +123,8 @@ impl Replica {
         let mut sources: Vec<NodeId> = sources.map(|(member, _)| member.id).collect();
         let turn = copying.turn % sources.len().max(1);
         sources.rotate_left(turn);
+        // A replica whose datastore is down would not answer.
+        sources.sort_by_key(|id| cx.peers.fitness(*id, cx.now) == Fitness::Unable);
         copying.asks_at = cx.now + IMAGE_PERIOD;
         for source in sources {
             let wanted = self
@@ -180,7 +187,8 @@ impl Replica {
         self.plan_restores(copies, &taken, None, flight, cx);
     }
 
-    /// If no replica has a better value for a key, this one's value is as good as any.
+    /// If no replica has a better value for a key, this one's value is as good as any. A value in which the void write
+    /// is the last one is better than a spoiled one, so a replica with a spoiled one lets the others go first.
     pub(super) fn settle_unanswerable(&mut self, cx: &mut Context) {
         if self.doubts.wanted() == 0 || !self.is_whole {
             return;
@@ -188,10 +196,19 @@ impl Replica {
         let is_partial =
             |id| cx.peers.report(id, cx.now).is_some_and(|report| matches!(report.content, Content::Partial { .. }));
         let others: Vec<NodeId> = cx.others().map(|member| member.id).filter(|id| !is_partial(*id)).collect();
-        let unanswerable = self.doubts.iter().filter(|(_, doubt)| {
-            doubt.trouble != Trouble::Differs && others.iter().all(|id| doubt.lacking.contains(id))
-        });
-        for key in unanswerable.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+        let (is_behind, mut unanswerable) = (self.streams.is_catching_up(), Vec::new());
+        for (key, doubt) in self.doubts.iter_mut().filter(|(_, doubt)| doubt.trouble != Trouble::Differs) {
+            if !others.iter().all(|id| doubt.lacking.contains(id)) {
+                continue;
+            }
+            let gives_way = doubt.trouble == Trouble::Tainted && (doubt.is_spoiled || is_behind) && !others.is_empty();
+            if gives_way && cx.now.since(*doubt.unanswered_since.get_or_insert(cx.now)) < GIVE_WAY {
+                doubt.lacking.clear();
+            } else {
+                unanswerable.push(key.clone());
+            }
+        }
+        for key in unanswerable {
             self.settle(&key, cx);
             self.raise(&key, Trouble::Differs, cx);
         }
@@ -322,7 +339,7 @@ impl Replica {
 fn read_dump<'a>(key: &[u8], replies: &mut Frames<'a>) -> Option<(Option<&'a [u8]>, Option<u64>)> {
     let (deadline, dump) = (integer(replies.take_one()), Value::of(replies.take_one()));
     let deadline = u64::try_from(deadline?).ok().filter(|_| key != FUNCTIONS);
-    (dump != Value::Line).then(|| (dump.text(), deadline))
+    (!matches!(dump, Value::Line(_))).then(|| (dump.text(), deadline))
 }
 
 fn read_scan(reply: &[u8]) -> Option<(Bytes, Vec<Bytes>)> {

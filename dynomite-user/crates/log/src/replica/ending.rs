@@ -60,11 +60,17 @@ impl Replica {
 
     pub fn remainder(&self, cx: &Context) -> Remainder {
         let (store, own) = (&self.store, self.election.origin);
-        let is_made_here = |entry: &Entry| entry.origin == own || entry.term().is_some_and(|term| term.1 == own);
+        let is_made_by =
+            |entry: &Entry, origin| entry.origin == origin || entry.term().is_some_and(|term| term.1 == origin);
+        let is_made_here = |entry: &Entry| is_made_by(entry, own);
         let of_other = |id| match (self.delivered.get(&id), self.applied_at.get(&id)) {
             // It sees to its own rebuild.
             (Some(None), _) => None,
-            (_, Some(applied)) => Some((id, self.keys_beyond(applied, |_| true))),
+            // A replica has the entries that it has made since its last report. A hint for them would undo its later writes.
+            (_, Some(applied)) => {
+                let origin = cx.peers.last_report(id).map(|report| report.origin);
+                Some((id, self.keys_beyond(applied, |entry| origin.is_none_or(|origin| !is_made_by(entry, origin)))))
+            }
             // The files may be old. The node that has made an entry knows best who has it.
             (logged, None) => {
                 let logged = logged.and_then(Option::as_ref).unwrap_or(store.floor());

@@ -9,18 +9,18 @@ use bytes::Bytes;
 use dynomite_base::Moment;
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::repair::Sha;
-use dynomite_protocol::resp::{encode, replay, trimming};
+use dynomite_protocol::resp::{encode, transaction, trimming};
 use dynomite_protocol::{Command, Flags, Protocol, Request, Routing, ScriptUse, Stateful};
-use smallvec::SmallVec;
 
 use super::Replica;
 use super::batches::Flight;
+use super::observe::{Observed, plan_command};
 use crate::batch::{Batch, Frames, each_request};
 use crate::call::{Call, Level, Replies};
 use crate::context::{Context, Event};
 use crate::doubts::Trouble;
-use crate::effect::forms::{After, Execution, Form};
-use crate::effect::{Effects, FUNCTIONS, Kind, UNPROBED, Value, integer};
+use crate::effect::forms::Form;
+use crate::effect::{Effects, FUNCTIONS, Kind, Value, integer};
 use crate::entry::Term;
 use crate::position::Vector;
 use crate::recorder;
@@ -60,8 +60,10 @@ enum Planned {
         command: &'static Command,
         args: u32,
         key: Option<Bytes>,
-        form: Form,
+        observed: Observed,
     },
+    /// The reply of one command is passed on.
+    Passed,
     /// `skipped`: the commands before the script.
     Script {
         digest: Option<Sha>,
@@ -179,19 +181,24 @@ impl Replica {
             requests.push(Planned::Ignored(3));
         }
         let (mut first, mut transaction) = (flight.batch.count(), None);
-        each_request(&call.frames, |request| {
-            let planned = match request.command.routing {
-                Routing::Stateful(Stateful::Multi) => {
+        transaction::each_or_name(&call.frames, |request| {
+            let planned = match request.map(|request| (request, request.command.routing)) {
+                // The client's node has learned the command, and this one has not. The datastore refuses the changed name.
+                Err(name) => {
+                    flight.batch.push_words(&[&[name, b" (at the replica that executes it)"].concat()]);
+                    Planned::Passed
+                }
+                Ok((_, Routing::Stateful(Stateful::Multi))) => {
                     transaction = Some(requests.len());
                     Planned::Multi { requests: 0, first }
                 }
-                Routing::Stateful(Stateful::Exec) => {
+                Ok((_, Routing::Stateful(Stateful::Exec))) => {
                     if let Some(at) = transaction.take() {
                         requests[at] = Planned::Multi { requests: requests.len() - at - 1, first };
                     }
                     Planned::Exec
                 }
-                _ => self.plan_request(request, &call, flight, cx),
+                Ok((request, _)) => self.plan_request(request, &call, flight, cx),
             };
             requests.push(planned);
             if transaction.is_none() {
@@ -245,22 +252,9 @@ impl Replica {
         if form != Form::Nothing {
             request.keys().for_each(|key| encode::bulk(key, &mut flight.written));
         }
-        if form.probes() {
-            request.keys().for_each(|key| flight.batch.push_words(&[b"PEXPIRETIME", key]));
-        }
-        if form == Form::StreamAdd && cx.members.datacenters() > 1 && replay::is_needed(request) {
-            let mut append = Vec::new();
-            replay::first(request, cx.members.datacenter as usize, cx.members.datacenters() as usize, &mut append);
-            flight.batch.push(&append);
-        } else {
-            flight.batch.push(&frame);
-        }
-        match form.after(request) {
-            After::Nothing => {}
-            After::Deadline(key) => flight.batch.push_words(&[b"PEXPIRETIME", key]),
-            After::Value(key) => push_dump(key, &mut flight.batch),
-        }
-        Planned::Command { command, args, key, form, frame: frame.clone() }
+        let is_resp3 = call.is_resp3 && command.has_own_types();
+        let observed = plan_command(request, form, is_resp3, &mut flight.batch, cx);
+        Planned::Command { command, args, key, observed, frame: frame.clone() }
     }
 
     /// Appends the effects of the jobs, and returns their replies. `records` are those of their scripts.
@@ -278,12 +272,13 @@ impl Replica {
             for planned in &running.requests {
                 let start = effects.len();
                 match planned {
-                    Planned::Command { frame, command, args, key, form } => {
+                    Planned::Command { frame, command, args, key, observed } => {
                         let (key, protocol) = (key.as_deref(), Protocol::Resp);
                         let request =
                             Request { frame, verbatim: true, command, args: *args, key, quiet: false, protocol };
-                        self.complete_command(&request, *form, replies, &mut out, effects, cx);
+                        out.extend_from_slice(self.complete_command(&request, *observed, replies, effects, cx));
                     }
+                    Planned::Passed => out.extend_from_slice(replies.take_one()),
                     Planned::Script { digest, skipped, is_resp3 } => {
                         let reply = replies.nth(*skipped).unwrap_or_default();
                         cx.recorder.write_reply(&digest.unwrap_or([0; 40]), reply, &mut out);
@@ -338,30 +333,6 @@ impl Replica {
         }
         answers
     }
-
-    fn complete_command(
-        &mut self,
-        request: &Request<'_>,
-        form: Form,
-        replies: &mut Frames<'_>,
-        out: &mut Vec<u8>,
-        effects: &mut Vec<u8>,
-        cx: &mut Context,
-    ) {
-        let mut probes = SmallVec::new();
-        for key in form.probes().then(|| request.keys()).into_iter().flatten() {
-            // A value that is known to be wrong must not make other replicas doubt theirs.
-            let probe = integer(replies.take_one()).filter(|_| !self.doubts.note_write(key));
-            probes.push((key, probe.unwrap_or(UNPROBED)));
-        }
-        let (reply, after) = (replies.take_one(), form.after(request));
-        out.extend_from_slice(reply);
-        let deadline = if after == After::Nothing { None } else { integer(replies.take_one()) };
-        let dump = if let After::Value(_) = after { Value::of(replies.take_one()).text() } else { None };
-        if !(Execution { request, form, reply, probes, deadline, dump }).write_effects(effects) {
-            request.keys().for_each(|key| self.raise(key, Trouble::Differs, cx));
-        }
-    }
 }
 
 fn touch(effects: &Bytes, cx: &mut Context) {
@@ -377,15 +348,6 @@ fn touch(effects: &Bytes, cx: &mut Context) {
                 cx.waiters.touch(&effect.key);
             }
         }
-    }
-}
-
-/// Adds the two commands that read the deadline and the value of a key.
-pub fn push_dump(key: &[u8], batch: &mut Batch) {
-    batch.push_words(&[b"PEXPIRETIME", key]);
-    match key {
-        FUNCTIONS => batch.push_words(&[b"FUNCTION", b"DUMP"]),
-        _ => batch.push_words(&[b"DUMP", key]),
     }
 }
 

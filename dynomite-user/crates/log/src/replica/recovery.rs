@@ -60,6 +60,7 @@ impl Replica {
             replica.doubts.raise(key, *trouble, true, cx.now);
             // The files do not say whether the key was written.
             replica.doubts.note_write(key);
+            replica.doubts.note_effect(key);
         }
         replica.applied.meet(replica.store.logged());
         replica.applied.join(replica.store.floor());

@@ -3,7 +3,7 @@
 bitflags::bitflags! {
     /// Properties that few commands have.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    pub struct Flags: u16 {
+    pub struct Flags: u32 {
         /// Every replica that executes the command replies `+OK`.
         const SAYS_OK = 1;
         /// The reply is the new value of an integer.
@@ -33,6 +33,10 @@ bitflags::bitflags! {
         const DELEGATED = 1 << 14;
         /// The ACL category is `@dangerous`. The kernel checks no user, so it never serves the command.
         const DANGEROUS = 1 << 15;
+        /// The replication depends on the options, which `resp::options` lists.
+        const OPTIONS = 1 << 16;
+        /// The row is made from the datastore's description.
+        const LEARNED = 1 << 17;
     }
 }
 
@@ -76,6 +80,8 @@ pub enum Replay {
     Claim,
     AutoClaim,
     ReadGroup,
+    /// The replicas get the keys that have changed: see `resp::results`.
+    Result,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,5 +1,5 @@
 //! The table of RESP commands: all of Redis 7.0, and the JSON commands of C Dynomite.
-//! Owns: the rows. `find.rs` looks up names; `protocol/commands.rs` describes the columns.
+//! Owns: the rows. `lookup.rs` looks up names, `learned.rs` adds the datastore's other commands; `protocol/commands.rs` describes the columns.
 //!
 //! Reads whose reply is random, or depends on the history of a replica (idle times, sizes in memory), are routed to one
 //! replica at every level: `OWN_RACK`.
@@ -98,7 +98,13 @@ pub(super) const ROWS: &[Command] = &[
     write("mset", -3, PAIRED).across(Across::Ok).c(2, ANY).with(Flags::SAYS_OK),
     write("msetnx", -3, PAIRED).led(Replay::Unconditional("MSET", OK)),
     write("psetex", 4, ONE).c(3, 3).fast().ttl(Ttl::BeforeValue { unit: 1 }).with(Flags::SAYS_OK),
-    write("set", -3, ONE).c(1, ANY).fast().tally(CommandFamily::Set).led(Replay::Set).ttl(Ttl::Option { from: 3 }),
+    write("set", -3, ONE)
+        .with(Flags::OPTIONS)
+        .c(1, ANY)
+        .fast()
+        .tally(CommandFamily::Set)
+        .led(Replay::Set)
+        .ttl(Ttl::Option { from: 3 }),
     write("setex", 4, ONE)
         .c(3, 3)
         .fast()
@@ -183,6 +189,7 @@ pub(super) const ROWS: &[Command] = &[
     write("bzpopmax", -3, BUT_LAST).routing(BLOCKING).shape(resp3::BZPOP).led(Replay::Pop(PopFrom::SortedSet)),
     write("bzpopmin", -3, BUT_LAST).routing(BLOCKING).shape(resp3::BZPOP).led(Replay::Pop(PopFrom::SortedSet)),
     write("zadd", -4, ONE)
+        .with(Flags::OPTIONS)
         .c(1, ANY)
         .fast()
         .shape(Shape::ByOption(ByOption::Incr))
@@ -234,7 +241,7 @@ pub(super) const ROWS: &[Command] = &[
         .with(Flags::READ_FOR_C),
     // Streams
     write("xack", -4, ONE).fast().led(Replay::Acknowledge),
-    write("xadd", -5, ONE).fast().led(Replay::AddEntry).with(Flags::TRIMS),
+    write("xadd", -5, ONE).with(Flags::OPTIONS).fast().led(Replay::AddEntry).with(Flags::TRIMS),
     write("xautoclaim", -6, ONE).led(Replay::AutoClaim),
     write("xclaim", -6, ONE).led(Replay::Claim),
     write("xdel", -3, ONE).fast(),
@@ -253,8 +260,12 @@ pub(super) const ROWS: &[Command] = &[
     read("xrange", -4, ONE),
     read("xread", -4, Keys::Streams).shape(Shape::PairsToMap),
     read("xread block", -4, Keys::Streams).routing(BLOCKING).shape(Shape::PairsToMap),
-    write("xreadgroup", -7, Keys::Streams).shape(Shape::PairsToMap).led(Replay::ReadGroup),
-    write("xreadgroup block", -7, Keys::Streams).routing(BLOCKING).shape(Shape::PairsToMap).led(Replay::ReadGroup),
+    write("xreadgroup", -7, Keys::Streams).with(Flags::OPTIONS).shape(Shape::PairsToMap).led(Replay::ReadGroup),
+    write("xreadgroup block", -7, Keys::Streams)
+        .with(Flags::OPTIONS)
+        .routing(BLOCKING)
+        .shape(Shape::PairsToMap)
+        .led(Replay::ReadGroup),
     read("xrevrange", -4, ONE),
     write("xsetid", -3, ONE).fast(),
     write("xtrim", -4, ONE).fast().with(Flags::TRIMS),

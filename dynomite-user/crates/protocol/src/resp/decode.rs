@@ -9,8 +9,8 @@ use super::arguments::Arguments;
 use super::commands::{COMMANDS, CONTAINERS, find};
 use super::head::{ValueHead, number};
 use super::lookup::{FirstWord, lookup, lookup_second};
-use super::{errors, inline};
-use crate::commands::{Command, Keys, Routing};
+use super::{errors, inline, options};
+use crate::commands::{Command, Keys, Replay, Routing};
 use crate::request::{Decoded, Limits, Request};
 use crate::{Protocol, keys};
 
@@ -169,6 +169,9 @@ fn request(frame: &[u8], args: u32) -> Result<Request<'_>, Unserved> {
         return Err(Unserved::Refused(errors::wrong_arguments(command.name)));
     }
     if let Keys::At(1) = command.keys {
+        if args >= 6 && command.replay() == Some(Replay::Set) && options::is_answered_twice(arguments.clone()) {
+            return Err(Unserved::Refused(b"-ERR must be exactly 16 hexadecimal characters\r\n".to_vec()));
+        }
         return Ok(Request {
             frame,
             command,

@@ -27,3 +27,29 @@ impl<'a> Elements<'a> {
         Some(element)
     }
 }
+
+/// Returns the elements of an array, and none for any other reply.
+pub(crate) fn list(reply: &[u8]) -> Vec<&[u8]> {
+    let Some(mut elements) = Elements::of(reply) else { return Vec::new() };
+    (0..elements.count).map_while(|_| elements.next()).collect()
+}
+
+pub(crate) fn integer(reply: &[u8]) -> Option<i64> {
+    match (reply.first(), number(reply, 1)) {
+        (Some(b':'), ValueHead::Number { value, .. }) => Some(value),
+        _ => None,
+    }
+}
+
+pub(crate) fn bulk(reply: &[u8]) -> Option<&[u8]> {
+    match (reply.first(), number(reply, 1)) {
+        (Some(b'$'), ValueHead::Number { value, next }) => reply[next..].get(..usize::try_from(value).ok()?),
+        _ => None,
+    }
+}
+
+/// Returns the text of a bulk string or a status, and nothing for any other reply.
+pub(crate) fn text(reply: &[u8]) -> &str {
+    let bytes = bulk(reply).or_else(|| reply.strip_prefix(b"+").map(<[u8]>::trim_ascii_end));
+    bytes.and_then(|bytes| std::str::from_utf8(bytes).ok()).unwrap_or_default()
+}

@@ -6,15 +6,16 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use super::learned;
 use crate::commands::{Command, Keys, Kind};
 
 /// The facts about one command.
 #[derive(Clone, Copy, Debug, Default)]
-struct Facts {
-    flags: &'static str,
+pub(crate) struct Facts {
+    pub flags: &'static str,
     /// The access to the first key and, after a semicolon, to the others.
-    access: &'static str,
-    tips: &'static str,
+    pub access: &'static str,
+    pub tips: &'static str,
 }
 
 static FACTS: LazyLock<HashMap<&str, Facts>> = LazyLock::new(|| {
@@ -31,9 +32,13 @@ static FACTS: LazyLock<HashMap<&str, Facts>> = LazyLock::new(|| {
     facts
 });
 
+fn facts_of(command: &Command) -> Option<&'static Facts> {
+    learned::of(command.verb).map(|row| &row.facts).or_else(|| FACTS.get(command.full_name().as_str()))
+}
+
 /// Returns the flags for COMMAND INFO.
 pub fn flags(command: &Command) -> impl Iterator<Item = &'static str> + Clone {
-    let flags = match (FACTS.get(command.full_name().as_str()), command.kind) {
+    let flags = match (facts_of(command), command.kind) {
         (Some(facts), _) => facts.flags,
         // A command of a module. Without keys it is one of Dynomite's own.
         (None, _) if command.keys == Keys::None => "",
@@ -45,12 +50,15 @@ pub fn flags(command: &Command) -> impl Iterator<Item = &'static str> + Clone {
 
 /// Returns the tips for COMMAND INFO. `name`: with the spelling of Redis.
 pub fn tips(name: &str) -> impl Iterator<Item = &'static str> {
-    FACTS.get(name).map_or("", |facts| facts.tips).split_whitespace()
+    learned::row(name.as_bytes())
+        .map_or_else(|| FACTS.get(name), facts_of)
+        .map_or("", |facts| facts.tips)
+        .split_whitespace()
 }
 
 /// Returns true if the command does not do the same with all its keys.
 pub(crate) fn has_other_access(command: &Command) -> bool {
-    FACTS.get(command.full_name().as_str()).is_some_and(|facts| facts.access.contains(';'))
+    facts_of(command).is_some_and(|facts| facts.access.contains(';'))
 }
 
 /// Returns the access to a key. `number` is its position among the keys, from 0.
@@ -66,7 +74,7 @@ pub(crate) fn access_of_spec(command: &Command, number: usize) -> impl Iterator<
 }
 
 fn access_of_all(command: &Command) -> &'static str {
-    match (FACTS.get(command.full_name().as_str()), command.kind) {
+    match (facts_of(command), command.kind) {
         (Some(facts), _) => facts.access,
         (None, Kind::Read) => "RO access",
         (None, Kind::Write) => "RW update",

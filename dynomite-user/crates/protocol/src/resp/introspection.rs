@@ -1,9 +1,9 @@
 //! COMMAND and its subcommands.
-//! Owns: the descriptions of commands for clients. All of it is derived from the command table.
+//! Owns: the descriptions of commands for clients. All of it is derived from the command table and the learned rows.
 
 use super::commands::{COMMANDS, CONTAINERS, find};
 use super::encode::{self, Version};
-use super::{facts, glob};
+use super::{facts, glob, learned};
 use crate::commands::{Across, Command, Keys, Kind, Needs, Routing};
 use crate::request::{Decoded, Limits, Request, RequestArguments};
 
@@ -61,7 +61,7 @@ enum CommandGroup {
 
 /// The commands that clients may send.
 fn rows() -> impl Iterator<Item = &'static Command> {
-    COMMANDS.iter().filter(|row| row.needs != Needs::AnotherNode)
+    COMMANDS.iter().chain(learned::rows()).filter(|row| row.needs != Needs::AnotherNode)
 }
 
 /// Returns the commands without subcommands and without variants for options.
@@ -86,8 +86,9 @@ fn named(name: &[u8]) -> Option<CommandGroup> {
 }
 
 fn all(version: Version, out: &mut Vec<u8>) {
-    encode::array_head(tops().count(), out);
-    tops().for_each(|entry| describe(&entry, version, out));
+    let entries: Vec<CommandGroup> = tops().collect();
+    encode::array_head(entries.len(), out);
+    entries.iter().for_each(|entry| describe(entry, version, out));
 }
 
 /// Writes the ten fields of COMMAND INFO.
@@ -175,6 +176,9 @@ pub fn categories(row: &Command) -> Vec<&'static str> {
         ("wait", &["@connection"]),
         ("waitaof", &["@connection"]),
     ];
+    if let Some(row) = learned::of(row.verb) {
+        return row.categories.split(' ').collect();
+    }
     let (group, flags) = (group(row), facts::flags(row));
     let first = row.name.split(' ').next().unwrap_or_default();
     let of_name = BY_NAME.iter().find(|(name, _)| *name == first).map_or(&[][..], |(_, categories)| categories);
@@ -194,7 +198,7 @@ pub fn categories(row: &Command) -> Vec<&'static str> {
 /// Returns first key, last key (negative: counted from the end) and step. Zeros if they cannot be expressed.
 fn span(keys: Keys) -> [i64; 3] {
     match keys {
-        Keys::None | Keys::Counted { .. } | Keys::Streams => [0, 0, 0],
+        Keys::None | Keys::Counted { .. } | Keys::CountedGroups { .. } | Keys::Streams => [0, 0, 0],
         Keys::At(at) => [at.into(), at.into(), 1],
         Keys::Range { first, but_last, step } => [first.into(), -1 - i64::from(but_last), step.into()],
         Keys::Pair { first } => [first.into(), i64::from(first) + 1, 1],
@@ -224,7 +228,7 @@ enum Begin {
 #[derive(Clone, Copy)]
 enum Find {
     Range { last: i64, step: u8, limit: i64 },
-    Counted,
+    Counted { step: u8 },
     Unknown,
 }
 
@@ -249,8 +253,11 @@ fn specs(row: &Command, version: Version, out: &mut Vec<u8>) {
             vec![(Begin::Index(first), Find::Range { last: -1 - i64::from(but_last), step, limit: 0 })]
         }
         (_, Keys::Pair { first }) => vec![(Begin::Index(first), Find::Range { last: 1, step: 1, limit: 0 })],
-        (_, Keys::Counted { count }) => vec![(Begin::Index(count), Find::Counted)],
-        (_, Keys::DestinationCounted { count }) => vec![(Begin::Index(1), ONE), (Begin::Index(count), Find::Counted)],
+        (_, Keys::Counted { count }) => vec![(Begin::Index(count), Find::Counted { step: 1 })],
+        (_, Keys::CountedGroups { count, step }) => vec![(Begin::Index(count), Find::Counted { step })],
+        (_, Keys::DestinationCounted { count }) => {
+            vec![(Begin::Index(1), ONE), (Begin::Index(count), Find::Counted { step: 1 })]
+        }
         (name, Keys::Streams) => {
             // XREADGROUP has the words GROUP, group and consumer before.
             let from = if name.starts_with("xreadgroup") { 4 } else { 1 };
@@ -281,7 +288,7 @@ fn specs(row: &Command, version: Version, out: &mut Vec<u8>) {
             Find::Range { last, step, limit } => {
                 ("range", vec![("lastkey", last), ("keystep", step.into()), ("limit", limit)])
             }
-            Find::Counted => ("keynum", vec![("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]),
+            Find::Counted { step } => ("keynum", vec![("keynumidx", 0), ("firstkey", 1), ("keystep", step.into())]),
             Find::Unknown => ("unknown", vec![]),
         };
         typed(kind, None, &fields, version, out);

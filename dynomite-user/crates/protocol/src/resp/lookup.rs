@@ -3,6 +3,7 @@
 //! bits.
 
 use super::commands::{COMMANDS, ROWS};
+use super::learned;
 use crate::commands::{CONTAINERS, Command};
 
 /// Returns the row of a name in any letter case. Two words are separated by a blank or, as in Redis, by a bar.
@@ -29,7 +30,7 @@ pub(super) fn lookup(name: &[u8]) -> Option<FirstWord> {
     loop {
         let entry = &INDEX[at];
         if entry.len == 0 {
-            return None;
+            return learned::row(name).map(FirstWord::Row);
         }
         if entry.len as usize == name.len() && entry.word == word {
             let spelled = match entry.what {

@@ -13,7 +13,7 @@ use std::sync::LazyLock;
 
 use super::head::{ValueHead, number};
 use super::repair::lean;
-use super::{encode, transaction};
+use super::{encode, options, results, transaction};
 use crate::commands::{Flags, Keys, Leader, ONE, PopFrom, Replay};
 use crate::keys::stream_options;
 use crate::request::Request;
@@ -35,6 +35,7 @@ static CLAIM_ENTRIES: LazyLock<String> = LazyLock::new(|| lean(include_str!("rep
 /// Returns true if one replica must execute the request before the others.
 pub fn is_needed(request: &Request<'_>) -> bool {
     match request.command.replay() {
+        _ if results::is_needed(request) => true,
         None => false,
         Some(Replay::AddEntry) => makes_id(request),
         Some(Replay::Set | Replay::Copy) => conditional::has_condition(request),
@@ -68,27 +69,17 @@ fn makes_id(request: &Request<'_>) -> bool {
 }
 
 /// Returns the id of XADD and its position among the arguments.
-pub(crate) fn xadd_id<'a>(request: &Request<'a>) -> Option<(usize, &'a [u8])> {
-    let mut arguments = request.arguments().enumerate().skip(2);
-    while let Some((at, argument)) = arguments.next() {
-        let is = |word: &str| argument.eq_ignore_ascii_case(word.as_bytes());
-        if is("maxlen") || is("minid") {
-            // The threshold, possibly after `=` or `~`.
-            if matches!(arguments.next()?.1, b"=" | b"~") {
-                arguments.next()?;
-            }
-        } else if is("limit") {
-            arguments.next()?;
-        } else if !is("nomkstream") {
-            return Some((at, argument));
-        }
-    }
-    None
+pub fn xadd_id<'a>(request: &Request<'a>) -> Option<(usize, &'a [u8])> {
+    let at = options::end(request)?;
+    Some((at, request.argument(at)?))
 }
 
 /// Appends the command for the first replica, if it differs from the request. `datacenter` is the position of this
 /// datacenter among `datacenters`: each of them may add to a stream at the same time.
 pub fn first(request: &Request<'_>, datacenter: usize, datacenters: usize, out: &mut Vec<u8>) {
+    if let Some((frames, replies)) = results::observed(request) {
+        return out.extend(transaction::pack(&frames, replies).unwrap_or_default());
+    }
     let (true, Some(Replay::AddEntry), Some((at, _)), Some(key)) =
         (datacenters > 1, request.command.replay(), xadd_id(request), request.key)
     else {
@@ -103,6 +94,9 @@ pub fn first(request: &Request<'_>, datacenter: usize, datacenters: usize, out: 
 /// Appends the command that has the same effect on another replica, and returns the reply that the first replica would
 /// give to it. Returns `None` if there was no effect.
 pub fn replay(request: &Request<'_>, reply_frame: &[u8], out: &mut Vec<u8>) -> Option<Vec<u8>> {
+    if results::is_needed(request) {
+        return transaction::replay(&results::frames_of(request)?, reply_frame, out);
+    }
     let form = request.command.replay()?;
     if form == Replay::Script {
         // A script that fails may have written before. One that is not known has not run, and one that has written cannot be killed.
@@ -112,7 +106,7 @@ pub fn replay(request: &Request<'_>, reply_frame: &[u8], out: &mut Vec<u8>) -> O
     }
     let (reply, key) = (ReplyElement::of(reply_frame)?, request.key?);
     match form {
-        Replay::Script => None,
+        Replay::Script | Replay::Result => None,
         Replay::Set | Replay::Copy | Replay::Unconditional(..) => conditional::replay(request, reply_frame, out),
         Replay::RemoveValue => {
             let ReplyElement::Text(value) = reply else { return None };
@@ -125,7 +119,7 @@ pub fn replay(request: &Request<'_>, reply_frame: &[u8], out: &mut Vec<u8>) -> O
             write([b"EVAL", MOVE_MEMBER.as_bytes(), b"2", key, destination, member].into_iter(), 6, out);
             Some(b":1\r\n".to_vec())
         }
-        Replay::Transaction => transaction::replay(request.frame, reply_frame, out),
+        Replay::Transaction => transaction::replay(transaction::unpack(request.frame)?.0, reply_frame, out),
         Replay::AddEntry => replay_xadd(request, &reply, out),
         // Another replica may not know yet that a consumer has the entries. The first one does.
         Replay::Acknowledge => {
@@ -161,10 +155,7 @@ pub fn replay(request: &Request<'_>, reply_frame: &[u8], out: &mut Vec<u8>) -> O
 
 /// Returns how much a replica has found of what a replayed command removes, according to its reply.
 pub fn found(reply: &[u8]) -> Option<i64> {
-    match (reply.first(), number(reply, 1)) {
-        (Some(b':'), ValueHead::Number { value, .. }) => Some(value),
-        _ => None,
-    }
+    super::elements::integer(reply)
 }
 
 /// Returns the part of a replayed command that removes something: a replica that had nothing to remove gets it again.

@@ -13,10 +13,11 @@ use super::head::canonical;
 use super::introspection;
 use super::selection::Selection;
 use super::state::StateSummary;
+use super::{learned, resp3};
 use crate::commands::{Command, Flags, Handler};
 use crate::request::Request;
 
-/// The version of Redis whose commands are supported. Clients read it from the reply to HELLO.
+/// The version of Redis whose commands are in the table. HELLO reports it until the datastore has named its own.
 pub const REDIS_VERSION: &str = "7.0.15";
 
 /// One client, as the commands about clients see it.
@@ -343,7 +344,10 @@ impl Session {
         encode::map_head(7, version, out);
         for (key, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
             encode::bulk(key.as_bytes(), out);
-            encode::bulk(value.as_bytes(), out);
+            match learned::hello(key) {
+                Some(value) => out.extend_from_slice(&value),
+                None => encode::bulk(value.as_bytes(), out),
+            }
         }
         encode::bulk(b"proto", out);
         encode::integer(if version == Version::Resp3 { 3 } else { 2 }, out);
@@ -354,7 +358,11 @@ impl Session {
             encode::bulk(value.as_bytes(), out);
         }
         encode::bulk(b"modules", out);
-        encode::array_head(0, out);
+        match learned::hello("modules") {
+            Some(modules) if version == Version::Resp3 => resp3::convert(resp3::MAPS, &modules, out),
+            Some(modules) => out.extend_from_slice(&modules),
+            None => encode::array_head(0, out),
+        }
         SessionResult::Said
     }
 

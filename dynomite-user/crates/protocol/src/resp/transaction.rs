@@ -8,7 +8,7 @@
 use super::decode::Decoder;
 use super::elements::Elements;
 use super::state::{EXEC, MULTI};
-use super::{encode, replay};
+use super::{encode, replay, results};
 use crate::commands::{Flags, Kind, Routing, Stateful};
 use crate::request::{Decoded, Limits, Request};
 
@@ -55,15 +55,21 @@ pub fn is_executed(reply: &[u8]) -> bool {
     Elements::of(reply).is_some()
 }
 
-/// Appends the transaction that has the same effect on another replica, and returns the reply as its vote. `frame` is what `pack` has
-/// made, and `reply` that of the replica that has executed it. Returns `None` if no key was written.
-pub fn replay(frame: &[u8], reply: &[u8], out: &mut Vec<u8>) -> Option<Vec<u8>> {
-    let (frames, _) = unpack(frame)?;
+/// Appends the transaction that has the same effect on another replica, and returns the reply as its vote. `frames` go from MULTI
+/// to EXEC, and `reply` is that of the replica that has executed them. Returns `None` if no key was written.
+pub(super) fn replay(frames: &[u8], reply: &[u8], out: &mut Vec<u8>) -> Option<Vec<u8>> {
     let mut replies = Elements::of(reply)?;
     let (mut replayed, mut count, mut is_first) = (MULTI.to_vec(), 2, true);
     let mut has_written = false;
     each(frames, |request| {
         if std::mem::take(&mut is_first) || request.command.routing == Routing::Stateful(Stateful::Exec) {
+            return;
+        }
+        if results::is_needed(request) {
+            results::take(request, &mut replies, |words| {
+                encode::command(words, &mut replayed);
+                (count, has_written) = (count + 1, true);
+            });
             return;
         }
         let reply = replies.next().unwrap_or_default();
@@ -98,6 +104,25 @@ pub fn each(frames: &[u8], mut act: impl FnMut(&Request<'_>)) -> Option<()> {
         done += consumed;
     }
     Some(())
+}
+
+/// The same for frames of another node. A request that this node refuses is passed as its name.
+pub fn each_or_name(mut frames: &[u8], mut act: impl FnMut(Result<&Request<'_>, &[u8]>)) {
+    let mut decoder = Decoder::default();
+    loop {
+        let consumed = match decoder.decode(frames, &LIMITS) {
+            Decoded::Request { consumed, request } => {
+                act(Ok(&request));
+                consumed
+            }
+            Decoded::Refused { consumed, .. } => {
+                act(Err(super::arguments::Arguments::of(frames).next().unwrap_or_default()));
+                consumed
+            }
+            _ => return,
+        };
+        frames = &frames[consumed..];
+    }
 }
 
 /// Returns the request for the frames from MULTI to EXEC.

@@ -2,7 +2,8 @@
 //! Owns: which of them are behind. Knows nothing of: connections.
 
 /// Returns for each key `<digest>@<time>`: the digest is empty without the key, the time is 0 if none is recorded.
-pub const SCRIPT: &str = include_str!("digest.lua");
+pub const SCRIPT: &str = concat!("local more = {}\n", include_str!("digest.lua"));
+const SCRIPT_WITH_LOG: &str = concat!(include_str!("digest_more.lua"), include_str!("digest.lua"));
 /// Of longer collections, and of strings that are 64 times as long, only the length and the ends are compared.
 const LENGTH_MAX: &str = "5000";
 
@@ -29,9 +30,11 @@ pub fn expires(digest: &[u8]) -> bool {
 }
 
 /// Returns the words of the command whose reply has a digest for each key, or for the first ones if they are large.
-pub fn command<'a>(keys: &[&'a [u8]], count: &'a str, has_times: bool) -> Vec<&'a [u8]> {
+/// To a node with the log, EVAL from another node is a plain write.
+pub fn command<'a>(keys: &[&'a [u8]], count: &'a str, has_times: bool, has_log: bool) -> Vec<&'a [u8]> {
     let times: &[u8] = if has_times { b"1" } else { b"0" };
-    let head = [&b"EVAL"[..], SCRIPT.as_bytes(), count.as_bytes()];
+    let (name, script) = if has_log { ("EVAL_RO", SCRIPT_WITH_LOG) } else { ("EVAL", SCRIPT) };
+    let head = [name, script, count].map(str::as_bytes);
     head.into_iter().chain(keys.iter().copied()).chain([LENGTH_MAX.as_bytes(), times]).collect()
 }
 
@@ -125,6 +128,11 @@ mod tests {
             (datacenter, Some(held.trim_start_matches('!').as_bytes()).filter(|_| held != "-"))
         });
         assert_eq!(compare(&replicas.collect::<Vec<_>>(), right), expected, "{held:?}");
+    }
+
+    #[test]
+    fn nodes_take_the_script_for_a_read() {
+        assert!(dynomite_protocol::resp::script_text::only_reads(SCRIPT.as_bytes()));
     }
 
     #[test]

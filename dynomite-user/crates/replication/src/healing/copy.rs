@@ -204,8 +204,8 @@ impl BatchContext for Batch<'_> {
 
     fn copy(&mut self, source: PeerId, keys: &[&Key]) -> Result<(), String> {
         if self.environment.shared().mode.has_log() {
-            let is_ordered = self.topology.node(source).is_some_and(|node| self.environment.copy_by_log(node, keys));
-            return is_ordered.then_some(()).ok_or_else(|| "the cluster is leaving the log".to_owned());
+            let is_copied = self.topology.node(source).is_some_and(|node| self.environment.copy_by_log(node, keys));
+            return is_copied.then_some(()).ok_or_else(|| "the log has not copied the keys".to_owned());
         }
         let has_times = self.environment.settings().has_times;
         let started = self.environment.now();

@@ -150,6 +150,7 @@ impl Healer {
         wanted: &PendingTasks,
     ) -> Result<(), String> {
         let (shared, own) = (environment.shared(), Place::of(environment.topology().own()));
+        shared.datastore.leave_datastore_to_log();
         let done = match &wanted.repair {
             Some(ComparisonJob::Rebuild) => rebuild::by_log(environment),
             Some(repair) => self.compare(environment, tasks, repair),
@@ -286,15 +287,16 @@ impl Healer {
         self.run_pass(environment, tasks, pass).map(drop)
     }
 
-    /// Removes the differences that plain replication has left to the log. Returns false if that must be done again.
+    /// Removes the differences that plain replication would leave to the log: before the change those in which most replicas agree,
+    /// and after it all others. Returns false if that must be done again.
     pub fn make_equal(&mut self, environment: &dyn Environment, tasks: &Tasks) -> Result<bool, String> {
         let topology = environment.topology();
         let is_read = |peer| topology.node(peer).is_some_and(|node| environment.peer(node).is_normal);
         let are_read = || {
             other_racks(&topology).into_iter().flatten().all(is_read) && environment.shared().datastore.is_readable()
         };
-        let pass =
-            Pass { percent: URGENT_PERCENT, is_urgent: true, asks_all: true, decides_all: true, ..Pass::default() };
+        let decides_all = environment.shared().mode.has_log();
+        let pass = Pass { percent: URGENT_PERCENT, is_urgent: true, asks_all: true, decides_all, ..Pass::default() };
         let done = if are_read() { self.run_pass(environment, tasks, pass) } else { Ok(false) };
         environment.stats().set(Stat::comparing, 0);
         Ok(done? && are_read())

@@ -388,12 +388,12 @@ pub(crate) fn request_digests(
     environment: &dyn Environment,
 ) -> io::Result<()> {
     let count = keys.len().to_string();
-    let mut words = command(keys, &count, environment.settings().has_times);
-    // To a node with the log, EVAL from another node is a plain write.
-    if environment.shared().mode.phase() != Phase::Plain {
-        words[0] = b"EVAL_RO";
-    }
-    node.send(&words)
+    node.send(&command(
+        keys,
+        &count,
+        environment.settings().has_times,
+        environment.shared().mode.phase() != Phase::Plain,
+    ))
 }
 
 /// Returns the digests that were requested. If the keys are large, the rest is requested in parts.

@@ -3,9 +3,8 @@
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use dynomite_base::Moment;
-use dynomite_protocol::resp::commands::COMMANDS;
 use dynomite_protocol::resp::session::{Sizes, Totals};
-use dynomite_protocol::{Command, Verb};
+use dynomite_protocol::{Command, Protocol, Verb, commands};
 
 #[derive(Debug, Default)]
 pub struct Activity {
@@ -58,7 +57,7 @@ impl Activity {
 
     /// Its last command, of Redis'.
     pub fn command(&self) -> Option<&'static Command> {
-        COMMANDS.get(self.verb.load(Ordering::Relaxed).checked_sub(1)?)
+        commands(Protocol::Resp).nth(self.verb.load(Ordering::Relaxed).checked_sub(1)?)
     }
 
     /// `queued`: see `Sizes`.

@@ -3,9 +3,11 @@
 
 use super::rules::{CATEGORY_NAMES, Denied, Selector, commands_of};
 use super::{User, Users, hex};
+use crate::commands::Command;
 use crate::request::{Decoded, Limits, Request};
 use crate::resp::decode::Decoder;
 use crate::resp::encode::{self, Version};
+use crate::resp::{introspection, learned};
 
 /// Answers a command about users, except for those about the client itself.
 pub fn answer(request: &Request<'_>, users: &Users, version: Version, out: &mut Vec<u8>) {
@@ -38,7 +40,9 @@ fn cat(request: &Request<'_>, out: &mut Vec<u8>) {
             if !CATEGORY_NAMES.contains(&category.as_str()) {
                 return encode::error(&format!("ERR Unknown category '{spelled}'"), out);
             }
-            let mut names: Vec<String> = commands_of(&category).map(|command| command.full_name()).collect();
+            let is_in = |row: &&Command| introspection::categories(row).iter().any(|own| own[1..] == category);
+            let learned = learned::rows().filter(is_in);
+            let mut names: Vec<String> = commands_of(&category).chain(learned).map(Command::full_name).collect();
             // Some commands have several rows.
             names.sort_unstable();
             names.dedup();

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use crate::commands::{Command, Flags, Needs, Routing, Stateful, Topic};
 use crate::request::Request;
 use crate::resp::commands::{COMMANDS, CONTAINERS};
-use crate::resp::{glob, introspection};
+use crate::resp::{glob, introspection, learned};
 
 /// Why a request is denied.
 #[derive(Clone, Copy, Debug)]
@@ -275,12 +275,19 @@ impl Selector {
         self.has_all_keys && self.has_all_channels() && self.commands == CommandSet::all(true)
     }
 
+    /// The rules were read before the datastore was asked, so only their categories apply to a learned command.
+    fn permits(&self, command: &Command) -> bool {
+        let Some(row) = learned::of(command.verb) else { return self.commands.has(command) };
+        let last = self.named.iter().rfind(|rule| row.categories.split(' ').any(|category| category == &rule[1..]));
+        last.map_or(self.starts_with_all, |rule| rule.starts_with('+'))
+    }
+
     pub(crate) fn permits_on_all_keys(&self, command: &Command) -> bool {
-        self.commands.has(command) && self.has_all_keys
+        self.permits(command) && self.has_all_keys
     }
 
     pub fn check<'a>(&self, request: &Request<'a>) -> Result<(), Denied<'a>> {
-        if !self.commands.has(request.command) && !request.command.has(Flags::ALWAYS_PERMITTED) {
+        if !self.permits(request.command) && !request.command.has(Flags::ALWAYS_PERMITTED) {
             return Err(Denied::Command(request.command));
         }
         if !self.has_all_keys {

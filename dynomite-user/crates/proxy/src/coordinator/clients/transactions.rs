@@ -7,7 +7,7 @@
 use dynomite_base::{Moment, Stat};
 use dynomite_protocol::resp::encode::{self, Version};
 use dynomite_protocol::resp::state::Transaction;
-use dynomite_protocol::resp::transaction;
+use dynomite_protocol::resp::{results, transaction};
 use dynomite_protocol::{Expect, Fault, Kind, Reply, Request, Routing, Stateful};
 use dynomite_ring::{ConsistencyLevel, PeerId, Reach, Token, snitch, together};
 use smallvec::SmallVec;
@@ -111,6 +111,7 @@ impl Coordinator {
             if at == PeerId::SELF {
                 self.note_order(client, &request, true, now, effects);
             }
+            let (frames, replies) = results::observed(&request).unwrap_or((frames, replies));
             let work = Private::Guarded { by: at, frame, shapes };
             let expect = Expect::Last { replies, version: Version::Resp2 };
             self.ask_watching(client, work, &frames, expect, now, effects);

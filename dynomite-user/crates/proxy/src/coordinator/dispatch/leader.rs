@@ -17,7 +17,7 @@
 use dynomite_base::{MissedWrite, Moment};
 use dynomite_protocol::resp::commands::find;
 use dynomite_protocol::resp::repair::Rewrite;
-use dynomite_protocol::resp::{replay, transaction};
+use dynomite_protocol::resp::{replay, results, transaction};
 use dynomite_protocol::{Fault, Kind, Reply, Request, Routing, Stateful, Verb};
 use dynomite_ring::{ConsistencyLevel, HashTag, PeerId, Token};
 use smallvec::SmallVec;
@@ -298,6 +298,8 @@ impl Coordinator {
         let Some(request) = request_of(&led.frame) else { return };
         let has_effect = !reply.is_error || replay::is_script(&request);
         let vote = if has_effect { replay::replay(&request, reply.frame, &mut frame) } else { None };
+        let answer = results::answer(&request, reply.frame);
+        let reply = answer.as_deref().map_or(reply, |frame| Reply { frame, is_error: frame.starts_with(b"-") });
         let answered = AtLeader::of(&request, &self.settings);
         let is_executed = request.command.is_transaction() && transaction::is_executed(reply.frame);
         let messages = if is_executed { transaction::messages(&led.frame) } else { Vec::new() };

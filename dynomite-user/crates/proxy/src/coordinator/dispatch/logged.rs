@@ -131,8 +131,8 @@ impl Coordinator {
         }
         let Some(state) = client_mut(&mut self.clients, client) else { return };
         let reply_to = ReplyTo::Client(state.reply_queue.take(client));
-        // The datastore gives the replies of scripts in RESP3 itself.
-        let is_whole = command.runs_script() && state.session.version() == Version::Resp3;
+        // The datastore gives these replies in RESP3 itself.
+        let is_whole = command.has_own_types() && state.session.version() == Version::Resp3;
         let transform = if is_whole { ReplyTransform::AsIs } else { transform_of(request, &state.session) };
         let ticket = self.open_logged(reply_to, transform, Work::Logged, now);
         self.log_request(client, shard, request, ticket, now);

@@ -11,6 +11,7 @@ pub(crate) mod single;
 
 use dynomite_base::Moment;
 use dynomite_protocol::resp::repair::Rewrite;
+use dynomite_protocol::resp::results;
 use dynomite_protocol::resp::transaction;
 use dynomite_protocol::{Expect, Flags, Kind, Replay, Request, ScriptUse, Ttl};
 use dynomite_ring::{ConsistencyLevel, PeerId, Token};
@@ -102,6 +103,15 @@ impl Coordinator {
                 Origin::Client => _ = self.refuse(client, request, &why, effects),
                 Origin::Execute | Origin::Forward => self.refuse_peer(client, &why, effects),
             }
+            return;
+        }
+        if origin == Origin::Client
+            && plan.targets.len() > 1
+            && results::is_needed(request)
+            && self.has_c_target(client, &plan, effects)
+        {
+            let why = format!("Dynomite: C nodes cannot replicate '{}' with this option", request.command.name);
+            self.refuse(client, request, &why, effects);
             return;
         }
         if matches!(request.command.replay(), Some(Replay::Acknowledge)) {

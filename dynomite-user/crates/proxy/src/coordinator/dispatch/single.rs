@@ -63,12 +63,12 @@ impl Coordinator {
     }
 
     /// Returns the kind of reply that a request in a cluster has. Replies are compared in RESP2 and then converted, but only the
-    /// datastore knows the types that a script has chosen.
+    /// datastore knows the types of a script's reply, and of a learned command's.
     pub(crate) fn expect_of(&self, request: &Request<'_>, lane: u32) -> Expect {
         let state = self.clients.get(lane as usize).and_then(Option::as_ref);
         let is_resp3 = || state.is_some_and(|state| state.session.version() == Version::Resp3);
         match request.expect() {
-            Expect::Resp if request.command.runs_script() && is_resp3() => Expect::Resp3Once,
+            Expect::Resp if request.command.has_own_types() && is_resp3() => Expect::Resp3Once,
             expect => expect,
         }
     }

@@ -3,7 +3,7 @@
 //! requests that say exactly what to do.
 
 use dynomite_base::Moment;
-use dynomite_protocol::resp::{transaction, trimming};
+use dynomite_protocol::resp::{options, transaction, trimming};
 use dynomite_protocol::{Protocol, Request};
 
 use crate::coordinator::Coordinator;
@@ -21,6 +21,7 @@ impl Coordinator {
         let has_replicas = self.topology.datacenters().len() > 1 || self.topology.own_datacenter().racks.len() > 1;
         request.protocol == Protocol::Resp
             && has_replicas
+            && !options::has_unknown(request)
             && (trimming::write_exact(request, out) || self.write_with_expiry(request, out, now, effects))
     }
 

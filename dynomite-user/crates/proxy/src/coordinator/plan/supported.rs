@@ -25,6 +25,8 @@ impl Coordinator {
                 "Dynomite: the patterns of '{name}' may name keys of other nodes; a hash_tag in the key and in front of the * \
                  keeps them together"
             )),
+            Needs::OneNode if self.topology.is_alone() => None,
+            Needs::OneNode => Some(format!("Dynomite: '{name}' names no key, so only a single node serves it")),
             Needs::OneDatabase => {
                 let mut options = request.arguments().skip(3).skip_while(|word| !word.eq_ignore_ascii_case(b"db"));
                 // The datastore refuses what is no number.

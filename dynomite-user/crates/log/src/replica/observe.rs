@@ -1,0 +1,136 @@
+//! Surrounds a client's command with the reads that its form asks for, and turns their replies into its effects.
+
+use dynomite_protocol::resp::replay;
+use dynomite_protocol::{Keys, Request};
+use smallvec::SmallVec;
+
+use super::Replica;
+use crate::batch::{Batch, Frames};
+use crate::context::Context;
+use crate::doubts::Trouble;
+use crate::effect::forms::{After, Execution, Form, write_value};
+use crate::effect::{ABSENT, FUNCTIONS, UNPROBED, Value, consumers, fields, integer};
+
+/// Adds the two commands that read the deadline and the value of a key.
+pub fn push_dump(key: &[u8], batch: &mut Batch) {
+    batch.push_words(&[b"PEXPIRETIME", key]);
+    match key {
+        FUNCTIONS => batch.push_words(&[b"FUNCTION", b"DUMP"]),
+        _ => batch.push_words(&[b"DUMP", key]),
+    }
+}
+
+/// What surrounds a command in its batch.
+#[derive(Clone, Copy)]
+pub struct Observed {
+    form: Form,
+    is_resp3: bool,
+    has_fields: bool,
+}
+
+#[inline]
+pub fn plan_command(request: &Request<'_>, form: Form, is_resp3: bool, batch: &mut Batch, cx: &Context) -> Observed {
+    let (key, fields) = (request.key.unwrap_or_default(), fields::observed(form, request));
+    let count_consumers =
+        |batch: &mut Batch| request.keys().for_each(|key| batch.push_words(&[b"XINFO", b"GROUPS", key]));
+    if form.probes() {
+        request.keys().for_each(|key| batch.push_words(&[b"PEXPIRETIME", key]));
+    }
+    if form == Form::Changes {
+        request.keys().for_each(|key| push_dump(key, batch));
+    }
+    if form.names_consumer() {
+        count_consumers(batch);
+    }
+    if !fields.is_empty() {
+        fields::with_reading(key, &fields, |words| batch.push_words(words));
+    }
+    if form == Form::StreamAdd && cx.members.datacenters() > 1 && replay::is_needed(request) {
+        let mut append = Vec::new();
+        replay::first(request, cx.members.datacenter as usize, cx.members.datacenters() as usize, &mut append);
+        batch.push(&append);
+    } else if is_resp3 {
+        batch.push_words(&[b"HELLO", b"3"]);
+        batch.push(request.frame);
+        batch.push_words(&[b"HELLO", b"2"]);
+    } else {
+        batch.push(request.frame);
+    }
+    match form.after(request) {
+        After::Nothing if form == Form::Changes => request.keys().for_each(|key| push_dump(key, batch)),
+        After::Nothing if form == Form::Fields && !fields.is_empty() => {
+            fields::with_reading(key, &fields, |words| batch.push_words(words));
+        }
+        After::Nothing if form.names_consumer() => count_consumers(batch),
+        After::Nothing => {}
+        After::Deadline(key) => batch.push_words(&[b"PEXPIRETIME", key]),
+        After::Value(key) => push_dump(key, batch),
+    }
+    Observed { form, is_resp3, has_fields: !fields.is_empty() }
+}
+
+fn take_reply<'a>(replies: &mut Frames<'a>, is_resp3: bool) -> &'a [u8] {
+    if is_resp3 { [(); 3].map(|()| replies.take_one())[1] } else { replies.take_one() }
+}
+
+impl Replica {
+    /// Takes the replies to the commands of `plan_command`, appends the effects, and returns the client's reply.
+    pub(super) fn complete_command<'a>(
+        &mut self,
+        request: &Request<'_>,
+        Observed { form, is_resp3, has_fields }: Observed,
+        replies: &mut Frames<'a>,
+        effects: &mut Vec<u8>,
+        cx: &mut Context,
+    ) -> &'a [u8] {
+        if form == Form::Changes {
+            return self.complete_changes(request, is_resp3, replies, effects, cx);
+        }
+        let mut probes = SmallVec::new();
+        for key in form.probes().then(|| request.keys()).into_iter().flatten() {
+            // A value that is known to be wrong must not make other replicas doubt theirs.
+            let probe = integer(replies.take_one()).filter(|_| !self.doubts.note_write(key));
+            probes.push((key, probe.unwrap_or(UNPROBED)));
+        }
+        let take_numbers = |replies: &mut Frames<'_>, has_fields: bool| match has_fields {
+            true => Value::of(replies.take_one()).integers(),
+            false if form.names_consumer() => request.keys().map(|_| consumers(replies.take_one())).collect(),
+            false => Vec::new(),
+        };
+        let before = take_numbers(replies, has_fields);
+        let (reply, after) = (take_reply(replies, is_resp3), form.after(request));
+        let numbers = [before, take_numbers(replies, has_fields && form == Form::Fields)];
+        let deadline = if after == After::Nothing { None } else { integer(replies.take_one()) };
+        let dump = if let After::Value(_) = after { Value::of(replies.take_one()).text() } else { None };
+        if !(Execution { request, form, reply, probes, deadline, dump, numbers }).write_effects(effects) {
+            request.keys().for_each(|key| self.raise(key, Trouble::Differs, cx));
+        }
+        reply
+    }
+
+    /// A key that is unchanged gets no effect, so a condition that fails overwrites no concurrent write.
+    fn complete_changes<'a>(
+        &mut self,
+        request: &Request<'_>,
+        is_resp3: bool,
+        replies: &mut Frames<'a>,
+        effects: &mut Vec<u8>,
+        cx: &mut Context,
+    ) -> &'a [u8] {
+        let before: Vec<_> = request.keys().map(|_| [replies.take_one(), replies.take_one()]).collect();
+        let reply = take_reply(replies, is_resp3);
+        // A read that finds nothing changes the time of its consumer. An effect would wake its own client again and again.
+        let has_read_nothing = request.command.keys == Keys::Streams && reply == b"*-1\r\n";
+        for (key, before) in request.keys().zip(before) {
+            let after = [replies.take_one(), replies.take_one()];
+            match (integer(after[0]), Value::of(after[1]).text()) {
+                _ if after == before || has_read_nothing => {}
+                (Some(deadline), dump) if dump.is_some() || deadline == ABSENT => {
+                    write_value(key, deadline, dump, effects)
+                }
+                _ => self.raise(key, Trouble::Differs, cx),
+            }
+        }
+        reply
+    }
+}
