@@ -263,3 +263,22 @@ fn a_replica_that_is_late_has_the_same_fields() {
         assert_eq!(["HKEYS extended", "HKEYS counted"].map(|line| client.ask(line).elements().len()), [2, 1]);
     });
 }
+
+#[test]
+fn a_command_that_the_leader_lacks_fails_alone() {
+    let Some(cluster) = Cluster::start(Shape::log(1, 3, 1)) else { return };
+    let follower = (cluster.until_led() + 1) % 3;
+    let (line, cluster) = ("HPERSIST h FIELDS 1 a", std::cell::RefCell::new(cluster));
+    if !cluster.borrow().datastores()[0].ask(line).is_error() {
+        return dynomite_tests::need::skip("the system's Redis is not older than the others");
+    }
+    with_newer(|| {
+        let (newer, cluster) = (Datastore::redis().unwrap(), &mut *cluster.borrow_mut());
+        cluster.members[follower].datastore.as_mut().unwrap().restart_as(newer.program().to_owned());
+        cluster.until_led();
+        let mut client = cluster.client(follower);
+        until("the leader refuses it", || client.ask(line).text().contains("at the replica that executes it"));
+        let replies = ["MULTI", "SET k v", line, "EXEC", "GET k"].map(|line| client.ask(line));
+        assert!(replies[3].text().starts_with("EXECABORT") && replies[4] != Value::Bulk(b"v".to_vec()), "{replies:?}");
+    });
+}

@@ -7,9 +7,9 @@ use crate::scenario::Keys::{OneWriter, Racing, Shared};
 use crate::scenario::Level::{One, Quorum, SafeQuorum};
 use crate::scenario::Scenario;
 use crate::scenario::Step::{
-    self, Cut, CutDatacenters, CutOneWay, Delay, DelayDatacenters, Downgrade, FillDisk, ForgetScripts, FreeDisk,
-    HasLog, HotRestart, Install, Isolate, Kill, Pause, Ready, ReadyWithin, Repeat, Replication, Resume, Skew, Start,
-    Stop, Wait, Writes,
+    self, Cut, CutDatacenters, CutOneWay, Delay, DelayDatacenters, Downgrade, FillDisk, ForgetScripts, HasLog,
+    HotRestart, Install, Isolate, Kill, Pause, Ready, ReadyWithin, Repeat, Replication, Resume, Skew, Start, Stop,
+    Wait, Writes,
 };
 use crate::scenario::Target::{Datastore, Node};
 
@@ -125,10 +125,6 @@ pub const SCENARIOS: &[Scenario] = &[
         steps: &[FillDisk(Node(0)), Stop(Node(2)), Writes(1200)], ..AT_ONE },
     Scenario { name: "datastore-disk-full", has_aof: true,
         steps: &[Writes(200), FillDisk(Datastore(0)), Wait(4000)], ..BASE },
-    // No replica has a clean value: two leaders in turn cannot log what they have executed, and the third datastore is emptied.
-    Scenario { name: "no-clean-replica", level: Quorum, keys: Shared, workloads: &[Lists, Counters], period_ms: 2,
-        steps: &[Writes(200), FillDisk(Node(0)), Wait(1000), Kill(Datastore(1)), Wait(2000), FillDisk(Node(2)),
-            Wait(1000), Start(Datastore(1)), Wait(7000), FreeDisk(Node(2)), FreeDisk(Node(0)), Ready], ..BASE },
 
     // The way of replication changes.
     Scenario { name: "switch-and-back", period_ms: 20, steps: SWITCH_AND_BACK, ..BASE },

@@ -295,3 +295,43 @@ fn entries_that_two_datacenters_add_to_a_stream_all_stay() {
     cluster.until_equal();
     assert_eq!(clients[0].ask("XLEN s").integer(), Some(400));
 }
+
+/// Lets the leader execute a push that no other replica logs, and kills all nodes.
+fn push_in_vain(cluster: &mut Cluster, leader: usize, value: &str) {
+    let (mut client, mut datastore) = (cluster.client(leader), cluster.datastores().remove(leader));
+    (0..3).filter(|at| *at != leader).for_each(|at| cluster.members[at].node.kill());
+    client.send(&words(&format!("RPUSH list {value}")));
+    until("the leader has executed the push", || datastore.ask("LINDEX list -1").text() == value);
+    cluster.members[leader].node.kill();
+}
+
+#[test]
+fn of_two_tainted_values_that_one_stays_in_which_no_write_counts_twice() {
+    let directory = tempfile::tempdir().unwrap();
+    let shape = at_quorum(Shape::log(1, 3, 1)).line(&format!("hints_directory: {}", directory.path().display()));
+    let Some((mut cluster, first)) = start(shape) else { return };
+    push_in_vain(&mut cluster, first, "repeated");
+    let others = [(first + 1) % 3, (first + 2) % 3];
+    others.iter().for_each(|at| cluster.members[*at].node.launch());
+    others.iter().for_each(|at| until("it is ready", || cluster.members[*at].node.serves()));
+    assert_eq!(cluster.client(others[0]).ask("RPUSH list repeated"), Value::Integer(1));
+    let leads = |at: usize| {
+        cluster.members[at]
+            .node
+            .get("/info")
+            .contains(&format!("\"leader\":\"{}\"", cluster.members[at].node.peer_address()))
+    };
+    let [second, third] = if leads(others[0]) { others } else { [others[1], others[0]] };
+    push_in_vain(&mut cluster, second, "last");
+    cluster.members[third].datastore.as_mut().unwrap().restart();
+    [first, third].iter().for_each(|at| cluster.members[*at].node.launch());
+    let mut spoiled = cluster.datastores().remove(first);
+    until("the first leader has the push twice", || spoiled.ask("LLEN list") == Value::Integer(2));
+    until("a third term has begun", || cluster.members[first].node.try_stat("has_leader") == Some(1));
+    cluster.members[second].node.launch();
+    until("the node answers", || cluster.members[second].node.try_stat("uptime").is_some());
+    cluster.until_led();
+    cluster.until_equal();
+    let list = cluster.client(third).ask("LRANGE list 0 -1");
+    assert_eq!(list.elements().iter().map(Value::text).collect::<Vec<_>>(), ["repeated", "last"]);
+}

@@ -20,7 +20,7 @@ pub fn push_dump(key: &[u8], batch: &mut Batch) {
     }
 }
 
-/// What surrounds a command in its batch.
+/// Says which reads surround a command in its batch.
 #[derive(Clone, Copy)]
 pub struct Observed {
     form: Form,
@@ -126,7 +126,7 @@ impl Replica {
             match (integer(after[0]), Value::of(after[1]).text()) {
                 _ if after == before || has_read_nothing => {}
                 (Some(deadline), dump) if dump.is_some() || deadline == ABSENT => {
-                    write_value(key, deadline, dump, effects)
+                    write_value(key, deadline, dump, effects);
                 }
                 _ => self.raise(key, Trouble::Differs, cx),
             }

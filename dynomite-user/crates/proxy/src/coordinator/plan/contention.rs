@@ -108,7 +108,7 @@ mod tests {
                 ""
             );
         }
-        let words = compare::command(&[b"foo"], "1", false).into_iter().map(String::from_utf8_lossy);
+        let words = compare::command(&[b"foo"], "1", false, false).into_iter().map(String::from_utf8_lossy);
         let words: String = words.map(|word| format!("\r\n${}\r\n{word}", word.len())).collect();
         let comparison = format!("*6{words}");
         assert_eq!(check(leader, &[(1, &comparison), (2, &comparison)]), "");
