@@ -29,6 +29,9 @@ const LINES: &[&str] = &[
     "DELIFEQ {t}m 1",
     "DELEX {t}n IFEQ 2",
     "INCREX {t}i BYINT 7 UBOUND 10 EX 1000",
+    "INCREX {t}i BYINT 7 UBOUND 10",
+    "INCREX {t}i BYINT 7 UBOUND 10 SATURATE PERSIST",
+    "INCREX {t}j BYFLOAT 0.5",
     "XADD {t}x 1-1 f v",
     "XADD {t}x 2-1 f v",
     "XADD {t}x KEEPREF MAXLEN ~ 100 3-1 f v",
@@ -200,12 +203,13 @@ fn at_each_node<T: Send>(cluster: &Cluster, act: impl Fn(usize, &mut Client) -> 
 #[test]
 fn a_condition_has_one_winner() {
     with_newer(|| {
-        for has_log in [true, false] {
+        for (has_log, level) in [(true, "dc_one"), (false, "dc_quorum")] {
             let shape = if has_log { Shape::log(1, 3, 1) } else { Shape::redis(1, 3, 1) };
-            let Some(cluster) = start(shape, "dc_quorum") else { return };
+            let Some(cluster) = start(shape, level) else { return };
             let mut lines = vec!["SET s# @ IFEQ old"];
             if has_log {
-                lines.extend(["ZADD z# NX @ m", "HSETNX h# f @"]);
+                cluster.until_led();
+                lines.extend(["ZADD z# NX @ m", "HSETNX h# f @", "EXPIRE h# 100@ NX"]);
             }
             let mut client = cluster.client(0);
             (0..50).for_each(|key| assert_eq!(client.ask(&format!("SET s{key} old")), Value::ok()));
@@ -222,6 +226,18 @@ fn a_condition_has_one_winner() {
 }
 
 #[test]
+fn plain_replication_puts_a_late_entry_in_its_place() {
+    with_newer(|| {
+        let Some(cluster) = start(Shape::redis(1, 3, 1), "dc_safe_quorum") else { return };
+        at_each_node(&cluster, |_, client| {
+            (0..100).map(|_| client.ask("XADD x * f v")).for_each(|reply| assert!(!reply.is_error(), "{reply:?}"));
+        });
+        cluster.until_equal();
+        assert_eq!(cluster.client(0).ask("XLEN x"), Value::Integer(300));
+    });
+}
+
+#[test]
 fn a_deadline_of_one_field_loses_no_write_of_another() {
     with_newer(|| {
         let Some(cluster) = start(Shape::log(2, 2, 1), "dc_one") else { return };
@@ -230,12 +246,16 @@ fn a_deadline_of_one_field_loses_no_write_of_another() {
             for number in 0..40 {
                 assert_eq!(client.ask(&format!("HSET h {member}-{number} v")), Value::Integer(1));
                 assert!(!client.ask("HINCRBY h count 1").is_error());
+                if client.ask("INCREX count EX 1000").is_error() {
+                    client.ask("INCR count");
+                }
                 let reply = client.ask(&format!("HEXPIRE h 1000 FIELDS 1 {member}-{number}"));
                 assert_eq!(reply.elements(), [Value::Integer(1)]);
             }
         });
         cluster.until_equal();
         let mut client = cluster.client(0);
+        assert_eq!(client.ask("GET count").text(), "160");
         assert_eq!((client.ask("HLEN h"), client.ask("HGET h count").text()), (Value::Integer(161), "160".to_owned()));
     });
 }

@@ -12,7 +12,7 @@ use dynomite_protocol::resp::head::{ValueHead, number};
 use dynomite_protocol::resp::scan::ReplyScanner;
 use dynomite_protocol::resp::state::{EXEC, MULTI};
 use dynomite_protocol::resp::{encode, facts, transaction};
-use dynomite_protocol::{Request, Scanned};
+use dynomite_protocol::{Refusal, Request, Scanned};
 
 use crate::recorder::APPLY;
 
@@ -178,8 +178,10 @@ impl Batch {
         }
         let sent: Vec<usize> = self.unrefused().map(|(at, _)| at).collect();
         let errors: Vec<_> = self.errors.drain(..).map(|(at, error)| (sent[at], error)).collect();
-        let of_marker = errors.iter().find(|(at, _)| *at >= self.marker).map(|(_, error)| &error[..]);
-        let Some(error) = of_marker.or(errors.is_empty().then_some(result)) else {
+        // The datastore's state may change while it queues a batch, so that it refuses only a part for a reason that concerns all.
+        let is_of_state = |error: &[u8]| Refusal::of(error).is_some_and(|why| why != Refusal::NotAuthenticated);
+        let of_all = errors.iter().find(|(at, error)| *at >= self.marker || is_of_state(error));
+        let Some(error) = of_all.map(|(_, error)| &error[..]).or(errors.is_empty().then_some(result)) else {
             errors.iter().for_each(|(at, error)| self.refuse(*at, error));
             return Progress::Again;
         };
@@ -225,4 +227,35 @@ fn write_script(commands: &[&[u8]], out: &mut Vec<u8>) {
     encode::array_head(count, out);
     [b"EVAL", APPLY.as_bytes(), b"0"].iter().for_each(|word| encode::bulk(word, out));
     out.extend_from_slice(&arguments);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns what is sent after the datastore has refused the first of two effects, and has queued the marker.
+    fn after_refusal(error: &str) -> Result<String, String> {
+        let (mut batch, mut out) = (Batch::default(), Vec::new());
+        ["first", "second"].iter().for_each(|key| batch.push_words(&[b"INCR", key.as_bytes()]));
+        batch.begin_marker();
+        batch.push_words(&[b"SET", b"marker", b"1"]);
+        batch.send(&mut Vec::new());
+        match batch.receive(format!("+OK\r\n-{error}\r\n+QUEUED\r\n+QUEUED\r\n-EXECABORT\r\n").as_bytes()).1 {
+            Progress::Again => batch.send(&mut out),
+            Progress::Refused(error) => return Err(error),
+            _ => panic!("{error} has not ended the batch"),
+        }
+        Ok(String::from_utf8(out).unwrap())
+    }
+
+    #[test]
+    fn no_effect_is_left_out_for_a_state_that_has_passed() {
+        for error in ["MISCONF Errors writing to the AOF file", "BUSY script", "LOADING", "READONLY"] {
+            assert_eq!(after_refusal(error), Err(error.to_owned()));
+        }
+        assert!(
+            after_refusal("OOM command not allowed").is_ok_and(|sent| sent.contains("EVAL") && sent.contains("first"))
+        );
+        assert!(after_refusal("NOPERM key").is_ok_and(|sent| !sent.contains("first") && sent.contains("second")));
+    }
 }

@@ -154,7 +154,11 @@ fn forms() -> String {
     }
     // A library keeps its recorder, so the table must not depend on what this node has learned.
     for (form, names) in FORMS {
-        let letters = if *form == Form::Fields { *b"1f" } else { *b"1-" };
+        let letters = match form {
+            Form::Fields => *b"1f",
+            Form::AddWithin => *b"1t",
+            _ => *b"1-",
+        };
         names.split_whitespace().for_each(|name| _ = forms.entry(name).or_insert(letters));
     }
     // These write past the database that is replicated.

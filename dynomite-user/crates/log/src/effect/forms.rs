@@ -23,6 +23,8 @@ pub enum Form {
     SetMany,
     Delete,
     Deadline,
+    /// The reply has the amount that was added, and the key may get a deadline.
+    AddWithin,
     SortedAdd,
     /// The command is its own effect, and depends on the field behind the key.
     FieldAdd(Kind),
@@ -61,6 +63,7 @@ pub const FORMS: &[(Form, &str)] = &[
     (Form::Delete, "del unlink getdel"),
     (Form::Deadline, "expire pexpire expireat pexpireat persist getex"),
     (Form::Same(Kind::Add), "incr decr incrby decrby"),
+    (Form::AddWithin, "increx"),
     (Form::Same(Kind::HashPut), "hset hmset hsetnx"),
     (Form::Same(Kind::HashDelete), "hdel"),
     (Form::FieldAdd(Kind::HashAdd), "hincrby"),
@@ -159,7 +162,7 @@ impl Form {
     pub fn after<'a>(self, request: &Request<'a>) -> After<'a> {
         let key = match self {
             Form::Set if request.args == 3 => None,
-            Form::Set | Form::SetValue(3) | Form::Deadline => {
+            Form::Set | Form::SetValue(3) | Form::Deadline | Form::AddWithin => {
                 return request.key.map_or(After::Nothing, After::Deadline);
             }
             Form::Result(at) => request.argument(at.into()),
@@ -248,6 +251,16 @@ impl Execution<'_> {
             Form::Delete => words[1..].iter().for_each(|key| overwrite.write_words(&[b"DEL", key], out)),
             Form::Deadline if is_null || self.reply == b":0\r\n" || words.len() == 2 && self.reply[0] == b'$' => {}
             Form::Deadline => write_deadline(self.head(Kind::Deadline, key), key, self.deadline?, out),
+            Form::AddWithin => {
+                let (head, deadline) = (self.head(Kind::Add, key), self.deadline?);
+                if deadline != ABSENT {
+                    let amount = Value::of(self.reply).integers().get(1)?.to_string();
+                    head.write_words(&[b"INCRBY", key, amount.as_bytes()], out);
+                }
+                if deadline != head.probe && (deadline, head.probe) != (-1, ABSENT) {
+                    write_deadline(Head::of(Kind::Deadline), key, deadline, out);
+                }
+            }
             Form::SortedAdd => {
                 let has_options = is_any(words[2], &["nx", "xx", "gt", "lt", "ch", "incr"]);
                 self.head(if has_options { Kind::Other } else { Kind::SortedPut }, key).write(self.request.frame, out);
@@ -360,7 +373,9 @@ pub fn needs_leader(request: &Request<'_>) -> bool {
             request.argument(2).is_some_and(|word| is_any(word, &["nx", "xx", "gt", "lt", "ch", "incr"]))
         }
         Form::Delete => request.command.replay().is_some(),
-        Form::SetValue(_) | Form::SetMany | Form::Deadline | Form::Flush | Form::Message => false,
+        // EXPIRE and its relatives have a condition behind the time.
+        Form::Deadline => request.args > 3 && request.command.name != "getex",
+        Form::SetValue(_) | Form::SetMany | Form::Flush | Form::Message => false,
         _ => true,
     }
 }

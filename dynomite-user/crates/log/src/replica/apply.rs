@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dynomite_protocol::Refusal;
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::learned;
 
@@ -269,8 +270,13 @@ impl Replica {
                 Step::Effect { key, is_concurrent } => {
                     cx.waiters.touch(key);
                     if is_error {
-                        cx.counts.effects_failed += u64::from(!is_concurrent);
-                        self.raise(key, if *is_concurrent { Trouble::Differs } else { Trouble::Lacks }, cx);
+                        // Only a conflict makes this value as good as the origin's. Otherwise an image of it would lose the effect.
+                        let is_refused = Refusal::of(reply).is_some()
+                            || reply.starts_with(b"-ERR unknown command")
+                            || reply.starts_with(b"-ERR the command cannot");
+                        let is_conflict = *is_concurrent && !is_refused;
+                        cx.counts.effects_failed += u64::from(!is_conflict);
+                        self.raise(key, if is_conflict { Trouble::Differs } else { Trouble::Lacks }, cx);
                     }
                 }
                 Step::Restored { key, .. } if is_error => {

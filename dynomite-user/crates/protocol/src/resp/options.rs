@@ -24,6 +24,8 @@ pub const TABLE: &[Syntax] = &[
         options: &[("maxlen", 1), ("minid", 1), ("limit", 1), ("nomkstream", 0), ("keepref", 0), ("delref", 0), ("acked", 0)] },
     Syntax { name: "xreadgroup", from: 1,
         options: &[("group", 2), ("count", 1), ("block", 1), ("noack", 0), ("claim", 1), ("streams", LAST)] },
+    Syntax { name: "increx", from: 2, options: &[("byint", 1), ("lbound", 1), ("ubound", 1), ("saturate", 0), ("enx", 0),
+        ("ex", 1), ("px", 1), ("exat", 1), ("pxat", 1), ("persist", 0)] },
     // REDUCE is left out, because its projection may be random.
     Syntax { name: "vadd", from: 2, options: &[("fp32", LAST), ("values", LAST)] },
 ];

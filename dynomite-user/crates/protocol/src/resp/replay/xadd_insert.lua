@@ -24,6 +24,8 @@ for at = 1, #about, 2 do
 end
 for at, entry in ipairs(later) do ids[at] = entry[1] end
 if #ids > 0 then redis.call('XDEL', key, unpack(ids)) end
+-- Since Redis 7.2 the last id cannot be set below that of a deleted entry.
+redis.pcall('XSETID', key, last, 'MAXDELETEDID', '0-1')
 local millis, number = string.match(id, '(%d+)-(%d+)')
 if number == '0' then
   redis.call('XSETID', key, string.format('%.0f-18446744073709551615', millis - 1))
