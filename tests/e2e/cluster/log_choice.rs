@@ -322,18 +322,17 @@ fn a_log_is_not_used_again_after_an_earlier_release_has_run() {
 #[test]
 fn a_new_token_ends_the_log_until_every_rack_has_it() {
     let directory = tempfile::tempdir().unwrap();
-    let shape = gossiping(3, 2).line(&format!("hints_directory: {}", directory.path().display()));
+    let shape = gossiping(2, 2).line(&format!("hints_directory: {}", directory.path().display()));
     let Some(mut cluster) = start(shape) else { return };
     cluster.datastores().iter_mut().for_each(|datastore| _ = datastore.ask("CONFIG SET repl-diskless-sync-delay 0"));
-    while_counting(&mut cluster, &[0, 3, 4], |cluster| {
-        add(cluster, (1, 1 << 30), Datastore::redis().unwrap());
+    let datastore = || Datastore::start_with(Kind::Redis, &["--repl-diskless-sync-delay", "0"]).unwrap();
+    while_counting(&mut cluster, &[0, 2, 3], |cluster| {
+        add(cluster, (1, 1 << 30), datastore());
         until_plain(&cluster.members);
         let names: Vec<_> = directory.path().read_dir().unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert!(names.iter().all(|name| !name.to_string_lossy().starts_with("log-")), "{names:?}");
-        for rack in [0, 2] {
-            let node = add(cluster, (rack, 1 << 30), Datastore::redis().unwrap());
-            until("the new node is ready", || node.get("/readyz").starts_with("OK"));
-        }
+        let node = add(cluster, (0, 1 << 30), datastore());
+        until("the new node is ready", || node.get("/readyz").starts_with("OK"));
         cluster.until_led();
     });
 }

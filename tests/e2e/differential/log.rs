@@ -35,7 +35,9 @@ fn check(level: &str, version: u8) {
         let script = format!("redis.setresp({version}) redis.pcall(unpack(ARGV)) return 1");
         let writes = commands(Protocol::Resp)
             .filter(|row| row.kind == Kind::Write && row.keys != Keys::None && row.routing == Routing::Normal);
-        for row in writes.filter(|row| !row.runs_script() && pair.arguments.knows(row.name)).collect::<Vec<_>>() {
+        let mut writes: Vec<_> = writes.filter(|row| !row.runs_script() && pair.arguments.knows(row.name)).collect();
+        writes.sort_unstable_by_key(|row| row.name);
+        for row in writes {
             let words = pair.arguments.make(row.name, &mut pair.random);
             let reply = pair
                 .through

@@ -117,6 +117,8 @@ fn answers_alike(
     }
     let mut rows: Vec<_> =
         commands(Protocol::Resp).filter(|row| is_compared(row.name, row.routing)).map(|row| row.name).collect();
+    // COMMAND lists the learned ones in a random order, which the seed would not repeat.
+    rows.sort_unstable();
     rows.retain(|name| pair.arguments.knows(name) && includes(name));
     assert!(rows.len() > 200, "only {} commands are compared", rows.len());
     let seldom = |routing| matches!(routing, Routing::Stateful(Stateful::Blocking));
@@ -190,9 +192,11 @@ impl Pair {
         self.direct.send(&bytes);
         self.through.send_cut(&bytes, &sorted);
         for (name, words, how) in &requests {
-            let (expected, got) = (self.direct.reply(), self.through.reply());
             let shown: Vec<String> =
                 words.iter().map(|word| word[..word.len().min(60)].escape_ascii().to_string()).collect();
+            let reply =
+                |client: &mut Client| client.try_reply().unwrap_or_else(|error| panic!("{}: {error}", shown.join(" ")));
+            let (expected, got) = (reply(&mut self.direct), reply(&mut self.through));
             assert!(
                 same(how, &expected, &got),
                 "{name}: {}\n  Redis says {expected:?}\n  the node  {got:?}",

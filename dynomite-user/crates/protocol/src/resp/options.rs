@@ -53,7 +53,7 @@ pub fn has_unknown(request: &Request<'_>) -> bool {
     request.args > 3 && request.command.has(Flags::OPTIONS) && end(request).is_none()
 }
 
-/// Returns true for a SET that compares a digest of the wrong length, and has GET. Redis 8.8 answers it with two replies,
+/// Returns true for a SET that compares an invalid digest, and has GET. Redis 8.8 answers it with two replies,
 /// after which all clients of a shared connection would get the replies of others.
 #[inline(never)]
 pub(super) fn is_answered_twice(arguments: super::arguments::Arguments<'_>) -> bool {
@@ -64,7 +64,8 @@ pub(super) fn is_answered_twice(arguments: super::arguments::Arguments<'_>) -> b
         has_get |= is(word, "get");
         if word.len() > 2 && is(&word[..2], "if") {
             let value = options.next().unwrap_or_default();
-            has_bad_digest |= (is(word, "ifdeq") || is(word, "ifdne")) && value.len() != 16;
+            has_bad_digest |= (is(word, "ifdeq") || is(word, "ifdne"))
+                && (value.len() != 16 || !value.iter().all(u8::is_ascii_hexdigit));
         }
     }
     has_get && has_bad_digest

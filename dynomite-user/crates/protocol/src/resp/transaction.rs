@@ -199,9 +199,8 @@ mod tests {
     #[test]
     fn others_get_the_effects() {
         let replayed = |lines: &[&str], reply: &str| {
-            let frame = pack(&block(lines), lines.len() as u32 + 2).expect("valid frames");
             let mut out = Vec::new();
-            replay(&frame, reply.replace('|', "\r\n").as_bytes(), &mut out)?;
+            replay(&block(lines), reply.replace('|', "\r\n").as_bytes(), &mut out)?;
             assert!(is_valid(&out));
             let (mut text, mut commands) = (Vec::new(), 0);
             each(unpack(&out).expect("valid").0, |request| {

@@ -33,6 +33,7 @@ pub const GROUPS: &[(Visibility, &[Metric])] = &[
     (Visibility::Always, CORE),
     (Visibility::WithPeers, OF_CLUSTERS),
     (Visibility::Later(&[]), EVENTS),
+    (AFTER_LOST_LINK, OF_REPLICATION),
     (AFTER_HEALING, OF_HEALING),
     (WITH_TLS, OF_TLS),
 ];
@@ -76,11 +77,6 @@ const OF_CLUSTERS: &[Metric] = metrics! {
     "replicas_avoided" "replicas asked last because they were slow; each worker counts", "": "" replicas_avoided;
     "writes_parked" "writes that wait for the state of this node", "": "" writes_parked;
     "topology_epoch" "version of the topology in use", "": "" topology_epoch;
-    "replication_events_total" "actions that keep replicas consistent", "event":
-        "read_repeated" reads_repeated, "read_widened" quorum_reads_widened, "write_repeated" write_retries,
-        "replay_repeated" replays_repeated, "late_reply" stragglers, "relative_expiry" relative_expiries,
-        "link_reset" links_reset,
-        "link_superseded" links_superseded;
 };
 
 /// Rare events. Stats that need no label and no other name are not here.
@@ -119,6 +115,17 @@ const EVENTS: &[Metric] = metrics! {
     "reads_failed_over_datacenter_total" "reads that failed over to another datacenter", "": "" reads_failed_over_dc;
     "members_refused_total" "nodes that were not taken as members", "reason":
         "place_taken" members_refused, "no_seed" seeds_refused;
+};
+
+/// Most of these events follow a lost link, so their counters begin at zero then.
+const AFTER_LOST_LINK: Visibility = Visibility::Later(&[Stat::peer_eof, Stat::peer_err]);
+
+const OF_REPLICATION: &[Metric] = metrics! {
+    "replication_events_total" "actions that keep replicas consistent", "event":
+        "read_repeated" reads_repeated, "read_widened" quorum_reads_widened, "write_repeated" write_retries,
+        "replay_repeated" replays_repeated, "late_reply" stragglers, "relative_expiry" relative_expiries,
+        "link_reset" links_reset,
+        "link_superseded" links_superseded;
 };
 
 /// Copying and comparing come and go, and what they have done stays.
