@@ -168,7 +168,7 @@ impl Replica {
         self.ask_for_keys(cx);
     }
 
-    /// The link to this node is new, so an earlier question or its answer may be lost.
+    /// The link to this node is new, or its datastore is back, so an earlier question or its answer may be lost.
     pub fn repeat_questions(&mut self, to: NodeId) {
         self.copying.forget_question(to);
         self.streams.forget_fetch(to);

@@ -273,8 +273,14 @@ impl Writer {
                         (report.replica, report.fitness) = (None, Fitness::Unable);
                     }
                 }
-                let before = cx.peers.set_report(from, *report).replica.filter(|_| was_reachable);
+                let is_able = report.fitness != Fitness::Unable;
+                let before = cx.peers.set_report(from, *report);
+                let (has_recovered, before) =
+                    (is_able && before.fitness == Fitness::Unable, before.replica.filter(|_| was_reachable));
                 if let Some(replica) = self.replica.as_mut().filter(|_| cx.members.is_replica(from)) {
+                    if has_recovered {
+                        replica.repeat_questions(from);
+                    }
                     replica.on_report(from, before.as_ref(), cx);
                 }
             }
