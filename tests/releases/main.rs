@@ -42,8 +42,14 @@ fn check_probes(fixture: &str, observe: impl Fn(&str, &[String]) -> Facts) {
 }
 
 /// Counters that appear with their first event. A cluster with the log does not have these events.
-const PLAIN_EVENTS: &[&str] =
-    &["late_writes", "replication_lag", "missed_writes_by_reason", "hints_recorded", ".hints .recorded"];
+const PLAIN_EVENTS: &[&str] = &[
+    "late_writes",
+    "replication_lag",
+    "missed_writes_by_reason",
+    "hints_recorded",
+    ".hints .recorded",
+    "replication_events",
+];
 
 /// Observes the scene under load until every fact has been seen: some take a moment to appear.
 fn check_scene(scene: &Scene, release: &str, fixture: &str) {

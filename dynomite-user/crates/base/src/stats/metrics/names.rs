@@ -33,7 +33,6 @@ pub const GROUPS: &[(Visibility, &[Metric])] = &[
     (Visibility::Always, CORE),
     (Visibility::WithPeers, OF_CLUSTERS),
     (Visibility::Later(&[]), EVENTS),
-    (AFTER_LOST_LINK, OF_REPLICATION),
     (AFTER_HEALING, OF_HEALING),
     (WITH_TLS, OF_TLS),
 ];
@@ -111,21 +110,15 @@ const EVENTS: &[Metric] = metrics! {
     "inbound_peer_disconnects_total" "connections from peers that ended", "reason":
         "closed" dnode_client_eof, "error" dnode_client_err;
     "inbound_peer_errors_total" "requests of peers answered with an error", "": "" peer_forward_error;
-    "reads_failed_over_total" "reads sent elsewhere because the first choice failed or was slow", "": "" reads_failed_over;
-    "reads_failed_over_datacenter_total" "reads that failed over to another datacenter", "": "" reads_failed_over_dc;
-    "members_refused_total" "nodes that were not taken as members", "reason":
-        "place_taken" members_refused, "no_seed" seeds_refused;
-};
-
-/// Most of these events follow a lost link, so their counters begin at zero then.
-const AFTER_LOST_LINK: Visibility = Visibility::Later(&[Stat::peer_eof, Stat::peer_err]);
-
-const OF_REPLICATION: &[Metric] = metrics! {
     "replication_events_total" "actions that keep replicas consistent", "event":
         "read_repeated" reads_repeated, "read_widened" quorum_reads_widened, "write_repeated" write_retries,
         "replay_repeated" replays_repeated, "late_reply" stragglers, "relative_expiry" relative_expiries,
         "link_reset" links_reset,
         "link_superseded" links_superseded;
+    "reads_failed_over_total" "reads sent elsewhere because the first choice failed or was slow", "": "" reads_failed_over;
+    "reads_failed_over_datacenter_total" "reads that failed over to another datacenter", "": "" reads_failed_over_dc;
+    "members_refused_total" "nodes that were not taken as members", "reason":
+        "place_taken" members_refused, "no_seed" seeds_refused;
 };
 
 /// Copying and comparing come and go, and what they have done stays.
