@@ -12,7 +12,7 @@ use dynomite_protocol::resp::repair::{Sha, sha};
 use dynomite_protocol::resp::{encode, options};
 use dynomite_protocol::{Command, Flags, Keys, Kind};
 
-use crate::batch::each_request;
+use crate::batch::{Frames, each_request};
 use crate::context::Settings;
 use crate::effect::Value;
 use crate::effect::forms::{Execution, FORMS, Form};
@@ -43,6 +43,13 @@ impl Recorder {
                 .replace("@DATABASE@", &settings.database.to_string())
                 .replace("@LIST@", &settings.own_key("recording"))
                 .replace("@FORMS@", &forms())
+                .replace(
+                    "@STARTS@",
+                    &options::TABLE
+                        .iter()
+                        .map(|syntax| format!("{} = {}, ", syntax.name, syntax.from + 1))
+                        .collect::<String>(),
+                )
                 .replace("@OPTIONS@", &syntaxes());
             [BEGIN, text.as_bytes(), END].concat()
         };
@@ -163,14 +170,19 @@ fn forms() -> String {
     }
     // These write past the database that is replicated.
     forms.extend(["select", "move", "swapdb", "migrate", "flushall"].map(|name| (name, *b"x-")));
-    forms.iter().map(|(name, [before, after])| format!(" {name}={}{}", *before as char, *after as char)).collect()
+    let of_length = |length: usize| {
+        let names = forms.iter().filter(|(name, _)| name.len() == length);
+        let names = names.map(|(name, [before, after])| format!(" {name}={}{}", *before as char, *after as char));
+        format!("'{}', ", names.collect::<String>())
+    };
+    (1..=forms.keys().map(|name| name.len()).max().unwrap_or_default()).map(of_length).collect()
 }
 
-/// Returns `options::TABLE` for `record.lua`: each name with the position of its first option, and each option with its values.
+/// Returns `options::TABLE` for `record.lua`: each option with the number of its values.
 fn syntaxes() -> String {
     let of = |syntax: &options::Syntax| {
         let options = syntax.options.iter().map(|(option, values)| format!(" {}:{option}={values}", syntax.name));
-        format!(" {}={}{}", syntax.name, syntax.from + 1, options.collect::<String>())
+        options.collect::<String>()
     };
     options::TABLE.iter().map(of).collect()
 }
@@ -200,10 +212,9 @@ fn letters(command: &Command) -> [u8; 2] {
 pub fn write_effects<'a>(mut records: &[Value<'a>], out: &mut Vec<u8>) -> Vec<&'a [u8]> {
     let (mut unknown, mut frame) = (Vec::new(), Vec::new());
     while let [Value::Text(header), rest @ ..] = records {
-        let header = Value::of(header);
-        let [Value::Integer(count), Value::List(probes), deadline, dump, Value::Text(reply), before, after] =
-            header.list()
-        else {
+        let mut parts = Frames(header);
+        let (header, reply) = (Value::of(parts.take_one()), parts.0);
+        let [Value::Integer(count), Value::List(probes), deadline, dump, before, after] = header.list() else {
             break;
         };
         let Some((words, rest)) = rest.split_at_checked(*count as usize) else { break };
