@@ -263,7 +263,10 @@ impl<'a> Recorder<'a> {
                 }
             }
             let (Outcome::Failed(text) | Outcome::Unknown(text)) = &one.outcome else { return false };
+            // In plain replication two replicas disagree during a write, and the third one is needed to decide.
+            let lacks_third = text.contains("different ways; missing: ");
             has_log.is_some()
+                && !lacks_third
                 && !is_previous
                 && !one.is_host_down
                 && (text.contains("ERR ") || text.contains("EXECABORT"))
