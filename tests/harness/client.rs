@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use socket2::{Domain, Socket, Type};
 
-use crate::edges::{Edges, write_all};
+use crate::edges::{self, Edges, write_all};
 use crate::resp::{self, Value};
 use crate::until::TIMEOUT;
 
@@ -46,7 +46,8 @@ impl Client {
     /// Connects like an event loop with edge-triggered polling. `here` and `is_silent` are not for such a client.
     #[track_caller]
     pub fn connect_nonblocking(to: SocketAddr) -> Client {
-        let client = Client::connect(to);
+        let stream = edges::connect(to).unwrap_or_else(|error| panic!("cannot connect to {to}: {error}"));
+        let client = Client::over(stream).expect("a client");
         Client { edges: Some(Edges::of(&client.stream).expect("epoll")), ..client }
     }
 

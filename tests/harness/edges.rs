@@ -2,7 +2,7 @@
 //! not fill the buffer, the socket is not read again before the next event.
 
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::os::fd::AsRawFd;
 
 use mio::unix::SourceFd;
@@ -21,7 +21,6 @@ pub struct Edges {
 
 impl Edges {
     pub fn of(stream: &TcpStream) -> io::Result<Edges> {
-        stream.set_nonblocking(true)?;
         let epoll = Poll::new()?;
         epoll.registry().register(&mut SourceFd(&stream.as_raw_fd()), Token(0), Interest::READABLE)?;
         Ok(Edges { epoll, is_readable: false, has_ended: false })
@@ -45,6 +44,16 @@ impl Edges {
             }
         }
     }
+}
+
+/// Connects without ever entering blocking mode. `TcpStream::connect_timeout` enters it while the handshake may still
+/// be running, and the local route leaves such a socket alone.
+pub fn connect(to: SocketAddr) -> io::Result<TcpStream> {
+    let stream = TcpStream::from(mio::net::TcpStream::connect(to)?);
+    if poll(&mut [PollFd::new(&stream, PollFlags::OUT)], Some(&LIMIT))? == 0 {
+        return Err(ErrorKind::TimedOut.into());
+    }
+    stream.take_error()?.map_or(Ok(stream), Err)
 }
 
 /// Writes everything, to a socket in either mode.

@@ -70,15 +70,17 @@ fn fionread_is_right_unless_the_operator_ignores_it() {
 fn only_nonblocking_sockets_of_this_nodes_clients_are_changed() {
     let _alone = crate::alone();
     let Some((datastore, node)) = crate::node(&[LOCAL]) else { return };
-    let connected = verdicts(&node, "local_connected");
+    let counts = || (verdicts(&node, "local_connected"), verdicts(&node, "local_blocking"));
+    let (connected, blocking) = counts();
     let same_port = TcpListener::bind((datastore.address().ip(), node.address().port())).unwrap();
     let _others = [same_port.local_addr().unwrap(), datastore.address()].map(Client::connect_nonblocking);
     assert_eq!(Client::connect_from([127, 0, 0, 1].into(), node.address()).ask("GET a"), Value::Null);
-    assert_eq!((verdicts(&node, "local_connected"), verdicts(&node, "local_blocking")), (connected, 1));
+    assert_eq!(counts(), (connected, blocking + 1));
 
     // This one connects with a timeout, and is in blocking mode afterwards.
     let removed = verdicts(&node, "local_removed");
-    let mut blocking = node.client();
+    let mut blocking = Client::connect_nonblocking(node.address());
+    blocking.stream().set_nonblocking(false).unwrap();
     blocking.send(&words("GET a"));
     assert_eq!(verdicts(&node, "local_removed"), removed + 1);
 
