@@ -42,6 +42,30 @@ fn scripts_and_functions_are_replicated_as_their_effects() {
 }
 
 #[test]
+fn the_effects_of_a_script_do_not_depend_on_how_lua_holds_its_values() {
+    let Some((cluster, leader)) = start(Shape::log(1, 3, 1)) else { return };
+    let mut client = cluster.client(leader);
+    let copies = || -> u64 {
+        cluster.members.iter().map(|member| member.node.stat("keys_copied") + member.node.stat("images")).sum()
+    };
+    let before = copies();
+    for script in [
+        "redis.call('RPUSH', 'numbers', 0.1, 1e8, 2^53 + 2, -0, 1e300, 'x', 1 / 3)",
+        "redis.call('INCRBY', 7, '9223372036854775806') redis.call('INCR', 7)",
+        "local all = {} for at = 1, 7990 do all[at] = at / 7 end redis.call('RPUSH', 'long', 1, 2, 3, 4, 5, 6, unpack(all))",
+        "redis.call('SET', '\\255\\0', '\\254\\r\\n') redis.call('sA' .. 'dD', 'set', 'a', 'b', 'c', '')",
+        "local popped = redis.call('SPOP', 'set', 2) popped[1] = 'other'",
+        "redis.setresp(3) redis.call('ZINCRBY', 'scores', 1 / 3, 'a') redis.call('ZADD', 'scores', 'inf', 'b')",
+        "redis.setresp(3) redis.call('ZPOPMAX', 'scores') redis.call('SPOP', 'set', 1)",
+    ] {
+        assert_eq!(client.call(["EVAL", script, "0"]), Value::Null, "{script}");
+    }
+    cluster.until_equal();
+    assert_eq!((client.ask("LLEN long").integer(), client.ask("SCARD set").integer()), (Some(7996), Some(1)));
+    assert_eq!(copies(), before);
+}
+
+#[test]
 fn a_blocked_client_keeps_waiting_when_the_leader_dies() {
     let Some((mut cluster, leader)) = start(at_quorum(Shape::log(1, 3, 1))) else { return };
     let [mut waiter, mut pusher] = [1, 2].map(|step| cluster.client((leader + step) % 3));

@@ -5,7 +5,7 @@ use dynomite_protocol::{Keys, Kind, Protocol, Routing, commands};
 use dynomite_tests::datastore::with_newer;
 use dynomite_tests::{Cluster, Shape};
 
-use super::answers_alike;
+use super::{Words, answers_alike};
 
 const ROUNDS: usize = 8;
 
@@ -20,6 +20,24 @@ fn has_first_key(name: &str) -> bool {
         .any(|row| row.name == name && matches!(row.keys, Keys::At(_) | Keys::Pair { .. } | Keys::Range { .. }))
 }
 
+/// A cluster trims a stream exactly, also where `~` would let Redis keep more.
+fn with_exact_limit(words: &Words) -> Words {
+    let is = |at: usize, names: &[&str]| {
+        words.get(at).is_some_and(|word| names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes())))
+    };
+    let is_inexact = |at: &usize| is(0, &["xadd", "xtrim"]) && is(at - 1, &["maxlen", "minid"]) && is(*at, &["~"]);
+    let mut exact = words.clone();
+    let Some(at) = (3..words.len()).find(is_inexact) else { return exact };
+    if is(at + 2, &["limit"]) {
+        if words.get(at + 3).is_none_or(|limit| String::from_utf8_lossy(limit).parse::<u32>().is_err()) {
+            return exact;
+        }
+        exact.drain(at + 2..at + 4);
+    }
+    exact[at] = b"=".to_vec();
+    exact
+}
+
 fn check(level: &str, version: u8) {
     let shape =
         Shape::log(1, 3, 1).line(&format!("read_consistency: {level}")).line(&format!("write_consistency: {level}"));
@@ -29,7 +47,7 @@ fn check(level: &str, version: u8) {
         cluster.members.iter().map(|member| member.node.stat("keys_copied") + member.node.stat("images")).sum::<u64>()
     };
     let before = copies();
-    answers_alike(cluster.client(follower), version, ROUNDS, [is_included, has_first_key], |pair| {
+    answers_alike(cluster.client(follower), version, ROUNDS, [is_included, has_first_key], with_exact_limit, |pair| {
         cluster.until_equal();
         pair.start_over();
         let script = format!("redis.setresp({version}) redis.pcall(unpack(ARGV)) return 1");

@@ -68,6 +68,8 @@ struct Pair {
     direct: Client,
     /// The commands that the node serves between MULTI and EXEC.
     may_queue: fn(&str) -> bool,
+    /// Changes a request for the direct Redis where the node is documented to execute another one.
+    as_executed: fn(&Words) -> Words,
 }
 
 #[test]
@@ -95,7 +97,7 @@ fn reply_to_command(datastore: &Datastore) -> Vec<u8> {
 fn every_command_answers_alike(version: u8) {
     let Some(behind) = Datastore::redis() else { return };
     let node = Node::before(&behind);
-    answers_alike(node.client(), version, ROUNDS, [|_| true, |_| true], |_| ());
+    answers_alike(node.client(), version, ROUNDS, [|_| true, |_| true], Words::clone, |_| ());
 }
 
 /// Compares the commands that `includes` accepts. `after_round` gets the generator of arguments.
@@ -104,13 +106,14 @@ fn answers_alike(
     version: u8,
     rounds: usize,
     [includes, may_queue]: [fn(&str) -> bool; 2],
+    as_executed: fn(&Words) -> Words,
     mut after_round: impl FnMut(&mut Pair),
 ) {
     let Some(alone) = Datastore::redis() else { return };
     learned::learn(b"", &reply_to_command(&alone));
     let mut random = Random::from_seed(random::seed());
     let arguments = Arguments::ask(&mut alone.client());
-    let mut pair = Pair { arguments, through, direct: alone.client(), random: random.clone(), may_queue };
+    let mut pair = Pair { arguments, through, direct: alone.client(), random: random.clone(), may_queue, as_executed };
     if version == 3 {
         assert!(!pair.through.ask("HELLO 3").is_error());
         pair.direct.ask("HELLO 3");
@@ -189,7 +192,8 @@ impl Pair {
         let cuts: Vec<usize> = (0..self.random.below(4)).map(|_| self.random.below(bytes.len())).collect();
         let mut sorted = cuts.clone();
         sorted.sort_unstable();
-        self.direct.send(&bytes);
+        let direct = requests.iter().flat_map(|(_, words, _)| request((self.as_executed)(words)));
+        self.direct.send(&direct.collect::<Vec<u8>>());
         self.through.send_cut(&bytes, &sorted);
         for (name, words, how) in &requests {
             let shown: Vec<String> =

@@ -1,25 +1,19 @@
 -- Executes a command of a client's script, and records a write with the observations that its form asks for.
--- A record is a header and the reply in RESP, followed by the command's words, which the datastore converts as it did for the command.
+-- `records.rs` describes a record. `dyno_forms` holds the forms of the commands that the script's text names.
 -- The list exists only during a batch of the writer, so a script that is called past the node records nothing.
--- Formatting a number takes longer than most commands.
-local dyno_digits = {':-3\r\n', ':-2\r\n', ':-1\r\n', ':0\r\n', ':1\r\n', ':2\r\n', ':3\r\n', ':4\r\n', ':5\r\n', ':6\r\n', ':7\r\n'}
-local function dyno_number(value) return dyno_digits[value + 4] or string.format(':%d\r\n', value) end
-local function dyno_encode(value)
-  local kind = type(value)
-  if kind == 'number' then return value > -1e15 and value < 1e15 and dyno_number(value) or string.format(':%.0f\r\n', value) end
-  if kind == 'string' then return '$' .. #value .. '\r\n' .. value .. '\r\n' end
-  if kind ~= 'table' then return '$-1\r\n' end
-  if value.ok then return '+OK\r\n' end
-  if value.double then return dyno_encode(tostring(value.double)) end
-  local parts = {}
-  if value.map then
-    for name, part in pairs(value.map) do parts[#parts + 1] = dyno_encode({name, part}) end
-  elseif value.set then
-    for name in pairs(value.set) do parts[#parts + 1] = dyno_encode(name) end
-  else
-    for at = 1, #value do parts[at] = dyno_encode(value[at]) end
+local function dyno_record(record)
+  local call, type, count = redis.call, type, 1
+  record[1] = cmsgpack.pack(record)
+  for at = 5, #record do
+    if type(record[at]) == 'number' then
+      count = count + 1
+      record[count] = record[at]
+    end
   end
-  return '*' .. #parts .. '\r\n' .. table.concat(parts)
+  call('SELECT', '@OWN_DATABASE@')
+  -- `unpack` is limited to about 8000 values.
+  for at = 1, count, 4000 do call('RPUSHX', '@LIST@', unpack(record, at, count < at + 4000 and count or at + 3999)) end
+  call('SELECT', '@DATABASE@')
 end
 -- Datastores cut a stream at different places for `~`, so the limit becomes exact.
 local function dyno_exact(...)
@@ -27,9 +21,10 @@ local function dyno_exact(...)
   if first == '*' then return ... end
   local words, at = {...}, 3
   while type(words[at]) == 'string' and at < 8 and words[at] ~= '*' do
-    if words[at] == '~' and string.find(' maxlen minid ', ' ' .. string.lower(words[at - 1]) .. ' ', 1, true) then
+    local limit = words[at] == '~' and string.lower(words[at - 1])
+    if limit == 'maxlen' or limit == 'minid' then
       words[at] = '='
-      if string.lower(tostring(words[at + 2])) == 'limit' then
+      if words[at + 2] ~= '*' and string.lower(tostring(words[at + 2])) == 'limit' then
         table.remove(words, at + 2)
         table.remove(words, at + 2)
       end
@@ -38,12 +33,6 @@ local function dyno_exact(...)
     at = at + 1
   end
   return ...
-end
-local function dyno_record(header, ...)
-  local call = redis.call
-  call('SELECT', '@OWN_DATABASE@')
-  call('RPUSHX', '@LIST@', header, ...)
-  call('SELECT', '@DATABASE@')
 end
 -- Returns the deadlines of the fields that `effect/fields.rs` observes.
 local function dyno_fields(after, words)
@@ -72,43 +61,40 @@ local function dyno_numbers(after, words, probes)
   end
   return counts
 end
--- Most writes need no more than a probe of their first key, and their header is made without tables.
-local function dyno_write_simply(call, before, ...)
-  local _, key = ...
-  local kind = type(key)
-  local probe = before == '1' and (kind == 'string' or kind == 'number') and redis.call('PEXPIRETIME', key) or -3
-  local reply = call(...)
-  if type(reply) == 'table' and reply.err then return reply end
-  local probes = before == '1' and '*1\r\n' .. dyno_encode(probe) or '*0\r\n'
-  dyno_record('*6\r\n' .. dyno_number(select('#', ...)) .. probes .. '$-1\r\n$-1\r\n*0\r\n*0\r\n' .. dyno_encode(reply), ...)
-  return reply
+-- Returns the deadline of a key, or -3 for a word that cannot be one.
+local function dyno_probe(word)
+  local kind = type(word)
+  return (kind == 'string' or kind == 'number') and redis.call('PEXPIRETIME', word) or -3
 end
 local function dyno_write(call, before, after, ...)
-  if (after == '-' or after == '~') and (before == '1' or before == '0') then return dyno_write_simply(call, before, ...) end
-  local words, probes, key, dump, deadline, numbers = {...}, {}, nil, false, false, {}
-  for at = 2, before == '*' and #words or math.min(#words, before + 1) do
-    local word = words[at]
-    probes[at - 1] = (type(word) == 'string' or type(word) == 'number') and redis.call('PEXPIRETIME', word) or -3
+  local record = {false, false, false, ...}
+  local probes, key, words, numbers = before == '1' and dyno_probe(record[5]), nil, nil, nil
+  if before ~= '1' and before ~= '0' then
+    probes = {}
+    for at = 5, before == '*' and #record or math.min(#record, 6) do probes[at - 4] = dyno_probe(record[at]) end
   end
   if after == 's' then
-    for at = 3, #words - 1 do
-      local word = string.lower(tostring(words[at]))
-      if word == 'store' or word == 'storedist' then key = words[at + 1] end
+    for at = 6, #record - 1 do
+      local word = string.lower(tostring(record[at]))
+      if word == 'store' or word == 'storedist' then key = record[at + 1] end
     end
     if not key then return call(...) end
   elseif after == 'a' or after == 'f' or after == 'c' then
-    numbers = dyno_numbers(after, words, probes)
+    words = {...}
+    numbers = dyno_numbers(after, words, before == '1' and {probes} or probes)
   elseif after ~= '-' and after ~= '~' then
-    key = words[after == '2' and 3 or 2]
+    key = record[after == '2' and 6 or 5]
   end
   local reply = call(...)
   if type(reply) == 'table' and reply.err then return reply end
   if key then
-    deadline = redis.call('PEXPIRETIME', key)
-    if after ~= 't' then dump = redis.call('DUMP', key) or false end
+    record[3] = {redis.call('PEXPIRETIME', key), after ~= 't' and redis.call('DUMP', key) or false}
+  elseif words then
+    local later = after ~= 'a' and dyno_numbers(after, words, before == '1' and {probes} or probes)
+    record[3] = {false, false, numbers, later}
   end
-  local later = (after == 'f' or after == 'c') and dyno_numbers(after, words, probes) or {}
-  dyno_record(dyno_encode({#words, probes, deadline, dump, numbers, later}) .. dyno_encode(reply), ...)
+  record[1], record[2] = reply or false, probes
+  dyno_record(record)
   return reply
 end
 -- Records each key that the command has changed, as if RESTORE had written it.
@@ -121,45 +107,49 @@ local function dyno_changes(call, ...)
   for at, key in ipairs(keys) do
     local after = before[at] and read(key[1])
     if after and (after[1] ~= before[at][1] or after[2] ~= before[at][2]) then
-      dyno_record(dyno_encode({4, {}, after[1], after[2], {}, {}}) .. '+OK\r\n', 'RESTORE', key[1], 0, '')
+      dyno_record({{ok = 'OK'}, false, after, 'RESTORE', key[1], '0', ''})
     end
   end
   return reply
 end
-local dyno_starts = {@STARTS@}
-local function dyno_find(text)
-  local options = '@OPTIONS@'
-  local _, at = string.find(options, text, 1, true)
-  return at and tonumber(string.sub(options, at + 1, at + 1))
-end
 -- The same as `options::has_unknown`.
-local function dyno_has_unknown(name, ...)
-  local at = select('#', ...) > 3 and dyno_starts[name]
-  while at and type((select(at, ...))) == 'string' and string.find((select(at, ...)), '^%a') do
-    local values = dyno_find(' ' .. name .. ':' .. string.lower((select(at, ...))) .. '=')
-    if not values or values == 9 then return not values end
-    local value = select(at + 1, ...)
+local function dyno_has_unknown(at, name, ...)
+  local word, value = select(at, ...)
+  while type(word) == 'string' and string.find(word, '^%a') do
+    local options = '@OPTIONS@'
+    local _, found = string.find(options, string.lower(' ' .. name .. ':' .. word .. '='), 1, true)
+    local values = found and string.byte(options, found + 1) - 48
+    if not values or values == 9 then return not values and select('#', ...) > 2 end
     at = at + 1 + values + (values == 1 and (value == '=' or value == '~') and 1 or 0)
+    word, value = select(at, ...)
   end
   return false
 end
--- The names stand in one text for each length, so that a search is short.
-local dyno_forms = {@FORMS@}
-local function dyno_call(call, ...)
-  local name = ...
-  if type(name) ~= 'string' then return call(...) end
-  local lower, forms = string.lower(name), dyno_forms[#name] or ''
-  local _, at = string.find(forms, lower, 1, true)
-  if not at or string.byte(forms, at + 1) ~= 61 then return dyno_changes(call, ...) end
-  local before = string.sub(forms, at + 2, at + 2)
-  if before == 'r' then return call(...) end
+local function dyno_call(call, name, ...)
+  local form = dyno_forms[name]
+  if not form then
+    if type(name) ~= 'string' then return call(name, ...) end
+    local forms = '@FORMS@'
+    local _, at = string.find(forms, ' ' .. string.lower(name) .. '=', 1, true)
+    if not at then return dyno_changes(call, name, ...) end
+    form = string.sub(forms, at + 1, at + 3)
+    dyno_forms[name] = form
+  end
+  if form == '1--' then return dyno_write(call, '1', '-', name, ...) end
+  local before, after, options = string.match(form, '(.)(.)(.)')
+  if before == 'r' then return call(name, ...) end
   if before == 'x' then error({err = 'ERR Dynomite: a script cannot use ' .. name .. ' with replication: log'}) end
-  if dyno_starts[lower] and dyno_has_unknown(lower, ...) then return dyno_changes(call, ...) end
-  local after = string.sub(forms, at + 3, at + 3)
-  if after == '~' then return dyno_write(call, before, after, dyno_exact(...)) end
-  return dyno_write(call, before, after, ...)
+  if options ~= '-' and dyno_has_unknown(string.byte(options) - 48, name, ...) then return dyno_changes(call, name, ...) end
+  if after == '~' then return dyno_write(call, before, after, dyno_exact(name, ...)) end
+  return dyno_write(call, before, after, name, ...)
 end
 local dyno_redis = {
-  call = function(...) return dyno_call(redis.call, ...) end,
-  pcall = function(...) return dyno_call(redis.pcall, ...) end
+  call = function(...)
+    if dyno_forms[(...)] == 'r--' or ... == nil then return redis.call(...) end
+    return dyno_call(redis.call, ...)
+  end,
+  pcall = function(...)
+    if dyno_forms[(...)] == 'r--' or ... == nil then return redis.pcall(...) end
+    return dyno_call(redis.pcall, ...)
+  end
 }

@@ -293,7 +293,7 @@ impl Replica {
         for reading in std::mem::take(&mut flight.readings) {
             self.complete_reading(reading, &flight, &mut replies, cx);
         }
-        let mut effects = Vec::new();
+        let mut effects = Vec::with_capacity(if flight.has_scripts { 2 * all.len() } else { 0 });
         self.complete_images(&flight, &mut replies, &mut effects, cx);
         // The records of scripts stand behind the marker, and are needed before it.
         let commands: usize = flight.jobs.iter().map(Running::commands).sum();

@@ -292,8 +292,8 @@ impl Replica {
                         let own = records.get(recorded..end).unwrap_or_default();
                         recorded += own.len();
                         for key in recorder::write_effects(own, effects) {
-                            cx.watches.touch(key);
-                            self.raise(key, Trouble::Differs, cx);
+                            cx.watches.touch(&key);
+                            self.raise(&key, Trouble::Differs, cx);
                         }
                     }
                     Planned::Watch(keys) => {

@@ -219,7 +219,7 @@ impl Replica {
         let unknown = recorder::write_effects(if *has_scripts == b'1' { recorded } else { &[] }, &mut effects);
         let effects: Vec<_> = Effects::of(&effects.into()).filter(|effect| effect.head.kind != Kind::Message).collect();
         let of_scripts = effects.iter().map(|effect| effect.has_key().then_some(&effect.key[..]));
-        for key in written_keys(written).chain(unknown.into_iter().map(Some)).chain(of_scripts) {
+        for key in written_keys(written).chain(unknown.iter().map(|key| Some(&key[..]))).chain(of_scripts) {
             match key {
                 Some(key) => self.raise(key, trouble, cx),
                 None => self.lose_wholeness("a flush of its datastore was not logged", cx),

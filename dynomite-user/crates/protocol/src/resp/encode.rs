@@ -15,6 +15,8 @@ pub fn array_head(elements: usize, out: &mut Vec<u8>) {
 
 /// Appends a command of these words.
 pub fn command(words: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
+    // The heads and line ends need less than 16 bytes a word.
+    out.reserve(words.iter().map(|word| word.as_ref().len() + 16).sum());
     array_head(words.len(), out);
     words.iter().for_each(|word| bulk(word.as_ref(), out));
 }

@@ -1,0 +1,99 @@
+//! Turns the records of a script's writes into effects.
+//!
+//! A record is an element of the list in the datastore, followed by one element for each word of the command that was a Lua
+//! number: versions of the datastore differ in the text that they make of a number. The element is a MessagePack array:
+//!
+//! | position | value |
+//! |---|---|
+//! | 0 | the reply, as Lua has it |
+//! | 1 | the deadline of the first key before the command, an array of those of several words, or false |
+//! | 2 | false, or an array: the deadline and the dump after the command, and `Execution::numbers` |
+//! | from 3 | the words of the command |
+
+use dynomite_protocol::resp::encode;
+use dynomite_protocol::resp::head::canonical;
+use rmpv::ValueRef as Packed;
+use rmpv::decode::read_value_ref;
+
+use crate::batch::each_request;
+use crate::effect::Value;
+use crate::effect::forms::{Execution, Form};
+
+/// Appends the effects of recorded writes. Returns the keys whose effects are unknown.
+pub fn write_effects(records: &[Value<'_>], out: &mut Vec<u8>) -> Vec<Vec<u8>> {
+    let (mut unknown, mut frame, mut reply) = (Vec::new(), Vec::new(), Vec::new());
+    let mut elements = records.iter().filter_map(Value::text);
+    while let Some(Ok(record)) = elements.next().map(|mut element| read_value_ref(&mut element)) {
+        let [answer, probes, later, words @ ..] = list(&record) else { break };
+        let words = words.iter().map(|word| text(word).or_else(|| elements.next()));
+        let Some(words) = words.collect::<Option<Vec<&[u8]>>>() else { break };
+        frame.clear();
+        encode::command(&words, &mut frame);
+        reply.clear();
+        write_reply(answer, &mut reply);
+        let probes = if integer(probes).is_some() { std::slice::from_ref(probes) } else { list(probes) };
+        let later = |at: usize| list(later).get(at).unwrap_or(&Packed::Nil);
+        let mut is_in_table = false;
+        each_request(&frame, |request| {
+            let probes = words[1..].iter().copied().zip(probes.iter().filter_map(integer)).collect();
+            let (form, deadline, dump) = (Form::of(request), integer(later(0)), text(later(1)));
+            let numbers = [2, 3].map(|at| list(later(at)).iter().filter_map(integer).collect());
+            is_in_table = true;
+            if !(Execution { request, form, reply: &reply, probes, deadline, dump, numbers }).write_effects(out) {
+                unknown.extend(request.keys().map(<[u8]>::to_vec));
+            }
+        });
+        if !is_in_table {
+            // The node has not learned the command, so its keys stand behind its name, or behind their number.
+            let count = words.get(1).and_then(|word| canonical(word)).and_then(|count| usize::try_from(count).ok());
+            let keys = words.iter().skip(1).take(count.map_or(1, |count| count.saturating_mul(2).max(2)));
+            unknown.extend(keys.map(|key| key.to_vec()));
+        }
+    }
+    unknown
+}
+
+/// Appends a reply in RESP2. The map of a script that uses RESP3 becomes a list of pairs.
+fn write_reply(reply: &Packed<'_>, out: &mut Vec<u8>) {
+    match reply {
+        Packed::Integer(_) | Packed::F32(_) | Packed::F64(_) => encode::integer(integer(reply).unwrap_or(0), out),
+        Packed::String(text) => encode::bulk(text.as_bytes(), out),
+        Packed::Array(parts) => {
+            encode::array_head(parts.len(), out);
+            parts.iter().for_each(|part| write_reply(part, out));
+        }
+        Packed::Map(fields) => match fields.first().and_then(|(kind, value)| Some((text(kind)?, value))) {
+            Some((b"ok", _)) => out.extend_from_slice(b"+OK\r\n"),
+            Some((b"double", value)) => encode::bulk(value.to_string().as_bytes(), out),
+            Some((kind, Packed::Map(pairs))) => {
+                encode::array_head(pairs.len(), out);
+                for (name, value) in pairs {
+                    match kind {
+                        b"map" => write_reply(&Packed::Array(vec![name.clone(), value.clone()]), out),
+                        _ => write_reply(name, out),
+                    }
+                }
+            }
+            _ => encode::array_head(0, out),
+        },
+        _ => out.extend_from_slice(b"$-1\r\n"),
+    }
+}
+
+fn list<'a>(value: &'a Packed<'a>) -> &'a [Packed<'a>] {
+    if let Packed::Array(parts) = value { parts } else { &[] }
+}
+
+fn text<'a>(value: &'a Packed<'a>) -> Option<&'a [u8]> {
+    if let Packed::String(text) = value { Some(text.as_bytes()) } else { None }
+}
+
+/// Lua has rounded a large integer, so it may have arrived as a float beyond the range.
+fn integer(value: &Packed<'_>) -> Option<i64> {
+    match value {
+        Packed::Integer(number) => number.as_i64(),
+        Packed::F32(number) => Some(*number as i64),
+        Packed::F64(number) => Some(*number as i64),
+        _ => None,
+    }
+}
