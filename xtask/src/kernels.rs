@@ -7,8 +7,10 @@ mod packages;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -25,7 +27,7 @@ pub struct Args {
     /// Time limit of one test, in seconds
     #[arg(long, default_value_t = 240)]
     seconds: u64,
-    /// Time limit of all tests on one kernel, in seconds
+    /// Time limit of all tests on one machine, in seconds
     #[arg(long, default_value_t = 1200)]
     all_seconds: u64,
 }
@@ -44,6 +46,10 @@ pub const KERNELS: &[Kernel] = &[
     Kernel { name: "6.1", package: "linux-image-6.1.0-", release: None },
     Kernel { name: "6.12", package: "linux-image-6.12.", release: None },
 ];
+
+/// Each machine has 2 GB of memory.
+const MACHINES_MAX: usize = 4;
+const NEVER_ENDED: &str = "FAILED: never ended";
 
 /// Optimized, with assertions: emulation is slow.
 const PROFILE: &str = "sim";
@@ -86,6 +92,7 @@ pub fn run(args: Args) -> Result<()> {
 }
 
 /// The result of each test, and the kernel's version.
+#[derive(Default)]
 struct Outcome {
     release: String,
     verdicts: BTreeMap<String, String>,
@@ -93,16 +100,36 @@ struct Outcome {
     complaints: String,
 }
 
+/// One machine uses one core, so the tests are divided among several.
 fn one(kernel: &Kernel, daemon: &Path, tests: &Path, names: &[String], args: &Args) -> Result<Outcome> {
     let place = shell::target().join("kernels").join(kernel.name);
     let files = packages::unpack(kernel, &place)?;
-    let initrd = place.join("initrd");
-    image::write(&initrd, &files, daemon, tests, names, args.seconds)?;
-    let log = place.join("console.log");
-    boot(&files.vmlinuz, &initrd, &log, args.all_seconds)?;
-    let console = String::from_utf8_lossy(&fs::read(&log)?).replace('\r', "");
-    let mut outcome = Outcome { release: String::new(), verdicts: BTreeMap::new(), complaints: String::new() };
-    let mut said = String::new();
+    let machines = thread::available_parallelism().map_or(1, NonZeroUsize::get).min(MACHINES_MAX).min(names.len());
+    let mut boots = Vec::new();
+    for number in 0..machines {
+        let own: Vec<String> = names.iter().skip(number).step_by(machines).cloned().collect();
+        let initrd = place.join(format!("initrd-{number}"));
+        image::write(&initrd, &files, daemon, tests, &own, args.seconds)?;
+        boots.push((initrd, place.join(format!("console-{number}.log"))));
+    }
+    thread::scope(|scope| {
+        let (vmlinuz, seconds) = (&files.vmlinuz, args.all_seconds);
+        let running = boots.iter().map(|(initrd, log)| scope.spawn(move || boot(vmlinuz, initrd, log, seconds)));
+        let running: Vec<_> = running.collect();
+        running.into_iter().try_for_each(|machine| machine.join().expect("booting does not panic"))
+    })?;
+    let mut outcome = Outcome::default();
+    boots.iter().try_for_each(|(_, log)| read_console(kernel, log, &mut outcome))?;
+    Ok(outcome)
+}
+
+/// Adds the results of one machine.
+fn read_console(kernel: &Kernel, log: &Path, outcome: &mut Outcome) -> Result<()> {
+    let console = String::from_utf8_lossy(&fs::read(log)?).replace('\r', "");
+    if !console.contains("KERNEL ") {
+        bail!("the machine did not boot: {}", log.display());
+    }
+    let (mut said, mut of_log) = (String::new(), NEVER_ENDED);
     for line in console.lines() {
         if let Some((_, release)) = line.split_once("KERNEL ") {
             outcome.release = release.trim().to_owned();
@@ -111,17 +138,21 @@ fn one(kernel: &Kernel, daemon: &Path, tests: &Path, names: &[String], args: &Ar
             if !verdict.starts_with("ok (") {
                 outcome.complaints += &format!("\n{name} on {}: {verdict}\n{said}", kernel.name);
             }
-            outcome.verdicts.insert(name.to_owned(), verdict.to_owned());
+            match name {
+                image::LOG => of_log = verdict,
+                _ => _ = outcome.verdicts.insert(name.to_owned(), verdict.to_owned()),
+            }
             said.clear();
         } else {
             said += line;
             said.push('\n');
         }
     }
-    if outcome.release.is_empty() {
-        bail!("the machine did not boot: {}", log.display());
+    // Every machine checks the log of its kernel, and each must pass.
+    if outcome.verdicts.get(image::LOG).is_none_or(|verdict| verdict.starts_with("ok")) {
+        outcome.verdicts.insert(image::LOG.to_owned(), of_log.to_owned());
     }
-    Ok(outcome)
+    Ok(())
 }
 
 /// Boots the machine and waits until it stops. Its console output goes to `log`.
@@ -191,7 +222,7 @@ fn print(names: &[String], rows: &[(&str, Duration, Result<Outcome>)]) -> bool {
                 let _ = write!(out, "{}", outcome.complaints);
                 let _ = writeln!(out, "\n{kernel}  ({}, {:.0} s)", outcome.release, time.as_secs_f64());
                 for name in names.iter().map(String::as_str).chain([image::LOG]) {
-                    let verdict = outcome.verdicts.get(name).map_or("FAILED: never ended", String::as_str);
+                    let verdict = outcome.verdicts.get(name).map_or(NEVER_ENDED, String::as_str);
                     good &= verdict.starts_with("ok");
                     let _ = writeln!(out, "  {name:width$}  {verdict}");
                 }
