@@ -1,5 +1,6 @@
 //! `cargo xtask bench`: compares this node with the alternatives, in one run, in turns, in front of the same Redis.
 
+mod absence;
 mod cluster;
 mod encryption;
 mod growth;
@@ -13,6 +14,7 @@ mod local;
 mod machine;
 mod membership;
 mod node;
+mod outage;
 mod places;
 mod report;
 mod shortcut;
@@ -109,6 +111,8 @@ enum Benchmark {
     Growth,
     /// A replica that was away for a minute, and the comparison of replicas
     Healing,
+    /// The same absence with the log: memory, the time to catch up, and the longest wait
+    Absence,
     /// Gossip among 3, 50 and 500 simulated nodes
     Gossip,
     /// A node that takes the place of another one is filled while clients read and write
@@ -129,6 +133,7 @@ fn main() -> Result<()> {
         Benchmark::HotKeys => hot_keys::run(&args),
         Benchmark::Growth => growth::run(&args),
         Benchmark::Healing => healing::run(&args),
+        Benchmark::Absence => absence::run(&args),
         Benchmark::Gossip => membership::gossip(&args),
         Benchmark::Join => membership::join(&args),
     }
