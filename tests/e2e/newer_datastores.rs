@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use dynomite_tests::datastore::with_newer;
+use dynomite_tests::cluster::Member;
+use dynomite_tests::datastore::{newer, with_newer};
 use dynomite_tests::{Client, Cluster, Datastore, Node, Shape, Value, until};
 
 /// Each datastore lacks some of these. The first word of a key is a hash tag.
@@ -301,4 +302,40 @@ fn a_command_that_the_leader_lacks_fails_alone() {
         let replies = ["MULTI", "SET k v", line, "EXEC", "GET k"].map(|line| client.ask(line));
         assert!(replies[3].text().starts_with("EXECABORT") && replies[4] != Value::Bulk(b"v".to_vec()), "{replies:?}");
     });
+}
+
+#[test]
+fn a_cluster_moves_between_redis_and_valkey_rack_by_rack() {
+    let (Some(valkey), Some(redis)) = (newer("valkey-server"), newer("redis-server")) else { return };
+    let Some(mut cluster) = Cluster::start(Shape::log(1, 3, 1)) else { return };
+    cluster.until_led();
+    let mut client = cluster.client(0);
+    client.call(["FUNCTION", "LOAD", "#!lua name=l\nredis.register_function('f', function() return 7 end)"]);
+    for line in ["SET s 1 EX 1000", "RPUSH l a b", "SADD e a b", "SADD i 1 2", "HSET h a 1", "ZADD z 0.5 a"] {
+        assert!(!client.ask(line).is_error(), "{line}");
+    }
+    for (round, program) in [&redis, &valkey, &redis].into_iter().enumerate() {
+        for number in 0..3 {
+            cluster.until_equal();
+            let member = &mut cluster.members[number];
+            let before = member.node.stat("keys_copied");
+            member.datastore.as_mut().unwrap().restart_as(program.clone());
+            // The log may still have all writes, and then it replays them.
+            let has_keys =
+                |member: &Member| member.datastore.as_ref().unwrap().client().ask("DBSIZE").integer() == Some(6);
+            until("the datastore has the keys", || has_keys(member));
+            cluster.until_led();
+            let member = &cluster.members[number];
+            member.node.post("/v1/rebuild");
+            until("the keys are copied", || member.node.stat("keys_copied") >= before + 7);
+            cluster.until_led();
+            // The result of this command is replicated as a dump, which Redis 7.0 can read for these types.
+            let key = if round == 0 { "h" } else { "e" };
+            for line in [format!("RENAME {key} other"), format!("RENAME other {key}")] {
+                assert_eq!(client.ask(&line), Value::ok(), "{line}");
+            }
+        }
+    }
+    cluster.until_equal();
+    assert_eq!((client.ask("FCALL f 0").integer(), client.ask("SCARD e").integer()), (Some(7), Some(2)));
 }

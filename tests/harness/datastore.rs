@@ -39,17 +39,21 @@ thread_local! {
 
 /// Runs a test with Valkey 9 and with Redis 8, which `cargo xtask test` installs.
 pub fn with_newer(test: impl Fn()) {
-    for package in ["valkey-server", "redis-server"] {
-        let program = tools().join(package).join("bin").join(package);
-        if !program.is_file() {
-            skip(&format!("{} is missing", program.display()));
-            continue;
-        }
+    for program in ["valkey-server", "redis-server"].into_iter().filter_map(newer) {
         println!("with {}", program.display());
         NEWER.set(Some(program));
         test();
         NEWER.set(None);
     }
+}
+
+/// Returns one of these programs, or reports that it is missing.
+pub fn newer(package: &str) -> Option<PathBuf> {
+    let program = tools().join(package).join("bin").join(package);
+    if !program.is_file() {
+        skip(&format!("{} is missing", program.display()));
+    }
+    Some(program).filter(|program| program.is_file())
 }
 
 impl Datastore {

@@ -1,6 +1,7 @@
 //! An effect: a deterministic command that reads and writes one key, with what the merge must know about it.
 //! Owns: the encoding of effects in an entry. `forms` derives them from requests.
 
+mod dump;
 pub mod fields;
 pub mod forms;
 mod reply;
@@ -99,6 +100,8 @@ impl Effect {
     /// Returns the effect that gives a key this value and no deadline.
     pub fn restoring(key: &[u8], dump: Option<&[u8]>) -> Effect {
         let (mut command, mut head) = (Vec::new(), Head::of(Kind::Overwrite));
+        let portable = dump.map(dump::portable);
+        let dump = portable.as_deref();
         match dump {
             _ if key == FUNCTIONS => {
                 head.key_at = 0;
