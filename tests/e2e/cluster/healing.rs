@@ -426,6 +426,28 @@ fn a_repair_is_a_job() {
     assert!(done["percent"] == 100 && done["keys_compared"].as_u64() >= Some(10_000), "{done}");
 }
 
+/// A node that has moved still has the keys of its former range.
+#[test]
+fn only_keys_that_a_node_owns_show_that_its_sources_have_lost_data() {
+    let Some(cluster) = Cluster::start(Shape::redis(1, 2, 2).line("compare_percent: 0")) else { return };
+    let (node, mut datastores) = (&cluster.members[0].node, cluster.datastores());
+    let keys = (0..400).map(|number| format!("k{number}"));
+    let (own, foreign): (Vec<_>, Vec<_>) = keys.partition(|key| cluster.owners(key)[0] == 0);
+    let mut set = |member: usize, keys: &[String]| {
+        keys.iter().for_each(|key| assert_eq!(datastores[member].ask(&format!("SET {key} v")), Value::ok()));
+    };
+    set(2, &own[..10]);
+    set(0, &foreign);
+    node.post("/v1/rebuild");
+    until("the rebuild has ended", || node.get("/v1/jobs").contains("\"done\""));
+    assert_eq!(cluster.datastores()[0].ask(&format!("EXISTS {}", own[..10].join(" "))).integer(), Some(10));
+
+    set(0, &own);
+    node.post("/v1/rebuild");
+    until("the rebuild is refused", || (node.get("/v1/jobs") + &node.log()).contains("far fewer keys"));
+    assert_eq!(datastores[0].ask(&format!("EXISTS {}", own.join(" "))).integer(), Some(own.len() as i64));
+}
+
 #[test]
 fn no_datastore_of_a_new_cluster_is_taken_for_one_that_has_lost_its_data() {
     let Some(cluster) = Cluster::start(Shape::redis(1, 3, 1)) else { return };

@@ -371,7 +371,23 @@ impl HealingSession<'_> {
     pub(super) fn have_enough(&mut self, sources: &BTreeSet<PeerId>) -> Result<bool, String> {
         let own = self.own.key_count().unwrap_or(0);
         let members = self.members.iter_mut().filter(|member| sources.contains(&member.peer));
-        Ok(members.filter_map(|member| member.node.key_count()).sum::<u64>() * 2 >= own)
+        let most = members.filter_map(|member| member.node.key_count()).sum::<u64>() * 2;
+        Ok(own <= most || !self.owns_more_than(most)?)
+    }
+
+    /// After a change of the ring the datastore also has the keys of its former range, which say nothing about the sources.
+    fn owns_more_than(&mut self, most: u64) -> Result<bool, String> {
+        let (environment, topology) = (self.environment, self.environment.topology());
+        let is_owned = |key: &&Vec<u8>| in_order(&topology, environment.token(key)).contains(&PeerId::SELF);
+        let (mut cursor, mut owned) = (b"0".to_vec(), 0);
+        loop {
+            let (next, keys) = self.own.scan(&cursor, "1000").map_err(|error| named(PeerId::SELF, &error))?;
+            owned += keys.iter().filter(is_owned).count() as u64;
+            if owned > most || next == b"0" {
+                return Ok(owned > most);
+            }
+            cursor = next;
+        }
     }
 }
 
