@@ -262,6 +262,10 @@ dyn_o_mite:
   # One of: off, racks, datacenters. Live
   read_failover: racks
 
+  # Serve transactions whose keys have several owners. They are atomic only for each owner.
+  # true or false. Live
+  split_transactions: false
+
   # --- Links to peers
 
   # Connections to each peer of this datacenter, of each worker.

@@ -26,6 +26,7 @@ mod replicas;
 mod replicas_that_fail;
 mod scripts;
 mod seeds;
+mod split_transactions;
 mod states;
 mod status;
 mod transactions;

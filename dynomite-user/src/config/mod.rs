@@ -112,6 +112,7 @@ pub struct Config {
     pub write_consistency: ConsistencyLevel,
     pub read_repairs_enabled: bool,
     pub read_failover: ReadFailover,
+    pub split_transactions: bool,
 
     pub local_peer_connections: usize,
     pub remote_peer_connections: usize,
@@ -281,6 +282,7 @@ impl Config {
             write_consistency: ConsistencyLevel::DcOne,
             read_repairs_enabled: false,
             read_failover: ReadFailover::Racks,
+            split_transactions: false,
             local_peer_connections: 0,
             remote_peer_connections: 0,
             conn_msg_rate: 0,

@@ -250,6 +250,9 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "read_failover" Choice(ReadFailover::NAMES), Is("racks"), live read_failover,
                 "Which other replicas are asked for a dc_one read when the owner in this rack is away.",
                 |config, value| config.read_failover = choose(value.text(), ReadFailover::parse, ReadFailover::NAMES)?;
+            "split_transactions" Flag, Is("false"), live split_transactions,
+                "Serve transactions whose keys have several owners. They are atomic only for each owner.",
+                |config, value| config.split_transactions = value.flag();
         },
     ),
     (

@@ -378,6 +378,7 @@ fn settings(config: &Config, source: &SettingsSource) -> event_loop::WorkerSetti
                 reads_stay: config.read_failover == ReadFailover::Off,
                 remote_reads: config.read_failover == ReadFailover::Datacenters,
                 deletes_own_keys: admin_operation == 1,
+                splits_transactions: config.split_transactions,
                 allows_dangerous_commands: config.allow_dangerous_commands,
             },
         },

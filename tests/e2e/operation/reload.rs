@@ -56,8 +56,8 @@ const CASES: &[Case] = &[
     ("admin_token", "hush-hush", |node| node.http("POST", "/v1/state?state=normal", "Content-Length: 0\r\n").0 == 401),
 ];
 
-/// These are tested below, with a datastore that does not answer, or with a node that ends.
-const OTHERS: [&str; 9] = [
+/// These are tested below, with a datastore that does not answer, with a node that ends, or with a cluster.
+const OTHERS: [&str; 10] = [
     "timeout",
     "drain_seconds",
     "handover_seconds",
@@ -67,6 +67,7 @@ const OTHERS: [&str; 9] = [
     "datastore_queue_bytes_max",
     "max_msgs",
     "read_failover",
+    "split_transactions",
 ];
 
 #[test]

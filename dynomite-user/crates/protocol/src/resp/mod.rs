@@ -18,6 +18,7 @@ mod introspection;
 pub mod learned;
 mod lookup;
 pub mod options;
+pub mod parts;
 pub mod repair;
 pub mod replay;
 pub mod resp3;

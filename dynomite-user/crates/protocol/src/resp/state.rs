@@ -74,8 +74,10 @@ pub struct Transaction {
     shapes: Vec<Shape>,
     /// A command was refused. EXEC will execute nothing.
     is_aborted: bool,
-    /// In a cluster: the token of the first key. All other keys must have the same owners.
+    /// In a cluster: the token of the first key.
     pub token: Option<Token>,
+    /// Other keys have other owners.
+    pub is_split: bool,
 }
 
 impl StateSummary {
@@ -91,7 +93,7 @@ const TRANSACTION_BYTES_MAX: usize = 512 << 20;
 
 impl Transaction {
     fn new() -> Transaction {
-        Transaction { frames: MULTI.to_vec(), shapes: Vec::new(), is_aborted: false, token: None }
+        Transaction { frames: MULTI.to_vec(), shapes: Vec::new(), is_aborted: false, token: None, is_split: false }
     }
 
     /// Returns the frames from MULTI to EXEC, and the conversions of the replies.
@@ -294,7 +296,7 @@ impl ConnectionState {
     /// Aborts the open transaction, if there is one, because a request was refused.
     pub fn abort_transaction(&mut self) {
         if let Some(transaction) = self.0.as_mut().and_then(|begun| begun.transaction.as_mut()) {
-            *transaction = Transaction { frames: Vec::new(), shapes: Vec::new(), is_aborted: true, token: None };
+            *transaction = Transaction { frames: Vec::new(), is_aborted: true, ..Transaction::new() };
         }
     }
 

@@ -133,7 +133,7 @@ impl Coordinator {
     }
 }
 
-pub(super) fn unsplittable(request: &Request<'_>) -> Cow<'static, str> {
+pub(crate) fn unsplittable(request: &Request<'_>) -> Cow<'static, str> {
     let name = request.command.name;
     match request.command.script {
         ScriptUse::Text | ScriptUse::Digest => Fault::KeysSpanNodes.text().into(),

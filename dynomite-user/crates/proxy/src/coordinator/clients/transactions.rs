@@ -6,17 +6,19 @@
 
 use dynomite_base::{Moment, Stat};
 use dynomite_protocol::resp::encode::{self, Version};
+use dynomite_protocol::resp::resp3::Shape;
 use dynomite_protocol::resp::state::Transaction;
 use dynomite_protocol::resp::{results, transaction};
-use dynomite_protocol::{Expect, Fault, Kind, Reply, Request, Routing, Stateful};
+use dynomite_protocol::{Expect, Fault, Kind, Reply, Request, Routing, Stateful, split};
 use dynomite_ring::{ConsistencyLevel, PeerId, Reach, Token, snitch, together};
 use smallvec::SmallVec;
 
+use crate::coordinator::classify::unsplittable;
 use crate::coordinator::clients::client_mut;
 use crate::coordinator::clients::private::{Private, UNWATCH};
 use crate::coordinator::dispatch::leader::LeaderRequest;
 use crate::coordinator::effects::{Ask, ClientId, Effects, Outgoing};
-use crate::coordinator::plan::route::{Origin, Target};
+use crate::coordinator::plan::route::{Origin, Plan, Target};
 use crate::coordinator::run::deadlines::CLASS_DATASTORE;
 use crate::coordinator::run::in_flight::{NO_DEADLINE, Ticket};
 use crate::coordinator::run::{ReplyTo, ReplyTransform, RequestState, Work, fault_of, request_of, send};
@@ -73,9 +75,18 @@ impl Coordinator {
         let watched = state.watched_token();
         let transaction = state.begun.transaction_mut()?;
         transaction.token = transaction.token.or(watched).or(keys.first().copied());
-        let (_, owners) = together(&self.topology, transaction.token.into_iter().chain(keys), Reach::All);
-        let why = "Dynomite: Keys of a transaction belong to different nodes; a hash_tag keeps them together";
-        (owners > 1).then(|| why.to_owned())
+        let is_split = |tokens: &mut dyn Iterator<Item = Token>| together(&self.topology, tokens, Reach::All).1 > 1;
+        if !is_split(&mut transaction.token.into_iter().chain(keys.iter().copied())) {
+            return None;
+        }
+        if !self.settings.route.splits_transactions || watched.is_some() {
+            let remedy = if watched.is_some() { "" } else { ", or split_transactions divides the transaction" };
+            let why = "Dynomite: Keys of a transaction belong to different nodes; a hash_tag keeps them together";
+            return Some(format!("{why}{remedy}"));
+        }
+        transaction.is_split = true;
+        (is_split(&mut keys.into_iter()) && !split::is_splittable(request.command))
+            .then(|| unsplittable(request).into())
     }
 
     /// Sends a transaction to every replica of its keys, as one request. The client gets the reply to EXEC.
@@ -92,22 +103,11 @@ impl Coordinator {
         let frames = self.exact_transaction(frames, now, effects);
         let Some(frame) = transaction::pack(&frames, replies) else { return Admission::Accepted };
         let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
-        let (version, level) = (state.session.version(), state.level_of(Kind::Write));
-        let shapes = if version == Version::Resp3 { shapes } else { Vec::new() };
-        let Some(request) = request_of(&frame) else { return Admission::Accepted };
-        let (at, token) = (state.watched_at, request.key.map(|key| self.token(key)));
-        let mut plan = self.plan(&request, token, level, Origin::Client, effects);
-        let is_possible = match self.awaits_fill(&request, effects) {
-            true => Err(Fault::State.text().to_owned()),
-            false => self.adapt(&request, &mut plan, client.0, effects),
-        };
-        if let Err(why) = is_possible {
-            let mut error = Vec::new();
-            encode::error(&format!("EXECABORT {}", why.replace(transaction::NAME, "multi")), &mut error);
-            self.answer(client, &error, effects);
-            return Admission::Accepted;
-        }
+        let (at, shapes) =
+            (state.watched_at, if state.session.version() == Version::Resp3 { shapes } else { Vec::new() });
+        let Some(plan) = self.plan_transaction(client, &frame, effects) else { return Admission::Accepted };
         if is_watched {
+            let Some(request) = request_of(&frame) else { return Admission::Accepted };
             if at == PeerId::SELF {
                 self.note_order(client, &request, true, now, effects);
             }
@@ -118,20 +118,53 @@ impl Coordinator {
             return Admission::Hold;
         }
         let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
-        let position = state.reply_queue.take(client);
-        let (reply_to, work) = (ReplyTo::Client(position), Work::Transaction(shapes));
+        let reply_to = ReplyTo::Client(state.reply_queue.take(client));
+        self.send_transaction(client, (frame, plan), (reply_to, shapes), now, effects);
+        Admission::Accepted
+    }
+
+    /// Plans what `transaction::pack` has made. `None`: the client has got an error.
+    pub(crate) fn plan_transaction(
+        &mut self,
+        client: ClientId,
+        frame: &[u8],
+        effects: &mut impl Effects,
+    ) -> Option<Plan> {
+        let (request, level) = (request_of(frame)?, client_mut(&mut self.clients, client)?.level_of(Kind::Write));
+        let token = request.key.map(|key| self.token(key));
+        let mut plan = self.plan(&request, token, level, Origin::Client, effects);
+        let is_possible = match self.awaits_fill(&request, effects) {
+            true => Err(Fault::State.text().to_owned()),
+            false => self.adapt(&request, &mut plan, client.0, effects),
+        };
+        let Err(why) = is_possible else { return Some(plan) };
+        let mut error = Vec::new();
+        encode::error(&format!("EXECABORT {}", why.replace(transaction::NAME, "multi")), &mut error);
+        self.answer(client, &error, effects);
+        None
+    }
+
+    pub(crate) fn send_transaction(
+        &mut self,
+        client: ClientId,
+        (frame, plan): (Vec<u8>, Plan),
+        (reply_to, shapes): (ReplyTo, Vec<Shape>),
+        now: Moment,
+        effects: &mut impl Effects,
+    ) {
+        let (Some(request), Some(state)) = (request_of(&frame), client_mut(&mut self.clients, client)) else { return };
+        let (level, work) = (state.level_of(Kind::Write), Work::Transaction(shapes));
         let entry = RequestState { reply_to, transform: ReplyTransform::AsIs, kind: Kind::Write, started: now, work };
         // The requests to the replicas have deadlines.
         let ticket = self.flight.open(entry, NO_DEADLINE, now, &mut self.clients);
         if plan.targets.len() < 2 && transaction::messages(&frame).is_empty() {
             let context = self.fragment_context(Some(ticket), 0, client, level);
-            self.dispatch(&request, plan, None, context, now, effects);
-            return Admission::Accepted;
+            return self.dispatch(&request, plan, None, context, now, effects);
         }
-        let candidates = self.begin_led(client, &request, &plan, token.unwrap_or(Token(0)), effects);
+        let token = request.key.map_or(Token(0), |key| self.token(key));
+        let candidates = self.begin_led(client, &request, &plan, token, effects);
         let led = self.open_led(ticket, LeaderRequest::new(frame, client, level, candidates), now);
         self.ask_leader(led, now, effects);
-        Admission::Accepted
     }
 
     fn open_led(&mut self, transaction: Ticket, led: LeaderRequest, now: Moment) -> Ticket {
@@ -241,6 +274,10 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) -> Admission {
+        if transaction.is_split && !self.is_served_alone(client) {
+            self.execute_in_parts(client, transaction, now, effects);
+            return Admission::Accepted;
+        }
         if self.has_log() && !self.is_served_alone(client) {
             self.log_transaction(client, transaction, is_watched, now);
             return Admission::Accepted;
@@ -333,7 +370,11 @@ mod tests {
         let aborted = "=-EXECABORT Transaction discarded because of previous errors.";
         for (refused, why) in [
             ("flushall", "'flushall' is not served between MULTI and EXEC in a cluster"),
-            ("set foo 1", "Keys of a transaction belong to different nodes; a hash_tag keeps them together"),
+            (
+                "set foo 1",
+                "Keys of a transaction belong to different nodes; a hash_tag keeps them together, or split_transactions \
+                 divides the transaction",
+            ),
         ] {
             let why = format!("=-ERR Dynomite: {why}");
             let mut client = Dialogue::new("a/r1:2147483648 a/r1:4294967295 a/r2:0", ConsistencyLevel::DcOne);

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use dynomite_base::{Moment, Stat};
 use dynomite_log::call::{self, Call, Guard, Level, Outcome, Submission, Wait};
 use dynomite_protocol::resp::encode::{self, Version};
+use dynomite_protocol::resp::resp3::Shape;
 use dynomite_protocol::resp::scan::ReplyScanner;
 use dynomite_protocol::resp::state::Transaction;
 use dynomite_protocol::resp::{give_back, transaction};
@@ -219,15 +220,14 @@ impl Coordinator {
         client: ClientId,
         token: Option<Token>,
         frames: Vec<u8>,
-        work: (Work, ReplyTransform),
+        (reply_to, work, transform): (ReplyTo, Work, ReplyTransform),
         now: Moment,
     ) -> Option<&mut Call> {
         let shard = token.map_or(self.shards().own, |token| self.shards().of_token(token));
         let state = client_mut(&mut self.clients, client)?;
         state.logged.outstanding += 1;
         let (level, id) = (level_of(state.write_level, Kind::Write), state.session.id());
-        let reply_to = ReplyTo::Client(state.reply_queue.take(client));
-        let tickets = vec![self.open_logged(reply_to, work.1, work.0, now)];
+        let tickets = vec![self.open_logged(reply_to, transform, work, now)];
         let new = Run { frames, tickets, is_closed: true, ..self.new_run(client, shard, level, now) };
         let call = &mut self.lanes.run_for((id, shard), |_| false, || new).call;
         call.needs_leader = true;
@@ -243,10 +243,24 @@ impl Coordinator {
     ) {
         let Some(state) = client_mut(&mut self.clients, client) else { return };
         let guards = Some(std::mem::take(&mut state.logged.guards)).filter(|_| is_watched).unwrap_or_default();
-        let (token, read_level) =
-            (transaction.token.or(is_watched.then_some(state.watched)), level_of(state.read_level, Kind::Read));
+        let token = transaction.token.or(is_watched.then_some(state.watched));
         let (frames, mut shapes) = transaction.into_frames();
         shapes.retain(|_| state.session.version() == Version::Resp3);
+        let reply_to = ReplyTo::Client(state.reply_queue.take(client));
+        self.log_frames(client, (token, frames), guards, (reply_to, shapes), now);
+    }
+
+    /// Adds the call for the frames from MULTI to EXEC.
+    pub(crate) fn log_frames(
+        &mut self,
+        client: ClientId,
+        (token, frames): (Option<Token>, Vec<u8>),
+        guards: Vec<Guard>,
+        (reply_to, shapes): (ReplyTo, Vec<Shape>),
+        now: Moment,
+    ) {
+        let Some(state) = client_mut(&mut self.clients, client) else { return };
+        let read_level = level_of(state.read_level, Kind::Read);
         let (mut has_writes, mut has_scripts, mut scripts) = (false, false, Vec::new());
         transaction::each(&frames, |request| {
             has_writes |= request.command.kind == Kind::Write;
@@ -254,7 +268,7 @@ impl Coordinator {
             scripts.extend(request.command.runs_script().then(|| self.script_text(request)).flatten());
         });
         if let Some(call) =
-            self.log_alone(client, token, frames, (Work::Transaction(shapes), ReplyTransform::AsIs), now)
+            self.log_alone(client, token, frames, (reply_to, Work::Transaction(shapes), ReplyTransform::AsIs), now)
         {
             let level = if has_writes { call.level } else { call.level.max(read_level) };
             *call = Call { level, has_writes, has_scripts, scripts, guards, ..std::mem::take(call) };
@@ -297,7 +311,8 @@ impl Coordinator {
         } else {
             (state.phase, state.logged.is_blocked) = (ClientPhase::Blocked, true);
         }
-        if let Some(call) = self.log_alone(client, token, request.frame.to_vec(), (Work::Logged, transform), now) {
+        let reply = (ReplyTo::Client(state.reply_queue.take(client)), Work::Logged, transform);
+        if let Some(call) = self.log_alone(client, token, request.frame.to_vec(), reply, now) {
             (call.wait, call.has_writes) = (wait, !is_watch);
         }
         Admission::Hold

@@ -90,6 +90,8 @@ pub struct RouteSettings {
     pub deletes_own_keys: bool,
     /// Any client may make the datastore a replica of another one.
     pub allows_dangerous_commands: bool,
+    /// A transaction may have keys of several owners.
+    pub splits_transactions: bool,
 }
 
 /// Plans a request. `health` returns true for nodes that will probably answer. They are asked first if one reply is

@@ -3,6 +3,7 @@
 //! Owns: the replies of fragments until the last one has arrived.
 
 use dynomite_base::{Moment, Stat};
+use dynomite_protocol::resp::parts::Places;
 use dynomite_protocol::resp::repair::Rewrite;
 use dynomite_protocol::{Fault, Merge, Reply, Request, c_peer, split};
 use dynomite_ring::ConsistencyLevel;
@@ -31,6 +32,8 @@ pub(crate) enum Join {
     Merge(Merge),
     /// The same for a request to every node. Nodes that cannot answer are left out.
     Nodes(Merge),
+    /// The parts of a transaction.
+    Parts(Places),
     OwnerScan(Box<OwnerScan>),
     Flush(Box<Flush>),
     /// Executed by one replica first, then by the others.
@@ -161,7 +164,7 @@ impl Coordinator {
             Join::Flush(_) => return self.on_flush_reply(parent, number, reply, now, effects),
             Join::Led(_) => return self.on_led_part(parent, number, reply, now, effects),
             Join::Slot(_) => return self.on_slot_part(parent, reply, now, effects),
-            Join::Merge(_) | Join::Nodes(_) | Join::OwnerScan(_) => {}
+            Join::Merge(_) | Join::Nodes(_) | Join::Parts(_) | Join::OwnerScan(_) => {}
         }
         let first = if let Join::OwnerScan(scan) = &fragments.join { scan.first } else { 0 };
         let Some(position) = number.checked_sub(first) else { return };
@@ -186,6 +189,7 @@ impl Coordinator {
                 let answers: Vec<&[u8]> = replies.iter().copied().filter(is_answer).collect();
                 merge.merge(if answers.is_empty() { &replies } else { &answers }, &mut whole);
             }
+            Join::Parts(places) => places.join(&replies, &mut whole),
             Join::OwnerScan(scan) => scan.join(&replies, &mut whole),
             Join::Flush(_) | Join::Led(_) | Join::Slot(_) => return,
         }

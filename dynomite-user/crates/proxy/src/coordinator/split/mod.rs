@@ -4,3 +4,4 @@ pub(crate) mod flush;
 pub(crate) mod fragments;
 pub(crate) mod owner_scan;
 pub(crate) mod slot_scan;
+mod transactions;
