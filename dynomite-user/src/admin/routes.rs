@@ -245,7 +245,7 @@ pub static ROUTES: &[HttpRoute] = &[
     change(
         "/v1/remove",
         &[required("node", "ADDRESS")],
-        "remove an unreachable member; its neighbours get its range",
+        "remove an unreachable member, or several with commas between them; their neighbours get their ranges",
         v1::remove,
     ),
     change("/v1/cleanup", &[], "delete the keys that other nodes of this rack own and have", v1::clean_up),

@@ -60,9 +60,26 @@ fn the_effects_of_a_script_do_not_depend_on_how_lua_holds_its_values() {
     ] {
         assert_eq!(client.call(["EVAL", script, "0"]), Value::Null, "{script}");
     }
+    let refused = client.call(["EVAL", "redis.call('XADD', 's', 'MAXLEN', '~', 5, 'LIMIT', -1, '*', 'f', 1)", "0"]);
+    assert!(refused.text().contains("LIMIT argument"), "{refused:?}");
     cluster.until_equal();
     assert_eq!((client.ask("LLEN long").integer(), client.ask("SCARD set").integer()), (Some(7996), Some(1)));
     assert_eq!(copies(), before);
+}
+
+/// The dump of a large key would stall the clients of all nodes there.
+#[test]
+fn a_rebuild_copies_nothing_from_the_leader() {
+    let Some((cluster, leader)) = start(at_quorum(Shape::log(1, 3, 1))) else { return };
+    assert_eq!(cluster.client(leader).ask("MSET a 1 b 2 c 3"), Value::ok());
+    for node in [1, 2].map(|step| &cluster.members[(leader + step) % 3].node) {
+        cluster.until_equal();
+        let before = node.stat("keys_copied");
+        node.post("/v1/rebuild");
+        until("the keys are copied", || node.stat("keys_copied") >= before + 4);
+        assert_eq!(cluster.until_led(), leader);
+    }
+    assert!(!cluster.datastores()[leader].ask("INFO commandstats").text().contains("cmdstat_dump:"));
 }
 
 #[test]

@@ -67,3 +67,22 @@ fn a_node_that_was_removed_is_no_peer_any_more() {
         assert!(shown.contains("rack1") && !shown.contains("rack2"), "{shown}");
     }
 }
+
+#[test]
+fn the_command_that_status_names_ends_a_wait_for_lost_replicas() {
+    let shape = Shape::log(1, 3, 1).line("enable_gossip: true").line("write_consistency: dc_quorum");
+    let Some(mut cluster) = Cluster::start(shape) else { return };
+    cluster.until_led();
+    let (host, mut client) = (cluster.members[0].place.host, cluster.client(0));
+    assert_eq!(client.ask("INCR n").integer(), Some(1));
+    cluster.until_equal();
+    let lost: Vec<String> = cluster.members.drain(1..).map(|member| member.node.peer_address().to_string()).collect();
+    let command = format!("remove {}", lost.join(","));
+    until("status names the command", || admin(host, "status").1.contains(&format!("`dynomite admin {command}`")));
+    let (code, _, error) = admin(host, &format!("remove {},127.0.0.1:1", lost[0]));
+    assert!(code == Some(1) && error.contains("no other member has this address"), "{error}");
+    assert!(admin(host, "status").1.contains(&command));
+    assert_eq!(admin(host, &command).0, Some(0));
+    until("the members are removed", || cluster.members[0].node.log().contains("the cluster has 1 nodes now"));
+    assert_eq!(client.ask("INCR n"), Value::Integer(2));
+}

@@ -123,14 +123,19 @@ impl MemberJobs {
     }
 
     /// Announces that the unreachable member at this address is removed.
-    pub fn remove(&self, name: &str) -> Result<(), String> {
-        // A node that was about to join is no member.
-        let was_driver = member::abandon(&self.cluster, |node| is_called(node, name));
-        match self.member_that_is_away(name) {
-            Ok(node) => self.cluster.decide(OperatorDecision::Remove(node)),
-            Err(_) if was_driver && !self.cluster.topology().nodes().any(|(_, node)| is_called(node, name)) => {}
-            Err(why) => return Err(why),
+    /// Commas separate several names. No member is removed unless all can be.
+    pub fn remove(&self, names: &str) -> Result<(), String> {
+        let mut nodes = Vec::new();
+        for name in names.split(',').map(str::trim) {
+            // A node that was about to join is no member.
+            let was_driver = member::abandon(&self.cluster, |node| is_called(node, name));
+            match self.member_that_is_away(name) {
+                Ok(node) => nodes.push(node),
+                Err(_) if was_driver && !self.cluster.topology().nodes().any(|(_, node)| is_called(node, name)) => {}
+                Err(why) => return Err(why),
+            }
         }
+        nodes.into_iter().for_each(|node| self.cluster.decide(OperatorDecision::Remove(node)));
         Ok(())
     }
 

@@ -80,7 +80,8 @@ impl Healing {
         }
     }
 
-    fn text(&self) -> String {
+    /// With the log, the hints stand for the entries that other replicas lack.
+    fn text(&self, has_log: bool) -> String {
         let Healing { hints, hint_bytes, hints_dropped: dropped, keys_healed, comparison } = self;
         let comparison = comparison.as_ref().map_or_else(
             || "not compared yet".to_owned(),
@@ -91,9 +92,11 @@ impl Healing {
                 )
             },
         );
-        format!(
-            "{hints} hints for others ({hint_bytes} bytes, {dropped} dropped); {keys_healed} keys healed; {comparison}"
-        )
+        let kept = match has_log {
+            true => format!("{hints} entries for others"),
+            false => format!("{hints} hints for others ({hint_bytes} bytes, {dropped} dropped)"),
+        };
+        format!("{kept}; {keys_healed} keys healed; {comparison}")
     }
 }
 
@@ -115,7 +118,8 @@ impl LogStatus {
         let leader = match (leader.as_str(), awaited.as_str()) {
             ("", "") => "NO LEADER".to_owned(),
             ("", _) => format!(
-                "NO LEADER without {awaited}: start them, or `dynomite admin remove` those that are gone for good"
+                "NO LEADER without {awaited}: start them, or run `dynomite admin remove {}` if they are gone for good",
+                awaited.replace(' ', "")
             ),
             _ => format!("leader {leader}"),
         };
@@ -299,10 +303,12 @@ pub fn text(members: &[MemberRow]) -> String {
         let title = if number == 0 { "\nDenied commands\n" } else { "" };
         let _ = writeln!(out, "{title}{}:{}  the datastore denies {}", member.host, member.port, names.join(", "));
     }
-    let healing = members.iter().filter_map(|member| Some((member, &member.report.as_ref()?.figures.healing)));
-    for (number, (member, healing)) in healing.filter(|(_, healing)| **healing != Healing::default()).enumerate() {
+    let healing = members.iter().filter_map(|member| Some((member, &member.report.as_ref()?.figures)));
+    for (number, (member, figures)) in healing.filter(|(_, figures)| figures.healing != Healing::default()).enumerate()
+    {
         let title = if number == 0 { "\nHealing\n" } else { "" };
-        let _ = writeln!(out, "{title}{}:{}  {}", member.host, member.port, healing.text());
+        let has_log = figures.log.as_ref().is_some_and(|log| log.enabled);
+        let _ = writeln!(out, "{title}{}:{}  {}", member.host, member.port, figures.healing.text(has_log));
     }
     let logs = members.iter().filter_map(|member| Some((member, member.report.as_ref()?.figures.log.as_ref()?)));
     for (number, (member, log)) in logs.enumerate() {

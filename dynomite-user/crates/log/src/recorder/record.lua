@@ -25,6 +25,8 @@ local function dyno_exact(...)
     if limit == 'maxlen' or limit == 'minid' then
       words[at] = '='
       if words[at + 2] ~= '*' and string.lower(tostring(words[at + 2])) == 'limit' then
+        -- The datastore replies with the error.
+        if not string.find(tostring(words[at + 3]), '^%d+$') then return ... end
         table.remove(words, at + 2)
         table.remove(words, at + 2)
       end

@@ -120,7 +120,10 @@ impl Replica {
             return;
         }
         let sources = cx.reachable().filter(|(_, report)| report.content == Content::Whole);
-        let mut sources: Vec<NodeId> = sources.map(|(member, _)| member.id).collect();
+        // The dump of a large key holds up its datastore, and at the leader that would stall the clients of all nodes.
+        let mut sources: Vec<_> = sources.collect();
+        sources.sort_by_key(|(member, report)| (member.datacenter != cx.members.datacenter, report.is_leader));
+        let mut sources: Vec<NodeId> = sources.into_iter().map(|(member, _)| member.id).collect();
         let turn = copying.turn % sources.len().max(1);
         sources.rotate_left(turn);
         // A replica whose datastore is down would not answer.
