@@ -33,7 +33,7 @@ pub struct Scene {
     pub datastores: Vec<Datastore>,
 }
 
-/// What the clients of the first node have noticed in each phase.
+/// The latencies of the first node's clients in each phase.
 pub struct Outage {
     /// Since the start of the node that was down.
     pub caught_up_in: Duration,
