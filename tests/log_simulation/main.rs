@@ -6,6 +6,8 @@
 mod clients;
 mod datastore;
 mod faults;
+#[cfg(test)]
+mod slow_dumps;
 mod worker;
 mod world;
 

@@ -28,6 +28,10 @@ pub struct Node {
     pub saves: VecDeque<Datastore>,
     pub paused_until: u64,
     pub datastore_paused_until: u64,
+    /// The time that a batch with DUMP takes, and the number of such batches.
+    pub dump_millis: u64,
+    pub dumps: u64,
+    is_dumping: bool,
     pub skew: i64,
     /// The time for which its monotonic clock has stood still.
     pub suspended: u64,
@@ -86,6 +90,9 @@ impl World {
             saves: VecDeque::new(),
             paused_until: 0,
             datastore_paused_until: 0,
+            dump_millis: 0,
+            dumps: 0,
+            is_dumping: false,
             skew: 0,
             suspended: 0,
             is_disk_full: false,
@@ -204,9 +211,15 @@ impl World {
             node.saves.truncate(1);
             node.saves.push_front(node.datastore.clone());
         }
+        let has_dump = |batch: &Vec<u8>| batch.windows(8).any(|word| word == b"\r\nDUMP\r\n");
+        if node.dump_millis > 0 && !node.is_dumping && node.to_datastore.as_ref().is_some_and(has_dump) {
+            (node.is_dumping, node.dumps) = (true, node.dumps + 1);
+            node.datastore_paused_until = self.now + node.dump_millis;
+        }
         if node.datastore_paused_until <= self.now
             && let Some(batch) = node.to_datastore.take_if(|_| self.random.u8(..3) > 0)
         {
+            node.is_dumping = false;
             node.from_datastore.extend(node.datastore.execute(&batch, millis));
         }
     }

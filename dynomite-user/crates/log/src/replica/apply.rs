@@ -281,7 +281,7 @@ impl Replica {
                 }
                 Step::Restored { key, .. } if is_error => {
                     cx.counts.effects_failed += 1;
-                    self.copying.on_refused(reply, cx.now);
+                    self.copying.on_refused(key, reply, cx.now);
                     self.raise(key, Trouble::Lacks, cx);
                 }
                 Step::Restored { key, trouble } => {

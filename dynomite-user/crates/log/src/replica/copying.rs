@@ -30,6 +30,8 @@ const SCAN_COUNT: &[u8] = b"1000";
 const GIVE_WAY: Duration = Duration::from_secs(1);
 /// A question to another replica is given up after this time.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The dump of a large key may take so long.
+const DUMP_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub struct Copying {
@@ -39,6 +41,8 @@ pub struct Copying {
     asked: Option<(u64, NodeId, Moment)>,
     /// Its answer waits until the datastore has the entries that the images contain.
     answer: Option<(Vec<Image>, Vector, Moment)>,
+    /// The time that is added to `ANSWER_TIMEOUT`, because answers have come too late.
+    grace: Duration,
     asks_at: Moment,
     turn: usize,
     keys: usize,
@@ -80,10 +84,11 @@ impl Copying {
     }
 
     /// The datastore has refused an image.
-    pub fn on_refused(&mut self, error: &[u8], now: Moment) {
+    pub fn on_refused(&mut self, key: &[u8], error: &[u8], now: Moment) {
         self.asks_at = now + ANSWER_TIMEOUT;
         if self.refusal != error {
-            tracing::warn!("the datastore refuses the copy of a key: {}", error[1..].trim_ascii_end().escape_ascii());
+            let (key, why) = (key[..key.len().min(200)].escape_ascii(), error[1..].trim_ascii_end().escape_ascii());
+            tracing::warn!("the datastore refuses the copy of a key, first of \"{key}\": {why}");
             self.refusal = error.to_vec();
         }
     }
@@ -105,11 +110,17 @@ impl Replica {
     /// Asks one replica at a time for the keys that this one lacks.
     pub(super) fn ask_for_keys(&mut self, cx: &mut Context) {
         let copying = &mut self.copying;
+        if self.doubts.wanted() == 0 {
+            copying.grace = Duration::ZERO;
+        }
         if self.doubts.wanted() == 0 || cx.now < copying.asks_at || !self.is_whole && !self.rebuild.has_source() {
             return;
         }
         let is_pending = |(_, to, at): &(u64, NodeId, Moment)| {
-            cx.now.since(*at) < ANSWER_TIMEOUT && cx.peers.is_reachable(*to, cx.now)
+            // A source that dumps a large key reports that it is unable. A rebuild has time, and spares the next source.
+            let may_dump = !self.is_whole && cx.peers.fitness(*to, cx.now) == Fitness::Unable;
+            let limit = if may_dump { DUMP_TIMEOUT } else { ANSWER_TIMEOUT + copying.grace };
+            cx.now.since(*at) < limit && cx.peers.is_reachable(*to, cx.now)
         };
         copying.turn += usize::from(copying.asked.take_if(|asked| !is_pending(asked)).is_some());
         copying.answer.take_if(|(_, _, at)| cx.now.since(*at) >= ANSWER_TIMEOUT);
@@ -147,6 +158,7 @@ impl Replica {
 
     pub(super) fn on_images(&mut self, from: NodeId, id: u64, mut images: Vec<Image>, taken: Vector, cx: &mut Context) {
         if self.copying.asked.take_if(|(asked, ..)| *asked == id).is_none() {
+            self.copying.grace = (2 * self.copying.grace + ANSWER_TIMEOUT).min(DUMP_TIMEOUT);
             return;
         }
         self.copying.adapt(images.len(), images.iter().flat_map(|image| &image.dump).map(Bytes::len).sum());
