@@ -4,10 +4,10 @@
 //! is left out once, and a seed that passes with the rule must then fail.
 
 mod clients;
+#[cfg(test)]
+mod copies;
 mod datastore;
 mod faults;
-#[cfg(test)]
-mod slow_dumps;
 mod worker;
 mod world;
 

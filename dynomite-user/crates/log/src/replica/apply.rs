@@ -97,13 +97,15 @@ impl Replica {
                 Kind::Image => copies.push(Copy { deadline: effect.head.deadline, restore: effect, trouble: None }),
                 kind => {
                     let key = effect.key.clone();
+                    // The probe shows if this datastore has the key all the same.
+                    let is_new = effect.head.probe == ABSENT && kind != Kind::FieldProbe && !is_concurrent;
                     let merged = match is_concurrent {
                         true => self.window.merge(entry, effect, cx.wall_micros / 1000),
                         false => Merged::unopposed(entry, effect),
                     };
                     cx.counts.conflicts += u64::from(merged.setting.is_concurrent);
                     self.plan_merged(&key, &[merged], flight, cx);
-                    if self.rebuild.is_scanning() && (kind != Kind::Overwrite || is_concurrent) {
+                    if (kind != Kind::Overwrite || is_concurrent) && self.rebuild.note_write(&key) && !is_new {
                         // The effect may have met a value that the rebuild has not replaced yet.
                         self.doubts.raise(&key, Trouble::Tainted, false, cx.now);
                     } else if is_unmergeable {
@@ -265,6 +267,8 @@ impl Replica {
                 Step::Probe { key, there, setting } => {
                     let reply = reply.strip_prefix(b"*1\r\n").unwrap_or(reply);
                     let trouble = judge_probe(integer(reply).unwrap_or(UNPROBED), *there, *setting);
+                    // During a rebuild this replica's value is not as good as the origin's.
+                    let trouble = trouble.map(|trouble| if self.is_whole { trouble } else { Trouble::Tainted });
                     trouble.into_iter().for_each(|trouble| self.raise(key, trouble, cx));
                 }
                 Step::Effect { key, is_concurrent } => {

@@ -1,6 +1,7 @@
 //! Rebuilds a datastore that the log cannot bring up to date. The replica follows the log, and copies each key that another replica
 //! has, then each key that it had itself. No write waits for that, and no key is deleted before another replica has said so.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,6 +31,8 @@ pub struct Rebuild {
     found: Option<Marker>,
     keys: u64,
     since: Moment,
+    /// The keys that effects have written during the scans. Each is in doubt, or has its right value.
+    written: HashSet<Box<[u8]>>,
     /// The datastore has keys of an unknown origin, which the rebuild would delete.
     pub is_foreign: bool,
 }
@@ -51,13 +54,18 @@ enum Stage {
 
 impl Rebuild {
     pub fn new(found: Option<Marker>, keys: u64, now: Moment) -> Rebuild {
-        Rebuild { stage: Stage::WithoutSource, found, keys, since: now, is_foreign: false }
+        Rebuild { found, keys, since: now, ..Rebuild::default() }
     }
 
     pub fn restart(&mut self) {
         // The datastore may have got keys meanwhile.
         self.keys += u64::from(self.has_source());
-        self.stage = Stage::WithoutSource;
+        (self.stage, self.written) = Default::default();
+    }
+
+    /// Returns true for the first write of a key during the scans. A copy for each write would never end under load.
+    pub fn note_write(&mut self, key: &[u8]) -> bool {
+        self.is_scanning() && !self.written.contains(key) && self.written.insert(key.into())
     }
 
     pub fn has_source(&self) -> bool {
@@ -145,6 +153,7 @@ impl Replica {
 
     fn become_whole(&mut self, cx: &mut Context) {
         (self.is_whole, self.has_own_keys, self.rebuild.stage) = (true, false, Stage::WithoutSource);
+        self.rebuild.written = HashSet::new();
         self.streams.begin_catch_up(cx.now);
         self.fetch_missing(cx);
     }

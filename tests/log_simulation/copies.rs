@@ -1,4 +1,4 @@
-//! Copies of a key whose dump takes longer than a replica usually waits for an answer.
+//! Copies from datastores whose dumps are slow.
 
 use dynomite_log::{NodeId, Writer};
 use dynomite_tests::resp::words;
@@ -49,4 +49,26 @@ fn a_replica_that_lacks_the_key_gets_it_in_the_end() {
         let status = writer(&mut world, follower).status();
         assert_eq!((status.keys_in_doubt, status.counts.keys_copied), (0, before + 1), "seed {seed}");
     }
+}
+
+#[test]
+fn a_rebuild_ends_while_clients_write_keys_faster_than_it_copies() {
+    let (mut world, leader, follower) = start(0);
+    // A dump has at most 500 keys.
+    world.nodes.iter_mut().for_each(|node| node.dump_millis = 500);
+    let write = |world: &mut World, round: usize| {
+        let old = (0..500).map(|key| format!("INCR n{}", round % 5 * 500 + key));
+        let lines = old.chain((0..10).map(|key| format!("SADD s{round}:{key} a")));
+        world.send(leader, 0, &lines.flat_map(|line| words(&line)).collect::<Vec<u8>>());
+        run(world, 250);
+    };
+    (0..5).for_each(|round| write(&mut world, round));
+    assert!(writer(&mut world, follower).rebuild());
+    let has_ended = (5..160).any(|round| {
+        write(&mut world, round);
+        writer(&mut world, follower).is_readable()
+    });
+    assert!(has_ended, "{:?}", writer(&mut world, follower).status());
+    run(&mut world, 2000);
+    assert!(world.is_settled(true));
 }
