@@ -52,19 +52,33 @@ fn a_replica_that_lacks_the_key_gets_it_in_the_end() {
 }
 
 #[test]
-fn a_rebuild_ends_while_clients_write_keys_faster_than_it_copies() {
+fn a_rebuild_ends_while_clients_write_the_same_keys_faster_than_it_copies() {
+    rebuild_under_load(|round, key| match key {
+        0..10 => format!("SADD s{round}:{key} a"),
+        _ => format!("INCR n{}", round % 5 * 500 + key),
+    });
+}
+
+#[test]
+fn a_rebuild_ends_while_clients_create_keys_faster_than_it_copies() {
+    rebuild_under_load(|round, key| match key % 2 {
+        0 => format!("SET s{round}:{} 1", key / 2),
+        _ => format!("INCR s{round}:{}", key / 2),
+    });
+}
+
+/// `line` makes each of the 500 requests of a round.
+fn rebuild_under_load(line: impl Fn(usize, usize) -> String) {
     let (mut world, leader, follower) = start(0);
     // A dump has at most 500 keys.
     world.nodes.iter_mut().for_each(|node| node.dump_millis = 500);
     let write = |world: &mut World, round: usize| {
-        let old = (0..500).map(|key| format!("INCR n{}", round % 5 * 500 + key));
-        let lines = old.chain((0..10).map(|key| format!("SADD s{round}:{key} a")));
-        world.send(leader, 0, &lines.flat_map(|line| words(&line)).collect::<Vec<u8>>());
-        run(world, 250);
+        world.send(leader, 0, &(0..500).flat_map(|key| words(&line(round, key))).collect::<Vec<u8>>());
+        run(world, 200);
     };
     (0..5).for_each(|round| write(&mut world, round));
     assert!(writer(&mut world, follower).rebuild());
-    let has_ended = (5..160).any(|round| {
+    let has_ended = (5..150).any(|round| {
         write(&mut world, round);
         writer(&mut world, follower).is_readable()
     });

@@ -97,15 +97,16 @@ impl Replica {
                 Kind::Image => copies.push(Copy { deadline: effect.head.deadline, restore: effect, trouble: None }),
                 kind => {
                     let key = effect.key.clone();
-                    // The probe shows if this datastore has the key all the same.
-                    let is_new = effect.head.probe == ABSENT && kind != Kind::FieldProbe && !is_concurrent;
+                    // The effect overwrites the key, or creates it. The probe shows if this datastore has it all the same.
+                    let is_creation = effect.head.probe == ABSENT && kind != Kind::FieldProbe;
+                    let is_complete = !is_concurrent && !is_unmergeable && (kind == Kind::Overwrite || is_creation);
                     let merged = match is_concurrent {
                         true => self.window.merge(entry, effect, cx.wall_micros / 1000),
                         false => Merged::unopposed(entry, effect),
                     };
                     cx.counts.conflicts += u64::from(merged.setting.is_concurrent);
                     self.plan_merged(&key, &[merged], flight, cx);
-                    if (kind != Kind::Overwrite || is_concurrent) && self.rebuild.note_write(&key) && !is_new {
+                    if self.rebuild.note_write(&key) && !is_complete {
                         // The effect may have met a value that the rebuild has not replaced yet.
                         self.doubts.raise(&key, Trouble::Tainted, false, cx.now);
                     } else if is_unmergeable {

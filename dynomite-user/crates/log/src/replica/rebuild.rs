@@ -31,7 +31,7 @@ pub struct Rebuild {
     found: Option<Marker>,
     keys: u64,
     since: Moment,
-    /// The keys that effects have written during the scans. Each is in doubt, or has its right value.
+    /// The keys that effects have written during the scans. Each is in doubt or has its right value, so the scans skip it.
     written: HashSet<Box<[u8]>>,
     /// The datastore has keys of an unknown origin, which the rebuild would delete.
     pub is_foreign: bool,
@@ -246,13 +246,19 @@ impl Replica {
         if *cursor == START {
             self.rebuild.stage = if self.rebuild.keys > 0 { Stage::OwnKeys(START) } else { Stage::Finishing };
         }
-        keys.iter().for_each(|key| _ = self.doubts.raise(key, Trouble::Tainted, false, cx.now));
+        self.on_listed(keys, cx);
+    }
+
+    fn on_listed(&mut self, keys: &[Bytes], cx: &Context) {
+        for key in keys.iter().filter(|key| !self.rebuild.written.contains(&key[..])) {
+            self.doubts.raise(key, Trouble::Tainted, false, cx.now);
+        }
     }
 
     pub(super) fn on_own_keys(&mut self, keys: &[Bytes], next: Bytes, cx: &mut Context) {
         if let Stage::OwnKeys(_) = self.rebuild.stage {
             self.rebuild.stage = if next == START { Stage::Finishing } else { Stage::OwnKeys(next) };
-            keys.iter().for_each(|key| _ = self.doubts.raise(key, Trouble::Tainted, false, cx.now));
+            self.on_listed(keys, cx);
         }
     }
 }

@@ -174,6 +174,8 @@ impl Replica {
             Some(floor) => {
                 if cx.now.since(*self.streams.gap_since.get_or_insert(cx.now)) >= GAP_TIMEOUT || !self.is_whole {
                     self.lose_wholeness("the other replicas no longer have the entries that it lacks", cx);
+                    // The keys that a rebuild has copied so far lack these entries, too.
+                    self.rebuild.restart();
                     self.skip_to(&floor, cx);
                     return;
                 }

@@ -105,8 +105,8 @@ mod tests {
     #[test]
     fn each_owner_gets_its_commands_in_their_order() {
         let (parts, places) = divided("PING|INCR a0|MGET b1 a0 c1|PUBLISH news x|DEL a0 b1|RENAME a0 d0");
-        let first = "MULTI|PING|INCR a0|MGET a0|DEL a0|RENAME a0 d0|EXEC";
-        assert_eq!(parts, [first, "MULTI|MGET b1 c1|PUBLISH news x|DEL b1|EXEC"]);
+        let first = "MULTI|PING|INCR a0|mget a0|del a0|RENAME a0 d0|EXEC";
+        assert_eq!(parts, [first, "MULTI|mget b1 c1|PUBLISH news x|del b1|EXEC"]);
         let replies = ["*5|+PONG|:7|*1|$1|7|:1|-ERR no such key", "*3|*2|$1|b|$-1|:3|:1"];
         assert_eq!(joined(&places, replies), "*6|+PONG|:7|*3|$1|b|$1|7|$-1|:3|:2|-ERR no such key|");
     }
