@@ -158,7 +158,8 @@ impl Pair {
         }
     }
 
-    /// Sends one request of each command to both, in one pipeline split at random places, and compares the replies.
+    /// Sends one request of each command to both, and compares the replies. The node gets one pipeline, split at random
+    /// places.
     fn compare(&mut self, names: &[&str]) {
         let mut requests: Vec<(String, Words, Same)> = Vec::new();
         for name in names {
@@ -192,15 +193,16 @@ impl Pair {
         let cuts: Vec<usize> = (0..self.random.below(4)).map(|_| self.random.below(bytes.len())).collect();
         let mut sorted = cuts.clone();
         sorted.sort_unstable();
-        let direct = requests.iter().flat_map(|(_, words, _)| request((self.as_executed)(words)));
-        self.direct.send(&direct.collect::<Vec<u8>>());
         self.through.send_cut(&bytes, &sorted);
         for (name, words, how) in &requests {
+            // No pipeline here: Valkey 9.1 stalls at a large argument behind a blocking command.
+            self.direct.send(&request((self.as_executed)(words)));
             let shown: Vec<String> =
                 words.iter().map(|word| word[..word.len().min(60)].escape_ascii().to_string()).collect();
-            let reply =
-                |client: &mut Client| client.try_reply().unwrap_or_else(|error| panic!("{}: {error}", shown.join(" ")));
-            let (expected, got) = (reply(&mut self.direct), reply(&mut self.through));
+            let reply = |client: &mut Client, who: &str| {
+                client.try_reply().unwrap_or_else(|error| panic!("{who} does not answer {}: {error}", shown.join(" ")))
+            };
+            let (expected, got) = (reply(&mut self.direct, "Redis"), reply(&mut self.through, "the node"));
             assert!(
                 same(how, &expected, &got),
                 "{name}: {}\n  Redis says {expected:?}\n  the node  {got:?}",
