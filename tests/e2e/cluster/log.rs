@@ -326,6 +326,31 @@ fn a_replaced_process_serves_its_clients_through_its_successor() {
 }
 
 #[test]
+fn a_script_in_a_transaction_replies_in_the_version_of_its_client() {
+    let Some((cluster, _)) = start(Shape::log(1, 3, 1)) else { return };
+    let script = "redis.call('SET', KEYS[1], 1) return {{map={a={double=1.5}}}, false}";
+    for hello in ["HELLO 2", "HELLO 3"] {
+        let [through, direct] = [cluster.client(1), cluster.datastores().remove(0)].map(|mut client| {
+            [hello, "MULTI", "ZSCORE none m"].into_iter().for_each(|line| assert!(!client.ask(line).is_error()));
+            client.call(["EVAL", script, "1", "k"]);
+            client.ask("HGETALL none");
+            client.ask("EXEC")
+        });
+        assert_eq!(through, direct, "{hello}");
+    }
+}
+
+/// The node looks for clients at the wrong replica several times a second, and must not take this one for such a client.
+#[test]
+fn a_blocking_command_without_keys_gets_the_error_of_a_slow_datastore() {
+    let Some((cluster, _)) = start(Shape::log(1, 3, 1)) else { return };
+    let (mut client, mut datastore) = (cluster.client(0), cluster.datastores().remove(0));
+    let expected = datastore.ask("XREAD BLOCK 2 STREAMS a b 0");
+    assert_eq!(datastore.ask("CLIENT PAUSE 400"), Value::ok());
+    assert_eq!(client.ask("XREAD BLOCK 2 STREAMS a b 0"), expected);
+}
+
+#[test]
 fn entries_that_two_datacenters_add_to_a_stream_all_stay() {
     let Some((cluster, _)) = start(Shape::log(2, 1, 1)) else { return };
     let mut clients = [cluster.client(0), cluster.client(1)];
@@ -351,11 +376,13 @@ fn of_two_tainted_values_that_one_stays_in_which_no_write_counts_twice() {
     let directory = tempfile::tempdir().unwrap();
     let shape = at_quorum(Shape::log(1, 3, 1)).line(&format!("hints_directory: {}", directory.path().display()));
     let Some((mut cluster, first)) = start(shape) else { return };
+    // No log has the first element, so the replica that loses its data cannot make the list from its log.
+    cluster.datastores().iter_mut().for_each(|datastore| _ = datastore.ask("RPUSH list old"));
     push_in_vain(&mut cluster, first, "repeated");
     let others = [(first + 1) % 3, (first + 2) % 3];
     others.iter().for_each(|at| cluster.members[*at].node.launch());
     others.iter().for_each(|at| until("it is ready", || cluster.members[*at].node.serves()));
-    assert_eq!(cluster.client(others[0]).ask("RPUSH list repeated"), Value::Integer(1));
+    assert_eq!(cluster.client(others[0]).ask("RPUSH list repeated"), Value::Integer(2));
     let leads = |at: usize| {
         cluster.members[at]
             .node
@@ -367,12 +394,12 @@ fn of_two_tainted_values_that_one_stays_in_which_no_write_counts_twice() {
     cluster.members[third].datastore.as_mut().unwrap().restart();
     [first, third].iter().for_each(|at| cluster.members[*at].node.launch());
     let mut spoiled = cluster.datastores().remove(first);
-    until("the first leader has the push twice", || spoiled.ask("LLEN list") == Value::Integer(2));
+    until("the first leader has the push twice", || spoiled.ask("LLEN list") == Value::Integer(3));
     until("a third term has begun", || cluster.members[first].node.try_stat("has_leader") == Some(1));
     cluster.members[second].node.launch();
     until("the node answers", || cluster.members[second].node.try_stat("uptime").is_some());
     cluster.until_led();
     cluster.until_equal();
     let list = cluster.client(third).ask("LRANGE list 0 -1");
-    assert_eq!(list.elements().iter().map(Value::text).collect::<Vec<_>>(), ["repeated", "last"]);
+    assert_eq!(list.elements().iter().map(Value::text).collect::<Vec<_>>(), ["old", "repeated", "last"]);
 }

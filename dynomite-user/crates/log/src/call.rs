@@ -27,7 +27,7 @@ pub struct Call {
     /// The leader executes the call at `Level::One`, too.
     pub needs_leader: bool,
     pub has_writes: bool,
-    /// Scripts reply in RESP3.
+    /// Scripts and learned commands reply in RESP3.
     pub is_resp3: bool,
     /// Requests in RESP. A transaction runs from MULTI to EXEC, and has one reply.
     pub frames: Bytes,

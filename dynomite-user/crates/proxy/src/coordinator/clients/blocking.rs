@@ -16,7 +16,7 @@ use dynomite_protocol::resp::repair::Rewrite;
 use dynomite_protocol::resp::session::Mute;
 use dynomite_protocol::resp::state::{EXEC, MULTI};
 use dynomite_protocol::resp::{give_back, transaction};
-use dynomite_protocol::{Expect, Fault, Kind, Reply, Request};
+use dynomite_protocol::{Expect, Fault, Keys, Kind, Reply, Request};
 use dynomite_ring::{ConsistencyLevel, HashTag, PeerId, Reach, snitch, together};
 use smallvec::SmallVec;
 
@@ -30,6 +30,11 @@ use crate::coordinator::run::in_flight::{NO_DEADLINE, Ticket};
 use crate::coordinator::run::{ReplyTo, ReplyTransform, RequestState, Work, fault_of, request_of};
 use crate::coordinator::split::fragments::Join;
 use crate::coordinator::{Admission, Coordinator};
+
+/// Returns false for a blocking command whose keys cannot be found. It gets the syntax error of this node's datastore.
+pub(super) fn may_block(request: &Request<'_>) -> bool {
+    request.key.is_some() || request.command.keys == Keys::None
+}
 
 impl Coordinator {
     /// Handles the reply to a blocking command, `frame`, before the client gets it. Returns false if the client gets none: its connection ends.
@@ -131,7 +136,8 @@ impl Coordinator {
             .and_then(Option::as_ref)
             .filter(|state| state.phase == ClientPhase::Blocked);
         let entry = state.and_then(|state| self.flight.tickets.get(state.reply_queue.next_ticket()?));
-        !self.is_served_alone(client) && entry.is_some_and(|entry| matches!(entry.work, Work::Private(_)))
+        let Some(Work::Private(Private::Blocking(frame))) = entry.map(|entry| &entry.work) else { return false };
+        !self.is_served_alone(client) && request_of(frame).is_some_and(|request| may_block(&request))
     }
 
     /// A peer's connection serves one of its clients from now on.

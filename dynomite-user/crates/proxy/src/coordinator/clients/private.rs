@@ -6,7 +6,6 @@
 //! earlier ones are answered, and the client is not read until it is answered. Only subscriptions are pipelined.
 
 use dynomite_base::{Moment, Stat};
-use dynomite_protocol::Keys;
 use dynomite_protocol::resp::encode::Version;
 use dynomite_protocol::resp::resp3::{self, Shape};
 use dynomite_protocol::resp::state::{EXEC, MULTI, NextStep, Push};
@@ -14,6 +13,7 @@ use dynomite_protocol::resp::transaction;
 use dynomite_protocol::{Expect, Fault, Kind, Reply, Request, Routing, Stateful};
 use dynomite_ring::PeerId;
 
+use crate::coordinator::clients::blocking::may_block;
 use crate::coordinator::clients::{ClientPhase, client_mut, transform_of};
 use crate::coordinator::effects::{Ask, ClientId, Effects, Outgoing};
 use crate::coordinator::run::deadlines::CLASS_DATASTORE;
@@ -107,10 +107,7 @@ impl Coordinator {
             {
                 return self.log_stateful(client, request, now, effects);
             }
-            // A command whose keys cannot be found gets the datastore's syntax error.
-            Stateful::Blocking
-                if !self.is_served_alone(client) && (request.key.is_some() || request.command.keys == Keys::None) =>
-            {
+            Stateful::Blocking if !self.is_served_alone(client) && may_block(request) => {
                 return self.block_in_cluster(client, request, now, effects);
             }
             Stateful::Watch if !self.is_served_alone(client) => {

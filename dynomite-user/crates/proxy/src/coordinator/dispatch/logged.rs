@@ -260,7 +260,8 @@ impl Coordinator {
         now: Moment,
     ) {
         let Some(state) = client_mut(&mut self.clients, client) else { return };
-        let read_level = level_of(state.read_level, Kind::Read);
+        let (read_level, is_resp3) =
+            (level_of(state.read_level, Kind::Read), state.session.version() == Version::Resp3);
         let (mut has_writes, mut has_scripts, mut scripts) = (false, false, Vec::new());
         transaction::each(&frames, |request| {
             has_writes |= request.command.kind == Kind::Write;
@@ -271,7 +272,7 @@ impl Coordinator {
             self.log_alone(client, token, frames, (reply_to, Work::Transaction(shapes), ReplyTransform::AsIs), now)
         {
             let level = if has_writes { call.level } else { call.level.max(read_level) };
-            *call = Call { level, has_writes, has_scripts, scripts, guards, ..std::mem::take(call) };
+            *call = Call { level, has_writes, has_scripts, is_resp3, scripts, guards, ..std::mem::take(call) };
         }
     }
 
