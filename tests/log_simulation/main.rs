@@ -133,6 +133,14 @@ mod tests {
         assert_eq!(again, include_bytes!("../fuzz/seeds/log/messages-1"));
     }
 
+    /// An image that made no command, a gap behind a replica that was ready, and a void write without another copy.
+    #[test]
+    fn the_seeds_of_rare_schedules_pass() {
+        for seed in [3957, 4683, 4615] {
+            assert_eq!(super::run(seed, &[], None), Ok(()), "seed {seed}");
+        }
+    }
+
     #[test]
     fn the_first_seeds_pass() {
         for seed in 0..3 {

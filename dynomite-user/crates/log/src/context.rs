@@ -7,7 +7,7 @@ use dynomite_base::Moment;
 
 use crate::call::{Caller, Outcome};
 use crate::members::{Member, Members};
-use crate::message::{Envelope, Message, ReplicaReport};
+use crate::message::{Content, Envelope, Message, ReplicaReport};
 use crate::peers::Peers;
 use crate::position::{NodeId, Vector};
 use crate::record::{Record, Segment};
@@ -162,6 +162,13 @@ impl Context {
         let is_near = |member: &&Member| member.datacenter == self.members.datacenter;
         let others = self.others().filter(is_near).chain(self.others().filter(move |member| !is_near(member)));
         others.filter_map(|member| Some((member, self.peers.report(member.id, self.now)?)))
+    }
+
+    /// Returns true if another replica runs and was complete at its last report. That report may be old after a pause of this node.
+    pub fn has_other_copy(&self) -> bool {
+        let runs = |id| self.peers.is_linked(id) || self.peers.is_reachable(id, self.now);
+        let is_whole = |id| self.peers.last_report(id).is_some_and(|report| report.content == Content::Whole);
+        self.others().any(|member| runs(member.id) && is_whole(member.id))
     }
 
     /// Returns this node's position among the replicas, by which they take turns.

@@ -280,7 +280,8 @@ impl Replica {
                             || reply.starts_with(b"-ERR unknown command")
                             || reply.starts_with(b"-ERR the command cannot");
                         let is_conflict = *is_concurrent && !is_refused;
-                        cx.counts.effects_failed += u64::from(!is_conflict);
+                        // During a rebuild an effect may meet a value that is not replaced yet.
+                        cx.counts.effects_failed += u64::from(!is_conflict && (self.is_whole || is_refused));
                         self.raise(key, if is_conflict { Trouble::Differs } else { Trouble::Lacks }, cx);
                     }
                 }

@@ -68,6 +68,18 @@ impl Flight {
         cx.events.extend(self.jobs.iter().filter(|job| job.is_awaited).map(|job| Event::Returned(job.task())));
     }
 
+    /// The batch makes no entry. A decision that was never proposed is void, and its calls are repeated. But without another
+    /// copy of its keys their values may stay, and a repeated write would count twice.
+    fn abandon_jobs(&self, failure: Failure, cx: &mut Context) {
+        let is_void = self.decides() && cx.has_other_copy();
+        for job in self.jobs.iter().filter(|job| job.is_awaited) {
+            cx.events.push(match is_void || !job.has_writes() {
+                true => Event::Returned(job.task()),
+                false => Event::Done(job.task(), Err(failure), Vector::default()),
+            });
+        }
+    }
+
     /// The replies do not match the commands. The calls are not repeated, because they would break the next replica, too.
     fn fail_jobs(&mut self, cx: &mut Context) {
         tracing::warn!("the datastore has answered a command with more than one reply");
@@ -114,7 +126,7 @@ impl Replica {
         if self.is_whole && self.refusal.is_none() && !self.plan_images(&mut flight, cx) && !has_bare_libraries {
             self.plan_jobs(&mut flight, jobs, cx);
         }
-        if flight.batch.count() == 0 {
+        if flight.batch.count() == 0 && flight.steps.is_empty() {
             // These entries have nothing that the datastore lacks.
             self.applied = flight.applied.clone();
             if flight.jobs.is_empty() && cx.now.since(self.last_batch_at) < IDLE_PERIOD && self.refusal.is_none() {
@@ -247,14 +259,7 @@ impl Replica {
 
     pub fn on_datastore_lost(&mut self, cx: &mut Context) {
         if let Some(flight) = self.take_flight(Connection::Down) {
-            // A decision that was never proposed is void, unless there is no other replica to repair its keys from.
-            let is_void = flight.decides() && cx.others().next().is_some();
-            for job in flight.jobs.iter().filter(|job| job.is_awaited) {
-                cx.events.push(match is_void || !job.has_writes() {
-                    true => Event::Returned(job.task()),
-                    false => Event::Done(job.task(), Err(Failure::DatastoreLost), Vector::default()),
-                });
-            }
+            flight.abandon_jobs(Failure::DatastoreLost, cx);
             // The number of that decision must not be used again in this term.
             if flight.decides() {
                 self.election.step_down("its datastore has not answered a decision");
@@ -267,7 +272,7 @@ impl Replica {
         if let Connection::Busy(flight) = &mut self.connection
             && flight.decides()
             && flight.term != self.election.led_term()
-            && cx.others().next().is_some()
+            && cx.has_other_copy()
         {
             for job in flight.jobs.iter_mut().filter(|job| job.is_awaited) {
                 job.is_awaited = false;
@@ -309,7 +314,7 @@ impl Replica {
         if is_deposed {
             self.taint(&effects.into(), cx);
             flight.imaged.iter().for_each(|key| self.raise(key, Trouble::Differs, cx));
-            flight.return_jobs(cx);
+            flight.abandon_jobs(Failure::Unconfirmed, cx);
         } else {
             if let Some(number) = flight.number {
                 self.make_entry(&flight, number, effects.into(), &answers, cx);

@@ -63,6 +63,14 @@ impl Rebuild {
         (self.stage, self.written) = Default::default();
     }
 
+    /// The log has dropped entries that the copied keys lack.
+    pub fn start_over(&mut self) {
+        if self.has_source() {
+            tracing::warn!("the rebuild starts again, because the writes during a copy have exceeded log_bytes_max");
+        }
+        self.restart();
+    }
+
     /// Returns true for the first write of a key during the scans. A copy for each write would never end under load.
     pub fn note_write(&mut self, key: &[u8]) -> bool {
         self.is_scanning() && !self.written.contains(key) && self.written.insert(key.into())

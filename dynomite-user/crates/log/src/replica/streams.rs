@@ -43,7 +43,7 @@ pub struct Streams {
 
 impl Streams {
     pub fn is_catching_up(&self) -> bool {
-        self.catch_up.is_some()
+        self.catch_up.is_some() || self.gap_since.is_some()
     }
 
     pub fn is_fetching(&self) -> bool {
@@ -175,7 +175,7 @@ impl Replica {
                 if cx.now.since(*self.streams.gap_since.get_or_insert(cx.now)) >= GAP_TIMEOUT || !self.is_whole {
                     self.lose_wholeness("the other replicas no longer have the entries that it lacks", cx);
                     // The keys that a rebuild has copied so far lack these entries, too.
-                    self.rebuild.restart();
+                    self.rebuild.start_over();
                     self.skip_to(&floor, cx);
                     return;
                 }

@@ -86,7 +86,7 @@ impl Replica {
         cx.counts.entries_overflowed += floor.beyond(self.store.floor());
         if !self.applied.includes(&floor) {
             self.lose_wholeness("its datastore has missed more than the log holds", cx);
-            self.rebuild.restart();
+            self.rebuild.start_over();
         }
         self.store.drop_to(&floor);
     }
