@@ -58,7 +58,7 @@ pub struct CommandLine {
     /// Port for stats, overrides the one in stats_listen
     #[arg(short, long, value_name = "N", value_parser = stats_port)]
     pub stats_port: Option<u16>,
-    /// Address for stats, overrides the one in stats_listen
+    /// Address for stats, overrides the one in stats_listen; `admin` and `top` also take host:port
     #[arg(short = 'a', long, value_name = "ADDRESS")]
     pub stats_addr: Option<String>,
     /// Number of threads that serve clients, overrides `workers` in the configuration
@@ -79,7 +79,7 @@ pub struct CommandLine {
     /// Deprecated: max_msgs, used if the configuration does not set it
     #[arg(short = 'M', long, value_name = "N", value_parser = max_msgs)]
     pub max_msgs: Option<usize>,
-    /// For `admin drain`: return when the node has ended
+    /// For `admin drain`: return when the node has ended; for `admin check`: when the cluster is healthy
     #[arg(long)]
     pub wait: bool,
     /// For `admin repair`: only count the keys that differ
@@ -113,6 +113,9 @@ pub enum CliCommand {
         #[arg(long)]
         json: bool,
     },
+    #[cfg(feature = "tools")]
+    #[command(flatten)]
+    Tool(dynomite_user::tools::Tool),
     /// Show a running node live: the one of -c, or of -a and -s
     #[cfg(feature = "top")]
     #[command(disable_help_flag = true)]
@@ -178,6 +181,15 @@ pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<CommandLine, U
 
 pub fn help() -> String {
     command().render_help().to_string()
+}
+
+/// Returns the help of the command that the words name, if they ask for help. `admin` has its own.
+pub fn help_of_command(words: impl IntoIterator<Item = OsString>) -> Option<String> {
+    let matches = command().ignore_errors(true).try_get_matches_from(words).ok()?;
+    let (name, inner) = matches.subcommand().filter(|(name, _)| *name != "admin")?;
+    let asks = |matches: &clap::ArgMatches| matches.try_get_one("help").is_ok_and(|given| given == Some(&true));
+    let command = CommandLine::command().find_subcommand(name)?.clone().bin_name(format!("dynomite {name}"));
+    (asks(&matches) || asks(inner)).then(|| command.clone().render_help().to_string())
 }
 
 /// Why the value of an option is refused.

@@ -5,7 +5,7 @@
 mod certificates;
 mod cluster;
 mod command_counts;
-mod conversation;
+pub(crate) mod conversation;
 mod datastore_commands;
 mod datastore_name;
 mod embedded_server;
@@ -21,7 +21,7 @@ pub mod members;
 mod members_file;
 mod notify;
 mod operators;
-mod peer_call;
+pub(crate) mod peer_call;
 mod process;
 pub mod reload;
 mod ring_file;

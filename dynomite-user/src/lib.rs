@@ -8,6 +8,10 @@ pub mod daemon;
 pub mod event_loop;
 pub mod log_writer;
 pub mod net;
+mod private_files;
+#[cfg(feature = "tools")]
+#[expect(clippy::disallowed_methods, reason = "shell: it asks the clock")]
+pub mod tools;
 #[cfg(feature = "top")]
 #[expect(clippy::disallowed_methods, reason = "shell: it asks the clock")]
 pub mod top;

@@ -42,6 +42,9 @@ fn main() -> ExitCode {
     if let Some(code) = handover::detach() {
         return code;
     }
+    if let Some(help) = arguments::help_of_command(std::env::args_os()) {
+        return or_say(io::stdout().write_all(help.as_bytes()).map(|()| ExitCode::SUCCESS).map_err(Into::into));
+    }
     let arguments = match arguments::parse(std::env::args_os()) {
         Ok(arguments) => arguments,
         Err(refused) => {
@@ -61,6 +64,8 @@ fn main() -> ExitCode {
         Some(CliCommand::Hash { keys }) => or_say(hash(&arguments, keys)),
         Some(CliCommand::KernelCheck) => or_say(kernel_check(&arguments)),
         Some(CliCommand::Admin { words, json }) => or_say(operator::admin(&arguments, words, *json)),
+        #[cfg(feature = "tools")]
+        Some(CliCommand::Tool(tool)) => or_say(tool.run(&arguments.conf_file()).map(|()| ExitCode::SUCCESS)),
         #[cfg(feature = "top")]
         Some(CliCommand::Top) => or_say(operator::top(&arguments)),
         Some(CliCommand::Completions { shell }) => {
@@ -82,13 +87,17 @@ fn manual(name: &str) -> anyhow::Result<ExitCode> {
 
 /// Help, version and stats: whatever is asked for, in one go.
 fn print(arguments: &CommandLine) -> ExitCode {
-    tell!("This is dynomite-{VERSION}\n");
-    if arguments.help {
-        tell!("{}", arguments::help());
-    }
-    if arguments.describe_stats {
-        tell!("{}", render::describe());
-    }
+    let parts = [
+        Some(format!("This is dynomite-{VERSION}\n")),
+        arguments.help.then(arguments::help),
+        arguments.describe_stats.then(render::describe),
+    ];
+    let text: String = parts.into_iter().flatten().map(|part| part + "\n").collect();
+    // Scripts for C Dynomite read the output of -h, -V and -D from standard error.
+    let _ = match std::env::args_os().any(|word| word == "--help" || word == "--version") {
+        true => io::stdout().write_all(text.as_bytes()),
+        false => io::stderr().write_all(text.as_bytes()),
+    };
     ExitCode::SUCCESS
 }
 
@@ -173,8 +182,7 @@ fn test_conf(arguments: &CommandLine) -> ExitCode {
     let (loaded, problems) = examine(arguments, path, true);
     say(&loaded.warnings, "warning: ");
     say(&problems, "");
-    let verdict = if problems.is_empty() { "valid" } else { "invalid" };
-    tell!("dynomite: configuration file '{}' syntax is {verdict}", path.display());
+    tell_verdict(path, problems.is_empty());
     if !problems.is_empty() {
         return ExitCode::FAILURE;
     }
@@ -362,8 +370,17 @@ fn cannot_start(arguments: &CommandLine, invalid: &Invalid) -> ExitCode {
             tell!("dynomite: {text}");
         }
     }
-    tell!("dynomite: configuration file '{}' syntax is invalid", invalid.path.display());
+    tell_verdict(&invalid.path, false);
     ExitCode::FAILURE
+}
+
+fn tell_verdict(path: &Path, is_valid: bool) {
+    let verdict = match is_valid {
+        true => "syntax is valid",
+        false if path.exists() => "syntax is invalid",
+        false => "does not exist",
+    };
+    tell!("dynomite: configuration file '{}' {verdict}", path.display());
 }
 
 /// Every client needs a descriptor, and the usual limit of a shell is a thousand.

@@ -5,11 +5,11 @@ use std::io::{self, Write as _};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use dynomite_base::HostPort;
+use dynomite_base::{HostPort, address};
 use dynomite_tls::operators;
 use dynomite_user::admin::client::{self, Operator};
-use dynomite_user::admin::status::{self, StatusFormat};
-use dynomite_user::admin::{api, text};
+use dynomite_user::admin::status::{self, MemberRow, StatusFormat};
+use dynomite_user::admin::{api, check, rolling, text};
 use dynomite_user::config::{self, LoadedConfig};
 
 use crate::arguments::CommandLine;
@@ -18,10 +18,10 @@ use crate::arguments::CommandLine;
 const ADMIN_TOKEN: &str = "DYNOMITE_ADMIN_TOKEN";
 
 /// Follows the list of commands, in the help and in the manual.
-pub const NOTES: &str = "--json prints the answer as JSON. drain --wait returns when the node has ended.\n\
-                         Exit codes: 0 done, 1 refused by the node, 2 wrong command, argument or configuration, 3 no answer.";
+pub const NOTES: &str = "--json prints the answer as JSON. With --wait, drain returns when the node has ended, and check when the cluster is healthy.\n\
+                         Exit codes: 0 done, 1 refused by the node or not healthy, 2 wrong command, argument or configuration, 3 no answer.";
 
-/// The node has refused the request, or could not execute it.
+/// The node has refused the request, or could not execute it; or the cluster is not healthy.
 const REFUSED: u8 = 1;
 /// There is no such command, argument or configuration.
 const MISUSED: u8 = 2;
@@ -59,9 +59,11 @@ fn node_of(arguments: &CommandLine) -> anyhow::Result<(String, u16, Operator)> {
     if let Ok(token) = std::env::var(ADMIN_TOKEN) {
         operator.token = Some(token);
     }
-    let port = arguments.stats_port.unwrap_or(configured.port);
-    let host = match &arguments.stats_addr {
-        Some(host) => host.clone(),
+    let with_port = arguments.stats_addr.as_deref().and_then(|text| address::advertised(text).ok());
+    let with_port = with_port.filter(|given| given.port != 0);
+    let port = arguments.stats_port.or(with_port.as_ref().map(|given| given.port)).unwrap_or(configured.port);
+    let host = match with_port.map(|given| given.host).or_else(|| arguments.stats_addr.clone()) {
+        Some(host) => host,
         None if configured.is_wildcard() => "127.0.0.1".to_owned(),
         None => configured.host,
     };
@@ -71,16 +73,22 @@ fn node_of(arguments: &CommandLine) -> anyhow::Result<(String, u16, Operator)> {
 /// Asks a running node.
 pub fn admin(arguments: &CommandLine, words: &[String], as_json: bool) -> anyhow::Result<ExitCode> {
     let mut out = io::stdout().lock();
-    if words.is_empty() || words == ["help"] || arguments.help {
-        writeln!(out, "Usage: dynomite admin [-c FILE] [-a ADDRESS] [-s PORT] COMMAND [--json]\n")?;
-        out.write_all(client::help().as_bytes())?;
-        writeln!(out, "\n{NOTES}")?;
+    if words.first().is_none_or(|word| word == "help") || arguments.help {
+        let asked = words.iter().find(|word| *word != "help");
+        let help = client::help_of(|name| asked.is_none_or(|asked| asked == name));
+        if help.is_empty() {
+            return Ok(fail(MISUSED, "there is no such command; `dynomite admin` lists them"));
+        }
+        writeln!(
+            out,
+            "Usage: dynomite admin [-c FILE] [-a ADDRESS[:PORT]] [-s PORT] COMMAND [--json]\n\n{help}\n{NOTES}"
+        )?;
         return Ok(ExitCode::SUCCESS);
     }
-    if arguments.wait && words != ["drain"] {
-        return Ok(fail(MISUSED, "--wait is for 'drain'"));
+    if arguments.wait && words != ["drain"] && words != ["check"] {
+        return Ok(fail(MISUSED, "--wait is for 'drain' and 'check'"));
     }
-    let is_status = words == ["status"];
+    let is_of_cluster = matches!(words, [name] if client::OF_CLUSTER.iter().any(|(known, _)| known == name));
     let mut words = words.to_vec();
     if arguments.dry_run {
         if words.first().is_none_or(|word| word != "repair") {
@@ -91,7 +99,7 @@ pub fn admin(arguments: &CommandLine, words: &[String], as_json: bool) -> anyhow
     let words = words.as_slice();
     let question = match client::question(words) {
         Ok(question) => Some(question),
-        Err(_) if is_status => None,
+        Err(_) if is_of_cluster => None,
         Err(why) => return Ok(fail(MISUSED, &why)),
     };
     let (host, port, operator) = match node_of(arguments) {
@@ -100,11 +108,7 @@ pub fn admin(arguments: &CommandLine, words: &[String], as_json: bool) -> anyhow
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let Some(question) = question else {
-        let format = if as_json { StatusFormat::Json } else { StatusFormat::Table };
-        return match runtime.block_on(status::status(&host, port, format)) {
-            Ok(text) => Ok(out.write_all(text.as_bytes()).map(|()| ExitCode::SUCCESS)?),
-            Err(why) => Ok(fail(UNREACHED, &why)),
-        };
+        return runtime.block_on(of_cluster(&words[0], arguments.wait, as_json, (&host, port, &operator)));
     };
     let answer = match runtime.block_on(client::send(&host, port, &question, &operator)) {
         Ok(answer) => answer,
@@ -125,6 +129,43 @@ pub fn admin(arguments: &CommandLine, words: &[String], as_json: bool) -> anyhow
         runtime.block_on(client::until_ended(&host, port));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Runs a command that asks every member.
+async fn of_cluster(
+    name: &str,
+    waits: bool,
+    as_json: bool,
+    (host, port, operator): (&str, u16, &Operator),
+) -> anyhow::Result<ExitCode> {
+    let print = |text: &str| io::stdout().write_all(text.as_bytes());
+    if name == "rolling-restart" {
+        if let Err(why) = status::survey(host, port, false).await {
+            return Ok(fail(UNREACHED, &why));
+        }
+        let restarted = rolling::restart(host, port, operator, |line| _ = print(&format!("{line}\n"))).await;
+        return Ok(restarted.map_or_else(|why| fail(REFUSED, &why), |()| ExitCode::SUCCESS));
+    }
+    let judged = |members: Vec<MemberRow>| {
+        let check = check::judge(&members);
+        (if as_json { api::to_line(&check) } else { check::text(&check) }, if check.healthy { 0 } else { REFUSED })
+    };
+    let result = match name {
+        "status" => {
+            let format = if as_json { StatusFormat::Json } else { StatusFormat::Table };
+            status::status(host, port, format).await.map(|text| (text, 0))
+        }
+        _ if waits => rolling::until_healthy(host, port, Duration::MAX).await.map(judged),
+        _ => status::survey(host, port, false).await.map(judged),
+    };
+    match result {
+        // The exit code counts also if nobody reads the text.
+        Ok((text, code)) => {
+            let _ = print(&text);
+            Ok(ExitCode::from(code))
+        }
+        Err(why) => Ok(fail(UNREACHED, &why)),
+    }
 }
 
 #[cfg(feature = "top")]

@@ -134,9 +134,7 @@ fn ask(address: SocketAddr, path: &str) -> Option<String> {
 fn options_that_only_print_exit_successfully() {
     check(&["-h"], 0, &["This is dynomite-", "Usage: dynomite ", "--conf-file"]);
     check(&["-?"], 0, &["Usage: dynomite "]);
-    check(&["--help"], 0, &["Usage: dynomite "]);
     assert!(!check(&["-V"], 0, &["This is dynomite-"]).contains("Usage"));
-    check(&["--version"], 0, &["This is dynomite-"]);
     check(&["-D"], 0, &["This is dynomite-", "pool stats:\n  client_eof          \"# eof", "\nserver stats:\n"]);
     check(&["-t", "-h", "-c", "/nowhere"], 0, &["Usage: dynomite "]);
 }
@@ -245,7 +243,7 @@ fn a_seed_that_cannot_be_found_is_a_warning() {
 
 #[test]
 fn an_invalid_configuration_does_not_start() {
-    let missing = check(&["-c", "/nowhere/conf.yml"], 1, &["syntax is invalid"]);
+    let missing = check(&["-c", "/nowhere/conf.yml"], 1, &["does not exist"]);
     assert!(missing.contains("/nowhere/conf.yml: cannot be read"), "{missing}");
     let node = Node::new("  colour: blue\n");
     let path = node.path("conf.yml");
@@ -423,6 +421,23 @@ fn a_closed_standard_output_is_handled() {
         drop(reader);
         let status = node.command(line).stdout(Stdio::null()).stderr(writer).status().expect("ran");
         assert_eq!(status.code(), Some(code), "{line}");
+    }
+}
+
+#[test]
+fn long_options_and_commands_print_their_help_to_standard_output() {
+    for (line, wanted, unwanted) in [
+        ("--help", "--conf-file", "--yes"),
+        ("--version", "This is dynomite-", "Usage"),
+        ("restore --help", "Usage: dynomite restore [OPTIONS] <DIRECTORY>", "--verbosity"),
+        ("-c x import -h", "--once", "--yes"),
+        ("admin move --help", "move <TOKENS>", "cleanup"),
+        ("admin help check", "whether the cluster is healthy", "cleanup"),
+    ] {
+        let output = dynomite(&line.split(' ').collect::<Vec<_>>());
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success() && output.stderr.is_empty(), "{line}: {output:?}");
+        assert!(text.contains(wanted) && !text.contains(unwanted), "{line}: {text}");
     }
 }
 

@@ -25,5 +25,6 @@ mod private;
 mod session;
 mod stateful;
 mod stats;
+mod tools;
 mod traces;
 mod unix_socket;

@@ -47,7 +47,7 @@ fn script(page: &str) -> String {
 /// Runs the pages in one shell. It has a network of its own and no privileges, and its processes end with it.
 #[track_caller]
 fn follow(preparation: &str, pages: &[&str]) {
-    if ["unshare", "ip", "redis-server", "redis-cli", "openssl", "curl"].iter().any(|program| need(program).is_none()) {
+    if ["unshare", "ip", "redis-server", "redis-cli", "curl"].iter().any(|program| need(program).is_none()) {
         return;
     }
     let directory = tempfile::tempdir().expect("a temporary directory");
@@ -71,6 +71,11 @@ fn the_session_of_the_readme_works() {
 #[test]
 fn the_first_cluster_is_built_backed_up_and_restored() {
     follow("", &["docs/first-cluster.md", "docs/backup.md"]);
+}
+
+#[test]
+fn a_standalone_redis_moves_into_the_first_cluster_and_out_of_it() {
+    follow("", &["docs/first-cluster.md", "docs/migrating.md"]);
 }
 
 /// Compares a generated page with the file, after writing it if `cargo xtask docs` asks for that.

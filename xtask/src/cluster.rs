@@ -2,10 +2,13 @@
 //! stops everything.
 
 use std::fs;
-use std::path::PathBuf;
+use std::io::{self, Write as _};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail, ensure};
 
 use crate::children::{Children, Woken};
 use crate::pool::ListenAddress;
@@ -17,9 +20,15 @@ pub struct Args {
     /// Datacenters × racks in each × nodes in each rack
     #[arg(default_value = "2dc×3racks×1")]
     shape: Shape,
-    /// Start a redis-server for each node instead of using the embedded datastores
+    /// Fail if neither redis-server nor valkey-server is installed, instead of using the embedded datastores
     #[arg(long)]
     datastores: bool,
+    /// Use the embedded datastores, which have no log
+    #[arg(long, conflicts_with = "datastores")]
+    embedded: bool,
+    /// Send about 200 requests a second to each node
+    #[arg(long)]
+    load: bool,
     /// An additional line for every node's configuration, e.g. `--line "read_consistency: dc_quorum"`
     #[arg(long)]
     line: Vec<String>,
@@ -106,17 +115,15 @@ impl Member {
 
 pub fn run(args: Args) -> Result<()> {
     let binary = if args.debug { build::daemon("dev")? } else { build::demo(&[])? };
-    let redis_server = match args.datastores {
-        true => Some(
-            shell::find("redis-server").or_else(|| shell::find("valkey-server")).context("no redis-server on PATH")?,
-        ),
-        false => None,
-    };
+    let redis_server = shell::find("redis-server").or_else(|| shell::find("valkey-server")).filter(|_| !args.embedded);
+    ensure!(redis_server.is_some() || !args.datastores, "no redis-server on PATH");
     let members = args.shape.members();
     if let Some(taken) = members.iter().find(|member| member.place(8102).answers()) {
         bail!("{} is already in use", taken.place(8102));
     }
     let directory = shell::target().join("cluster");
+    // The state of an earlier cluster does not fit the empty datastores.
+    let _ = fs::remove_dir_all(&directory);
     fs::create_dir_all(&directory)?;
     let mut children = Children::new()?;
     if let Some(program) = &redis_server {
@@ -127,7 +134,11 @@ pub fn run(args: Args) -> Result<()> {
     }
     for member in &members {
         let conf: PathBuf = directory.join(format!("{}.yml", member.name));
-        fs::write(&conf, member.yaml(&members, &args.line))?;
+        let state = format!("hints_directory: {:?}", directory.join(&member.name).display().to_string());
+        let name = |line: &str| line.split(':').next().map(str::to_owned);
+        let mut lines = vec!["enable_gossip: true".to_owned(), state];
+        lines.retain(|line| args.line.iter().all(|given| name(given) != name(line)));
+        fs::write(&conf, member.yaml(&members, &[lines, args.line.clone()].concat()))?;
         let mut node = shell::program(&binary.to_string_lossy());
         node.arg("--conf-file").arg(&conf).arg("--output").arg(directory.join(format!("{}.log", member.name)));
         if redis_server.is_none() {
@@ -138,19 +149,44 @@ pub fn run(args: Args) -> Result<()> {
     for member in &members {
         until_it_answers(&member.place(8102), &mut children)?;
     }
-    greet(&members, &directory);
-    match children.wait()? {
-        Woken::Asked => {
-            eprintln!("\nstopping");
-            Ok(())
-        }
-        Woken::Ended(name, status) => {
-            bail!("{name} stopped unexpectedly ({status}); its log is in {}", directory.display())
+    for host in members.iter().filter(|_| args.load).map(|member| member.host.clone()) {
+        std::thread::spawn(move || {
+            loop {
+                // The node may have been drained.
+                let _ = load(&host);
+                std::thread::sleep(Duration::from_secs(1));
+            }
+        });
+    }
+    greet(&members, &binary, &directory);
+    // A node also ends by `admin drain`, and the others go on without it.
+    for _ in &members {
+        match children.wait()? {
+            Woken::Asked => {
+                eprintln!("\nstopping");
+                return Ok(());
+            }
+            Woken::Ended(name, status) if status.success() => eprintln!("{name} has ended"),
+            Woken::Ended(name, status) => {
+                bail!("{name} stopped unexpectedly ({status}); its log is in {}", directory.display())
+            }
         }
     }
+    Ok(())
 }
 
-fn greet(members: &[Member], directory: &std::path::Path) {
+/// Writes and reads 10 000 keys and one counter, until the connection ends.
+fn load(host: &str) -> io::Result<()> {
+    let mut stream = TcpStream::connect((host, 8102))?;
+    let mut replies = stream.try_clone()?;
+    std::thread::spawn(move || io::copy(&mut replies, &mut io::sink()));
+    (0..10_000).cycle().try_for_each(|key| {
+        std::thread::sleep(Duration::from_millis(20));
+        stream.write_all(format!("SET key:{key} {host}\r\nGET key:{key}\r\nINCR visits\r\nGET visits\r\n").as_bytes())
+    })
+}
+
+fn greet(members: &[Member], binary: &Path, directory: &Path) {
     println!("\n{:<16} {:<6} {:<7} {:>10}  {:<20} {:<20}", "node", "dc", "rack", "token", "clients", "stats");
     for member in members {
         let (clients, stats) = (member.place(8102).to_string(), member.place(22222).to_string());
@@ -163,10 +199,9 @@ fn greet(members: &[Member], directory: &std::path::Path) {
     println!("\nEvery rack has a full copy of the data. Any node accepts any request:\n");
     println!("  redis-cli -h {first} -p 8102 set greeting hello");
     println!("  redis-cli -h {last} -p 8102 get greeting");
-    println!(
-        "  curl http://{first}:22222/cluster_describe\n\nConfigurations and logs: {}. Ctrl-C stops everything.\n",
-        directory.display()
-    );
+    println!("  {} admin -a {first}:22222 status", binary.display());
+    println!("\nThe page of the first node is http://{first}:22222/ui");
+    println!("Configurations and logs: {}. Ctrl-C stops everything.\n", directory.display());
 }
 
 #[cfg(test)]

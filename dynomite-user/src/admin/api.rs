@@ -24,7 +24,11 @@ documents! {
         host: String, pool: String, datacenter: String, rack: String, datastore: String,
         state: String, ready: bool, not_ready: Vec<String>, datastore_denies: Vec<String>,
         clients: usize, clients_of_replaced: usize, log_level: u8,
+        /// A sentence for each certificate that others refuse, or that expires within 30 days.
+        certificates: Vec<String>,
     }
+    /// `/v1/datastore`. `memory_bytes_max` is 0 without a limit.
+    struct Datastore { keys: u64, memory_bytes: u64, memory_bytes_max: u64, evicts: bool }
 
     /// An entry of `/v1/config`.
     struct Setting { option: String, value: String, origin: String, live: bool }
@@ -99,8 +103,12 @@ documents! {
         clients: Option<u64>, filling_percent: Option<u64>, requests_per_second: Option<u64>,
         kernel_percent: Option<u64>, lag_seconds: Option<u64>, excluded: Option<bool>,
         mismatches: Option<Vec<String>>, datastore_denies: Option<Vec<String>>, healing: Option<Healing>,
-        log: Option<LogStatus>,
+        log: Option<LogStatus>, keys: Option<u64>, memory_bytes: Option<u64>,
     }
+    /// `dynomite admin check --json`.
+    struct Check { healthy: bool, members: usize, findings: Vec<Finding> }
+    /// `level` is `problem` or `warning`, and `subject` is a member's address or `cluster`.
+    struct Finding { level: String, subject: String, finding: String, action: String }
     /// A node that has the log, or says in `state` why not. `leader` is empty while there is none; an election then needs the `awaited` replicas.
     struct LogStatus { enabled: bool, state: String, leader: String, awaited: String, bytes: u64, conflicts: u64, images: u64 }
     /// A node's hints for others, and its last anti-entropy run if there was one.

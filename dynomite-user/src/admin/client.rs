@@ -30,13 +30,17 @@ pub struct AdminCommand {
     pub words: Vec<&'static str>,
 }
 
+/// The commands that ask every member, and so have no route.
+pub const OF_CLUSTER: [(&str, &str); 3] = [
+    ("status", "every member of the cluster: state, tokens, version, load, keys, memory"),
+    ("check", "whether the cluster is healthy: a line for each problem, with what to do about it"),
+    ("rolling-restart", "restart one node after the other, rack by rack, each when the cluster is healthy"),
+];
+
 /// Returns every command, in the order of the table.
 pub fn commands() -> Vec<AdminCommand> {
-    let mut commands: Vec<AdminCommand> = vec![AdminCommand {
-        name: "status",
-        forms: vec![("status".to_owned(), "every member of the cluster: state, tokens, version, load")],
-        words: Vec::new(),
-    }];
+    let of_cluster = |(name, help)| AdminCommand { name, forms: vec![(String::from(name), help)], words: Vec::new() };
+    let mut commands = Vec::from(OF_CLUSTER.map(of_cluster));
     for route in ROUTES {
         let Some(name) = name_of(route) else { continue };
         let parameters = route.parameters.iter().map(|Parameter { values, is_required, name }| {
@@ -66,7 +70,11 @@ fn name_of(route: &HttpRoute) -> Option<&'static str> {
 
 /// The list of all commands.
 pub fn help() -> String {
-    let forms = commands().into_iter().flat_map(|command| command.forms);
+    help_of(|_| true)
+}
+
+pub fn help_of(is_meant: impl Fn(&str) -> bool) -> String {
+    let forms = commands().into_iter().filter(|command| is_meant(command.name)).flat_map(|command| command.forms);
     forms.map(|(form, help)| format!("{form}\n    {help}\n")).collect()
 }
 

@@ -1,17 +1,20 @@
 //! The stats port: documents about the node, and an operator's switches.
 //! Owns: the action and reply of each path, and access control. Runs on the control thread. In reading order: `http` (connections),
 //! `request` (what was asked), `routes` (the table of paths), `visitor` (requests that a web page may have sent), `authority` (who
-//! may change something), `v1` and `actions` (what the paths do). `client` and `status` ask the ports of this and other nodes.
+//! may change something), `v1` and `actions` (what the paths do). `client` and `status` ask the ports of this and other
+//! nodes, `check` judges their answers, and `rolling` waits for a good result.
 
 mod actions;
 pub mod api;
 mod authority;
+pub mod check;
 pub mod client;
 mod console;
 mod http;
 mod monitoring;
 mod process;
 mod request;
+pub mod rolling;
 mod routes;
 pub mod status;
 pub mod text;
@@ -34,6 +37,7 @@ use tokio::sync::oneshot;
 
 pub use authority::Authority;
 pub use http::{CONNECTIONS_MAX, serve};
+pub use request::decoded;
 pub use routes::LegacyChanges;
 pub use visitor::Names;
 
@@ -67,6 +71,10 @@ pub trait Service: Send + Sync {
     fn reload(&self) -> Result<Vec<Difference>, Vec<String>>;
     /// Sets options until the next restart, each with its name. The error says why all stay as they were.
     fn set(&self, options: &[(String, String)]) -> Result<(), String>;
+    /// Asks the datastore. Blocks.
+    fn datastore(&self) -> Result<api::Datastore, String>;
+    /// Returns a sentence for each certificate that others refuse, or that expires soon.
+    fn certificates(&self) -> Vec<String>;
     /// Ends the process once clients had time to go to other nodes.
     fn drain(&self);
     /// Replaces the process by a new one without refusing a connection. The answer is the new one's id, or why there is none.

@@ -127,6 +127,14 @@ const LEVELS: &str = "dc_one|dc_quorum|dc_safe_quorum|dc_each_safe_quorum";
 pub static ROUTES: &[HttpRoute] = &[
     read("/v1/server", "this node: version, process, place, and readiness", v1::server),
     HttpRoute {
+        path: "/v1/datastore",
+        effect: Effect::Read,
+        is_private: false,
+        parameters: &[],
+        help: "the keys and the memory of this node's Redis",
+        handler: Handler::Later(v1::datastore),
+    },
+    HttpRoute {
         parameters: &[optional("option", "OPTION")],
         is_private: true,
         ..read(

@@ -8,8 +8,9 @@ use std::time::Duration;
 use dynomite_cluster::seeds::florida::SEEDS_PATH;
 use tokio::task::JoinSet;
 
-use self::table::{Figures, NodeReport};
-use super::{api, client};
+use self::table::Figures;
+pub use self::table::{MemberRow, NodeReport, bytes, duration};
+use super::{check, client};
 
 /// Requests are counted for this time.
 const SAMPLE: Duration = Duration::from_secs(1);
@@ -22,8 +23,17 @@ pub enum StatusFormat {
     Json,
 }
 
-/// Asks the stats port at this address, then that of every member. The error says why there is no answer.
+/// The error says why there is no answer.
 pub async fn status(host: &str, port: u16, format: StatusFormat) -> Result<String, String> {
+    let members = survey(host, port, true).await?;
+    Ok(match format {
+        StatusFormat::Table => format!("{}\n{}", table::text(&members), check::summary(&check::judge(&members))),
+        StatusFormat::Json => table::json(&members),
+    })
+}
+
+/// Asks the stats port at this address, then that of every member. `counts_requests` takes a second.
+pub async fn survey(host: &str, port: u16, counts_requests: bool) -> Result<Vec<MemberRow>, String> {
     let described = get(host, port, "/cluster_describe").await.map_err(|why| format!("{host}:{port}: {why}"))?;
     let entries = get(host, port, SEEDS_PATH).await.unwrap_or_default();
     let mut members = table::members(&described, &entries).ok_or_else(|| format!("{host}:{port} is not Dynomite"))?;
@@ -32,37 +42,44 @@ pub async fn status(host: &str, port: u16, format: StatusFormat) -> Result<Strin
         for (number, member) in some.iter().enumerate() {
             // The node that was asked first may have its stats port at another address than the one for peers.
             let host = if member.is_asked { host.to_owned() } else { member.host.clone() };
-            let address = format!("{}:{}", member.host, member.port);
-            asked.spawn(async move { (number, report(&host, port, &address).await) });
+            let address = member.address();
+            asked.spawn(async move { (number, report(&host, port, &address, counts_requests).await) });
         }
         while let Some(Ok((number, report))) = asked.join_next().await {
             some[number].report = report;
         }
     }
-    Ok(match format {
-        StatusFormat::Table => table::text(&members),
-        StatusFormat::Json => table::json(&members),
-    })
+    table::add_lags(&mut members);
+    Ok(members)
 }
 
 /// `address`: that of the member's peer port. `None`: its stats port does not answer, or belongs to another node on the same host.
-async fn report(host: &str, port: u16, address: &str) -> Option<NodeReport> {
+async fn report(host: &str, port: u16, address: &str, counts_requests: bool) -> Option<NodeReport> {
     let entries = get(host, port, SEEDS_PATH).await.unwrap_or_default();
     if table::is_other_on_same_host(&entries, address) {
         return None;
     }
     let first = Figures::of(&get(host, port, "/info").await.ok()?)?;
     let state = get(host, port, "/state/get_state").await.ok()?;
-    tokio::time::sleep(SAMPLE).await;
-    let second = Figures::of(&get(host, port, "/info").await.ok()?)?;
+    let mut second = first.clone();
+    if counts_requests {
+        tokio::time::sleep(SAMPLE).await;
+        second = Figures::of(&get(host, port, "/info").await.ok()?)?;
+    }
     let requests = second.requests.saturating_sub(first.requests);
     let by_kernel = second.by_kernel.unwrap_or(0).saturating_sub(first.by_kernel.unwrap_or(0));
     let requests_per_second = requests / SAMPLE.as_secs();
     let kernel_percent = second.by_kernel.map(|_| (by_kernel * 100 / requests.max(1)).min(100));
     let state = state.trim().trim_start_matches("State: ").to_owned();
-    let server = get(host, port, "/v1/server").await.unwrap_or_default();
-    let denied_commands = serde_json::from_str::<api::Server>(&server).unwrap_or_default().datastore_denies;
-    Some(NodeReport { state, requests_per_second, kernel_percent, figures: second, denied_commands })
+    let server = document(host, port, "/v1/server").await.unwrap_or_default();
+    let ring = document(host, port, "/v1/ring").await.unwrap_or_default();
+    let datastore = document(host, port, "/v1/datastore").await;
+    Some(NodeReport { state, requests_per_second, kernel_percent, figures: second, server, ring, datastore })
+}
+
+/// `None`: the node does not have it, as earlier releases and C nodes.
+async fn document<T: serde::de::DeserializeOwned>(host: &str, port: u16, path: &str) -> Option<T> {
+    serde_json::from_str(&get(host, port, path).await.ok()?).ok()
 }
 
 async fn get(host: &str, port: u16, path: &str) -> Result<String, String> {

@@ -46,6 +46,15 @@ pub fn server(admin: &Admin, _: &HttpRequest) -> Handled {
         // They disconnect gradually after a restart.
         clients_of_replaced: admin.control.node.predecessors.clients(),
         log_level: admin.log.level(),
+        certificates: admin.service.iter().flat_map(|service| service.certificates()).collect(),
+    })
+}
+
+pub fn datastore(admin: Arc<Admin>, _: HttpRequest) -> Awaited {
+    Box::pin(async move {
+        let service = service(&admin)?;
+        let answer = tokio::task::spawn_blocking(move || service.datastore()).await;
+        done(answer.unwrap_or_else(|error| Err(error.to_string())).map_err(AccessDenial::Impossible)?)
     })
 }
 

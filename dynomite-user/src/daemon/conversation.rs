@@ -19,9 +19,25 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Connects to this node's datastore, or to another one that wants the same login.
 pub fn with_datastore(config: &Config, address: &ConfiguredAddress) -> io::Result<Conversation> {
-    let stream: Box<dyn Duplex> = match address {
+    with_server(config, address, TIMEOUT)
+}
+
+/// The same with another time limit for each read and write.
+pub fn with_server(config: &Config, address: &ConfiguredAddress, timeout: Duration) -> io::Result<Conversation> {
+    let mut conversation = Conversation::of_datastore(datastore_stream(config, address, timeout)?, config.protocol);
+    greeting(config).iter().try_for_each(|frame| conversation.greet(frame))?;
+    Ok(conversation)
+}
+
+/// Connects without a login.
+pub fn datastore_stream(
+    config: &Config,
+    address: &ConfiguredAddress,
+    timeout: Duration,
+) -> io::Result<Box<dyn Duplex>> {
+    Ok(match address {
         ConfiguredAddress::Tcp(address) => {
-            let stream = connect(&address.resolve()?, TIMEOUT)?;
+            let stream = connect(&address.resolve()?, timeout)?;
             match config.has_datastore_tls() {
                 false => Box::new(stream),
                 true => {
@@ -34,14 +50,11 @@ pub fn with_datastore(config: &Config, address: &ConfiguredAddress) -> io::Resul
         }
         ConfiguredAddress::Unix(path) => {
             let stream = UnixStream::connect(path)?;
-            stream.set_read_timeout(Some(TIMEOUT))?;
-            stream.set_write_timeout(Some(TIMEOUT))?;
+            stream.set_read_timeout(Some(timeout))?;
+            stream.set_write_timeout(Some(timeout))?;
             Box::new(stream)
         }
-    };
-    let mut conversation = Conversation::of_datastore(stream, config.protocol);
-    greeting(config).iter().try_for_each(|frame| conversation.greet(frame))?;
-    Ok(conversation)
+    })
 }
 
 pub fn with_node(callee: &Callee, is_near: bool) -> io::Result<Conversation> {

@@ -12,10 +12,10 @@ use dynomite_tls::OperatorTls;
 use tokio::sync::oneshot;
 
 use super::cluster::{Cluster, SeedLists};
-use super::members;
 use super::signals::{ProcessRequest, ProcessRequests};
 use super::workers::SettingsSource;
-use crate::admin::{AccessControl, AccessRules, Authority, LegacyChanges, Names, Service};
+use super::{conversation, members};
+use crate::admin::{AccessControl, AccessRules, Authority, LegacyChanges, Names, Service, api};
 use crate::config::{Config, LoadedConfig, LogFormat, StatsLegacy};
 use crate::event_loop::{ControlMessage, Mailbox};
 
@@ -33,6 +33,8 @@ pub struct Reloader {
     pub cluster: Arc<Cluster>,
     pub seed_lists: SeedLists,
     pub host_name: String,
+    /// False for memcached and for the embedded datastore.
+    pub has_redis: bool,
     pub in_use: Mutex<InUse>,
     pub orders: ProcessRequests,
 }
@@ -151,6 +153,27 @@ impl Service for Reloader {
         self.apply(&in_use.config, &names);
         self.control.switches.set_settings(shown);
         Ok(())
+    }
+
+    fn datastore(&self) -> Result<api::Datastore, String> {
+        if !self.has_redis {
+            return Err("this node has no Redis".to_owned());
+        }
+        let config = self.config();
+        let ask = || {
+            let mut datastore = conversation::with_datastore(&config, &config.datastore.address)?;
+            std::io::Result::Ok((datastore.ask(&["DBSIZE"])?, datastore.ask(&["INFO", "memory"])?))
+        };
+        let (keys, info) = ask().map_err(|error| format!("the datastore does not answer: {error}"))?;
+        let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
+        let [keys, memory_bytes, memory_bytes_max] =
+            [&keys, field("used_memory:"), field("maxmemory:")].map(|number| number.parse().unwrap_or(0));
+        Ok(api::Datastore { keys, memory_bytes, memory_bytes_max, evicts: field("maxmemory_policy:") != "noeviction" })
+    }
+
+    fn certificates(&self) -> Vec<String> {
+        let options = self.source.certificates(self.stats_tls.clone()).into_iter();
+        options.filter_map(|(key, files)| Some(format!("{key}: {}", dynomite_tls::warnings(&*files)?))).collect()
     }
 
     fn drain(&self) {

@@ -76,7 +76,7 @@ pub fn remove(path: &Path) -> io::Result<()> {
 pub fn replace(path: &Path, suffix: &str, bytes: &[u8]) -> io::Result<File> {
     let mut new = path.as_os_str().to_owned();
     new.push(suffix);
-    let mut file = File::create(&new)?;
+    let mut file = crate::private_files::create(&new)?;
     let renamed = file.write_all(bytes).and_then(|()| file.sync_data()).and_then(|()| fs::rename(&new, path));
     renamed.inspect_err(|_| drop(fs::remove_file(&new)))?;
     sync_directory(path).map(|()| file)

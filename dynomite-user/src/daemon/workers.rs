@@ -224,12 +224,7 @@ impl Workers {
 
     /// Reads certificates again when their files change.
     pub fn follow_certificates(&self, stats: Option<Arc<OperatorTls>>) -> impl Future<Output = ()> + Send + 'static {
-        let Certificates { peers, clients, datastore, .. } = self.certificates.clone();
-        let peers = peers.map(|files| ("peer_tls", files as Arc<dyn Reload>));
-        let clients = clients.map(|files| ("client_tls", files as Arc<dyn Reload>));
-        let datastore = datastore.map(|files| ("datastore_tls", files as Arc<dyn Reload>));
-        let stats = stats.map(|files| ("stats_tls", files as Arc<dyn Reload>));
-        certificates::follow(peers.into_iter().chain(clients).chain(datastore).chain(stats).collect())
+        certificates::follow(self.source.certificates(stats))
     }
 
     /// Returns copies of all listening sockets.
@@ -302,6 +297,16 @@ pub struct SettingsSource {
 }
 
 impl SettingsSource {
+    /// Returns the certificates in use, with the names of their options.
+    pub fn certificates(&self, stats: Option<Arc<OperatorTls>>) -> Vec<(&'static str, Arc<dyn Reload>)> {
+        let Certificates { peers, clients, datastore, .. } = self.certificates.clone();
+        let peers = peers.map(|files| ("peer_tls", files as Arc<dyn Reload>));
+        let clients = clients.map(|files| ("client_tls", files as Arc<dyn Reload>));
+        let datastore = datastore.map(|files| ("datastore_tls", files as Arc<dyn Reload>));
+        let stats = stats.map(|files| ("stats_tls", files as Arc<dyn Reload>));
+        peers.into_iter().chain(clients).chain(datastore).chain(stats).collect()
+    }
+
     pub fn settings(&self, config: &Config) -> event_loop::WorkerSettings {
         settings(config, self)
     }

@@ -11,6 +11,8 @@ use std::time::Duration;
 use dynomite_log::Vector;
 use dynomite_log::record::{Recovered, Segment};
 
+use crate::private_files;
+
 const SYNC_PERIOD: Duration = Duration::from_secs(1);
 /// A log is opened only if so much can be written.
 const ROOM_BYTES: usize = 256 << 10;
@@ -34,11 +36,12 @@ fn path_of(directory: &Path, number: u64) -> PathBuf {
 impl Files {
     /// Reads all files. The next call must be `begin`.
     pub fn open(directory: &Path) -> io::Result<(Files, Recovered)> {
-        fs::create_dir_all(directory)?;
+        private_files::create_directory(directory)?;
         let lock = File::open(directory)?;
         rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive)
             .map_err(|_| io::Error::other("another process has it"))?;
-        let room = fs::write(directory.join("new"), vec![0; ROOM_BYTES]);
+        let room =
+            private_files::create(directory.join("new")).and_then(|mut file| file.write_all(&vec![0; ROOM_BYTES]));
         fs::remove_file(directory.join("new")).and(room)?;
         let number = |entry: fs::DirEntry| entry.file_name().to_str()?.strip_suffix(".log")?.parse().ok();
         let mut numbers: Vec<u64> =
@@ -84,7 +87,7 @@ impl Files {
     /// A file gets its name when its start is complete, because the start replaces the state of earlier files.
     pub fn begin(&mut self, segment: Segment) -> io::Result<()> {
         let new = self.directory.join("new");
-        let mut file = File::create(&new)?;
+        let mut file = private_files::create(&new)?;
         file.write_all(&segment.start)?;
         fs::rename(&new, path_of(&self.directory, self.number + 1))?;
         let file = Arc::new(file);

@@ -127,6 +127,7 @@ fn relay(mut ends: [Stream; 2], mut commands: Commands, limit: &AtomicU64) -> io
                     bytes.clear();
                     *written = 0;
                     match ends[from].read(&mut buffer) {
+                        Ok(0) if ends[1 - from].has_unsent() => {}
                         Ok(0) => return Ok(()),
                         Ok(count) => {
                             is_moving = true;
@@ -152,7 +153,7 @@ fn relay(mut ends: [Stream; 2], mut commands: Commands, limit: &AtomicU64) -> io
                     }
                 }
                 if to.has_unsent() {
-                    to.flush_encrypted()?;
+                    is_moving |= to.flush_encrypted()?;
                 }
             }
         }

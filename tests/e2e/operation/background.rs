@@ -6,7 +6,8 @@ use std::process::{Command, Output};
 
 use dynomite_tests::address::CLIENT_PORT;
 use dynomite_tests::node::{dynomite, serves};
-use dynomite_tests::{Kind, Node, NodeOptions, until};
+use dynomite_tests::until::{TIMEOUT, holds_within};
+use dynomite_tests::{Datastore, Kind, Node, NodeOptions, until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -32,6 +33,24 @@ fn a_second_start_fails_and_leaves_the_pid_file_to_the_running_node() {
     let output = start(&node.write_configuration(), &directory.path().join("missing/pid"), &["-d"]);
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(1) && errors.contains("opening pid file"), "{output:?}");
+}
+
+#[test]
+fn only_its_user_may_read_the_state_of_a_daemon() {
+    let (directory, Some(datastore)) = (tempfile::tempdir().expect("a directory"), Datastore::redis()) else { return };
+    let [configuration, pid_file, state] = ["node.yml", "pid", "state"].map(|name| directory.path().join(name));
+    let options =
+        NodeOptions::before(&datastore).line("replication: log").line(&format!("hints_directory: {}", state.display()));
+    fs::write(&configuration, options.yaml()).expect("written");
+    assert!(
+        Command::new(dynomite()).arg("-dc").arg(&configuration).arg("-p").arg(&pid_file).status().unwrap().success()
+    );
+    let list = || Command::new("find").arg(&state).args(["-printf", "%m %P\\n"]).output().expect("it runs").stdout;
+    let has_log = holds_within(TIMEOUT, || String::from_utf8_lossy(&list()).contains(".log"));
+    kill(Pid::from_raw(fs::read_to_string(&pid_file).unwrap().parse().unwrap()), Signal::SIGTERM).expect("signalled");
+    until("the node has ended", || !pid_file.exists());
+    let files = String::from_utf8(list()).unwrap();
+    assert!(has_log && files.lines().all(|line| line.starts_with("600 ") || line.starts_with("700 ")), "{files}");
 }
 
 #[test]

@@ -37,7 +37,7 @@ mod watches;
 mod writer;
 
 pub use context::{Output, Settings};
-pub use effect::FUNCTIONS;
+pub use effect::{FUNCTIONS, Value};
 pub use marker::first_marker;
 pub use members::{Member, Members};
 pub use position::{NodeId, Vector};

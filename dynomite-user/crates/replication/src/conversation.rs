@@ -140,7 +140,7 @@ impl Conversation {
     }
 
     /// Returns how many commands were sent.
-    fn send_queued(&mut self) -> io::Result<usize> {
+    pub fn send_queued(&mut self) -> io::Result<usize> {
         let (bytes, count) = (std::mem::take(&mut self.outbox), std::mem::take(&mut self.queued));
         self.write(&bytes).map(|()| count)
     }
@@ -282,6 +282,8 @@ impl ReplyBuffer {
             match stream.read(&mut buffer[unread.end..]) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Ok(count) => unread.end += count,
+                // A signal interrupts the read of a socket that has a timeout, whatever its handler asks for.
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 // A blocking socket reports its timeout in this way.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(io::ErrorKind::TimedOut.into()),
                 Err(error) => return Err(error),

@@ -2,6 +2,9 @@
 //! Owns: the settings of new connections, rebuilt when a file changes. Knows nothing of: sockets (`net::tls` is one
 //! connection), config.
 
+#[cfg(feature = "authority")]
+#[expect(clippy::disallowed_methods, reason = "a certificate begins today")]
+pub mod authority;
 mod clients;
 mod datastore;
 mod files;

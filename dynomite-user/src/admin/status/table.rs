@@ -22,6 +22,8 @@ pub struct MemberRow {
     /// It is the node that was asked.
     pub is_asked: bool,
     pub report: Option<NodeReport>,
+    /// For how many seconds it has been behind the others. `None`: unknown.
+    pub lag: Option<u64>,
 }
 
 /// A node's own report of its state, from its stats port.
@@ -32,8 +34,9 @@ pub struct NodeReport {
     /// The share of them that the kernel has answered. `None`: the fast path is off.
     pub kernel_percent: Option<u64>,
     pub figures: Figures,
-    /// Commands that the node uses and that its datastore denies.
-    pub denied_commands: Vec<String>,
+    pub server: api::Server,
+    pub ring: Vec<api::RingMember>,
+    pub datastore: Option<api::Datastore>,
 }
 
 /// The part of `/info` that is shown.
@@ -200,6 +203,9 @@ pub fn members(described: &str, entries: &str) -> Option<Vec<MemberRow>> {
             }
         }
     }
+    members.sort_by_cached_key(|member| {
+        (member.datacenter.clone(), member.rack.clone(), member.tokens.iter().min().copied())
+    });
     share_out(&mut members);
     Some(members)
 }
@@ -217,14 +223,11 @@ fn tokens_of(entry: &str) -> Option<(&str, Vec<u32>)> {
     Some((parts.nth(2)?, tokens))
 }
 
-/// Returns for how many seconds each member has been behind the others. `None`: unknown.
-fn lags(members: &[MemberRow]) -> Vec<Option<u64>> {
-    let reports: Vec<&NodeReport> = members.iter().filter_map(|member| member.report.as_ref()).collect();
-    let lag = |member: &MemberRow| {
-        let address = format!("{}:{}", member.host, member.port);
-        reports.iter().map(|report| report.figures.behind.get(&address).copied().unwrap_or(0)).max()
-    };
-    members.iter().map(lag).collect()
+pub fn add_lags(members: &mut [MemberRow]) {
+    for at in 0..members.len() {
+        let (address, reports) = (members[at].address(), members.iter().filter_map(|member| member.report.as_ref()));
+        members[at].lag = reports.map(|report| report.figures.behind.get(&address).copied().unwrap_or(0)).max();
+    }
 }
 
 fn share_out(members: &mut [MemberRow]) {
@@ -233,6 +236,19 @@ fn share_out(members: &mut [MemberRow]) {
 }
 
 impl MemberRow {
+    pub fn address(&self) -> String {
+        format!("{}:{}", self.host, self.port)
+    }
+
+    /// Returns why its datastore may lack acknowledged writes, as the predicate of a sentence.
+    pub fn why_not_current(&self) -> Option<String> {
+        match (self.report.as_ref().map(|report| &report.server.not_ready), self.letters().as_str()) {
+            (Some(reasons), _) if !reasons.is_empty() => Some(format!("is not ready ({})", reasons.join("; "))),
+            (_, "UN") => self.lag.filter(|lag| *lag > 0).map(|lag| format!("has lacked writes for {}", duration(lag))),
+            _ => Some("is not up and NORMAL".to_owned()),
+        }
+    }
+
     /// Two letters, as other programs have them: whether it is up, and its state.
     pub fn letters(&self) -> String {
         let up = match self.seen.as_deref() {
@@ -257,7 +273,7 @@ impl MemberRow {
 }
 
 const LEGEND: &str = "U up, D down; N normal, J joining, S standby, W writes only, R resuming, L leaving, X left, ! refused by the cluster; ? and -: its stats port does not answer\n";
-const TITLES: [&str; 12] = [
+const TITLES: [&str; 14] = [
     "--",
     "ADDRESS",
     "RACK",
@@ -270,11 +286,12 @@ const TITLES: [&str; 12] = [
     "CLIENTS",
     "REQUESTS/S",
     "KERNEL",
+    "KEYS",
+    "MEMORY",
 ];
 
 pub fn text(members: &[MemberRow]) -> String {
-    let rows: Vec<[String; TITLES.len()]> =
-        members.iter().zip(lags(members)).map(|(member, lag)| row(member, lag)).collect();
+    let rows: Vec<[String; TITLES.len()]> = members.iter().map(row).collect();
     let width = |column: usize| {
         let texts = rows.iter().map(|row| row[column].chars().count());
         texts.chain([TITLES[column].len()]).max().unwrap_or(0)
@@ -298,7 +315,7 @@ pub fn text(members: &[MemberRow]) -> String {
     for (number, mismatch) in mismatches.into_iter().enumerate() {
         let _ = writeln!(out, "{}{mismatch}", if number == 0 { "\nRefused links\n" } else { "" });
     }
-    let denied = members.iter().filter_map(|member| Some((member, &member.report.as_ref()?.denied_commands)));
+    let denied = members.iter().filter_map(|member| Some((member, &member.report.as_ref()?.server.datastore_denies)));
     for (number, (member, names)) in denied.filter(|(_, names)| !names.is_empty()).enumerate() {
         let title = if number == 0 { "\nDenied commands\n" } else { "" };
         let _ = writeln!(out, "{title}{}:{}  the datastore denies {}", member.host, member.port, names.join(", "));
@@ -334,7 +351,8 @@ pub fn text(members: &[MemberRow]) -> String {
     out
 }
 
-fn row(member: &MemberRow, lag: Option<u64>) -> [String; TITLES.len()] {
+fn row(member: &MemberRow) -> [String; TITLES.len()] {
+    let datastore = member.report.as_ref().and_then(|report| report.datastore.as_ref());
     let of_report = |show: &dyn Fn(&NodeReport) -> String| member.report.as_ref().map_or_else(|| "-".to_owned(), show);
     let token = match member.tokens.as_slice() {
         [one] => one.to_string(),
@@ -351,17 +369,28 @@ fn row(member: &MemberRow, lag: Option<u64>) -> [String; TITLES.len()] {
             Some(false) => "AWAY".to_owned(),
             None => "-".to_owned(),
         }),
-        lag.map_or_else(|| "-".to_owned(), duration),
+        member.lag.map_or_else(|| "-".to_owned(), duration),
         of_report(&|report| report.figures.version.clone()),
         of_report(&|report| duration(report.figures.uptime_secs)),
         of_report(&|report| report.figures.clients.to_string()),
         of_report(&|report| report.requests_per_second.to_string()),
         of_report(&|report| report.kernel_percent.map_or_else(|| "off".to_owned(), |percent| format!("{percent}%"))),
+        datastore.map_or_else(|| "-".to_owned(), |datastore| datastore.keys.to_string()),
+        datastore.map_or_else(|| "-".to_owned(), |datastore| bytes(datastore.memory_bytes)),
     ]
 }
 
+pub fn bytes(count: u64) -> String {
+    let units = [("GB", 30), ("MB", 20), ("KB", 10)];
+    let unit = units.into_iter().find(|(_, bits)| count >> bits > 0);
+    unit.map_or_else(
+        || format!("{count} B"),
+        |(unit, bits)| format!("{:.1} {unit}", count as f64 / f64::from(1 << bits)),
+    )
+}
+
 /// The two largest units.
-fn duration(secs: u64) -> String {
+pub fn duration(secs: u64) -> String {
     let (days, hours, minutes) = (secs / 86_400, secs / 3600 % 24, secs / 60 % 60);
     match (days, hours, minutes) {
         (0, 0, 0) => format!("{secs}s"),
@@ -372,7 +401,7 @@ fn duration(secs: u64) -> String {
 }
 
 pub fn json(members: &[MemberRow]) -> String {
-    let member = |(member, lag): (&MemberRow, Option<u64>)| {
+    let member = |member: &MemberRow| {
         let report = member.report.as_ref();
         api::MemberStatus {
             datacenter: member.datacenter.clone(),
@@ -390,15 +419,17 @@ pub fn json(members: &[MemberRow]) -> String {
             filling_percent: report.and_then(|report| Some(report.figures.filling.as_ref()?.percent)),
             requests_per_second: report.map(|report| report.requests_per_second),
             kernel_percent: report.and_then(|report| report.kernel_percent),
-            lag_seconds: lag,
+            lag_seconds: member.lag,
             excluded: report.map(|report| report.figures.is_excluded),
             mismatches: report.map(|report| report.figures.mismatches.clone()),
-            datastore_denies: report.map(|report| report.denied_commands.clone()),
+            datastore_denies: report.map(|report| report.server.datastore_denies.clone()),
             healing: report.map(|report| report.figures.healing.clone()),
             log: report.and_then(|report| report.figures.log.clone()),
+            keys: report.and_then(|report| Some(report.datastore.as_ref()?.keys)),
+            memory_bytes: report.and_then(|report| Some(report.datastore.as_ref()?.memory_bytes)),
         }
     };
-    api::to_line(&members.iter().zip(lags(members)).map(member).collect::<Vec<_>>())
+    api::to_line(&members.iter().map(member).collect::<Vec<_>>())
 }
 
 #[cfg(test)]
@@ -433,6 +464,7 @@ mod tests {
             requests_per_second: 1200,
             kernel_percent: Some(43),
             figures: figures.clone(),
+            datastore: Some(api::Datastore { keys: 70, memory_bytes: 3 << 19, ..api::Datastore::default() }),
             ..NodeReport::default()
         });
         members[1].report = Some(NodeReport {
@@ -440,16 +472,17 @@ mod tests {
             figures: Figures { uptime_secs: 61, is_datastore_up: Some(false), filling: Some(filling), ..figures },
             ..NodeReport::default()
         });
+        add_lags(&mut members);
         let expected = "
 Datacenter dc1
---  ADDRESS        RACK  OWNS    TOKEN       DATASTORE  LAG     VERSION  UPTIME  CLIENTS  REQUESTS/S  KERNEL
-UN  n1:8101        r1    50.0%   0           -          0s      0.1.0    1d 1h   12       1200        43%
-UW  10.0.0.2:8101  r1    50.0%   2147483648  AWAY       0s      0.1.0    1m 1s   12       0           off
-D?  n3:8101        r2    100.0%  2 tokens    -          1m 15s  -        -       -        -           -
+--  ADDRESS        RACK  OWNS    TOKEN       DATASTORE  LAG     VERSION  UPTIME  CLIENTS  REQUESTS/S  KERNEL  KEYS  MEMORY
+UN  n1:8101        r1    50.0%   0           -          0s      0.1.0    1d 1h   12       1200        43%     70    1.5 MB
+UW  10.0.0.2:8101  r1    50.0%   2147483648  AWAY       0s      0.1.0    1m 1s   12       0           off     -     -
+D?  n3:8101        r2    100.0%  2 tokens    -          1m 15s  -        -       -        -           -       -     -
 
 Datacenter dc2
---  ADDRESS        RACK  OWNS    TOKEN       DATASTORE  LAG     VERSION  UPTIME  CLIENTS  REQUESTS/S  KERNEL
-??  c:8101         x     100.0%  3           -          0s      -        -       -        -           -
+--  ADDRESS        RACK  OWNS    TOKEN       DATASTORE  LAG     VERSION  UPTIME  CLIENTS  REQUESTS/S  KERNEL  KEYS  MEMORY
+??  c:8101         x     100.0%  3           -          0s      -        -       -        -           -       -     -
 
 10.0.0.2:8101 copies keys: 43 %, 1000 keys, 90 keys/s, 1m 1s left
 ";

@@ -87,7 +87,7 @@ fn keep(config: &Config, shared: &Arc<ReplicationState>, stats: Arc<Stats>) -> i
     }
     if let Some(directory) = path.parent() {
         // Errors show when the file is created.
-        let _ = fs::create_dir_all(directory);
+        let _ = crate::private_files::create_directory(directory);
     }
     let mut file = Saved::rewrite_file(&path, hints);
     staleness::keep_fresh(config);

@@ -1,0 +1,271 @@
+//! `dynomite admin check`: judges the reports of all members, and says what to do about each problem. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+
+use super::api::{self, Finding};
+use super::status::{MemberRow, NodeReport, bytes, duration};
+
+/// A replica that is behind for less is only receiving the latest writes.
+const LAG_SECONDS: u64 = 2;
+/// A node may have so many percent of the mean of its rack.
+const BALANCE_PERCENT: u64 = 125;
+/// Smaller differences between nodes do not matter.
+const BALANCE_KEYS: u64 = 1000;
+const BALANCE_BYTES: u64 = 64 << 20;
+const MEMORY_PERCENT: u64 = 90;
+
+#[derive(Default)]
+struct Findings(Vec<Finding>);
+
+impl Findings {
+    fn add(&mut self, level: &str, subject: &str, finding: impl Into<String>, action: impl Into<String>) {
+        let (level, subject) = (level.to_owned(), subject.to_owned());
+        self.0.push(Finding { level, subject, finding: finding.into(), action: action.into() });
+    }
+
+    fn problem(&mut self, subject: &str, finding: impl Into<String>, action: impl Into<String>) {
+        self.add("problem", subject, finding, action);
+    }
+
+    fn warning(&mut self, subject: &str, finding: impl Into<String>, action: impl Into<String>) {
+        self.add("warning", subject, finding, action);
+    }
+}
+
+pub fn judge(members: &[MemberRow]) -> api::Check {
+    let mut found = Findings::default();
+    let reports: Vec<(&MemberRow, &NodeReport)> =
+        members.iter().filter_map(|member| Some((member, member.report.as_ref()?))).collect();
+    for member in members {
+        let address = member.address();
+        match &member.report {
+            Some(report) => node(member, report, &mut found),
+            None if member.seen.as_deref() == Some("DOWN") => found.problem(
+                &address,
+                "the node is down",
+                format!("start it, or run `dynomite admin remove {address}` if it is gone for good"),
+            ),
+            None => found.problem(
+                &address,
+                "its stats port does not answer, so the node is not checked",
+                "let its stats_listen have the same port, and an address that this host reaches",
+            ),
+        }
+    }
+    ring(&reports, &mut found);
+    replication(&reports, &mut found);
+    balance(&reports, &mut found);
+    let versions: BTreeSet<&str> = reports.iter().map(|(_, report)| report.figures.version.as_str()).collect();
+    if versions.len() > 1 {
+        let versions = Vec::from_iter(versions).join(", ");
+        found.warning("cluster", format!("the nodes have the versions {versions}"), "finish the upgrade");
+    }
+    found.0.sort_by_key(|finding| finding.level != "problem");
+    let healthy = found.0.iter().all(|finding| finding.level != "problem");
+    api::Check { healthy, members: members.len(), findings: found.0 }
+}
+
+fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
+    let (address, figures) = (&member.address(), &report.figures);
+    for mismatch in &figures.mismatches {
+        found.problem(address, format!("a link is refused: {mismatch}"), "correct the file of the node that is wrong");
+    }
+    match (report.state.as_str(), &figures.filling) {
+        _ if figures.is_datastore_up == Some(false) => {
+            found.problem(address, "its datastore is down", "start it, or read the node's log if it runs");
+        }
+        (_, Some(filling)) => {
+            found.problem(address, format!("the node copies keys, and has {} %", filling.percent), "wait for it");
+        }
+        ("NORMAL", _) if report.server.not_ready.is_empty() => {}
+        ("NORMAL", _) => {
+            let why = report.server.not_ready.join("; ");
+            found.problem(address, format!("the node is not ready: {why}"), "read the node's log if that lasts");
+        }
+        (state @ ("STANDBY" | "WRITES_ONLY"), _) => {
+            found.problem(
+                address,
+                format!("its state is {state}"),
+                "run `dynomite admin state normal` or `join` on it",
+            );
+        }
+        (state, _) => found.problem(address, format!("its state is {state}"), "follow `dynomite admin jobs` on it"),
+    }
+    if let Some(lag) = member.lag.filter(|lag| *lag >= LAG_SECONDS) {
+        let finding = format!("the replica has lacked writes for {}", duration(lag));
+        found.problem(address, finding, "check its links and its datastore if that grows");
+    }
+    if !report.server.datastore_denies.is_empty() {
+        let names = report.server.datastore_denies.join(", ");
+        found.warning(address, format!("its datastore denies {names}"), "allow them in the datastore's ACL");
+    }
+    for certificate in &report.server.certificates {
+        found.problem(address, certificate, "replace the certificate's files");
+    }
+    if let Some(datastore) = report.datastore.as_ref().filter(|datastore| !datastore.evicts)
+        && datastore.memory_bytes_max > 0
+        && datastore.memory_bytes * 100 >= datastore.memory_bytes_max * MEMORY_PERCENT
+    {
+        let (used, most) = (bytes(datastore.memory_bytes), bytes(datastore.memory_bytes_max));
+        found.problem(address, format!("its datastore uses {used} of {most}"), "raise maxmemory, or add nodes");
+    }
+}
+
+/// Compares each node's ring with that of the asked node, and looks for dead links between nodes that run.
+fn ring(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
+    fn places(report: &NodeReport) -> BTreeSet<(&str, &str, u32)> {
+        let tokens = report.ring.iter().flat_map(|node| node.tokens.iter().map(move |token| (&node.member, *token)));
+        tokens.map(|(member, token)| (member.datacenter.as_str(), member.rack.as_str(), token)).collect()
+    }
+    let knowing = || reports.iter().filter(|(_, report)| !report.ring.is_empty());
+    let Some((first, its)) = knowing().min_by_key(|(member, _)| !member.is_asked) else { return };
+    let running: BTreeSet<String> = reports.iter().map(|(member, _)| member.address()).collect();
+    for (member, report) in knowing() {
+        if places(report) != places(its) {
+            let finding = format!("its ring differs from that of {}", first.address());
+            found.problem(&member.address(), finding, "compare `dynomite admin ring` of both, and their seeds");
+        }
+        let lost =
+            report.ring.iter().map(|node| &node.member).filter(|peer| !peer.up && running.contains(&peer.address));
+        let lost: Vec<&str> = lost.map(|peer| peer.address.as_str()).collect();
+        if !lost.is_empty() {
+            let finding = format!("the node does not reach {}", lost.join(", "));
+            found.problem(&member.address(), finding, "check the network to dyn_listen, and the node's log");
+        }
+    }
+}
+
+fn replication(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
+    let logs = || reports.iter().filter_map(|(member, report)| Some((member, report.figures.log.as_ref()?)));
+    for (member, log) in logs().filter(|(_, log)| log.enabled) {
+        let address = &member.address();
+        if log.leader.is_empty() {
+            let action = match log.awaited.as_str() {
+                "" => "wait for the election".to_owned(),
+                awaited => format!("start {awaited}, or remove them if they are gone for good"),
+            };
+            found.problem(address, "its replicas have no leader, so quorum levels fail", action);
+        }
+        if log.state.ends_with("FULL") {
+            found.problem(address, "its log is full, so writes fail", "bring back the missing replicas");
+        }
+    }
+    // The first node says why, and the others refer to it.
+    if let Some((_, log)) = logs().filter(|(_, log)| !log.enabled).min_by_key(|(_, log)| log.state.contains("says why"))
+    {
+        found.warning("cluster", format!("writes can be lost without the log ({})", log.state), "see docs/log.md");
+    }
+}
+
+fn balance(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
+    let mut racks = BTreeMap::<_, Vec<_>>::new();
+    for (member, report) in reports {
+        racks
+            .entry((&member.datacenter, &member.rack))
+            .or_default()
+            .extend(report.datastore.iter().map(|of| (member, of)));
+    }
+    for nodes in racks.values() {
+        let is_above = |value: u64, of: fn(&api::Datastore) -> u64, least: u64| {
+            let mean = nodes.iter().map(|(_, datastore)| of(datastore)).sum::<u64>() / nodes.len() as u64;
+            value * 100 > mean * BALANCE_PERCENT && value - mean > least
+        };
+        for (member, datastore) in nodes {
+            let (keys, memory) = (datastore.keys, datastore.memory_bytes);
+            if is_above(keys, |of| of.keys, BALANCE_KEYS) || is_above(memory, |of| of.memory_bytes, BALANCE_BYTES) {
+                let owned = member.share * 100.0;
+                found.warning(
+                    &member.address(),
+                    format!(
+                        "it has more than the others of its rack: {keys} keys, {}, {owned:.0} % of the ring",
+                        bytes(memory)
+                    ),
+                    "run `dynomite admin cleanup` on it, even out the tokens, or look for large keys",
+                );
+            }
+        }
+    }
+}
+
+/// Returns one sentence on the result.
+pub fn summary(check: &api::Check) -> String {
+    let count = |level: &str| match check.findings.iter().filter(|finding| finding.level == level).count() {
+        1 => format!("1 {level}"),
+        count => format!("{count} {level}s"),
+    };
+    let verdict = if check.healthy { "healthy" } else { "NOT healthy" };
+    let members = if check.members == 1 { "member" } else { "members" };
+    format!("The cluster is {verdict}: {} {members}, {}, {}.\n", check.members, count("problem"), count("warning"))
+}
+
+pub fn text(check: &api::Check) -> String {
+    let mut text = String::new();
+    for Finding { level, subject, finding, action } in &check.findings {
+        let line = format!("{}  {subject}: {finding}; {action}", level.to_uppercase());
+        let _ = writeln!(text, "{}", line.replace(char::is_control, " "));
+    }
+    text + &summary(check)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the lines for two healthy nodes of one rack, after `change` to the second one.
+    fn lines(change: impl FnOnce(&mut MemberRow)) -> String {
+        let hosts = [("a", 0), ("b", 9)];
+        let ring = hosts.map(|(host, token)| api::RingMember {
+            member: api::Member { address: format!("{host}:1"), up: true, ..api::Member::default() },
+            tokens: vec![token],
+            ..api::RingMember::default()
+        });
+        let datastore = api::Datastore { keys: 9000, memory_bytes: 900, ..api::Datastore::default() };
+        let report = NodeReport {
+            state: "NORMAL".into(),
+            ring: ring.into(),
+            datastore: Some(datastore),
+            ..NodeReport::default()
+        };
+        let mut members = hosts.map(|(host, _)| MemberRow {
+            host: host.into(),
+            port: 1,
+            report: Some(report.clone()),
+            ..MemberRow::default()
+        });
+        change(&mut members[1]);
+        text(&judge(&members))
+    }
+
+    #[track_caller]
+    fn finds(line: &str, change: impl FnOnce(&mut NodeReport)) {
+        let text = lines(|member| change(member.report.as_mut().unwrap()));
+        assert!(text.starts_with(line) && text.lines().count() == 2, "{text}");
+        assert_eq!(text.contains("NOT healthy"), line.starts_with("PROBLEM"), "{text}");
+    }
+
+    #[test]
+    fn each_fault_has_one_line() {
+        assert_eq!(lines(|_| ()), "The cluster is healthy: 2 members, 0 problems, 0 warnings.\n");
+        assert!(lines(|member| member.report = None).starts_with("PROBLEM  b:1: its stats port does not answer"));
+        assert!(
+            lines(|member| member.lag = Some(61)).starts_with("PROBLEM  b:1: the replica has lacked writes for 1m 1s")
+        );
+        finds("PROBLEM  b:1: its state is STANDBY", |report| report.state = "STANDBY".into());
+        finds("PROBLEM  b:1: the node is not ready: a b;", |report| report.server.not_ready.push("a\nb".into()));
+        finds("PROBLEM  b:1: its ring differs from that of a:1", |report| report.ring[1].tokens.push(5));
+        finds("PROBLEM  b:1: the node does not reach a:1", |report| report.ring[0].member.up = false);
+        finds("PROBLEM  b:1: its datastore uses 900 B of 1000 B", |report| {
+            report.datastore.as_mut().unwrap().memory_bytes_max = 1000;
+        });
+        finds("PROBLEM  b:1: its replicas have no leader", |report| {
+            report.figures.log = Some(api::LogStatus { enabled: true, ..api::LogStatus::default() });
+        });
+        finds("WARNING  cluster: writes can be lost", |report| report.figures.log = Some(api::LogStatus::default()));
+        finds("WARNING  cluster: the nodes have the versions", |report| report.figures.version = "2".into());
+        finds("WARNING  b:1: it has more than the others", |report| report.datastore.as_mut().unwrap().keys *= 2);
+        finds("WARNING  b:1: it has more than the others", |report| {
+            report.datastore.as_mut().unwrap().memory_bytes = 1 << 30;
+        });
+    }
+}

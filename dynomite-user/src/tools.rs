@@ -1,0 +1,66 @@
+//! The commands that work on a whole cluster: `init`, `backup`, `restore` and `import`. They are clients of the ports
+//! that nodes have anyway.
+
+mod backup;
+mod copy;
+mod import;
+mod init;
+mod loader;
+mod manifest;
+mod restore;
+mod snapshot;
+
+use std::path::Path;
+
+use anyhow::{Context as _, bail};
+use dynomite_protocol::Protocol;
+
+use crate::config::{self, Config};
+
+#[derive(clap::Subcommand, Clone, Debug, PartialEq, Eq)]
+pub enum Tool {
+    /// Write the files of all nodes of a new cluster, or of further nodes
+    #[command(disable_help_flag = true)]
+    Init(init::Args),
+    /// Save the data of the cluster of -c: one RDB file for each node of a rack
+    #[command(disable_help_flag = true)]
+    Backup(backup::Args),
+    /// Write the keys and functions of a backup into the cluster of -c
+    #[command(disable_help_flag = true)]
+    Restore(restore::Args),
+    /// Copy a standalone Redis into the cluster of -c, and follow its writes until Ctrl-C
+    #[command(disable_help_flag = true)]
+    Import(import::Args),
+}
+
+impl Tool {
+    /// `file`: the configuration of a running node on this host.
+    pub fn run(&self, file: &Path) -> anyhow::Result<()> {
+        match self {
+            Tool::Init(args) => init::run(args),
+            Tool::Backup(args) => backup::run(args, &node_config(file)?),
+            Tool::Restore(args) => restore::run(args, &node_config(file)?),
+            Tool::Import(args) => import::run(args, &node_config(file)?),
+        }
+    }
+}
+
+fn node_config(file: &Path) -> anyhow::Result<Config> {
+    let mut config = config::load(file).context("-c must name the file of a running node")?.config;
+    if let Some((key, why)) = config.read_secrets().iter().find(|(key, _)| key.starts_with("requirepass")) {
+        bail!("{}: {key} {why}", file.display());
+    }
+    if config.protocol != Protocol::Resp {
+        bail!("this command needs Redis or Valkey, because memcached cannot list its items");
+    }
+    Ok(config)
+}
+
+/// Prints a line to standard output. The command goes on if nobody reads it.
+macro_rules! say {
+    ($($part:tt)*) => {{
+        use std::io::Write as _;
+        let _ = writeln!(std::io::stdout(), $($part)*);
+    }};
+}
+use say;

@@ -1,0 +1,83 @@
+//! `dynomite backup`: saves the datastores of one rack, all at the same time.
+
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, bail, ensure};
+
+use super::manifest::{FORMAT, Manifest, Range};
+use super::{copy, say, snapshot};
+use crate::admin::status::{self, MemberRow};
+use crate::config::Config;
+use crate::private_files;
+
+#[derive(clap::Args, Clone, Debug, PartialEq, Eq)]
+pub struct Args {
+    /// A new or empty directory
+    #[arg(value_name = "DIRECTORY")]
+    directory: PathBuf,
+    /// The rack of this datacenter that is saved [default: that of the node of -c]
+    #[arg(long)]
+    rack: Option<String>,
+}
+
+pub fn run(args: &Args, config: &Config) -> anyhow::Result<()> {
+    let (directory, rack) = (&args.directory, args.rack.as_ref().unwrap_or(&config.rack));
+    let is_used = fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some());
+    ensure!(!is_used, "{} is not empty", directory.display());
+    let members = complete_rack(config, rack)?;
+    private_files::create_directory(directory).with_context(|| directory.display().to_string())?;
+    save(args, config, rack, &members).with_context(|| format!("the backup in {} is incomplete", directory.display()))
+}
+
+fn save(args: &Args, config: &Config, rack: &str, members: &[MemberRow]) -> anyhow::Result<()> {
+    let (directory, created) = (&args.directory, format!("{:.0}", jiff::Timestamp::now()));
+    let mut libraries = Vec::new();
+    for (number, code) in copy::libraries(&mut copy::with_cluster(config)?)?.into_iter().enumerate() {
+        let name = format!("library-{number}.lua");
+        fs::write(directory.join(&name), code)?;
+        libraries.push(name);
+    }
+    let save_range = |member: &MemberRow| {
+        let (file, node) = (format!("{}.rdb", member.tokens.iter().min().unwrap_or(&0)), member.address());
+        let datastore = snapshot::save(config, member, &directory.join(&file)).with_context(|| node.clone())?;
+        say!("{file}  {} bytes from {node}", fs::metadata(directory.join(&file))?.len());
+        Ok(Range { file, node, tokens: member.tokens.clone(), datastore })
+    };
+    let ranges = std::thread::scope(|scope| {
+        let threads: Vec<_> = members.iter().map(|member| scope.spawn(|| save_range(member))).collect();
+        let results = threads.into_iter().map(|thread| thread.join().unwrap_or_else(|_| bail!("a thread has failed")));
+        results.collect::<anyhow::Result<Vec<Range>>>()
+    })?;
+    let place = |member: &MemberRow| (member.address(), member.tokens.clone());
+    ensure!(complete_rack(config, rack)?.iter().map(place).eq(members.iter().map(place)), "the ring has changed");
+    let manifest = Manifest {
+        format: FORMAT,
+        created,
+        cluster_name: config.cluster_name.clone(),
+        datacenter: config.datacenter.clone(),
+        rack: rack.to_owned(),
+        database: config.database,
+        hash: config.hash.name().to_owned(),
+        hash_tag: config.hash_tag.map(|tag| [tag.open, tag.close]),
+        ranges,
+        libraries,
+    };
+    manifest.save(directory)?;
+    say!("The backup of {}/{rack} in {} is complete.", config.datacenter, directory.display());
+    Ok(())
+}
+
+/// Returns the members of a rack if all of them have current data.
+fn complete_rack(config: &Config, rack: &str) -> anyhow::Result<Vec<MemberRow>> {
+    let listen = &config.stats_listen;
+    let host = if listen.is_wildcard() { "127.0.0.1" } else { &listen.host };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let mut members = runtime.block_on(status::survey(host, listen.port, false)).map_err(anyhow::Error::msg)?;
+    members.retain(|member| member.datacenter == config.datacenter && member.rack == rack);
+    ensure!(!members.is_empty(), "datacenter {} has no rack {rack}", config.datacenter);
+    if let Some((member, why)) = members.iter().find_map(|member| Some((member, member.why_not_current()?))) {
+        bail!("{} {why}: wait for it, or choose another rack with --rack", member.address());
+    }
+    Ok(members)
+}

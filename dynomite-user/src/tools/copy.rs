@@ -1,0 +1,186 @@
+//! Copies keys and function libraries from a standalone datastore into the cluster, through the client port of one node.
+
+use std::io::{self, IsTerminal as _, Write as _};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail};
+use dynomite_base::{ConfiguredAddress, HostPort};
+use dynomite_log::Value;
+use dynomite_replication::Conversation;
+
+use crate::config::{Config, DatastoreTlsOptions};
+use crate::daemon::conversation::with_server;
+
+pub const TIMEOUT: Duration = Duration::from_secs(120);
+/// The number of keys in a batch adapts, so that their values have about this size.
+const BATCH_BYTES: usize = 2 << 20;
+const BATCH_KEYS_MAX: usize = 1000;
+
+pub type Key = Vec<u8>;
+
+/// Connects to the node as a client. `DYNOMITE_USER` and `DYNOMITE_PASSWORD` replace the login of `requirepass`.
+pub fn with_cluster(config: &Config) -> anyhow::Result<Conversation> {
+    let address = match &config.listen {
+        ConfiguredAddress::Tcp(listen) if listen.is_wildcard() => {
+            ConfiguredAddress::Tcp(HostPort { host: "127.0.0.1".to_owned(), port: listen.port })
+        }
+        listen => listen.clone(),
+    };
+    let client = Config {
+        datastore_user: std::env::var("DYNOMITE_USER").ok(),
+        requirepass: std::env::var("DYNOMITE_PASSWORD").ok().or_else(|| config.requirepass.clone()),
+        ..anonymous(config, 0)
+    };
+    with_server(&client, &address, TIMEOUT).with_context(|| format!("the node at {address}"))
+}
+
+/// Returns the settings for a connection without a login and without TLS.
+pub fn anonymous(config: &Config, database: u32) -> Config {
+    let datastore_tls = DatastoreTlsOptions::default();
+    Config { database, datastore_user: None, requirepass: None, datastore_tls, ..config.clone() }
+}
+
+/// Returns the reply unless it is an error.
+pub fn receive(from: &mut Conversation) -> anyhow::Result<Vec<u8>> {
+    let frame = from.receive_frame()?;
+    match frame.strip_prefix(b"-") {
+        Some(error) => bail!("{}", String::from_utf8_lossy(error.trim_ascii_end()).escape_debug()),
+        None => Ok(frame),
+    }
+}
+
+pub fn shown(key: &[u8]) -> String {
+    format!("key \"{}\"", key[..key.len().min(100)].escape_ascii())
+}
+
+/// Returns the code of all function libraries. Redis before 7.0 has none.
+pub fn libraries(from: &mut Conversation) -> anyhow::Result<Vec<Vec<u8>>> {
+    from.send(&["FUNCTION", "LIST", "WITHCODE"])?;
+    let reply = match receive(from) {
+        Err(error) if error.to_string().starts_with("ERR unknown command") => return Ok(Vec::new()),
+        reply => reply.context("FUNCTION LIST")?,
+    };
+    let code = |library: &Value<'_>| {
+        let field = library.list().chunks_exact(2).find(|pair| pair[0].text() == Some(b"library_code"))?;
+        field[1].text().map(<[u8]>::to_vec)
+    };
+    Ok(Value::of(&reply).list().iter().filter_map(code).collect())
+}
+
+/// Calls `take` with some keys at a time, until it has had all. `options` are those of SCAN.
+pub fn scan(
+    from: &mut Conversation,
+    options: &[&[u8]],
+    mut take: impl FnMut(&mut Conversation, Vec<Key>) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let mut cursor = b"0".to_vec();
+    loop {
+        from.send(&[&[b"SCAN", &cursor[..], b"COUNT", b"1000"], options].concat())?;
+        let reply = receive(from).context("SCAN")?;
+        let mut texts = Value::of(&reply).texts().into_iter().map(<[u8]>::to_vec);
+        cursor = texts.next().context("the reply to SCAN has no cursor")?;
+        take(from, texts.collect())?;
+        if cursor == b"0" {
+            return Ok(());
+        }
+    }
+}
+
+/// The cluster as the receiver of keys.
+pub struct Target {
+    cluster: Conversation,
+    batch_keys: usize,
+    /// The source has PEXPIRETIME, as Redis 7.0 does. Otherwise a key lives longer by the time of its copy.
+    has_deadlines: Option<bool>,
+}
+
+impl Target {
+    pub fn connect(config: &Config) -> anyhow::Result<Target> {
+        anyhow::ensure!(!config.cluster_redirects, "this command needs a node without cluster_redirects");
+        let mut cluster = with_cluster(config)?;
+        // At `dc_one` the copy could outrun the other replicas.
+        cluster.ask(&["DYNO_CONFIG:CONN_CONSISTENCY", "dc_quorum"]).context("the node refuses dc_quorum")?;
+        Ok(Target { cluster, batch_keys: 8, has_deadlines: None })
+    }
+
+    /// Returns how many of the keys the cluster has.
+    pub fn count(&mut self, keys: &[Key]) -> anyhow::Result<u64> {
+        if keys.is_empty() {
+            return Ok(0);
+        }
+        let words: Vec<&[u8]> = [&b"EXISTS"[..]].into_iter().chain(keys.iter().map(Vec::as_slice)).collect();
+        Ok(self.cluster.ask(&words).context("the cluster cannot be read")?.parse()?)
+    }
+
+    pub fn load(&mut self, code: &[u8]) -> anyhow::Result<()> {
+        self.cluster.ask(&[b"FUNCTION", &b"LOAD"[..], b"REPLACE", code]).context("the cluster refuses a library")?;
+        Ok(())
+    }
+
+    /// Gives each key the value and the deadline that it has at the source, or deletes it if the source lacks it.
+    pub fn copy(&mut self, source: &mut Conversation, mut keys: &[Key]) -> anyhow::Result<()> {
+        while let Some(batch) = keys.split_off(..self.batch_keys.min(keys.len())).filter(|batch| !batch.is_empty()) {
+            let bytes = self.copy_batch(source, batch)?;
+            self.batch_keys =
+                (BATCH_BYTES * batch.len() / bytes.max(1)).min(2 * self.batch_keys).clamp(1, BATCH_KEYS_MAX);
+        }
+        Ok(())
+    }
+
+    fn copy_batch(&mut self, source: &mut Conversation, keys: &[Key]) -> anyhow::Result<usize> {
+        let has_deadlines = *self.has_deadlines.get_or_insert_with(|| source.ask(&["PEXPIRETIME", ""]).is_ok());
+        let (expiry, options): (&[u8], &[&[u8]]) =
+            if has_deadlines { (b"PEXPIRETIME", &[b"REPLACE", b"ABSTTL"]) } else { (b"PTTL", &[b"REPLACE"]) };
+        for key in keys {
+            source.queue(&[b"DUMP", key]);
+            source.queue(&[expiry, key]);
+        }
+        source.send_queued()?;
+        let mut bytes = 0;
+        for key in keys {
+            let mut read = || receive(source).with_context(|| format!("the source does not give {}", shown(key)));
+            let (dump, time) = (read()?, read()?);
+            bytes += dump.len();
+            match (Value::of(&dump).text(), Value::of(&time).integer()) {
+                (Some(dump), Some(time @ (-1 | 1..))) => {
+                    let time = time.max(0).to_string();
+                    self.cluster.queue(&[&[b"RESTORE", &key[..], time.as_bytes(), dump], options].concat());
+                }
+                _ => self.cluster.queue(&[b"DEL", key]),
+            }
+        }
+        self.cluster.send_queued()?;
+        for key in keys {
+            receive(&mut self.cluster).with_context(|| format!("the cluster does not take {}", shown(key)))?;
+        }
+        Ok(bytes)
+    }
+}
+
+/// A line on standard error that shows how far a command is. A terminal gets it often and in place.
+pub struct Progress {
+    shown_at: Instant,
+    is_terminal: bool,
+}
+
+impl Progress {
+    pub fn new() -> Progress {
+        Progress { shown_at: Instant::now(), is_terminal: io::stderr().is_terminal() }
+    }
+
+    pub fn show(&mut self, line: impl FnOnce() -> String) {
+        let (period, start, end) = if self.is_terminal { (200, "\r", "\x1b[K") } else { (2000, "", "\n") };
+        if self.shown_at.elapsed() >= Duration::from_millis(period) {
+            self.shown_at = Instant::now();
+            let _ = write!(io::stderr(), "{start}{}{end}", line());
+        }
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        if self.is_terminal {
+            let _ = write!(io::stderr(), "\r\x1b[K");
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! A temporary datastore that reads one RDB file, and that only this process can reach.
+
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use dynomite_base::ConfiguredAddress;
+use dynomite_replication::Conversation;
+use tempfile::TempDir;
+
+use super::copy::TIMEOUT;
+use crate::config::Config;
+use crate::daemon::conversation::with_server;
+
+/// Runs its arguments, and ends that process when its own input ends. So the datastore never outlives this process.
+const WATCH: &str = r#"exec 3<&0; (read -r _ <&3; kill -9 $$) & exec "$@""#;
+const POLL_PERIOD: Duration = Duration::from_millis(20);
+
+pub struct Loader {
+    process: Child,
+    directory: TempDir,
+}
+
+/// Returns an installed program for the files of this datastore, such as `valkey 9.1.0`.
+pub fn program_for(datastore: &str) -> anyhow::Result<PathBuf> {
+    let mut names = ["redis-server", "valkey-server"];
+    names.sort_by_key(|name| datastore.starts_with("valkey") != name.starts_with("valkey"));
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let mut places = names.into_iter().flat_map(|name| std::env::split_paths(&path).map(move |place| place.join(name)));
+    places.find(|place| place.is_file()).with_context(|| format!("the files need {datastore}: name it with --server"))
+}
+
+impl Loader {
+    /// Returns when the file is loaded. `client` has the settings for the connection.
+    pub fn start(program: &Path, file: &Path, client: &Config) -> anyhow::Result<(Loader, Conversation)> {
+        let directory = tempfile::tempdir()?;
+        let (socket, log) = (directory.path().join("socket"), File::create(directory.path().join("log"))?);
+        std::os::unix::fs::symlink(std::path::absolute(file)?, directory.path().join("dump.rdb"))?;
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", WATCH, "sh"]).arg(program);
+        command.args([OsStr::new("--dir"), directory.path().as_ref(), "--unixsocket".as_ref(), socket.as_ref()]);
+        command.args(["--port", "0", "--save", "", "--databases", &(client.database + 1).max(1024).to_string()]);
+        let process = command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).spawn()?;
+        let (mut loader, address) = (Loader { process, directory }, ConfiguredAddress::Unix(socket));
+        while loader.process.try_wait()?.is_none() {
+            if let Ok(mut conversation) = with_server(client, &address, TIMEOUT) {
+                match conversation.ask(&["DBSIZE"]) {
+                    Ok(_) => return Ok((loader, conversation)),
+                    Err(error) if error.to_string().starts_with("NOAUTH") => bail!("{}: {error}", program.display()),
+                    Err(_) => {}
+                }
+            }
+            std::thread::sleep(POLL_PERIOD);
+        }
+        let log = String::from_utf8_lossy(&fs::read(loader.directory.path().join("log"))?).into_owned();
+        let last: Vec<&str> = log.lines().skip(log.lines().count().saturating_sub(2)).collect();
+        bail!(
+            "{} cannot read {}; --server names another program:\n{}",
+            program.display(),
+            file.display(),
+            last.join("\n")
+        )
+    }
+}
+
+impl Drop for Loader {
+    fn drop(&mut self) {
+        // This closes its input first.
+        let _ = self.process.wait();
+    }
+}

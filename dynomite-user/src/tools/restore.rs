@@ -1,0 +1,104 @@
+//! `dynomite restore`: reads the whole backup once to check it, and a second time to write its keys into the cluster.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, Write as _};
+use std::path::PathBuf;
+
+use anyhow::{Context as _, anyhow, ensure};
+use dynomite_replication::Conversation;
+use dynomite_ring::{HashKind, HashTag};
+
+use super::copy::{self, Key, Progress, Target};
+use super::loader::{self, Loader};
+use super::manifest::Manifest;
+use super::say;
+use crate::config::Config;
+
+#[derive(clap::Args, Clone, Debug, PartialEq, Eq)]
+pub struct Args {
+    /// A directory that `dynomite backup` has written
+    #[arg(value_name = "DIRECTORY")]
+    directory: PathBuf,
+    /// Do not ask before keys are overwritten
+    #[arg(long)]
+    yes: bool,
+    /// The program that reads the RDB files [default: redis-server or valkey-server]
+    #[arg(long, value_name = "PROGRAM")]
+    server: Option<PathBuf>,
+}
+
+pub fn run(args: &Args, config: &Config) -> anyhow::Result<()> {
+    let (manifest, keys) = examine(args, config).context("nothing was restored")?;
+    let (mut target, mut copied, mut progress) = (Target::connect(config)?, 0, Progress::new());
+    let mut write = || {
+        each_key(args, &manifest, config, |source, batch| {
+            target.copy(source, batch)?;
+            copied += batch.len();
+            progress.show(|| format!("{copied} of {keys} keys are restored"));
+            Ok(())
+        })?;
+        manifest.libraries.iter().try_for_each(|name| target.load(&fs::read(args.directory.join(name))?))
+    };
+    write().with_context(|| format!("the restore has stopped after {copied} keys, and can be repeated"))?;
+    drop(progress);
+    say!("{copied} keys and {} function libraries are restored.", manifest.libraries.len());
+    Ok(())
+}
+
+/// Checks the backup, says what it overwrites, and asks. Returns its manifest and the number of its keys.
+fn examine(args: &Args, config: &Config) -> anyhow::Result<(Manifest, u64)> {
+    let manifest = Manifest::load(&args.directory).with_context(|| args.directory.display().to_string())?;
+    let (mut target, mut progress, mut keys, mut existing) = (Target::connect(config)?, Progress::new(), 0, 0);
+    each_key(args, &manifest, config, |_, batch| {
+        (keys, existing) = (keys + batch.len() as u64, existing + target.count(batch)?);
+        progress.show(|| format!("{keys} keys are checked"));
+        Ok(())
+    })?;
+    drop(progress);
+    let named =
+        |name: &Option<String>| name.as_ref().map_or_else(String::new, |name| format!(" {}", name.escape_debug()));
+    say!(
+        "The backup of the cluster{} from {} has {keys} keys and {} function libraries.",
+        named(&manifest.cluster_name),
+        manifest.created.escape_debug(),
+        manifest.libraries.len()
+    );
+    say!(
+        "It overwrites {existing} keys of the cluster{}, and libraries with the same names. Other keys stay.",
+        named(&config.cluster_name)
+    );
+    if !args.yes {
+        let mut answer = String::new();
+        write!(io::stderr(), "Restore it? [y/N] ")?;
+        io::stdin().read_line(&mut answer)?;
+        ensure!(["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str()), "answer yes, or pass --yes");
+    }
+    Ok((manifest, keys))
+}
+
+/// Loads one file after the other, and passes on the keys that its node owned.
+fn each_key(
+    args: &Args,
+    manifest: &Manifest,
+    config: &Config,
+    mut take: impl FnMut(&mut Conversation, &[Key]) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let hash: HashKind = manifest.hash.parse().map_err(|_| anyhow!("the hash {:?} is unknown", manifest.hash))?;
+    let tag = manifest.hash_tag.map(|[open, close]| HashTag { open, close });
+    let ranges = manifest.ranges.iter().enumerate();
+    let ring: BTreeMap<u32, usize> =
+        ranges.flat_map(|(at, range)| range.tokens.iter().map(move |end| (*end, at))).collect();
+    let owner = |key: &[u8]| ring.range(hash.token(HashTag::of(tag, key)).0..).chain(&ring).next().map(|(_, at)| *at);
+    for (at, range) in manifest.ranges.iter().enumerate() {
+        let program = args.server.clone().map_or_else(|| loader::program_for(&range.datastore), Ok)?;
+        let client = copy::anonymous(config, manifest.database);
+        let (_loader, mut source) = Loader::start(&program, &args.directory.join(&range.file), &client)
+            .with_context(|| format!("{} is from {}", range.file, range.datastore.escape_debug()))?;
+        copy::scan(&mut source, &[], |source, mut keys| {
+            keys.retain(|key| owner(key) == Some(at));
+            take(source, &keys)
+        })?;
+    }
+    Ok(())
+}

@@ -1,0 +1,97 @@
+//! `dynomite backup` and `dynomite restore`.
+
+use std::fs;
+
+use dynomite_tests::datastore::with_newer;
+use dynomite_tests::{Cluster, Shape, Value};
+
+use super::{fill, read_all, run};
+
+fn start(shape: Shape, is_diskless: bool) -> Option<Cluster> {
+    let cluster = Cluster::start(shape)?;
+    let setting =
+        format!("CONFIG SET repl-diskless-sync-delay 0 repl-diskless-sync {}", if is_diskless { "yes" } else { "no" });
+    cluster.datastores().iter_mut().for_each(|datastore| assert_eq!(datastore.ask(&setting), Value::ok()));
+    run(&cluster.members[0].node.write_configuration(), "admin check --wait", 0);
+    Some(cluster)
+}
+
+fn restore_into_another_shape(is_diskless: bool, other: &Shape) {
+    let Some(old) = start(Shape::log(1, 2, 2).line("write_consistency: dc_quorum"), is_diskless) else { return };
+    let Some(new) = start(other.clone(), is_diskless) else { return };
+    fill(&mut old.client(0));
+    old.until_equal();
+    let wanted = read_all(&mut old.client(0));
+    // Both nodes of the rack have these keys, as before `admin cleanup`. The owner's value counts.
+    for key in (0..20).map(|number| format!("key{number}")).chain(["deleted".to_owned()]) {
+        old.datastores()[1 - old.owners(&key)[0]].ask(&format!("SET {key} stale"));
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let (path, file) = (directory.path().display(), new.members[0].node.write_configuration());
+    run(&old.members[0].node.write_configuration(), &format!("backup {path}"), 0);
+
+    assert_eq!(new.client(0).ask("MSET key1 newer hash of-another-type"), Value::ok());
+    let restore = format!("restore {path} --server {}", old.members[0].datastore.as_ref().unwrap().program().display());
+    let refused = run(&file, &restore, 1);
+    assert!(
+        refused.contains("has 306 keys and 1 function libraries") && refused.contains("overwrites 2 keys"),
+        "{refused}"
+    );
+    assert_eq!(new.client(0).ask("DBSIZE"), Value::Integer(2));
+    run(&file, &format!("{restore} --yes"), 0);
+    new.until_equal();
+    assert_eq!(read_all(&mut new.client(1)), wanted);
+    assert_eq!(new.client(1).ask("FCALL f 1 key5"), Value::Integer(6));
+    new.until_equal();
+}
+
+#[test]
+fn a_backup_is_restored_into_a_plain_cluster_of_another_shape() {
+    restore_into_another_shape(false, &Shape::redis(1, 1, 3));
+}
+
+#[test]
+fn a_backup_of_newer_datastores_is_restored_into_a_cluster_with_the_log() {
+    with_newer(|| restore_into_another_shape(true, &Shape::log(1, 2, 1)));
+}
+
+#[test]
+fn a_damaged_backup_changes_nothing() {
+    let Some(mut cluster) = start(Shape::log(1, 2, 2), true) else { return };
+    let directory = tempfile::tempdir().unwrap();
+    let (path, file) = (directory.path().display(), cluster.members[0].node.write_configuration());
+    fill(&mut cluster.client(0));
+    run(&file, &format!("backup {path}"), 0);
+    assert!(run(&file, &format!("backup {path}"), 1).contains("is not empty"));
+    assert_eq!(cluster.client(0).ask("FLUSHALL"), Value::ok());
+    let files: Vec<_> = fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
+    assert_eq!(files.len(), 5, "{files:?}");
+    for damaged in files {
+        let whole = fs::read(&damaged).unwrap();
+        let mut flipped = whole.clone();
+        flipped[whole.len() / 2] ^= 1;
+        for content in [Some(&flipped[..]), Some(&whole[..whole.len() / 2]), None] {
+            content.map_or_else(|| fs::remove_file(&damaged), |bytes| fs::write(&damaged, bytes)).unwrap();
+            assert!(run(&file, &format!("restore {path} --yes"), 1).contains("nothing was restored"));
+        }
+        fs::write(&damaged, whole).unwrap();
+    }
+    assert!(run(&file, &format!("restore {path} --yes --server /bin/false"), 1).contains("/bin/false cannot read"));
+    assert_eq!(cluster.client(0).ask("DBSIZE"), Value::Integer(0));
+
+    cluster.members[1].node.kill();
+    dynomite_tests::until("the node is missed", || cluster.members[0].node.stat("peers_up") == 2);
+    assert!(run(&file, &format!("backup {path}/second"), 1).contains("is not up and NORMAL"));
+    assert!(!directory.path().join("second").exists());
+}
+
+/// A release must read what earlier ones have stored.
+#[test]
+fn a_backup_of_format_1_is_restored() {
+    let Some(cluster) = start(Shape::log(1, 2, 1), true) else { return };
+    let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/e2e/tools/samples/backup-1");
+    run(&cluster.members[0].node.write_configuration(), &format!("restore {sample} --yes"), 0);
+    let mut client = cluster.client(1);
+    let replies = ["DBSIZE", "PEXPIRETIME {t}deadline", "FCALL f 1 key7"].map(|line| client.ask(line).integer());
+    assert_eq!(replies, [11, 4_000_000_000_123, 8].map(Some));
+}
