@@ -144,7 +144,7 @@ fn next_report(source: &mut Conversation) -> anyhow::Result<Written> {
             let frame = copy::receive(source).context("the source no longer reports its writes")?;
             match Value::of(&frame).list() {
                 [_, _, Value::List(keys)] => {
-                    written.keys.extend(keys.iter().filter_map(Value::text).map(<[u8]>::to_vec))
+                    written.keys.extend(keys.iter().filter_map(Value::text).map(<[u8]>::to_vec));
                 }
                 [_, _, _] => bail!("a database of the source was flushed, and the cluster still has its keys"),
                 _ => break,

@@ -75,6 +75,14 @@ impl fmt::Display for Difference {
         let Difference { before, after } = self;
         let shown = |setting: &Setting| if setting.value.is_empty() { "unset" } else { setting.shown() }.to_owned();
         let note = if after.is_live { "" } else { " needs a restart" };
+        // Of two lists with common entries, only the others are shown.
+        let [old, new] = [before, after].map(|setting| setting.shown().split(", ").collect::<Vec<_>>());
+        let removed = old.iter().filter(|entry| !new.contains(entry)).map(|entry| format!("-{entry}"));
+        let added = new.iter().filter(|entry| !old.contains(entry)).map(|entry| format!("+{entry}"));
+        let changes: Vec<String> = removed.chain(added).collect();
+        if (1..old.len() + new.len()).contains(&changes.len()) {
+            return write!(f, "{}: {}{note}", after.name, changes.join(" "));
+        }
         write!(f, "{}: {} -> {}{note}", after.name, shown(before), shown(after))
     }
 }
@@ -101,5 +109,7 @@ mod tests {
         let [before, after] = [before, after].map(|list| list.map(|(name, value, s, l)| setting(name, value, s, l)));
         let shown: Vec<String> = differences(&before, &after).iter().map(ToString::to_string).collect();
         assert_eq!(shown, ["a: 1 -> 2", "b: unset -> 1 needs a restart", "c: (hidden) -> (hidden)"]);
+        let [before, after] = ["a, b, c", "a, c, d"].map(|list| setting("seeds", list, false, true));
+        assert_eq!(Difference { before, after }.to_string(), "seeds: -b +d");
     }
 }

@@ -3,7 +3,6 @@
 //! connection), config.
 
 #[cfg(feature = "authority")]
-#[expect(clippy::disallowed_methods, reason = "a certificate begins today")]
 pub mod authority;
 mod clients;
 mod datastore;
