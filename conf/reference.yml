@@ -148,6 +148,9 @@ dyn_o_mite:
   # true or false
   fill_empty_datastore: false
 
+  # A node without saved state starts only when `dynomite admin check` passes at this host, or host:port of stats_listen. So new nodes join one at a time.
+  # join_after: node2.example.com
+
   # How fast a datastore is filled from a replica; 0: as fast as it goes. No effect with datastore_tls.
   # Bytes, 0 to 1099511627776
   fill_bytes_per_second: 0

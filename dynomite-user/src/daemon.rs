@@ -32,6 +32,7 @@ mod stop;
 #[cfg(feature = "otlp")]
 mod traces;
 mod tunnel;
+mod turn;
 mod unix_socket;
 mod workers;
 
@@ -101,6 +102,9 @@ pub struct Components {
 
 /// Runs the node until it is stopped. Returns an error if it could not start; then nothing keeps running.
 pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ended> {
+    if options.takeover.is_none() {
+        turn::wait(&loaded.config).context("join_after")?;
+    }
     let (started, settings) = (Instant::now(), loaded.settings());
     // Nodes that a seed provider adds later are not part of the file.
     let in_use = InUse::new(loaded.config.clone(), settings.clone());

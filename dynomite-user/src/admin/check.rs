@@ -90,7 +90,11 @@ fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
                 "run `dynomite admin state normal` or `join` on it",
             );
         }
-        (state, _) => found.problem(address, format!("its state is {state}"), "follow `dynomite admin jobs` on it"),
+        (state, _) => found.problem(
+            address,
+            format!("its state is {state}"),
+            "follow `dynomite admin jobs` and the log of that node",
+        ),
     }
     if let Some(lag) = member.lag.filter(|lag| *lag >= LAG_SECONDS) {
         let finding = format!("the replica has lacked writes for {}", duration(lag));

@@ -76,6 +76,8 @@ pub struct Config {
     pub preconnect: bool,
     pub prefer_unix_socket: bool,
     pub fill_empty_datastore: bool,
+    /// Port 0: that of `stats_listen`.
+    pub join_after: Option<HostPort>,
     /// 0: no limit.
     pub fill_bytes_per_second: u64,
     pub warm_time: Duration,
@@ -251,6 +253,7 @@ impl Config {
             preconnect: false,
             prefer_unix_socket: false,
             fill_empty_datastore: false,
+            join_after: None,
             fill_bytes_per_second: 0,
             warm_time: Duration::ZERO,
             replication: Replication::Auto,

@@ -147,6 +147,9 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "fill_empty_datastore" Flag, Is("false"),
                 "Fill a Redis that is empty at the start from a replica, before the node is read. Needs enable_gossip.",
                 |config, value| config.fill_empty_datastore = value.flag();
+            "join_after" Text, Absent("node2.example.com"),
+                "A node without saved state starts only when `dynomite admin check` passes at this host, or host:port of stats_listen. So new nodes join one at a time.",
+                |config, value| config.join_after = Some(advertised(value.text())?);
             "fill_bytes_per_second" Bytes(0, 1 << 40), Is("0"),
                 "How fast a datastore is filled from a replica; 0: as fast as it goes. No effect with datastore_tls.",
                 |config, value| config.fill_bytes_per_second = value.number();

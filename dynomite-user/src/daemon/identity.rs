@@ -16,6 +16,11 @@ use crate::config::{Config, advertise};
 
 const PREFIX: &str = "identity";
 
+/// Returns true if the node has been a member of a cluster, as far as its files show.
+pub fn is_saved(config: &Config) -> bool {
+    state_file::path_of_rack(config, PREFIX).is_some_and(|path| path.exists())
+}
+
 /// Returns the verifier of a node that starts.
 pub fn load(config: &Config, has_seed_provider: bool, required_log: Option<String>) -> Arc<Verifier> {
     let path = state_file::path_of_rack(config, PREFIX);

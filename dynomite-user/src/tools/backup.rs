@@ -40,7 +40,9 @@ fn save(args: &Args, config: &Config, rack: &str, members: &[MemberRow]) -> anyh
     }
     let save_range = |member: &MemberRow| {
         let (file, node) = (format!("{}.rdb", member.tokens.iter().min().unwrap_or(&0)), member.address());
-        let datastore = snapshot::save(config, member, &directory.join(&file)).with_context(|| node.clone())?;
+        let datastore = snapshot::save(config, member, &directory.join(&file))
+            .map_err(snapshot::explain)
+            .with_context(|| node.clone())?;
         say!("{file}  {} bytes from {node}", fs::metadata(directory.join(&file))?.len());
         Ok(Range { file, node, tokens: member.tokens.clone(), datastore })
     };

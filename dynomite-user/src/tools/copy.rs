@@ -1,5 +1,7 @@
 //! Copies keys and function libraries from a standalone datastore into the cluster, through the client port of one node.
 
+use std::collections::HashSet;
+use std::hash::BuildHasher as _;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
@@ -92,6 +94,8 @@ pub struct Target {
     batch_keys: usize,
     /// The source has PEXPIRETIME, as Redis 7.0 does. Otherwise a key lives longer by the time of its copy.
     has_deadlines: Option<bool>,
+    /// The hashes of the keys that were written. `None`: no key is ever deleted.
+    written: Option<HashSet<u64>>,
 }
 
 impl Target {
@@ -100,7 +104,12 @@ impl Target {
         let mut cluster = with_cluster(config)?;
         // At `dc_one` the copy could outrun the other replicas.
         cluster.ask(&["DYNO_CONFIG:CONN_CONSISTENCY", "dc_quorum"]).context("the node refuses dc_quorum")?;
-        Ok(Target { cluster, batch_keys: 8, has_deadlines: None })
+        Ok(Target { cluster, batch_keys: 8, has_deadlines: None, written: None })
+    }
+
+    /// From now on a second copy of a key deletes it if the source no longer has it.
+    pub fn follow_deletions(&mut self) {
+        self.written = Some(HashSet::new());
     }
 
     /// Returns how many of the keys the cluster has.
@@ -112,12 +121,16 @@ impl Target {
         Ok(self.cluster.ask(&words).context("the cluster cannot be read")?.parse()?)
     }
 
-    pub fn load(&mut self, code: &[u8]) -> anyhow::Result<()> {
-        self.cluster.ask(&[b"FUNCTION", &b"LOAD"[..], b"REPLACE", code]).context("the cluster refuses a library")?;
-        Ok(())
+    /// Loads a library, and returns its name.
+    pub fn load(&mut self, code: &[u8]) -> anyhow::Result<String> {
+        self.cluster.ask(&[b"FUNCTION", &b"LOAD"[..], b"REPLACE", code]).context("the cluster refuses a library")
     }
 
-    /// Gives each key the value and the deadline that it has at the source, or deletes it if the source lacks it.
+    pub fn unload(&mut self, name: &str) -> anyhow::Result<()> {
+        self.cluster.ask(&["FUNCTION", "DELETE", name]).map(drop).context("the cluster keeps a library")
+    }
+
+    /// Gives each key the value and the deadline that it has at the source.
     pub fn copy(&mut self, source: &mut Conversation, mut keys: &[Key]) -> anyhow::Result<()> {
         while let Some(batch) = keys.split_off(..self.batch_keys.min(keys.len())).filter(|batch| !batch.is_empty()) {
             let bytes = self.copy_batch(source, batch)?;
@@ -136,7 +149,7 @@ impl Target {
             source.queue(&[expiry, key]);
         }
         source.send_queued()?;
-        let mut bytes = 0;
+        let (mut bytes, mut sent) = (0, Vec::new());
         for key in keys {
             let mut read = || receive(source).with_context(|| format!("the source does not give {}", shown(key)));
             let (dump, time) = (read()?, read()?);
@@ -145,12 +158,18 @@ impl Target {
                 (Some(dump), Some(time @ (-1 | 1..))) => {
                     let time = time.max(0).to_string();
                     self.cluster.queue(&[&[b"RESTORE", &key[..], time.as_bytes(), dump], options].concat());
+                    self.written.iter_mut().for_each(|written| _ = written.insert(written.hasher().hash_one(key)));
                 }
-                _ => self.cluster.queue(&[b"DEL", key]),
+                _ if self.written.as_mut().is_some_and(|written| written.remove(&written.hasher().hash_one(key))) => {
+                    self.cluster.queue(&[b"DEL", key]);
+                }
+                // The source reports the keys of all its databases, and the cluster may have one of that name.
+                _ => continue,
             }
+            sent.push(key);
         }
         self.cluster.send_queued()?;
-        for key in keys {
+        for key in sent {
             receive(&mut self.cluster).with_context(|| format!("the cluster does not take {}", shown(key)))?;
         }
         Ok(bytes)

@@ -32,20 +32,24 @@ pub struct Args {
 }
 
 const POLL_PERIOD: Duration = Duration::from_millis(20);
+/// The import fails if the source answers nothing for so long.
+const SILENCE: Duration = Duration::from_secs(30);
 const INCOMPLETE: &str = "the import is incomplete, and can be repeated";
 
 pub fn run(args: &Args, config: &Config) -> anyhow::Result<()> {
     let (client, address) = parse(args, config)?;
-    let connect = || with_server(&client, &address, TIMEOUT).with_context(|| format!("the source at {address}"));
-    let (mut source, mut target) = (connect()?, Target::connect(config)?);
+    let connect = |timeout| with_server(&client, &address, timeout).with_context(|| format!("the source at {address}"));
+    let (mut source, mut target) = (connect(TIMEOUT)?, Target::connect(config)?);
     let info = source.ask(&["INFO"]).context("the source refuses INFO")?;
     ensure!(!info.contains("dynomite_version:"), "the source is a Dynomite node: use backup and restore");
     ensure!(!info.contains("cluster_enabled:1"), "the source is a node of Redis Cluster");
-    let reports = (!args.once).then(|| follow(connect()?)).transpose()?;
+    let swaps_before = swaps(&mut source)?;
+    let reports = (!args.once).then(|| follow(connect(SILENCE)?)).transpose()?;
+    reports.iter().for_each(|_| target.follow_deletions());
 
     let (total, mut copied, mut progress) = (source.ask(&["DBSIZE"])?, 0, Progress::new());
     let mut written = Written::default();
-    copy_libraries(&mut source, &mut target)?;
+    let libraries = copy_libraries(&mut source, &mut target)?;
     copy::scan(&mut source, &[], |source, keys| {
         target.copy(source, &keys)?;
         copied += keys.len();
@@ -64,6 +68,13 @@ pub fn run(args: &Args, config: &Config) -> anyhow::Result<()> {
     let is_ending = on_signal()?;
     say!("{copied} keys are copied. To switch over, stop the source's writers, then press Ctrl-C.");
     let again = keep_up(&mut source, &mut target, &reports, written, &is_ending).context(INCOMPLETE)?;
+    let mut copy_unreported = || {
+        ensure!(swaps(&mut source)? == swaps_before, "the source has executed SWAPDB");
+        // The source does not report the changes of consumer groups and of libraries.
+        copy::scan(&mut source, &[b"TYPE", b"stream"], |source, keys| target.copy(source, &keys))?;
+        libraries.difference(&copy_libraries(&mut source, &mut target)?).try_for_each(|name| target.unload(name))
+    };
+    copy_unreported().context(INCOMPLETE)?;
     say!("The import is complete; {again} copies have followed writes. Move the clients to the cluster now.");
     Ok(())
 }
@@ -79,7 +90,10 @@ fn keep_up(
     let (mut progress, mut copies, mut ends_at) = (Progress::new(), 0, None);
     loop {
         ends_at = ends_at.or_else(|| is_ending.load(Ordering::Relaxed).then(Instant::now));
-        written.add(reports.recv()??);
+        reports
+            .recv_timeout(2 * POLL_PERIOD)
+            .into_iter()
+            .try_for_each(|report| report.map(|report| written.add(report)))?;
         reports.try_iter().try_for_each(|report| report.map(|report| written.add(report)))?;
         let keys: Vec<Key> = written.keys.drain().collect();
         target.copy(source, &keys)?;
@@ -90,13 +104,18 @@ fn keep_up(
             break;
         }
     }
-    // The source does not report the changes of consumer groups and of libraries.
-    copy::scan(source, &[b"TYPE", b"stream"], |source, keys| target.copy(source, &keys))?;
-    copy_libraries(source, target).map(|()| copies)
+    Ok(copies)
 }
 
-fn copy_libraries(source: &mut Conversation, target: &mut Target) -> anyhow::Result<()> {
-    copy::libraries(source)?.iter().try_for_each(|code| target.load(code))
+/// Returns the names of the libraries.
+fn copy_libraries(source: &mut Conversation, target: &mut Target) -> anyhow::Result<HashSet<String>> {
+    copy::libraries(source)?.iter().map(|code| target.load(code)).collect()
+}
+
+/// Returns the source's count of SWAPDB, which changes all keys without a report.
+fn swaps(source: &mut Conversation) -> anyhow::Result<Option<String>> {
+    let counts = source.ask(&["INFO", "commandstats"]).context("the source refuses INFO")?;
+    Ok(counts.lines().find_map(|line| Some(line.strip_prefix("cmdstat_swapdb:")?.split(',').next()?.to_owned())))
 }
 
 /// The keys that the source has written up to some moment.

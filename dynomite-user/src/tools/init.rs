@@ -79,15 +79,16 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         return Ok(());
     }
     let mut texts = if before.is_none() { shared_secrets(&plan)? } else { Vec::new() };
-    for (at, node) in plan.nodes.iter().enumerate() {
-        // A node takes every seed for a member at its start, so a joining node must not know those that follow it.
-        let seeds = Plan::seeds(if at < known || before.is_none() { &plan.nodes } else { &plan.nodes[..=at] });
-        if at >= known {
-            let files = node_files(&plan, node, &seeds, &root, &texts).with_context(|| node.host.clone())?;
+    for turn in plan.turns(known) {
+        // A node takes every seed for a member at its start, so it must not know those of later turns.
+        let (seeds, after) = (Plan::seeds(&plan.nodes[..turn.end]), plan.nodes[known..turn.start].last());
+        for node in &plan.nodes[turn] {
+            let files = node_files(&plan, (node, after), &seeds, &root, &texts).with_context(|| node.host.clone())?;
             texts.extend(files);
         }
-        texts.push((Path::new(&node.host).join("seeds"), seeds));
     }
+    texts
+        .extend(plan.nodes[..known].iter().map(|node| (Path::new(&node.host).join("seeds"), Plan::seeds(&plan.nodes))));
     let options = before.as_ref().unwrap_or(&plan).options.clone();
     texts.push((PLAN.into(), serde_json::to_string_pretty(&Plan { options, ..plan.clone() })? + "\n"));
     for (name, text) in &texts {
@@ -145,15 +146,21 @@ fn shared_secrets(plan: &Plan) -> anyhow::Result<Texts> {
     Ok(texts)
 }
 
-/// Returns the files of a new node, apart from its seeds. `pending` are files that are not written yet.
-fn node_files(plan: &Plan, node: &PlannedNode, seeds: &str, root: &Path, pending: &Texts) -> anyhow::Result<Texts> {
+/// Returns the files of a new node, which joins after another one or at once. `pending` are files that are not written yet.
+fn node_files(
+    plan: &Plan,
+    (node, after): (&PlannedNode, Option<&PlannedNode>),
+    seeds: &str,
+    root: &Path,
+    pending: &Texts,
+) -> anyhow::Result<Texts> {
     let shared = |name: &str| match pending.iter().find(|(path, _)| path == Path::new(name)) {
         Some((_, text)) => Ok(text.clone()),
         None => fs::read_to_string(root.join(name)).with_context(|| format!("{} is needed", root.join(name).display())),
     };
     let directory = root.join(&node.host);
     ensure!(!directory.exists(), "{} exists: move it away first", directory.display());
-    let configuration = plan.configuration(node, &directory);
+    let configuration = plan.configuration(node, after, &directory);
     let joined = |problems: Vec<config::Problem>| {
         anyhow::Error::msg(problems.into_iter().map(|problem| problem.text).collect::<Vec<_>>().join("; "))
     };
@@ -161,7 +168,7 @@ fn node_files(plan: &Plan, node: &PlannedNode, seeds: &str, root: &Path, pending
     config.seeds = list::parse(seeds.as_bytes()).map_err(anyhow::Error::msg)?.seeds;
     members::topology(&config).map_err(joined)?;
 
-    let mut files = vec![("dynomite.yml", configuration)];
+    let mut files = vec![("dynomite.yml", configuration), ("seeds", seeds.to_owned())];
     for name in SECRETS.into_iter().filter(|_| plan.password) {
         files.push((name, shared(name)?));
     }
@@ -199,12 +206,13 @@ fn report(plan: &Plan, known: usize, is_new: bool, directory: &Path) {
         true => format!(" with the password in {}", directory.join("password").display()),
         false => String::new(),
     };
-    match (is_new, new.is_empty()) {
-        (_, true) => say!("The seed files are rewritten."),
-        (true, _) => say!("Start an empty datastore{password} for each node, then all nodes."),
-        _ => say!(
-            "Start an empty datastore{password} for each new node. Start the nodes one at a time in this order, and wait \
-             for `dynomite admin check --wait` on each. Then run `dynomite admin cleanup` on the older nodes."
-        ),
+    let Some(last) = new.last() else { return say!("The seed files are rewritten.") };
+    if !is_new && new.iter().any(|node| plan.has_two_racks(node)) {
+        say!("With two racks, quorum levels fail while a node joins: set dc_one first (`dynomite admin consistency`).");
+    }
+    say!("Start an empty datastore{password} and the node on each new host.");
+    say!("Then wait for `dynomite admin check --wait` on {}.", last.host);
+    if new.iter().any(|node| plan.nodes[..known].iter().any(|old| old.shares_rack(node))) {
+        say!("Afterwards run `dynomite admin cleanup` on the older nodes.");
     }
 }

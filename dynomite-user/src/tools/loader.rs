@@ -17,6 +17,8 @@ use crate::daemon::conversation::with_server;
 
 /// Runs its arguments, and ends that process when its own input ends. So the datastore never outlives this process.
 const WATCH: &str = r#"exec 3<&0; (read -r _ <&3; kill -9 $$) & exec "$@""#;
+/// Words of the lines in which a datastore or the shell says why it has ended.
+const CAUSES: [&str; 6] = ["error", "can't handle", "wrong", "short read", "not found", "denied"];
 const POLL_PERIOD: Duration = Duration::from_millis(20);
 
 pub struct Loader {
@@ -56,12 +58,13 @@ impl Loader {
             std::thread::sleep(POLL_PERIOD);
         }
         let log = String::from_utf8_lossy(&fs::read(loader.directory.path().join("log"))?).into_owned();
-        let last: Vec<&str> = log.lines().skip(log.lines().count().saturating_sub(2)).collect();
+        let is_cause = |line: &&str| CAUSES.iter().any(|word| line.to_lowercase().contains(word));
+        let causes: Vec<&str> = log.lines().filter(is_cause).take(3).collect();
         bail!(
             "{} cannot read {}; --server names another program:\n{}",
             program.display(),
             file.display(),
-            last.join("\n")
+            causes.join("\n")
         )
     }
 }

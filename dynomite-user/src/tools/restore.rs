@@ -38,7 +38,7 @@ pub fn run(args: &Args, config: &Config) -> anyhow::Result<()> {
             progress.show(|| format!("{copied} of {keys} keys are restored"));
             Ok(())
         })?;
-        manifest.libraries.iter().try_for_each(|name| target.load(&fs::read(args.directory.join(name))?))
+        manifest.libraries.iter().try_for_each(|name| target.load(&fs::read(args.directory.join(name))?).map(drop))
     };
     write().with_context(|| format!("the restore has stopped after {copied} keys, and can be repeated"))?;
     drop(progress);

@@ -50,6 +50,14 @@ pub fn save(config: &Config, member: &MemberRow, path: &Path) -> anyhow::Result<
     Ok(version("valkey").or_else(|| version("redis")).unwrap_or_default())
 }
 
+/// Names the timeout that a blocking socket reports as `WouldBlock`.
+pub fn explain(error: anyhow::Error) -> anyhow::Error {
+    match error.downcast_ref::<io::Error>().map(io::Error::kind) {
+        Some(io::ErrorKind::WouldBlock) => anyhow::anyhow!("the datastore has sent nothing for {TIMEOUT:?}"),
+        _ => error,
+    }
+}
+
 /// Connects to the datastore: directly to that of this node and to one with TLS, and otherwise through its node.
 fn open(config: &Config, member: &MemberRow) -> anyhow::Result<Connection> {
     let direct = |address: &ConfiguredAddress| {

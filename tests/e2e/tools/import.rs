@@ -17,6 +17,7 @@ fn follow_writes() {
     let (mut client, directory) = (source.client(), tempfile::tempdir().unwrap());
     ["AUTH p@ss+/word", "SET other database", "SELECT 3"].into_iter().for_each(|line| _ = client.ask(line));
     fill(&mut client);
+    client.call(["FUNCTION", "LOAD", "#!lua name=gone\nredis.register_function('g', function() end)"]);
     cluster.until_led();
     let line = format!("import redis://:p%40ss+%2Fword@{}/3", source.address());
     let import = command(&cluster.members[0].node.write_configuration(), &line);
@@ -26,13 +27,17 @@ fn follow_writes() {
         ["INCR key7", "RPUSH list x", "LPOP list"].into_iter().for_each(|line| assert!(!client.ask(line).is_error()));
         import.log().contains("keys are copied. To switch over")
     });
-    client.ask("SET key8 brief PX 50");
+    // A write to another database must not delete the cluster's own key of that name.
+    assert_eq!(cluster.client(0).ask("SET own 1"), Value::ok());
+    ["SELECT 0", "SET own 2", "SELECT 3", "SET key8 brief PX 50"].into_iter().for_each(|line| _ = client.ask(line));
     until("the expiry has reached the cluster", || cluster.client(1).ask("EXISTS key8") == Value::Integer(0));
     for line in ["DEL key9", "RENAME key10 key11", "PERSIST {t}deadline", "XACK stream group 1-1", "FCALL f 1 key12"] {
         assert!(!client.ask(line).is_error(), "{line}");
     }
+    assert_eq!(client.ask("FUNCTION DELETE gone"), Value::ok());
     import.signal(Signal::SIGINT);
     assert!(import.wait(TIMEOUT).is_some_and(|status| status.success()), "{}", import.log());
+    assert_eq!(cluster.client(0).ask("GETDEL own").text(), "1");
     cluster.until_equal();
     assert_eq!(read_all(&mut cluster.client(3)), read_all(&mut client));
 }
@@ -53,10 +58,15 @@ fn an_import_that_misses_writes_fails() {
     let (file, directory) = (cluster.members[0].node.write_configuration(), tempfile::tempdir().unwrap());
     let line = format!("import redis://{}", source.address());
     cluster.until_led();
-    for (fault, error) in [("FLUSHALL", "was flushed"), ("CLIENT KILL TYPE pubsub", "no longer reports its writes")] {
+    for (fault, error) in [
+        ("FLUSHALL", "was flushed"),
+        ("CLIENT KILL TYPE pubsub", "no longer reports its writes"),
+        ("SWAPDB 0 1", "SWAPDB"),
+    ] {
         let mut import = Process::start(&command(&file, &line), &directory.path().join(fault)).unwrap();
         until("the first copy is complete", || import.log().contains("To switch over"));
         assert!(!source.client().ask(fault).is_error());
+        import.signal(Signal::SIGTERM);
         assert_eq!(import.wait(TIMEOUT).and_then(|status| status.code()), Some(1), "{fault}");
         assert!(import.log().contains(error) && import.log().contains("incomplete"), "{}", import.log());
     }

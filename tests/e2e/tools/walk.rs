@@ -41,7 +41,7 @@ impl Site {
         fs::read_to_string(self.directory.join("password")).unwrap().trim().to_owned()
     }
 
-    /// Starts nodes, and waits until the cluster is healthy.
+    /// Starts nodes together, and waits until the cluster is healthy at the first one.
     fn start(&mut self, hosts: &[Host]) -> Option<String> {
         for host in hosts {
             let options = ["--requirepass", &self.password(), "--repl-diskless-sync-delay", "0"];
@@ -96,9 +96,9 @@ fn a_cluster_is_created_grown_backed_up_destroyed_and_restored_under_load() {
                 std::thread::sleep(Duration::from_millis(2));
             }
         });
-        for host in site.init(1) {
-            site.start(&[host]);
-        }
+        let mut new = site.init(1);
+        new.reverse();
+        site.start(&new);
         let saved = acknowledged.load(Ordering::Relaxed);
         run(&site.file(hosts[0]), &format!("backup {}", backup.display()), 0);
         saved

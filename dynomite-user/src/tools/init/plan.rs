@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::IpAddr;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
@@ -49,7 +50,11 @@ fn quoted(text: &str) -> String {
 impl PlannedNode {
     /// Returns true if the node runs on this machine, in the directory that `init` writes.
     pub fn is_local(&self) -> bool {
-        self.host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+        self.host == "localhost" || self.host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+    }
+
+    pub fn shares_rack(&self, other: &PlannedNode) -> bool {
+        (&self.datacenter, &self.rack) == (&other.datacenter, &other.rack)
     }
 
     fn host_before_port(&self) -> String {
@@ -120,6 +125,20 @@ impl Plan {
         Ok(())
     }
 
+    /// Divides the nodes from `known` on into the turns in which they start: all of a new cluster, all of a new rack, or one.
+    pub fn turns(&self, known: usize) -> impl Iterator<Item = Range<usize>> {
+        let (old, new) = self.nodes.split_at(known);
+        let turns = new.chunk_by(move |one, next| {
+            known == 0 || one.shares_rack(next) && !old.iter().any(|old| old.shares_rack(one))
+        });
+        turns.scan(known, |start, turn| Some(std::mem::replace(start, *start + turn.len())..*start))
+    }
+
+    /// Returns true if a quorum in the node's datacenter needs every rack, and there is more than one.
+    pub fn has_two_racks(&self, node: &PlannedNode) -> bool {
+        self.racks().keys().filter(|(datacenter, _)| *datacenter == node.datacenter).count() == 2
+    }
+
     /// Returns the seed file that names these nodes.
     pub fn seeds(nodes: &[PlannedNode]) -> String {
         nodes.iter().fold(String::new(), |mut text, node| {
@@ -129,8 +148,9 @@ impl Plan {
         })
     }
 
-    /// Returns a node's configuration. `directory` is the absolute path at which `init` writes its files.
-    pub fn configuration(&self, node: &PlannedNode, directory: &Path) -> String {
+    /// Returns a node's configuration. `directory` is the absolute path at which `init` writes its files, and the node
+    /// joins `after` another one.
+    pub fn configuration(&self, node: &PlannedNode, after: Option<&PlannedNode>, directory: &Path) -> String {
         let host = node.host_before_port();
         let (files, state, datastore) = match node.is_local() {
             true => (directory.to_owned(), directory.to_owned(), host.as_str()),
@@ -156,6 +176,7 @@ impl Plan {
             ("hints_directory", state.display().to_string()),
             ("legacy_metrics", "false".to_owned()),
         ];
+        lines.extend(after.map(|node| ("join_after", node.host_before_port())));
         if self.password {
             lines.extend([("requirepass_file", file("password")), ("admin_token_file", file("admin_token"))]);
         }
@@ -210,7 +231,7 @@ mod tests {
         for setting in ["kernel.mode=off", "listen={host}:6380", "kernel.flows_max=7", "hash_tag=[]"] {
             plan.set(setting).unwrap();
         }
-        let configs = plan.nodes.iter().map(|node| plan.configuration(node, Path::new("/a b: #c")));
+        let configs = plan.nodes.iter().map(|node| plan.configuration(node, None, Path::new("/a b: #c")));
         let configs: Vec<_> = configs.map(|text| config::check(&text).expect(&text).config).collect();
         let of = |config: &config::Config| {
             format!("{} {} {}", config.listen, config.datastore.address, config.seed_file.as_ref().unwrap().display())
@@ -220,6 +241,14 @@ mod tests {
         assert_eq!((configs[1].kernel.flows_max, &configs[1].tokens), (7, &configs[3].tokens));
         let seeds = dynomite_cluster::seeds::list::parse(Plan::seeds(&plan.nodes).as_bytes()).unwrap();
         assert_eq!((seeds.seeds.len(), seeds.refused), (4, Vec::new()));
+    }
+
+    #[test]
+    fn new_nodes_start_one_at_a_time_and_a_new_rack_together() {
+        let mut plan = planned("d/r1=a d/r2=b").unwrap();
+        assert!(plan.turns(0).eq(std::iter::once(0..2)));
+        plan.add(&["d/r1=c,e", "d/r3=f,g,h", "d/r2=i,j"].map(str::to_owned)).unwrap();
+        assert!(plan.turns(2).eq([2..3, 3..4, 4..7, 7..8, 8..9]));
     }
 
     #[test]
