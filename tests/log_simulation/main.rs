@@ -133,10 +133,11 @@ mod tests {
         assert_eq!(again, include_bytes!("../fuzz/seeds/log/messages-1"));
     }
 
-    /// An image that made no command, a gap behind a replica that was ready, and a void write without another copy.
+    /// An image that made no command, a gap behind a replica that was ready, a void write without another copy, and
+    /// the goodbye of a killed leader's successor.
     #[test]
     fn the_seeds_of_rare_schedules_pass() {
-        for seed in [3957, 4683, 4615] {
+        for seed in [3957, 4683, 4615, 700_744] {
             assert_eq!(super::run(seed, &[], None), Ok(()), "seed {seed}");
         }
     }

@@ -54,6 +54,7 @@ enum State {
     /// `decided`: the term in which the receiver is to decide it, and `Replica::skips` at that time.
     Sent {
         to: NodeId,
+        process: u64,
         id: u64,
         is_home: bool,
         decided: Option<(Term, u64)>,
@@ -230,7 +231,7 @@ impl Router {
         call.scripts = unsent.filter_map(|digest| Some(cx.recorder.find(&digest)?.0.clone())).collect();
         self.calls_sent += 1;
         let (id, decided) = (cx.process + self.calls_sent, term.zip(replica.map(|replica| replica.skips)));
-        task.state = State::Sent { to, id, is_home: route == Route::Home, decided };
+        task.state = State::Sent { to, process: cx.peers.process(to), id, is_home: route == Route::Home, decided };
         // A call that waits at another node has no deadline, and would keep all later answers there.
         let has_receipt = call.has_writes && !(route == Route::Home && call.wait.is_some());
         let is_awaited = |number: &u64| {
@@ -395,6 +396,16 @@ impl Router {
         }
     }
 
+    /// A process has ended without executing the calls that it has not answered. It cannot know that of its predecessor.
+    fn on_goodbye(&mut self, node: NodeId, mut replica: Option<&mut Replica>, cx: &mut Context) {
+        for number in self.sent_to(node) {
+            match self.tasks[&number].state {
+                State::Sent { process, .. } if process == cx.peers.process(node) => self.repeat(number, cx),
+                _ => self.on_lost(number, replica.as_deref_mut(), cx),
+            }
+        }
+    }
+
     fn numbers(&self, selects: impl Fn(&Task) -> bool) -> Vec<u64> {
         self.tasks.iter().filter(|(_, task)| selects(task)).map(|(number, _)| *number).collect()
     }
@@ -465,7 +476,7 @@ impl Router {
                     self.end_wait(number, if with_error { UNBLOCKED } else { NOTHING }, cx);
                 }
             }
-            Message::Goodbye => self.sent_to(from).into_iter().for_each(|number| self.repeat(number, cx)),
+            Message::Goodbye => self.on_goodbye(from, replica, cx),
             _ => {}
         }
     }
