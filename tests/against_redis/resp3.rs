@@ -28,7 +28,12 @@ impl Pair {
 
     #[track_caller]
     fn check(&mut self, sample: &Sample, random: &mut Random) {
-        let frame = resp::request(sample.request(random));
+        let words = sample.request(random);
+        // Among different scores, a range by name depends on chance. So the members get equal ones.
+        for client in [&mut self.resp2, &mut self.resp3].into_iter().filter(|_| sample.pattern.contains("lex")) {
+            client.call([&b"ZUNIONSTORE"[..], &words[1], b"1", &words[1], b"WEIGHTS", b"0"]);
+        }
+        let frame = resp::request(words);
         // Refused commands are not forwarded, so there is nothing to compare.
         let Ok(shape) = super::decode(&frame, |request| shape_of(&request)) else { return };
         self.resp2.send(&frame);

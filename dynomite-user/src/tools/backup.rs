@@ -78,8 +78,9 @@ fn complete_rack(config: &Config, rack: &str) -> anyhow::Result<Vec<MemberRow>> 
     let mut members = runtime.block_on(status::survey(host, listen.port, false)).map_err(anyhow::Error::msg)?;
     members.retain(|member| member.datacenter == config.datacenter && member.rack == rack);
     ensure!(!members.is_empty(), "datacenter {} has no rack {rack}", config.datacenter);
-    if let Some((member, why)) = members.iter().find_map(|member| Some((member, member.why_not_current()?))) {
-        bail!("{} {why}: wait for it, or choose another rack with --rack", member.address());
-    }
+    let reasons =
+        members.iter().filter_map(|member| Some(format!("{} {}", member.address(), member.why_not_current()?)));
+    let reasons = reasons.collect::<Vec<_>>().join("; ");
+    ensure!(reasons.is_empty(), "{reasons}: wait, or choose another rack with --rack");
     Ok(members)
 }

@@ -351,6 +351,16 @@ fn a_blocking_command_without_keys_gets_the_error_of_a_slow_datastore() {
 }
 
 #[test]
+fn the_datastore_judges_a_cursor_that_no_node_has_made() {
+    let Some((cluster, _)) = start(Shape::log(1, 2, 1)) else { return };
+    for cursor in ["x", "", " 1", "-1", "-9223372036854775809", "99999999999999999999"] {
+        let [through, direct] =
+            [cluster.client(0), cluster.datastores().remove(0)].map(|mut client| client.call(["SCAN", cursor]));
+        assert_eq!(through, direct, "{cursor:?}");
+    }
+}
+
+#[test]
 fn entries_that_two_datacenters_add_to_a_stream_all_stay() {
     let Some((cluster, _)) = start(Shape::log(2, 1, 1)) else { return };
     let mut clients = [cluster.client(0), cluster.client(1)];

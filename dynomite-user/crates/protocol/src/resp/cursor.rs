@@ -40,7 +40,7 @@ impl Cursor {
         (restarts < 1 << RESTART_BITS).then_some(Cursor { restarts, ..Cursor::START })
     }
 
-    /// Parses the cursor that a client sent. `None`: it is invalid.
+    /// Parses the cursor that a client sent. `None`: no node has made it.
     pub fn read(request: &Request<'_>) -> Option<Cursor> {
         let text = std::str::from_utf8(request.argument(1)?).ok()?;
         let digits = text.bytes().all(|byte| byte.is_ascii_digit());
@@ -64,7 +64,8 @@ impl Cursor {
         encode::array_head(request.args as usize, out);
         for (at, argument) in request.arguments().enumerate() {
             match at {
-                1 => encode::bulk(self.inner.to_string().as_bytes(), out),
+                // Versions differ in what else they take for a cursor, so the datastore judges that.
+                1 if Cursor::read(request).is_some() => encode::bulk(self.inner.to_string().as_bytes(), out),
                 _ => encode::bulk(argument, out),
             }
         }

@@ -218,10 +218,7 @@ impl Coordinator {
     }
 
     fn plan_scan(&self, request: &Request<'_>, lane: u32, effects: &impl Effects) -> Result<OwnerScan, String> {
-        let cursor = match request.command.across {
-            Across::Cursor => Some(Cursor::read(request).ok_or("invalid cursor")?),
-            _ => None,
-        };
+        let cursor = (request.command.across == Across::Cursor).then(|| Cursor::read(request).unwrap_or(Cursor::START));
         let racks = self.racks_to_scan(request, lane, effects)?;
         let health = |peer| self.answers(peer, Kind::Read, Standing::Slow, effects);
         Ok(OwnerScan::new(&self.topology, racks, request, lane, cursor, &health)?)
