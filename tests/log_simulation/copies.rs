@@ -8,19 +8,12 @@ use crate::world::World;
 /// Returns a cluster with one key, its leader, and a follower.
 fn start(seed: u64) -> (World, usize, usize) {
     let mut world = World::new(fastrand::Rng::with_seed(seed), &[3]);
-    run(&mut world, 5000);
+    world.run(5000);
     world.send(0, 0, &words("SET large 1"));
-    run(&mut world, 1000);
+    world.run(1000);
     world.nodes.iter_mut().for_each(|node| node.dump_millis = 5000);
     let leader = world.leader().unwrap();
     (world, leader, (leader + 1 + seed as usize % 2) % 3)
-}
-
-fn run(world: &mut World, millis: u64) {
-    let end = world.now + millis;
-    while world.now < end {
-        world.step();
-    }
 }
 
 fn writer(world: &mut World, at: usize) -> &mut Writer {
@@ -32,7 +25,7 @@ fn a_rebuild_waits_for_the_follower_and_spares_the_leader() {
     for seed in 0..4 {
         let (mut world, leader, follower) = start(seed);
         assert!(writer(&mut world, follower).rebuild());
-        run(&mut world, 30_000);
+        world.run(30_000);
         assert!(world.is_settled(true), "seed {seed}: {:?}", writer(&mut world, follower).status());
         assert_eq!((world.leader(), world.nodes[leader].dumps), (Some(leader), 0), "seed {seed}");
         assert!(world.nodes[3 - leader - follower].dumps > 0);
@@ -45,7 +38,7 @@ fn a_replica_that_lacks_the_key_gets_it_in_the_end() {
         let (mut world, leader, follower) = start(seed);
         let before = writer(&mut world, follower).status().counts.keys_copied;
         writer(&mut world, follower).copy(NodeId(leader as u64 + 1), &[b"large"[..].into()]);
-        run(&mut world, 40_000);
+        world.run(40_000);
         let status = writer(&mut world, follower).status();
         assert_eq!((status.keys_in_doubt, status.counts.keys_copied), (0, before + 1), "seed {seed}");
     }
@@ -74,7 +67,7 @@ fn rebuild_under_load(line: impl Fn(usize, usize) -> String) {
     world.nodes.iter_mut().for_each(|node| node.dump_millis = 500);
     let write = |world: &mut World, round: usize| {
         world.send(leader, 0, &(0..500).flat_map(|key| words(&line(round, key))).collect::<Vec<u8>>());
-        run(world, 200);
+        world.run(200);
     };
     (0..5).for_each(|round| write(&mut world, round));
     assert!(writer(&mut world, follower).rebuild());
@@ -83,6 +76,6 @@ fn rebuild_under_load(line: impl Fn(usize, usize) -> String) {
         writer(&mut world, follower).is_readable()
     });
     assert!(has_ended, "{:?}", writer(&mut world, follower).status());
-    run(&mut world, 2000);
+    world.run(2000);
     assert!(world.is_settled(true));
 }

@@ -8,6 +8,8 @@ mod clients;
 mod copies;
 mod datastore;
 mod faults;
+#[cfg(test)]
+mod repetitions;
 mod worker;
 mod world;
 

@@ -190,6 +190,14 @@ impl World {
         self.nodes[at].worker.iter_mut().for_each(|worker| worker.send(client, bytes, moment));
     }
 
+    #[cfg(test)]
+    pub fn run(&mut self, millis: u64) {
+        let end = self.now + millis;
+        while self.now < end {
+            self.step();
+        }
+    }
+
     pub fn step(&mut self) {
         self.now += 1;
         for at in 0..self.nodes.len() {

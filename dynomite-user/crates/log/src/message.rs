@@ -185,7 +185,9 @@ pub(crate) enum Route {
     /// The sender has no replica that serves. The receiver acts as for a client of its own.
     Home,
     /// The receiver executes the call when it has applied `after`. At quorum levels it must lead this term.
-    Final { term: Term, after: Vector, is_patient: bool },
+    Final { term: Term, after: Vector, has_run: bool },
+    /// As `Home`, for a call that a replica may have executed in vain.
+    HomeAgain,
 }
 
 /// Lets the receiver of a call recognise a repetition.

@@ -5,6 +5,7 @@
 
 mod choice;
 mod receipts;
+mod remote;
 pub mod waiters;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -20,23 +21,18 @@ use crate::batch::each_request;
 use crate::call::{Call, Caller, ENDED, Failure, Outcome, Replies};
 use crate::context::{Context, Event};
 use crate::entry::Term;
-use crate::message::{Fitness, Message, Receipt, Route};
+use crate::message::{Fitness, Message, Route};
 use crate::position::{NodeId, Vector};
 use crate::replica::{Job, Replica};
 use choice::{Choice, choose};
-use receipts::{Arrival, Receipts};
+use receipts::Receipts;
 
 /// Calls that wait are routed again so often.
 pub const RETRY_PERIOD: Duration = Duration::from_millis(10);
-/// A node that passes a call on has its answer before the sender's deadline.
-const HOP_TIME: Duration = Duration::from_millis(50);
 /// A reply waits so long for this node's datastore to apply the call's entry.
 const APPLY_TIME: Duration = Duration::from_secs(1);
 /// A call counts as lost when its receiver has not been heard for this long.
 const LOST_AFTER: Duration = Duration::from_secs(2);
-/// A short call without an answer is repeated so often.
-const REPEAT_AFTER: Duration = Duration::from_millis(500);
-const SHORT_BYTES: usize = 16 << 10;
 const NOTHING: &[u8] = b"*-1\r\n";
 const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
 
@@ -72,7 +68,8 @@ struct Task {
     since: Moment,
     deadline: Moment,
     state: State,
-    is_repeated: bool,
+    /// A replica that is still reachable may have executed it in vain.
+    has_run: bool,
     /// In the state `Sent`: the message, the node through which it went, and when.
     last_sent: Option<(Message, Option<NodeId>, Moment)>,
     blocking: Option<Blocking>,
@@ -158,6 +155,7 @@ impl Router {
         let until = |millis| cx.now + Duration::from_millis(millis);
         let blocking = wait.map(|wait| Blocking { until: wait.millis.map(until), ..Blocking::default() });
         let (deadline, state) = (until(call.timeout.into()), State::Waiting(Failure::NoReplica));
+        let has_run = matches!(route, Some(Route::HomeAgain | Route::Final { has_run: true, .. }));
         self.last_task += 1;
         let task = Task {
             call: call.into(),
@@ -166,7 +164,7 @@ impl Router {
             since: cx.now,
             deadline,
             state,
-            is_repeated: false,
+            has_run,
             last_sent: None,
             blocking,
         };
@@ -204,84 +202,20 @@ impl Router {
             }
             Choice::Bounce => return self.bounce(number, cx),
             Choice::Execute(term) => {
-                let (after, tag, is_patient) = match (&task.route, task.sender) {
-                    (Some(Route::Final { after, is_patient, .. }), Sender::Node(_, id)) => {
-                        (after.clone(), Some(id), *is_patient)
-                    }
-                    _ => (Vector::default(), None, task.is_repeated),
+                let (after, tag) = match (&task.route, task.sender) {
+                    (Some(Route::Final { after, .. }), Sender::Node(_, id)) => (after.clone(), Some(id)),
+                    _ => (Vector::default(), None),
                 };
-                let (call, since, deadline) = (task.call.clone(), task.since, task.deadline);
-                self.jobs.push_back(Job { task: number, call, term, tag, after, since, deadline, is_patient });
+                let (call, since, deadline, has_run) = (task.call.clone(), task.since, task.deadline, task.has_run);
+                self.jobs.push_back(Job { task: number, call, term, tag, after, since, deadline, has_run });
                 return task.state = State::Here;
             }
             Choice::Final(to, term) => {
-                (to, Route::Final { term: term.unwrap_or_default(), after, is_patient: task.is_repeated }, term)
+                (to, Route::Final { term: term.unwrap_or_default(), after, has_run: task.has_run }, term)
             }
-            Choice::Home(to) => (to, Route::Home, None),
+            Choice::Home(to) => (to, if task.has_run { Route::HomeAgain } else { Route::Home }, None),
         };
-        let mut call = Call::clone(&task.call);
-        if let (Some(blocking), Some(wait)) = (&task.blocking, &mut call.wait) {
-            wait.millis = blocking.until.map(|until| until.since(cx.now).as_millis() as u64);
-        } else {
-            call.timeout = (task.deadline - HOP_TIME).since(cx.now).as_millis() as u32;
-        }
-        let unsent = digests(&call)
-            .into_iter()
-            .filter(|digest| cx.recorder.find(digest).is_some() && self.scripts_sent.insert((to, *digest)));
-        call.scripts = unsent.filter_map(|digest| Some(cx.recorder.find(&digest)?.0.clone())).collect();
-        self.calls_sent += 1;
-        let (id, decided) = (cx.process + self.calls_sent, term.zip(replica.map(|replica| replica.skips)));
-        task.state = State::Sent { to, process: cx.peers.process(to), id, is_home: route == Route::Home, decided };
-        // A call that waits at another node has no deadline, and would keep all later answers there.
-        let has_receipt = call.has_writes && !(route == Route::Home && call.wait.is_some());
-        let is_awaited = |number: &u64| {
-            self.tasks.get(number).is_some_and(|task| {
-                matches!(task.state, State::Sent { to: other, .. } if other == to) && task.last_sent.is_some()
-            })
-        };
-        let oldest = self.sent.iter().find(|(_, number)| is_awaited(number)).map_or(id, |(id, _)| *id);
-        let receipt = Receipt { sender: cx.process, receiver: cx.peers.process(to), is_repetition: false, oldest };
-        let (is_repeatable, receipt) = (has_receipt || !call.has_writes, has_receipt.then_some(receipt));
-        let message = Message::Call { id, call: Box::new(call), route, receipt };
-        if let Some(task) = self.tasks.get_mut(&number) {
-            task.last_sent = is_repeatable.then(|| (message.clone(), cx.peers.next_hop(to, cx.now), cx.now));
-        }
-        self.sent.insert(id, number);
-        cx.counts.calls_forwarded += 1;
-        cx.send(to, message);
-    }
-
-    /// Repeats a call that may have been lost on its way, or whose answer may have.
-    fn send_again(&mut self, number: u64, to: NodeId, cx: &mut Context) {
-        let Some(Task { last_sent: Some((message, hop, at)), call, .. }) = self.tasks.get_mut(&number) else { return };
-        let next = cx.peers.next_hop(to, cx.now);
-        if next.is_some() && (next != *hop || call.frames.len() < SHORT_BYTES && cx.now.since(*at) >= REPEAT_AFTER) {
-            if let Message::Call { receipt: Some(receipt), .. } = message {
-                receipt.is_repetition = true;
-            }
-            (*hop, *at) = (next, cx.now);
-            cx.send(to, message.clone());
-        }
-    }
-
-    fn on_call(&mut self, from: NodeId, message: Message, replica: Option<&mut Replica>, cx: &mut Context) {
-        let Message::Call { id, call, route, receipt } = message else { return };
-        let arrival = match receipt {
-            Some(receipt) if receipt.is_repetition && receipt.receiver != cx.process => return,
-            // The first message may reach another process than its sender has expected. It is not repeated there.
-            Some(receipt) => self.receipts.on_call(from, id, receipt, cx.now),
-            None => Arrival::First,
-        };
-        match arrival {
-            Arrival::First => self.open(Sender::Node(from, id), *call, Some(route), replica, cx),
-            Arrival::Repeated(answer) => answer.into_iter().for_each(|answer| cx.send(from, answer)),
-        }
-    }
-
-    fn reply(&mut self, task: &Task, (to, id): (NodeId, u64), answer: Message, cx: &mut Context) {
-        self.receipts.on_answer(to, id, &answer);
-        // A call that has waited here is not repeated, and a relay might lose its answer.
-        if task.blocking.is_some() { cx.send_through(to, to, answer) } else { cx.send(to, answer) }
+        self.send(number, to, route, term.zip(replica.map(|replica| replica.skips)), cx);
     }
 
     fn close(&mut self, number: u64, cx: &mut Context) -> Option<Task> {
@@ -291,12 +225,6 @@ impl Router {
         }
         task.blocking.iter().for_each(|blocking| cx.waiters.remove(number, &blocking.keys));
         Some(task)
-    }
-
-    fn bounce(&mut self, number: u64, cx: &mut Context) {
-        if let Some(task @ Task { sender: Sender::Node(node, id), .. }) = &self.close(number, cx) {
-            self.reply(task, (*node, *id), Message::Bounce { id: *id }, cx);
-        }
     }
 
     fn finish(&mut self, number: u64, outcome: Outcome, applied: Vector, cx: &mut Context) {
@@ -316,7 +244,7 @@ impl Router {
         if let State::Sent { id, .. } = std::mem::replace(&mut task.state, State::Waiting(Failure::NoLeader)) {
             self.sent.remove(&id);
         }
-        (task.is_repeated, self.has_waiting) = (true, true);
+        self.has_waiting = true;
         if let Some(Route::Final { .. }) = task.route {
             self.bounce(number, cx);
         }
@@ -332,6 +260,11 @@ impl Router {
         cx: &mut Context,
     ) {
         let Some(task) = self.tasks.get_mut(&number) else { return };
+        if outcome == Err(Failure::Void) && !matches!(task.route, Some(Route::Final { .. })) {
+            task.has_run = true;
+            return self.repeat(number, cx);
+        }
+        task.has_run &= outcome.is_err();
         let before = std::mem::replace(&mut task.state, State::Parked);
         if let State::Sent { id, .. } = before {
             self.sent.remove(&id);
@@ -366,43 +299,6 @@ impl Router {
                 self.applying.push(number);
             }
             (outcome, _) => self.finish(number, outcome, applied, cx),
-        }
-    }
-
-    /// The receiver of a call will not answer. Its decision, if there is one, shows in the log.
-    fn on_lost(&mut self, number: u64, replica: Option<&mut Replica>, cx: &mut Context) {
-        match self.tasks.get(&number) {
-            Some(task) if !task.call.has_writes => self.repeat(number, cx),
-            Some(Task { state: State::Sent { decided: Some(_), .. }, .. }) if replica.is_some() => {}
-            _ => self.on_outcome(number, Err(Failure::PeerLost), Vector::default(), replica, cx),
-        }
-    }
-
-    fn sent_to(&self, node: NodeId) -> Vec<u64> {
-        let is_there = |number: &u64| matches!(self.tasks[number].state, State::Sent { to, .. } if to == node);
-        self.sent.values().copied().filter(is_there).collect()
-    }
-
-    pub fn on_link_lost(&mut self, node: NodeId, mut replica: Option<&mut Replica>, cx: &mut Context) {
-        self.scripts_sent.retain(|(to, _)| *to != node);
-        for number in self.sent_to(node) {
-            self.on_lost(number, replica.as_deref_mut(), cx);
-        }
-        // Its clients wait elsewhere now, and must take nothing here.
-        let is_from_there =
-            |task: &Task| matches!(task.sender, Sender::Node(from, _) if from == node) && task.blocking.is_some();
-        for number in self.numbers(is_from_there) {
-            self.end_wait(number, NOTHING, cx);
-        }
-    }
-
-    /// A process has ended without executing the calls that it has not answered. It cannot know that of its predecessor.
-    fn on_goodbye(&mut self, node: NodeId, mut replica: Option<&mut Replica>, cx: &mut Context) {
-        for number in self.sent_to(node) {
-            match self.tasks[&number].state {
-                State::Sent { process, .. } if process == cx.peers.process(node) => self.repeat(number, cx),
-                _ => self.on_lost(number, replica.as_deref_mut(), cx),
-            }
         }
     }
 
@@ -457,27 +353,6 @@ impl Router {
                 cx.send(to, Message::Unblock { id, with_error: end == UNBLOCKED });
             }
             State::Sent { .. } | State::Here | State::Applying(..) => {}
-        }
-    }
-
-    pub fn on_message(&mut self, from: NodeId, message: Message, replica: Option<&mut Replica>, cx: &mut Context) {
-        match message {
-            Message::Call { .. } => self.on_call(from, message, replica, cx),
-            Message::Answer { id, outcome, applied } => {
-                if let Some(number) = self.sent.get(&id) {
-                    self.on_outcome(*number, outcome, applied, replica, cx);
-                }
-            }
-            Message::Bounce { id } => {
-                self.sent.get(&id).copied().into_iter().for_each(|number| self.repeat(number, cx));
-            }
-            Message::Unblock { id, with_error } => {
-                for number in self.numbers(|task| task.sender == Sender::Node(from, id)) {
-                    self.end_wait(number, if with_error { UNBLOCKED } else { NOTHING }, cx);
-                }
-            }
-            Message::Goodbye => self.on_goodbye(from, replica, cx),
-            _ => {}
         }
     }
 
@@ -563,7 +438,7 @@ impl Router {
         }
         self.has_waiting = !self.jobs.is_empty();
         for number in self.numbers(|_| true) {
-            let Some(task) = self.tasks.get(&number) else { continue };
+            let Some(task) = self.tasks.get_mut(&number) else { continue };
             let (is_late, until) =
                 (task.deadline <= cx.now, task.blocking.as_ref().and_then(|blocking| blocking.until));
             let has_ended = until.is_some_and(|until| until <= cx.now)
@@ -597,6 +472,7 @@ impl Router {
                     let is_lost = cx.peers.heard_at(to).is_none_or(|at| cx.now.since(at) >= LOST_AFTER);
                     self.has_waiting |= !cx.peers.is_reachable(to, cx.now);
                     if decided.is_some_and(is_void) {
+                        task.has_run |= cx.peers.is_reachable(to, cx.now);
                         self.repeat(number, cx);
                         self.dispatch(number, replica.as_deref(), cx);
                     } else if is_late && !(is_home && task.blocking.is_some()) {

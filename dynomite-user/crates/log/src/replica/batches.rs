@@ -73,10 +73,8 @@ impl Flight {
     fn abandon_jobs(&self, failure: Failure, cx: &mut Context) {
         let is_void = self.decides() && cx.has_other_copy();
         for job in self.jobs.iter().filter(|job| job.is_awaited) {
-            cx.events.push(match is_void || !job.has_writes() {
-                true => Event::Returned(job.task()),
-                false => Event::Done(job.task(), Err(failure), Vector::default()),
-            });
+            cx.events
+                .push(Event::failed(job.task(), if is_void || !job.has_writes() { Failure::Void } else { failure }));
         }
     }
 
@@ -85,7 +83,7 @@ impl Flight {
         tracing::warn!("the datastore has answered a command with more than one reply");
         for job in self.jobs.iter_mut().filter(|job| job.is_awaited) {
             job.is_awaited = false;
-            cx.events.push(Event::Done(job.task(), Err(Failure::DatastoreLost), Vector::default()));
+            cx.events.push(Event::failed(job.task(), Failure::DatastoreLost));
         }
     }
 
@@ -276,7 +274,7 @@ impl Replica {
         {
             for job in flight.jobs.iter_mut().filter(|job| job.is_awaited) {
                 job.is_awaited = false;
-                cx.events.push(Event::Returned(job.task()));
+                cx.events.push(Event::failed(job.task(), Failure::Void));
             }
         }
     }

@@ -1,0 +1,163 @@
+//! The calls that pass between nodes: their messages, their repetitions, and what a lost link means for them.
+
+use std::time::Duration;
+
+use super::receipts::Arrival;
+use super::{NOTHING, Router, Sender, State, Task, UNBLOCKED, digests};
+use crate::call::{Call, Failure};
+use crate::context::Context;
+use crate::entry::Term;
+use crate::message::{Message, Receipt, Route};
+use crate::position::{NodeId, Vector};
+use crate::replica::Replica;
+
+/// A node that passes a call on has its answer before the sender's deadline.
+const HOP_TIME: Duration = Duration::from_millis(50);
+/// A short call without an answer is repeated so often.
+const REPEAT_AFTER: Duration = Duration::from_millis(500);
+const SHORT_BYTES: usize = 16 << 10;
+
+impl Router {
+    /// `decided` is that of `State::Sent`.
+    pub(super) fn send(
+        &mut self,
+        number: u64,
+        to: NodeId,
+        route: Route,
+        decided: Option<(Term, u64)>,
+        cx: &mut Context,
+    ) {
+        let Some(task) = self.tasks.get_mut(&number) else { return };
+        let mut call = Call::clone(&task.call);
+        if let (Some(blocking), Some(wait)) = (&task.blocking, &mut call.wait) {
+            wait.millis = blocking.until.map(|until| until.since(cx.now).as_millis() as u64);
+        } else {
+            call.timeout = (task.deadline - HOP_TIME).since(cx.now).as_millis() as u32;
+        }
+        let unsent = digests(&call)
+            .into_iter()
+            .filter(|digest| cx.recorder.find(digest).is_some() && self.scripts_sent.insert((to, *digest)));
+        call.scripts = unsent.filter_map(|digest| Some(cx.recorder.find(&digest)?.0.clone())).collect();
+        self.calls_sent += 1;
+        let (id, is_home) = (cx.process + self.calls_sent, !matches!(route, Route::Final { .. }));
+        task.state = State::Sent { to, process: cx.peers.process(to), id, is_home, decided };
+        // A call that waits at another node has no deadline, and would keep all later answers there.
+        let has_receipt = call.has_writes && !(is_home && call.wait.is_some());
+        let is_awaited = |number: &u64| {
+            self.tasks.get(number).is_some_and(|task| {
+                matches!(task.state, State::Sent { to: other, .. } if other == to) && task.last_sent.is_some()
+            })
+        };
+        let oldest = self.sent.iter().find(|(_, number)| is_awaited(number)).map_or(id, |(id, _)| *id);
+        let receipt = Receipt { sender: cx.process, receiver: cx.peers.process(to), is_repetition: false, oldest };
+        let (is_repeatable, receipt) = (has_receipt || !call.has_writes, has_receipt.then_some(receipt));
+        let message = Message::Call { id, call: Box::new(call), route, receipt };
+        if let Some(task) = self.tasks.get_mut(&number) {
+            task.last_sent = is_repeatable.then(|| (message.clone(), cx.peers.next_hop(to, cx.now), cx.now));
+        }
+        self.sent.insert(id, number);
+        cx.counts.calls_forwarded += 1;
+        cx.send(to, message);
+    }
+
+    pub fn on_message(&mut self, from: NodeId, message: Message, replica: Option<&mut Replica>, cx: &mut Context) {
+        match message {
+            Message::Call { .. } => self.on_call(from, message, replica, cx),
+            Message::Answer { id, outcome, applied } => {
+                if let Some(number) = self.sent.get(&id) {
+                    self.on_outcome(*number, outcome, applied, replica, cx);
+                }
+            }
+            Message::Bounce { id } => {
+                self.sent.get(&id).copied().into_iter().for_each(|number| self.repeat(number, cx));
+            }
+            Message::Unblock { id, with_error } => {
+                for number in self.numbers(|task| task.sender == Sender::Node(from, id)) {
+                    self.end_wait(number, if with_error { UNBLOCKED } else { NOTHING }, cx);
+                }
+            }
+            Message::Goodbye => self.on_goodbye(from, replica, cx),
+            _ => {}
+        }
+    }
+
+    /// Repeats a call that may have been lost on its way, or whose answer may have.
+    pub(super) fn send_again(&mut self, number: u64, to: NodeId, cx: &mut Context) {
+        let Some(Task { last_sent: Some((message, hop, at)), call, .. }) = self.tasks.get_mut(&number) else { return };
+        let next = cx.peers.next_hop(to, cx.now);
+        if next.is_some() && (next != *hop || call.frames.len() < SHORT_BYTES && cx.now.since(*at) >= REPEAT_AFTER) {
+            if let Message::Call { receipt: Some(receipt), .. } = message {
+                receipt.is_repetition = true;
+            }
+            (*hop, *at) = (next, cx.now);
+            cx.send(to, message.clone());
+        }
+    }
+
+    fn on_call(&mut self, from: NodeId, message: Message, replica: Option<&mut Replica>, cx: &mut Context) {
+        let Message::Call { id, call, route, receipt } = message else { return };
+        let arrival = match receipt {
+            Some(receipt) if receipt.is_repetition && receipt.receiver != cx.process => return,
+            // The first message may reach another process than its sender has expected. It is not repeated there.
+            Some(receipt) => self.receipts.on_call(from, id, receipt, cx.now),
+            None => Arrival::First,
+        };
+        match arrival {
+            Arrival::First => self.open(Sender::Node(from, id), *call, Some(route), replica, cx),
+            Arrival::Repeated(answer) => answer.into_iter().for_each(|answer| cx.send(from, answer)),
+        }
+    }
+
+    pub(super) fn reply(&mut self, task: &Task, (to, id): (NodeId, u64), answer: Message, cx: &mut Context) {
+        self.receipts.on_answer(to, id, &answer);
+        // A call that has waited here is not repeated, and a relay might lose its answer.
+        if task.blocking.is_some() { cx.send_through(to, to, answer) } else { cx.send(to, answer) }
+    }
+
+    pub(super) fn bounce(&mut self, number: u64, cx: &mut Context) {
+        if let Some(task @ Task { sender: Sender::Node(node, id), .. }) = &self.close(number, cx) {
+            let answer = match task.has_run {
+                true => Message::Answer { id: *id, outcome: Err(Failure::Void), applied: Vector::default() },
+                false => Message::Bounce { id: *id },
+            };
+            self.reply(task, (*node, *id), answer, cx);
+        }
+    }
+
+    /// The receiver of a call will not answer. Its decision, if there is one, shows in the log.
+    pub(super) fn on_lost(&mut self, number: u64, replica: Option<&mut Replica>, cx: &mut Context) {
+        match self.tasks.get(&number) {
+            Some(task) if !task.call.has_writes => self.repeat(number, cx),
+            Some(Task { state: State::Sent { decided: Some(_), .. }, .. }) if replica.is_some() => {}
+            _ => self.on_outcome(number, Err(Failure::PeerLost), Vector::default(), replica, cx),
+        }
+    }
+
+    fn sent_to(&self, node: NodeId) -> Vec<u64> {
+        let is_there = |number: &u64| matches!(self.tasks[number].state, State::Sent { to, .. } if to == node);
+        self.sent.values().copied().filter(is_there).collect()
+    }
+
+    pub fn on_link_lost(&mut self, node: NodeId, mut replica: Option<&mut Replica>, cx: &mut Context) {
+        self.scripts_sent.retain(|(to, _)| *to != node);
+        for number in self.sent_to(node) {
+            self.on_lost(number, replica.as_deref_mut(), cx);
+        }
+        // Its clients wait elsewhere now, and must take nothing here.
+        let is_from_there =
+            |task: &Task| matches!(task.sender, Sender::Node(from, _) if from == node) && task.blocking.is_some();
+        for number in self.numbers(is_from_there) {
+            self.end_wait(number, NOTHING, cx);
+        }
+    }
+
+    /// A process has ended without executing the calls that it has not answered. It cannot know that of its predecessor.
+    fn on_goodbye(&mut self, node: NodeId, mut replica: Option<&mut Replica>, cx: &mut Context) {
+        for number in self.sent_to(node) {
+            match self.tasks[&number].state {
+                State::Sent { process, .. } if process == cx.peers.process(node) => self.repeat(number, cx),
+                _ => self.on_lost(number, replica.as_deref_mut(), cx),
+            }
+        }
+    }
+}
