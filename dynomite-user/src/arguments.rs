@@ -82,6 +82,9 @@ pub struct CommandLine {
     /// For `admin drain`: return when the node has ended; for `admin check`: when the cluster is healthy
     #[arg(long)]
     pub wait: bool,
+    /// For `admin rebalance`: carry out the plan
+    #[arg(long)]
+    pub apply: bool,
     /// For `admin repair`: only count the keys that differ
     #[arg(long)]
     pub dry_run: bool,
@@ -170,7 +173,7 @@ pub fn completed() -> clap::Command {
         let json = admin.get_arguments().filter(|option| option.get_id() == "json").cloned().collect::<Vec<_>>();
         let about = admin.get_about().cloned().unwrap_or_default();
         let admin = clap::Command::new("admin").about(about).disable_help_flag(true).disable_help_subcommand(true);
-        admin.args(json).args(options(OF_NODE)).args(options(&["wait", "dry_run"])).subcommands(commands)
+        admin.args(json).args(options(OF_NODE)).args(options(&["wait", "apply", "dry_run"])).subcommands(commands)
     })
 }
 

@@ -19,6 +19,7 @@ pub mod kernel;
 mod log;
 pub mod members;
 mod members_file;
+mod moves;
 mod notify;
 mod operators;
 pub(crate) mod peer_call;
@@ -27,7 +28,7 @@ pub mod reload;
 mod ring_file;
 mod signals;
 mod start;
-mod state_file;
+pub(crate) mod state_file;
 mod stop;
 #[cfg(feature = "otlp")]
 mod traces;

@@ -9,6 +9,8 @@ pub mod event_loop;
 pub mod log_writer;
 pub mod net;
 mod private_files;
+#[expect(clippy::disallowed_methods, reason = "shell: it asks the clock")]
+mod progress;
 #[cfg(feature = "tools")]
 #[expect(clippy::disallowed_methods, reason = "shell: it asks the clock")]
 pub mod tools;

@@ -9,7 +9,7 @@ use dynomite_base::{HostPort, address};
 use dynomite_tls::operators;
 use dynomite_user::admin::client::{self, Operator};
 use dynomite_user::admin::status::{self, MemberRow, StatusFormat};
-use dynomite_user::admin::{api, check, rolling, text};
+use dynomite_user::admin::{api, check, rebalance, rolling, text};
 use dynomite_user::config::{self, LoadedConfig};
 
 use crate::arguments::CommandLine;
@@ -62,12 +62,8 @@ fn node_of(arguments: &CommandLine) -> anyhow::Result<(String, u16, Operator)> {
     let with_port = arguments.stats_addr.as_deref().and_then(|text| address::advertised(text).ok());
     let with_port = with_port.filter(|given| given.port != 0);
     let port = arguments.stats_port.or(with_port.as_ref().map(|given| given.port)).unwrap_or(configured.port);
-    let host = match with_port.map(|given| given.host).or_else(|| arguments.stats_addr.clone()) {
-        Some(host) => host,
-        None if configured.is_wildcard() => "127.0.0.1".to_owned(),
-        None => configured.host,
-    };
-    Ok((host, port, operator))
+    let host = with_port.map(|given| given.host).or_else(|| arguments.stats_addr.clone());
+    Ok((host.unwrap_or_else(|| configured.local_host().to_owned()), port, operator))
 }
 
 /// Asks a running node.
@@ -87,6 +83,9 @@ pub fn admin(arguments: &CommandLine, words: &[String], as_json: bool) -> anyhow
     }
     if arguments.wait && words != ["drain"] && words != ["check"] {
         return Ok(fail(MISUSED, "--wait is for 'drain' and 'check'"));
+    }
+    if arguments.apply && words != ["rebalance"] {
+        return Ok(fail(MISUSED, "--apply is for 'rebalance'"));
     }
     let is_of_cluster = matches!(words, [name] if client::OF_CLUSTER.iter().any(|(known, _)| known == name));
     let mut words = words.to_vec();
@@ -108,7 +107,10 @@ pub fn admin(arguments: &CommandLine, words: &[String], as_json: bool) -> anyhow
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let Some(question) = question else {
-        return runtime.block_on(of_cluster(&words[0], arguments.wait, as_json, (&host, port, &operator)));
+        return Ok(match words[0].as_str() {
+            "rebalance" => runtime.block_on(rebalance(arguments.apply, as_json, (&host, port, &operator))),
+            name => runtime.block_on(of_cluster(name, arguments.wait, as_json, (&host, port, &operator)))?,
+        });
     };
     let answer = match runtime.block_on(client::send(&host, port, &question, &operator)) {
         Ok(answer) => answer,
@@ -155,7 +157,7 @@ async fn of_cluster(
             let format = if as_json { StatusFormat::Json } else { StatusFormat::Table };
             status::status(host, port, format).await.map(|text| (text, 0))
         }
-        _ if waits => rolling::until_healthy(host, port, Duration::MAX).await.map(judged),
+        _ if waits => rolling::until(rolling::problems, (host, port), Duration::MAX).await.map(judged),
         _ => status::survey(host, port, false).await.map(judged),
     };
     match result {
@@ -165,6 +167,38 @@ async fn of_cluster(
             Ok(ExitCode::from(code))
         }
         Err(why) => Ok(fail(UNREACHED, &why)),
+    }
+}
+
+async fn rebalance(applies: bool, as_json: bool, (host, port, operator): (&str, u16, &Operator)) -> ExitCode {
+    // The work goes on if nobody reads the text.
+    let print = |text: &str| _ = io::stdout().write_all(text.as_bytes());
+    let show = |members: &[MemberRow]| {
+        let plan = rebalance::plan(members);
+        print(&if as_json { api::to_line(&plan) } else { rebalance::text(&plan) });
+    };
+    let say = |line: &str| print(&if as_json { String::new() } else { format!("{line}\n") });
+    match status::survey(host, port, false).await {
+        Err(why) => return fail(UNREACHED, &why),
+        Ok(_) if applies => {}
+        Ok(members) => {
+            show(&members);
+            say("With --apply the nodes make these moves, and delete the keys that they do not own.");
+            return ExitCode::SUCCESS;
+        }
+    }
+    let mut run = rebalance::Run::new(host, port, operator);
+    let applied = async {
+        let members = run.begin().await?;
+        show(&members);
+        run.apply(members, say).await
+    };
+    match applied.await {
+        Ok(()) => {
+            say("The cluster is balanced, and each node has only the keys that it owns.");
+            ExitCode::SUCCESS
+        }
+        Err(why) => fail(REFUSED, &format!("the rebalance has stopped, and goes on when it is run again:\n{why}")),
     }
 }
 
@@ -184,9 +218,9 @@ pub fn top(arguments: &CommandLine) -> anyhow::Result<ExitCode> {
 pub fn differences(loaded: &LoadedConfig) -> Vec<String> {
     const TIMEOUT: Duration = Duration::from_millis(500);
     let listen = &loaded.config.stats_listen;
-    let host = if listen.is_wildcard() { "127.0.0.1" } else { &listen.host };
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return Vec::new() };
-    let asked = async { tokio::time::timeout(TIMEOUT, client::ask(host, listen.port, "/v1/config")).await };
+    let asked =
+        async { tokio::time::timeout(TIMEOUT, client::ask(listen.local_host(), listen.port, "/v1/config")).await };
     let Ok(Ok(answer)) = runtime.block_on(asked) else { return Vec::new() };
     let running: Vec<api::Setting> = serde_json::from_str(&answer.text()).unwrap_or_default();
     let settings = loaded.settings();

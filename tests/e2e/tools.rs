@@ -1,8 +1,10 @@
-//! The commands for a whole cluster: `init`, `backup`, `restore`, `import`, `admin check` and `admin rolling-restart`.
+//! The commands for a whole cluster: `init`, `backup`, `restore`, `import`, and `check`, `rebalance` and `rolling-restart` of `admin`.
 
 mod backup;
 mod check;
 mod import;
+mod rebalance;
+mod site;
 mod walk;
 
 use std::path::Path;

@@ -26,6 +26,8 @@ documents! {
         clients: usize, clients_of_replaced: usize, log_level: u8,
         /// A sentence for each certificate that others refuse, or that expires within 30 days.
         certificates: Vec<String>,
+        /// The node has a directory for its state, and so keeps its tokens after a move.
+        keeps_state: bool,
     }
     /// `/v1/datastore`. `memory_bytes_max` is 0 without a limit.
     struct Datastore { keys: u64, memory_bytes: u64, memory_bytes_max: u64, evicts: bool }
@@ -105,6 +107,11 @@ documents! {
         mismatches: Option<Vec<String>>, datastore_denies: Option<Vec<String>>, healing: Option<Healing>,
         log: Option<LogStatus>, keys: Option<u64>, memory_bytes: Option<u64>,
     }
+    /// `dynomite admin rebalance --json`. The moves are in the order in which they are made.
+    struct Rebalance { moves: Vec<Move>, notes: Vec<String> }
+    struct Move { datacenter: String, rack: String, node: String, tokens: Vec<u32>, ranges: Vec<MovedRange> }
+    /// The range may wrap around 0. `keys` is an estimate.
+    struct MovedRange { first: u32, last: u32, from: String, to: String, keys: Option<u64> }
     /// `dynomite admin check --json`.
     struct Check { healthy: bool, members: usize, findings: Vec<Finding> }
     /// `level` is `problem` or `warning`, and `subject` is a member's address or `cluster`.

@@ -31,9 +31,13 @@ pub struct AdminCommand {
 }
 
 /// The commands that ask every member, and so have no route.
-pub const OF_CLUSTER: [(&str, &str); 3] = [
+pub const OF_CLUSTER: [(&str, &str); 4] = [
     ("status", "every member of the cluster: state, tokens, version, load, keys, memory"),
     ("check", "whether the cluster is healthy: a line for each problem, with what to do about it"),
+    (
+        "rebalance",
+        "show the moves that make the ranges even; --apply makes them, and deletes the keys that nodes no longer own",
+    ),
     ("rolling-restart", "restart one node after the other, rack by rack, each when the cluster is healthy"),
 ];
 
@@ -133,6 +137,13 @@ pub struct Operator {
 /// Sends a request. The error says why there is no answer.
 pub async fn send(host: &str, port: u16, question: &AdminCall, operator: &Operator) -> Result<FetchedDocument, String> {
     ask_as(host, port, question, operator).await.map_err(|why| format!("{host}:{port}: {why}"))
+}
+
+/// Runs a command of `dynomite admin` at a node, and returns the answer. The error says why it was not executed.
+pub async fn change(host: &str, port: u16, words: &[&str], operator: &Operator) -> Result<String, String> {
+    let question = question(&words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>())?;
+    let answer = send(host, port, &question, operator).await?;
+    if answer.is_good() && is_understood(&question, &answer) { Ok(answer.text()) } else { Err(refusal(&answer)) }
 }
 
 /// Returns why a node has refused a request.

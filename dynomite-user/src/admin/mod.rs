@@ -13,6 +13,7 @@ mod console;
 mod http;
 mod monitoring;
 mod process;
+pub mod rebalance;
 mod request;
 pub mod rolling;
 mod routes;

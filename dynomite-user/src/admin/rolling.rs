@@ -10,17 +10,34 @@ const CHECK_PERIOD: Duration = Duration::from_millis(250);
 /// A restart ends with an error if the cluster is not healthy after this time.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Returns the members as soon as the cluster is healthy. After `timeout` the error has the problems.
-pub async fn until_healthy(host: &str, port: u16, timeout: Duration) -> Result<Vec<MemberRow>, String> {
+/// Returns the problems of the cluster. `None`: it is healthy.
+pub fn problems(members: &[MemberRow]) -> Option<String> {
+    Some(check::judge(members)).filter(|check| !check.healthy).map(|check| check::text(&check))
+}
+
+/// Returns why no node may stop, join or move now. A full datastore and a certificate that expires are no obstacles,
+/// because such changes are their remedies.
+pub fn obstacle(members: &[MemberRow]) -> Option<String> {
+    let mut members = members.to_vec();
+    for report in members.iter_mut().filter_map(|member| member.report.as_mut()) {
+        (report.datastore, report.server.certificates) = (None, Vec::new());
+    }
+    let behind = members.iter().find(|member| member.lag > Some(0));
+    problems(&members).or_else(|| Some(format!("{} lacks writes\n", behind?.address())))
+}
+
+/// Returns the members as soon as `judge` has no objection. After `timeout` the error is its last one.
+pub async fn until(
+    judge: fn(&[MemberRow]) -> Option<String>,
+    (host, port): (&str, u16),
+    timeout: Duration,
+) -> Result<Vec<MemberRow>, String> {
     let start = Instant::now();
     loop {
-        let why = match status::survey(host, port, false).await.map(|members| (check::judge(&members), members)) {
-            Ok((check, members)) if check.healthy => return Ok(members),
-            Ok((check, _)) => check::text(&check),
-            Err(why) => why,
-        };
-        if start.elapsed() >= timeout {
-            return Err(why);
+        let judged =
+            status::survey(host, port, false).await.and_then(|members| judge(&members).map_or(Ok(members), Err));
+        if judged.is_ok() || start.elapsed() >= timeout {
+            return judged;
         }
         tokio::time::sleep(CHECK_PERIOD).await;
     }
@@ -29,18 +46,14 @@ pub async fn until_healthy(host: &str, port: u16, timeout: Duration) -> Result<V
 /// Restarts one node after the other, rack by rack. `tell` gets a line for each.
 pub async fn restart(host: &str, port: u16, operator: &Operator, mut tell: impl FnMut(&str)) -> Result<(), String> {
     let members =
-        until_healthy(host, port, Duration::ZERO).await.map_err(|why| format!("no node was restarted:\n{why}"))?;
-    let question = client::question(&["restart".to_owned()])?;
+        until(obstacle, (host, port), Duration::ZERO).await.map_err(|why| format!("no node was restarted:\n{why}"))?;
     for (done, member) in members.iter().enumerate() {
         let address = member.address();
         let stopped =
             |why: String| format!("{done} of {} nodes were restarted before {address}:\n{why}", members.len());
         let at = if member.is_asked { host } else { &member.host };
-        let answer = client::send(at, port, &question, operator).await.map_err(stopped)?;
-        if !answer.is_good() || !client::is_understood(&question, &answer) {
-            return Err(stopped(client::refusal(&answer)));
-        }
-        until_healthy(host, port, RECOVERY_TIMEOUT).await.map_err(stopped)?;
+        client::change(at, port, &["restart"], operator).await.map_err(stopped)?;
+        until(obstacle, (host, port), RECOVERY_TIMEOUT).await.map_err(stopped)?;
         tell(&format!("{}/{}  {address} is restarted", member.datacenter, member.rack));
     }
     Ok(())

@@ -46,6 +46,7 @@ pub fn server(admin: &Admin, _: &HttpRequest) -> Handled {
         // They disconnect gradually after a restart.
         clients_of_replaced: admin.control.node.predecessors.clients(),
         log_level: admin.log.level(),
+        keeps_state: admin.control.members.verifier.profile().has_directory,
         certificates: admin.service.iter().flat_map(|service| service.certificates()).collect(),
     })
 }
@@ -372,7 +373,7 @@ fn members(admin: &Admin) -> Result<Arc<MemberJobs>, AccessDenial> {
 
 pub fn replace(admin: &Admin, request: &HttpRequest) -> Handled {
     members(admin)?.replace(required(request, "node")?).map_err(AccessDenial::Impossible)?;
-    done(json!({ "started": true, "next": "the configuration of this node must have that member's tokens" }))
+    moved(admin)
 }
 
 pub fn remove(admin: &Admin, request: &HttpRequest) -> Handled {
@@ -382,7 +383,15 @@ pub fn remove(admin: &Admin, request: &HttpRequest) -> Handled {
 
 pub fn relocate(admin: &Admin, request: &HttpRequest) -> Handled {
     members(admin)?.relocate(required(request, "tokens")?).map_err(AccessDenial::Impossible)?;
-    done(json!({ "started": true, "next": "write these tokens into the configuration of this node" }))
+    moved(admin)
+}
+
+fn moved(admin: &Admin) -> Handled {
+    let next = match admin.control.members.verifier.profile().has_directory {
+        true => "run `dynomite admin check --wait`, and then `cleanup` on each node of this rack",
+        false => "this node has no hints_directory, so write its new tokens into its `tokens` and into every dyn_seeds",
+    };
+    done(json!({ "started": true, "next": next }))
 }
 
 pub fn clean_up(admin: &Admin, _: &HttpRequest) -> Handled {

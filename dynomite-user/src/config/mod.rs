@@ -99,6 +99,8 @@ pub struct Config {
     pub cluster_name: Option<String>,
     /// The last one in the text comes first.
     pub tokens: Vec<Token>,
+    /// After a move `tokens` are the present ones, and this configured one still names the state files.
+    pub file_token: Option<Token>,
     pub seeds: Vec<Seed>,
     pub seed_provider: SeedProvider,
     pub seed_file: Option<PathBuf>,
@@ -271,6 +273,7 @@ impl Config {
             rack: String::new(),
             cluster_name: None,
             tokens: Vec::new(),
+            file_token: None,
             seeds: Vec::new(),
             seed_provider: SeedProvider::Simple,
             seed_file: None,

@@ -33,6 +33,7 @@ use tokio::sync::{Notify, mpsc};
 use self::gossip::Gossip;
 use super::kernel::Kernel;
 use super::members_file::MembersFile;
+use super::moves::Moves;
 use super::ring_file::{self, RingRole};
 use super::{identity, members, state_file};
 use crate::admin::Ring;
@@ -73,6 +74,7 @@ pub struct Cluster {
     /// Seeds that an operator has removed from the configuration. The next list of seeds takes them out of the ring.
     pub unlisted: Mutex<Vec<Seed>>,
     pub members_file: Option<MembersFile>,
+    pub moves: Arc<Mutex<Moves>>,
     /// False: this process replaces one that served until now.
     pub was_away: bool,
     pub clock: Clock,
@@ -168,7 +170,7 @@ impl Cluster {
                     if gossip.discovery.list == MemberList::Awaited && !seeds.is_empty() {
                         gossip.discovery.list = MemberList::Loaded;
                     }
-                    let seeds = nodes(&seeds);
+                    let seeds = nodes(&lock(&self.moves).corrected(seeds, &self.config));
                     // To know whether two names lead to one host.
                     seeds.iter().for_each(|node| self.resolver.follow(&node.host));
                     Some(membership.on_seeds(seeds, epoch_seconds(), &*self))
@@ -316,7 +318,7 @@ impl Cluster {
         let refusals =
             decisions.into_iter().filter_map(|one| membership.decide(one, epoch_seconds(), self).err()).collect();
         let own = membership.topology().own();
-        if own.tokens != before.own().tokens {
+        if own.tokens != before.own().tokens && state_file::directory(&self.config).is_none() {
             let text = list::tokens(own);
             tracing::warn!("this node has the tokens {text} now: write `tokens: '{text}'` into its configuration");
         }
@@ -487,7 +489,8 @@ impl Consumers for Cluster {
         if let Some(file) = self.members_file.as_ref().filter(|_| self.control.fence.knows_ring()) {
             file.save(topology);
         }
-        *self.shown() = topology.clone();
+        let before = std::mem::replace(&mut *self.shown(), topology.clone());
+        lock(&self.moves).note(&before, topology);
         self.show();
     }
 

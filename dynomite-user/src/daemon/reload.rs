@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use dynomite_base::lock;
 use dynomite_base::log::{LineFormat, Log};
 use dynomite_cluster::Seed;
+use dynomite_protocol::resp::info_fields;
 use dynomite_state::settings::differences;
 use dynomite_state::{Control, Difference, Setting};
 use dynomite_tls::OperatorTls;
@@ -165,10 +166,10 @@ impl Service for Reloader {
             std::io::Result::Ok((datastore.ask(&["DBSIZE"])?, datastore.ask(&["INFO", "memory"])?))
         };
         let (keys, info) = ask().map_err(|error| format!("the datastore does not answer: {error}"))?;
-        let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
+        let field = |name: &str| info_fields::value_of(&info, name).unwrap_or_default();
         let [keys, memory_bytes, memory_bytes_max] =
-            [&keys, field("used_memory:"), field("maxmemory:")].map(|number| number.parse().unwrap_or(0));
-        Ok(api::Datastore { keys, memory_bytes, memory_bytes_max, evicts: field("maxmemory_policy:") != "noeviction" })
+            [keys, field("used_memory"), field("maxmemory")].map(|number| number.parse().unwrap_or(0));
+        Ok(api::Datastore { keys, memory_bytes, memory_bytes_max, evicts: field("maxmemory_policy") != "noeviction" })
     }
 
     fn certificates(&self) -> Vec<String> {

@@ -24,6 +24,7 @@ use super::healing::file::HintFile;
 use super::kernel::Kernel;
 use super::log::{LogStart, LogThread, staleness};
 use super::members_file::MembersFile;
+use super::moves::Moves;
 use super::notify::Notifier;
 use super::signals::{ProcessRequest, ProcessRequests};
 use super::workers::Workers;
@@ -38,6 +39,7 @@ pub struct Seeds {
     pub provider: Option<Provider>,
     verifier: Arc<Verifier>,
     members_file: Option<MembersFile>,
+    moves: Arc<Mutex<Moves>>,
     list: MemberList,
     /// The shards of `replication: log`.
     shards: Option<Shards>,
@@ -56,6 +58,7 @@ pub struct RunningNode {
 
 /// Adds the members that a seed provider names, or that the node has saved, to the configuration.
 pub fn find_seeds(config: &mut Config) -> anyhow::Result<Seeds> {
+    let moves = Moves::restore(config);
     let of_file = config.seeds.len();
     let mut provider = advertise::seed_provider(config, &environment).map_err(anyhow::Error::msg)?;
     // A seed provider may name further nodes later, so only the file decides the shards.
@@ -67,7 +70,7 @@ pub fn find_seeds(config: &mut Config) -> anyhow::Result<Seeds> {
     if let Some(provider) = &mut provider {
         provider.verifier = Some(verifier.clone());
         match provider.start() {
-            Ok(seeds) => members::add_seeds(config, seeds),
+            Ok(seeds) => members::add_seeds(config, moves.corrected(seeds, config)),
             Err(why) => tracing::warn!("{why}; the node starts with the members of dyn_seeds"),
         }
     }
@@ -80,7 +83,7 @@ pub fn find_seeds(config: &mut Config) -> anyhow::Result<Seeds> {
         }
         None => MemberList::None,
     };
-    Ok(Seeds { provider, verifier, members_file, list, shards, of_file })
+    Ok(Seeds { provider, verifier, members_file, moves: Arc::new(moves.into()), list, shards, of_file })
 }
 
 /// Returns true if the node must not be read before it is known whether its datastore is empty.
@@ -264,6 +267,7 @@ pub fn start_workers(
         news: Default::default(),
         unlisted: Mutex::default(),
         members_file: seeds.members_file.take(),
+        moves: seeds.moves.clone(),
         was_away: takeover.is_none(),
         clock: parts.clock,
     });

@@ -25,7 +25,7 @@ pub fn directory(config: &Config) -> Option<PathBuf> {
 
 /// Returns the path of a file. The name has the node's place, so several nodes may share a directory.
 pub fn path(config: &Config, prefix: &str) -> Option<PathBuf> {
-    path_of(config, prefix, &config.tokens)
+    path_of(config, prefix, config.file_token.as_ref().map_or(&config.tokens, std::slice::from_ref))
 }
 
 /// The same for a configuration with other tokens.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::identity;
-use crate::admin::rolling::until_healthy;
+use crate::admin::rolling;
 use crate::config::Config;
 
 const LOG_PERIOD: Duration = Duration::from_secs(10);
@@ -14,7 +14,7 @@ pub fn wait(config: &Config) -> std::io::Result<()> {
     let port = if before.port == 0 { config.stats_listen.port } else { before.port };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     tracing::info!("join_after: this node starts when the cluster is healthy at {}:{port}", before.host);
-    while let Err(why) = runtime.block_on(until_healthy(&before.host, port, LOG_PERIOD)) {
+    while let Err(why) = runtime.block_on(rolling::until(rolling::obstacle, (&before.host, port), LOG_PERIOD)) {
         tracing::warn!("join_after: this node still waits: {}", why.lines().next().unwrap_or_default());
     }
     Ok(())

@@ -73,9 +73,9 @@ fn save(args: &Args, config: &Config, rack: &str, members: &[MemberRow]) -> anyh
 /// Returns the members of a rack if all of them have current data.
 fn complete_rack(config: &Config, rack: &str) -> anyhow::Result<Vec<MemberRow>> {
     let listen = &config.stats_listen;
-    let host = if listen.is_wildcard() { "127.0.0.1" } else { &listen.host };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let mut members = runtime.block_on(status::survey(host, listen.port, false)).map_err(anyhow::Error::msg)?;
+    let mut members =
+        runtime.block_on(status::survey(listen.local_host(), listen.port, false)).map_err(anyhow::Error::msg)?;
     members.retain(|member| member.datacenter == config.datacenter && member.rack == rack);
     ensure!(!members.is_empty(), "datacenter {} has no rack {rack}", config.datacenter);
     let reasons =

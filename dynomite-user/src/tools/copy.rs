@@ -2,8 +2,7 @@
 
 use std::collections::HashSet;
 use std::hash::BuildHasher as _;
-use std::io::{self, IsTerminal as _, Write as _};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use dynomite_base::{ConfiguredAddress, HostPort};
@@ -23,8 +22,8 @@ pub type Key = Vec<u8>;
 /// Connects to the node as a client. `DYNOMITE_USER` and `DYNOMITE_PASSWORD` replace the login of `requirepass`.
 pub fn with_cluster(config: &Config) -> anyhow::Result<Conversation> {
     let address = match &config.listen {
-        ConfiguredAddress::Tcp(listen) if listen.is_wildcard() => {
-            ConfiguredAddress::Tcp(HostPort { host: "127.0.0.1".to_owned(), port: listen.port })
+        ConfiguredAddress::Tcp(listen) => {
+            ConfiguredAddress::Tcp(HostPort { host: listen.local_host().to_owned(), port: listen.port })
         }
         listen => listen.clone(),
     };
@@ -173,33 +172,5 @@ impl Target {
             receive(&mut self.cluster).with_context(|| format!("the cluster does not take {}", shown(key)))?;
         }
         Ok(bytes)
-    }
-}
-
-/// A line on standard error that shows how far a command is. A terminal gets it often and in place.
-pub struct Progress {
-    shown_at: Instant,
-    is_terminal: bool,
-}
-
-impl Progress {
-    pub fn new() -> Progress {
-        Progress { shown_at: Instant::now(), is_terminal: io::stderr().is_terminal() }
-    }
-
-    pub fn show(&mut self, line: impl FnOnce() -> String) {
-        let (period, start, end) = if self.is_terminal { (200, "\r", "\x1b[K") } else { (2000, "", "\n") };
-        if self.shown_at.elapsed() >= Duration::from_millis(period) {
-            self.shown_at = Instant::now();
-            let _ = write!(io::stderr(), "{start}{}{end}", line());
-        }
-    }
-}
-
-impl Drop for Progress {
-    fn drop(&mut self) {
-        if self.is_terminal {
-            let _ = write!(io::stderr(), "\r\x1b[K");
-        }
     }
 }

@@ -9,14 +9,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use dynomite_base::{ConfiguredAddress, HostPort};
 use dynomite_log::Value;
+use dynomite_protocol::resp::info_fields;
 use dynomite_replication::Conversation;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::copy::{self, Key, Progress, TIMEOUT, Target};
+use super::copy::{self, Key, TIMEOUT, Target};
 use super::say;
 use crate::admin::decoded;
 use crate::config::Config;
 use crate::daemon::conversation::with_server;
+use crate::progress::Progress;
 
 #[derive(clap::Args, Clone, Debug, PartialEq, Eq)]
 pub struct Args {
@@ -54,10 +56,7 @@ pub fn run(args: &Args, config: &Config) -> anyhow::Result<()> {
         target.copy(source, &keys)?;
         copied += keys.len();
         progress.show(|| format!("{copied} of {total} keys are copied"));
-        reports
-            .iter()
-            .flat_map(mpsc::Receiver::try_iter)
-            .try_for_each(|report| report.map(|report| written.add(report)))
+        written.add(reports.iter().flat_map(mpsc::Receiver::try_iter))
     })
     .context(INCOMPLETE)?;
     drop(progress);
@@ -90,11 +89,7 @@ fn keep_up(
     let (mut progress, mut copies, mut ends_at) = (Progress::new(), 0, None);
     loop {
         ends_at = ends_at.or_else(|| is_ending.load(Ordering::Relaxed).then(Instant::now));
-        reports
-            .recv_timeout(2 * POLL_PERIOD)
-            .into_iter()
-            .try_for_each(|report| report.map(|report| written.add(report)))?;
-        reports.try_iter().try_for_each(|report| report.map(|report| written.add(report)))?;
+        written.add(reports.recv_timeout(2 * POLL_PERIOD).into_iter().chain(reports.try_iter()))?;
         let keys: Vec<Key> = written.keys.drain().collect();
         target.copy(source, &keys)?;
         copies += keys.len();
@@ -115,7 +110,7 @@ fn copy_libraries(source: &mut Conversation, target: &mut Target) -> anyhow::Res
 /// Returns the source's count of SWAPDB, which changes all keys without a report.
 fn swaps(source: &mut Conversation) -> anyhow::Result<Option<String>> {
     let counts = source.ask(&["INFO", "commandstats"]).context("the source refuses INFO")?;
-    Ok(counts.lines().find_map(|line| Some(line.strip_prefix("cmdstat_swapdb:")?.split(',').next()?.to_owned())))
+    Ok(info_fields::value_of(&counts, "cmdstat_swapdb"))
 }
 
 /// The keys that the source has written up to some moment.
@@ -126,9 +121,13 @@ struct Written {
 }
 
 impl Written {
-    fn add(&mut self, later: Written) {
-        self.keys.extend(later.keys);
-        self.until = later.until;
+    fn add(&mut self, reports: impl Iterator<Item = anyhow::Result<Written>>) -> anyhow::Result<()> {
+        for report in reports {
+            let later = report?;
+            self.keys.extend(later.keys);
+            self.until = later.until;
+        }
+        Ok(())
     }
 }
 

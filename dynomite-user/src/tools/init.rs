@@ -5,17 +5,18 @@ mod plan;
 mod tokens;
 
 use std::fs;
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
+use dynomite_base::hex;
 use dynomite_cluster::seeds::list;
 use dynomite_tls::authority;
 
 use self::plan::{FORMAT, Plan, PlannedNode};
-use super::manifest::hex;
 use super::say;
-use crate::daemon::members;
+use crate::admin::status;
+use crate::daemon::{members, state_file};
 use crate::{config, private_files};
 
 #[derive(clap::Args, Clone, Debug, PartialEq, Eq)]
@@ -41,6 +42,9 @@ pub struct Args {
     /// Take a node out of the seed files, after `admin leave` or `admin remove`
     #[arg(long, value_name = "HOST")]
     remove: Vec<String>,
+    /// Take the members' tokens from the stats port of this running node, after `admin rebalance` or `move`
+    #[arg(long, value_name = "HOST[:PORT]")]
+    from: Option<String>,
 }
 
 const PLAN: &str = "cluster.json";
@@ -66,6 +70,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         None => new_plan(args, &root)?,
     };
     args.set.iter().try_for_each(|setting| plan.set(setting))?;
+    args.from.iter().try_for_each(|node| take_tokens(&mut plan, node).with_context(|| format!("--from {node}")))?;
     for host in &args.remove {
         let at = plan.nodes.iter().position(|node| node.host.eq_ignore_ascii_case(host));
         plan.nodes.remove(at.with_context(|| format!("--remove {host}: the cluster has no such host"))?);
@@ -73,8 +78,8 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     let known = plan.nodes.len();
     plan.add(&args.racks)?;
     ensure!(!plan.nodes.is_empty(), "a cluster needs hosts, such as dc1/rack1=10.0.1.1,10.0.1.2");
-    if plan.nodes.len() == known && args.remove.is_empty() {
-        ensure!(args.set.is_empty(), "--set is for new nodes, and no host is new");
+    ensure!(plan.nodes.len() > known || args.set.is_empty(), "--set is for new nodes, and no host is new");
+    if plan.nodes.len() == known && args.remove.is_empty() && args.from.is_none() {
         say!("The cluster has these nodes already; nothing was written.");
         return Ok(());
     }
@@ -96,6 +101,23 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         write(&path, text).with_context(|| format!("{} cannot be written", path.display()))?;
     }
     report(&plan, known, before.is_none(), &args.directory);
+    Ok(())
+}
+
+/// Gives the planned nodes the tokens that they have in the running cluster.
+fn take_tokens(plan: &mut Plan, node: &str) -> anyhow::Result<()> {
+    let node = dynomite_base::address::advertised(node).ok().context("this is not HOST or HOST:PORT")?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let survey = status::survey(&node.host, if node.port == 0 { plan::STATS_PORT } else { node.port }, false);
+    for member in runtime.block_on(survey).map_err(anyhow::Error::msg)? {
+        let is_it = |node: &&mut PlannedNode| node.host.eq_ignore_ascii_case(member.host.trim_matches(['[', ']']));
+        let node = plan
+            .nodes
+            .iter_mut()
+            .find(is_it)
+            .with_context(|| format!("{PLAN} lacks the member {}", member.address()))?;
+        node.tokens = member.tokens;
+    }
     Ok(())
 }
 
@@ -182,11 +204,7 @@ fn node_files(
 /// Replaces a file at once, because a running node may read it. Only its owner may read a new file.
 fn write(path: &Path, text: &str) -> io::Result<()> {
     private_files::create_directory(path.parent().unwrap_or(path))?;
-    let fresh = format!("{}.new", path.display());
-    let mut file = private_files::create(&fresh)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(fresh, path)
+    state_file::replace(path, ".new", text.as_bytes()).map(drop)
 }
 
 /// Says what was written, and what the operator does next. The nodes from `known` on are new.
@@ -211,8 +229,8 @@ fn report(plan: &Plan, known: usize, is_new: bool, directory: &Path) {
         say!("With two racks, quorum levels fail while a node joins: set dc_one first (`dynomite admin consistency`).");
     }
     say!("Start an empty datastore{password} and the node on each new host.");
-    say!("Then wait for `dynomite admin check --wait` on {}.", last.host);
-    if new.iter().any(|node| plan.nodes[..known].iter().any(|old| old.shares_rack(node))) {
-        say!("Afterwards run `dynomite admin cleanup` on the older nodes.");
+    match new.iter().any(|node| plan.nodes[..known].iter().any(|old| old.shares_rack(node))) {
+        true => say!("Then run `dynomite admin rebalance --apply` on {}.", plan.nodes[0].host),
+        false => say!("Then wait for `dynomite admin check --wait` on {}.", last.host),
     }
 }

@@ -48,12 +48,10 @@ impl Loader {
         let process = command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).spawn()?;
         let (mut loader, address) = (Loader { process, directory }, ConfiguredAddress::Unix(socket));
         while loader.process.try_wait()?.is_none() {
-            if let Ok(mut conversation) = with_server(client, &address, TIMEOUT) {
-                match conversation.ask(&["DBSIZE"]) {
-                    Ok(_) => return Ok((loader, conversation)),
-                    Err(error) if error.to_string().starts_with("NOAUTH") => bail!("{}: {error}", program.display()),
-                    Err(_) => {}
-                }
+            if let Ok(mut conversation) = with_server(client, &address, TIMEOUT)
+                && conversation.ask(&["DBSIZE"]).is_ok()
+            {
+                return Ok((loader, conversation));
             }
             std::thread::sleep(POLL_PERIOD);
         }

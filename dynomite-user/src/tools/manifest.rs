@@ -6,6 +6,7 @@ use std::io::{self, Read as _};
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
+use dynomite_base::hex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -38,13 +39,6 @@ pub struct Range {
     pub tokens: Vec<u32>,
     /// `redis` or `valkey`, and its version.
     pub datastore: String,
-}
-
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }
 
 fn checksum(path: &Path) -> io::Result<String> {

@@ -9,11 +9,12 @@ use anyhow::{Context as _, anyhow, ensure};
 use dynomite_replication::Conversation;
 use dynomite_ring::{HashKind, HashTag};
 
-use super::copy::{self, Key, Progress, Target};
+use super::copy::{self, Key, Target};
 use super::loader::{self, Loader};
 use super::manifest::Manifest;
 use super::say;
 use crate::config::Config;
+use crate::progress::Progress;
 
 #[derive(clap::Args, Clone, Debug, PartialEq, Eq)]
 pub struct Args {

@@ -38,8 +38,7 @@ pub fn save(config: &Config, member: &MemberRow, path: &Path) -> anyhow::Result<
     let mut info = String::new();
     (&mut connection).take(length + 2).read_to_string(&mut info)?;
     let version = |name: &str| {
-        let field = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix("_version:"))?;
-        Some(format!("{name} {field}"))
+        Some(format!("{name} {}", dynomite_protocol::resp::info_fields::value_of(&info, &format!("{name}_version"))?))
     };
     ask(&mut connection, &["REPLCONF", "capa", "eof"])?;
     // With this the datastore keeps no writes for us meanwhile. Redis before 6.2 refuses it, and keeps them.

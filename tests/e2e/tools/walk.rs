@@ -2,118 +2,39 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
-
-use dynomite_tests::address::{CLIENT_PORT, DATASTORE_PORT, Host, STATS_PORT};
-use dynomite_tests::node::dynomite;
-use dynomite_tests::process::Process;
-use dynomite_tests::{Client, Datastore, Kind, Value};
+use std::path::Path;
+use std::sync::atomic::Ordering;
 
 use super::run;
+use super::site::{Site, assert_balanced, assert_has, under_load};
 
-struct Site {
-    directory: PathBuf,
-    running: Vec<(Process, Datastore)>,
-}
-
-impl Site {
-    /// Adds so many nodes to each of three racks.
-    fn init(&self, nodes: usize) -> Vec<Host> {
-        let hosts: Vec<Host> = (0..3 * nodes).map(|_| Host::fresh()).collect();
-        let mut line = format!(
-            "init {} --tls --password --set kernel.mode=off --set listen={{host}}:{CLIENT_PORT} \
-             --set stats_listen={{host}}:{STATS_PORT} --set servers={{host}}:{DATASTORE_PORT}:1",
-            self.directory.display()
-        );
-        hosts.iter().enumerate().for_each(|(at, host)| line.extend([format!(" dc/r{}={}", at / nodes, host.0)]));
-        run(Path::new("unused"), &line, 0);
-        hosts
-    }
-
-    fn file(&self, host: Host) -> PathBuf {
-        self.directory.join(host.0.to_string()).join("dynomite.yml")
-    }
-
-    fn password(&self) -> String {
-        fs::read_to_string(self.directory.join("password")).unwrap().trim().to_owned()
-    }
-
-    /// Starts nodes together, and waits until the cluster is healthy at the first one.
-    fn start(&mut self, hosts: &[Host]) -> Option<String> {
-        for host in hosts {
-            let options = ["--requirepass", &self.password(), "--repl-diskless-sync-delay", "0"];
-            let datastore = Datastore::start_at(Kind::Redis, &options, *host, None)?;
-            let node = Process::start(
-                Command::new(dynomite()).arg("-c").arg(self.file(*host)),
-                &self.file(*host).with_extension("log"),
-            );
-            self.running.push((node.unwrap(), datastore));
-        }
-        Some(run(&self.file(hosts[0]), "admin check --wait", 0))
-    }
-
-    fn client(&self, host: Host) -> Client {
-        let mut client = Client::connect(host.port(CLIENT_PORT));
-        assert_eq!(client.call(["AUTH", &self.password()]), Value::ok());
-        client
-    }
-}
-
-#[track_caller]
-fn assert_has(client: &mut Client, count: usize) {
-    let values = client.call(["MGET".to_owned()].into_iter().chain((0..count).map(|number| format!("key{number}"))));
-    let lost: Vec<usize> = (0..count).filter(|at| values.elements()[*at].text() != at.to_string()).collect();
-    assert!(lost.is_empty(), "{} of {count} keys are lost: {lost:?}", lost.len());
-}
-
-/// Ends the load also when a check fails.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
+/// The walk takes eight commands besides starting processes.
 #[test]
 fn a_cluster_is_created_grown_backed_up_destroyed_and_restored_under_load() {
     let root = tempfile::tempdir().unwrap();
-    let mut site = Site { directory: root.path().join("first"), running: Vec::new() };
+    let mut site = Site::new(root.path().join("first"));
     let hosts = site.init(2);
-    let Some(verdict) = site.start(&hosts) else { return };
-    assert_eq!(verdict, "The cluster is healthy: 6 members, 0 problems, 0 warnings.\n");
-    let (mut client, acknowledged, is_over) = (site.client(hosts[1]), AtomicUsize::new(0), AtomicBool::new(false));
-    let backup = root.path().join("backup");
-    let saved = std::thread::scope(|scope| {
-        let _stop = Stop(&is_over);
-        scope.spawn(|| {
-            for number in (0..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
-                assert_eq!(client.ask(&format!("INCRBY key{number} {number}")), Value::Integer(number));
-                acknowledged.fetch_add(1, Ordering::Relaxed);
-                std::thread::sleep(Duration::from_millis(2));
-            }
-        });
+    let Some(()) = site.start(&hosts) else { return };
+    let (file, backup, mut saved) = (site.file(hosts[0]), root.path().join("backup"), 0);
+    assert_eq!(run(&file, "admin check --wait", 0), "The cluster is healthy: 6 members, 0 problems, 0 warnings.\n");
+    let written = under_load(site.client(hosts[1]), |acknowledged| {
         let mut new = site.init(1);
         new.reverse();
         site.start(&new);
-        let saved = acknowledged.load(Ordering::Relaxed);
-        run(&site.file(hosts[0]), &format!("backup {}", backup.display()), 0);
-        saved
+        assert!(run(&file, "admin rebalance --apply", 0).contains("no node moves"));
+        saved = acknowledged.load(Ordering::Relaxed);
+        run(&file, &format!("backup {}", backup.display()), 0);
     });
     assert!(saved > 100, "the load has made only {saved} writes");
-    assert_has(&mut site.client(hosts[4]), acknowledged.into_inner());
-    let status: Vec<serde_json::Value> =
-        serde_json::from_str(&run(&site.file(hosts[0]), "admin status --json", 0)).unwrap();
-    assert!(
-        status.len() == 9 && status.iter().all(|member| (member["owns"].as_f64().unwrap() * 3.0 - 1.0).abs() < 0.001)
-    );
+    assert_has(&mut site.client(hosts[4]), written);
+    let status = site.status(hosts[0]);
+    assert_eq!(status.len(), 9);
+    assert_balanced(&status, written);
 
-    site = Site { directory: root.path().join("second"), running: Vec::new() };
+    site = Site::new(root.path().join("second"));
     let hosts = site.init(2);
     site.start(&hosts);
+    run(&site.file(hosts[0]), "admin check --wait", 0);
     run(&site.file(hosts[0]), &format!("restore {} --yes", backup.display()), 0);
     assert_has(&mut site.client(hosts[3]), saved);
 }

@@ -20,6 +20,11 @@ impl HostPort {
         addresses.next().ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the name has no address"))
     }
 
+    /// Returns the host at which a program on this machine reaches a listener with this address.
+    pub fn local_host(&self) -> &str {
+        if self.is_wildcard() { "127.0.0.1" } else { &self.host }
+    }
+
     /// Returns true if it means all addresses of the machine.
     pub fn is_wildcard(&self) -> bool {
         matches!(self.host.as_str(), "0.0.0.0" | "::" | "*")

@@ -18,5 +18,14 @@ pub use moment::{Clock, Moment, epoch_micros, epoch_millis};
 pub use stats::{Histogram, MissedWrite, PeerStat, PeerStats, Registry, Stat, Stats};
 pub use value_error::ValueError;
 
+/// Returns the bytes as lowercase hexadecimal digits.
+pub fn hex(bytes: &[u8]) -> String {
+    bytes
+        .iter()
+        .flat_map(|byte| [byte >> 4, byte & 15])
+        .filter_map(|digit| char::from_digit(digit.into(), 16))
+        .collect()
+}
+
 /// The version, as shown by `-V` and in the stats document.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -37,6 +37,7 @@ pub struct PlannedNode {
 const OWN_OPTIONS: [&str; 8] =
     ["cluster_name", "datacenter", "rack", "tokens", "dyn_listen", "dyn_seeds", "dyn_seed_provider", "dyn_seed_file"];
 const PEER_PORT: u16 = 8101;
+pub const STATS_PORT: u16 = 22222;
 
 pub fn is_name(text: &str) -> bool {
     text.starts_with(|first: char| first.is_ascii_alphanumeric())
@@ -165,7 +166,7 @@ impl Plan {
             ("hash_tag", "{}".to_owned()),
             ("listen", format!("{host}:8102")),
             ("dyn_listen", format!("{host}:{PEER_PORT}")),
-            ("stats_listen", format!("{host}:22222")),
+            ("stats_listen", format!("{host}:{STATS_PORT}")),
             ("servers", format!("{datastore}:6379:1")),
             ("read_consistency", "dc_quorum".to_owned()),
             ("write_consistency", "dc_quorum".to_owned()),

@@ -85,7 +85,12 @@ pub fn entry(host: &str, port: u16, node: &Node) -> String {
 
 /// Returns a node's tokens as they stand in a configuration. The last one is the one that C nodes know.
 pub fn tokens(node: &Node) -> String {
-    node.tokens.iter().rev().map(|token| token.0.to_string()).collect::<Vec<_>>().join(",")
+    text(&node.tokens)
+}
+
+/// Writes tokens as a configuration has them.
+pub fn text(tokens: &[dynomite_ring::Token]) -> String {
+    tokens.iter().rev().map(|token| token.0.to_string()).collect::<Vec<_>>().join(",")
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use dynomite_base::hex;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 
@@ -373,10 +374,6 @@ pub fn words(line: &str) -> impl Iterator<Item = &str> {
 /// Returns the word that stands for a password in a line of rules.
 pub fn hashed(password: &str) -> String {
     format!("#{}", hex(&hash(password.as_bytes())))
-}
-
-fn hex(hash: &Hash) -> String {
-    hash.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn parse_hash(text: &str) -> Result<Hash, String> {

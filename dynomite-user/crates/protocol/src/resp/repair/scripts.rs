@@ -1,7 +1,6 @@
 //! The Lua scripts of read repair: their texts and digests.
 //! Owns: the texts. `rules.rs` selects the script for each command.
 
-use std::fmt::Write;
 use std::sync::LazyLock;
 
 use sha1::{Digest, Sha1};
@@ -112,16 +111,7 @@ pub(crate) fn lean<'a>(lines: impl Iterator<Item = &'a str>) -> String {
 
 /// Returns the digest of a script.
 pub fn sha(text: &[u8]) -> Sha {
-    hex(&Sha1::digest(text))
-}
-
-fn hex(digest: &[u8]) -> Sha {
-    let mut text = String::new();
-    for byte in digest {
-        // Writing to a String cannot fail.
-        let _ = write!(text, "{byte:02x}");
-    }
-    text.into_bytes().try_into().unwrap_or([b'0'; 40])
+    dynomite_base::hex(&Sha1::digest(text)).into_bytes().try_into().unwrap_or([b'0'; 40])
 }
 
 #[cfg(test)]

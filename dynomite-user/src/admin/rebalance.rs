@@ -1,0 +1,257 @@
+//! `dynomite admin rebalance`: shows the moves that even out the ring, and carries them out with `move` and `cleanup`.
+//! It keeps no state, and asks the members again before each step. `plan` chooses the moves.
+
+mod plan;
+
+use std::fmt::Write as _;
+use std::time::{Duration, Instant};
+
+use self::plan::{RING, Rack};
+use super::client::{self, Operator};
+use super::status::{self, MemberRow};
+use super::{api, rolling};
+use crate::progress::Progress;
+
+const POLL_PERIOD: Duration = Duration::from_millis(250);
+/// The cluster must be at rest for so long before each step. Nodes read their seed files once a second.
+const REST: Duration = Duration::from_millis(1500);
+/// A rebalance ends with an error if it has waited so long while no job was running.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// A node refuses `move` in its first seconds.
+const UPTIME_SECONDS: u64 = 7;
+/// The jobs that copy or delete keys for a change of the ring.
+const JOBS: [&str; 6] = ["join", "fetch", "move", "leave", "rebuild", "cleanup"];
+const BAR_WIDTH: usize = 24;
+
+/// Returns the plan for these members, which are in the order of their racks.
+pub fn plan(members: &[MemberRow]) -> api::Rebalance {
+    let racks: Vec<&[MemberRow]> = members.chunk_by(shares_rack).collect();
+    let layout = |rack: &&[MemberRow]| -> Rack { rack.iter().map(|member| sorted(&member.tokens)).collect() };
+    // Keys that a node no longer owns can only raise its estimate.
+    let estimate =
+        |member: &MemberRow| Some((member.report.as_ref()?.datastore.as_ref()?.keys as f64 / member.share) as u64);
+    let keys = members.iter().filter(|member| member.share > 0.01).filter_map(estimate).min();
+    let describe = |one: plan::Move| {
+        let rack = racks[one.rack];
+        let range = |range: &plan::Range| api::MovedRange {
+            first: range.after.wrapping_add(1),
+            last: range.last,
+            from: rack[range.from].address(),
+            to: rack[range.to].address(),
+            keys: keys.map(|keys| (keys as f64 * range.length() as f64 / RING as f64) as u64),
+        };
+        let (member, ranges) = (&rack[one.node], one.ranges.iter().map(range).collect());
+        api::Move {
+            datacenter: member.datacenter.clone(),
+            rack: member.rack.clone(),
+            node: member.address(),
+            tokens: one.tokens,
+            ranges,
+        }
+    };
+    let moves: Vec<api::Move> = plan::moves(racks.iter().map(layout).collect()).into_iter().map(describe).collect();
+    let mut notes = Vec::new();
+    if racks.iter().any(|rack| rack.len() != racks[0].len()) {
+        notes.push(
+            "The racks have different sizes, so the cluster has plain replication, which can lose writes.".to_owned(),
+        );
+    } else if !moves.is_empty() && racks.len() > 1 {
+        notes.push("The cluster has plain replication until its racks are equal.".to_owned());
+    }
+    let has_two_racks = |one: &api::Move| racks.iter().filter(|rack| rack[0].datacenter == one.datacenter).count() == 2;
+    if moves.iter().any(has_two_racks) {
+        notes.push(
+            "With two racks, quorum levels fail during a move: set dc_one first (`dynomite admin consistency`)."
+                .to_owned(),
+        );
+    }
+    api::Rebalance { moves, notes }
+}
+
+pub fn text(plan: &api::Rebalance) -> String {
+    let about = |keys: Option<u64>| keys.map_or_else(String::new, |keys| format!(", about {keys} keys"));
+    let mut text = String::new();
+    for one in &plan.moves {
+        let _ = writeln!(text, "{}/{}  {} moves to {}", one.datacenter, one.rack, one.node, listed(&one.tokens));
+        for api::MovedRange { first, last, from, to, keys } in &one.ranges {
+            let _ = writeln!(text, "    {first}..{last} goes from {from} to {to}{}", about(*keys));
+        }
+    }
+    let keys = plan.moves.iter().flat_map(|one| &one.ranges).map(|range| range.keys).sum();
+    let _ = match plan.moves.len() {
+        0 => writeln!(text, "The ranges are even, so no node moves."),
+        1 => writeln!(text, "The plan has 1 move{}.", about(keys)),
+        count => writeln!(text, "The plan has {count} moves{}.", about(keys)),
+    };
+    plan.notes.iter().fold(text, |text, note| text + note + "\n")
+}
+
+fn shares_rack(one: &MemberRow, other: &MemberRow) -> bool {
+    (&one.datacenter, &one.rack) == (&other.datacenter, &other.rack)
+}
+
+fn sorted(tokens: &[u32]) -> Vec<u32> {
+    let mut tokens = tokens.to_vec();
+    tokens.sort_unstable();
+    tokens
+}
+
+fn listed(tokens: &[u32]) -> String {
+    tokens.iter().map(u32::to_string).collect::<Vec<_>>().join(",")
+}
+
+/// A rebalance in progress.
+pub struct Run<'a> {
+    host: &'a str,
+    port: u16,
+    operator: &'a Operator,
+    progress: Progress,
+    /// The steps that are done, and all steps.
+    steps: (usize, usize),
+}
+
+impl<'a> Run<'a> {
+    pub fn new(host: &'a str, port: u16, operator: &'a Operator) -> Run<'a> {
+        Run { host, port, operator, progress: Progress::new(), steps: (0, 1) }
+    }
+
+    /// Waits for nodes that join, and returns the members then.
+    pub async fn begin(&mut self) -> Result<Vec<MemberRow>, String> {
+        let members = self.until_at_rest(|_| None).await;
+        self.progress.clear();
+        members
+    }
+
+    /// Moves one node after the other, and lets all delete the keys that they do not own. `tell` gets a line for each move.
+    pub async fn apply(&mut self, mut members: Vec<MemberRow>, mut tell: impl FnMut(&str)) -> Result<(), String> {
+        while let [one, later @ ..] = &plan(&members).moves[..] {
+            self.steps.1 = self.steps.0 + later.len() + 2;
+            let forgets = |member: &&MemberRow| member.report.as_ref().is_none_or(|report| !report.server.keeps_state);
+            if let Some(member) = members.iter().find(forgets) {
+                return Err(format!(
+                    "{} would forget the new tokens: it needs this release and a hints_directory",
+                    member.address()
+                ));
+            }
+            let is_young = |member: &MemberRow| {
+                member.report.as_ref().is_some_and(|report| report.figures.uptime_secs < UPTIME_SECONDS)
+            };
+            let find = |members: &[MemberRow]| members.iter().find(|member| member.address() == one.node).cloned();
+            let Some(member) = find(&members).filter(|member| !is_young(member)) else {
+                members = self.until_at_rest(|_| None).await?;
+                continue;
+            };
+            self.change(&member, &["move", &listed(&one.tokens)]).await?;
+            let has_moved =
+                |members: &[MemberRow]| find(members).is_some_and(|member| sorted(&member.tokens) == one.tokens);
+            members = self
+                .until_at_rest(|members| (!has_moved(members)).then(|| format!("{} has not moved", one.node)))
+                .await?;
+            // A node that gets a range back must not find its old keys there.
+            members = self.clean_up(members.iter().filter(|other| shares_rack(other, &member))).await?;
+            self.steps.0 += 1;
+            self.progress.clear();
+            tell(&format!("{}/{}  {} has moved", one.datacenter, one.rack, one.node));
+        }
+        self.clean_up(members.iter()).await?;
+        self.progress.clear();
+        Ok(())
+    }
+
+    async fn clean_up(&mut self, members: impl Iterator<Item = &MemberRow>) -> Result<Vec<MemberRow>, String> {
+        let has_redis = |member: &&MemberRow| member.report.as_ref().is_some_and(|report| report.datastore.is_some());
+        let mut begun = Vec::new();
+        for member in members.filter(has_redis).filter(|member| member.share < 1.0) {
+            let started: api::JobStarted =
+                serde_json::from_str(&self.change(member, &["cleanup"]).await?).unwrap_or_default();
+            begun.push((member, started.job));
+        }
+        let members = self.until_at_rest(|_| None).await?;
+        for (member, id) in begun {
+            if !self.jobs(member).await.iter().any(|job| job.job == id && job.name == "cleanup" && job.state == "done")
+            {
+                return Err(format!("{} has not finished its cleanup; its log says why", member.address()));
+            }
+        }
+        Ok(members)
+    }
+
+    /// Returns the members when no job runs, and neither the cluster nor `objection` has stood in the way for a while.
+    async fn until_at_rest(
+        &mut self,
+        objection: impl Fn(&[MemberRow]) -> Option<String>,
+    ) -> Result<Vec<MemberRow>, String> {
+        let (mut worked_at, mut stirred_at) = (Instant::now(), Instant::now());
+        loop {
+            let surveyed = status::survey(self.host, self.port, false).await;
+            let members = surveyed.as_deref().unwrap_or_default();
+            let job = self.running_job(members).await;
+            let mut obstacle = surveyed.as_ref().err().cloned().or_else(|| rolling::obstacle(members));
+            if obstacle.is_none() {
+                obstacle = self.unstarted(members).await.or_else(|| objection(members));
+            }
+            match (job, obstacle) {
+                (Some((line, percent)), _) => {
+                    (worked_at, stirred_at) = (Instant::now(), Instant::now());
+                    self.show(&line, percent);
+                }
+                (None, Some(why)) if worked_at.elapsed() >= PATIENCE => {
+                    self.progress.clear();
+                    return Err(why);
+                }
+                (None, Some(why)) => {
+                    stirred_at = Instant::now();
+                    self.show(&format!("waiting: {}", why.lines().next().unwrap_or_default()), 0);
+                }
+                (None, None) if stirred_at.elapsed() >= REST => return surveyed,
+                (None, None) => {}
+            }
+            tokio::time::sleep(POLL_PERIOD).await;
+        }
+    }
+
+    /// Describes one job that is not over, and returns its percent.
+    async fn running_job(&self, members: &[MemberRow]) -> Option<(String, u64)> {
+        let is_running =
+            |job: &api::Job| JOBS.contains(&&*job.name) && !["done", "failed", "cancelled"].contains(&&*job.state);
+        for member in members.iter().filter(|member| member.report.is_some()) {
+            if let Some(job) = self.jobs(member).await.into_iter().find(is_running) {
+                return Some((format!("{}: {} {} %", member.address(), job.name, job.percent), job.percent));
+            }
+        }
+        None
+    }
+
+    /// Describes a member whose seeds name a node that has not joined yet.
+    async fn unstarted(&self, members: &[MemberRow]) -> Option<String> {
+        for member in members {
+            let info: Option<serde_json::Value> = status::document(self.host_of(member), self.port, "/info").await;
+            if info.is_some_and(|info| info["membership"]["unconfirmed"].as_u64() > Some(0)) {
+                return Some(format!(
+                    "the seeds of {} name a node that is no member; start it, or remove it there",
+                    member.address()
+                ));
+            }
+        }
+        None
+    }
+
+    fn show(&mut self, what: &str, percent: u64) {
+        let (done, all) = self.steps;
+        let filled = BAR_WIDTH * (100 * done + percent.min(100) as usize) / (100 * all);
+        self.progress.show(|| format!("[{:<BAR_WIDTH$}] step {} of {all}; {what}", "#".repeat(filled), done + 1));
+    }
+
+    fn host_of<'m>(&'m self, member: &'m MemberRow) -> &'m str {
+        if member.is_asked { self.host } else { &member.host }
+    }
+
+    async fn jobs(&self, member: &MemberRow) -> Vec<api::Job> {
+        status::document(self.host_of(member), self.port, "/v1/jobs").await.unwrap_or_default()
+    }
+
+    async fn change(&self, member: &MemberRow, words: &[&str]) -> Result<String, String> {
+        let changed = client::change(self.host_of(member), self.port, words, self.operator).await;
+        changed.map_err(|why| format!("{} has not begun its {}: {why}", member.address(), words[0]))
+    }
+}
