@@ -1,6 +1,7 @@
 //! `cargo xtask bench`: compares this node with the alternatives, in one run, in turns, in front of the same Redis.
 
 mod absence;
+mod backup;
 mod cluster;
 mod encryption;
 mod growth;
@@ -65,6 +66,9 @@ pub struct Args {
     /// Duration of each measurement, in seconds
     #[arg(long)]
     seconds: Option<f64>,
+    /// The number of keys for `backup` [default: 1000000, with --quick 20000]
+    #[arg(long)]
+    keys: Option<NonZeroUsize>,
     /// An additional line for our node's configuration, e.g. `--conf "workers: 1"`
     #[arg(long)]
     conf: Vec<String>,
@@ -113,6 +117,8 @@ enum Benchmark {
     Healing,
     /// The same absence with the log: memory, the time to catch up, and the longest wait
     Absence,
+    /// Import, backup and restore of a cluster of 3 × 2 nodes with TLS: time and peak memory
+    Backup,
     /// Gossip among 3, 50 and 500 simulated nodes
     Gossip,
     /// A node that takes the place of another one is filled while clients read and write
@@ -134,6 +140,7 @@ fn main() -> Result<()> {
         Benchmark::Growth => growth::run(&args),
         Benchmark::Healing => healing::run(&args),
         Benchmark::Absence => absence::run(&args),
+        Benchmark::Backup => backup::run(&args),
         Benchmark::Gossip => membership::gossip(&args),
         Benchmark::Join => membership::join(&args),
     }

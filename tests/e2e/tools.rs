@@ -3,31 +3,13 @@
 mod backup;
 mod check;
 mod import;
+mod load;
 mod rebalance;
-mod site;
 mod walk;
 
-use std::path::Path;
-use std::process::{Command, Stdio};
-
-use dynomite_tests::node::dynomite;
 use dynomite_tests::resp::words;
+use dynomite_tests::site::{command, run};
 use dynomite_tests::{Client, Value};
-
-fn command(file: &Path, line: &str) -> Command {
-    let mut command = Command::new(dynomite());
-    command.args(line.split(' ')).arg("-c").arg(file).stdin(Stdio::null());
-    command
-}
-
-/// Runs a command with the configuration of a node, checks its exit code, and returns all its output.
-#[track_caller]
-fn run(file: &Path, line: &str, code: i32) -> String {
-    let output = command(file, line).output().unwrap();
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert_eq!(output.status.code(), Some(code), "{line}: {text}");
-    text
-}
 
 const LIBRARY: &str =
     "#!lua name=l\nredis.register_function('f', function(keys) return redis.call('INCR', keys[1]) end)";

@@ -21,6 +21,7 @@ pub mod random;
 pub mod resp;
 pub mod samples;
 pub mod seeds;
+pub mod site;
 pub mod stateful;
 pub mod until;
 

@@ -185,7 +185,7 @@ fn balance(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
                         "it has more than the others of its rack: {keys} keys, {}, {owned:.0} % of the ring",
                         bytes(memory)
                     ),
-                    "run `dynomite admin cleanup` on it, even out the tokens, or look for large keys",
+                    "run `dynomite admin rebalance`, or look for large keys",
                 );
             }
         }

@@ -6,9 +6,10 @@ use std::path::Path;
 use std::process::Stdio;
 
 use dynomite_tests::address::STATS_PORT;
+use dynomite_tests::site::Site;
 use dynomite_tests::until;
 
-use super::site::{Site, assert_balanced, assert_has, under_load};
+use super::load::{assert_balanced, assert_has, under_load};
 use super::{command, run};
 
 #[test]

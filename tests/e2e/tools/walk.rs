@@ -5,8 +5,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
+use dynomite_tests::site::Site;
+
+use super::load::{assert_balanced, assert_has, under_load};
 use super::run;
-use super::site::{Site, assert_balanced, assert_has, under_load};
 
 /// The walk takes eight commands besides starting processes.
 #[test]

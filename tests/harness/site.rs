@@ -1,0 +1,84 @@
+//! A cluster with TLS that runs by the files of `dynomite init`, and the commands of its operator.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use crate::address::{CLIENT_PORT, DATASTORE_PORT, Host, STATS_PORT};
+use crate::node::dynomite;
+use crate::process::Process;
+use crate::{Client, Datastore, Kind, Value};
+
+/// Returns a command of `dynomite` with the configuration of a node.
+pub fn command(file: &Path, line: &str) -> Command {
+    let mut command = Command::new(dynomite());
+    command.args(line.split(' ')).arg("-c").arg(file).stdin(Stdio::null());
+    command
+}
+
+/// Runs a command with the configuration of a node, checks its exit code, and returns all its output.
+#[track_caller]
+pub fn run(file: &Path, line: &str, code: i32) -> String {
+    let output = command(file, line).output().unwrap();
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert_eq!(output.status.code(), Some(code), "{line}: {text}");
+    text
+}
+
+pub struct Site {
+    directory: PathBuf,
+    pub running: Vec<(Process, Datastore)>,
+}
+
+impl Site {
+    pub fn new(directory: PathBuf) -> Site {
+        Site { directory, running: Vec::new() }
+    }
+
+    /// Adds so many nodes to each of three racks.
+    pub fn init(&self, nodes: usize) -> Vec<Host> {
+        let hosts: Vec<Host> = (0..3 * nodes).map(|_| Host::fresh()).collect();
+        let mut line = format!(
+            "init {} --tls --password --set kernel.mode=off --set listen={{host}}:{CLIENT_PORT} \
+             --set stats_listen={{host}}:{STATS_PORT} --set servers={{host}}:{DATASTORE_PORT}:1",
+            self.directory.display()
+        );
+        hosts.iter().enumerate().for_each(|(at, host)| line.extend([format!(" dc/r{}={}", at / nodes, host.0)]));
+        run(Path::new("unused"), &line, 0);
+        hosts
+    }
+
+    pub fn file(&self, host: Host) -> PathBuf {
+        self.directory.join(host.0.to_string()).join("dynomite.yml")
+    }
+
+    fn password(&self) -> String {
+        fs::read_to_string(self.directory.join("password")).unwrap().trim().to_owned()
+    }
+
+    /// Starts nodes together, each with an empty datastore. `None`: Redis is not installed.
+    pub fn start(&mut self, hosts: &[Host]) -> Option<()> {
+        for host in hosts {
+            let options = ["--requirepass", &self.password(), "--repl-diskless-sync-delay", "0"];
+            let datastore = Datastore::start_at(Kind::Redis, &options, *host, None)?;
+            self.running.push((self.start_node(*host), datastore));
+        }
+        Some(())
+    }
+
+    pub fn start_node(&self, host: Host) -> Process {
+        let file = self.file(host);
+        Process::start(Command::new(dynomite()).arg("-c").arg(&file), &file.with_extension("log")).unwrap()
+    }
+
+    /// Returns the members in `admin status --json`.
+    pub fn status(&self, host: Host) -> Vec<serde_json::Value> {
+        serde_json::from_str(&run(&self.file(host), "admin status --json", 0)).unwrap()
+    }
+
+    pub fn client(&self, host: Host) -> Client {
+        let mut client = Client::connect(host.port(CLIENT_PORT));
+        assert_eq!(client.call(["AUTH", &self.password()]), Value::ok());
+        client
+    }
+}
