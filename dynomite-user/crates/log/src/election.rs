@@ -1,10 +1,11 @@
-//! The leader of a shard in one datacenter, and the order of its decisions. The rules are those of Raft, with three differences:
+//! The leader of a shard in one datacenter, and the order of its decisions. The rules are those of Raft, with four differences:
 //!
 //! - Nothing is synced before a reply. A replica that may have lost records has a new incarnation, which is another voter. The
 //!   leader removes the old voter and then adds the new one.
 //! - If the voters that still exist are no majority, all replicas together elect a leader. It starts a new stream of decisions, so
 //!   no number is used twice. A new cluster begins in this way.
 //! - Only decisions that are not committed are proposed. Committed ones are entries like all others, and any replica passes them on.
+//! - A follower that is a majority together with the leader commits what it accepts, which saves its clients a round trip.
 //!
 //! This file has the state and the follower; `campaign` and `leader` have the other roles.
 
@@ -94,6 +95,11 @@ impl Election {
 
     fn counts(&self, voter: Voter) -> bool {
         self.voters().iter().any(|one| *one == voter || one.0 == voter.0 && !Rule::Admission.holds())
+    }
+
+    /// Returns true if these two are a majority of the voters, and no change of the voters is in progress.
+    fn are_majority(&self, pair: [Voter; 2]) -> bool {
+        self.voters().len() <= 3 && self.voters() == self.base.voters && pair.iter().all(|voter| self.counts(*voter))
     }
 
     pub fn get_proposed(&self, origin: Origin, number: u64) -> Option<&Arc<Entry>> {
@@ -224,7 +230,7 @@ impl Election {
             if proposal.term < self.granted && Rule::Fence.holds() {
                 continue;
             }
-            let matched = self.accept(&proposal, store, cx);
+            let matched = self.accept(from, &proposal, store, cx);
             if self.confirmed.0 != proposal.term {
                 self.confirmed = (proposal.term, 0, 0);
             }
@@ -244,7 +250,7 @@ impl Election {
     }
 
     /// Returns the number up to which this replica is known to have the leader's decisions.
-    fn accept(&mut self, proposal: &Proposal, store: &mut Store, cx: &mut Context) -> u64 {
+    fn accept(&mut self, leader: NodeId, proposal: &Proposal, store: &mut Store, cx: &mut Context) -> u64 {
         let stream = proposal.base.stream;
         let has_seen = |store: &Store, entry: &Entry| {
             entry.seen.iter().all(|(origin, number)| origin == stream || store.logged().get(origin) >= number)
@@ -278,6 +284,11 @@ impl Election {
         self.commit_to(proposal.committed.min(matched), store, cx);
         if self.committed(store) == proposal.committed && self.base != proposal.base {
             self.base = proposal.base.clone();
+        }
+        if term_at(self, matched) == Some(proposal.term)
+            && self.are_majority([Voter(leader, proposal.term.1), Voter(cx.id, self.origin)])
+        {
+            self.commit_to(matched, store, cx);
         }
         matched
     }

@@ -142,9 +142,16 @@ impl Election {
 
     fn send_proposals(&mut self, is_heartbeat: bool, store: &Store, cx: &mut Context) {
         let (committed, last, own_id) = (self.committed(store), self.position(store).1, cx.id);
+        let Role::Leader(own) = &self.role else { return };
+        let commits_itself = |id| {
+            own.followers
+                .get(&id)
+                .is_some_and(|one| self.are_majority([Voter(own_id, self.origin), Voter(id, one.origin)]))
+        };
+        let group = cx.members.group().filter(|id| *id != own_id).map(|id| (id, commits_itself(id)));
+        let group: smallvec::SmallVec<[(NodeId, bool); 4]> = group.collect();
         let Role::Leader(own) = &mut self.role else { return };
-        let group: smallvec::SmallVec<[NodeId; 4]> = cx.members.group().filter(|id| *id != own_id).collect();
-        for id in group {
+        for (id, commits_itself) in group {
             let follower = own.followers.entry(id).or_default();
             let mut previous = follower.sent.0;
             if is_heartbeat {
@@ -152,7 +159,7 @@ impl Election {
                 previous = if follower.number < follower.due { follower.number } else { previous };
                 follower.due = follower.sent.0;
             }
-            if (previous, follower.sent.1, follower.sent.2) == (last, committed, own.round) {
+            if (previous, follower.sent.2) == (last, own.round) && (commits_itself || follower.sent.1 == committed) {
                 continue;
             }
             let previous = previous.clamp(committed, last);
