@@ -1,15 +1,20 @@
 //! `dynomite admin status`: the members of the cluster as one node knows them, and what each of them says of itself.
-//! Owns: which paths of the stats ports are asked. C Dynomite's nodes have most of them. Next: `table`, for the text.
+//! Owns: which paths of the stats ports are asked. C Dynomite's nodes have most of them. In reading order: `members`
+//! and `figures` read the documents, and `table` formats the result.
 
+mod figures;
+mod members;
 mod table;
+mod units;
 
 use std::time::Duration;
 
 use dynomite_cluster::seeds::florida::SEEDS_PATH;
 use tokio::task::JoinSet;
 
-use self::table::Figures;
-pub use self::table::{MemberRow, NodeReport, bytes, duration};
+use self::figures::Figures;
+pub use self::members::{MemberRow, NodeReport};
+pub use self::units::{bytes, duration};
 use super::{check, client};
 
 /// Requests are counted for this time.
@@ -36,7 +41,7 @@ pub async fn status(host: &str, port: u16, format: StatusFormat) -> Result<Strin
 pub async fn survey(host: &str, port: u16, counts_requests: bool) -> Result<Vec<MemberRow>, String> {
     let described = get(host, port, "/cluster_describe").await.map_err(|why| format!("{host}:{port}: {why}"))?;
     let entries = get(host, port, SEEDS_PATH).await.unwrap_or_default();
-    let mut members = table::members(&described, &entries).ok_or_else(|| format!("{host}:{port} is not Dynomite"))?;
+    let mut members = members::members(&described, &entries).ok_or_else(|| format!("{host}:{port} is not Dynomite"))?;
     for some in members.chunks_mut(AT_ONCE) {
         let mut asked = JoinSet::new();
         for (number, member) in some.iter().enumerate() {
@@ -49,14 +54,14 @@ pub async fn survey(host: &str, port: u16, counts_requests: bool) -> Result<Vec<
             some[number].report = report;
         }
     }
-    table::add_lags(&mut members);
+    members::add_lags(&mut members);
     Ok(members)
 }
 
 /// `address`: that of the member's peer port. `None`: its stats port does not answer, or belongs to another node on the same host.
 async fn report(host: &str, port: u16, address: &str, counts_requests: bool) -> Option<NodeReport> {
     let entries = get(host, port, SEEDS_PATH).await.unwrap_or_default();
-    if table::is_other_on_same_host(&entries, address) {
+    if members::is_other_on_same_host(&entries, address) {
         return None;
     }
     let first = Figures::of(&get(host, port, "/info").await.ok()?)?;

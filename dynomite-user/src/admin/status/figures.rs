@@ -1,0 +1,142 @@
+//! Reads the figures of one member from its `/info`. Pure.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use crate::admin::api::{Comparison, Healing, LogStatus};
+
+/// The part of `/info` that is shown.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Figures {
+    pub version: String,
+    pub uptime_secs: u64,
+    pub clients: u64,
+    pub requests: u64,
+    /// `None`: the node does not say.
+    pub is_datastore_up: Option<bool>,
+    pub filling: Option<Filling>,
+    /// Requests that the kernel has answered. `None`: the fast path is off.
+    pub by_kernel: Option<u64>,
+    /// Peers that have missed writes, as far as this node knows, and for how many seconds they have been behind.
+    pub behind: BTreeMap<String, u64>,
+    pub healing: Healing,
+    pub log: Option<LogStatus>,
+    /// The cluster refuses this node.
+    pub is_excluded: bool,
+    /// Why links of this node are refused.
+    pub mismatches: Vec<String>,
+}
+
+/// How far a node is that gets its data from a replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Filling {
+    pub percent: u64,
+    pub keys: u64,
+    pub keys_per_second: u64,
+    pub seconds_left: u64,
+}
+
+impl Figures {
+    pub fn of(info: &str) -> Option<Figures> {
+        let info: Value = serde_json::from_str(info).ok()?;
+        // The pool may have any name.
+        let pool = info.as_object()?.values().find(|value| value.get("client_connections").is_some())?;
+        let number = |value: &Value, name: &str| value.get(name).and_then(Value::as_u64).unwrap_or(0);
+        let kernel = info.get("kernel").filter(|kernel| number(kernel, "route_on") == 1);
+        let hints = info.get("hints").and_then(Value::as_object);
+        let behind = hints.into_iter().flatten().filter_map(|(name, seconds)| {
+            let peer = name.strip_prefix("oldest_seconds_")?;
+            let is_behind =
+                ["pending", "unknown"].iter().any(|name| number(&info["hints"], &format!("{name}_{peer}")) > 0);
+            Some((peer.to_owned(), seconds.as_u64().filter(|_| is_behind)?))
+        });
+        let of_node = |name| info.get("node").map_or(0, |node| number(node, name));
+        let membership = info["membership"].as_object().into_iter().flatten();
+        let mismatches =
+            membership.filter(|(name, _)| name.starts_with("mismatch_")).filter_map(|(_, why)| why.as_str());
+        Some(Figures {
+            version: info.get("version")?.as_str()?.to_owned(),
+            uptime_secs: number(&info, "uptime"),
+            clients: number(pool, "client_connections"),
+            requests: number(pool, "client_read_requests") + number(pool, "client_write_requests"),
+            is_datastore_up: info.pointer("/datastore/up").and_then(Value::as_u64).map(|up| up > 0),
+            filling: (of_node("filling") > 0).then(|| Filling {
+                percent: of_node("fill_percent"),
+                keys: of_node("fill_keys"),
+                keys_per_second: of_node("fill_keys_per_second"),
+                seconds_left: of_node("fill_seconds_left"),
+            }),
+            by_kernel: kernel.map(|kernel| number(kernel, "verdicts_routed")),
+            behind: behind.collect(),
+            healing: Healing::of(&info),
+            log: LogStatus::of(&info),
+            is_excluded: number(&info["membership"], "excluded") > 0,
+            mismatches: mismatches.map(str::to_owned).collect(),
+        })
+    }
+}
+
+impl Healing {
+    fn of(info: &Value) -> Healing {
+        let of_node = |name: &str| info["node"][name].as_u64().unwrap_or(0);
+        let sum = |prefix: &str| {
+            let hints = info["hints"].as_object().into_iter().flatten();
+            hints.filter(|(name, _)| name.starts_with(prefix)).filter_map(|(_, count)| count.as_u64()).sum()
+        };
+        let (keys_differing, keys_undecided) = (of_node("keys_divergent"), of_node("keys_undecided"));
+        let age_seconds = info["timestamp"].as_u64().unwrap_or(0).saturating_sub(of_node("compared_at") / 1000);
+        Healing {
+            hints: sum("pending_"),
+            hint_bytes: sum("bytes_"),
+            hints_dropped: sum("dropped"),
+            keys_healed: of_node("keys_healed"),
+            comparison: (of_node("compared_at") > 0).then_some(Comparison {
+                age_seconds,
+                keys_differing,
+                keys_undecided,
+            }),
+        }
+    }
+}
+
+impl LogStatus {
+    fn of(info: &Value) -> Option<LogStatus> {
+        let log = info.get("log")?;
+        let [state, leader, awaited] =
+            ["state", "leader", "awaited"].map(|name| log[name].as_str().unwrap_or_default().to_owned());
+        let state = if log["full"] == 1 { format!("{state}, but the log is FULL") } else { state };
+        let [bytes, conflicts, images] = ["bytes", "conflicts", "images"].map(|name| log[name].as_u64().unwrap_or(0));
+        Some(LogStatus { enabled: log["enabled"] == 1, state, leader, awaited, bytes, conflicts, images })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn figures_of_any_pool() {
+        let info = r#"{"service":"dynomite","version":"v0.6","uptime":9,"any name": {"client_connections":2,
+            "client_read_requests":3,"client_write_requests":4,"127.0.0.1:1": {"x":1}},
+            "kernel": {"route_on":1,"verdicts_routed":5}, "hints": {"pending_a:1":1,"oldest_seconds_a:1":6,
+            "unknown_a:1":0,"pending_b:1":0,"oldest_seconds_b:1":9,"unknown_b:1":0}, "datastore": {"up":1},
+            "membership": {"excluded":1,"mismatches":1,"mismatch_b:1":"why"}}"#;
+        let wanted = Figures {
+            log: None,
+            version: "v0.6".into(),
+            uptime_secs: 9,
+            clients: 2,
+            requests: 7,
+            is_datastore_up: Some(true),
+            filling: None,
+            by_kernel: Some(5),
+            behind: [("a:1".to_owned(), 6)].into(),
+            healing: Healing { hints: 1, ..Healing::default() },
+            is_excluded: true,
+            mismatches: vec!["why".to_owned()],
+        };
+        assert_eq!(Figures::of(info), Some(wanted));
+        assert_eq!((Figures::of("OK"), Figures::of("{}")), (None, None));
+    }
+}

@@ -1,0 +1,159 @@
+//! Reads the list of members from the documents of the node that was asked. Pure.
+
+use std::collections::BTreeMap;
+
+use super::figures::Figures;
+use super::units::duration;
+use crate::admin::api;
+use crate::admin::monitoring::shares;
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct MemberRow {
+    pub datacenter: String,
+    pub rack: String,
+    pub host: String,
+    pub port: u16,
+    pub tokens: Vec<u32>,
+    /// The part of the ring that it owns in its rack, from 0 to 1.
+    pub share: f64,
+    /// As the node that was asked sees it: UP, DOWN, or the state of a node that is up. `None`: it does not say.
+    pub seen: Option<String>,
+    /// It is the node that was asked.
+    pub is_asked: bool,
+    pub report: Option<NodeReport>,
+    /// For how many seconds it has been behind the others. `None`: unknown.
+    pub lag: Option<u64>,
+}
+
+/// A node's own report of its state, from its stats port.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct NodeReport {
+    pub state: String,
+    pub requests_per_second: u64,
+    /// The share of them that the kernel has answered. `None`: the fast path is off.
+    pub kernel_percent: Option<u64>,
+    pub figures: Figures,
+    pub server: api::Server,
+    pub ring: Vec<api::RingMember>,
+    pub datastore: Option<api::Datastore>,
+}
+
+/// `described`: `/cluster_describe`. `entries`: the same nodes as in dyn_seeds, with all their tokens, if the node has that.
+pub fn members(described: &str, entries: &str) -> Option<Vec<MemberRow>> {
+    let described: api::Cluster = serde_json::from_str(described).ok()?;
+    let all_tokens: BTreeMap<&str, Vec<u32>> = entries.split('|').filter_map(tokens_of).collect();
+    // A node begins with itself.
+    let asked = entries.split('|').find_map(tokens_of).map(|(address, _)| address);
+    let mut members = Vec::new();
+    for datacenter in described.dcs? {
+        for rack in datacenter.racks {
+            for api::ClusterNode { host, port, token, state } in rack.servers {
+                let address = format!("{host}:{port}");
+                members.push(MemberRow {
+                    datacenter: datacenter.name.clone(),
+                    rack: rack.name.clone(),
+                    tokens: all_tokens.get(address.as_str()).cloned().unwrap_or(vec![token as u32]),
+                    host,
+                    port,
+                    seen: state,
+                    is_asked: asked == Some(address.as_str()),
+                    ..MemberRow::default()
+                });
+            }
+        }
+    }
+    members.sort_by_cached_key(|member| {
+        (member.datacenter.clone(), member.rack.clone(), member.tokens.iter().min().copied())
+    });
+    share_out(&mut members);
+    Some(members)
+}
+
+/// Returns true if these entries are from another node than that at `address`, on its host.
+pub fn is_other_on_same_host(entries: &str, address: &str) -> bool {
+    let answering = entries.split('|').find_map(tokens_of).and_then(|(own, _)| own.rsplit_once(':'));
+    answering.zip(address.rsplit_once(':')).is_some_and(|(one, other)| one.0 == other.0 && one.1 != other.1)
+}
+
+/// Parses `host:port:rack:datacenter:tokens`.
+fn tokens_of(entry: &str) -> Option<(&str, Vec<u32>)> {
+    let mut parts = entry.trim().rsplitn(4, ':');
+    let tokens = parts.next()?.split(',').map(|token| token.parse().ok()).collect::<Option<Vec<u32>>>()?;
+    Some((parts.nth(2)?, tokens))
+}
+
+pub fn add_lags(members: &mut [MemberRow]) {
+    for at in 0..members.len() {
+        let (address, reports) = (members[at].address(), members.iter().filter_map(|member| member.report.as_ref()));
+        members[at].lag = reports.map(|report| report.figures.behind.get(&address).copied().unwrap_or(0)).max();
+    }
+}
+
+fn share_out(members: &mut [MemberRow]) {
+    let shares = shares(members.iter().map(|member| (&*member.datacenter, &*member.rack, member.tokens.clone())));
+    members.iter_mut().zip(shares).for_each(|(member, share)| member.share = share);
+}
+
+impl MemberRow {
+    pub fn address(&self) -> String {
+        format!("{}:{}", self.host, self.port)
+    }
+
+    /// Returns why its datastore may lack acknowledged writes, as the predicate of a sentence.
+    pub fn why_not_current(&self) -> Option<String> {
+        match (self.report.as_ref().map(|report| &report.server.not_ready), self.letters().as_str()) {
+            (Some(reasons), _) if !reasons.is_empty() => Some(format!("is not ready ({})", reasons.join("; "))),
+            (_, "UN") => self.lag.filter(|lag| *lag > 0).map(|lag| format!("has lacked writes for {}", duration(lag))),
+            _ => Some("is not up and NORMAL".to_owned()),
+        }
+    }
+
+    /// Two letters, as other programs have them: whether it is up, and its state.
+    pub fn letters(&self) -> String {
+        let up = match self.seen.as_deref() {
+            Some("DOWN") => 'D',
+            Some(_) => 'U',
+            None if self.report.is_some() => 'U',
+            None => '?',
+        };
+        let state = match self.report.as_ref().map(|report| report.state.as_str()).or(self.seen.as_deref()) {
+            _ if self.report.as_ref().is_some_and(|report| report.figures.is_excluded) => '!',
+            Some("NORMAL") => 'N',
+            Some("JOINING") => 'J',
+            Some("STANDBY") => 'S',
+            Some("WRITES_ONLY") => 'W',
+            Some("RESUMING") => 'R',
+            Some("LEAVING") => 'L',
+            Some("LEFT") => 'X',
+            _ => '?',
+        };
+        format!("{up}{state}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stats_port_may_belong_to_another_node_of_the_host() {
+        let entries = "a:1:r1:dc:0|a:2:r2:dc:0";
+        assert_eq!(["a:1", "a:2", "b:2"].map(|address| is_other_on_same_host(entries, address)), [false, true, false]);
+        assert!(!is_other_on_same_host("", "a:2"), "a C node does not say");
+    }
+
+    #[test]
+    fn ranges_come_to_the_whole_ring() {
+        let mut members: Vec<MemberRow> = [vec![100, 3_000_000_000], vec![5, u32::MAX], vec![2_000_000_000]]
+            .map(|tokens| MemberRow { tokens, ..MemberRow::default() })
+            .into();
+        share_out(&mut members);
+        assert!((members.iter().map(|member| member.share).sum::<f64>() - 1.0).abs() < 1e-9);
+        assert!((members[2].share - 1_999_999_900.0 / 4_294_967_296.0).abs() < 1e-9);
+    }
+
+    #[test]
+    fn other_documents_have_no_members() {
+        assert_eq!((members("OK", ""), members("{}", "")), (None, None));
+    }
+}
