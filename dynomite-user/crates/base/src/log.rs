@@ -1,6 +1,8 @@
 //! Logging: levels 0 to 11, the line format that operators know, and a log file that can be reopened.
 //! Owns: the global subscriber. Use the macros of `tracing`, or `always!` for messages at every level.
 
+mod recent;
+
 use std::fmt::{self, Write as _};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -22,6 +24,8 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer as _, Registry, reload};
 
+pub use self::recent::RecentLine;
+use self::recent::RecentLines;
 use crate::lock;
 
 pub const LEVEL_DEFAULT: u8 = 5;
@@ -58,6 +62,7 @@ pub struct Log {
     filter: reload::Handle<Targets, Registry>,
     output: Arc<LogOutput>,
     is_json: Arc<AtomicBool>,
+    recent: RecentLines,
 }
 
 /// The format of a line.
@@ -77,15 +82,22 @@ impl Log {
         let is_json: Arc<AtomicBool> = Arc::default();
         let format = Lines { is_json: is_json.clone(), has_priorities: file.is_none() && is_journal() };
         let lines = tracing_subscriber::fmt::layer().event_format(format).with_writer(LogWriter(output.clone()));
-        tracing_subscriber::registry().with(lines.with_filter(filter)).try_init().map_err(io::Error::other)?;
-        Ok(Log { level: Arc::new(AtomicU8::new(level)), filter: handle, output, is_json })
+        let recent = RecentLines::default();
+        let subscriber = tracing_subscriber::registry().with(lines.with_filter(filter));
+        subscriber.with(recent.clone().with_filter(LevelFilter::INFO)).try_init().map_err(io::Error::other)?;
+        Ok(Log { level: Arc::new(AtomicU8::new(level)), filter: handle, output, is_json, recent })
     }
 
     /// Returns a log without output, for tests.
     pub fn detached() -> Log {
         let filter = reload::Layer::<Targets, Registry>::new(filter(LEVEL_DEFAULT)).1;
         let (level, output) = (Arc::new(AtomicU8::new(LEVEL_DEFAULT)), Arc::new(LogOutput::Stderr));
-        Log { level, filter, output, is_json: Arc::default() }
+        Log { level, filter, output, is_json: Arc::default(), recent: RecentLines::default() }
+    }
+
+    /// Returns the latest notices, warnings and errors, the newest first. The log level does not affect them.
+    pub fn recent(&self) -> Vec<RecentLine> {
+        self.recent.newest_first()
     }
 
     pub fn set_format(&self, format: LineFormat) {
@@ -291,6 +303,11 @@ mod tests {
         assert_eq!((log.set_level(0), log.level_down()), (0, 0));
         say();
         assert_eq!(said(&path)[3..], ["always 1"]);
+        let recent = log.recent().into_iter().map(|line| line.message);
+        assert_eq!(
+            recent.filter(|line| ["news count=3", "detail"].contains(&&**line)).collect::<Vec<_>>(),
+            ["news count=3"; 2]
+        );
         assert_eq!((log.set_level(300), log.level_up()), (11, 11));
         fs::rename(&path, &moved).expect("moved");
         tracing::trace!("into the old file");
