@@ -19,6 +19,9 @@ use super::{check, client};
 
 /// Requests are counted for this time.
 const SAMPLE: Duration = Duration::from_secs(1);
+/// A member that is known to be down has this time to show that its stats port works. A host that is switched off or frozen
+/// would otherwise delay the survey by two full timeouts.
+const DOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Nodes that are asked at the same time.
 const AT_ONCE: usize = 64;
 
@@ -47,8 +50,13 @@ pub async fn survey(host: &str, port: u16, counts_requests: bool) -> Result<Vec<
         for (number, member) in some.iter().enumerate() {
             // The node that was asked first may have its stats port at another address than the one for peers.
             let host = if member.is_asked { host.to_owned() } else { member.host.clone() };
-            let address = member.address();
-            asked.spawn(async move { (number, report(&host, port, &address, counts_requests).await) });
+            let (address, is_down) = (member.address(), member.seen.as_deref() == Some("DOWN"));
+            asked.spawn(async move {
+                if is_down && tokio::time::timeout(DOWN_TIMEOUT, get(&host, port, "/ping")).await.is_err() {
+                    return (number, None);
+                }
+                (number, report(&host, port, &address, counts_requests).await)
+            });
         }
         while let Some(Ok((number, report))) = asked.join_next().await {
             some[number].report = report;
@@ -79,7 +87,8 @@ async fn report(host: &str, port: u16, address: &str, counts_requests: bool) -> 
     let server = document(host, port, "/v1/server").await.unwrap_or_default();
     let ring = document(host, port, "/v1/ring").await.unwrap_or_default();
     let datastore = document(host, port, "/v1/datastore").await;
-    Some(NodeReport { state, requests_per_second, kernel_percent, figures: second, server, ring, datastore })
+    let jobs = document(host, port, "/v1/jobs").await.unwrap_or_default();
+    Some(NodeReport { state, requests_per_second, kernel_percent, figures: second, server, ring, datastore, jobs })
 }
 
 /// `None`: the node does not have it, as earlier releases and C nodes.

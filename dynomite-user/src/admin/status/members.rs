@@ -36,6 +36,7 @@ pub struct NodeReport {
     pub server: api::Server,
     pub ring: Vec<api::RingMember>,
     pub datastore: Option<api::Datastore>,
+    pub jobs: Vec<api::Job>,
 }
 
 /// `described`: `/cluster_describe`. `entries`: the same nodes as in dyn_seeds, with all their tokens, if the node has that.
