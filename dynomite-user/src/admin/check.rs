@@ -66,6 +66,13 @@ pub fn judge(members: &[MemberRow]) -> api::Check {
     api::Check { healthy, members: members.len(), findings: found.0 }
 }
 
+/// Returns the result for a survey that has failed at its first node.
+pub fn unanswered(why: &str) -> api::Check {
+    let mut found = Findings::default();
+    found.problem("cluster", format!("the members are not checked ({why})"), "run `dynomite admin check`");
+    api::Check { healthy: false, members: 0, findings: found.0 }
+}
+
 fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
     let (address, figures) = (&member.address(), &report.figures);
     for mismatch in &figures.mismatches {

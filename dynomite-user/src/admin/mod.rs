@@ -2,7 +2,8 @@
 //! Owns: the action and reply of each path, and access control. Runs on the control thread. In reading order: `http` (connections),
 //! `request` (what was asked), `routes` (the table of paths), `visitor` (requests that a web page may have sent), `authority` (who
 //! may change something), `v1` and `actions` (what the paths do). `client` and `status` ask the ports of this and other
-//! nodes, `check` judges their answers, and `rolling` waits for a good result.
+//! nodes, `check` judges their answers, and `rolling` waits for a good result. `monitoring` and `dashboard` have the data of `/ui`
+//! and `dynomite top`.
 
 mod actions;
 pub mod api;
@@ -10,6 +11,7 @@ mod authority;
 pub mod check;
 pub mod client;
 mod console;
+pub mod dashboard;
 mod http;
 mod monitoring;
 mod process;
@@ -128,6 +130,8 @@ pub struct Admin {
     pub ring: Option<Arc<dyn Ring>>,
     pub heal: Option<Arc<dyn Heal>>,
     pub service: Option<Arc<dyn Service>>,
+    pub health: dashboard::health::HealthCache,
+    pub history: dashboard::history::SampleRing,
 }
 
 /// How long a node that was just started waits for its peers before it asks for clients. Writes above `dc_one` would fail.
@@ -194,5 +198,7 @@ fn admin() -> Admin {
         ring: None,
         heal: None,
         service: None,
+        health: Default::default(),
+        history: Default::default(),
     }
 }

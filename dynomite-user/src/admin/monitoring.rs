@@ -16,6 +16,7 @@ use flate2::write::GzEncoder;
 use hyper::header::{CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY, VARY};
 use serde_json::{Map, Value};
 
+use super::dashboard::Dashboard;
 use super::request::HttpRequest;
 use super::routes::{AccessDenial, Handled, HttpReply};
 use super::{Admin, api, v1};
@@ -135,11 +136,19 @@ pub fn slow_log(admin: &Admin, request: &HttpRequest) -> Handled {
 
 // The overview ---------------------------------------------------------------------------------------------------
 
+#[derive(serde::Serialize)]
+struct OverviewReply {
+    #[serde(flatten)]
+    overview: api::Overview,
+    #[serde(flatten)]
+    dashboard: Dashboard,
+}
+
 pub fn overview(admin: &Admin, request: &HttpRequest) -> Handled {
     let (process, sections) = (admin.process(), admin.sections());
     let count = |stat: Stat| admin.registry.total(stat);
     let identity = admin.identity.clone();
-    let document = api::Overview {
+    let overview = api::Overview {
         at: moment::epoch_micros(),
         node: api::OverviewNode {
             host: identity.host_name,
@@ -152,14 +161,7 @@ pub fn overview(admin: &Admin, request: &HttpRequest) -> Handled {
             uptime_seconds: process.uptime_secs,
             log: log(&sections),
         },
-        counters: api::Counters {
-            requests: count(Stat::client_requests),
-            kernel: answered_by_kernel(&sections),
-            memory: count(Stat::hot_key_hits),
-            errors: count(Stat::forward_error),
-            missed_writes: count(Stat::writes_missed),
-            cpu_seconds: process.cpu_seconds,
-        },
+        counters: api::Counters { cpu_seconds: process.cpu_seconds, ..counters(admin, &sections) },
         gauges: api::Gauges {
             clients: count(Stat::client_connections),
             in_progress: count(Stat::alloc_msgs),
@@ -172,7 +174,21 @@ pub fn overview(admin: &Admin, request: &HttpRequest) -> Handled {
         hot_keys: keys(admin, SHOWN_MAX),
         slow_log: requests(admin, &SlowLogKind::ALL, SHOWN_MAX),
     };
-    compressed(HttpReply::json(&document), request)
+    let dashboard = Dashboard::of(admin, &overview.ring);
+    compressed(HttpReply::json(&OverviewReply { overview, dashboard }), request)
+}
+
+/// Returns the counters of requests, without the CPU time. `sections` must have that of the kernel.
+pub(super) fn counters(admin: &Admin, sections: &[Section]) -> api::Counters {
+    let count = |stat: Stat| admin.registry.total(stat);
+    api::Counters {
+        requests: count(Stat::client_requests),
+        kernel: answered_by_kernel(sections),
+        memory: count(Stat::hot_key_hits),
+        errors: count(Stat::forward_error),
+        missed_writes: count(Stat::writes_missed),
+        cpu_seconds: 0.0,
+    }
 }
 
 fn answered_by_kernel(sections: &[Section]) -> u64 {
@@ -198,7 +214,7 @@ fn log(sections: &[Section]) -> Map<String, Value> {
         .collect()
 }
 
-fn latency(admin: &Admin) -> api::Latency {
+pub(super) fn latency(admin: &Admin) -> api::Latency {
     let (registry, epoch) = (&admin.registry, admin.registry.resets());
     let of = |histogram| registry.summary(histogram).counts().to_vec();
     api::Latency {

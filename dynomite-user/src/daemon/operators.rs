@@ -19,6 +19,7 @@ use super::reload::{InUse, Reloader};
 use super::signals::ProcessRequests;
 use super::start::RunningNode;
 use super::{Components, reload};
+use crate::admin::dashboard::{health, history};
 use crate::admin::{self, AccessControl, Admin, Service};
 use crate::config::Config;
 use crate::net::listener::ListenerRole;
@@ -70,6 +71,8 @@ pub fn create_admin(
         ring: Some(cluster.clone()),
         heal: Some(healer),
         service: service.clone().map(|service| service as Arc<dyn Service>),
+        health: health::HealthCache::default(),
+        history: history::SampleRing::default(),
     };
     admin.sections.extend(log.iter().map(|log| log.shown.clone() as _));
     Ok((Arc::new(admin), service))
@@ -92,6 +95,8 @@ pub fn serve(
     spawn_exporter(parts, &admin)?;
     tokio::spawn(parts.resolver.clone().run());
     tokio::spawn(clockwork(parts.registry.clone()));
+    tokio::spawn(history::record(admin.clone(), parts.kernel.clone()));
+    tokio::spawn(health::follow(admin.clone(), listener.local_addr()?));
     let (notifier, mailboxes, status) = (parts.notifier.clone(), node.workers.mailboxes(), status(parts, &admin));
     tokio::spawn(async move { notifier.follow(mailboxes, status).await });
     let stop = Arc::new(Notify::new());

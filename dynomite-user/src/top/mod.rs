@@ -1,7 +1,6 @@
 //! `dynomite top`: one node, live, in a terminal.
-//! Owns: the terminal and the keys. In reading order: `sample` (what the node says), `view` (how it is shown).
+//! Owns: the terminal and the keys. Next: `view`, for the layout.
 
-mod sample;
 mod view;
 
 use std::io::IsTerminal as _;
@@ -9,12 +8,15 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, Instant};
 
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
+use serde::Deserialize as _;
 
-use self::sample::Snapshot;
 use self::view::History;
+use crate::admin::dashboard::Dashboard;
+use crate::admin::dashboard::rates::Snapshot;
 
 /// The shortest and the longest time between two looks.
 const INTERVALS: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(60)];
+const INTERVAL_FIRST: Duration = Duration::from_secs(1);
 
 /// Between two checks for an outstanding answer.
 const ANSWER_PERIOD: Duration = Duration::from_millis(50);
@@ -24,12 +26,12 @@ const ANSWER_LATE: Duration = Duration::from_secs(2);
 /// Lines by which the page keys move a list.
 const PAGE: isize = 5;
 
+/// One reply of the node. Earlier releases send no dashboard.
+type Look = (Snapshot, Option<Dashboard>);
+
 /// Shows what `ask` returns, the JSON of `/v1/overview`, until a key ends it.
 pub fn run(ask: impl Fn() -> Result<String, String> + Send + 'static) -> anyhow::Result<()> {
-    let look = move || {
-        let document = serde_json::from_str(&ask()?).map_err(|error| error.to_string())?;
-        Snapshot::of(document).ok_or_else(|| "the node is older than this program: it has no overview".to_owned())
-    };
+    let look = move || parse(&ask()?);
     // A wrong address is an error on the command line, not in a full-screen window.
     let first = look().map_err(anyhow::Error::msg)?;
     anyhow::ensure!(std::io::stdout().is_terminal(), "the output is no terminal: try dynomite admin overview");
@@ -42,11 +44,19 @@ pub fn run(ask: impl Fn() -> Result<String, String> + Send + 'static) -> anyhow:
     result
 }
 
+fn parse(reply: &str) -> Result<Look, String> {
+    let document: serde_json::Value = serde_json::from_str(reply).map_err(|error| error.to_string())?;
+    let dashboard = document.get("health").and_then(|_| Dashboard::deserialize(&document).ok());
+    Ok((Snapshot::of(document).ok_or("the node is older than this program: it has no overview")?, dashboard))
+}
+
 fn follow(terminal: &mut ratatui::DefaultTerminal, history: &mut History, asker: &mut Poller) -> anyhow::Result<()> {
-    let (mut interval, mut looked_at) = (Duration::from_secs(1), Instant::now());
+    let (mut interval, mut looked_at) = (INTERVAL_FIRST, Instant::now());
     loop {
         terminal.draw(|frame| view::draw(frame, history))?;
-        let wait = if asker.asked_at.is_some() { ANSWER_PERIOD } else { interval.saturating_sub(looked_at.elapsed()) };
+        // The node drops the result of its check between looks that are far apart, and has the next one soon.
+        let period = if history.awaits_check() { interval.min(INTERVAL_FIRST) } else { interval };
+        let wait = if asker.asked_at.is_some() { ANSWER_PERIOD } else { period.saturating_sub(looked_at.elapsed()) };
         if event::poll(wait)? {
             let Event::Key(key) = event::read()? else { continue };
             match key.code {
@@ -66,7 +76,7 @@ fn follow(terminal: &mut ratatui::DefaultTerminal, history: &mut History, asker:
                 _ => {}
             }
         }
-        if looked_at.elapsed() >= interval {
+        if looked_at.elapsed() >= period {
             looked_at = Instant::now();
             if !history.is_paused {
                 asker.ask(looked_at);
@@ -86,13 +96,13 @@ fn follow(terminal: &mut ratatui::DefaultTerminal, history: &mut History, asker:
 /// Asks the node on a thread of its own, so that the keys work while the node hangs.
 struct Poller {
     questions: Sender<()>,
-    answers: Receiver<Result<Snapshot, String>>,
+    answers: Receiver<Result<Look, String>>,
     /// `None`: no answer is outstanding.
     asked_at: Option<Instant>,
 }
 
 impl Poller {
-    fn start(look: impl Fn() -> Result<Snapshot, String> + Send + 'static) -> std::io::Result<Poller> {
+    fn start(look: impl Fn() -> Result<Look, String> + Send + 'static) -> std::io::Result<Poller> {
         let ((questions, asked), (answered, answers)) = (mpsc::channel(), mpsc::channel());
         std::thread::Builder::new().spawn(move || while asked.recv().is_ok() && answered.send(look()).is_ok() {})?;
         Ok(Poller { questions, answers, asked_at: None })
@@ -105,7 +115,7 @@ impl Poller {
     }
 
     /// Returns the answer if it has come, and an error while it is late.
-    fn answer(&mut self, now: Instant) -> Option<Result<Snapshot, String>> {
+    fn answer(&mut self, now: Instant) -> Option<Result<Look, String>> {
         let waited = now - self.asked_at?;
         if let Ok(answer) = self.answers.try_recv() {
             self.asked_at = None;

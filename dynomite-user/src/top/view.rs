@@ -1,6 +1,9 @@
 //! Draws the newest sample. Suits a terminal of 80×24 and every larger one.
 //! Owns: layout, colours, and which part of a long list is seen. Knows nothing of: sockets, keys.
 
+mod health;
+mod peers;
+
 use std::collections::VecDeque;
 
 use ratatui::Frame;
@@ -9,24 +12,30 @@ use ratatui::style::{Color, Modifier, Style, Stylize as _};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Cell, Gauge, Paragraph, Row, Sparkline, Table};
 
-use super::sample::Snapshot;
-use crate::admin::api::{OverviewNode, OverviewPeer};
+use super::Look;
+use crate::admin::api::OverviewNode;
+use crate::admin::dashboard::history::SAMPLE_PERIOD;
+use crate::admin::dashboard::rates::Snapshot;
+use crate::admin::dashboard::{Dashboard, Health};
 
 /// The lists, in the order in which the Tab key visits them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pane {
     Peers,
+    Events,
     HotKeys,
     Requests,
 }
 
-const LISTS: [Pane; 3] = [Pane::Peers, Pane::HotKeys, Pane::Requests];
+const LISTS: [Pane; 4] = [Pane::Peers, Pane::Events, Pane::HotKeys, Pane::Requests];
 
 /// The documents so far.
 #[derive(Default)]
 pub struct History {
     pub now: Snapshot,
     pub before: Snapshot,
+    /// `None`: the node is of an earlier release.
+    dashboard: Option<Dashboard>,
     /// The last ones, the oldest first: percentiles of a single second would jump.
     recent: VecDeque<Snapshot>,
     /// The first line of each list that is seen, and the number of the list that the keys move.
@@ -44,13 +53,21 @@ const RATES_MAX: usize = 512;
 const RECENT_SECONDS: f64 = 10.0;
 /// From here on lists stand beside each other.
 const WIDE: u16 = 120;
+/// From here on the chart has a line more.
+const TALL: u16 = 30;
 
 impl History {
-    pub fn add(&mut self, sample: Snapshot) {
+    pub fn add(&mut self, (sample, dashboard): Look) {
+        self.dashboard = dashboard;
         self.before = std::mem::replace(&mut self.now, sample);
         // The first one has nothing to be compared with.
         if self.before.at == 0 {
             self.before = self.now.clone();
+            // The chart starts with the node's own samples, at one column for each second.
+            let past = self.dashboard.iter().flat_map(|dashboard| &dashboard.history.requests);
+            let columns = |rate: &f64| std::iter::repeat_n(rate.round() as u64, SAMPLE_PERIOD.as_secs() as usize);
+            self.rates = past.flat_map(columns).collect();
+            self.rates.drain(..self.rates.len().saturating_sub(RATES_MAX));
             return;
         }
         if self.rates.len() == RATES_MAX {
@@ -61,6 +78,14 @@ impl History {
         while self.recent.len() > 1 && self.now.since(&self.recent[0]) > RECENT_SECONDS + 0.5 {
             self.recent.pop_front();
         }
+    }
+
+    fn health(&self) -> Option<&Health> {
+        self.dashboard.as_ref()?.health.as_ref()
+    }
+
+    pub fn awaits_check(&self) -> bool {
+        self.dashboard.is_some() && self.health().is_none()
     }
 
     /// The sample since which percentiles are counted.
@@ -124,33 +149,37 @@ struct Columns {
 }
 
 pub fn draw(frame: &mut Frame, history: &mut History) {
-    let listed = (history.now.peers.len() as u16 + 3).clamp(4, frame.area().height.saturating_sub(14).max(4));
-    let [head, charts, figures, lists, foot] = Layout::vertical([
+    let verdict = health::lines(history, frame.area());
+    let [check, head, charts, figures, lists, foot] = Layout::vertical([
+        Constraint::Length(verdict.len() as u16),
         Constraint::Length(1),
-        Constraint::Length(7),
+        Constraint::Length(if frame.area().height >= TALL { 7 } else { 6 }),
         Constraint::Length(1),
         Constraint::Min(4),
         Constraint::Length(1),
     ])
     .areas(frame.area());
+    frame.render_widget(Paragraph::new(verdict), check);
     title(frame, head, history);
     let [left, right] = Layout::horizontal([Constraint::Fill(1), Constraint::Fill(1)]).areas(charts);
     requests(frame, left, history);
     latencies(frame, right, history);
     totals(frame, figures, history);
-    if lists.width >= WIDE {
-        let [left, right] = Layout::horizontal([Constraint::Fill(1), Constraint::Fill(1)]).areas(lists);
-        let [keys, slow] = Layout::vertical([Constraint::Fill(1), Constraint::Fill(1)]).areas(right);
-        table_of_peers(frame, left, history);
-        hot_keys(frame, keys, history);
-        slow_log(frame, slow, history);
+    // The peers get the whole width, so that their addresses fit.
+    let listed = (history.now.peers.len() as u16 + 3).clamp(4, (lists.height / 2).max(4));
+    let [top, rest] = Layout::vertical([Constraint::Length(listed), Constraint::Fill(1)]).areas(lists);
+    peers::draw(frame, top, history);
+    let halves = [Constraint::Fill(1), Constraint::Fill(1)];
+    let (latest, [keys, slow]) = if rest.width >= WIDE {
+        let [left, right] = Layout::horizontal([Constraint::Fill(3), Constraint::Fill(2)]).areas(rest);
+        (left, Layout::vertical(halves).areas(right))
     } else {
-        let [top, bottom] = Layout::vertical([Constraint::Length(listed), Constraint::Min(3)]).areas(lists);
-        let [keys, slow] = Layout::horizontal([Constraint::Fill(2), Constraint::Fill(3)]).areas(bottom);
-        table_of_peers(frame, top, history);
-        hot_keys(frame, keys, history);
-        slow_log(frame, slow, history);
-    }
+        let [upper, lower] = Layout::vertical(halves).areas(rest);
+        (upper, Layout::horizontal([Constraint::Fill(2), Constraint::Fill(3)]).areas(lower))
+    };
+    events(frame, latest, history);
+    hot_keys(frame, keys, history);
+    slow_log(frame, slow, history);
     let pause = if history.is_paused { "p go on  PAUSED" } else { "p pause" };
     let keys = format!(" q quit  {pause}  + - interval  Tab ↑ ↓ lists");
     frame.render_widget(Paragraph::new(keys).dim(), foot);
@@ -162,13 +191,15 @@ fn block(title: impl Into<String>) -> Block<'static> {
 
 fn title(frame: &mut Frame, area: Rect, history: &History) {
     let OverviewNode { host, datacenter, rack, version, state, not_ready, uptime_seconds, .. } = &history.now.node;
-    let style = if state == "NORMAL" { Style::new().fg(Color::Green) } else { Style::new().fg(Color::Yellow) };
+    let style = if state == "NORMAL" { Style::new() } else { Style::new().fg(Color::Yellow) };
     let place = format!(" {host}  {datacenter}/{rack}  ");
     let mut spans = vec![Span::from(" dynomite ").reversed(), Span::from(place), Span::styled(state, style.bold())];
-    if let Some(fault) = &history.fault {
-        spans.push(Span::from(format!("  no answer: {fault}")).red().bold());
-    } else if let Some(why) = not_ready.first() {
+    if let Some(why) = not_ready.first() {
         spans.push(Span::from(format!("  not ready: {why}")).yellow());
+    }
+    let own = history.now.ring.iter().find(|node| node.member.this_node);
+    if let Some(keys) = own.and_then(|own| history.health()?.member(&own.member.address)?.keys) {
+        spans.push(Span::from(format!("  {} keys", short(keys as f64))));
     }
     // Last, because a narrow terminal cuts it off.
     let uptime = duration(*uptime_seconds as f64);
@@ -241,53 +272,18 @@ fn totals(frame: &mut Frame, area: Rect, history: &History) {
     frame.render_widget(Line::from(spans), area);
 }
 
-fn table_of_peers(frame: &mut Frame, area: Rect, history: &mut History) {
-    let peers = &history.now.peers;
-    let down = peers.iter().filter(|peer| !peer.up).count();
-    let title = match (peers.len(), down) {
-        (0, _) => "Peers: none".to_owned(),
-        (all, 0) => format!("Peers: {all}"),
-        (all, down) => format!("Peers: {all}, {down} down"),
-    };
-    let state = |peer: &OverviewPeer| match peer {
-        OverviewPeer { up: false, .. } => "DOWN".to_owned(),
-        OverviewPeer { datastore_up: Some(false), .. } => "no datastore".to_owned(),
-        OverviewPeer { state, .. } => state.clone(),
-    };
-    let width_of_state = peers.iter().map(|peer| state(peer).len()).max().unwrap_or(0).clamp(6, 12) as u16;
-    let is_good = |peer: &OverviewPeer| peer.up && peer.datastore_up != Some(false);
-    let hints = |peer: &OverviewPeer, name: &str| peer.hints.get(name)?.as_u64();
-    // Those that need a look come first.
-    let mut sorted: Vec<&OverviewPeer> = peers.iter().collect();
-    sorted.sort_by_key(|peer| (peer.up, is_good(peer), std::cmp::Reverse(hints(peer, "hints_pending")), &peer.address));
-    let rows = sorted.into_iter().map(|peer| {
-        let lag = hints(peer, "hints_oldest_seconds").filter(|seconds| *seconds > 0);
-        let cells = [
-            peer.address.clone(),
-            format!("{}/{}", peer.datacenter, peer.rack),
-            state(peer),
-            history.now.peer_latency(peer, history.earlier()).map_or_else(|| "-".to_owned(), seconds),
-            short(peer.waiting as f64),
-            short(peer.missed_writes as f64),
-            hints(peer, "hints_pending").map_or_else(|| "-".to_owned(), |hints| short(hints as f64)),
-            lag.map_or_else(|| "-".to_owned(), |seconds| duration(seconds as f64)),
-        ];
-        let row = Row::new(cells);
-        if is_good(peer) { row } else { row.red() }
-    });
-    let widths = [
-        Constraint::Fill(3),
-        Constraint::Fill(2),
-        Constraint::Length(width_of_state),
-        Constraint::Length(7),
-        Constraint::Length(7),
-        Constraint::Length(6),
-        Constraint::Length(6),
-        Constraint::Length(6),
-    ];
-    let titles = Row::new(["ADDRESS", "PLACE", "STATE", "99 %", "WAITING", "MISSED", "HINTS", "LAG"]);
-    let (rows, columns) = (rows.collect(), Columns { titles: Some(titles), widths: widths.into() });
-    history.list(frame, area, Pane::Peers, &title, columns, rows);
+fn events(frame: &mut Frame, area: Rect, history: &mut History) {
+    const AGE_WIDTH: u16 = 10;
+    let mut rows = Vec::new();
+    for event in history.dashboard.iter().flat_map(|dashboard| &dashboard.events) {
+        let mut age = format!("{} ago", duration(event.age_seconds as f64));
+        for line in wrapped(&event.message, area.width.saturating_sub(AGE_WIDTH + 3)) {
+            let row = Row::new([std::mem::take(&mut age), line]);
+            rows.push(if event.level == "info" { row } else { row.yellow() });
+        }
+    }
+    let columns = Columns { titles: None, widths: vec![Constraint::Length(AGE_WIDTH), Constraint::Fill(1)] };
+    history.list(frame, area, Pane::Events, "Events", columns, rows);
 }
 
 fn hot_keys(frame: &mut Frame, area: Rect, history: &mut History) {
@@ -318,6 +314,18 @@ fn slow_log(frame: &mut Frame, area: Rect, history: &mut History) {
     ];
     let (rows, columns) = (rows.collect(), Columns { titles: None, widths: widths.into() });
     history.list(frame, area, Pane::Requests, "Slow and large requests", columns, rows);
+}
+
+/// Breaks a text into lines between its words, so that an address stays whole.
+fn wrapped(text: &str, width: u16) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split_whitespace() {
+        match lines.last_mut() {
+            Some(line) if line.chars().count() + word.chars().count() < usize::from(width) => line.extend([" ", word]),
+            _ => lines.push(word.to_owned()),
+        }
+    }
+    lines
 }
 
 /// `1234567` → `1.2M`.

@@ -1,5 +1,5 @@
 //! One look at a node (`/v1/overview`), and what happened between two looks.
-//! Owns: rates and percentiles. Knows nothing of: terminals, sockets.
+//! Owns: rates and percentiles, for `history` and `dynomite top`. Knows nothing of: terminals, sockets.
 
 use serde_json::Value;
 
