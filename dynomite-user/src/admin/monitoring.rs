@@ -63,8 +63,17 @@ const HTML: &str = "text/html; charset=utf-8";
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; img-src data:; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
+const PAGE: &str = concat!(
+    include_str!("page/index.html"),
+    "<style>\n",
+    include_str!("page/page.css"),
+    "</style>\n<script type=\"module\">\n",
+    include_str!("page/page.mjs"),
+    "</script>\n</html>\n",
+);
+
 pub fn page(_: &Admin, request: &HttpRequest) -> Handled {
-    let mut answer = HttpReply::new(HTML, include_str!("page/index.html"));
+    let mut answer = HttpReply::new(HTML, PAGE);
     answer.headers = vec![(CONTENT_SECURITY_POLICY, POLICY.to_owned()), (CACHE_CONTROL, "no-cache".to_owned())];
     compressed(answer, request)
 }
