@@ -18,6 +18,8 @@ pub enum Fault {
     OneWay,
     CutDatacenter,
     Reconnect,
+    /// Two nodes are cut off just when all other links work again. Only the search for a planted bug uses it.
+    Exchange,
     Pause,
     /// A pause in which the node's clock stands still, so that it does not notice it.
     Suspend,
@@ -62,6 +64,10 @@ fn inject(fault: Fault, at: usize, world: &mut World) {
             world.cuts.extend(pairs.filter(|(one, other)| is_inside(*one) != is_inside(*other)));
         }
         Fault::Reconnect => world.cuts.clear(),
+        Fault::Exchange => {
+            world.cuts.clear();
+            [at, other].into_iter().for_each(|at| inject(Fault::Isolate, at, world));
+        }
         Fault::Pause | Fault::Suspend => {
             // The node may wake in the middle of the election that replaces it, or without hearing of that.
             let until = if world.random.bool() { world.now + world.random.u64(950..1150) } else { until };

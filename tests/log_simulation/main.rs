@@ -20,31 +20,31 @@ use clap::Parser;
 use dynomite_log::rules::{Rule, WITHOUT};
 
 use faults::Fault::{
-    self, Amnesia, Cut, CutDatacenter, DatastoreRollback, Isolate, Kill, LostConnection, OneWay, PowerFailure,
+    self, Amnesia, Cut, CutDatacenter, DatastoreRollback, Exchange, Isolate, LostConnection, OneWay, PowerFailure,
     Reconnect, Skew, Suspend,
 };
 
 /// Each rule with a part of the message that its absence must cause, the faults that show it soonest, and the seed at
 /// which the search begins.
 const PLANTED: &[(Rule, &str, &[Fault], u64)] = &[
-    (Rule::Marker, "differs", &[DatastoreRollback], 0),
-    (Rule::Causal, "exists twice", &[OneWay, Cut], 22),
+    (Rule::Marker, "differs", &[DatastoreRollback], 2),
+    (Rule::Causal, "exists twice", &[OneWay, Cut], 144),
     (Rule::Clock, "differs", &[Skew], 49),
-    (Rule::Skip, "differs", &[CutDatacenter], 8),
-    (Rule::Redo, "differs", &[CutDatacenter], 3),
+    (Rule::Skip, "differs", &[CutDatacenter], 11),
+    (Rule::Redo, "differs", &[CutDatacenter], 43),
     (Rule::Doubt, "differs", &[CutDatacenter], 3),
-    (Rule::Probe, "differs", &[CutDatacenter], 25),
+    (Rule::Probe, "differs", &[CutDatacenter], 131),
     (Rule::ImageReplay, "is lost", &[CutDatacenter], 22),
     (Rule::ImageOrder, "differs", &[Isolate], 22),
-    (Rule::LostReply, "the sum of Count", &[LostConnection], 1),
-    (Rule::Stability, "is lost", &[Isolate], 3),
+    (Rule::LostReply, "the sum of Count", &[LostConnection], 8),
+    (Rule::Stability, "is lost", &[Isolate], 5),
     (Rule::Incarnation, "is lost", &[PowerFailure], 19),
-    (Rule::Majority, "the sum of Count", &[Isolate], 14),
-    (Rule::ReadRound, "an old value", &[Suspend], 363),
+    (Rule::Majority, "the sum of Count", &[Isolate], 41),
+    (Rule::ReadRound, "an old value", &[Suspend], 508),
     (Rule::Fence, "the sum of Count", &[Suspend], 53),
-    (Rule::Position, "the sum of Count", &[Isolate, Kill], 101),
-    (Rule::Void, "the sum of Count", &[Isolate], 8),
-    (Rule::Admission, "the sum of Count", &[Isolate, Amnesia], 34),
+    (Rule::Position, "both committed", &[Exchange; 12], 229),
+    (Rule::Void, "the sum of Count", &[Isolate], 49),
+    (Rule::Admission, "the sum of Count", &[Isolate, Amnesia], 52),
     (Rule::Watch, "both committed", &[Reconnect], 1),
 ];
 

@@ -1,6 +1,7 @@
 //! The JSON documents of the admin API, shared by the server, `dynomite admin` and `dynomite top`.
 //! Programs depend on the names and the order of the fields. `None` is written as `null`.
 
+use dynomite_state::JobPhase;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -121,6 +122,12 @@ documents! {
     /// A node's hints for others, and its last anti-entropy run if there was one.
     struct Healing { hints: u64, hint_bytes: u64, hints_dropped: u64, keys_healed: u64, comparison: Option<Comparison> }
     struct Comparison { age_seconds: u64, keys_differing: u64, keys_undecided: u64 }
+}
+
+impl Job {
+    pub fn is_unfinished(&self) -> bool {
+        [JobPhase::Waits, JobPhase::Runs, JobPhase::IsCancelled].map(JobPhase::name).contains(&self.state.as_str())
+    }
 }
 
 /// Returns a document as one line of JSON.

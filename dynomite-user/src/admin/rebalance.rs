@@ -100,6 +100,17 @@ fn listed(tokens: &[u32]) -> String {
     tokens.iter().map(u32::to_string).collect::<Vec<_>>().join(",")
 }
 
+fn jobs(members: &[MemberRow]) -> impl Iterator<Item = (&MemberRow, &api::Job)> {
+    members.iter().flat_map(|member| member.report.iter().flat_map(|report| &report.jobs).map(move |job| (member, job)))
+}
+
+/// Describes a member that still expects a node.
+fn unstarted(members: &[MemberRow]) -> Option<String> {
+    let member =
+        members.iter().find(|member| member.report.as_ref().is_some_and(|report| report.figures.unconfirmed > 0))?;
+    Some(format!("the seeds of {} name a node that is no member; start it, or remove it there", member.address()))
+}
+
 /// A rebalance in progress.
 pub struct Run<'a> {
     host: &'a str,
@@ -164,13 +175,13 @@ impl<'a> Run<'a> {
         for member in members.filter(has_redis).filter(|member| member.share < 1.0) {
             let started: api::JobStarted =
                 serde_json::from_str(&self.change(member, &["cleanup"]).await?).unwrap_or_default();
-            begun.push((member, started.job));
+            begun.push((member.address(), started.job));
         }
         let members = self.until_at_rest(|_| None).await?;
-        for (member, id) in begun {
-            if !self.jobs(member).await.iter().any(|job| job.job == id && job.name == "cleanup" && job.state == "done")
-            {
-                return Err(format!("{} has not finished its cleanup; its log says why", member.address()));
+        for (address, id) in begun {
+            let is_done = |job: &api::Job| (job.job, &*job.name, &*job.state) == (id, "cleanup", "done");
+            if !jobs(&members).any(|(member, job)| member.address() == address && is_done(job)) {
+                return Err(format!("{address} has not finished its cleanup; its log says why"));
             }
         }
         Ok(members)
@@ -185,15 +196,13 @@ impl<'a> Run<'a> {
         loop {
             let surveyed = status::survey(self.host, self.port, false).await;
             let members = surveyed.as_deref().unwrap_or_default();
-            let job = self.running_job(members).await;
-            let mut obstacle = surveyed.as_ref().err().cloned().or_else(|| rolling::obstacle(members));
-            if obstacle.is_none() {
-                obstacle = self.unstarted(members).await.or_else(|| objection(members));
-            }
+            let obstacle = surveyed.as_ref().err().cloned().or_else(|| rolling::obstacle(members));
+            let obstacle = obstacle.or_else(|| unstarted(members)).or_else(|| objection(members));
+            let job = jobs(members).find(|(_, job)| JOBS.contains(&&*job.name) && job.is_unfinished());
             match (job, obstacle) {
-                (Some((line, percent)), _) => {
+                (Some((member, job)), _) => {
                     (worked_at, stirred_at) = (Instant::now(), Instant::now());
-                    self.show(&line, percent);
+                    self.show(&format!("{}: {} {} %", member.address(), job.name, job.percent), job.percent);
                 }
                 (None, Some(why)) if worked_at.elapsed() >= PATIENCE => {
                     self.progress.clear();
@@ -210,48 +219,15 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Describes one job that is not over, and returns its percent.
-    async fn running_job(&self, members: &[MemberRow]) -> Option<(String, u64)> {
-        let is_running =
-            |job: &api::Job| JOBS.contains(&&*job.name) && !["done", "failed", "cancelled"].contains(&&*job.state);
-        for member in members.iter().filter(|member| member.report.is_some()) {
-            if let Some(job) = self.jobs(member).await.into_iter().find(is_running) {
-                return Some((format!("{}: {} {} %", member.address(), job.name, job.percent), job.percent));
-            }
-        }
-        None
-    }
-
-    /// Describes a member whose seeds name a node that has not joined yet.
-    async fn unstarted(&self, members: &[MemberRow]) -> Option<String> {
-        for member in members {
-            let info: Option<serde_json::Value> = status::document(self.host_of(member), self.port, "/info").await;
-            if info.is_some_and(|info| info["membership"]["unconfirmed"].as_u64() > Some(0)) {
-                return Some(format!(
-                    "the seeds of {} name a node that is no member; start it, or remove it there",
-                    member.address()
-                ));
-            }
-        }
-        None
-    }
-
     fn show(&mut self, what: &str, percent: u64) {
         let (done, all) = self.steps;
         let filled = BAR_WIDTH * (100 * done + percent.min(100) as usize) / (100 * all);
         self.progress.show(|| format!("[{:<BAR_WIDTH$}] step {} of {all}; {what}", "#".repeat(filled), done + 1));
     }
 
-    fn host_of<'m>(&'m self, member: &'m MemberRow) -> &'m str {
-        if member.is_asked { self.host } else { &member.host }
-    }
-
-    async fn jobs(&self, member: &MemberRow) -> Vec<api::Job> {
-        status::document(self.host_of(member), self.port, "/v1/jobs").await.unwrap_or_default()
-    }
-
     async fn change(&self, member: &MemberRow, words: &[&str]) -> Result<String, String> {
-        let changed = client::change(self.host_of(member), self.port, words, self.operator).await;
+        let host = if member.is_asked { self.host } else { &member.host };
+        let changed = client::change(host, self.port, words, self.operator).await;
         changed.map_err(|why| format!("{} has not begun its {}: {why}", member.address(), words[0]))
     }
 }

@@ -92,7 +92,7 @@ async fn report(host: &str, port: u16, address: &str, counts_requests: bool) -> 
 }
 
 /// `None`: the node does not have it, as earlier releases and C nodes.
-pub async fn document<T: serde::de::DeserializeOwned>(host: &str, port: u16, path: &str) -> Option<T> {
+async fn document<T: serde::de::DeserializeOwned>(host: &str, port: u16, path: &str) -> Option<T> {
     serde_json::from_str(&get(host, port, path).await.ok()?).ok()
 }
 

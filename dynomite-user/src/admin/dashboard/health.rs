@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use dynomite_base::lock;
-use dynomite_state::JobPhase;
 use tokio::sync::Notify;
 
 use super::{Health, MemberData, MemberJob};
@@ -85,10 +84,9 @@ impl HealthCache {
 fn health_of(survey: Result<Vec<MemberRow>, String>) -> Health {
     let check = survey.as_ref().map_or_else(|why| check::unanswered(why), |members| check::judge(members));
     let mut health = Health { summary: check::summary(&check).trim_end().to_owned(), check, ..Health::default() };
-    let unfinished = [JobPhase::Waits, JobPhase::Runs, JobPhase::IsCancelled].map(JobPhase::name);
     for member in survey.unwrap_or_default() {
         let (address, report) = (member.address(), member.report.unwrap_or_default());
-        let jobs = report.jobs.into_iter().filter(|job| unfinished.contains(&job.state.as_str()));
+        let jobs = report.jobs.into_iter().filter(api::Job::is_unfinished);
         health.jobs.extend(jobs.map(|job| MemberJob { address: address.clone(), job }));
         let (keys, memory_bytes) = report.datastore.map(|of| (of.keys, of.memory_bytes)).unzip();
         health.members.push(MemberData { address, keys, memory_bytes });

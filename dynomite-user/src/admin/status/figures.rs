@@ -24,6 +24,8 @@ pub struct Figures {
     pub log: Option<LogStatus>,
     /// The cluster refuses this node.
     pub is_excluded: bool,
+    /// The nodes that its seeds or other members name, and that have not joined.
+    pub unconfirmed: u64,
     /// Why links of this node are refused.
     pub mismatches: Vec<String>,
 }
@@ -72,6 +74,7 @@ impl Figures {
             healing: Healing::of(&info),
             log: LogStatus::of(&info),
             is_excluded: number(&info["membership"], "excluded") > 0,
+            unconfirmed: number(&info["membership"], "unconfirmed"),
             mismatches: mismatches.map(str::to_owned).collect(),
         })
     }
@@ -134,6 +137,7 @@ mod tests {
             behind: [("a:1".to_owned(), 6)].into(),
             healing: Healing { hints: 1, ..Healing::default() },
             is_excluded: true,
+            unconfirmed: 0,
             mismatches: vec!["why".to_owned()],
         };
         assert_eq!(Figures::of(info), Some(wanted));
