@@ -9,7 +9,7 @@ mod copies;
 mod datastore;
 mod faults;
 #[cfg(test)]
-mod repetitions;
+mod void;
 mod worker;
 mod world;
 

@@ -25,7 +25,7 @@ pub fn with_cluster(config: &Config) -> anyhow::Result<Conversation> {
         ConfiguredAddress::Tcp(listen) => {
             ConfiguredAddress::Tcp(HostPort { host: listen.local_host().to_owned(), port: listen.port })
         }
-        listen => listen.clone(),
+        listen @ ConfiguredAddress::Unix(_) => listen.clone(),
     };
     let client = Config {
         datastore_user: std::env::var("DYNOMITE_USER").ok(),

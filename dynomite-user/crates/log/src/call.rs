@@ -85,8 +85,6 @@ pub enum Failure {
     PeerLost,
     /// The call may have been executed.
     DatastoreLost,
-    /// A datastore may have executed the call, but that does not count. The router repeats the call.
-    Void,
 }
 
 impl Failure {
@@ -97,7 +95,7 @@ impl Failure {
             Failure::NoLeader => "Dynomite: Failed to achieve Quorum (the replicas of the key have no leader)",
             Failure::LogFull => "Dynomite: The replication log is full (log_bytes_max), so nothing is executed",
             Failure::DiskFailed => "Dynomite: The replication log cannot be written, so nothing is executed",
-            Failure::Unconfirmed | Failure::Void => "Dynomite: Failed to achieve Quorum (the request is not confirmed)",
+            Failure::Unconfirmed => "Dynomite: Failed to achieve Quorum (the request is not confirmed)",
             Failure::PeerLost => "Peer: Peer Node refused connection",
             Failure::DatastoreLost => "Storage: Datastore refused connection",
         }

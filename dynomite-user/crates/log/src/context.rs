@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dynomite_base::Moment;
 
-use crate::call::{Caller, Failure, Outcome};
+use crate::call::{Caller, Outcome};
 use crate::members::{Member, Members};
 use crate::message::{Content, Envelope, Message, ReplicaReport};
 use crate::peers::Peers;
@@ -93,12 +93,6 @@ pub enum Event {
     Returned(u64),
     /// A committed decision contains the call with this id.
     Decided(u64, Option<Bytes>),
-}
-
-impl Event {
-    pub fn failed(task: u64, failure: Failure) -> Event {
-        Event::Done(task, Err(failure), Vector::default())
-    }
 }
 
 pub struct Context {

@@ -32,6 +32,8 @@ pub struct Doubt {
     pub is_written: bool,
     /// Effects were applied on top of the wrong value, so it may contain one write twice.
     pub is_spoiled: bool,
+    /// Its image is due at once.
+    pub is_urgent: bool,
     /// Since when no other replica is known to have a better value.
     pub unanswered_since: Option<Moment>,
 }
@@ -70,6 +72,10 @@ impl Doubts {
 
     pub fn iter(&self) -> impl Iterator<Item = (&Bytes, &Doubt)> {
         self.keys.iter()
+    }
+
+    pub fn hurry(&mut self, key: &[u8]) {
+        self.keys.get_mut(key).into_iter().for_each(|doubt| doubt.is_urgent = true);
     }
 
     pub fn lacking_mut(&mut self, key: &[u8]) -> Option<&mut SmallVec<[NodeId; 2]>> {
@@ -111,6 +117,7 @@ impl Doubts {
                 is_recorded,
                 is_written: false,
                 is_spoiled: false,
+                is_urgent: false,
                 unanswered_since: None,
             };
             self.keys.insert(Bytes::copy_from_slice(key), doubt);

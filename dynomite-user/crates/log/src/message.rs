@@ -104,6 +104,10 @@ pub(crate) enum Message {
         cursor: Bytes,
         session: u64,
     },
+    /// The sender's datastore may have void writes of these keys. The leader logs their images.
+    Suspects {
+        keys: Vec<Bytes>,
+    },
 }
 
 /// The state of a node, which it sends ten times a second.
@@ -185,9 +189,7 @@ pub(crate) enum Route {
     /// The sender has no replica that serves. The receiver acts as for a client of its own.
     Home,
     /// The receiver executes the call when it has applied `after`. At quorum levels it must lead this term.
-    Final { term: Term, after: Vector, has_run: bool },
-    /// As `Home`, for a call that a replica may have executed in vain.
-    HomeAgain,
+    Final { term: Term, after: Vector, is_patient: bool },
 }
 
 /// Lets the receiver of a call recognise a repetition.

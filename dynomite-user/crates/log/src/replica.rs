@@ -107,6 +107,8 @@ pub struct Replica {
     /// Why the datastore cannot be used, and since when that is known.
     refusal: Option<(String, Moment)>,
     last_batch_at: Moment,
+    /// `Flight::written` of a decision that the datastore has not answered, until the next leader is told.
+    unanswered: Vec<u8>,
     seal: Seal,
 
     held: VecDeque<held::Held>,
@@ -139,6 +141,7 @@ impl Replica {
             Message::Confirm { term, round, number, origin } => {
                 self.election.on_confirm(Voter(from, origin), term, round, number);
             }
+            Message::Suspects { keys } => self.on_suspects(&keys, cx),
             Message::HandOver { term } => self.election.on_hand_over(term, &mut self.store, cx),
             _ => {}
         }
@@ -146,6 +149,7 @@ impl Replica {
 
     /// Accepts what has arrived, and does what the election needs.
     pub fn advance(&mut self, cx: &mut Context) {
+        self.report_suspects(cx);
         self.accept_entries(cx);
         while self.election.accept_proposals(&mut self.store, cx) && self.accept_entries(cx) {}
         let is_fit = self.fitness(cx) == Fitness::Fit;

@@ -68,8 +68,7 @@ struct Task {
     since: Moment,
     deadline: Moment,
     state: State,
-    /// A replica that is still reachable may have executed it in vain.
-    has_run: bool,
+    is_repeated: bool,
     /// In the state `Sent`: the message, the node through which it went, and when.
     last_sent: Option<(Message, Option<NodeId>, Moment)>,
     blocking: Option<Blocking>,
@@ -85,6 +84,13 @@ struct Blocking {
     is_woken: bool,
     /// The reply with which the wait ends, unless an attempt in progress finds something.
     end: Option<&'static [u8]>,
+}
+
+impl Blocking {
+    /// Returns the reply if the wait is over. A timeout says that the keys were empty, so it needs an attempt that has seen that.
+    fn end(&self, now: Moment) -> Option<&'static [u8]> {
+        self.end.or(self.until.filter(|until| *until <= now && self.has_waited).map(|_| NOTHING))
+    }
 }
 
 #[derive(Default)]
@@ -155,7 +161,6 @@ impl Router {
         let until = |millis| cx.now + Duration::from_millis(millis);
         let blocking = wait.map(|wait| Blocking { until: wait.millis.map(until), ..Blocking::default() });
         let (deadline, state) = (until(call.timeout.into()), State::Waiting(Failure::NoReplica));
-        let has_run = matches!(route, Some(Route::HomeAgain | Route::Final { has_run: true, .. }));
         self.last_task += 1;
         let task = Task {
             call: call.into(),
@@ -164,7 +169,7 @@ impl Router {
             since: cx.now,
             deadline,
             state,
-            has_run,
+            is_repeated: false,
             last_sent: None,
             blocking,
         };
@@ -202,18 +207,20 @@ impl Router {
             }
             Choice::Bounce => return self.bounce(number, cx),
             Choice::Execute(term) => {
-                let (after, tag) = match (&task.route, task.sender) {
-                    (Some(Route::Final { after, .. }), Sender::Node(_, id)) => (after.clone(), Some(id)),
-                    _ => (Vector::default(), None),
+                let (after, tag, is_patient) = match (&task.route, task.sender) {
+                    (Some(Route::Final { after, is_patient, .. }), Sender::Node(_, id)) => {
+                        (after.clone(), Some(id), *is_patient)
+                    }
+                    _ => (Vector::default(), None, task.is_repeated),
                 };
-                let (call, since, deadline, has_run) = (task.call.clone(), task.since, task.deadline, task.has_run);
-                self.jobs.push_back(Job { task: number, call, term, tag, after, since, deadline, has_run });
+                let (call, since, deadline) = (task.call.clone(), task.since, task.deadline);
+                self.jobs.push_back(Job { task: number, call, term, tag, after, since, deadline, is_patient });
                 return task.state = State::Here;
             }
             Choice::Final(to, term) => {
-                (to, Route::Final { term: term.unwrap_or_default(), after, has_run: task.has_run }, term)
+                (to, Route::Final { term: term.unwrap_or_default(), after, is_patient: task.is_repeated }, term)
             }
-            Choice::Home(to) => (to, if task.has_run { Route::HomeAgain } else { Route::Home }, None),
+            Choice::Home(to) => (to, Route::Home, None),
         };
         self.send(number, to, route, term.zip(replica.map(|replica| replica.skips)), cx);
     }
@@ -244,7 +251,7 @@ impl Router {
         if let State::Sent { id, .. } = std::mem::replace(&mut task.state, State::Waiting(Failure::NoLeader)) {
             self.sent.remove(&id);
         }
-        self.has_waiting = true;
+        (task.is_repeated, self.has_waiting) = (true, true);
         if let Some(Route::Final { .. }) = task.route {
             self.bounce(number, cx);
         }
@@ -260,11 +267,6 @@ impl Router {
         cx: &mut Context,
     ) {
         let Some(task) = self.tasks.get_mut(&number) else { return };
-        if outcome == Err(Failure::Void) && !matches!(task.route, Some(Route::Final { .. })) {
-            task.has_run = true;
-            return self.repeat(number, cx);
-        }
-        task.has_run &= outcome.is_err();
         let before = std::mem::replace(&mut task.state, State::Parked);
         if let State::Sent { id, .. } = before {
             self.sent.remove(&id);
@@ -280,9 +282,8 @@ impl Router {
                 // An attempt that may have taken an element ends with an error.
                 Err(failure) => matches!(failure, Failure::NoReplica | Failure::NoLeader | Failure::LogFull),
             };
-            let end = blocking.end.or(blocking.until.filter(|until| *until <= cx.now).map(|_| NOTHING));
             blocking.has_waited |= outcome.is_ok();
-            match end {
+            match blocking.end(cx.now) {
                 _ if !goes_on => {}
                 Some(end) => return self.finish(number, replies(end), applied, cx),
                 None if outcome.is_err() => return self.repeat(number, cx),
@@ -438,21 +439,21 @@ impl Router {
         }
         self.has_waiting = !self.jobs.is_empty();
         for number in self.numbers(|_| true) {
-            let Some(task) = self.tasks.get_mut(&number) else { continue };
+            let Some(task) = self.tasks.get(&number) else { continue };
             let (is_late, until) =
                 (task.deadline <= cx.now, task.blocking.as_ref().and_then(|blocking| blocking.until));
-            let has_ended = until.is_some_and(|until| until <= cx.now)
-                || task.blocking.as_ref().is_some_and(|one| one.end.is_some());
+            let end = task.blocking.as_ref().and_then(|blocking| blocking.end(cx.now));
+            let gives_up = match task.blocking {
+                Some(_) => until.is_some_and(|until| until + Duration::from_millis(task.call.timeout.into()) <= cx.now),
+                None => is_late,
+            };
             match task.state {
-                State::Parked | State::Waiting(_) if has_ended => {
-                    let end = task.blocking.as_ref().and_then(|blocking| blocking.end);
-                    self.end_wait(number, end.unwrap_or(NOTHING), cx);
-                }
+                State::Parked | State::Waiting(_) if end.is_some() => self.end_wait(number, end.unwrap_or(NOTHING), cx),
                 State::Parked if own == Fitness::Unable => self.dispatch(number, replica.as_deref(), cx),
                 State::Parked => {
                     self.has_waiting |= until.is_some_and(|until| until.since(cx.now) < Duration::from_millis(200));
                 }
-                State::Waiting(failure) if is_late && task.blocking.is_none() => {
+                State::Waiting(failure) if gives_up => {
                     self.finish(number, Err(failure), Vector::default(), cx);
                 }
                 State::Waiting(_) => self.dispatch(number, replica.as_deref(), cx),
@@ -472,7 +473,6 @@ impl Router {
                     let is_lost = cx.peers.heard_at(to).is_none_or(|at| cx.now.since(at) >= LOST_AFTER);
                     self.has_waiting |= !cx.peers.is_reachable(to, cx.now);
                     if decided.is_some_and(is_void) {
-                        task.has_run |= cx.peers.is_reachable(to, cx.now);
                         self.repeat(number, cx);
                         self.dispatch(number, replica.as_deref(), cx);
                     } else if is_late && !(is_home && task.blocking.is_some()) {

@@ -36,8 +36,8 @@ pub enum Rule {
     Position,
     /// A replica that has executed a void decision copies its keys.
     Void,
-    /// Images of its keys precede a decision that is repeated.
-    Repetition,
+    /// The next leader logs images of the keys of a decision that a datastore has not answered.
+    Suspects,
     /// Only the votes of admitted incarnations count.
     Admission,
     /// A transaction fails if a watched key was written.

@@ -123,14 +123,15 @@ fn next_move(rack: &Rack, model: &Rack) -> Option<(usize, Vec<u32>)> {
         shares(&after).into_iter().max()
     };
     if let Some((node, tokens)) = pending.iter().filter(is_free).min_by_key(largest) {
-        return Some((*node, tokens.to_vec()));
+        return Some((*node, (*tokens).clone()));
     }
     // Each node needs a token of another one, so one of them steps aside.
     let (node, tokens) = pending.first()?;
     let blocker = tokens.iter().filter_map(holder).find(|holder| holder != node)?;
     let mut used: BTreeSet<u32> = rack.iter().chain(model).flatten().copied().collect();
     let aside = |token: &u32| (1..=u32::MAX).map(|step| token.wrapping_add(step)).find(|token| used.insert(*token));
-    Some((blocker, BTreeSet::from_iter(rack[blocker].iter().filter_map(aside)).into_iter().collect()))
+    let tokens: BTreeSet<u32> = rack[blocker].iter().filter_map(aside).collect();
+    Some((blocker, Vec::from_iter(tokens)))
 }
 
 #[cfg(test)]
@@ -175,7 +176,7 @@ mod tests {
                     let tokens = random.usize(1..4);
                     let free =
                         std::iter::repeat_with(|| random.u32(..) >> shift << shift).filter(|token| used.insert(*token));
-                    BTreeSet::from_iter(free.take(tokens)).into_iter().collect()
+                    Vec::from_iter(free.take(tokens).collect::<BTreeSet<u32>>())
                 };
                 (0..count).map(|_| node()).collect()
             };
@@ -186,10 +187,10 @@ mod tests {
                 let Move { rack, node, tokens, .. } = planned.remove(0);
                 racks[rack][node] = tokens;
                 let tokens = || racks[rack].iter().flatten();
-                assert_eq!(BTreeSet::from_iter(tokens()).len(), tokens().count(), "seed {seed}");
+                assert_eq!(tokens().collect::<BTreeSet<_>>().len(), tokens().count(), "seed {seed}");
                 assert_eq!(moves(racks.clone()), planned, "seed {seed}");
             }
-            let layouts = BTreeSet::from_iter(racks.iter().map(BTreeSet::from_iter));
+            let layouts: BTreeSet<_> = racks.iter().map(BTreeSet::from_iter).collect();
             assert!(layouts.len() == 2 && racks.iter().all(is_even), "seed {seed}: {racks:?}");
         }
     }

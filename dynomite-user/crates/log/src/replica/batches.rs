@@ -9,7 +9,7 @@ use dynomite_base::Moment;
 
 use super::apply::Step;
 use super::copying::Reading;
-use super::execute::{Job, Running};
+use super::execute::{Job, Running, written_keys};
 use super::{Connection, Replica, Seal};
 use crate::batch::{Batch, Frames, Progress};
 use crate::call::Failure;
@@ -21,6 +21,7 @@ use crate::marker::{Executed, Marker};
 use crate::message::Message;
 use crate::position::{NodeId, Vector};
 use crate::record::Record;
+use crate::rules::Rule;
 
 /// After this time without a reply the replica is unable, and a leader hands over. A call that is repeated after that may take
 /// until its deadline.
@@ -73,8 +74,10 @@ impl Flight {
     fn abandon_jobs(&self, failure: Failure, cx: &mut Context) {
         let is_void = self.decides() && cx.has_other_copy();
         for job in self.jobs.iter().filter(|job| job.is_awaited) {
-            cx.events
-                .push(Event::failed(job.task(), if is_void || !job.has_writes() { Failure::Void } else { failure }));
+            cx.events.push(match is_void || !job.has_writes() {
+                true => Event::Returned(job.task()),
+                false => Event::Done(job.task(), Err(failure), Vector::default()),
+            });
         }
     }
 
@@ -83,7 +86,7 @@ impl Flight {
         tracing::warn!("the datastore has answered a command with more than one reply");
         for job in self.jobs.iter_mut().filter(|job| job.is_awaited) {
             job.is_awaited = false;
-            cx.events.push(Event::failed(job.task(), Failure::DatastoreLost));
+            cx.events.push(Event::Done(job.task(), Err(Failure::DatastoreLost), Vector::default()));
         }
     }
 
@@ -261,6 +264,7 @@ impl Replica {
             // The number of that decision must not be used again in this term.
             if flight.decides() {
                 self.election.step_down("its datastore has not answered a decision");
+                self.unanswered = flight.written;
             }
         }
     }
@@ -274,8 +278,26 @@ impl Replica {
         {
             for job in flight.jobs.iter_mut().filter(|job| job.is_awaited) {
                 job.is_awaited = false;
-                cx.events.push(Event::failed(job.task(), Failure::Void));
+                cx.events.push(Event::Returned(job.task()));
             }
+        }
+    }
+
+    /// The datastore may have a void decision, and cannot take copies now. Yet this replica goes on to confirm decisions, and
+    /// may outlive all others. So it asks the next leader for images, with which its own log corrects those keys.
+    pub(super) fn report_suspects(&mut self, cx: &mut Context) {
+        let written = match &mut self.connection {
+            Connection::Busy(flight) if flight.decides() && flight.is_overdue(cx.now) => &mut flight.written,
+            _ => &mut self.unanswered,
+        };
+        // The first byte says whether the batch has scripts.
+        if written.len() > 1
+            && Rule::Suspects.holds()
+            && let Some(leader) = self.election.leader(cx).filter(|leader| *leader != cx.id)
+        {
+            let keys = written_keys(&written[1..]).flatten().map(Bytes::copy_from_slice).collect();
+            written.clear();
+            cx.send(leader, Message::Suspects { keys });
         }
     }
 

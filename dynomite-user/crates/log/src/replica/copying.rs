@@ -1,6 +1,6 @@
 //! Ends doubts. A replica logs an image of a key that differs, and asks another replica for a key that it lacks.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,15 +11,12 @@ use super::Replica;
 use super::apply::Copy;
 use super::batches::Flight;
 use super::observe::push_dump;
-use crate::batch::{Frames, each_request};
-use crate::call::Call;
+use crate::batch::Frames;
 use crate::context::Context;
 use crate::doubts::Trouble;
 use crate::effect::{Effect, FUNCTIONS, Head, Kind, Value, integer};
-use crate::entry::Term;
 use crate::message::{Content, Fitness, Image, Message};
 use crate::position::{NodeId, Vector};
-use crate::rules::Rule;
 
 /// A replica logs an image this long after its doubt, and a turn later for each replica before it. Usually only one does.
 const IMAGE_DELAY: Duration = Duration::from_millis(150);
@@ -52,8 +49,6 @@ pub struct Copying {
     images_at: Moment,
     forgets_at: Moment,
     refusal: Vec<u8>,
-    /// The keys of the calls that this leader repeats in a term, and whether their images are logged.
-    repeated: (Term, BTreeMap<Bytes, bool>),
 }
 
 /// The commands of a batch that read for another purpose than a call.
@@ -305,27 +300,13 @@ impl Replica {
         }
     }
 
-    /// A replica that has executed a void decision may confirm its repetition, and then outlive all others. With an image
-    /// before the repetition its own log corrects its keys. Returns false until these images are logged.
-    pub(super) fn has_images_for(&mut self, call: &Call, term: Term, cx: &mut Context) -> bool {
-        if self.copying.repeated.0 != term {
-            self.copying.repeated = (term, BTreeMap::new());
+    /// The previous leader cannot tell whether its datastore has void writes of these keys.
+    pub(super) fn on_suspects(&mut self, keys: &[Bytes], cx: &mut Context) {
+        for key in keys {
+            self.raise(key, Trouble::Differs, cx);
+            self.doubts.hurry(key);
         }
-        let mut has_all = true;
-        each_request(&call.frames, |request| {
-            for key in request
-                .keys()
-                .filter(|_| request.command.kind == dynomite_protocol::Kind::Write && Rule::Repetition.holds())
-            {
-                if !self.doubts.is_wanted(key)
-                    && !*self.copying.repeated.1.entry(call.frames.slice_ref(key)).or_default()
-                {
-                    self.raise(key, Trouble::Differs, cx);
-                    (self.copying.images_at, has_all) = (cx.now, false);
-                }
-            }
-        });
-        has_all
+        self.copying.images_at = cx.now;
     }
 
     /// Returns true if the batch makes an entry of images.
@@ -341,9 +322,8 @@ impl Replica {
             return false;
         }
         let delay = IMAGE_DELAY + IMAGE_TURN * cx.rank();
-        let is_awaited = |key: &Bytes| self.copying.repeated.1.get(key) == Some(&false);
-        let due = self.doubts.iter().filter(|(key, doubt)| {
-            doubt.trouble == Trouble::Differs && (cx.now.since(doubt.since) >= delay || is_awaited(key))
+        let due = self.doubts.iter().filter(|(_, doubt)| {
+            doubt.trouble == Trouble::Differs && (doubt.is_urgent || cx.now.since(doubt.since) >= delay)
         });
         flight.imaged = due.map(|(key, _)| key.clone()).take(self.copying.keys_max()).collect();
         if flight.imaged.is_empty() {
@@ -370,7 +350,10 @@ impl Replica {
             let restore = Effect::restoring(key, dump);
             Head { kind: Kind::Image, deadline, ..restore.head }.write(&restore.command, effects);
             cx.counts.images_logged += 1;
-            self.copying.repeated.1.get_mut(key).into_iter().for_each(|is_logged| *is_logged = true);
+            // Further urgent images precede the calls, too.
+            if self.doubts.get(key).is_some_and(|doubt| doubt.is_urgent) {
+                self.copying.images_at = cx.now;
+            }
             self.settle(key, cx);
         }
         if !flight.imaged.is_empty() {

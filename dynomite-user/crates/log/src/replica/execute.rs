@@ -42,8 +42,8 @@ pub struct Job {
     pub after: Vector,
     pub since: Moment,
     pub deadline: Moment,
-    /// A replica that is still reachable may have executed it in vain. It may keep the datastore busy until its deadline.
-    pub has_run: bool,
+    /// It may keep the datastore busy until its deadline.
+    pub is_patient: bool,
 }
 
 /// A job in a batch.
@@ -136,13 +136,12 @@ impl Replica {
                 && !(is_full && job.call.has_writes)
                 && (is_late || flight.applied.includes(&job.after))
                 && (job.term.is_none() || may_decide && !self.lacks_keys_of(&job.call, cx))
-                && !may_break_guards(flight, &job.call)
-                && job.term.is_none_or(|term| !job.has_run || self.has_images_for(&job.call, term, cx));
+                && !may_break_guards(flight, &job.call);
             if !is_ready {
                 jobs.push_back(job);
                 continue;
             }
-            if job.has_run {
+            if job.is_patient {
                 flight.overdue_at = flight.overdue_at.max(job.deadline);
             }
             flight.term = job.term;

@@ -4,7 +4,7 @@ use dynomite_base::Moment;
 
 use super::Replica;
 use super::batches::Flight;
-use crate::call::{Failure, Replies};
+use crate::call::Replies;
 use crate::context::{Context, Event};
 use crate::entry::Term;
 use crate::marker::Executed;
@@ -107,7 +107,7 @@ impl Replica {
                     cx.events.push(Event::Done(task, Ok(replies), applied));
                 }
                 (Fate::Committed, Release::Message(to, message)) => cx.send(to, message),
-                (Fate::Void, Release::Answer(task, ..)) => cx.events.push(Event::failed(task, Failure::Void)),
+                (Fate::Void, Release::Answer(task, ..)) => cx.events.push(Event::Returned(task)),
                 (Fate::Open, release) if cx.now < held.deadline => self.held.push_back(Held { release, ..held }),
                 _ => {}
             }

@@ -133,6 +133,7 @@ impl Replica {
         self.evicts = String::from_utf8_lossy(memory).contains("maxmemory_policy:allkeys");
         (self.connection, self.refusal, self.session) = (Connection::Idle, None, cx.random.u64(1..));
         self.checks_libraries = true;
+        self.unanswered.clear();
         self.window.clear();
         cx.recorder.loaded.clear();
         cx.watches.touch_all();

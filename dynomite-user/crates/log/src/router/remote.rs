@@ -39,7 +39,7 @@ impl Router {
             .filter(|digest| cx.recorder.find(digest).is_some() && self.scripts_sent.insert((to, *digest)));
         call.scripts = unsent.filter_map(|digest| Some(cx.recorder.find(&digest)?.0.clone())).collect();
         self.calls_sent += 1;
-        let (id, is_home) = (cx.process + self.calls_sent, !matches!(route, Route::Final { .. }));
+        let (id, is_home) = (cx.process + self.calls_sent, route == Route::Home);
         task.state = State::Sent { to, process: cx.peers.process(to), id, is_home, decided };
         // A call that waits at another node has no deadline, and would keep all later answers there.
         let has_receipt = call.has_writes && !(is_home && call.wait.is_some());
@@ -116,11 +116,7 @@ impl Router {
 
     pub(super) fn bounce(&mut self, number: u64, cx: &mut Context) {
         if let Some(task @ Task { sender: Sender::Node(node, id), .. }) = &self.close(number, cx) {
-            let answer = match task.has_run {
-                true => Message::Answer { id: *id, outcome: Err(Failure::Void), applied: Vector::default() },
-                false => Message::Bounce { id: *id },
-            };
-            self.reply(task, (*node, *id), answer, cx);
+            self.reply(task, (*node, *id), Message::Bounce { id: *id }, cx);
         }
     }
 

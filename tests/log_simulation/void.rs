@@ -1,4 +1,4 @@
-//! Writes that a second leader executes, because the datastore of the first one has not answered.
+//! Decisions that become void, because the leader's datastore has not answered them.
 
 use dynomite_log::rules::{Rule, WITHOUT};
 use dynomite_tests::resp::words;
@@ -6,9 +6,16 @@ use dynomite_tests::resp::words;
 use crate::datastore::Datastore;
 use crate::world::World;
 
-/// The leader's datastore pauses before two writes. Its successor acknowledges them, and then every other host loses its
-/// log and its data. Returns the values that each replica has in the end.
-fn values_after_losses(seed: u64, racks: usize) -> Vec<String> {
+type Exchange = (&'static [&'static str], &'static str);
+
+/// The next leader repeats these writes.
+const REPEATED: Exchange = (&["INCR n", "RPUSH list b"], ":2\r\n:2\r\n");
+/// The time of this wait is over before there is a next leader, but the list was never empty.
+const OVERDUE: Exchange = (&["BLPOP list 0.3"], "*2\r\n$4\r\nlist\r\n$1\r\na\r\n");
+
+/// The leader's datastore pauses before a client's requests, which get these replies. Then every other host loses its log and
+/// its data. Returns the values that each replica has in the end.
+fn values_after_losses(seed: u64, racks: usize, (requests, replies): Exchange) -> Vec<String> {
     let mut world = World::new(fastrand::Rng::with_seed(seed), &[racks]);
     world.run(5000);
     let leader = world.leader().unwrap();
@@ -22,7 +29,7 @@ fn values_after_losses(seed: u64, racks: usize) -> Vec<String> {
     let first = send(&mut world, &["DYNO_CONFIG:CONN_CONSISTENCY dc_quorum", "INCR n", "RPUSH list a"]);
     assert_eq!(first, "+OK\r\n:1\r\n:1\r\n", "seed {seed}");
     world.nodes[leader].datastore_paused_until = world.now + 3000;
-    assert_eq!(send(&mut world, &["INCR n", "RPUSH list b"]), ":2\r\n:2\r\n", "seed {seed}");
+    assert_eq!(send(&mut world, requests), replies, "seed {seed}");
     let others = || (0..racks).filter(|at| *at != leader);
     for at in others() {
         world.kill(at, true);
@@ -43,14 +50,15 @@ fn values_after_losses(seed: u64, racks: usize) -> Vec<String> {
 }
 
 #[test]
-fn a_repeated_write_counts_once_if_only_the_first_leader_survives() {
-    for (seed, racks) in (0..6).flat_map(|seed| [(seed, 2), (seed, 3)]) {
-        assert_eq!(values_after_losses(seed, racks), vec!["2 a b"; racks], "seed {seed}");
+fn a_void_write_does_not_count_if_only_its_leader_survives() {
+    for (seed, racks) in (0..4).flat_map(|seed| [(seed, 2), (seed, 3)]) {
+        assert_eq!(values_after_losses(seed, racks, REPEATED), vec!["2 a b"; racks], "seed {seed}");
+        assert_eq!(values_after_losses(seed, racks, OVERDUE), vec!["1"; racks], "seed {seed}");
     }
 }
 
 #[test]
-fn without_the_images_it_counts_twice() {
-    WITHOUT.set(Some(Rule::Repetition));
-    assert!((0..6).any(|seed| values_after_losses(seed, 2) == ["3 a b b"; 2]));
+fn without_the_images_it_counts() {
+    WITHOUT.set(Some(Rule::Suspects));
+    assert_eq!(values_after_losses(0, 2, REPEATED), ["3 a b b"; 2]);
 }
