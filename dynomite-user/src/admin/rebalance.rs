@@ -56,7 +56,9 @@ pub fn plan(members: &[MemberRow]) -> api::Rebalance {
             "The racks have different sizes, so the cluster has plain replication, which can lose writes.".to_owned(),
         );
     } else if !moves.is_empty() && racks.len() > 1 {
-        notes.push("The cluster has plain replication until its racks are equal.".to_owned());
+        notes.push(
+            "Until its racks are equal, the cluster has plain replication: a failure then can lose writes.".to_owned(),
+        );
     }
     let has_two_racks = |one: &api::Move| racks.iter().filter(|rack| rack[0].datacenter == one.datacenter).count() == 2;
     if moves.iter().any(has_two_racks) {

@@ -31,6 +31,7 @@ use dynomite_tls::PeerTls;
 use tokio::sync::{Notify, mpsc};
 
 use self::gossip::Gossip;
+use super::handover::predecessors::PredecessorLinks;
 use super::kernel::Kernel;
 use super::members_file::MembersFile;
 use super::moves::Moves;
@@ -75,6 +76,7 @@ pub struct Cluster {
     pub unlisted: Mutex<Vec<Seed>>,
     pub members_file: Option<MembersFile>,
     pub moves: Arc<Mutex<Moves>>,
+    pub predecessors: Arc<PredecessorLinks>,
     /// False: this process replaces one that served until now.
     pub was_away: bool,
     pub clock: Clock,
@@ -236,6 +238,9 @@ impl Cluster {
             self.news.is_listed.store(membership.is_listed(), Ordering::Relaxed);
             self.news.unconfirmed.store(membership.unconfirmed().len(), Ordering::Relaxed);
             let is_changed = topology.epoch() != in_use;
+            if is_changed {
+                self.dismiss_predecessors(&topology).await;
+            }
             let is_plain_change = is_changed && !self.keeps_log(&membership).await;
             let gaining = match is_plain_change && (is_settled || is_decided) && self.can_fetch(&topology) {
                 true => topology.gaining_since(&self.shown()),

@@ -268,6 +268,7 @@ pub fn start_workers(
         unlisted: Mutex::default(),
         members_file: seeds.members_file.take(),
         moves: seeds.moves.clone(),
+        predecessors: parts.predecessors.clone(),
         was_away: takeover.is_none(),
         clock: parts.clock,
     });

@@ -140,6 +140,19 @@ fn a_replaced_process_obeys_while_it_has_clients() {
     assert_eq!(node.ended(), Some(0));
 }
 
+/// The old process would go on to route by the ring that it had.
+#[test]
+fn a_replaced_process_closes_its_connections_when_the_ring_changes() {
+    let Some(mut cluster) = Cluster::start(Shape::redis(1, 3, 2).line("enable_gossip: true")) else { return };
+    let mut old = cluster.client(0);
+    cluster.members[0].node.replace().expect("another process serves");
+    until("the new process knows the ring", || cluster.members[0].node.http("GET", "/readyz", "").0 == 200);
+    assert_eq!(old.ask("SET k 1").text(), "OK");
+    cluster.members[5].node.post("/v1/leave?when=now");
+    assert!(old.is_closed());
+    assert_eq!(cluster.client(0).ask("GET k"), Value::bulk("1"));
+}
+
 /// The other replica misses writes of a client that stays with the old process, which keeps hints only in memory.
 #[test]
 fn hints_survive_a_restart_in_memory() {

@@ -7,7 +7,7 @@ use dynomite_cluster::seeds::list;
 use dynomite_cluster::{MemberList, Membership, OperatorDecision, RingKnowledge};
 use dynomite_replication::healing::absence::others_serve;
 use dynomite_replication::{ClusterEnvironment as _, ranges};
-use dynomite_ring::{NodeState, Topology};
+use dynomite_ring::{NodeState, Topology, fingerprint};
 use dynomite_state::{MissingData, Phase};
 
 use super::{Cluster, epoch_seconds};
@@ -15,7 +15,19 @@ use crate::daemon::cluster::gossip::Gossip;
 use crate::daemon::log;
 use crate::daemon::ring_file::{self, RingRole};
 
+/// A change of the ring waits so long for the requests of replaced processes.
+const DISMISSAL_TIMEOUT: Duration = Duration::from_secs(1);
+
 impl Cluster {
+    /// Lets the clients of replaced processes leave before ranges change, because those processes keep the ring that they had.
+    pub(super) async fn dismiss_predecessors(&self, next: &Topology) {
+        if self.control.fence.knows_ring() && fingerprint(&self.shown(), true) != fingerprint(next, true) {
+            let predecessors = self.predecessors.clone();
+            let ended = tokio::task::spawn_blocking(move || predecessors.end(DISMISSAL_TIMEOUT));
+            let _ = tokio::time::timeout(DISMISSAL_TIMEOUT, ended).await;
+        }
+    }
+
     /// Returns true if the log serves the next ring, too. Otherwise the log has ended when this returns.
     pub(super) async fn keeps_log(&self, membership: &Membership) -> bool {
         let awaited: Vec<_> = membership.unconfirmed().collect();

@@ -16,7 +16,7 @@ pub enum HandoverRequest {
     PauseWrites(PauseCall, PauseStep),
     /// Read the users again, and disconnect those that were removed or changed.
     Users,
-    /// The node is to end: close the connections of clients.
+    /// The node is to end, or its ring changes: close the connections of clients.
     Leave,
 }
 

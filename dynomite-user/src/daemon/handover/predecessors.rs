@@ -183,7 +183,7 @@ impl PredecessorLinks {
         link.ask(&HandoverRequest::Switches(Switches { client_pause: until.since(now), ..switches })).map(drop)
     }
 
-    /// The node is to end: lets all clients leave, and waits until they have.
+    /// The node is to end, or its ring changes: lets all clients leave, and waits until they have.
     pub fn end(&self, patience: Duration) {
         self.each(&mut self.lock(), |link| link.ask(&HandoverRequest::Leave).map(drop));
         let started = Instant::now();
