@@ -204,7 +204,14 @@ impl<'a> Run<'a> {
             match (job, obstacle) {
                 (Some((member, job)), _) => {
                     (worked_at, stirred_at) = (Instant::now(), Instant::now());
-                    self.show(&format!("{}: {} {} %", member.address(), job.name, job.percent), job.percent);
+                    let is_restarting =
+                        |one: &&MemberRow| one.report.as_ref().is_some_and(|it| it.server.clients_of_replaced > 0);
+                    // The job `move` of the only rack cannot begin before that.
+                    let line = match members.iter().find(is_restarting).filter(|_| job.name == "move") {
+                        Some(old) => format!("waiting for the old process of {} to end", old.address()),
+                        None => format!("{}: {} {} %", member.address(), job.name, job.percent),
+                    };
+                    self.show(&line, job.percent);
                 }
                 (None, Some(why)) if worked_at.elapsed() >= PATIENCE => {
                     self.progress.clear();

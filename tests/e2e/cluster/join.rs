@@ -433,6 +433,23 @@ fn a_range_that_no_single_node_has_is_copied_by_keys_also_after_a_kill() {
 }
 
 #[test]
+fn a_node_gets_its_whole_range_although_the_datastores_of_its_source_restart_empty() {
+    let shape = Shape::redis(1, 3, 2).line("enable_gossip: true").line("write_consistency: dc_safe_quorum");
+    let Some(mut cluster) = Cluster::start(shape.line("heal_keys_per_second: 2000")) else { return };
+    set_keys(&cluster, 4000);
+    let stored = |datastore: &mut Client| datastore.ask("DBSIZE").text().parse::<usize>().expect("a number");
+    until("all racks have all keys", || cluster.datastores().iter_mut().map(stored).sum::<usize>() == 3 * 4000);
+    let mut datastore = cluster.datastores().remove(0);
+    let before = stored(&mut datastore);
+    cluster.members[1].node.post("/v1/leave?when=now");
+    assert!(holds_within(Duration::from_secs(30), || stored(&mut datastore) > before + 1));
+    cluster.members[2..4].iter_mut().for_each(|member| member.datastore.as_mut().expect("it has one").restart());
+    let node = &cluster.members[0].node;
+    assert!(holds_within(Duration::from_secs(60), || is_normal(node)), "{}", node.log());
+    assert_eq!(stored(&mut datastore), 4000, "{}", node.log());
+}
+
+#[test]
 fn a_node_replaces_a_dead_neighbour_and_a_dead_node_is_removed() {
     let Some(mut cluster) = Cluster::start(Shape::redis(1, 2, 2).line("enable_gossip: true")) else { return };
     set_keys(&cluster, 200);

@@ -14,7 +14,7 @@ use dynomite_state::{JobKind, Missed, MissingData, UnknownCause};
 use super::compare::{differ, expires, is_compared, is_partial, shown};
 use super::copy::string;
 use super::pass::{Pass, in_order, named, other_racks};
-use super::restarts::{RECENT_SECONDS, uptime};
+use super::restarts::{RECENT_SECONDS, run_id, uptime};
 use super::session::HealingSession;
 use crate::environment::Environment;
 use crate::member_calls::list_hints;
@@ -36,6 +36,9 @@ pub struct SourceRack {
     /// The few keys of which it has missed writes itself. It may need this node for them, so neither must wait for the other.
     hinted: BTreeSet<Key>,
 }
+
+/// The `run_id` of the datastore of each source.
+type Runs = BTreeMap<PeerId, Option<String>>;
 
 /// Lets the log's writer rebuild the datastore, and waits until it has.
 pub fn by_log(environment: &dyn Environment) -> Result<(), String> {
@@ -97,6 +100,7 @@ impl HealingSession<'_> {
     /// Returns how many keys were copied, or `None` if some could not be. `deletes`: also removes keys that the rack does not have.
     pub fn rebuild(&mut self, rack: SourceRack, pass: Pass<'_>, deletes: bool) -> Result<Option<usize>, String> {
         let (SourceRack { nodes: sources, hinted }, topology) = (rack, self.environment.topology());
+        let runs = self.runs_of(sources.iter().copied())?;
         // This node's own keys come first, while they are few.
         let scanned: Vec<PeerId> = deletes.then_some(PeerId::SELF).into_iter().chain(sources.iter().copied()).collect();
         let size = |peer: &PeerId| self.node(*peer).ok()?.key_count();
@@ -109,8 +113,9 @@ impl HealingSession<'_> {
         let mut progress = RebuildProgress::begin(self.environment, JobKind::Compare, all);
         progress.copied += self.copy(&Vec::from_iter(hinted))?;
         for from in scanned {
-            self.compare_keys_of(from, &sources, &topology, pass, &mut progress)?;
+            self.compare_keys_of(from, &runs, &topology, pass, &mut progress)?;
         }
+        self.check_runs(&runs)?;
         self.hint_derived();
         Ok(Some(progress.copied).filter(|_| self.may_go_on() && self.postponed.is_empty()))
     }
@@ -139,11 +144,23 @@ impl HealingSession<'_> {
         copied
     }
 
+    fn runs_of(&mut self, sources: impl Iterator<Item = PeerId>) -> Result<Runs, String> {
+        sources.map(|peer| Ok((peer, run_id(self.node(peer)?).map_err(|error| named(peer, &error))?))).collect()
+    }
+
+    /// The link to a source outlasts a restart of its datastore, which may then have fewer or older keys.
+    fn check_runs(&mut self, runs: &Runs) -> Result<(), String> {
+        match self.runs_of(runs.keys().copied())? == *runs {
+            true => Ok(()),
+            false => Err("the datastore of a source was restarted".to_owned()),
+        }
+    }
+
     /// Reads the names of keys at `from`, and copies those that differ between this node and the sources.
     fn compare_keys_of(
         &mut self,
         from: PeerId,
-        sources: &BTreeSet<PeerId>,
+        sources: &Runs,
         topology: &Topology,
         pass: Pass<'_>,
         progress: &mut RebuildProgress<'_>,
@@ -152,11 +169,12 @@ impl HealingSession<'_> {
         while self.may_go_on() {
             let step = self.begin_step();
             let (next, keys) = self.node(from)?.scan(&cursor, &count).map_err(|error| named(from, &error))?;
+            self.check_runs(sources)?;
             progress.scanned += keys.len() as u64;
             let mut by_source: BTreeMap<PeerId, Vec<Key>> = BTreeMap::new();
             for key in keys.into_iter().filter(|key| is_compared(key)) {
                 let replicas = in_order(topology, self.environment.token(&key));
-                let source = replicas.iter().find(|peer| sources.contains(peer));
+                let source = replicas.iter().find(|peer| sources.contains_key(peer));
                 if let (true, Some(source)) = (replicas.contains(&PeerId::SELF), source) {
                     by_source.entry(*source).or_default().push(key.into_boxed_slice());
                 }

@@ -15,7 +15,12 @@ pub fn uptime(datastore: &mut Conversation) -> io::Result<u64> {
     Ok(uptime_in(&datastore.ask(&["INFO", "server"])?))
 }
 
-/// The same from the reply to INFO.
+/// Returns the text that a datastore chooses at each start. `None`: it has none.
+pub(super) fn run_id(datastore: &mut Conversation) -> io::Result<Option<String>> {
+    Ok(value_of(&datastore.ask(&["INFO", "server"])?, "run_id"))
+}
+
+/// Returns the uptime in a reply to INFO.
 pub(crate) fn uptime_in(info: &str) -> u64 {
     value_of(info, "uptime_in_seconds").and_then(|seconds| seconds.parse().ok()).unwrap_or(u64::MAX)
 }
