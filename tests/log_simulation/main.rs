@@ -135,11 +135,11 @@ mod tests {
         assert_eq!(again, include_bytes!("../fuzz/seeds/log/messages-1"));
     }
 
-    /// An image that made no command, a gap behind a replica that was ready, a void write without another copy, and
-    /// the goodbye of a killed leader's successor.
+    /// An image that made no command, a gap behind a replica that was ready, a void write without another copy, the
+    /// goodbye of a killed leader's successor, and a follower's commit that its full disk has not taken.
     #[test]
     fn the_seeds_of_rare_schedules_pass() {
-        for seed in [3957, 4683, 4615, 700_744] {
+        for seed in [3957, 4683, 4615, 700_744, 2546] {
             assert_eq!(super::run(seed, &[], None), Ok(()), "seed {seed}");
         }
     }

@@ -366,6 +366,15 @@ impl Router {
         self.retries_at = cx.now;
     }
 
+    /// The last records are lost. A commit among them has counted this replica, so the replies that are kept here are not certain.
+    pub fn on_disk_failed(&mut self, cx: &mut Context) {
+        self.failure = Some(Failure::DiskFailed);
+        self.receipts.retract();
+        for number in std::mem::take(&mut self.applying) {
+            self.finish(number, Err(Failure::Unconfirmed), Vector::default(), cx);
+        }
+    }
+
     fn take_jobs(&mut self) -> Vec<u64> {
         self.jobs.drain(..).map(|job| job.task).collect()
     }

@@ -191,7 +191,7 @@ impl Writer {
     pub fn on_disk_failed(&mut self, discarded: Output) {
         self.replica = None;
         self.cx.events.clear();
-        self.router.failure = Some(Failure::DiskFailed);
+        self.router.on_disk_failed(&mut self.cx);
         self.cx
             .out
             .answers

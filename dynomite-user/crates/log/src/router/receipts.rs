@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dynomite_base::Moment;
 
+use crate::call::Failure;
 use crate::message::{Message, Receipt};
 use crate::position::NodeId;
 
@@ -49,6 +50,15 @@ impl Receipts {
             None => {
                 sender.answers.insert(id, None);
                 Arrival::First
+            }
+        }
+    }
+
+    /// Replaces every kept reply by an error.
+    pub fn retract(&mut self) {
+        for answer in self.senders.values_mut().flat_map(|sender| sender.answers.values_mut()) {
+            if let Some(Message::Answer { outcome, .. }) = answer {
+                *outcome = Err(Failure::Unconfirmed);
             }
         }
     }
