@@ -136,10 +136,11 @@ mod tests {
     }
 
     /// An image that made no command, a gap behind a replica that was ready, a void write without another copy, the
-    /// goodbye of a killed leader's successor, and a follower's commit that its full disk has not taken.
+    /// goodbye of a killed leader's successor, a follower's commit that its full disk has not taken, and a blocking command on a
+    /// dead link beside which a relay works.
     #[test]
     fn the_seeds_of_rare_schedules_pass() {
-        for seed in [3957, 4683, 4615, 700_744, 2546] {
+        for seed in [3957, 4683, 4615, 700_744, 2546, 8418] {
             assert_eq!(super::run(seed, &[], None), Ok(()), "seed {seed}");
         }
     }

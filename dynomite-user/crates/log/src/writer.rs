@@ -243,11 +243,12 @@ impl Writer {
         let was_direct = self.cx.peers.next_hop(id, self.cx.now).is_none_or(|hop| hop == id);
         let has_other_way = !was_direct && self.cx.peers.is_reachable(id, self.cx.now);
         if has_other_way {
-            return self.cx.peers.unlink_only(id);
+            self.cx.peers.unlink_only(id);
+        } else {
+            self.cx.peers.unlink(id, self.cx.members.all.iter().any(|member| member.id == id));
+            self.replica.iter_mut().for_each(|replica| replica.election.on_peer_gone(id));
         }
-        self.cx.peers.unlink(id, self.cx.members.all.iter().any(|member| member.id == id));
-        self.replica.iter_mut().for_each(|replica| replica.election.on_peer_gone(id));
-        self.router.on_link_lost(id, self.replica.as_mut(), &mut self.cx);
+        self.router.on_link_lost(id, has_other_way, self.replica.as_mut(), &mut self.cx);
     }
 
     /// Handles a message that has come on the link to `through`.

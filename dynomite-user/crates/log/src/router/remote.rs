@@ -134,10 +134,19 @@ impl Router {
         self.sent.values().copied().filter(is_there).collect()
     }
 
-    pub fn on_link_lost(&mut self, node: NodeId, mut replica: Option<&mut Replica>, cx: &mut Context) {
+    /// With another way to the node, only the calls are lost that cannot be sent again.
+    pub fn on_link_lost(
+        &mut self,
+        node: NodeId,
+        has_other_way: bool,
+        mut replica: Option<&mut Replica>,
+        cx: &mut Context,
+    ) {
         self.scripts_sent.retain(|(to, _)| *to != node);
         for number in self.sent_to(node) {
-            self.on_lost(number, replica.as_deref_mut(), cx);
+            if !has_other_way || self.tasks[&number].last_sent.is_none() {
+                self.on_lost(number, replica.as_deref_mut(), cx);
+            }
         }
         // Its clients wait elsewhere now, and must take nothing here.
         let is_from_there =
