@@ -449,6 +449,27 @@ fn a_node_gets_its_whole_range_although_the_datastores_of_its_source_restart_emp
     assert_eq!(stored(&mut datastore), 4000, "{}", node.log());
 }
 
+/// All datastores are young, and the restarted one has a key again at once. So only its `run_id` shows the restart.
+#[test]
+fn a_datastore_that_restarts_just_after_the_end_of_the_log_gets_its_keys_back() {
+    let Some(mut cluster) = Cluster::start(Shape::log(1, 3, 2).line("enable_gossip: true")) else { return };
+    cluster.until_led();
+    set_keys(&cluster, 200);
+    let mut datastore = cluster.datastores().remove(0);
+    let is_new = |info: String| (0..4).any(|seconds| info.contains(&format!("uptime_in_seconds:{seconds}\r")));
+    until("the datastore has run for a while", || !is_new(datastore.ask("INFO server").text()));
+    let before = datastore.ask("DBSIZE");
+    cluster.members[5].node.post("/v1/leave?when=force");
+    until("the log has ended", || cluster.members[0].node.log().contains("has left the log"));
+    until("its marker is gone", || datastore.ask("INFO keyspace").text().lines().all(|line| !line.starts_with("db15")));
+    cluster.members[0].datastore.as_mut().expect("it has one").restart();
+    let mut datastore = cluster.datastores().remove(0);
+    assert_eq!(datastore.ask("SET dyn_o_mite:test 1"), Value::ok());
+    let node = &cluster.members[0].node;
+    let count = |datastore: &mut Client| Value::Integer(datastore.ask("KEYS old:*").elements().len() as i64);
+    assert!(holds_within(Duration::from_secs(30), || count(&mut datastore) == before), "{}", node.log());
+}
+
 #[test]
 fn a_node_replaces_a_dead_neighbour_and_a_dead_node_is_removed() {
     let Some(mut cluster) = Cluster::start(Shape::redis(1, 2, 2).line("enable_gossip: true")) else { return };

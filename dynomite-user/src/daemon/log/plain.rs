@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dynomite_log::{FUNCTIONS, Left, Remainder, Settings, bare_libraries};
-use dynomite_replication::healing::absence;
+use dynomite_replication::healing::{absence, restarts};
 use dynomite_replication::{Environment as _, MemberJobs};
 use dynomite_ring::{Node, Place};
 use dynomite_state::hints::written::FUNCTIONS_HINT;
@@ -68,6 +68,11 @@ impl ToPlain {
             && let Err(why) = absence::notice(&**cluster)
         {
             tracing::debug!("it is not known whether this node has missed writes: {why}");
+        }
+        if ended.is_some_and(|ended| ended.datastore == Left::Whole)
+            && let Err(error) = restarts::take_over_from_log(&**cluster)
+        {
+            tracing::debug!("the healer checks the datastore as after a start: {error}");
         }
         // The libraries are replaced before a client can load newer ones.
         let is_clean = had_log && self.remove_traces().is_ok();

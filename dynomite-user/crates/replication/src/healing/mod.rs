@@ -65,7 +65,7 @@ pub mod missed;
 pub mod pass;
 pub(crate) mod rebuild;
 pub mod required_commands;
-mod restarts;
+pub mod restarts;
 pub(crate) mod session;
 #[cfg(test)]
 mod simulation;

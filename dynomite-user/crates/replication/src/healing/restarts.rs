@@ -36,6 +36,19 @@ pub(crate) fn checked_datastore(environment: &dyn Environment) -> io::Result<Con
     Ok(datastore)
 }
 
+/// Accepts the process that the log has written until now, so that the next one counts as a restart. Otherwise the healer
+/// could only guess from uptimes. A process that has just started may be unknown to the log, too.
+pub fn take_over_from_log(environment: &dyn Environment) -> io::Result<()> {
+    const KNOWN_SECONDS: u64 = 3;
+    let health = &environment.shared().datastore;
+    let (restarts, info) = (health.restarts_so_far(), environment.datastore()?.ask(&["INFO", "server"])?);
+    if let Some(run_id) = value_of(&info, "run_id").filter(|_| uptime_in(&info) >= KNOWN_SECONDS) {
+        health.accept_datastore(run_id, restarts);
+        health.set_datastore_replicated(super::absence::has_other_racks(environment));
+    }
+    Ok(())
+}
+
 #[derive(Default)]
 pub struct Restarts {
     conversation: Option<Conversation>,
