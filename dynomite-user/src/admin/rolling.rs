@@ -7,6 +7,8 @@ use super::client::{self, Operator};
 use super::status::{self, MemberRow};
 
 const CHECK_PERIOD: Duration = Duration::from_millis(250);
+/// A lag that `check` still accepts ends within this time, or becomes a problem.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
 /// A restart ends with an error if the cluster is not healthy after this time.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -46,7 +48,7 @@ pub async fn until(
 /// Restarts one node after the other, rack by rack. `tell` gets a line for each.
 pub async fn restart(host: &str, port: u16, operator: &Operator, mut tell: impl FnMut(&str)) -> Result<(), String> {
     let members =
-        until(obstacle, (host, port), Duration::ZERO).await.map_err(|why| format!("no node was restarted:\n{why}"))?;
+        until(obstacle, (host, port), START_TIMEOUT).await.map_err(|why| format!("no node was restarted:\n{why}"))?;
     for (done, member) in members.iter().enumerate() {
         let address = member.address();
         let stopped =
