@@ -440,6 +440,7 @@ fn only_keys_that_a_node_owns_show_that_its_sources_have_lost_data() {
     set(0, &foreign);
     node.post("/v1/rebuild");
     until("the rebuild has ended", || node.get("/v1/jobs").contains("\"done\""));
+    assert_eq!(node.stat("heal_failures"), 0, "a source that has just been started is no failure of a key");
     assert_eq!(cluster.datastores()[0].ask(&format!("EXISTS {}", own[..10].join(" "))).integer(), Some(10));
 
     set(0, &own);
@@ -504,6 +505,19 @@ fn a_key_that_cannot_be_copied_is_named_and_does_not_block_others() {
     until("it is copied", || datastores[2].ask("LLEN large") == Value::Integer(4));
     let healed = |line: &str| line.starts_with("dynomite_hints_peer_healed_total{") && line.ends_with(" 301");
     until("all keys are counted", || cluster.members[0].node.get("/metrics").lines().any(healed));
+}
+
+#[test]
+fn a_rebuild_that_leaves_a_key_out_has_failed() {
+    let Some(cluster) = Cluster::start(Shape::redis(1, 2, 1).line("compare_percent: 0")) else { return };
+    let (node, mut datastores) = (&cluster.members[0].node, cluster.datastores());
+    datastores[0].ask("CONFIG SET proto-max-bulk-len 1mb");
+    datastores[1].ask("CONFIG SET rdbcompression no");
+    (0..3).for_each(|_| _ = datastores[1].call(["RPUSH", "large", &"x".repeat(500_000)]));
+    datastores[1].ask("SET small 1");
+    node.post("/v1/rebuild");
+    until("the rebuild has failed", || node.get("/v1/jobs").contains("\"failed\""));
+    assert_eq!(datastores[0].ask("EXISTS small large"), Value::Integer(1));
 }
 
 #[test]

@@ -53,7 +53,7 @@ pub trait BatchContext {
     /// may be their only one.
     fn overrule(&mut self, key: &Key, replicas: &[PeerId]);
     /// Gives the target the keys as the source has them. Keys that are missing there are deleted.
-    fn copy(&mut self, source: PeerId, keys: &[&Key]) -> Result<(), String>;
+    fn copy(&mut self, source: PeerId, keys: &[&Key]) -> Result<(), CatchUpError>;
     /// Lets all members remove their hints for these keys and the target.
     fn remove_hints(&mut self, keys: &[&Key]) -> Result<(), String>;
 }
@@ -69,7 +69,7 @@ pub struct Healed {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CatchUpError {
-    /// Writes are paused for another node: try again soon.
+    /// Writes are paused for another node, or the source has just been started: try again soon.
     Busy,
     Failed(String),
 }

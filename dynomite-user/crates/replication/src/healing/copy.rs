@@ -202,10 +202,10 @@ impl BatchContext for Batch<'_> {
         add_hints(self.environment, key, replicas.iter().filter_map(|peer| self.topology.node(*peer)));
     }
 
-    fn copy(&mut self, source: PeerId, keys: &[&Key]) -> Result<(), String> {
+    fn copy(&mut self, source: PeerId, keys: &[&Key]) -> Result<(), CatchUpError> {
         if self.environment.shared().mode.has_log() {
             let is_copied = self.topology.node(source).is_some_and(|node| self.environment.copy_by_log(node, keys));
-            return is_copied.then_some(()).ok_or_else(|| "the log has not copied the keys".to_owned());
+            return is_copied.then_some(()).ok_or_else(|| "the log has not copied the keys".to_owned().into());
         }
         let has_times = self.environment.settings().has_times;
         let started = self.environment.now();
@@ -213,13 +213,16 @@ impl BatchContext for Batch<'_> {
         let size_max = CHUNK_MIN.max((round_trip / KEY_MICROS) as usize);
         let (mut rest, mut size) = (keys, CHUNK);
         while let Some(chunk @ [_, ..]) = rest.split_off(..size.min(size_max).min(rest.len())) {
-            let entries = read(self.conversation(source)?, chunk, has_times, UPTIME_MIN)
-                .map_err(|error| format!("a replica: {error}"))?;
+            let entries =
+                read(self.conversation(source)?, chunk, has_times, UPTIME_MIN).map_err(|error| match error.kind() {
+                    io::ErrorKind::ResourceBusy => CatchUpError::Busy,
+                    _ => format!("a replica: {error}").into(),
+                })?;
             let bytes: usize = entries.iter().flat_map(|entry| &entry.dump).map(Vec::len).sum();
             size = (CHUNK_BYTES / (1 + bytes / chunk.len())).max(CHUNK);
             // No member's pause ends before this. Afterwards the copy could replace a newer write until the key is copied again.
             if self.environment.now().since(self.started) + WRITE_TIME > self.pause.limit {
-                return Err("copying took longer than a member paused writes".to_owned());
+                return Err("copying took longer than a member paused writes".to_owned().into());
             }
             let written = match &mut self.target {
                 CopyTarget::Own => write(self.own, &entries, false),
@@ -278,7 +281,7 @@ pub fn read(source: &mut Conversation, keys: &[&Key], has_times: bool, uptime_mi
     source.queue(&[b"INFO", b"server"]);
     let mut replies = source.ask_queued(string)?.into_iter();
     if uptime_in(&String::from_utf8_lossy(&replies.next_back().flatten().unwrap_or_default())) < uptime_min {
-        return Err(io::Error::other("its datastore has just been started"));
+        return Err(io::Error::new(io::ErrorKind::ResourceBusy, "its datastore has just been started"));
     }
     let entries = with_fields.into_iter().map(|key| {
         let (dump, millis) = (replies.next().flatten(), replies.next().flatten());

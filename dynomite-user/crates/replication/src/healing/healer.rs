@@ -535,7 +535,10 @@ fn compare_if_unknown(
         Some(keys) => {
             let took = environment.now().since(started);
             tracing::info!("{keys} keys differed and were copied from another rack, in {took:?}");
-            if is_asked {
+            if is_asked && !session.skipped.is_empty() {
+                tracing::warn!("the rebuild has not copied {} keys: they are tried again", session.skipped.len());
+                shared.jobs.end(JobKind::Compare, false, environment.wall_millis());
+            } else if is_asked {
                 environment.stats().set(Stat::keys_divergent, 0);
                 environment.stats().set(Stat::keys_undecided, 0);
             }

@@ -59,7 +59,7 @@ pub struct HealingSession<'a> {
     /// Keys whose newest state cannot be reached now.
     pub postponed: BTreeSet<Key>,
     /// Keys that cannot be copied even alone. They keep a hint.
-    skipped: BTreeSet<Key>,
+    pub(super) skipped: BTreeSet<Key>,
     /// The keys that were copied since `hint_derived`.
     copied: BTreeSet<Key>,
     /// During a merge: the keys that were found to differ from an earlier rack.

@@ -296,7 +296,7 @@ impl BatchContext for Batch<'_> {
         }
     }
 
-    fn copy(&mut self, source: PeerId, keys: &[&Key]) -> Result<(), String> {
+    fn copy(&mut self, source: PeerId, keys: &[&Key]) -> Result<(), super::catch_up::CatchUpError> {
         for key in keys {
             let key = number(key);
             let state = self.world.nodes[(source.0 as usize + self.own) % NODES].store[key].clone();
