@@ -159,7 +159,7 @@ dyn_o_mite:
   # 1 to 86400
   warm_seconds: 300
 
-  # log: replicas apply one log, so they converge and lose no acknowledged write. plain: a node sends each write to all replicas. auto: the log while all racks have the same tokens and all nodes support it.
+  # log: replicas apply one log, so they converge and lose no acknowledged write. plain: a node sends each write to all replicas. auto: the log while the cluster has several racks and all nodes support it.
   # One of: auto, plain, log
   replication: auto
 

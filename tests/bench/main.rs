@@ -3,6 +3,7 @@
 mod absence;
 mod backup;
 mod cluster;
+mod distance;
 mod encryption;
 mod growth;
 mod healing;
@@ -117,6 +118,8 @@ enum Benchmark {
     Healing,
     /// The same absence with the log: memory, the time to catch up, and the longest wait
     Absence,
+    /// Two datacenters 150 ms apart, with 12 nodes: the rate of replicated writes, and the lag
+    Distance,
     /// Import, backup and restore of a cluster of 3 × 2 nodes with TLS: time and peak memory
     Backup,
     /// Gossip among 3, 50 and 500 simulated nodes
@@ -140,6 +143,7 @@ fn main() -> Result<()> {
         Benchmark::Growth => growth::run(&args),
         Benchmark::Healing => healing::run(&args),
         Benchmark::Absence => absence::run(&args),
+        Benchmark::Distance => distance::run(&args),
         Benchmark::Backup => backup::run(&args),
         Benchmark::Gossip => membership::gossip(&args),
         Benchmark::Join => membership::join(&args),

@@ -16,6 +16,7 @@ mod links;
 mod load;
 mod log;
 mod log_choice;
+mod log_rings;
 mod one_rack;
 mod order;
 mod partitions;

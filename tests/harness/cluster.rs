@@ -96,7 +96,8 @@ impl Cluster {
         Cluster::start_at(shape, places, Some(lan))
     }
 
-    fn start_at(shape: Shape, places: Vec<Placement>, lan: Option<&Lan>) -> Option<Cluster> {
+    /// The same, with these nodes instead of those of the shape.
+    pub fn start_at(shape: Shape, places: Vec<Placement>, lan: Option<&Lan>) -> Option<Cluster> {
         let mut members = Vec::new();
         for (number, place) in places.iter().enumerate() {
             let machine = lan.map(|lan| lan.machines()[number].clone());

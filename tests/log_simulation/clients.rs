@@ -92,7 +92,8 @@ impl Clients {
         let operations = mixes[[0, 0, 1, 1, 2, 2, 3][random.usize(..7)]].clone();
         let mixed = (0..random.usize(2..12)).map(|_| MIXED[random.usize(..MIXED.len())]).collect();
         let mut racks = BTreeMap::new();
-        world.nodes.iter().for_each(|node| *racks.entry(node.datacenter).or_default() += 1);
+        let places: BTreeSet<_> = world.nodes.iter().map(|node| (node.place.datacenter, node.place.rack)).collect();
+        places.iter().for_each(|(datacenter, _)| *racks.entry(*datacenter).or_default() += 1);
         let period = [30, 150][random.usize(..2)];
         Clients {
             is_stopped: false,
@@ -119,6 +120,11 @@ impl Clients {
     /// A host of this datacenter loses its log now. Its writes since this time may have reached no other replica.
     pub fn excuse_since(&mut self, since: u64, datacenter: u32) {
         self.excuses.push((since, self.now, datacenter));
+    }
+
+    /// Returns true if the datacenter has only one copy of each key.
+    pub fn has_one_rack(&self, datacenter: u32) -> bool {
+        self.racks[&datacenter] == 1
     }
 
     fn is_excused(&self, record: &Record) -> bool {
@@ -180,7 +186,7 @@ impl Clients {
 
     fn ask(&mut self, at: usize, world: &mut World) {
         let (client, number, random) = (&mut self.clients[at], self.records.len(), &mut world.random);
-        let (datacenter, watched) = (world.nodes[client.node].datacenter, client.watched.take());
+        let (datacenter, watched) = (world.nodes[client.node].place.datacenter, client.watched.take());
         let operation = match self.operations[random.usize(..self.operations.len())] {
             _ if watched.is_some() => Operation::Commit,
             Operation::Mixed if at == 0 => Operation::Rewrite,
@@ -196,7 +202,7 @@ impl Clients {
             Operation::Dequeue => format!("LPOP queue{datacenter}"),
             Operation::Watch => format!("WATCH watched{datacenter};GET watched{datacenter}"),
             Operation::Commit => format!(
-                "MULTI;SET watched{datacenter} {};INCR commits{datacenter};GET watched{datacenter};EXEC",
+                "MULTI;SET watched{datacenter} {};INCR commits{{watched{datacenter}}};GET watched{datacenter};EXEC",
                 seen + 1
             ),
             Operation::AddMember => format!("SADD members{} {number}", number % 4),
@@ -275,7 +281,8 @@ impl Clients {
             self.check_elements("an element of a queue", Operation::Enqueue, Some(datacenter), elements, unknown)?;
             let commits =
                 self.of(Operation::Commit, Some(datacenter)).filter_map(|(_, record)| record.reply.as_ref()?.1.last());
-            let [watched, count] = ["watched", "commits"].map(|key| read(format!("GET {key}{datacenter}")));
+            let [watched, count] =
+                [format!("GET watched{datacenter}"), format!("GET commits{{watched{datacenter}}}")].map(&mut read);
             if commits.clone().collect::<BTreeSet<_>>().len() < commits.count() || watched != count {
                 return Err(format!("two watching transactions have both committed: {watched:?} after {count:?}"));
             }

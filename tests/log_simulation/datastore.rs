@@ -34,6 +34,12 @@ pub struct Datastore {
     pub is_refusing: bool,
 }
 
+impl Default for Datastore {
+    fn default() -> Datastore {
+        Datastore::new(0)
+    }
+}
+
 impl Datastore {
     pub fn new(seed: u64) -> Datastore {
         Datastore { databases: [Store::with_seed(seed), Store::with_seed(seed)], is_refusing: false }
@@ -49,12 +55,16 @@ impl Datastore {
                     queued = (words[0] == b"MULTI").then(Vec::new);
                     out.extend_from_slice(b"+OK\r\n");
                 }
-                (b"EXEC", _) if is_aborted => out.extend_from_slice(b"-EXECABORT previous errors\r\n"),
-                (b"EXEC", Some(queued)) => {
+                (b"EXEC", _) if std::mem::take(&mut is_aborted) => {
+                    queued = None;
+                    out.extend_from_slice(b"-EXECABORT previous errors\r\n");
+                }
+                (b"EXEC", _) => {
+                    let queued = queued.take().unwrap_or_default();
                     encode::array_head(queued.len(), &mut out);
                     queued.iter().for_each(|words| self.run(words, &mut selected, millis, &mut out));
                 }
-                (b"SET", Some(_)) if self.is_refusing => {
+                (b"SET" | b"HSET", Some(_)) if self.is_refusing => {
                     is_aborted = true;
                     out.extend_from_slice(b"-MISCONF the disk is full\r\n");
                 }
@@ -93,7 +103,9 @@ impl Datastore {
                 self.ask(&Arguments::of(dump).collect::<Vec<_>>(), millis);
             }
             // Several steps for a few keys.
-            [b"SCAN", cursor, ..] => return self.databases[0].execute(&[b"SCAN", cursor, b"COUNT", b"4"], millis, out),
+            [b"SCAN", cursor, _, b"1000"] => {
+                return self.databases[0].execute(&[b"SCAN", cursor, b"COUNT", b"4"], millis, out);
+            }
             _ => return self.databases[*selected].execute(words, millis, out),
         }
         out.extend_from_slice(b"+OK\r\n");
@@ -124,6 +136,16 @@ impl Datastore {
         let mut dump = Vec::new();
         encode::command(&[vec![make.to_owned(), String::from_utf8_lossy(key).into_owned()], parts].concat(), &mut dump);
         Some(dump)
+    }
+
+    /// Copies all keys of another datastore.
+    pub fn absorb(&mut self, other: &mut Datastore, millis: u64) {
+        for key in other.ask(&[b"KEYS", b"*"], millis).iter().map(String::as_bytes) {
+            self.ask(&Arguments::of(&other.dump(key, millis).unwrap_or_default()).collect::<Vec<_>>(), millis);
+            if let Some(deadline) = other.ask(&[b"PEXPIRETIME", key], millis).first().filter(|time| *time != "-1") {
+                self.ask(&[b"PEXPIREAT", key, deadline.as_bytes()], millis);
+            }
+        }
     }
 
     /// Returns each key with its value and its deadline.

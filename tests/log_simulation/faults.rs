@@ -4,6 +4,7 @@
 
 use crate::clients::Clients;
 use crate::datastore::Datastore;
+use crate::ring::random_tokens;
 use crate::world::World;
 
 const SHAPES: &[&[usize]] = &[&[3], &[3], &[3], &[5], &[2], &[3, 1], &[2, 2], &[3, 3], &[1, 1, 1]];
@@ -32,6 +33,10 @@ pub enum Fault {
     DatastoreRefuses,
     LostConnection,
     DiskFull,
+    Join,
+    /// A node joins in every rack at once, all with the same tokens.
+    JoinEverywhere,
+    Move,
     /// This one and those below lose state. A node stops in order, and has kept its log only in memory.
     StopWithoutFiles,
     DatastoreRollback,
@@ -40,6 +45,9 @@ pub enum Fault {
     DiskLost,
     /// A node comes back without its disk just when the leader is cut off, and all other links work again.
     Amnesia,
+    Leave,
+    /// A node dies, and is removed from the ring.
+    Remove,
 }
 
 #[rustfmt::skip]
@@ -50,6 +58,11 @@ const FAULTS: &[Fault] = &[
     Fault::DiskLost, Fault::Amnesia,
 ];
 
+const CHANGES: &[Fault] =
+    &[Fault::Join, Fault::Join, Fault::JoinEverywhere, Fault::Move, Fault::Move, Fault::Leave, Fault::Remove];
+/// The seeds from this one on have racks of unequal nodes, and change the ring.
+pub const FIRST_WITH_CHANGES: u64 = 1 << 32;
+
 fn inject(fault: Fault, at: usize, world: &mut World) {
     tracing::info!("{} ms: {fault:?} at node {at}", world.now);
     let (count, until) = (world.nodes.len(), world.now + world.random.u64(50..2500));
@@ -59,7 +72,7 @@ fn inject(fault: Fault, at: usize, world: &mut World) {
         Fault::Cut => world.cuts.extend([(at, other), (other, at)]),
         Fault::OneWay => world.cuts.extend([(at, other)]),
         Fault::CutDatacenter => {
-            let is_inside = |node: usize| world.nodes[node].datacenter == world.nodes[at].datacenter;
+            let is_inside = |node: usize| world.nodes[node].place.datacenter == world.nodes[at].place.datacenter;
             let pairs = (0..count).flat_map(|one| (0..count).map(move |other| (one, other)));
             world.cuts.extend(pairs.filter(|(one, other)| is_inside(*one) != is_inside(*other)));
         }
@@ -101,6 +114,16 @@ fn inject(fault: Fault, at: usize, world: &mut World) {
                 .for_each(|(fault, at)| inject(fault, at, world));
         }
         Fault::DiskFull => world.nodes[at].is_disk_full = true,
+        Fault::Join | Fault::JoinEverywhere | Fault::Move => {
+            let tokens = random_tokens(&mut world.random);
+            match fault {
+                Fault::Join => world.join(at, tokens),
+                Fault::Move => world.begin_to_move(at, tokens),
+                _ => (0..count).for_each(|beside| world.join(beside, tokens.clone())),
+            }
+        }
+        Fault::Leave => world.nodes[at].place.leaves = world.nodes[at].writer.is_some(),
+        Fault::Remove => world.remove(at),
         Fault::DatastoreRollback | Fault::DatastoreEmptied | Fault::PowerFailure | Fault::DiskLost => {
             if matches!(fault, Fault::PowerFailure | Fault::DiskLost) {
                 world.kill(at, false);
@@ -142,31 +165,53 @@ fn stuck(what: &str, world: &World) -> String {
     format!("{what}{}", world.nodes.iter().map(status).collect::<String>())
 }
 
+/// Returns the tokens of one to three nodes, and of two spare ones.
+fn random_rack(random: &mut fastrand::Rng) -> Vec<Vec<u32>> {
+    let mut nodes: Vec<Vec<u32>> = Vec::new();
+    for _ in 0..random.usize(1..4) {
+        let tokens = random_tokens(random);
+        nodes.extend(nodes.iter().flatten().all(|token| !tokens.contains(token)).then_some(tokens));
+    }
+    [nodes, vec![Vec::new(); 2]].concat()
+}
+
 /// With `focus` only these faults occur.
 pub fn play(seed: u64, focus: &[Fault]) -> Result<(), String> {
     let mut random = fastrand::Rng::with_seed(seed);
     let racks = SHAPES[random.usize(..SHAPES.len())];
     let mut kinds: Vec<Fault> = (0..random.usize(2..7)).map(|_| FAULTS[random.usize(..FAULTS.len())]).collect();
+    let has_changes = seed >= FIRST_WITH_CHANGES;
+    if has_changes {
+        kinds.extend((0..random.usize(2..8)).map(|_| CHANGES[random.usize(..CHANGES.len())]));
+    }
     if !focus.is_empty() {
         kinds = focus.to_vec();
     }
     kinds.extend([Fault::Start, Fault::Start, Fault::Reconnect]);
     tracing::info!("racks {racks:?}, faults {kinds:?}");
-    let mut world = World::new(random, racks);
+    let mut world =
+        if has_changes { World::with_tokens(random, racks, random_rack) } else { World::new(random, racks) };
     let mut clients = Clients::new(&mut world);
     for _ in 0..world.random.usize(1..4) {
         if !run(&mut world, &mut clients, RECOVERY, |world, _| world.is_settled(false))? {
             return Err(stuck("the replicas do not become ready", &world));
         }
         run(&mut world, &mut clients, 600, |_, _| false)?;
-        let (began, lossy) = (world.now, world.random.usize(..world.nodes.len()));
+        let (began, members) = (world.now, world.members());
+        let lossy = members[world.random.usize(..members.len())];
         let pause = [40, 300, 1800][world.random.usize(..3)];
         for _ in 0..world.random.usize(2..10) {
             let (fault, at) = (kinds[world.random.usize(..kinds.len())], world.random.usize(..world.nodes.len()));
-            let at = world.leader().filter(|_| world.random.bool()).unwrap_or(at);
+            let members = world.members();
+            let at = world.leader().filter(|_| world.random.bool()).unwrap_or(members[at % members.len()]);
             let loses_state = fault as u8 >= Fault::StopWithoutFiles as u8;
-            if matches!(fault, Fault::PowerFailure | Fault::DiskLost | Fault::Amnesia | Fault::StopWithoutFiles) {
-                clients.excuse_since(began - 300, world.nodes[lossy].datacenter);
+            let datacenter = world.nodes[lossy].place.datacenter;
+            let loses_log = matches!(
+                fault,
+                Fault::PowerFailure | Fault::DiskLost | Fault::Amnesia | Fault::StopWithoutFiles | Fault::Remove
+            );
+            if loses_log || fault == Fault::Leave && clients.has_one_rack(datacenter) {
+                clients.excuse_since(began - 300, datacenter);
             }
             inject(fault, if loses_state { lossy } else { at }, &mut world);
             let time = world.random.u64(1..pause);
@@ -203,17 +248,5 @@ pub fn play(seed: u64, focus: &[Fault]) -> Result<(), String> {
         return Err(stuck("the replicas do not come to rest", &world));
     }
     let millis = (0..world.nodes.len()).map(|at| world.wall_millis(at)).max().unwrap_or(0);
-    clients.check(&mut world.nodes[0].datastore, millis)?;
-    let contents: Vec<_> = world.nodes.iter_mut().map(|node| node.datastore.content(millis)).collect();
-    for (at, content) in contents.iter().enumerate() {
-        if let Some((key, _)) =
-            content.iter().chain(&contents[0]).find(|one| !content.contains(one) || !contents[0].contains(one))
-        {
-            let value = |content: &[(String, String)]| {
-                content.iter().find(|(one, _)| one == key).map(|(_, value)| value.clone())
-            };
-            return Err(format!("{key} differs at node {at}\n{:?}\n{:?}", value(&contents[0]), value(content)));
-        }
-    }
-    Ok(())
+    world.equal_racks(millis, |datastore| clients.check(datastore, millis)).map(drop)
 }

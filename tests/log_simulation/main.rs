@@ -1,6 +1,6 @@
 //! Runs the real workers and writers of the log with datastores in memory, on virtual time. A seed decides the cluster, the clients and the faults.
 //!
-//! `world` has the nodes and the network, `faults` the schedule, and `clients` the requests with their checks. Each rule in `PLANTED`
+//! `world` has the nodes, `network` their links, `ring` their tokens, `faults` the schedule, and `clients` the requests with their checks. Each rule in `PLANTED`
 //! is left out once, and a seed that passes with the rule must then fail.
 
 mod clients;
@@ -8,6 +8,11 @@ mod clients;
 mod copies;
 mod datastore;
 mod faults;
+mod network;
+mod ring;
+mod scale;
+#[cfg(test)]
+mod shards;
 #[cfg(test)]
 mod void;
 mod worker;
@@ -19,9 +24,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use clap::Parser;
 use dynomite_log::rules::{Rule, WITHOUT};
 
+use faults::FIRST_WITH_CHANGES;
 use faults::Fault::{
-    self, Amnesia, Cut, CutDatacenter, DatastoreRollback, Exchange, Isolate, LostConnection, OneWay, PowerFailure,
-    Reconnect, Skew, Suspend,
+    self, Amnesia, Cut, CutDatacenter, DatastoreRollback, Exchange, Isolate, Join, JoinEverywhere, LostConnection,
+    Move, OneWay, PowerFailure, Reconnect, Skew, Suspend,
 };
 
 /// Each rule with a part of the message that its absence must cause, the faults that show it soonest, and the seed at
@@ -46,6 +52,9 @@ const PLANTED: &[(Rule, &str, &[Fault], u64)] = &[
     (Rule::Void, "the sum of Count", &[Isolate], 49),
     (Rule::Admission, "the sum of Count", &[Isolate, Amnesia], 52),
     (Rule::Watch, "both committed", &[Reconnect], 1),
+    (Rule::Successors, "is lost", &[JoinEverywhere], FIRST_WITH_CHANGES),
+    (Rule::Inherited, "does not own", &[Join, Move], FIRST_WITH_CHANGES),
+    (Rule::Witnesses, "an old value", &[JoinEverywhere], FIRST_WITH_CHANGES),
 ];
 
 #[derive(Parser)]
@@ -56,6 +65,12 @@ struct Args {
     /// The number of seeds
     #[arg(long, default_value_t = 200)]
     seeds: u64,
+    /// Play the seeds with racks of unequal nodes, in which nodes join, move and leave
+    #[arg(long)]
+    changes: bool,
+    /// Print the cost of idle clusters of several sizes for each node
+    #[arg(long)]
+    scale: bool,
     /// Leave out each rule in turn, and look among the seeds for one that fails
     #[arg(long)]
     planted: bool,
@@ -87,13 +102,31 @@ fn count_failures(numbers: std::ops::Range<u64>, act: impl Fn(u64) -> bool + Syn
     failures.into_inner()
 }
 
+fn print_scale() -> ExitCode {
+    println!("| nodes in 3 × 3 racks | messages/s | bytes/s | CPU time/s |\n|---|---|---|---|");
+    for nodes in [1, 5, 20] {
+        match scale::idle_cost(nodes) {
+            Ok(scale::Cost(messages, bytes, time)) => println!("| {} | {messages} | {bytes} | {time:.1?} |", 9 * nodes),
+            Err(why) => {
+                println!("{why}");
+                return ExitCode::FAILURE;
+            }
+        }
+    }
+    ExitCode::SUCCESS
+}
+
 fn main() -> ExitCode {
     let args = Args::parse();
     if args.verbose {
         tracing_subscriber::fmt().without_time().with_target(false).with_level(false).init();
     }
     args.key.iter().for_each(|key| _ = datastore::TRACED.set(key.clone()));
-    let seeds = args.from..args.from + args.seeds;
+    if args.scale {
+        return print_scale();
+    }
+    let first = args.from + if args.changes { FIRST_WITH_CHANGES } else { 0 };
+    let seeds = first..first + args.seeds;
     let passes = |seed| run(seed, &[], None).inspect_err(|why| println!("seed {seed}: {why}")).is_ok();
     let is_noticed = |at: u64| {
         let (rule, message, focus, first) = PLANTED[at as usize];
@@ -123,16 +156,16 @@ mod tests {
 
     /// A release must read what earlier ones have stored and sent.
     #[test]
-    fn files_and_messages_of_version_1_are_read() {
+    fn files_and_messages_of_version_2_are_read() {
         let mut recovered = Recovered::default();
-        let logged = recovered.read(include_bytes!("../fuzz/seeds/log/file-1")).unwrap();
+        let logged = recovered.read(include_bytes!("../fuzz/seeds/log/file-2")).unwrap();
         assert!(!recovered.is_damaged() && logged != dynomite_log::Vector::default());
-        let (mut rest, mut again) = (&include_bytes!("../fuzz/seeds/log/messages-1")[..], Vec::new());
+        let (mut rest, mut again) = (&include_bytes!("../fuzz/seeds/log/messages-2")[..], Vec::new());
         while let Some((envelope, len)) = Envelope::decode(rest).unwrap() {
             envelope.encode(&mut again);
             rest = &rest[len..];
         }
-        assert_eq!(again, include_bytes!("../fuzz/seeds/log/messages-1"));
+        assert_eq!(again, include_bytes!("../fuzz/seeds/log/messages-2"));
     }
 
     /// An image that made no command, a gap behind a replica that was ready, a void write without another copy, the
@@ -147,7 +180,7 @@ mod tests {
 
     #[test]
     fn the_first_seeds_pass() {
-        for seed in 0..3 {
+        for seed in (0..3).chain([super::FIRST_WITH_CHANGES]) {
             assert_eq!(super::run(seed, &[], None), Ok(()), "seed {seed}");
         }
     }

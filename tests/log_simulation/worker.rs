@@ -9,7 +9,7 @@ use dynomite_log::call::{Caller, Outcome, Submission};
 use dynomite_proxy::connection::memory::{InMemory, Input, StreamId, StreamOutput};
 use dynomite_proxy::connection::worker::Worker as RealWorker;
 use dynomite_proxy::coordinator::Requester;
-use dynomite_ring::{ConsistencyLevel, NodeState, Shards, Topology};
+use dynomite_ring::{ConsistencyLevel, NodeState, Topology};
 use dynomite_state::{Control, DatastoreFault};
 use dynomite_user::daemon::in_memory_settings;
 
@@ -29,8 +29,9 @@ impl Worker {
         let level = ConsistencyLevel::DcOne;
         let control = Arc::new(Control::new(level, level, false, NodeState::Normal));
         control.datastore.report_datastore(None, Some(DatastoreFault::Log));
-        control.replication.mode.choose_log(Shards::of(&topology), now);
-        let mut real = RealWorker::in_memory(in_memory_settings(&["timeout: 3000"]), topology.into(), control);
+        control.replication.mode.choose_log(now);
+        let mut real =
+            RealWorker::in_memory(in_memory_settings(&["timeout: 3000", "hash_tag: '{}'"]), topology.into(), control);
         real.begin_wakeup(now);
         Worker { real, clients: BTreeMap::new(), datastores: Vec::new(), is_readable: false, has_news: true }
     }
@@ -48,6 +49,13 @@ impl Worker {
             self.real.coordinator.on_call_answered(caller.number, outcome, usize::MAX, now, &mut self.real.io);
             self.has_news = true;
         }
+    }
+
+    pub fn set_topology(&mut self, topology: Arc<Topology>) {
+        let gone = self.real.io.peers.set_topology(&topology, &self.real.stats);
+        self.real.coordinator.set_topology(topology);
+        self.real.drop_peer_links(gone, true);
+        self.has_news = true;
     }
 
     pub fn set_readable(&mut self, is_readable: bool) {

@@ -54,6 +54,7 @@ const COMMANDS: &[&[&str]] = &[
     &["sim", "--seeds", "45", "--commit-seeds", "15"],
     &["sim", "--changes", "--seeds", "40", "--commit-seeds", "10"],
     &["sim", "log", "--seeds", "300"],
+    &["sim", "log", "--changes", "--seeds", "100"],
     &["sim", "log", "--planted", "--seeds", "2000"],
     KERNELS,
 ];

@@ -15,7 +15,7 @@ use crate::progress::Progress;
 const POLL_PERIOD: Duration = Duration::from_millis(250);
 /// The cluster must be at rest for so long before each step. Nodes read their seed files once a second.
 const REST: Duration = Duration::from_millis(1500);
-/// A rebalance ends with an error if it has waited so long while no job was running.
+/// A rebalance ends with an error if it has waited so long while no job was running and no key was copied.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// A node refuses `move` in its first seconds.
 const UPTIME_SECONDS: u64 = 7;
@@ -51,21 +51,9 @@ pub fn plan(members: &[MemberRow]) -> api::Rebalance {
     };
     let moves: Vec<api::Move> = plan::moves(racks.iter().map(layout).collect()).into_iter().map(describe).collect();
     let mut notes = Vec::new();
-    if racks.iter().any(|rack| rack.len() != racks[0].len()) {
-        notes.push(
-            "The racks have different sizes, so the cluster has plain replication, which can lose writes.".to_owned(),
-        );
-    } else if !moves.is_empty() && racks.len() > 1 {
-        notes.push(
-            "Until its racks are equal, the cluster has plain replication: a failure then can lose writes.".to_owned(),
-        );
-    }
-    let has_two_racks = |one: &api::Move| racks.iter().filter(|rack| rack[0].datacenter == one.datacenter).count() == 2;
-    if moves.iter().any(has_two_racks) {
-        notes.push(
-            "With two racks, quorum levels fail during a move: set dc_one first (`dynomite admin consistency`)."
-                .to_owned(),
-        );
+    let is_plain = !members.iter().all(|member| log_of(member).is_some_and(|log| log.enabled));
+    if is_plain && !moves.is_empty() && racks.len() > 1 {
+        notes.push("The cluster has plain replication, so a failure during a move can lose writes.".to_owned());
     }
     api::Rebalance { moves, notes }
 }
@@ -86,6 +74,10 @@ pub fn text(plan: &api::Rebalance) -> String {
         count => writeln!(text, "The plan has {count} moves{}.", about(keys)),
     };
     plan.notes.iter().fold(text, |text, note| text + note + "\n")
+}
+
+fn log_of(member: &MemberRow) -> Option<&api::LogStatus> {
+    member.report.as_ref()?.figures.log.as_ref()
 }
 
 fn shares_rack(one: &MemberRow, other: &MemberRow) -> bool {
@@ -194,13 +186,18 @@ impl<'a> Run<'a> {
         &mut self,
         objection: impl Fn(&[MemberRow]) -> Option<String>,
     ) -> Result<Vec<MemberRow>, String> {
-        let (mut worked_at, mut stirred_at) = (Instant::now(), Instant::now());
+        let (mut worked_at, mut stirred_at, mut copied_before) = (Instant::now(), Instant::now(), 0);
         loop {
             let surveyed = status::survey(self.host, self.port, false).await;
             let members = surveyed.as_deref().unwrap_or_default();
             let obstacle = surveyed.as_ref().err().cloned().or_else(|| rolling::obstacle(members));
             let obstacle = obstacle.or_else(|| unstarted(members)).or_else(|| objection(members));
             let job = jobs(members).find(|(_, job)| JOBS.contains(&&*job.name) && job.is_unfinished());
+            // The log copies keys without a job.
+            let copied = members.iter().filter_map(log_of).map(|log| log.keys_copied).sum::<u64>();
+            if std::mem::replace(&mut copied_before, copied) != copied {
+                worked_at = Instant::now();
+            }
             match (job, obstacle) {
                 (Some((member, job)), _) => {
                     (worked_at, stirred_at) = (Instant::now(), Instant::now());

@@ -32,7 +32,6 @@ use dynomite_tls::{Files, Migration};
 
 pub use check::check;
 pub use lookup::Lookup;
-pub use nodes::UNEQUAL_RACKS;
 pub use problem::{Invalid, Problem, located};
 pub use reference::reference;
 pub use value::{

@@ -45,20 +45,11 @@ fn is_same(one: &ConfiguredAddress, other: &ConfiguredAddress) -> bool {
     }
 }
 
-pub const UNEQUAL_RACKS: &str =
-    "directive \"replication\": log needs the same tokens in all racks, and all nodes of one rack in the file";
-
 /// The requirements of `replication: log`.
 pub fn log(config: &Config, line: LineOf<'_>, problems: &mut Vec<Problem>) {
-    let mut racks: BTreeMap<(&str, &str), BTreeSet<BTreeSet<u32>>> = BTreeMap::new();
-    let seeds = config.seeds.iter().map(|seed| (&seed.datacenter, &seed.rack, &seed.tokens));
-    for (datacenter, rack, tokens) in seeds.chain([(&config.datacenter, &config.rack, &config.tokens)]) {
-        racks.entry((datacenter, rack)).or_default().insert(tokens.iter().map(|token| token.0).collect());
-    }
     let reasons = [
         (config.protocol != Protocol::Resp, "directive \"replication\": log needs Redis or Valkey"),
         (config.read_repairs_enabled, "directive \"replication\": log replaces read_repairs_enabled; remove that"),
-        (!racks.values().any(|full| racks.values().all(|rack| rack.is_subset(full))), UNEQUAL_RACKS),
     ];
     let applying = reasons.into_iter().filter(|(applies, _)| *applies && config.replication == Replication::Log);
     problems.extend(applying.map(|(_, text)| Problem { line: line("replication"), text: text.to_owned() }));

@@ -157,7 +157,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "How long a memcached that joins gets the items that clients read, before it is read itself.",
                 |config, value| config.warm_time = Duration::from_secs(value.number());
             "replication" Choice(Replication::NAMES), Is("auto"),
-                "log: replicas apply one log, so they converge and lose no acknowledged write. plain: a node sends each write to all replicas. auto: the log while all racks have the same tokens and all nodes support it.",
+                "log: replicas apply one log, so they converge and lose no acknowledged write. plain: a node sends each write to all replicas. auto: the log while the cluster has several racks and all nodes support it.",
                 |config, value| config.replication = choose(value.text(), Replication::parse, Replication::NAMES)?;
             "log_bytes_max" Bytes(1 << 20, 1 << 40), Is("268435456"),
                 "The size of the log's entries that are kept for other replicas, in memory and on disk.",

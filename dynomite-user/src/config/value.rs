@@ -105,7 +105,7 @@ choices! {
     }
     /// How writes reach the other replicas.
     Replication {
-        /// The log while all racks have the same tokens and all nodes support it.
+        /// The log while the cluster has several racks and all nodes support it.
         #[default]
         Auto = "auto",
         Plain = "plain",

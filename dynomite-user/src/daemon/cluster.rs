@@ -241,7 +241,7 @@ impl Cluster {
             if is_changed {
                 self.dismiss_predecessors(&topology).await;
             }
-            let is_plain_change = is_changed && !self.keeps_log(&membership).await;
+            let is_plain_change = is_changed && !self.keeps_log(&topology).await;
             let gaining = match is_plain_change && (is_settled || is_decided) && self.can_fetch(&topology) {
                 true => topology.gaining_since(&self.shown()),
                 false => BTreeSet::new(),

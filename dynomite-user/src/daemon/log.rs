@@ -17,7 +17,7 @@ use dynomite_base::lock;
 use dynomite_log::{NodeId, Settings};
 use dynomite_proxy::connection::perform::IoSettings;
 use dynomite_replication::MemberJobs;
-use dynomite_ring::{Node, Shards};
+use dynomite_ring::Node;
 use dynomite_state::{Phase, Replicates, WriteTracker};
 use sha2::{Digest as _, Sha256};
 
@@ -26,7 +26,7 @@ use super::state_file;
 use crate::config::{Config, Replication};
 use crate::log_writer::{Command, Options, Prepared};
 use choice::Chooser;
-pub use choice::change_objection;
+pub use choice::ring_objection;
 use node::{NodeOfLog, answer};
 use plain::ToPlain;
 pub use shown::ShownLog;
@@ -36,8 +36,6 @@ use switch::Switch;
 pub struct LogStart {
     pub prepared: Prepared,
     pub io: IoSettings,
-    /// The shards of `replication: log`.
-    pub required: Option<Shards>,
     pub jobs: Arc<MemberJobs>,
     /// Plain replication would fill an empty datastore.
     pub fills: bool,
@@ -59,9 +57,16 @@ pub fn id_of(node: &Node) -> NodeId {
     NodeId(digest.iter().take(8).fold(0, |id, byte| id << 8 | u64::from(*byte)))
 }
 
+/// Returns the text by which the handshake shows that two nodes can have a common log.
+pub fn kind() -> String {
+    format!("messages of version {}", dynomite_log::VERSION)
+}
+
 pub fn settings_of(config: &Config) -> Settings {
     Settings {
         database: config.database,
+        hash: config.hash,
+        hash_tag: config.hash_tag,
         bytes_max: config.log_bytes_max,
         keys_per_second: config.heal_keys_per_second,
         adopts_keys: config.replication == Replication::Log,
@@ -79,35 +84,29 @@ struct Follower {
 
 impl Follower {
     /// Returns when the node stops, or can never change its mode again.
-    fn run(&self, mut prepared: Prepared, required: Option<Shards>) -> Option<()> {
+    fn run(&self, mut prepared: Prepared) -> Option<()> {
         let (cluster, settings) = (&*self.shown.cluster, &self.to_plain.settings);
-        let (chooser, mode) = (Chooser { cluster, settings, required }, &cluster.control.replication.mode);
+        let (chooser, mode) = (Chooser { cluster, settings }, &cluster.control.replication.mode);
         if mode.phase() == Phase::Undecided {
-            let (started, chosen) = (cluster.clock.now(), chooser.choose());
-            match chosen {
-                Some(shards) => {
+            let started = cluster.clock.now();
+            match chooser.choose() {
+                true => {
                     // The wait for other members need not be repeated.
                     let alone_time = settings.alone_time.saturating_sub(chooser.alone_since(started));
-                    prepared = self.run_log(prepared, shards, alone_time, &chooser)?;
+                    prepared = self.run_log(prepared, alone_time, &chooser)?;
                 }
-                None => mode.objection().into_iter().for_each(|_| self.to_plain.begin(None)),
+                false => mode.objection().into_iter().for_each(|_| self.to_plain.begin(None)),
             }
         }
         let mut switch = self.to_plain.may_return.then(|| Switch::new(&chooser, &self.to_plain))?;
         loop {
-            let shards = switch.await_log(|| answer(cluster, prepared.refuse_commands()))?;
-            prepared = self.run_log(prepared, shards, settings.alone_time, &chooser)?;
+            switch.await_log(|| answer(cluster, prepared.refuse_commands()))?;
+            prepared = self.run_log(prepared, settings.alone_time, &chooser)?;
         }
     }
 
     /// Returns when the log has ended. `None`: the node stops.
-    fn run_log(
-        &self,
-        prepared: Prepared,
-        shards: Shards,
-        alone_time: Duration,
-        chooser: &Chooser<'_>,
-    ) -> Option<Prepared> {
+    fn run_log(&self, prepared: Prepared, alone_time: Duration, chooser: &Chooser<'_>) -> Option<Prepared> {
         let (cluster, control) = (&self.shown.cluster, &self.shown.cluster.control);
         // Without it every start counts as one after a power failure.
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")
@@ -128,9 +127,9 @@ impl Follower {
         // `stop` must either find the writer, or prevent its start.
         let mut writer = Some(lock(&self.writer)).filter(|_| !control.node.is_draining())?;
         let (is_switch, (sender, ended)) = (control.replication.mode.phase() == Phase::Entering, channel());
-        let node = NodeOfLog::new(shards.clone(), self.io.clone(), self.shown.clone(), self.to_plain.clone());
-        control.members.verifier.set_replicates(Replicates::Log(shards.fingerprint()));
-        let choose = || control.replication.mode.choose_log(shards.clone(), cluster.clock.now());
+        let node = NodeOfLog::new(self.io.clone(), self.shown.clone(), self.to_plain.clone());
+        control.members.verifier.set_replicates(Replicates::Log(kind()));
+        let choose = || control.replication.mode.choose_log(cluster.clock.now());
         if !is_switch {
             choose();
         }
@@ -147,7 +146,7 @@ impl Follower {
 
 impl LogThread {
     pub fn start(cluster: Arc<Cluster>, start: LogStart) -> anyhow::Result<LogThread> {
-        let LogStart { prepared, io, required, jobs, fills, may_return } = start;
+        let LogStart { prepared, io, jobs, fills, may_return } = start;
         let chooses = cluster.control.replication.mode.phase() == Phase::Undecided;
         let shown = Arc::new(ShownLog { cluster: cluster.clone(), status: Mutex::default(), nodes: Mutex::default() });
         let to_plain = Arc::new(ToPlain { settings: settings_of(&cluster.config), cluster, jobs, fills, may_return });
@@ -155,7 +154,7 @@ impl LogThread {
         let follower = Follower { shown, to_plain, io, writer: log.writer.clone() };
         std::thread::Builder::new()
             .name("log-choice".to_owned())
-            .spawn(move || follower.run(prepared, required))
+            .spawn(move || follower.run(prepared))
             .context("cannot start the thread of the log")?;
         Ok(log)
     }

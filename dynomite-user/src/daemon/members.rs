@@ -9,7 +9,7 @@ use std::time::Duration;
 use dynomite_base::{ConfiguredAddress, HostPort};
 use dynomite_cluster::seeds::{environment, list};
 use dynomite_cluster::{Announcement, GossipEntry, Resolver, Seed};
-use dynomite_ring::{Node, Shards, Topology};
+use dynomite_ring::{Node, Topology};
 use dynomite_state::{ClusterView, Control, NodeView};
 use tokio::sync::oneshot;
 
@@ -20,15 +20,6 @@ pub fn topology(config: &Config) -> Result<Topology, Vec<Problem>> {
     let seeds = config.seeds.iter().map(|seed| node(config, seed));
     Topology::build(own(config), seeds.collect())
         .map_err(|problems| problems.iter().map(|problem| Problem::of_file(problem.to_string())).collect())
-}
-
-/// Returns the shards for `replication: log`. The error says why the ring has none.
-pub fn shards(config: &Config) -> Result<Shards, String> {
-    let topology =
-        topology(config).map_err(|problems| problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))?;
-    Some(Shards::of(&topology))
-        .filter(|shards| shards.fit(&topology))
-        .ok_or_else(|| crate::config::UNEQUAL_RACKS.to_owned())
 }
 
 /// Returns the node that a seed describes.

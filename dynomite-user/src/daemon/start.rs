@@ -12,7 +12,7 @@ use dynomite_cluster::{MemberList, PeerRegistry, Provider, Resolver};
 use dynomite_protocol::Protocol;
 use dynomite_replication::MemberJobs;
 use dynomite_replication::healing::absence::others_serve;
-use dynomite_ring::{NodeState, Shards};
+use dynomite_ring::NodeState;
 use dynomite_state::{Control, DatastoreFault, GossipInbox, MissingData, Replicates, Setting, Verifier, fence};
 use tokio::sync::oneshot;
 
@@ -41,8 +41,6 @@ pub struct Seeds {
     members_file: Option<MembersFile>,
     moves: Arc<Mutex<Moves>>,
     list: MemberList,
-    /// The shards of `replication: log`.
-    shards: Option<Shards>,
     /// The first seeds of the configuration stand in its file. The others were added by `find_seeds`.
     of_file: usize,
 }
@@ -61,12 +59,8 @@ pub fn find_seeds(config: &mut Config) -> anyhow::Result<Seeds> {
     let moves = Moves::restore(config);
     let of_file = config.seeds.len();
     let mut provider = advertise::seed_provider(config, &environment).map_err(anyhow::Error::msg)?;
-    // A seed provider may name further nodes later, so only the file decides the shards.
-    let shards = (config.replication == Replication::Log)
-        .then(|| members::shards(config))
-        .transpose()
-        .map_err(anyhow::Error::msg)?;
-    let verifier = identity::load(config, provider.is_some(), shards.as_ref().map(Shards::fingerprint));
+    let required_log = (config.replication == Replication::Log).then(super::log::kind);
+    let verifier = identity::load(config, provider.is_some(), required_log);
     if let Some(provider) = &mut provider {
         provider.verifier = Some(verifier.clone());
         match provider.start() {
@@ -83,7 +77,7 @@ pub fn find_seeds(config: &mut Config) -> anyhow::Result<Seeds> {
         }
         None => MemberList::None,
     };
-    Ok(Seeds { provider, verifier, members_file, moves: Arc::new(moves.into()), list, shards, of_file })
+    Ok(Seeds { provider, verifier, members_file, moves: Arc::new(moves.into()), list, of_file })
 }
 
 /// Returns true if the node must not be read before it is known whether its datastore is empty.
@@ -114,7 +108,9 @@ fn may_have_log(config: &Config, options: &RunOptions, seeds: &Seeds, topology: 
         }
         Replication::Log => true,
         Replication::Auto => {
-            may_switch(config, options) && (!topology.has_one_copy() || seeds.provider.is_some() || has_files())
+            // Its seeds may know further racks.
+            let may_learn = seeds.provider.is_some() || config.enable_gossip && !topology.is_alone();
+            may_switch(config, options) && (!topology.has_one_copy() || may_learn || has_files())
         }
     })
 }
@@ -155,7 +151,7 @@ pub fn create_components(
     }
     let clock = Clock::start();
     if may_have_log(&config, &options, seeds, &topology)? {
-        control.replication.mode.begin_to_choose(seeds.shards.is_some(), clock.now());
+        control.replication.mode.begin_to_choose(config.replication == Replication::Log, clock.now());
         seeds.verifier.set_replicates(Replicates::Undecided);
         let objections = [
             (config.replication == Replication::Plain, "this node has replication: plain"),
@@ -275,8 +271,8 @@ pub fn start_workers(
     let seed_lists = cluster.follow(runtime, received, &config.seeds[seeds.of_file..], seeds.list);
     let (jobs, fills) = (MemberJobs::new(cluster.clone()), fills_at_start(config, &parts.options));
     let start = |prepared| {
-        let (io, required) = (workers.source.settings(config).io, seeds.shards.take());
-        LogThread::start(cluster.clone(), LogStart { prepared, io, required, jobs: jobs.clone(), fills, may_return })
+        let io = workers.source.settings(config).io;
+        LogThread::start(cluster.clone(), LogStart { prepared, io, jobs: jobs.clone(), fills, may_return })
     };
     let log = prepared.map(start).transpose()?;
     Ok(RunningNode { workers, cluster, seed_lists, jobs, log })

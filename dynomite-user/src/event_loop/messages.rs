@@ -145,6 +145,8 @@ pub(super) impl Worker {
                     let gone = self.io.peers.set_topology(&topology, &self.stats);
                     self.coordinator.set_topology(topology);
                     self.drop_peer_links(gone, true);
+                    // Clients that wait for a key follow it before its previous owner deletes it.
+                    self.on_state();
                     self.unconfirmed.push(unconfirmed);
                     self.confirm_topology();
                 }

@@ -1,15 +1,16 @@
-//! The files of the log: numbered files in one directory, of which the last one is appended to.
+//! The files of the log: one directory for each shard, with numbered files of which the last one is appended to.
 //! Owns: their names, and the thread that syncs and deletes them. `dynomite_log::record` has their content.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
-use std::time::Duration;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::time::{Duration, Instant};
 
-use dynomite_log::Vector;
 use dynomite_log::record::{Recovered, Segment};
+use dynomite_log::{FileChange, Vector};
 
 use crate::private_files;
 
@@ -21,93 +22,151 @@ pub struct Files {
     directory: PathBuf,
     /// The lock on the directory.
     _lock: File,
+    shards: BTreeMap<u64, ShardFiles>,
+    syncer: Sender<SyncOrder>,
+}
+
+#[derive(Default)]
+struct ShardFiles {
     current: Option<Arc<File>>,
     number: u64,
     /// The files before the current one, each with the entries up to its end.
     older: Vec<(u64, Vector)>,
-    /// Takes a new current file, and the files that it makes needless.
-    syncer: Sender<(Arc<File>, Vec<PathBuf>)>,
 }
 
-fn path_of(directory: &Path, number: u64) -> PathBuf {
-    directory.join(format!("{number:010}.log"))
+/// A shard with its new current file, if it has one, and the paths that are needless once all current files are synced.
+struct SyncOrder(u64, Option<Arc<File>>, Vec<PathBuf>);
+
+fn directory_of(directory: &Path, shard: u64) -> PathBuf {
+    directory.join(format!("{shard:016x}"))
+}
+
+fn path_of(directory: &Path, shard: u64, number: u64) -> PathBuf {
+    directory_of(directory, shard).join(format!("{number:010}.log"))
+}
+
+/// Returns the numbers that `parse` finds among the names in a directory, in ascending order.
+fn numbers_in(directory: &Path, parse: impl Fn(&str) -> Option<u64>) -> io::Result<Vec<u64>> {
+    let entries = fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;
+    let mut numbers: Vec<u64> = entries.iter().filter_map(|entry| parse(entry.file_name().to_str()?)).collect();
+    numbers.sort_unstable();
+    Ok(numbers)
+}
+
+/// Runs until the sender is dropped. A failure shows in the next write, or as a missing tail after the next boot.
+#[expect(clippy::disallowed_methods, reason = "the period of the syncs is real time")]
+fn keep_synced(directory: &Path, orders: &Receiver<SyncOrder>) {
+    let (mut current, mut synced_at) = (BTreeMap::<u64, Arc<File>>::new(), Instant::now());
+    loop {
+        match orders.recv_timeout(SYNC_PERIOD.saturating_sub(synced_at.elapsed())) {
+            Ok(SyncOrder(shard, Some(file), needless)) => {
+                current.insert(shard, file.clone()).into_iter().for_each(|before| _ = before.sync_data());
+                let sync = |path: &Path| File::open(path)?.sync_all();
+                if file
+                    .sync_data()
+                    .and_then(|()| sync(&directory_of(directory, shard)))
+                    .and_then(|()| sync(directory))
+                    .is_ok()
+                {
+                    needless.iter().for_each(|path| _ = fs::remove_file(path));
+                }
+            }
+            Ok(SyncOrder(shard, None, needless)) => {
+                current.remove(&shard);
+                needless.iter().for_each(|path| _ = fs::remove_dir_all(path));
+            }
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return current.values().for_each(|file| _ = file.sync_data()),
+        }
+        if synced_at.elapsed() >= SYNC_PERIOD {
+            synced_at = Instant::now();
+            current.values().for_each(|file| _ = file.sync_data());
+        }
+    }
 }
 
 impl Files {
-    /// Reads all files. The next call must be `begin`.
-    pub fn open(directory: &Path) -> io::Result<(Files, Recovered)> {
+    /// Reads all files. The first change of each shard must begin a file, or delete all.
+    pub fn open(directory: &Path) -> io::Result<(Files, Vec<Recovered>)> {
         private_files::create_directory(directory)?;
         let lock = File::open(directory)?;
         rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive)
             .map_err(|_| io::Error::other("another process has it"))?;
+        for shard in numbers_in(directory, |name| u64::from_str_radix(name.strip_suffix(".deleted")?, 16).ok())? {
+            let _ = fs::remove_dir_all(directory_of(directory, shard).with_extension("deleted"));
+        }
         let room =
             private_files::create(directory.join("new")).and_then(|mut file| file.write_all(&vec![0; ROOM_BYTES]));
         fs::remove_file(directory.join("new")).and(room)?;
-        let number = |entry: fs::DirEntry| entry.file_name().to_str()?.strip_suffix(".log")?.parse().ok();
-        let mut numbers: Vec<u64> =
-            fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?.into_iter().filter_map(number).collect();
-        numbers.sort_unstable();
-        let (mut recovered, mut older) = (Recovered::default(), Vec::new());
-        for number in &numbers {
-            let logged = recovered.read(&fs::read(path_of(directory, *number))?);
-            older.push((
-                *number,
-                logged.map_err(|_| io::Error::other("a newer release has written it, and it is left as it is"))?,
-            ));
-        }
-        let (syncer, changes) = channel::<(Arc<File>, Vec<PathBuf>)>();
-        let synced = lock.try_clone().and_then(|_| File::open(directory))?;
-        let sync = move || {
-            let mut current: Option<Arc<File>> = None;
-            loop {
-                let change = changes.recv_timeout(SYNC_PERIOD);
-                // A failure shows in the next write, or as a missing tail after the next boot.
-                current.iter().for_each(|file| _ = file.sync_data());
-                match change {
-                    Ok((file, needless)) => {
-                        if file.sync_data().and_then(|()| synced.sync_all()).is_ok() {
-                            needless.iter().for_each(|path| _ = fs::remove_file(path));
-                        }
-                        current = Some(file);
-                    }
-                    Err(RecvTimeoutError::Timeout) => {}
-                    Err(RecvTimeoutError::Disconnected) => return,
-                }
+        let (mut shards, mut contents) = (BTreeMap::new(), Vec::new());
+        for shard in numbers_in(directory, |name| u64::from_str_radix(name, 16).ok().filter(|_| name.len() == 16))? {
+            let (mut recovered, mut files) = (Recovered::default(), ShardFiles::default());
+            for number in numbers_in(&directory_of(directory, shard), |name| name.strip_suffix(".log")?.parse().ok())? {
+                let logged = recovered.read(&fs::read(path_of(directory, shard, number))?);
+                let logged =
+                    logged.map_err(|_| io::Error::other("a newer release has written it, and it is left as it is"))?;
+                files.older.push((number, logged));
+                files.number = number;
             }
-        };
-        std::thread::Builder::new().name("log-sync".to_owned()).spawn(sync)?;
-        let number = numbers.last().copied().unwrap_or(0);
-        Ok((Files { directory: directory.to_owned(), _lock: lock, current: None, number, older, syncer }, recovered))
+            shards.insert(shard, files);
+            contents.push(recovered);
+        }
+        let ((syncer, orders), synced) = (channel(), directory.to_owned());
+        std::thread::Builder::new().name("log-sync".to_owned()).spawn(move || keep_synced(&synced, &orders))?;
+        Ok((Files { directory: directory.to_owned(), _lock: lock, shards, syncer }, contents))
     }
 
-    pub fn append(&mut self, records: &[u8]) -> io::Result<()> {
-        self.current.as_deref().map_or(Ok(()), |mut file| file.write_all(records))
+    pub fn change(&mut self, shard: u64, change: FileChange) -> io::Result<()> {
+        match change {
+            FileChange::Append(records) => {
+                let current = self.shards.get(&shard).and_then(|files| files.current.as_deref());
+                current.map_or(Ok(()), |mut file| file.write_all(&records))
+            }
+            FileChange::Begin(segment) => self.begin(shard, segment),
+            FileChange::DeleteAll => self.delete(shard),
+        }
     }
 
     /// A file gets its name when its start is complete, because the start replaces the state of earlier files.
-    pub fn begin(&mut self, segment: Segment) -> io::Result<()> {
-        let new = self.directory.join("new");
+    fn begin(&mut self, shard: u64, segment: Segment) -> io::Result<()> {
+        let (new, files) = (self.directory.join("new"), self.shards.entry(shard).or_default());
         let mut file = private_files::create(&new)?;
         file.write_all(&segment.start)?;
-        fs::rename(&new, path_of(&self.directory, self.number + 1))?;
+        private_files::create_directory(&directory_of(&self.directory, shard))?;
+        fs::rename(&new, path_of(&self.directory, shard, files.number + 1))?;
         let file = Arc::new(file);
-        if self.current.replace(file.clone()).is_some() {
-            self.older.push((self.number, segment.logged));
+        if files.current.replace(file.clone()).is_some() {
+            files.older.push((files.number, segment.logged));
         }
-        self.number += 1;
-        let needless = self.older.iter().take_while(|(_, logged)| segment.floor.includes(logged)).count();
-        let needless = self.older.drain(..needless).map(|(number, _)| path_of(&self.directory, number)).collect();
+        files.number += 1;
+        let needless = files.older.iter().take_while(|(_, logged)| segment.floor.includes(logged)).count();
+        let needless = files.older.drain(..needless).map(|(number, _)| path_of(&self.directory, shard, number));
         // The thread ends only when this value is dropped.
-        let _ = self.syncer.send((file, needless));
+        let _ = self.syncer.send(SyncOrder(shard, Some(file), needless.collect()));
+        Ok(())
+    }
+
+    /// The directory is renamed first, so that a process that dies leaves all its files or none.
+    fn delete(&mut self, shard: u64) -> io::Result<()> {
+        if self.shards.remove(&shard).is_some() {
+            let directory = directory_of(&self.directory, shard);
+            let deleted = directory.with_extension("deleted");
+            let _ = fs::remove_dir_all(&deleted);
+            fs::rename(directory, &deleted)?;
+            let _ = self.syncer.send(SyncOrder(shard, None, vec![deleted]));
+        }
         Ok(())
     }
 
     /// Syncs all files.
     pub fn sync(&self) -> io::Result<()> {
-        let numbers = self.older.iter().map(|(number, _)| *number).chain([self.number]);
-        numbers
-            .filter_map(|number| File::open(path_of(&self.directory, number)).ok())
-            .try_for_each(|file| file.sync_data())?;
+        for (shard, files) in &self.shards {
+            let numbers = files.older.iter().map(|(number, _)| *number).chain([files.number]);
+            numbers
+                .filter_map(|number| File::open(path_of(&self.directory, *shard, number)).ok())
+                .try_for_each(|file| file.sync_data())?;
+            File::open(directory_of(&self.directory, *shard))?.sync_all()?;
+        }
         File::open(&self.directory)?.sync_all()
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use dynomite_base::Moment;
 use dynomite_log::message::Envelope;
-use dynomite_log::{NodeId, Writer};
+use dynomite_log::{NodeId, VERSION, Writer};
 use mio::{Registry, Token};
 use slab::Slab;
 
@@ -17,9 +17,9 @@ use super::Surroundings;
 use super::pipe::Pipe;
 use crate::net::stream::Stream;
 
-/// The last byte is the version of the messages.
-const PREAMBLE: &[u8] = b"dynomite log\x01";
-/// A link on which nothing comes for this long is closed. Reports come ten times a second.
+/// The version of the messages follows in one byte.
+const PREAMBLE: &[u8] = b"dynomite log";
+/// A link on which nothing comes for this long is closed, if the writer expects reports on it.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// An attempt to connect is given up sooner, because TCP would repeat its first packet ever more rarely.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(900);
@@ -49,7 +49,7 @@ pub struct Links {
 }
 
 fn preamble(writer: &Writer) -> Vec<u8> {
-    [PREAMBLE, &writer.id().0.to_le_bytes()].concat()
+    [PREAMBLE, &[VERSION], &writer.id().0.to_le_bytes()].concat()
 }
 
 impl Links {
@@ -67,6 +67,9 @@ impl Links {
 
     /// Closes silent links, and dials the nodes that have none.
     pub fn maintain(&mut self, writer: &mut Writer, surroundings: &dyn Surroundings, registry: &Registry, now: Moment) {
+        let expected = writer.expected();
+        let unused = self.links.iter_mut().filter(|(_, link)| link.peer.is_some_and(|id| !expected.contains(&id)));
+        unused.for_each(|(_, link)| link.pipe.heard_at = now);
         let limit = |link: &Link| if link.pipe.is_established { SILENCE_MAX } else { CONNECT_TIMEOUT };
         let silent = self.links.iter().filter(|(_, link)| now.since(link.pipe.heard_at) > limit(link));
         for index in silent.map(|(index, _)| index).collect::<Vec<_>>() {
@@ -78,7 +81,7 @@ impl Links {
         let is_needed = |id: &NodeId| {
             !self.by_peer.contains_key(id) && self.links.iter().all(|(_, link)| link.dialled != Some(*id))
         };
-        for id in writer.wanted_links().filter(is_needed).collect::<Vec<_>>() {
+        for id in writer.wanted_links().into_iter().filter(is_needed).collect::<Vec<_>>() {
             let first = if id < writer.id() && writer.is_replica(id) { now + SECOND_DIAL } else { now };
             let (at, attempts) = self.dials.entry(id).or_insert((first, 0));
             if *at <= now
@@ -121,12 +124,15 @@ impl Links {
 
     fn receive_preamble(&mut self, index: usize, writer: &mut Writer, now: Moment) -> io::Result<()> {
         let link = &mut self.links[index];
-        let Some((start, rest)) = link.pipe.inbox.split_at_checked(PREAMBLE.len()) else { return Ok(()) };
+        let Some((start, rest)) = link.pipe.inbox.split_at_checked(PREAMBLE.len() + 1) else { return Ok(()) };
         let Some(id) = rest.first_chunk().map(|id| NodeId(u64::from_le_bytes(*id))) else { return Ok(()) };
-        if start != PREAMBLE || id == writer.id() || link.dialled.is_some_and(|dialled| dialled != id) {
+        if start != [PREAMBLE, &[VERSION]].concat()
+            || id == writer.id()
+            || link.dialled.is_some_and(|dialled| dialled != id)
+        {
             return Err(io::Error::other("the other end is not the writer that was expected"));
         }
-        link.pipe.consume(PREAMBLE.len() + 8);
+        link.pipe.consume(PREAMBLE.len() + 1 + 8);
         let is_dialled_by_first = link.dialled.is_some() == (writer.id() < id);
         if link.dialled.is_some() {
             link.pipe.outbox.extend_from_slice(&preamble(writer));

@@ -5,6 +5,7 @@ mod files;
 mod links;
 mod pipe;
 
+use std::collections::VecDeque;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::os::linux::net::SocketAddrExt as _;
@@ -16,10 +17,11 @@ use std::time::Duration;
 
 use dynomite_base::{Clock, Moment};
 use dynomite_log::call::{Caller, Failure, Outcome, Submission};
-use dynomite_log::record::Recovered;
-use dynomite_log::{Members, NodeId, Output, Remainder, Settings, Status, Writer};
+use dynomite_log::{NodeId, Output, Remainder, Ring, Settings, Status, Writer};
+use dynomite_ring::Topology;
 use dynomite_state::WriteTracker;
 use mio::{Events, Poll, Token, Waker};
+use tokio::sync::oneshot;
 
 use crate::net::stream::Stream;
 use files::Files;
@@ -40,8 +42,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The rest of the node, as the writer needs it.
 pub trait Surroundings: Send {
-    /// Returns the members if they have changed.
-    fn changed_members(&mut self) -> Option<Members>;
+    /// Returns this node's id and the ring if they have changed. `next` is a ring that the node is about to use.
+    fn changed_ring(&mut self, next: Option<Arc<Topology>>) -> Option<(NodeId, Ring)>;
     fn is_willing(&self) -> bool;
     /// Returns true if another process serves for this node.
     fn is_replaced(&self) -> bool;
@@ -66,6 +68,8 @@ pub enum Command {
     Copy(NodeId, Vec<Key>, Sender<()>),
     /// Rebuild the datastore. The answer is false if no complete replica is reachable.
     Rebuild(Sender<bool>),
+    /// The node uses this ring as soon as the sender is dropped.
+    Ring(Arc<Topology>, oneshot::Sender<()>),
     /// The workers have ended.
     Stop,
 }
@@ -152,14 +156,18 @@ struct Thread {
     links: Links,
     datastore: Option<Pipe>,
     dials_datastore_at: Moment,
-    /// The number of batches that `Options::writes` counts.
-    tracked: usize,
+    /// The numbers of the batches that `Options::writes` counts.
+    tracked: VecDeque<u64>,
     /// A socket with the node's name. The kernel frees it when the process dies.
     claim: Option<UnixDatagram>,
     files: Option<Files>,
     opens_at: Moment,
     last_error: String,
     stage: Stage,
+    /// The node has other tokens, and so another id. It takes that when its links may be closed, or at this time.
+    moves: Option<(NodeId, Ring, Moment)>,
+    /// The threads that wait until the writer follows their ring.
+    ring_waiters: Vec<oneshot::Sender<()>>,
     /// The keys of the last `Command::Copy`, and who waits for them.
     copying: Option<(Vec<Key>, Sender<()>)>,
     /// The log is given up when it may be, or at this time.
@@ -179,12 +187,14 @@ impl Thread {
             links: Links::default(),
             datastore: None,
             dials_datastore_at: Moment(0),
-            tracked: 0,
+            tracked: VecDeque::new(),
             claim: None,
             files: None,
             opens_at: Moment(0),
             last_error: String::new(),
             stage: Stage::Serving,
+            moves: None,
+            ring_waiters: Vec::new(),
             copying: None,
             ends_at: None,
             is_stopping: false,
@@ -241,7 +251,11 @@ impl Thread {
                 self.ends_at.get_or_insert(self.now + CLOSE_TIMEOUT);
             }
             let output = self.writer.advance();
-            has_more = self.perform(output) || self.close_if_due();
+            has_more = self.perform(output) || self.move_if_due() || self.close_if_due();
+            if self.moves.is_none() && !self.ring_waiters.is_empty() {
+                self.maintain();
+                self.ring_waiters.clear();
+            }
             if let Some((_, done)) = self.copying.take_if(|(keys, _)| !self.writer.wants_any(keys)) {
                 let _ = done.send(());
             }
@@ -270,16 +284,45 @@ impl Thread {
                     self.surroundings.set_readable(self.writer.is_readable());
                     let _ = answer.send(has_begun);
                 }
+                Command::Ring(next, waiter) => {
+                    self.follow_ring(Some(next));
+                    self.ring_waiters.push(waiter);
+                }
                 Command::Stop => self.is_stopping = true,
             }
         }
     }
 
-    fn maintain(&mut self) {
-        if let Some(members) = self.surroundings.changed_members() {
-            self.writer.set_members(members);
+    fn follow_ring(&mut self, next: Option<Arc<Topology>>) {
+        let Some((id, ring)) = self.surroundings.changed_ring(next) else { return };
+        if self.stage == Stage::Closed || id == self.writer.id() && self.moves.is_none() {
+            return self.writer.set_ring(ring);
         }
-        if self.stage == Stage::Serving && !self.writer.has_replica() && self.opens_at <= self.now {
+        if self.stage == Stage::Serving {
+            self.writer.begin_to_close(false);
+        }
+        self.moves = Some((id, ring, self.now + CLOSE_TIMEOUT));
+    }
+
+    /// Other nodes know this one by its tokens, so it needs new links after a move. Returns true if it has moved now.
+    fn move_if_due(&mut self) -> bool {
+        let is_due = |(.., until): &mut (NodeId, Ring, Moment)| self.writer.may_close() || *until <= self.now;
+        let Some((id, ring, _)) = self.moves.take_if(is_due) else { return false };
+        if self.stage == Stage::Serving {
+            self.writer.say_goodbye();
+            let output = self.writer.advance();
+            self.perform(output);
+            self.links.close_all(&mut self.writer);
+            self.writer.take_place(Some(id));
+        }
+        self.writer.set_ring(ring);
+        self.surroundings.set_readable(self.writer.is_readable());
+        true
+    }
+
+    fn maintain(&mut self) {
+        self.follow_ring(None);
+        if self.stage == Stage::Serving && !self.writer.is_open() && self.opens_at <= self.now {
             self.open();
         }
         self.writer.set_willing(self.surroundings.is_willing());
@@ -289,7 +332,7 @@ impl Thread {
         }
         let is_stuck = |pipe: &Pipe| !pipe.is_established && self.now.since(pipe.heard_at) > REOPEN;
         self.datastore.take_if(|pipe| is_stuck(pipe));
-        if self.datastore.is_none() && self.writer.has_replica() && self.dials_datastore_at <= self.now {
+        if self.datastore.is_none() && self.writer.is_open() && self.dials_datastore_at <= self.now {
             self.dials_datastore_at = self.now + DATASTORE_REDIAL;
             let stream = self.surroundings.dial_datastore();
             self.datastore =
@@ -305,7 +348,7 @@ impl Thread {
         }
         let opened = match (&self.claim, &self.options.directory) {
             (None, _) => return,
-            (_, None) => Ok((None, Recovered::default())),
+            (_, None) => Ok((None, Vec::new())),
             (_, Some(directory)) => Files::open(directory).map(|(files, recovered)| (Some(files), recovered)),
         };
         self.look_at_clock();
@@ -348,9 +391,8 @@ impl Thread {
             let used = self.writer.on_datastore(&pipe.inbox);
             pipe.consume(used);
         }
-        if !self.writer.awaits_datastore() {
-            (0..std::mem::take(&mut self.tracked)).for_each(|_| self.options.writes.end());
-        }
+        let answered = self.tracked.partition_point(|number| *number <= self.writer.batches().1);
+        self.tracked.drain(..answered).for_each(|_| self.options.writes.end());
         if read.is_err() {
             self.lose_datastore();
         }
@@ -359,26 +401,25 @@ impl Thread {
     fn lose_datastore(&mut self) {
         self.datastore.take().into_iter().for_each(Pipe::abort);
         self.options.writes.lose();
-        self.tracked = 0;
+        self.tracked.clear();
         self.writer.on_datastore_lost();
     }
 
     /// Returns true if the writer has got news meanwhile.
     fn perform(&mut self, mut output: Output) -> bool {
-        if let Some(files) = &mut self.files {
-            let appended = if output.records.is_empty() { Ok(()) } else { files.append(&output.records) };
-            if let Err(error) =
-                appended.and_then(|()| output.segment.take().map_or(Ok(()), |segment| files.begin(segment)))
-            {
-                self.fail(&error, output);
-                return true;
-            }
+        if let Some(files) = &mut self.files
+            && let Err(error) = std::mem::take(&mut output.files)
+                .into_iter()
+                .try_for_each(|(shard, change)| files.change(shard, change))
+        {
+            self.fail(&error, output);
+            return true;
         }
         self.surroundings.set_readable(self.writer.is_readable());
         let mut is_lost = output.closes_datastore;
         if let Some(pipe) = self.datastore.as_mut().filter(|_| !is_lost) {
-            self.tracked +=
-                usize::from(!output.to_datastore.is_empty() && self.options.writes.begin(&output.to_datastore, false));
+            let is_counted = !output.to_datastore.is_empty() && self.options.writes.begin(&output.to_datastore, false);
+            self.tracked.extend(is_counted.then(|| self.writer.batches().0));
             pipe.outbox.append(&mut output.to_datastore);
             is_lost = pipe.flush().is_err();
         }
@@ -394,7 +435,7 @@ impl Thread {
 
     /// The cluster has left the log without this node. The datastore may have newer plain writes, so no entry is applied.
     fn end_at_start(mut self) -> Option<Prepared> {
-        self.surroundings.changed_members().into_iter().for_each(|members| self.writer.set_members(members));
+        self.surroundings.changed_ring(None).into_iter().for_each(|(_, ring)| self.writer.set_ring(ring));
         let until = self.options.clock.now() + 2 * CLOSE_TIMEOUT;
         self.open();
         // A process that this one replaces still has the files.
@@ -432,7 +473,7 @@ impl Thread {
         match self.stage {
             Stage::Serving if self.is_stopping || self.surroundings.is_replaced() => {
                 self.stage = Stage::Closing(self.now + CLOSE_TIMEOUT);
-                self.writer.begin_to_close();
+                self.writer.begin_to_close(true);
             }
             Stage::Closing(until) if self.writer.may_close() || until <= self.now => {
                 // A power failure must not leave the last record without those before it.
@@ -443,7 +484,7 @@ impl Thread {
                 self.files.take().filter(|_| is_synced).into_iter().for_each(|files| _ = files.sync());
                 self.lose_datastore();
                 self.links.close_all(&mut self.writer);
-                self.writer.leave_place();
+                self.writer.take_place(None);
                 (self.claim, self.stage) = (None, Stage::Closed);
             }
             _ => return false,

@@ -213,9 +213,6 @@ fn report(plan: &Plan, known: usize, is_new: bool, directory: &Path) {
     for node in new {
         say!("{}/{}  {}", node.datacenter, node.rack, directory.join(&node.host).join("dynomite.yml").display());
     }
-    if !plan.has_equal_racks() {
-        say!("The racks have different tokens, so the cluster has plain replication, which can lose writes.");
-    }
     if !plan.nodes.iter().all(PlannedNode::is_local) {
         let others = if is_new { "" } else { ", and each other node's file `seeds` likewise" };
         say!("Copy each new node's files to /etc/dynomite of its host, readable by the user dynomite{others}.");

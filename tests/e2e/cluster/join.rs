@@ -505,12 +505,18 @@ fn a_node_with_the_tokens_of_a_dead_one_is_filled_by_replace() {
 }
 
 #[test]
-fn a_second_rack_is_filled_without_a_failed_pause() {
+fn a_second_rack_is_filled_without_a_failed_pause_or_quorum() {
     let Some(cluster) = one_rack() else { return };
     set_keys(&cluster, 200);
     let place = Placement { rack: 1, ..cluster.members[0].place.clone() };
+    let mut client = cluster.client(0);
+    assert_eq!(client.ask("DYNO_CONFIG:CONN_CONSISTENCY dc_safe_quorum"), Value::ok());
     let Some(new) = newcomer(&cluster, place, "workers: 1") else { return };
-    until("it is filled", || new.node.try_stat("fills") == Some(1) && is_normal(&new.node));
+    until("it is filled", || {
+        let replies = ["SET quorum 1", "GET quorum", "DEL quorum"].map(|line| client.ask(line).text());
+        assert_eq!(replies, ["OK", "1", "1"]);
+        new.node.try_stat("fills") == Some(1) && is_normal(&new.node)
+    });
     assert!(!new.node.log().contains("is read although"), "{}", new.node.log());
     assert_eq!(new.datastore.expect("it has one").client().ask("DBSIZE"), Value::Integer(200));
 }

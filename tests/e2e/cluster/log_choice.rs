@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use dynomite_tests::cluster::{Member, Placement, places, settings};
 use dynomite_tests::resp::words;
-use dynomite_tests::{Cluster, Datastore, Host, Kind, Node, Shape, Value, until};
+use dynomite_tests::{Client, Cluster, Datastore, Host, Kind, Node, SetOnDrop, Shape, Value, until};
 
 const COUNTERS: usize = 32;
 
-fn gossiping(racks: usize, nodes: usize) -> Shape {
+pub fn gossiping(racks: usize, nodes: usize) -> Shape {
     Shape::log(1, racks, nodes).line("enable_gossip: true").line("gos_interval: 200").line("fill_empty_datastore: true")
 }
 
-fn start(shape: Shape) -> Option<Cluster> {
+pub fn start(shape: Shape) -> Option<Cluster> {
     Cluster::start(shape).inspect(|cluster| _ = cluster.until_led())
 }
 
-fn state(node: &Node) -> String {
+pub fn state(node: &Node) -> String {
     let info: serde_json::Value = serde_json::from_str(&node.get("/info")).unwrap();
     info["log"]["state"].as_str().unwrap_or_default().to_owned()
 }
@@ -31,7 +31,7 @@ fn until_plain<'a>(members: impl IntoIterator<Item = &'a Member>) {
 }
 
 /// Starts another node, whose only seed is the first member.
-fn add(cluster: &mut Cluster, (rack, token): (usize, u32), datastore: Datastore) -> &Node {
+pub fn add(cluster: &mut Cluster, (rack, token): (usize, u32), datastore: Datastore) -> &Node {
     let place = Placement { host: Host::fresh(), datacenter: 0, rack, token };
     let seeds = [cluster.members[0].place.clone(), place.clone()];
     let node = Node::start_unchecked(settings(&cluster.shape, &place, &seeds, Some(&datastore)));
@@ -43,7 +43,7 @@ fn add(cluster: &mut Cluster, (rack, token): (usize, u32), datastore: Datastore)
 
 /// Runs `change` while clients of these members increment counters. No request may fail, and every increment must count once.
 #[track_caller]
-fn while_counting(cluster: &mut Cluster, members: &[usize], change: impl FnOnce(&mut Cluster)) {
+pub fn while_counting(cluster: &mut Cluster, members: &[usize], change: impl FnOnce(&mut Cluster)) {
     struct Stop<'a>(&'a AtomicBool);
     impl Drop for Stop<'_> {
         fn drop(&mut self) {
@@ -143,6 +143,32 @@ fn clients_keep_waiting_and_counting_while_the_cluster_changes_to_the_log() {
 }
 
 #[test]
+fn a_cluster_changes_to_the_log_although_its_clients_leave_hints_all_the_time() {
+    let Some(mut cluster) = start_plain(Shape::log(1, 3, 1)) else { return };
+    let is_over = AtomicBool::new(false);
+    let count: i64 = std::thread::scope(|scope| {
+        let (end, is_over) = (SetOnDrop(&is_over), &is_over);
+        let write = |mut client: Client| {
+            let commit =
+                |_| ["MULTI", "INCR n", "RPUSH last 1", "LTRIM last -1 -1", "EXEC"].map(|line| client.ask(line));
+            let replies = std::iter::repeat(()).take_while(|()| !is_over.load(Ordering::Relaxed)).map(commit);
+            replies.inspect(|replies| assert!(!replies[4].is_error(), "{replies:?}")).count() as i64
+        };
+        let writers = [0, 1].map(|member| cluster.client(member)).map(|client| scope.spawn(move || write(client)));
+        until("the transactions leave hints", || {
+            cluster.members.iter().any(|one| !one.node.get("/v1/hints").contains("[]"))
+        });
+        restart_as_auto(&mut cluster.members[2].node);
+        cluster.until_led();
+        drop(end);
+        writers.into_iter().map(|writer| writer.join().unwrap()).sum()
+    });
+    until("no node has a hint", || cluster.members.iter().all(|one| one.node.get("/v1/hints").contains("[]")));
+    cluster.until_equal();
+    assert_eq!(cluster.client(2).ask("GET n").text(), count.to_string());
+}
+
+#[test]
 fn replicas_that_differ_become_equal_after_the_change_to_the_log() {
     let Some(mut cluster) = start_plain(Shape::log(1, 3, 1)) else { return };
     for (at, mut datastore) in cluster.datastores().into_iter().enumerate() {
@@ -174,7 +200,7 @@ fn a_replica_that_fails_to_begin_the_log_causes_no_error() {
     let shape = Shape::log(1, 3, 1).line("read_consistency: dc_quorum").line("write_consistency: dc_quorum");
     let Some(mut cluster) = start_plain(shape) else { return };
     // The node writes its first marker with this command, and does not try it before.
-    assert_eq!(cluster.datastores()[1].ask("ACL SETUSER default -mset"), Value::ok());
+    assert_eq!(cluster.datastores()[1].ask("ACL SETUSER default -hset"), Value::ok());
     while_counting(&mut cluster, &[0], |cluster| {
         restart_as_auto(&mut cluster.members[2].node);
         until("the others have given up", || cluster.members[0].node.log().matches("has left the log").count() > 1);
@@ -316,36 +342,6 @@ fn a_log_is_not_used_again_after_an_earlier_release_has_run() {
         }
         cluster.members.iter_mut().for_each(|member| member.node.restart());
         if stays { _ = cluster.until_led() } else { until_plain(&cluster.members) }
-    }
-}
-
-#[test]
-fn a_new_token_ends_the_log_until_every_rack_has_it() {
-    let directory = tempfile::tempdir().unwrap();
-    let shape = gossiping(2, 2).line(&format!("hints_directory: {}", directory.path().display()));
-    let Some(mut cluster) = start(shape) else { return };
-    cluster.datastores().iter_mut().for_each(|datastore| _ = datastore.ask("CONFIG SET repl-diskless-sync-delay 0"));
-    let datastore = || Datastore::start_with(Kind::Redis, &["--repl-diskless-sync-delay", "0"]).unwrap();
-    while_counting(&mut cluster, &[0, 2, 3], |cluster| {
-        add(cluster, (1, 1 << 30), datastore());
-        until_plain(&cluster.members);
-        let names: Vec<_> = directory.path().read_dir().unwrap().map(|entry| entry.unwrap().file_name()).collect();
-        assert!(names.iter().all(|name| !name.to_string_lossy().starts_with("log-")), "{names:?}");
-        let node = add(cluster, (0, 1 << 30), datastore());
-        until("the new node is ready", || node.get("/readyz").starts_with("OK"));
-        cluster.until_led();
-    });
-}
-
-#[test]
-fn a_node_that_moves_or_leaves_its_rack_ends_the_log() {
-    for command in ["/v1/move?tokens=1000000000", "/v1/leave?when=now"] {
-        let Some(mut cluster) = start(gossiping(3, 2)) else { return };
-        while_counting(&mut cluster, &[1, 2, 5], |cluster| {
-            until("the command is accepted", || cluster.members[0].node.http("POST", command, "").0 < 300);
-            until_plain(&cluster.members[1..]);
-            cluster.members.retain(|member| !member.node.get("/state/get_state").contains("LEFT"));
-        });
     }
 }
 

@@ -61,8 +61,8 @@ fn init_keeps_what_it_has_written_and_writes_nothing_after_an_error() {
     fs::write(cluster.join("a/dynomite.yml"), "edited").unwrap();
     assert!(init("d/r1=c --tls", 1).contains("cannot change the cluster"));
     assert!(init("d/r1=a d/r2=b", 0).contains("nothing was written"));
-    assert!(init("d/r1=c", 0).contains("The racks have different tokens"));
-    assert!(!init("d/r2=e", 0).contains("different tokens"));
+    assert!(init("d/r1=c", 0).contains("c/dynomite.yml"));
+    assert!(init("d/r2=e", 0).contains("e/dynomite.yml"));
     init("--remove b", 0);
     assert_eq!(read("a/seeds"), "a:8101:r1:d:0\nc:8101:r1:d:2147483648\ne:8101:r2:d:2147483648\n");
     assert_eq!((read("a/dynomite.yml"), read("e/password")), ("edited".to_owned(), read("a/password")));

@@ -49,7 +49,7 @@ impl<'a> Frames<'a> {
     }
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Batch {
     commands: Vec<u8>,
     count: usize,

@@ -2,8 +2,10 @@
 //! A client has one call in progress for each shard, which keeps its requests in order.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use dynomite_ring::TokenSet;
 use serde::{Deserialize, Serialize};
 
 pub use crate::effect::forms::needs_leader;
@@ -22,11 +24,14 @@ pub enum Level {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Call {
-    pub shard: u32,
+    /// The id of the shard. The writer sets it.
+    pub shard: u64,
     pub level: Level,
     /// The leader executes the call at `Level::One`, too.
     pub needs_leader: bool,
     pub has_writes: bool,
+    /// A request deletes all keys.
+    pub has_flush: bool,
     /// Scripts and learned commands reply in RESP3.
     pub is_resp3: bool,
     /// Requests in RESP. A transaction runs from MULTI to EXEC, and has one reply.
@@ -41,6 +46,18 @@ pub struct Call {
     pub wait: Option<Wait>,
     /// The time limit in milliseconds, unless the call waits.
     pub timeout: u32,
+}
+
+impl Call {
+    /// Takes the time that has passed from the call's limit.
+    pub(crate) fn shorten(&mut self, passed: Duration) {
+        match &mut self.wait {
+            Some(Wait { millis, .. }) => {
+                *millis = millis.map(|millis| millis.saturating_sub(passed.as_millis() as u64))
+            }
+            None => self.timeout = self.timeout.saturating_sub(passed.as_millis() as u32),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,6 +105,15 @@ pub enum Failure {
 }
 
 impl Failure {
+    pub(crate) fn is_not_executed(self) -> bool {
+        matches!(self, Failure::NoReplica | Failure::NoLeader | Failure::LogFull | Failure::DiskFailed)
+    }
+
+    /// Returns a failure that leaves open whether the call was executed.
+    pub(crate) fn or_unconfirmed(self) -> Failure {
+        if self.is_not_executed() { Failure::Unconfirmed } else { self }
+    }
+
     /// Returns the text of the error reply. It begins like the error of C Dynomite for the same cause.
     pub fn text(self) -> &'static str {
         match self {
@@ -105,7 +131,7 @@ impl Failure {
 pub type Outcome = Result<Replies, Failure>;
 
 /// The worker that waits for a call, and its own number for it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Caller {
     pub worker: u32,
     pub number: u64,
@@ -114,13 +140,10 @@ pub struct Caller {
 /// A message from a worker to the writer.
 #[derive(Debug)]
 pub enum Submission {
-    Call(Caller, Call),
+    /// The keys of the call have these tokens.
+    Call(Caller, Call, TokenSet),
     /// Ends the wait of a client. The caller gets the reply to CLIENT UNBLOCK.
-    Unblock {
-        caller: Option<Caller>,
-        client: u64,
-        with_error: bool,
-    },
+    Unblock { caller: Option<Caller>, client: u64, with_error: bool },
     /// SCRIPT FLUSH.
     ForgetScripts,
 }
@@ -129,7 +152,7 @@ impl Submission {
     /// Returns the worker that waits for an answer.
     pub fn caller(&self) -> Option<Caller> {
         match self {
-            Submission::Call(caller, _) => Some(*caller),
+            Submission::Call(caller, ..) => Some(*caller),
             Submission::Unblock { caller, .. } => *caller,
             Submission::ForgetScripts => None,
         }

@@ -1,12 +1,15 @@
-//! The state that the router and the replica of one writer share, and their output.
+//! The state that the router and the replica of one shard share, and their output.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dynomite_base::Moment;
+use dynomite_ring::{HashKind, HashTag, Token, TokenSet};
 
 use crate::call::{Caller, Outcome};
-use crate::members::{Member, Members};
+use crate::effect::FUNCTIONS;
+use crate::members::{Member, Members, Ring};
 use crate::message::{Content, Envelope, Message, ReplicaReport};
 use crate::peers::Peers;
 use crate::position::{NodeId, Vector};
@@ -21,9 +24,11 @@ use crate::watches::Watches;
 pub struct Settings {
     /// The database that the node serves.
     pub database: u32,
+    pub hash: HashKind,
+    pub hash_tag: Option<HashTag>,
     /// The first commands of a connection to the datastore. Each has one reply.
     pub greeting: Vec<Vec<u8>>,
-    /// The limit of the entries in memory. The file has the same entries.
+    /// The limit of the entries of all shards in memory. The files have the same entries.
     pub bytes_max: usize,
     /// How many keys a second a replica may copy from others.
     pub keys_per_second: u32,
@@ -41,6 +46,8 @@ impl Default for Settings {
     fn default() -> Settings {
         Settings {
             database: 0,
+            hash: HashKind::Murmur,
+            hash_tag: None,
             greeting: Vec::new(),
             bytes_max: 256 << 20,
             keys_per_second: 25_000,
@@ -58,10 +65,20 @@ impl Settings {
         if self.database == 15 { 14 } else { 15 }
     }
 
-    /// Returns the names of the writer's own keys, that of the marker first. The last one exists from a change to the log
-    /// until the replicas are compared.
-    pub fn own_keys(&self) -> [String; 4] {
-        ["position", "written", "recorded", "uncompared"].map(|name| self.own_key(name))
+    /// Returns the key with the markers of all shards, and the key that exists from a change to the log until the replicas are
+    /// compared.
+    pub fn own_keys(&self) -> [String; 2] {
+        ["positions", "uncompared"].map(|name| self.own_key(name))
+    }
+
+    /// Returns the further key that belongs to a field of the markers' key.
+    pub fn own_key_of(&self, field: &[u8]) -> Option<String> {
+        crate::marker::tokens_of_field(field).map(|tokens| self.own_key(&crate::marker::Place::of(&tokens).recorded))
+    }
+
+    #[inline]
+    pub fn token(&self, key: &[u8]) -> Token {
+        self.hash.token(HashTag::of(self.hash_tag, key))
     }
 
     pub(crate) fn own_key(&self, name: &str) -> String {
@@ -69,23 +86,22 @@ impl Settings {
     }
 }
 
-/// The work that a writer leaves to its caller. **The records must be written before anything else is sent.**
-#[derive(Debug, Default)]
-pub struct Output {
-    /// Bytes for the end of the log's current file.
+/// The part of `Output` that one shard has made.
+#[derive(Clone, Debug, Default)]
+pub struct ShardOutput {
     pub records: Vec<u8>,
     /// After these records a new file begins.
     pub segment: Option<Segment>,
-    /// Close the connection to the datastore, and call `Writer::on_datastore_lost`.
     pub closes_datastore: bool,
     pub to_datastore: Vec<u8>,
-    /// Each with the node to whose link it is written.
     pub messages: Vec<(NodeId, Envelope)>,
     pub answers: Vec<(Caller, Outcome)>,
+    /// Calls that were made for the shard before it was divided, and were not executed.
+    pub moved: Vec<Caller>,
 }
 
 /// The news of the replica for the router.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum Event {
     /// A task was executed. The vector includes its entry.
     Done(u64, Outcome, Vector),
@@ -95,11 +111,14 @@ pub enum Event {
     Decided(u64, Option<Bytes>),
 }
 
+#[derive(Clone)]
 pub struct Context {
-    pub settings: Settings,
+    pub settings: Arc<Settings>,
     pub id: NodeId,
-    /// A random number that identifies this process.
+    pub tokens: TokenSet,
+    /// A random number that identifies this process, from the moment at which it has begun to deal with these tokens.
     pub process: u64,
+    pub ring: Arc<Ring>,
     pub members: Members,
     pub peers: Peers,
     pub now: Moment,
@@ -107,7 +126,7 @@ pub struct Context {
     /// The hybrid logical clock: the greatest stamp that this node has seen.
     pub clock: u64,
     pub random: fastrand::Rng,
-    pub out: Output,
+    pub out: ShardOutput,
     pub events: Vec<Event>,
     pub counts: Counts,
     pub recorder: Recorder,
@@ -117,9 +136,73 @@ pub struct Context {
     pub is_willing: bool,
     /// The links are about to be closed, so new calls of this node wait.
     pub is_closing: bool,
+    /// The replica ends after that.
+    pub seals: bool,
+    /// This process has the files of the log.
+    pub is_open: bool,
+    /// The cluster has begun a newer log.
+    pub is_outdated: bool,
+    /// The node has no other replica. Then every key of the datastore belongs to this one, whatever its token is.
+    pub is_alone: bool,
+    /// This replica's share of `Settings::bytes_max`.
+    pub bytes_max: usize,
+    /// The replicas of a node are rebuilt one after the other, and it is this one's turn.
+    pub may_scan: bool,
+    /// Of the parts of a shard, this one publishes the messages in entries of the whole.
+    pub publishes_inherited: bool,
+    /// Since when a node without a replica asks for reports.
+    pub asks_since: Moment,
 }
 
 impl Context {
+    pub fn new(settings: Settings, id: NodeId, seed: u64) -> Context {
+        Context {
+            recorder: Recorder::new(&settings),
+            watches: Watches::new(0),
+            bytes_max: settings.bytes_max,
+            settings: Arc::new(settings),
+            id,
+            tokens: TokenSet::default(),
+            process: 0,
+            ring: Arc::default(),
+            members: Members::default(),
+            peers: Peers::default(),
+            now: Moment(0),
+            wall_micros: 0,
+            clock: 0,
+            random: fastrand::Rng::with_seed(seed),
+            out: ShardOutput::default(),
+            events: Vec::new(),
+            counts: Counts::default(),
+            waiters: Waiters::default(),
+            is_willing: true,
+            is_closing: false,
+            seals: false,
+            is_open: false,
+            is_outdated: false,
+            is_alone: false,
+            may_scan: false,
+            publishes_inherited: true,
+            asks_since: Moment(0),
+        }
+    }
+
+    /// Returns the state with which a shard begins.
+    pub fn for_shard(&mut self, tokens: TokenSet) -> Context {
+        let (watches, process) = (Watches::new(self.random.u64(..)), self.random.u64(..u64::MAX / 2));
+        Context { tokens, watches, process, random: self.random.fork(), counts: Counts::default(), ..self.clone() }
+    }
+
+    #[inline]
+    pub fn is_in_range(&self, key: &[u8]) -> bool {
+        self.tokens.contains(self.settings.token(key))
+    }
+
+    /// Returns true if this replica is responsible for a key of its datastore. A script may write a key of any token.
+    pub fn holds(&self, key: &[u8]) -> bool {
+        self.is_alone || key == FUNCTIONS || self.is_in_range(key)
+    }
+
     pub fn next_stamp(&mut self) -> u64 {
         self.clock = self.wall_micros.max(self.clock.saturating_add(1));
         self.clock
@@ -149,10 +232,14 @@ impl Context {
     }
 
     pub fn send_through(&mut self, hop: NodeId, to: NodeId, message: Message) {
-        self.out.messages.push((hop, Envelope { from: self.id, to, micros: self.clock, message }));
+        self.out.messages.push((hop, self.envelope(to, message)));
     }
 
-    /// Returns the other replicas of this node's shard.
+    pub fn envelope(&self, to: NodeId, message: Message) -> Envelope {
+        Envelope { from: self.id, to, shard: self.tokens.id(), micros: self.clock, message }
+    }
+
+    /// Returns the other replicas of the shard.
     pub fn others(&self) -> impl Iterator<Item = &Member> + Clone {
         self.members.replicas().filter(|member| member.id != self.id)
     }

@@ -20,7 +20,7 @@ pub enum Trouble {
     Tainted,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Doubt {
     pub trouble: Trouble,
     pub since: Moment,
@@ -38,7 +38,7 @@ pub struct Doubt {
     pub unanswered_since: Option<Moment>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Doubts {
     keys: BTreeMap<Bytes, Doubt>,
     counts: [usize; 3],

@@ -43,7 +43,7 @@ pub struct Base {
     pub voters: Vec<Voter>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 enum Role {
     #[default]
     Follower,
@@ -51,7 +51,7 @@ enum Role {
     Leader(Leadership),
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Election {
     /// This replica's incarnation.
     pub origin: Origin,
@@ -91,6 +91,11 @@ impl Election {
     pub fn voters(&self) -> &[Voter] {
         let changed = self.proposed.iter().rev().find_map(|entry| entry.decision.as_ref()?.voters.as_ref());
         changed.unwrap_or(&self.base.voters)
+    }
+
+    /// Returns true if this replica votes now, or would again if the proposed decisions became void.
+    pub fn is_voter(&self, id: NodeId) -> bool {
+        self.voters().iter().chain(&self.base.voters).any(|voter| *voter == Voter(id, self.origin))
     }
 
     fn counts(&self, voter: Voter) -> bool {

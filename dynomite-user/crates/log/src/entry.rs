@@ -12,6 +12,8 @@ pub struct Entry {
     /// The position in the stream, from 1.
     pub number: u64,
     pub micros: u64,
+    /// The id of the shard in which it was made. The parts of that shard inherit it, and each applies the effects on its keys.
+    pub shard: u64,
     /// The entries that the origin had applied before.
     pub seen: Vector,
     pub decision: Option<Decision>,

@@ -11,6 +11,7 @@
 //! | `replica`, `batch`, `recorder` | the transactions on this node's datastore |
 //! | `merge`, `doubts` | concurrent writes, and keys that need a copy |
 //! | `election` | the leader of a datacenter, and its decisions |
+//! | `shard`, `members`, `writer` | the replicas of one shard, and all shards of a node |
 //! | `message`, `peers`, `record` | the wire and the disk |
 
 mod batch;
@@ -31,17 +32,21 @@ mod recorder;
 mod replica;
 mod router;
 pub mod rules;
+mod shard;
 mod status;
 mod store;
 mod watches;
 mod writer;
 
-pub use context::{Output, Settings};
+pub use context::Settings;
 pub use effect::{FUNCTIONS, Value};
 pub use marker::first_marker;
-pub use members::{Member, Members};
+pub use members::Ring;
 pub use position::{NodeId, Vector};
 pub use recorder::bare_libraries;
 pub use replica::{Left, Remainder};
 pub use status::{Counts, PeerLag, Status};
-pub use writer::Writer;
+pub use writer::{FileChange, Output, Writer};
+
+/// The version of the messages. Two nodes have a common log only if theirs are equal.
+pub const VERSION: u8 = 2;

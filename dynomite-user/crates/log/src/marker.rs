@@ -1,5 +1,6 @@
-//! The position of a datastore in the log. It is stored in the datastore, in the same transaction as the effects.
+//! The position of a datastore in the log of one shard. It is stored in the datastore, in the same transaction as the effects.
 
+use dynomite_ring::TokenSet;
 use serde::{Deserialize, Serialize};
 
 use crate::entry::{Entry, Term};
@@ -40,11 +41,35 @@ impl Executed {
     }
 }
 
-/// Returns the marker with which each datastore of a plain cluster begins a log. `generation` must be the same at all of them,
-/// and greater than that of any earlier log.
-pub fn first_marker(generation: u64) -> Vec<u8> {
+/// Returns the field and the marker with which each datastore of a plain cluster begins a log. `generation` must be the same at all
+/// of them, and greater than that of any earlier log.
+pub fn first_marker(owned: &TokenSet, generation: u64) -> [Vec<u8>; 2] {
     let applied = Vector::of(GENERATION, generation);
-    Marker { is_whole: true, is_sealed: true, applied, ..Marker::default() }.encode()
+    [Place::of(owned).field, Marker { is_whole: true, is_sealed: true, applied, ..Marker::default() }.encode()]
+}
+
+/// The names under which the datastore keeps the state of one shard.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Place {
+    /// The field of the marker in the hash `positions`: the ranges of tokens, such as `0-9,20-29`.
+    pub field: Vec<u8>,
+    /// The field with the keys of the last batch that made an entry.
+    pub written: Vec<u8>,
+    /// The end of the name of the list with the records of that batch.
+    pub recorded: String,
+}
+
+impl Place {
+    pub fn of(tokens: &TokenSet) -> Place {
+        let ranges: Vec<String> = tokens.ranges().iter().map(|(first, last)| format!("{first}-{last}")).collect();
+        let [written, recorded] = ["written", "recorded"].map(|name| format!("{name}:{:016x}", tokens.id()));
+        Place { field: ranges.join(",").into_bytes(), written: written.into_bytes(), recorded }
+    }
+}
+
+pub fn tokens_of_field(field: &[u8]) -> Option<TokenSet> {
+    let range = |text: &str| text.split_once('-').and_then(|(first, last)| first.parse().ok().zip(last.parse().ok()));
+    str::from_utf8(field).ok()?.split(',').map(range).collect::<Option<Vec<_>>>().map(TokenSet::new)
 }
 
 impl Marker {

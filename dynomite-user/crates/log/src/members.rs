@@ -1,46 +1,126 @@
-//! The nodes of the cluster, as far as the log needs them.
+//! The nodes of the cluster, and the replicas of one shard among them.
+
+use std::collections::BTreeMap;
+
+use dynomite_ring::{Node, PeerId, Token, TokenSet, Topology};
 
 use crate::position::NodeId;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Member {
     pub id: NodeId,
-    /// Nodes with the same tokens have the same shard.
-    pub shard: u32,
     /// The position of its datacenter among all of them, by name.
     pub datacenter: u32,
     pub is_in_own_rack: bool,
+    /// False for a node that the ring no longer gives the shard, and that still has its replica.
+    pub is_owner: bool,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Members {
-    pub shard: u32,
-    pub datacenter: u32,
-    /// All nodes including this one, in the same order at every node. It is empty while the ring is unknown.
-    pub all: Vec<Member>,
+/// The cluster as one node knows it. It has no nodes while the ring is unknown.
+#[derive(Clone, Debug, Default)]
+pub struct Ring {
+    /// The nodes with the tokens that they own, in the same order at every node.
+    nodes: Vec<(Member, TokenSet)>,
+    positions: BTreeMap<NodeId, usize>,
+    datacenter: u32,
+    datacenters: u32,
+    rack: Vec<NodeId>,
+    pub(crate) own: TokenSet,
+    /// The tokens of this node's configuration, at which its ranges end.
+    pub(crate) ends: Vec<Token>,
 }
 
-impl Members {
-    /// Returns the replicas of this node's shard in all datacenters.
-    pub(crate) fn replicas(&self) -> impl Iterator<Item = &Member> + Clone {
-        self.all.iter().filter(|member| member.shard == self.shard)
+impl Ring {
+    /// `is_member` is false once this node has left the cluster.
+    pub fn new(topology: &Topology, is_member: bool, id_of: impl Fn(&Node) -> NodeId) -> Ring {
+        let (own, mut owned) = (topology.own(), topology.owned_tokens(is_member));
+        let mut names: Vec<&str> = topology.datacenters().iter().map(|datacenter| &*datacenter.name).collect();
+        names.sort_unstable();
+        let position = |name: &str| names.iter().position(|one| *one == name).unwrap_or_default() as u32;
+        let own_tokens = owned.get(&PeerId::SELF).cloned().unwrap_or_default();
+        let mut nodes: Vec<(PeerId, &Node)> = topology.nodes().skip((!is_member).into()).collect();
+        nodes.sort_by_key(|(_, node)| (&node.datacenter, &node.rack, &node.tokens));
+        let member = |(peer, node): (PeerId, &Node)| {
+            let is_in_own_rack = (&node.datacenter, &node.rack) == (&own.datacenter, &own.rack);
+            let member =
+                Member { id: id_of(node), datacenter: position(&node.datacenter), is_in_own_rack, is_owner: true };
+            (member, owned.remove(&peer).unwrap_or_default())
+        };
+        let nodes: Vec<(Member, TokenSet)> = nodes.into_iter().map(member).collect();
+        let members = || nodes.iter().map(|(member, _)| member);
+        Ring {
+            positions: members().map(|member| member.id).zip(0..).collect(),
+            datacenter: position(&own.datacenter),
+            datacenters: members().map(|member| member.datacenter + 1).max().unwrap_or(1),
+            rack: members().filter(|member| member.is_in_own_rack).map(|member| member.id).collect(),
+            own: own_tokens,
+            ends: own.tokens.clone(),
+            nodes,
+        }
     }
 
-    /// Returns the replicas of a shard in this datacenter.
-    pub(crate) fn near(&self, shard: u32) -> impl Iterator<Item = &Member> + Clone {
-        self.all.iter().filter(move |member| member.shard == shard && member.datacenter == self.datacenter)
+    pub(crate) fn has(&self, id: NodeId) -> bool {
+        self.positions.contains_key(&id)
     }
 
-    /// Returns the replicas that elect this node's leader.
-    pub(crate) fn group(&self) -> impl Iterator<Item = NodeId> + Clone {
-        self.near(self.shard).map(|member| member.id)
-    }
-
-    pub(crate) fn is_replica(&self, id: NodeId) -> bool {
-        self.replicas().any(|member| member.id == id)
+    /// Returns the nodes of this node's rack, which includes this one.
+    pub(crate) fn rack(&self) -> &[NodeId] {
+        &self.rack
     }
 
     pub(crate) fn datacenters(&self) -> u32 {
-        self.all.iter().map(|member| member.datacenter + 1).max().unwrap_or(1)
+        self.datacenters.max(1)
+    }
+
+    /// Returns the tokens of a node that owns only a part of these.
+    pub(crate) fn cutting(&self, tokens: &TokenSet) -> Option<&TokenSet> {
+        self.nodes.iter().map(|(_, owned)| owned).find(|owned| tokens.is_cut_by(owned))
+    }
+
+    pub(crate) fn owners(&self, tokens: &TokenSet) -> Vec<NodeId> {
+        self.nodes.iter().filter(|(_, owned)| owned.overlaps(tokens)).map(|(member, _)| member.id).collect()
+    }
+
+    /// Returns the replicas of a shard. Nodes that are not in the ring are left out.
+    pub(crate) fn members(&self, owners: &[NodeId], holders: impl Iterator<Item = NodeId>) -> Members {
+        let mut positions: Vec<usize> =
+            owners.iter().copied().chain(holders).filter_map(|id| self.positions.get(&id).copied()).collect();
+        positions.sort_unstable();
+        positions.dedup();
+        let member = |at: usize| Member { is_owner: owners.contains(&self.nodes[at].0.id), ..self.nodes[at].0 };
+        Members { datacenter: self.datacenter, all: positions.into_iter().map(member).collect() }
+    }
+}
+
+/// The replicas of one shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Members {
+    /// This node's datacenter.
+    pub datacenter: u32,
+    all: Vec<Member>,
+}
+
+impl Members {
+    /// Returns the replicas in all datacenters, in the same order at every node.
+    pub fn replicas(&self) -> impl Iterator<Item = &Member> + Clone {
+        self.all.iter()
+    }
+
+    /// Returns the replicas in this datacenter.
+    pub fn near(&self) -> impl Iterator<Item = &Member> + Clone {
+        self.all.iter().filter(|member| member.datacenter == self.datacenter)
+    }
+
+    /// Returns the replicas that elect this node's leader.
+    pub fn group(&self) -> impl Iterator<Item = NodeId> + Clone {
+        self.near().map(|member| member.id)
+    }
+
+    pub fn is_replica(&self, id: NodeId) -> bool {
+        self.all.iter().any(|member| member.id == id)
+    }
+
+    pub fn is_owner(&self, id: NodeId) -> bool {
+        self.all.iter().any(|member| member.id == id && member.is_owner)
     }
 }

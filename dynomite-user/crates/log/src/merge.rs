@@ -13,7 +13,7 @@ use crate::position::{Origin, Stamp, Vector};
 use crate::rules::Rule;
 
 /// The applied effects on one key.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct History {
     overwritten: Stamp,
     /// The last entry of each origin that has touched the key.
@@ -24,7 +24,7 @@ pub struct History {
 }
 
 /// The effects that do not overwrite the key.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Changes {
     /// The last stamp of each `Class`.
     latest: [Stamp; 7],
@@ -183,7 +183,7 @@ pub fn judge_probe(here: i64, there: i64, setting: Setting) -> Option<Trouble> {
 }
 
 /// The histories of the keys of some applied entries. It may be cleared at any time.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Window {
     keys: HashMap<Bytes, History>,
     pub flushed: Stamp,

@@ -18,6 +18,8 @@ pub struct Envelope {
     pub(crate) from: NodeId,
     /// The receiver passes the message on if it is not that node.
     pub(crate) to: NodeId,
+    /// The id of the tokens for which the message counts.
+    pub(crate) shard: u64,
     pub(crate) micros: u64,
     pub(crate) message: Message,
 }
@@ -108,18 +110,28 @@ pub(crate) enum Message {
     Suspects {
         keys: Vec<Bytes>,
     },
+
+    /// The ranges of tokens that an id in later messages on this link stands for.
+    Shard(Vec<(u32, u32)>),
+    /// It concerns all shards of the sender.
+    Ending(Ending),
 }
 
-/// The state of a node, which it sends ten times a second.
+/// The state of a shard at a node, which it sends ten times a second.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Report {
     /// Identifies the sender's process.
     pub process: u64,
     /// Counts the reports of that process. One that goes through a relay may arrive after a newer one.
     pub number: u64,
+    /// The sender wants the receiver's reports.
+    pub asks: bool,
     pub fitness: Fitness,
-    pub ending: Ending,
-    /// Only for the other replicas of the sender's shard.
+    /// The sender has no replica, and is no owner.
+    pub is_gone: bool,
+    /// The owners in the sender's ring, and the holders that it has heard.
+    pub members: Vec<NodeId>,
+    /// Only for the other replicas.
     pub replica: Option<ReplicaReport>,
     /// The replicas that the sender hears directly.
     pub hears: Vec<NodeId>,
@@ -153,6 +165,7 @@ pub(crate) struct ReplicaReport {
     pub floor: Vector,
     pub granted: Term,
     pub is_leader: bool,
+    pub is_owner: bool,
     pub content: Content,
     pub founders: Vec<Origin>,
 }

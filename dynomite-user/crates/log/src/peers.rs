@@ -8,22 +8,23 @@ use std::time::Duration;
 
 use dynomite_base::Moment;
 
-use crate::message::{Ending, Fitness, ReplicaReport, Report};
+use crate::message::{Fitness, ReplicaReport, Report};
 use crate::position::NodeId;
 
 pub const REPORT_PERIOD: Duration = Duration::from_millis(100);
 /// A node counts as reachable for this long after its last message.
-const HEARD_FOR: Duration = Duration::from_millis(450);
+pub const HEARD_FOR: Duration = Duration::from_millis(450);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Peer {
     is_linked: bool,
     heard_directly: Option<Moment>,
     heard: Option<Moment>,
     report: Report,
+    reported: Option<Moment>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Peers {
     peers: BTreeMap<NodeId, Peer>,
 }
@@ -64,13 +65,36 @@ impl Peers {
             .is_some_and(|peer| peer.report.process == report.process && peer.report.number > report.number)
     }
 
-    /// Returns the previous report.
-    pub fn set_report(&mut self, id: NodeId, report: Report) -> Report {
-        std::mem::replace(&mut self.peers.entry(id).or_default().report, report)
+    /// Returns the previous report, and whether both say the same about the replicas.
+    pub fn set_report(&mut self, id: NodeId, report: Report, now: Moment) -> (Report, bool) {
+        let peer = self.peers.entry(id).or_default();
+        let is_same = (peer.report.is_gone, &peer.report.members) == (report.is_gone, &report.members);
+        peer.reported = Some(now);
+        (std::mem::replace(&mut peer.report, report), is_same)
     }
 
-    pub fn linked(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.peers.iter().filter(|(_, peer)| peer.is_linked).map(|(id, _)| *id)
+    /// Returns the nodes that have ever sent a report.
+    pub fn reporting(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.peers.iter().filter(|(_, peer)| peer.reported.is_some()).map(|(id, _)| *id)
+    }
+
+    pub fn has_reported_since(&self, id: NodeId, since: Moment) -> bool {
+        self.peers.get(&id).is_some_and(|peer| peer.reported >= Some(since))
+    }
+
+    /// Returns the nodes that want this one's reports.
+    pub fn asking(&self, now: Moment) -> impl Iterator<Item = NodeId> + '_ {
+        self.peers.iter().filter(move |(_, peer)| peer.report.asks && is_recent(peer.reported, now)).map(|(id, _)| *id)
+    }
+
+    /// Returns the nodes that reachable replicas count as replicas.
+    pub fn listed(&self, now: Moment) -> impl Iterator<Item = NodeId> + '_ {
+        let reachable = self.peers.values().filter(move |peer| is_recent(peer.heard, now));
+        reachable.flat_map(|peer| peer.report.members.iter().copied())
+    }
+
+    pub fn is_gone(&self, id: NodeId) -> bool {
+        self.peers.get(&id).is_some_and(|peer| peer.report.is_gone)
     }
 
     pub fn is_linked(&self, id: NodeId) -> bool {
@@ -103,10 +127,6 @@ impl Peers {
             .get(&id)
             .filter(|peer| is_recent(peer.heard, now))
             .map_or(Fitness::Unable, |peer| peer.report.fitness)
-    }
-
-    pub fn ending(&self, id: NodeId) -> Ending {
-        self.peers.get(&id).map_or(Ending::No, |peer| peer.report.ending)
     }
 
     pub fn process(&self, id: NodeId) -> u64 {

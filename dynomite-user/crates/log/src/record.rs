@@ -1,4 +1,4 @@
-//! The log on disk: files of records. A file begins with `HEADER` and with all state apart from the entries, so older files are
+//! The log of one shard on disk: files of records. A file begins with `HEADER` and with all state apart from the entries, so older files are
 //! needed only for their entries.
 //!
 //! A record is a length of four bytes, the record in the format of `postcard`, and the CRC-32 of both. Numbers are little-endian.
@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dynomite_ring::TokenSet;
 use serde::{Deserialize, Serialize};
 
 use crate::doubts::Trouble;
@@ -17,7 +18,7 @@ use crate::message::{split_framed, write_framed};
 use crate::position::{NodeId, Origin, Vector};
 
 /// The last word is the version of the format.
-pub const HEADER: &[u8] = b"dynomite log 1\n";
+pub const HEADER: &[u8] = b"dynomite log 2\n";
 const HEADER_START: &[u8] = b"dynomite log ";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,6 +46,8 @@ pub(crate) enum Record {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct State {
+    /// The tokens of the shard.
+    pub ranges: Vec<(u32, u32)>,
     pub origin: Origin,
     pub boot: String,
     pub lineage: Lineage,
@@ -58,7 +61,7 @@ pub(crate) struct State {
 }
 
 /// The start of a new file.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Segment {
     /// The first bytes of the file.
     pub start: Vec<u8>,
@@ -85,9 +88,10 @@ impl Record {
     }
 }
 
-/// The content of the files of a log.
-#[derive(Debug, Default)]
+/// The content of the files of a shard.
+#[derive(Clone, Debug, Default)]
 pub struct Recovered {
+    tokens: TokenSet,
     pub(crate) state: Option<State>,
     pub(crate) entries: Vec<Arc<Entry>>,
     pub(crate) proposed: VecDeque<Arc<Entry>>,
@@ -123,6 +127,11 @@ impl Recovered {
         Ok(logged)
     }
 
+    /// Returns the tokens of the shard. They are empty if no file has a readable start.
+    pub fn tokens(&self) -> &TokenSet {
+        &self.tokens
+    }
+
     pub fn is_damaged(&self) -> bool {
         self.is_damaged
     }
@@ -131,7 +140,7 @@ impl Recovered {
         self.is_closed = record == Record::Closed;
         match record {
             Record::Begin => (self.proposed, self.doubts) = Default::default(),
-            Record::State(state) => self.state = Some(*state),
+            Record::State(state) => (self.tokens, self.state) = (TokenSet::new(state.ranges.clone()), Some(*state)),
             Record::Entry(entry) => self.entries.push(entry),
             Record::Proposed(entry) => self.proposed.push_back(entry),
             Record::Committed => self.entries.extend(self.proposed.pop_front()),
@@ -155,6 +164,7 @@ mod tests {
             origin: Origin(7),
             number: 1,
             micros: 9,
+            shard: 1,
             seen: Vector::default(),
             decision: None,
             effects: "e".into(),
@@ -184,6 +194,6 @@ mod tests {
         file[HEADER.len() + 15] ^= 1;
         recovered.read(&file).unwrap();
         assert!(recovered.is_damaged && recovered.entries.is_empty());
-        assert_eq!(Recovered::default().read(b"dynomite log 2\nrecords"), Err(NewerFormat));
+        assert_eq!(Recovered::default().read(b"dynomite log 3\nrecords"), Err(NewerFormat));
     }
 }

@@ -22,6 +22,7 @@ const END: &[u8] = b" --[[end of dynomite]] ";
 /// If clients use more than this, they must load their scripts again.
 const TEXTS_BYTES_MAX: usize = 64 << 20;
 
+#[derive(Clone)]
 pub struct Recorder {
     script_prefix: Vec<u8>,
     library_prefix: Vec<u8>,

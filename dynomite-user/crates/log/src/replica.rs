@@ -1,4 +1,4 @@
-//! This node's replica: its log, its part in elections, and the one connection on which its datastore is written.
+//! This node's replica of one shard: its log, its part in elections, and its batches on the datastore.
 //! One batch is in progress at a time, so the next one is planned with everything known. The files below extend `Replica`:
 //!
 //! | file | job |
@@ -8,6 +8,7 @@
 //! | `held` | replies that wait for a majority |
 //! | `streams`, `truncation` | receives entries, and drops them |
 //! | `copying`, `rebuild` | gets and gives the values of single keys, or of all |
+//! | `flush`, `retirement` | deletes the keys of the shard: for a client, and when other nodes own them |
 //! | `recovery`, `ending` | finds the position of a datastore after a restart, and gives up the log |
 
 mod apply;
@@ -15,10 +16,12 @@ mod batches;
 mod copying;
 mod ending;
 mod execute;
+mod flush;
 mod held;
 mod observe;
 mod rebuild;
 mod recovery;
+mod retirement;
 mod streams;
 mod truncation;
 
@@ -26,6 +29,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use dynomite_base::Moment;
 
 use crate::context::Context;
@@ -33,7 +37,8 @@ use crate::doubts::{Doubts, Trouble};
 use crate::effect::Kind;
 use crate::election::Election;
 use crate::entry::{Entry, Voter};
-use crate::marker::{Executed, Lineage};
+use crate::marker::{Executed, Lineage, Place};
+use crate::members::Member;
 use crate::merge::Window;
 use crate::message::{Content, Fitness, Message, ReplicaReport};
 use crate::position::{GENERATION, NodeId, Origin, Vector};
@@ -45,7 +50,7 @@ use batches::Flight;
 pub use ending::{Left, Remainder};
 pub use execute::Job;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 enum Connection {
     #[default]
     Down,
@@ -64,7 +69,7 @@ enum Seal {
     Sent,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Replica {
     pub store: Store,
     pub election: Election,
@@ -96,6 +101,12 @@ pub struct Replica {
     connection: Connection,
     /// Identifies the connection.
     session: u64,
+    /// The names for this shard's marker, and those under which the datastore has the last one. They differ for the part of a
+    /// shard that has not written a marker yet.
+    place: Place,
+    found_at: Place,
+    /// The datastore has a marker of any shard.
+    has_markers: bool,
     /// The marker in the datastore, and its `applied`.
     marker: Option<Vec<u8>>,
     stored: Vector,
@@ -110,17 +121,21 @@ pub struct Replica {
     /// `Flight::written` of a decision that the datastore has not answered, until the next leader is told.
     unanswered: Vec<u8>,
     seal: Seal,
+    /// A flush waits for a list of all keys, and the list that the last batch has made.
+    needs_listing: bool,
+    listed: Option<Vec<Bytes>>,
 
     held: VecDeque<held::Held>,
     streams: streams::Streams,
     checkpoints: VecDeque<truncation::Checkpoint>,
     copying: copying::Copying,
     rebuild: rebuild::Rebuild,
+    retirement: retirement::Retirement,
 }
 
 impl Replica {
     pub fn on_message(&mut self, from: NodeId, message: Message, cx: &mut Context) {
-        if self.seal != Seal::Open {
+        if self.seal != Seal::Open || self.is_deleting() {
             return;
         }
         let is_in_group = cx.members.group().any(|id| id == from);
@@ -149,14 +164,19 @@ impl Replica {
 
     /// Accepts what has arrived, and does what the election needs.
     pub fn advance(&mut self, cx: &mut Context) {
+        self.retire_if_due(cx);
+        if self.is_deleting() {
+            return;
+        }
         self.report_suspects(cx);
         self.accept_entries(cx);
         while self.election.accept_proposals(&mut self.store, cx) && self.accept_entries(cx) {}
         let is_fit = self.fitness(cx) == Fitness::Fit;
-        if cx.members.is_replica(cx.id) {
-            self.election.campaign_if_due(is_fit, &mut self.store, cx);
-        } else {
+        if !cx.members.is_replica(cx.id) {
             self.election.step_down("it is no member");
+        // New owners that have heard no complete replica may not know that the shard has voters.
+        } else if self.is_whole || !self.election.voters().is_empty() || cx.has_other_copy() {
+            self.election.campaign_if_due(is_fit, &mut self.store, cx);
         }
         if !matches!(&self.connection, Connection::Busy(flight) if flight.decides()) {
             self.election.change_voters(&self.store, cx);
@@ -180,6 +200,9 @@ impl Replica {
 
     /// Does the periodic work.
     pub fn tick(&mut self, cx: &mut Context) {
+        if self.is_deleting() {
+            return;
+        }
         self.fetch_missing(cx);
         self.truncate(cx);
         self.settle_unanswerable(cx);
@@ -198,7 +221,7 @@ impl Replica {
         self.taint(&entry.effects, cx);
     }
 
-    fn taint(&mut self, effects: &bytes::Bytes, cx: &mut Context) {
+    fn taint(&mut self, effects: &Bytes, cx: &mut Context) {
         self.window.clear();
         if let Connection::Busy(flight) = &mut self.connection {
             flight.is_overtaken = true;
@@ -213,14 +236,14 @@ impl Replica {
     }
 
     fn raise(&mut self, key: &[u8], trouble: Trouble, cx: &mut Context) {
-        if self.doubts.raise(key, trouble, true, cx.now) {
-            cx.record(&Record::Doubt(bytes::Bytes::copy_from_slice(key), self.doubts.trouble(key)));
+        if cx.holds(key) && self.doubts.raise(key, trouble, true, cx.now) {
+            cx.record(&Record::Doubt(Bytes::copy_from_slice(key), self.doubts.trouble(key)));
         }
     }
 
     fn settle(&mut self, key: &[u8], cx: &mut Context) {
         if self.doubts.remove(key).is_some_and(|doubt| doubt.is_recorded) {
-            cx.record(&Record::Doubt(bytes::Bytes::copy_from_slice(key), None));
+            cx.record(&Record::Doubt(Bytes::copy_from_slice(key), None));
         }
     }
 
@@ -257,6 +280,10 @@ impl Replica {
         Some((why, Fitness::Unable))
     }
 
+    pub fn is_down(&self) -> bool {
+        matches!(self.connection, Connection::Down)
+    }
+
     pub fn is_busy(&self) -> bool {
         matches!(self.connection, Connection::Busy(_) | Connection::Greeting)
     }
@@ -271,13 +298,15 @@ impl Replica {
     }
 
     pub fn fitness(&self, cx: &Context) -> Fitness {
-        match cx.is_willing && cx.members.is_replica(cx.id) {
-            true => self.obstacle(cx.now).map_or(Fitness::Fit, |(_, fitness)| fitness),
-            false => Fitness::Unable,
-        }
+        let best = match cx.members.replicas().find(|member| member.id == cx.id).filter(|_| cx.is_willing) {
+            Some(Member { is_owner: true, .. }) => Fitness::Fit,
+            Some(_) => Fitness::Behind,
+            None => Fitness::Unable,
+        };
+        self.obstacle(cx.now).map_or(best, |(_, fitness)| fitness.min(best))
     }
 
-    pub fn report(&self) -> ReplicaReport {
+    pub fn report(&self, cx: &Context) -> ReplicaReport {
         let content = match self.connection {
             _ if self.is_whole => Content::Whole,
             Connection::Down | Connection::Greeting => Content::Unknown,
@@ -291,6 +320,7 @@ impl Replica {
             floor: self.store.floor().clone(),
             granted: self.election.granted,
             is_leader: self.election.led_term().is_some(),
+            is_owner: cx.members.is_owner(cx.id),
             content,
             founders: self.founders.clone(),
         }
@@ -298,6 +328,7 @@ impl Replica {
 
     fn state(&self, cx: &Context) -> State {
         State {
+            ranges: cx.tokens.ranges().to_vec(),
             origin: self.election.origin,
             boot: cx.settings.boot.clone(),
             lineage: self.lineage,
@@ -321,8 +352,8 @@ impl Replica {
         }
         self.segment_bytes += cx.out.records.len();
         // A file begins with the doubts, which must stay a small part of it.
-        if self.segment_bytes > cx.settings.bytes_max / 16 + 256 * self.doubts.len() {
-            self.begin_segment(cx);
+        if self.segment_bytes > cx.bytes_max / 16 + 256 * self.doubts.len() {
+            self.begin_segment(false, cx);
         }
     }
 
@@ -331,7 +362,18 @@ impl Replica {
         cx.record(&Record::State(Box::new(self.saved.clone())));
     }
 
-    fn begin_segment(&mut self, cx: &mut Context) {
+    /// This replica is now that of a part of its shard, and has no files yet.
+    pub fn on_divided(&mut self, cx: &mut Context) {
+        (self.place, cx.is_alone) = (Place::of(&cx.tokens), false);
+        let foreign: Vec<Bytes> = self.doubts.iter().map(|(key, _)| key.clone()).filter(|key| !cx.holds(key)).collect();
+        foreign.iter().for_each(|key| _ = self.doubts.remove(key));
+        self.listed.iter_mut().for_each(|keys| keys.retain(|key| cx.is_in_range(key)));
+        self.restart_deletion();
+        self.begin_segment(true, cx);
+    }
+
+    /// The first file of a shard has all entries.
+    fn begin_segment(&mut self, is_first: bool, cx: &mut Context) {
         self.saved.floor = self.store.floor().clone();
         self.saved = self.state(cx);
         let mut start = HEADER.to_vec();
@@ -340,13 +382,16 @@ impl Replica {
         let doubts = doubts.map(|(key, doubt)| Record::Doubt(key.clone(), Some(doubt.trouble)));
         let first = [Record::Begin, Record::State(Box::new(self.saved.clone())), Record::Applied(self.applied.clone())];
         let delivered = self.delivered.iter().map(|(id, logged)| Record::Delivered(*id, logged.clone()));
-        first.into_iter().chain(delivered).chain(proposed).chain(doubts).for_each(|record| record.encode(&mut start));
+        let entries =
+            is_first.then(|| self.store.beyond(self.store.floor())).into_iter().flatten().cloned().map(Record::Entry);
+        let records = first.into_iter().chain(delivered).chain(entries).chain(proposed).chain(doubts);
+        records.for_each(|record| record.encode(&mut start));
         self.segment_bytes = 0;
         cx.out.segment = Some(Segment { start, logged: self.store.logged().clone(), floor: self.saved.floor.clone() });
     }
 
     /// Returns true if a stop would now disturb no other node: this one does not lead, and the others have its entries.
-    fn may_stop(&self, cx: &Context) -> bool {
+    pub fn may_stop(&self, cx: &Context) -> bool {
         let has_successor = cx.members.group().any(|id| cx.peers.fitness(id, cx.now) == Fitness::Fit);
         let has_all = |report: &ReplicaReport| {
             [self.election.origin, self.election.base.stream].iter().all(|origin| {
@@ -357,6 +402,14 @@ impl Replica {
         let is_needed =
             self.election.led_term().is_some() && has_successor || matches!(self.connection, Connection::Busy(_));
         !is_needed && cx.reachable().all(|(_, report)| has_all(report))
+    }
+
+    /// Returns true if the shard would lose nothing with this replica.
+    pub fn is_drained(&self, cx: &Context) -> bool {
+        let own = Vector::of(self.election.origin, self.store.logged().get(self.election.origin));
+        let has_own = |report: &ReplicaReport| report.content == Content::Whole && report.logged.includes(&own);
+        self.is_deleting()
+            || self.may_stop(cx) && self.held.is_empty() && cx.reachable().any(|(_, report)| has_own(report))
     }
 
     /// Call this while the node closes and has no call in progress.
@@ -378,7 +431,7 @@ impl Replica {
     fn may_seal(&self, cx: &Context) -> bool {
         let own = Vector::of(self.election.origin, self.applied.get(self.election.origin));
         let has_own =
-            |member: &crate::Member| cx.peers.last_report(member.id).is_some_and(|report| report.logged.includes(&own));
+            |member: &Member| cx.peers.last_report(member.id).is_some_and(|report| report.logged.includes(&own));
         let is_shared = cx.others().any(has_own) || cx.others().next().is_none();
         self.is_whole && self.doubts.len() == 0 && self.reached(&self.applied) == self.applied && is_shared
     }
@@ -388,8 +441,8 @@ impl Replica {
         executed.unwrap_or(u64::MAX).min(self.store.logged().get(origin))
     }
 
-    pub fn describe(&self, status: &mut Status, cx: &Context) {
-        let lag = |member: &crate::Member| {
+    pub fn describe(&self, cx: &Context) -> Status {
+        let lag = |member: &Member| {
             let mut applied = cx.peers.last_report(member.id).map(|report| report.applied.clone()).unwrap_or_default();
             applied.raise(GENERATION, self.store.floor().get(GENERATION));
             PeerLag {
@@ -399,14 +452,17 @@ impl Replica {
                 age: self.store.waiting_since(&applied).map_or(Duration::ZERO, |since| cx.now.since(since)),
             }
         };
-        status.obstacle = self.obstacle(cx.now).map(|(why, _)| why.to_owned());
-        status.leader = self.election.leader(cx);
-        status.term = self.election.granted.0;
-        status.awaited = self.election.awaited(cx);
-        (status.bytes, status.is_full) = (self.store.bytes(), self.is_full(cx));
-        status.has_foreign_keys = self.rebuild.is_foreign;
-        status.unapplied = self.store.logged().beyond(&self.applied);
-        status.keys_in_doubt = self.doubts.len();
-        status.peers = cx.others().map(lag).collect();
+        Status {
+            obstacle: self.obstacle(cx.now).map(|(why, _)| why.to_owned()),
+            leader: self.election.leader(cx),
+            term: self.election.granted.0,
+            awaited: self.election.awaited(cx),
+            is_full: self.is_full(cx),
+            has_foreign_keys: self.rebuild.is_foreign,
+            unapplied: self.store.logged().beyond(&self.applied),
+            keys_in_doubt: self.doubts.len(),
+            peers: cx.others().map(lag).collect(),
+            ..Status::default()
+        }
     }
 }

@@ -43,6 +43,7 @@ enum Sender {
     Node(NodeId, u64),
 }
 
+#[derive(Clone)]
 enum State {
     Waiting(Failure),
     /// In the queue of jobs, in a batch, or held for a majority.
@@ -61,6 +62,7 @@ enum State {
     Parked,
 }
 
+#[derive(Clone)]
 struct Task {
     call: Arc<Call>,
     sender: Sender,
@@ -74,7 +76,7 @@ struct Task {
     blocking: Option<Blocking>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Blocking {
     until: Option<Moment>,
     /// It is empty until the call waits at this node.
@@ -93,7 +95,7 @@ impl Blocking {
     }
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Router {
     tasks: BTreeMap<u64, Task>,
     last_task: u64,
@@ -105,8 +107,6 @@ pub struct Router {
     pub jobs: VecDeque<Job>,
     /// The scripts that other nodes have got on their present links.
     scripts_sent: BTreeSet<(NodeId, Sha)>,
-    /// The other shards that this node's clients use.
-    pub shards: BTreeSet<u32>,
     /// Why this node has no replica.
     pub failure: Option<Failure>,
     retries_at: Moment,
@@ -126,7 +126,58 @@ fn replies(frame: &'static [u8]) -> Outcome {
     Ok(Replies { frames: Bytes::from_static(frame), guards: Vec::new() })
 }
 
+/// Returns true for a reply with which a blocking command has taken nothing.
+pub fn ends_a_wait(reply: &[u8]) -> bool {
+    [NOTHING, UNBLOCKED, ENDED].contains(&reply)
+}
+
 impl Router {
+    /// A replica has become better or worse, so the calls that wait are routed again.
+    pub fn hurry(&mut self, now: Moment) {
+        self.retries_at = now;
+    }
+
+    /// Returns the nodes that wait for an answer.
+    pub fn senders(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.tasks.values().filter_map(|task| if let Sender::Node(id, _) = task.sender { Some(id) } else { None })
+    }
+
+    /// Returns the calls of this node that are in progress, with the time that they have left.
+    pub fn calls_of_workers(&self, now: Moment) -> impl Iterator<Item = (Caller, Call)> + '_ {
+        self.tasks.values().filter_map(move |task| {
+            let Sender::Worker(caller) = task.sender else { return None };
+            let mut call = Call::clone(&task.call);
+            match (&task.blocking, &mut call.wait) {
+                (Some(blocking), Some(wait)) => {
+                    wait.millis = blocking.until.map(|until| until.since(now).as_millis() as u64)
+                }
+                _ => call.timeout = task.deadline.since(now).as_millis() as u32,
+            }
+            Some((caller, call))
+        })
+    }
+
+    /// This router is now that of a part of its shard. It follows the calls that are being executed, and returns the others.
+    pub fn on_divided(&mut self, cx: &mut Context) {
+        self.take_jobs().into_iter().for_each(|number| self.repeat(number, cx));
+        for number in self.numbers(|task| matches!(task.state, State::Parked | State::Waiting(_))) {
+            self.dispatch(number, None, cx);
+        }
+    }
+
+    /// Returns a call that was made for a larger shard to its sender.
+    fn send_back(&mut self, number: u64, cx: &mut Context) {
+        let Some(task) = self.tasks.get(&number) else { return };
+        match (task.blocking.as_ref().and_then(|blocking| blocking.end), task.sender) {
+            (Some(end), _) => self.finish(number, replies(end), Vector::default(), cx),
+            (None, Sender::Node(..)) => self.bounce(number, cx),
+            (None, Sender::Worker(caller)) => {
+                self.close(number, cx);
+                cx.out.moved.push(caller);
+            }
+        }
+    }
+
     pub fn wakes_at(&self) -> Option<Moment> {
         self.has_waiting.then_some(self.retries_at)
     }
@@ -141,7 +192,6 @@ impl Router {
     }
 
     pub fn submit(&mut self, caller: Caller, call: Call, replica: Option<&mut Replica>, cx: &mut Context) {
-        self.shards.insert(call.shard);
         self.open(Sender::Worker(caller), call, None, replica, cx);
     }
 
@@ -179,6 +229,9 @@ impl Router {
 
     fn dispatch(&mut self, number: u64, replica: Option<&Replica>, cx: &mut Context) {
         let Some(task) = self.tasks.get_mut(&number) else { return };
+        if task.call.shard != cx.tokens.id() {
+            return self.send_back(number, cx);
+        }
         let choice = choose(&task.call, task.route.as_ref(), replica, cx);
         let mut after = Vector::default();
         if let (Choice::Execute(_) | Choice::Final(..), Some(replica)) = (choice, replica) {
@@ -287,12 +340,14 @@ impl Router {
                 _ if !goes_on => {}
                 Some(end) => return self.finish(number, replies(end), applied, cx),
                 None if outcome.is_err() => return self.repeat(number, cx),
-                None if blocking.is_woken => return self.dispatch(number, replica.as_deref(), cx),
+                None if blocking.is_woken || task.call.shard != cx.tokens.id() => {
+                    return self.dispatch(number, replica.as_deref(), cx);
+                }
                 None => return self.has_waiting |= blocking.until.is_some(),
             }
         }
         let replica =
-            replica.filter(|_| task.call.shard == cx.members.shard && !matches!(task.route, Some(Route::Final { .. })));
+            replica.filter(|_| cx.members.is_owner(cx.id) && !matches!(task.route, Some(Route::Final { .. })));
         match (outcome, replica) {
             (Ok(replies), Some(replica)) if matches!(before, State::Sent { .. }) && task.call.has_writes => {
                 replica.catch_up_with(&applied);

@@ -42,6 +42,12 @@ pub enum Rule {
     Admission,
     /// A transaction fails if a watched key was written.
     Watch,
+    /// A replica deletes its keys only when the owners have them.
+    Successors,
+    /// A part of a shard applies only the effects on its own keys.
+    Inherited,
+    /// A new replica begins an empty shard only when the other nodes of its rack have none of its keys.
+    Witnesses,
 }
 
 #[cfg(feature = "testing")]

@@ -23,6 +23,27 @@ pub struct Counts {
     /// Entries that were dropped at the size limit, although a replica lacks them.
     pub entries_overflowed: u64,
     pub rebuilds: u64,
+    /// Keys that were deleted because other nodes own them now.
+    pub keys_deleted: u64,
+}
+
+impl Counts {
+    pub(crate) fn add(&mut self, other: &Counts) {
+        self.batches += other.batches;
+        self.entries_made += other.entries_made;
+        self.entries_received += other.entries_received;
+        self.conflicts += other.conflicts;
+        self.images_logged += other.images_logged;
+        self.keys_copied += other.keys_copied;
+        self.effects_failed += other.effects_failed;
+        self.terms_won += other.terms_won;
+        self.decisions_void += other.decisions_void;
+        self.calls_forwarded += other.calls_forwarded;
+        self.calls_failed += other.calls_failed;
+        self.entries_overflowed += other.entries_overflowed;
+        self.rebuilds += other.rebuilds;
+        self.keys_deleted += other.keys_deleted;
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +59,10 @@ pub struct PeerLag {
 pub struct Status {
     /// Why this node's datastore must not be read. `None`: it may.
     pub obstacle: Option<String>,
+    /// The shards that this node owns, and those that it still has although it no longer owns them.
+    pub shards: usize,
+    pub shards_held: usize,
+    /// The leader of the first shard. `None`: a shard has no leader.
     pub leader: Option<NodeId>,
     pub term: u64,
     /// Without a leader: the replicas of this datacenter that an election needs and cannot reach.
@@ -50,5 +75,28 @@ pub struct Status {
     pub unapplied: u64,
     pub keys_in_doubt: usize,
     pub peers: Vec<PeerLag>,
+    /// The node executes no calls, and other replicas have all its writes.
+    pub is_drained: bool,
     pub counts: Counts,
+}
+
+impl Status {
+    /// Adds the state of a shard that this node owns.
+    pub(crate) fn add(&mut self, shard: Status) {
+        self.leader = if self.shards == 0 { shard.leader } else { shard.leader.and(self.leader) };
+        self.shards += 1;
+        self.obstacle = self.obstacle.take().or(shard.obstacle);
+        self.term = self.term.max(shard.term);
+        self.awaited.extend(shard.awaited.into_iter().filter(|id| !self.awaited.contains(id)).collect::<Vec<_>>());
+        self.is_full |= shard.is_full;
+        self.has_foreign_keys |= shard.has_foreign_keys;
+        self.unapplied += shard.unapplied;
+        self.keys_in_doubt += shard.keys_in_doubt;
+        for lag in shard.peers {
+            match self.peers.iter_mut().find(|one| one.id == lag.id) {
+                Some(one) => (one.entries, one.age) = (one.entries + lag.entries, one.age.max(lag.age)),
+                None => self.peers.push(lag),
+            }
+        }
+    }
 }

@@ -9,6 +9,7 @@ use crate::entry::Entry;
 use crate::position::{Origin, Vector};
 use crate::rules::Rule;
 
+#[derive(Clone)]
 struct Stored {
     entry: Arc<Entry>,
     /// The position among the entries of all streams. That order is causal.
@@ -16,7 +17,7 @@ struct Stored {
     at: Moment,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Store {
     streams: BTreeMap<Origin, VecDeque<Stored>>,
     /// The entries up to here were dropped, or were never here.

@@ -15,11 +15,13 @@ const KEYS_MAX: usize = 200_000;
 /// A key counts as expired this much earlier, because the datastore executes a transaction after the check.
 const MARGIN: Duration = Duration::from_millis(10);
 
+#[derive(Clone)]
 struct Watched {
     written: u64,
     watched: u64,
 }
 
+#[derive(Clone)]
 pub struct Watches {
     id: u64,
     /// Counts the watches.

@@ -93,7 +93,7 @@ impl MemberJobs {
         topology
             .with_tokens(PeerId::SELF, tokens.clone())
             .map_err(|problems| problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))?;
-        if topology.has_one_copy() {
+        if topology.has_one_copy() && !self.cluster.shared().mode.has_log() {
             return self.spawn_fill("move", |jobs| jobs.transfer(&TransferGoal::Move(tokens))).map(drop);
         }
         self.cluster.decide(OperatorDecision::Move(tokens));
@@ -145,6 +145,9 @@ impl MemberJobs {
             return Err("the other nodes only learn of it with enable_gossip: true".to_owned());
         }
         let topology = self.cluster.topology();
+        if self.cluster.shared().mode.is_log_required() && topology.has_one_copy() && !is_forced {
+            return Err("with replication: log no other node can take the keys of this last replica".to_owned());
+        }
         if !is_forced && self.cluster.can_transfer(&topology) {
             if topology.is_alone() {
                 return Err("this is the last node: no other one can take its keys".to_owned());
@@ -157,11 +160,6 @@ impl MemberJobs {
             return self.spawn_fill("leave", leave).map(drop);
         }
         let own = topology.own();
-        let has_replica =
-            topology.nodes().skip(1).any(|(_, node)| node.tokens.iter().any(|token| own.tokens.contains(token)));
-        if self.cluster.shared().mode.is_log_required() && !has_replica && !is_forced {
-            return Err("with replication: log no other node can take the keys of this last replica".to_owned());
-        }
         let is_neighbour = |node: &&Node| node.datacenter == own.datacenter && node.rack == own.rack;
         let is_read = |node: &&Node| {
             let peer = self.cluster.status(node);
@@ -220,11 +218,6 @@ impl MemberJobs {
     }
 
     fn may_move(&self) -> Result<(), String> {
-        if self.cluster.shared().mode.is_log_required() {
-            return Err(
-                "with replication: log the tokens are fixed; with auto the cluster would leave the log".to_owned()
-            );
-        }
         let topology = self.cluster.topology();
         let has_replicas = !topology.has_one_copy();
         if !has_replicas && !self.cluster.can_transfer(&topology) {

@@ -14,6 +14,7 @@ pub mod slots;
 pub mod snitch;
 pub mod together;
 mod token;
+mod token_set;
 pub mod topology;
 
 pub use dynomite_common::token::Token;
@@ -30,6 +31,7 @@ pub use shards::Shards;
 pub use slots::SlotRange;
 pub use together::{Reach, together};
 pub use token::tokens_of;
+pub use token_set::TokenSet;
 pub use topology::{NODES_MAX, Node, Rack, TOKENS_PER_NODE_MAX, Topology, TopologyError};
 
 /// Index of a node: 0 is this node, then the seeds in file order, then nodes learned later. An index is never reused.

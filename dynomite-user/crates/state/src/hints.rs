@@ -315,7 +315,11 @@ impl Hints {
     }
 
     pub fn is_empty(&self) -> bool {
-        lock(&self.book).replicas.iter().all(|replica| replica.backlog.is_empty())
+        !self.any_backlog(|backlog| !backlog.is_empty())
+    }
+
+    pub fn any_backlog(&self, selects: impl Fn(&Backlog) -> bool) -> bool {
+        lock(&self.book).replicas.iter().any(|replica| selects(&replica.backlog))
     }
 
     pub fn backlog(&self, place: &Place) -> Backlog {

@@ -5,7 +5,16 @@ use dynomite_ring::NodeState;
 
 use crate::{LogCall, PauseCall, PauseScope, PauseStep, ReplicationState, Verifier};
 
+/// Under load, transactions and scripts leave new hints all the time. A node takes so many for each replica into the log, which
+/// then copies their keys.
+const HINTS_TAKEN_MAX: usize = 10_000;
+
 impl ReplicationState {
+    fn has_too_many_hints(&self) -> bool {
+        let limit = if self.mode.is_impatient() { HINTS_TAKEN_MAX } else { 0 };
+        self.hints.any_backlog(|backlog| backlog.unknown_at != 0 || backlog.keys > limit)
+    }
+
     /// Returns why the datastore may differ from its replicas, or why plain replication still has work to do.
     pub fn unfinished_work(&self) -> Option<String> {
         let obstacles = [
@@ -17,7 +26,7 @@ impl ReplicationState {
             (self.jobs.unfinished().is_some(), "a job runs at this node"),
             (!self.hints.are_kept(), "hints_bytes_max is 0, so missed writes are unknown"),
             (self.lacks_anything() || !self.is_confirmed(), "this node may have missed writes"),
-            (!self.hints.is_empty(), "this node has hints for a replica"),
+            (self.has_too_many_hints(), "this node has hints for a replica"),
         ];
         obstacles.into_iter().find(|(applies, _)| *applies).map(|(_, why)| why.to_owned())
     }

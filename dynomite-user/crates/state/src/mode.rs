@@ -7,11 +7,10 @@
 //! ```
 
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, OnceLock};
+use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use dynomite_base::{Moment, lock};
-use dynomite_ring::Shards;
 
 use crate::fence::Fence;
 
@@ -31,7 +30,6 @@ const PHASES: [Phase; 5] = [Phase::Plain, Phase::Undecided, Phase::Log, Phase::E
 pub struct Mode {
     fence: Arc<Fence>,
     phase: AtomicU8,
-    shards: ShardsChain,
     /// How many logs this process has begun.
     logs: AtomicU64,
     /// The workers that have no request in the log any more, once it ends.
@@ -42,40 +40,37 @@ pub struct Mode {
     entered: Condvar,
 }
 
-/// The shards of each log, which workers read without a lock. The last ones count.
-#[derive(Default)]
-struct ShardsChain(OnceLock<Box<(Shards, ShardsChain)>>);
-
-impl ShardsChain {
-    #[inline]
-    fn last(&self) -> Option<&(Shards, ShardsChain)> {
-        std::iter::successors(self.0.get(), |link| link.1.0.get()).last().map(|link| &**link)
-    }
-
-    fn push(&self, shards: Shards) {
-        if self.last().is_none_or(|(last, _)| *last != shards) {
-            let _ = self.last().map_or(self, |(_, next)| next).0.set(Box::new((shards, ShardsChain::default())));
-        }
-    }
-}
-
 #[derive(Default)]
 struct Choice {
     is_log_required: bool,
     /// The first reason against the log. While the node is plain, it is the present one.
     objection: Option<String>,
-    /// While the node is plain: the fingerprint and the shards of the ring with which it is ready for the log.
-    offer: Option<(u64, Shards)>,
+    /// While the node is plain: the fingerprint of the ring with which it is ready for the log.
+    offer: Option<u64>,
     /// While the node enters the log: its generation, once all members are prepared.
     generation: Option<u64>,
     /// While the node is plain: the number of the comparison that the change waits for, and of the last one that has ended.
     comparisons: (u64, u64),
+    /// While the node is plain: the change has waited long enough for a moment without hints.
+    is_impatient: bool,
+    handover: Handover,
+}
+
+/// How far the log is with passing keys and writes of this node to others.
+#[derive(Clone, Copy, Default)]
+pub struct Handover {
+    /// The node has shards that it no longer owns. The log deletes their keys when that is safe.
+    pub holds_shards: bool,
+    /// The node is about to leave the cluster, so other replicas execute its calls.
+    pub drains: bool,
+    /// Other replicas have all its writes now.
+    pub is_drained: bool,
 }
 
 impl Mode {
     pub(crate) fn new(fence: Arc<Fence>) -> Mode {
-        let (phase, shards, logs, idle_workers, switch_pause, choice, entered) = Default::default();
-        Mode { fence, phase, shards, logs, idle_workers, switch_pause, choice, entered }
+        let (phase, logs, idle_workers, switch_pause, choice, entered) = Default::default();
+        Mode { fence, phase, logs, idle_workers, switch_pause, choice, entered }
     }
 
     #[inline]
@@ -95,12 +90,6 @@ impl Mode {
         !matches!(self.phase(), Phase::Plain | Phase::Log)
     }
 
-    /// Returns the shards of the newest log, if this process has ever had one.
-    #[inline]
-    pub fn shards(&self) -> Option<&Shards> {
-        self.shards.last().map(|(shards, _)| shards)
-    }
-
     /// Returns how many logs this process has begun. Call it before `phase`, which is then that of this log or a later one.
     #[inline]
     pub fn logs(&self) -> u64 {
@@ -109,6 +98,22 @@ impl Mode {
 
     pub fn is_log_required(&self) -> bool {
         lock(&self.choice).is_log_required
+    }
+
+    pub fn set_impatient(&self, is_impatient: bool) {
+        lock(&self.choice).is_impatient = is_impatient;
+    }
+
+    pub(crate) fn is_impatient(&self) -> bool {
+        lock(&self.choice).is_impatient
+    }
+
+    pub fn handover(&self) -> Handover {
+        Some(lock(&self.choice).handover).filter(|_| self.has_log()).unwrap_or_default()
+    }
+
+    pub fn change_handover(&self, change: impl FnOnce(&mut Handover)) {
+        change(&mut lock(&self.choice).handover);
     }
 
     /// Returns why the node does not have the log, unless its own configuration is the reason.
@@ -122,9 +127,8 @@ impl Mode {
         self.close_fence(Phase::Undecided, now);
     }
 
-    pub fn choose_log(&self, shards: Shards, now: Moment) {
+    pub fn choose_log(&self, now: Moment) {
         let choice = lock(&self.choice);
-        self.shards.push(shards);
         self.idle_workers.store(0, Ordering::Release);
         self.logs.fetch_add(1, Ordering::Release);
         match choice.objection {
@@ -150,7 +154,7 @@ impl Mode {
     }
 
     /// Says with which ring a plain node is ready for the log, or why it is not.
-    pub fn set_offer(&self, offer: Result<(u64, Shards), String>) {
+    pub fn set_offer(&self, offer: Result<u64, String>) {
         let mut choice = lock(&self.choice);
         if self.phase() == Phase::Plain {
             (choice.objection, choice.offer) = (offer.as_ref().err().cloned(), offer.ok());
@@ -183,15 +187,13 @@ impl Mode {
     /// Checks the offer for a change during this pause. With `enters_at` the node enters the log.
     pub(crate) fn accept_offer(&self, pause: u64, ring: u64, enters_at: Option<Moment>) -> Result<(), String> {
         let mut choice = lock(&self.choice);
-        let offer = choice.offer.as_ref().filter(|(offered, _)| *offered == ring && self.phase() == Phase::Plain);
-        let Some((_, shards)) = offer else {
+        if choice.offer != Some(ring) || self.phase() != Phase::Plain {
             return Err(choice.objection.clone().unwrap_or_else(|| "it has another ring or another mode".to_owned()));
-        };
+        }
         match enters_at {
             None => self.switch_pause.store(pause, Ordering::Release),
             Some(_) if pause != self.switch_pause() => return Err("another node has asked it meanwhile".to_owned()),
             Some(now) => {
-                self.shards.push(shards.clone());
                 (choice.offer, choice.generation) = (None, None);
                 self.close_fence(Phase::Entering, now);
                 self.entered.notify_all();
@@ -241,21 +243,19 @@ impl Mode {
 
 #[cfg(test)]
 mod tests {
-    use dynomite_ring::topology::sketch;
-
     use super::*;
 
-    fn undecided(is_log_required: bool) -> (Mode, Shards) {
+    fn undecided(is_log_required: bool) -> Mode {
         let mode = Mode::new(Arc::default());
         mode.begin_to_choose(is_log_required, Moment(1));
         assert!(mode.fence.is_on() && mode.is_changing() && !mode.has_log());
-        (mode, Shards::of(&sketch("a/r1:0 a/r2:0")))
+        mode
     }
 
     #[test]
     fn the_first_objection_ends_the_log_behind_the_fence() {
-        let (mode, shards) = undecided(false);
-        mode.choose_log(shards, Moment(2));
+        let mode = undecided(false);
+        mode.choose_log(Moment(2));
         assert!(!mode.fence.is_on() && mode.has_log());
         ["first", "second"].into_iter().for_each(|why| mode.object(|| why.to_owned(), Moment(3)));
         assert_eq!((mode.phase(), mode.fence.is_on(), mode.objection()), (Phase::Ending, true, Some("first".into())));
@@ -266,31 +266,27 @@ mod tests {
     #[test]
     fn an_early_objection_counts_unless_the_log_is_required() {
         for (is_required, phase) in [(false, Phase::Ending), (true, Phase::Log)] {
-            let (mode, shards) = undecided(is_required);
+            let mode = undecided(is_required);
             mode.object(String::new, Moment(2));
             assert_eq!(mode.phase(), Phase::Undecided);
-            mode.choose_log(shards, Moment(3));
+            mode.choose_log(Moment(3));
             assert_eq!(mode.phase(), phase);
         }
     }
 
     #[test]
     fn a_plain_node_enters_only_with_its_offer_and_the_pause_that_was_announced() {
-        let (mode, first) = undecided(false);
-        mode.choose_log(first, Moment(2));
+        let mode = undecided(false);
+        mode.choose_log(Moment(2));
         mode.object(|| "why".to_owned(), Moment(3));
         mode.choose_plain();
         assert_eq!(mode.accept_offer(7, 9, None), Err("why".to_owned()));
-        let second = Shards::of(&sketch("a/r1:0 a/r1:5 a/r2:0 a/r2:5"));
-        mode.set_offer(Ok((9, second.clone())));
+        mode.set_offer(Ok(9));
         assert!(mode.accept_offer(7, 8, None).is_err() && mode.accept_offer(7, 9, Some(Moment(4))).is_err());
         assert!(mode.accept_offer(7, 9, None).is_ok() && !mode.set_generation(7, 100) && !mode.fence.is_on());
         assert!(mode.accept_offer(7, 9, Some(Moment(4))).is_ok() && mode.fence.is_on() && !mode.has_log());
         assert!(!mode.set_generation(6, 99) && mode.set_generation(7, 100));
-        mode.choose_log(second.clone(), Moment(5));
-        assert_eq!(
-            (mode.phase(), mode.generation(), mode.logs(), mode.shards()),
-            (Phase::Log, Some(100), 2, Some(&second))
-        );
+        mode.choose_log(Moment(5));
+        assert_eq!((mode.phase(), mode.generation(), mode.logs()), (Phase::Log, Some(100), 2));
     }
 }

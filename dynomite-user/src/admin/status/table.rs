@@ -139,7 +139,7 @@ impl Healing {
 
 impl LogStatus {
     fn text(&self) -> String {
-        let LogStatus { enabled, state, leader, awaited, bytes, conflicts, images } = self;
+        let LogStatus { enabled, state, leader, awaited, bytes, conflicts, images, .. } = self;
         if !enabled {
             return state.clone();
         }

@@ -1,5 +1,6 @@
 //! Keeps nodes from serving ranges that are not theirs, or whose keys they lack: after a start, and when ranges grow.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use dynomite_base::lock;
@@ -14,9 +15,11 @@ use super::{Cluster, epoch_seconds};
 use crate::daemon::cluster::gossip::Gossip;
 use crate::daemon::log;
 use crate::daemon::ring_file::{self, RingRole};
+use crate::log_writer::Command;
 
 /// A change of the ring waits so long for the requests of replaced processes.
 const DISMISSAL_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_millis(2);
 
 impl Cluster {
     /// Lets the clients of replaced processes leave before ranges change, because those processes keep the ring that they had.
@@ -28,16 +31,23 @@ impl Cluster {
         }
     }
 
-    /// Returns true if the log serves the next ring, too. Otherwise the log has ended when this returns.
-    pub(super) async fn keeps_log(&self, membership: &Membership) -> bool {
-        let awaited: Vec<_> = membership.unconfirmed().collect();
+    /// Returns true if the log serves the next ring, too, and has got it. Otherwise the log has ended when this returns.
+    pub(super) async fn keeps_log(&self, next: &Arc<Topology>) -> bool {
         let mode = &self.control.replication.mode;
-        let objection = mode
-            .shards()
-            .and_then(|shards| log::change_objection(shards, (&self.shown(), membership.topology()), &awaited));
-        objection.into_iter().for_each(|why| mode.object(|| why.to_owned(), self.clock.now()));
+        if mode.has_log() {
+            log::ring_objection(next).into_iter().for_each(|why| mode.object(|| why.to_owned(), self.clock.now()));
+        }
+        // The datastore must not be read for new tokens before the writer has their keys.
+        if let Some(log) = self.log.as_ref().filter(|_| mode.phase() == Phase::Log) {
+            let (done, mut is_done) = tokio::sync::oneshot::channel();
+            log.send(Command::Ring(next.clone(), done));
+            while tokio::time::timeout(POLL, &mut is_done).await.is_err()
+                && mode.phase() == Phase::Log
+                && !self.control.node.is_draining()
+            {}
+        }
         while mode.phase() == Phase::Ending && !self.control.node.is_draining() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
+            tokio::time::sleep(POLL).await;
         }
         mode.has_log()
     }

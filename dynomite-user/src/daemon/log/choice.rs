@@ -8,7 +8,7 @@ use dynomite_base::{Moment, lock};
 use dynomite_log::Settings;
 use dynomite_replication::healing::required_commands::is_denial;
 use dynomite_replication::{Conversation, Environment as _};
-use dynomite_ring::{Node, Place, Shards, Topology};
+use dynomite_ring::{Node, Topology};
 use dynomite_state::identity::address_of;
 use dynomite_state::{Phase, Replicates};
 
@@ -28,26 +28,9 @@ const HAD_KEYS: &str = "the datastore had keys before the log";
 const NEEDED: [&str; 7] =
     ["PEXPIRETIME k", "DUMP k", "RESTORE k 0 v", "SCAN 0", "EVAL s 0", "SCRIPT LOAD s", "FUNCTION DUMP"];
 
-/// Returns why the log cannot serve this ring.
-pub fn ring_objection(shards: &Shards, topology: &Topology) -> Option<&'static str> {
-    match topology.has_one_copy() {
-        true => Some("the cluster has one rack"),
-        false => (!shards.fit(topology)).then_some("the racks have different tokens"),
-    }
-}
-
-/// The same for a change of the ring. The neighbours of a node that leaves its rack must take over its range, unless one of
-/// the `awaited` nodes takes its place.
-pub fn change_objection(
-    shards: &Shards,
-    (before, after): (&Topology, &Topology),
-    awaited: &[&Node],
-) -> Option<&'static str> {
-    let next = || after.nodes().map(|(_, node)| node);
-    let is_in_rack = |one: &Node, other: &Node| (&one.datacenter, &one.rack) == (&other.datacenter, &other.rack);
-    let stays = |old: &Node| next().chain(awaited.iter().copied()).any(|node| Place::of(node) == Place::of(old));
-    let has_shrunk = before.nodes().any(|(_, old)| !stays(old) && next().any(|node| is_in_rack(node, old)));
-    ring_objection(shards, after).or(has_shrunk.then_some("a rack has lost a node"))
+/// Returns why `replication: auto` has no log on this ring.
+pub fn ring_objection(topology: &Topology) -> Option<&'static str> {
+    topology.has_one_copy().then_some("the cluster has one rack")
 }
 
 enum Content {
@@ -61,8 +44,6 @@ enum Content {
 pub struct Chooser<'a> {
     pub cluster: &'a Cluster,
     pub settings: &'a Settings,
-    /// The shards of `replication: log`.
-    pub required: Option<Shards>,
 }
 
 impl Chooser<'_> {
@@ -79,40 +60,39 @@ impl Chooser<'_> {
         if self.has_links() { Duration::ZERO } else { self.cluster.elapsed(started) }
     }
 
-    /// Returns the shards if the writer must run, if only to deliver its last entries.
-    pub fn choose(&self) -> Option<Shards> {
+    /// Returns true if the writer must run, if only to deliver its last entries.
+    pub fn choose(&self) -> bool {
         let (cluster, mode) = (self.cluster, &self.cluster.control.replication.mode);
         let has_files = state_file::path(&cluster.config, "log").is_some_and(|path| path.exists());
         let has_provider = cluster.control.members.verifier.profile().has_seed_provider;
         let (started, mut asks_at, mut content) = (cluster.now(), cluster.now(), None);
         while !cluster.control.node.is_draining() {
             let (knows_ring, topology) = (cluster.control.fence.knows_ring(), cluster.topology());
-            let (shards, waited) = (Shards::of(&topology), cluster.elapsed(started));
-            let has_member_with_log = self.look_at_members(&topology, Some(&shards).filter(|_| knows_ring));
+            let (waited, has_member_with_log) = (cluster.elapsed(started), self.look_at_members(&topology));
             let is_settled = cluster.peer_registry.is_settled() || waited >= LINKS_TIMEOUT;
             if mode.objection().is_some() && !has_files {
-                return None;
+                return false;
             }
             if knows_ring {
-                if self.required.is_some() {
-                    return self.required.clone();
+                if mode.is_log_required() {
+                    return true;
                 }
                 let had_log = has_files || matches!(content, Some(Content::Logged));
                 let awaits_ring = had_log && has_provider && waited < RING_TIMEOUT;
-                match (ring_objection(&shards, &topology), &content) {
-                    (None, _) if had_log && (is_settled || mode.objection().is_some()) => return Some(shards),
+                match (ring_objection(&topology), &content) {
+                    (None, _) if had_log && (is_settled || mode.objection().is_some()) => return true,
                     (None, _) if had_log => {}
-                    (None, None) if has_member_with_log && waited >= LINKS_TIMEOUT => return Some(shards),
+                    (None, None) if has_member_with_log && waited >= LINKS_TIMEOUT => return true,
                     // A member that answers within this time may rule out the log before a request has reached it.
                     (None, Some(Content::Empty))
                         if is_settled && (self.has_links() || waited >= self.settings.alone_time) =>
                     {
-                        return Some(shards);
+                        return true;
                     }
                     (None, Some(Content::Unsuited(why))) => self.object(why),
                     (Some(why), _) if !awaits_ring && asks_at > started => {
                         self.object(why);
-                        return has_files.then_some(shards);
+                        return has_files;
                     }
                     _ => {}
                 }
@@ -127,39 +107,37 @@ impl Chooser<'_> {
                 cluster.sleep(PERIOD);
             }
         }
-        None
+        false
     }
 
     /// Returns when the log begins to end, or the node stops.
     pub fn watch(&self, shown: &ShownLog) {
         let (cluster, mode) = (self.cluster, &self.cluster.control.replication.mode);
-        let Some(shards) = mode.shards().filter(|_| !mode.is_log_required()) else { return };
-        for round in (0_u64..).take_while(|_| mode.phase() == Phase::Log && !cluster.control.node.is_draining()) {
+        let goes_on = |_: &u64| mode.phase() == Phase::Log && !cluster.control.node.is_draining();
+        for round in (0_u64..).take_while(goes_on).take_while(|_| !mode.is_log_required()) {
             // A replica that workers reach and the writer does not may have left the log.
-            self.ask_members(|node| {
-                round % 5 == 4 && shards.of_node(&node.tokens) == Some(shards.own) && !shown.hears(node)
-            });
+            self.ask_members(|node| round % 5 == 4 && shown.misses(node));
             if lock(&shown.status).has_foreign_keys {
                 self.object(HAD_KEYS);
             }
             let topology = cluster.topology();
-            self.look_at_members(&topology, Some(shards));
-            ring_objection(shards, &topology).into_iter().for_each(|why| self.object(why));
+            self.look_at_members(&topology);
+            ring_objection(&topology).into_iter().for_each(|why| self.object(why));
             cluster.sleep(ASK_PERIOD);
         }
     }
 
-    /// Objects if a member has no log, or other shards. Returns true if a member has the log.
-    fn look_at_members(&self, topology: &Topology, shards: Option<&Shards>) -> bool {
-        let (mut has_log, own) = (false, shards.map(Shards::fingerprint));
+    /// Objects if a member has no log, or one of another version. Returns true if a member has the log.
+    fn look_at_members(&self, topology: &Topology) -> bool {
+        let (mut has_log, own) = (false, super::kind());
         for (_, node) in topology.nodes().skip(1).filter(|(_, node)| self.cluster.peer(node).has_links) {
             let address = address_of(node);
             match self.cluster.control.members.verifier.replicates_at(&address) {
                 None | Some(Replicates::Plain | Replicates::PlainForNow) => {
                     self.object(format!("{} has no log", shown(&address)));
                 }
-                Some(Replicates::Log(theirs)) if own.as_ref().is_some_and(|own| *own != theirs) => {
-                    self.object(format!("{} knows other tokens", shown(&address)));
+                Some(Replicates::Log(theirs)) if own != theirs => {
+                    self.object(format!("{} has another version of the log", shown(&address)));
                 }
                 Some(Replicates::Log(_)) => has_log = true,
                 Some(Replicates::Undecided) => {}

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use dynomite_base::log::shown;
 use dynomite_base::{Address, ConfiguredAddress, lock};
 use dynomite_log::call::{Caller, Outcome};
-use dynomite_log::{Member, Members, NodeId, Remainder, Status};
+use dynomite_log::{NodeId, Remainder, Ring, Status};
 use dynomite_protocol::peer::{Message, encode};
 use dynomite_proxy::connection::peers::member;
 use dynomite_proxy::connection::perform::IoSettings;
-use dynomite_ring::{Node, NodeState, Shards};
+use dynomite_ring::{NodeState, Topology};
 use dynomite_state::identity::address_of;
 use dynomite_state::{DatastoreFault, MissingData, Phase};
 use dynomite_tls::{Connector, ToMember, reason};
@@ -25,12 +25,12 @@ use crate::net::stream::Stream;
 
 pub struct NodeOfLog {
     cluster: Arc<Cluster>,
-    shards: Shards,
+    /// The newest ring, which the workers may not use yet.
+    topology: Arc<Topology>,
     io: IoSettings,
     shown: Arc<ShownLog>,
-    /// The epoch of the members that the writer has, and whether this node had left.
+    /// The epoch of the ring that the writer has, and whether this node was a member.
     known: Option<(u64, bool)>,
-    fits_rack: bool,
     is_readable: bool,
     /// Until then the node keeps the state with which it has started.
     was_readable: bool,
@@ -40,20 +40,20 @@ pub struct NodeOfLog {
 
 impl NodeOfLog {
     /// At the node's start the datastore is not read until the writer allows that. One that enters the log is current.
-    pub fn new(shards: Shards, io: IoSettings, shown: Arc<ShownLog>, to_plain: Arc<ToPlain>) -> NodeOfLog {
+    pub fn new(io: IoSettings, shown: Arc<ShownLog>, to_plain: Arc<ToPlain>) -> NodeOfLog {
         let cluster = shown.cluster.clone();
         let is_readable = cluster.control.replication.mode.phase() == Phase::Entering;
         if !is_readable {
             cluster.control.datastore.report_datastore(None, Some(DatastoreFault::Log));
         }
         *lock(&shown.status) = Status::default();
+        let topology = cluster.shown().clone();
         NodeOfLog {
             cluster,
-            shards,
+            topology,
             io,
             shown,
             known: None,
-            fits_rack: true,
             is_readable,
             was_readable: false,
             has_dialled: false,
@@ -76,37 +76,25 @@ fn with_tls(stream: Stream, tls: Option<&dyn Connector>) -> io::Result<Stream> {
 }
 
 impl Surroundings for NodeOfLog {
-    fn changed_members(&mut self) -> Option<Members> {
-        let (control, topology) = (&self.cluster.control, self.cluster.shown().clone());
+    fn changed_ring(&mut self, next: Option<Arc<Topology>>) -> Option<(NodeId, Ring)> {
+        let newer = [next, Some(self.cluster.shown().clone())].into_iter().flatten();
+        self.topology = newer.chain([self.topology.clone()]).max_by_key(|topology| topology.epoch())?;
+        let (control, topology) = (&self.cluster.control, &self.topology);
         let known =
-            Some((topology.epoch(), control.node.state() == NodeState::Left)).filter(|_| control.fence.knows_ring())?;
+            Some((topology.epoch(), control.node.state() != NodeState::Left)).filter(|_| control.fence.knows_ring())?;
         if self.known.replace(known) == Some(known) {
             return None;
         }
-        let own = topology.own();
-        let mut names: Vec<&str> = topology.datacenters().iter().map(|datacenter| &*datacenter.name).collect();
-        names.sort_unstable();
-        let position = |name: &str| names.iter().position(|one| *one == name).unwrap_or_default() as u32;
-        let mut nodes: Vec<&Node> = topology.nodes().skip(known.1.into()).map(|(_, node)| node).collect();
-        nodes.sort_by_key(|node| (&node.datacenter, &node.rack, &node.tokens));
-        let member = |node: &&Node| {
-            Some(Member {
-                id: id_of(node),
-                shard: self.shards.of_node(&node.tokens)?,
-                datacenter: position(&node.datacenter),
-                is_in_own_rack: (&node.datacenter, &node.rack) == (&own.datacenter, &own.rack),
-            })
-        };
-        *lock(&self.shown.nodes) = nodes.iter().map(|node| (id_of(node), Node::clone(node))).collect();
-        self.fits_rack = self.shards.fit_own_rack(&topology);
-        let all = nodes.iter().filter_map(member).collect();
-        Some(Members { shard: self.shards.own, datacenter: position(&own.datacenter), all })
+        let nodes = topology.nodes().skip((!known.1).into());
+        *lock(&self.shown.nodes) = nodes.map(|(_, node)| (id_of(node), node.clone())).collect();
+        Some((id_of(topology.own()), Ring::new(topology, known.1, id_of)))
     }
 
     fn is_willing(&self) -> bool {
         let state = self.cluster.control.node.state();
         let is_starting = !self.was_readable && matches!(state, NodeState::Joining | NodeState::Resuming);
-        (state.is_complete() || is_starting) && !self.cluster.control.fence.is_excluded()
+        let drains = self.cluster.control.replication.mode.handover().drains;
+        (state.is_complete() || is_starting) && !self.cluster.control.fence.is_excluded() && !drains
     }
 
     fn is_ending(&self, peer: Option<NodeId>) -> Option<bool> {
@@ -127,7 +115,7 @@ impl Surroundings for NodeOfLog {
             let keys = keys.as_ref().map(|keys| keys.iter().map(|key| &key[..]));
             nodes.get(id).into_iter().zip([keys]).for_each(|(node, keys)| self.to_plain.add_hints(node, keys));
         }
-        remainder.iter().for_each(|remainder| self.to_plain.note_datastore(remainder.datastore, self.fits_rack));
+        remainder.iter().for_each(|remainder| self.to_plain.note_datastore(remainder.datastore));
         if !self.is_readable {
             self.cluster.control.datastore.report_datastore(Some(DatastoreFault::Log), None);
         }
@@ -144,7 +132,7 @@ impl Surroundings for NodeOfLog {
         let cluster = &self.cluster;
         let node = lock(&self.shown.nodes).get(&id)?.clone();
         // A process that was replaced calls its successor.
-        let is_own = id == id_of(cluster.shown().own());
+        let is_own = id == id_of(self.topology.own());
         let mut greeting = cluster.control.members.verifier.further_hello(&address_of(&node));
         let address = match is_own {
             true => Address::Tcp(cluster.settings.advertised.resolve().ok()?),
@@ -178,7 +166,7 @@ impl Surroundings for NodeOfLog {
 
     fn set_readable(&mut self, is_readable: bool) {
         let is_entering = self.cluster.control.replication.mode.phase() == Phase::Entering;
-        let is_readable = is_readable && self.fits_rack || is_entering;
+        let is_readable = is_readable || is_entering;
         let fault = |is_readable: bool| (!is_readable).then_some(DatastoreFault::Log);
         if is_readable != self.is_readable {
             self.cluster.control.datastore.report_datastore(fault(self.is_readable), fault(is_readable));
@@ -192,10 +180,10 @@ impl Surroundings for NodeOfLog {
         }
     }
 
-    fn show(&self, mut status: Status) {
-        if !self.fits_rack {
-            status.obstacle.get_or_insert_with(|| "this rack lacks a node for some tokens".to_owned());
-        }
+    fn show(&self, status: Status) {
+        self.cluster.control.replication.mode.change_handover(|handover| {
+            (handover.holds_shards, handover.is_drained) = (status.shards_held > 0, status.is_drained);
+        });
         *lock(&self.shown.status) = status;
     }
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_log::{FUNCTIONS, Left, Remainder, Settings, bare_libraries};
+use dynomite_log::{FUNCTIONS, Left, Remainder, Settings, Value, bare_libraries};
 use dynomite_replication::healing::{absence, restarts};
 use dynomite_replication::{Environment as _, MemberJobs};
 use dynomite_ring::{Node, Place};
@@ -40,17 +40,13 @@ impl ToPlain {
         hints.add(keys.map(|one| (place.clone(), Missed::Key { key: key(one), is_certain: true })), now);
     }
 
-    /// Notes what this node's datastore lacks at the end of the log. `fits_rack`: its rack has a node for every shard.
-    pub fn note_datastore(&self, left: Left, fits_rack: bool) {
+    /// Notes what this node's datastore lacks at the end of the log.
+    pub fn note_datastore(&self, left: Left) {
         let shared = self.cluster.shared();
         if left == Left::Partial {
             let own = Arc::new(Place::of(self.cluster.topology().own()));
             shared.hints.add([(own, Missed::Unknown(UnknownCause::LostData))], self.cluster.wall_millis());
             shared.lack(MissingData::Lost);
-        }
-        if left != Left::Untouched && !fits_rack {
-            shared.lack(MissingData::Keys);
-            shared.fetch_gained();
         }
     }
 
@@ -99,6 +95,8 @@ impl ToPlain {
         for library in bare_libraries(&ask(&[b"FUNCTION", b"LIST", b"WITHCODE"])?) {
             ask(&[b"FUNCTION", b"LOAD", b"REPLACE", &library])?;
         }
-        datastore.ask(&["DEL", &keys[0], &keys[1], &keys[2], &keys[3]]).map(drop)
+        let fields = ask(&[b"HKEYS", keys[0].as_bytes()])?;
+        let further = Value::of(&fields).texts().into_iter().filter_map(|field| self.settings.own_key_of(field));
+        datastore.ask(&["DEL".to_owned()].into_iter().chain(keys).chain(further).collect::<Vec<_>>()).map(drop)
     }
 }

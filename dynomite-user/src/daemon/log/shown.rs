@@ -29,8 +29,9 @@ impl ShownLog {
         peers.into_iter().filter_map(|peer| Some((Place::of(nodes.get(&peer.id)?), peer))).collect()
     }
 
-    pub fn hears(&self, node: &Node) -> bool {
-        lock(&self.status).peers.iter().any(|peer| peer.id == id_of(node) && peer.is_reachable)
+    /// Returns true for a replica that the writer does not hear.
+    pub fn misses(&self, node: &Node) -> bool {
+        lock(&self.status).peers.iter().any(|peer| peer.id == id_of(node) && !peer.is_reachable)
     }
 }
 
@@ -60,7 +61,7 @@ impl Sections for ShownLog {
         }
         section.text(
             "leader",
-            "the leader of this node's shard in its datacenter",
+            "the leader of this node's first shard in its datacenter, if all its shards have one",
             status.leader.iter().map(name).collect::<String>(),
         );
         let awaited: Vec<String> = status.awaited.iter().map(name).collect();
@@ -68,8 +69,14 @@ impl Sections for ShownLog {
         section.gauge("ready", "1 while the datastore is complete and current", status.obstacle.is_none().into());
         section.gauge(
             "has_leader",
-            "1 while the shard has a leader in this datacenter",
+            "1 while each shard of this node has a leader in this datacenter",
             status.leader.is_some().into(),
+        );
+        section.gauge("shards", "the shards that this node owns", status.shards as u64);
+        section.gauge(
+            "shards_held",
+            "shards that it no longer owns, and has not deleted yet",
+            status.shards_held as u64,
         );
         section.gauge("term", "the last term that this replica has granted", status.term);
         section.gauge("bytes", "the size of the entries that the log keeps", status.bytes as u64);
@@ -91,6 +98,7 @@ impl Sections for ShownLog {
             ("calls_failed", "runs of requests that got an error of the log", counts.calls_failed),
             ("entries_overflowed", "entries that were dropped before all replicas had them", counts.entries_overflowed),
             ("rebuilds", "rebuilds of the datastore that have begun", counts.rebuilds),
+            ("keys_deleted", "keys that were deleted because other nodes own them", counts.keys_deleted),
         ] {
             section.counter(name, help, count);
         }

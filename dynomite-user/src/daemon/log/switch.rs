@@ -9,7 +9,7 @@ use dynomite_base::{Moment, lock};
 use dynomite_log::first_marker;
 use dynomite_replication::{Conversation, Environment as _};
 use dynomite_ring::fingerprint;
-use dynomite_ring::{Node, Shards, Topology};
+use dynomite_ring::{Node, PeerId, Topology};
 use dynomite_state::identity::address_of;
 use dynomite_state::{Phase, Replicates};
 
@@ -25,6 +25,8 @@ const POLL: Duration = Duration::from_millis(2);
 const CALM_MIN: Duration = Duration::from_secs(2);
 const CALM_MAX: Duration = Duration::from_secs(300);
 const SOON: Duration = Duration::from_secs(60);
+/// After that the change waits so long for a moment without hints.
+const HINTS_PATIENCE: Duration = Duration::from_secs(4);
 /// The time after a failed attempt doubles up to this limit, because an attempt may pause writes.
 const RETRY_MAX: Duration = Duration::from_secs(16);
 /// The datastore's permissions and the log's directory are tried so often when the change is near, and more rarely otherwise.
@@ -47,15 +49,16 @@ pub struct Switch<'a> {
     failure: Option<(String, Moment, Duration)>,
 }
 
-/// Returns true if this node comes first among those that `selects` accepts.
-fn is_first(topology: &Topology, selects: impl Fn(&Node) -> bool) -> bool {
+/// Returns true if this node comes first among all.
+fn is_first(topology: &Topology) -> bool {
     let place = |node: &Node| (node.datacenter.clone(), node.rack.clone(), node.tokens.iter().min().copied());
-    topology.nodes().all(|(_, node)| !selects(node) || place(topology.own()) <= place(node))
+    topology.nodes().all(|(_, node)| place(topology.own()) <= place(node))
 }
 
+/// Returns true for the nodes of the first rack, which together have each key once.
 fn is_first_replica(topology: &Topology) -> bool {
-    let shards = Shards::of(topology);
-    is_first(topology, |node| shards.of_node(&node.tokens) == Some(shards.own))
+    let own = topology.own();
+    topology.nodes().all(|(_, node)| (&own.datacenter, &own.rack) <= (&node.datacenter, &node.rack))
 }
 
 impl<'a> Switch<'a> {
@@ -72,8 +75,8 @@ impl<'a> Switch<'a> {
         }
     }
 
-    /// Returns the shards when the writer must start. `None`: the node stops. `while_plain` is called in each period.
-    pub fn await_log(&mut self, while_plain: impl Fn()) -> Option<Shards> {
+    /// Returns when the writer must start. `None`: the node stops. `while_plain` is called in each period.
+    pub fn await_log(&mut self, while_plain: impl Fn()) -> Option<()> {
         let (cluster, mode) = (self.chooser.cluster, &self.chooser.cluster.shared().mode);
         let has_ended_soon = self.began_at.is_some_and(|at| cluster.elapsed(at) < SOON);
         self.calm = if has_ended_soon { CALM_MAX.min(2 * self.calm) } else { CALM_MIN };
@@ -88,7 +91,7 @@ impl<'a> Switch<'a> {
                 Phase::Entering => match self.enter() {
                     Ok(()) => {
                         self.began_at = Some(cluster.now());
-                        return mode.shards().cloned();
+                        return Some(());
                     }
                     Err(why) => {
                         tracing::warn!("the cluster stays with plain replication for now: {why}");
@@ -106,9 +109,9 @@ impl<'a> Switch<'a> {
     /// Tells other nodes whether this one is ready. The first node of the cluster then tries the change.
     fn offer(&mut self) {
         let (cluster, topology) = (self.chooser.cluster, self.chooser.cluster.topology());
-        let ready = self.examine(&topology).map(|ring| (ring, Shards::of(&topology)));
+        let ready = self.examine(&topology);
         let waits = self.failure.as_ref().filter(|(_, next, _)| cluster.now() < *next).map(|(why, ..)| why.clone());
-        let drives = ready.is_ok() && waits.is_none() && is_first(&topology, |_| true);
+        let drives = ready.is_ok() && waits.is_none() && is_first(&topology);
         cluster.shared().mode.set_offer(ready.and_then(|ready| waits.map_or(Ok(ready), Err)));
         if drives && let Err(why) = self.to_plain.jobs.switch_to_log() {
             tracing::debug!("the cluster does not change to the log yet: {why}");
@@ -130,6 +133,7 @@ impl<'a> Switch<'a> {
             self.forget_comparison();
         }
         let (_, since) = *self.suits_since.get_or_insert((ring, cluster.now()));
+        cluster.shared().mode.set_impatient(cluster.elapsed(since) >= self.calm + HINTS_PATIENCE);
         match cluster.shared().unfinished_work() {
             Some(why) => Err(why),
             None if cluster.elapsed(since) < self.calm => {
@@ -154,10 +158,7 @@ impl<'a> Switch<'a> {
     }
 
     fn cluster_objection(&mut self, topology: &Topology) -> Option<String> {
-        let (cluster, shards) = (self.chooser.cluster, Shards::of(topology));
-        let mut racks = topology.datacenters().iter().flat_map(|datacenter| &datacenter.racks);
-        let is_uneven = racks.any(|rack| rack.nodes.len() != shards.count() as usize);
-        let of_ring = ring_objection(&shards, topology).or(is_uneven.then_some("the racks have different tokens"));
+        let (cluster, of_ring) = (self.chooser.cluster, ring_objection(topology));
         let of_member = |(_, node): (_, &Node)| {
             let (peer, address) = (cluster.peer(node), address_of(node));
             let why = match cluster.control.members.verifier.replicates_at(&address) {
@@ -198,15 +199,22 @@ impl<'a> Switch<'a> {
             cluster.sleep(POLL);
         }
         let not_all = || shared.mode.objection().unwrap_or_else(|| "not all nodes were ready".to_owned());
-        let (marker, topology) = (first_marker(shared.mode.generation().ok_or_else(not_all)?), cluster.topology());
+        let (generation, topology) = (shared.mode.generation().ok_or_else(not_all)?, cluster.topology());
+        if self.suits_since.is_none_or(|(ring, _)| ring != fingerprint(&topology, true)) {
+            return Err("the ring has changed".to_owned());
+        }
+        let [field, marker] = first_marker(&topology.owned_tokens(true)[&PeerId::SELF], generation);
         let compares = is_first_replica(&topology);
         let write = || {
             if let Some(files) = state_file::path(&cluster.config, "log").filter(|files| files.exists()) {
                 std::fs::remove_dir_all(files)?;
             }
-            let (mut datastore, [position, .., uncompared]) = own_database(cluster)?;
-            let words: [&[u8]; 5] = [b"MSET", position.as_bytes(), &marker, uncompared.as_bytes(), b"1"];
-            datastore.ask(&words[..if compares { 5 } else { 3 }])
+            let (mut datastore, [positions, uncompared]) = own_database(cluster)?;
+            datastore.ask(&["DEL", &positions])?;
+            if compares {
+                datastore.ask(&["SET", &uncompared, "1"])?;
+            }
+            datastore.ask(&[b"HSET", positions.as_bytes(), &field, &marker])
         };
         let written = write().map(drop).map_err(|error| format!("the log cannot begin: {error}"));
         self.refusal = written.clone().err().map(|why| (Some(why), cluster.now()));
@@ -215,7 +223,7 @@ impl<'a> Switch<'a> {
 }
 
 /// Connects to the database of the log's keys, and returns their names.
-fn own_database(cluster: &Cluster) -> io::Result<(Conversation, [String; 4])> {
+fn own_database(cluster: &Cluster) -> io::Result<(Conversation, [String; 2])> {
     let (mut datastore, settings) = (cluster.datastore()?, settings_of(&cluster.config));
     datastore.ask(&["SELECT", &settings.own_database().to_string()])?;
     Ok((datastore, settings.own_keys()))
@@ -239,7 +247,7 @@ pub fn await_leader(log: &ShownLog) {
 /// Calls `compare` if this node must still compare the replicas after a change to the log. Returns true if nothing is left to do.
 pub fn compare_once(cluster: &Cluster, compare: impl FnOnce() -> Result<bool, String>) -> Result<bool, String> {
     let ask = |command: &str| {
-        let (mut datastore, [.., uncompared]) = own_database(cluster)?;
+        let (mut datastore, [_, uncompared]) = own_database(cluster)?;
         datastore.ask(&[command, &uncompared])
     };
     let ask = |command| ask(command).map_err(|error: io::Error| error.to_string());

@@ -1,6 +1,6 @@
 //! The description of a cluster that `init` keeps, and the text of each node's files. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::ops::Range;
@@ -83,10 +83,6 @@ impl Plan {
             racks.entry((node.datacenter.as_str(), node.rack.as_str())).or_default().push(node.tokens.clone());
         }
         racks
-    }
-
-    pub fn has_equal_racks(&self) -> bool {
-        self.racks().into_values().map(BTreeSet::from_iter).collect::<BTreeSet<_>>().len() < 2
     }
 
     /// Adds the hosts of arguments such as `dc1/rack1=a,b`. A host that is in that rack already stays as it is.

@@ -7,7 +7,7 @@ const RING: u64 = 1 << 32;
 pub type Rack = Vec<Vec<u32>>;
 
 /// Returns the tokens of `count` further nodes. They are those of another rack if that one has grown in the same way,
-/// because the log needs equal racks.
+/// because equal racks have the fewest shards.
 pub fn further(rack: &[Vec<u32>], count: usize, others: &[Rack]) -> Rack {
     let is_model = |other: &&Rack| other.len() == rack.len() + count && rack.iter().all(|node| other.contains(node));
     match others.iter().find(is_model) {

@@ -113,6 +113,12 @@ fn form_of(command: &Command) -> Form {
     }
 }
 
+/// Returns true for the error with which a datastore refuses a change of its functions that it has made before.
+pub fn is_repeated_change(reply: &[u8]) -> bool {
+    reply.starts_with(b"-ERR Library")
+        && (reply.ends_with(b" already exists\r\n") || reply.ends_with(b" not found\r\n"))
+}
+
 /// The key that is examined after a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum After<'a> {

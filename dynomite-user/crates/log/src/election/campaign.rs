@@ -17,6 +17,7 @@ const RETRY: Duration = Duration::from_millis(150);
 /// A replica that cannot serve stands so much later. It may have decisions that no other one has.
 const UNFIT_DELAY: Duration = Duration::from_millis(400);
 
+#[derive(Clone)]
 pub(super) struct Campaign {
     term: Term,
     is_trial: bool,
@@ -82,7 +83,10 @@ impl Election {
         campaign.grants.insert(voter.0, voter.1);
         let granters: Vec<Voter> = campaign.grants.iter().map(|(id, origin)| Voter(*id, *origin)).collect();
         let has_majority = 2 * granters.iter().filter(|voter| self.counts(**voter)).count() > self.voters().len();
-        let is_unanimous = cx.members.group().all(|id| granters.iter().any(|voter| voter.0 == id));
+        // The report of a replica names the holders that it knows, and so makes them a part of the group.
+        let has_granted =
+            |id| granters.iter().any(|voter| voter.0 == id) && (id == cx.id || cx.peers.last_report(id).is_some());
+        let is_unanimous = cx.members.group().all(has_granted);
         if !has_majority && !is_unanimous {
             return;
         }

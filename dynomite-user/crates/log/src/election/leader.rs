@@ -18,6 +18,7 @@ use crate::store::Store;
 /// A leader that could serve again gives its successor this long to win.
 const HAND_OVER_TIME: Duration = Duration::from_millis(300);
 
+#[derive(Clone)]
 pub(super) struct Leadership {
     /// The number of the term's first decision.
     opening: u64,
@@ -31,7 +32,7 @@ pub(super) struct Leadership {
     followers: BTreeMap<NodeId, Follower>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Follower {
     origin: Origin,
     round: u64,
@@ -64,7 +65,15 @@ impl Election {
         let mut seen = store.logged().clone();
         seen.set(origin, number - 1);
         let decision = Some(Decision { term: self.granted, voters, ..Decision::default() });
-        let entry = Entry { origin, number, micros: cx.next_stamp(), seen, decision, effects: Bytes::new() };
+        let entry = Entry {
+            origin,
+            number,
+            micros: cx.next_stamp(),
+            shard: cx.tokens.id(),
+            seen,
+            decision,
+            effects: Bytes::new(),
+        };
         self.push(entry.into(), cx);
     }
 
@@ -123,7 +132,7 @@ impl Election {
         // With a single voter a decision is committed at once, and the followers must get it before.
         self.send_proposals(is_heartbeat, store, cx);
         if number >= opening && number > self.committed(store) {
-            let is_far = |member: &&crate::Member| member.datacenter != cx.members.datacenter;
+            let is_far = |member: &&crate::members::Member| member.datacenter != cx.members.datacenter;
             let far: Vec<NodeId> = cx.others().filter(is_far).map(|member| member.id).collect();
             let entries: Vec<_> = self.proposed.iter().take_while(|entry| entry.number <= number).cloned().collect();
             self.commit_to(number, store, cx);
@@ -186,9 +195,13 @@ impl Election {
             return;
         }
         let follower = |id: NodeId| own.followers.get(&id).filter(|follower| follower.round > 0);
+        let owners = || cx.members.near().filter(|member| member.is_owner).map(|member| member.id);
+        // A holder votes until an owner has taken its place.
+        let is_spare = |id| self.voters().len() > owners().count() && !cx.members.is_owner(id);
         let is_gone = |voter: &Voter| {
             voter.0 != cx.id
                 && (cx.members.group().all(|id| id != voter.0)
+                    || is_spare(voter.0)
                     || follower(voter.0).is_some_and(|one| one.origin != voter.1))
         };
         let newcomer = |id: NodeId| {
@@ -202,7 +215,7 @@ impl Election {
         let mut voters = self.voters().to_vec();
         match voters.iter().position(|voter| is_gone(voter) || voter.0 == cx.id && voter.1 != self.origin) {
             Some(at) if voters.len() > 1 => _ = voters.remove(at),
-            _ => voters.extend(cx.members.group().find_map(newcomer)),
+            _ => voters.extend(owners().find_map(newcomer)),
         }
         if voters != self.voters() {
             self.propose_empty(Some(voters), store, cx);

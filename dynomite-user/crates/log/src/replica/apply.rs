@@ -14,6 +14,7 @@ use super::batches::Flight;
 use crate::batch::Frames;
 use crate::context::Context;
 use crate::doubts::Trouble;
+use crate::effect::forms::is_repeated_change;
 use crate::effect::{ABSENT, Effect, FUNCTIONS, Kind, UNPROBED, integer};
 use crate::entry::Entry;
 use crate::merge::{History, Merged, Setting, judge_probe};
@@ -29,6 +30,7 @@ const MESSAGE_AGE_MAX: Duration = Duration::from_secs(10);
 const FAR: &[u8] = b"9000000000000";
 
 /// The use of the next reply. `Raise` has none.
+#[derive(Clone)]
 pub enum Step {
     Ignored,
     Probe {
@@ -47,6 +49,8 @@ pub enum Step {
     },
     Raise(Bytes, Trouble),
     Flushed,
+    /// Keys are deleted in place of a flush, or because other nodes own them.
+    Deleted,
 }
 
 /// The value of a key at another replica.
@@ -70,6 +74,10 @@ impl Replica {
             && let Some(entry) = self.store.next(&flight.applied).cloned()
         {
             if !entry.effects.is_empty() && !self.executed.is_some_and(|executed| executed.includes(&entry)) {
+                let has_flush = || entry.effects().any(|effect| effect.head.kind == Kind::Flush);
+                if !cx.is_alone && has_flush() && !self.may_flush(flight, cx) {
+                    break;
+                }
                 self.plan_entry(&entry, flight, cx);
             }
             flight.applied.set(entry.origin, entry.number);
@@ -86,6 +94,7 @@ impl Replica {
         let mut copies = Vec::new();
         for effect in entry.effects() {
             match effect.head.kind {
+                _ if !concerns(entry, &effect, cx) => {}
                 Kind::Message => {
                     if self.streams.is_new(entry) && self.store.age_of(entry, cx.now) < MESSAGE_AGE_MAX {
                         flight.batch.push(&effect.command);
@@ -106,7 +115,7 @@ impl Replica {
                     };
                     cx.counts.conflicts += u64::from(merged.setting.is_concurrent);
                     self.plan_merged(&key, &[merged], flight, cx);
-                    if self.rebuild.note_write(&key) && !is_complete {
+                    if self.rebuild.note_write(&key) && !is_complete && cx.holds(&key) {
                         // The effect may have met a value that the rebuild has not replaced yet.
                         self.doubts.raise(&key, Trouble::Tainted, false, cx.now);
                     } else if is_unmergeable {
@@ -126,10 +135,15 @@ impl Replica {
             return;
         }
         cx.watches.touch_all();
-        flight.batch.push(&flush.command);
+        if cx.is_alone {
+            flight.batch.push(&flush.command);
+        } else {
+            flight.push_deletions(flight.keys_to_flush(cx).iter().map(|key| &key[..]));
+            flight.batch.push_words(&[b"PING"]);
+        }
         flight.steps.push(Step::Flushed);
         let mut concurrent = self.effects_between(&entry.seen, reached, |effect| effect.key != FUNCTIONS);
-        concurrent.retain(|(_, effect)| effect.has_key());
+        concurrent.retain(|(other, effect)| effect.has_key() && concerns(other, effect, cx));
         for (other, effect) in concurrent {
             let key = effect.key.clone();
             if effect.head.kind == Kind::Image {
@@ -274,7 +288,8 @@ impl Replica {
                 }
                 Step::Effect { key, is_concurrent } => {
                     cx.waiters.touch(key);
-                    if is_error {
+                    // Another shard of this node may have changed the functions before.
+                    if is_error && (*is_concurrent || !is_repeated_change(reply)) {
                         // Only a conflict makes this value as good as the origin's. Otherwise an image of it would lose the effect.
                         let is_refused = Refusal::of(reply).is_some()
                             || reply.starts_with(b"-ERR unknown command")
@@ -302,10 +317,23 @@ impl Replica {
                     trouble.iter().for_each(|trouble| self.raise(key, *trouble, cx));
                 }
                 Step::Raise(key, trouble) => self.raise(key, *trouble, cx),
-                Step::Flushed if is_error => self.lose_wholeness("its datastore refuses FLUSHDB", cx),
+                Step::Flushed | Step::Deleted if is_error => self.lose_wholeness("its datastore refuses a flush", cx),
+                Step::Deleted => {}
                 Step::Flushed => cx.waiters.touch_all(),
             }
         }
+    }
+}
+
+/// Returns true if this replica applies an effect. An entry of a larger shard has effects for each of its parts.
+#[inline]
+fn concerns(entry: &Entry, effect: &Effect, cx: &Context) -> bool {
+    let is_own = entry.shard == cx.tokens.id();
+    match effect.head.kind {
+        // The client's node sends a message to all nodes that are no owners.
+        Kind::Message => cx.members.is_owner(cx.id) && (is_own || cx.publishes_inherited),
+        Kind::Flush => true,
+        _ => is_own || effect.key == FUNCTIONS || cx.is_in_range(&effect.key) || !Rule::Inherited.holds(),
     }
 }
 

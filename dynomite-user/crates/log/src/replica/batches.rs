@@ -10,6 +10,7 @@ use dynomite_base::Moment;
 use super::apply::Step;
 use super::copying::Reading;
 use super::execute::{Job, Running, written_keys};
+use super::retirement::Retirement;
 use super::{Connection, Replica, Seal};
 use crate::batch::{Batch, Frames, Progress};
 use crate::call::Failure;
@@ -32,7 +33,7 @@ const IDLE_PERIOD: Duration = Duration::from_millis(500);
 const REFUSAL_PERIOD: Duration = Duration::from_millis(100);
 
 /// A batch that is being planned or executed.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Flight {
     pub batch: Batch,
     pub steps: Vec<Step>,
@@ -54,6 +55,10 @@ pub struct Flight {
     /// A decision has become void meanwhile, so copied keys may be wrong again.
     pub is_overtaken: bool,
     lists_libraries: bool,
+    /// The keys that the shard has before the batch, if a flush has asked for them.
+    pub listed: Option<Vec<Bytes>>,
+    /// The batch deletes the last keys of a replica that retires, and empties its marker.
+    pub is_last: bool,
     /// The new marker. `None`: it is only read.
     marker: Option<Vec<u8>>,
     pub sent_at: Moment,
@@ -107,6 +112,7 @@ impl Replica {
             applied: self.applied.clone(),
             sent_at: cx.now,
             overdue_at: cx.now + SILENCE,
+            listed: self.listed.take(),
             ..Flight::default()
         };
         match self.seal {
@@ -118,15 +124,23 @@ impl Replica {
             }
             _ => return self.seal = Seal::Sent,
         }
+        if self.is_deleting() {
+            if self.plan_deletion(&mut flight, cx) {
+                self.send_flight(flight, cx);
+            }
+            return;
+        }
         if self.is_whole || self.rebuild.has_source() {
             self.plan_entries(&mut flight, cx);
             self.plan_copies(&mut flight, cx);
         }
         self.plan_readings(&mut flight, cx);
         let has_bare_libraries = self.plan_libraries(&mut flight);
-        if self.is_whole && self.refusal.is_none() && !self.plan_images(&mut flight, cx) && !has_bare_libraries {
+        let may_write = self.is_whole && self.refusal.is_none() && !self.needs_listing;
+        if may_write && !self.plan_images(&mut flight, cx) && !has_bare_libraries {
             self.plan_jobs(&mut flight, jobs, cx);
         }
+        self.plan_listing(&mut flight);
         if flight.batch.count() == 0 && flight.steps.is_empty() {
             // These entries have nothing that the datastore lacks.
             self.applied = flight.applied.clone();
@@ -187,27 +201,27 @@ impl Replica {
             }
             flight.number = Some(number);
         }
-        let encoded = marker.encode();
+        let encoded = if flight.is_last { Vec::new() } else { marker.encode() };
         // Until a rebuild has a source, the marker says how good the datastore's data are.
-        let may_write = self.is_whole || self.rebuild.has_source();
+        let may_write = self.is_whole || self.rebuild.has_source() || self.is_deleting();
         let is_written = may_write && (self.marker.as_ref() != Some(&encoded) || self.refusal.is_some() || self.evicts);
-        let (batch, key) = (&mut flight.batch, |name| cx.settings.own_key(name));
+        let (batch, key) = (&mut flight.batch, |name: &str| cx.settings.own_key(name));
         batch.begin_marker();
         batch.push_words(&[b"SELECT", cx.settings.own_database().to_string().as_bytes()]);
-        match is_written {
-            true => batch.push_words(&[b"SET", key("position").as_bytes(), &encoded, b"GET"]),
-            false => batch.push_words(&[b"GET", key("position").as_bytes()]),
-        }
+        let (positions, place) = (key("positions"), &self.place);
+        batch.push_words(&[b"HGET", positions.as_bytes(), &self.found_at.field]);
         if flight.has_scripts {
             batch.push_words(&[b"LRANGE", key("recording").as_bytes(), b"1", b"-1"]);
-            batch.push_words(&[b"RENAME", key("recording").as_bytes(), key("recorded").as_bytes()]);
+            batch.push_words(&[b"RENAME", key("recording").as_bytes(), key(&place.recorded).as_bytes()]);
         }
         if flight.has_writes {
             flight.written.insert(0, b'0' + u8::from(flight.has_scripts));
-            batch.push_words(&[b"SET", key("written").as_bytes(), &flight.written]);
+            batch.push_words(&[b"HSET", positions.as_bytes(), &place.field, &encoded, &place.written, &flight.written]);
+        } else if is_written {
+            batch.push_words(&[b"HSET", positions.as_bytes(), &place.field, &encoded]);
         }
         batch.push_words(&[b"SELECT", cx.settings.database.to_string().as_bytes()]);
-        flight.marker = is_written.then_some(encoded);
+        flight.marker = (is_written || flight.has_writes).then_some(encoded);
     }
 
     /// Handles bytes from the datastore. Returns how many it has used.
@@ -216,7 +230,7 @@ impl Replica {
             Connection::Greeting => return self.on_greeting(inbox, cx),
             Connection::Busy(flight) => flight,
             Connection::Down | Connection::Idle => {
-                cx.out.closes_datastore |= !inbox.is_empty();
+                cx.out.closes_datastore = true;
                 return inbox.len();
             }
         };
@@ -328,7 +342,13 @@ impl Replica {
 
         if let Some(marker) = flight.marker.take() {
             self.stored = Marker::decode(&marker).map(|marker| marker.applied).unwrap_or_default();
-            self.marker = Some(marker);
+            (self.marker, self.has_markers) = (Some(marker), true);
+            if self.found_at != self.place {
+                self.found_at = self.place.clone();
+            }
+        }
+        if flight.is_last {
+            self.retirement = Retirement::Deleted;
         }
         let is_deposed = flight.decides() && flight.term != self.election.led_term();
         if is_deposed {
@@ -357,9 +377,9 @@ impl Replica {
         /// Longer replies are not repeated in a decision.
         const REPLIES_BYTES_MAX: usize = 16 << 10;
         cx.counts.entries_made += 1;
-        let (micros, mut seen) = (cx.next_stamp(), flight.applied.clone());
+        let (micros, shard, mut seen) = (cx.next_stamp(), cx.tokens.id(), flight.applied.clone());
         let Some(term) = flight.term else {
-            let entry = Entry { origin: self.election.origin, number, micros, seen, decision: None, effects };
+            let entry = Entry { origin: self.election.origin, number, micros, shard, seen, decision: None, effects };
             return self.append_own(entry, cx);
         };
         let stream = self.election.base.stream;
@@ -371,7 +391,7 @@ impl Replica {
         };
         let calls = flight.jobs.iter().zip(answers).filter_map(call).collect();
         let decision = Some(Decision { term, voters: None, calls, is_awaited_everywhere });
-        self.election.push(Entry { origin: stream, number, micros, seen, decision, effects }.into(), cx);
+        self.election.push(Entry { origin: stream, number, micros, shard, seen, decision, effects }.into(), cx);
         self.executed = Some(Executed { stream, term, number });
     }
 

@@ -26,14 +26,14 @@ const IMAGE_PERIOD: Duration = Duration::from_millis(20);
 /// The number of keys in one batch adapts, so that their values have about this size.
 const BYTES_WANTED: usize = 2 << 20;
 const KEYS_MAX: usize = 500;
-const SCAN_COUNT: &[u8] = b"1000";
+pub const SCAN_COUNT: &[u8] = b"1000";
 const GIVE_WAY: Duration = Duration::from_secs(1);
 /// A question to another replica is given up after this time.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The dump of a large key may take so long.
 const DUMP_TIMEOUT: Duration = Duration::from_secs(60);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Copying {
     /// The `Want` and `Scan` messages of other replicas.
     questions: VecDeque<(NodeId, Message, Moment)>,
@@ -52,10 +52,13 @@ pub struct Copying {
 }
 
 /// The commands of a batch that read for another purpose than a call.
+#[derive(Clone)]
 pub enum Reading {
     Images { to: NodeId, id: u64, keys: Vec<Bytes> },
     Keys { to: NodeId, id: u64 },
     OwnKeys,
+    DoomedKeys,
+    Listing,
     Libraries,
     Ignored,
 }
@@ -186,6 +189,8 @@ impl Replica {
         let mut copies = Vec::new();
         for Image { key, dump, deadline, trouble } in images {
             match self.doubts.get(&key).filter(|doubt| doubt.trouble != Trouble::Differs) {
+                // The node has got another shard since it asked.
+                Some(_) if !cx.holds(&key) => self.settle(&key, cx),
                 // The key was there before the log, and the other replica does not have it.
                 Some(doubt)
                     if self.has_own_keys && dump.is_none() && self.rebuild.checks_own_keys() && !doubt.is_recorded =>
@@ -254,7 +259,7 @@ impl Replica {
                 _ => {}
             }
         }
-        if let Some(cursor) = self.rebuild.own_cursor(self.doubts.wanted()) {
+        if let Some(cursor) = self.rebuild.own_cursor(self.doubts.wanted()).filter(|_| cx.may_scan) {
             flight.batch.push_words(&[b"SCAN", cursor, b"COUNT", SCAN_COUNT]);
             flight.readings.push(Reading::OwnKeys);
         }
@@ -271,6 +276,8 @@ impl Replica {
             Reading::Images { to, id, keys } => {
                 let image = |key: Bytes| {
                     let (value, trouble) = (read_dump(&key, replies), self.doubts.trouble(&key));
+                    // The key belongs to another shard of this node.
+                    let value = if cx.holds(&key) { value } else { Some((None, None)) };
                     let trouble = if value.is_some() { trouble } else { Some(Trouble::Tainted) };
                     let (dump, deadline) = value.filter(|_| trouble != Some(Trouble::Tainted)).unwrap_or_default();
                     Image { key, dump: dump.map(Bytes::copy_from_slice), deadline, trouble }
@@ -283,6 +290,7 @@ impl Replica {
             }
             Reading::Keys { to, id } => {
                 let Some((cursor, mut keys)) = read_scan(replies.take_one()) else { return };
+                keys.retain(|key| cx.holds(key));
                 // The datastore may lack these keys, although they exist.
                 if cursor == "0" {
                     let wanted = self.doubts.iter().filter(|(_, doubt)| doubt.trouble != Trouble::Differs);
@@ -294,6 +302,15 @@ impl Replica {
                 if let Some((cursor, keys)) = read_scan(replies.take_one()) {
                     self.on_own_keys(&keys, cursor, cx);
                 }
+            }
+            Reading::DoomedKeys => {
+                if let Some((cursor, keys)) = read_scan(replies.take_one()) {
+                    self.on_doomed_keys(keys, cursor, cx);
+                }
+            }
+            Reading::Listing => {
+                self.listed = read_scan(replies.take_one()).map(|(_, keys)| keys);
+                self.listed.iter_mut().for_each(|keys| keys.retain(|key| cx.is_in_range(key)));
             }
             Reading::Libraries => self.on_libraries(replies.take_one(), cx),
             Reading::Ignored => _ = replies.next(),

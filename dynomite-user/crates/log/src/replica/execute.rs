@@ -14,7 +14,7 @@ use dynomite_protocol::{Command, Flags, Protocol, Request, Routing, ScriptUse, S
 
 use super::Replica;
 use super::batches::Flight;
-use super::observe::{Observed, plan_command};
+use super::observe::{Observed, has_valid_mode, plan_command};
 use crate::batch::{Batch, Frames, each_request};
 use crate::call::{Call, Level, Replies};
 use crate::context::{Context, Event};
@@ -32,6 +32,7 @@ const BYTES_MAX: usize = 8 << 20;
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// A call that this replica is to execute.
+#[derive(Clone)]
 pub struct Job {
     pub task: u64,
     pub call: Arc<Call>,
@@ -47,6 +48,7 @@ pub struct Job {
 }
 
 /// A job in a batch.
+#[derive(Clone)]
 pub struct Running {
     pub job: Job,
     requests: Vec<Planned>,
@@ -54,6 +56,7 @@ pub struct Running {
     pub is_awaited: bool,
 }
 
+#[derive(Clone)]
 enum Planned {
     Command {
         frame: Bytes,
@@ -136,7 +139,8 @@ impl Replica {
                 && !(is_full && job.call.has_writes)
                 && (is_late || flight.applied.includes(&job.after))
                 && (job.term.is_none() || may_decide && !self.lacks_keys_of(&job.call, cx))
-                && !may_break_guards(flight, &job.call);
+                && !may_break_guards(flight, &job.call)
+                && (!job.call.has_flush || self.may_flush(flight, cx));
             if !is_ready {
                 jobs.push_back(job);
                 continue;
@@ -194,11 +198,18 @@ impl Replica {
                 }
                 Ok((_, Routing::Stateful(Stateful::Exec))) => {
                     if let Some(at) = transaction.take() {
-                        requests[at] = Planned::Multi { requests: requests.len() - at - 1, first };
+                        let queued =
+                            requests[at + 1..].iter().filter(|one| !matches!(one, Planned::Ignored(_))).count();
+                        requests[at] = Planned::Multi { requests: queued, first };
                     }
                     Planned::Exec
                 }
-                Ok((request, _)) => self.plan_request(request, &call, flight, cx),
+                Ok((request, _)) => {
+                    let is_flush = call.has_flush && !cx.is_alone && Form::of(request) == Form::Flush;
+                    let keys = if is_flush && has_valid_mode(request) { flight.keys_to_flush(cx) } else { Vec::new() };
+                    requests.extend(Some(flight.push_unlinks(&keys)).filter(|count| *count > 0).map(Planned::Ignored));
+                    self.plan_request(request, &call, flight, cx)
+                }
             };
             requests.push(planned);
             if transaction.is_none() {

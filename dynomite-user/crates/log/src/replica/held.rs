@@ -11,6 +11,7 @@ use crate::marker::Executed;
 use crate::message::Message;
 use crate::position::{NodeId, Vector};
 
+#[derive(Clone)]
 pub struct Held {
     /// The last decision that the datastore had executed.
     decision: Option<Executed>,
@@ -21,6 +22,7 @@ pub struct Held {
     release: Release,
 }
 
+#[derive(Clone)]
 enum Release {
     Answer(u64, Replies, Vector),
     Message(NodeId, Message),

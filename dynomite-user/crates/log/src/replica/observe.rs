@@ -8,7 +8,7 @@ use super::Replica;
 use crate::batch::{Batch, Frames};
 use crate::context::Context;
 use crate::doubts::Trouble;
-use crate::effect::forms::{After, Execution, Form, write_value};
+use crate::effect::forms::{After, Execution, Form, is_repeated_change, write_value};
 use crate::effect::{ABSENT, FUNCTIONS, UNPROBED, Value, consumers, fields, integer};
 
 /// Adds the two commands that read the deadline and the value of a key.
@@ -45,10 +45,13 @@ pub fn plan_command(request: &Request<'_>, form: Form, is_resp3: bool, batch: &m
     if !fields.is_empty() {
         fields::with_reading(key, &fields, |words| batch.push_words(words));
     }
-    if form == Form::StreamAdd && cx.members.datacenters() > 1 && replay::is_needed(request) {
+    if form == Form::StreamAdd && cx.ring.datacenters() > 1 && replay::is_needed(request) {
         let mut append = Vec::new();
-        replay::first(request, cx.members.datacenter as usize, cx.members.datacenters() as usize, &mut append);
+        replay::first(request, cx.members.datacenter as usize, cx.ring.datacenters() as usize, &mut append);
         batch.push(&append);
+    } else if form == Form::Flush && !cx.is_alone && has_valid_mode(request) {
+        // The commands before have deleted the keys. This one only replies.
+        batch.push_words(&[b"SELECT", cx.settings.database.to_string().as_bytes()]);
     } else if is_resp3 {
         batch.push_words(&[b"HELLO", b"3"]);
         batch.push(request.frame);
@@ -67,6 +70,12 @@ pub fn plan_command(request: &Request<'_>, form: Form, is_resp3: bool, batch: &m
         After::Value(key) => push_dump(key, batch),
     }
     Observed { form, is_resp3, has_fields: !fields.is_empty() }
+}
+
+/// Returns true unless the datastore refuses this flush for its syntax.
+pub fn has_valid_mode(flush: &Request<'_>) -> bool {
+    let is_mode = |word: &[u8]| [&b"sync"[..], b"async"].iter().any(|mode| word.eq_ignore_ascii_case(mode));
+    flush.args <= 2 && flush.arguments().skip(1).all(is_mode)
 }
 
 fn take_reply<'a>(replies: &mut Frames<'a>, is_resp3: bool) -> &'a [u8] {
@@ -102,7 +111,10 @@ impl Replica {
         let numbers = [before, take_numbers(replies, has_fields && form == Form::Fields)];
         let deadline = if after == After::Nothing { None } else { integer(replies.take_one()) };
         let dump = if let After::Value(_) = after { Value::of(replies.take_one()).text() } else { None };
-        if !(Execution { request, form, reply, probes, deadline, dump, numbers }).write_effects(effects) {
+        // Another shard of this node may have made the change, and the replicas of this one need it all the same.
+        let is_done = form == Form::Functions && !cx.is_alone && is_repeated_change(reply);
+        let logged = if is_done { b"+OK\r\n" } else { reply };
+        if !(Execution { request, form, reply: logged, probes, deadline, dump, numbers }).write_effects(effects) {
             request.keys().for_each(|key| self.raise(key, Trouble::Differs, cx));
         }
         reply

@@ -15,6 +15,7 @@ use crate::effect::FUNCTIONS;
 use crate::marker::Marker;
 use crate::message::{Content, Message};
 use crate::position::{NodeId, Origin, Vector};
+use crate::rules::Rule;
 
 /// The next keys are listed when fewer than these wait for their copies.
 const WAITING_MAX: usize = 2000;
@@ -24,12 +25,14 @@ const FOREIGN: &str =
     "the datastore has keys that are not from this cluster: empty it, or run `dynomite admin rebuild`";
 const START: Bytes = Bytes::from_static(b"0");
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Rebuild {
     stage: Stage,
     /// The marker and the number of keys that the datastore had at the start of its connection.
     found: Option<Marker>,
     keys: u64,
+    /// The datastore has only markers of other shards, so the keys are theirs.
+    pub is_newcomer: bool,
     since: Moment,
     /// The keys that effects have written during the scans. Each is in doubt or has its right value, so the scans skip it.
     written: HashSet<Box<[u8]>>,
@@ -37,7 +40,7 @@ pub struct Rebuild {
     pub is_foreign: bool,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 enum Stage {
     #[default]
     WithoutSource,
@@ -97,7 +100,7 @@ impl Rebuild {
         let whole = self.found.as_ref().filter(|marker| marker.is_whole);
         Content::Partial {
             entries: whole.map_or(0, |marker| marker.reached().beyond(&Vector::default())),
-            keys: self.keys,
+            keys: if self.is_newcomer { 0 } else { self.keys },
         }
     }
 
@@ -112,24 +115,39 @@ impl Rebuild {
 
 impl Replica {
     pub(super) fn lose_wholeness(&mut self, why: &str, cx: &mut Context) {
-        if std::mem::take(&mut self.is_whole) {
+        if self.is_whole {
             tracing::warn!("this node's replica must be rebuilt: {why}");
-            // No earlier marker counts any more.
-            self.lineage.copies += 1;
             let found = self.marker.as_deref().and_then(Marker::decode);
-            self.rebuild = Rebuild::new(found, self.rebuild.keys.max(1), cx.now);
-            cx.watches.touch_all();
+            self.discard_wholeness(cx);
+            self.rebuild.found = found;
         }
     }
 
-    /// Replaces all keys by those of another replica. Returns false if no complete one is reachable.
-    pub fn order_rebuild(&mut self, cx: &mut Context) -> bool {
-        let has_source = cx.reachable().any(|(_, report)| report.content == Content::Whole);
-        if has_source {
-            self.has_own_keys = false;
-            self.lose_wholeness("an operator has asked for that", cx);
-        }
-        has_source
+    pub(super) fn discard_wholeness(&mut self, cx: &mut Context) {
+        // No earlier marker counts any more.
+        self.lineage.copies += 1;
+        (self.is_whole, self.rebuild) = (false, Rebuild::new(None, self.rebuild.keys.max(1), cx.now));
+        cx.watches.touch_all();
+    }
+
+    /// Returns true if a complete replica is reachable.
+    pub fn has_source(cx: &Context) -> bool {
+        cx.reachable().any(|(_, report)| report.content == Content::Whole)
+    }
+
+    /// Returns true while the replica needs keys, and knows no replica that has them.
+    pub fn seeks_source(&self, cx: &Context) -> bool {
+        !self.is_whole && cx.members.is_owner(cx.id) && !Replica::has_source(cx)
+    }
+
+    pub fn is_scanning(&self) -> bool {
+        self.rebuild.is_scanning()
+    }
+
+    /// Replaces all keys by those of another replica.
+    pub fn order_rebuild(&mut self, cx: &mut Context) {
+        self.has_own_keys = false;
+        self.lose_wholeness("an operator has asked for that", cx);
     }
 
     pub(super) fn continue_rebuild(&mut self, cx: &mut Context) {
@@ -143,8 +161,8 @@ impl Replica {
             Stage::WithoutSource => self.find_source(cx),
             Stage::TheirKeys { source, .. } if !is_source(*source) => self.rebuild.restart(),
             Stage::TheirKeys { source, cursor, asked, .. } => {
-                if asked.is_none_or(|(_, at)| cx.now.since(at) >= ANSWER_TIMEOUT) && self.doubts.wanted() < WAITING_MAX
-                {
+                let is_due = asked.is_none_or(|(_, at)| cx.now.since(at) >= ANSWER_TIMEOUT);
+                if is_due && cx.may_scan && self.doubts.wanted() < WAITING_MAX {
                     let id = cx.random.u64(..);
                     *asked = Some((id, cx.now));
                     cx.send(*source, Message::Scan { id, cursor: cursor.clone() });
@@ -182,7 +200,9 @@ impl Replica {
         if whole.peek().is_some() {
             let source =
                 whole.find(|(_, report)| report.applied.includes(self.store.floor()) && logged.includes(&report.floor));
-            let Some(source) = source.map(|(member, _)| member.id) else { return };
+            let Some(source) = source.map(|(member, _)| member.id).filter(|_| cx.members.is_owner(cx.id)) else {
+                return;
+            };
             drop(whole);
 
             cx.counts.rebuilds += 1;
@@ -204,14 +224,15 @@ impl Replica {
         let is_new =
             self.store.floor().is_empty() && scores.iter().all(|(score, _)| score.is_none_or(|score| score == (0, 0)));
         let is_first_heard = scores.iter().find(|(score, _)| score.is_some()).is_some_and(|(_, id)| *id == cx.id);
+        let has_waited = cx.now.since(self.rebuild.since) >= cx.settings.alone_time;
+        // If all racks have new owners, the previous owner in this rack is the one that has the keys.
+        let has_no_keys = |id: &NodeId| cx.members.is_replica(*id) || cx.peers.is_gone(*id);
+        let is_witnessed = has_waited || cx.ring.rack().iter().all(has_no_keys) || !Rule::Witnesses.holds();
         let is_source = match scores.iter().all(|(score, _)| score.is_some()) {
-            true => scores.iter().rev().max_by_key(|(score, _)| *score).is_some_and(|(_, id)| *id == cx.id),
-            false => {
-                is_new
-                    && is_first_heard
-                    && self.store.logged().is_empty()
-                    && cx.now.since(self.rebuild.since) >= cx.settings.alone_time
+            true => {
+                is_witnessed && scores.iter().rev().max_by_key(|(score, _)| *score).is_some_and(|(_, id)| *id == cx.id)
             }
+            false => is_new && is_first_heard && self.store.logged().is_empty() && has_waited,
         };
         if is_source {
             self.strangers = scores.iter().filter(|(score, _)| score.is_none()).map(|(_, id)| *id).collect();
@@ -258,7 +279,7 @@ impl Replica {
     }
 
     fn on_listed(&mut self, keys: &[Bytes], cx: &Context) {
-        for key in keys.iter().filter(|key| !self.rebuild.written.contains(&key[..])) {
+        for key in keys.iter().filter(|key| !self.rebuild.written.contains(&key[..]) && cx.holds(key)) {
             self.doubts.raise(key, Trouble::Tainted, false, cx.now);
         }
     }

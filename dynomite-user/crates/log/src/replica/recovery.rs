@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use dynomite_protocol::resp::encode;
+use dynomite_ring::TokenSet;
 
 use super::execute::written_keys;
 use super::rebuild::Rebuild;
@@ -9,21 +10,24 @@ use super::{Connection, Replica};
 use crate::batch::Frames;
 use crate::context::Context;
 use crate::doubts::Trouble;
-use crate::effect::{Effects, Kind, Value, integer};
+use crate::effect::{Effects, FUNCTIONS, Kind, Value, integer};
 use crate::election::Election;
 use crate::entry::Entry;
-use crate::marker::{Executed, Lineage, Marker};
+use crate::marker::{Executed, Lineage, Marker, Place};
 use crate::position::Origin;
 use crate::record::{Record, Recovered, State};
 use crate::recorder;
 use crate::rules::Rule;
 
-/// The commands of `on_datastore_connected` behind those of the settings. The last one may fail.
+/// The commands of `connect`. The last one may fail.
 const QUESTIONS: usize = 10;
 
 impl Replica {
     pub fn open(recovered: Recovered, cx: &mut Context) -> Replica {
-        let Recovered { state, entries, proposed, doubts, applied, delivered, is_closed, mut is_damaged } = recovered;
+        let is_first = *recovered.tokens() != cx.tokens;
+        let Recovered { state, entries, proposed, mut doubts, applied, delivered, is_closed, mut is_damaged, .. } =
+            recovered;
+        doubts.retain(|key, _| !is_first || key == FUNCTIONS || cx.is_in_range(key));
         let is_new = state.is_none();
         let lineage = Lineage { log: cx.random.u64(..), copies: 0 };
         let state = state.unwrap_or(State { lineage, has_own_keys: true, ..State::default() });
@@ -31,6 +35,7 @@ impl Replica {
             election: Election::new(state.origin, state.granted, state.base.clone()),
             applied,
             delivered,
+            place: Place::of(&cx.tokens),
             lineage: state.lineage,
             is_whole: state.is_whole,
             has_own_keys: state.has_own_keys,
@@ -71,7 +76,7 @@ impl Replica {
         if is_new || (is_damaged || !is_closed && state.boot != cx.settings.boot) && Rule::Incarnation.holds() {
             replica.election.origin = Origin(cx.random.u64(1..));
         }
-        replica.begin_segment(cx);
+        replica.begin_segment(is_first, cx);
         replica
     }
 
@@ -91,49 +96,48 @@ impl Replica {
         }
     }
 
-    pub fn on_datastore_connected(&mut self, cx: &mut Context) {
-        self.connection = Connection::Greeting;
-        let settings = &cx.settings;
+    /// Begins to use the connection. The last marker of this shard is that of `marked`. `has_markers`: any shard has one.
+    pub fn connect(&mut self, marked: &TokenSet, has_markers: bool, cx: &mut Context) {
+        (self.connection, self.found_at, self.has_markers) = (Connection::Greeting, Place::of(marked), has_markers);
+        let (settings, Place { field, written, recorded }) = (&cx.settings, &self.found_at);
         let [own, served] = [settings.own_database(), settings.database].map(|number| number.to_string());
-        let [position, written, recorded, _] = settings.own_keys();
-        let questions: [&[&str]; QUESTIONS] = [
-            &["MULTI"],
-            &["DISCARD"],
-            &["SELECT", &own],
-            &["GET", &position],
-            &["GET", &written],
-            &["LRANGE", &recorded, "1", "-1"],
-            &["PEXPIRETIME", &position],
-            &["SELECT", &served],
-            &["DBSIZE"],
-            &["INFO", "memory"],
+        let [positions, recorded] = ["positions", recorded].map(|name| settings.own_key(name));
+        let questions: [&[&[u8]]; QUESTIONS] = [
+            &[b"MULTI"],
+            &[b"DISCARD"],
+            &[b"SELECT", own.as_bytes()],
+            &[b"HGET", positions.as_bytes(), field],
+            &[b"HGET", positions.as_bytes(), written],
+            &[b"LRANGE", recorded.as_bytes(), b"1", b"-1"],
+            &[b"PEXPIRETIME", positions.as_bytes()],
+            &[b"SELECT", served.as_bytes()],
+            &[b"DBSIZE"],
+            &[b"INFO", b"memory"],
         ];
-        settings.greeting.iter().for_each(|frame| cx.out.to_datastore.extend_from_slice(frame));
         questions.iter().for_each(|words| encode::command(words, &mut cx.out.to_datastore));
     }
 
+    /// `need` says what the datastore lacks.
+    pub fn refuse_connection(&mut self, need: &str, error: &[u8], cx: &Context) {
+        let error = error[1..].trim_ascii_end().escape_ascii();
+        self.refuse(format!("the datastore refuses the log's connection{need}: {error}"), cx);
+    }
+
     pub(super) fn on_greeting(&mut self, inbox: &[u8], cx: &mut Context) -> usize {
-        let count = cx.settings.greeting.len() + QUESTIONS;
-        let replies: Vec<&[u8]> = Frames(inbox).take(count).collect();
-        if let Some(at) = replies.iter().take(count - 1).position(|reply| reply.starts_with(b"-")) {
-            let need = match at.checked_sub(cx.settings.greeting.len()) {
-                Some(2) => format!(" (the log keeps its position in database {})", cx.settings.own_database()),
-                Some(6) => " (the log needs Redis 7.0 or later)".to_owned(),
-                _ => String::new(),
-            };
-            let error = replies[at][1..].trim_ascii_end().escape_ascii();
-            self.refuse(format!("the datastore refuses the log's connection{need}: {error}"), cx);
+        let replies: Vec<&[u8]> = Frames(inbox).take(QUESTIONS).collect();
+        if let Some(at) = replies.iter().take(QUESTIONS - 1).position(|reply| reply.starts_with(b"-")) {
+            self.refuse_connection(if at == 6 { " (the log needs Redis 7.0 or later)" } else { "" }, replies[at], cx);
             cx.out.closes_datastore = true;
             return inbox.len();
         }
-        let Some([_, _, _, position, written, recorded, _, _, keys, memory]) = replies.get(count - QUESTIONS..) else {
-            return 0;
-        };
+        let [_, _, _, position, written, recorded, _, _, keys, memory] = replies[..] else { return 0 };
         self.marker = Value::of(position).text().map(<[u8]>::to_vec);
         self.evicts = String::from_utf8_lossy(memory).contains("maxmemory_policy:allkeys");
         (self.connection, self.refusal, self.session) = (Connection::Idle, None, cx.random.u64(1..));
         self.checks_libraries = true;
         self.unanswered.clear();
+        self.listed = None;
+        self.restart_deletion();
         self.window.clear();
         cx.recorder.loaded.clear();
         cx.watches.touch_all();
@@ -148,7 +152,10 @@ impl Replica {
         self.locate(marker.as_ref(), Value::of(written).text().unwrap_or_default(), Value::of(recorded).list(), cx);
         let keys = integer(keys).unwrap_or_default() as u64;
         self.has_own_keys &= marker.as_ref().is_none_or(|marker| marker.lineage.log == self.lineage.log) && keys > 0;
+        let is_newcomer = marker.is_none() && self.has_markers;
+        self.has_own_keys &= !is_newcomer;
         self.rebuild = Rebuild::new(marker, keys, cx.now);
+        self.rebuild.is_newcomer = is_newcomer;
         self.streams.begin_catch_up(cx.now);
         replies.iter().map(|reply| reply.len()).sum()
     }
@@ -203,9 +210,12 @@ impl Replica {
             self.raise(&key, Trouble::Lacks, cx);
         }
         if is_unlogged {
-            let (number, micros) = (applied.get(origin), cx.next_stamp());
+            let (number, micros, shard) = (applied.get(origin), cx.next_stamp(), cx.tokens.id());
             // The entry follows all own ones, which the datastore has.
-            self.append_own(Entry { origin, number, micros, seen: before, decision: None, effects: Bytes::new() }, cx);
+            self.append_own(
+                Entry { origin, number, micros, shard, seen: before, decision: None, effects: Bytes::new() },
+                cx,
+            );
             self.doubt_last_batch(Trouble::Differs, written, recorded, cx);
         }
         if self.executed != *executed {

@@ -24,7 +24,7 @@ const REPORTS_TIMEOUT: Duration = Duration::from_millis(500);
 /// A replica with data waits so long for another one that still has the entries that it lacks.
 const GAP_TIMEOUT: Duration = Duration::from_secs(1);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Streams {
     early: BTreeMap<(Origin, u64), Arc<Entry>>,
     early_bytes: usize,

@@ -17,6 +17,7 @@ use crate::rules::Rule;
 const OVERFLOW_AFTER: Duration = Duration::from_secs(2);
 
 /// The reports of all replicas at one moment.
+#[derive(Clone)]
 pub struct Checkpoint {
     at: Moment,
     /// The entries that all had applied.
@@ -27,7 +28,7 @@ pub struct Checkpoint {
 
 impl Replica {
     pub fn is_full(&self, cx: &Context) -> bool {
-        self.store.bytes() > cx.settings.bytes_max
+        self.store.bytes() > cx.bytes_max
     }
 
     pub(super) fn truncate(&mut self, cx: &mut Context) {
@@ -47,8 +48,7 @@ impl Replica {
         {
             self.checkpoints.push_back(Checkpoint { at: cx.now, everywhere: everywhere.clone(), anywhere });
         }
-        let retention =
-            if self.store.bytes() > cx.settings.bytes_max / 2 { Duration::ZERO } else { cx.settings.retention };
+        let retention = if self.store.bytes() > cx.bytes_max / 2 { Duration::ZERO } else { cx.settings.retention };
         let is_due = |one: &Checkpoint| cx.now.since(one.at) >= retention && self.applied.includes(&one.anywhere);
         if let Some(at) = self.checkpoints.iter().rposition(is_due)
             && let Some(mut checkpoint) = self.checkpoints.drain(..=at).next_back()
@@ -75,7 +75,7 @@ impl Replica {
             let holders = 2 * vectors.iter().filter(|applied| entry.is_within(applied)).count();
             // The first replica breaks the tie between two halves.
             let has_majority = holders > vectors.len() || holders == vectors.len() && entry.is_within(vectors[0]);
-            if bytes < cx.settings.bytes_max / 4 * 3 {
+            if bytes < cx.bytes_max / 4 * 3 {
                 break;
             }
             if has_majority && floor.includes(&entry.seen) {

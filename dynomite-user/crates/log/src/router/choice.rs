@@ -5,7 +5,9 @@ use std::time::Duration;
 use crate::call::{Call, Failure, Level};
 use crate::context::Context;
 use crate::entry::Term;
+use crate::members::Member;
 use crate::message::{Fitness, Route};
+use crate::peers::HEARD_FOR;
 use crate::position::NodeId;
 use crate::replica::Replica;
 
@@ -28,7 +30,6 @@ pub enum Choice {
 
 /// `route` is `None` for a call of this node's workers.
 pub fn choose(call: &Call, route: Option<&Route>, replica: Option<&Replica>, cx: &Context) -> Choice {
-    let replica = replica.filter(|_| call.shard == cx.members.shard);
     let own = replica.map_or(Fitness::Unable, |replica| replica.fitness(cx));
     let is_decision = call.level != Level::One;
     if let Some(Route::Final { term, .. }) = route {
@@ -42,8 +43,15 @@ pub fn choose(call: &Call, route: Option<&Route>, replica: Option<&Replica>, cx:
         return Choice::Wait(Failure::NoReplica);
     }
     let fitness = |id| if id == cx.id { own } else { cx.peers.fitness(id, cx.now) };
-    let replicas = cx.members.near(call.shard);
+    let replicas = cx.members.near();
     if own != Fitness::Fit && route.is_none() {
+        // The client reads the replica of its own rack, so that one gets the time to answer a first question.
+        let is_awaited = |one: &Member| {
+            one.is_in_own_rack && cx.peers.is_linked(one.id) && !cx.peers.has_reported_since(one.id, cx.asks_since)
+        };
+        if replica.is_none() && cx.now.since(cx.asks_since) < HEARD_FOR && replicas.clone().any(is_awaited) {
+            return Choice::Wait(Failure::NoReplica);
+        }
         // Among equals the own rack comes first, then the order of the racks.
         let best = replicas
             .clone()

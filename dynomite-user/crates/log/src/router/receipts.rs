@@ -13,7 +13,7 @@ use crate::position::NodeId;
 /// A sender that was silent for this long is forgotten. Its calls have passed their deadlines, and its links are closed.
 const SILENCE_MAX: Duration = Duration::from_secs(600);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Sender {
     /// The sender no longer waits for calls with lower ids.
     oldest: u64,
@@ -22,7 +22,7 @@ struct Sender {
     heard_at: Moment,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Receipts {
     /// By node and process.
     senders: BTreeMap<(NodeId, u64), Sender>,

@@ -8,7 +8,7 @@ use bytes::Bytes;
 /// Waiters of one kind compete for the same elements, so only the first of them tries again. `None`: each one does.
 pub type WaiterKind = Option<bool>;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Waiters {
     by_key: HashMap<Bytes, VecDeque<(u64, WaiterKind)>>,
     /// The tasks that must try again.

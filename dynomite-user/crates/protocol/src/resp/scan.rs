@@ -13,7 +13,7 @@ const BULK_BYTES_MAX: i64 = i32::MAX as i64;
 /// is lost.
 const ELEMENTS_MAX: i64 = u32::MAX as i64;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct ReplyScanner {
     /// Length of the scanned part of the reply. It ends before an element. 0 between replies. It may be beyond the end
     /// of the inbox while a bulk string is skipped.

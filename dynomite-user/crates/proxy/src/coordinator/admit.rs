@@ -53,7 +53,7 @@ impl Coordinator {
                     false => self.on_fence(client, request, now, effects).unwrap_or(Admission::RetryLater),
                 });
             }
-            if logged::exec_waits(state, request) {
+            if logged::exec_waits(state, request, self.topology.epoch()) {
                 state.phase.await_replies();
                 return Some(Admission::RetryLater);
             }

@@ -15,6 +15,7 @@ mod split;
 #[cfg(test)]
 mod testing;
 
+use std::cell::OnceCell;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,7 @@ use std::time::Duration;
 use dynomite_base::{Histogram, Moment, Stat, Stats};
 use dynomite_protocol::resp::repair::Sha;
 use dynomite_protocol::{Fault, Kind, Protocol, Reply, Request};
-use dynomite_ring::{HashKind, HashTag, PeerId, Token, Topology};
+use dynomite_ring::{HashKind, HashTag, PeerId, Shards, Token, Topology};
 use dynomite_state::{Control, HotCache, PauseScope};
 
 use crate::coordinator::run::Flight;
@@ -102,6 +103,8 @@ pub struct Coordinator {
     sampler: Sampler,
     hot_cache: HotCache,
     lanes: Lanes,
+    /// Those of the topology, once a request of the log has needed them.
+    shards: OnceCell<Shards>,
     /// For so many logs this worker has reported at their end that it has no request there.
     logs_left: u64,
 }
@@ -119,6 +122,7 @@ impl Coordinator {
             flight: Flight::new(LocalDatastore::new(control.clone(), stats.clone())),
             hot_cache: HotCache::new(control.requests.hot_cache().cloned()),
             lanes: Lanes::default(),
+            shards: OnceCell::new(),
             logs_left: 0,
             control,
             topology,
@@ -162,7 +166,7 @@ impl Coordinator {
         // The clocks of new nodes are unknown.
         self.clocks =
             Clocks::new(self.settings.compares_clocks && !topology.is_alone(), self.control.requests.clocks.clone());
-        self.topology = topology;
+        (self.topology, self.shards) = (topology, OnceCell::new());
         // Other keys may belong to this node now.
         self.hot_cache.forget();
         self.stats.bump(Stat::topology_changes);

@@ -13,6 +13,7 @@ use crate::member_jobs::MemberJobs;
 
 /// Keys that are looked at before clients of the datastore have their turn again, and for how long.
 const STEP: &str = "500";
+const HOLD_PAUSE: Duration = Duration::from_millis(100);
 const STEP_PAUSE: Duration = Duration::from_millis(2);
 
 impl MemberJobs {
@@ -48,6 +49,12 @@ impl MemberJobs {
             seen += keys.len() as u64;
             self.cluster.shared().jobs.set_percent(JobKind::Cleanup, seen * 100 / all.max(1));
             let topology = self.cluster.topology();
+            // Until the log has deleted its keys, other replicas may need them.
+            if self.cluster.shared().mode.handover().holds_shards {
+                (cursor, seen) = (b"0".to_vec(), 0);
+                self.cluster.sleep(HOLD_PAUSE);
+                continue;
+            }
             let others = self.complete_neighbours(&topology);
             let foreign: Vec<&[u8]> =
                 keys.iter().map(Vec::as_slice).filter(|key| self.is_of(key, &topology, &others)).collect();

@@ -2,6 +2,7 @@
 //! the hints for the writes that it has coordinated.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use dynomite_ring::{Node, NodeState, PeerId, Place};
 
@@ -10,10 +11,17 @@ use crate::healing::pass::other_racks;
 use crate::healing::session::HealingSession;
 use crate::runner::PERIOD;
 
+/// The node passes its calls to other replicas for at most so long, and then tries again.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+const DRAIN_POLL: Duration = Duration::from_millis(10);
+
 /// Leaves now, or as soon as possible. Another state that is set meanwhile ends the attempt.
 pub(super) fn begin(cluster: Arc<dyn ClusterEnvironment>) -> Result<(), String> {
     let state = cluster.shared().node.state();
-    let Some(why) = obstacle(&*cluster).filter(|_| state != NodeState::Left) else {
+    let of_log = || {
+        (cluster.shared().mode.has_log() && state.is_complete()).then(|| "its last writes are on their way".to_owned())
+    };
+    let Some(why) = obstacle(&*cluster).or_else(of_log).filter(|_| state != NodeState::Left) else {
         cluster.shared().node.set_state(NodeState::Left);
         return Ok(());
     };
@@ -35,12 +43,29 @@ pub(super) fn begin(cluster: Arc<dyn ClusterEnvironment>) -> Result<(), String> 
 
 fn finish(cluster: &dyn ClusterEnvironment) {
     let shared = cluster.shared();
-    while shared.node.state() == NodeState::Leaving && (obstacle(cluster).is_some() || has_last_copy(cluster)) {
+    while shared.node.state() == NodeState::Leaving
+        && (obstacle(cluster).is_some() || has_last_copy(cluster) || !drain(cluster))
+    {
         cluster.sleep(PERIOD);
     }
     if !shared.node.change_state(NodeState::Leaving, NodeState::Left) && shared.node.state() != NodeState::Left {
         tracing::warn!("leaving was ended by the state {}: this node stays a member", shared.node.state());
     }
+    shared.mode.change_handover(|handover| handover.drains = false);
+}
+
+/// Returns true when other replicas have all entries of this node's log. The node makes no further one then.
+fn drain(cluster: &dyn ClusterEnvironment) -> bool {
+    let (mode, started) = (&cluster.shared().mode, cluster.now());
+    mode.change_handover(|handover| (handover.drains, handover.is_drained) = (true, false));
+    while mode.has_log() && !mode.handover().is_drained {
+        if cluster.now().since(started) >= DRAIN_TIMEOUT {
+            mode.change_handover(|handover| handover.drains = false);
+            return false;
+        }
+        cluster.sleep(DRAIN_POLL);
+    }
+    true
 }
 
 /// Returns true unless another rack has all writes for this node's range. Any member may have hints for a replica that was away.

@@ -142,7 +142,7 @@ impl Healer {
         done
     }
 
-    /// The log keeps the replicas equal. Only an operator's comparison makes hints then, for keys that were written past it.
+    /// The log keeps the replicas equal. Hints then come only from the time before it, and from an operator's comparison.
     fn work_beside_log(
         &mut self,
         environment: &dyn Environment,

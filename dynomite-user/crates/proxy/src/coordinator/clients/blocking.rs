@@ -219,7 +219,7 @@ impl Coordinator {
         }
     }
 
-    /// Returns true if the client must not stay with this replica, because another one executes commands first now. Two clients at different
+    /// Returns true if the client must not stay with this replica, because it has lost the key or another one executes commands first now. Two clients at different
     /// replicas would get the same element, and a key that is watched at one of them may be changed at the other.
     pub(crate) fn must_leave(&mut self, client: ClientId, replica: PeerId, effects: &impl Effects) -> bool {
         let Some(Some(state)) = self.clients.get(client.0 as usize) else { return false };
@@ -229,8 +229,12 @@ impl Coordinator {
         let ticket = state.reply_queue.next_ticket().filter(|_| state.phase == ClientPhase::Blocked);
         let watched = state.watched_token().filter(|_| state.reply_queue.is_empty() && !self.has_log());
         let waiting = ticket.and_then(|ticket| led_mut(&mut self.flight.tickets, ticket)).and_then(|led| {
-            let request = request_of(led.frame()).filter(|request| request.command.replay().is_some())?;
-            request.key.map(|key| self.settings.hash.token(HashTag::of(self.settings.hash_tag, key)))
+            let request = request_of(led.frame())?;
+            let token = self.settings.hash.token(HashTag::of(self.settings.hash_tag, request.key?));
+            // XREAD may stay at any owner.
+            let stays =
+                request.command.replay().is_none() && snitch::near(&self.topology, token).any(|one| one == replica);
+            (!stays).then_some(token)
         });
         let Some(token) = waiting.or(watched) else { return false };
         let replicas = snitch::near(&self.topology, token).filter(|peer| !self.is_c(*peer, client.0, effects));

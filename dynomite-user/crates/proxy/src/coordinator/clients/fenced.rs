@@ -2,7 +2,7 @@
 
 use dynomite_base::Moment;
 use dynomite_protocol::{Kind, Request, Routing, Stateful};
-use dynomite_ring::{NodeState, PeerId, RingChange, snitch};
+use dynomite_ring::{NodeState, PeerId, RingChange, Token, snitch};
 
 use crate::coordinator::clients::{ClientPhase, Requester, client_mut};
 use crate::coordinator::effects::{ClientId, Effects};
@@ -48,6 +48,17 @@ impl Coordinator {
         // EXEC discards the transaction then.
         state.begun.on_refused(why.as_bytes());
         (!is_exec).then(|| self.refuse(client, request, &format!("Dynomite: {why}"), effects))
+    }
+
+    /// Returns true if one of two replicas is being filled. It does not count toward a quorum, so the other one is enough.
+    pub(crate) fn fills_second_rack(&self, token: Token, kind: Kind, effects: &impl Effects) -> bool {
+        let is_filled =
+            |peer| match if peer == PeerId::SELF { self.control.node.state() } else { effects.state_of(peer) } {
+                NodeState::Joining | NodeState::WritesOnly => true,
+                NodeState::Resuming => kind == Kind::Read,
+                _ => false,
+            };
+        self.topology.own_datacenter().racks.len() == 2 && snitch::near(&self.topology, token).any(is_filled)
     }
 
     /// Returns true for a write that only other datacenters would execute, because all replicas in this one are being filled. Its client

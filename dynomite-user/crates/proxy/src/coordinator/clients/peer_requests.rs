@@ -61,6 +61,7 @@ impl Coordinator {
             {
                 self.ask_replicas(client, request, Origin::Forward, now, effects);
             }
+            Routing::Normal if self.is_misdirected(request) => self.on_logged(client, request, now, effects),
             // The sender has already routed it.
             Routing::Normal
             | Routing::OwnRack

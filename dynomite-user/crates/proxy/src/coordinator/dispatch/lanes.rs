@@ -5,6 +5,7 @@ use std::collections::{HashMap, VecDeque};
 
 use dynomite_base::Moment;
 use dynomite_log::call::{Call, Caller, Submission};
+use dynomite_ring::TokenSet;
 
 use crate::coordinator::effects::ClientId;
 use crate::coordinator::run::in_flight::Ticket;
@@ -13,14 +14,15 @@ use crate::coordinator::run::in_flight::Ticket;
 const REQUESTS_MAX: usize = 512;
 const BYTES_MAX: usize = 1 << 20;
 
-/// The id of a client's session, and a shard.
-pub(crate) type Lane = (u64, u32);
+/// The id of a client's session, and that of a shard.
+pub(crate) type Lane = (u64, u64);
 
 /// The requests of one call.
 pub(crate) struct Run {
     /// It gets its frames when it is submitted.
     pub call: Call,
     pub frames: Vec<u8>,
+    pub tokens: TokenSet,
     pub tickets: Vec<Ticket>,
     pub client: ClientId,
     pub started: Moment,
@@ -69,7 +71,7 @@ impl Lanes {
     pub fn send(&mut self, run: Option<Run>, submission: impl FnOnce(Option<Caller>) -> Submission) {
         let caller = run.map(|run| {
             self.last_number += 1;
-            self.in_progress.insert(self.last_number, ((0, u32::MAX), run));
+            self.in_progress.insert(self.last_number, ((0, u64::MAX), run));
             Caller { worker: 0, number: self.last_number }
         });
         self.others.push(submission(caller));
@@ -90,7 +92,7 @@ impl Lanes {
             let waited = now.since(run.started).as_millis() as u32;
             let scripts = std::mem::take(&mut run.call.scripts);
             let call = Call { timeout: run.call.timeout.saturating_sub(waited), scripts, ..run.call.clone() };
-            submissions.push(Submission::Call(Caller { worker, number: self.last_number }, call));
+            submissions.push(Submission::Call(Caller { worker, number: self.last_number }, call, run.tokens.clone()));
             self.in_progress.insert(self.last_number, (lane, run));
         }
         for mut submission in self.others.drain(..) {

@@ -4,6 +4,8 @@
 //! A read at `dc_one` goes straight to a datastore, unless its client has a call in progress. Then it follows that call through the
 //! writer. A request that must take the other way than its predecessors waits for their replies.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use dynomite_base::{Moment, Stat};
 use dynomite_log::call::{self, Call, Guard, Level, Outcome, Submission, Wait};
@@ -16,7 +18,7 @@ use dynomite_protocol::{
     Across, Flags, Keys, Kind, Merge, Protocol, Reply, Request, Routing, Scanned, ScriptUse, Stateful, reply_too_large,
     split, write_error,
 };
-use dynomite_ring::{ConsistencyLevel, Shards, Token};
+use dynomite_ring::{ConsistencyLevel, Shards, Token, TokenSet};
 use dynomite_state::{DatastoreFault, Phase};
 
 use crate::coordinator::classify::{Route, unsplittable};
@@ -37,6 +39,8 @@ pub(crate) const NOT_FROM_PEERS: &str = "Dynomite: this node has replication: lo
 pub(crate) struct LoggedClient {
     /// Its requests that the writer has not answered.
     pub outstanding: usize,
+    /// The `Coordinator::lanes_of` of those requests.
+    lanes: u64,
     /// It waits in the writer for an element.
     pub is_blocked: bool,
     guards: Vec<Guard>,
@@ -50,6 +54,21 @@ fn level_of(level: ConsistencyLevel, kind: Kind) -> Level {
     }
 }
 
+/// Returns a run without requests.
+fn new_run(client: ClientId, tokens: &TokenSet, level: Level, timeout: Duration, now: Moment) -> Run {
+    let far = if level == Level::Everywhere { 5000 } else { 0 };
+    let call = Call { level, timeout: u32::try_from(timeout.as_millis() + far).unwrap_or(u32::MAX), ..Call::default() };
+    Run {
+        call,
+        tokens: tokens.clone(),
+        frames: Vec::new(),
+        tickets: Vec::new(),
+        client,
+        started: now,
+        is_closed: false,
+    }
+}
+
 /// Returns true for a write that a peer must not ask for, because it would pass the log by.
 pub(crate) fn changes_data(request: &Request<'_>) -> bool {
     let command = request.command;
@@ -57,16 +76,38 @@ pub(crate) fn changes_data(request: &Request<'_>) -> bool {
         && (command.keys != Keys::None || command.has(Flags::WRITES_ALL_KEYS) || command.has(Flags::CHANGES_FUNCTIONS))
 }
 
-/// Returns true if EXEC must wait for requests that have gone straight to a datastore.
-pub(crate) fn exec_waits(state: &ClientState, request: &Request<'_>) -> bool {
+/// Returns true if EXEC must wait for requests that have gone straight to a datastore, or into other lanes.
+pub(crate) fn exec_waits(state: &ClientState, request: &Request<'_>, epoch: u64) -> bool {
     request.command.routing == Routing::Stateful(Stateful::Exec)
-        && state.logged.outstanding == 0
+        && (state.logged.outstanding == 0 || state.logged.lanes != epoch)
         && !state.reply_queue.is_empty()
 }
 
 impl Coordinator {
+    #[inline]
     fn shards(&self) -> &Shards {
-        self.control.replication.mode.shards().expect("only requests of the log come here")
+        self.shards.get_or_init(|| Shards::of(&self.topology))
+    }
+
+    /// Returns true for a write that goes to all shards in one call.
+    #[inline]
+    fn is_for_all_shards(&self, request: &Request<'_>) -> bool {
+        let command = request.command;
+        request.key.is_none() && command.kind == Kind::Write && !command.runs_script() && self.shards().count() > 1
+    }
+
+    /// Two requests keep their order without a wait only if this number is equal. Each ring has other lanes, and the calls for all
+    /// shards have one of their own.
+    #[inline]
+    fn lanes_of(&self, request: &Request<'_>) -> u64 {
+        if self.is_for_all_shards(request) { u64::MAX } else { self.topology.epoch() }
+    }
+
+    /// Returns true for a plain read of a key that this node does not own. Its sender has another ring, and the key may be deleted here.
+    pub(crate) fn is_misdirected(&self, request: &Request<'_>) -> bool {
+        let is_read = request.command.kind == Kind::Read && !request.command.runs_script() && self.has_log();
+        let is_foreign = |key: &[u8]| !self.shards().is_own(self.shards().of_token(self.token(key)));
+        is_read && request.key.is_some() && self.shards().count() > 1 && request.keys().any(is_foreign)
     }
 
     /// Returns the route of a request that the log concerns. `None`: it takes the same way as without the log.
@@ -87,6 +128,7 @@ impl Coordinator {
         };
         match (is_logged && state.requester == Requester::Client, state.logged.outstanding) {
             (true, 0) if !state.reply_queue.is_empty() => Some(Route::AfterReplies),
+            (true, 1..) if state.logged.lanes != self.lanes_of(request) => Some(Route::AfterReplies),
             (true, _) => Some(Route::Logged),
             (false, 0) => None,
             (false, _) => Some(Route::AfterReplies),
@@ -102,7 +144,7 @@ impl Coordinator {
     ) {
         let (command, shards) = (request.command, self.shards());
         let shard_of = |key: &[u8]| if shards.count() == 1 { 0 } else { shards.of_token(self.token(key)) };
-        let shard = request.key.map_or(shards.own, shard_of);
+        let shard = request.key.map_or_else(|| shards.first_own(), shard_of);
         if request.key.is_some() && request.has_many_keys() && request.keys().any(|key| shard_of(key) != shard) {
             if !split::is_splittable(command) {
                 self.stats.bump(Stat::client_refused_commands);
@@ -118,17 +160,11 @@ impl Coordinator {
         if command.across == Across::Flags {
             return self.answer_script_exists(client, request, effects);
         }
-        if request.key.is_none() && shards.count() > 1 && command.kind == Kind::Write {
-            if command.runs_script() {
-                // The owners of the keys that it would write are unknown.
-                let frame = without_writes(request);
-                self.remember_script(request);
-                return request_of(&frame)
-                    .into_iter()
-                    .for_each(|request| self.on_logged(client, &request, now, effects));
-            }
-            let parts: Vec<_> = (0..shards.count()).map(|shard| (shard, *request)).collect();
-            return self.log_parts(client, request, Merge::whole(Across::Ok), &parts, now);
+        if request.key.is_none() && shards.count() > 1 && command.kind == Kind::Write && command.runs_script() {
+            // The owners of the keys that it would write are unknown.
+            let frame = without_writes(request);
+            self.remember_script(request);
+            return request_of(&frame).into_iter().for_each(|request| self.on_logged(client, &request, now, effects));
         }
         let Some(state) = client_mut(&mut self.clients, client) else { return };
         let reply_to = ReplyTo::Client(state.reply_queue.take(client));
@@ -174,12 +210,10 @@ impl Coordinator {
         self.flight.open(entry, NO_DEADLINE, now, &mut self.clients)
     }
 
-    /// Returns a run without requests.
-    fn new_run(&self, client: ClientId, shard: u32, level: Level, now: Moment) -> Run {
-        let far = if level == Level::Everywhere { 5000 } else { 0 };
-        let timeout = u32::try_from(self.datastore_timeout().as_millis() + far).unwrap_or(u32::MAX);
-        let call = Call { shard, level, timeout, ..Call::default() };
-        Run { call, frames: Vec::new(), tickets: Vec::new(), client, started: now, is_closed: false }
+    /// Without a token it returns those of one of this node's shards.
+    fn tokens_of_shard(&self, token: Option<Token>) -> TokenSet {
+        let shards = self.shards();
+        shards.tokens(token.map_or_else(|| shards.first_own(), |token| shards.of_token(token))).clone()
     }
 
     #[inline]
@@ -187,13 +221,17 @@ impl Coordinator {
         let (command, kind) = (request.command, request.command.kind);
         let text = command.runs_script().then(|| self.script_text(request)).flatten();
         let needs_leader = call::needs_leader(request) && !(command.runs_script() && self.only_reads(request));
+        let lanes = self.lanes_of(request);
         let Some(state) = client_mut(&mut self.clients, client) else { return };
-        state.logged.outstanding += 1;
+        (state.logged.outstanding, state.logged.lanes) = (state.logged.outstanding + 1, lanes);
         let (level, id) = (level_of(state.level_of(kind), kind), state.session.id());
         let (is_resp3, is_watching) = (state.session.version() == Version::Resp3, state.watched_token().is_some());
-        let new = self.new_run(client, shard, level, now);
+        let (shards, timeout) = (self.shards.get_or_init(|| Shards::of(&self.topology)), self.datastore_timeout());
+        let all = (lanes == u64::MAX).then(TokenSet::all);
+        let tokens = all.as_ref().unwrap_or_else(|| shards.tokens(shard));
         let joins = |call: &Call| call.level == level || kind == Kind::Read && call.level > level;
-        let run = self.lanes.run_for((id, shard), joins, || new);
+        let run = self.lanes.run_for((id, tokens.id()), joins, || new_run(client, tokens, level, timeout, now));
+        run.call.has_flush |= command.has(Flags::WRITES_ALL_KEYS);
         run.frames.extend_from_slice(request.frame);
         run.tickets.push(ticket);
         run.call.has_writes |= kind == Kind::Write;
@@ -223,13 +261,14 @@ impl Coordinator {
         (reply_to, work, transform): (ReplyTo, Work, ReplyTransform),
         now: Moment,
     ) -> Option<&mut Call> {
-        let shard = token.map_or(self.shards().own, |token| self.shards().of_token(token));
+        let tokens = self.tokens_of_shard(token);
         let state = client_mut(&mut self.clients, client)?;
-        state.logged.outstanding += 1;
+        (state.logged.outstanding, state.logged.lanes) = (state.logged.outstanding + 1, self.topology.epoch());
         let (level, id) = (level_of(state.write_level, Kind::Write), state.session.id());
         let tickets = vec![self.open_logged(reply_to, transform, work, now)];
-        let new = Run { frames, tickets, is_closed: true, ..self.new_run(client, shard, level, now) };
-        let call = &mut self.lanes.run_for((id, shard), |_| false, || new).call;
+        let new =
+            Run { frames, tickets, is_closed: true, ..new_run(client, &tokens, level, self.datastore_timeout(), now) };
+        let call = &mut self.lanes.run_for((id, tokens.id()), |_| false, || new).call;
         call.needs_leader = true;
         Some(call)
     }
@@ -262,9 +301,10 @@ impl Coordinator {
         let Some(state) = client_mut(&mut self.clients, client) else { return };
         let (read_level, is_resp3) =
             (level_of(state.read_level, Kind::Read), state.session.version() == Version::Resp3);
-        let (mut has_writes, mut has_scripts, mut scripts) = (false, false, Vec::new());
+        let (mut has_writes, mut has_flush, mut has_scripts, mut scripts) = (false, false, false, Vec::new());
         transaction::each(&frames, |request| {
             has_writes |= request.command.kind == Kind::Write;
+            has_flush |= request.command.has(Flags::WRITES_ALL_KEYS);
             has_scripts |= request.command.runs_script();
             scripts.extend(request.command.runs_script().then(|| self.script_text(request)).flatten());
         });
@@ -272,7 +312,8 @@ impl Coordinator {
             self.log_alone(client, token, frames, (reply_to, Work::Transaction(shapes), ReplyTransform::AsIs), now)
         {
             let level = if has_writes { call.level } else { call.level.max(read_level) };
-            *call = Call { level, has_writes, has_scripts, is_resp3, scripts, guards, ..std::mem::take(call) };
+            *call =
+                Call { level, has_writes, has_flush, has_scripts, is_resp3, scripts, guards, ..std::mem::take(call) };
         }
     }
 
@@ -334,18 +375,18 @@ impl Coordinator {
         let Some(state) = client_mut(&mut self.clients, client) else { return };
         let reply_to = ReplyTo::Client(state.reply_queue.take(client));
         let tickets = vec![self.open_logged(reply_to, ReplyTransform::AsIs, Work::Logged, now)];
-        let run = Run { tickets, ..self.new_run(client, 0, Level::One, now) };
+        let run = Run { tickets, ..new_run(client, &TokenSet::default(), Level::One, Duration::ZERO, now) };
         self.lanes.send(Some(run), |caller| Submission::Unblock { caller, client: id, with_error });
     }
 
     /// Executes a write for no client.
     pub(crate) fn log_unasked(&mut self, request: &Request<'_>, level: Level, now: Moment) {
-        let shard = request.key.map_or(self.shards().own, |key| self.shards().of_token(self.token(key)));
+        let (tokens, frames) = (self.tokens_of_shard(request.key.map(|key| self.token(key))), request.frame.to_vec());
         let mut new =
-            Run { frames: request.frame.to_vec(), is_closed: true, ..self.new_run(ClientId(0), shard, level, now) };
+            Run { frames, is_closed: true, ..new_run(ClientId(0), &tokens, level, self.datastore_timeout(), now) };
         (new.call.has_writes, new.call.needs_leader) = (true, true);
         new.tickets.push(self.open_logged(ReplyTo::Nobody, ReplyTransform::AsIs, Work::Logged, now));
-        self.lanes.run_for((u64::MAX, shard), |_| false, || new);
+        self.lanes.run_for((u64::MAX, tokens.id()), |_| false, || new);
     }
 
     pub(crate) fn write_level_for_log(&self, client: ClientId) -> Level {
@@ -475,9 +516,8 @@ impl Coordinator {
         if self.shards().count() == 1 || !transaction::is_executed(reply.frame) {
             return;
         }
-        let replica =
-            self.topology.nodes().find(|(_, node)| self.shards().of_node(&node.tokens) == Some(run.call.shard));
-        let Some((peer, token)) = replica.map(|(peer, node)| (peer, node.tokens.first().copied())) else { return };
+        let token = run.tokens.ranges().first().map(|(first, _)| Token(*first));
+        let Some((.., peer)) = token.and_then(|token| self.topology.owners(token).next()) else { return };
         transaction::each(frames, |request| {
             if transaction::is_message(request) {
                 self.publish_elsewhere(run.client, request.frame, (peer, token), now, effects);

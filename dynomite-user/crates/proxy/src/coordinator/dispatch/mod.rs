@@ -155,6 +155,10 @@ impl Coordinator {
         let is_stale = command.kind == Kind::Read
             && !self.datastore_is_current(request, || effects.has_one_datastore_connection());
         let health = |peer| !(is_stale && peer == PeerId::SELF) && self.answers(peer, command.kind, at_worst, effects);
+        let is_local_quorum = matches!(level, ConsistencyLevel::DcQuorum | ConsistencyLevel::DcSafeQuorum);
+        let is_alone =
+            is_local_quorum && token.is_some_and(|token| self.fills_second_rack(token, command.kind, effects));
+        let level = if is_alone { ConsistencyLevel::DcOne } else { level };
         let mut plan = route::plan(query, &self.topology, level, origin, self.settings.route, &health);
         // Read repair needs the replies of all replicas.
         if command.kind == Kind::Read && !self.control.switches.repairs_reads() {

@@ -1,0 +1,297 @@
+//! One shard at one node: its router, and its replica if the node has one. Owns: the reports, and who counts as a replica.
+//!
+//! The replicas of a shard are its owners in the ring, and the *holders*: nodes of the ring that have a replica all the same.
+//! A node stays a holder until it reports that its replica is gone. So the nodes need not agree on the ring.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dynomite_base::Moment;
+use dynomite_ring::TokenSet;
+
+use crate::call::{Call, Caller};
+use crate::context::Context;
+use crate::members::Ring;
+use crate::message::{Envelope, Fitness, Message, Report};
+use crate::peers::REPORT_PERIOD;
+use crate::position::NodeId;
+use crate::record::Recovered;
+use crate::replica::Replica;
+use crate::router::Router;
+use crate::status::Counts;
+
+/// The shard wakes so often while its replica has no leader, or is not ready.
+const BUSY_PERIOD: Duration = Duration::from_millis(10);
+/// A node without a replica asks the replicas for their reports until so long after its last call.
+const USED_FOR: Duration = Duration::from_secs(10);
+
+#[derive(Clone)]
+pub struct Shard {
+    pub cx: Context,
+    pub router: Router,
+    pub replica: Option<Replica>,
+    /// When `advance` must be called.
+    pub wakes_at: Moment,
+    owners: Vec<NodeId>,
+    used_until: Moment,
+    reports: u64,
+    reports_at: Moment,
+    /// The fitness and `is_gone` of the last report. A change is reported at once.
+    reported: (Fitness, bool),
+}
+
+impl Shard {
+    pub fn new(cx: Context) -> Shard {
+        let (router, replica, wakes_at, owners, used_until, reports, reports_at, reported) = Default::default();
+        let mut shard = Shard { cx, router, replica, wakes_at, owners, used_until, reports, reports_at, reported };
+        shard.set_ring(shard.cx.ring.clone());
+        shard
+    }
+
+    pub fn tokens(&self) -> &TokenSet {
+        &self.cx.tokens
+    }
+
+    pub fn set_ring(&mut self, ring: Arc<Ring>) {
+        (self.owners, self.cx.ring) = (ring.owners(&self.cx.tokens), ring);
+        self.find_members();
+    }
+
+    fn find_members(&mut self) {
+        let cx = &mut self.cx;
+        let known = self.replica.iter().flat_map(|replica| replica.known_replicas());
+        let holders = known.chain(cx.peers.listed(cx.now)).filter(|id| *id != cx.id && !cx.peers.is_gone(*id));
+        let members = cx.ring.members(&self.owners, holders.chain(self.replica.as_ref().map(|_| cx.id)));
+        if members != cx.members {
+            (cx.members, self.reports_at) = (members, cx.now);
+        }
+    }
+
+    /// Starts the replica from the files of this shard, or of one that it was part of.
+    pub fn open(&mut self, recovered: Recovered) {
+        self.replica = Some(Replica::open(recovered, &mut self.cx));
+        self.router.failure = None;
+        self.find_members();
+    }
+
+    /// The replica ends as if the process had died. Returns false if there was none.
+    pub fn drop_replica(&mut self) -> bool {
+        let had_one = self.replica.take().is_some();
+        self.cx.events.clear();
+        self.router.on_replica_gone(&mut self.cx);
+        self.find_members();
+        had_one
+    }
+
+    /// Returns the shard for a part of the tokens. No batch may be in progress, and the output must be empty.
+    ///
+    /// A shard behaves exactly as its two parts would if both always did the same. So each node may divide it at any time, and
+    /// passes a message for the whole to both parts. `is_first` says that the part takes over what must not be done twice.
+    pub fn part(&self, tokens: TokenSet, is_first: bool) -> Shard {
+        let mut part = self.clone();
+        let cx = &mut part.cx;
+        cx.tokens = tokens;
+        if !is_first {
+            (cx.random, cx.counts, cx.publishes_inherited) = (cx.random.fork(), Counts::default(), false);
+        }
+        part.router.on_divided(cx);
+        part.replica.iter_mut().for_each(|replica| replica.on_divided(cx));
+        part.reports_at = cx.now;
+        part.set_ring(self.cx.ring.clone());
+        part
+    }
+
+    pub fn submit(&mut self, caller: Caller, mut call: Call) {
+        if self.replica.is_none() && self.used_until <= self.cx.now {
+            (self.cx.asks_since, self.reports_at) = (self.cx.now, self.cx.now);
+        }
+        (call.shard, self.used_until) = (self.cx.tokens.id(), self.cx.now + USED_FOR);
+        self.router.submit(caller, call, self.replica.as_mut(), &mut self.cx);
+    }
+
+    fn is_used(&self) -> bool {
+        self.cx.now < self.used_until || !self.router.is_empty()
+    }
+
+    /// Returns true if the writer may forget this shard.
+    pub fn is_idle(&self) -> bool {
+        let has_duty = self.replica.is_some() || self.cx.members.is_owner(self.cx.id);
+        !has_duty && !self.is_used() && self.cx.peers.asking(self.cx.now).next().is_none()
+    }
+
+    fn is_gone(&self) -> bool {
+        self.replica.as_ref().map_or(self.cx.is_open && !self.cx.members.is_owner(self.cx.id), Replica::is_deleting)
+    }
+
+    /// Returns the nodes whose reports this one needs.
+    pub fn asked(&self) -> Vec<NodeId> {
+        let (cx, is_used) = (&self.cx, self.is_used());
+        let is_replica = cx.members.is_replica(cx.id) || self.replica.is_some();
+        let members = cx.others().filter(|member| is_replica || is_used && member.datacenter == cx.members.datacenter);
+        let mut asked: Vec<NodeId> = members.map(|member| member.id).collect();
+        if self.replica.as_ref().is_some_and(|replica| replica.seeks_source(cx)) {
+            asked.extend(cx.ring.rack().iter().filter(|id| **id != cx.id && !cx.members.is_replica(**id)));
+        }
+        asked
+    }
+
+    pub fn on_link(&mut self, id: NodeId) {
+        self.cx.peers.link(id);
+        self.replica.iter_mut().for_each(|replica| replica.repeat_questions(id));
+        if self.asked().contains(&id) {
+            self.send_report(id, true);
+        }
+    }
+
+    /// The link on which messages to this node were sent is lost.
+    pub fn on_link_lost(&mut self, id: NodeId) {
+        let cx = &mut self.cx;
+        let was_direct = cx.peers.next_hop(id, cx.now).is_none_or(|hop| hop == id);
+        let has_other_way = !was_direct && cx.peers.is_reachable(id, cx.now);
+        if has_other_way {
+            cx.peers.unlink_only(id);
+        } else {
+            cx.peers.unlink(id, cx.ring.has(id));
+            self.replica.iter_mut().for_each(|replica| replica.election.on_peer_gone(id));
+        }
+        self.router.on_link_lost(id, has_other_way, self.replica.as_mut(), cx);
+    }
+
+    /// Handles a message that has come on the link to `through`.
+    pub fn on_message(&mut self, through: NodeId, envelope: Envelope) {
+        let (cx, from) = (&mut self.cx, envelope.from);
+        cx.peers.hear(through, true, cx.now);
+        let was_reachable = cx.peers.report(from, cx.now).is_some();
+        cx.peers.hear(from, false, cx.now);
+        cx.see(envelope.micros);
+        match envelope.message {
+            Message::Report(report) if cx.peers.has_newer_report(from, &report) => {}
+            Message::Report(report) => self.on_report(from, *report, was_reachable),
+            Message::Goodbye => {
+                cx.peers.set_unable(from);
+                self.router.on_message(from, Message::Goodbye, self.replica.as_mut(), cx);
+            }
+            message @ (Message::Call { .. }
+            | Message::Answer { .. }
+            | Message::Bounce { .. }
+            | Message::Unblock { .. }) => {
+                self.router.on_message(from, message, self.replica.as_mut(), cx);
+            }
+            message => {
+                if let Some(replica) = &mut self.replica {
+                    replica.on_message(from, message, cx);
+                }
+            }
+        }
+    }
+
+    fn on_report(&mut self, from: NodeId, mut report: Report, was_reachable: bool) {
+        let cx = &mut self.cx;
+        if let (Some(own), Some(theirs)) = (&self.replica, &report.replica) {
+            let is_outdated = own.store.floor().is_outdated_by(&theirs.floor);
+            if is_outdated || theirs.floor.is_outdated_by(own.store.floor()) {
+                cx.is_outdated |= is_outdated;
+                (report.replica, report.fitness) = (None, Fitness::Unable);
+            }
+        }
+        let begins_to_ask = report.asks && cx.peers.asking(cx.now).all(|id| id != from);
+        let (fitness, is_gone) = (report.fitness, report.is_gone);
+        let (before, has_same_members) = cx.peers.set_report(from, report, cx.now);
+        if fitness != before.fitness {
+            self.router.hurry(cx.now);
+        }
+        if let Some(replica) = self.replica.as_mut().filter(|_| is_gone) {
+            replica.forget_replica(from);
+        }
+        if !has_same_members || !was_reachable {
+            self.find_members();
+        }
+        if begins_to_ask && !self.asked().contains(&from) {
+            self.send_report(from, false);
+        }
+        let cx = &mut self.cx;
+        if let Some(replica) = self.replica.as_mut().filter(|_| cx.members.is_replica(from)) {
+            if fitness != Fitness::Unable && before.fitness == Fitness::Unable {
+                replica.repeat_questions(from);
+            }
+            replica.on_report(from, before.replica.filter(|_| was_reachable).as_ref(), cx);
+        }
+    }
+
+    pub fn advance(&mut self) {
+        let is_due = self.reports_at <= self.cx.now;
+        if is_due {
+            self.find_members();
+        }
+        let cx = &mut self.cx;
+        if let Some(replica) = &mut self.replica {
+            if is_due {
+                replica.tick(cx);
+            }
+            replica.advance(cx);
+        }
+        self.router.advance(self.replica.as_mut(), cx);
+        let mut is_urgent = false;
+        if let Some(replica) = &mut self.replica {
+            if cx.seals && self.router.is_quiet() {
+                replica.seal_if_due(cx);
+            }
+            if !cx.out.closes_datastore {
+                replica.send_batch(&mut self.router.jobs, cx);
+            }
+            replica.save(cx);
+            is_urgent = replica.take_urgent_report();
+        }
+        // The batch may have returned jobs, and entries may count as applied without one.
+        self.router.advance(self.replica.as_mut(), cx);
+        if is_due || is_urgent || (self.fitness(), self.is_gone()) != self.reported {
+            self.send_reports();
+        }
+        let is_busy = self.replica.as_ref().is_some_and(|replica| replica.is_unsettled(&self.cx));
+        let soon = is_busy.then_some(self.cx.now + BUSY_PERIOD);
+        self.wakes_at = self.router.wakes_at().into_iter().chain(soon).fold(self.reports_at, Moment::min);
+    }
+
+    fn fitness(&self) -> Fitness {
+        self.replica.as_ref().map_or(Fitness::Unable, |replica| replica.fitness(&self.cx))
+    }
+
+    pub fn send_reports(&mut self) {
+        (self.reports_at, self.reported) = (self.cx.now + REPORT_PERIOD, (self.fitness(), self.is_gone()));
+        let asked = self.asked();
+        let asking: Vec<NodeId> = self.cx.peers.asking(self.cx.now).filter(|id| !asked.contains(id)).collect();
+        asked.into_iter().for_each(|id| self.send_report(id, true));
+        asking.into_iter().for_each(|id| self.send_report(id, false));
+    }
+
+    /// A report goes on the direct link, so that the receiver notices when that works again, and also through a relay.
+    fn send_report(&mut self, to: NodeId, asks: bool) {
+        self.reports += 1;
+        let (fitness, is_gone, cx) = (self.fitness(), self.is_gone(), &mut self.cx);
+        let own = self.replica.as_ref().filter(|_| !is_gone);
+        let replica = own.filter(|_| cx.members.is_replica(to)).map(|own| own.report(cx));
+        let heard = cx.others().map(|member| member.id).filter(|id| cx.peers.hears_directly(*id, cx.now));
+        // A holder that is only known from such a list is left out, or two lists would keep each other alive.
+        let is_listed = |id: &NodeId| {
+            own.is_some_and(|own| {
+                *id == cx.id || cx.members.is_owner(*id) || own.known_replicas().any(|one| one == *id)
+            })
+        };
+        let report = Message::Report(Box::new(Report {
+            process: cx.process,
+            number: self.reports,
+            asks,
+            fitness,
+            is_gone,
+            members: cx.members.replicas().map(|member| member.id).filter(is_listed).collect(),
+            hears: heard.filter(|_| replica.is_some()).collect(),
+            replica,
+        }));
+        if let Some(relay) = cx.peers.next_hop(to, cx.now).filter(|hop| *hop != to) {
+            cx.send_through(relay, to, report.clone());
+        }
+        if cx.peers.is_linked(to) {
+            cx.send_through(to, to, report);
+        }
+    }
+}

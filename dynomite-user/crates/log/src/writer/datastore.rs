@@ -1,0 +1,153 @@
+//! The connection to the datastore, which all replicas of a node share. Each has at most one batch in it, and the replies come in
+//! order. Before a replica uses the connection, the writer reads the markers of all shards.
+
+use std::collections::VecDeque;
+
+use dynomite_protocol::resp::encode;
+use dynomite_ring::TokenSet;
+
+use super::Writer;
+use crate::batch::Frames;
+use crate::effect::Value;
+use crate::marker::tokens_of_field;
+use crate::record::Recovered;
+use crate::replica::Replica;
+use crate::shard::Shard;
+
+/// The commands of `ask_for_positions` behind those of the settings.
+const QUESTIONS: usize = 3;
+
+#[derive(Default)]
+pub struct Datastore {
+    is_connected: bool,
+    /// The shards whose replies are awaited. `None` stands for the markers.
+    awaited: VecDeque<Option<u64>>,
+    answered: u64,
+}
+
+impl Writer {
+    pub fn on_datastore_connected(&mut self) {
+        self.datastore.is_connected = true;
+    }
+
+    pub fn on_datastore_lost(&mut self) {
+        self.each(|Shard { replica, cx, .. }| {
+            (cx.out.to_datastore, cx.out.closes_datastore) = Default::default();
+            replica.iter_mut().for_each(|replica| replica.on_datastore_lost(cx));
+        });
+        (self.out.to_datastore, self.out.closes_datastore) = Default::default();
+        self.datastore = Datastore::default();
+    }
+
+    /// Returns how many batches were sent on this connection, and how many of them are answered.
+    pub fn batches(&self) -> (u64, u64) {
+        (self.datastore.answered + self.datastore.awaited.len() as u64, self.datastore.answered)
+    }
+
+    pub(super) fn send_to_datastore(&mut self, from: Option<u64>, mut bytes: Vec<u8>) {
+        if !bytes.is_empty() {
+            self.datastore.awaited.push_back(from);
+            match self.out.to_datastore.is_empty() {
+                true => self.out.to_datastore = bytes,
+                false => self.out.to_datastore.append(&mut bytes),
+            }
+        }
+    }
+
+    pub(super) fn ask_for_positions(&mut self) {
+        let is_needed = self.datastore.is_connected && self.replicas().any(|(replica, _)| replica.is_down());
+        if is_needed && !self.datastore.awaited.contains(&None) {
+            let (settings, mut bytes) = (&self.cx.settings, self.cx.settings.greeting.concat());
+            let [own, served] = [settings.own_database(), settings.database].map(|number| number.to_string());
+            let questions: [[&str; 2]; QUESTIONS] =
+                [["SELECT", &own], ["HGETALL", &settings.own_key("positions")], ["SELECT", &served]];
+            questions.iter().for_each(|words| encode::command(words, &mut bytes));
+            self.send_to_datastore(None, bytes);
+        }
+    }
+
+    /// Handles bytes from the datastore. Returns how many it has used; the caller passes the others again.
+    pub fn on_datastore(&mut self, inbox: &[u8]) -> usize {
+        let mut used = 0;
+        while used < inbox.len() && !self.out.closes_datastore {
+            let awaited = self.datastore.awaited.front().copied();
+            let (len, is_answered) = match awaited {
+                Some(Some(id)) => self.on_replies(id, &inbox[used..]),
+                Some(None) => self.on_positions(&inbox[used..]).map_or((0, false), |len| (len, true)),
+                None => {
+                    self.out.closes_datastore = true;
+                    break;
+                }
+            };
+            used += len;
+            if !is_answered {
+                break;
+            }
+            self.datastore.awaited.pop_front();
+            self.datastore.answered += 1;
+        }
+        self.repartition();
+        if self.out.closes_datastore { inbox.len() } else { used }
+    }
+
+    /// Returns how many bytes the shard has used, and whether it has all its replies.
+    fn on_replies(&mut self, id: u64, inbox: &[u8]) -> (usize, bool) {
+        let Some(Shard { replica: Some(replica), cx, .. }) = self.woken(id) else {
+            self.out.closes_datastore = true;
+            return (0, false);
+        };
+        let used = replica.on_datastore(inbox, cx);
+        let is_answered = !replica.is_busy() || !cx.out.to_datastore.is_empty();
+        self.out.closes_datastore |= cx.out.closes_datastore;
+        (used, is_answered)
+    }
+
+    /// Returns the length of the replies. `None`: they are incomplete, or the datastore has refused a command.
+    fn on_positions(&mut self, inbox: &[u8]) -> Option<usize> {
+        let first = self.cx.settings.greeting.len();
+        let replies: Vec<&[u8]> = Frames(inbox).take(first + QUESTIONS).collect();
+        if let Some(at) = replies.iter().position(|reply| reply.starts_with(b"-")) {
+            let need = format!(" (the log keeps its position in database {})", self.cx.settings.own_database());
+            let need = if at == first { &need } else { "" };
+            self.each(|Shard { replica, cx, .. }| {
+                replica.iter_mut().for_each(|replica| replica.refuse_connection(need, replies[at], cx));
+            });
+            self.out.closes_datastore = true;
+            return None;
+        }
+        let [_, fields, _] = replies[replies.len().min(first)..] else { return None };
+        let texts = Value::of(fields).texts();
+        let pairs = texts.as_chunks::<2>().0.iter();
+        let mut markers: Vec<(TokenSet, bool)> =
+            pairs.filter_map(|[field, marker]| Some((tokens_of_field(field)?, !marker.is_empty()))).collect();
+        markers.sort_by_key(|(tokens, _)| (tokens.size(), tokens.id()));
+        if self.cx.is_open {
+            self.connect_replicas(&markers);
+        }
+        Some(replies.iter().map(|reply| reply.len()).sum())
+    }
+
+    /// `markers` has the tokens of each marker, the smallest first, and false if their keys were deleted. A marker counts for those
+    /// of its tokens that have no smaller one: a part of a shard writes its own marker with its first batch.
+    fn connect_replicas(&mut self, markers: &[(TokenSet, bool)]) {
+        for (tokens, _) in markers {
+            self.cover(tokens);
+        }
+        for (tokens, _) in markers {
+            self.divide_by(tokens);
+        }
+        let marker_of = |shard: &Shard| markers.iter().find(|(tokens, _)| tokens.includes(shard.tokens()));
+        // A node without files may have keys that it no longer owns.
+        self.each(|shard| {
+            if shard.replica.is_none() && marker_of(shard).is_some_and(|(_, has_keys)| *has_keys) {
+                shard.open(Recovered::default());
+            }
+        });
+        self.share();
+        self.each(|shard| {
+            let tokens = marker_of(shard).map_or(shard.tokens(), |(tokens, _)| tokens).clone();
+            let waiting = shard.replica.as_mut().filter(|replica| Replica::is_down(replica));
+            waiting.into_iter().for_each(|replica| replica.connect(&tokens, !markers.is_empty(), &mut shard.cx));
+        });
+    }
+}

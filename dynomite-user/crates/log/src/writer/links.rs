@@ -1,0 +1,151 @@
+//! The links of a writer: passes each message to the shards that it is for, and to the next node if this one is a relay.
+//! A message names its shard by an id. The tokens of that id precede it once on each link.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use dynomite_ring::TokenSet;
+
+use super::Writer;
+use crate::message::{Ending, Envelope, Message};
+use crate::position::NodeId;
+
+#[derive(Default)]
+struct Link {
+    /// The shards whose tokens the other end has got.
+    introduced: BTreeSet<u64>,
+    /// How far the other end is with giving up the log, and what it has been told about this one.
+    ending: Ending,
+    told: Ending,
+}
+
+#[derive(Default)]
+pub struct Links {
+    links: BTreeMap<NodeId, Link>,
+    /// The tokens of every shard that this process has had or heard of.
+    shards: HashMap<u64, TokenSet>,
+    /// Messages for a part of a shard that cannot be divided yet, each with its link.
+    deferred: Vec<(NodeId, Envelope)>,
+}
+
+impl Links {
+    pub fn ids(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.links.keys().copied()
+    }
+
+    pub fn endings(&self) -> impl Iterator<Item = (NodeId, Ending)> + '_ {
+        self.links.iter().map(|(id, link)| (*id, link.ending))
+    }
+
+    pub fn learn(&mut self, tokens: TokenSet) {
+        self.shards.insert(tokens.id(), tokens);
+    }
+
+    pub fn has_deferred(&self) -> bool {
+        !self.deferred.is_empty()
+    }
+}
+
+impl Writer {
+    /// Returns the nodes that send at least ten messages a second. The link to any other node may be silent.
+    pub fn expected(&self) -> BTreeSet<NodeId> {
+        self.shards.values().flat_map(|shard| shard.asked().into_iter().chain(shard.router.senders())).collect()
+    }
+
+    /// Returns the nodes to which the caller must keep a link.
+    pub fn wanted_links(&self) -> BTreeSet<NodeId> {
+        let asked = self.shards.values().flat_map(|shard| shard.asked());
+        asked.chain(self.cx.ring.rack().iter().copied()).filter(|id| *id != self.cx.id).collect()
+    }
+
+    /// Returns true if the node wants a link to this one, too.
+    pub fn is_replica(&self, id: NodeId) -> bool {
+        self.replicas().any(|(_, cx)| cx.members.is_owner(id) && cx.members.is_owner(cx.id))
+    }
+
+    pub fn on_link(&mut self, id: NodeId) {
+        self.links.links.insert(id, Link::default());
+        self.each(|shard| shard.on_link(id));
+    }
+
+    /// The link on which messages to this node were sent is lost.
+    pub fn on_link_lost(&mut self, id: NodeId) {
+        self.links.links.remove(&id);
+        self.links.deferred.retain(|(through, _)| *through != id);
+        self.each(|shard| shard.on_link_lost(id));
+    }
+
+    /// Bytes have come on the link to this node. A long message holds up those of all shards.
+    pub fn on_bytes(&mut self, from: NodeId) {
+        self.shards.values_mut().for_each(|shard| shard.cx.peers.hear(from, true, shard.cx.now));
+    }
+
+    /// Handles a message that has come on the link to `through`.
+    pub fn on_message(&mut self, through: NodeId, envelope: Envelope) {
+        match envelope.message {
+            Message::Shard(ranges) => self.links.learn(TokenSet::new(ranges)),
+            Message::Ending(ending) => self.links.links.entry(through).or_default().ending = ending,
+            _ if envelope.to == self.cx.id => self.deliver(through, envelope),
+            _ if envelope.from == through && self.links.links.contains_key(&envelope.to) => {
+                self.out.messages.push((envelope.to, envelope));
+            }
+            _ => {}
+        }
+    }
+
+    fn deliver(&mut self, through: NodeId, envelope: Envelope) {
+        if let Some(shard) = self.woken(envelope.shard) {
+            return shard.on_message(through, envelope);
+        }
+        let Some(tokens) = self.links.shards.get(&envelope.shard).cloned() else { return };
+        if !self.divide_by(&tokens) {
+            return self.links.deferred.push((through, envelope));
+        }
+        let needs_answer = match &envelope.message {
+            Message::Report(report) => report.asks,
+            message => matches!(message, Message::Call { .. }),
+        };
+        if needs_answer {
+            self.cover(&tokens);
+        }
+        for id in self.ids(|shard| tokens.overlaps(shard.tokens())) {
+            self.woken(id).into_iter().for_each(|shard| shard.on_message(through, envelope.clone()));
+        }
+    }
+
+    pub(super) fn deliver_deferred(&mut self) {
+        for (through, envelope) in std::mem::take(&mut self.links.deferred) {
+            self.deliver(through, envelope);
+        }
+    }
+
+    /// Puts the tokens of a shard before its first message on each link.
+    pub(super) fn introduce_shards(&mut self) {
+        let (Links { links, shards, .. }, mut first) = (&mut self.links, Vec::new());
+        for (hop, Envelope { shard, .. }) in &self.out.messages {
+            if links.get_mut(hop).is_some_and(|link| link.introduced.insert(*shard))
+                && let Some(tokens) = shards.get(shard)
+            {
+                first.push((*hop, self.cx.envelope(*hop, Message::Shard(tokens.ranges().to_vec()))));
+            }
+        }
+        if !first.is_empty() {
+            self.out.messages.splice(..0, first);
+        }
+    }
+
+    /// Tells the other nodes how far this one is with giving up the log. The reports before that have the applied entries.
+    pub(super) fn tell_ending(&mut self) {
+        if self.ends.is_none() {
+            return;
+        }
+        let ending = self.ending();
+        if self.links.links.values().any(|link| link.told != ending) {
+            self.shards.values_mut().for_each(crate::shard::Shard::send_reports);
+            self.collect_all();
+        }
+        for (id, link) in self.links.links.iter_mut().filter(|(_, link)| link.told != ending) {
+            link.told = ending;
+            self.out.messages.push((*id, self.cx.envelope(*id, Message::Ending(ending))));
+        }
+    }
+}

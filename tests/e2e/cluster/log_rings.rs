@@ -1,0 +1,176 @@
+//! The log on racks with different tokens, and while nodes join, move and leave.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use dynomite_ring::HashKind;
+use dynomite_tests::cluster::{Member, Placement};
+use dynomite_tests::resp::words;
+use dynomite_tests::{Cluster, Datastore, Host, Shape, Value, until};
+
+use super::log_choice::{add, gossiping, start, state, while_counting};
+
+const QUARTER: u32 = 1 << 30;
+
+fn at_quorum(shape: Shape) -> Shape {
+    shape.line("read_consistency: dc_quorum").line("write_consistency: dc_quorum")
+}
+
+/// Starts one node for each token of each rack.
+fn start_racks(shape: Shape, racks: &[&[u32]]) -> Option<Cluster> {
+    let place = |(rack, token): (usize, &u32)| Placement { host: Host::fresh(), datacenter: 0, rack, token: *token };
+    let places = racks.iter().enumerate().flat_map(|(rack, tokens)| tokens.iter().map(move |token| (rack, token)));
+    Cluster::start_at(shape, places.map(place).collect(), None).inspect(|cluster| _ = cluster.until_led())
+}
+
+fn fill(cluster: &Cluster) {
+    let pairs = (0..200).flat_map(|key| [format!("k{key}"), key.to_string()]);
+    assert_eq!(cluster.client(0).call(["MSET".to_owned()].into_iter().chain(pairs)), Value::ok());
+}
+
+/// Waits until each node has exactly the keys that it owns, and all racks have the same values. Returns the number of keys.
+#[track_caller]
+fn until_placed(cluster: &Cluster) -> usize {
+    let owner = |rack: usize, key: &str| {
+        let (token, in_rack) = (HashKind::Murmur.token(key.as_bytes()).0, |member: &&Member| member.place.rack == rack);
+        cluster
+            .members
+            .iter()
+            .filter(in_rack)
+            .map(|member| member.place.token)
+            .min_by_key(|end| end.wrapping_sub(token))
+    };
+    let mut count = 0;
+    until("each key is at its owners, and only there", || {
+        let (mut racks, mut is_placed) = (BTreeMap::<usize, BTreeSet<String>>::new(), true);
+        for (Member { place, .. }, mut datastore) in cluster.members.iter().zip(cluster.datastores()) {
+            let rack = racks.entry(place.rack).or_default();
+            for key in datastore.ask("KEYS *").elements().iter().map(Value::text) {
+                is_placed &= owner(place.rack, &key) == Some(place.token);
+                rack.insert(format!("{key} {:?}", datastore.call(["DUMP", &key])));
+            }
+        }
+        count = racks[&0].len();
+        is_placed && racks.values().all(|rack| *rack == racks[&0])
+    });
+    count
+}
+
+#[track_caller]
+fn assert_log_has_stayed(cluster: &Cluster) {
+    for Member { node, .. } in &cluster.members {
+        assert!(!node.log().contains("plain replication"), "{}", node.log());
+    }
+}
+
+#[test]
+fn shards_that_share_a_datastore_have_one_flush_and_one_set_of_functions() {
+    let racks: &[&[u32]] = &[&[0], &[0, 2 * QUARTER], &[QUARTER, 2 * QUARTER, 3 * QUARTER]];
+    let Some(cluster) = start_racks(Shape::log(1, 3, 1), racks) else { return };
+    fill(&cluster);
+    assert_eq!((until_placed(&cluster), cluster.members[0].node.stat("shards")), (200, 4));
+    let mut client = cluster.client(3);
+    let library = "#!lua name=l\nredis.register_function('f', function(keys) return redis.call('INCR', keys[1]) end)";
+    assert_eq!(client.call(["FUNCTION", "LOAD", library]).text(), "l");
+    assert!(client.call(["FUNCTION", "LOAD", library]).text().contains("already exists"));
+    assert!(client.ask("FLUSHALL NOW").is_error());
+    let later = (0..8).map(|key| format!("FCALL f 1 k{key}"));
+    let lines: Vec<String> = ["SET early 1", "FLUSHALL"].map(String::from).into_iter().chain(later).collect();
+    client.send(&lines.iter().flat_map(|line| words(line)).collect::<Vec<u8>>());
+    assert_eq!(lines.iter().map(|_| client.reply().text()).collect::<String>(), "OKOK11111111");
+    assert_eq!(until_placed(&cluster), 8);
+    let libraries =
+        || cluster.datastores().iter_mut().map(|one| one.ask("FUNCTION LIST").elements().len()).sum::<usize>();
+    until("every datastore has the library", || libraries() == 6);
+    assert_eq!(client.ask("FUNCTION DELETE l"), Value::ok());
+    until("none has it", || libraries() == 0);
+    assert!(cluster.members.iter().all(|member| member.node.stat("effects_failed") == 0));
+}
+
+#[test]
+fn racks_grow_one_after_the_other_while_clients_count_and_wait() {
+    let directory = tempfile::tempdir().unwrap();
+    let shape = at_quorum(gossiping(2, 1)).line(&format!("hints_directory: {}", directory.path().display()));
+    let Some(mut cluster) = start(shape) else { return };
+    fill(&cluster);
+    let wait = |(line, number): (&str, usize)| {
+        let mut waiter = cluster.client(number % 2);
+        waiter.send(&words(&line.replace('N', &number.to_string())));
+        waiter
+    };
+    let mut waiters: Vec<_> =
+        ["BLPOP qN 0"; 6].into_iter().chain(["XREAD BLOCK 0 STREAMS qN 0"; 6]).zip(0..).map(wait).collect();
+    while_counting(&mut cluster, &[0, 1], |cluster| {
+        for place in [(1, QUARTER), (0, 2 * QUARTER)] {
+            let node = add(cluster, place, Datastore::redis().unwrap());
+            until("the new node is ready", || node.get("/readyz").starts_with("OK"));
+        }
+    });
+    for (number, waiter) in waiters.iter_mut().enumerate() {
+        assert!(waiter.is_silent(Duration::from_millis(5)), "{:?}", waiter.reply());
+        let line = if number < 6 { format!("RPUSH q{number} job") } else { format!("XADD q{number} * f job") };
+        assert!(!cluster.client(3).ask(&line).is_error());
+        assert!(format!("{:?}", waiter.reply()).contains("job"), "{line}");
+    }
+    assert_eq!(cluster.client(0).ask("DEL q6 q7 q8 q9 q10 q11").integer(), Some(6));
+    assert_eq!(until_placed(&cluster), 232);
+    // Each part of a shard has files and a marker of its own.
+    until("no node holds a shard", || cluster.members.iter().all(|member| member.node.stat("shards_held") == 0));
+    cluster.members.iter_mut().for_each(|member| member.node.kill());
+    cluster.members.iter_mut().for_each(|member| member.node.restart());
+    cluster.until_led();
+    assert!(cluster.members.iter().all(|member| member.node.stat("rebuilds") == 0));
+    assert_eq!(until_placed(&cluster), 232);
+    assert_log_has_stayed(&cluster);
+}
+
+#[test]
+fn a_node_moves_and_then_leaves_its_rack_while_clients_count() {
+    let Some(mut cluster) = start(at_quorum(gossiping(3, 2))) else { return };
+    fill(&cluster);
+    while_counting(&mut cluster, &[0, 1, 2, 5], |cluster| {
+        let node = &cluster.members[0].node;
+        until("the command is accepted", || node.http("POST", &format!("/v1/move?tokens={QUARTER}"), "").0 < 300);
+        until("the node has deleted keys", || node.stat("keys_deleted") > 0);
+    });
+    assert_eq!(
+        cluster.client(0).call(["DEL".to_owned()].into_iter().chain((0..32).map(|key| format!("n{key}")))).integer(),
+        Some(32)
+    );
+    while_counting(&mut cluster, &[1, 2, 5], |cluster| {
+        let node = &cluster.members[0].node;
+        assert_eq!(node.http("POST", "/v1/leave?when=now", "").0, 200);
+        until("it has left", || node.get("/state/get_state").contains("LEFT"));
+        until("its neighbour has all shards", || cluster.members[1].node.stat("shards") == 3);
+        cluster.members.remove(0);
+    });
+    assert_eq!(until_placed(&cluster), 232);
+    assert_log_has_stayed(&cluster);
+}
+
+#[test]
+fn the_first_node_of_a_new_rack_serves_alone_and_passes_keys_on_to_the_second() {
+    let Some(mut cluster) = start(at_quorum(gossiping(2, 2))) else { return };
+    fill(&cluster);
+    for token in [u32::MAX, u32::MAX / 2] {
+        let node = add(&mut cluster, (2, token), Datastore::redis().unwrap());
+        until("the new node is ready", || node.get("/readyz").starts_with("OK"));
+        assert_eq!(until_placed(&cluster), 200);
+    }
+    assert_log_has_stayed(&cluster);
+}
+
+#[test]
+fn racks_that_shrink_to_one_node_keep_their_shards() {
+    let Some(mut cluster) = start_racks(gossiping(2, 1), &[&[0], &[0, 2 * QUARTER]]) else { return };
+    fill(&cluster);
+    assert_eq!(cluster.members[2].node.http("POST", "/v1/leave?when=now", "").0, 200);
+    let _leaving = cluster.members.pop();
+    let has_all = |member: &Member| state(&member.node) == "ready" && member.node.stat("shards") == 2;
+    until("the neighbour has both shards", || cluster.members.iter().all(has_all));
+    let ask = |words: &[&str]| {
+        cluster.client(1).call(words.iter().map(|word| (*word).to_owned()).chain((0..200).map(|key| format!("k{key}"))))
+    };
+    assert!(ask(&["EVAL", "return 1", "200"]).text().contains("belong to different shards"));
+    assert_eq!((ask(&["DEL"]).integer(), until_placed(&cluster)), (Some(200), 0));
+}

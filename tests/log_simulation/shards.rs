@@ -1,0 +1,81 @@
+//! Nodes with several shards, and changes of the ring without a fault.
+
+use dynomite_tests::resp::words;
+
+use crate::world::World;
+
+const HALF: u32 = 1 << 31;
+
+/// Returns racks with these tokens, one for each node, and with a spare node.
+fn start(racks: &[&[u32]]) -> World {
+    let mut rack = racks.iter().map(|tokens| tokens.iter().map(|token| vec![*token]).chain([Vec::new()]).collect());
+    let mut world = World::with_tokens(fastrand::Rng::with_seed(1), &[racks.len()], |_| rack.next().unwrap());
+    world.run(4000);
+    world
+}
+
+fn ask(world: &mut World, at: usize, client: usize, lines: &str) -> String {
+    world.send(at, client, &lines.split(';').flat_map(words).collect::<Vec<u8>>());
+    world.run(500);
+    replies(world, client)
+}
+
+fn replies(world: &mut World, client: usize) -> String {
+    let own = world.replies.extract_if(.., |(one, _)| *one == client);
+    String::from_utf8(own.flat_map(|(_, bytes)| bytes).collect()).unwrap()
+}
+
+fn fill(world: &mut World) {
+    let pairs: Vec<String> = (0..40).map(|key| format!("k{key} {key}")).collect();
+    assert_eq!(ask(world, 0, 0, &format!("MSET {}", pairs.join(" "))), "+OK\r\n");
+}
+
+fn keys(world: &mut World) -> Vec<String> {
+    world.run(6000);
+    assert!(world.is_settled(true));
+    let millis = world.wall_millis(0);
+    world.equal_racks(millis, |_| Ok(())).unwrap().content(millis).into_iter().map(|(key, _)| key).collect()
+}
+
+#[test]
+fn a_flush_of_each_shard_leaves_the_later_writes_of_the_others() {
+    let mut world = start(&[&[0], &[0, HALF], &[HALF / 2, HALF, HALF + HALF / 2]]);
+    fill(&mut world);
+    let later = "SET k1 a;SET k2 a;SET k3 a;SET k4 a";
+    assert_eq!(ask(&mut world, 2, 1, &format!("SET k9 b;FLUSHALL;{later}")), "+OK\r\n".repeat(6));
+    assert_eq!(keys(&mut world), ["k1", "k2", "k3", "k4"]);
+}
+
+#[test]
+fn a_blocked_client_waits_through_a_join_and_keeps_its_time_limit() {
+    let mut world = start(&[&[0], &[0], &[0]]);
+    for client in 0..8 {
+        assert_eq!(ask(&mut world, client % 3 * 2, client, &format!("BLPOP q{client} {}", client % 2 * 12)), "");
+    }
+    world.join(0, vec![HALF]);
+    assert!(keys(&mut world).is_empty() && world.replies.is_empty());
+    for client in [0, 2, 4, 6] {
+        assert_eq!(ask(&mut world, 1, 9, &format!("RPUSH q{client} a")), ":1\r\n");
+        assert_eq!(replies(&mut world, client), format!("*2\r\n$2\r\nq{client}\r\n$1\r\na\r\n"));
+    }
+    world.run(4000);
+    assert_eq!([1, 3, 5, 7].map(|client| replies(&mut world, client)), ["*-1\r\n"; 4]);
+}
+
+#[test]
+fn new_owners_in_all_racks_get_the_keys_of_the_previous_ones() {
+    let mut world = start(&[&[0], &[0], &[0]]);
+    fill(&mut world);
+    [0, 2, 4].into_iter().for_each(|beside| world.join(beside, vec![HALF]));
+    assert_eq!(keys(&mut world).len(), 40);
+}
+
+#[test]
+fn keys_of_shards_that_a_removal_has_reunited_are_used_together() {
+    let mut world = start(&[&[0, HALF], &[0], &[0]]);
+    fill(&mut world);
+    world.remove(1);
+    assert_eq!(keys(&mut world).len(), 40);
+    let all: Vec<String> = (0..40).map(|key| format!("k{key}")).collect();
+    assert_eq!(ask(&mut world, 0, 0, &format!("DEL {};INCR k1;INCR k2", all.join(" "))), ":40\r\n:1\r\n:1\r\n");
+}
