@@ -79,3 +79,43 @@ fn keys_of_shards_that_a_removal_has_reunited_are_used_together() {
     let all: Vec<String> = (0..40).map(|key| format!("k{key}")).collect();
     assert_eq!(ask(&mut world, 0, 0, &format!("DEL {};INCR k1;INCR k2", all.join(" "))), ":40\r\n:1\r\n:1\r\n");
 }
+
+#[test]
+fn quorum_levels_work_after_a_move_while_another_replica_is_down() {
+    let mut world = start(&[&[0, HALF], &[0, HALF], &[0, HALF]]);
+    fill(&mut world);
+    world.kill(7, true);
+    world.nodes[4].place.leaves = true;
+    world.run(3000);
+    assert!(world.members().contains(&4), "the others have no majority without it");
+    world.nodes[4].place.leaves = false;
+    world.begin_to_move(1, vec![HALF / 2]);
+    world.run(5000);
+    let writes: Vec<String> = (0..40).map(|key| format!("INCRBY k{key} -{key}").replace("-0", "0")).collect();
+    let replies = ask(&mut world, 0, 0, &format!("DYNO_CONFIG:CONN_CONSISTENCY dc_quorum;{}", writes.join(";")));
+    assert_eq!(replies, format!("+OK\r\n{}", ":0\r\n".repeat(40)));
+}
+
+#[test]
+fn the_blocked_clients_of_a_node_keep_waiting_while_it_moves() {
+    let mut world = start(&[&[0, HALF], &[0, HALF], &[0]]);
+    (0..8).for_each(|client| assert_eq!(ask(&mut world, 1, client, &format!("BLPOP q{client} 0")), ""));
+    world.begin_to_move(1, vec![HALF + HALF / 2]);
+    assert!(keys(&mut world).is_empty() && world.replies.is_empty());
+    for client in 0..8 {
+        assert_eq!(ask(&mut world, 3, 9, &format!("RPUSH q{client} a")), ":1\r\n");
+        assert!(replies(&mut world, client).ends_with("\r\na\r\n"));
+    }
+}
+
+#[test]
+fn new_owners_wait_for_the_previous_ones_that_are_down() {
+    let mut world = start(&[&[0, HALF], &[0, HALF]]);
+    fill(&mut world);
+    [1, 4].into_iter().for_each(|owner| world.kill(owner, true));
+    [0, 3].into_iter().for_each(|beside| world.join(beside, vec![HALF / 2]));
+    world.run(8000);
+    assert!([2, 5].iter().all(|new| !world.nodes[*new].writer.as_ref().unwrap().is_readable()));
+    [1, 4].into_iter().for_each(|owner| world.start(owner));
+    assert_eq!(keys(&mut world).len(), 40);
+}

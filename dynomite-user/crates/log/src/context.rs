@@ -140,6 +140,8 @@ pub struct Context {
     pub seals: bool,
     /// This process has the files of the log.
     pub is_open: bool,
+    /// A node of this rack has had a link to this one, and has none now.
+    pub misses_neighbour: bool,
     /// The cluster has begun a newer log.
     pub is_outdated: bool,
     /// The node has no other replica. Then every key of the datastore belongs to this one, whatever its token is.
@@ -179,6 +181,7 @@ impl Context {
             is_closing: false,
             seals: false,
             is_open: false,
+            misses_neighbour: false,
             is_outdated: false,
             is_alone: false,
             may_scan: false,

@@ -94,12 +94,12 @@ impl Election {
     }
 
     /// Returns true if this replica votes now, or would again if the proposed decisions became void.
-    pub fn is_voter(&self, id: NodeId) -> bool {
-        self.voters().iter().chain(&self.base.voters).any(|voter| *voter == Voter(id, self.origin))
+    pub fn is_voter(&self) -> bool {
+        self.voters().iter().chain(&self.base.voters).any(|voter| voter.1 == self.origin)
     }
 
     fn counts(&self, voter: Voter) -> bool {
-        self.voters().iter().any(|one| *one == voter || one.0 == voter.0 && !Rule::Admission.holds())
+        self.voters().iter().any(|one| one.is(voter))
     }
 
     /// Returns true if these two are a majority of the voters, and no change of the voters is in progress.

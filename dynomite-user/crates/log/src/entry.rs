@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::effect::Effects;
 use crate::position::{NodeId, Origin, Stamp, Vector};
+use crate::rules::Rule;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
@@ -37,9 +38,16 @@ pub struct Decision {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Term(pub u64, pub Origin);
 
-/// A replica in one incarnation. A replica that has lost state is another voter.
+/// A replica in one incarnation. A replica that has lost state is another voter. A node that has moved has another id, and is the
+/// same voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Voter(pub NodeId, pub Origin);
+
+impl Voter {
+    pub fn is(self, other: Voter) -> bool {
+        self.1 == other.1 || self.0 == other.0 && !Rule::Admission.holds()
+    }
+}
 
 /// The memory of an entry apart from its effects, roughly.
 const OVERHEAD_BYTES: usize = 256;

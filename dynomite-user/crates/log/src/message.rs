@@ -129,6 +129,8 @@ pub(crate) struct Report {
     pub fitness: Fitness,
     /// The sender has no replica, and is no owner.
     pub is_gone: bool,
+    /// A node of the sender's rack has had the log, and has no link now.
+    pub misses_neighbour: bool,
     /// The owners in the sender's ring, and the holders that it has heard.
     pub members: Vec<NodeId>,
     /// Only for the other replicas.

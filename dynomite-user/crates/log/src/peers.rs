@@ -59,6 +59,13 @@ impl Peers {
         }
     }
 
+    /// Bytes for any shard have come on the link. They do not make the report of an earlier link count again.
+    pub fn hear_bytes(&mut self, id: NodeId, now: Moment) {
+        if let Some(peer) = self.peers.get_mut(&id).filter(|peer| peer.heard_directly.is_some()) {
+            (peer.heard, peer.heard_directly) = (Some(now), Some(now));
+        }
+    }
+
     pub fn has_newer_report(&self, id: NodeId, report: &Report) -> bool {
         self.peers
             .get(&id)
@@ -91,6 +98,11 @@ impl Peers {
     pub fn listed(&self, now: Moment) -> impl Iterator<Item = NodeId> + '_ {
         let reachable = self.peers.values().filter(move |peer| is_recent(peer.heard, now));
         reachable.flat_map(|peer| peer.report.members.iter().copied())
+    }
+
+    /// Returns true if a node of this one's rack is down that may have keys of any shard.
+    pub fn knows_absent_neighbour(&self, id: NodeId) -> bool {
+        self.peers.get(&id).is_some_and(|peer| peer.report.misses_neighbour)
     }
 
     pub fn is_gone(&self, id: NodeId) -> bool {

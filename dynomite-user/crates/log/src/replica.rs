@@ -171,18 +171,18 @@ impl Replica {
         self.report_suspects(cx);
         self.accept_entries(cx);
         while self.election.accept_proposals(&mut self.store, cx) && self.accept_entries(cx) {}
-        let is_fit = self.fitness(cx) == Fitness::Fit;
+        let fitness = self.fitness(cx);
         if !cx.members.is_replica(cx.id) {
             self.election.step_down("it is no member");
         // New owners that have heard no complete replica may not know that the shard has voters.
         } else if self.is_whole || !self.election.voters().is_empty() || cx.has_other_copy() {
-            self.election.campaign_if_due(is_fit, &mut self.store, cx);
+            self.election.campaign_if_due(fitness == Fitness::Fit, &mut self.store, cx);
         }
         if !matches!(&self.connection, Connection::Busy(flight) if flight.decides()) {
             self.election.change_voters(&self.store, cx);
         }
         self.election.advance(&mut self.store, cx);
-        self.election.hand_over(is_fit, &self.store, cx);
+        self.election.hand_over(fitness, &self.store, cx);
         for entry in std::mem::take(&mut self.election.void) {
             self.on_void(&entry, cx);
         }

@@ -82,6 +82,8 @@ struct Blocking {
     /// It is empty until the call waits at this node.
     keys: Vec<Bytes>,
     has_waited: bool,
+    /// The node at which it waits was told to end the wait, because the link is about to be closed.
+    is_recalled: bool,
     /// An entry has touched a key since the last attempt began.
     is_woken: bool,
     /// The reply with which the wait ends, unless an attempt in progress finds something.
@@ -185,7 +187,8 @@ impl Router {
     /// Returns true if no call is in progress, apart from those that wait.
     pub fn is_quiet(&self) -> bool {
         let is_independent = |task: &Task| {
-            let waits_elsewhere = matches!(task.state, State::Sent { is_home: true, .. }) && task.blocking.is_some();
+            let waits_elsewhere = matches!(task.state, State::Sent { is_home: true, .. })
+                && task.blocking.as_ref().is_some_and(|blocking| !blocking.is_recalled);
             matches!(task.sender, Sender::Worker(_)) && (matches!(task.state, State::Waiting(_)) || waits_elsewhere)
         };
         self.tasks.values().all(is_independent)
@@ -331,7 +334,7 @@ impl Router {
                     || blocking.has_waited && replies.frames.starts_with(b"-WRONGTYPE")
             };
             let goes_on = match &outcome {
-                Ok(replies) => is_empty(replies) && (!is_from_home || blocking.end.is_some()),
+                Ok(replies) => is_empty(replies) && (!is_from_home || blocking.end.is_some() || blocking.is_recalled),
                 // An attempt that may have taken an element ends with an error.
                 Err(failure) => matches!(failure, Failure::NoReplica | Failure::NoLeader | Failure::LogFull),
             };
@@ -340,7 +343,10 @@ impl Router {
                 _ if !goes_on => {}
                 Some(end) => return self.finish(number, replies(end), applied, cx),
                 None if outcome.is_err() => return self.repeat(number, cx),
-                None if blocking.is_woken || task.call.shard != cx.tokens.id() => {
+                None if std::mem::take(&mut blocking.is_recalled)
+                    || blocking.is_woken
+                    || task.call.shard != cx.tokens.id() =>
+                {
                     return self.dispatch(number, replica.as_deref(), cx);
                 }
                 None => return self.has_waiting |= blocking.until.is_some(),
@@ -364,6 +370,16 @@ impl Router {
 
     pub fn is_empty(&self) -> bool {
         self.tasks.is_empty()
+    }
+
+    /// Takes back the blocking calls that wait at other nodes. They are sent again when this node is no longer closing.
+    pub fn recall_waits(&mut self, cx: &mut Context) {
+        for task in self.tasks.values_mut() {
+            if let (State::Sent { to, id, is_home: true, .. }, Some(blocking)) = (&task.state, &mut task.blocking) {
+                blocking.is_recalled = true;
+                cx.send(*to, Message::Unblock { id: *id, with_error: false });
+            }
+        }
     }
 
     /// The log ends, so no client may wait in it.

@@ -283,6 +283,7 @@ impl Shard {
             asks,
             fitness,
             is_gone,
+            misses_neighbour: cx.misses_neighbour,
             members: cx.members.replicas().map(|member| member.id).filter(is_listed).collect(),
             hears: heard.filter(|_| replica.is_some()).collect(),
             replica,

@@ -75,6 +75,8 @@ pub struct Status {
     pub unapplied: u64,
     pub keys_in_doubt: usize,
     pub peers: Vec<PeerLag>,
+    /// The other replicas of a shard could elect no leader without this node.
+    pub is_needed: bool,
     /// The node executes no calls, and other replicas have all its writes.
     pub is_drained: bool,
     pub counts: Counts,

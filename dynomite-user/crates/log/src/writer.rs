@@ -91,6 +91,7 @@ impl Writer {
     pub fn set_ring(&mut self, ring: Ring) {
         self.cx.ring = Arc::new(ring);
         self.partition.is_due = true;
+        self.note_neighbours();
         self.repartition();
     }
 
@@ -214,7 +215,8 @@ impl Writer {
         let is_held = |cx: &Context| self.cx.ring.has(cx.id) && !self.cx.ring.own.includes(&cx.tokens);
         status.shards_held = self.replicas().filter(|(_, cx)| is_held(cx)).count();
         status.bytes = self.replicas().map(|(replica, _)| replica.store.bytes()).sum();
-        status.is_drained = !self.cx.is_willing && self.is_drained();
+        status.is_needed = self.replicas().any(|(replica, cx)| replica.is_needed(cx));
+        status.is_drained = !self.cx.is_willing && !status.is_needed && self.is_drained();
         let missing = match (self.cx.is_open, self.partition.has_failed) {
             (false, true) => Some("the log's file cannot be written"),
             (false, false) => Some("another process has the log"),

@@ -61,6 +61,8 @@ struct Choice {
 pub struct Handover {
     /// The node has shards that it no longer owns. The log deletes their keys when that is safe.
     pub holds_shards: bool,
+    /// The other replicas of one of its shards could elect no leader without it.
+    pub is_needed: bool,
     /// The node is about to leave the cluster, so other replicas execute its calls.
     pub drains: bool,
     /// Other replicas have all its writes now.

@@ -182,7 +182,8 @@ impl Surroundings for NodeOfLog {
 
     fn show(&self, status: Status) {
         self.cluster.control.replication.mode.change_handover(|handover| {
-            (handover.holds_shards, handover.is_drained) = (status.shards_held > 0, status.is_drained);
+            (handover.is_needed, handover.is_drained) = (status.is_needed, status.is_drained);
+            handover.holds_shards = status.shards_held > 0;
         });
         *lock(&self.shown.status) = status;
     }

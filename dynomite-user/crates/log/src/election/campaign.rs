@@ -82,7 +82,8 @@ impl Election {
         }
         campaign.grants.insert(voter.0, voter.1);
         let granters: Vec<Voter> = campaign.grants.iter().map(|(id, origin)| Voter(*id, *origin)).collect();
-        let has_majority = 2 * granters.iter().filter(|voter| self.counts(**voter)).count() > self.voters().len();
+        let has_majority = 2 * self.voters().iter().filter(|voter| granters.iter().any(|one| voter.is(*one))).count()
+            > self.voters().len();
         // The report of a replica names the holders that it knows, and so makes them a part of the group.
         let has_granted =
             |id| granters.iter().any(|voter| voter.0 == id) && (id == cx.id || cx.peers.last_report(id).is_some());

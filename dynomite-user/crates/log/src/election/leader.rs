@@ -9,7 +9,7 @@ use dynomite_base::Moment;
 use super::{Election, LEASE, Role};
 use crate::context::Context;
 use crate::entry::{Decision, Entry, Term, Voter};
-use crate::message::{Fitness, Message, Proposal};
+use crate::message::{Content, Fitness, Message, Proposal};
 use crate::peers::REPORT_PERIOD;
 use crate::position::{NodeId, Origin};
 use crate::rules::Rule;
@@ -43,7 +43,20 @@ struct Follower {
     due: u64,
 }
 
+impl Leadership {
+    /// Returns the follower that is this voter, under the id with which it has confirmed last.
+    fn follower_for(&self, voter: Voter) -> Option<(NodeId, &Follower)> {
+        let same = self.followers.iter().filter(|(id, follower)| voter.is(Voter(**id, follower.origin)));
+        same.map(|(id, follower)| (*id, follower)).max_by_key(|(_, follower)| (follower.round, follower.number))
+    }
+}
+
 impl Election {
+    /// Returns true if the leader counts as this voter. It has all decisions, so it may stand for its earlier incarnation.
+    fn stands_for(&self, voter: Voter, cx: &Context) -> bool {
+        voter.1 == self.origin || voter.0 == cx.id && self.voters().iter().all(|one| one.1 != self.origin)
+    }
+
     pub(super) fn lead(&mut self, voters: Option<Vec<Voter>>, store: &Store, cx: &mut Context) {
         tracing::info!("this node leads its shard in term {}", self.granted.0);
         cx.counts.terms_won += 1;
@@ -104,10 +117,10 @@ impl Election {
 
     /// Returns the greatest round and decision that a majority of the voters has.
     fn of_majority(&self, own: &Leadership, store: &Store, cx: &Context) -> (u64, u64) {
-        let reached = |voter: &Voter| match own.followers.get(&voter.0) {
-            _ if voter.0 == cx.id => (own.round, self.position(store).1),
-            Some(follower) if self.counts(Voter(voter.0, follower.origin)) => (follower.round, follower.number),
-            _ => (0, 0),
+        let reached = |voter: &Voter| match own.follower_for(*voter) {
+            _ if self.stands_for(*voter, cx) => (own.round, self.position(store).1),
+            Some((_, follower)) => (follower.round, follower.number),
+            None => (0, 0),
         };
         let (mut rounds, mut numbers): (Vec<u64>, Vec<u64>) = self.voters().iter().map(reached).unzip();
         rounds.sort_unstable();
@@ -195,46 +208,55 @@ impl Election {
             return;
         }
         let follower = |id: NodeId| own.followers.get(&id).filter(|follower| follower.round > 0);
+        let origin_of = |id: NodeId| if id == cx.id { Some(self.origin) } else { follower(id).map(|one| one.origin) };
+        let with_new_id = |voter: &Voter| {
+            let present = || cx.members.group().find(|id| origin_of(*id) == Some(voter.1));
+            Voter(if cx.members.is_replica(voter.0) { voter.0 } else { present().unwrap_or(voter.0) }, voter.1)
+        };
+        let mut voters: smallvec::SmallVec<[Voter; 8]> = self.voters().iter().map(with_new_id).collect();
         let owners = || cx.members.near().filter(|member| member.is_owner).map(|member| member.id);
-        // A holder votes until an owner has taken its place.
-        let is_spare = |id| self.voters().len() > owners().count() && !cx.members.is_owner(id);
+        let has_keys = |id| id == cx.id || cx.peers.report(id, cx.now).is_some_and(|one| one.content == Content::Whole);
+        // A holder votes until an owner has taken its place, and while it may have to lead.
+        let is_spare =
+            |id| voters.len() > owners().count() && !cx.members.is_owner(id) && id != cx.id && owners().any(has_keys);
         let is_gone = |voter: &Voter| {
-            voter.0 != cx.id
-                && (cx.members.group().all(|id| id != voter.0)
-                    || is_spare(voter.0)
-                    || follower(voter.0).is_some_and(|one| one.origin != voter.1))
+            !cx.members.is_replica(voter.0) || is_spare(voter.0) || origin_of(voter.0).is_some_and(|one| one != voter.1)
+        };
+        // A change counts from its proposal on, so the other voters must be able to commit it.
+        let may_go = |gone: &Voter| {
+            let answers = |voter: &&Voter| {
+                self.stands_for(**voter, cx)
+                    || own.follower_for(**voter).is_some_and(|(id, _)| cx.peers.is_reachable(id, cx.now))
+            };
+            2 * voters.iter().filter(|voter| *voter != gone).filter(answers).count() >= voters.len()
         };
         let newcomer = |id: NodeId| {
-            let is_new = self.voters().iter().all(|voter| voter.0 != id);
-            let origin = match id == cx.id {
-                true => self.origin,
-                false => follower(id).filter(|one| one.number >= one.due.max(own.opening))?.origin,
-            };
-            is_new.then_some(Voter(id, origin))
+            let has_decisions = id == cx.id || follower(id).is_some_and(|one| one.number >= one.due.max(own.opening));
+            let new = Voter(id, origin_of(id).filter(|_| has_decisions)?);
+            voters.iter().all(|voter| voter.0 != new.0 && voter.1 != new.1).then_some(new)
         };
-        let mut voters = self.voters().to_vec();
-        match voters.iter().position(|voter| is_gone(voter) || voter.0 == cx.id && voter.1 != self.origin) {
-            Some(at) if voters.len() > 1 => _ = voters.remove(at),
-            _ => voters.extend(owners().find_map(newcomer)),
+        match voters.iter().position(|voter| is_gone(voter) && may_go(voter)) {
+            Some(at) => _ = voters.remove(at),
+            None => owners().find_map(newcomer).into_iter().for_each(|voter| voters.push(voter)),
         }
-        if voters != self.voters() {
-            self.propose_empty(Some(voters), store, cx);
+        if *voters != *self.voters() {
+            self.propose_empty(Some(voters.to_vec()), store, cx);
         }
     }
 
-    /// A leader that cannot serve asks a fit follower with all decisions to stand for election.
-    pub fn hand_over(&mut self, is_fit: bool, store: &Store, cx: &mut Context) {
+    /// A leader asks a follower with all decisions to stand for election, if that one can serve better.
+    pub fn hand_over(&mut self, fitness: Fitness, store: &Store, cx: &mut Context) {
         let Role::Leader(own) = &self.role else { return };
         if own.handed_over_at.is_some_and(|at| cx.now.since(at) < HAND_OVER_TIME) {
             return;
         }
         let last = self.position(store).1;
         let succeeds = |(id, follower): &(&NodeId, &Follower)| {
-            follower.number == last
-                && self.counts(Voter(**id, follower.origin))
-                && cx.peers.fitness(**id, cx.now) == Fitness::Fit
+            fitness < Fitness::Fit && follower.number == last && self.counts(Voter(**id, follower.origin))
         };
-        let successor = own.followers.iter().filter(|_| !is_fit).find(succeeds).map(|(id, _)| *id);
+        let followers = own.followers.iter().rev().filter(succeeds).map(|(id, _)| (cx.peers.fitness(*id, cx.now), *id));
+        let successor =
+            followers.filter(|(theirs, _)| *theirs > fitness).max_by_key(|(theirs, _)| *theirs).map(|(_, id)| id);
         if let Role::Leader(own) = &mut self.role {
             own.handed_over_at = successor.map(|_| cx.now);
         }

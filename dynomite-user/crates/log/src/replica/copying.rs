@@ -123,7 +123,8 @@ impl Replica {
             // A source that dumps a large key reports that it is unable. A rebuild has time, and spares the next source.
             let may_dump = !self.is_whole && cx.peers.fitness(*to, cx.now) == Fitness::Unable;
             let limit = if may_dump { DUMP_TIMEOUT } else { ANSWER_TIMEOUT + copying.grace };
-            cx.now.since(*at) < limit && cx.peers.is_reachable(*to, cx.now)
+            let is_source = cx.peers.report(*to, cx.now).is_some_and(|report| report.content == Content::Whole);
+            cx.now.since(*at) < limit && is_source
         };
         copying.turn += usize::from(copying.asked.take_if(|asked| !is_pending(asked)).is_some());
         copying.answer.take_if(|(_, _, at)| cx.now.since(*at) >= ANSWER_TIMEOUT);

@@ -52,6 +52,13 @@ impl Replica {
         self.applied_at.remove(&id);
     }
 
+    /// Returns true if the other replicas could elect no leader after this node has left the ring.
+    pub fn is_needed(&self, cx: &Context) -> bool {
+        let (all, others) = (cx.members.group().count(), cx.members.group().filter(|id| *id != cx.id));
+        let reachable = others.filter(|id| cx.peers.report(*id, cx.now).is_some()).count();
+        self.election.is_voter() && reachable + 1 < all && 2 * reachable <= all
+    }
+
     pub(super) fn retire_if_due(&mut self, cx: &mut Context) {
         if cx.members.is_owner(cx.id) || !cx.members.is_replica(cx.id) {
             if !self.is_deleted() {
@@ -72,7 +79,7 @@ impl Replica {
         };
         entries.raise(self.election.origin, self.store.logged().get(self.election.origin));
         let is_delivered = cx.reachable().all(|(member, report)| !member.is_owner || report.logged.includes(entries));
-        let has_role = self.election.led_term().is_some() || self.election.is_voter(cx.id);
+        let has_role = self.election.led_term().is_some() || self.election.is_voter();
         if is_delivered && !has_role && self.held.is_empty() && matches!(self.connection, Connection::Idle) {
             tracing::info!("other nodes own a shard of this one and have its keys, so this node deletes them");
             self.discard_wholeness(cx);

@@ -11,6 +11,9 @@ impl Writer {
     /// Takes no more calls, and hands over the lead. `stops`: the replicas end afterwards.
     pub fn begin_to_close(&mut self, stops: bool) {
         self.set_all(|cx| (cx.is_closing, cx.is_willing, cx.seals) = (true, false, stops));
+        if !stops {
+            self.each(|shard| shard.router.recall_waits(&mut shard.cx));
+        }
     }
 
     /// Returns true if closing the links would fail no call and leave no entry behind.

@@ -21,6 +21,8 @@ struct Link {
 #[derive(Default)]
 pub struct Links {
     links: BTreeMap<NodeId, Link>,
+    /// The nodes that have ever had a link to this process.
+    met: BTreeSet<NodeId>,
     /// The tokens of every shard that this process has had or heard of.
     shards: HashMap<u64, TokenSet>,
     /// Messages for a part of a shard that cannot be divided yet, each with its link.
@@ -64,6 +66,8 @@ impl Writer {
 
     pub fn on_link(&mut self, id: NodeId) {
         self.links.links.insert(id, Link::default());
+        self.links.met.insert(id);
+        self.note_neighbours();
         self.each(|shard| shard.on_link(id));
     }
 
@@ -71,12 +75,20 @@ impl Writer {
     pub fn on_link_lost(&mut self, id: NodeId) {
         self.links.links.remove(&id);
         self.links.deferred.retain(|(through, _)| *through != id);
+        self.note_neighbours();
         self.each(|shard| shard.on_link_lost(id));
+    }
+
+    pub(super) fn note_neighbours(&mut self) {
+        let is_missed =
+            |id: &NodeId| *id != self.cx.id && self.links.met.contains(id) && !self.links.links.contains_key(id);
+        let misses_neighbour = self.cx.ring.rack().iter().any(is_missed);
+        self.set_all(|cx| cx.misses_neighbour = misses_neighbour);
     }
 
     /// Bytes have come on the link to this node. A long message holds up those of all shards.
     pub fn on_bytes(&mut self, from: NodeId) {
-        self.shards.values_mut().for_each(|shard| shard.cx.peers.hear(from, true, shard.cx.now));
+        self.shards.values_mut().for_each(|shard| shard.cx.peers.hear_bytes(from, shard.cx.now));
     }
 
     /// Handles a message that has come on the link to `through`.

@@ -88,6 +88,9 @@ fn obstacle(cluster: &dyn ClusterEnvironment) -> Option<String> {
     if !racks.is_empty() && !racks.iter().any(|rack| rack.iter().all(is_there)) {
         return Some("in every other rack a replica of its keys is away".to_owned());
     }
+    if cluster.shared().mode.handover().is_needed {
+        return Some("a replica of its keys is down, and the others are no majority without this node".to_owned());
+    }
     topology.nodes().skip(1).find_map(|(_, node)| {
         let name = format!("{}:{}", node.host, node.port);
         match state(node) {
