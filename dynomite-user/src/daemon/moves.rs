@@ -35,9 +35,22 @@ fn load(path: &Path) -> Result<Histories, String> {
     text.lines().map(parse).collect::<Option<_>>().ok_or_else(|| format!("{} is damaged", path.display()))
 }
 
+/// Returns the token in the names of this node's files, if an operator has written the tokens of a move into its configuration.
+fn former_file_token(config: &Config) -> Option<Token> {
+    let has_file = |prefix| state_file::path(config, prefix).is_some_and(|path| path.exists());
+    let start = format!("{}-", state_file::path_of_rack(config, "moves")?.file_name()?.to_str()?);
+    let token_of = |entry: std::fs::DirEntry| {
+        let token = entry.file_name().to_str()?.strip_prefix(&start)?.parse().ok()?;
+        is_same(load(&entry.path()).ok()?.get(OWN)?.first()?, &config.tokens).then_some(Token(token))
+    };
+    let entries = std::fs::read_dir(state_file::directory(config)?).ok()?;
+    entries.flatten().find_map(token_of).filter(|_| !has_file("hints") && !has_file(ring_file::PREFIX))
+}
+
 impl Moves {
     /// Reads the file, and gives the nodes of the configuration their present tokens.
     pub fn restore(config: &mut Config) -> Moves {
+        config.file_token = config.file_token.or_else(|| former_file_token(config));
         let path = state_file::path(config, "moves");
         let loaded = path.as_deref().map(load).transpose();
         let loaded =
@@ -51,7 +64,8 @@ impl Moves {
         }
         if let Some(tokens) = moves.present(OWN, &config.tokens) {
             tracing::info!("this node has moved, and keeps the tokens {}", list::text(tokens));
-            config.file_token = std::mem::replace(&mut config.tokens, tokens.to_vec()).first().copied();
+            config.file_token = config.file_token.or(config.tokens.first().copied());
+            config.tokens = tokens.to_vec();
         }
         config.seeds = moves.corrected(config.seeds.clone(), config);
         moves

@@ -149,6 +149,33 @@ fn a_node_moves_and_then_leaves_its_rack_while_clients_count() {
 }
 
 #[test]
+fn a_node_takes_the_place_of_a_dead_one_and_keeps_its_log_when_its_file_is_edited() {
+    let directory = tempfile::tempdir().unwrap();
+    let shape = gossiping(2, 1).line(&format!("hints_directory: {}", directory.path().display()));
+    let Some(mut cluster) = start_racks(shape, &[&[0], &[QUARTER, 2 * QUARTER, 3 * QUARTER]]) else { return };
+    fill(&cluster);
+    until_placed(&cluster);
+    let dead = cluster.members.pop().unwrap().place;
+    // Its files would be on another host.
+    let files = directory.path().read_dir().unwrap().map(|entry| entry.unwrap().path());
+    for path in files.filter(|path| path.to_string_lossy().ends_with(&format!("rack1-{}", dead.token))) {
+        std::fs::remove_file(&path).or_else(|_| std::fs::remove_dir_all(&path)).unwrap();
+    }
+    let Member { node, place, .. } = &mut cluster.members[1];
+    until("the command is accepted", || node.http("POST", &format!("/v1/replace?node={}", dead.host.0), "").0 < 300);
+    let edit = |line: &mut String| *line = line.replace(&format!("'{}'", place.token), &format!("'{}'", dead.token));
+    node.settings.lines.iter_mut().for_each(edit);
+    node.settings.lines.retain(|line| !line.contains(&dead.seed()));
+    place.token = dead.token;
+    assert_eq!(until_placed(&cluster), 200);
+    until("all nodes are ready", || cluster.members.iter().all(|member| member.node.get("/readyz").starts_with("OK")));
+    cluster.members[1].node.kill();
+    cluster.members[1].node.restart();
+    cluster.until_led();
+    assert_eq!(cluster.members[1].node.stat("rebuilds"), 0);
+}
+
+#[test]
 fn the_first_node_of_a_new_rack_serves_alone_and_passes_keys_on_to_the_second() {
     let Some(mut cluster) = start(at_quorum(gossiping(2, 2))) else { return };
     fill(&cluster);

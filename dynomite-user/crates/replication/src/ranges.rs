@@ -38,6 +38,10 @@ pub fn hint_gaining(cluster: &dyn ClusterEnvironment, gaining: &mut Gaining, top
 
 /// Copies the keys of a range that this node did not have before its start. Returns false if that must wait for another state.
 pub fn fetch_range(cluster: &dyn ClusterEnvironment, topology: &Topology) -> bool {
+    // The log knows which keys the datastore has.
+    if cluster.shared().mode.has_log() {
+        return true;
+    }
     if !cluster.shared().may_heal() {
         // A fill brings them, too.
         return cluster.stats().get(Stat::filling) > 0;

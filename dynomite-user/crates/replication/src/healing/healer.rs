@@ -152,7 +152,7 @@ impl Healer {
         let (shared, own) = (environment.shared(), Place::of(environment.topology().own()));
         shared.datastore.leave_datastore_to_log();
         let done = match &wanted.repair {
-            Some(ComparisonJob::Rebuild) => rebuild::by_log(environment),
+            Some(ComparisonJob::Rebuild) => rebuild::by_log(environment).map(|()| shared.has(MissingData::Keys)),
             Some(repair) => self.compare(environment, tasks, repair),
             None if wanted.heals => HealingSession::open(environment).and_then(|mut session| session.heal()).map(drop),
             None => Ok(()),
