@@ -121,15 +121,16 @@ pub struct Content {
     pub stream_ids: Vec<String>,
 }
 
-/// The keys of one datastore, read directly and not through its node.
+/// The keys of one rack, read directly from its datastores and not through their nodes.
 pub type Replica = BTreeMap<String, Content>;
 
-/// A step of the schedule, or an observation about the processes.
+/// A step of the schedule, or an observation about the processes or the datastores.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
     Step(String),
     Crashed(String),
     Unavailable(String),
+    Stray(String),
 }
 
 #[derive(Debug, Default, PartialEq)]

@@ -1,29 +1,31 @@
 //! One host: a node and its Redis in a network namespace, with their configuration, program and clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpStream};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
-use crate::network::{self, Namespace};
+use crate::network::Namespace;
 use crate::process::{Process, wait_for};
 use crate::resp::Connection;
+use crate::ring::peer_address;
 use crate::scenario::Scenario;
 
 /// The addresses within a host's namespace.
 pub const NODE: SocketAddr = local(8102);
 const DATASTORE: SocketAddr = local(6379);
 const STATS: SocketAddr = local(22222);
-const PEER_PORT: u16 = 8101;
+/// The state of a node that is no longer a member.
+const LEFT: &str = "LEFT";
 
 /// Longer than a node's default `timeout`, so that a client sees the node's own verdict on a request.
 pub const REPLY_TIMEOUT: Duration = Duration::from_secs(8);
@@ -53,6 +55,14 @@ impl Programs {
     pub fn previous(&self) -> Result<&Path> {
         self.previous.as_deref().context("an upgrade needs --previous")
     }
+}
+
+/// An entry of `/v1/ring`.
+#[derive(serde::Deserialize)]
+struct KnownNode {
+    address: String,
+    state: String,
+    tokens: Vec<u32>,
 }
 
 pub struct Host {
@@ -125,6 +135,15 @@ impl Host {
         successor.map(|successor| self.node.add_successor(successor)).is_some()
     }
 
+    /// Kills both processes and empties their disks.
+    pub fn destroy(&mut self) -> Result<()> {
+        self.is_down.store(true, Ordering::Relaxed);
+        self.node.kill();
+        self.datastore.kill();
+        self.node.empty_disk()?;
+        Ok(self.datastore.empty_disk()?)
+    }
+
     fn serving_process(&self) -> Option<Pid> {
         fs::read_to_string(self.directory.join("node.pid")).ok()?.trim().parse().ok().map(Pid::from_raw)
     }
@@ -153,19 +172,38 @@ impl Host {
     }
 
     pub fn is_ready(&self) -> bool {
-        self.get("/readyz").is_ok_and(|reply| reply.starts_with("HTTP/1.1 200"))
+        self.request("GET", "/readyz").is_ok_and(|reply| reply.starts_with("HTTP/1.1 200"))
     }
 
     pub fn has_log(&self) -> Option<bool> {
         let is_on = |line: &str| line.starts_with("dynomite_log_enabled") && line.ends_with(" 1");
-        self.get("/metrics").ok().map(|reply| reply.lines().any(is_on))
+        self.request("GET", "/metrics").ok().map(|reply| reply.lines().any(is_on))
     }
 
-    fn get(&self, path: &str) -> io::Result<String> {
+    pub fn metric(&self, name: &str) -> Option<u64> {
+        let reply = self.request("GET", "/metrics").ok()?;
+        reply.lines().find(|line| line.split([' ', '{']).next() == Some(name))?.rsplit(' ').next()?.parse().ok()
+    }
+
+    /// Returns the address and the tokens of each member that the node knows.
+    pub fn ring(&self) -> Option<BTreeSet<(String, Vec<u32>)>> {
+        let members = self.known_nodes()?.into_iter().filter(|node| node.state != LEFT);
+        Some(members.map(|node| (node.address, node.tokens)).collect())
+    }
+
+    pub fn has_left(&self) -> bool {
+        self.request("GET", "/v1/state").is_ok_and(|reply| reply.contains(&format!("\"{LEFT}\"")))
+    }
+
+    fn known_nodes(&self) -> Option<Vec<KnownNode>> {
+        serde_json::from_str(self.request("GET", "/v1/ring").ok()?.split_once("\r\n\r\n")?.1).ok()
+    }
+
+    pub fn request(&self, method: &str, path: &str) -> io::Result<String> {
         self.namespace.run(|| {
             let mut stream = TcpStream::connect_timeout(&STATS, REPLY_TIMEOUT)?;
             stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
-            write!(stream, "GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n")?;
+            write!(stream, "{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n")?;
             let mut reply = String::new();
             stream.read_to_string(&mut reply)?;
             Ok(reply)
@@ -183,17 +221,16 @@ impl Host {
 
 /// Returns a node's configuration file. Timeouts and the settings of replication are the defaults.
 fn configuration(index: usize, scenario: &Scenario, options: &[String]) -> Result<String> {
-    let datacenters = scenario.datacenters();
-    let seed = |peer: usize| format!("'{}:{PEER_PORT}:rack{peer}:dc{}:0'", network::address(peer), datacenters[peer]);
-    let seeds: Vec<_> = (0..datacenters.len()).filter(|peer| *peer != index).map(seed).collect();
+    let ring = scenario.ring();
+    let place = ring.places[index];
     let mut settings = BTreeMap::from([
-        ("datacenter", format!("dc{}", datacenters[index])),
-        ("rack", format!("rack{index}")),
-        ("tokens", "0".into()),
+        ("datacenter", format!("dc{}", place.datacenter)),
+        ("rack", format!("rack{}", place.rack)),
+        ("tokens", place.token().to_string()),
         ("listen", NODE.to_string()),
         ("stats_listen", STATS.to_string()),
-        ("dyn_listen", format!("{}:{PEER_PORT}", network::address(index))),
-        ("dyn_seeds", format!("[{}]", seeds.join(", "))),
+        ("dyn_listen", peer_address(index)),
+        ("dyn_seeds", ring.seeds(index)),
         ("servers", format!("['{DATASTORE}:1']")),
         ("read_consistency", scenario.level.name().into()),
         ("write_consistency", scenario.level.name().into()),
@@ -205,6 +242,9 @@ fn configuration(index: usize, scenario: &Scenario, options: &[String]) -> Resul
         // The fast path attaches to cgroups, which the sandbox shares with the machine.
         ("kernel", "{mode: 'off'}".into()),
     ]);
+    if scenario.changes_members() {
+        settings.insert("enable_gossip", "true".into());
+    }
     for option in scenario.options.iter().copied().chain(options.iter().map(String::as_str)) {
         let (key, value) = option.split_once('=').with_context(|| format!("--option {option}: expected KEY=VALUE"))?;
         settings.insert(key, value.into());

@@ -12,6 +12,7 @@ mod process;
 mod random;
 mod record;
 mod resp;
+mod ring;
 mod sandbox;
 mod scenario;
 mod scenarios;

@@ -39,6 +39,8 @@ pub fn wait_at_most(timeout: Duration, mut condition: impl FnMut() -> bool) -> b
 pub struct Process {
     pub command: Command,
     pub disk: PathBuf,
+    /// How often the program was started.
+    pub starts: usize,
     log: PathBuf,
     namespace: Namespace,
     child: Option<Child>,
@@ -54,7 +56,7 @@ impl Process {
         sandbox::mount_disk(&disk, DISK_BYTES)?;
         let mut command = Command::new(program);
         command.stdin(Stdio::null()).current_dir(directory);
-        Ok(Process { command, disk, log, namespace, child: None, successors: Vec::new(), is_paused: false })
+        Ok(Process { command, disk, starts: 0, log, namespace, child: None, successors: Vec::new(), is_paused: false })
     }
 
     pub fn is_up(&self) -> bool {
@@ -68,6 +70,7 @@ impl Process {
             let command = self.command.stdout(log.try_clone()?).stderr(log);
             let child = self.namespace.run(|| command.spawn());
             self.child = Some(child.with_context(|| format!("cannot start {}", command.get_program().display()))?);
+            self.starts += 1;
         }
         Ok(())
     }
@@ -134,6 +137,14 @@ impl Process {
             // A successor ends when it is replaced in turn.
             let _ = kill(*successor, signal);
         }
+    }
+
+    pub fn empty_disk(&self) -> io::Result<()> {
+        for entry in fs::read_dir(&self.disk)? {
+            let path = entry?.path();
+            if path.is_dir() { fs::remove_dir_all(path)? } else { fs::remove_file(path)? }
+        }
+        Ok(())
     }
 
     pub fn fill_disk(&self) -> Result<()> {

@@ -1,6 +1,8 @@
 //! Plays one scenario in a sandbox: starts the cluster, runs the schedule under load, undoes all faults, and waits for
 //! the replicas to settle. It records what happens and judges nothing.
 
+mod changes;
+
 use std::io;
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -13,6 +15,7 @@ use crate::history::{Event, History, Micros, Operation, Outcome, Replica};
 use crate::host::{Host, Programs};
 use crate::network::Network;
 use crate::process::{CONDITION_TIMEOUT, Process, wait_at_most, wait_for};
+use crate::ring::{self, Ring};
 use crate::sandbox;
 use crate::scenario::{Scenario, Step, Target};
 use crate::workload::{self, Client, Load};
@@ -28,9 +31,27 @@ struct Recorder<'a> {
     programs: &'a Programs,
     network: Network,
     hosts: Vec<Host>,
+    ring: Ring,
+    /// The host that was told to leave, and how often its node had started by then.
+    leaving: Option<(usize, usize)>,
     origin: Instant,
     history: History,
     performed: Vec<(Micros, Step)>,
+}
+
+/// The contents of all datastores.
+#[derive(Default, PartialEq)]
+struct Snapshot {
+    /// One replica for each rack.
+    replicas: Vec<Replica>,
+    /// The keys that two hosts of one rack have.
+    strays: Vec<String>,
+}
+
+impl Snapshot {
+    fn is_settled(&self) -> bool {
+        self.strays.is_empty() && self.replicas.iter().all(|replica| *replica == self.replicas[0])
+    }
 }
 
 /// Replicas that differ and have not changed for `quiet_time` are taken to differ for good.
@@ -58,14 +79,17 @@ impl<'a> Recorder<'a> {
         }
         // libfaketime leaves files there when a process is killed.
         sandbox::mount_disk(Path::new("/dev/shm"), 1 << 20)?;
-        hosts.iter_mut().try_for_each(|host| host.datastore.start())?;
-        await_start(&mut hosts, |host| host.connect_datastore().and_then(|mut it| it.query(&["DBSIZE"])).is_ok())?;
-        hosts.iter_mut().try_for_each(|host| host.node.start())?;
-        await_start(&mut hosts, |host| host.connect_node().is_ok())?;
+        let ring = scenario.ring();
+        ring.members.iter().try_for_each(|host| hosts[*host].datastore.start())?;
+        await_start(&mut hosts, ring.members.clone(), has_datastore)?;
+        ring.members.iter().try_for_each(|host| hosts[*host].node.start())?;
+        await_start(&mut hosts, ring.members.clone(), |host| host.connect_node().is_ok())?;
 
         let history = History { promise: scenario.promise(), ..History::default() };
+        let (origin, performed) = (Instant::now(), Vec::new());
         let mut recorder =
-            Recorder { scenario, programs, network, hosts, origin: Instant::now(), history, performed: Vec::new() };
+            Recorder { scenario, programs, network, hosts, ring, leaving: None, origin, history, performed };
+        recorder.publish_host_states();
         if !scenario.is_cold_start {
             ensure!(wait_for(|| recorder.is_connected()), "the new cluster does not replicate");
         }
@@ -73,15 +97,15 @@ impl<'a> Recorder<'a> {
         Ok(recorder)
     }
 
-    /// Returns true if every node is ready, and a write through each has reached every datastore.
+    /// Returns true if every node is ready, and a write through each has reached every rack.
     fn is_connected(&self) -> bool {
-        self.hosts.iter().enumerate().all(|(index, host)| {
+        self.ring.members.iter().all(|index| {
             let key = format!("probe:{index}");
-            let has_key = |host: &Host| {
-                let reply = host.connect_datastore().and_then(|mut datastore| datastore.query(&["EXISTS", &key]));
+            let has_key = |host: &usize| {
+                let reply = self.hosts[*host].connect_datastore().and_then(|mut it| it.query(&["EXISTS", &key]));
                 reply.is_ok_and(|reply| reply.texts() == ["1"])
             };
-            serves(host, &key) && self.hosts.iter().all(has_key)
+            serves(&self.hosts[*index], &key) && self.ring.racks().iter().all(|rack| rack.iter().any(has_key))
         })
     }
 
@@ -114,7 +138,7 @@ impl<'a> Recorder<'a> {
         self.record_crashes();
         self.record(Event::Step(format!("{step:?}")));
         self.performed.push((self.origin.elapsed().as_micros() as Micros, step));
-        if let Step::Kill(target) | Step::Stop(target) | Step::Pause(target) = step {
+        if let Step::Kill(target) | Step::Pause(target) = step {
             self.hosts[target.host()].is_down.store(true, Ordering::Relaxed);
         }
         let datacenters = self.scenario.datacenters();
@@ -141,11 +165,7 @@ impl<'a> Recorder<'a> {
             }
             Step::Repeat(..) => unreachable!("a schedule is unrolled"),
             Step::Kill(target) => self.process(target).kill(),
-            Step::Stop(target) => {
-                if let Err(error) = self.process(target).stop() {
-                    self.record(Event::Crashed(format!("{target:?} {error}")));
-                }
-            }
+            Step::Stop(target) => self.stop(target),
             Step::Start(target) => self.process(target).start()?,
             Step::Pause(target) => self.process(target).set_paused(true),
             Step::Resume(target) => self.process(target).set_paused(false),
@@ -158,6 +178,12 @@ impl<'a> Recorder<'a> {
             Step::Downgrade(host) => self.hosts[host].install(self.programs.previous()?)?,
             Step::Replication(host, value) => self.hosts[host].set_option("replication", value)?,
             Step::ForgetScripts(host) => drop(self.hosts[host].connect_datastore()?.query(&["SCRIPT", "FLUSH"])?),
+            Step::Join(host) | Step::Replace(host) => self.join(host)?,
+            Step::Move(host, position) => self.move_to(host, position),
+            Step::Leave(host) => self.leave(host),
+            Step::Remove(host) => self.remove(host)?,
+            Step::Changed => self.complete_change()?,
+            Step::Destroy(host) => self.destroy(host, load)?,
             Step::Cut(a, b) => self.cut(|from, to| (from, to) == (a, b) || (from, to) == (b, a)),
             Step::CutOneWay(a, b) => self.cut(|from, to| (from, to) == (a, b)),
             Step::Isolate(host) => self.cut(touches(host)),
@@ -171,6 +197,13 @@ impl<'a> Recorder<'a> {
         }
         self.publish_host_states();
         Ok(())
+    }
+
+    fn stop(&mut self, target: Target) {
+        self.hosts[target.host()].is_down.store(true, Ordering::Relaxed);
+        if let Err(error) = self.process(target).stop() {
+            self.record(Event::Crashed(format!("{target:?} {error}")));
+        }
     }
 
     fn cut(&self, is_chosen: impl Fn(usize, usize) -> bool) {
@@ -199,17 +232,15 @@ impl<'a> Recorder<'a> {
     /// Waits until all nodes are ready and all replicas are equal, or until the replicas have stopped changing.
     fn settle(&mut self, quiet_time: Duration) -> Result<()> {
         let load_end = Instant::now();
-        let mut last_change = load_end;
+        let (mut last, mut last_change) = (Snapshot::default(), load_end);
         while load_end.elapsed() < SETTLE_TIMEOUT {
             // A datastore does not answer while it loads its file, and a node may be about to rebuild one.
-            let are_ready = self.hosts.iter().all(Host::is_ready);
+            let are_ready = self.ring.members.iter().all(|host| self.hosts[*host].is_ready());
             let taken_after = load_end.elapsed();
             match self.snapshot() {
-                Ok(replicas) if replicas != self.history.replicas => {
-                    let are_equal = replicas.iter().all(|replica| *replica == replicas[0]);
-                    self.history.converged_after = are_equal.then_some(taken_after.as_micros() as Micros);
-                    self.history.replicas = replicas;
-                    last_change = Instant::now();
+                Ok(snapshot) if snapshot != last => {
+                    self.history.converged_after = snapshot.is_settled().then_some(taken_after.as_micros() as Micros);
+                    (last, last_change) = (snapshot, Instant::now());
                 }
                 Ok(_) if are_ready && self.history.converged_after.is_some() => break,
                 _ if last_change.elapsed() > quiet_time => break,
@@ -217,6 +248,8 @@ impl<'a> Recorder<'a> {
             }
             thread::sleep(SNAPSHOT_PERIOD);
         }
+        self.history.replicas = last.replicas;
+        last.strays.into_iter().for_each(|text| self.record(Event::Stray(text)));
         self.await_nodes("takes no write in the end", CONDITION_TIMEOUT, |host| serves(host, "probe:end"));
         self.await_nodes("does not run its installed program", CONDITION_TIMEOUT, Host::runs_installed_program);
         self.record_crashes();
@@ -224,20 +257,26 @@ impl<'a> Recorder<'a> {
         Ok(())
     }
 
-    fn snapshot(&self) -> io::Result<Vec<Replica>> {
-        let read = |host: &Host| {
-            let (mut datastore, mut replica) = (host.connect_datastore()?, Replica::new());
+    fn snapshot(&self) -> io::Result<Snapshot> {
+        let read = |host: usize| {
+            let (mut datastore, mut replica) = (self.hosts[host].connect_datastore()?, Replica::new());
             for workload in self.scenario.workloads {
                 replica.extend(workload::read_all(&mut datastore, *workload)?);
             }
-            Ok(replica)
+            Ok((host, replica))
         };
-        self.hosts.iter().map(read).collect()
+        let mut snapshot = Snapshot::default();
+        for rack in self.ring.racks() {
+            let (replica, strays) = ring::join(&rack.into_iter().map(read).collect::<io::Result<Vec<_>>>()?);
+            snapshot.replicas.push(replica);
+            snapshot.strays.extend(strays);
+        }
+        Ok(snapshot)
     }
 
-    /// Waits for a condition at each node that runs, and records the nodes at which it does not come true.
+    /// Waits for a condition at each member that runs, and records the nodes at which it does not come true.
     fn await_nodes(&mut self, failure: &str, timeout: Duration, condition: impl Fn(&Host) -> bool) {
-        let mut pending: Vec<usize> = (0..self.hosts.len()).collect();
+        let mut pending: Vec<usize> = self.ring.members.iter().copied().collect();
         wait_at_most(timeout, || {
             self.record_crashes();
             pending.retain(|index| self.hosts[*index].node.is_up() && !condition(&self.hosts[*index]));
@@ -248,7 +287,7 @@ impl<'a> Recorder<'a> {
         }
     }
 
-    /// Records the errors that `Step::HasLog` forbids.
+    /// Records the errors that `Step::HasLog` or `Scenario::forbids_errors` forbids.
     fn record_errors(&mut self) {
         let is_forbidden = |one: &&Operation| {
             let (mut has_log, mut is_previous) = (None, false);
@@ -263,6 +302,9 @@ impl<'a> Recorder<'a> {
                 }
             }
             let (Outcome::Failed(text) | Outcome::Unknown(text)) = &one.outcome else { return false };
+            if self.scenario.forbids_errors && self.scenario.keeps(one.node) && !one.is_host_down {
+                return true;
+            }
             // In plain replication two replicas disagree during a write, and the third one is needed to decide.
             let lacks_third = text.contains("different ways; missing: ");
             has_log.is_some()
@@ -295,7 +337,7 @@ impl<'a> Recorder<'a> {
     }
 
     fn targets(&self) -> Vec<Target> {
-        (0..self.hosts.len()).flat_map(|host| [Target::Datastore(host), Target::Node(host)]).collect()
+        self.ring.members.iter().flat_map(|host| [Target::Datastore(*host), Target::Node(*host)]).collect()
     }
 
     fn process(&mut self, target: Target) -> &mut Process {
@@ -306,10 +348,14 @@ impl<'a> Recorder<'a> {
     }
 }
 
-/// Waits for a condition at each host of a new cluster, but not after one of its processes has ended.
-fn await_start(hosts: &mut [Host], has_started: impl Fn(&Host) -> bool) -> Result<()> {
-    for (index, host) in hosts.iter_mut().enumerate() {
-        let mut exit = None;
+/// Waits for a condition at each of the new hosts, but not after one of its processes has ended.
+fn await_start(
+    hosts: &mut [Host],
+    new: impl IntoIterator<Item = usize>,
+    has_started: impl Fn(&Host) -> bool,
+) -> Result<()> {
+    for index in new {
+        let (host, mut exit) = (&mut hosts[index], None);
         let is_over = wait_for(|| {
             exit = host.node.take_exit().or_else(|| host.datastore.take_exit());
             exit.is_some() || has_started(host)
@@ -320,6 +366,10 @@ fn await_start(hosts: &mut [Host], has_started: impl Fn(&Host) -> bool) -> Resul
         is_over.then_some(()).with_context(|| format!("a process of host {index} does not answer"))?;
     }
     Ok(())
+}
+
+fn has_datastore(host: &Host) -> bool {
+    host.connect_datastore().and_then(|mut datastore| datastore.query(&["DBSIZE"])).is_ok()
 }
 
 /// Returns true if the node is ready and acknowledges a write of this key.

@@ -1,12 +1,17 @@
 //! The parts of a scenario: a cluster, its load, and a schedule of faults. The rows are in `scenarios`.
 
 use crate::history::{Promise, Workload};
+use crate::ring::{Place, Position, Ring};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Scenario {
     pub name: &'static str,
-    /// The number of racks in each datacenter. A rack has one host, and hosts are numbered across datacenters from 0.
+    /// The number of racks in each datacenter. Racks and hosts are numbered across datacenters from 0.
     pub racks: &'static [usize],
+    /// The position of each host of each rack. Without this list a rack has one host, at position 0.
+    pub positions: &'static [&'static [Position]],
+    /// The rack and the position of each host that does not run until its `Join`. These hosts have the last numbers.
+    pub spares: &'static [(usize, Position)],
     /// The consistency level of reads and writes.
     pub level: Level,
     /// Each datastore has an append-only file. Without one it restarts empty.
@@ -21,6 +26,8 @@ pub struct Scenario {
     pub is_cold_start: bool,
     /// Each simple write is sent within a script, as job queues do.
     pub in_scripts: bool,
+    /// No request may fail or time out at a host that is a member throughout, while its two processes run.
+    pub forbids_errors: bool,
     /// The steps run under load. After the last one every fault is undone.
     pub steps: &'static [Step],
 }
@@ -85,6 +92,20 @@ pub enum Step {
     /// SCRIPT FLUSH at this host's datastore.
     ForgetScripts(usize),
 
+    /// Starts a spare host. This step and the next four only begin a change of the members.
+    Join(usize),
+    Move(usize, Position),
+    Leave(usize),
+    /// Tells another node to remove a destroyed host.
+    Remove(usize),
+    /// Starts a destroyed host again, with its present token.
+    Replace(usize),
+    /// Waits until all members have the new ring and the log, are ready, and hold no shard that they do not own. The step
+    /// stops a host that has left. No fault may be in force.
+    Changed,
+    /// Kills both processes of a host and empties its disks. `Remove` or `Replace` must follow.
+    Destroy(usize),
+
     /// Drops the packets between two hosts. Among three hosts, the third one is then a bridge.
     Cut(usize, usize),
     /// Drops the packets from the first host to the second one.
@@ -123,7 +144,18 @@ impl Target {
 impl Scenario {
     /// Returns the datacenter of each host.
     pub fn datacenters(&self) -> Vec<usize> {
-        self.racks.iter().enumerate().flat_map(|(datacenter, racks)| vec![datacenter; *racks]).collect()
+        self.ring().places.iter().map(|place| place.datacenter).collect()
+    }
+
+    /// Returns the ring at the start.
+    pub fn ring(&self) -> Ring {
+        let of_racks = self.racks.iter().enumerate().flat_map(|(datacenter, racks)| vec![datacenter; *racks]);
+        let datacenters: Vec<_> = of_racks.collect();
+        let positions = |rack: usize| if self.positions.is_empty() { &[0] } else { self.positions[rack] };
+        let members = (0..datacenters.len()).flat_map(|rack| positions(rack).iter().map(move |at| (rack, *at)));
+        let place = |(rack, position)| Place { datacenter: datacenters[rack], rack, position };
+        let places: Vec<_> = members.chain(self.spares.iter().copied()).map(place).collect();
+        Ring { members: (0..places.len() - self.spares.len()).collect(), places }
     }
 
     /// Returns the promise that follows from the cluster. A row cannot choose a weaker one.
@@ -145,16 +177,30 @@ impl Scenario {
             Step::Isolate(host) | Step::Delay(host, _) | Step::Skew(host, _) => host >= hosts,
             Step::HotRestart(host) | Step::Install(host) | Step::ForgetScripts(host) => host >= hosts,
             Step::Downgrade(host) | Step::Replication(host, _) => host >= hosts,
+            Step::Join(host) => !(hosts - self.spares.len()..hosts).contains(&host),
+            Step::Move(host, _) | Step::Leave(host) | Step::Destroy(host) => host >= hosts,
+            Step::Remove(host) | Step::Replace(host) => host >= hosts,
             Step::Kill(target) | Step::Stop(target) | Step::Start(target) => target.host() >= hosts,
             Step::Pause(target) | Step::Resume(target) => target.host() >= hosts,
             Step::FillDisk(target) | Step::FreeDisk(target) => target.host() >= hosts,
             Step::Wait(_) | Step::Writes(_) | Step::Ready | Step::ReadyWithin(_) => false,
-            Step::Repeat(..) | Step::Reconnect | Step::HasLog(_) => false,
+            Step::Repeat(..) | Step::Reconnect | Step::HasLog(_) | Step::Changed => false,
         })
     }
 
     pub fn is_upgrade(&self) -> bool {
         self.schedule().iter().any(|step| matches!(step, Step::Install(_)))
+    }
+
+    pub fn changes_members(&self) -> bool {
+        use Step::{Join, Leave, Move, Remove, Replace};
+        self.schedule().iter().any(|step| matches!(step, Join(_) | Move(..) | Leave(_) | Remove(_) | Replace(_)))
+    }
+
+    /// Returns true if the host is a member from the start to the end.
+    pub fn keeps(&self, host: usize) -> bool {
+        let changes = [Step::Join(host), Step::Leave(host), Step::Destroy(host)];
+        !self.schedule().iter().any(|step| changes.contains(step))
     }
 
     pub fn has_skew(&self, host: usize) -> bool {

@@ -7,9 +7,9 @@ use crate::scenario::Keys::{OneWriter, Racing, Shared};
 use crate::scenario::Level::{One, Quorum, SafeQuorum};
 use crate::scenario::Scenario;
 use crate::scenario::Step::{
-    self, Cut, CutDatacenters, CutOneWay, Delay, DelayDatacenters, Downgrade, FillDisk, ForgetScripts, HasLog,
-    HotRestart, Install, Isolate, Kill, Pause, Ready, ReadyWithin, Repeat, Replication, Resume, Skew, Start, Stop,
-    Wait, Writes,
+    self, Changed, Cut, CutDatacenters, CutOneWay, Delay, DelayDatacenters, Destroy, Downgrade, FillDisk,
+    ForgetScripts, HasLog, HotRestart, Install, Isolate, Join, Kill, Leave, Move, Pause, Ready, ReadyWithin, Remove,
+    Repeat, Replace, Replication, Resume, Skew, Start, Stop, Wait, Writes,
 };
 use crate::scenario::Target::{Datastore, Node};
 
@@ -24,6 +24,8 @@ const AT_QUORUM: &[Workload] = &[Sets, Lists, Streams, Scripts, Counters, Watch,
 pub const BASE: Scenario = Scenario {
     name: "",
     racks: &[3],
+    positions: &[],
+    spares: &[],
     level: SafeQuorum,
     has_aof: false,
     options: &[],
@@ -32,10 +34,21 @@ pub const BASE: Scenario = Scenario {
     period_ms: 100,
     is_cold_start: false,
     in_scripts: false,
+    forbids_errors: false,
     steps: &[],
 };
 
 const AT_ONE: Scenario = Scenario { level: One, workloads: PLAIN, ..BASE };
+
+/// Three racks with the hosts 0, 1 and 2, 3 and 4. A copy is slow, so that a fault can meet it.
+pub const UNEQUAL: Scenario = Scenario {
+    positions: &[&[0], &[0, 50], &[25, 70]],
+    options: &["heal_keys_per_second=100"],
+    period_ms: 200,
+    ..BASE
+};
+/// The same racks, and host 5 that takes half of the range of host 0.
+const GROWING: Scenario = Scenario { spares: &[(0, 40)], level: Quorum, keys: Shared, ..UNEQUAL };
 
 /// The scenarios for CI. Their verdicts do not depend on how fast the machine is.
 pub const SAMPLE: &[&str] = &[
@@ -132,6 +145,28 @@ pub const SCENARIOS: &[Scenario] = &[
         Wait(1000), Replication(2, "plain"), Stop(Node(2)), Start(Node(2)), Wait(4000)], ..AT_ONE },
     Scenario { name: "switch-across-datacenters", racks: &[2, 2], steps: SWITCH_AND_BACK, ..AT_ONE },
 
+    // Racks with different tokens, and changes of the members.
+    Scenario { name: "unequal-racks-cut", level: One, keys: Shared, workloads: PLAIN,
+        steps: &[Writes(200), Cut(0, 1), Cut(0, 2), Cut(3, 1), Cut(3, 2), Cut(4, 1), Cut(4, 2), Wait(5000)], ..UNEQUAL },
+    Scenario { name: "join-and-leave", forbids_errors: true,
+        steps: &[Writes(300), Join(5), Changed, Writes(200), Leave(1), Changed, Writes(200)], ..GROWING },
+    Scenario { name: "move-and-remove", level: Quorum, keys: Shared, forbids_errors: true, steps: &[Writes(300),
+        Move(3, 40), Changed, Writes(200), Stop(Node(2)), Destroy(2), Remove(2), Changed, Writes(200)], ..UNEQUAL },
+    Scenario { name: "join-node-killed", steps: &[Writes(600), Join(5), Wait(700),
+        Kill(Node(5)), Wait(1000), Start(Node(5)), Changed], ..GROWING },
+    Scenario { name: "join-owner-killed", steps: &[Writes(600), Join(5), Wait(700),
+        Kill(Node(0)), Wait(2000), Start(Node(0)), Changed], ..GROWING },
+    Scenario { name: "join-datastore-emptied", steps: &[Writes(600), Join(5), Wait(700),
+        Kill(Datastore(5)), Wait(500), Start(Datastore(5)), Changed], ..GROWING },
+    Scenario { name: "move-owner-killed", keys: Shared, steps: &[Writes(600), Move(3, 55), Wait(200),
+        Kill(Node(4)), Wait(2000), Start(Node(4)), Changed], ..UNEQUAL },
+    Scenario { name: "leave-datastore-emptied", keys: Shared, steps: &[Writes(600), Leave(1), Wait(300),
+        Kill(Datastore(2)), Wait(500), Start(Datastore(2)), Changed], ..UNEQUAL },
+    Scenario { name: "remove-heir-killed", keys: Shared, steps: &[Writes(600), Destroy(3), Remove(3), Wait(300),
+        Kill(Node(4)), Wait(1000), Start(Node(4)), Changed], ..UNEQUAL },
+    Scenario { name: "replace-at-dc-one", level: One, workloads: PLAIN,
+        steps: &[Writes(300), Destroy(3), Wait(1500), Replace(3), Changed, Writes(200)], ..UNEQUAL },
+
     // Upgrades from the previous release, node by node.
     Scenario { name: "upgrade-by-restart", steps: ROLLING_RESTART, ..BASE },
     Scenario { name: "upgrade-with-hints", steps: &[Writes(200), Stop(Node(2)), Writes(200),
@@ -142,6 +177,12 @@ pub const SCENARIOS: &[Scenario] = &[
         Install(0), HotRestart(0), Ready, Wait(1500), Writes(200),
         Install(1), HotRestart(1), Ready, Wait(1500), Writes(200),
         Install(2), HotRestart(2), HasLog(true), Writes(200)], ..BASE },
+    Scenario { name: "upgrade-unequal-racks", options: &[], steps: &[Writes(200),
+        Install(0), Stop(Node(0)), Writes(50), Start(Node(0)), Ready, Writes(200),
+        Install(1), Stop(Node(1)), Writes(50), Start(Node(1)), Ready, Writes(200),
+        Install(2), Stop(Node(2)), Writes(50), Start(Node(2)), Ready, Writes(200),
+        Install(3), Stop(Node(3)), Writes(50), Start(Node(3)), Ready, Writes(200),
+        Install(4), Stop(Node(4)), Writes(50), Start(Node(4)), HasLog(true), Writes(300)], ..UNEQUAL },
 ];
 
 #[rustfmt::skip]
@@ -182,6 +223,20 @@ mod tests {
         }
         for steps in [&[Cut(0, 3)], &[CutDatacenters], &[Kill(Node(7))]] {
             assert_eq!(Scenario { steps, ..BASE }.void_step(), Some(steps[0]));
+        }
+    }
+
+    #[test]
+    fn every_change_is_awaited_before_the_next_one_and_before_the_end() {
+        for scenario in SCENARIOS.iter().copied().chain((0..100).map(crate::random::scenario)) {
+            let mut is_changing = false;
+            for step in scenario.schedule() {
+                if matches!(step, Join(_) | Move(..) | Leave(_) | Remove(_) | Replace(_) | Changed) {
+                    assert_eq!(is_changing, step == Changed, "{scenario:?}");
+                    is_changing = !is_changing;
+                }
+            }
+            assert!(!is_changing, "{scenario:?}");
         }
     }
 

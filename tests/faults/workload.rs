@@ -1,8 +1,8 @@
 //! The clients: each sends the requests of one workload to one node, one at a time, and records their outcomes.
 
 use std::io;
-use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Barrier, RwLock, RwLockWriteGuard};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -36,6 +36,8 @@ pub struct Load {
     round: Barrier,
     /// A copy of `is_over` that does not change within a round, so that no racing client waits for one that has left.
     is_last_round: AtomicBool,
+    /// A client holds this lock for reading during each request.
+    requests: RwLock<()>,
 }
 
 impl Load {
@@ -46,7 +48,13 @@ impl Load {
             is_over: AtomicBool::new(false),
             round: Barrier::new(scenario.datacenters().len() * scenario.workloads.len()),
             is_last_round: AtomicBool::new(false),
+            requests: RwLock::new(()),
         }
+    }
+
+    /// Waits for the requests in progress. No client sends another one while the guard lives.
+    pub fn pause(&self) -> RwLockWriteGuard<'_, ()> {
+        self.requests.write().expect("a panic ends the process")
     }
 
     /// Returns false when the load is over. Racing clients wait for each other.
@@ -90,6 +98,7 @@ impl<'a> Client<'a> {
             if !load.goes_on(self.scenario.keys) {
                 return operations;
             }
+            let _request = load.requests.read().expect("a panic ends the process");
             let (key, action) = self.choose(now() / period);
             let (start, was_host_down) = (now(), is_host_down.load(Ordering::Relaxed));
             let outcome = self.perform(&key, action);

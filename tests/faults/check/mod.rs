@@ -27,6 +27,8 @@ pub enum Anomaly {
     Stale,
     /// A key is not the same at all replicas in the end.
     Differing,
+    /// A key is at two hosts of one rack in the end, although only one of them owns it.
+    Stray,
     /// A lock, an element of a queue or a counter's value went to two clients.
     GivenTwice,
     /// A list or stream was seen in two orders, so a reader that follows it skips entries.
@@ -179,6 +181,7 @@ fn availability(history: &History) -> Vec<Finding> {
         Event::Step(_) => None,
         Event::Crashed(text) => Some(Finding::one(Anomaly::Crashed, text.clone())),
         Event::Unavailable(text) => Some(Finding::one(Anomaly::Unavailable, text.clone())),
+        Event::Stray(text) => Some(Finding::one(Anomaly::Stray, text.clone())),
     });
     let mut has_succeeded: BTreeMap<(Workload, &str), bool> = BTreeMap::new();
     for operation in &history.operations {
@@ -215,7 +218,7 @@ fn repeated(values: impl IntoIterator<Item = u64>) -> Vec<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::Anomaly::{Crashed, Differing, Invented, Unavailable};
+    use super::Anomaly::{Crashed, Differing, Invented, Stray, Unavailable};
     use super::testing::history;
     use super::*;
 
@@ -235,8 +238,9 @@ mod tests {
         history.events.push((0, Event::Step("Kill".into())));
         assert_eq!(anomalies(&history), []);
         history.events.extend([(1, Event::Crashed(String::new())), (2, Event::Unavailable(String::new()))]);
+        history.events.push((3, Event::Stray(String::new())));
         history.replicas[0].insert("other".into(), Content::default());
-        assert_eq!(anomalies(&history), [Invented, Crashed, Unavailable]);
+        assert_eq!(anomalies(&history), [Stray, Invented, Crashed, Unavailable]);
     }
 
     #[test]
