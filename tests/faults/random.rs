@@ -1,17 +1,37 @@
 //! Draws a scenario from a seed: a cluster, all workloads, and overlapping faults in quick succession.
 //!
 //! A schedule stays within what replication promises to survive, so that every anomaly is a fault of the product. Nodes
-//! keep their disks, and only one datastore ever loses its data or the end of its file.
+//! keep their disks, and only one datastore ever loses its data or the end of its file. Only the host of that
+//! datastore is ever destroyed.
 
 use fastrand::Rng;
 
 use crate::history::{Promise, Workload};
+use crate::ring::{Position, Ring};
 use crate::scenario::{Keys, Level, Scenario, Step, Target};
-use crate::scenarios::{ALL_WORKLOADS, BASE};
+use crate::scenarios::{ALL_WORKLOADS, BASE, UNEQUAL};
 
 pub const NAME: &str = "random";
 const SCHEDULE_MS: u64 = 15_000;
 const CLUSTERS: &[&[usize]] = &[&[3], &[3], &[3], &[2], &[1, 1], &[2, 2], &[3, 1]];
+const CHANGES: usize = 3;
+/// Faults begin for so long after the start of each change.
+const CHANGE_MS: u64 = 2500;
+
+/// The kind of cluster that a seed draws.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Kind {
+    /// Even seeds: each rack is one host
+    Fixed,
+    /// Odd seeds: racks have different tokens, and the members change
+    Changing,
+}
+
+impl Kind {
+    pub fn of(seed: u64) -> Kind {
+        if seed.is_multiple_of(2) { Kind::Fixed } else { Kind::Changing }
+    }
+}
 
 /// The part of the cluster that a fault occupies. A part has one fault at a time.
 #[derive(Clone, Copy, PartialEq)]
@@ -33,7 +53,16 @@ pub fn scenario(seed: u64) -> Scenario {
         keys: pick(&mut random, &[Keys::Shared, Keys::Shared, Keys::OneWriter]),
         ..BASE
     };
-    scenario.steps = schedule(&mut random, &scenario).leak();
+    let steps = match Kind::of(seed) {
+        Kind::Fixed => {
+            let hosts = Vec::from_iter(scenario.ring().members);
+            let fragile = pick(&mut random, &hosts);
+            faults(&mut random, &scenario, &hosts, fragile, SCHEDULE_MS)
+        }
+        Kind::Changing => changes(&mut random, &mut scenario),
+    };
+    // Every workload has written before the first fault.
+    scenario.steps = [vec![Step::Writes(200)], steps].concat().leak();
     scenario.in_scripts = random.u8(..4) == 0;
     if scenario.promise() == Promise::Convergent {
         // Transactions do not exclude each other here, and with skewed clocks the earlier of two writes may win.
@@ -48,13 +77,77 @@ pub fn scenario(seed: u64) -> Scenario {
     scenario
 }
 
-fn schedule(random: &mut Rng, scenario: &Scenario) -> Vec<Step> {
-    let fragile = random.usize(..scenario.datacenters().len());
+/// Gives the scenario unequal racks and spares. Returns changes of the members, each followed by faults.
+fn changes(random: &mut Rng, scenario: &mut Scenario) -> Vec<Step> {
+    let racks = scenario.racks.iter().sum();
+    let mut sizes = vec![1; racks];
+    (0..2).for_each(|_| sizes[random.usize(..racks)] += 1);
+    let positions = sizes.into_iter().map(|size| &*free_positions(random, &[])[..size].to_vec().leak());
+    scenario.positions = positions.collect::<Vec<_>>().leak();
+    (scenario.options, scenario.period_ms) = (UNEQUAL.options, UNEQUAL.period_ms);
+
+    let mut ring = scenario.ring();
+    let fragile = random.usize(..ring.members.len());
+    let mut steps = Vec::new();
+    for _ in 0..CHANGES {
+        let change = std::iter::repeat_with(|| change(random, scenario, &mut ring, fragile)).flatten().next();
+        steps.extend(change.expect("the draws have no end"));
+        let hosts = Vec::from_iter(ring.members.clone());
+        if let Some(Step::Leave(host)) = steps.last() {
+            ring.members.remove(host);
+        }
+        steps.push(Step::Wait(random.u64(0..800)));
+        steps.extend(faults(random, scenario, &hosts, fragile, CHANGE_MS));
+        steps.push(Step::Changed);
+    }
+    steps
+}
+
+/// Draws a change and applies it to the ring, except that a leaving host stays. `None`: the ring does not allow it.
+fn change(random: &mut Rng, scenario: &mut Scenario, ring: &mut Ring, fragile: usize) -> Option<Vec<Step>> {
+    let host = pick(random, &Vec::from_iter(ring.members.clone()));
+    let (mut place, racks) = (ring.places[host], ring.racks());
+    let taken: Vec<_> = racks[place.rack].iter().map(|member| ring.places[*member].position).collect();
+    place.position = free_positions(random, &taken)[0];
+    // No rack disappears. One rack keeps two hosts, because the cluster would otherwise leave the log for a while.
+    let can_go = |host: usize| racks[ring.places[host].rack].len() > 1 && ring.members.len() > racks.len() + 1;
+    let destroyed = |wait, then| Some(vec![Step::Destroy(fragile), Step::Wait(wait), then]);
+    match random.u8(..5) {
+        0 => {
+            let spare = ring.places.len();
+            scenario.spares = [scenario.spares, &[(place.rack, place.position)]].concat().leak();
+            ring.places.push(place);
+            ring.members.insert(spare);
+            Some(vec![Step::Join(spare)])
+        }
+        1 => {
+            ring.places[host] = place;
+            Some(vec![Step::Move(host, place.position)])
+        }
+        2 if can_go(host) => Some(vec![Step::Leave(host)]),
+        3 if ring.members.contains(&fragile) && can_go(fragile) => {
+            ring.members.remove(&fragile);
+            destroyed(random.u64(0..2000), Step::Remove(fragile))
+        }
+        4 if ring.members.contains(&fragile) => destroyed(random.u64(0..2000), Step::Replace(fragile)),
+        _ => None,
+    }
+}
+
+/// Returns the positions that are not taken, in a random order. They are few, so that racks often share one.
+fn free_positions(random: &mut Rng, taken: &[Position]) -> Vec<Position> {
+    let mut free: Vec<_> = (0..100).step_by(10).filter(|position| !taken.contains(position)).collect();
+    random.shuffle(&mut free);
+    free
+}
+
+/// Returns overlapping faults of these hosts that begin within the duration. The last step ends the last fault.
+fn faults(random: &mut Rng, scenario: &Scenario, hosts: &[usize], fragile: usize, duration_ms: u64) -> Vec<Step> {
     let mut timed: Vec<(u64, Step)> = Vec::new();
     let mut occupied: Vec<(Part, u64)> = Vec::new();
     let mut now = 0;
-    while now < SCHEDULE_MS {
-        let (part, begin, end) = fault(random, scenario, fragile);
+    while now < duration_ms {
+        let (part, begin, end) = fault(random, scenario, hosts, fragile);
         occupied.retain(|(_, until)| *until >= now);
         if occupied.iter().all(|(other, _)| *other != part) {
             // Short faults end before anything is detected, and long ones outlast the timeouts.
@@ -67,17 +160,16 @@ fn schedule(random: &mut Rng, scenario: &Scenario) -> Vec<Step> {
     timed.sort_by_key(|(at, _)| *at);
     let mut previous = 0;
     let with_wait = |(at, step)| [Step::Wait(at - std::mem::replace(&mut previous, at)), step];
-    // Every workload has written before the first fault.
-    [Step::Writes(200)].into_iter().chain(timed.into_iter().flat_map(with_wait)).collect()
+    timed.into_iter().flat_map(with_wait).collect()
 }
 
 /// Returns a fault's part, and the steps that begin and end it.
-fn fault(random: &mut Rng, scenario: &Scenario, fragile: usize) -> (Part, Step, Step) {
-    let hosts = scenario.datacenters().len();
-    let host = random.usize(..hosts);
-    let other = (host + random.usize(1..hosts)) % hosts;
+fn fault(random: &mut Rng, scenario: &Scenario, hosts: &[usize], fragile: usize) -> (Part, Step, Step) {
+    let index = random.usize(..hosts.len());
+    let (host, other) = (hosts[index], hosts[(index + random.usize(1..hosts.len())) % hosts.len()]);
     let any = pick(random, &[Target::Node(host), Target::Datastore(host)]);
     let lossy = pick(random, &[Target::Node(host), Target::Datastore(fragile)]);
+    let lossy = if hosts.contains(&lossy.host()) { lossy } else { Target::Node(host) };
     let restarted = if scenario.has_aof { any } else { lossy };
     let partition = if scenario.racks.len() > 1 { Step::CutDatacenters } else { Step::Isolate(host) };
     let faults = [
@@ -112,13 +204,31 @@ mod tests {
     }
 
     #[test]
+    fn only_odd_seeds_change_the_members_and_no_fault_starts_a_host_that_is_none() {
+        for (seed, scenario) in (0..500).map(|seed| (seed, scenario(seed))) {
+            assert_eq!(scenario.changes_members(), Kind::of(seed) == Kind::Changing);
+            let (mut members, mut leaving) = (scenario.ring().members, None);
+            for step in scenario.steps {
+                match *step {
+                    Step::Join(host) => assert!(members.insert(host)),
+                    Step::Remove(host) => assert!(members.remove(&host)),
+                    Step::Leave(host) => leaving = Some(host),
+                    Step::Changed => assert!(leaving.take().is_none_or(|host| members.remove(&host))),
+                    Step::Start(target) => assert!(members.contains(&target.host()), "{scenario:?}"),
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    #[test]
     fn at_most_one_datastore_loses_data() {
         for scenario in (0..500).map(scenario) {
             let losing = scenario.steps.iter().filter_map(|step| match step {
                 Step::Kill(Target::Datastore(host)) | Step::Stop(Target::Datastore(host)) if !scenario.has_aof => {
                     Some(host)
                 }
-                Step::FillDisk(Target::Datastore(host)) => Some(host),
+                Step::FillDisk(Target::Datastore(host)) | Step::Destroy(host) => Some(host),
                 _ => None,
             });
             assert!(losing.collect::<BTreeSet<_>>().len() <= 1, "{scenario:?}");

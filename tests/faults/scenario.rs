@@ -100,8 +100,8 @@ pub enum Step {
     Remove(usize),
     /// Starts a destroyed host again, with its present token.
     Replace(usize),
-    /// Waits until all members have the new ring and the log, are ready, and hold no shard that they do not own. The step
-    /// stops a host that has left. No fault may be in force.
+    /// Waits until all members have the new ring and the log, are ready, and hold no shard that they do not own. The
+    /// step stops a host that has left. No fault may be in force.
     Changed,
     /// Kills both processes of a host and empties its disks. `Remove` or `Replace` must follow.
     Destroy(usize),

@@ -59,6 +59,8 @@ pub const SAMPLE: &[&str] = &[
     "datacenters-cut-own-keys",
     "no-fault",
     "no-fault-commuting",
+    "unequal-racks-cut",
+    "join-and-leave",
 ];
 
 #[rustfmt::skip]
@@ -146,8 +148,8 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario { name: "switch-across-datacenters", racks: &[2, 2], steps: SWITCH_AND_BACK, ..AT_ONE },
 
     // Racks with different tokens, and changes of the members.
-    Scenario { name: "unequal-racks-cut", level: One, keys: Shared, workloads: PLAIN,
-        steps: &[Writes(200), Cut(0, 1), Cut(0, 2), Cut(3, 1), Cut(3, 2), Cut(4, 1), Cut(4, 2), Wait(5000)], ..UNEQUAL },
+    Scenario { name: "unequal-racks-cut", level: One, keys: Shared, workloads: PLAIN, steps: &[Writes(200),
+        Cut(0, 1), Cut(0, 2), Cut(3, 1), Cut(3, 2), Cut(4, 1), Cut(4, 2), Wait(5000)], ..UNEQUAL },
     Scenario { name: "join-and-leave", forbids_errors: true,
         steps: &[Writes(300), Join(5), Changed, Writes(200), Leave(1), Changed, Writes(200)], ..GROWING },
     Scenario { name: "move-and-remove", level: Quorum, keys: Shared, forbids_errors: true, steps: &[Writes(300),

@@ -14,6 +14,7 @@ use crate::check::{Anomaly, check};
 use crate::history::History;
 use crate::host::Programs;
 use crate::known::{self, Verdict};
+use crate::random::Kind;
 use crate::scenario::Scenario;
 use crate::scenarios::{SAMPLE, SCENARIOS};
 use crate::{random, record, sandbox, table};
@@ -35,6 +36,9 @@ pub struct Args {
     /// Start random scenarios for this many seconds, with consecutive seeds
     #[arg(long, value_name = "SECONDS", conflicts_with = "names")]
     random: Option<u64>,
+    /// Use only the seeds of one kind of random scenario [default: both; with plain replication, fixed]
+    #[arg(long, requires = "random")]
+    kind: Option<Kind>,
     /// Print the chosen scenarios instead of running them
     #[arg(long, conflicts_with = "random")]
     list: bool,
@@ -72,8 +76,11 @@ pub fn run(args: Args) -> Result<()> {
     let start = Instant::now();
     let runs: Mutex<Box<dyn Iterator<Item = (Scenario, u64)> + Send>> = Mutex::new(match args.random {
         Some(seconds) => {
-            let seeds = (0..).take_while(move |round| *round == 0 || start.elapsed().as_secs() < seconds);
-            Box::new(seeds.map(move |round| seed.wrapping_add(round)).map(|seed| (random::scenario(seed), seed)))
+            let kind = args.kind.or(is_plain(&args).then_some(Kind::Fixed));
+            let seeds = (0..).map(move |offset| seed.wrapping_add(offset));
+            let rounds = seeds.filter(move |seed| kind.is_none_or(|kind| kind == Kind::of(*seed))).enumerate();
+            let rounds = rounds.take_while(move |(round, _)| *round == 0 || start.elapsed().as_secs() < seconds);
+            Box::new(rounds.map(|(_, seed)| (random::scenario(seed), seed)))
         }
         None => Box::new(chosen.into_iter().map(move |scenario| (scenario, seed))),
     });
@@ -92,12 +99,18 @@ pub fn run(args: Args) -> Result<()> {
     Ok(())
 }
 
+fn is_plain(args: &Args) -> bool {
+    args.programs.options.iter().any(|option| option == PLAIN)
+}
+
 fn choose(args: &Args, seed: u64) -> Result<Vec<Scenario>> {
+    // The scenarios with racks of several hosts test the log, so plain replication runs them only by name.
+    let applies = |scenario: &Scenario| scenario.positions.is_empty() || !is_plain(args);
     if args.sample && args.programs.previous.is_none() {
-        SAMPLE.iter().map(|name| find(name, seed)).collect()
+        SAMPLE.iter().map(|name| find(name, seed)).filter(|found| found.as_ref().map_or(true, applies)).collect()
     } else if args.names.is_empty() {
         let is_chosen = |scenario: &Scenario| scenario.is_upgrade() == args.programs.previous.is_some();
-        Ok(SCENARIOS.iter().copied().filter(is_chosen).collect())
+        Ok(SCENARIOS.iter().copied().filter(is_chosen).filter(applies).collect())
     } else {
         // A scenario has one directory, so it runs once however often it is named.
         BTreeSet::from_iter(&args.names).into_iter().map(|name| find(name, seed)).collect()
@@ -127,7 +140,7 @@ fn run_one(args: &Args, scenario: &Scenario, seed: u64) -> Option<Verdict> {
     let name = if scenario.name == random::NAME { format!("random-{seed}") } else { scenario.name.into() };
     let directory = args.output.join(&name);
     // The known failures are those of plain replication, which a cluster of an earlier release keeps.
-    let has_log = args.programs.previous.is_none() && args.programs.options.iter().all(|option| option != PLAIN);
+    let has_log = args.programs.previous.is_none() && !is_plain(args);
     let known = known::find(scenario.name).filter(|_| !args.strict && !has_log);
     // A write counts as lost only when the last replica has given it up, so a known loss needs the whole wait.
     let may_differ = known.is_some_and(|it| it.lists(Anomaly::Differing) && !it.always.contains(&Anomaly::Lost));
