@@ -41,6 +41,8 @@ pub enum Workload {
     Locks,
     /// RPUSH of unique elements, and LPOP.
     Queues,
+    /// MSET of new keys before the load begins. No client has this workload.
+    Idle,
 }
 
 /// The guarantees against which a history is checked.

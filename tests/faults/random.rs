@@ -84,7 +84,9 @@ fn changes(random: &mut Rng, scenario: &mut Scenario) -> Vec<Step> {
     (0..2).for_each(|_| sizes[random.usize(..racks)] += 1);
     let positions = sizes.into_iter().map(|size| &*free_positions(random, &[])[..size].to_vec().leak());
     scenario.positions = positions.collect::<Vec<_>>().leak();
-    (scenario.options, scenario.period_ms) = (UNEQUAL.options, UNEQUAL.period_ms);
+    scenario.options = UNEQUAL.options;
+    scenario.idle_keys = UNEQUAL.idle_keys;
+    scenario.period_ms = UNEQUAL.period_ms;
 
     let mut ring = scenario.ring();
     let fragile = random.usize(..ring.members.len());
@@ -96,7 +98,7 @@ fn changes(random: &mut Rng, scenario: &mut Scenario) -> Vec<Step> {
         if let Some(Step::Leave(host)) = steps.last() {
             ring.members.remove(host);
         }
-        steps.push(Step::Wait(random.u64(0..800)));
+        steps.push(Step::Wait(random.u64(0..500)));
         steps.extend(faults(random, scenario, &hosts, fragile, CHANGE_MS));
         steps.push(Step::Changed);
     }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::history::{Event, History, Micros, Operation, Outcome, Replica};
+use crate::history::{Event, History, Micros, Operation, Outcome, Replica, Workload};
 use crate::host::{Host, Programs};
 use crate::network::Network;
 use crate::process::{CONDITION_TIMEOUT, Process, wait_at_most, wait_for};
@@ -92,6 +92,12 @@ impl<'a> Recorder<'a> {
         recorder.publish_host_states();
         if !scenario.is_cold_start {
             ensure!(wait_for(|| recorder.is_connected()), "the new cluster does not replicate");
+        }
+        if scenario.idle_keys > 0 {
+            let written = workload::write_idle_keys(&mut recorder.hosts[0].connect_node()?, scenario.idle_keys);
+            recorder.history.operations = written.context("the new cluster does not take the idle keys")?;
+            let is_settled = || recorder.snapshot().is_ok_and(|snapshot| snapshot.is_settled());
+            ensure!(wait_for(is_settled), "the new cluster does not replicate the idle keys");
         }
         recorder.origin = Instant::now();
         Ok(recorder)
@@ -260,7 +266,7 @@ impl<'a> Recorder<'a> {
     fn snapshot(&self) -> io::Result<Snapshot> {
         let read = |host: usize| {
             let (mut datastore, mut replica) = (self.hosts[host].connect_datastore()?, Replica::new());
-            for workload in self.scenario.workloads {
+            for workload in self.scenario.workloads.iter().chain(&[Workload::Idle]) {
                 replica.extend(workload::read_all(&mut datastore, *workload)?);
             }
             Ok((host, replica))

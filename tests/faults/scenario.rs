@@ -20,6 +20,8 @@ pub struct Scenario {
     pub options: &'static [&'static str],
     pub workloads: &'static [Workload],
     pub keys: Keys,
+    /// The number of keys that are written once before the load. Only a copy brings them to a new owner.
+    pub idle_keys: u64,
     /// Each client sends one request in this time, or fewer while it waits for a reply.
     pub period_ms: u64,
     /// The load begins as soon as the nodes listen, and not when they are ready.

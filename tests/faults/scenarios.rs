@@ -31,6 +31,7 @@ pub const BASE: Scenario = Scenario {
     options: &[],
     workloads: AT_QUORUM,
     keys: OneWriter,
+    idle_keys: 0,
     period_ms: 100,
     is_cold_start: false,
     in_scripts: false,
@@ -40,10 +41,11 @@ pub const BASE: Scenario = Scenario {
 
 const AT_ONE: Scenario = Scenario { level: One, workloads: PLAIN, ..BASE };
 
-/// Three racks with the hosts 0, 1 and 2, 3 and 4. A copy is slow, so that a fault can meet it.
+/// Three racks with the hosts 0, 1 and 2, 3 and 4. The copy of a range takes seconds, so that a fault can meet it.
 pub const UNEQUAL: Scenario = Scenario {
     positions: &[&[0], &[0, 50], &[25, 70]],
-    options: &["heal_keys_per_second=100"],
+    options: &["heal_keys_per_second=1000"],
+    idle_keys: 5000,
     period_ms: 200,
     ..BASE
 };
@@ -160,7 +162,7 @@ pub const SCENARIOS: &[Scenario] = &[
         Kill(Node(0)), Wait(2000), Start(Node(0)), Changed], ..GROWING },
     Scenario { name: "join-datastore-emptied", steps: &[Writes(600), Join(5), Wait(700),
         Kill(Datastore(5)), Wait(500), Start(Datastore(5)), Changed], ..GROWING },
-    Scenario { name: "move-owner-killed", keys: Shared, steps: &[Writes(600), Move(3, 55), Wait(200),
+    Scenario { name: "move-owner-killed", keys: Shared, steps: &[Writes(600), Move(3, 60), Wait(400),
         Kill(Node(4)), Wait(2000), Start(Node(4)), Changed], ..UNEQUAL },
     Scenario { name: "leave-datastore-emptied", keys: Shared, steps: &[Writes(600), Leave(1), Wait(300),
         Kill(Datastore(2)), Wait(500), Start(Datastore(2)), Changed], ..UNEQUAL },

@@ -17,6 +17,7 @@ const KEYS: u64 = 4;
 const LOCK_PERIODS: u64 = 3;
 /// A value is the node's number times this, plus a sequence number, so a person can see where it came from.
 const VALUES_PER_NODE: u64 = 1_000_000;
+const IDLE_KEYS_PER_REQUEST: usize = 250;
 /// Stands for a reply that is not a number. No client writes it, so the checkers report it.
 const NOT_A_NUMBER: u64 = u64::MAX;
 
@@ -244,9 +245,37 @@ fn key_prefix(workload: Workload) -> String {
     format!("{workload:?}:").to_lowercase()
 }
 
+/// Writes the idle keys through node 0, and returns one request for each. They count as done when the load begins.
+pub fn write_idle_keys(node: &mut Connection, count: u64) -> io::Result<Vec<Operation>> {
+    let key = |value: u64| format!("{}{value}", key_prefix(Workload::Idle));
+    for first in (0..count).step_by(IDLE_KEYS_PER_REQUEST) {
+        let pairs = (first..count).take(IDLE_KEYS_PER_REQUEST).flat_map(|value| [key(value), value.to_string()]);
+        let words: Vec<String> = ["MSET".into()].into_iter().chain(pairs).collect();
+        node.query(&words.iter().map(String::as_str).collect::<Vec<_>>())?;
+    }
+    let write = |value| Operation {
+        start: 0,
+        end: 0,
+        node: 0,
+        workload: Workload::Idle,
+        key: key(value),
+        action: Action::Write(value),
+        outcome: Outcome::Done(Vec::new()),
+        is_host_down: false,
+    };
+    Ok((0..count).map(write).collect())
+}
+
 /// Returns all keys of a workload that a datastore has.
 pub fn read_all(datastore: &mut Connection, workload: Workload) -> io::Result<Vec<(String, Content)>> {
     let keys = datastore.query(&["KEYS", &format!("{}*", key_prefix(workload))])?;
+    if workload == Workload::Idle && !keys.texts().is_empty() {
+        let Reply::Array(values) = datastore.query(&[vec!["MGET"], keys.texts()].concat())? else {
+            return Err(io::Error::other("the reply to MGET is no array"));
+        };
+        let contents = values.iter().map(|value| content(workload, value));
+        return Ok(keys.texts().into_iter().map(String::from).zip(contents).collect());
+    }
     let read = |key: &str| Ok((key.into(), content(workload, &datastore.query(&read_command(workload, key))?)));
     keys.texts().into_iter().map(read).collect()
 }
@@ -260,7 +289,12 @@ fn read_command(workload: Workload, key: &str) -> Vec<&str> {
         }
         Workload::Lists | Workload::Queues => vec!["LRANGE", key, "0", "-1"],
         Workload::Streams => vec!["XRANGE", key, "-", "+"],
-        Workload::Counters | Workload::Watch | Workload::Registers | Workload::Deletes | Workload::Locks => {
+        Workload::Counters
+        | Workload::Watch
+        | Workload::Registers
+        | Workload::Deletes
+        | Workload::Locks
+        | Workload::Idle => {
             vec!["GET", key]
         }
     }

@@ -158,7 +158,7 @@ fn check_key(history: &History, key: &str, operations: Vec<&Operation>) -> Vec<F
         }
         Workload::Lists | Workload::Streams => elements::check_sequence(&key),
         Workload::Counters | Workload::Watch => counter::check(&key),
-        Workload::Registers | Workload::Deletes => register::check(&key),
+        Workload::Registers | Workload::Deletes | Workload::Idle => register::check(&key),
         Workload::Locks => lock::check(&key),
         Workload::Queues => queue::check(&key),
     };
