@@ -8,8 +8,8 @@ use crate::scenario::Level::{One, Quorum, SafeQuorum};
 use crate::scenario::Scenario;
 use crate::scenario::Step::{
     self, Changed, Cut, CutDatacenters, CutOneWay, Delay, DelayDatacenters, Destroy, Downgrade, FillDisk,
-    ForgetScripts, HasLog, HotRestart, Install, Isolate, Join, Kill, Leave, Move, Pause, Ready, ReadyWithin, Remove,
-    Repeat, Replace, Replication, Resume, Skew, Start, Stop, Wait, Writes,
+    ForgetScripts, HasLog, HotRestart, Install, Isolate, Join, Kill, Leave, Move, Pause, Ready, ReadyWithin, Reconnect,
+    Remove, Repeat, Replace, Replication, Resume, Skew, Start, Stop, Wait, Writes,
 };
 use crate::scenario::Target::{Datastore, Node};
 
@@ -166,6 +166,11 @@ pub const SCENARIOS: &[Scenario] = &[
         Kill(Node(4)), Wait(2000), Start(Node(4)), Changed], ..UNEQUAL },
     Scenario { name: "leave-datastore-emptied", keys: Shared, steps: &[Writes(600), Leave(1), Wait(300),
         Kill(Datastore(2)), Wait(500), Start(Datastore(2)), Changed], ..UNEQUAL },
+    // A node that has left becomes a member again at its next start. `Changed` lets it leave a second time.
+    Scenario { name: "leave-and-return", steps: &[Writes(300), Leave(1), Wait(1000),
+        Stop(Node(1)), Start(Node(1)), Wait(2000), Changed], ..UNEQUAL },
+    Scenario { name: "leave-and-return-cut", steps: &[Writes(300), Leave(1), Wait(400), Isolate(1), Wait(600),
+        Stop(Node(1)), Start(Node(1)), Wait(4500), Reconnect, Wait(4000), Changed], ..UNEQUAL },
     Scenario { name: "remove-heir-killed", keys: Shared, steps: &[Writes(600), Destroy(3), Remove(3), Wait(300),
         Kill(Node(4)), Wait(1000), Start(Node(4)), Changed], ..UNEQUAL },
     Scenario { name: "replace-at-dc-one", level: One, workloads: PLAIN,
