@@ -84,7 +84,9 @@ fn start(args: &Args, shape: Shape) -> Result<Cluster> {
 /// Returns the number of acknowledged writes.
 fn write(mut client: Client, seed: u64, is_over: &AtomicBool) -> u64 {
     let (mut random, mut count, mut next) = (Random::from_seed(seed), 0, Instant::now());
-    let set = |_| request([b"SET", format!("k{seed}:{}", random.below(KEYS / WRITERS.len())).as_bytes(), &[b'v'; 100]]);
+    let set = |number| {
+        request(["SET".to_owned(), format!("k{seed}:{}", random.below(KEYS / WRITERS.len())), format!("{number:0100}")])
+    };
     let requests: Vec<Vec<u8>> = (0..64 * PIPELINE).map(set).collect();
     let batches: Vec<Vec<u8>> = requests.chunks(PIPELINE as usize).map(<[_]>::concat).collect();
     for batch in batches.iter().cycle().take_while(|_| !is_over.load(Ordering::Relaxed)) {
@@ -107,6 +109,14 @@ fn greatest(cluster: &Cluster, name: &str) -> u64 {
         lines.filter_map(|line| line.rsplit(' ').next()?.parse().ok()).max()
     };
     cluster.members.iter().filter_map(of_node).max().unwrap_or(0)
+}
+
+/// Returns the keys of a datastore, and their values.
+fn content(datastore: &mut Client) -> (Vec<String>, Value) {
+    let mut keys: Vec<String> = datastore.ask("KEYS *").elements().iter().map(Value::text).collect();
+    keys.sort_unstable();
+    let values = datastore.call(["MGET"].into_iter().chain(keys.iter().map(String::as_str)));
+    (keys, values)
 }
 
 pub fn run(args: &Args) -> Result<()> {
@@ -138,7 +148,8 @@ pub fn run(args: &Args) -> Result<()> {
     let rate = writes as f64 / started.elapsed().as_secs_f64();
     until("every replica has applied the log", || greatest(&cluster, "lag_entries") == 0);
     ensure!(greatest(&cluster, "entries_overflowed") == 0, "a log has overflowed");
-    cluster.until_equal();
+    let contents: Vec<_> = cluster.datastores().iter_mut().map(content).collect();
+    ensure!(contents.chunks(2).all(|rack| *rack == contents[..2]), "the replicas differ");
 
     delays.sort_unstable();
     let (median, longest) = (delays[delays.len() / 2], delays[delays.len() - 1]);

@@ -26,35 +26,33 @@ use dynomite_log::rules::{Rule, WITHOUT};
 
 use faults::FIRST_WITH_CHANGES;
 use faults::Fault::{
-    self, Amnesia, Cut, CutDatacenter, DatastoreRollback, Exchange, Isolate, Join, JoinEverywhere, LostConnection,
-    Move, OneWay, PowerFailure, Reconnect, Skew, Suspend,
+    self, Amnesia, Cut, CutDatacenter, DatastoreRollback, Exchange, Isolate, Join, LostConnection, Move, OneWay,
+    PowerFailure, Reconnect, Skew, Suspend,
 };
 
 /// Each rule with a part of the message that its absence must cause, the faults that show it soonest, and the seed at
 /// which the search begins.
 const PLANTED: &[(Rule, &str, &[Fault], u64)] = &[
-    (Rule::Marker, "differs", &[DatastoreRollback], 2),
+    (Rule::Marker, "differs", &[DatastoreRollback], 3),
     (Rule::Causal, "exists twice", &[OneWay, Cut], 144),
-    (Rule::Clock, "differs", &[Skew], 49),
-    (Rule::Skip, "differs", &[CutDatacenter], 11),
-    (Rule::Redo, "differs", &[CutDatacenter], 43),
+    (Rule::Clock, "differs", &[Skew], 81),
+    (Rule::Skip, "differs", &[CutDatacenter], 43),
+    (Rule::Redo, "differs", &[CutDatacenter], 49),
     (Rule::Doubt, "differs", &[CutDatacenter], 3),
-    (Rule::Probe, "differs", &[CutDatacenter], 131),
+    (Rule::Probe, "differs", &[CutDatacenter], 150),
     (Rule::ImageReplay, "is lost", &[CutDatacenter], 22),
     (Rule::ImageOrder, "differs", &[Isolate], 22),
-    (Rule::LostReply, "the sum of Count", &[LostConnection], 8),
+    (Rule::LostReply, "the sum of Count", &[LostConnection], 63),
     (Rule::Stability, "is lost", &[Isolate], 5),
-    (Rule::Incarnation, "is lost", &[PowerFailure], 19),
-    (Rule::Majority, "the sum of Count", &[Isolate], 41),
-    (Rule::ReadRound, "an old value", &[Suspend], 508),
-    (Rule::Fence, "the sum of Count", &[Suspend], 53),
-    (Rule::Position, "both committed", &[Exchange; 12], 229),
-    (Rule::Void, "the sum of Count", &[Isolate], 49),
-    (Rule::Admission, "the sum of Count", &[Isolate, Amnesia], 52),
+    (Rule::Incarnation, "is lost", &[PowerFailure], 24),
+    (Rule::Majority, "the sum of Count", &[Isolate], 54),
+    (Rule::ReadRound, "an old value", &[Suspend], 586),
+    (Rule::Fence, "the sum of Count", &[Suspend], 118),
+    (Rule::Position, "given twice", &[Exchange; 12], 1568),
+    (Rule::Void, "the sum of Count", &[Isolate], 66),
+    (Rule::Admission, "the sum of Count", &[Isolate, Amnesia], 62),
     (Rule::Watch, "both committed", &[Reconnect], 1),
-    (Rule::Successors, "is lost", &[JoinEverywhere], FIRST_WITH_CHANGES),
     (Rule::Inherited, "does not own", &[Join, Move], FIRST_WITH_CHANGES),
-    (Rule::Witnesses, "an old value", &[JoinEverywhere], FIRST_WITH_CHANGES),
 ];
 
 #[derive(Parser)]
@@ -74,6 +72,9 @@ struct Args {
     /// Leave out each rule in turn, and look among the seeds for one that fails
     #[arg(long)]
     planted: bool,
+    /// With --planted, play the seeds without this one rule, and print every failure
+    #[arg(long)]
+    rule: Option<String>,
     /// Print the faults, and the log lines of the writers
     #[arg(long)]
     verbose: bool,
@@ -141,7 +142,13 @@ fn main() -> ExitCode {
         }
         found.is_some()
     };
+    let row = PLANTED.iter().find(|(rule, ..)| args.rule.as_ref() == Some(&format!("{rule:?}")));
+    let passes_without = |seed| {
+        let failure = row.and_then(|(rule, _, focus, _)| run(seed, focus, Some(*rule)).err());
+        failure.inspect(|why| println!("seed {seed}: {}", why.lines().next().unwrap_or_default())).is_none()
+    };
     let (count, failures) = match args.planted {
+        true if row.is_some() => (args.seeds, count_failures(seeds.clone(), passes_without)),
         true => (PLANTED.len() as u64, count_failures(0..PLANTED.len() as u64, is_noticed)),
         false => (args.seeds, count_failures(seeds.clone(), passes)),
     };

@@ -1,5 +1,6 @@
 //! Nodes with several shards, and changes of the ring without a fault.
 
+use dynomite_log::rules::{Rule, WITHOUT};
 use dynomite_tests::resp::words;
 
 use crate::world::World;
@@ -108,14 +109,38 @@ fn the_blocked_clients_of_a_node_keep_waiting_while_it_moves() {
     }
 }
 
-#[test]
-fn new_owners_wait_for_the_previous_ones_that_are_down() {
+/// Returns the world, and whether new owners serve their range while all its previous owners are down.
+fn join_while_owners_are_down() -> (World, bool) {
     let mut world = start(&[&[0, HALF], &[0, HALF]]);
     fill(&mut world);
     [1, 4].into_iter().for_each(|owner| world.kill(owner, true));
     [0, 3].into_iter().for_each(|beside| world.join(beside, vec![HALF / 2]));
     world.run(8000);
-    assert!([2, 5].iter().all(|new| !world.nodes[*new].writer.as_ref().unwrap().is_readable()));
+    let serves = [2, 5].iter().any(|new| world.nodes[*new].writer.as_ref().unwrap().is_readable());
+    (world, serves)
+}
+
+#[test]
+fn new_owners_wait_for_the_previous_ones_that_are_down() {
+    let (mut world, serves) = join_while_owners_are_down();
+    assert!(!serves);
     [1, 4].into_iter().for_each(|owner| world.start(owner));
     assert_eq!(keys(&mut world).len(), 40);
+    WITHOUT.set(Some(Rule::Witnesses));
+    assert!(join_while_owners_are_down().1);
+}
+
+#[test]
+fn the_previous_owner_keeps_its_keys_until_the_new_one_has_them() {
+    let kept = |without| {
+        WITHOUT.set(without);
+        let mut world = start(&[&[0], &[0], &[0]]);
+        fill(&mut world);
+        world.nodes[1].is_datastore_up = false;
+        world.join(0, vec![HALF]);
+        world.run(6000);
+        let millis = world.wall_millis(0);
+        world.nodes[0].datastore.content(millis).len()
+    };
+    assert!(kept(None) == 40 && kept(Some(Rule::Successors)) < 40);
 }

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `position`, `entry`, `effect`, `store` | the log in memory |
 //! | `call`, `router` | a client's requests, and the replica that executes them |
-//! | `replica`, `batch`, `recorder` | the transactions on this node's datastore |
+//! | `replica`, `batch`, `marker`, `recorder` | the transactions on this node's datastore |
 //! | `merge`, `doubts` | concurrent writes, and keys that need a copy |
 //! | `election` | the leader of a datacenter, and its decisions |
 //! | `shard`, `members`, `writer` | the replicas of one shard, and all shards of a node |
