@@ -211,7 +211,6 @@ impl World {
         }
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the time of a writer is a measurement, and decides nothing")]
     fn run_writer(&mut self, at: usize) {
         let (now, moment, wall) = (self.now, self.moment(at), self.wall_millis(at) * 1000);
         let node = &mut self.nodes[at];

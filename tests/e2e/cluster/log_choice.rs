@@ -150,7 +150,7 @@ fn a_cluster_changes_to_the_log_although_its_clients_leave_hints_all_the_time() 
         let (end, is_over) = (SetOnDrop(&is_over), &is_over);
         let write = |mut client: Client| {
             let commit =
-                |_| ["MULTI", "INCR n", "RPUSH last 1", "LTRIM last -1 -1", "EXEC"].map(|line| client.ask(line));
+                |()| ["MULTI", "INCR n", "RPUSH last 1", "LTRIM last -1 -1", "EXEC"].map(|line| client.ask(line));
             let replies = std::iter::repeat(()).take_while(|()| !is_over.load(Ordering::Relaxed)).map(commit);
             replies.inspect(|replies| assert!(!replies[4].is_error(), "{replies:?}")).count() as i64
         };

@@ -53,7 +53,7 @@ impl Call {
     pub(crate) fn shorten(&mut self, passed: Duration) {
         match &mut self.wait {
             Some(Wait { millis, .. }) => {
-                *millis = millis.map(|millis| millis.saturating_sub(passed.as_millis() as u64))
+                *millis = millis.map(|millis| millis.saturating_sub(passed.as_millis() as u64));
             }
             None => self.timeout = self.timeout.saturating_sub(passed.as_millis() as u32),
         }

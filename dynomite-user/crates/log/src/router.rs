@@ -151,7 +151,7 @@ impl Router {
             let mut call = Call::clone(&task.call);
             match (&task.blocking, &mut call.wait) {
                 (Some(blocking), Some(wait)) => {
-                    wait.millis = blocking.until.map(|until| until.since(now).as_millis() as u64)
+                    wait.millis = blocking.until.map(|until| until.since(now).as_millis() as u64);
                 }
                 _ => call.timeout = task.deadline.since(now).as_millis() as u32,
             }

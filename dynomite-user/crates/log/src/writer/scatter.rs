@@ -96,7 +96,7 @@ impl Gather {
             match reply {
                 Reply::One(at) => out.extend_from_slice(next(at)),
                 Reply::Merged(merge, parts) => {
-                    merge.merge(&parts.into_iter().map(&mut next).collect::<Vec<_>>(), &mut out)
+                    merge.merge(&parts.into_iter().map(&mut next).collect::<Vec<_>>(), &mut out);
                 }
                 Reply::All(parts) => {
                     // A real error comes first. Shards that share a datastore find a change of the functions done already.
