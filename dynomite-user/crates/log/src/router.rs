@@ -4,9 +4,11 @@
 //! it. It goes to the same process again when the way there changes, because `receipts` makes that harmless.
 
 mod choice;
+mod division;
 mod receipts;
 mod remote;
 pub mod waiters;
+mod waits;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,7 +20,7 @@ use dynomite_protocol::resp::repair::Sha;
 use dynomite_protocol::{PopFrom, Replay, ScriptUse};
 
 use crate::batch::each_request;
-use crate::call::{Call, Caller, ENDED, Failure, Outcome, Replies};
+use crate::call::{Call, Caller, Failure, Outcome, Replies};
 use crate::context::{Context, Event};
 use crate::entry::Term;
 use crate::message::{Fitness, Message, Route};
@@ -26,6 +28,7 @@ use crate::position::{NodeId, Vector};
 use crate::replica::{Job, Replica};
 use choice::{Choice, choose};
 use receipts::Receipts;
+pub use waits::ends_a_wait;
 
 /// Calls that wait are routed again so often.
 pub const RETRY_PERIOD: Duration = Duration::from_millis(10);
@@ -128,11 +131,6 @@ fn replies(frame: &'static [u8]) -> Outcome {
     Ok(Replies { frames: Bytes::from_static(frame), guards: Vec::new() })
 }
 
-/// Returns true for a reply with which a blocking command has taken nothing.
-pub fn ends_a_wait(reply: &[u8]) -> bool {
-    [NOTHING, UNBLOCKED, ENDED].contains(&reply)
-}
-
 impl Router {
     /// A replica has become better or worse, so the calls that wait are routed again.
     pub fn hurry(&mut self, now: Moment) {
@@ -142,42 +140,6 @@ impl Router {
     /// Returns the nodes that wait for an answer.
     pub fn senders(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.tasks.values().filter_map(|task| if let Sender::Node(id, _) = task.sender { Some(id) } else { None })
-    }
-
-    /// Returns the calls of this node that are in progress, with the time that they have left.
-    pub fn calls_of_workers(&self, now: Moment) -> impl Iterator<Item = (Caller, Call)> + '_ {
-        self.tasks.values().filter_map(move |task| {
-            let Sender::Worker(caller) = task.sender else { return None };
-            let mut call = Call::clone(&task.call);
-            match (&task.blocking, &mut call.wait) {
-                (Some(blocking), Some(wait)) => {
-                    wait.millis = blocking.until.map(|until| until.since(now).as_millis() as u64);
-                }
-                _ => call.timeout = task.deadline.since(now).as_millis() as u32,
-            }
-            Some((caller, call))
-        })
-    }
-
-    /// This router is now that of a part of its shard. It follows the calls that are being executed, and returns the others.
-    pub fn on_divided(&mut self, cx: &mut Context) {
-        self.take_jobs().into_iter().for_each(|number| self.repeat(number, cx));
-        for number in self.numbers(|task| matches!(task.state, State::Parked | State::Waiting(_))) {
-            self.dispatch(number, None, cx);
-        }
-    }
-
-    /// Returns a call that was made for a larger shard to its sender.
-    fn send_back(&mut self, number: u64, cx: &mut Context) {
-        let Some(task) = self.tasks.get(&number) else { return };
-        match (task.blocking.as_ref().and_then(|blocking| blocking.end), task.sender) {
-            (Some(end), _) => self.finish(number, replies(end), Vector::default(), cx),
-            (None, Sender::Node(..)) => self.bounce(number, cx),
-            (None, Sender::Worker(caller)) => {
-                self.close(number, cx);
-                cx.out.moved.push(caller);
-            }
-        }
     }
 
     pub fn wakes_at(&self) -> Option<Moment> {
@@ -372,23 +334,6 @@ impl Router {
         self.tasks.is_empty()
     }
 
-    /// Takes back the blocking calls that wait at other nodes. They are sent again when this node is no longer closing.
-    pub fn recall_waits(&mut self, cx: &mut Context) {
-        for task in self.tasks.values_mut() {
-            if let (State::Sent { to, id, is_home: true, .. }, Some(blocking)) = (&task.state, &mut task.blocking) {
-                blocking.is_recalled = true;
-                cx.send(*to, Message::Unblock { id: *id, with_error: false });
-            }
-        }
-    }
-
-    /// The log ends, so no client may wait in it.
-    pub fn end_waits(&mut self, cx: &mut Context) {
-        for number in self.numbers(|task| task.blocking.as_ref().is_some_and(|blocking| blocking.end.is_none())) {
-            self.end_wait(number, ENDED, cx);
-        }
-    }
-
     /// Answers every call with an error.
     pub fn fail_all(&mut self, cx: &mut Context) {
         for number in self.numbers(|_| true) {
@@ -404,28 +349,6 @@ impl Router {
     pub fn forget_scripts(&mut self, cx: &mut Context) {
         self.scripts_sent.clear();
         cx.recorder.forget();
-    }
-
-    /// Ends the wait of a client of this node. Returns false if it does not wait.
-    pub fn unblock(&mut self, client: u64, with_error: bool, cx: &mut Context) -> bool {
-        let waits = |task: &Task| {
-            matches!(task.sender, Sender::Worker(_)) && task.call.wait.is_some_and(|wait| wait.client == client)
-        };
-        let numbers = self.numbers(waits);
-        numbers.iter().for_each(|number| self.end_wait(*number, if with_error { UNBLOCKED } else { NOTHING }, cx));
-        !numbers.is_empty()
-    }
-
-    fn end_wait(&mut self, number: u64, end: &'static [u8], cx: &mut Context) {
-        let Some(Task { blocking: Some(blocking), state, .. }) = self.tasks.get_mut(&number) else { return };
-        blocking.end = Some(end);
-        match *state {
-            State::Parked | State::Waiting(_) => self.finish(number, replies(end), Vector::default(), cx),
-            State::Sent { to, id, is_home: true, .. } => {
-                cx.send(to, Message::Unblock { id, with_error: end == UNBLOCKED });
-            }
-            State::Sent { .. } | State::Here | State::Applying(..) => {}
-        }
     }
 
     /// The replica has ended. Calls that it was executing get an error, and the others go to other nodes.

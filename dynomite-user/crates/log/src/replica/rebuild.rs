@@ -107,7 +107,7 @@ impl Rebuild {
     pub fn describe(&self) -> &'static str {
         match self.stage {
             Stage::WithoutSource if self.is_foreign => FOREIGN,
-            Stage::WithoutSource => "the datastore waits for a complete replica, or for all replicas",
+            Stage::WithoutSource => "the datastore waits for a complete replica, or for all replicas and its rack",
             _ => "the datastore is being rebuilt from another replica",
         }
     }
