@@ -3,7 +3,7 @@
 use dynomite_base::Moment;
 use dynomite_ring::NodeState;
 
-use crate::{LogCall, PauseCall, PauseScope, PauseStep, ReplicationState, Verifier};
+use crate::{LogCall, ReplicationState, Verifier};
 
 /// Under load, transactions and scripts leave new hints all the time. A node takes so many for each replica into the log, which
 /// then copies their keys.
@@ -49,13 +49,7 @@ impl ReplicationState {
             }
             LogCall::Begin(generation) if self.mode.set_generation(pause, generation) => {
                 // The fence holds the clients now.
-                let call = PauseCall {
-                    id: pause,
-                    place: Default::default(),
-                    scope: PauseScope::All,
-                    limit: Default::default(),
-                };
-                self.pause_writes(&call, PauseStep::Cancel, now);
+                self.cancel_pause(pause, now);
                 Ok(())
             }
             LogCall::Prepare(_) | LogCall::Begin(_) => Err("it has not paused its writes long enough".to_owned()),

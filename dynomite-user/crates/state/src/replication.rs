@@ -79,6 +79,15 @@ impl ReplicationState {
         self.node.predecessors.pause_writes(call, step, status)
     }
 
+    /// Ends a pause as its time limit would.
+    pub fn cancel_pause(&self, id: u64, now: Moment) {
+        if self.write_pause.has(id) {
+            let call =
+                PauseCall { id, place: Default::default(), scope: Default::default(), limit: Default::default() };
+            self.pause_writes(&call, PauseStep::Cancel, now);
+        }
+    }
+
     /// Sets the state that an operator asks for. With NORMAL the node also serves with the members that it knows so far.
     pub fn order_state(&self, state: NodeState) {
         if state == NodeState::Normal && !self.fence.knows_ring() {

@@ -3,7 +3,7 @@
 //! Owns: this node's part, between the node that asks for the pause and the workers. Knows nothing of: connections, requests.
 //!
 //! The other node asks again and again. The reply says how many writes are still under way here, then whether this node knows that the other
-//! one takes writes, and in the end whether the pause lasted until then. It ends by itself if nothing comes of it.
+//! one takes writes, and in the end whether the pause lasted until then. It ends at its time limit, or with the connection that asked for it.
 //!
 //! Pauses of different keys are independent, so the nodes of a rack that was away copy at the same time. They form a group, which no pause
 //! joins once one of them is over. So there are always moments without any pause: for writes whose keys are not known, and for a pause of all

@@ -87,6 +87,8 @@ pub(crate) struct ClientState {
     pub has_written: bool,
     /// A peer that copies keys, and knows of which this node has missed writes.
     pub copies_keys: bool,
+    /// The pause of writes that this peer has asked for last. It ends with the connection, so a killed node holds no writes.
+    pub pause: Option<u64>,
     /// It sends nothing more.
     pub has_ended: bool,
     /// The request that puts back what was taken for it after that. Empty: nothing.
@@ -135,6 +137,7 @@ impl Coordinator {
             at_leader: Vec::new(),
             has_written: false,
             copies_keys: false,
+            pause: None,
             has_ended: false,
             taken: Vec::new(),
             withdrawn_at: None,
@@ -155,6 +158,9 @@ impl Coordinator {
         }
         if gone.requester == Requester::Delegated {
             self.control.clients.delegated().remove(&gone.session.id());
+        }
+        if let Some(pause) = gone.pause {
+            self.control.replication.cancel_pause(pause, gone.since);
         }
         for ticket in gone.reply_queue.abandon() {
             if let Some(entry) = self.flight.tickets.get_mut(ticket) {

@@ -35,6 +35,7 @@ impl Coordinator {
                 Ok(())
             }),
             PeerCall::WritePause => PauseCall::parse(arguments).map(|(call, step)| {
+                client_mut(&mut self.clients, client).into_iter().for_each(|state| state.pause = Some(call.id));
                 encode::status(&shared.pause_writes(&call, step, now).text(), &mut reply);
                 Ok(())
             }),
@@ -140,6 +141,20 @@ mod tests {
         control.replication.lack(MissingData::Keys);
         control.replication.set_exact_hints(true);
         assert!(!is_read(source));
+    }
+
+    #[test]
+    fn a_pause_ends_with_the_connection_that_has_asked_for_it() {
+        let mut coordinator = coordinator("a/r1:0 a/r2:0", RouteSettings::default());
+        let control = coordinator.control.clone();
+        (0..2).for_each(|client| coordinator.connect(ClientId(client), Requester::Peer, Moment(0)));
+        ask(&mut coordinator, &[], "dyno_write_pause 7 a r2 0 2000 wait", |coordinator, request, recorder| {
+            coordinator.on_peer_request(ClientId(0), request, Origin::Execute, Moment(0), recorder);
+        });
+        coordinator.disconnect(ClientId(1));
+        assert!(control.replication.write_pause.has(7));
+        coordinator.disconnect(ClientId(0));
+        assert!(!control.replication.write_pause.is_on());
     }
 
     #[test]
