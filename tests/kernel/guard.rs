@@ -595,7 +595,12 @@ fn a_guard_comes_back_with_its_interface() {
     cable.near.ip("link set eth0 down");
     cable.near.ip("link set eth0 name eth1");
     cable.near.ip("link set eth1 up");
-    cable.connect(STRANGER[0], peer_port, DROPPED).expect_err("by another name, it is the same");
+    // A member goes first, since a link that is not up yet also keeps a stranger out.
+    let only_members_connect = |when: &str| {
+        cable.connect(MEMBER[0], peer_port, TIMEOUT).expect(when);
+        cable.connect(STRANGER[0], peer_port, DROPPED).expect_err(when);
+    };
+    only_members_connect("with another name");
     cable.near.ip("link delete eth1");
     until("it says that it is gone", || is("there is no such interface") && is("\"on\": false"));
     assert!(node.get("/metrics").contains("guard_on{") && node.get("/info").contains("\"guard_on_eth0\":0"));
@@ -603,8 +608,7 @@ fn a_guard_comes_back_with_its_interface() {
     cable.lay();
     until("it is there again", || is("\"on\": true") && is("\"xdp\": \"native\""));
     assert!(node.log().contains("guard: enforces at eth0, native"));
-    cable.connect(STRANGER[0], peer_port, DROPPED).expect_err("a stranger");
-    cable.connect(MEMBER[0], peer_port, TIMEOUT).expect("a member");
+    only_members_connect("at the new interface");
     let counted = |reason: &str| {
         let info = node.get("/info");
         let at = info.find(&format!("\"guard_packets_eth0_peer_{reason}\":")).expect("it is counted");

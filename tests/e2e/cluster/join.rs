@@ -459,7 +459,8 @@ fn a_datastore_that_restarts_just_after_the_end_of_the_log_gets_its_keys_back() 
     let is_new = |info: String| (0..4).any(|seconds| info.contains(&format!("uptime_in_seconds:{seconds}\r")));
     until("the datastore has run for a while", || !is_new(datastore.ask("INFO server").text()));
     let before = datastore.ask("DBSIZE");
-    cluster.members[5].node.post("/v1/leave?when=force");
+    assert_eq!(cluster.members[5].node.stop(), Some(0));
+    super::log_choice::restart_as_plain(&mut cluster.members[5].node);
     until("the log has ended", || cluster.members[0].node.log().contains("has left the log"));
     until("its marker is gone", || datastore.ask("INFO keyspace").text().lines().all(|line| !line.starts_with("db15")));
     cluster.members[0].datastore.as_mut().expect("it has one").restart();

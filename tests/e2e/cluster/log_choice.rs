@@ -280,7 +280,7 @@ fn a_node_that_comes_back_without_the_log_ends_it_and_gets_what_it_has_missed() 
     assert_eq!([datastore.ask("SELECT 15"), datastore.ask("DBSIZE")], [Value::ok(), Value::Integer(0)]);
 }
 
-fn restart_as_plain(node: &mut Node) {
+pub fn restart_as_plain(node: &mut Node) {
     node.settings.lines.retain(|line| !line.starts_with("replication:"));
     node.restart();
 }

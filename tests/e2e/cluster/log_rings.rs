@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use dynomite_ring::HashKind;
 use dynomite_tests::cluster::{Member, Placement};
+use dynomite_tests::peer::{EXECUTE, message};
 use dynomite_tests::resp::words;
-use dynomite_tests::{Cluster, Datastore, Host, Shape, Value, until};
+use dynomite_tests::{Client, Cluster, Datastore, Host, Shape, Value, until};
 
 use super::log_choice::{add, gossiping, start, state, while_counting};
 
@@ -85,6 +86,18 @@ fn shards_that_share_a_datastore_have_one_flush_and_one_set_of_functions() {
     assert_eq!(client.ask("FUNCTION DELETE l"), Value::ok());
     until("none has it", || libraries() == 0);
     assert!(cluster.members.iter().all(|member| member.node.stat("effects_failed") == 0));
+}
+
+#[test]
+fn a_peer_with_another_ring_reads_a_key_that_the_node_does_not_own() {
+    let Some(cluster) = start(Shape::log(1, 2, 2)) else { return };
+    fill(&cluster);
+    until_placed(&cluster);
+    let mut peer = Client::connect(cluster.members[0].node.peer_address());
+    peer.send(
+        &(0..20).flat_map(|key| message(EXECUTE, key + 1, true, &words(&format!("GET k{key}")))).collect::<Vec<u8>>(),
+    );
+    (0..20).for_each(|key| assert_eq!(peer.message().payload.text(), key.to_string()));
 }
 
 #[test]

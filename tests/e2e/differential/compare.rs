@@ -28,7 +28,9 @@ pub fn how(name: &str, words: &[Vec<u8>]) -> Same {
         "sort" | "sort store" | "sort_ro" if has("BY") => Same::Shape,
         "sort" | "sort_ro" => Same::AnyOrder,
         "spop" | "srandmember" | "hrandfield" | "zrandmember" | "randomkey" | "dump" | "lolwut" | "info" | "time"
-        | "lastsave" | "role" | "object idletime" | "object encoding" => Same::Shape,
+        | "lastsave" | "role" => Same::Shape,
+        // These describe how a datastore holds a value, which depends on the command that has written it.
+        "object idletime" | "object encoding" | "object refcount" => Same::Shape,
         _ if name.starts_with("memory")
             || name.starts_with("latency")
             || name.starts_with("slowlog")
