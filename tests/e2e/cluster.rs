@@ -4,6 +4,7 @@ mod absence;
 mod blocking;
 mod c_peers;
 mod counts;
+mod databases;
 mod datastore_health;
 mod decided;
 mod failures;

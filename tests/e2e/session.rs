@@ -54,7 +54,7 @@ fn questions_about_the_connection() {
     ] {
         assert_eq!(client.ask(asked).text(), answer, "{asked}");
     }
-    assert!(client.ask("SELECT 1").is_error());
+    assert!(client.ask("SELECT 15").is_error());
     assert!(client.ask("PING a b").is_error());
     let (id, other_id) = (client.ask("CLIENT ID").integer(), other.ask("CLIENT ID").integer());
     assert!(id.is_some() && id != other_id, "{id:?} {other_id:?}");

@@ -190,14 +190,26 @@ impl Cluster {
 
 /// Returns a line for each key and library of a datastore. It leaves out the times at which entries were delivered.
 fn content(datastore: &mut Client) -> BTreeSet<String> {
+    let info = datastore.ask("INFO keyspace").text();
+    let used = info.lines().filter_map(|line| line.strip_prefix("db")?.split_once(':')).map(|(number, _)| number);
+    let mut lines: BTreeSet<String> =
+        datastore.ask("FUNCTION LIST").elements().iter().map(|one| format!("{:?}", one.elements()[1])).collect();
+    // Database 15 has the positions of the log.
+    for number in used.filter(|number| !["0", "15"].contains(number)).chain(["0"]) {
+        assert_eq!(datastore.call(["SELECT", number]), Value::ok());
+        lines.extend(content_of_database(datastore).into_iter().map(|line| format!("{number}: {line}")));
+    }
+    lines
+}
+
+fn content_of_database(datastore: &mut Client) -> BTreeSet<String> {
     let sorted = |mut parts: Vec<String>| {
         parts.sort_unstable();
         parts.join(" ")
     };
     let parts =
         |value: Value, width| value.elements().chunks(width).map(|part| format!("{part:?}")).collect::<Vec<_>>();
-    let mut lines: BTreeSet<String> =
-        datastore.ask("FUNCTION LIST").elements().iter().map(|one| format!("{:?}", one.elements()[1])).collect();
+    let mut lines = BTreeSet::new();
     for key in datastore.ask("KEYS *").elements() {
         let Value::Bulk(key) = key else { continue };
         let mut ask = |before: &str, after: &[&str]| {

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dynomite_protocol::Database;
 use dynomite_protocol::resp::encode;
 
 use crate::datastore::{Datastore, frames, texts};
@@ -65,6 +66,8 @@ pub struct Clients {
     clients: Vec<Client>,
     operations: Vec<Operation>,
     mixed: Vec<&'static str>,
+    /// The database of the checked keys. Unless it is the first one, `Mixed` also writes and flushes its two neighbours.
+    database: Database,
     period: u64,
     records: Vec<Record>,
     /// The periods in which a host of a datacenter has lost its log.
@@ -82,7 +85,7 @@ const MIXED: &[&str] = &[
 ];
 
 impl Clients {
-    pub fn new(world: &mut World) -> Clients {
+    pub fn new(world: &mut World, has_databases: bool) -> Clients {
         let client =
             |at| Client { node: at % world.nodes.len(), pending: None, inbox: Vec::new(), next_at: 0, watched: None };
         let clients = (0..world.nodes.len() + 3).map(client).collect();
@@ -100,6 +103,7 @@ impl Clients {
             clients,
             operations,
             mixed,
+            database: Database::new(u8::from(has_databases)).unwrap(),
             period,
             records: Vec::new(),
             excuses: Vec::new(),
@@ -223,6 +227,14 @@ impl Clients {
                 })
             }
         };
+        let text = match (self.database.is_first(), operation) {
+            (true, _) => text,
+            (false, Operation::Mixed) => match random.u8(..30) {
+                number @ (0 | 2) => format!("SELECT {number};FLUSHDB"),
+                number => format!("SELECT {};{text}", number % 3),
+            },
+            (false, _) => format!("SELECT 1;{text}"),
+        };
         let level =
             if AT_QUORUM.contains(&operation) || operation == Operation::Commit { "dc_quorum" } else { "dc_one" };
         let unwatch = if operation == Operation::Commit { "" } else { "UNWATCH;" };
@@ -250,7 +262,9 @@ impl Clients {
 
     pub fn check(&self, datastore: &mut Datastore, millis: u64) -> Result<(), String> {
         let mut read = |line: String| -> Vec<u64> {
-            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            let mut words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            let name = self.database.name(words[1]);
+            words[1] = &name;
             datastore.ask(&words, millis).iter().map(|text| number_of(text)).collect()
         };
         let members = (0..4).flat_map(|key| read(format!("SMEMBERS members{key}"))).collect();

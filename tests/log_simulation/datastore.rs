@@ -1,12 +1,12 @@
-//! A Redis in memory with the commands that the writer adds to those of the embedded one: transactions, a second database, and dumps.
+//! A Redis in memory with the commands that the writer adds to those of the embedded one: transactions, databases, and dumps.
 
 use std::sync::OnceLock;
 
 use dynomite_embedded::redis::Store;
-use dynomite_protocol::Scanned;
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::encode;
 use dynomite_protocol::resp::scan::ReplyScanner;
+use dynomite_protocol::{Database, Databases, Scanned};
 
 /// The key whose commands are logged.
 pub static TRACED: OnceLock<String> = OnceLock::new();
@@ -28,8 +28,8 @@ pub fn texts(reply: &[u8]) -> Vec<String> {
 
 #[derive(Clone)]
 pub struct Datastore {
-    /// The served database, and that of the writer's own keys.
-    databases: [Store; 2],
+    /// The served databases, and that of the writer's own keys.
+    databases: Vec<Store>,
     /// It refuses writes, as after a failure of its disk.
     pub is_refusing: bool,
 }
@@ -42,7 +42,7 @@ impl Default for Datastore {
 
 impl Datastore {
     pub fn new(seed: u64) -> Datastore {
-        Datastore { databases: [Store::with_seed(seed), Store::with_seed(seed)], is_refusing: false }
+        Datastore { databases: vec![Store::with_seed(seed); 16], is_refusing: false }
     }
 
     /// Executes the bytes of one write to the connection, and returns the replies.
@@ -81,43 +81,65 @@ impl Datastore {
     fn run(&mut self, words: &[&[u8]], selected: &mut usize, millis: u64, out: &mut Vec<u8>) {
         let start = out.len();
         self.run_quietly(words, selected, millis, out);
-        if TRACED.get().is_some_and(|key| words.contains(&key.as_bytes())) && *selected == 0 {
+        if TRACED.get().is_some_and(|key| words.contains(&key.as_bytes())) && *selected != 15 {
             tracing::info!("{} -> {}", words.join(&b' ').escape_ascii(), out[start..].escape_ascii());
         }
     }
 
     fn run_quietly(&mut self, words: &[&[u8]], selected: &mut usize, millis: u64, out: &mut Vec<u8>) {
+        let database = Database::new(*selected).unwrap_or_default();
+        let name = |key| database.name(key).into_owned();
         match words {
-            [b"SELECT", number] => *selected = usize::from(*number != b"0"),
+            [b"SELECT", number] => *selected = String::from_utf8_lossy(number).parse().unwrap(),
             [b"FUNCTION", b"LIST", ..] => return out.extend_from_slice(b"*0\r\n"),
             [b"FUNCTION", b"DUMP"] => return encode::bulk(b"none", out),
             [b"FUNCTION", ..] => {}
             [b"DUMP", key] => {
-                return match self.dump(key, millis) {
+                return match self.dump(&name(key), millis) {
                     Some(dump) => encode::bulk(&dump, out),
                     None => out.extend_from_slice(b"$-1\r\n"),
                 };
             }
             [b"RESTORE", key, _, dump, ..] => {
-                self.ask(&[b"DEL", key], millis);
-                self.ask(&Arguments::of(dump).collect::<Vec<_>>(), millis);
+                self.restore(&name(key), dump, millis);
             }
             // Several steps for a few keys.
             [b"SCAN", cursor, _, b"1000"] => {
-                return self.databases[0].execute(&[b"SCAN", cursor, b"COUNT", b"4"], millis, out);
+                return self.databases[*selected].execute(&[b"SCAN", cursor, b"COUNT", b"4"], millis, out);
             }
             _ => return self.databases[*selected].execute(words, millis, out),
         }
         out.extend_from_slice(b"+OK\r\n");
     }
 
+    /// The second word is the name of a key, which says in which database the command works.
     pub fn ask(&mut self, words: &[&[u8]], millis: u64) -> Vec<String> {
-        let mut reply = Vec::new();
-        self.databases[0].execute(words, millis, &mut reply);
+        let ((database, key), mut reply) = (Database::of_name(words[1]), Vec::new());
+        self.databases[usize::from(database.number())].execute(
+            &[&[words[0], key], &words[2..]].concat(),
+            millis,
+            &mut reply,
+        );
         texts(&reply)
     }
 
-    /// Returns the command that makes a key. Equal keys have equal dumps.
+    /// Returns the names of all keys.
+    pub fn keys(&mut self, millis: u64) -> Vec<String> {
+        let of = |database: Database| {
+            let keys = self.ask(&[b"KEYS", &database.name(b"*")], millis);
+            keys.into_iter().map(move |key| String::from_utf8_lossy(&database.name(key.as_bytes())).into_owned())
+        };
+        Databases::default().iter().flat_map(of).collect()
+    }
+
+    fn restore(&mut self, key: &[u8], dump: &[u8], millis: u64) {
+        let mut words: Vec<&[u8]> = Arguments::of(dump).collect();
+        words.insert(1, key);
+        self.ask(&[b"DEL", key], millis);
+        self.ask(&words, millis);
+    }
+
+    /// Returns the command that makes a key, without the key. Equal keys have equal dumps.
     pub fn dump(&mut self, key: &[u8], millis: u64) -> Option<Vec<u8>> {
         let (make, mut parts) = match self.ask(&[b"TYPE", key], millis)[0].as_str() {
             "string" => ("SET", self.ask(&[b"GET", key], millis)),
@@ -134,14 +156,14 @@ impl Datastore {
             _ => {}
         }
         let mut dump = Vec::new();
-        encode::command(&[vec![make.to_owned(), String::from_utf8_lossy(key).into_owned()], parts].concat(), &mut dump);
+        encode::command(&[vec![make.to_owned()], parts].concat(), &mut dump);
         Some(dump)
     }
 
     /// Copies all keys of another datastore.
     pub fn absorb(&mut self, other: &mut Datastore, millis: u64) {
-        for key in other.ask(&[b"KEYS", b"*"], millis).iter().map(String::as_bytes) {
-            self.ask(&Arguments::of(&other.dump(key, millis).unwrap_or_default()).collect::<Vec<_>>(), millis);
+        for key in other.keys(millis).iter().map(String::as_bytes) {
+            self.restore(key, &other.dump(key, millis).unwrap_or_default(), millis);
             if let Some(deadline) = other.ask(&[b"PEXPIRETIME", key], millis).first().filter(|time| *time != "-1") {
                 self.ask(&[b"PEXPIREAT", key, deadline.as_bytes()], millis);
             }
@@ -150,7 +172,7 @@ impl Datastore {
 
     /// Returns each key with its value and its deadline.
     pub fn content(&mut self, millis: u64) -> Vec<(String, String)> {
-        let mut keys = self.ask(&[b"KEYS", b"*"], millis);
+        let mut keys = self.keys(millis);
         keys.sort_unstable();
         let describe = |key: String| {
             let value = texts(&self.dump(key.as_bytes(), millis).unwrap_or_default()).join(" ");

@@ -62,6 +62,8 @@ const CHANGES: &[Fault] =
     &[Fault::Join, Fault::Join, Fault::JoinEverywhere, Fault::Move, Fault::Move, Fault::Leave, Fault::Remove];
 /// The seeds from this one on have racks of unequal nodes, and change the ring.
 pub const FIRST_WITH_CHANGES: u64 = 1 << 32;
+/// In seeds with this bit the clients use several databases.
+pub const WITH_DATABASES: u64 = 1 << 40;
 
 fn inject(fault: Fault, at: usize, world: &mut World) {
     tracing::info!("{} ms: {fault:?} at node {at}", world.now);
@@ -180,7 +182,7 @@ pub fn play(seed: u64, focus: &[Fault]) -> Result<(), String> {
     let mut random = fastrand::Rng::with_seed(seed);
     let racks = SHAPES[random.usize(..SHAPES.len())];
     let mut kinds: Vec<Fault> = (0..random.usize(2..7)).map(|_| FAULTS[random.usize(..FAULTS.len())]).collect();
-    let has_changes = seed >= FIRST_WITH_CHANGES;
+    let has_changes = seed & !WITH_DATABASES >= FIRST_WITH_CHANGES;
     if has_changes {
         kinds.extend((0..random.usize(2..8)).map(|_| CHANGES[random.usize(..CHANGES.len())]));
     }
@@ -191,7 +193,7 @@ pub fn play(seed: u64, focus: &[Fault]) -> Result<(), String> {
     tracing::info!("racks {racks:?}, faults {kinds:?}");
     let mut world =
         if has_changes { World::with_tokens(random, racks, random_rack) } else { World::new(random, racks) };
-    let mut clients = Clients::new(&mut world);
+    let mut clients = Clients::new(&mut world, seed & WITH_DATABASES != 0);
     for _ in 0..world.random.usize(1..4) {
         if !run(&mut world, &mut clients, RECOVERY, |world, _| world.is_settled(false))? {
             return Err(stuck("the replicas do not become ready", &world));

@@ -24,11 +24,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use clap::Parser;
 use dynomite_log::rules::{Rule, WITHOUT};
 
-use faults::FIRST_WITH_CHANGES;
 use faults::Fault::{
     self, Amnesia, Cut, CutDatacenter, DatastoreRollback, Exchange, Isolate, Join, LostConnection, Move, OneWay,
     PowerFailure, Reconnect, Skew, Suspend,
 };
+use faults::{FIRST_WITH_CHANGES, WITH_DATABASES};
 
 /// Each rule with a part of the message that its absence must cause, the faults that show it soonest, and the seed at
 /// which the search begins.
@@ -66,6 +66,9 @@ struct Args {
     /// Play the seeds with racks of unequal nodes, in which nodes join, move and leave
     #[arg(long)]
     changes: bool,
+    /// Play the seeds in which clients use several databases, and flush some of them
+    #[arg(long)]
+    databases: bool,
     /// Print the cost of idle clusters of several sizes for each node
     #[arg(long)]
     scale: bool,
@@ -126,7 +129,8 @@ fn main() -> ExitCode {
     if args.scale {
         return print_scale();
     }
-    let first = args.from + if args.changes { FIRST_WITH_CHANGES } else { 0 };
+    let first =
+        args.from + if args.changes { FIRST_WITH_CHANGES } else { 0 } + if args.databases { WITH_DATABASES } else { 0 };
     let seeds = first..first + args.seeds;
     let passes = |seed| run(seed, &[], None).inspect_err(|why| println!("seed {seed}: {why}")).is_ok();
     let is_noticed = |at: u64| {
@@ -187,7 +191,7 @@ mod tests {
 
     #[test]
     fn the_first_seeds_pass() {
-        for seed in (0..3).chain([super::FIRST_WITH_CHANGES]) {
+        for seed in (0..3).chain([super::FIRST_WITH_CHANGES, super::WITH_DATABASES]) {
             assert_eq!(super::run(seed, &[], None), Ok(()), "seed {seed}");
         }
     }

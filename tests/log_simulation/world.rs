@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use dynomite_base::Moment;
 use dynomite_log::record::Recovered;
 use dynomite_log::{FileChange, Output, Settings, Vector, Writer};
+use dynomite_protocol::Database;
 use dynomite_ring::{HashTag, PeerId};
 
 use crate::datastore::Datastore;
@@ -324,9 +325,10 @@ impl World {
         let mut racks: BTreeMap<usize, Datastore> = BTreeMap::new();
         for at in self.members() {
             let (owned, node) = (self.topology(at).owned_tokens(true).remove(&PeerId::SELF), &mut self.nodes[at]);
-            let is_foreign =
-                |key: &String| !owned.as_ref().is_some_and(|own| own.contains(settings().token(key.as_bytes())));
-            if let Some(key) = node.datastore.ask(&[b"KEYS", b"*"], millis).into_iter().find(is_foreign) {
+            let is_foreign = |key: &String| {
+                !owned.as_ref().is_some_and(|own| own.contains(settings().token(Database::of_name(key.as_bytes()).1)))
+            };
+            if let Some(key) = node.datastore.keys(millis).into_iter().find(is_foreign) {
                 return Err(format!("a node has a key that it does not own\n{key} at node {at}"));
             }
             racks.entry(node.place.rack).or_default().absorb(&mut node.datastore, millis);

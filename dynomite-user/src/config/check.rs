@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dynomite_base::{ConfiguredAddress, ValueError};
-use dynomite_protocol::Protocol;
+use dynomite_protocol::{Database, Protocol};
 use dynomite_ring::{ConsistencyLevel, HashKind, HashTag};
 
 use super::options::{self, OptionKind, OptionRow, Unset};
@@ -233,6 +233,12 @@ impl Checker {
         let mut problems = Vec::new();
         let mut warnings = Vec::new();
         nodes::listeners(config, &line, &mut problems);
+        if let (Some(count @ 2..), Some(at)) = (config.databases, line("databases"))
+            && config.database + u32::from(count) > Database::COUNT_MAX.into()
+        {
+            let why = "directive \"databases\" reaches database 15, which the log needs: lower it, or \"database\"";
+            problems.push(Problem::at(at, why.to_owned()));
+        }
         let mut tokens = config.tokens.clone();
         tokens.sort_unstable();
         if let (Some(twice), Some(at)) = (tokens.windows(2).find(|pair| pair[0] == pair[1]), line("tokens")) {

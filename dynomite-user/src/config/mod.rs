@@ -27,6 +27,7 @@ use std::time::Duration;
 use dynomite_base::{ConfiguredAddress, HostPort, text_file};
 use dynomite_cluster::{Seed, SeedProvider};
 use dynomite_protocol::Protocol;
+use dynomite_protocol::{Database, Databases};
 use dynomite_ring::{ConsistencyLevel, HashKind, HashTag, Token};
 use dynomite_tls::{Files, Migration};
 
@@ -108,6 +109,7 @@ pub struct Config {
     pub hash: HashKind,
     pub cluster_redirects: bool,
     pub database: u32,
+    pub databases: Option<u8>,
     pub hash_tag: Option<HashTag>,
     pub environment: Platform,
 
@@ -221,6 +223,12 @@ impl Platform {
 }
 
 impl Config {
+    pub fn served_databases(&self) -> Databases {
+        // Several nodes may share a datastore, each with another `database`.
+        let by_default = if self.database == 0 && self.protocol == Protocol::Resp { Database::COUNT_MAX } else { 1 };
+        Databases { first: self.database, count: self.databases.unwrap_or(by_default) }
+    }
+
     /// The state before any option is read. The defaults follow from the table, and required options must be in the
     /// file.
     fn blank(pool: &str) -> Config {
@@ -281,6 +289,7 @@ impl Config {
             hash: HashKind::Murmur,
             cluster_redirects: false,
             database: 0,
+            databases: None,
             hash_tag: None,
             environment: Platform::Aws,
             read_consistency: ConsistencyLevel::DcOne,

@@ -128,8 +128,11 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "The user of the datastore's ACL whose password is requirepass. Clients say the password alone.",
                 |config, value| config.datastore_user = Some(value.text().to_owned());
             "database" Count(0, 1 << 20), Is("0"),
-                "Redis: the number of the database that is served. Clients know it as database 0.",
+                "Redis: the number of the first database that is served. Clients know it as database 0.",
                 |config, value| config.database = value.number();
+            "databases" Count(1, 15), Absent("1"),
+                "Redis: how many databases are served. Without it: 15, or 1 if database is not 0. The node leaves all others alone.",
+                |config, value| config.databases = Some(value.number());
             "datastore_tls" Map(DATASTORE_TLS), Absent(""),
                 "Connections to the datastore use TLS. The fast path in the kernel is off then.";
             "allow_dangerous_commands" Flag, Is("false"), live allow_dangerous_commands,

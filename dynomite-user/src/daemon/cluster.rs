@@ -21,6 +21,7 @@ use dynomite_cluster::{
     ClaimRefusal, Consumers, MemberList, MemberReports, Membership, Observed, OperatorDecision, PeerRegistry, Resolver,
     RingKnowledge, Seed,
 };
+use dynomite_protocol::Database;
 use dynomite_proxy::connection::peers::member;
 use dynomite_replication::commands::SETTLED;
 use dynomite_replication::ranges::takes_writes;
@@ -431,7 +432,7 @@ impl Ring for Cluster {
     }
 
     fn token(&self, key: &[u8]) -> Token {
-        self.config.hash.token(HashTag::of(self.config.hash_tag, key))
+        self.config.hash.token(HashTag::of(self.config.hash_tag, Database::of_name(key).1))
     }
 }
 

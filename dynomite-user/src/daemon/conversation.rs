@@ -26,7 +26,7 @@ pub fn with_datastore(config: &Config, address: &ConfiguredAddress) -> io::Resul
 pub fn with_server(config: &Config, address: &ConfiguredAddress, timeout: Duration) -> io::Result<Conversation> {
     let mut conversation = Conversation::of_datastore(datastore_stream(config, address, timeout)?, config.protocol);
     greeting(config).iter().try_for_each(|frame| conversation.greet(frame))?;
-    Ok(conversation)
+    Ok(conversation.serving(config.served_databases()))
 }
 
 /// Connects without a login.

@@ -64,7 +64,7 @@ pub fn kind() -> String {
 
 pub fn settings_of(config: &Config) -> Settings {
     Settings {
-        database: config.database,
+        databases: config.served_databases(),
         hash: config.hash,
         hash_tag: config.hash_tag,
         bytes_max: config.log_bytes_max,

@@ -230,8 +230,11 @@ pub fn start_workers(
     let peer_registry = PeerRegistry::new(&parts.resolver, registry.control());
     let (inbox, received) = GossipInbox::new();
     let inbox = Some(inbox).filter(|_| config.enable_gossip);
-    if config.protocol == Protocol::Resp && !parts.options.embedded_datastore {
-        datastore_commands::follow(config.clone(), registry.clone()).context("cannot start a thread")?;
+    if parts.options.embedded_datastore {
+        control.datastore.set_databases(1);
+    } else if config.protocol == Protocol::Resp {
+        datastore_commands::follow(config.clone(), control.clone(), registry.clone())
+            .context("cannot start a thread")?;
     }
     let may_return = may_switch(config, &parts.options);
     let has_writer = may_return || control.replication.mode.is_changing();

@@ -60,6 +60,7 @@ fn save(args: &Args, config: &Config, rack: &str, members: &[MemberRow]) -> anyh
         datacenter: config.datacenter.clone(),
         rack: rack.to_owned(),
         database: config.database,
+        databases: config.served_databases().count,
         hash: config.hash.name().to_owned(),
         hash_tag: config.hash_tag.map(|tag| [tag.open, tag.close]),
         ranges,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use dynomite_base::{ConfiguredAddress, HostPort};
 use dynomite_log::Value;
+use dynomite_protocol::Database;
 use dynomite_replication::Conversation;
 
 use crate::config::{Config, DatastoreTlsOptions};
@@ -104,6 +105,11 @@ impl Target {
         // At `dc_one` the copy could outrun the other replicas.
         cluster.ask(&["DYNO_CONFIG:CONN_CONSISTENCY", "dc_quorum"]).context("the node refuses dc_quorum")?;
         Ok(Target { cluster, batch_keys: 8, has_deadlines: None, written: None })
+    }
+
+    /// Lets the next keys be those of this database.
+    pub fn select(&mut self, database: Database) -> anyhow::Result<()> {
+        self.cluster.select(database).with_context(|| format!("the cluster refuses database {}", database.number()))
     }
 
     /// From now on a second copy of a key deletes it if the source no longer has it.

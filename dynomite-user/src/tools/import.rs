@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use dynomite_base::{ConfiguredAddress, HostPort};
 use dynomite_log::Value;
+use dynomite_protocol::Database;
 use dynomite_protocol::resp::info_fields;
 use dynomite_replication::Conversation;
 use tokio::signal::unix::{SignalKind, signal};
@@ -25,6 +26,9 @@ pub struct Args {
     /// redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// for TLS; the password may be in REDISCLI_AUTH
     #[arg(value_name = "URL")]
     url: String,
+    /// The cluster's database that gets the keys [default: the number in the URL]
+    #[arg(long, value_name = "DATABASE")]
+    into: Option<u32>,
     /// End after one copy of all keys, and do not follow writes
     #[arg(long)]
     once: bool,
@@ -45,6 +49,11 @@ pub fn run(args: &Args, config: &Config) -> anyhow::Result<()> {
     let info = source.ask(&["INFO"]).context("the source refuses INFO")?;
     ensure!(!info.contains("dynomite_version:"), "the source is a Dynomite node: use backup and restore");
     ensure!(!info.contains("cluster_enabled:1"), "the source is a node of Redis Cluster");
+    let number = args.into.unwrap_or(client.database);
+    target.select(Database::new(number).with_context(|| format!("a cluster has no database {number}: use --into"))?)?;
+    for (other, keys) in info_fields::keyspace(&info).filter(|(other, _)| *other != client.database) {
+        say!("The source also has {keys} keys in database {other}, which need an import of their own.");
+    }
     let swaps_before = swaps(&mut source)?;
     let reports = (!args.once).then(|| follow(connect(SILENCE)?)).transpose()?;
     reports.iter().for_each(|_| target.follow_deletions());

@@ -22,8 +22,11 @@ pub struct Manifest {
     pub cluster_name: Option<String>,
     pub datacenter: String,
     pub rack: String,
-    /// The database of the RDB files that has the keys.
+    /// The first database of the RDB files that the cluster has served.
     pub database: u32,
+    /// The number of served databases.
+    #[serde(default = "one")]
+    pub databases: u8,
     pub hash: String,
     pub hash_tag: Option<[u8; 2]>,
     pub ranges: Vec<Range>,
@@ -39,6 +42,10 @@ pub struct Range {
     pub tokens: Vec<u32>,
     /// `redis` or `valkey`, and its version.
     pub datastore: String,
+}
+
+fn one() -> u8 {
+    1
 }
 
 fn checksum(path: &Path) -> io::Result<String> {

@@ -6,6 +6,7 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 
 use anyhow::{Context as _, anyhow, ensure};
+use dynomite_protocol::Database;
 use dynomite_replication::Conversation;
 use dynomite_ring::{HashKind, HashTag};
 
@@ -33,7 +34,8 @@ pub fn run(args: &Args, config: &Config) -> anyhow::Result<()> {
     let (manifest, keys) = examine(args, config).context("nothing was restored")?;
     let (mut target, mut copied, mut progress) = (Target::connect(config)?, 0, Progress::new());
     let mut write = || {
-        each_key(args, &manifest, config, |source, batch| {
+        each_key(args, &manifest, config, |source, database, batch| {
+            target.select(database)?;
             target.copy(source, batch)?;
             copied += batch.len();
             progress.show(|| format!("{copied} of {keys} keys are restored"));
@@ -51,7 +53,8 @@ pub fn run(args: &Args, config: &Config) -> anyhow::Result<()> {
 fn examine(args: &Args, config: &Config) -> anyhow::Result<(Manifest, u64)> {
     let manifest = Manifest::load(&args.directory).with_context(|| args.directory.display().to_string())?;
     let (mut target, mut progress, mut keys, mut existing) = (Target::connect(config)?, Progress::new(), 0, 0);
-    each_key(args, &manifest, config, |_, batch| {
+    each_key(args, &manifest, config, |_, database, batch| {
+        target.select(database)?;
         (keys, existing) = (keys + batch.len() as u64, existing + target.count(batch)?);
         progress.show(|| format!("{keys} keys are checked"));
         Ok(())
@@ -83,7 +86,7 @@ fn each_key(
     args: &Args,
     manifest: &Manifest,
     config: &Config,
-    mut take: impl FnMut(&mut Conversation, &[Key]) -> anyhow::Result<()>,
+    mut take: impl FnMut(&mut Conversation, Database, &[Key]) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let hash: HashKind = manifest.hash.parse().map_err(|_| anyhow!("the hash {:?} is unknown", manifest.hash))?;
     let tag = manifest.hash_tag.map(|[open, close]| HashTag { open, close });
@@ -93,13 +96,16 @@ fn each_key(
     let owner = |key: &[u8]| ring.range(hash.token(HashTag::of(tag, key)).0..).chain(&ring).next().map(|(_, at)| *at);
     for (at, range) in manifest.ranges.iter().enumerate() {
         let program = args.server.clone().map_or_else(|| loader::program_for(&range.datastore), Ok)?;
-        let client = copy::anonymous(config, manifest.database);
+        let client = Config { databases: Some(manifest.databases), ..copy::anonymous(config, manifest.database) };
         let (_loader, mut source) = Loader::start(&program, &args.directory.join(&range.file), &client)
             .with_context(|| format!("{} is from {}", range.file, range.datastore.escape_debug()))?;
-        copy::scan(&mut source, &[], |source, mut keys| {
-            keys.retain(|key| owner(key) == Some(at));
-            take(source, &keys)
-        })?;
+        for database in source.used_databases()? {
+            source.select(database)?;
+            copy::scan(&mut source, &[], |source, mut keys| {
+                keys.retain(|key| owner(key) == Some(at));
+                take(source, database, &keys)
+            })?;
+        }
     }
     Ok(())
 }

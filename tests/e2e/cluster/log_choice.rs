@@ -99,7 +99,7 @@ fn a_cluster_with_keys_begins_plain_and_so_does_a_node_that_is_replaced_in_it() 
 }
 
 /// Starts a cluster that is plain because of its last node.
-fn start_plain(shape: Shape) -> Option<Cluster> {
+pub fn start_plain(shape: Shape) -> Option<Cluster> {
     let mut cluster = start(shape)?;
     let (last, others) = cluster.members.split_last_mut().unwrap();
     assert_eq!(last.node.stop(), Some(0));
@@ -110,7 +110,7 @@ fn start_plain(shape: Shape) -> Option<Cluster> {
     Some(cluster)
 }
 
-fn restart_as_auto(node: &mut Node) {
+pub fn restart_as_auto(node: &mut Node) {
     assert_eq!(node.stop(), Some(0));
     node.settings.lines.push("replication: auto".into());
     node.restart();

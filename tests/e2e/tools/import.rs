@@ -19,7 +19,7 @@ fn follow_writes() {
     fill(&mut client);
     client.call(["FUNCTION", "LOAD", "#!lua name=gone\nredis.register_function('g', function() end)"]);
     cluster.until_led();
-    let line = format!("import redis://:p%40ss+%2Fword@{}/3", source.address());
+    let line = format!("import redis://:p%40ss+%2Fword@{}/3 --into 0", source.address());
     let import = command(&cluster.members[0].node.write_configuration(), &line);
     let mut import = Process::start(&import, &directory.path().join("log")).unwrap();
     // These writes meet the first copy, and what follows it.

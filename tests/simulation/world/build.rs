@@ -130,7 +130,7 @@ impl World {
             redirects: false,
             client_port: 0,
             names_clients: false,
-            database: 0,
+            databases: Default::default(),
             timeout: TIMEOUT,
             outstanding_max: 10_000,
             compares_clocks: true,

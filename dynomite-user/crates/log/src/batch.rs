@@ -12,7 +12,7 @@ use dynomite_protocol::resp::head::{ValueHead, number};
 use dynomite_protocol::resp::scan::ReplyScanner;
 use dynomite_protocol::resp::state::{EXEC, MULTI};
 use dynomite_protocol::resp::{encode, facts, transaction};
-use dynomite_protocol::{Refusal, Request, Scanned};
+use dynomite_protocol::{Database, Databases, Refusal, Request, Scanned};
 
 use crate::recorder::APPLY;
 
@@ -53,6 +53,11 @@ impl<'a> Frames<'a> {
 pub struct Batch {
     commands: Vec<u8>,
     count: usize,
+    databases: Databases,
+    /// The database of the next command.
+    selected: Database,
+    /// The changes of the database, by the command that they precede. They are sent, but are not counted and have no reply.
+    selections: BTreeMap<usize, Vec<u8>>,
     /// The commands of each client's request. They are executed together or not at all.
     requests: Vec<Range<usize>>,
     /// The first command of the marker. Without the marker nothing is executed.
@@ -80,6 +85,33 @@ pub enum Progress<'a> {
 const QUEUED: &[u8] = b"+QUEUED\r\n";
 
 impl Batch {
+    pub fn new(databases: Databases) -> Batch {
+        Batch { databases, ..Batch::default() }
+    }
+
+    /// Lets the next commands work in this database.
+    #[inline]
+    pub fn select(&mut self, database: Database) {
+        if std::mem::replace(&mut self.selected, database) != database {
+            self.selections.insert(self.count, self.databases.select(database));
+        }
+    }
+
+    /// Selects the database of a name, and returns its key.
+    #[inline]
+    pub fn select_for<'a>(&mut self, name: &'a [u8]) -> &'a [u8] {
+        let (database, key) = Database::of_name(name);
+        self.select(database);
+        key
+    }
+
+    /// Adds the commands of `push` for the database of the writer's own keys, and a SELECT before and behind them.
+    pub fn in_own_database(&mut self, own: u32, push: impl FnOnce(&mut Batch)) {
+        self.push_words(&[b"SELECT", own.to_string().as_bytes()]);
+        push(self);
+        self.push(&self.databases.select(self.selected));
+    }
+
     pub fn count(&self) -> usize {
         self.count
     }
@@ -110,8 +142,9 @@ impl Batch {
         self.requests.push(first..self.count);
     }
 
+    /// The marker's last command leaves the connection in the first database.
     pub fn begin_marker(&mut self) {
-        self.marker = self.count;
+        (self.marker, self.selected) = (self.count, Database::FIRST);
     }
 
     pub fn marker(&self) -> usize {
@@ -126,22 +159,39 @@ impl Batch {
         Frames(&self.commands).enumerate().filter(|(at, _)| !self.refusals.contains_key(at))
     }
 
+    /// Returns what the datastore gets. A change of the database has no position.
+    fn sent(&self) -> impl Iterator<Item = (Option<usize>, &[u8])> {
+        Frames(&self.commands).enumerate().flat_map(|(at, command)| {
+            let selection = self.selections.get(&at).map(|selection| (None, &selection[..]));
+            selection.into_iter().chain((!self.refusals.contains_key(&at)).then_some((Some(at), command)))
+        })
+    }
+
+    fn count_sent(&self) -> usize {
+        self.count + self.selections.len() - self.refusals.len()
+    }
+
+    /// Returns true if the datastore gets exactly the commands that were pushed.
+    fn is_sent_as_pushed(&self) -> bool {
+        self.refusals.is_empty() && self.selections.is_empty()
+    }
+
     pub fn send(&mut self, out: &mut Vec<u8>) {
         (self.received, self.errors) = (0, Vec::new());
         if self.is_scripted {
-            return write_script(&self.unrefused().map(|(_, command)| command).collect::<Vec<_>>(), out);
+            return write_script(&self.sent().map(|(_, command)| command).collect::<Vec<_>>(), out);
         }
         out.extend_from_slice(MULTI);
-        match self.refusals.is_empty() {
+        match self.is_sent_as_pushed() {
             true => out.extend_from_slice(&self.commands),
-            false => self.unrefused().for_each(|(_, command)| out.extend_from_slice(command)),
+            false => self.sent().for_each(|(_, command)| out.extend_from_slice(command)),
         }
         out.extend_from_slice(EXEC);
     }
 
     /// Reads replies. Returns how many bytes it has used.
     pub fn receive<'a>(&mut self, inbox: &'a [u8]) -> (usize, Progress<'a>) {
-        let before_result = if self.is_scripted { 0 } else { self.count - self.refusals.len() + 1 };
+        let before_result = if self.is_scripted { 0 } else { self.count_sent() + 1 };
         let mut used = 0;
         loop {
             while self.received < before_result && inbox[used..].starts_with(QUEUED) {
@@ -166,17 +216,23 @@ impl Batch {
 
     fn on_result<'a>(&mut self, result: &'a [u8]) -> Progress<'a> {
         if let (b'*', ValueHead::Number { value, next }) = (result[0], number(result, 1)) {
-            if usize::try_from(value) != Ok(self.count - self.refusals.len()) {
+            if usize::try_from(value) != Ok(self.count_sent()) {
                 return Progress::Broken;
             }
-            if self.refusals.is_empty() {
+            if self.is_sent_as_pushed() {
                 return Progress::Executed(result[next..].into());
             }
-            let mut executed = Frames(&result[next..]);
-            let replies = (0..self.count).flat_map(|at| self.refusal(at).unwrap_or_else(|| executed.take_one()));
-            return Progress::Executed(replies.copied().collect::<Vec<u8>>().into());
+            let (mut executed, mut replies) = (Frames(&result[next..]), Vec::with_capacity(result.len()));
+            for at in 0..self.count {
+                if self.selections.contains_key(&at) && executed.take_one() != b"+OK\r\n" {
+                    return Progress::Broken;
+                }
+                replies.extend_from_slice(self.refusal(at).unwrap_or_else(|| executed.take_one()));
+            }
+            return Progress::Executed(replies.into());
         }
-        let sent: Vec<usize> = self.unrefused().map(|(at, _)| at).collect();
+        // A refused change of the database stops the batch, as a refused marker does.
+        let sent: Vec<usize> = self.sent().map(|(at, _)| at.unwrap_or(self.marker)).collect();
         let errors: Vec<_> = self.errors.drain(..).map(|(at, error)| (sent[at], error)).collect();
         // The datastore's state may change while it queues a batch, so that it refuses only a part for a reason that concerns all.
         let is_of_state = |error: &[u8]| Refusal::of(error).is_some_and(|why| why != Refusal::NotAuthenticated);
@@ -246,6 +302,25 @@ mod tests {
             _ => panic!("{error} has not ended the batch"),
         }
         Ok(String::from_utf8(out).unwrap())
+    }
+
+    #[test]
+    fn a_change_of_the_database_has_no_reply_and_is_never_left_out() {
+        let (mut batch, mut out) = (Batch::new(Databases { first: 2, count: 2 }), Vec::new());
+        batch.select(Database::new(1).unwrap());
+        ["first", "second"].iter().for_each(|key| batch.push_words(&[b"INCR", key.as_bytes()]));
+        batch.begin_marker();
+        batch.push_words(&[b"PING"]);
+        batch.send(&mut Vec::new());
+        let refused = batch.receive(b"+OK\r\n-NOPERM db\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n-EXECABORT\r\n").1;
+        assert!(matches!(refused, Progress::Refused(error) if error == "NOPERM db"));
+        batch.send(&mut Vec::new());
+        batch.receive(b"+OK\r\n+QUEUED\r\n-NOPERM key\r\n+QUEUED\r\n+QUEUED\r\n-EXECABORT\r\n");
+        batch.send(&mut out);
+        let line = |frame| Arguments::of(frame).map(String::from_utf8_lossy).collect::<Vec<_>>().join(" ");
+        assert_eq!(Frames(&out).map(line).collect::<Vec<_>>(), ["MULTI", "SELECT 3", "INCR second", "PING", "EXEC"]);
+        let executed = batch.receive(b"+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*3\r\n+OK\r\n:1\r\n+PONG\r\n").1;
+        assert!(matches!(executed, Progress::Executed(replies) if *replies == *b"-NOPERM key\r\n:1\r\n+PONG\r\n"));
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dynomite_protocol::Database;
 use dynomite_ring::TokenSet;
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +28,8 @@ pub struct Call {
     /// The id of the shard. The writer sets it.
     pub shard: u64,
     pub level: Level,
+    /// The number of the client's database.
+    pub database: u8,
     /// The leader executes the call at `Level::One`, too.
     pub needs_leader: bool,
     pub has_writes: bool,
@@ -49,6 +52,11 @@ pub struct Call {
 }
 
 impl Call {
+    #[inline]
+    pub(crate) fn database(&self) -> Database {
+        Database::new(self.database).unwrap_or_default()
+    }
+
     /// Takes the time that has passed from the call's limit.
     pub(crate) fn shorten(&mut self, passed: Duration) {
         match &mut self.wait {
@@ -102,11 +110,16 @@ pub enum Failure {
     PeerLost,
     /// The call may have been executed.
     DatastoreLost,
+    /// The call was not executed, because the replica does not serve its database.
+    NoDatabase,
 }
 
 impl Failure {
     pub(crate) fn is_not_executed(self) -> bool {
-        matches!(self, Failure::NoReplica | Failure::NoLeader | Failure::LogFull | Failure::DiskFailed)
+        matches!(
+            self,
+            Failure::NoReplica | Failure::NoLeader | Failure::LogFull | Failure::DiskFailed | Failure::NoDatabase
+        )
     }
 
     /// Returns a failure that leaves open whether the call was executed.
@@ -124,6 +137,9 @@ impl Failure {
             Failure::Unconfirmed => "Dynomite: Failed to achieve Quorum (the request is not confirmed)",
             Failure::PeerLost => "Peer: Peer Node refused connection",
             Failure::DatastoreLost => "Storage: Datastore refused connection",
+            Failure::NoDatabase => {
+                "Dynomite: A replica does not serve this database; give all nodes the same `databases`"
+            }
         }
     }
 }

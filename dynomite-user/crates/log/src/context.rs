@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dynomite_base::Moment;
+use dynomite_protocol::{Database, Databases};
 use dynomite_ring::{HashKind, HashTag, Token, TokenSet};
 
 use crate::call::{Caller, Outcome};
@@ -22,8 +23,7 @@ use crate::watches::Watches;
 
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The database that the node serves.
-    pub database: u32,
+    pub databases: Databases,
     pub hash: HashKind,
     pub hash_tag: Option<HashTag>,
     /// The first commands of a connection to the datastore. Each has one reply.
@@ -45,7 +45,7 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Settings {
         Settings {
-            database: 0,
+            databases: Databases::default(),
             hash: HashKind::Murmur,
             hash_tag: None,
             greeting: Vec::new(),
@@ -60,9 +60,9 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Returns the database of the writer's own keys. Clients see none of them, because it is not the one that is served.
+    /// Returns the database of the writer's own keys. Clients see none of them, because it is not served.
     pub fn own_database(&self) -> u32 {
-        if self.database == 15 { 14 } else { 15 }
+        if self.databases.first == 15 { 14 } else { 15 }
     }
 
     /// Returns the key with the markers of all shards, and the key that exists from a change to the log until the replicas are
@@ -82,7 +82,7 @@ impl Settings {
     }
 
     pub(crate) fn own_key(&self, name: &str) -> String {
-        format!("dyn_o_mite:log:{}:{name}", self.database)
+        format!("dyn_o_mite:log:{}:{name}", self.databases.first)
     }
 }
 
@@ -198,12 +198,13 @@ impl Context {
 
     #[inline]
     pub fn is_in_range(&self, key: &[u8]) -> bool {
-        self.tokens.contains(self.settings.token(key))
+        self.tokens.contains(self.settings.token(Database::of_name(key).1))
     }
 
     /// Returns true if this replica is responsible for a key of its datastore. A script may write a key of any token.
     pub fn holds(&self, key: &[u8]) -> bool {
-        self.is_alone || key == FUNCTIONS || self.is_in_range(key)
+        (self.is_alone || key == FUNCTIONS || self.is_in_range(key))
+            && self.settings.databases.contains(Database::of_name(key).0)
     }
 
     pub fn next_stamp(&mut self) -> u64 {

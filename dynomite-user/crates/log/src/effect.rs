@@ -7,7 +7,10 @@ pub mod forms;
 mod reply;
 mod streams;
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
+use dynomite_protocol::Database;
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::encode;
 use serde::{Deserialize, Serialize};
@@ -49,6 +52,8 @@ pub enum Kind {
     Message,
     /// HPEXPIRETIME of one field. It writes nothing, and its probe is the origin's reply.
     FieldProbe,
+    /// The next effects belong to the database whose number is the probe. It has no command, and `Effects` does not return it.
+    Select,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +70,7 @@ pub struct Head {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Effect {
     pub head: Head,
+    pub database: Database,
     pub key: Bytes,
     pub command: Bytes,
 }
@@ -88,29 +94,51 @@ impl Head {
     }
 }
 
+/// Puts the effects from this position on into a database. Other effects belong to the first one.
+#[inline]
+pub fn move_into(database: Database, effects: &mut Vec<u8>, start: usize) {
+    if !database.is_first() && effects.len() > start {
+        let select = |database: Database| Head { probe: database.number().into(), ..Head::of(Kind::Select) };
+        let moved = effects.split_off(start);
+        select(database).write(b"", effects);
+        effects.extend_from_slice(&moved);
+        select(Database::FIRST).write(b"", effects);
+    }
+}
+
+/// Returns the name of a key that is a part of `whole`.
+#[inline]
+pub fn name_in(whole: &Bytes, database: Database, key: &[u8]) -> Bytes {
+    match database.name(key) {
+        Cow::Borrowed(key) => whole.slice_ref(key),
+        Cow::Owned(name) => name.into(),
+    }
+}
+
 impl Effect {
-    pub fn new(head: Head, command: Bytes) -> Option<Effect> {
+    pub fn new(head: Head, database: Database, command: Bytes) -> Option<Effect> {
         let key = match head.key_at {
             0 => Bytes::from_static(FUNCTIONS),
-            at => command.slice_ref(Arguments::of(&command).nth(at.into())?),
+            at => name_in(&command, database, Arguments::of(&command).nth(at.into())?),
         };
-        Some(Effect { head, key, command })
+        Some(Effect { head, database, key, command })
     }
 
     /// Returns the effect that gives a key this value and no deadline.
-    pub fn restoring(key: &[u8], dump: Option<&[u8]>) -> Effect {
+    pub fn restoring(name: &[u8], dump: Option<&[u8]>) -> Effect {
+        let (database, key) = Database::of_name(name);
         let (mut command, mut head) = (Vec::new(), Head::of(Kind::Overwrite));
         let portable = dump.map(dump::portable);
         let dump = portable.as_deref();
         match dump {
-            _ if key == FUNCTIONS => {
+            _ if name == FUNCTIONS => {
                 head.key_at = 0;
                 encode::command(&[b"FUNCTION", &b"RESTORE"[..], dump.unwrap_or_default(), b"FLUSH"], &mut command);
             }
             Some(dump) => encode::command(&[b"RESTORE", key, b"0", dump, b"REPLACE"], &mut command),
             None => encode::command(&[b"DEL", key], &mut command),
         }
-        Effect { head, key: Bytes::copy_from_slice(key), command: command.into() }
+        Effect { head, database, key: Bytes::copy_from_slice(name), command: command.into() }
     }
 
     pub fn has_key(&self) -> bool {
@@ -143,7 +171,7 @@ impl Effect {
         let words: Vec<&[u8]> = words[..2].iter().chain(kept).copied().collect();
         let mut command = Vec::new();
         encode::command(&words, &mut command);
-        Effect::new(self.head, command.into()).filter(|_| words.len() > 2)
+        Effect::new(self.head, self.database, command.into()).filter(|_| words.len() > 2)
     }
 
     /// Returns the deadlines that the effect has found or sets.
@@ -156,11 +184,12 @@ impl Effect {
 pub struct Effects<'a> {
     all: &'a Bytes,
     rest: &'a [u8],
+    database: Database,
 }
 
 impl<'a> Effects<'a> {
     pub fn of(all: &'a Bytes) -> Effects<'a> {
-        Effects { all, rest: all }
+        Effects { all, rest: all, database: Database::FIRST }
     }
 }
 
@@ -168,9 +197,14 @@ impl Iterator for Effects<'_> {
     type Item = Effect;
 
     fn next(&mut self) -> Option<Effect> {
-        let ((head, len), rest) = postcard::take_from_bytes::<(Head, usize)>(self.rest).ok()?;
-        let (command, rest) = rest.split_at_checked(len)?;
-        self.rest = rest;
-        Effect::new(head, self.all.slice_ref(command))
+        loop {
+            let ((head, len), rest) = postcard::take_from_bytes::<(Head, usize)>(self.rest).ok()?;
+            let (command, rest) = rest.split_at_checked(len)?;
+            self.rest = rest;
+            if head.kind != Kind::Select {
+                return Effect::new(head, self.database, self.all.slice_ref(command));
+            }
+            self.database = Database::new(head.probe)?;
+        }
     }
 }

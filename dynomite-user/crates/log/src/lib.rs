@@ -2,13 +2,15 @@
 //! Pure: the caller passes time, messages and the datastore's replies to a `Writer`, and performs its `Output`.
 //! `docs/internals/log.md` explains the rules.
 //!
+//! A *key* is a name that includes its database (`Database::name`), except within requests and commands.
+//!
 //! In reading order:
 //!
 //! | module | job |
 //! |---|---|
 //! | `position`, `entry`, `effect`, `store` | the log in memory |
 //! | `call`, `router` | a client's requests, and the replica that executes them |
-//! | `replica`, `batch`, `marker`, `recorder` | the transactions on this node's datastore |
+//! | `replica`, `batch`, `scan`, `marker`, `recorder` | the transactions on this node's datastore |
 //! | `merge`, `doubts` | concurrent writes, and keys that need a copy |
 //! | `election` | the leader of a datacenter, and its decisions |
 //! | `shard`, `members`, `writer` | the replicas of one shard, and all shards of a node |
@@ -32,6 +34,7 @@ mod recorder;
 mod replica;
 mod router;
 pub mod rules;
+mod scan;
 mod shard;
 mod status;
 mod store;
@@ -49,4 +52,4 @@ pub use status::{Counts, PeerLag, Status};
 pub use writer::{FileChange, Output, Writer};
 
 /// The version of the messages. Two nodes have a common log only if theirs are equal.
-pub const VERSION: u8 = 2;
+pub const VERSION: u8 = 3;

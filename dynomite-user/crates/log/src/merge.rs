@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
+use dynomite_protocol::Database;
 use smallvec::{SmallVec, smallvec};
 
 use crate::doubts::Trouble;
@@ -53,7 +54,9 @@ fn class_of(kind: Kind) -> Class {
         Kind::SetMember => Class::Set,
         Kind::SortedPut | Kind::SortedDelete => Class::SortedSet,
         Kind::StreamAdd => Class::Stream,
-        Kind::Other | Kind::Overwrite | Kind::Image | Kind::Flush | Kind::Message | Kind::FieldProbe => Class::Other,
+        Kind::Other | Kind::Overwrite | Kind::Image | Kind::Flush | Kind::Message | Kind::FieldProbe | Kind::Select => {
+            Class::Other
+        }
     }
 }
 
@@ -186,7 +189,8 @@ pub fn judge_probe(here: i64, there: i64, setting: Setting) -> Option<Trouble> {
 #[derive(Clone, Default)]
 pub struct Window {
     keys: HashMap<Bytes, History>,
-    pub flushed: Stamp,
+    /// The last flush of each database.
+    flushed: [Stamp; Database::COUNT_MAX as usize],
     /// The first and the last entry of each stream that the histories contain.
     covered: BTreeMap<Origin, (u64, u64)>,
     pub effects: usize,
@@ -217,15 +221,23 @@ impl Window {
         for effect in entry.effects() {
             self.effects += 1;
             match effect.head.kind {
-                Kind::Flush => self.flushed = self.flushed.max(entry.stamp()),
+                Kind::Flush => {
+                    self.flushed[usize::from(effect.database.number())] = self.flushed(&effect).max(entry.stamp())
+                }
                 Kind::Message => {}
                 _ => self.keys.entry(effect.key.clone()).or_default().add(entry, &effect),
             }
         }
     }
 
+    /// Returns the stamp of the last flush of an effect's database.
+    pub fn flushed(&self, effect: &Effect) -> Stamp {
+        self.flushed[usize::from(effect.database.number())]
+    }
+
     pub fn merge(&self, entry: &Entry, effect: Effect, now: u64) -> Merged {
-        let is_flushed = self.flushed > entry.stamp() && effect.key != FUNCTIONS;
+        let flushed = self.flushed(&effect);
+        let is_flushed = flushed > entry.stamp() && effect.key != FUNCTIONS;
         let mut merged = match self.keys.get(&effect.key) {
             Some(history) => history.merge(entry, effect, now),
             None => Merged::unopposed(entry, effect),
@@ -234,7 +246,7 @@ impl Window {
             (merged.effects, merged.differs) = (SmallVec::new(), false);
         }
         // A concurrent flush explains a key that is missing.
-        merged.setting.is_concurrent |= self.flushed != Stamp::default();
+        merged.setting.is_concurrent |= flushed != Stamp::default();
         merged
     }
 

@@ -40,7 +40,7 @@ impl Recorder {
             let text = lines.filter(|line| !line.starts_with("--")).collect::<Vec<_>>().join(" ");
             let text = text
                 .replace("@OWN_DATABASE@", &settings.own_database().to_string())
-                .replace("@DATABASE@", &settings.database.to_string())
+                .replace("@DATABASE@", &settings.databases.first.to_string())
                 .replace("@LIST@", &settings.own_key("recording"))
                 .replace("@FORMS@", &forms::all())
                 .replace("@OPTIONS@", &forms::syntaxes());

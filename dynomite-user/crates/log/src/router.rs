@@ -22,6 +22,7 @@ use dynomite_protocol::{PopFrom, Replay, ScriptUse};
 use crate::batch::each_request;
 use crate::call::{Call, Caller, Failure, Outcome, Replies};
 use crate::context::{Context, Event};
+use crate::effect::name_in;
 use crate::entry::Term;
 use crate::message::{Fitness, Message, Route};
 use crate::position::{NodeId, Vector};
@@ -206,7 +207,8 @@ impl Router {
             if let Some(blocking) = &mut task.blocking {
                 if blocking.keys.is_empty() {
                     each_request(&task.call.frames, |request| {
-                        blocking.keys = request.keys().map(Bytes::copy_from_slice).collect();
+                        blocking.keys =
+                            request.keys().map(|key| name_in(&task.call.frames, task.call.database(), key)).collect();
                         let replay = request.command.replay();
                         let kind = (replay != Some(Replay::ReadGroup))
                             .then_some(replay == Some(Replay::Pop(PopFrom::SortedSet)));

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dynomite_base::Moment;
+use dynomite_protocol::Database;
 
 use crate::call::Guard;
 use crate::rules::Rule;
@@ -51,6 +52,10 @@ impl Watches {
         {
             one.written = self.ticks;
         }
+    }
+
+    pub fn touch_database(&mut self, database: Database) {
+        self.keys.retain(|key, _| Database::of_name(key).0 != database);
     }
 
     pub fn touch_all(&mut self) {

@@ -3,6 +3,7 @@
 pub mod c_peer;
 pub mod codec;
 pub mod commands;
+mod database;
 pub mod keys;
 pub mod memcache;
 mod merge;
@@ -19,6 +20,7 @@ pub use commands::{
     Across, Command, CommandFamily, Flags, Handler, Keys, Kind, Needs, PeerCall, PopFrom, Replay, Routing, ScriptUse,
     Stateful, Ttl, Verb,
 };
+pub use database::{Database, Databases};
 pub use keys::Key;
 pub use merge::Merge;
 pub use refusal::Refusal;

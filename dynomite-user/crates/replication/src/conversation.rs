@@ -1,7 +1,7 @@
 //! Commands to a datastore, directly or through its node: one at a time, several in a row, or one to several nodes at once. They block.
 //! Owns: requests and replies on one connection. Knows nothing of: sockets, TLS. The simulation has a stream of its own.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 
@@ -9,8 +9,8 @@ use dynomite_protocol::codec::question;
 use dynomite_protocol::peer::decode::hello;
 use dynomite_protocol::peer::{DecodedReply, GossipScan, Message, MessageScan, PeerClientCodec, scan};
 use dynomite_protocol::resp::arguments::Arguments;
-use dynomite_protocol::resp::encode;
-use dynomite_protocol::{Expect, Protocol, ReplyScanner, Scanned};
+use dynomite_protocol::resp::{encode, info_fields};
+use dynomite_protocol::{Database, Databases, Expect, Protocol, ReplyScanner, Scanned};
 use dynomite_state::{Handshake, Versions, WriteTracker};
 
 /// No reply is longer, whatever a key holds.
@@ -27,6 +27,8 @@ pub struct Conversation {
     stream: Box<dyn Duplex>,
     inbox: ReplyBuffer,
     with: Counterpart,
+    databases: Databases,
+    selected: Database,
     /// Unanswered writes to this node's own datastore.
     writes: WriteTracker,
     /// For each request without a reply whether it is one of `writes`.
@@ -73,6 +75,8 @@ impl Conversation {
             stream,
             inbox: ReplyBuffer::default(),
             with,
+            databases: Databases { first: 0, count: 1 },
+            selected: Database::FIRST,
             writes: WriteTracker::default(),
             counted: VecDeque::new(),
             outbox: Vec::new(),
@@ -84,6 +88,49 @@ impl Conversation {
     /// The conversation is with this node's own datastore, and changes keys that workers may have in memory.
     pub fn counting(self, versions: Option<Arc<Versions>>) -> Conversation {
         Conversation { writes: WriteTracker::new(versions), ..self }
+    }
+
+    /// The conversation is with a datastore that has these databases.
+    pub fn serving(self, databases: Databases) -> Conversation {
+        Conversation { databases, ..self }
+    }
+
+    /// Lets the next commands work in a database. No reply may be outstanding.
+    pub fn select(&mut self, database: Database) -> io::Result<()> {
+        if self.selected != database && matches!(self.with, Counterpart::Datastore(_)) {
+            self.ask(&["SELECT", &self.databases.at_datastore(database).to_string()])?;
+        }
+        self.selected = database;
+        Ok(())
+    }
+
+    /// Calls `act` in a database, and returns to the first one.
+    pub fn within<T>(
+        &mut self,
+        database: Database,
+        act: impl FnOnce(&mut Conversation) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let result = self.select(database).and_then(|()| act(self));
+        let returned = self.select(Database::FIRST);
+        // The next command would meet the wrong database.
+        self.inbox.is_broken |= returned.is_err();
+        result.and_then(|result| returned.map(|()| result))
+    }
+
+    /// Returns the first database of a datastore, and the other served ones that have keys.
+    pub fn used_databases(&mut self) -> io::Result<BTreeSet<Database>> {
+        self.used_of(self.databases)
+    }
+
+    /// The same for the datastore of a node that serves these databases.
+    pub(crate) fn used_of(&mut self, served: Databases) -> io::Result<BTreeSet<Database>> {
+        let info = if served.count > 1 && !self.is_c() { self.ask(&["INFO", "keyspace"])? } else { String::new() };
+        let used = info_fields::keyspace(&info).filter_map(|(number, _)| served.of_datastore(number));
+        Ok(used.chain([Database::FIRST]).collect())
+    }
+
+    pub(crate) fn databases(&self) -> Databases {
+        self.databases
     }
 
     /// Sends a complete request, and waits for its reply.
@@ -107,6 +154,27 @@ impl Conversation {
     pub fn scan(&mut self, cursor: &[u8], count: &str) -> io::Result<(Vec<u8>, Vec<Vec<u8>>)> {
         self.send(&[&b"SCAN"[..], cursor, b"COUNT", count.as_bytes()])?;
         self.receive_as(|frame| if frame.starts_with(b"*") { scanned(frame) } else { Err(refusal(frame)) })
+    }
+
+    /// The same in a database. It returns names (`Database::name`).
+    pub(crate) fn scan_in(
+        &mut self,
+        database: Database,
+        cursor: &[u8],
+        count: &str,
+    ) -> io::Result<(Vec<u8>, Vec<Vec<u8>>)> {
+        let (next, keys) = self.within(database, |node| node.scan(cursor, count))?;
+        Ok((next, keys.iter().map(|key| database.name(key).into_owned()).collect()))
+    }
+
+    /// Deletes the keys with these names. Returns how many there were.
+    pub(crate) fn unlink(&mut self, names: &[&[u8]]) -> io::Result<u64> {
+        let mut deleted = 0;
+        for (database, keys) in Database::runs(names) {
+            let count = self.within(database, |node| node.ask(&[&[&b"UNLINK"[..]], &keys[..]].concat()))?;
+            deleted += count.parse().unwrap_or(0);
+        }
+        Ok(deleted)
     }
 
     pub fn send(&mut self, words: &[impl AsRef<[u8]>]) -> io::Result<()> {
@@ -135,7 +203,7 @@ impl Conversation {
                 self.counted.push_back(self.writes.begin(request, true));
                 self.outbox.extend_from_slice(request);
             }
-            Counterpart::Node(codec) => codec.write(request, expect, &mut self.outbox),
+            Counterpart::Node(codec) => codec.write(&self.selected.for_peer(request), expect, &mut self.outbox),
         }
     }
 

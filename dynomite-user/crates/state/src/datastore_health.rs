@@ -67,6 +67,8 @@ pub struct DatastoreHealth {
     changes: Changes,
     /// A bit for each `DatastoreFault`. It is derived from `reports`, so that requests take no lock.
     faults: AtomicU8,
+    /// How many of the served databases the datastore has; 0: it has not been asked yet.
+    databases: AtomicU8,
     has_replicas: AtomicBool,
     is_verified: AtomicBool,
     reports: Mutex<HealthReports>,
@@ -103,6 +105,15 @@ impl Unhandled {
 impl DatastoreHealth {
     pub(crate) fn new(changes: Changes) -> DatastoreHealth {
         DatastoreHealth { changes, ..DatastoreHealth::default() }
+    }
+
+    /// Returns how many of the served databases the datastore has, once that is known.
+    pub fn databases(&self) -> Option<u8> {
+        Some(self.databases.load(Ordering::Relaxed)).filter(|count| *count > 0)
+    }
+
+    pub fn set_databases(&self, count: u8) {
+        self.databases.store(count, Ordering::Relaxed);
     }
 
     #[inline]

@@ -157,12 +157,15 @@ impl Chooser<'_> {
     fn look_at_datastore(&self) -> io::Result<Content> {
         let mut datastore = self.cluster.datastore()?;
         let keys = ask(&mut datastore, "DBSIZE")?;
+        let has_other_keys = datastore.used_databases().is_ok_and(|used| used.len() > 1);
         let is_selected = !ask(&mut datastore, &format!("SELECT {}", self.settings.own_database()))?.starts_with(b"-");
         let marker = ask(&mut datastore, &format!("EXISTS {}", self.settings.own_keys()[0]))?;
-        Ok(match &keys[..] {
-            _ if is_selected && marker == b":1\r\n" && !is_denial(&keys) => Content::Logged,
-            [b':', b'1'..=b'9', ..] => Content::Unsuited(HAD_KEYS.to_owned()),
-            _ => self.refusal()?.map_or(Content::Empty, Content::Unsuited),
+        Ok(match () {
+            () if is_selected && marker == b":1\r\n" && !is_denial(&keys) => Content::Logged,
+            () if has_other_keys || matches!(keys[..], [b':', b'1'..=b'9', ..]) => {
+                Content::Unsuited(HAD_KEYS.to_owned())
+            }
+            () => self.refusal()?.map_or(Content::Empty, Content::Unsuited),
         })
     }
 

@@ -5,6 +5,7 @@
 use std::sync::OnceLock;
 
 use dynomite_base::stats::COMMANDS_MAX;
+use dynomite_protocol::Database;
 use dynomite_protocol::resp::options;
 use dynomite_protocol::{Command, Flags, Keys, PopFrom, Replay, Request};
 use smallvec::SmallVec;
@@ -227,7 +228,7 @@ impl Execution<'_> {
             Form::Fields => return fields::write_effects(&mut self, key, out).is_some(),
             // The caller compares the keys, unless it lacks their values.
             Form::Changes => return false,
-            Form::Flush => Head { key_at: 0, ..Head::of(Kind::Flush) }.write_words(&[b"FLUSHDB", b"ASYNC"], out),
+            Form::Flush => write_flush(out),
             Form::Message => Head::of(Kind::Message).write(request.frame, out),
             Form::Functions => Head { key_at: 0, ..Head::of(Kind::Other) }.write(request.frame, out),
             _ => return self.write_by_words(key, out).is_some(),
@@ -343,8 +344,12 @@ fn list_end(is_head: bool) -> &'static [u8] {
     if is_head { b"1" } else { b"-1" }
 }
 
+pub fn write_flush(out: &mut Vec<u8>) {
+    Head { key_at: 0, ..Head::of(Kind::Flush) }.write_words(&[b"FLUSHDB", b"ASYNC"], out);
+}
+
 pub fn write_value(key: &[u8], deadline: i64, dump: Option<&[u8]>, out: &mut Vec<u8>) {
-    Head::of(Kind::Overwrite).write(&Effect::restoring(key, dump).command, out);
+    Head::of(Kind::Overwrite).write(&Effect::restoring(&Database::FIRST.name(key), dump).command, out);
     if deadline >= 0 {
         write_deadline(Head::of(Kind::Deadline), key, deadline, out);
     }

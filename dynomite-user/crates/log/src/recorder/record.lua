@@ -1,6 +1,8 @@
 -- Executes a command of a client's script, and records a write with the observations that its form asks for.
 -- `records.rs` describes a record. `dyno_forms` holds the forms of the commands that the script's text names.
 -- The list exists only during a batch of the writer, so a script that is called past the node records nothing.
+-- Its first element is the number of the script's database.
+local dyno_database
 local function dyno_record(record)
   local call, type, count = redis.call, type, 1
   record[1] = cmsgpack.pack(record)
@@ -13,7 +15,8 @@ local function dyno_record(record)
   call('SELECT', '@OWN_DATABASE@')
   -- `unpack` is limited to about 8000 values.
   for at = 1, count, 4000 do call('RPUSHX', '@LIST@', unpack(record, at, count < at + 4000 and count or at + 3999)) end
-  call('SELECT', '@DATABASE@')
+  dyno_database = dyno_database or call('LINDEX', '@LIST@', '0') or '@DATABASE@'
+  call('SELECT', dyno_database)
 end
 -- Datastores cut a stream at different places for `~`, so the limit becomes exact.
 local function dyno_exact(...)

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dynomite_protocol::Refusal;
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::learned;
+use dynomite_protocol::{Database, Refusal};
 
 use super::Replica;
 use super::batches::Flight;
@@ -48,8 +48,7 @@ pub enum Step {
         trouble: Option<Trouble>,
     },
     Raise(Bytes, Trouble),
-    Flushed,
-    /// Keys are deleted in place of a flush, or because other nodes own them.
+    /// Keys are deleted by a flush, or because other nodes own them.
     Deleted,
 }
 
@@ -95,6 +94,7 @@ impl Replica {
         for effect in entry.effects() {
             match effect.head.kind {
                 _ if !concerns(entry, &effect, cx) => {}
+                kind if kind != Kind::Message && !is_served(&effect, cx) => cx.counts.effects_failed += 1,
                 Kind::Message => {
                     if self.streams.is_new(entry) && self.store.age_of(entry, cx.now) < MESSAGE_AGE_MAX {
                         flight.batch.push(&effect.command);
@@ -131,18 +131,14 @@ impl Replica {
 
     /// A flush overwrites every key, so the effects with later stamps are executed again.
     fn plan_flush(&mut self, entry: &Entry, flush: &Effect, reached: &Vector, flight: &mut Flight, cx: &mut Context) {
-        if self.window.flushed > entry.stamp() {
+        if self.window.flushed(flush) > entry.stamp() {
             return;
         }
-        cx.watches.touch_all();
-        if cx.is_alone {
-            flight.batch.push(&flush.command);
-        } else {
-            flight.push_deletions(flight.keys_to_flush(cx).iter().map(|key| &key[..]));
-            flight.batch.push_words(&[b"PING"]);
-        }
-        flight.steps.push(Step::Flushed);
-        let mut concurrent = self.effects_between(&entry.seen, reached, |effect| effect.key != FUNCTIONS);
+        cx.watches.touch_database(flush.database);
+        let commands = flight.push_flush(flush.database, &flush.command, cx);
+        flight.steps.extend((0..commands).map(|_| Step::Deleted));
+        let is_flushed = |effect: &Effect| effect.database == flush.database && effect.key != FUNCTIONS;
+        let mut concurrent = self.effects_between(&entry.seen, reached, is_flushed);
         concurrent.retain(|(other, effect)| effect.has_key() && concerns(other, effect, cx));
         for (other, effect) in concurrent {
             let key = effect.key.clone();
@@ -160,6 +156,7 @@ impl Replica {
     fn plan_merged(&mut self, key: &Bytes, sequence: &[Merged], flight: &mut Flight, cx: &mut Context) {
         cx.watches.touch(key);
         self.doubts.note_effect(key);
+        let bare = flight.batch.select_for(key);
         let effects =
             || sequence.iter().flat_map(|merged| merged.effects.iter().map(|effect| (effect, merged.setting)));
         for (at, (effect, setting)) in effects().enumerate() {
@@ -171,7 +168,7 @@ impl Replica {
                 continue;
             }
             if effect.head.probe != UNPROBED {
-                flight.batch.push_words(&[b"PEXPIRETIME", key]);
+                flight.batch.push_words(&[b"PEXPIRETIME", bare]);
                 flight.steps.push(Step::Probe { key: key.clone(), there: effect.head.probe, setting });
             }
             if effect.head.deadline.is_some() && is_extended(effects().skip(at + 1).map(|(effect, _)| effect)) {
@@ -214,7 +211,8 @@ impl Replica {
         };
         for (entry, effect) in self.effects_between(from, to, selects) {
             if effect.head.kind == Kind::Flush {
-                let keys = by_key.iter_mut().filter(|(key, _)| *key != FUNCTIONS);
+                let is_flushed = |key: &[u8]| Database::of_name(key).0 == effect.database && key != FUNCTIONS;
+                let keys = by_key.iter_mut().filter(|(key, _)| is_flushed(key));
                 keys.for_each(|(key, effects)| effects.push((entry.clone(), Effect::restoring(key, None))));
             } else if let Some(effects) = by_key.get_mut(&effect.key) {
                 effects.push((entry, effect));
@@ -261,11 +259,12 @@ impl Replica {
                 history.add(entry, effect);
             }
             sequence.retain(|_| Rule::ImageReplay.holds());
+            let bare = flight.batch.select_for(&key);
             flight.batch.push(&restore.command);
             flight.steps.push(Step::Restored { key: key.clone(), trouble });
             if let Some(deadline) = deadline.map(|deadline| deadline.to_string()) {
                 let is_extended = is_extended(sequence.iter().flat_map(|merged| &merged.effects));
-                flight.batch.push_words(&[b"PEXPIREAT", &key, if is_extended { FAR } else { deadline.as_bytes() }]);
+                flight.batch.push_words(&[b"PEXPIREAT", bare, if is_extended { FAR } else { deadline.as_bytes() }]);
                 flight.steps.push(Step::Ignored);
             }
             self.plan_merged(&key, &sequence, flight, cx);
@@ -317,9 +316,8 @@ impl Replica {
                     trouble.iter().for_each(|trouble| self.raise(key, *trouble, cx));
                 }
                 Step::Raise(key, trouble) => self.raise(key, *trouble, cx),
-                Step::Flushed | Step::Deleted if is_error => self.lose_wholeness("its datastore refuses a flush", cx),
-                Step::Deleted => {}
-                Step::Flushed => cx.waiters.touch_all(),
+                Step::Deleted if is_error => self.lose_wholeness("its datastore refuses a flush", cx),
+                Step::Deleted => cx.waiters.touch_all(),
             }
         }
     }
@@ -335,6 +333,12 @@ fn concerns(entry: &Entry, effect: &Effect, cx: &Context) -> bool {
         Kind::Flush => true,
         _ => is_own || effect.key == FUNCTIONS || cx.is_in_range(&effect.key) || !Rule::Inherited.holds(),
     }
+}
+
+/// A database beyond this node's `databases` may belong to another program. The functions belong to all databases.
+#[inline]
+fn is_served(effect: &Effect, cx: &Context) -> bool {
+    cx.settings.databases.contains(effect.database) || effect.has_key() && effect.key == FUNCTIONS
 }
 
 /// Returns true if one of the next effects changes the deadline of a key that was alive at their origins. The key must not expire

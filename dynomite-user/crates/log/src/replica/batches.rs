@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dynomite_base::Moment;
+use dynomite_protocol::Database;
 
 use super::apply::Step;
 use super::copying::Reading;
@@ -50,7 +51,8 @@ pub struct Flight {
     /// The keys that this entry may write, in RESP.
     pub written: Vec<u8>,
     pub has_writes: bool,
-    pub has_scripts: bool,
+    /// The database of the batch's scripts, if it has any.
+    pub scripts: Option<Database>,
     pub has_copies: bool,
     /// A decision has become void meanwhile, so copied keys may be wrong again.
     pub is_overtaken: bool,
@@ -109,6 +111,7 @@ impl Replica {
         }
         self.applied.join(self.store.floor());
         let mut flight = Flight {
+            batch: Batch::new(cx.settings.databases),
             applied: self.applied.clone(),
             sent_at: cx.now,
             overdue_at: cx.now + SILENCE,
@@ -140,7 +143,7 @@ impl Replica {
         if may_write && !self.plan_images(&mut flight, cx) && !has_bare_libraries {
             self.plan_jobs(&mut flight, jobs, cx);
         }
-        self.plan_listing(&mut flight);
+        self.plan_listing(&mut flight, cx);
         if flight.batch.count() == 0 && flight.steps.is_empty() {
             // These entries have nothing that the datastore lacks.
             self.applied = flight.applied.clone();
@@ -205,22 +208,29 @@ impl Replica {
         // Until a rebuild has a source, the marker says how good the datastore's data are.
         let may_write = self.is_whole || self.rebuild.has_source() || self.is_deleting();
         let is_written = may_write && (self.marker.as_ref() != Some(&encoded) || self.refusal.is_some() || self.evicts);
-        let (batch, key) = (&mut flight.batch, |name: &str| cx.settings.own_key(name));
-        batch.begin_marker();
-        batch.push_words(&[b"SELECT", cx.settings.own_database().to_string().as_bytes()]);
+        let key = |name: &str| cx.settings.own_key(name);
         let (positions, place) = (key("positions"), &self.place);
-        batch.push_words(&[b"HGET", positions.as_bytes(), &self.found_at.field]);
-        if flight.has_scripts {
-            batch.push_words(&[b"LRANGE", key("recording").as_bytes(), b"1", b"-1"]);
-            batch.push_words(&[b"RENAME", key("recording").as_bytes(), key(&place.recorded).as_bytes()]);
-        }
-        if flight.has_writes {
-            flight.written.insert(0, b'0' + u8::from(flight.has_scripts));
-            batch.push_words(&[b"HSET", positions.as_bytes(), &place.field, &encoded, &place.written, &flight.written]);
-        } else if is_written {
-            batch.push_words(&[b"HSET", positions.as_bytes(), &place.field, &encoded]);
-        }
-        batch.push_words(&[b"SELECT", cx.settings.database.to_string().as_bytes()]);
+        flight.batch.begin_marker();
+        flight.batch.in_own_database(cx.settings.own_database(), |batch| {
+            batch.push_words(&[b"HGET", positions.as_bytes(), &self.found_at.field]);
+            if flight.scripts.is_some() {
+                batch.push_words(&[b"LRANGE", key("recording").as_bytes(), b"1", b"-1"]);
+                batch.push_words(&[b"RENAME", key("recording").as_bytes(), key(&place.recorded).as_bytes()]);
+            }
+            if flight.has_writes {
+                flight.written.insert(0, flight.scripts.map_or(b'0', |database| b'1' + database.number()));
+                batch.push_words(&[
+                    b"HSET",
+                    positions.as_bytes(),
+                    &place.field,
+                    &encoded,
+                    &place.written,
+                    &flight.written,
+                ]);
+            } else if is_written {
+                batch.push_words(&[b"HSET", positions.as_bytes(), &place.field, &encoded]);
+            }
+        });
         flight.marker = (is_written || flight.has_writes).then_some(encoded);
     }
 
@@ -304,7 +314,7 @@ impl Replica {
             Connection::Busy(flight) if flight.decides() && flight.is_overdue(cx.now) => &mut flight.written,
             _ => &mut self.unanswered,
         };
-        // The first byte says whether the batch has scripts.
+        // The first byte is about the batch's scripts.
         if written.len() > 1
             && Rule::Suspects.holds()
             && let Some(leader) = self.election.leader(cx).filter(|leader| *leader != cx.id)
@@ -332,11 +342,11 @@ impl Replica {
         for reading in std::mem::take(&mut flight.readings) {
             self.complete_reading(reading, &flight, &mut replies, cx);
         }
-        let mut effects = Vec::with_capacity(if flight.has_scripts { 2 * all.len() } else { 0 });
+        let mut effects = Vec::with_capacity(if flight.scripts.is_some() { 2 * all.len() } else { 0 });
         self.complete_images(&flight, &mut replies, &mut effects, cx);
         // The records of scripts stand behind the marker, and are needed before it.
         let commands: usize = flight.jobs.iter().map(Running::commands).sum();
-        let records = flight.has_scripts.then(|| Frames(replies.0).nth(commands + 2)).flatten().map(Value::of);
+        let records = flight.scripts.and_then(|_| Frames(replies.0).nth(commands + 2)).map(Value::of);
         let answers =
             self.complete_jobs(&flight, &mut replies, records.as_ref().map_or(&[], Value::list), &mut effects, cx);
 

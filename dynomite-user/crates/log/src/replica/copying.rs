@@ -11,12 +11,13 @@ use super::Replica;
 use super::apply::Copy;
 use super::batches::Flight;
 use super::observe::push_dump;
-use crate::batch::Frames;
+use crate::batch::{Batch, Frames};
 use crate::context::Context;
 use crate::doubts::Trouble;
-use crate::effect::{Effect, FUNCTIONS, Head, Kind, Value, integer};
+use crate::effect::{Effect, FUNCTIONS, Head, Kind, Value, integer, move_into};
 use crate::message::{Content, Fitness, Image, Message};
 use crate::position::{NodeId, Vector};
+use crate::scan::{START, STEP, Scan};
 
 /// A replica logs an image this long after its doubt, and a turn later for each replica before it. Usually only one does.
 const IMAGE_DELAY: Duration = Duration::from_millis(150);
@@ -26,7 +27,6 @@ const IMAGE_PERIOD: Duration = Duration::from_millis(20);
 /// The number of keys in one batch adapts, so that their values have about this size.
 const BYTES_WANTED: usize = 2 << 20;
 const KEYS_MAX: usize = 500;
-pub const SCAN_COUNT: &[u8] = b"1000";
 const GIVE_WAY: Duration = Duration::from_secs(1);
 /// A question to another replica is given up after this time.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -55,10 +55,10 @@ pub struct Copying {
 #[derive(Clone)]
 pub enum Reading {
     Images { to: NodeId, id: u64, keys: Vec<Bytes> },
-    Keys { to: NodeId, id: u64 },
-    OwnKeys,
-    DoomedKeys,
-    Listing,
+    Keys { to: NodeId, id: u64, scan: Scan },
+    OwnKeys(Scan),
+    DoomedKeys(Scan),
+    Listing(Scan),
     Libraries,
     Ignored,
 }
@@ -250,19 +250,18 @@ impl Replica {
         while let Some(at) = self.copying.questions.iter().position(is_ready).filter(|_| self.is_whole) {
             match self.copying.questions.remove(at) {
                 Some((to, Message::Want { id, keys, .. }, _)) => {
-                    keys.iter().for_each(|key| push_dump(key, &mut flight.batch));
+                    keys.iter().for_each(|key| push_image(key, &mut flight.batch, cx));
                     flight.readings.push(Reading::Images { to, id, keys });
                 }
                 Some((to, Message::Scan { id, cursor }, _)) => {
-                    flight.batch.push_words(&[b"SCAN", &cursor, b"COUNT", SCAN_COUNT]);
-                    flight.readings.push(Reading::Keys { to, id });
+                    let scan = Scan::push(&cursor, STEP, cx.settings.databases, &mut flight.batch);
+                    flight.readings.push(Reading::Keys { to, id, scan });
                 }
                 _ => {}
             }
         }
         if let Some(cursor) = self.rebuild.own_cursor(self.doubts.wanted()).filter(|_| cx.may_scan) {
-            flight.batch.push_words(&[b"SCAN", cursor, b"COUNT", SCAN_COUNT]);
-            flight.readings.push(Reading::OwnKeys);
+            flight.readings.push(Reading::OwnKeys(Scan::push(cursor, STEP, cx.settings.databases, &mut flight.batch)));
         }
     }
 
@@ -289,28 +288,28 @@ impl Replica {
                     self.send_when_committed(to, Message::Images { id, images, taken }, cx.now + ANSWER_TIMEOUT, cx);
                 }
             }
-            Reading::Keys { to, id } => {
-                let Some((cursor, mut keys)) = read_scan(replies.take_one()) else { return };
+            Reading::Keys { to, id, scan } => {
+                let Some((cursor, mut keys)) = scan.read(replies) else { return };
                 keys.retain(|key| cx.holds(key));
                 // The datastore may lack these keys, although they exist.
-                if cursor == "0" {
+                if cursor == START {
                     let wanted = self.doubts.iter().filter(|(_, doubt)| doubt.trouble != Trouble::Differs);
                     keys.extend(wanted.map(|(key, _)| key.clone()));
                 }
                 cx.send(to, Message::Keys { id, keys, cursor, session: self.session });
             }
-            Reading::OwnKeys => {
-                if let Some((cursor, keys)) = read_scan(replies.take_one()) {
+            Reading::OwnKeys(scan) => {
+                if let Some((cursor, keys)) = scan.read(replies) {
                     self.on_own_keys(&keys, cursor, cx);
                 }
             }
-            Reading::DoomedKeys => {
-                if let Some((cursor, keys)) = read_scan(replies.take_one()) {
+            Reading::DoomedKeys(scan) => {
+                if let Some((cursor, keys)) = scan.read(replies) {
                     self.on_doomed_keys(keys, cursor, cx);
                 }
             }
-            Reading::Listing => {
-                self.listed = read_scan(replies.take_one()).map(|(_, keys)| keys);
+            Reading::Listing(scan) => {
+                self.listed = scan.read(replies).map(|(_, keys)| keys);
                 self.listed.iter_mut().for_each(|keys| keys.retain(|key| cx.is_in_range(key)));
             }
             Reading::Libraries => self.on_libraries(replies.take_one(), cx),
@@ -348,7 +347,7 @@ impl Replica {
             return false;
         }
         for key in &flight.imaged {
-            push_dump(key, &mut flight.batch);
+            push_image(key, &mut flight.batch, cx);
             encode::bulk(key, &mut flight.written);
         }
         (flight.has_writes, flight.term) = (true, self.election.led_term().filter(|_| is_decision));
@@ -365,8 +364,9 @@ impl Replica {
         for key in &flight.imaged {
             let value = read_dump(key, replies).filter(|_| self.doubts.trouble(key) == Some(Trouble::Differs));
             let Some((dump, deadline)) = value else { continue };
-            let restore = Effect::restoring(key, dump);
+            let (restore, start) = (Effect::restoring(key, dump), effects.len());
             Head { kind: Kind::Image, deadline, ..restore.head }.write(&restore.command, effects);
+            move_into(restore.database, effects, start);
             cx.counts.images_logged += 1;
             // Further urgent images precede the calls, too.
             if self.doubts.get(key).is_some_and(|doubt| doubt.is_urgent) {
@@ -380,15 +380,20 @@ impl Replica {
     }
 }
 
-/// Reads the replies to `push_dump`. `None`: the datastore has refused one.
+/// Adds the two commands that read the deadline and the value of a key, or of the functions.
+fn push_image(key: &[u8], batch: &mut Batch, cx: &Context) {
+    if key == FUNCTIONS {
+        batch.push_words(&[b"PEXPIRETIME", key]);
+        batch.push_words(&[b"FUNCTION", b"DUMP"]);
+    } else {
+        // The datastore may lack a database that this node does not serve.
+        push_dump(if cx.holds(key) { batch.select_for(key) } else { key }, batch);
+    }
+}
+
+/// Reads the replies to `push_image`. `None`: the datastore has refused one.
 fn read_dump<'a>(key: &[u8], replies: &mut Frames<'a>) -> Option<(Option<&'a [u8]>, Option<u64>)> {
     let (deadline, dump) = (integer(replies.take_one()), Value::of(replies.take_one()));
     let deadline = u64::try_from(deadline?).ok().filter(|_| key != FUNCTIONS);
     (!matches!(dump, Value::Line(_))).then(|| (dump.text(), deadline))
-}
-
-fn read_scan(reply: &[u8]) -> Option<(Bytes, Vec<Bytes>)> {
-    let texts = Value::of(reply).texts();
-    let (cursor, keys) = texts.split_first()?;
-    Some((Bytes::copy_from_slice(cursor), keys.iter().copied().map(Bytes::copy_from_slice).collect()))
 }

@@ -10,17 +10,17 @@ use dynomite_base::Moment;
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::repair::Sha;
 use dynomite_protocol::resp::{encode, transaction, trimming};
-use dynomite_protocol::{Command, Flags, Protocol, Request, Routing, ScriptUse, Stateful};
+use dynomite_protocol::{Command, Database, Flags, Protocol, Request, Routing, ScriptUse, Stateful};
 
 use super::Replica;
 use super::batches::Flight;
-use super::observe::{Observed, has_valid_mode, plan_command};
+use super::observe::{Observed, plan_command};
 use crate::batch::{Batch, Frames, each_request};
-use crate::call::{Call, Level, Replies};
+use crate::call::{Call, Failure, Level, Replies};
 use crate::context::{Context, Event};
 use crate::doubts::Trouble;
-use crate::effect::forms::Form;
-use crate::effect::{Effects, FUNCTIONS, Kind, Value, integer};
+use crate::effect::forms::{Form, write_flush};
+use crate::effect::{Effects, FUNCTIONS, Kind, Value, integer, move_into, name_in};
 use crate::entry::Term;
 use crate::position::Vector;
 use crate::recorder;
@@ -74,6 +74,8 @@ enum Planned {
         is_resp3: bool,
     },
     Watch(Vec<Bytes>),
+    /// So many commands empty these databases.
+    Flush(usize, Vec<Database>),
     Libraries,
     /// So many commands belong to no request.
     Ignored(usize),
@@ -131,6 +133,10 @@ impl Replica {
                 cx.events.push(Event::Returned(job.task));
                 continue;
             }
+            if !cx.settings.databases.contains(job.call.database()) {
+                cx.events.push(Event::Done(job.task, Err(Failure::NoDatabase), Vector::default()));
+                continue;
+            }
             let is_late = cx.now.since(job.since) > PATIENCE;
             let is_ready = (flight.jobs.is_empty() || job.term == flight.term)
                 && flight.batch.count() - first < COMMANDS_MAX
@@ -139,6 +145,7 @@ impl Replica {
                 && !(is_full && job.call.has_writes)
                 && (is_late || flight.applied.includes(&job.after))
                 && (job.term.is_none() || may_decide && !self.lacks_keys_of(&job.call, cx))
+                && (!job.call.has_scripts || flight.scripts.is_none_or(|database| database == job.call.database()))
                 && !may_break_guards(flight, &job.call)
                 && (!job.call.has_flush || self.may_flush(flight, cx));
             if !is_ready {
@@ -157,7 +164,7 @@ impl Replica {
     fn lacks_keys_of(&self, call: &Call, cx: &Context) -> bool {
         let lacks = |key: &[u8]| {
             self.doubts
-                .get(key)
+                .get(&call.database().name(key))
                 .is_some_and(|doubt| doubt.trouble != Trouble::Differs && cx.now.since(doubt.since) < PATIENCE)
         };
         let mut lacks_any = false;
@@ -179,9 +186,11 @@ impl Replica {
             };
         }
         flight.has_writes |= call.has_writes;
-        if call.has_scripts && !std::mem::replace(&mut flight.has_scripts, true) {
-            // A list cannot be empty, so its first element is no record.
-            in_own_database(&[b"RPUSH"], &[b""], &mut flight.batch, cx);
+        flight.batch.select(call.database());
+        if call.has_scripts && flight.scripts.replace(call.database()).is_none() {
+            // The first element is no record. It tells the recorder to which database it returns.
+            let number = cx.settings.databases.at_datastore(call.database()).to_string();
+            in_own_database(&[b"RPUSH"], &[number.as_bytes()], &mut flight.batch, cx);
             requests.push(Planned::Ignored(3));
         }
         let (mut first, mut transaction) = (flight.batch.count(), None);
@@ -198,18 +207,14 @@ impl Replica {
                 }
                 Ok((_, Routing::Stateful(Stateful::Exec))) => {
                     if let Some(at) = transaction.take() {
-                        let queued =
-                            requests[at + 1..].iter().filter(|one| !matches!(one, Planned::Ignored(_))).count();
-                        requests[at] = Planned::Multi { requests: queued, first };
+                        requests[at] = Planned::Multi { requests: requests.len() - at - 1, first };
                     }
                     Planned::Exec
                 }
-                Ok((request, _)) => {
-                    let is_flush = call.has_flush && !cx.is_alone && Form::of(request) == Form::Flush;
-                    let keys = if is_flush && has_valid_mode(request) { flight.keys_to_flush(cx) } else { Vec::new() };
-                    requests.extend(Some(flight.push_unlinks(&keys)).filter(|count| *count > 0).map(Planned::Ignored));
-                    self.plan_request(request, &call, flight, cx)
+                Ok((request, _)) if request.command.has(Flags::WRITES_ALL_KEYS) => {
+                    plan_flush(request, call.database(), flight, cx)
                 }
+                Ok((request, _)) => self.plan_request(request, &call, flight, cx),
             };
             requests.push(planned);
             if transaction.is_none() {
@@ -224,11 +229,11 @@ impl Replica {
         let (command, form) = (request.command, Form::of(request));
         if form == Form::Nothing {
             if command.runs_script() {
-                return plan_script(request, call.is_resp3, flight, cx);
+                return plan_script(request, call, flight, cx);
             }
             if command.routing == Routing::Stateful(Stateful::Watch) {
                 request.keys().for_each(|key| flight.batch.push_words(&[b"PTTL", key]));
-                return Planned::Watch(request.keys().map(Bytes::copy_from_slice).collect());
+                return Planned::Watch(request.keys().map(|key| name_in(&call.frames, call.database(), key)).collect());
             }
             if command.routing == Routing::Local && command.name == "function list" {
                 flight.batch.push(request.frame);
@@ -237,11 +242,6 @@ impl Replica {
         }
         let mut rewritten = Vec::new();
         match form {
-            Form::Flush => {
-                let words: Vec<&[u8]> = [&b"FLUSHDB"[..]].into_iter().chain(request.arguments().skip(1)).collect();
-                encode::command(&words, &mut rewritten);
-                flight.written.extend_from_slice(b"$-1\r\n");
-            }
             Form::Functions => {
                 let mut words: Vec<&[u8]> = request.arguments().collect();
                 let library =
@@ -261,7 +261,7 @@ impl Replica {
         let args = if frame.len() == request.frame.len() { args } else { Arguments::of(&frame).count() as u32 };
         let request = &Request { frame: &frame, args, ..*request };
         if form != Form::Nothing {
-            request.keys().for_each(|key| encode::bulk(key, &mut flight.written));
+            request.keys().for_each(|key| encode::bulk(&call.database().name(key), &mut flight.written));
         }
         let is_resp3 = call.is_resp3 && command.has_own_types();
         let observed = plan_command(request, form, is_resp3, &mut flight.batch, cx);
@@ -280,6 +280,7 @@ impl Replica {
         let (mut answers, mut recorded) = (Vec::with_capacity(flight.jobs.len()), 0);
         for running in &flight.jobs {
             let (mut out, mut guards, mut aborted) = (Vec::new(), Vec::new(), None);
+            let database = running.job.call.database();
             for planned in &running.requests {
                 let start = effects.len();
                 match planned {
@@ -287,7 +288,14 @@ impl Replica {
                         let (key, protocol) = (key.as_deref(), Protocol::Resp);
                         let request =
                             Request { frame, verbatim: true, command, args: *args, key, quiet: false, protocol };
-                        out.extend_from_slice(self.complete_command(&request, *observed, replies, effects, cx));
+                        out.extend_from_slice(self.complete_command(
+                            (&request, database),
+                            *observed,
+                            replies,
+                            effects,
+                            cx,
+                        ));
+                        move_into(database, effects, start);
                     }
                     Planned::Passed => out.extend_from_slice(replies.take_one()),
                     Planned::Script { digest, skipped, is_resp3 } => {
@@ -303,8 +311,18 @@ impl Replica {
                         let own = records.get(recorded..end).unwrap_or_default();
                         recorded += own.len();
                         for key in recorder::write_effects(own, effects) {
-                            cx.watches.touch(&key);
-                            self.raise(&key, Trouble::Differs, cx);
+                            cx.watches.touch(&database.name(&key));
+                            self.raise(&database.name(&key), Trouble::Differs, cx);
+                        }
+                        move_into(database, effects, start);
+                    }
+                    Planned::Flush(commands, databases) => {
+                        let errors: Vec<_> = replies.take(*commands).filter(|reply| reply.starts_with(b"-")).collect();
+                        out.extend_from_slice(errors.first().copied().unwrap_or(b"+OK\r\n"));
+                        for database in databases.iter().filter(|_| errors.is_empty()) {
+                            let start = effects.len();
+                            write_flush(effects);
+                            move_into(*database, effects, start);
                         }
                     }
                     Planned::Watch(keys) => {
@@ -351,7 +369,7 @@ fn touch(effects: &Bytes, cx: &mut Context) {
         match effect.head.kind {
             Kind::Message => {}
             Kind::Flush => {
-                cx.watches.touch_all();
+                cx.watches.touch_database(effect.database);
                 cx.waiters.touch_all();
             }
             _ => {
@@ -370,11 +388,26 @@ pub fn written_keys(written: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
 /// Returns true if an earlier call of the batch may write a watched key. That is known only when the batch has ended.
 fn may_break_guards(flight: &Flight, call: &Call) -> bool {
     let is_watched = |key: Option<&[u8]>| call.guards.iter().any(|guard| key.is_none_or(|key| guard.key == key));
-    !call.guards.is_empty() && (flight.has_scripts || written_keys(&flight.written).any(is_watched))
+    !call.guards.is_empty() && (flight.scripts.is_some() || written_keys(&flight.written).any(is_watched))
 }
 
-fn plan_script(request: &Request<'_>, is_resp3: bool, flight: &mut Flight, cx: &mut Context) -> Planned {
-    let mut words: Vec<&[u8]> = request.arguments().collect();
+/// FLUSHALL empties only the databases that the node serves.
+fn plan_flush(request: &Request<'_>, selected: Database, flight: &mut Flight, cx: &Context) -> Planned {
+    let is_mode = |word: &[u8]| [&b"sync"[..], b"async"].iter().any(|mode| word.eq_ignore_ascii_case(mode));
+    if request.args > 2 || !request.arguments().skip(1).all(is_mode) {
+        return Planned::Known(b"-ERR syntax error\r\n");
+    }
+    let is_flushed = |database: &Database| request.command.name == "flushall" || *database == selected;
+    let (databases, mut flush): (Vec<_>, _) = (cx.settings.databases.iter().filter(is_flushed).collect(), Vec::new());
+    encode::command(&[&b"FLUSHDB"[..]].into_iter().chain(request.argument(1)).collect::<Vec<_>>(), &mut flush);
+    let commands = databases.iter().map(|database| flight.push_flush(*database, &flush, cx)).sum();
+    flight.batch.select(selected);
+    flight.written.extend_from_slice(b"$-1\r\n");
+    Planned::Flush(commands, databases)
+}
+
+fn plan_script(request: &Request<'_>, call: &Call, flight: &mut Flight, cx: &mut Context) -> Planned {
+    let (mut words, is_resp3): (Vec<&[u8]>, _) = (request.arguments().collect(), call.is_resp3);
     let digest = match request.command.script {
         ScriptUse::Text => Some(cx.recorder.remember(words[1])),
         ScriptUse::Digest => Sha::try_from(words[1].to_ascii_lowercase()).ok(),
@@ -405,13 +438,14 @@ fn plan_script(request: &Request<'_>, is_resp3: bool, flight: &mut Flight, cx: &
     }
     // The length of the list says where the records of this script end.
     in_own_database(&[b"LLEN"], &[], batch, cx);
-    request.keys().for_each(|key| encode::bulk(key, &mut flight.written));
+    request.keys().for_each(|key| encode::bulk(&call.database().name(key), &mut flight.written));
     Planned::Script { digest, skipped, is_resp3 }
 }
 
 /// Adds three commands, of which the second one works on the list of records.
 fn in_own_database(before: &[&[u8]], after: &[&[u8]], batch: &mut Batch, cx: &Context) {
-    batch.push_words(&[b"SELECT", cx.settings.own_database().to_string().as_bytes()]);
-    batch.push_words(&[before, &[cx.settings.own_key("recording").as_bytes()], after].concat());
-    batch.push_words(&[b"SELECT", cx.settings.database.to_string().as_bytes()]);
+    let list = cx.settings.own_key("recording");
+    batch.in_own_database(cx.settings.own_database(), |batch| {
+        batch.push_words(&[before, &[list.as_bytes()], after].concat())
+    });
 }

@@ -1,7 +1,7 @@
 //! Surrounds a client's command with the reads that its form asks for, and turns their replies into its effects.
 
 use dynomite_protocol::resp::replay;
-use dynomite_protocol::{Keys, Request};
+use dynomite_protocol::{Database, Keys, Request};
 use smallvec::SmallVec;
 
 use super::Replica;
@@ -9,15 +9,12 @@ use crate::batch::{Batch, Frames};
 use crate::context::Context;
 use crate::doubts::Trouble;
 use crate::effect::forms::{After, Execution, Form, is_repeated_change, write_value};
-use crate::effect::{ABSENT, FUNCTIONS, UNPROBED, Value, consumers, fields, integer};
+use crate::effect::{ABSENT, UNPROBED, Value, consumers, fields, integer};
 
 /// Adds the two commands that read the deadline and the value of a key.
 pub fn push_dump(key: &[u8], batch: &mut Batch) {
     batch.push_words(&[b"PEXPIRETIME", key]);
-    match key {
-        FUNCTIONS => batch.push_words(&[b"FUNCTION", b"DUMP"]),
-        _ => batch.push_words(&[b"DUMP", key]),
-    }
+    batch.push_words(&[b"DUMP", key]);
 }
 
 /// Says which reads surround a command in its batch.
@@ -49,9 +46,6 @@ pub fn plan_command(request: &Request<'_>, form: Form, is_resp3: bool, batch: &m
         let mut append = Vec::new();
         replay::first(request, cx.members.datacenter as usize, cx.ring.datacenters() as usize, &mut append);
         batch.push(&append);
-    } else if form == Form::Flush && !cx.is_alone && has_valid_mode(request) {
-        // The commands before have deleted the keys. This one only replies.
-        batch.push_words(&[b"SELECT", cx.settings.database.to_string().as_bytes()]);
     } else if is_resp3 {
         batch.push_words(&[b"HELLO", b"3"]);
         batch.push(request.frame);
@@ -72,12 +66,6 @@ pub fn plan_command(request: &Request<'_>, form: Form, is_resp3: bool, batch: &m
     Observed { form, is_resp3, has_fields: !fields.is_empty() }
 }
 
-/// Returns true unless the datastore refuses this flush for its syntax.
-pub fn has_valid_mode(flush: &Request<'_>) -> bool {
-    let is_mode = |word: &[u8]| [&b"sync"[..], b"async"].iter().any(|mode| word.eq_ignore_ascii_case(mode));
-    flush.args <= 2 && flush.arguments().skip(1).all(is_mode)
-}
-
 fn take_reply<'a>(replies: &mut Frames<'a>, is_resp3: bool) -> &'a [u8] {
     if is_resp3 { [(); 3].map(|()| replies.take_one())[1] } else { replies.take_one() }
 }
@@ -86,19 +74,19 @@ impl Replica {
     /// Takes the replies to the commands of `plan_command`, appends the effects, and returns the client's reply.
     pub(super) fn complete_command<'a>(
         &mut self,
-        request: &Request<'_>,
+        (request, database): (&Request<'_>, Database),
         Observed { form, is_resp3, has_fields }: Observed,
         replies: &mut Frames<'a>,
         effects: &mut Vec<u8>,
         cx: &mut Context,
     ) -> &'a [u8] {
         if form == Form::Changes {
-            return self.complete_changes(request, is_resp3, replies, effects, cx);
+            return self.complete_changes((request, database), is_resp3, replies, effects, cx);
         }
         let mut probes = SmallVec::new();
         for key in form.probes().then(|| request.keys()).into_iter().flatten() {
             // A value that is known to be wrong must not make other replicas doubt theirs.
-            let probe = integer(replies.take_one()).filter(|_| !self.doubts.note_write(key));
+            let probe = integer(replies.take_one()).filter(|_| !self.doubts.note_write(&database.name(key)));
             probes.push((key, probe.unwrap_or(UNPROBED)));
         }
         let take_numbers = |replies: &mut Frames<'_>, has_fields: bool| match has_fields {
@@ -115,7 +103,7 @@ impl Replica {
         let is_done = form == Form::Functions && !cx.is_alone && is_repeated_change(reply);
         let logged = if is_done { b"+OK\r\n" } else { reply };
         if !(Execution { request, form, reply: logged, probes, deadline, dump, numbers }).write_effects(effects) {
-            request.keys().for_each(|key| self.raise(key, Trouble::Differs, cx));
+            request.keys().for_each(|key| self.raise(&database.name(key), Trouble::Differs, cx));
         }
         reply
     }
@@ -123,7 +111,7 @@ impl Replica {
     /// A key that is unchanged gets no effect, so a condition that fails overwrites no concurrent write.
     fn complete_changes<'a>(
         &mut self,
-        request: &Request<'_>,
+        (request, database): (&Request<'_>, Database),
         is_resp3: bool,
         replies: &mut Frames<'a>,
         effects: &mut Vec<u8>,
@@ -140,7 +128,7 @@ impl Replica {
                 (Some(deadline), dump) if dump.is_some() || deadline == ABSENT => {
                     write_value(key, deadline, dump, effects);
                 }
-                _ => self.raise(key, Trouble::Differs, cx),
+                _ => self.raise(&database.name(key), Trouble::Differs, cx),
             }
         }
         reply

@@ -16,6 +16,7 @@ use crate::marker::Marker;
 use crate::message::{Content, Message};
 use crate::position::{NodeId, Origin, Vector};
 use crate::rules::Rule;
+use crate::scan::START;
 
 /// The next keys are listed when fewer than these wait for their copies.
 const WAITING_MAX: usize = 2000;
@@ -23,7 +24,6 @@ const WAITING_MAX: usize = 2000;
 const FOREIGN_PERIOD: Duration = Duration::from_secs(1);
 const FOREIGN: &str =
     "the datastore has keys that are not from this cluster: empty it, or run `dynomite admin rebuild`";
-const START: Bytes = Bytes::from_static(b"0");
 
 #[derive(Clone, Default)]
 pub struct Rebuild {

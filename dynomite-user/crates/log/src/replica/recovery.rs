@@ -1,6 +1,7 @@
 //! Starts a replica from its files, and finds out on each new connection which entries the datastore has.
 
 use bytes::Bytes;
+use dynomite_protocol::Database;
 use dynomite_protocol::resp::encode;
 use dynomite_ring::TokenSet;
 
@@ -10,7 +11,7 @@ use super::{Connection, Replica};
 use crate::batch::Frames;
 use crate::context::Context;
 use crate::doubts::Trouble;
-use crate::effect::{Effects, FUNCTIONS, Kind, Value, integer};
+use crate::effect::{Effects, FUNCTIONS, Kind, Value, integer, move_into};
 use crate::election::Election;
 use crate::entry::Entry;
 use crate::marker::{Executed, Lineage, Marker, Place};
@@ -20,7 +21,8 @@ use crate::recorder;
 use crate::rules::Rule;
 
 /// The commands of `connect`. The last one may fail.
-const QUESTIONS: usize = 10;
+/// The first commands of a connection, without the two for each served database.
+const QUESTIONS: usize = 8;
 
 impl Replica {
     pub fn open(recovered: Recovered, cx: &mut Context) -> Replica {
@@ -100,7 +102,7 @@ impl Replica {
     pub fn connect(&mut self, marked: &TokenSet, has_markers: bool, cx: &mut Context) {
         (self.connection, self.found_at, self.has_markers) = (Connection::Greeting, Place::of(marked), has_markers);
         let (settings, Place { field, written, recorded }) = (&cx.settings, &self.found_at);
-        let [own, served] = [settings.own_database(), settings.database].map(|number| number.to_string());
+        let own = settings.own_database().to_string();
         let [positions, recorded] = ["positions", recorded].map(|name| settings.own_key(name));
         let questions: [&[&[u8]]; QUESTIONS] = [
             &[b"MULTI"],
@@ -110,11 +112,14 @@ impl Replica {
             &[b"HGET", positions.as_bytes(), written],
             &[b"LRANGE", recorded.as_bytes(), b"1", b"-1"],
             &[b"PEXPIRETIME", positions.as_bytes()],
-            &[b"SELECT", served.as_bytes()],
-            &[b"DBSIZE"],
             &[b"INFO", b"memory"],
         ];
         questions.iter().for_each(|words| encode::command(words, &mut cx.out.to_datastore));
+        // The first database stays selected.
+        for database in Vec::from_iter(settings.databases.iter()).into_iter().rev() {
+            cx.out.to_datastore.extend(settings.databases.select(database));
+            encode::command(&[b"DBSIZE"], &mut cx.out.to_datastore);
+        }
     }
 
     /// `need` says what the datastore lacks.
@@ -124,13 +129,17 @@ impl Replica {
     }
 
     pub(super) fn on_greeting(&mut self, inbox: &[u8], cx: &mut Context) -> usize {
-        let replies: Vec<&[u8]> = Frames(inbox).take(QUESTIONS).collect();
-        if let Some(at) = replies.iter().take(QUESTIONS - 1).position(|reply| reply.starts_with(b"-")) {
+        let count = QUESTIONS + 2 * usize::from(cx.settings.databases.count);
+        let replies: Vec<&[u8]> = Frames(inbox).take(count).collect();
+        // The datastore may deny INFO.
+        if let Some(at) = (0..replies.len()).find(|at| *at != QUESTIONS - 1 && replies[*at].starts_with(b"-")) {
             self.refuse_connection(if at == 6 { " (the log needs Redis 7.0 or later)" } else { "" }, replies[at], cx);
             cx.out.closes_datastore = true;
             return inbox.len();
         }
-        let [_, _, _, position, written, recorded, _, _, keys, memory] = replies[..] else { return 0 };
+        let Some(&[_, _, _, position, written, recorded, _, memory, ref sizes @ ..]) = replies.get(..count) else {
+            return 0;
+        };
         self.marker = Value::of(position).text().map(<[u8]>::to_vec);
         self.evicts = String::from_utf8_lossy(memory).contains("maxmemory_policy:allkeys");
         (self.connection, self.refusal, self.session) = (Connection::Idle, None, cx.random.u64(1..));
@@ -150,7 +159,7 @@ impl Replica {
             self.applied = sealed.applied.clone();
         }
         self.locate(marker.as_ref(), Value::of(written).text().unwrap_or_default(), Value::of(recorded).list(), cx);
-        let keys = integer(keys).unwrap_or_default() as u64;
+        let keys = sizes.iter().copied().filter_map(integer).sum::<i64>() as u64;
         self.has_own_keys &= marker.as_ref().is_none_or(|marker| marker.lineage.log == self.lineage.log) && keys > 0;
         let is_newcomer = marker.is_none() && self.has_markers;
         self.has_own_keys &= !is_newcomer;
@@ -225,9 +234,12 @@ impl Replica {
 
     /// The datastore has executed a batch whose effects are in no log.
     fn doubt_last_batch(&mut self, trouble: Trouble, written: &[u8], recorded: &[Value<'_>], cx: &mut Context) {
-        let Some((has_scripts, written)) = written.split_first().filter(|_| Rule::LostReply.holds()) else { return };
-        let mut effects = Vec::new();
-        let unknown = recorder::write_effects(if *has_scripts == b'1' { recorded } else { &[] }, &mut effects);
+        let Some((scripts, written)) = written.split_first().filter(|_| Rule::LostReply.holds()) else { return };
+        let (scripts, mut effects) = (scripts.checked_sub(b'1').and_then(Database::new), Vec::new());
+        let unknown = recorder::write_effects(if scripts.is_some() { recorded } else { &[] }, &mut effects);
+        let database = scripts.unwrap_or_default();
+        let unknown: Vec<_> = unknown.iter().map(|key| database.name(key)).collect();
+        move_into(database, &mut effects, 0);
         let effects: Vec<_> = Effects::of(&effects.into()).filter(|effect| effect.head.kind != Kind::Message).collect();
         let of_scripts = effects.iter().map(|effect| effect.has_key().then_some(&effect.key[..]));
         for key in written_keys(written).chain(unknown.iter().map(|key| Some(&key[..]))).chain(of_scripts) {

@@ -6,14 +6,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use dynomite_base::Moment;
 
+use super::apply::Step;
 use super::batches::Flight;
-use super::copying::{Reading, SCAN_COUNT};
+use super::copying::Reading;
 use super::{Connection, Replica};
 use crate::context::Context;
 use crate::members::Member;
 use crate::message::Content;
 use crate::position::{NodeId, Vector};
 use crate::rules::Rule;
+use crate::scan::{START, STEP, Scan};
 
 /// The datastore serves its clients for so long between two steps of a deletion.
 const STEP_PAUSE: Duration = Duration::from_millis(2);
@@ -84,7 +86,7 @@ impl Replica {
             tracing::info!("other nodes own a shard of this one and have its keys, so this node deletes them");
             self.discard_wholeness(cx);
             self.doubts = Default::default();
-            self.retirement = Retirement::Deleting { cursor: Some("0".into()), keys: Vec::new(), due: cx.now };
+            self.retirement = Retirement::Deleting { cursor: Some(START), keys: Vec::new(), due: cx.now };
         }
     }
 
@@ -102,12 +104,11 @@ impl Replica {
     /// Returns false if no step of the deletion is due.
     pub(super) fn plan_deletion(&mut self, flight: &mut Flight, cx: &Context) -> bool {
         let Retirement::Deleting { cursor, keys, due } = &self.retirement else { return false };
-        flight.push_deletions(keys.iter().map(|key| &key[..]));
-        match cursor {
-            Some(cursor) => flight.batch.push_words(&[b"SCAN", cursor, b"COUNT", SCAN_COUNT]),
-            None => flight.is_last = true,
-        }
-        flight.readings.extend(cursor.as_ref().map(|_| Reading::DoomedKeys));
+        let commands = flight.push_unlinks(keys);
+        flight.steps.extend((0..commands).map(|_| Step::Deleted));
+        let scan = cursor.as_ref().map(|cursor| Scan::push(cursor, STEP, cx.settings.databases, &mut flight.batch));
+        flight.is_last = scan.is_none();
+        flight.readings.extend(scan.map(Reading::DoomedKeys));
         *due <= cx.now
     }
 
@@ -115,14 +116,14 @@ impl Replica {
         if let Retirement::Deleting { cursor, keys, due } = &mut self.retirement {
             listed.retain(|key| cx.is_in_range(key));
             cx.counts.keys_deleted += listed.len() as u64;
-            (*cursor, *keys, *due) = (Some(next).filter(|next| next != "0"), listed, cx.now + STEP_PAUSE);
+            (*cursor, *keys, *due) = (Some(next).filter(|next| *next != START), listed, cx.now + STEP_PAUSE);
         }
     }
 
     /// A cursor means nothing to another process of the datastore.
     pub(super) fn restart_deletion(&mut self) {
         if let Retirement::Deleting { cursor, .. } = &mut self.retirement {
-            *cursor = Some("0".into());
+            *cursor = Some(START);
         }
     }
 }

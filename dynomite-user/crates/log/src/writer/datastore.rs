@@ -58,7 +58,7 @@ impl Writer {
         let is_needed = self.datastore.is_connected && self.replicas().any(|(replica, _)| replica.is_down());
         if is_needed && !self.datastore.awaited.contains(&None) {
             let (settings, mut bytes) = (&self.cx.settings, self.cx.settings.greeting.concat());
-            let [own, served] = [settings.own_database(), settings.database].map(|number| number.to_string());
+            let [own, served] = [settings.own_database(), settings.databases.first].map(|number| number.to_string());
             let questions: [[&str; 2]; QUESTIONS] =
                 [["SELECT", &own], ["HGETALL", &settings.own_key("positions")], ["SELECT", &served]];
             questions.iter().for_each(|words| encode::command(words, &mut bytes));

@@ -141,6 +141,8 @@ pub enum Handler {
     Unblock,
     /// The session refuses a client.
     Peer(PeerCall),
+    /// Another node's request for a database other than the first: see `Database::for_peer`.
+    Select,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

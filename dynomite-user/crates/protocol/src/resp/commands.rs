@@ -40,7 +40,7 @@ const NO_CLUSTER: Routing =
     Routing::Refused("Not served by Dynomite, whose members are shown and changed by dynomite admin");
 const OPERATOR: Routing = Routing::Refused("Not served by Dynomite, ask the datastore itself");
 const REPLICATION: Routing = Routing::Refused("Not served by Dynomite, which replicates on its own");
-const ONE_DATABASE: Routing = Routing::Refused("Not served by Dynomite, which has one database");
+const ONE_DATABASE: Routing = Routing::Refused("Not served by Dynomite, where a command works in one database");
 const LISTENS: Routing = Routing::Refused("Not served by Dynomite, it would show other clients' requests");
 const NO_DEBUG: Routing = Routing::Refused("Not served by Dynomite, other clients need this datastore whole");
 const NO_TRACKING: Routing = Routing::Refused("Not served by Dynomite, clients share the datastore's connections");
@@ -416,6 +416,7 @@ pub(super) const ROWS: &[Command] = &[
     node("dyno_config:conn_consistency", 2),
     node("dyno_hints", -5).handler(Handler::Peer(PeerCall::Hints)),
     node("dyno_log", 4).handler(Handler::Peer(PeerCall::Log)),
+    node("dyno_select", 3).handler(Handler::Select),
     node("dyno_transfer", -3).handler(Handler::Peer(PeerCall::Transfer)),
     node("dyno_write_pause", -7).handler(Handler::Peer(PeerCall::WritePause)),
     // The node and its datastore

@@ -1,6 +1,9 @@
 //! The text of INFO: the datastore's, with the sections of the node.
 //! Owns: where sections begin and end, and which lines are different behind a node.
 
+use super::head::canonical;
+use crate::Databases;
+
 /// A line of a section.
 pub type InfoLine = (&'static str, String);
 
@@ -28,16 +31,18 @@ pub fn section(title: &str, lines: &[InfoLine], out: &mut Vec<u8>) {
     }
 }
 
-/// Returns the datastore's text with what clients get from the node: Redis Cluster's commands or not, and `database` as the only one.
-pub fn as_served(info: &[u8], is_cluster: bool, database: u32) -> Vec<u8> {
-    let (served, mut out) = (format!("db{database}:"), Vec::with_capacity(info.len()));
+/// Returns the datastore's text with what clients get from the node: Redis Cluster's commands or not, and the served databases.
+pub fn as_served(info: &[u8], is_cluster: bool, databases: Databases) -> Vec<u8> {
+    let mut out = Vec::with_capacity(info.len());
     for line in info.split_inclusive(|byte| *byte == b'\n') {
         match line {
             b"cluster_enabled:0\r\n" if is_cluster => out.extend_from_slice(b"cluster_enabled:1\r\n"),
             b"redis_mode:standalone\r\n" if is_cluster => out.extend_from_slice(b"redis_mode:cluster\r\n"),
             [b'd', b'b', b'0'..=b'9', ..] => {
-                if let Some(counts) = line.strip_prefix(served.as_bytes()) {
-                    out.extend(b"db0:".iter().chain(counts));
+                let (number, counts) = line[2..].split_at(memchr::memchr(b':', &line[2..]).unwrap_or_default());
+                let number = canonical(number).and_then(|number| u32::try_from(number).ok());
+                if let Some(database) = number.and_then(|number| databases.of_datastore(number)) {
+                    out.extend(format!("db{}", database.number()).as_bytes().iter().chain(counts));
                 }
             }
             _ => out.extend_from_slice(line),
@@ -111,7 +116,10 @@ mod tests {
     #[test]
     fn clients_see_what_is_served() {
         let info = b"redis_mode:standalone\r\ndb0:keys=1\r\ndb3:keys=2\r\n";
-        assert_eq!(as_served(info, false, 0), b"redis_mode:standalone\r\ndb0:keys=1\r\n");
-        assert_eq!(as_served(info, true, 3), b"redis_mode:cluster\r\ndb0:keys=2\r\n");
+        assert_eq!(
+            as_served(info, false, Databases { first: 0, count: 1 }),
+            b"redis_mode:standalone\r\ndb0:keys=1\r\n"
+        );
+        assert_eq!(as_served(info, true, Databases { first: 3, count: 1 }), b"redis_mode:cluster\r\ndb0:keys=2\r\n");
     }
 }

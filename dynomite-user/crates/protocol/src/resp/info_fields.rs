@@ -5,9 +5,15 @@ pub fn value_of(info: &str, field: &str) -> Option<String> {
     info.lines().find_map(|line| Some(line.strip_prefix(field)?.strip_prefix(':')?.trim().to_owned()))
 }
 
-/// Returns how many keys a datastore has, according to `INFO keyspace`.
+/// Returns the number of each database that has keys, and how many, according to `INFO keyspace`.
+pub fn keyspace(info: &str) -> impl Iterator<Item = (u32, u64)> {
+    info.lines().filter_map(|line| {
+        let (number, counts) = line.strip_prefix("db")?.split_once(":keys=")?;
+        Some((number.parse().ok()?, counts.split(',').next()?.parse().ok()?))
+    })
+}
+
+/// Returns how many keys a datastore has in all databases.
 pub fn keys_in(info: &str) -> u64 {
-    let databases = info.lines().filter(|line| line.starts_with("db"));
-    let keys = databases.filter_map(|line| line.split_once(":keys=")?.1.split(',').next()?.parse::<u64>().ok());
-    keys.sum()
+    keyspace(info).map(|(_, keys)| keys).sum()
 }

@@ -14,6 +14,7 @@ use super::introspection;
 use super::selection::Selection;
 use super::state::StateSummary;
 use super::{learned, resp3};
+use crate::Database;
 use crate::commands::{Command, Flags, Handler};
 use crate::request::Request;
 
@@ -25,6 +26,7 @@ pub const REDIS_VERSION: &str = "7.0.15";
 pub struct Session {
     id: u64,
     version: Version,
+    database: Database,
     user: Arc<User>,
     is_authenticated: bool,
     name: Box<[u8]>,
@@ -140,6 +142,7 @@ impl Session {
         Session {
             id,
             version: Version::Resp2,
+            database: Database::FIRST,
             is_authenticated: user.is_open(),
             user,
             name: Box::default(),
@@ -162,6 +165,15 @@ impl Session {
         self.version = version;
     }
 
+    #[inline]
+    pub fn database(&self) -> Database {
+        self.database
+    }
+
+    pub fn set_database(&mut self, database: Database) {
+        self.database = database;
+    }
+
     pub fn is_authenticated(&self) -> bool {
         self.is_authenticated
     }
@@ -172,7 +184,7 @@ impl Session {
 
     /// Returns true if the client may send every command that the kernel answers.
     pub fn suits_kernel(&self) -> bool {
-        self.is_authenticated && self.user.suits_kernel()
+        self.is_authenticated && self.user.suits_kernel() && self.database.is_first()
     }
 
     /// Returns why the client may not send this request. Check every request before it is processed.
@@ -241,7 +253,7 @@ impl Session {
             "acl help" => introspection::help("acl", out),
             name if name.starts_with("acl ") => acl::answer::answer(request, facts.users, version, out),
             "dyno_config:conn_consistency" => return SessionResult::Level(argument(1)),
-            name if matches!(request.command.handler, Handler::Peer(_)) => {
+            name if matches!(request.command.handler, Handler::Peer(_) | Handler::Select) => {
                 encode::error(&format!("ERR '{name}' is a command between nodes"), out);
             }
             "client id" => encode::integer(self.id as i64, out),
@@ -428,14 +440,14 @@ impl Session {
         // Writing to a Vec cannot fail.
         let _ = write!(text, "id={} addr={} laddr={} fd=-1 name=", self.id, facts.address, facts.local_address);
         text.extend_from_slice(&self.name);
-        let (age, idle) = (facts.age_seconds, facts.idle_seconds);
+        let (age, idle, database) = (facts.age_seconds, facts.idle_seconds, self.database.number());
         let StateSummary { channels, patterns, shard_channels, .. } = begun;
         let resp = if self.version == Version::Resp3 { 3 } else { 2 };
         let Sizes { unread, unsent, queued } = facts.sizes;
         let (total, events) = (unread + unsent + queued, if unsent > 0 { "rw" } else { "r" });
         let _ = write!(
             text,
-            " age={age} idle={idle} flags={flags} db=0 sub={channels} psub={patterns} ssub={shard_channels} multi={multi} qbuf={unread} \
+            " age={age} idle={idle} flags={flags} db={database} sub={channels} psub={patterns} ssub={shard_channels} multi={multi} qbuf={unread} \
              qbuf-free=0 argv-mem=0 multi-mem={queued} rbs=0 rbp=0 obl=0 oll={} omem={unsent} tot-mem={total} events={events} cmd={command} user={} redir=-1 \
              resp={resp} lib-name=",
             u8::from(unsent > 0),

@@ -9,7 +9,7 @@
 //! | subscribed, RESP2 | Only (un)subscribing, PING, QUIT and RESET are served. |
 //! | subscribed, RESP3 | none |
 //! | a subscription is not confirmed yet | Other commands wait, because the confirmation decides whether they are served. |
-//! | SELECT of another database was refused | Nothing is executed: the requests are meant for other data. |
+//! | a SELECT was refused | Nothing is executed: the requests are meant for other data. |
 
 use std::collections::VecDeque;
 
@@ -19,6 +19,7 @@ use super::encode::{self, Version};
 use super::errors;
 use super::head::canonical;
 use super::resp3::{self, Shape};
+use crate::Database;
 use crate::commands::{Flags, Routing, Stateful, Topic};
 use crate::request::Request;
 
@@ -31,7 +32,7 @@ struct ActiveState {
     transaction: Option<Transaction>,
     watch: Watch,
     subscriptions: Subscriptions,
-    /// SELECT of another database was refused.
+    /// The last SELECT has named a database that is not served.
     is_elsewhere: bool,
 }
 
@@ -63,6 +64,8 @@ pub enum NextStep {
     Execute { transaction: Transaction, is_watched: bool },
     /// Execute the request on the client's private datastore connection, and call `begin`.
     Private,
+    /// Call `select` with the result of the checks of this number.
+    Select(u32),
 }
 
 /// The commands between MULTI and EXEC.
@@ -148,10 +151,8 @@ pub struct StateSummary {
 
 const WATCH_LOST: &str = "EXECABORT Transaction discarded because of: WATCH was refused, or its connection was lost";
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
-/// Begins like the error that Redis gives for a number beyond its limit.
-const OUT_OF_RANGE: &str = "ERR DB index is out of range: Dynomite serves one database, which has the number 0 here";
 const ELSEWHERE: &str =
-    "ERR Dynomite: nothing is executed, the database that was selected is not served; SELECT 0 ends this";
+    "ERR Dynomite: nothing is executed, the database that was selected is not served; another SELECT ends this";
 
 impl ConnectionState {
     /// Returns true if there is no state. Then only requests with `Routing::Stateful` need `step`.
@@ -214,7 +215,11 @@ impl ConnectionState {
             };
         }
         match stateful {
-            Some(Stateful::Select) => begun.select(request.argument(1).unwrap_or_default(), reply),
+            Some(Stateful::Select) => match request.argument(1).and_then(canonical).map(i32::try_from) {
+                Some(Ok(number @ 0..)) => NextStep::Select(number as u32),
+                Some(_) => say("ERR DB index is out of range", reply),
+                None => say("ERR value is not an integer or out of range", reply),
+            },
             Some(Stateful::Multi) => {
                 begun.transaction = Some(Transaction::new());
                 ok(reply)
@@ -251,6 +256,12 @@ impl ConnectionState {
             }
             _ => {}
         }
+        self.tidy();
+    }
+
+    /// Records whether SELECT has succeeded. A client that pipelines its requests means the next ones for that database.
+    pub fn select(&mut self, is_served: bool) {
+        self.0.get_or_insert_default().is_elsewhere = !is_served;
         self.tidy();
     }
 
@@ -301,7 +312,7 @@ impl ConnectionState {
     }
 
     /// Returns the reason if a command cannot be part of a transaction.
-    pub fn unfit_for_transaction(&self, request: &Request<'_>) -> Option<String> {
+    pub fn unfit_for_transaction(&self, request: &Request<'_>, selected: Database) -> Option<String> {
         let command = request.command;
         let is_about_client = match command.routing {
             // The datastore gives the same answers to these.
@@ -315,8 +326,9 @@ impl ConnectionState {
             return Some(format!("Dynomite: '{}' is not served between MULTI and EXEC", command.full_name()));
         }
         let is_select = command.routing == Routing::Stateful(Stateful::Select);
-        if is_select && is_another_database(request.argument(1).unwrap_or_default()) {
-            return Some(OUT_OF_RANGE.trim_start_matches("ERR ").to_owned());
+        let is_other = |number: i64| (0..=i32::MAX.into()).contains(&number) && number != i64::from(selected.number());
+        if is_select && request.argument(1).and_then(canonical).is_some_and(is_other) {
+            return Some("Dynomite: a transaction has one database; send SELECT before MULTI".to_owned());
         }
         let is_elsewhere = self.0.as_ref().is_some_and(|begun| begun.is_elsewhere);
         is_elsewhere.then(|| ELSEWHERE.trim_start_matches("ERR ").to_owned())
@@ -395,21 +407,6 @@ impl ActiveState {
         match self.end_transaction() {
             Some(transaction) => NextStep::Execute { transaction, is_watched },
             None => NextStep::Serve,
-        }
-    }
-
-    /// There is only database 0. Others get the error that Redis gives for a number beyond its limit.
-    fn select(&mut self, database: &[u8], reply: &mut Vec<u8>) -> NextStep {
-        match canonical(database) {
-            Some(0) => {
-                self.is_elsewhere = false;
-                ok(reply)
-            }
-            Some(_) => {
-                self.is_elsewhere |= is_another_database(database);
-                say(OUT_OF_RANGE, reply)
-            }
-            None => say("ERR value is not an integer or out of range", reply),
         }
     }
 }
@@ -503,11 +500,6 @@ fn confirm_nothing(request: &Request<'_>, version: Version, reply: &mut Vec<u8>)
         1 => confirm(None),
         _ => request.arguments().skip(1).for_each(|name| confirm(Some(name))),
     }
-}
-
-/// Returns true for a database that may exist in Redis. Requests after this SELECT are not meant for database 0.
-fn is_another_database(database: &[u8]) -> bool {
-    canonical(database).is_some_and(|database| (1..=i64::from(i32::MAX)).contains(&database))
 }
 
 fn ok(reply: &mut Vec<u8>) -> NextStep {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use dynomite_base::{Histogram, Moment, Stat, Stats};
 use dynomite_common::limits::SHORTCUT_FRAME_BYTES_MAX;
 use dynomite_protocol::memcache::pairing::{self, Pairing};
-use dynomite_protocol::{Expect, ReplyScanner, Scanned};
+use dynomite_protocol::{Database, Databases, Expect, ReplyScanner, Scanned};
 use dynomite_state::WriteTracker;
 use dynomite_state::rate_limited_log::words_of;
 
@@ -76,6 +76,10 @@ pub struct Datastore<T: Transport> {
     /// It has answered a request with LOADING. A script may return any error, so the reply to a greeting decides.
     pub may_be_loading: bool,
     pub speaks_resp3: bool,
+    /// The numbers by which the other end knows the databases.
+    pub databases: Databases,
+    /// The database of the last request.
+    selected: Database,
     /// In the list of connections to flush at the end of this wake-up.
     pub dirty: bool,
     /// Number of bytes that the next reply needs to be complete.
@@ -155,6 +159,8 @@ impl<T: Transport> Datastore<T> {
             is_loading: false,
             may_be_loading: false,
             speaks_resp3: false,
+            databases: Databases::default(),
+            selected: Database::FIRST,
             dirty: false,
             need: 0,
             passed_over: 0,
@@ -243,6 +249,7 @@ impl<T: Transport> Datastore<T> {
         let is_counted = may_write
             && (self.owner.is_none() && self.writes.begin_for_all_keys()
                 || self.writes.begin(outgoing.frame, !matches!(outgoing.expect, Expect::Last { .. })));
+        self.select(outgoing.leg, now, pool);
         self.mark(&frame, now, pool);
         self.push(&frame, pool);
         self.sent.push_back(SentToDatastore {
@@ -256,6 +263,13 @@ impl<T: Transport> Datastore<T> {
             is_counted,
         });
         Ok(())
+    }
+
+    #[inline]
+    fn select(&mut self, leg: Leg, now: Moment, pool: &mut Pool) {
+        if std::mem::replace(&mut self.selected, leg.database()) != leg.database() {
+            self.greet(&self.databases.select(leg.database()), now, pool);
+        }
     }
 
     /// Queues the marker that must precede this request to memcached, if it needs one.
@@ -449,7 +463,7 @@ impl<T: Transport> Datastore<T> {
         let was_on_shortcut = self.shortcut.take().is_some_and(|shortcut| shortcut.is_used());
         self.breaks.on_lost(was_on_shortcut && !self.sent.is_empty());
         (self.unanswered, self.large) = (0, 0);
-        self.scanner = fresh;
+        (self.scanner, self.selected) = (fresh, Database::FIRST);
         self.pairing = self.pairing.take().map(|_| Pairing::default());
         (self.need, self.passed_over, self.refusal) = (0, 0, None);
         (self.speaks_resp3, self.is_loading, self.may_be_loading) = (false, false, false);
@@ -473,6 +487,7 @@ impl<T: Transport> Datastore<T> {
             if sent.leg.is_some() || sent.expect == Expect::Hello {
                 sent.is_counted =
                     sent.is_counted && self.writes.begin(frame, !matches!(sent.expect, Expect::Last { .. }));
+                sent.leg.into_iter().for_each(|leg| self.select(leg, sent.at, pool));
                 self.mark(frame, sent.at, pool);
                 self.push(frame, pool);
                 self.sent.push_back(sent);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use dynomite_base::stats::spans::Traced;
 use dynomite_base::{Address, MissedWrite, Moment, PeerStat, Stat, Stats};
 use dynomite_protocol::resp::encode::Version;
-use dynomite_protocol::{Expect, Fault, Protocol, ReplyScanner};
+use dynomite_protocol::{Databases, Expect, Fault, Protocol, ReplyScanner};
 use dynomite_ring::{NodeState, PeerId, Place, Topology};
 use dynomite_state::{Control, MissedWrites, RateLimitedLog, WriteTracker};
 use dynomite_tls::Connector;
@@ -36,6 +36,7 @@ pub const HELLO_3: &[u8] = b"*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n";
 pub struct IoSettings {
     pub protocol: Protocol,
     pub datastore: Address,
+    pub databases: Databases,
     /// `None`: plaintext.
     pub datastore_tls: Option<Arc<dyn Connector>>,
     pub datastore_life: lifecycle::RetrySettings,
@@ -179,6 +180,8 @@ impl<T: Transport> Io<T> {
         let index = entry.key();
         let IoSettings { datastore, datastore_life, .. } = &self.settings;
         let token = PollToken::Datastore(index);
+        // Another node has the numbers of clients.
+        let databases = if link.is_some() { Databases::default() } else { self.settings.databases };
         let link = link.unwrap_or_else(|| {
             let mut link = Link::new(Some(datastore.clone()), datastore_life.clone(), token);
             if let Some(tls) = &self.settings.datastore_tls {
@@ -187,6 +190,7 @@ impl<T: Transport> Io<T> {
             link
         });
         let mut datastore = Datastore::new(link, scanner, owner);
+        datastore.databases = databases;
         datastore.writes = WriteTracker::new(self.control.as_ref().and_then(|control| control.requests.versions()));
         entry.insert(datastore);
         index
@@ -417,8 +421,8 @@ impl<T: Transport> Effects for Io<T> {
     }
 
     fn to_peer(&mut self, peer: PeerId, ask: Ask, lane: u32, outgoing: Outgoing<'_>) -> Result<(), SendError> {
-        let (peers, mut out) = self.peers();
-        peers.send((peer, ask, lane), outgoing, &mut out)
+        let ((peers, mut out), frame) = (self.peers(), &outgoing.leg.database().for_peer(outgoing.frame));
+        peers.send((peer, ask, lane), Outgoing { frame, ..outgoing }, &mut out)
     }
 
     fn withdraw(&mut self, peer: PeerId, lane: u32) {

@@ -58,9 +58,13 @@ impl Coordinator {
                 return Some(Admission::RetryLater);
             }
         }
-        if (!state.begun.is_idle() || matches!(request.command.routing, Routing::Stateful(_)))
-            && let Some(taken) = self.on_stateful(client, request, now, effects)
+        let has_state = !state.begun.is_idle() || matches!(request.command.routing, Routing::Stateful(_));
+        if !state.session.database().is_first()
+            && let Some(refused) = self.refuse_in_database(client, request, effects)
         {
+            return Some(refused);
+        }
+        if has_state && let Some(taken) = self.on_stateful(client, request, now, effects) {
             return Some(taken);
         }
         if requester == Requester::Delegated && !request.command.has(Flags::DELEGATED) {
@@ -77,7 +81,7 @@ impl Coordinator {
         if requester == Requester::Client {
             self.sample(request, now, &*effects);
         }
-        if let Some(why) = self.unsupported_reason(request) {
+        if let Some(why) = self.unsupported_reason(client, request) {
             self.stats.bump(Stat::client_refused_commands);
             return Some(self.refuse(client, request, &why, effects));
         }

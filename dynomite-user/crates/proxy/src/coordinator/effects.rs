@@ -7,7 +7,7 @@ use dynomite_protocol::Expect;
 use dynomite_protocol::resp::encode::Version;
 use dynomite_ring::{NodeState, PeerId};
 
-/// One replica's part in one request: the ticket and the replica's number in the plan, packed into an opaque number.
+/// One replica's part in one request: the ticket and the replica's number in the plan, packed into one number.
 /// The caller stores it with the frame that it sends, and returns it with the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Leg(pub u64);

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dynomite_base::{Histogram, Moment, Stat, Stats};
+use dynomite_protocol::Databases;
 use dynomite_protocol::resp::repair::Sha;
 use dynomite_protocol::{Fault, Kind, Protocol, Reply, Request};
 use dynomite_ring::{HashKind, HashTag, PeerId, Shards, Token, Topology};
@@ -48,8 +49,7 @@ pub struct CoordinatorSettings {
     pub hash_tag: Option<HashTag>,
     /// Clients of Redis Cluster are sent to the owner of their keys.
     pub redirects: bool,
-    /// The database of the datastore that clients know as number 0.
-    pub database: u32,
+    pub databases: Databases,
     /// The port of `listen`. Clients at another one use TLS.
     pub client_port: u16,
     /// `advertise_clients` says where clients reach this node. Otherwise it is the address at which they asked.

@@ -25,7 +25,7 @@ pub fn coordinator(topology: &str, route: RouteSettings) -> Coordinator {
         redirects: false,
         client_port: 0,
         names_clients: false,
-        database: 0,
+        databases: Default::default(),
         timeout: Duration::from_secs(1),
         outstanding_max: 100,
         compares_clocks: false,

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dynomite_base::Stat;
+use dynomite_protocol::Database;
 use dynomite_ring::{Node, NodeState, PeerId, Topology};
 use dynomite_state::{JobKind, LinkDirection};
 
@@ -32,8 +33,16 @@ impl MemberJobs {
     /// Looks at all keys once. Returns how many were deleted.
     fn clean_up_now(&self) -> Result<u64, String> {
         let mut own = self.cluster.datastore().map_err(|error| error.to_string())?;
+        // Plain replication between racks has not copied the keys of other databases to their new owners.
+        let is_served = self.cluster.shared().mode.has_log() || self.cluster.topology().has_one_copy();
+        let used = own.used_databases().map_err(|error| error.to_string())?;
+        let mut served = used.into_iter().filter(|database| is_served || database.is_first());
+        served.try_fold(0, |deleted, database| Ok(deleted + self.clean_up_in(database, &mut own)?))
+    }
+
+    fn clean_up_in(&self, database: Database, own: &mut Conversation) -> Result<u64, String> {
         let (mut cursor, mut deleted) = (b"0".to_vec(), 0);
-        let (all, mut seen) = (own.ask(&["DBSIZE"]).ok().and_then(|size| size.parse::<u64>().ok()).unwrap_or(0), 0);
+        let (all, mut seen) = (own.within(database, |own| Ok(own.key_count())).ok().flatten().unwrap_or(0), 0);
         loop {
             if self.is_cancelled() {
                 return Err("the job was cancelled".to_owned());
@@ -41,7 +50,7 @@ impl MemberJobs {
             if self.cluster.shared().node.is_draining() || self.cluster.shared().node.state() != NodeState::Normal {
                 return Err("the node's state is not NORMAL any more".to_owned());
             }
-            let (next, keys) = own.scan(&cursor, STEP).map_err(|error| error.to_string())?;
+            let (next, keys) = own.scan_in(database, &cursor, STEP).map_err(|error| error.to_string())?;
             if self.cluster.shared().fence.has_transfer() || !self.cluster.shared().fence.knows_ring() {
                 return Err("keys are being moved between nodes, or the ring is not known yet".to_owned());
             }
@@ -59,7 +68,7 @@ impl MemberJobs {
             let foreign: Vec<&[u8]> =
                 keys.iter().map(Vec::as_slice).filter(|key| self.is_of(key, &topology, &others)).collect();
             if !foreign.is_empty() {
-                deleted += self.delete(&mut own, &foreign)?;
+                deleted += self.delete(own, &foreign)?;
             }
             if next == b"0" {
                 return Ok(deleted);
@@ -98,8 +107,7 @@ impl MemberJobs {
     }
 
     fn delete(&self, own: &mut Conversation, keys: &[&[u8]]) -> Result<u64, String> {
-        let words: Vec<&[u8]> = [&b"UNLINK"[..]].into_iter().chain(keys.iter().copied()).collect();
-        let deleted = own.ask(&words).map_err(|error| error.to_string())?.parse().unwrap_or(0);
+        let deleted = own.unlink(keys).map_err(|error| error.to_string())?;
         self.cluster.stats().add(Stat::foreign_keys_deleted, deleted);
         Ok(deleted)
     }

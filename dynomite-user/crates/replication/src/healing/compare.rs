@@ -1,6 +1,8 @@
 //! Compares what replicas hold under a key.
 //! Owns: which of them are behind. Knows nothing of: connections.
 
+use dynomite_protocol::Database;
+
 /// Returns for each key `<digest>@<time>`: the digest is empty without the key, the time is 0 if none is recorded.
 pub const SCRIPT: &str = concat!("local more = {}\n", include_str!("digest.lua"));
 const SCRIPT_WITH_LOG: &str = concat!(include_str!("digest_more.lua"), include_str!("digest.lua"));
@@ -10,8 +12,8 @@ const LENGTH_MAX: &str = "5000";
 /// Keys of the nodes themselves, which are not the same on all replicas.
 const OWN_KEYS: [&[u8]; 4] = [b"dyn_o_mite:", b"._add-set", b"._rem-set", b"._run-set"];
 
-pub fn is_compared(key: &[u8]) -> bool {
-    !OWN_KEYS.iter().any(|prefix| key.starts_with(prefix))
+pub fn is_compared(name: &[u8]) -> bool {
+    !OWN_KEYS.iter().any(|prefix| Database::of_name(name).1.starts_with(prefix))
 }
 
 /// Returns true if there is no such key.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dynomite_base::{Moment, Stat};
-use dynomite_protocol::Key;
+use dynomite_protocol::{Database, Key};
 use dynomite_ring::{PeerId, Topology, snitch};
 use dynomite_state::{HintsCall, MissedAt, PauseCall, PauseStatus, PauseStep};
 
@@ -244,6 +244,7 @@ impl BatchContext for Batch<'_> {
 
 /// A key with what it holds. The times are those of read repair.
 pub struct KeyDump {
+    database: Database,
     key: Vec<u8>,
     /// `None`: there is no such key.
     dump: Option<Vec<u8>>,
@@ -254,9 +255,9 @@ pub struct KeyDump {
 }
 
 impl KeyDump {
-    /// Returns the key if it may be a stream. A dump begins with its type, and later versions of Redis add types for streams.
-    pub fn stream(&self) -> Option<&[u8]> {
-        matches!(self.dump.as_ref()?.first()?, 15 | 19 | 21 | 26..).then_some(&self.key)
+    /// Returns the key's name if it may be a stream. A dump begins with its type, and later versions of Redis add types for streams.
+    pub fn stream(&self) -> Option<Key> {
+        matches!(self.dump.as_ref()?.first()?, 15 | 19 | 21 | 26..).then(|| self.database.name(&self.key).into())
     }
 }
 
@@ -266,12 +267,26 @@ const TIMES: [&[u8]; 3] = [b"._add-set", b"._rem-set", b"._run-set"];
 const FIELD_TIMES: [&[u8]; 2] = [b"._add-set_", b"._rem-set_"];
 
 /// `uptime_min`: a datastore that was started fewer seconds ago is not read.
-pub fn read(source: &mut Conversation, keys: &[&Key], has_times: bool, uptime_min: u64) -> io::Result<Vec<KeyDump>> {
+pub fn read(source: &mut Conversation, names: &[&Key], has_times: bool, uptime_min: u64) -> io::Result<Vec<KeyDump>> {
+    let mut entries = Vec::new();
+    for (database, keys) in Database::runs(&Vec::from_iter(names.iter().map(|name| &name[..]))) {
+        entries
+            .extend(source.within(database, |source| read_selected(source, (database, &keys), has_times, uptime_min))?);
+    }
+    Ok(entries)
+}
+
+fn read_selected(
+    source: &mut Conversation,
+    (database, keys): (Database, &[&[u8]]),
+    has_times: bool,
+    uptime_min: u64,
+) -> io::Result<Vec<KeyDump>> {
     let (sets, prefixes) = if has_times { (&TIMES[..], &FIELD_TIMES[..]) } else { Default::default() };
     let mut with_fields = Vec::with_capacity(keys.len());
     for key in keys {
         with_fields.push(key.to_vec());
-        with_fields.extend(prefixes.iter().map(|prefix| [prefix, &key[..]].concat()));
+        with_fields.extend(prefixes.iter().map(|prefix| [*prefix, key].concat()));
     }
     for key in &with_fields {
         source.queue(&[b"DUMP", key]);
@@ -286,7 +301,13 @@ pub fn read(source: &mut Conversation, keys: &[&Key], has_times: bool, uptime_mi
     let entries = with_fields.into_iter().map(|key| {
         let (dump, millis) = (replies.next().flatten(), replies.next().flatten());
         let (time_to_live, times) = (time_to_live(millis.as_deref()), replies.by_ref().take(sets.len()).collect());
-        KeyDump { key, dump: time_to_live.and(dump), time_to_live: time_to_live.unwrap_or_default().to_vec(), times }
+        KeyDump {
+            database,
+            key,
+            dump: time_to_live.and(dump),
+            time_to_live: time_to_live.unwrap_or_default().to_vec(),
+            times,
+        }
     });
     Ok(entries.collect())
 }
@@ -302,7 +323,12 @@ fn time_to_live(reply: Option<&[u8]>) -> Option<&[u8]> {
 
 /// `is_c`: C nodes do not pass on REPLACE and UNLINK.
 pub fn write(to: &mut Conversation, entries: &[KeyDump], is_c: bool) -> io::Result<()> {
-    for KeyDump { key, dump, time_to_live, times } in entries {
+    let mut runs = entries.chunk_by(|one, next| one.database == next.database);
+    runs.try_for_each(|run| to.within(run[0].database, |to| write_selected(to, run, is_c)))
+}
+
+fn write_selected(to: &mut Conversation, entries: &[KeyDump], is_c: bool) -> io::Result<()> {
+    for KeyDump { key, dump, time_to_live, times, .. } in entries {
         if is_c {
             to.queue(&[b"DEL", key]);
         }

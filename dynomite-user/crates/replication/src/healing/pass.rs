@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dynomite_base::{Moment, Stat};
-use dynomite_protocol::Key;
 use dynomite_protocol::resp::info_fields::value_of;
+use dynomite_protocol::{Database, Key};
 use dynomite_ring::{Node, PeerId, Place, Rack, Token, Topology};
 use dynomite_state::{Missed, Phase};
 
@@ -111,11 +111,11 @@ impl HealingSession<'_> {
     ) -> Result<Option<PassResult>, String> {
         let (mut found, topology) = (PassResult::default(), self.environment.topology());
         pass.from.map_or(Ok(()), |rack| self.check_rack(rack, &topology))?;
-        let mut is_complete = self.compare_scanned(PeerId::SELF, pass, &mut found, meanwhile)?;
+        let mut is_complete = self.compare_databases(PeerId::SELF, pass, &mut found, meanwhile)?;
         if pass.is_urgent {
             let others = if pass.asks_all { self.readable(&topology) } else { self.readable_rack(&topology) };
             for peer in others {
-                is_complete = is_complete && self.compare_scanned(peer, pass, &mut found, meanwhile)?;
+                is_complete = is_complete && self.compare_databases(peer, pass, &mut found, meanwhile)?;
             }
         }
         if is_complete {
@@ -147,11 +147,29 @@ impl HealingSession<'_> {
         }
     }
 
+    /// Plain replication serves only the first database. Returns false if the pass was ended.
+    fn compare_databases(
+        &mut self,
+        from: PeerId,
+        pass: Pass<'_>,
+        found: &mut PassResult,
+        meanwhile: UrgentTasks<'_>,
+    ) -> Result<bool, String> {
+        let (served, has_log) = (self.own.databases(), self.environment.shared().mode.has_log());
+        let used = if has_log { self.node(from)?.used_of(served) } else { Ok([Database::FIRST].into()) };
+        for database in used.map_err(|error| named(from, &error))? {
+            if !self.compare_scanned((from, database), pass, found, meanwhile)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// Compares every key that is found at `from`. Own keys are compared with the next replica in the order of their places: as all nodes do that, every
     /// pair that differs is found. If one rack is known to be right, all others are compared with that. Returns false if it was ended.
     fn compare_scanned(
         &mut self,
-        from: PeerId,
+        (from, database): (PeerId, Database),
         pass: Pass<'_>,
         found: &mut PassResult,
         meanwhile: UrgentTasks<'_>,
@@ -160,7 +178,8 @@ impl HealingSession<'_> {
         let (mut collected, mut judged_at) = (BTreeMap::<_, Vec<Key>>::new(), self.environment.now());
         while self.may_go_on() {
             let step = self.begin_step();
-            let (next, keys) = self.node(from)?.scan(&cursor, &count).map_err(|error| named(from, &error))?;
+            let (next, keys) =
+                self.node(from)?.scan_in(database, &cursor, &count).map_err(|error| named(from, &error))?;
             let topology = self.environment.topology();
             let right = pass.from.map(|rack| rack.nodes(&topology));
             let mut by_pair: BTreeMap<(PeerId, PeerId), Vec<Key>> = BTreeMap::new();
@@ -397,38 +416,47 @@ pub(crate) fn add_hints<'a>(environment: &dyn Environment, key: &Key, replicas: 
     environment.shared().hints.add(missed, environment.wall_millis());
 }
 
-/// Asks for a digest of each key; there is at least one. `node`: their datastore, directly or through its node.
+/// Asks for a digest of the first keys, as far as they are in the first database. `node`: their datastore, directly or through its node.
 pub(crate) fn request_digests(
     node: &mut Conversation,
-    keys: &[&[u8]],
+    names: &[&[u8]],
     environment: &dyn Environment,
 ) -> io::Result<()> {
-    let count = keys.len().to_string();
-    node.send(&command(
-        keys,
-        &count,
-        environment.settings().has_times,
-        environment.shared().mode.phase() != Phase::Plain,
-    ))
+    match Database::runs(names).next() {
+        Some((Database::FIRST, keys)) => send_digest_script(node, &keys, environment),
+        _ => Ok(()),
+    }
 }
 
-/// Returns the digests that were requested. If the keys are large, the rest is requested in parts.
+fn send_digest_script(node: &mut Conversation, keys: &[&[u8]], environment: &dyn Environment) -> io::Result<()> {
+    let (count, has_log) = (keys.len().to_string(), environment.shared().mode.phase() != Phase::Plain);
+    node.send(&command(keys, &count, environment.settings().has_times, has_log))
+}
+
+/// Returns the digests of all keys after `request_digests`. The rest is requested in parts, if the keys are large or in other databases.
 pub(crate) fn receive_digests(
     node: &mut Conversation,
-    keys: &[&[u8]],
+    names: &[&[u8]],
     environment: &dyn Environment,
 ) -> io::Result<Vec<Digest>> {
     let mut all = Vec::new();
-    loop {
-        let digests = node.receive_list()?;
-        let count = digests.len();
-        all.extend(digests);
-        match keys.get(all.len()..) {
-            Some([]) => return Ok(all),
-            Some(rest) if count > 0 => request_digests(node, &rest[..rest.len().min(count * 2)], environment)?,
-            _ => return Err(io::Error::other("the script that compares keys does not run")),
-        }
+    for (at, (database, keys)) in Database::runs(names).enumerate() {
+        node.within(database, |node| {
+            let (mut rest, mut is_sent, mut count) = (&keys[..], at == 0 && database.is_first(), keys.len());
+            while !rest.is_empty() {
+                if !std::mem::take(&mut is_sent) {
+                    send_digest_script(node, &rest[..rest.len().min(count)], environment)?;
+                }
+                let digests = node.receive_list()?;
+                let left = rest.get(digests.len()..).filter(|_| !digests.is_empty());
+                rest = left.ok_or_else(|| io::Error::other("the script that compares keys does not run"))?;
+                count = 2 * digests.len();
+                all.extend(digests);
+            }
+            Ok(())
+        })?;
     }
+    Ok(all)
 }
 
 /// Returns an error with where it comes from.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dynomite_protocol::Key;
+use dynomite_protocol::{Database, Key};
 use dynomite_ring::{PeerId, RingChange};
 use dynomite_state::fence::WAIT_MAX;
 use dynomite_state::transfer::CHANGES_MAX;
@@ -33,13 +33,22 @@ pub(super) struct KeyCopy {
     runs: BTreeSet<Option<String>>,
     /// Redis does not report changes of consumer groups, so streams count as changed in every round.
     streams: BTreeSet<Key>,
+    /// The databases that have had keys at a source. Redis does not say in which one a key has changed.
+    databases: BTreeSet<Database>,
 }
 
 impl KeyCopy {
     /// Returns when the sources report changes, and the targets have no old keys in the moving ranges.
     pub fn begin(driver: &mut TransferDriver<'_>, change: RingChange) -> Result<KeyCopy, JobError> {
         let (sources, targets) = change.sources_and_targets();
-        let mut copy = KeyCopy { change, sources, targets, runs: BTreeSet::new(), streams: BTreeSet::new() };
+        let mut copy = KeyCopy {
+            change,
+            sources,
+            targets,
+            runs: BTreeSet::new(),
+            streams: BTreeSet::new(),
+            databases: BTreeSet::new(),
+        };
         copy.runs = copy.ask_runs(driver)?;
         if copy.runs.len() < copy.sources.union(&copy.targets).count() {
             return Err(JobError::Retry("two nodes have the same datastore".to_owned()));
@@ -124,7 +133,12 @@ impl KeyCopy {
 
     fn copy_changes(&mut self, driver: &mut TransferDriver<'_>, polls: u64) -> Result<(), JobError> {
         let changed = self.changes(driver, polls)?;
-        self.copy(driver, changed).map(drop)
+        for source in self.sources.iter().filter(|_| !changed.is_empty()) {
+            self.databases.extend(used_databases(driver, *source)?);
+        }
+        let names = self.databases.iter().flat_map(|database| changed.iter().map(|key| Key::from(database.name(key))));
+        let names: Vec<Key> = names.collect();
+        self.copy(driver, names).map(drop)
     }
 
     /// Takes the changed keys from the sources, until each of them has polled its datastore so many more times.
@@ -166,7 +180,8 @@ impl KeyCopy {
         for ((source, target), keys) in &by_owners {
             for chunk in keys.chunks(CHUNK) {
                 let entries = driver.at(*source, |node| read(node, &Vec::from_iter(chunk), has_times, 0))?;
-                self.streams.extend(entries.iter().filter_map(|entry| entry.stream()).map(Key::from));
+                self.streams.extend(entries.iter().filter_map(|entry| entry.stream()));
+                self.databases.extend(chunk.iter().map(|name| Database::of_name(name).0));
                 check(driver, *target)?;
                 driver.at(*target, |node| write(node, &entries, false))?;
             }
@@ -184,10 +199,10 @@ impl KeyCopy {
         scan(driver, peer, |driver, keys| {
             let stale =
                 keys.iter().map(Vec::as_slice).filter(|key| is_compared(key) && is_stale(self.owners(driver, key)));
-            let words: Vec<&[u8]> = [&b"UNLINK"[..]].into_iter().chain(stale).collect();
-            if words.len() > 1 {
+            let stale: Vec<&[u8]> = stale.collect();
+            if !stale.is_empty() {
                 check(driver, peer)?;
-                driver.at(peer, |node| node.ask(&words))?;
+                driver.at(peer, |node| node.unlink(&stale))?;
             }
             Ok(())
         })
@@ -200,20 +215,28 @@ fn check(driver: &mut TransferDriver<'_>, peer: PeerId) -> Result<(), JobError> 
     if peer == PeerId::SELF { Ok(()) } else { driver.at(peer, |node| ask(node, id, &TransferCall::Check)).map(drop) }
 }
 
-/// Passes all keys of a datastore to `take`, some at a time.
+fn used_databases(driver: &mut TransferDriver<'_>, peer: PeerId) -> Result<BTreeSet<Database>, JobError> {
+    let served = driver.at(PeerId::SELF, |own| Ok(own.databases()))?;
+    driver.at(peer, |node| node.used_of(served))
+}
+
+/// Passes the names of all keys of a datastore to `take`, some at a time.
 fn scan<'a>(
     driver: &mut TransferDriver<'a>,
     peer: PeerId,
     mut take: impl FnMut(&mut TransferDriver<'a>, Vec<Vec<u8>>) -> Result<(), JobError>,
 ) -> Result<(), JobError> {
-    let mut cursor = b"0".to_vec();
-    loop {
-        driver.check_stopped()?;
-        let (next, keys) = driver.at(peer, |node| node.scan(&cursor, SCAN_STEP))?;
-        take(driver, keys)?;
-        if next == b"0" {
-            return Ok(());
+    for database in used_databases(driver, peer)? {
+        let mut cursor = b"0".to_vec();
+        loop {
+            driver.check_stopped()?;
+            let (next, keys) = driver.at(peer, |node| node.scan_in(database, &cursor, SCAN_STEP))?;
+            take(driver, keys)?;
+            if next == b"0" {
+                break;
+            }
+            cursor = next;
         }
-        cursor = next;
     }
+    Ok(())
 }

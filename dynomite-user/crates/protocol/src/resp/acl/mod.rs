@@ -18,7 +18,7 @@ use subtle::ConstantTimeEq as _;
 use crate::commands::Command;
 use crate::request::Request;
 use crate::resp::glob::matches;
-use crate::{Protocol, kernel_commands};
+use crate::{Database, Protocol, kernel_commands};
 pub use rules::Denied;
 use rules::Selector;
 
@@ -205,8 +205,8 @@ impl User {
             }
             user.selectors.push(selector);
         }
-        if !user.selectors.iter().all(Selector::has_database) {
-            return Err("its rules exclude database 0, which is the only one that clients of a node have".to_owned());
+        if !user.may_select(Database::FIRST) {
+            return Err("its rules exclude database 0, in which every connection begins".to_owned());
         }
         let mut known = BTreeSet::new();
         user.passwords.retain(|password| known.insert(*password));
@@ -290,7 +290,18 @@ impl User {
     }
 
     fn is_same(&self, other: &User) -> bool {
-        self.describe() == other.describe() && self.trusts_scripts == other.trusts_scripts
+        self.describe() == other.describe()
+            && self.databases() == other.databases()
+            && self.trusts_scripts == other.trusts_scripts
+    }
+
+    fn databases(&self) -> u16 {
+        self.selectors.iter().fold(u16::MAX, |all, selector| all & selector.databases())
+    }
+
+    /// Returns true if all its selectors permit the database.
+    pub fn may_select(&self, database: Database) -> bool {
+        self.databases() >> database.number() & 1 == 1
     }
 
     /// Returns true if it may send every command that the kernel answers, with every key. The kernel checks no user.

@@ -51,8 +51,8 @@ pub struct Selector {
     /// In the order of the file. `*` is never one of several.
     channels: Vec<String>,
     channel_set: BTreeSet<String>,
-    /// Valkey's rules about databases permit database 0.
-    has_database: bool,
+    /// A bit for each database that Valkey's rules permit.
+    databases: u16,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -135,7 +135,7 @@ impl Default for Selector {
             has_all_keys: false,
             channels: Vec::new(),
             channel_set: BTreeSet::new(),
-            has_database: true,
+            databases: u16::MAX,
         }
     }
 }
@@ -161,11 +161,13 @@ impl Selector {
                 self.add_channel("*");
             }
             "resetchannels" => self.reset_channels(),
-            "alldbs" => self.has_database = true,
-            "resetdbs" => self.has_database = false,
+            "alldbs" => self.databases = u16::MAX,
+            "resetdbs" => self.databases = 0,
             list if list.starts_with("db=") => {
                 let numbers: Result<Vec<u32>, _> = list["db=".len()..].split(',').map(str::parse).collect();
-                self.has_database = numbers.map_err(|_| "db= takes numbers, separated by commas")?.contains(&0);
+                let numbers = numbers.map_err(|_| "db= takes numbers, separated by commas")?;
+                self.databases =
+                    numbers.into_iter().filter_map(|number| 1_u16.checked_shl(number)).fold(0, |all, bit| all | bit);
             }
             "allcommands" | "+@all" => self.permit_all(true),
             "nocommands" | "-@all" => self.permit_all(false),
@@ -267,8 +269,8 @@ impl Selector {
         self.channels.first().is_some_and(|channel| channel == "*")
     }
 
-    pub(crate) fn has_database(&self) -> bool {
-        self.has_database
+    pub(crate) fn databases(&self) -> u16 {
+        self.databases
     }
 
     pub(crate) fn permits_everything(&self) -> bool {

@@ -29,6 +29,7 @@ impl Connection {
             NextStep::Reply => return text(&reply),
             NextStep::Serve => "serve",
             NextStep::Wait => "wait",
+            NextStep::Select(number) => return format!("select {number}"),
             NextStep::Private => {
                 self.state.begin(&request);
                 "private"
@@ -70,7 +71,7 @@ fn quiet(version: Version) -> Connection {
 fn ended_state_is_freed() {
     let mut connection = quiet(Version::Resp2);
     connection.check(&[("multi", "+OK|"), ("discard", "+OK|"), ("watch a", "private"), ("unwatch", "+OK|")]);
-    connection.check(&[("select 1", &format!("-{OUT_OF_RANGE}|")), ("select 0", "+OK|")]);
+    connection.check(&[("select 1", "select 1"), ("select -1", "-ERR DB index is out of range|")]);
     connection.check(&[("subscribe a", "private"), ("<*3|$9|subscribe|$1|a|:1|", "Answer")]);
     assert!(!connection.state.is_idle());
     connection.check(&[("unsubscribe", "private"), ("<*3|$11|unsubscribe|$1|a|:0|", "Answer")]);

@@ -22,6 +22,7 @@ use smallvec::SmallVec;
 
 use crate::coordinator::clients::private::Private;
 use crate::coordinator::clients::{ClientPhase, Requester, client_mut};
+use crate::coordinator::dispatch::RequestContext;
 use crate::coordinator::dispatch::leader::{LeaderRequest, led_mut};
 use crate::coordinator::effects::{ClientId, Effects, Outgoing};
 use crate::coordinator::plan::route::{Origin, Plan, Target};
@@ -60,6 +61,7 @@ impl Coordinator {
     fn note_taken(&mut self, client: ClientId, frame: &[u8], reply: Reply<'_>) {
         let Some(state) = client_mut(&mut self.clients, client) else { return };
         state.taken.clear();
+        state.taken_from = state.session.database();
         // With CLIENT REPLY OFF the client wants no reply.
         if let Some(request) = request_of(frame).filter(|_| state.reply_queue.mute == Mute::Nothing) {
             give_back::write(&request, reply.frame, &mut state.taken);
@@ -106,11 +108,11 @@ impl Coordinator {
     /// Puts back what was taken for a client that has not received it.
     pub fn give_back(&mut self, client: ClientId, now: Moment, effects: &mut impl Effects) {
         let Some(state) = client_mut(&mut self.clients, client) else { return };
-        let frame = std::mem::take(&mut state.taken);
+        let (frame, database) = (std::mem::take(&mut state.taken), state.taken_from);
         let Some(request) = request_of(&frame).filter(|_| !frame.is_empty()) else { return };
         self.stats.bump(Stat::elements_given_back);
         if self.has_log() {
-            return self.log_unasked(&request, self.write_level_for_log(client), now);
+            return self.log_unasked(&request, database, self.write_level_for_log(client), now);
         }
         let level = ConsistencyLevel::DcOne;
         let plan = match self.is_served_alone(client) {
@@ -118,7 +120,9 @@ impl Coordinator {
             false => self.plan(&request, request.key.map(|key| self.token(key)), level, Origin::Client, effects),
         };
         let repair = self.prepare_repair(Rewrite::of, &request, &plan, level, effects);
-        self.dispatch(&request, plan, repair, self.fragment_context(None, 0, client, level), now, effects);
+        let context =
+            RequestContext { reply_to: ReplyTo::Unasked(database), ..self.fragment_context(None, 0, client, level) };
+        self.dispatch(&request, plan, repair, context, now, effects);
     }
 
     /// Returns true if this node's datastore is all that the client's requests need.
@@ -280,7 +284,7 @@ impl Coordinator {
             started: now,
             work: Work::Private(Private::Other),
         };
-        let ticket = self.flight.tickets.open(entry, NO_DEADLINE, now);
+        let ticket = self.flight.open(entry, NO_DEADLINE, now, &mut self.clients);
         let outgoing = Outgoing { leg: ticket.leg(0), frame, expect: Expect::Resp, is_write: false };
         if let Err(error) = effects.to_replica(client, replica, outgoing) {
             self.fail(ticket, fault_of(error, replica), now, effects);

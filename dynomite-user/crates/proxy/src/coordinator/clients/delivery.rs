@@ -31,7 +31,7 @@ impl Coordinator {
             ReplyTo::Client(position) => position,
             ReplyTo::Fragment { parent, number } => return self.on_fragment(parent, number, reply, now, effects),
             ReplyTo::Clock(peer) => return self.on_clock(peer, reply, started, now),
-            ReplyTo::Nobody => return,
+            ReplyTo::Nobody | ReplyTo::Unasked(_) => return,
         };
         let Some(client) = client_mut(&mut self.clients, position.client) else { return };
         let micros = now.micros_since(started);
@@ -53,7 +53,7 @@ impl Coordinator {
                 match info::text_of(reply.frame) {
                     Some(text) => {
                         let node = self.control.console.info();
-                        let text = info::as_served(text, is_cluster, self.settings.database);
+                        let text = info::as_served(text, is_cluster, self.settings.databases);
                         let text = info::merge(&text, &node.clients, with_node.then_some(&node.node));
                         client.session.write_text(&text, &mut converted);
                     }

@@ -3,6 +3,7 @@
 pub(crate) mod blocking;
 pub(crate) mod cluster_commands;
 pub(crate) mod console;
+mod databases;
 pub(crate) mod delivery;
 mod fenced;
 pub(crate) mod node_commands;
@@ -24,7 +25,7 @@ use dynomite_protocol::resp::encode::Version;
 use dynomite_protocol::resp::resp3;
 use dynomite_protocol::resp::session::{Mute, Session, Totals};
 use dynomite_protocol::resp::state::ConnectionState;
-use dynomite_protocol::{Kind, Protocol, Request, kernel_commands, write_error};
+use dynomite_protocol::{Database, Kind, Protocol, Request, kernel_commands, write_error};
 use dynomite_ring::{ConsistencyLevel, PeerId, Token};
 use dynomite_state::Activity;
 
@@ -93,6 +94,7 @@ pub(crate) struct ClientState {
     pub has_ended: bool,
     /// The request that puts back what was taken for it after that. Empty: nothing.
     pub taken: Vec<u8>,
+    pub taken_from: Database,
     /// When the node last asked the datastore to end its wait: see `withdrawn`.
     pub withdrawn_at: Option<Moment>,
     /// Its blocking command, which goes on after the pause. Empty: there is none.
@@ -140,6 +142,7 @@ impl Coordinator {
             pause: None,
             has_ended: false,
             taken: Vec::new(),
+            taken_from: Database::FIRST,
             withdrawn_at: None,
             withdrawn: Vec::new(),
             logged: LoggedClient::default(),

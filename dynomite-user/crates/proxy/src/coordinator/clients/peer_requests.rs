@@ -45,6 +45,7 @@ impl Coordinator {
         }
         match request.command.handler {
             Handler::Peer(call) => return self.on_peer_call(client, request, call, now, effects),
+            Handler::Select => return self.on_peer_select(client, request, origin, now, effects),
             Handler::Unblock => return self.unblock_delegated(client, request, now, effects),
             _ => {}
         }

@@ -81,6 +81,10 @@ impl Coordinator {
                 Some(self.execute(client, transaction, is_watched, now, effects))
             }
             NextStep::Private => Some(self.ask_private(client, request, now, effects)),
+            NextStep::Select(number) => {
+                self.on_select(client, number, &mut reply, effects);
+                Some(Admission::Accepted)
+            }
         };
         self.buffers.keep(reply);
         let state = client_mut(&mut self.clients, client)?;
@@ -189,9 +193,8 @@ impl Coordinator {
         let (reply_to, transform, kind) = (ReplyTo::Client(position), ReplyTransform::AsIs, request.command.kind);
         let entry =
             RequestState { reply_to, transform, kind, started: now, work: Work::Unblocked(request.frame.to_vec()) };
-        let ticket = self.flight.tickets.open(entry, CLASS_DATASTORE, deadline);
-        state.reply_queue.set_ticket(position, ticket);
         state.phase.await_replies();
+        let ticket = self.flight.open(entry, CLASS_DATASTORE, deadline, &mut self.clients);
         let frames = [MULTI, request.frame, EXEC].concat();
         let expect = Expect::Last { replies: 3, version };
         let outgoing = Outgoing { leg: ticket.leg(0), frame: &frames, expect, is_write: true };
@@ -215,8 +218,8 @@ impl Coordinator {
             started: now,
             work: Work::Private(work),
         };
-        let ticket = self.flight.tickets.open(entry, class, deadline);
-        state.reply_queue.set_ticket(position, ticket);
+        let ticket = self.flight.open(entry, class, deadline, &mut self.clients);
+        let Some(state) = client_mut(&mut self.clients, client) else { return };
         if expect == Expect::Pushes {
             state.reply_queue.unmute(position);
         } else {
@@ -523,13 +526,12 @@ mod tests {
 
     #[test]
     fn nothing_is_executed_for_another_database() {
-        let elsewhere =
-            "=-ERR Dynomite: nothing is executed, the database that was selected is not served; SELECT 0 ends this";
-        let out_of_range = "=-ERR DB index is out of range: Dynomite serves one database, which has the number 0 here";
+        let elsewhere = "=-ERR Dynomite: nothing is executed, the database that was selected is not served; another SELECT ends this";
+        let out_of_range = "=-ERR DB index is out of range: this node serves the databases 0 to 14";
         check_all(
             "a/r1:0",
             &[
-                ("SELECT 1", &[out_of_range]),
+                ("SELECT 15", &[out_of_range]),
                 ("FLUSHDB", &[elsewhere]),
                 ("BLPOP a 0", &[elsewhere]),
                 ("PING", &["=+PONG"]),
@@ -538,7 +540,7 @@ mod tests {
                 ("EXEC", &["=-EXECABORT Transaction discarded because of previous errors."]),
                 ("SELECT 0", &["=+OK"]),
                 ("GET a", &["GET a", "=+OK"]),
-                ("SELECT -1", &[out_of_range]),
+                ("SELECT -1", &["=-ERR DB index is out of range"]),
                 ("GET a", &["GET a", "=+OK"]),
             ],
         );

@@ -6,6 +6,7 @@
 
 use dynomite_base::{Moment, Stat};
 use dynomite_protocol::resp::encode::{self, Version};
+use dynomite_protocol::resp::head::canonical;
 use dynomite_protocol::resp::resp3::Shape;
 use dynomite_protocol::resp::state::Transaction;
 use dynomite_protocol::resp::{results, transaction};
@@ -40,11 +41,11 @@ impl Coordinator {
             Routing::Operator => {
                 Some(format!("Dynomite: '{}' is not served between MULTI and EXEC", request.command.name))
             }
-            _ => state.begun.unfit_for_transaction(request),
+            _ => state.begun.unfit_for_transaction(request, state.session.database()),
         };
-        // SELECT 0 would take a shared connection away from `database`. UNWATCH has the same reply, and no effect in a transaction.
-        let selects_served =
-            request.command.routing == Routing::Stateful(Stateful::Select) && request.argument(1) == Some(b"0");
+        // The datastore may know the selected database by another number. UNWATCH has the same reply, and no effect in a transaction.
+        let selects_served = request.command.routing == Routing::Stateful(Stateful::Select)
+            && request.argument(1).and_then(canonical) == Some(state.session.database().number().into());
         let substitute = if selects_served { request_of(UNWATCH) } else { None };
         let request = substitute.as_ref().unwrap_or(request);
         let why =
@@ -67,7 +68,7 @@ impl Coordinator {
     /// Returns the reason if a command cannot be part of the client's transaction in a cluster: all of it must be executed
     /// by the same nodes, with the same effect.
     fn unfit_for_cluster(&mut self, client: ClientId, request: &Request<'_>) -> Option<String> {
-        if let Some(why) = transaction::unfit(request).or_else(|| self.unsupported_reason(request)) {
+        if let Some(why) = transaction::unfit(request).or_else(|| self.unsupported_reason(client, request)) {
             return Some(why);
         }
         let keys: SmallVec<[Token; 4]> = request.keys().map(|key| self.token(key)).collect();
@@ -176,7 +177,7 @@ impl Coordinator {
             started: now,
             work: Work::Fragments(Box::new(fragments)),
         };
-        self.flight.tickets.open(entry, NO_DEADLINE, now)
+        self.flight.open(entry, NO_DEADLINE, now, &mut self.clients)
     }
 
     /// Watches keys in a cluster. The replica that executes transactions first does it, on a connection of the client's own. So of
@@ -303,12 +304,11 @@ impl Coordinator {
         let position = state.reply_queue.take(client);
         let reply_to = ReplyTo::Client(position);
         let entry = RequestState { reply_to, transform: ReplyTransform::AsIs, kind: Kind::Write, started: now, work };
-        let ticket = self.flight.tickets.open(entry, CLASS_DATASTORE, deadline);
-        state.reply_queue.set_ticket(position, ticket);
+        let ticket = self.flight.open(entry, CLASS_DATASTORE, deadline, &mut self.clients);
         let outgoing = Outgoing { leg: ticket.leg(0), frame: &frames, expect, is_write: true };
         let sent = match is_watched {
             true => {
-                state.phase.await_replies();
+                client_mut(&mut self.clients, client).into_iter().for_each(|state| state.phase.await_replies());
                 effects.to_private(client, version, outgoing)
             }
             false => send(&mut self.flight.local_datastore, (PeerId::SELF, Ask::Execute), client.0, outgoing, effects),

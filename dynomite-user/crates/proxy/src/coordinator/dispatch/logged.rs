@@ -15,8 +15,8 @@ use dynomite_protocol::resp::scan::ReplyScanner;
 use dynomite_protocol::resp::state::Transaction;
 use dynomite_protocol::resp::{give_back, transaction};
 use dynomite_protocol::{
-    Across, Flags, Keys, Kind, Merge, Protocol, Reply, Request, Routing, Scanned, ScriptUse, Stateful, reply_too_large,
-    split, write_error,
+    Across, Database, Flags, Keys, Kind, Merge, Protocol, Reply, Request, Routing, Scanned, ScriptUse, Stateful,
+    reply_too_large, split, write_error,
 };
 use dynomite_ring::{ConsistencyLevel, Shards, Token, TokenSet};
 use dynomite_state::{DatastoreFault, Phase};
@@ -225,11 +225,14 @@ impl Coordinator {
         let Some(state) = client_mut(&mut self.clients, client) else { return };
         (state.logged.outstanding, state.logged.lanes) = (state.logged.outstanding + 1, lanes);
         let (level, id) = (level_of(state.level_of(kind), kind), state.session.id());
+        let database = state.session.database().number();
         let (is_resp3, is_watching) = (state.session.version() == Version::Resp3, state.watched_token().is_some());
         let (shards, timeout) = (self.shards.get_or_init(|| Shards::of(&self.topology)), self.datastore_timeout());
         let all = (lanes == u64::MAX).then(TokenSet::all);
         let tokens = all.as_ref().unwrap_or_else(|| shards.tokens(shard));
-        let joins = |call: &Call| call.level == level || kind == Kind::Read && call.level > level;
+        let joins = |call: &Call| {
+            call.database == database && (call.level == level || kind == Kind::Read && call.level > level)
+        };
         let run = self.lanes.run_for((id, tokens.id()), joins, || new_run(client, tokens, level, timeout, now));
         run.call.has_flush |= command.has(Flags::WRITES_ALL_KEYS);
         run.frames.extend_from_slice(request.frame);
@@ -237,7 +240,7 @@ impl Coordinator {
         run.call.has_writes |= kind == Kind::Write;
         run.call.needs_leader |= needs_leader || is_watching;
         run.call.has_scripts |= command.runs_script();
-        run.call.is_resp3 = is_resp3;
+        (run.call.is_resp3, run.call.database) = (is_resp3, database);
         run.call.scripts.extend(text);
         // A function must not run before its library has the recorder.
         run.is_closed = command.has(Flags::CHANGES_FUNCTIONS);
@@ -265,11 +268,12 @@ impl Coordinator {
         let state = client_mut(&mut self.clients, client)?;
         (state.logged.outstanding, state.logged.lanes) = (state.logged.outstanding + 1, self.topology.epoch());
         let (level, id) = (level_of(state.write_level, Kind::Write), state.session.id());
+        let database = state.session.database().number();
         let tickets = vec![self.open_logged(reply_to, transform, work, now)];
         let new =
             Run { frames, tickets, is_closed: true, ..new_run(client, &tokens, level, self.datastore_timeout(), now) };
         let call = &mut self.lanes.run_for((id, tokens.id()), |_| false, || new).call;
-        call.needs_leader = true;
+        (call.needs_leader, call.database) = (true, database);
         Some(call)
     }
 
@@ -380,11 +384,11 @@ impl Coordinator {
     }
 
     /// Executes a write for no client.
-    pub(crate) fn log_unasked(&mut self, request: &Request<'_>, level: Level, now: Moment) {
+    pub(crate) fn log_unasked(&mut self, request: &Request<'_>, database: Database, level: Level, now: Moment) {
         let (tokens, frames) = (self.tokens_of_shard(request.key.map(|key| self.token(key))), request.frame.to_vec());
         let mut new =
             Run { frames, is_closed: true, ..new_run(ClientId(0), &tokens, level, self.datastore_timeout(), now) };
-        (new.call.has_writes, new.call.needs_leader) = (true, true);
+        (new.call.has_writes, new.call.needs_leader, new.call.database) = (true, true, database.number());
         new.tickets.push(self.open_logged(ReplyTo::Nobody, ReplyTransform::AsIs, Work::Logged, now));
         self.lanes.run_for((u64::MAX, tokens.id()), |_| false, || new);
     }
@@ -499,7 +503,9 @@ impl Coordinator {
         let mut undo = Vec::new();
         if request_of(&run.call.frames).is_some_and(|request| give_back::write(&request, reply.frame, &mut undo)) {
             self.stats.bump(Stat::elements_given_back);
-            request_of(&undo).into_iter().for_each(|request| self.log_unasked(&request, run.call.level, now));
+            request_of(&undo)
+                .into_iter()
+                .for_each(|request| self.log_unasked(&request, ticket.database(), run.call.level, now));
         }
         true
     }

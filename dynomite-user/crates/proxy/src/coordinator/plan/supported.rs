@@ -6,11 +6,11 @@ use dynomite_protocol::resp::head::canonical;
 use dynomite_protocol::{Needs, Request};
 use dynomite_ring::HashTag;
 
-use crate::coordinator::Coordinator;
+use crate::coordinator::{ClientId, Coordinator};
 
 impl Coordinator {
     /// Returns the reason if a request cannot be served in this cluster.
-    pub(crate) fn unsupported_reason(&self, request: &Request<'_>) -> Option<String> {
+    pub(crate) fn unsupported_reason(&self, client: ClientId, request: &Request<'_>) -> Option<String> {
         let name = request.command.name;
         let racks = || self.topology.datacenters().iter().map(|datacenter| datacenter.racks.len()).sum::<usize>();
         match request.command.needs {
@@ -30,12 +30,13 @@ impl Coordinator {
             Needs::OneDatabase => {
                 let mut options = request.arguments().skip(3).skip_while(|word| !word.eq_ignore_ascii_case(b"db"));
                 // The datastore refuses what is no number.
-                match (options.nth(1).and_then(canonical)?, self.settings.database) {
-                    (0, 0) => None,
-                    (0, _) => {
+                let is_selected = options.nth(1).and_then(canonical)? == i64::from(self.database_of(client).number());
+                match (is_selected, self.settings.databases.first) {
+                    (true, 0) => None,
+                    (true, _) => {
                         Some(format!("Dynomite: '{name}' with DB would leave the database that is served; omit DB"))
                     }
-                    _ => Some(format!("Dynomite: '{name}' to another database: one is served, which has the number 0")),
+                    (false, _) => Some(format!("Dynomite: '{name}' to another database is not served")),
                 }
             }
             Needs::AnotherNode => Some(format!("Dynomite: '{name}' is for requests between nodes")),
@@ -106,10 +107,10 @@ mod tests {
     #[test]
     fn nothing_is_copied_to_another_database() {
         check("a/r1:0", "copy a b DB 0 replace", "copy a b DB 0 replace");
-        let why = "=-ERR Dynomite: 'copy' to another database: one is served, which has the number 0";
+        let why = "=-ERR Dynomite: 'copy' to another database is not served";
         check("a/r1:0", "copy a b replace db 1", why);
         let mut client = Dialogue::new("a/r1:0", ConsistencyLevel::DcOne);
-        client.coordinator.settings.database = 3;
+        client.coordinator.settings.databases.first = 3;
         assert!(client.ask("copy a b db 0").ends_with("omit DB"));
     }
 

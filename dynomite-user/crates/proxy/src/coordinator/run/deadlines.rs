@@ -225,7 +225,7 @@ impl Flight {
             return Step::Waiting;
         };
         let is_write = *kind == Kind::Write;
-        let is_awaited = !matches!(reply_to, ReplyTo::Nobody);
+        let is_awaited = !matches!(reply_to, ReplyTo::Nobody | ReplyTo::Unasked(_));
         let late = fan.gather.waiting().map(|number| (number, fan.gather.plan().targets[usize::from(number)].peer));
         let late: SmallVec<[(u8, PeerId); 8]> = late.collect();
         for (number, _) in late.iter().filter(|_| is_write) {

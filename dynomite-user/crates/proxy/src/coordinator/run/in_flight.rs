@@ -2,32 +2,48 @@
 //! Owns: a slab of entries. Knows nothing of: the meaning of an entry.
 
 use dynomite_base::Moment;
+use dynomite_protocol::Database;
 
 use crate::coordinator::effects::Leg;
 
 const NONE: u32 = u32::MAX;
 
 /// Identifies an entry by its index and the number of earlier uses of that index. So a late reply never matches a newer
-/// entry.
+/// entry. It also names the database of the request, which every frame that is sent for it must use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ticket {
     index: u32,
     generation: u32,
+    database: Database,
 }
 
 const GENERATION_BITS: u32 = 24;
 const GENERATION_MASK: u32 = (1 << GENERATION_BITS) - 1;
 
 impl Ticket {
-    /// Packs ticket and replica into one number: 32 bits for the index, 24 for the generation, 8 for the replica.
+    /// Packs ticket and replica into one number: 4 bits for the database, 28 for the index, 24 for the generation, 8 for the replica.
     pub fn leg(self, replica: u8) -> Leg {
-        Leg((u64::from(self.index) << 32) | (u64::from(self.generation & GENERATION_MASK) << 8) | u64::from(replica))
+        Leg((u64::from(self.database.number()) << 60)
+            | (u64::from(self.index) << 32)
+            | (u64::from(self.generation & GENERATION_MASK) << 8)
+            | u64::from(replica))
     }
 
     pub(crate) fn of_leg(leg: Leg) -> (Ticket, u8) {
-        let index = (leg.0 >> 32) as u32;
+        let index = (leg.0 << 4 >> 36) as u32;
         let generation = (leg.0 >> 8) as u32 & GENERATION_MASK;
-        (Ticket { index, generation }, leg.0 as u8)
+        (Ticket { index, generation, database: leg.database() }, leg.0 as u8)
+    }
+
+    pub fn database(self) -> Database {
+        self.database
+    }
+}
+
+impl Leg {
+    #[inline]
+    pub fn database(self) -> Database {
+        Database::new(self.0 >> 60).unwrap_or_default()
     }
 }
 
@@ -35,6 +51,7 @@ struct TicketEntry<T> {
     generation: u32,
     deadline: Moment,
     class: u8,
+    database: Database,
     before: u32,
     after: u32,
     value: Option<T>,
@@ -88,17 +105,29 @@ impl<T> InFlight<T> {
         self.slots.iter_mut().filter_map(|slot| slot.value.as_mut())
     }
 
-    #[inline(always)]
     pub fn open(&mut self, value: T, class: u8, deadline: Moment) -> Ticket {
+        self.open_in(Database::FIRST, value, class, deadline)
+    }
+
+    #[inline(always)]
+    pub fn open_in(&mut self, database: Database, value: T, class: u8, deadline: Moment) -> Ticket {
         let index = self.free.pop().unwrap_or_else(|| {
-            self.slots.push(TicketEntry { generation: 0, deadline, class, before: NONE, after: NONE, value: None });
+            self.slots.push(TicketEntry {
+                generation: 0,
+                deadline,
+                class,
+                database,
+                before: NONE,
+                after: NONE,
+                value: None,
+            });
             (self.slots.len() - 1) as u32
         });
         let slot = &mut self.slots[index as usize];
         slot.value = Some(value);
         slot.deadline = deadline;
-        slot.class = class;
-        let ticket = Ticket { index, generation: slot.generation };
+        (slot.class, slot.database) = (class, database);
+        let ticket = Ticket { index, generation: slot.generation, database };
         self.len += 1;
         self.enqueue(index);
         ticket
@@ -142,7 +171,11 @@ impl<T> InFlight<T> {
     pub fn expired(&self, now: Moment) -> Option<Ticket> {
         self.deadline_lists.iter().find_map(|list| {
             let slot = self.slots.get(list.first as usize)?;
-            (slot.deadline <= now).then_some(Ticket { index: list.first, generation: slot.generation })
+            (slot.deadline <= now).then_some(Ticket {
+                index: list.first,
+                generation: slot.generation,
+                database: slot.database,
+            })
         })
     }
 
@@ -203,7 +236,7 @@ mod tests {
 
     #[test]
     fn a_leg_is_its_ticket_and_replica() {
-        let ticket = Ticket { index: 0xdead_beef, generation: 0xab_cdef };
+        let ticket = Ticket { index: 0xead_beef, generation: 0xab_cdef, database: Database::new(14).unwrap() };
         assert_eq!(Ticket::of_leg(ticket.leg(7)), (ticket, 7));
     }
 

@@ -18,6 +18,7 @@ pub(crate) mod repeat;
 use std::borrow::Cow;
 
 use dynomite_base::Moment;
+use dynomite_protocol::Database;
 use dynomite_protocol::memcache::QuietMode;
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::commands::find;
@@ -84,6 +85,8 @@ pub(crate) enum ReplyTo {
     Clock(PeerId),
     /// The client has disconnected, or already has its reply.
     Nobody,
+    /// The node has made the request itself, for this database.
+    Unasked(Database),
 }
 
 /// How the reply is converted before it is sent to the client.
@@ -150,7 +153,7 @@ impl Flight {
         }
     }
 
-    /// Opens a ticket and assigns it to the client's position in the reply queue.
+    /// Opens a ticket in the database of its receiver, and assigns it to the client's position in the reply queue.
     #[inline(always)]
     pub fn open(
         &mut self,
@@ -159,14 +162,20 @@ impl Flight {
         deadline: Moment,
         clients: &mut [Option<ClientState>],
     ) -> Ticket {
-        let reply_to = entry.reply_to;
-        let ticket = self.tickets.open(entry, class, deadline);
-        if let ReplyTo::Client(position) = reply_to
-            && let Some(state) = client_mut(clients, position.client)
-        {
-            state.reply_queue.set_ticket(position, ticket);
-        }
-        ticket
+        let database = match entry.reply_to {
+            ReplyTo::Client(position) => match client_mut(clients, position.client) {
+                Some(state) => {
+                    let ticket = self.tickets.open_in(state.session.database(), entry, class, deadline);
+                    state.reply_queue.set_ticket(position, ticket);
+                    return ticket;
+                }
+                None => Database::FIRST,
+            },
+            ReplyTo::Fragment { parent, .. } => parent.database(),
+            ReplyTo::Unasked(database) => database,
+            ReplyTo::Clock(_) | ReplyTo::Nobody => Database::FIRST,
+        };
+        self.tickets.open_in(database, entry, class, deadline)
     }
 
     /// Returns the fan-out of a ticket that is still open.
@@ -208,7 +217,7 @@ impl<'a> Step<'a> {
     }
 
     fn has_receiver(&self) -> bool {
-        matches!(self, Step::Answer { delivery, .. } if !matches!(delivery.reply_to, ReplyTo::Nobody))
+        matches!(self, Step::Answer { delivery, .. } if !matches!(delivery.reply_to, ReplyTo::Nobody | ReplyTo::Unasked(_)))
     }
 }
 

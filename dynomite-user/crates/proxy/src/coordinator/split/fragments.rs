@@ -129,9 +129,7 @@ impl Coordinator {
             work: Work::Fragments(Box::new(Fragments { join, replies: vec![Vec::new(); count], missing: count })),
         };
         // Every fragment has a deadline, and with the last of them the whole request ends.
-        let ticket = self.flight.tickets.open(entry, NO_DEADLINE, now);
-        state.reply_queue.set_ticket(position, ticket);
-        Some(ticket)
+        Some(self.flight.open(entry, NO_DEADLINE, now, &mut self.clients))
     }
 
     pub(crate) fn fragment_context(
