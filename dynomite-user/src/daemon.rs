@@ -3,6 +3,7 @@
 //! thread of the process; the others are workers.
 
 mod certificates;
+mod change_reports;
 mod cluster;
 mod command_counts;
 pub(crate) mod conversation;

@@ -37,7 +37,7 @@ impl Both {
     fn ask(&mut self, words: &[&str]) -> (String, String) {
         let frame = resp::request(words);
         let mut ours = Vec::new();
-        let facts = NodeFacts { users: &self.users, epoch_micros: 0, is_cluster: false };
+        let facts = NodeFacts { has_client: &|_| false, users: &self.users, epoch_micros: 0, is_cluster: false };
         let refused = super::decode(&frame, |request| {
             let answer = self.session.answer(&request, &facts, &mut ours);
             assert!(!matches!(answer, SessionResult::Clients(_) | SessionResult::Level(_)), "{words:?}");
@@ -69,7 +69,13 @@ fn the_same_words_without_a_password() {
         client getname|client no-evict on|client no-evict off|client no-evict x|client list foo|client list type|\
         client list type x|client list id x|client list id|client kill id 0 x|client kill id x|client kill id 1 id|\
         client kill type x|client kill user x|client kill skipme x|client kill x y|client unblock x|client unblock 1 x|\
-        client unblock 1 error x|client reply x|client getredir|\
+        client unblock 1 error x|client reply x|client caching yes|client tracking x|client tracking on x|\
+        client tracking on prefix a|client tracking on redirect x|client tracking on redirect 99999|\
+        client tracking on bcast optin|client tracking on optin optout|client tracking on bcast prefix a prefix ab|\
+        client tracking on optin noloop|client caching no|client caching x|client caching yes|client trackinginfo|\
+        client tracking on optout|client tracking on bcast|client getredir|client tracking off|\
+        client tracking on bcast prefix b prefix a|client tracking on bcast prefix ab|client tracking on bcast prefix c|\
+        client trackinginfo|client tracking on|client tracking off|client getredir|\
         client trackinginfo|hello 3|client trackinginfo|hello 2|acl whoami|acl users|acl list|acl getuser x|acl getuser default|acl cat|acl cat x|acl cat x y|\
         acl dryrun x get a|acl dryrun default get a|acl dryrun default get|acl dryrun default nosuch|command getkeys foo a|\
         command getkeys get a b|command getkeys get a|command getkeys ping x|command getkeys mset a 1 b 2|\
@@ -106,7 +112,7 @@ fn commands_are_described_as_redis_does() {
         let mut ask = |words: &[&str]| {
             let frame = resp::request(words);
             let mut ours = Vec::new();
-            let facts = NodeFacts { users: &both.users, epoch_micros: 0, is_cluster: false };
+            let facts = NodeFacts { has_client: &|_| false, users: &both.users, epoch_micros: 0, is_cluster: false };
             super::decode(&frame, |request| _ = both.session.answer(&request, &facts, &mut ours)).expect("a request");
             (Value::parse(&ours).expect("a whole reply").0, both.client.call(words))
         };
@@ -152,7 +158,7 @@ fn keys_are_reported_with_their_access_flags() {
                 continue;
             }
             let mut ours = Vec::new();
-            let facts = NodeFacts { users: &both.users, epoch_micros: 0, is_cluster: false };
+            let facts = NodeFacts { has_client: &|_| false, users: &both.users, epoch_micros: 0, is_cluster: false };
             let frame = resp::request(&words);
             super::decode(&frame, |request| _ = both.session.answer(&request, &facts, &mut ours)).expect("a request");
             let ours = Value::parse(&ours).expect("a whole reply").0;

@@ -3,6 +3,7 @@
 mod absence;
 mod blocking;
 mod c_peers;
+mod caching;
 mod counts;
 mod databases;
 mod datastore_health;

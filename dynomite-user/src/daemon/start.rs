@@ -1,5 +1,6 @@
 //! The stages in which a node starts. `daemon::run` calls them in order.
 
+use crate::daemon::change_reports;
 use dynomite_ring::Topology;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -271,6 +272,7 @@ pub fn start_workers(
         was_away: takeover.is_none(),
         clock: parts.clock,
     });
+    change_reports::follow(cluster.clone()).context("cannot start a thread")?;
     let seed_lists = cluster.follow(runtime, received, &config.seeds[seeds.of_file..], seeds.list);
     let (jobs, fills) = (MemberJobs::new(cluster.clone()), fills_at_start(config, &parts.options));
     let start = |prepared| {

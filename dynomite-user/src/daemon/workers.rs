@@ -173,8 +173,10 @@ impl Workers {
                     mailbox.send(event_loop::ControlMessage::Peer { verb: *verb, name: name.clone() });
                 }
                 Change::Clients(ids) => mailbox.send(event_loop::ControlMessage::Close(ids.clone())),
+                Change::Cache(news) => mailbox.send(event_loop::ControlMessage::Cache(news.clone())),
                 // Levels are read where they are used. `drain` handles draining, because it needs a time limit.
                 Change::Levels
+                | Change::CacheListeners
                 | Change::Users
                 | Change::Drain
                 | Change::Learn(_)

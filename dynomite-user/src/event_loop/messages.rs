@@ -12,6 +12,7 @@ use dynomite_log::call::Outcome;
 use dynomite_proxy::connection::transport::UnixSocket;
 use dynomite_ring::Topology;
 use dynomite_state::PeerVerb;
+use dynomite_state::caching::CacheNews;
 use easy_ext::ext;
 use mio::Waker;
 
@@ -41,7 +42,10 @@ pub enum ControlMessage {
     /// Close the clients with these numbers that belong to this worker.
     Close(Arc<[u64]>),
     /// An order of the operator for one peer; `None`: for all.
-    Peer { verb: PeerVerb, name: Option<String> },
+    Peer {
+        verb: PeerVerb,
+        name: Option<String>,
+    },
     /// The datastore is at another address now.
     Datastore(SocketAddr),
     /// The datastore has this unix socket, too.
@@ -52,6 +56,7 @@ pub enum ControlMessage {
     Topology(Arc<Topology>, PendingConfirmation),
     /// The log's writer has answered the calls with these numbers.
     Answers(Vec<(u64, Outcome)>),
+    Cache(CacheNews),
     /// A fast path that was unavailable at the start.
     Kernel(FastPathHandle),
 }
@@ -144,6 +149,7 @@ pub(super) impl Worker {
                 Ok(ControlMessage::Topology(topology, unconfirmed)) => {
                     let gone = self.io.peers.set_topology(&topology, &self.stats);
                     self.coordinator.set_topology(topology);
+                    self.coordinator.follow_ring_with_caches(&mut self.io);
                     self.drop_peer_links(gone, true);
                     // Clients that wait for a key follow it before its previous owner deletes it.
                     self.on_state();
@@ -162,6 +168,7 @@ pub(super) impl Worker {
                         );
                     }
                 }
+                Ok(ControlMessage::Cache(news)) => self.coordinator.on_cache_news(&news, &mut self.io),
                 Ok(ControlMessage::Kernel(handle)) => self.set_fast_path(handle),
                 Err(TryRecvError::Empty) => return,
                 Err(TryRecvError::Disconnected) => {

@@ -244,6 +244,17 @@ impl Conversation {
         self.receive_as(|frame| Ok(frame.to_vec()))
     }
 
+    /// Returns the next frame of a subscription. `None`: none has come within the time limit of the connection.
+    pub fn receive_unasked(&mut self) -> io::Result<Option<Vec<u8>>> {
+        match self.receive_frame() {
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => {
+                self.inbox.is_broken = false;
+                Ok(None)
+            }
+            received => received.map(Some),
+        }
+    }
+
     pub(crate) fn receive_list(&mut self) -> io::Result<Vec<Vec<u8>>> {
         self.receive_as(|frame| match frame.first() {
             Some(b'*') => Ok(Arguments::of(frame).map(<[u8]>::to_vec).collect()),

@@ -353,6 +353,11 @@ impl Topology {
         &self.datacenters[0]
     }
 
+    /// Returns the nodes of this node's rack, this one included.
+    pub fn own_rack(&self) -> impl Iterator<Item = PeerId> + '_ {
+        self.own_datacenter().racks_from_nearest().take(1).flat_map(|rack| rack.nodes.iter().copied())
+    }
+
     /// Returns true if the node is in our own datacenter. That includes this node.
     pub fn is_near(&self, id: PeerId) -> bool {
         self.members.get(id.0 as usize).is_some_and(|member| member.datacenter == 0)

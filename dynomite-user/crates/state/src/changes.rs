@@ -6,6 +6,7 @@ use dynomite_base::lock;
 use dynomite_ring::{NodeState, Place};
 
 use crate::PeerVerb;
+use crate::caching::CacheNews;
 
 /// A change, reported to listeners in the thread that made it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +35,9 @@ pub enum Change {
     CatchesUp(Place),
     /// This node owns keys that its datastore does not have.
     Gained,
+    /// The first client needs reports about changed keys.
+    CacheListeners,
+    Cache(CacheNews),
     /// Close these clients.
     Clients(Arc<[u64]>),
     /// Accept no new clients, finish requests in progress, stop.

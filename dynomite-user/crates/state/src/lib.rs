@@ -5,6 +5,7 @@
 //! each other, and meet in `ReplicationState`.
 
 mod access;
+pub mod caching;
 pub mod calls;
 mod changes;
 mod clients;
@@ -87,6 +88,7 @@ pub struct Control {
     pub node: Arc<Lifecycle>,
     pub switches: Switches,
     pub clients: Arc<Clients>,
+    pub caching: Arc<caching::Caching>,
     pub accounts: Accounts,
     pub members: MemberState,
     pub requests: RequestTables,
@@ -106,6 +108,7 @@ impl Control {
         Control {
             switches: Switches::new(changes.clone(), read, write, read_repairs),
             accounts: Accounts::new(changes.clone(), clients.clone()),
+            caching: Arc::new(caching::Caching::new(changes.clone())),
             members: MemberState::default(),
             requests: RequestTables::default(),
             replication: Arc::new(ReplicationState::new(

@@ -39,7 +39,7 @@ fn knows_hints(node: &mut Conversation) -> Option<bool> {
 }
 
 impl Cluster {
-    pub(super) fn callee(&self, node: Node) -> Callee {
+    pub(in crate::daemon) fn callee(&self, node: Node) -> Callee {
         let known = self.peer_registry.find(&node.host, node.port).and_then(|peer| peer.address());
         let known = known.and_then(|known| if let Address::Tcp(address) = known { Some(address) } else { None });
         let tls = self.tls.clone().filter(|tls| node.secured && tls.connects());

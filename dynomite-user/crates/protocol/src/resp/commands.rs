@@ -43,7 +43,6 @@ const REPLICATION: Routing = Routing::Refused("Not served by Dynomite, which rep
 const ONE_DATABASE: Routing = Routing::Refused("Not served by Dynomite, where a command works in one database");
 const LISTENS: Routing = Routing::Refused("Not served by Dynomite, it would show other clients' requests");
 const NO_DEBUG: Routing = Routing::Refused("Not served by Dynomite, other clients need this datastore whole");
-const NO_TRACKING: Routing = Routing::Refused("Not served by Dynomite, clients share the datastore's connections");
 const USERS: Routing = Routing::Refused("Not served by Dynomite, whose users are in acl_file");
 
 const fn read(name: &'static str, arity: i16, keys: Keys) -> Command {
@@ -386,7 +385,7 @@ pub(super) const ROWS: &[Command] = &[
         .with(Flags::ORDERED),
     // The connection
     node("auth", -2).with(Flags::ALWAYS_PERMITTED),
-    refused("client caching", 3, NO_TRACKING),
+    node("client caching", 3),
     node("client getname", 2),
     node("client getredir", 2),
     node("client help", 2),
@@ -400,7 +399,7 @@ pub(super) const ROWS: &[Command] = &[
     node("client reply", 3),
     node("client setinfo", 4),
     node("client setname", 3),
-    refused("client tracking", -3, NO_TRACKING),
+    node("client tracking", -3).with(Flags::DELEGATED),
     node("client trackinginfo", 2),
     node("client unblock", -3).handler(Handler::Unblock),
     node("client unpause", 2).handler(Handler::Console),

@@ -28,6 +28,7 @@ pub mod script_text;
 pub mod selection;
 pub mod session;
 pub mod state;
+pub mod tracking;
 pub mod transaction;
 pub mod trimming;
 

@@ -13,6 +13,7 @@ use super::head::canonical;
 use super::introspection;
 use super::selection::Selection;
 use super::state::StateSummary;
+use super::tracking::Tracking;
 use super::{learned, resp3};
 use crate::Database;
 use crate::commands::{Command, Flags, Handler};
@@ -27,6 +28,7 @@ pub struct Session {
     id: u64,
     version: Version,
     database: Database,
+    tracking: Option<Box<Tracking>>,
     user: Arc<User>,
     is_authenticated: bool,
     name: Box<[u8]>,
@@ -43,8 +45,10 @@ struct Library {
 }
 
 /// Values that the node provides for a request.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub struct NodeFacts<'a> {
+    /// Says whether the node has a client with this id.
+    pub has_client: &'a dyn Fn(u64) -> bool,
     pub users: &'a Users,
     /// Microseconds since 1970.
     pub epoch_micros: u64,
@@ -143,6 +147,7 @@ impl Session {
             id,
             version: Version::Resp2,
             database: Database::FIRST,
+            tracking: None,
             is_authenticated: user.is_open(),
             user,
             name: Box::default(),
@@ -174,6 +179,16 @@ impl Session {
         self.database = database;
     }
 
+    /// Returns the options of client-side caching, if it is on.
+    #[inline]
+    pub fn tracking(&self) -> Option<&Tracking> {
+        self.tracking.as_deref()
+    }
+
+    pub fn tracking_mut(&mut self) -> Option<&mut Tracking> {
+        self.tracking.as_deref_mut()
+    }
+
     pub fn is_authenticated(&self) -> bool {
         self.is_authenticated
     }
@@ -184,7 +199,7 @@ impl Session {
 
     /// Returns true if the client may send every command that the kernel answers.
     pub fn suits_kernel(&self) -> bool {
-        self.is_authenticated && self.user.suits_kernel() && self.database.is_first()
+        self.is_authenticated && self.user.suits_kernel() && self.database.is_first() && self.tracking.is_none()
     }
 
     /// Returns why the client may not send this request. Check every request before it is processed.
@@ -275,17 +290,19 @@ impl Session {
                 b"skip" => return SessionResult::Mute(Mute::Next),
                 _ => encode::error(SYNTAX, out),
             },
-            "client getredir" => encode::integer(-1, out),
-            "client trackinginfo" => {
-                encode::map_head(3, version, out);
-                encode::bulk(b"flags", out);
-                encode::set_head(1, version, out);
-                encode::bulk(b"off", out);
-                encode::bulk(b"redirect", out);
-                encode::integer(-1, out);
-                encode::bulk(b"prefixes", out);
-                encode::array_head(0, out);
-            }
+            "client tracking" => match Tracking::change(self.tracking(), request, facts.has_client) {
+                Ok(tracking) => {
+                    self.tracking = tracking.map(Box::new);
+                    encode::status("OK", out);
+                }
+                Err(error) => encode::error(&error, out),
+            },
+            "client caching" => match Tracking::except(self.tracking_mut(), argument(2)) {
+                Ok(()) => encode::status("OK", out),
+                Err(error) => encode::error(error, out),
+            },
+            "client getredir" => encode::integer(Tracking::redirect_number(self.tracking()), out),
+            "client trackinginfo" => Tracking::write_info(self.tracking(), facts.has_client, version, out),
             "client info" => return SessionResult::Clients(Selection::one(self.id)),
             "client list" => match Selection::of_list(request) {
                 Ok(selection) => return SessionResult::Clients(selection),
@@ -430,10 +447,17 @@ impl Session {
     /// Appends this client's line of CLIENT LIST.
     pub fn describe(&self, facts: &ClientFacts<'_>, text: &mut Vec<u8>) {
         let begun = facts.begun;
-        let flags: String = [(begun.is_subscribed(), 'P'), (begun.queued.is_some(), 'x')]
-            .into_iter()
-            .filter_map(|(is_so, flag)| is_so.then_some(flag))
-            .collect();
+        let (tracking, redirect) = (self.tracking(), Tracking::redirect_number(self.tracking()));
+        let is_broadcast = tracking.is_some_and(|tracking| tracking.is_broadcast);
+        let flags: String = [
+            (begun.is_subscribed(), 'P'),
+            (begun.queued.is_some(), 'x'),
+            (tracking.is_some(), 't'),
+            (is_broadcast, 'B'),
+        ]
+        .into_iter()
+        .filter_map(|(is_so, flag)| is_so.then_some(flag))
+        .collect();
         let flags = if flags.is_empty() { "N" } else { &flags };
         let command = facts.command.map_or_else(|| "NULL".to_owned(), Command::full_name);
         let multi = begun.queued.map_or(-1, i64::from);
@@ -448,7 +472,7 @@ impl Session {
         let _ = write!(
             text,
             " age={age} idle={idle} flags={flags} db={database} sub={channels} psub={patterns} ssub={shard_channels} multi={multi} qbuf={unread} \
-             qbuf-free=0 argv-mem=0 multi-mem={queued} rbs=0 rbp=0 obl=0 oll={} omem={unsent} tot-mem={total} events={events} cmd={command} user={} redir=-1 \
+             qbuf-free=0 argv-mem=0 multi-mem={queued} rbs=0 rbp=0 obl=0 oll={} omem={unsent} tot-mem={total} events={events} cmd={command} user={} redir={redirect} \
              resp={resp} lib-name=",
             u8::from(unsent > 0),
             self.user.name()

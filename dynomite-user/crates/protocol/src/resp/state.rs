@@ -99,6 +99,11 @@ impl Transaction {
         Transaction { frames: MULTI.to_vec(), shapes: Vec::new(), is_aborted: false, token: None, is_split: false }
     }
 
+    /// Returns the frames of MULTI and of the commands so far.
+    pub fn frames(&self) -> &[u8] {
+        &self.frames
+    }
+
     /// Returns the frames from MULTI to EXEC, and the conversions of the replies.
     pub fn into_frames(self) -> (Vec<u8>, Vec<Shape>) {
         let mut frames = self.frames;

@@ -30,6 +30,7 @@ use dynomite_state::{Control, HotCache, PauseScope};
 use crate::coordinator::run::Flight;
 use classify::Route;
 pub use clients::Requester;
+use clients::caching::ClientCaches;
 use clients::private::Private;
 use clients::reply_queue::BufferPool;
 use clients::request_info::Sampler;
@@ -102,6 +103,7 @@ pub struct Coordinator {
     scratch: Vec<u8>,
     sampler: Sampler,
     hot_cache: HotCache,
+    caches: ClientCaches,
     lanes: Lanes,
     /// Those of the topology, once a request of the log has needed them.
     shards: OnceCell<Shards>,
@@ -121,6 +123,7 @@ impl Coordinator {
             settings,
             flight: Flight::new(LocalDatastore::new(control.clone(), stats.clone())),
             hot_cache: HotCache::new(control.requests.hot_cache().cloned()),
+            caches: ClientCaches::default(),
             lanes: Lanes::default(),
             shards: OnceCell::new(),
             logs_left: 0,
@@ -172,7 +175,21 @@ impl Coordinator {
         self.stats.bump(Stat::topology_changes);
     }
 
+    #[inline]
     pub fn on_request(
+        &mut self,
+        client: ClientId,
+        request: &Request<'_>,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) -> Admission {
+        match self.caches.is_used() {
+            true => self.on_request_beside_caches(client, request, now, effects),
+            false => self.route_request(client, request, now, effects),
+        }
+    }
+
+    fn route_request(
         &mut self,
         client: ClientId,
         request: &Request<'_>,

@@ -304,6 +304,11 @@ impl User {
         self.databases() >> database.number() & 1 == 1
     }
 
+    /// Returns true if its rules name this key, so that it may hear of its changes.
+    pub fn may_know_of(&self, key: &[u8]) -> bool {
+        !self.is_limited() || !self.is_revoked() && self.selectors.iter().any(|selector| selector.may_read(key))
+    }
+
     /// Returns true if it may send every command that the kernel answers, with every key. The kernel checks no user.
     pub fn suits_kernel(&self) -> bool {
         self.suits_kernel && !self.is_revoked()

@@ -288,6 +288,10 @@ impl Selector {
         self.permits(command) && self.has_all_keys
     }
 
+    pub(crate) fn may_read(&self, key: &[u8]) -> bool {
+        self.keys.iter().any(|known| known.reads && glob::matches(known.pattern.as_bytes(), key))
+    }
+
     pub fn check<'a>(&self, request: &Request<'a>) -> Result<(), Denied<'a>> {
         if !self.permits(request.command) && !request.command.has(Flags::ALWAYS_PERMITTED) {
             return Err(Denied::Command(request.command));

@@ -24,7 +24,12 @@ impl Told {
             other => panic!("{line}: {other:?}"),
         };
         let mut out = Vec::new();
-        let facts = NodeFacts { users: &self.users, epoch_micros: 1_700_000_000_000_123, is_cluster: false };
+        let facts = NodeFacts {
+            has_client: &|_| false,
+            users: &self.users,
+            epoch_micros: 1_700_000_000_000_123,
+            is_cluster: false,
+        };
         let more = match self.session.answer(&request, &facts, &mut out) {
             SessionResult::Said | SessionResult::WrongPassword => String::new(),
             SessionResult::LoadUsers => "(load users)".into(),

@@ -1,6 +1,7 @@
 //! The state of client connections: the order of replies, sessions, and commands about the connection itself.
 
 pub(crate) mod blocking;
+pub(crate) mod caching;
 pub(crate) mod cluster_commands;
 pub(crate) mod console;
 mod databases;
@@ -124,12 +125,14 @@ impl Coordinator {
         if self.clients.len() <= index {
             self.clients.resize_with(index + 1, || None);
         }
+        let id = self.control.clients.next_client_id();
+        self.caches.connect(id, client);
         self.clients[index] = Some(ClientState {
             reply_queue: ReplyQueue::default(),
             requester,
             read_level: self.control.switches.read_consistency(),
             write_level: self.control.switches.write_consistency(),
-            session: Session::new(self.control.clients.next_client_id(), &self.control.accounts.users()),
+            session: Session::new(id, &self.control.accounts.users()),
             begun: ConnectionState::default(),
             datastore_id: None,
             replica_id: None,
@@ -155,6 +158,7 @@ impl Coordinator {
     pub fn disconnect(&mut self, client: ClientId) {
         self.unblock_logged(client);
         let Some(mut gone) = self.clients.get_mut(client.0 as usize).and_then(Option::take) else { return };
+        self.caches.disconnect(gone.session.id());
         if gone.requester == Requester::Client {
             self.control.clients.roster().remove(&gone.session.id());
             self.stats.add(Stat::client_dropped_requests, gone.reply_queue.len() as u64);

@@ -47,8 +47,13 @@ impl Coordinator {
         if request.protocol == Protocol::Memcache {
             return self.on_memcache_node_command(client, request, effects);
         }
-        let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
         let name = request.command.name;
+        if name == "client tracking"
+            && let Some(admission) = self.await_reports(client, request, effects)
+        {
+            return admission;
+        }
+        let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
         if request.command.has(Flags::CHANGES_VERSION) && !state.reply_queue.is_empty() {
             state.phase.await_replies();
             return Admission::RetryLater;
@@ -75,8 +80,13 @@ impl Coordinator {
             return self.refuse(client, request, text, effects);
         }
         let is_cluster = self.settings.hash == HashKind::RedisCluster;
-        let facts =
-            NodeFacts { users: &self.control.accounts.users(), epoch_micros: effects.epoch_micros(), is_cluster };
+        let has_client = &|id| self.control.clients.roster().contains_key(&id);
+        let facts = NodeFacts {
+            has_client,
+            users: &self.control.accounts.users(),
+            epoch_micros: effects.epoch_micros(),
+            is_cluster,
+        };
         let mut reply = self.buffers.empty();
         let version = state.session.version();
         let answer = state.session.answer(request, &facts, &mut reply);
@@ -100,7 +110,7 @@ impl Coordinator {
                 if has_password && state.session.is_authenticated() {
                     self.control.accounts.failed_logins().succeeded(&effects.addresses(client).0);
                 }
-                if matches!(name, "hello" | "auth" | "client setname" | "client setinfo") {
+                if matches!(name, "hello" | "auth" | "client setname" | "client setinfo" | "client tracking") {
                     self.register_client(client, effects);
                 }
                 match is_other_version {

@@ -41,6 +41,8 @@ pub struct ReplyQueue {
     slots: VecDeque<QueuedReply>,
     /// Close the connection after the last slot.
     closing: bool,
+    /// Messages that follow the replies before these positions.
+    pushes: VecDeque<(u64, Vec<u8>)>,
     pub mute: Mute,
     /// The request that gets the next position.
     pub next: RequestInfo,
@@ -79,6 +81,19 @@ impl ReplyQueue {
             self.mute = Mute::Nothing;
         }
         ReplyPosition { client, number }
+    }
+
+    /// Returns the number of the next position.
+    pub(crate) fn end(&self) -> u64 {
+        self.head + self.slots.len() as u64
+    }
+
+    /// Sends a message that is no reply, as soon as the replies before the position `end` are sent.
+    pub(crate) fn push_behind(&mut self, end: u64, client: ClientId, message: Vec<u8>, effects: &mut impl Effects) {
+        match self.head >= end.min(self.end()) && self.pushes.is_empty() {
+            true => effects.push(client, &message),
+            false => self.pushes.push_back((end, message)),
+        }
     }
 
     /// Frees the newest position, because its request will take another one.
@@ -142,12 +157,12 @@ impl ReplyQueue {
             return;
         }
         effects.to_client(position.client, reply);
-        self.pop();
+        self.pop(position.client, effects);
         while let Some(QueuedReply { state: ReplyState::Ready(reply), .. }) = self.slots.front_mut() {
             let reply = std::mem::take(reply);
             effects.to_client(position.client, &reply);
             buffers.keep(reply);
-            self.pop();
+            self.pop(position.client, effects);
         }
         if self.slots.is_empty() && self.closing {
             effects.close(position.client);
@@ -174,9 +189,12 @@ impl ReplyQueue {
         self.slots.get_mut(usize::try_from(position.number.checked_sub(self.head)?).ok()?)
     }
 
-    fn pop(&mut self) {
+    fn pop(&mut self, client: ClientId, effects: &mut impl Effects) {
         self.slots.pop_front();
         self.head += 1;
+        while self.pushes.front().is_some_and(|(end, _)| *end <= self.head) {
+            self.pushes.pop_front().into_iter().for_each(|(_, message)| effects.push(client, &message));
+        }
         if self.slots.is_empty() && self.slots.capacity() > SLOTS_KEPT {
             self.slots = VecDeque::new();
         }

@@ -129,6 +129,7 @@ impl Coordinator {
             && state.reply_queue.mute == Mute::Nothing
             && state.begun.is_idle()
             && state.session.database().is_first()
+            && state.session.tracking().is_none()
             && state.logged.outstanding == 0
             && (state.read_level == ConsistencyLevel::DcOne || self.topology.has_one_copy())
             && self.flight.local_datastore.serves(Kind::Read)

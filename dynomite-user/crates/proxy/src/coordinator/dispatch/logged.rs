@@ -122,6 +122,7 @@ impl Coordinator {
                     || state.read_level != ConsistencyLevel::DcOne
                     || command.runs_script()
                     || state.watched_token().is_some()
+                    || state.session.tracking().is_some()
                     || self.control.datastore.has(DatastoreFault::Log)
             }
             _ => changes_data(request) || command.across == Across::Flags || command.name == "function list",
