@@ -8,6 +8,7 @@ mod counts;
 mod databases;
 mod datastore_health;
 mod decided;
+mod eviction;
 mod failures;
 mod first_release;
 mod gossip;

@@ -163,12 +163,14 @@ impl Service for Reloader {
         let config = self.config();
         let ask = || {
             let mut datastore = conversation::with_datastore(&config, &config.datastore.address)?;
-            std::io::Result::Ok((datastore.ask(&["DBSIZE"])?, datastore.ask(&["INFO", "memory"])?))
+            std::io::Result::Ok((datastore.ask(&["INFO", "keyspace"])?, datastore.ask(&["INFO", "memory"])?))
         };
-        let (keys, info) = ask().map_err(|error| format!("the datastore does not answer: {error}"))?;
+        let (keyspace, info) = ask().map_err(|error| format!("the datastore does not answer: {error}"))?;
         let field = |name: &str| info_fields::value_of(&info, name).unwrap_or_default();
-        let [keys, memory_bytes, memory_bytes_max] =
-            [keys, field("used_memory"), field("maxmemory")].map(|number| number.parse().unwrap_or(0));
+        let is_served = |(number, _): &(u32, u64)| config.served_databases().of_datastore(*number).is_some();
+        let keys = info_fields::keyspace(&keyspace).filter(is_served).map(|(_, keys)| keys).sum();
+        let [memory_bytes, memory_bytes_max] =
+            [field("used_memory"), field("maxmemory")].map(|number| number.parse().unwrap_or(0));
         Ok(api::Datastore { keys, memory_bytes, memory_bytes_max, evicts: field("maxmemory_policy") != "noeviction" })
     }
 

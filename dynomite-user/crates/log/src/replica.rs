@@ -15,6 +15,7 @@ mod apply;
 mod batches;
 mod copying;
 mod ending;
+mod eviction;
 mod execute;
 mod flush;
 mod held;
@@ -110,8 +111,6 @@ pub struct Replica {
     /// The marker in the datastore, and its `applied`.
     marker: Option<Vec<u8>>,
     stored: Vector,
-    /// The datastore may evict the marker.
-    evicts: bool,
     checks_libraries: bool,
     /// Libraries that must be loaded again with the recorder.
     bare_libraries: Vec<Vec<u8>>,
@@ -129,6 +128,7 @@ pub struct Replica {
     streams: streams::Streams,
     checkpoints: VecDeque<truncation::Checkpoint>,
     copying: copying::Copying,
+    eviction: eviction::Eviction,
     rebuild: rebuild::Rebuild,
     retirement: retirement::Retirement,
 }
@@ -236,12 +236,14 @@ impl Replica {
     }
 
     fn raise(&mut self, key: &[u8], trouble: Trouble, cx: &mut Context) {
+        self.eviction.missing.remove(key);
         if cx.holds(key) && self.doubts.raise(key, trouble, true, cx.now) {
             cx.record(&Record::Doubt(Bytes::copy_from_slice(key), self.doubts.trouble(key)));
         }
     }
 
     fn settle(&mut self, key: &[u8], cx: &mut Context) {
+        self.eviction.missing.remove(key);
         if self.doubts.remove(key).is_some_and(|doubt| doubt.is_recorded) {
             cx.record(&Record::Doubt(Bytes::copy_from_slice(key), None));
         }

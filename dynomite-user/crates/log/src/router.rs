@@ -234,7 +234,17 @@ impl Router {
                     _ => (Vector::default(), None, task.is_repeated),
                 };
                 let (call, since, deadline) = (task.call.clone(), task.since, task.deadline);
-                self.jobs.push_back(Job { task: number, call, term, tag, after, since, deadline, is_patient });
+                self.jobs.push_back(Job {
+                    task: number,
+                    call,
+                    term,
+                    tag,
+                    after,
+                    since,
+                    deadline,
+                    is_patient,
+                    search: Default::default(),
+                });
                 return task.state = State::Here;
             }
             Choice::Final(to, term) => {

@@ -138,6 +138,9 @@ impl Replica {
             self.plan_copies(&mut flight, cx);
         }
         self.plan_readings(&mut flight, cx);
+        self.plan_search(&mut flight, jobs, cx);
+        let is_sent = flight.batch.count() > 0 || cx.now.since(self.last_batch_at) >= IDLE_PERIOD;
+        self.plan_policy(&mut flight, is_sent || !jobs.is_empty(), cx);
         let has_bare_libraries = self.plan_libraries(&mut flight);
         let may_write = self.is_whole && self.refusal.is_none() && !self.needs_listing;
         if may_write && !self.plan_images(&mut flight, cx) && !has_bare_libraries {
@@ -207,7 +210,8 @@ impl Replica {
         let encoded = if flight.is_last { Vec::new() } else { marker.encode() };
         // Until a rebuild has a source, the marker says how good the datastore's data are.
         let may_write = self.is_whole || self.rebuild.has_source() || self.is_deleting();
-        let is_written = may_write && (self.marker.as_ref() != Some(&encoded) || self.refusal.is_some() || self.evicts);
+        let is_written = may_write
+            && (self.marker.as_ref() != Some(&encoded) || self.refusal.is_some() || self.eviction.evicts_marker);
         let key = |name: &str| cx.settings.own_key(name);
         let (positions, place) = (key("positions"), &self.place);
         flight.batch.begin_marker();
@@ -327,7 +331,7 @@ impl Replica {
 
     /// `found` is the marker that the datastore had before.
     fn complete(&mut self, mut flight: Flight, all: &[u8], found: Option<&[u8]>, cx: &mut Context) {
-        if found != self.marker.as_deref() && !(self.evicts && found.is_none()) {
+        if found != self.marker.as_deref() && !(self.eviction.evicts_marker && found.is_none()) {
             self.lose_wholeness("its datastore was flushed, or another process has written its position", cx);
             cx.out.closes_datastore = true;
             // The batch has met wrong data. Other replicas execute its calls, and the rebuild removes its effects here.

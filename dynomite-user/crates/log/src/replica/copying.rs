@@ -1,6 +1,6 @@
 //! Ends doubts. A replica logs an image of a key that differs, and asks another replica for a key that it lacks.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -59,6 +59,8 @@ pub enum Reading {
     OwnKeys(Scan),
     DoomedKeys(Scan),
     Listing(Scan),
+    Touched(BTreeSet<Bytes>),
+    Policy,
     Libraries,
     Ignored,
 }
@@ -192,6 +194,12 @@ impl Replica {
             match self.doubts.get(&key).filter(|doubt| doubt.trouble != Trouble::Differs) {
                 // The node has got another shard since it asked.
                 Some(_) if !cx.holds(&key) => self.settle(&key, cx),
+                // The key was not evicted: it does not exist.
+                Some(doubt)
+                    if dump.is_none() && doubt.trouble == Trouble::Lacks && self.eviction.missing.contains(&key) =>
+                {
+                    self.settle(&key, cx)
+                }
                 // The key was there before the log, and the other replica does not have it.
                 Some(doubt)
                     if self.has_own_keys && dump.is_none() && self.rebuild.checks_own_keys() && !doubt.is_recorded =>
@@ -312,6 +320,8 @@ impl Replica {
                 self.listed = scan.read(replies).map(|(_, keys)| keys);
                 self.listed.iter_mut().for_each(|keys| keys.retain(|key| cx.is_in_range(key)));
             }
+            Reading::Touched(keys) => self.on_touched(keys, replies, cx),
+            Reading::Policy => self.eviction.read_policy(replies.take_one()),
             Reading::Libraries => self.on_libraries(replies.take_one(), cx),
             Reading::Ignored => _ = replies.next(),
         }

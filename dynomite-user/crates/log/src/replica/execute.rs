@@ -14,6 +14,7 @@ use dynomite_protocol::{Command, Database, Flags, Protocol, Request, Routing, Sc
 
 use super::Replica;
 use super::batches::Flight;
+use super::eviction::Search;
 use super::observe::{Observed, plan_command};
 use crate::batch::{Batch, Frames, each_request};
 use crate::call::{Call, Failure, Level, Replies};
@@ -45,6 +46,7 @@ pub struct Job {
     pub deadline: Moment,
     /// It may keep the datastore busy until its deadline.
     pub is_patient: bool,
+    pub search: Search,
 }
 
 /// A job in a batch.
@@ -142,6 +144,7 @@ impl Replica {
                 && flight.batch.count() - first < COMMANDS_MAX
                 && (flight.batch.bytes() < BYTES_MAX || flight.jobs.is_empty())
                 && !self.checks_libraries
+                && job.search == Search::Done
                 && !(is_full && job.call.has_writes)
                 && (is_late || flight.applied.includes(&job.after))
                 && (job.term.is_none() || may_decide && !self.lacks_keys_of(&job.call, cx))

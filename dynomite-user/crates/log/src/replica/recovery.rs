@@ -141,7 +141,7 @@ impl Replica {
             return 0;
         };
         self.marker = Value::of(position).text().map(<[u8]>::to_vec);
-        self.evicts = String::from_utf8_lossy(memory).contains("maxmemory_policy:allkeys");
+        self.eviction.read_policy(memory);
         (self.connection, self.refusal, self.session) = (Connection::Idle, None, cx.random.u64(1..));
         self.checks_libraries = true;
         self.unanswered.clear();

@@ -5,6 +5,12 @@ pub fn value_of(info: &str, field: &str) -> Option<String> {
     info.lines().find_map(|line| Some(line.strip_prefix(field)?.strip_prefix(':')?.trim().to_owned()))
 }
 
+/// Returns true if a datastore evicts keys when it is full, according to `INFO memory`.
+pub fn evicts(info: &str) -> bool {
+    let differs = |field, value| value_of(info, field).is_some_and(|found| found != value);
+    differs("maxmemory", "0") && differs("maxmemory_policy", "noeviction")
+}
+
 /// Returns the number of each database that has keys, and how many, according to `INFO keyspace`.
 pub fn keyspace(info: &str) -> impl Iterator<Item = (u32, u64)> {
     info.lines().filter_map(|line| {

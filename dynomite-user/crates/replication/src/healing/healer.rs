@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dynomite_base::{Moment, Stat, lock};
 use dynomite_protocol::Protocol;
-use dynomite_protocol::resp::info_fields::keys_in;
+use dynomite_protocol::resp::info_fields::{evicts, keys_in};
 use dynomite_ring::{Node, PeerId, Place, Topology};
 use dynomite_state::{Backlog, DatastoreFault, HintsCall, JobKind, Missed, MissingData, UnknownCause};
 
@@ -277,6 +277,8 @@ impl Healer {
     fn compare(&mut self, environment: &dyn Environment, tasks: &Tasks, repair: &ComparisonJob) -> Result<(), String> {
         let urgent = Pass { percent: URGENT_PERCENT, is_urgent: true, ..Pass::default() };
         let pass = match repair {
+            // A comparison reads every key, which ends the order of their use, and it would copy evicted keys back.
+            ComparisonJob::Periodic if any_evicts(environment)? => return Ok(()),
             ComparisonJob::Periodic => Pass { percent: environment.settings().compare_percent, ..Pass::default() },
             ComparisonJob::LostHints => urgent,
             ComparisonJob::All { is_dry, from } => {
@@ -609,4 +611,11 @@ fn heal_c_node(environment: &dyn Environment, peer: PeerId, node: &Node, place: 
     let keys = HealingSession::open(environment)?.with_target(peer, place.clone(), target).heal()?;
     tracing::info!("{keys} keys were copied to {}:{}, which had missed writes", node.host, node.port);
     Ok(())
+}
+
+/// Returns true if the datastore of this node or of a member evicts keys.
+fn any_evicts(environment: &dyn Environment) -> Result<bool, String> {
+    let HealingSession { mut own, mut members, .. } = HealingSession::open(environment)?;
+    let mut all = members.iter_mut().map(|member| &mut member.node).chain([&mut own]);
+    Ok(all.any(|node| node.ask(&["INFO", "memory"]).is_ok_and(|info| evicts(&info))))
 }

@@ -1,0 +1,113 @@
+//! Datastores that evict keys. Before the leader decides a write, it gets the keys that its datastore lacks from another replica.
+//! So one eviction resets no counter and frees no lock at a quorum level.
+//!
+//! One batch touches the keys, which also makes them the last ones to be evicted. A missing key is asked for like any key that the
+//! replica lacks, and the decision waits for the answer.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dynomite_base::Moment;
+use dynomite_protocol::resp::info_fields::{evicts, value_of};
+use dynomite_protocol::{Kind, Request, Routing, Stateful};
+
+use super::Replica;
+use super::batches::Flight;
+use super::copying::Reading;
+use super::execute::Job;
+use crate::batch::{Frames, each_request};
+use crate::call::needs_leader;
+use crate::context::Context;
+use crate::doubts::Trouble;
+use crate::effect::forms::Form;
+use crate::effect::{integer, name_in};
+use crate::message::Content;
+
+/// An operator may change the policy at any time.
+const POLICY_PERIOD: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Default)]
+pub struct Eviction {
+    evicts: bool,
+    /// The datastore also evicts keys without a deadline, such as the marker.
+    pub evicts_marker: bool,
+    /// The datastore does not deny INFO.
+    may_ask: bool,
+    asked_at: Moment,
+    /// The keys that are in doubt only because they may have been evicted.
+    pub missing: BTreeSet<Bytes>,
+}
+
+/// How far the search for a job's evicted keys is.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum Search {
+    #[default]
+    Due,
+    InBatch,
+    Done,
+}
+
+impl Eviction {
+    /// Reads the reply to INFO memory.
+    pub fn read_policy(&mut self, reply: &[u8]) {
+        let info = String::from_utf8_lossy(reply);
+        (self.evicts, self.may_ask) = (evicts(&info), !reply.starts_with(b"-"));
+        self.evicts_marker = value_of(&info, "maxmemory_policy").is_some_and(|policy| policy.starts_with("allkeys"));
+    }
+}
+
+/// Returns true if the reply or the effect of a request depends on what its keys hold.
+fn needs_value(request: &Request<'_>) -> bool {
+    let is_overwrite = matches!(Form::of(request), Form::Set | Form::SetValue(_) | Form::SetMany | Form::Delete)
+        && !needs_leader(request);
+    request.command.routing == Routing::Stateful(Stateful::Watch)
+        || request.command.kind == Kind::Write && !is_overwrite
+}
+
+impl Replica {
+    /// Adds a question for the policy to a batch that is sent anyway.
+    pub(super) fn plan_policy(&mut self, flight: &mut Flight, is_sent: bool, cx: &Context) {
+        if is_sent && self.eviction.may_ask && cx.now.since(self.eviction.asked_at) >= POLICY_PERIOD {
+            self.eviction.asked_at = cx.now;
+            flight.batch.push_words(&[b"INFO", b"memory"]);
+            flight.readings.push(Reading::Policy);
+        }
+    }
+
+    /// Adds the commands that find the missing keys of new decisions. These jobs wait for a later batch.
+    pub(super) fn plan_search(&mut self, flight: &mut Flight, jobs: &mut VecDeque<Job>, cx: &Context) {
+        let has_source = || {
+            cx.reachable()
+                .any(|(member, report)| member.datacenter == cx.members.datacenter && report.content == Content::Whole)
+        };
+        let (searches, mut keys) = (self.eviction.evicts && has_source(), BTreeSet::new());
+        for job in jobs.iter_mut().filter(|job| job.search != Search::Done) {
+            // A blocking command tries again whenever a key is copied, and most of its keys are missing.
+            let is_due = searches && job.search == Search::Due && job.term.is_some() && job.call.wait.is_none();
+            job.search = Search::Done;
+            if is_due {
+                each_request(&job.call.frames, |request| {
+                    for key in request.keys().filter(|_| needs_value(request)) {
+                        keys.insert(name_in(&job.call.frames, job.call.database(), key));
+                        job.search = Search::InBatch;
+                    }
+                });
+            }
+        }
+        for key in &keys {
+            let key = flight.batch.select_for(key);
+            flight.batch.push_words(&[b"TOUCH", key]);
+        }
+        flight.readings.extend((!keys.is_empty()).then_some(Reading::Touched(keys)));
+    }
+
+    pub(super) fn on_touched(&mut self, keys: BTreeSet<Bytes>, replies: &mut Frames<'_>, cx: &Context) {
+        for key in keys {
+            if integer(replies.take_one()) == Some(0) && self.doubts.get(&key).is_none() && cx.holds(&key) {
+                self.doubts.raise(&key, Trouble::Lacks, false, cx.now);
+                self.eviction.missing.insert(key);
+            }
+        }
+    }
+}

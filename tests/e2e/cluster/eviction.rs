@@ -1,0 +1,90 @@
+//! Datastores that evict keys. A direct DEL stands for an eviction where a test needs a certain key to go.
+
+use std::time::Duration;
+
+use dynomite_tests::resp::words;
+use dynomite_tests::until::holds_within;
+use dynomite_tests::{Client, Cluster, Shape, Value, until};
+
+use super::log_choice::start;
+
+/// Sets the policy, and waits until the writers have read it.
+fn evict(cluster: &Cluster, setting: &str) {
+    for mut datastore in cluster.datastores() {
+        assert_eq!(datastore.ask(&format!("CONFIG SET {setting}")), Value::ok());
+    }
+    for mut datastore in cluster.datastores() {
+        let mut monitor = datastore.ask("MONITOR");
+        while !monitor.text().contains("\"INFO\" \"memory\"") {
+            monitor = datastore.reply();
+        }
+    }
+}
+
+fn count(datastore: &mut Client, field: &str) -> u64 {
+    let info = datastore.ask("INFO all").text();
+    let value = info.lines().find_map(|line| line.strip_prefix(field));
+    value.map_or(0, |value| value.split(',').next().unwrap().parse().unwrap())
+}
+
+#[test]
+fn the_eviction_of_one_replica_changes_no_write_at_a_quorum() {
+    let Some(cluster) = start(Shape::log(1, 3, 1).line("write_consistency: dc_quorum")) else { return };
+    evict(&cluster, "maxmemory 100mb maxmemory-policy volatile-lru");
+    let mut client = cluster.client(0);
+    for member in 0..3 {
+        ["SET n 100 EX 1000", "SET lock first EX 1000", "DEL list", "RPUSH list a b"]
+            .iter()
+            .for_each(|line| _ = client.ask(line));
+        cluster.until_equal();
+        assert_eq!(cluster.datastores()[member].ask("DEL n lock list"), Value::Integer(3));
+        let replies = ["INCR n", "SET lock second NX GET", "LPOP list"].map(|line| client.ask(line).text());
+        assert_eq!(replies, ["101", "first", "a"], "member {member}");
+        assert_eq!(client.ask("EXPIRE lock 500"), Value::Integer(1));
+        cluster.until_equal();
+    }
+    let replies = ["WATCH new", "MULTI", "INCR new", "EXEC"].map(|line| client.ask(line));
+    assert_eq!(replies[3].elements(), [Value::Integer(1)], "the search for a new key is no write");
+}
+
+#[test]
+fn an_evicted_key_returns_with_its_next_write_at_dc_one() {
+    let Some(cluster) = start(Shape::log(1, 3, 1)) else { return };
+    evict(&cluster, "maxmemory 100mb maxmemory-policy allkeys-lru");
+    for member in 0..3 {
+        cluster.client(0).ask("SET n 100");
+        cluster.until_equal();
+        cluster.datastores()[member].ask("DEL n");
+        assert!(!cluster.client(0).ask("INCR n").is_error());
+        until("all have the sum", || cluster.datastores().iter_mut().all(|one| one.ask("GET n").text() == "101"));
+    }
+}
+
+#[test]
+fn full_datastores_go_on_without_copies() {
+    let Some(cluster) = start(Shape::log(1, 3, 1).line("write_consistency: dc_quorum")) else { return };
+    evict(&cluster, "maxmemory 4mb maxmemory-policy allkeys-random");
+    let (mut client, value) = (cluster.client(0), "v".repeat(1000));
+    let copied = || cluster.members.iter().map(|member| member.node.stat("keys_copied")).sum::<u64>();
+    let before = copied();
+    for round in 0..400 {
+        client.send(&(0..20).flat_map(|key| words(&format!("SET k{round}:{key} {value}"))).collect::<Vec<u8>>());
+        (0..20).for_each(|_| assert_eq!(client.reply(), Value::ok()));
+    }
+    until("all have evicted keys", || cluster.datastores().iter_mut().all(|one| count(one, "evicted_keys:") > 1000));
+    assert_eq!(copied(), before);
+    assert!(cluster.members.iter().all(|member| !member.node.log().contains("must be rebuilt")));
+}
+
+/// The first comparison is due 30 seconds after the start.
+#[test]
+fn plain_replication_does_not_compare_a_cache() {
+    let start = || Cluster::start(Shape::redis(1, 2, 1)).inspect(|cluster| _ = cluster.client(0).ask("SET k v"));
+    let (Some(cache), Some(store)) = (start(), start()) else { return };
+    assert_eq!(cache.datastores()[1].ask("CONFIG SET maxmemory 100mb maxmemory-policy allkeys-lru"), Value::ok());
+    let has_compared = |cluster: &Cluster| cluster.members.iter().all(|member| member.node.stat("compared_at") > 0);
+    assert!(holds_within(Duration::from_secs(60), || has_compared(&store)));
+    for (mut datastore, member) in cache.datastores().into_iter().zip(&cache.members) {
+        assert_eq!((count(&mut datastore, "cmdstat_eval:calls="), member.node.stat("keys_compared")), (0, 0));
+    }
+}
