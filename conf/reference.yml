@@ -109,9 +109,13 @@ dyn_o_mite:
   # The user of the datastore's ACL whose password is requirepass. Clients say the password alone.
   # datastore_user: dynomite
 
-  # Redis: the number of the database that is served. Clients know it as database 0.
+  # Redis: the number of the first database that is served. Clients know it as database 0.
   # 0 to 1048576
   database: 0
+
+  # Redis: how many databases are served. Without it: 15, or 1 if database is not 0. The node leaves all others alone.
+  # 1 to 15
+  # databases: 1
 
   # Connections to the datastore use TLS. The fast path in the kernel is off then.
   datastore_tls:
