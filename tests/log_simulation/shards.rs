@@ -109,6 +109,22 @@ fn the_blocked_clients_of_a_node_keep_waiting_while_it_moves() {
     }
 }
 
+#[test]
+fn blocked_clients_keep_waiting_when_the_owner_in_their_rack_is_killed() {
+    for is_noticed in [true, false] {
+        let mut world = start(&[&[0, HALF], &[0], &[0]]);
+        (0..8).for_each(|client| assert_eq!(ask(&mut world, 0, client, &format!("BLPOP q{client} 0")), ""));
+        world.kill(1, is_noticed);
+        world.run(4000);
+        assert!(world.replies.is_empty());
+        for client in 0..8 {
+            assert_eq!(ask(&mut world, 3, 9, &format!("RPUSH q{client} a b")), ":2\r\n");
+            assert!(replies(&mut world, client).ends_with("\r\na\r\n"));
+            assert_eq!(ask(&mut world, 3, 9, &format!("LLEN q{client}")), ":1\r\n");
+        }
+    }
+}
+
 /// Returns the world, and whether new owners serve their range while all its previous owners are down.
 fn join_while_owners_are_down() -> (World, bool) {
     let mut world = start(&[&[0, HALF], &[0, HALF]]);

@@ -1,5 +1,7 @@
 //! Transactions whose keys have several owners, with `split_transactions`.
 
+use std::time::{Duration, Instant};
+
 use dynomite_tests::resp::words;
 use dynomite_tests::{Client, Cluster, Datastore, Random, Shape, Value, random, until};
 
@@ -97,13 +99,98 @@ fn what_cannot_be_divided_is_refused_whole() {
     node.write_configuration();
     assert!(node.post("/v1/reload").contains("split_transactions"));
     until("the option acts", || refusal("PING", format!("GET {other}")) == "QUEUED");
-    assert!(refusal(&format!("WATCH {one}"), format!("INCR {other}")).ends_with("keeps them together"));
     assert!(refusal("PING", format!("RENAME {one} {other}")).contains("Keys of 'rename' belong to different nodes"));
     assert!(refusal("PING", format!("MSETNX {one} 1 {other} 2")).contains("belong to different nodes"));
     assert_eq!(
         (client.ask(&format!("GET {one}")).text(), client.ask(&format!("GET {other}"))),
         ("1".into(), Value::Null)
     );
+}
+
+#[test]
+fn plain_replication_divides_no_watched_transaction() {
+    let Some(cluster) = Cluster::start(Shape::redis(1, 1, 2).line(OPTION)) else { return };
+    let ([one, other], mut client) = (keys(&cluster), cluster.client(0));
+    let replies =
+        [&format!("WATCH {one}"), "MULTI", &format!("INCR {other}"), "EXEC"].map(|line| client.ask(line).text());
+    assert!(replies[2].ends_with("keeps them together") && replies[3].starts_with("EXECABORT"), "{replies:?}");
+}
+
+#[test]
+fn a_change_of_any_watched_key_stops_all_parts() {
+    let Some(cluster) = Cluster::start(Shape::log(1, 2, 2).line(OPTION).line("write_consistency: dc_quorum")) else {
+        return;
+    };
+    let ([one, other], mut client, mut writer) = (keys(&cluster), cluster.client(0), cluster.client(3));
+    let (both, lines) = (format!("{one} {other}"), [format!("INCR {one}"), format!("INCR {other}")]);
+    for (watched, lines) in [(&one, &lines[..]), (&other, &lines[..1]), (&both, &lines[..]), (&both, &lines[1..])] {
+        let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
+        for changed in watched.split(' ').map(Some).chain([None]) {
+            client.ask(&format!("DEL {both}"));
+            assert_eq!(client.ask(&format!("WATCH {watched}")), Value::ok());
+            changed.iter().for_each(|key| _ = writer.ask(&format!("SET {key} 0")));
+            let done = if changed.is_some() { 0 } else { lines.len() };
+            assert_eq!(
+                transact(&mut client, &lines).elements(),
+                vec![Value::Integer(1); done],
+                "{watched} {changed:?}"
+            );
+            let values = client.ask(&format!("MGET {both}"));
+            assert_eq!(values.elements().iter().filter(|value| value.text() == "1").count(), done);
+        }
+    }
+}
+
+#[test]
+fn clients_that_watch_keys_of_two_owners_lose_no_update() {
+    let Some(cluster) = Cluster::start(Shape::log(1, 2, 2).line(OPTION).line("write_consistency: dc_quorum")) else {
+        return;
+    };
+    let [one, other] = keys(&cluster);
+    std::thread::scope(|scope| {
+        for mut client in (0..4).map(|member| cluster.client(member)) {
+            let (one, other) = (&one, &other);
+            scope.spawn(move || {
+                for _ in 0..15 {
+                    until("the transaction is executed", || {
+                        client.ask(&format!("WATCH {one}"));
+                        let next = client.ask(&format!("GET {one}")).text().parse().unwrap_or(0) + 1;
+                        !transact(&mut client, &[&format!("INCR {other}"), &format!("SET {one} {next}")])
+                            .elements()
+                            .is_empty()
+                    });
+                }
+            });
+        }
+    });
+    cluster.until_equal();
+    assert_eq!(
+        cluster.client(0).ask(&format!("MGET {one} {other}")).elements(),
+        [Value::bulk("60"), Value::bulk("60")]
+    );
+}
+
+#[test]
+fn a_blocking_pop_takes_one_element_of_any_owner() {
+    let Some(cluster) = Cluster::start(Shape::log(1, 2, 2).line(OPTION).line("write_consistency: dc_quorum")) else {
+        return;
+    };
+    let ([one, other], mut client, mut writer) = (keys(&cluster), cluster.client(0), cluster.client(3));
+    let popped = |reply: Value| reply.elements().iter().map(Value::text).collect::<Vec<_>>();
+    [&one, &other].iter().for_each(|key| _ = writer.ask(&format!("RPUSH {key} a")));
+    for key in [&other, &one] {
+        assert_eq!(popped(client.ask(&format!("BRPOP {other} {one} 1"))), [key, "a"], "the first key goes first");
+    }
+    let started = Instant::now();
+    assert!(popped(client.ask(&format!("BLPOP {one} {other} 0.25"))).is_empty());
+    assert!(started.elapsed() >= Duration::from_millis(250));
+    for key in [&one, &other] {
+        client.send(&[words(&format!("BLPOP {one} {other} 0")), words("PING")].concat());
+        assert!(client.is_silent(Duration::from_millis(150)));
+        writer.ask(&format!("RPUSH {key} b c"));
+        assert_eq!((popped(client.reply()), client.reply().text()), (vec![key.clone(), "b".into()], "PONG".into()));
+        assert_eq!(writer.ask(&format!("LPOP {key}")).text(), "c");
+    }
 }
 
 #[test]

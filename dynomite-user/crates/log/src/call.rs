@@ -37,6 +37,8 @@ pub struct Call {
     pub has_flush: bool,
     /// Scripts and learned commands reply in RESP3.
     pub is_resp3: bool,
+    /// The client may cache the replies, so the replica must have every entry that the one of its rack has reported.
+    pub is_cached: bool,
     /// Requests in RESP. A transaction runs from MULTI to EXEC, and has one reply.
     pub frames: Bytes,
     /// The guards from the replies to WATCH. With them, `frames` is one transaction.
@@ -85,6 +87,12 @@ pub struct Guard {
     pub(crate) since: u64,
     /// The moment of the key's deadline, by the clock of that table's process.
     pub(crate) expires: Option<u64>,
+}
+
+impl Guard {
+    pub fn key(&self) -> &[u8] {
+        Database::of_name(&self.key).1
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -115,6 +115,20 @@ pub(crate) enum Message {
     Shard(Vec<(u32, u32)>),
     /// It concerns all shards of the sender.
     Ending(Ending),
+    /// The course of a blocking call at the replica where it waits for another node.
+    Wait {
+        id: u64,
+        step: WaitStep,
+    },
+}
+
+/// A call that is `Parked` takes no element before its sender has said `Resume`. So the sender may wait elsewhere if that replica is lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum WaitStep {
+    Parked,
+    /// The replica wants to try again.
+    Woken,
+    Resume,
 }
 
 /// The state of a shard at a node, which it sends ten times a second.

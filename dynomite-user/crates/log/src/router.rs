@@ -24,7 +24,7 @@ use crate::call::{Call, Caller, Failure, Outcome, Replies};
 use crate::context::{Context, Event};
 use crate::effect::name_in;
 use crate::entry::Term;
-use crate::message::{Fitness, Message, Route};
+use crate::message::{Fitness, Message, Route, WaitStep};
 use crate::position::{NodeId, Vector};
 use crate::replica::{Job, Replica};
 use choice::{Choice, choose};
@@ -88,6 +88,8 @@ struct Blocking {
     has_waited: bool,
     /// The node at which it waits was told to end the wait, because the link is about to be closed.
     is_recalled: bool,
+    /// The last step of a call that waits at the replica of another node, at both of these nodes.
+    step: Option<WaitStep>,
     /// An entry has touched a key since the last attempt began.
     is_woken: bool,
     /// The reply with which the wait ends, unless an attempt in progress finds something.
@@ -198,12 +200,16 @@ impl Router {
         if task.call.shard != cx.tokens.id() {
             return self.send_back(number, cx);
         }
+        if waits::asks_to_resume(task, cx) {
+            return;
+        }
         let choice = choose(&task.call, task.route.as_ref(), replica, cx);
         let mut after = Vector::default();
         if let (Choice::Execute(_) | Choice::Final(..), Some(replica)) = (choice, replica) {
             // The leader must have this node's earlier writes, and whatever has woken a blocking command.
             let own = replica.election.origin;
-            after = Vector::of(own, replica.applied.get(own));
+            after =
+                if task.call.is_cached { replica.applied.clone() } else { Vector::of(own, replica.applied.get(own)) };
             if let Some(blocking) = &mut task.blocking {
                 if blocking.keys.is_empty() {
                     each_request(&task.call.frames, |request| {
@@ -281,6 +287,7 @@ impl Router {
         if let State::Sent { id, .. } = std::mem::replace(&mut task.state, State::Waiting(Failure::NoLeader)) {
             self.sent.remove(&id);
         }
+        task.blocking.iter_mut().for_each(|blocking| blocking.step = None);
         (task.is_repeated, self.has_waiting) = (true, true);
         if let Some(Route::Final { .. }) = task.route {
             self.bounce(number, cx);
@@ -301,6 +308,7 @@ impl Router {
         if let State::Sent { id, .. } = before {
             self.sent.remove(&id);
         }
+        task.blocking.iter_mut().for_each(|blocking| blocking.step = None);
         let is_from_home = matches!(before, State::Sent { is_home: true, .. });
         if let Some(blocking) = &mut task.blocking {
             let is_empty = |replies: &Replies| {
@@ -323,7 +331,10 @@ impl Router {
                 {
                     return self.dispatch(number, replica.as_deref(), cx);
                 }
-                None => return self.has_waiting |= blocking.until.is_some(),
+                None => {
+                    self.has_waiting |= blocking.until.is_some();
+                    return waits::tell_sender(task, WaitStep::Parked, cx);
+                }
             }
         }
         let replica =

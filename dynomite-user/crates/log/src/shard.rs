@@ -174,6 +174,7 @@ impl Shard {
             message @ (Message::Call { .. }
             | Message::Answer { .. }
             | Message::Bounce { .. }
+            | Message::Wait { .. }
             | Message::Unblock { .. }) => {
                 self.router.on_message(from, message, self.replica.as_mut(), cx);
             }

@@ -269,6 +269,11 @@ impl PeerStatus {
         self.has_links() && !self.is_disabled.load(Ordering::Relaxed)
     }
 
+    /// Returns true once an attempt to connect has succeeded or failed.
+    pub fn has_been_tried(&self) -> bool {
+        self.first_try.load(Ordering::Relaxed) == FirstAttempt::Over as u8
+    }
+
     pub fn state(&self) -> NodeState {
         NodeState::from_number(self.state.load(Ordering::Relaxed))
     }

@@ -76,6 +76,7 @@ impl Router {
                     self.end_wait(number, if with_error { UNBLOCKED } else { NOTHING }, cx);
                 }
             }
+            Message::Wait { id, step } => self.on_wait_step(from, id, step, replica.as_deref(), cx),
             Message::Goodbye => self.on_goodbye(from, replica, cx),
             _ => {}
         }
@@ -123,7 +124,7 @@ impl Router {
     /// The receiver of a call will not answer. Its decision, if there is one, shows in the log.
     pub(super) fn on_lost(&mut self, number: u64, replica: Option<&mut Replica>, cx: &mut Context) {
         match self.tasks.get(&number) {
-            Some(task) if !task.call.has_writes => self.repeat(number, cx),
+            Some(task) if !task.call.has_writes || task.is_parked_elsewhere() => self.repeat(number, cx),
             Some(Task { state: State::Sent { decided: Some(_), .. }, .. }) if replica.is_some() => {}
             _ => self.on_outcome(number, Err(Failure::PeerLost), Vector::default(), replica, cx),
         }

@@ -1,6 +1,6 @@
 //! Divides a call among several shards, and puts their replies into the order of its requests.
 
-use dynomite_protocol::{Database, Flags, Kind, Merge, Protocol, Request, Routing, split, write_error};
+use dynomite_protocol::{Flags, Kind, Merge, Protocol, Request, Routing, split, write_error};
 
 use crate::batch::{Frames, each_request};
 use crate::call::{Call, Outcome, Replies};
@@ -35,7 +35,7 @@ pub fn scatter(call: Call, shards: usize, position: impl Fn(&[u8]) -> usize) -> 
     if shards == 1 {
         return (vec![(0, call)], None);
     }
-    let mut used: Vec<usize> = call.guards.iter().map(|guard| position(Database::of_name(&guard.key).1)).collect();
+    let mut used: Vec<usize> = call.guards.iter().map(|guard| position(guard.key())).collect();
     let (mut is_atomic, mut has_no_place) = (call.wait.is_some(), false);
     each_request(&call.frames, |request| {
         used.extend(request.keys().map(&position));

@@ -71,7 +71,7 @@ impl Tracking {
         } else if self.is_broadcast && (self.is_opt_in || self.is_opt_out) {
             return Err("ERR OPTIN and OPTOUT are not compatible with BCAST".into());
         } else if self.is_opt_in && self.is_opt_out {
-            return Err("ERR You can't use both OPTIN and OPTOUT".into());
+            return Err("ERR You can't specify both OPTIN mode and OPTOUT mode".into());
         } else if was(&|before| self.is_opt_in && before.is_opt_out || self.is_opt_out && before.is_opt_in) {
             return Err(switch("OPTIN/OPTOUT mode"));
         }

@@ -306,7 +306,12 @@ impl<T: Transport> Peers<T> {
     }
 
     pub fn state_of(&self, peer: PeerId) -> NodeState {
-        self.peer(peer).map_or(NodeState::Unknown, |peer| peer.peer_status.state())
+        let Some(peer) = self.peer(peer) else { return NodeState::Unknown };
+        match peer.peer_status.state() {
+            // Gossip may be faster than the first link to a new node, which takes no write until then.
+            NodeState::Resuming if !peer.peer_status.has_been_tried() => NodeState::Joining,
+            state => state,
+        }
     }
 
     pub fn dialect(&self, peer: PeerId, lane: u32) -> Dialect {

@@ -81,7 +81,7 @@ fn invalid_lines() {
         "the hash of a password must have 64 lowercase hexadecimal digits; a comment after rules starts with '# '",
     );
     for rules in ["db=1,2", "resetdbs", "alldbs (db=3 +get)"] {
-        let why = "its rules exclude database 0, which is the only one that clients of a node have";
+        let why = "its rules exclude database 0, in which every connection begins";
         check_invalid(&format!("user a {rules}"), why);
     }
     check_invalid("user a db=x", "db= takes numbers, separated by commas");

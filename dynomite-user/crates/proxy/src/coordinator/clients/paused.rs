@@ -106,7 +106,12 @@ impl Coordinator {
             Work::Fragments(fragments) => match &fragments.join {
                 Join::Led(led) => writes(led.frame()),
                 // Its fragments are requests as well.
-                Join::Merge(_) | Join::Nodes(_) | Join::Parts(_) | Join::OwnerScan(_) | Join::Slot(_) => false,
+                Join::Merge(_)
+                | Join::Nodes(_)
+                | Join::Parts(_)
+                | Join::Guarded(_)
+                | Join::OwnerScan(_)
+                | Join::Slot(_) => false,
                 Join::Flush(_) => true,
             },
             _ => true,

@@ -72,6 +72,7 @@ impl Coordinator {
             return Some(why);
         }
         let keys: SmallVec<[Token; 4]> = request.keys().map(|key| self.token(key)).collect();
+        let has_log = self.has_log();
         let state = client_mut(&mut self.clients, client)?;
         let watched = state.watched_token();
         let transaction = state.begun.transaction_mut()?;
@@ -80,8 +81,9 @@ impl Coordinator {
         if !is_split(&mut transaction.token.into_iter().chain(keys.iter().copied())) {
             return None;
         }
-        if !self.settings.route.splits_transactions || watched.is_some() {
-            let remedy = if watched.is_some() { "" } else { ", or split_transactions divides the transaction" };
+        let cannot_split = watched.is_some() && !has_log;
+        if !self.settings.route.splits_transactions || cannot_split {
+            let remedy = if cannot_split { "" } else { ", or split_transactions divides the transaction" };
             let why = "Dynomite: Keys of a transaction belong to different nodes; a hash_tag keeps them together";
             return Some(format!("{why}{remedy}"));
         }
@@ -275,9 +277,19 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) -> Admission {
-        if transaction.is_split && !self.is_served_alone(client) {
-            self.execute_in_parts(client, transaction, now, effects);
-            return Admission::Accepted;
+        let state =
+            self.clients.get(client.0 as usize).and_then(Option::as_ref).filter(|_| is_watched && self.has_log());
+        let watched = state.into_iter().flat_map(|state| &state.logged.guards).map(|guard| self.token(guard.key()));
+        let has_split_watch = self.settings.route.splits_transactions && self.are_in_several_shards(watched);
+        if (transaction.is_split || has_split_watch) && !self.is_served_alone(client) {
+            let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
+            let guards = if is_watched { std::mem::take(&mut state.logged.guards) } else { Vec::new() };
+            if is_watched {
+                // Later requests would overtake the later parts.
+                state.phase.await_replies();
+            }
+            self.execute_in_parts(client, transaction, guards, now, effects);
+            return if is_watched { Admission::Hold } else { Admission::Accepted };
         }
         if self.has_log() && !self.is_served_alone(client) {
             self.log_transaction(client, transaction, is_watched, now);

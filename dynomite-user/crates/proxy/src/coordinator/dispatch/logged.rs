@@ -10,7 +10,6 @@ use bytes::Bytes;
 use dynomite_base::{Moment, Stat};
 use dynomite_log::call::{self, Call, Guard, Level, Outcome, Submission, Wait};
 use dynomite_protocol::resp::encode::{self, Version};
-use dynomite_protocol::resp::resp3::Shape;
 use dynomite_protocol::resp::scan::ReplyScanner;
 use dynomite_protocol::resp::state::Transaction;
 use dynomite_protocol::resp::{give_back, transaction};
@@ -30,6 +29,7 @@ use crate::coordinator::plan::scripts::without_writes;
 use crate::coordinator::run::in_flight::{NO_DEADLINE, Ticket};
 use crate::coordinator::run::{ReplyTo, ReplyTransform, RequestState, Work, request_of};
 use crate::coordinator::split::fragments::Join;
+use crate::coordinator::split::turns::Turns;
 use crate::coordinator::{Admission, Coordinator};
 
 pub(crate) const NOT_FROM_PEERS: &str = "Dynomite: this node has replication: log, and the sender does not";
@@ -43,7 +43,15 @@ pub(crate) struct LoggedClient {
     lanes: u64,
     /// It waits in the writer for an element.
     pub is_blocked: bool,
-    guards: Vec<Guard>,
+    pub guards: Vec<Guard>,
+    /// It waits for keys of several shards.
+    turns: Option<Box<Turns>>,
+}
+
+/// A call that has no ticket yet, and the id of its client.
+pub(crate) struct Prepared {
+    id: u64,
+    run: Run,
 }
 
 fn level_of(level: ConsistencyLevel, kind: Kind) -> Level {
@@ -226,7 +234,7 @@ impl Coordinator {
         let Some(state) = client_mut(&mut self.clients, client) else { return };
         (state.logged.outstanding, state.logged.lanes) = (state.logged.outstanding + 1, lanes);
         let (level, id) = (level_of(state.level_of(kind), kind), state.session.id());
-        let database = state.session.database().number();
+        let (database, is_cached) = (state.session.database().number(), state.session.tracking().is_some());
         let (is_resp3, is_watching) = (state.session.version() == Version::Resp3, state.watched_token().is_some());
         let (shards, timeout) = (self.shards.get_or_init(|| Shards::of(&self.topology)), self.datastore_timeout());
         let all = (lanes == u64::MAX).then(TokenSet::all);
@@ -240,6 +248,7 @@ impl Coordinator {
         run.tickets.push(ticket);
         run.call.has_writes |= kind == Kind::Write;
         run.call.needs_leader |= needs_leader || is_watching;
+        run.call.is_cached |= is_cached;
         run.call.has_scripts |= command.runs_script();
         (run.call.is_resp3, run.call.database) = (is_resp3, database);
         run.call.scripts.extend(text);
@@ -256,26 +265,29 @@ impl Coordinator {
             .get(request.argument(1).filter(|_| request.command.script == ScriptUse::Digest)?)
     }
 
-    /// Adds a call of one request or transaction that the leader executes at the client's level for writes.
-    fn log_alone(
+    /// Returns a call of one request or transaction that the leader executes at the client's level for writes.
+    fn run_alone(&mut self, client: ClientId, token: Option<Token>, frames: Vec<u8>) -> Option<Prepared> {
+        let (tokens, timeout) = (self.tokens_of_shard(token), self.datastore_timeout());
+        let state = client_mut(&mut self.clients, client)?;
+        let level = level_of(state.write_level, Kind::Write);
+        let mut run = Run { frames, is_closed: true, ..new_run(client, &tokens, level, timeout, Moment(0)) };
+        (run.call.needs_leader, run.call.database) = (true, state.session.database().number());
+        run.call.is_cached = state.session.tracking().is_some();
+        Some(Prepared { id: state.session.id(), run })
+    }
+
+    /// Passes a call to the writer, even if its client has disconnected since.
+    pub(in crate::coordinator) fn submit(
         &mut self,
-        client: ClientId,
-        token: Option<Token>,
-        frames: Vec<u8>,
+        Prepared { id, run }: Prepared,
         (reply_to, work, transform): (ReplyTo, Work, ReplyTransform),
         now: Moment,
-    ) -> Option<&mut Call> {
-        let tokens = self.tokens_of_shard(token);
-        let state = client_mut(&mut self.clients, client)?;
-        (state.logged.outstanding, state.logged.lanes) = (state.logged.outstanding + 1, self.topology.epoch());
-        let (level, id) = (level_of(state.write_level, Kind::Write), state.session.id());
-        let database = state.session.database().number();
+    ) {
+        if let Some(state) = client_mut(&mut self.clients, run.client).filter(|state| state.session.id() == id) {
+            (state.logged.outstanding, state.logged.lanes) = (state.logged.outstanding + 1, self.topology.epoch());
+        }
         let tickets = vec![self.open_logged(reply_to, transform, work, now)];
-        let new =
-            Run { frames, tickets, is_closed: true, ..new_run(client, &tokens, level, self.datastore_timeout(), now) };
-        let call = &mut self.lanes.run_for((id, tokens.id()), |_| false, || new).call;
-        (call.needs_leader, call.database) = (true, database);
-        Some(call)
+        self.lanes.run_for((id, run.tokens.id()), |_| false, || Run { tickets, started: now, ..run });
     }
 
     pub(crate) fn log_transaction(
@@ -290,20 +302,21 @@ impl Coordinator {
         let token = transaction.token.or(is_watched.then_some(state.watched));
         let (frames, mut shapes) = transaction.into_frames();
         shapes.retain(|_| state.session.version() == Version::Resp3);
-        let reply_to = ReplyTo::Client(state.reply_queue.take(client));
-        self.log_frames(client, (token, frames), guards, (reply_to, shapes), now);
+        let reply = (ReplyTo::Client(state.reply_queue.take(client)), Work::Transaction(shapes), ReplyTransform::AsIs);
+        if let Some(prepared) = self.prepare_transaction(client, token, frames, guards) {
+            self.submit(prepared, reply, now);
+        }
     }
 
-    /// Adds the call for the frames from MULTI to EXEC.
-    pub(crate) fn log_frames(
+    /// Returns the call for the frames from MULTI to EXEC.
+    pub(crate) fn prepare_transaction(
         &mut self,
         client: ClientId,
-        (token, frames): (Option<Token>, Vec<u8>),
+        token: Option<Token>,
+        frames: Vec<u8>,
         guards: Vec<Guard>,
-        (reply_to, shapes): (ReplyTo, Vec<Shape>),
-        now: Moment,
-    ) {
-        let Some(state) = client_mut(&mut self.clients, client) else { return };
+    ) -> Option<Prepared> {
+        let state = client_mut(&mut self.clients, client)?;
         let (read_level, is_resp3) =
             (level_of(state.read_level, Kind::Read), state.session.version() == Version::Resp3);
         let (mut has_writes, mut has_flush, mut has_scripts, mut scripts) = (false, false, false, Vec::new());
@@ -313,13 +326,25 @@ impl Coordinator {
             has_scripts |= request.command.runs_script();
             scripts.extend(request.command.runs_script().then(|| self.script_text(request)).flatten());
         });
-        if let Some(call) =
-            self.log_alone(client, token, frames, (reply_to, Work::Transaction(shapes), ReplyTransform::AsIs), now)
-        {
-            let level = if has_writes { call.level } else { call.level.max(read_level) };
-            *call =
-                Call { level, has_writes, has_flush, has_scripts, is_resp3, scripts, guards, ..std::mem::take(call) };
-        }
+        let mut prepared = self.run_alone(client, token, frames)?;
+        let call = &mut prepared.run.call;
+        let level = if has_writes { call.level } else { call.level.max(read_level) };
+        *call = Call { level, has_writes, has_flush, has_scripts, is_resp3, scripts, guards, ..std::mem::take(call) };
+        Some(prepared)
+    }
+
+    /// Returns true if these keys are in several shards.
+    pub(crate) fn are_in_several_shards(&self, tokens: impl IntoIterator<Item = Token>) -> bool {
+        let mut shards = tokens.into_iter().map(|token| self.shards().of_token(token));
+        let first = shards.next();
+        shards.any(|shard| Some(shard) != first)
+    }
+
+    /// Divides keys into runs of one shard.
+    fn runs_of<'a>(&self, request: &Request<'a>) -> Vec<Vec<&'a [u8]>> {
+        let (keys, shard): (Vec<_>, _) =
+            (request.keys().collect(), |key: &[u8]| self.shards().of_token(self.token(key)));
+        keys.chunk_by(|one, next| shard(one) == shard(next)).map(<[_]>::to_vec).collect()
     }
 
     /// Handles WATCH, and a blocking command that takes something. The client is not read until the reply.
@@ -331,38 +356,63 @@ impl Coordinator {
         effects: &mut impl Effects,
     ) -> Admission {
         let is_watch = request.command.routing == Routing::Stateful(Stateful::Watch);
-        let tokens: Vec<Token> = request.keys().map(|key| self.token(key)).collect();
         let watched =
             client_mut(&mut self.clients, client).and_then(|state| state.watched_token()).filter(|_| is_watch);
-        let mut shards = tokens.iter().chain(&watched).map(|token| self.shards().of_token(*token));
-        let first = shards.next();
-        let is_split = shards.any(|shard| Some(shard) != first);
-        let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
-        if is_split {
-            if is_watch {
-                state.begun.lose_watch();
-            }
+        let is_split = self.are_in_several_shards(request.keys().map(|key| self.token(key)).chain(watched));
+        if is_split && !(self.settings.route.splits_transactions && (is_watch || Turns::suit(request))) {
+            client_mut(&mut self.clients, client)
+                .filter(|_| is_watch)
+                .into_iter()
+                .for_each(|state| state.begun.lose_watch());
             self.stats.bump(Stat::client_refused_commands);
             let name = request.command.full_name();
             let why = format!("Dynomite: Keys of '{name}' belong to different nodes; a hash_tag keeps them together");
             return self.refuse(client, request, &why, effects);
         }
-        let (transform, token) = (transform_of(request, &state.session), tokens.first().copied());
-        let millis = if state.has_ended { Some(0) } else { wait_of(request) };
-        let wait = (!is_watch).then_some(Wait { client: state.session.id(), millis });
         if is_watch {
-            state.logged.guards.retain(|_| !state.begun.is_first_watch());
-            state.watched = token.unwrap_or_default();
-            state.begun.begin(request);
-            state.phase.await_replies();
+            self.log_watch(client, request, now)
         } else {
-            (state.phase, state.logged.is_blocked) = (ClientPhase::Blocked, true);
-        }
-        let reply = (ReplyTo::Client(state.reply_queue.take(client)), Work::Logged, transform);
-        if let Some(call) = self.log_alone(client, token, request.frame.to_vec(), reply, now) {
-            (call.wait, call.has_writes) = (wait, !is_watch);
+            self.log_wait(client, request, is_split, now)
         }
         Admission::Hold
+    }
+
+    fn log_watch(&mut self, client: ClientId, request: &Request<'_>, now: Moment) {
+        let (runs, first) = (self.runs_of(request), request.key.map(|key| self.token(key)));
+        let Some(state) = client_mut(&mut self.clients, client) else { return };
+        if state.begun.is_first_watch() {
+            (state.logged.guards, state.watched) = (Vec::new(), first.unwrap_or_default());
+        }
+        state.begun.begin(request);
+        state.phase.await_replies();
+        let join = Join::Merge(Merge::whole(Across::Ok));
+        let Some(parent) = self.open_fragments(client, request, join, runs.len(), now) else { return };
+        for (keys, number) in runs.iter().zip(0..) {
+            let mut frame = Vec::new();
+            encode::command(&[&[&b"WATCH"[..]], &keys[..]].concat(), &mut frame);
+            if let Some(prepared) = self.run_alone(client, Some(self.token(keys[0])), frame) {
+                self.submit(prepared, (ReplyTo::Fragment { parent, number }, Work::Logged, ReplyTransform::AsIs), now);
+            }
+        }
+    }
+
+    fn log_wait(&mut self, client: ClientId, request: &Request<'_>, is_split: bool, now: Moment) {
+        let runs = if is_split { self.runs_of(request) } else { Vec::new() };
+        let Some(state) = client_mut(&mut self.clients, client) else { return };
+        let millis = if state.has_ended { Some(0) } else { wait_of(request) };
+        let (frame, key, millis) = match is_split {
+            true => state.logged.turns.get_or_insert_default().next(request, &runs, millis),
+            false => (request.frame.to_vec(), request.key, millis),
+        };
+        state.logged.turns.take_if(|_| !is_split);
+        (state.phase, state.logged.is_blocked) = (ClientPhase::Blocked, true);
+        let wait = Wait { client: state.session.id(), millis };
+        let reply =
+            (ReplyTo::Client(state.reply_queue.take(client)), Work::Logged, transform_of(request, &state.session));
+        if let Some(mut prepared) = self.run_alone(client, key.map(|key| self.token(key)), frame) {
+            (prepared.run.call.wait, prepared.run.call.has_writes) = (Some(wait), true);
+            self.submit(prepared, reply, now);
+        }
     }
 
     /// Ends the wait of a client that waits in the writer. Returns false if it does not.
@@ -462,6 +512,7 @@ impl Coordinator {
             state.logged.guards.extend(replies.guards);
         }
         let has_client = state.is_some();
+        let turns = state.filter(|_| run.call.wait.is_some()).and_then(|state| state.logged.turns.take());
         let mut rest: &[u8] = &replies.frames;
         for ticket in run.tickets.iter().copied() {
             let reply = match ReplyScanner::default().scan(rest) {
@@ -471,7 +522,16 @@ impl Coordinator {
                 _ => Reply { frame: &error, is_error: true },
             };
             if run.call.wait.is_some() && reply.frame == call::ENDED {
-                self.take_back(ticket, &run.call.frames, now, effects);
+                self.take_back(ticket, turns.as_ref().map_or(&run.call.frames[..], |turns| &turns.whole), now, effects);
+                continue;
+            }
+            if let Some(turns) = turns.clone().filter(|turns| turns.go_on(reply.frame, now.since(run.started))) {
+                let whole = turns.whole.clone();
+                client_mut(&mut self.clients, run.client)
+                    .into_iter()
+                    .zip([turns])
+                    .for_each(|(state, turns)| state.logged.turns = Some(turns));
+                self.take_back(ticket, &whole, now, effects);
                 continue;
             }
             if run.call.wait.is_some() && !self.end_logged_wait(&run, has_client, ticket, reply, now, effects) {

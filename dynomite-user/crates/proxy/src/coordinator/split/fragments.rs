@@ -20,6 +20,7 @@ use crate::coordinator::run::{ReplyTo, ReplyTransform, RequestState, Work};
 use crate::coordinator::split::flush::Flush;
 use crate::coordinator::split::owner_scan::OwnerScan;
 use crate::coordinator::split::slot_scan::SlotScan;
+use crate::coordinator::split::transactions::Guarded;
 
 /// A request that waits for the replies of its fragments.
 pub(crate) struct Fragments {
@@ -34,6 +35,8 @@ pub(crate) enum Join {
     Nodes(Merge),
     /// The parts of a transaction.
     Parts(Places),
+    /// The same after WATCH.
+    Guarded(Box<Guarded>),
     OwnerScan(Box<OwnerScan>),
     Flush(Box<Flush>),
     /// Executed by one replica first, then by the others.
@@ -161,6 +164,7 @@ impl Coordinator {
         match fragments.join {
             Join::Flush(_) => return self.on_flush_reply(parent, number, reply, now, effects),
             Join::Led(_) => return self.on_led_part(parent, number, reply, now, effects),
+            Join::Guarded(_) => return self.on_guarded_step(parent, reply, now, effects),
             Join::Slot(_) => return self.on_slot_part(parent, reply, now, effects),
             Join::Merge(_) | Join::Nodes(_) | Join::Parts(_) | Join::OwnerScan(_) => {}
         }
@@ -189,7 +193,7 @@ impl Coordinator {
             }
             Join::Parts(places) => places.join(&replies, &mut whole),
             Join::OwnerScan(scan) => scan.join(&replies, &mut whole),
-            Join::Flush(_) | Join::Led(_) | Join::Slot(_) => return,
+            Join::Flush(_) | Join::Led(_) | Join::Slot(_) | Join::Guarded(_) => return,
         }
         let is_error = whole.starts_with(b"-");
         self.deliver(entry.reply_to, entry.transform, entry.started, Reply { frame: &whole, is_error }, now, effects);

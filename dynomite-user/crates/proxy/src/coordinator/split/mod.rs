@@ -5,3 +5,4 @@ pub(crate) mod fragments;
 pub(crate) mod owner_scan;
 pub(crate) mod slot_scan;
 mod transactions;
+pub(crate) mod turns;
