@@ -46,6 +46,7 @@ const PACKAGES: &[&str] = &["dist", "--profile=dev", "--check", "--strict"];
 /// kernel object that was just built.
 const COMMANDS: &[&[&str]] = &[
     &["test", "--all", "--strict"],
+    &["apps"],
     &["fuzz", "--quick"],
     &["faults", "--sample"],
     &["faults", "--option", "replication=plain", "racing-writes", "no-fault"],
@@ -55,6 +56,7 @@ const COMMANDS: &[&[&str]] = &[
     &["sim", "--changes", "--seeds", "40", "--commit-seeds", "10"],
     &["sim", "log", "--seeds", "300"],
     &["sim", "log", "--changes", "--seeds", "100"],
+    &["sim", "log", "--databases", "--changes", "--seeds", "40"],
     &["sim", "log", "--planted", "--seeds", "2000"],
     KERNELS,
 ];

@@ -1,6 +1,7 @@
 //! `cargo xtask …`: all development commands, one file each. To add a command, write a file with `Args` and `run`, and
 //! add three lines here (`mod`, a variant of `Task`, an arm of `main`).
 
+mod apps;
 mod bench;
 mod build;
 mod children;
@@ -51,6 +52,8 @@ enum Task {
     Dependencies(dependencies::Args),
     /// Run all tests, after installing the datastores that they need
     Test(test::Args),
+    /// Run real libraries against a Redis and against clusters, and compare the results
+    Apps(apps::Args),
     /// Run simulated clusters, one for each seed
     Sim(sim::Args),
     /// Run real clusters under faults, and check what their clients saw
@@ -79,6 +82,7 @@ fn main() -> ExitCode {
         Task::Tidy(args) => tidy::run(args),
         Task::Dependencies(args) => dependencies::run(args),
         Task::Test(args) => test::run(args),
+        Task::Apps(args) => apps::run(args),
         Task::Sim(args) => sim::run(args),
         Task::Faults(args) => faults::run(args),
         Task::Upgrade(args) => upgrade::run(args),

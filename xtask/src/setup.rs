@@ -5,7 +5,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use crate::shell;
 
@@ -18,6 +18,13 @@ pub struct Need {
 const fn need(program: &'static str, package: &'static str) -> Need {
     Need { program, package }
 }
+
+pub const PIP: Need = need("pip3", "python3-pip");
+pub const NPM: Need = need("npm", "npm");
+
+/// Current datastores: their packages at conda-forge, and their versions.
+pub const REDIS: (&str, &str) = ("redis-server", "8.8");
+const VALKEY: (&str, &str) = ("valkey-server", "9.1");
 
 /// Programs that the tests need.
 pub const TESTS: &[Need] = &[
@@ -48,6 +55,9 @@ pub const FAULTS: &[Need] = &[
     need("mount", "mount"),
     need("faketime", "faketime"),
 ];
+
+/// Programs that the applications need.
+pub const APPS: &[Need] = &[need("python3", "python3"), PIP, need("node", "nodejs"), NPM];
 
 /// Programs that check packages.
 pub const PACKAGES: &[Need] = &[need("lintian", "lintian"), need("redis-server", "redis-server")];
@@ -97,14 +107,20 @@ pub fn bring_clients() {
 
 /// Installs current datastores from conda-forge below `target/tools`. If that fails, only their tests are skipped.
 pub fn bring_newer_datastores() {
-    for (package, version) in [("valkey-server", "9.1"), ("redis-server", "8.8")] {
-        let prefix = tools().join(package);
-        if !prefix.join("bin").join(package).exists()
-            && let Err(error) = from_conda_forge(package, version, &prefix)
-        {
+    for (package, version) in [VALKEY, REDIS] {
+        if let Err(error) = newer_datastore((package, version)) {
             eprintln!("cannot install {package} {version}, its tests will be skipped: {error:#}");
         }
     }
+}
+
+/// Installs a datastore from conda-forge if it is missing, and returns its directory.
+pub fn newer_datastore((package, version): (&str, &str)) -> Result<PathBuf> {
+    let prefix = tools().join(package);
+    if !prefix.join("bin").join(package).exists() {
+        from_conda_forge(package, version, &prefix)?;
+    }
+    Ok(prefix)
 }
 
 pub fn from_conda_forge(package: &str, version: &str, prefix: &Path) -> Result<()> {
@@ -120,6 +136,29 @@ pub fn tools() -> PathBuf {
     shell::target().join("tools")
 }
 
+/// Returns the directory `name` below `target/tools`, which `install` fills unless it already has these `versions`.
+pub fn install_once(
+    name: &str,
+    versions: &str,
+    installer: Need,
+    install: impl FnOnce(&Path) -> Result<()>,
+) -> Result<PathBuf> {
+    let place = tools().join(name);
+    let marker = place.join("installed");
+    if !fs::read_to_string(&marker).is_ok_and(|installed| installed == versions) {
+        let program = installer.program;
+        ensure!(bring(&[installer])?, "cannot install {name}: {program} is missing");
+        // The directory may have other versions, or a part of an interrupted installation.
+        if place.exists() {
+            fs::remove_dir_all(&place)?;
+        }
+        fs::create_dir_all(&place)?;
+        install(&place)?;
+        fs::write(marker, versions)?;
+    }
+    Ok(place)
+}
+
 fn python_client() -> Result<()> {
     let place = tools().join("python");
     if place.join("redis").is_dir() {
@@ -127,7 +166,7 @@ fn python_client() -> Result<()> {
     }
     if !shell::program("python3").args(["-m", "pip", "--version"]).output().is_ok_and(|output| output.status.success())
     {
-        bring(&[need("pip3", "python3-pip")])?;
+        bring(&[PIP])?;
     }
     fs::create_dir_all(&place)?;
     let mut command = shell::program("python3");

@@ -110,7 +110,7 @@ fn tsc(_: bool) -> Result<Command> {
 }
 
 fn pip_install(package: &str) -> Result<PathBuf> {
-    install_once(package, Need { program: "pip3", package: "python3-pip" }, |place| {
+    install_once(package, setup::PIP, |place| {
         let mut command = shell::program("python3");
         command.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile"]);
         shell::run(command.env("PIP_ROOT_USER_ACTION", "ignore").arg("--target").arg(place).arg(package))
@@ -118,7 +118,7 @@ fn pip_install(package: &str) -> Result<PathBuf> {
 }
 
 fn npm_install(packages: &[&str]) -> Result<PathBuf> {
-    install_once(&packages.join(" "), Need { program: "npm", package: "npm" }, |place| {
+    install_once(&packages.join(" "), setup::NPM, |place| {
         fs::write(place.join("package.json"), "{ \"private\": true }\n")?;
         let mut command = shell::program("npm");
         command.arg("--prefix").arg(place).args(["install", "--no-audit", "--no-fund", "--ignore-scripts"]);
@@ -126,25 +126,11 @@ fn npm_install(packages: &[&str]) -> Result<PathBuf> {
     })
 }
 
-/// Returns the directory of these packages. Its name has their versions, so that another version is installed anew.
+/// Returns the directory of these packages, which is named after them and their versions.
 fn install_once(packages: &str, installer: Need, install: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
     let words = packages.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '.');
-    let place = setup::tools().join(words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-"));
-    let marker = place.join("installed");
-    if !marker.exists() {
-        let program = installer.program;
-        if !setup::bring(&[installer])? {
-            bail!("cannot install {packages}: {program} is missing");
-        }
-        // An interrupted installation may have left a part.
-        if place.exists() {
-            fs::remove_dir_all(&place)?;
-        }
-        fs::create_dir_all(&place)?;
-        install(&place)?;
-        fs::write(marker, "")?;
-    }
-    Ok(place)
+    let name = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-");
+    setup::install_once(&name, packages, installer, install)
 }
 
 #[cfg(test)]

@@ -1,0 +1,167 @@
+//! `cargo xtask apps`: runs programs that use real libraries against a Redis and against clusters, and compares.
+//!
+//! An application checks its own results, and prints them. All of its output must be the same in every layout, so a
+//! warning of its library is a difference, too. It gets these environment variables:
+//!
+//! - `APP_ADDRESSES`: four addresses for its clients, which cover all nodes of the layout.
+//! - `APP_DATABASE`: the number of its database.
+//! - `APP_KEY_PREFIX`: the prefix for its library's keys, or nothing for the library's default.
+
+mod applications;
+mod layout;
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use clap::Parser;
+use dynomite_tests::process::Process;
+
+use applications::{APPLICATIONS, Application};
+use layout::{Layout, Servers};
+
+#[derive(Parser)]
+#[command(name = "cargo xtask apps", about = "Runs real libraries against a Redis and against clusters, and compares")]
+struct Args {
+    /// Only applications whose names contain one of these texts
+    filters: Vec<String>,
+    /// The consistency level of the clusters
+    #[arg(long, default_value = "dc_quorum")]
+    #[arg(value_parser = ["dc_one", "dc_quorum", "dc_safe_quorum", "dc_each_safe_quorum"])]
+    level: String,
+    /// Give no library a key prefix, to see which of its commands need one
+    #[arg(long)]
+    no_prefix: bool,
+    /// The virtual environment with python/requirements.txt
+    #[arg(long, hide = true)]
+    python: PathBuf,
+    /// The directory with the packages of node/package.json
+    #[arg(long, hide = true)]
+    node: PathBuf,
+}
+
+/// An application that takes longer than this hangs. Each of its own waits ends after 30 s with a better message.
+const RUN_TIME_MAX: Duration = Duration::from_secs(120);
+
+/// The part of a run that must be the same in every layout.
+#[derive(Debug, PartialEq)]
+struct Outcome {
+    output: String,
+    /// The databases that have keys afterwards.
+    databases: Vec<u8>,
+}
+
+fn main() -> ExitCode {
+    let result = run_selected(&Args::parse());
+    result.inspect_err(|error| eprintln!("error: {error:#}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+fn run_selected(args: &Args) -> Result<()> {
+    let selected = select(&args.filters)?;
+    let start = Instant::now();
+    let mut failures = Vec::new();
+    print_row("application", Layout::ALL.map(Layout::name), "");
+    for application in selected {
+        let start = Instant::now();
+        let verdicts = compare(run_in_all_layouts(application, args));
+        let cells = verdicts.each_ref().map(|verdict| if verdict.is_ok() { "ok" } else { "FAILED" });
+        print_row(application.name, cells, &format!("{:5.1} s", start.elapsed().as_secs_f64()));
+        for (layout, verdict) in Layout::ALL.into_iter().zip(verdicts) {
+            failures.extend(verdict.err().map(|error| format!("{}, {}: {error:#}", application.name, layout.name())));
+        }
+    }
+    failures.iter().for_each(|failure| println!("\nFAILED: {failure}"));
+    ensure!(failures.is_empty(), "{} of the runs failed", failures.len());
+    println!("All results and replicas are equal ({:.0} s).", start.elapsed().as_secs_f64());
+    Ok(())
+}
+
+/// Returns the applications that the filters name, or all without a filter. Each filter must match.
+fn select(filters: &[String]) -> Result<Vec<&'static Application>> {
+    let names: Vec<_> = APPLICATIONS.iter().map(|application| application.name).collect();
+    if let Some(filter) = filters.iter().find(|filter| !names.iter().any(|name| name.contains(*filter))) {
+        bail!("no application has \"{filter}\" in its name; the names are {}", names.join(", "));
+    }
+    let is_wanted = |name: &str| filters.is_empty() || filters.iter().any(|filter| name.contains(filter));
+    Ok(APPLICATIONS.iter().filter(|application| is_wanted(application.name)).collect())
+}
+
+/// Runs the layouts at the same time, because an application mostly waits.
+fn run_in_all_layouts(application: &Application, args: &Args) -> [Result<Outcome>; 3] {
+    thread::scope(|scope| {
+        let threads = Layout::ALL.map(|layout| scope.spawn(move || run(application, layout, args)));
+        // The harness reports with a panic, which has printed its message.
+        threads.map(|thread| thread.join().unwrap_or_else(|_| Err(anyhow!("a check of the servers failed: see above"))))
+    })
+}
+
+fn run(application: &Application, layout: Layout, args: &Args) -> Result<Outcome> {
+    let mut servers = Servers::start(layout, &args.level, !application.key_prefix.is_empty())?;
+    let has_prefix = layout == Layout::Sharded && !args.no_prefix;
+    let directory = tempfile::tempdir()?;
+    let mut command = command(application, args);
+    command.current_dir(directory.path()).env("APP_ADDRESSES", servers.addresses().join(" "));
+    command.env("APP_DATABASE", application.database.to_string());
+    command.env("APP_KEY_PREFIX", if has_prefix { application.key_prefix } else { "" });
+    let mut process = Process::start(&command, &directory.path().join("output"))?;
+    let (status, output) = (process.wait(RUN_TIME_MAX), process.log());
+    let status = status.with_context(|| format!("the application has not ended within {RUN_TIME_MAX:?}:\n{output}"))?;
+    ensure!(status.success(), "the application failed ({status}):\n{output}");
+    Ok(Outcome { output, databases: servers.compare_replicas() })
+}
+
+fn command(application: &Application, args: &Args) -> Command {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("apps").join(application.script);
+    let is_python = script.extension().is_some_and(|extension| extension == "py");
+    let mut command = Command::new(if is_python { args.python.join("bin/python") } else { "node".into() });
+    command.env("PYTHONPYCACHEPREFIX", args.python.join("cache")).env("NODE_PATH", args.node.join("node_modules"));
+    // Without the cache of compiled modules, each Python process takes seconds to start.
+    command.env_remove("PYTHONDONTWRITEBYTECODE");
+    command.arg(script).args(application.arguments);
+    command
+}
+
+/// Returns a verdict for each layout. The first outcome is that of the direct Redis.
+fn compare([direct, racks, sharded]: [Result<Outcome>; 3]) -> [Result<()>; 3] {
+    let [racks, sharded] = [racks, sharded].map(|outcome| {
+        let outcome = outcome?;
+        let Ok(expected) = &direct else { bail!("the direct Redis gave no result to compare with") };
+        let Outcome { output, databases } = expected;
+        ensure!(outcome.output == *output, "the output is\n{}\nand with Redis it is\n{output}", outcome.output);
+        ensure!(outcome == *expected, "databases {:?} have keys, and with Redis {databases:?}", outcome.databases);
+        Ok(())
+    });
+    [direct.map(drop), racks, sharded]
+}
+
+fn print_row(name: &str, cells: [&str; 3], time: &str) {
+    println!("{}", format!("{name:<18}{}{time}", cells.map(|cell| format!("{cell:<8}")).concat()).trim_end());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_filter_must_match() {
+        let names = |filters: &[&str]| {
+            let selected = select(&filters.iter().map(ToString::to_string).collect::<Vec<_>>()).ok()?;
+            Some(selected.iter().map(|application| application.name).collect::<Vec<_>>())
+        };
+        assert_eq!(names(&[]).map(|names| names.len()), Some(APPLICATIONS.len()));
+        assert_eq!(names(&["celery", "bull"]), Some(vec!["bullmq", "celery", "celery-db1"]));
+        assert_eq!(names(&["celery", "sidekiq"]), None);
+    }
+
+    #[test]
+    fn any_difference_from_redis_fails() {
+        let outcome = |output: &str, database| Ok(Outcome { output: output.to_owned(), databases: vec![database] });
+        let check = |outcomes, expected| assert_eq!(compare(outcomes).map(|verdict| verdict.is_ok()), expected);
+        check([outcome("a", 1), outcome("a", 1), outcome("a", 1)], [true, true, true]);
+        check([outcome("a", 1), outcome("b", 1), outcome("a", 0)], [true, false, false]);
+        check([outcome("a", 1), outcome("a", 1), Err(anyhow!("failed"))], [true, true, false]);
+        check([Err(anyhow!("failed")), outcome("a", 1), outcome("a", 1)], [false, false, false]);
+    }
+}

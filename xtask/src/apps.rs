@@ -1,0 +1,68 @@
+//! `cargo xtask apps`: installs the libraries of tests/apps, and runs its applications against a Redis and clusters.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{env, fs, thread};
+
+use anyhow::{Context, Result, ensure};
+
+use crate::{build, children, setup, shell, test};
+
+#[derive(clap::Args)]
+#[command(disable_help_flag = true)]
+pub struct Args {
+    /// See `cargo xtask apps --help`
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    rest: Vec<String>,
+}
+
+pub fn run(args: Args) -> Result<()> {
+    let mut suite = Command::new(build::program("dynomite-tests", "apps", "dev")?);
+    if !args.rest.iter().any(|word| ["--help", "-h"].contains(&word.as_str())) {
+        ensure!(setup::bring(setup::APPS)?, "programs that the applications need are missing");
+        // The installers mostly wait for the network.
+        let [python, node, redis] = thread::scope(|scope| {
+            let installers = [python_packages, node_packages, redis].map(|install| scope.spawn(install));
+            installers.map(|installer| installer.join().expect("an installer does not panic"))
+        });
+        suite.arg("--python").arg(python?).arg("--node").arg(node?);
+        let path = env::var_os("PATH").unwrap_or_default();
+        suite.env("PATH", env::join_paths([redis?].into_iter().chain(env::split_paths(&path)))?);
+        let daemon = env::var_os(test::BINARY).map(|given| std::path::absolute(given).context(test::BINARY));
+        suite.env(test::BINARY, daemon.unwrap_or_else(|| build::daemon("dev"))?);
+    }
+    shell::run(&mut children::tied(suite.args(args.rest)))
+}
+
+/// Returns the directory of a current redis-server. redis-py caches only with Redis 7.4 or later.
+fn redis() -> Result<PathBuf> {
+    Ok(setup::newer_datastore(setup::REDIS)?.join("bin"))
+}
+
+fn python_packages() -> Result<PathBuf> {
+    let requirements = source("python/requirements.txt");
+    setup::install_once("apps-python", &fs::read_to_string(&requirements)?, setup::PIP, |place| {
+        // Debian's Python needs a further package to put pip into the environment, so the system's pip installs.
+        shell::run(shell::program("python3").args(["-m", "venv", "--without-pip"]).arg(place))?;
+        let mut command = shell::program("python3");
+        command.args(["-m", "pip", "--python"]).arg(place.join("bin/python"));
+        command.args(["install", "--quiet", "--disable-pip-version-check", "--no-compile", "--no-deps"]);
+        shell::run(command.arg("--requirement").arg(&requirements))
+    })
+}
+
+fn node_packages() -> Result<PathBuf> {
+    let files = ["package.json", "package-lock.json"].map(|name| (name, source("node").join(name)));
+    let versions = files.iter().map(|(_, path)| fs::read_to_string(path)).collect::<Result<String, _>>()?;
+    setup::install_once("apps-node", &versions, setup::NPM, |place| {
+        for (name, path) in &files {
+            fs::copy(path, place.join(name))?;
+        }
+        let mut command = shell::program("npm");
+        shell::run(command.current_dir(place).args(["ci", "--no-audit", "--no-fund", "--ignore-scripts"]))
+    })
+}
+
+fn source(path: impl AsRef<Path>) -> PathBuf {
+    shell::root().join("tests/apps").join(path)
+}
