@@ -73,7 +73,7 @@ def produce():
 
 
 def main():
-    with workers(__file__, WORKERS):
+    with workers(__file__, WORKERS, lambda _, process: process.terminate()):
         produce()
     report("runs of each invoice", [int(runs) for runs in store.hvals("runs")], [1] * INVOICES)
     report("queued and unacknowledged", store.exists(f"{KEY_PREFIX}celery", f"{KEY_PREFIX}unacked"), 0)

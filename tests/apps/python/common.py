@@ -38,13 +38,13 @@ def end_with_parent():
 
 
 @contextlib.contextmanager
-def workers(script, clients):
-    """Runs `script CLIENT` for each client number. The workers must shut down cleanly after the block."""
+def workers(script, clients, stop):
+    """Runs `script CLIENT` for each client number. After the block, `stop(client, process)` must end each."""
     processes = [
         subprocess.Popen([sys.executable, script, str(client)], preexec_fn=end_with_parent) for client in clients
     ]
     yield
     # One worker ends after the other, so that their last lines have one order.
-    for process in processes:
-        process.terminate()
+    for client, process in zip(clients, processes):
+        stop(client, process)
         report("exit code of a worker", process.wait(PATIENCE_SECONDS), 0)

@@ -13,6 +13,7 @@ if KEY_PREFIX:
     os.environ["RQ_KEY_PREFIX"] = KEY_PREFIX
 
 from rq import Queue, Retry, Worker, get_current_job  # noqa: E402
+from rq.exceptions import StopRequested  # noqa: E402
 
 WORKERS = [1, 2]
 THUMBNAILS = 20
@@ -22,13 +23,17 @@ class Declined(Exception):
     """The failure that some jobs are meant to have."""
 
 
-class PromptWorker(Worker):
-    """Avoids a race between these versions of RQ and redis-py, which can delay a shutdown by a minute with any server.
+class StoppableWorker(Worker):
+    """Avoids two races in the shutdown of these versions of RQ and redis-py, which occur with a direct Redis, too."""
 
-    The thread that listens for commands must be told to stop before the reply to UNSUBSCRIBE wakes it.
-    """
+    def execute_job(self, job, queue):
+        # A job ends the worker, because redis-py can swallow the exception that RQ raises for SIGTERM.
+        super().execute_job(job, queue)
+        if queue.name.startswith("stop"):
+            raise StopRequested
 
     def unsubscribe(self):
+        # The listening thread sleeps for a minute if the reply to UNSUBSCRIBE wakes it before it is told to stop.
         self.pubsub_thread.stop(timeout=0)
         super().unsubscribe()
 
@@ -80,7 +85,7 @@ def main():
     store = redis.Redis.from_url(url(0))
     queues = [Queue(name, connection=store) for name in ("urgent", "default")]
     scheduled = queues[1].enqueue_in(timedelta(seconds=1), "rq_jobs.thumbnail", 7)
-    with workers(__file__, WORKERS):
+    with workers(__file__, WORKERS, lambda client, _: Queue(f"stop{client}", connection=store).enqueue(os.getpid)):
         until("the workers wait for jobs", lambda: states(store) == ["idle"] * len(WORKERS))
         jobs = produce(*queues)
         report("scheduled job", settled([scheduled]), [49])
@@ -94,7 +99,7 @@ def main():
 def work(client):
     # The worker's warnings are a part of the result, except those about the intended failures.
     logging.getLogger("rq.worker").addFilter(lambda record: "rq_jobs.Declined" not in record.getMessage())
-    worker = PromptWorker(["urgent", "default"], connection=redis.Redis.from_url(url(client)))
+    worker = StoppableWorker(["urgent", "default", f"stop{client}"], connection=redis.Redis.from_url(url(client)))
     worker.work(with_scheduler=True, logging_level="WARNING")
 
 
