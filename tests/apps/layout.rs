@@ -1,7 +1,7 @@
 //! The servers against which an application runs, and the comparison of their replicas.
 
 use anyhow::{Context, Result};
-use dynomite_tests::{Client, Cluster, Datastore, Node, Shape, Value, until};
+use dynomite_tests::{Client, Cluster, Datastore, Shape};
 
 /// The number of addresses that an application gets: one for each node of the largest layout.
 const CLIENTS: usize = 4;
@@ -62,32 +62,16 @@ impl Servers {
         (0..CLIENTS).map(|client| address(client).to_string()).collect()
     }
 
-    /// Ends the nodes, and panics unless all racks have equal data. Returns the databases that have keys.
-    pub fn compare_replicas(&mut self) -> Vec<u8> {
-        let cluster = match self {
-            Servers::Direct(datastore) => return used_databases(&mut [datastore.client()]),
-            Servers::Cluster(cluster) => cluster,
-        };
-        until("every replica has applied the log", || cluster.members.iter().all(|member| is_applied(&member.node)));
-        // `until_equal` reads database 0, so each database takes that place in turn. No node may write meanwhile.
-        cluster.members.iter_mut().for_each(|member| member.node.kill());
-        let mut datastores = cluster.datastores();
-        let databases = used_databases(&mut datastores);
-        for database in &databases {
-            for datastore in &mut datastores {
-                assert_eq!(datastore.ask(&format!("SWAPDB 0 {database}")), Value::ok());
+    /// Panics unless all racks get equal data in every database. Returns the databases that have keys.
+    pub fn compare_replicas(&self) -> Vec<u8> {
+        match self {
+            Servers::Direct(datastore) => used_databases(&mut [datastore.client()]),
+            Servers::Cluster(cluster) => {
+                cluster.until_equal();
+                used_databases(&mut cluster.datastores())
             }
-            cluster.until_equal();
         }
-        databases
     }
-}
-
-/// Returns true if the other replicas have applied all entries of this node's log.
-fn is_applied(node: &Node) -> bool {
-    let metrics = node.get("/metrics");
-    let lags: Vec<_> = metrics.lines().filter(|line| line.starts_with("dynomite_log_lag_entries{")).collect();
-    !lags.is_empty() && lags.iter().all(|line| line.ends_with(" 0"))
 }
 
 /// Returns the databases that have keys in any of the datastores.

@@ -98,7 +98,7 @@ fn run_in_all_layouts(application: &Application, args: &Args) -> [Result<Outcome
 }
 
 fn run(application: &Application, layout: Layout, args: &Args) -> Result<Outcome> {
-    let mut servers = Servers::start(layout, &args.level, !application.key_prefix.is_empty())?;
+    let servers = Servers::start(layout, &args.level, !application.key_prefix.is_empty())?;
     let has_prefix = layout == Layout::Sharded && !args.no_prefix;
     let directory = tempfile::tempdir()?;
     let mut command = command(application, args);
