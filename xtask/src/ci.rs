@@ -39,6 +39,9 @@ const KERNELS: &[&str] = &[
     "--filter=uploads::",
 ];
 
+/// Every library once. Celery on database 0 and Django's own backend would add a third to the time.
+const APPS: &[&str] = &["apps", "bullmq", "celery-db1", "rq", "django-redis", "semaphore", "socket.io", "cache"];
+
 /// The daemon that was just tested, as a package.
 const PACKAGES: &[&str] = &["dist", "--profile=dev", "--check", "--strict"];
 
@@ -46,7 +49,7 @@ const PACKAGES: &[&str] = &["dist", "--profile=dev", "--check", "--strict"];
 /// kernel object that was just built.
 const COMMANDS: &[&[&str]] = &[
     &["test", "--all", "--strict"],
-    &["apps"],
+    APPS,
     &["fuzz", "--quick"],
     &["faults", "--sample"],
     &["faults", "--option", "replication=plain", "racing-writes", "no-fault"],
