@@ -41,6 +41,18 @@ fn the_eviction_of_one_replica_changes_no_write_at_a_quorum() {
         let replies = ["INCR n", "SET lock second NX GET", "LPOP list"].map(|line| client.ask(line).text());
         assert_eq!(replies, ["101", "first", "a"], "member {member}");
         assert_eq!(client.ask("EXPIRE lock 500"), Value::Integer(1));
+        for (line, reply, has_deadline) in [
+            ("SET n 5 KEEPTTL", "OK", true),
+            ("SET n 5 GET", "1", false),
+            ("GETSET n 5", "1", false),
+            ("DEL n", "1", false),
+        ] {
+            client.ask("SET n 1 EX 1000");
+            cluster.until_equal();
+            cluster.datastores()[member].ask("DEL n");
+            assert_eq!(client.ask(line).text(), reply, "{line} at member {member}");
+            assert_eq!(client.ask("TTL n").integer() > Some(0), has_deadline, "{line} at member {member}");
+        }
         cluster.until_equal();
     }
     let replies = ["WATCH new", "MULTI", "INCR new", "EXEC"].map(|line| client.ask(line));

@@ -59,8 +59,12 @@ impl Eviction {
 
 /// Returns true if the reply or the effect of a request depends on what its keys hold.
 fn needs_value(request: &Request<'_>) -> bool {
-    let is_overwrite = matches!(Form::of(request), Form::Set | Form::SetValue(_) | Form::SetMany | Form::Delete)
-        && !needs_leader(request);
+    let is_option = |word: &[u8]| [&b"get"[..], b"keepttl"].iter().any(|option| word.eq_ignore_ascii_case(option));
+    let is_overwrite = !needs_leader(request)
+        && match Form::of(request) {
+            Form::Set => !request.arguments().skip(3).any(is_option),
+            form => matches!(form, Form::SetValue(3) | Form::SetMany),
+        };
     request.command.routing == Routing::Stateful(Stateful::Watch)
         || request.command.kind == Kind::Write && !is_overwrite
 }
