@@ -86,7 +86,7 @@ fn caches_follow_writes(cluster: &Cluster) {
                         .iter()
                         .cycle()
                         .take_while(|_| !is_stopped.load(Ordering::Relaxed))
-                        .for_each(|key| _ = client.get(key))
+                        .for_each(|key| _ = client.get(key));
                 });
             }
             for writer in &mut writers {

@@ -222,7 +222,7 @@ impl Window {
             self.effects += 1;
             match effect.head.kind {
                 Kind::Flush => {
-                    self.flushed[usize::from(effect.database.number())] = self.flushed(&effect).max(entry.stamp())
+                    self.flushed[usize::from(effect.database.number())] = self.flushed(&effect).max(entry.stamp());
                 }
                 Kind::Message => {}
                 _ => self.keys.entry(effect.key.clone()).or_default().add(entry, &effect),

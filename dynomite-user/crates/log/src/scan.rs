@@ -54,7 +54,7 @@ mod tests {
         let (cursor, keys) = Scan::push(&START, STEP, databases, &mut batch).read(&mut Frames(replies)).unwrap();
         let third = Database::new(2).unwrap();
         assert_eq!(
-            Vec::from_iter(keys.iter().map(|key| Database::of_name(key))),
+            keys.iter().map(|key| Database::of_name(key)).collect::<Vec<_>>(),
             [(Database::FIRST, &b"a"[..]), (third, b"b")]
         );
         let next = Scan::push(&cursor, STEP, databases, &mut batch);

@@ -87,8 +87,8 @@ impl Databases {
         database.0 < self.count
     }
 
-    pub fn iter(self) -> impl Iterator<Item = Database> + Clone {
-        (0..self.count).map_while(Database::new)
+    pub fn iter(self) -> impl DoubleEndedIterator<Item = Database> + Clone {
+        (0..self.count).filter_map(Database::new)
     }
 
     /// Returns the datastore's number for a database.

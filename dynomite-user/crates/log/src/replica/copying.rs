@@ -198,7 +198,7 @@ impl Replica {
                 Some(doubt)
                     if dump.is_none() && doubt.trouble == Trouble::Lacks && self.eviction.missing.contains(&key) =>
                 {
-                    self.settle(&key, cx)
+                    self.settle(&key, cx);
                 }
                 // The key was there before the log, and the other replica does not have it.
                 Some(doubt)

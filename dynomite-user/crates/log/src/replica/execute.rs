@@ -449,6 +449,6 @@ fn plan_script(request: &Request<'_>, call: &Call, flight: &mut Flight, cx: &mut
 fn in_own_database(before: &[&[u8]], after: &[&[u8]], batch: &mut Batch, cx: &Context) {
     let list = cx.settings.own_key("recording");
     batch.in_own_database(cx.settings.own_database(), |batch| {
-        batch.push_words(&[before, &[list.as_bytes()], after].concat())
+        batch.push_words(&[before, &[list.as_bytes()], after].concat());
     });
 }

@@ -34,7 +34,7 @@ impl Flight {
     /// Returns the number of commands.
     pub fn push_unlinks(&mut self, keys: &[Bytes]) -> usize {
         let first = self.batch.count();
-        for (database, keys) in Database::runs(&Vec::from_iter(keys.iter().map(|key| &key[..]))) {
+        for (database, keys) in Database::runs(&keys.iter().map(|key| &key[..]).collect::<Vec<_>>()) {
             self.batch.select(database);
             keys.chunks(KEYS_MAX).for_each(|keys| self.batch.push_words(&[&[&b"UNLINK"[..]], keys].concat()));
         }

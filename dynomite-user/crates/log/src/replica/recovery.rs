@@ -116,7 +116,7 @@ impl Replica {
         ];
         questions.iter().for_each(|words| encode::command(words, &mut cx.out.to_datastore));
         // The first database stays selected.
-        for database in Vec::from_iter(settings.databases.iter()).into_iter().rev() {
+        for database in settings.databases.iter().rev() {
             cx.out.to_datastore.extend(settings.databases.select(database));
             encode::command(&[b"DBSIZE"], &mut cx.out.to_datastore);
         }

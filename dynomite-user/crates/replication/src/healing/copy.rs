@@ -269,7 +269,7 @@ const FIELD_TIMES: [&[u8]; 2] = [b"._add-set_", b"._rem-set_"];
 /// `uptime_min`: a datastore that was started fewer seconds ago is not read.
 pub fn read(source: &mut Conversation, names: &[&Key], has_times: bool, uptime_min: u64) -> io::Result<Vec<KeyDump>> {
     let mut entries = Vec::new();
-    for (database, keys) in Database::runs(&Vec::from_iter(names.iter().map(|name| &name[..]))) {
+    for (database, keys) in Database::runs(&names.iter().map(|name| &name[..]).collect::<Vec<_>>()) {
         entries
             .extend(source.within(database, |source| read_selected(source, (database, &keys), has_times, uptime_min))?);
     }

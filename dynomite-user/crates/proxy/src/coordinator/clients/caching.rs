@@ -203,7 +203,7 @@ impl Coordinator {
         if self.caches.bytes > BYTES_MAX {
             let keys: Vec<Key> =
                 self.caches.readers.keys().take(self.caches.readers.len().div_ceil(8)).cloned().collect();
-            self.invalidate_readers(&Vec::from_iter(keys.iter().map(|key| &**key)), effects);
+            self.invalidate_readers(&keys.iter().map(|key| &**key).collect::<Vec<_>>(), effects);
         }
     }
 

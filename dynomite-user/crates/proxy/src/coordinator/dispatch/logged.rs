@@ -370,9 +370,9 @@ impl Coordinator {
             return self.refuse(client, request, &why, effects);
         }
         if is_watch {
-            self.log_watch(client, request, now)
+            self.log_watch(client, request, now);
         } else {
-            self.log_wait(client, request, is_split, now)
+            self.log_wait(client, request, is_split, now);
         }
         Admission::Hold
     }

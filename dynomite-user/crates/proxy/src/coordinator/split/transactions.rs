@@ -84,7 +84,7 @@ impl Coordinator {
             let reply_to = ReplyTo::Fragment { parent, number };
             match planned.next() {
                 Some((frame, plan)) => {
-                    self.send_transaction(client, (frame, plan), (reply_to, Vec::new()), now, effects)
+                    self.send_transaction(client, (frame, plan), (reply_to, Vec::new()), now, effects);
                 }
                 None => {
                     let token = self.tokens_of(&part.frames).first().copied();
@@ -163,7 +163,7 @@ impl Coordinator {
             return self.take_guarded_step(parent, now);
         }
         let mut whole = Vec::new();
-        guarded.places.join(&Vec::from_iter(replies.iter().map(Vec::as_slice)), &mut whole);
+        guarded.places.join(&replies.iter().map(Vec::as_slice).collect::<Vec<_>>(), &mut whole);
         self.close(parent, Reply { frame: &whole, is_error: whole.starts_with(b"-") }, now, effects);
     }
 
