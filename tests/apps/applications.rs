@@ -24,7 +24,7 @@ pub const APPLICATIONS: &[Application] = &[
     Application { key_prefix: "{bull}", ..plain("bullmq", "node/bullmq_jobs.js") },
     CELERY,
     Application { name: "celery-db1", database: 1, ..CELERY },
-    plain("rq", "python/rq_jobs.py"),
+    Application { key_prefix: "{rq}", ..plain("rq", "python/rq_jobs.py") },
     django("django-redis", &["django_redis.cache.RedisCache"]),
     django("django-builtin", &["django.core.cache.backends.redis.RedisCache"]),
     plain("redis-semaphore", "node/locks.js"),
