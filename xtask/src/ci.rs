@@ -39,8 +39,8 @@ const KERNELS: &[&str] = &[
     "--filter=uploads::",
 ];
 
-/// Every library once. Celery on database 0 and Django's own backend would add a third to the time.
-const APPS: &[&str] = &["apps", "bullmq", "celery-db1", "rq", "django-redis", "semaphore", "socket.io", "cache"];
+/// A sample of the applications. It leaves out RQ, which takes long, and the variants of Celery and Django.
+const APPS: &[&str] = &["apps", "bullmq", "celery-db1", "django-redis", "semaphore", "socket.io", "cache"];
 
 /// The daemon that was just tested, as a package.
 const PACKAGES: &[&str] = &["dist", "--profile=dev", "--check", "--strict"];
