@@ -162,8 +162,7 @@ impl Coordinator {
         let is_inside = state.begun.summary().queued.is_some() || request.command.name.starts_with("client ");
         match state.session.tracking_mut() {
             Some(tracking) => tracking.is_excepted &= is_inside,
-            None if self.caches.clients.contains_key(&id) => self.caches.end_tracking(id),
-            None => {}
+            None => self.caches.end_tracking(id),
         }
         admission
     }

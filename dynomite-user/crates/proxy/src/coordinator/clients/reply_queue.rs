@@ -71,7 +71,7 @@ impl ReplyQueue {
 
     /// The same for a request that is for this key alone.
     pub(crate) fn take_for(&mut self, client: ClientId, token: Option<Token>) -> ReplyPosition {
-        let number = self.head + self.slots.len() as u64;
+        let number = self.end();
         let state = match self.mute {
             Mute::Nothing => ReplyState::Waiting(None),
             Mute::Next | Mute::Everything => ReplyState::Muted(None),

@@ -186,7 +186,7 @@ impl Flight {
         self.repair_state.times.see(&repair.tokens, newer);
         let is_agreed = matches!(outcome, Outcome::Won { agreed: true, .. });
         let is_done = is_agreed && passed_by.is_none() && winner.is_some_and(|frame| late(frame).is_none());
-        if is_done || matches!(entry.reply_to, ReplyTo::Nobody | ReplyTo::Unasked(_)) {
+        if is_done || !entry.reply_to.is_awaited() {
             return None;
         }
         let reply_to = std::mem::replace(&mut entry.reply_to, ReplyTo::Nobody);

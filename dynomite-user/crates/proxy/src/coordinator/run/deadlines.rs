@@ -48,7 +48,7 @@ use crate::coordinator::plan::suspects::Standing;
 use crate::coordinator::run::fan_out::FanOut;
 use crate::coordinator::run::gather::Outcome;
 use crate::coordinator::run::in_flight::Ticket;
-use crate::coordinator::run::{Flight, ReplyTo, RequestState, Step, Work, missed};
+use crate::coordinator::run::{Flight, RequestState, Step, Work, missed};
 
 /// Deadline classes of `InFlight`: how long the farthest replica may take.
 pub(crate) const CLASS_DATASTORE: u8 = 0;
@@ -225,7 +225,7 @@ impl Flight {
             return Step::Waiting;
         };
         let is_write = *kind == Kind::Write;
-        let is_awaited = !matches!(reply_to, ReplyTo::Nobody | ReplyTo::Unasked(_));
+        let is_awaited = reply_to.is_awaited();
         let late = fan.gather.waiting().map(|number| (number, fan.gather.plan().targets[usize::from(number)].peer));
         let late: SmallVec<[(u8, PeerId); 8]> = late.collect();
         for (number, _) in late.iter().filter(|_| is_write) {

@@ -89,6 +89,12 @@ pub(crate) enum ReplyTo {
     Unasked(Database),
 }
 
+impl ReplyTo {
+    pub(crate) fn is_awaited(self) -> bool {
+        !matches!(self, ReplyTo::Nobody | ReplyTo::Unasked(_))
+    }
+}
+
 /// How the reply is converted before it is sent to the client.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ReplyTransform {
@@ -217,7 +223,7 @@ impl<'a> Step<'a> {
     }
 
     fn has_receiver(&self) -> bool {
-        matches!(self, Step::Answer { delivery, .. } if !matches!(delivery.reply_to, ReplyTo::Nobody | ReplyTo::Unasked(_)))
+        matches!(self, Step::Answer { delivery, .. } if delivery.reply_to.is_awaited())
     }
 }
 
