@@ -581,3 +581,18 @@ fn a_replica_that_could_not_ask_all_members_is_the_last_source() {
     until("the key is copied", || datastores[2].ask("GET n").text() != "1");
     assert_eq!(datastores[2].ask("GET n").text(), "11");
 }
+
+/// A node that the cluster refuses for a moment after its start is in the same situation, with the copy of its range.
+#[test]
+fn a_rebuild_waits_while_the_node_may_not_copy() {
+    let Some(cluster) = Cluster::start(Shape::redis(1, 2, 1).line("compare_percent: 0")) else { return };
+    let (node, mut datastores) = (&cluster.members[0].node, cluster.datastores());
+    until("it has no hints", || node.get("/v1/hints").contains("[]"));
+    node.post("/v1/state?state=resuming");
+    datastores[1].ask("SET k v");
+    node.post("/v1/rebuild");
+    until("the job waits", || node.log().contains("a job waits"));
+    node.post("/v1/state?state=normal");
+    until("the rebuild has ended", || node.get("/v1/jobs").contains("\"done\""));
+    assert_eq!(datastores[0].ask("GET k").text(), "v");
+}

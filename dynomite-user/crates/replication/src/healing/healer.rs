@@ -239,8 +239,18 @@ impl Healer {
         if !wanted.heals && has_all_links() {
             shared.derived_keys.expire(environment.now());
         }
-        if wanted == PendingTasks::default() || !shared.may_heal() {
+        if wanted == PendingTasks::default() {
             return Ok(());
+        }
+        if !shared.may_heal() {
+            // The periodic comparison and the search for hints come again by themselves. Any other job is requested once.
+            let Some(job) = wanted.repair.filter(|job| *job != ComparisonJob::Periodic) else { return Ok(()) };
+            tasks.lock().repair.get_or_insert(job);
+            let why = "the node may not copy keys in its present state";
+            if self.attempts.is_news(why) {
+                tracing::info!("a job waits: {why}");
+            }
+            return Err(why.to_owned());
         }
         let mut done = heal(environment, tasks, &wanted, &mut self.lacks_sources);
         environment.stats().set(Stat::healing, 0);
