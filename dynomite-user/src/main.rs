@@ -208,12 +208,12 @@ fn hash(arguments: &CommandLine, keys: &[OsString]) -> anyhow::Result<ExitCode> 
                 None => {}
             }
             let topology = members::topology(&config).map_err(|problems| Invalid { path, problems })?;
-            Some((topology, config.hash, config.hash_tag))
+            Some((topology, config.partitioner))
         }
         false => None,
     };
     let show = |key: &[u8]| match &topology {
-        Some((topology, hash, tag)) => describe(topology, *hash, *tag, [key]),
+        Some((topology, partitioner)) => describe(topology, partitioner, [key]),
         None => {
             format!("{}  {} = {}\n", key.escape_ascii(), HashKind::default().name(), HashKind::default().token(key).0)
         }

@@ -6,25 +6,26 @@ pub struct Application {
     pub script: &'static str,
     pub arguments: &'static [&'static str],
     pub database: u8,
-    /// The prefix that the library needs if racks have several nodes. Empty if it needs none.
-    pub key_prefix: &'static str,
+    /// The nodes' `hash_prefixes` if racks have several nodes: the keys that the library's scripts use together.
+    pub hash_prefixes: &'static str,
 }
 
 const fn plain(name: &'static str, script: &'static str) -> Application {
-    Application { name, script, arguments: &[], database: 0, key_prefix: "" }
+    Application { name, script, arguments: &[], database: 0, hash_prefixes: "" }
 }
 
 const fn django(name: &'static str, backend: &'static [&'static str]) -> Application {
     Application { arguments: backend, database: 1, ..plain(name, "python/django_site.py") }
 }
 
-const CELERY: Application = Application { key_prefix: "{celery}:", ..plain("celery", "python/celery_tasks.py") };
+const CELERY: Application =
+    Application { hash_prefixes: "_kombu., celery-taskset-meta-", ..plain("celery", "python/celery_tasks.py") };
 
 pub const APPLICATIONS: &[Application] = &[
-    Application { key_prefix: "{bull}", ..plain("bullmq", "node/bullmq_jobs.js") },
+    Application { hash_prefixes: "'bull:'", ..plain("bullmq", "node/bullmq_jobs.js") },
     CELERY,
     Application { name: "celery-db1", database: 1, ..CELERY },
-    Application { key_prefix: "{rq}", ..plain("rq", "python/rq_jobs.py") },
+    Application { hash_prefixes: "'rq:'", ..plain("rq", "python/rq_jobs.py") },
     django("django-redis", &["django_redis.cache.RedisCache"]),
     django("django-builtin", &["django.core.cache.backends.redis.RedisCache"]),
     plain("redis-semaphore", "node/locks.js"),

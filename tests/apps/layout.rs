@@ -38,14 +38,14 @@ pub enum Servers {
 
 impl Servers {
     /// Starts empty servers, and waits until they serve quorum levels.
-    pub fn start(layout: Layout, level: &str, needs_hash_tag: bool) -> Result<Servers> {
+    pub fn start(layout: Layout, level: &str, hash_prefixes: &str) -> Result<Servers> {
         const MISSING: &str = "redis-server is missing";
         let shape = match layout {
             Layout::Direct => return Datastore::redis().map(Servers::Direct).context(MISSING),
             Layout::Racks => Shape::log(1, 3, 1),
             Layout::Sharded => {
                 let shape = Shape::log(1, 2, 2).line("split_transactions: true");
-                if needs_hash_tag { shape.line("hash_tag: '{}'") } else { shape }
+                shape.line(&format!("hash_prefixes: [{hash_prefixes}]"))
             }
         };
         let shape = shape.line(&format!("read_consistency: {level}")).line(&format!("write_consistency: {level}"));

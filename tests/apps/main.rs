@@ -5,7 +5,6 @@
 //!
 //! - `APP_ADDRESSES`: four addresses for its clients, which cover all nodes of the layout.
 //! - `APP_DATABASE`: the number of its database.
-//! - `APP_KEY_PREFIX`: the prefix for its library's keys, or nothing for the library's default.
 
 mod applications;
 mod layout;
@@ -31,7 +30,7 @@ struct Args {
     #[arg(long, default_value = "dc_quorum")]
     #[arg(value_parser = ["dc_one", "dc_quorum", "dc_safe_quorum", "dc_each_safe_quorum"])]
     level: String,
-    /// Give no library a key prefix, to see which of its commands need one
+    /// Give the nodes no `hash_prefixes`, to see which commands of a library need them
     #[arg(long)]
     no_prefix: bool,
     /// The virtual environment with python/requirements.txt
@@ -98,13 +97,11 @@ fn run_in_all_layouts(application: &Application, args: &Args) -> [Result<Outcome
 }
 
 fn run(application: &Application, layout: Layout, args: &Args) -> Result<Outcome> {
-    let servers = Servers::start(layout, &args.level, !application.key_prefix.is_empty())?;
-    let has_prefix = layout == Layout::Sharded && !args.no_prefix;
+    let servers = Servers::start(layout, &args.level, if args.no_prefix { "" } else { application.hash_prefixes })?;
     let directory = tempfile::tempdir()?;
     let mut command = command(application, args);
     command.current_dir(directory.path()).env("APP_ADDRESSES", servers.addresses().join(" "));
     command.env("APP_DATABASE", application.database.to_string());
-    command.env("APP_KEY_PREFIX", if has_prefix { application.key_prefix } else { "" });
     let mut process = Process::start(&command, &directory.path().join("output"))?;
     let (status, output) = (process.wait(RUN_TIME_MAX), process.log());
     let status = status.with_context(|| format!("the application has not ended within {RUN_TIME_MAX:?}:\n{output}"))?;

@@ -7,7 +7,7 @@ use dynomite_base::Moment;
 use dynomite_log::record::Recovered;
 use dynomite_log::{FileChange, Output, Settings, Vector, Writer};
 use dynomite_protocol::Database;
-use dynomite_ring::{HashTag, PeerId};
+use dynomite_ring::{HashTag, Partitioner, PeerId};
 
 use crate::datastore::Datastore;
 use crate::network::End;
@@ -73,7 +73,10 @@ pub struct World {
 }
 
 fn settings() -> Settings {
-    Settings { hash_tag: Some(HashTag { open: b'{', close: b'}' }), ..Settings::default() }
+    Settings {
+        partitioner: Partitioner { tag: Some(HashTag { open: b'{', close: b'}' }), ..Partitioner::default() },
+        ..Settings::default()
+    }
 }
 
 impl World {

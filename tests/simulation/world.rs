@@ -430,7 +430,7 @@ impl World {
         if life > 1 && heals && others_serve(&topology, |_| true) {
             node.control.replication.lack(MissingData::Writes);
         }
-        let site = Site::new(&node, self.settings.hash, self.levels.repairs, (seed, skew));
+        let site = Site::new(&node, self.settings.partitioner.hash, self.levels.repairs, (seed, skew));
         member.healer = heals.then(|| Healer::start(life, site, self.now));
         member.node = Some(node);
         self.start_gossip(number);
@@ -561,7 +561,7 @@ fn span(
     now: Moment,
 ) -> (u64, u64) {
     let (mut lowest, mut highest) = (u64::MAX, 0);
-    for (_, _, owner) in topology.owners(settings.hash.token(name.as_bytes())) {
+    for (_, _, owner) in topology.owners(settings.partitioner.hash.token(name.as_bytes())) {
         let store = &mut members[owner.0 as usize].store;
         let texts = store.ask(&[b"GET", name.as_bytes()], now);
         let reply = if texts.starts_with(b"-") { store.ask(&[b"HGET", name.as_bytes(), b"f"], now) } else { texts };

@@ -40,7 +40,7 @@ pub fn clients(config: &Config, variable: Variable<'_>) -> Option<(String, u16)>
         let is_reached = !listen.is_wildcard() && config.advertise.is_none();
         (if is_reached { listen.host.clone() } else { address(config, variable).host }, listen.port)
     };
-    (config.hash == HashKind::RedisCluster).then(|| named().unwrap_or_else(usual))
+    (config.partitioner.hash == HashKind::RedisCluster).then(|| named().unwrap_or_else(usual))
 }
 
 /// Addresses that no machine has (RFC 5737 and 3849): the way there begins at the interface that leads to other networks.

@@ -300,17 +300,21 @@ impl Checker {
             let text = "directive \"value_max\" must not be larger than \"memory\"";
             problems.push(Problem { line: line("hot_keys"), text: text.to_owned() });
         }
-        if let (HashKind::Murmur3, Some(at)) = (config.hash, line("hash"))
+        if let (HashKind::Murmur3, Some(at)) = (config.partitioner.hash, line("hash"))
             && nodes::shares_a_rack(config)
         {
             let text = "directive \"hash\": murmur3 sends every key of a rack to its smallest token in C Dynomite, and to its owner \
                         here: do not mix the two, nor expect to find what C nodes have written; murmur is the same in both";
             warnings.push(Problem::at(at, text.to_owned()));
         }
-        if config.hash == HashKind::RedisCluster {
+        if config.partitioner.hash == HashKind::RedisCluster {
+            if !config.partitioner.prefixes.is_empty() {
+                let text = "directive \"hash_prefixes\" cannot be used with \"hash: redis_cluster\"";
+                problems.push(Problem { line: line("hash_prefixes"), text: text.to_owned() });
+            }
             // The clients do the same.
             let tag = HashTag { open: b'{', close: b'}' };
-            if *config.hash_tag.get_or_insert(tag) != tag {
+            if *config.partitioner.tag.get_or_insert(tag) != tag {
                 let text = "directive \"hash_tag\" must be \"{}\" with \"hash: redis_cluster\"";
                 problems.push(Problem { line: line("hash_tag"), text: text.to_owned() });
             }
@@ -318,7 +322,7 @@ impl Checker {
             let text = "directive \"advertise_clients\" has no effect without \"hash: redis_cluster\"";
             warnings.push(Problem::at(at, text.to_owned()));
         }
-        if config.cluster_redirects && config.hash != HashKind::RedisCluster {
+        if config.cluster_redirects && config.partitioner.hash != HashKind::RedisCluster {
             let text = "directive \"cluster_redirects\" needs \"hash: redis_cluster\"";
             problems.push(Problem { line: line("cluster_redirects"), text: text.to_owned() });
         }

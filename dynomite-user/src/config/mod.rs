@@ -28,7 +28,7 @@ use dynomite_base::{ConfiguredAddress, HostPort, text_file};
 use dynomite_cluster::{Seed, SeedProvider};
 use dynomite_protocol::Protocol;
 use dynomite_protocol::{Database, Databases};
-use dynomite_ring::{ConsistencyLevel, HashKind, HashTag, Token};
+use dynomite_ring::{ConsistencyLevel, Partitioner, Token};
 use dynomite_tls::{Files, Migration};
 
 pub use check::check;
@@ -106,11 +106,10 @@ pub struct Config {
     pub seed_file: Option<PathBuf>,
     pub advertise: Option<HostPort>,
     pub advertise_clients: Option<HostPort>,
-    pub hash: HashKind,
+    pub partitioner: Partitioner,
     pub cluster_redirects: bool,
     pub database: u32,
     pub databases: Option<u8>,
-    pub hash_tag: Option<HashTag>,
     pub environment: Platform,
 
     pub read_consistency: ConsistencyLevel,
@@ -286,11 +285,10 @@ impl Config {
             seed_file: None,
             advertise: None,
             advertise_clients: None,
-            hash: HashKind::Murmur,
+            partitioner: Partitioner::default(),
             cluster_redirects: false,
             database: 0,
             databases: None,
-            hash_tag: None,
             environment: Platform::Aws,
             read_consistency: ConsistencyLevel::DcOne,
             write_consistency: ConsistencyLevel::DcOne,

@@ -20,7 +20,7 @@ use super::value::{
     GuardMode, HotKeysMode, KernelMode, LocalClients, LogFormat, PeerAllow, ReadFailover, Replication, Secure,
     StatsLegacy, Xdp, datastore,
 };
-use parsers::{HASHES, LEVELS, choose, directory, interface, level, mbuf_size};
+use parsers::{HASHES, LEVELS, add_prefix, choose, directory, interface, level, mbuf_size};
 pub use row::{OptionKind, OptionRow, OptionValue, Unset};
 
 /// The largest number that C Dynomite accepts, and more than is ever needed.
@@ -226,12 +226,15 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 |config, value| config.advertise_clients = Some(advertised(value.text())?);
             "hash" Choice(HASHES), Is("murmur"),
                 "How keys become tokens. The same on all nodes.",
-                |config, value| config.hash =
+                |config, value| config.partitioner.hash =
                     value.text().parse().map_err(|_| ValueError::of("is not a valid hash"))?;
             "hash_tag" Text, Absent("{}"),
                 "Two characters: of a key with both, only what lies between them is hashed. The same on all nodes.",
-                |config, value| config.hash_tag = Some(value.text().parse()
+                |config, value| config.partitioner.tag = Some(value.text().parse()
                     .map_err(|_| ValueError::of("is not a valid hash tag string with two characters"))?);
+            "hash_prefixes" Words, Absent("celery-taskset-meta-"),
+                "All keys that begin with one of these texts have the same owners, as if that text were their hash tag. The same on all nodes.",
+                |config, value| add_prefix(&mut config.partitioner.prefixes, value.text())?;
             "cluster_redirects" Flag, Is("false"),
                 "With hash: redis_cluster, clients get MOVED if another node of this rack owns their keys.",
                 |config, value| config.cluster_redirects = value.flag();

@@ -5,6 +5,8 @@ mod forms;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use dynomite_ring::{HashKind, HashTag};
+
 use super::options::{self, OptionKind, OptionRow, Unset};
 use super::*;
 
@@ -45,7 +47,10 @@ fn the_defaults_are_the_documented_ones() {
         (1, 1, 1)
     );
     assert!(config.preconnect && config.auto_eject_hosts && !config.read_repairs_enabled);
-    assert_eq!((config.hash, config.hash_tag, config.secure), (HashKind::Murmur, None, Secure::None));
+    assert_eq!(
+        (config.partitioner.hash, config.partitioner.tag, config.secure),
+        (HashKind::Murmur, None, Secure::None)
+    );
     assert_eq!((config.protocol, config.requirepass), (Protocol::Resp, None));
     assert_eq!((config.environment, config.seed_provider), (Platform::Aws, SeedProvider::Simple));
     assert_eq!((config.read_consistency, config.write_consistency), (ConsistencyLevel::DcOne, ConsistencyLevel::DcOne));
@@ -75,7 +80,10 @@ fn keys_go_where_they_belong() {
          guard_syn_rate: 5\n  flows_max: 0\n  busy_clients_max: 9\n  shortcut: true\n  local_clients: auto\n  cgroup: /c",
     );
     assert_eq!((config.datacenter.as_str(), config.rack.as_str()), ("dc1", "r1"));
-    assert_eq!((config.hash, config.hash_tag), (HashKind::Fnv1a32, Some(HashTag { open: b'{', close: b'}' })));
+    assert_eq!(
+        (config.partitioner.hash, config.partitioner.tag),
+        (HashKind::Fnv1a32, Some(HashTag { open: b'{', close: b'}' }))
+    );
     assert_eq!((config.protocol, config.timeout), (Protocol::Memcache, Duration::from_millis(300)));
     assert_eq!(
         (config.environment, config.environment.variable("PUBLIC_IPV4")),
@@ -143,6 +151,15 @@ fn forms_of_older_files() {
     let wide = of(&wide.replace("option: datacenter", "option: none"));
     assert_eq!((wide.config.max_msgs, wide.warnings), (300_000, vec![]));
     assert_eq!((wide.config.tokens, wide.config.seeds[0].port), (vec![Token(101_134_286)], 8113));
+}
+
+#[test]
+fn hash_prefixes_are_distinct_texts_in_any_order() {
+    assert_eq!(config("hash_prefixes: ['rq:', 'bull:']").partitioner.prefixes, ["bull:", "rq:"]);
+    let check = |keys, why| refused(keys, &[&format!("line 6: directive \"hash_prefixes\" {why}")]);
+    check("hash_prefixes: ['rq:*']", "takes the first characters of keys, without a wildcard");
+    check("hash_prefixes: ['rq:job', rq]", "has a prefix that begins with another one");
+    check("hash_prefixes: [rq]\nhash: redis_cluster", "cannot be used with \"hash: redis_cluster\"");
 }
 
 #[test]

@@ -26,7 +26,7 @@ use dynomite_proxy::connection::peers::member;
 use dynomite_replication::commands::SETTLED;
 use dynomite_replication::ranges::takes_writes;
 use dynomite_replication::{ClusterEnvironment, MemberSettings};
-use dynomite_ring::{HashTag, NODES_MAX, Node, PeerId, Place, Release, Token, Topology};
+use dynomite_ring::{NODES_MAX, Node, PeerId, Place, Release, Token, Topology};
 use dynomite_state::{Change, Control, GossipInbox, MissingData, PeerStatus, ReceivedGossip};
 use dynomite_tls::PeerTls;
 use tokio::sync::{Notify, mpsc};
@@ -432,7 +432,7 @@ impl Ring for Cluster {
     }
 
     fn token(&self, key: &[u8]) -> Token {
-        self.config.hash.token(HashTag::of(self.config.hash_tag, Database::of_name(key).1))
+        self.config.partitioner.token(Database::of_name(key).1)
     }
 }
 

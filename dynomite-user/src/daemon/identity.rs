@@ -26,8 +26,12 @@ pub fn load(config: &Config, has_seed_provider: bool, required_log: Option<Strin
     let path = state_file::path_of_rack(config, PREFIX);
     let mut profile = NodeProfile {
         cluster_name: config.cluster_name.clone(),
-        hash: config.hash.name().to_owned(),
-        hash_tag: config.hash_tag.iter().flat_map(|tag| [tag.open, tag.close]).map(char::from).collect(),
+        // A release that does not know the prefixes compares this text, and so refuses the node.
+        hash: match &config.partitioner.prefixes[..] {
+            [] => config.partitioner.hash.name().to_owned(),
+            prefixes => format!("{} with hash_prefixes {}", config.partitioner.hash.name(), prefixes.join(", ")),
+        },
+        hash_tag: config.partitioner.tag.iter().flat_map(|tag| [tag.open, tag.close]).map(char::from).collect(),
         data_store: if config.protocol == Protocol::Resp { "redis" } else { "memcached" }.to_owned(),
         required_log,
         address: advertise::address(config, &environment).to_string(),

@@ -65,8 +65,7 @@ pub fn kind() -> String {
 pub fn settings_of(config: &Config) -> Settings {
     Settings {
         databases: config.served_databases(),
-        hash: config.hash,
-        hash_tag: config.hash_tag,
+        partitioner: config.partitioner.clone(),
         bytes_max: config.log_bytes_max,
         keys_per_second: config.heal_keys_per_second,
         adopts_keys: config.replication == Replication::Log,

@@ -373,8 +373,7 @@ fn settings(config: &Config, source: &SettingsSource) -> event_loop::WorkerSetti
         },
         coordinator: coordinator::CoordinatorSettings {
             protocol: config.protocol,
-            hash: config.hash,
-            hash_tag: config.hash_tag,
+            partitioner: config.partitioner.clone(),
             redirects: config.cluster_redirects,
             client_port: if let ConfiguredAddress::Tcp(listen) = &config.listen { listen.port } else { 0 },
             databases: config.served_databases(),

@@ -61,8 +61,9 @@ fn save(args: &Args, config: &Config, rack: &str, members: &[MemberRow]) -> anyh
         rack: rack.to_owned(),
         database: config.database,
         databases: config.served_databases().count,
-        hash: config.hash.name().to_owned(),
-        hash_tag: config.hash_tag.map(|tag| [tag.open, tag.close]),
+        hash: config.partitioner.hash.name().to_owned(),
+        hash_tag: config.partitioner.tag.map(|tag| [tag.open, tag.close]),
+        hash_prefixes: config.partitioner.prefixes.clone(),
         ranges,
         libraries,
     };

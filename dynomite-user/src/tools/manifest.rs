@@ -29,6 +29,8 @@ pub struct Manifest {
     pub databases: u8,
     pub hash: String,
     pub hash_tag: Option<[u8; 2]>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hash_prefixes: Vec<String>,
     pub ranges: Vec<Range>,
     /// The files with the code of the function libraries.
     pub libraries: Vec<String>,

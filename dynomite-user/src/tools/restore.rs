@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, anyhow, ensure};
 use dynomite_protocol::Database;
 use dynomite_replication::Conversation;
-use dynomite_ring::{HashKind, HashTag};
+use dynomite_ring::{HashKind, HashTag, Partitioner};
 
 use super::copy::{self, Key, Target};
 use super::loader::{self, Loader};
@@ -90,10 +90,11 @@ fn each_key(
 ) -> anyhow::Result<()> {
     let hash: HashKind = manifest.hash.parse().map_err(|_| anyhow!("the hash {:?} is unknown", manifest.hash))?;
     let tag = manifest.hash_tag.map(|[open, close]| HashTag { open, close });
+    let partitioner = Partitioner { hash, tag, prefixes: manifest.hash_prefixes.clone() };
     let ranges = manifest.ranges.iter().enumerate();
     let ring: BTreeMap<u32, usize> =
         ranges.flat_map(|(at, range)| range.tokens.iter().map(move |end| (*end, at))).collect();
-    let owner = |key: &[u8]| ring.range(hash.token(HashTag::of(tag, key)).0..).chain(&ring).next().map(|(_, at)| *at);
+    let owner = |key: &[u8]| ring.range(partitioner.token(key).0..).chain(&ring).next().map(|(_, at)| *at);
     for (at, range) in manifest.ranges.iter().enumerate() {
         let program = args.server.clone().map_or_else(|| loader::program_for(&range.datastore), Ok)?;
         let client = Config { databases: Some(manifest.databases), ..copy::anonymous(config, manifest.database) };

@@ -1,6 +1,6 @@
 // BullMQ: a producer, two workers and a reader of events, each at its own node.
 const { FlowProducer, Queue, QueueEvents, Worker } = require('bullmq');
-const { KEY_PREFIX, PATIENCE_MS, fail, range, report, run, until, url } = require('./common');
+const { PATIENCE_MS, fail, range, report, run, until, url } = require('./common');
 
 const QUEUE = 'mail';
 const MAILS = 100;
@@ -8,7 +8,7 @@ const MAILS = 100;
 const runs = [];
 
 function options(client) {
-  return { connection: { url: url(client) }, ...(KEY_PREFIX && { prefix: KEY_PREFIX }) };
+  return { connection: { url: url(client) } };
 }
 
 async function ready(instance) {

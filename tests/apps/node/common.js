@@ -3,7 +3,6 @@ const assert = require('node:assert/strict');
 const { setTimeout: sleep } = require('node:timers/promises');
 
 const ADDRESSES = process.env.APP_ADDRESSES.split(' ');
-const KEY_PREFIX = process.env.APP_KEY_PREFIX;
 const PATIENCE_MS = 30000;
 
 // Returns the URL for the client with this number. Consecutive numbers get different nodes.
@@ -39,4 +38,4 @@ function run(main) {
   main().then(() => process.exit(0), fail);
 }
 
-module.exports = { ADDRESSES, KEY_PREFIX, PATIENCE_MS, fail, range, report, run, until, url };
+module.exports = { ADDRESSES, PATIENCE_MS, fail, range, report, run, until, url };

@@ -7,16 +7,13 @@ import redis
 from celery import Celery, chain, chord, group
 from celery.exceptions import SecurityWarning
 from celery.signals import worker_ready
-from common import KEY_PREFIX, PATIENCE_SECONDS, report, until, url, workers
+from common import PATIENCE_SECONDS, report, until, url, workers
 
 CLIENT = int(sys.argv[1]) if len(sys.argv) > 1 else 0
 WORKERS = [1, 2]
 INVOICES = 40
 
 app = Celery("shop", broker=url(CLIENT), backend=url(CLIENT))
-if KEY_PREFIX:
-    app.conf.broker_transport_options = {"global_keyprefix": KEY_PREFIX}
-    app.conf.result_backend_transport_options = {"global_keyprefix": KEY_PREFIX}
 store = redis.Redis.from_url(url(CLIENT))
 
 
@@ -76,7 +73,7 @@ def main():
     with workers(__file__, WORKERS, lambda _, process: process.terminate()):
         produce()
     report("runs of each invoice", [int(runs) for runs in store.hvals("runs")], [1] * INVOICES)
-    report("queued and unacknowledged", store.exists(f"{KEY_PREFIX}celery", f"{KEY_PREFIX}unacked"), 0)
+    report("queued and unacknowledged", store.exists("celery", "unacked"), 0)
 
 
 def work():

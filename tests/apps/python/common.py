@@ -10,7 +10,6 @@ import time
 
 ADDRESSES = os.environ["APP_ADDRESSES"].split()
 DATABASE = int(os.environ["APP_DATABASE"])
-KEY_PREFIX = os.environ["APP_KEY_PREFIX"]
 PATIENCE_SECONDS = 30
 PR_SET_PDEATHSIG = 1
 

@@ -6,14 +6,9 @@ import sys
 from datetime import timedelta
 
 import redis
-from common import KEY_PREFIX, report, until, url, workers
-
-# RQ reads this variable when it is imported.
-if KEY_PREFIX:
-    os.environ["RQ_KEY_PREFIX"] = KEY_PREFIX
-
-from rq import Queue, Retry, Worker, get_current_job  # noqa: E402
-from rq.exceptions import StopRequested  # noqa: E402
+from common import report, until, url, workers
+from rq import Queue, Retry, Worker, get_current_job
+from rq.exceptions import StopRequested
 
 WORKERS = [1, 2]
 THUMBNAILS = 20

@@ -113,6 +113,12 @@ fn of_two_nodes_with_different_hashes_the_restarted_one_is_refused() {
 }
 
 #[test]
+fn a_node_with_other_hash_prefixes_is_refused() {
+    let Some(cluster) = Cluster::start(Shape::redis(1, 1, 2).line("hash_prefixes: [a, b]")) else { return };
+    check_excluded(cluster, ["hash_prefixes: [a]", "hash_prefixes: [b, a]"], "'murmur with hash_prefixes a' at");
+}
+
+#[test]
 fn a_node_with_another_rack_is_refused() {
     let Some(cluster) = Cluster::start(Shape::redis(1, 2, 2)) else { return };
     check_excluded(cluster, ["rack: other", "rack: rack1"], "has datacenter dc0, rack other");

@@ -95,3 +95,19 @@ fn a_backup_of_format_1_is_restored() {
     let replies = ["DBSIZE", "PEXPIRETIME {t}deadline", "FCALL f 1 key7"].map(|line| client.ask(line).integer());
     assert_eq!(replies, [11, 4_000_000_000_123, 8].map(Some));
 }
+
+#[test]
+fn keys_with_a_hash_prefix_stay_together_and_are_restored_without_it() {
+    let Some(old) = start(Shape::log(1, 2, 2).line("hash_prefixes: ['job:']"), true) else { return };
+    let Some(new) = start(Shape::redis(1, 1, 2), true) else { return };
+    let script = "for number = 1, 40 do redis.call('SET', 'job:' .. number, number) end return 1";
+    assert_eq!(old.client(0).call(["EVAL", script, "2", "job:1", "job:2"]), Value::Integer(1));
+    old.until_equal();
+    let exists = (1..=40).fold("EXISTS".to_owned(), |line, number| format!("{line} job:{number}"));
+    (0..4).for_each(|member| assert_eq!(old.client(member).ask(&exists), Value::Integer(40)));
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().display();
+    run(&old.members[0].node.write_configuration(), &format!("backup {path}"), 0);
+    run(&new.members[0].node.write_configuration(), &format!("restore {path} --yes"), 0);
+    assert_eq!(new.client(1).ask(&exists), Value::Integer(40));
+}

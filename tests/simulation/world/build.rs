@@ -6,7 +6,7 @@ use dynomite_base::Moment;
 use dynomite_protocol::Protocol;
 use dynomite_proxy::coordinator::CoordinatorSettings;
 use dynomite_proxy::coordinator::plan::route::RouteSettings;
-use dynomite_ring::{ConsistencyLevel, HashKind, Node as RingNode, Token, Topology};
+use dynomite_ring::{ConsistencyLevel, Node as RingNode, Partitioner, Token, Topology};
 use dynomite_state::HintLimits;
 use dynomite_tests::random::Random;
 
@@ -125,8 +125,7 @@ impl World {
         let clients = clients.into_iter().enumerate().map(|(number, node)| Client::new(number, node)).collect();
         let settings = CoordinatorSettings {
             protocol: Protocol::Resp,
-            hash: HashKind::Murmur,
-            hash_tag: None,
+            partitioner: Partitioner::default(),
             redirects: false,
             client_port: 0,
             names_clients: false,
@@ -149,7 +148,7 @@ impl World {
         let own = members[0].spec.clone();
         let others = members[1..].iter().map(|member| member.spec.clone()).collect();
         let topology = Topology::build(own, others).expect("a ring");
-        let (ring, hash) = (topology.clone(), settings.hash);
+        let (ring, hash) = (topology.clone(), settings.partitioner.hash);
         let owners =
             move |key: &str| ring.owners(hash.token(key.as_bytes())).map(|(.., node)| node.0 as usize).collect();
         World {

@@ -213,7 +213,7 @@ impl World {
         let counters: Vec<_> = self.member_change().clients.iter().map(|client| client.counters).collect();
         for (client, counter) in (0..CLIENTS).flat_map(|client| (0..COUNTERS).map(move |counter| (client, counter))) {
             let (name, (least, most)) = (name(client, counter), counters[client][counter]);
-            let owners = ring.owners(self.settings.hash.token(name.as_bytes())).map(|(.., owner)| owner);
+            let owners = ring.owners(self.settings.partitioner.hash.token(name.as_bytes())).map(|(.., owner)| owner);
             let held = |owner| {
                 let member = member_at(&ring.node(owner).expect("a member").host);
                 let reply = self.members[member].store.ask(&[b"GET", name.as_bytes()], self.now);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dynomite_base::Moment;
 use dynomite_protocol::{Database, Databases};
-use dynomite_ring::{HashKind, HashTag, Token, TokenSet};
+use dynomite_ring::{Partitioner, Token, TokenSet};
 
 use crate::call::{Caller, Outcome};
 use crate::effect::FUNCTIONS;
@@ -24,8 +24,7 @@ use crate::watches::Watches;
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub databases: Databases,
-    pub hash: HashKind,
-    pub hash_tag: Option<HashTag>,
+    pub partitioner: Partitioner,
     /// The first commands of a connection to the datastore. Each has one reply.
     pub greeting: Vec<Vec<u8>>,
     /// The limit of the entries of all shards in memory. The files have the same entries.
@@ -46,8 +45,7 @@ impl Default for Settings {
     fn default() -> Settings {
         Settings {
             databases: Databases::default(),
-            hash: HashKind::Murmur,
-            hash_tag: None,
+            partitioner: Partitioner::default(),
             greeting: Vec::new(),
             bytes_max: 256 << 20,
             keys_per_second: 25_000,
@@ -78,7 +76,7 @@ impl Settings {
 
     #[inline]
     pub fn token(&self, key: &[u8]) -> Token {
-        self.hash.token(HashTag::of(self.hash_tag, key))
+        self.partitioner.token(key)
     }
 
     pub(crate) fn own_key(&self, name: &str) -> String {

@@ -3,21 +3,20 @@
 use std::fmt::Write;
 
 use super::PeerId;
-use super::hash::{HashKind, HashTag};
+use super::partitioner::Partitioner;
 use super::topology::Topology;
 
 /// Writes a paragraph for each key: its token, then its owner in every rack.
 pub fn describe<'k>(
     topology: &Topology,
-    hash: HashKind,
-    tag: Option<HashTag>,
+    partitioner: &Partitioner,
     keys: impl IntoIterator<Item = &'k [u8]>,
 ) -> String {
     let mut text = String::new();
     for key in keys {
-        let hashed = HashTag::of(tag, key);
-        let token = hash.token(hashed);
-        let part = if hashed == key { String::new() } else { format!(" of \"{}\"", hashed.escape_ascii()) };
+        let (hash, token) = (partitioner.hash, partitioner.token(key));
+        let part =
+            partitioner.group_of(key).map(|group| format!(" of \"{}\"", group.escape_ascii())).unwrap_or_default();
         write_line(&mut text, format_args!("{}  {}{part} = {}", key.escape_ascii(), hash.name(), token.0));
         for (datacenter, rack, owner) in topology.owners(token) {
             let Some(node) = topology.node(owner) else { continue };
@@ -45,7 +44,7 @@ mod tests {
     fn keys_tokens_and_owners() {
         let topology = sketch("dc1/r1:2147483647 dc1/r1:4294967295 dc1/r2:0 dc2/x:0");
         let keys: [&[u8]; 3] = [b"foo", b"a{bar}c", b"\xff {}"];
-        let text = describe(&topology, HashKind::Murmur, "{}".parse().ok(), keys);
+        let text = describe(&topology, &Partitioner { tag: "{}".parse().ok(), ..Partitioner::default() }, keys);
         let expected = "\
 foo  murmur = 3303027599
   dc1/r1                   127.0.0.2:8101  n1

@@ -58,7 +58,7 @@ impl HashKind {
         Self::NAMES[self as usize].0
     }
 
-    /// Returns the token of `key`. Hashes all bytes: apply `HashTag::of` first.
+    /// Returns the token of `key`. It hashes all bytes; `Partitioner` selects them.
     #[inline]
     pub fn token(self, key: &[u8]) -> Token {
         match self {

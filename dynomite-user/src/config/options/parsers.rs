@@ -25,6 +25,19 @@ pub fn level(key: &str, text: &str) -> Result<ConsistencyLevel, ValueError> {
     })
 }
 
+/// Keeps the list sorted, so that the nodes' files may have it in any order.
+pub fn add_prefix(prefixes: &mut Vec<String>, prefix: &str) -> Result<(), ValueError> {
+    if prefix.is_empty() || prefix.ends_with('*') {
+        return Err(ValueError::of("takes the first characters of keys, without a wildcard"));
+    }
+    if prefixes.iter().any(|other| other.starts_with(prefix) || prefix.starts_with(other)) {
+        return Err(ValueError::of("has a prefix that begins with another one"));
+    }
+    prefixes.push(prefix.to_owned());
+    prefixes.sort();
+    Ok(())
+}
+
 pub fn choose<T>(text: &str, parse: fn(&str) -> Option<T>, names: &[&str]) -> Result<T, ValueError> {
     parse(text).ok_or_else(|| ValueError::of(format!("must be one of '{}'", names.join("' '"))))
 }

@@ -63,7 +63,7 @@ fn every_value_may_name_a_variable() {
            write !literal before it"],
     );
     assert_eq!(config("pem_key_file: !literal ${PATH}").pem_key_file, Some("${PATH}".into()));
-    assert_eq!(config("hash_tag: '${'").hash_tag, "${".parse().ok());
+    assert_eq!(config("hash_tag: '${'").partitioner.tag, "${".parse().ok());
 }
 
 #[test]

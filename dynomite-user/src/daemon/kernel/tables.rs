@@ -79,13 +79,16 @@ pub(super) fn keys(config: &Config, topology: &Topology) -> Result<Option<OwnedK
     if rack.nodes.len() == 1 {
         return Ok(None);
     }
-    let name = config.hash.name();
+    if !config.partitioner.prefixes.is_empty() {
+        return Err("hash_prefixes is not evaluated in the kernel".to_owned());
+    }
+    let name = config.partitioner.hash.name();
     let hash = KernelHash::named(name).ok_or_else(|| format!("the hash {name} is not computed in the kernel"))?;
     let ranges = ranges(rack.continuum.entries());
     if ranges.len() > RANGES_MAX {
         return Err(format!("more than {RANGES_MAX} token ranges"));
     }
-    Ok(Some(OwnedKeys { hash, tag: config.hash_tag.map(|tag| (tag.open, tag.close)), ranges }))
+    Ok(Some(OwnedKeys { hash, tag: config.partitioner.tag.map(|tag| (tag.open, tag.close)), ranges }))
 }
 
 /// The arcs below this node's tokens; the lowest token's goes on above the highest.
@@ -187,6 +190,7 @@ mod tests {
         let two = format!("{ALONE}  hash_tag: \"{{}}\"\n  dyn_seeds:\n  - 127.0.0.2:8101:r:d:2147483648\n");
         let keys = routing_of(&two).unwrap().keys.expect("ranges");
         assert_eq!((keys.hash, keys.tag, keys.ranges.len()), (KernelHash::Murmur, Some((b'{', b'}')), 2));
+        assert!(routing_of(&two.replace("hash_tag", "hash_prefixes: [a]\n  hash_tag")).is_err());
         assert!(routing_of(&two.replace("hash_tag", "hash: md5\n  hash_tag")).is_err());
     }
 

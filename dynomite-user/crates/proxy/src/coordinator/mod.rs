@@ -24,7 +24,7 @@ use dynomite_base::{Histogram, Moment, Stat, Stats};
 use dynomite_protocol::Databases;
 use dynomite_protocol::resp::repair::Sha;
 use dynomite_protocol::{Fault, Kind, Protocol, Reply, Request};
-use dynomite_ring::{HashKind, HashTag, PeerId, Shards, Token, Topology};
+use dynomite_ring::{Partitioner, PeerId, Shards, Token, Topology};
 use dynomite_state::{Control, HotCache, PauseScope};
 
 use crate::coordinator::run::Flight;
@@ -46,8 +46,7 @@ use run::{ReplyTransform, Work};
 #[derive(Clone, Debug)]
 pub struct CoordinatorSettings {
     pub protocol: Protocol,
-    pub hash: HashKind,
-    pub hash_tag: Option<HashTag>,
+    pub partitioner: Partitioner,
     /// Clients of Redis Cluster are sent to the owner of their keys.
     pub redirects: bool,
     pub databases: Databases,
@@ -67,7 +66,7 @@ pub struct CoordinatorSettings {
 
 impl CoordinatorSettings {
     fn token(&self, key: &[u8]) -> Token {
-        self.hash.token(HashTag::of(self.hash_tag, key))
+        self.partitioner.token(key)
     }
 }
 

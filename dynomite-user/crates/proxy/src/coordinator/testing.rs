@@ -8,7 +8,7 @@ use dynomite_protocol::resp::decode::Decoder;
 use dynomite_protocol::resp::encode::Version;
 use dynomite_protocol::{Decoded, Limits, Protocol, Reply, Request};
 use dynomite_ring::topology::sketch;
-use dynomite_ring::{ConsistencyLevel, HashKind, NodeState, PeerId};
+use dynomite_ring::{ConsistencyLevel, NodeState, Partitioner, PeerId};
 use dynomite_state::Control;
 
 use crate::coordinator::effects::{Ask, ClientId, Dialect, Effects, Leg, Outgoing, SendError};
@@ -20,8 +20,7 @@ pub fn coordinator(topology: &str, route: RouteSettings) -> Coordinator {
     let control = Arc::new(Control::new(one, one, false, NodeState::Normal));
     let settings = CoordinatorSettings {
         protocol: Protocol::Resp,
-        hash: HashKind::Murmur,
-        hash_tag: None,
+        partitioner: Partitioner::default(),
         redirects: false,
         client_port: 0,
         names_clients: false,

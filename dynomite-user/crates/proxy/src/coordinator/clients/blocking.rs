@@ -17,7 +17,7 @@ use dynomite_protocol::resp::session::Mute;
 use dynomite_protocol::resp::state::{EXEC, MULTI};
 use dynomite_protocol::resp::{give_back, transaction};
 use dynomite_protocol::{Expect, Fault, Keys, Kind, Reply, Request};
-use dynomite_ring::{ConsistencyLevel, HashTag, PeerId, Reach, snitch, together};
+use dynomite_ring::{ConsistencyLevel, PeerId, Reach, snitch, together};
 use smallvec::SmallVec;
 
 use crate::coordinator::clients::private::Private;
@@ -234,7 +234,7 @@ impl Coordinator {
         let watched = state.watched_token().filter(|_| state.reply_queue.is_empty() && !self.has_log());
         let waiting = ticket.and_then(|ticket| led_mut(&mut self.flight.tickets, ticket)).and_then(|led| {
             let request = request_of(led.frame())?;
-            let token = self.settings.hash.token(HashTag::of(self.settings.hash_tag, request.key?));
+            let token = self.settings.token(request.key?);
             // XREAD may stay at any owner.
             let stays =
                 request.command.replay().is_none() && snitch::near(&self.topology, token).any(|one| one == replica);

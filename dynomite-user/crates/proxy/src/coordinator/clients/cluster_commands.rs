@@ -45,7 +45,7 @@ impl Coordinator {
         let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
         let version = state.session.version();
         let mut reply = self.buffers.empty();
-        if self.settings.hash != HashKind::RedisCluster {
+        if self.settings.partitioner.hash != HashKind::RedisCluster {
             match name.strip_prefix("cluster ") {
                 None => encode::error(&format!("ERR {DISABLED}"), &mut reply),
                 Some(_) => reply.extend(errors::not_served(name, &format!("{DISABLED}, see 'hash: redis_cluster'"))),
@@ -88,7 +88,7 @@ impl Coordinator {
 
     /// Returns true for KEYS, SCAN and DBSIZE with `hash: redis_cluster`. Its clients ask every primary for its own keys.
     pub(crate) fn shows_own_keys(&self, request: &Request<'_>) -> bool {
-        self.settings.hash == HashKind::RedisCluster && request.command.kind == Kind::Read
+        self.settings.partitioner.hash == HashKind::RedisCluster && request.command.kind == Kind::Read
     }
 
     /// Sends a client of Redis Cluster the error that `moved` has returned.
@@ -292,7 +292,7 @@ mod tests {
     /// Two nodes in this rack, one in another, one in another datacenter.
     fn dialogue() -> Dialogue {
         let mut client = Dialogue::new("a/r1:2147483647 a/r1:4294967295 a/r2:0 b/x:0", ConsistencyLevel::DcOne);
-        client.coordinator.settings.hash = HashKind::RedisCluster;
+        client.coordinator.settings.partitioner.hash = HashKind::RedisCluster;
         client
     }
 

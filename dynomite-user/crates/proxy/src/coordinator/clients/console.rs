@@ -133,7 +133,7 @@ impl Coordinator {
         let state = client_mut(&mut self.clients, client)?;
         let is_client = state.requester == Requester::Client && request.command.name == "info";
         is_client.then(|| ReplyTransform::Info {
-            is_cluster: self.settings.hash == dynomite_ring::HashKind::RedisCluster,
+            is_cluster: self.settings.partitioner.hash == dynomite_ring::HashKind::RedisCluster,
             with_node: info::wants_node(request.arguments().skip(1)),
         })
     }

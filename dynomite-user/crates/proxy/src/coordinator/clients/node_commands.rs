@@ -79,7 +79,7 @@ impl Coordinator {
             let text = "Dynomite: too many wrong passwords from this address, try again in a minute";
             return self.refuse(client, request, text, effects);
         }
-        let is_cluster = self.settings.hash == HashKind::RedisCluster;
+        let is_cluster = self.settings.partitioner.hash == HashKind::RedisCluster;
         let has_client = &|id| self.control.clients.roster().contains_key(&id);
         let facts = NodeFacts {
             has_client,

@@ -5,7 +5,7 @@ use dynomite_base::{Moment, Stat};
 use dynomite_protocol::resp::encode::Version;
 use dynomite_protocol::resp::transaction;
 use dynomite_protocol::{CommandFamily, Fault, Handler, Needs, Request, Routing, write_error};
-use dynomite_ring::{HashTag, PeerId};
+use dynomite_ring::PeerId;
 use dynomite_state::Phase;
 
 use crate::coordinator::clients::client_mut;
@@ -120,7 +120,7 @@ impl Coordinator {
         effects: &mut impl Effects,
     ) -> Admission {
         let owns = |key: &[u8]| {
-            let token = self.settings.hash.token(HashTag::of(self.settings.hash_tag, key));
+            let token = self.settings.token(key);
             let own = self.topology.own();
             self.topology
                 .owners(token)

@@ -19,7 +19,7 @@ use dynomite_protocol::resp::commands::find;
 use dynomite_protocol::resp::repair::Rewrite;
 use dynomite_protocol::resp::{replay, results, transaction};
 use dynomite_protocol::{Fault, Kind, Reply, Request, Routing, Stateful, Verb};
-use dynomite_ring::{ConsistencyLevel, HashTag, PeerId, Token};
+use dynomite_ring::{ConsistencyLevel, PeerId, Token};
 use smallvec::SmallVec;
 
 use crate::coordinator::clients::client_mut;
@@ -389,7 +389,7 @@ pub(crate) fn led_mut(in_flight: &mut InFlight<RequestState>, parent: Ticket) ->
 }
 
 fn token_of(settings: &CoordinatorSettings, key: &[u8]) -> u32 {
-    settings.hash.token(HashTag::of(settings.hash_tag, key)).0
+    settings.token(key).0
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use dynomite_base::{Moment, Stat};
 use dynomite_protocol::resp::commands::find;
 use dynomite_protocol::resp::expiry::{self, Lifetime, MinimumRedis};
 use dynomite_protocol::{Protocol, Reply, Request};
-use dynomite_ring::{ConsistencyLevel, HashTag, PeerId};
+use dynomite_ring::{ConsistencyLevel, PeerId};
 use dynomite_state::{ClockReading, SharedClocks};
 use smallvec::SmallVec;
 
@@ -149,7 +149,7 @@ impl Coordinator {
             return false;
         }
         let (Some(lifetime), Some(key)) = (expiry::lifetime(request), request.key) else { return false };
-        let token = self.settings.hash.token(HashTag::of(self.settings.hash_tag, key));
+        let token = self.settings.token(key);
         let replicas: SmallVec<[PeerId; 8]> = self.topology.owners(token).map(|(_, _, owner)| owner).collect();
         if replicas.len() < 2 {
             return false;

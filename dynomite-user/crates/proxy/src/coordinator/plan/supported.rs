@@ -4,7 +4,6 @@
 use dynomite_protocol::keys::sort_patterns;
 use dynomite_protocol::resp::head::canonical;
 use dynomite_protocol::{Needs, Request};
-use dynomite_ring::HashTag;
 
 use crate::coordinator::{ClientId, Coordinator};
 
@@ -48,10 +47,10 @@ impl Coordinator {
         if self.topology.has_single_node_racks() {
             return true;
         }
-        let tag = |key| HashTag::of(self.settings.hash_tag, key);
+        let group = |key| self.settings.partitioner.group_of(key);
         sort_patterns(request.arguments()).all(|pattern| {
             let front = pattern.split(|byte| *byte == b'*').next().unwrap_or_default();
-            tag(front).len() < front.len() && request.key.is_some_and(|key| tag(key) == tag(front))
+            group(front).is_some_and(|front| request.key.is_some_and(|key| group(key).unwrap_or(key) == front))
         })
     }
 }
@@ -73,7 +72,7 @@ mod tests {
         let protocol = if line.ends_with('|') { Protocol::Memcache } else { Protocol::Resp };
         let mut coordinator = coordinator(topology, RouteSettings::default());
         coordinator.settings.protocol = protocol;
-        coordinator.settings.hash_tag = "{}".parse().ok();
+        coordinator.settings.partitioner.tag = "{}".parse().ok();
         coordinator.connect(ClientId(0), Requester::Client, Moment(0));
         let line = if protocol == Protocol::Resp { format!("{line}\r\n") } else { line.replace('|', "\r\n") };
         let mut decoder = Decoder::new(protocol);

@@ -4,7 +4,7 @@
 use dynomite_base::Stat;
 use dynomite_protocol::resp::repair::{Rewrite, TimedValue};
 use dynomite_protocol::{Fault, Kind, Protocol, Reply, Request, write_error};
-use dynomite_ring::{ConsistencyLevel, HashTag};
+use dynomite_ring::ConsistencyLevel;
 use smallvec::SmallVec;
 
 use super::{Repair, ScriptCall, TRIES_MAX, Tokens};
@@ -62,7 +62,7 @@ impl Coordinator {
         }
         let clock = effects.epoch_micros() / 1000;
         let settings = &self.settings;
-        let token = |key| settings.hash.token(HashTag::of(settings.hash_tag, key)).0;
+        let token = |key| settings.token(key).0;
         let tokens: Tokens = request.keys().map(token).collect();
         let time = if rewrite.is_read() { clock } else { self.flight.repair_state.times.next(&tokens, clock) };
         let call = rewrite.call(request, time, self.buffers.empty());

@@ -110,12 +110,11 @@ impl Coordinator {
     /// The datastore has returned some keys and the next cursor.
     pub(crate) fn on_slot_part(&mut self, parent: Ticket, reply: Reply<'_>, now: Moment, effects: &mut impl Effects) {
         let Some((cursor, keys)) = scanned_keys(reply.frame) else { return self.close(parent, reply, now, effects) };
-        let (hash, tag) = (self.settings.hash, self.settings.hash_tag);
         let is_given_up =
             self.flight.tickets.get(parent).is_some_and(|entry| matches!(entry.reply_to, ReplyTo::Nobody));
         let Some(Join::Slot(scan)) = join_mut(&mut self.flight.tickets, parent) else { return };
         let slot = scan.slot;
-        let is_there = |key: &&[u8]| slot_of(hash.token(dynomite_ring::HashTag::of(tag, key))) == slot;
+        let is_there = |key: &&[u8]| slot_of(self.settings.token(key)) == slot;
         keys.filter(is_there).for_each(|key| scan.add(key));
         if cursor != b"0" && !scan.is_full() && !is_given_up {
             return self.scan_slot(parent, cursor, now, effects);
@@ -136,7 +135,7 @@ mod tests {
     #[test]
     fn all_keys_of_the_datastore_are_looked_at() {
         let mut client = Dialogue::new("a/r1:2147483647 a/r1:4294967295 a/r2:0", ConsistencyLevel::DcOne);
-        client.coordinator.settings.hash = HashKind::RedisCluster;
+        client.coordinator.settings.partitioner.hash = HashKind::RedisCluster;
         // `foo` is in slot 12182, `bar` in 5061.
         let part =
             |cursor: &str, key: &str| format!("*2\r\n${}\r\n{cursor}\r\n*2\r\n$3\r\nbar\r\n$3\r\n{key}", cursor.len());
