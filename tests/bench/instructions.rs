@@ -5,9 +5,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
-use dynomite_tests::need::find;
+use dynomite_tests::need::{find, target};
 use dynomite_tests::resp::words;
-use dynomite_tests::{Client, Cluster, Shape};
+use dynomite_tests::{Client, Cluster, Shape, until};
 
 use crate::Args;
 
@@ -17,28 +17,32 @@ const VALUE_BYTES: usize = 100;
 const WARM_ROUNDS: usize = 50;
 const ROUNDS: usize = 500;
 
-/// The name of a row, the racks, the nodes in each, the consistency level, and the command.
-const CASES: [(&str, usize, usize, &str, &str); 4] = [
-    ("GET, one node", 1, 1, "dc_one", "GET"),
-    ("GET, forwarded", 1, 2, "dc_one", "GET"),
-    ("SET, three racks", 3, 1, "dc_one", "SET"),
-    ("GET at `dc_quorum`", 3, 1, "dc_quorum", "GET"),
+type NewShape = fn(usize, usize, usize) -> Shape;
+
+/// The name of a row, the replication, the racks, the nodes in each, the consistency level, and the command.
+const CASES: [(&str, NewShape, usize, usize, &str, &str); 6] = [
+    ("GET, one node", Shape::redis, 1, 1, "dc_one", "GET"),
+    ("GET, forwarded", Shape::redis, 1, 2, "dc_one", "GET"),
+    ("SET, three racks", Shape::log, 3, 1, "dc_one", "SET"),
+    ("GET at `dc_quorum`", Shape::log, 3, 1, "dc_quorum", "GET"),
+    ("plain replication: SET, three racks", Shape::redis, 3, 1, "dc_one", "SET"),
+    ("plain replication: GET at `dc_quorum`", Shape::redis, 3, 1, "dc_quorum", "GET"),
 ];
 
 pub fn run(args: &Args) -> Result<()> {
     ensure!(find("valgrind").is_some(), "this benchmark needs valgrind");
     let cases: Vec<_> = CASES.into_iter().filter(|(name, ..)| args.wants(name)).collect();
-    ensure!(!cases.is_empty(), "no measurement has a name with {:?}", args.only);
     println!(
         "{CONNECTIONS} connections, pipeline depth {DEPTH}, values of {VALUE_BYTES} bytes, one worker, slow log off\n"
     );
     println!("| request | instructions |\n|---|---|");
-    for (name, racks, nodes, level, command) in cases {
+    for (name, shape, racks, nodes, level, command) in cases {
         let levels = ["read_consistency", "write_consistency"].map(|option| format!("{option}: {level}"));
         let fixed =
             ["workers: 1", "slow_request_time: 0", "large_request_bytes: 0", "compare_percent: 0", "timeout: 10000"];
-        let lines = levels.into_iter().chain(fixed.map(String::from)).chain(args.conf.clone()).collect();
-        println!("| {name} | {} |", count(args, Shape { lines, ..Shape::redis(1, racks, nodes) }, command)?);
+        let lines = levels.into_iter().chain(fixed.map(String::from)).chain(args.conf.clone());
+        let shape = lines.fold(shape(1, racks, nodes), |shape, line| shape.line(&line));
+        println!("| {name} | {} |", count(args, shape, command)?);
     }
     Ok(())
 }
@@ -59,6 +63,7 @@ fn count(args: &Args, shape: Shape, command: &str) -> Result<u64> {
     node.settings.variables.extend(paths.map(|(name, path)| (name.to_owned(), path.display().to_string())));
     node.restart();
     cluster.until_connected();
+    until("the node is ready", || cluster.members[0].node.get("/readyz").starts_with("OK"));
 
     // With two nodes in a rack, the second one owns all of these keys.
     let keys: Vec<String> =
@@ -84,6 +89,8 @@ fn count(args: &Args, shape: Shape, command: &str) -> Result<u64> {
     load(&mut clients, &pipeline(command), ROUNDS)?;
     tell("dump")?;
     let counts = fs::read_to_string(output.with_extension("1"))?;
+    // `callgrind_annotate` shows the profile of the last row.
+    fs::write(target().join("callgrind.out"), &counts)?;
     let total: u64 = counts
         .lines()
         .find_map(|line| line.strip_prefix("totals: ")?.parse().ok())

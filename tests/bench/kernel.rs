@@ -9,12 +9,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use dynomite_tests::need::target;
-use dynomite_tests::until::holds_within;
-use dynomite_tests::{Datastore, Node, until};
+use dynomite_tests::{Datastore, until};
 use serde_json::{Value, json};
 
 use crate::interval::{Claim, Sample, Verdict};
-use crate::load::{Generator, Load, Verb};
+use crate::load::{Load, Verb};
 use crate::places::Server;
 use crate::turns::{self, Quantity, TURN, Turn, Turns, cpu, cpu_parts, rate, ratio};
 use crate::{Args, machine, node, report};
@@ -25,10 +24,8 @@ const CONNECTIONS: [(usize, usize); 8] = [(1, 1), (2, 1), (4, 1), (6, 1), (8, 1)
 
 /// `auto` is claimed to have at least this share of the throughput of the better of `off` and `forced`.
 const CLAIMED: f64 = 0.97;
-/// How long a node may take to find out which way is faster for a load.
-const SETTLE_MAX: Duration = Duration::from_secs(10);
-/// It has found out after this many comparisons.
-const COMPARISONS: u64 = 4;
+/// A node needs so long to adopt or release its clients.
+const SETTLE: Duration = Duration::from_secs(2);
 
 const DIRECT: usize = 0;
 const OFF: usize = 1;
@@ -89,18 +86,13 @@ struct Row {
 impl Row {
     fn measure(args: &Args, load: Load, places: &[Server]) -> Result<Row> {
         let mut turns = Turns::begin(load, places, TURN)?;
-        // The kernel answers no pipelines, so there is nothing to compare.
-        if load.pipeline == 1 && !settles(places[AUTO].as_node(), turns.generator(AUTO)?)? {
-            eprintln!("{}: auto has not decided within {} s", load.name(), SETTLE_MAX.as_secs());
-        }
-        let before = choice(places[AUTO].as_node());
+        turns.generator(AUTO)?.run(SETTLE)?;
         let mut row = Row { name: load.name(), requests: turns.requests, rounds: Vec::new() };
         while args.round_limits().needs_more(row.rounds.len(), || row.is_open()) {
             let round: Option<Vec<Turn>> = turns.round(load).into_iter().collect();
             row.rounds.push(round.context("a server fails")?);
         }
         eprintln!("{}", row.line(&places.iter().map(|place| place.name).collect::<Vec<_>>()));
-        eprintln!("  auto before: {before}\n  auto after: {}", choice(places[AUTO].as_node()));
         Ok(row)
     }
 
@@ -143,23 +135,6 @@ impl Row {
 /// Requests for the same processor time. On a machine that does other things, too, this varies less than the rate.
 fn per_cpu(value: &Turn) -> f64 {
     1.0 / cpu(value)
-}
-
-/// Returns the node's measurements of the present load.
-fn choice(node: Option<&Node>) -> Value {
-    let state: Value = node.and_then(|node| serde_json::from_str(&node.get("/kernel")).ok()).unwrap_or_default();
-    let mut measured = state["route"]["choice"]["measured"].as_array().into_iter().flatten();
-    measured.find(|load| load["is_present"] == true).cloned().unwrap_or_default()
-}
-
-/// Sends requests until the node has compared both ways for this load.
-fn settles(node: Option<&Node>, generator: &mut Generator) -> Result<bool> {
-    let mut failure = None;
-    let is_settled = holds_within(SETTLE_MAX, || {
-        failure = generator.run(Duration::from_millis(500)).err();
-        failure.is_some() || choice(node)["comparisons"].as_u64() >= Some(COMPARISONS)
-    });
-    failure.map_or(Ok(is_settled), Err)
 }
 
 fn table(names: &[&str], rows: &[Row], load_before: &str) -> String {

@@ -18,17 +18,21 @@ mod membership;
 mod node;
 mod outage;
 mod places;
+mod proxies;
 mod report;
 mod shortcut;
 mod suite;
 mod tools;
 mod turns;
 
+use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
+use std::sync::Mutex;
 
-use anyhow::Result;
+use anyhow::{Result, bail, ensure};
 use clap::Parser;
+use dynomite_base::lock;
 
 #[derive(Parser)]
 #[command(
@@ -40,14 +44,14 @@ pub struct Args {
     #[arg(value_enum, default_value = "node")]
     what: Benchmark,
     /// Path of a C Dynomite to compare with
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, value_name = "PATH", value_parser = program)]
     c_dynomite: Option<PathBuf>,
     /// Another proxy to compare with, such as Envoy: a shell command that serves at $LISTEN in front of the Redis at $DATASTORE, both
     /// ADDRESS:PORT. It must end with `exec`
     #[arg(long, value_name = "COMMAND")]
     other: Option<String>,
     /// The daemon to measure; it is built if not given
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, value_name = "PATH", value_parser = program)]
     dynomite: Option<PathBuf>,
     /// Only a few short measurements, for a first impression during development
     #[arg(long)]
@@ -63,9 +67,9 @@ pub struct Args {
     rounds: Option<NonZeroUsize>,
     /// While a claim is open, the number of rounds doubles up to this [default: 400, with --quick no more rounds]
     #[arg(long)]
-    rounds_max: Option<usize>,
+    rounds_max: Option<NonZeroUsize>,
     /// Duration of each measurement, in seconds
-    #[arg(long)]
+    #[arg(long, value_parser = seconds)]
     seconds: Option<f64>,
     /// The number of keys for `backup` [default: 1000000, with --quick 20000]
     #[arg(long)]
@@ -79,16 +83,36 @@ pub struct Args {
     /// Also write the report into this file, replacing the section with the same title
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
+    /// The texts of `only` that have matched a measurement.
+    #[arg(skip)]
+    matched: Mutex<BTreeSet<String>>,
+}
+
+fn seconds(text: &str) -> Result<f64, &'static str> {
+    text.parse().ok().filter(|seconds| (0.001..=86_400.0).contains(seconds)).ok_or("it must be from 0.001 to 86400")
+}
+
+fn program(text: &str) -> Result<PathBuf, &'static str> {
+    Some(PathBuf::from(text)).filter(|path| path.is_file()).ok_or("there is no such program")
 }
 
 impl Args {
     fn round_limits(&self) -> interval::RoundLimits {
         let (least, most) = if self.quick { (7, 7) } else { (11, 400) };
-        interval::RoundLimits { least: self.rounds.map_or(least, usize::from), most: self.rounds_max.unwrap_or(most) }
+        interval::RoundLimits {
+            least: self.rounds.map_or(least, usize::from),
+            most: self.rounds_max.map_or(most, usize::from),
+        }
     }
 
     fn wants(&self, name: &str) -> bool {
-        self.only.is_empty() || self.only.iter().any(|word| name.contains(word))
+        let matching = self.only.iter().filter(|text| name.contains(*text));
+        lock(&self.matched).extend(matching.clone().cloned());
+        self.only.is_empty() || matching.count() > 0
+    }
+
+    fn unmatched(&self) -> Option<&String> {
+        self.only.iter().find(|text| !lock(&self.matched).contains(*text))
     }
 }
 
@@ -96,6 +120,8 @@ impl Args {
 enum Benchmark {
     /// One node without the fast path, in front of one Redis
     Node,
+    /// One node with 1, 2 and 4 workers and the alternatives, with redis-benchmark as the client
+    Proxies,
     /// Instructions for each request, counted by callgrind
     Instructions,
     /// Nodes that must ask other nodes: forwarding, and three racks
@@ -130,8 +156,11 @@ enum Benchmark {
 
 fn main() -> Result<()> {
     let args = Args::parse();
+    ensure!(args.part.is_empty() || matches!(args.what, Benchmark::Cluster), "only `cluster` takes --part");
+    ensure!(args.keys.is_none() || matches!(args.what, Benchmark::Backup), "only `backup` takes --keys");
     match args.what {
         Benchmark::Node => node::run(&args),
+        Benchmark::Proxies => proxies::run(&args),
         Benchmark::Instructions => instructions::run(&args),
         Benchmark::Cluster => cluster::run(&args),
         Benchmark::Kernel => kernel::run(&args),
@@ -147,5 +176,21 @@ fn main() -> Result<()> {
         Benchmark::Backup => backup::run(&args),
         Benchmark::Gossip => membership::gossip(&args),
         Benchmark::Join => membership::join(&args),
+    }?;
+    args.unmatched().map_or(Ok(()), |text| bail!("no measurement has {text:?} in its name"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bad_arguments_and_filters_without_a_match_are_noticed() {
+        for bad in ["--seconds=0", "--seconds=-1", "--seconds=nan", "--rounds-max=0", "--dynomite=/no/such"] {
+            assert!(Args::try_parse_from(["bench", bad]).is_err(), "{bad}");
+        }
+        let args = Args::parse_from(["bench", "--only=GET", "--only=typo", "--seconds=0.5"]);
+        assert!(args.wants("GET 100 B") && !args.wants("SET 100 B"));
+        assert_eq!(args.unmatched().map(String::as_str), Some("typo"));
     }
 }

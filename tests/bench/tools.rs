@@ -21,9 +21,18 @@ use crate::{Args, node};
 const REQUESTS: [usize; 4] = [10_000, 40_000, 50_000, 120_000];
 
 #[derive(Clone, Copy)]
-enum LoadTool {
+pub enum LoadTool {
     RedisBenchmark,
     Memtier,
+}
+
+/// The tool reads the key `key<key>`.
+#[derive(Clone, Copy)]
+pub struct ToolLoad {
+    pub connections: usize,
+    pub pipeline: usize,
+    pub key: usize,
+    pub requests: usize,
 }
 
 pub fn run(args: &Args) -> Result<()> {
@@ -43,7 +52,9 @@ pub fn run(args: &Args) -> Result<()> {
             };
             let task = |(connections, requests)| {
                 let program = program.clone();
-                let turn = move |place: &Server| tool.turn(&program, place, connections, requests);
+                let turn = move |place: &Server| {
+                    tool.turn(&program, place, ToolLoad { connections, pipeline: 1, key: 1, requests })
+                };
                 let name = format!("{} -c {connections}, hot_keys {hot_keys}", tool.name());
                 args.wants(&name).then(|| Task::External(name, Claims { server: 1, ..claims }, Box::new(turn)))
             };
@@ -64,12 +75,15 @@ impl LoadTool {
         }
     }
 
-    fn turn(self, program: &Path, place: &Server, connections: usize, requests: usize) -> Result<Turn> {
+    pub fn turn(self, program: &Path, place: &Server, load: ToolLoad) -> Result<Turn> {
+        let ToolLoad { connections, pipeline, key, requests } = load;
         let (host, port) = (place.address.ip(), place.address.port());
         let arguments = match self {
-            LoadTool::RedisBenchmark => format!("-h {host} -p {port} -c {connections} -n {requests} --csv GET key1"),
+            LoadTool::RedisBenchmark => {
+                format!("-h {host} -p {port} -c {connections} -n {requests} -P {pipeline} --csv GET key{key}")
+            }
             LoadTool::Memtier => format!(
-                "-s {host} -p {port} -t 1 -c {connections} -n {} --ratio 0:1 --key-prefix key --key-minimum 1 --key-maximum 1 --hide-histogram",
+                "-s {host} -p {port} -t 1 -c {connections} -n {} --ratio 0:1 --key-prefix key --pipeline {pipeline} --key-minimum {key} --key-maximum {key} --hide-histogram",
                 requests / connections
             ),
         };
