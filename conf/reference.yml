@@ -244,6 +244,9 @@ dyn_o_mite:
   # Two characters: of a key with both, only what lies between them is hashed. The same on all nodes.
   # hash_tag: "{}"
 
+  # All keys that begin with one of these texts have the same owners, as if that text were their hash tag. The same on all nodes.
+  # hash_prefixes: celery-taskset-meta-
+
   # With hash: redis_cluster, clients get MOVED if another node of this rack owns their keys.
   # true or false
   cluster_redirects: false
@@ -452,9 +455,9 @@ dyn_o_mite:
     # 0 to 65536
     flows_max: 1024
 
-    # With more clients than this that wait for an answer at the same time, the daemon answers all, except those on the local route. If not given, the node measures which is faster.
+    # With more clients than this that wait for an answer at the same time, the daemon answers all, except those on the local route.
     # 0 to 2147483647
-    # busy_clients_max: 5
+    busy_clients_max: 8
 
     # Shared connections to the datastore go past TCP, from socket to socket.
     # true or false

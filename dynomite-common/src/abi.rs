@@ -12,6 +12,7 @@ pub mod program {
     pub const SHORTCUT: &str = "shortcut";
     pub const PAUSE_RECEIVE: &str = "pause_receive";
     pub const GUARD: &str = "guard";
+    pub const GUARD_FRAGS: &str = "guard_frags";
     pub const LOCAL_CONNECT: &str = "local_connect";
     pub const LOCAL_REQUEST: &str = "local_request";
     pub const LOCAL_QUEUE: &str = "local_queue";

@@ -10,6 +10,7 @@ use core::sync::atomic::AtomicU64;
 use core::sync::atomic::Ordering;
 
 use crate::local::Local;
+use crate::permit::Permit;
 
 /// One writer, any number of readers. Everything here is one of these, marks too.
 #[derive(Debug, Default)]
@@ -149,9 +150,11 @@ pub struct Slot {
     pub daemon: Daemon,
     pub adopted: FlowAdopted,
     pub local: Local,
+    /// Written by the daemon.
+    pub permit: Permit<Count>,
 }
 
-const _: () = assert!(size_of::<Slot>() == 384 && align_of::<Slot>() == 64);
+const _: () = assert!(size_of::<Slot>() == 704 && align_of::<Slot>() == 64);
 const _: () =
     assert!(size_of::<RouteCounters>() == 64 && size_of::<ReplyCounters>() == 64 && size_of::<Daemon>() == 64);
 
@@ -165,8 +168,9 @@ impl Slot {
 
     /// Resets the slot for another flow. Only while no program can be using this slot.
     pub fn reset(&self, life: u64) {
-        let Slot { route, reply, daemon, adopted, local } = self;
+        let Slot { route, reply, daemon, adopted, local, permit } = self;
         local.reset();
+        permit.set(&Permit::default());
         let RouteCounters { running, passed, routed, sent, broken_at, broken, asked, asked_at } = route;
         for count in [running, passed, routed, sent, broken_at, broken, asked, asked_at] {
             count.set(0);

@@ -14,6 +14,7 @@ pub mod limits;
 pub mod local;
 pub mod pair;
 pub mod peek;
+pub mod permit;
 pub mod reason;
 pub mod token;
 pub mod verifier;

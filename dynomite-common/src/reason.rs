@@ -47,6 +47,7 @@ reasons! {
     Undelivered = 19, "undelivered", "an earlier reply is not completely in the client's socket";
     MemoryShort = 20, "memory_short", "TCP is short of memory: a reply could be cut short";
     Lagging = 21, "lagging", "the datastore has not answered a write that other replicas have confirmed";
+    NotPermitted = 22, "not_permitted", "the daemon must check whether the client's user may send the request";
 
     Replied = 24, "replied", "a reply was completed on its way to the client";
     ReplyPart = 25, "reply_part", "a part of a reply went to the client";

@@ -25,9 +25,15 @@ pub fn within<const N: usize>(at: u32) -> usize {
 /// The byte at `at % N`.
 #[inline(always)]
 pub fn byte<const N: usize>(bytes: &[u8; N], at: u32) -> u8 {
+    *element(bytes, at)
+}
+
+/// The element at `at % N`.
+#[inline(always)]
+pub fn element<T, const N: usize>(all: &[T; N], at: u32) -> &T {
     // SAFETY: within the array. The compiler cannot see it through the spelled-out instruction, and its own check would
     // bring a panic into the program.
-    unsafe { *bytes.get_unchecked(within::<N>(at)) }
+    unsafe { all.get_unchecked(within::<N>(at)) }
 }
 
 /// A number kept in a map's memory and read back, so that a verifier forgets which of many values it can have, and what

@@ -3,6 +3,7 @@
 
 use aya_ebpf::bindings::xdp_action;
 use aya_ebpf::helpers::bpf_ktime_get_ns;
+use aya_ebpf::helpers::generated::bpf_xdp_get_buff_len;
 use aya_ebpf::macros::xdp;
 use aya_ebpf::programs::XdpContext;
 use aya_log_ebpf::warn;
@@ -15,18 +16,30 @@ use crate::maps::{GUARDED, MEMBERS, RULES, SAID, SOURCES};
 
 #[xdp]
 pub fn guard(ctx: XdpContext) -> u32 {
+    judge(&ctx, || (ctx.data_end() - ctx.data()) as u64)
+}
+
+/// Drivers need this form for an MTU above one page, and Linux has it since 5.18. The first buffer of a packet has the headers.
+#[xdp(frags)]
+pub fn guard_frags(ctx: XdpContext) -> u32 {
+    // SAFETY: the context is the kernel's own.
+    judge(&ctx, || unsafe { bpf_xdp_get_buff_len(ctx.ctx) })
+}
+
+#[inline(always)]
+fn judge(ctx: &XdpContext, len: impl FnOnce() -> u64) -> u32 {
     let Some(rules) = RULES.get(0) else { return xdp_action::XDP_PASS };
     if rules.mode == Mode::Off as u32 {
         return xdp_action::XDP_PASS;
     }
-    let seen = frame::look(&XdpPacket(&ctx));
+    let seen = frame::look(&XdpPacket(ctx));
     let Some((class, ruling)) = rules.judge(&seen, is_member, is_within) else { return xdp_action::XDP_PASS };
-    count(&ctx, class, ruling);
+    count(ctx, class, ruling, len());
     if !ruling.rejects() {
         return xdp_action::XDP_PASS;
     }
     if let Seen::Tcp(segment) | Seen::Unread(_, segment) = &seen {
-        say(&ctx, &segment.source, ruling);
+        say(ctx, &segment.source, ruling);
     }
     if rules.mode == Mode::Enforce as u32 { xdp_action::XDP_DROP } else { xdp_action::XDP_PASS }
 }
@@ -59,12 +72,12 @@ fn is_within(segment: &Segment, rate: u32) -> bool {
 
 /// Cells are there for the interfaces that the daemon has attached to.
 #[inline(always)]
-fn count(ctx: &XdpContext, class: Class, ruling: Ruling) {
+fn count(ctx: &XdpContext, class: Class, ruling: Ruling, bytes: u64) {
     // SAFETY: a field of the context, which outlives the program.
     let interface = unsafe { (*ctx.ctx).ingress_ifindex };
     let cell = Cell { interface, class: class as u32, ruling: ruling as u32 };
     if let Some(tally) = GUARDED.get_ptr_mut(&cell) {
-        add_to(tally, (ctx.data_end() - ctx.data()) as u64);
+        add_to(tally, bytes);
     }
 }
 

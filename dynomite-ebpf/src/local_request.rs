@@ -68,7 +68,7 @@ fn decide(ctx: &SkMsgContext, socket: KernelSocket, slot: &Slot, index: u32) -> 
     // SAFETY: `route` has finished with all that the client has sent, and the client's end is locked.
     let scratch = unsafe { &mut *SCRATCH.get_ptr_mut(index)? };
     load::copy::<HEAD_BYTES>(ctx.data() as *const u8, len, scratch.head.as_mut_ptr())?;
-    let number = classify(&config.table, scratch, len, [0; 2]).ok()?;
+    let number = classify(&config.table, slot, scratch, len, [0; 2]).ok()?;
     let (local, now) = (&slot.local, load::now());
     slot.route.ask(number, scratch.look.key_len.get(), now);
 

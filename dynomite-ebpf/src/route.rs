@@ -11,6 +11,7 @@ use dynomite_common::limits::{HEAD_BYTES, RANGES_MAX};
 use dynomite_common::peek::{Head, Peek};
 use dynomite_common::reason::Reason;
 use dynomite_common::token::{self, Token, Window};
+use dynomite_common::verifier::byte;
 
 use crate::count::{self, bump};
 use crate::load;
@@ -79,7 +80,7 @@ fn decide(ctx: &SkBuffContext, slot: &Slot, index: u32, len: u32) -> Result<(), 
     let scratch = unsafe { &mut *scratch };
     load::head(ctx, len, &mut scratch.head).ok_or(Reason::Unreadable)?;
     let tail = if len > HEAD_BYTES as u32 { load::tail(ctx, len).ok_or(Reason::Unreadable)? } else { [0; 2] };
-    let number = classify(&config.table, scratch, len, tail)?;
+    let number = classify(&config.table, slot, scratch, len, tail)?;
     slot.route.ask(number, scratch.look.key_len.get(), load::now());
     // SAFETY: the context is the kernel's own.
     let verdict = unsafe { DATASTORES.redirect_skb(ctx, index, BPF_F_INGRESS.into()) };
@@ -115,12 +116,17 @@ fn in_sequence(ctx: &SkBuffContext, slot: &Slot) -> Result<(), Reason> {
     Ok(())
 }
 
-/// Returns the `CommandRow::number` of the request in the working memory, if this node's datastore may answer it alone.
+/// Returns the `CommandRow::number` of the request in the working memory, if this node's datastore may answer it alone, and the
+/// client may send it.
 #[inline(always)]
-pub fn classify(table: &Table, scratch: &Scratch, len: u32, tail: [u8; 2]) -> Result<u32, Reason> {
+pub fn classify(table: &Table, slot: &Slot, scratch: &Scratch, len: u32, tail: [u8; 2]) -> Result<u32, Reason> {
     let number = eligible(look(table, scratch, len, tail)?, scratch)?;
     owned(table, scratch)?;
-    Ok(number)
+    let (key_at, key_len) = (scratch.look.key_at.get(), scratch.look.key_len.get());
+    match slot.permit.allows(number, key_len, |at| byte(&scratch.head, key_at + at as u32)) {
+        true => Ok(number),
+        false => Err(Reason::NotPermitted),
+    }
 }
 
 #[inline(always)]

@@ -2,6 +2,7 @@
 //! it attaches, and that it is removed with its process.
 
 mod gaps;
+mod jumbo;
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;

@@ -21,6 +21,7 @@ mod replicas;
 mod request_patterns;
 mod rig;
 mod room;
+mod share;
 mod shortcut;
 mod stalled;
 mod starts;

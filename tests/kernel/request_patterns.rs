@@ -152,30 +152,6 @@ fn many_clients_are_left_to_the_daemon_until_they_are_few() {
     });
 }
 
-/// The result depends on the machine; that there is one does not.
-#[test]
-fn a_node_measures_whether_the_kernel_or_the_daemon_is_faster() {
-    let _alone = crate::alone();
-    let Some((datastore, node)) = node(&["kernel: {mode: required}"]) else { return };
-    datastore.client().ask("SET key value");
-    let is_over = &AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        let _end_all = SetOnDrop(is_over);
-        for _ in 0..4 {
-            scope.spawn(|| {
-                let mut client = node.client();
-                while !is_over.load(Ordering::Relaxed) {
-                    assert_eq!(client.ask("GET key"), Value::bulk("value"));
-                }
-            });
-        }
-        // After a comparison, clients have left the kernel, or entered it.
-        until("both ways are compared", || count(&node, "comparisons") > 0 && count(&node, "latency_percent") > 0);
-    });
-    let shown = node.get("/kernel");
-    assert!(shown.contains("\"kernel_to_daemon\": ") && shown.contains("\"by\": \"measuring\""), "{shown}");
-}
-
 #[test]
 fn a_node_shows_whether_the_kernel_answers() {
     let _alone = crate::alone();

@@ -1,7 +1,8 @@
-//! The kernel checks no user: it must not answer clients that may not do everything that it answers.
+//! The kernel answers only the requests that the client's user may send.
 
 use std::fs;
 
+use dynomite_tests::resp::words;
 use dynomite_tests::{Client, Value, until};
 
 use crate::{adopted, count, node, taken_in, verdicts};
@@ -37,13 +38,11 @@ fn the_kernel_answers_only_users_that_may_ask() {
 
     let before = count(&node, "flows_adopted");
     ask_often(&mut node.client(), "-NOAUTH Authentication required.\r\n");
-    for (user, reply) in [("keys", SMALL), ("reads", "$-1\r\n")] {
-        let mut client = node.client();
-        assert_eq!(client.ask(&format!("AUTH {user} p")), Value::ok());
-        ask_often(&mut client, reply);
-    }
+    let mut client = node.client();
+    assert_eq!(client.ask("AUTH keys p"), Value::ok());
+    ask_often(&mut client, SMALL);
     assert_eq!(count(&node, "flows_adopted"), before);
-    for user in ["all", "most"] {
+    for user in ["all", "most", "reads"] {
         let mut client = node.client();
         assert_eq!(client.ask(&format!("AUTH {user} p")), Value::ok());
         let mut client = taken_in(&node, client, GET, "$-1\r\n");
@@ -54,4 +53,25 @@ fn the_kernel_answers_only_users_that_may_ask() {
         assert_eq!(verdicts(&node, "routed"), routed);
         until("it is released", || count(&node, "flows_now") == 0);
     }
+}
+
+#[test]
+fn a_flow_has_the_permissions_of_its_present_user() {
+    let (_alone, users) = (crate::alone(), tempfile::NamedTempFile::new().expect("a file"));
+    fs::write(&users, "user default on nopass ~* +@all\nuser app on >p ~app:* ~b?* +@read -strlen\n").expect("written");
+    let Some((datastore, node)) = node(&[&format!("acl_file: {}", users.path().display())]) else { return };
+    let mut client = adopted(&node);
+    // A pipeline leaves the flow in place.
+    client.send(&[words("AUTH app p"), words("GET app:1")].concat());
+    assert_eq!([client.reply(), client.reply()], [Value::ok(), Value::Null]);
+    let denied = ["GET k", "GET app", "GET xapp:1", "SET app:1 v", "STRLEN app:1"];
+    until("the kernel has judged the requests", || {
+        let before = ["routed", "not_permitted"].map(|reason| verdicts(&node, reason));
+        denied.iter().for_each(|line| assert!(client.ask(line).text().starts_with("NOPERM"), "{line}"));
+        assert!(client.ask("EXISTS app:1 k").is_error());
+        assert_eq!([client.ask("GET app:1"), client.ask("GET b1")], [Value::Null, Value::Null]);
+        ["routed", "not_permitted"].map(|reason| verdicts(&node, reason)) == [before[0] + 1, before[1] + 6]
+    });
+    assert_eq!(count(&node, "flows_released"), 0);
+    assert_eq!(datastore.client().ask("DBSIZE"), Value::Integer(0));
 }

@@ -21,6 +21,7 @@ const KERNELS: &[&str] = &[
     "--all-seconds=900",
     "--filter=client_shortcut::a_client_changes",
     "--filter=client_shortcut::requests_for",
+    "--filter=guard::jumbo",
     "--filter=guard::packets",
     "--filter=guard::strangers_cannot",
     "--filter=request_patterns::kernel_replies",
@@ -37,6 +38,7 @@ const KERNELS: &[&str] = &[
     "--filter=shortcut_replies",
     "--filter=shortcut_switched",
     "--filter=uploads::",
+    "--filter=users::a_flow",
 ];
 
 /// A sample of the applications. It leaves out RQ, which takes long, and the variants of Celery and Django.

@@ -191,8 +191,7 @@ pub struct KernelOptions {
     /// Zero: no limit.
     pub guard_syn_rate: u32,
     pub flows_max: usize,
-    /// `None`: the faster way is found by measuring.
-    pub busy_clients_max: Option<usize>,
+    pub busy_clients_max: usize,
     pub shortcut: bool,
     pub local_clients: LocalClients,
     pub cgroup: Option<PathBuf>,

@@ -434,9 +434,9 @@ pub const KERNEL: &[OptionRow] = rows! {
     "flows_max" Count(0, 65_536), Is("1024"),
         "Clients that the kernel may answer at one time. Each takes one more descriptor, and connection of the datastore.",
         |config, value| config.kernel.flows_max = value.number();
-    "busy_clients_max" Count(0, MAX), Absent("5"),
-        "With more clients than this that wait for an answer at the same time, the daemon answers all, except those on the local route. If not given, the node measures which is faster.",
-        |config, value| config.kernel.busy_clients_max = Some(value.number());
+    "busy_clients_max" Count(0, MAX), Is("8"),
+        "With more clients than this that wait for an answer at the same time, the daemon answers all, except those on the local route.",
+        |config, value| config.kernel.busy_clients_max = value.number();
     "shortcut" Flag, Is("false"),
         "Shared connections to the datastore go past TCP, from socket to socket.",
         |config, value| config.kernel.shortcut = value.flag();

@@ -57,7 +57,7 @@ fn the_defaults_are_the_documented_ones() {
     let largest = 512 << 20;
     assert!(config.request_bytes_max > largest && config.reply_bytes_max > largest);
     assert!(config.client_output_bytes_max > largest && config.datastore_queue_bytes_max > largest);
-    assert_eq!(config.kernel, KernelOptions { flows_max: 1024, ..KernelOptions::default() });
+    assert_eq!(config.kernel, KernelOptions { flows_max: 1024, busy_clients_max: 8, ..KernelOptions::default() });
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn keys_go_where_they_belong() {
         guard: GuardMode::Enforce,
         guard_syn_rate: 5,
         flows_max: 0,
-        busy_clients_max: Some(9),
+        busy_clients_max: 9,
         shortcut: true,
         local_clients: LocalClients::Auto,
         cgroup: Some("/c".into()),

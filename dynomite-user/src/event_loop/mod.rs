@@ -188,14 +188,9 @@ impl Worker {
             }
             PollToken::Listener(index) => self.accept(index),
             PollToken::PeerListener(index) => self.accept_peers(index),
-            token @ PollToken::Client(index) => {
-                // A peek would consume the error of a socket.
-                if !event.is_error() {
-                    self.sample_latency(index);
-                }
-                self.on_ready(token, readiness(event));
+            token @ (PollToken::Client(_) | PollToken::Datastore(_) | PollToken::Peer(_)) => {
+                self.on_ready(token, readiness(event))
             }
-            token @ (PollToken::Datastore(_) | PollToken::Peer(_)) => self.on_ready(token, readiness(event)),
             PollToken::Kernel(index) => self.on_flow(index),
         }
     }

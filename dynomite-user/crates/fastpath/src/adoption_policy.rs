@@ -1,4 +1,4 @@
-//! Decides which clients the kernel should serve: those that send small reads of local keys, one at a time. For all
+//! Decides which clients the kernel should serve: those that often send small reads of local keys, one at a time. For all
 //! others the daemon is cheaper, because it batches.
 //! Owns: the recent behaviour of one client. Pure: requests and the time are arguments.
 
@@ -11,9 +11,12 @@ use dynomite_base::Moment;
 pub enum ReadKind {
     /// One complete small request that the kernel could have answered, with no unanswered request before it.
     Routable,
-    /// The same, but one that only the daemon can answer.
+    /// One complete request that only the daemon can answer.
     Other,
-    /// Several requests, an incomplete or a large one, or one that changes the state of the connection.
+    /// Several complete requests.
+    Pipeline,
+    /// A request that changes the state of the connection, or more bytes than one TCP segment has. A retransmission of several
+    /// segments may overlap delivered bytes, which resets the connection of an adopted client.
     Unfit,
 }
 
@@ -26,9 +29,12 @@ pub struct AdoptionPolicy {
     came: Moment,
 }
 
-/// This many more routable requests than others are needed: an adoption costs as much as about ten requests.
-const SCORE_IN: u8 = 16;
-const SCORE_MAX: u8 = 32;
+/// A routed request saves about as much as passing so many others through the kernel's program costs.
+const ROUTABLE: u8 = 8;
+const PIPELINE: u8 = 4 * ROUTABLE;
+/// An adoption costs as much as about ten requests.
+const SCORE_IN: u8 = 16 * ROUTABLE;
+const SCORE_MAX: u8 = u8::MAX;
 const DELAY_FIRST: Duration = Duration::from_secs(1);
 const DELAYS_MAX: u8 = 6;
 /// An adoption that lasted this long was useful.
@@ -37,13 +43,13 @@ const STAY: Duration = Duration::from_secs(10);
 impl AdoptionPolicy {
     /// Counts data read by the daemon. The kernel has answered `routed` requests since the last call.
     pub fn on_read(&mut self, seen: ReadKind, routed: u64) {
-        let up = u8::try_from(routed.min(u64::from(SCORE_MAX))).unwrap_or(SCORE_MAX);
+        let up = u8::try_from(routed.saturating_mul(ROUTABLE.into())).unwrap_or(SCORE_MAX);
         self.score = match seen {
-            ReadKind::Routable => self.score.saturating_add(up).saturating_add(1),
+            ReadKind::Routable => self.score.saturating_add(up).saturating_add(ROUTABLE),
             ReadKind::Other => self.score.saturating_add(up).saturating_sub(1),
+            ReadKind::Pipeline => self.score.saturating_add(up).saturating_sub(PIPELINE),
             ReadKind::Unfit => 0,
-        }
-        .min(SCORE_MAX);
+        };
     }
 
     pub(crate) fn may_adopt(&self, now: Moment) -> bool {
@@ -86,13 +92,14 @@ impl AdoptionPolicy {
 mod tests {
     use super::*;
 
-    /// r routable, o other, u unfit: checks whether the client may be adopted at the end.
+    /// r routable, o other, p pipeline, u unfit: checks whether the client may be adopted at the end.
     fn check(reads: &str, may_adopt: bool) {
         let mut policy = AdoptionPolicy::default();
         for letter in reads.chars() {
             let seen = match letter {
                 'r' => ReadKind::Routable,
                 'o' => ReadKind::Other,
+                'p' => ReadKind::Pipeline,
                 _ => ReadKind::Unfit,
             };
             policy.on_read(seen, 0);
@@ -106,7 +113,10 @@ mod tests {
         check(&"r".repeat(15), false);
         check(&"r".repeat(16), true);
         check(&"rrro".repeat(8), true);
-        check(&"ro".repeat(100), false);
+        check(&"ro".repeat(19), true);
+        check(&"roooooooo".repeat(100), false);
+        check(&"rrrrrrrrp".repeat(4), true);
+        check(&"rrrrp".repeat(100), false);
         check(&("r".repeat(32) + "u"), false);
         check(&("r".repeat(32) + "u" + &"r".repeat(16)), true);
         check(&"o".repeat(100), false);

@@ -49,8 +49,6 @@ pub struct Busy {
     delay: Duration,
 }
 
-/// With more clients than this, the daemon is expected to be faster, until it was measured.
-pub const EXPECTED_MAX: usize = 5;
 /// The weight of one check in the average: the checks are a tenth of a second apart.
 const WEIGHT: f64 = 0.25;
 /// After this time with many clients, adopted clients leave the kernel at their next reply.

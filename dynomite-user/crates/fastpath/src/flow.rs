@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use dynomite_common::abi::Port;
 use dynomite_common::flow::{Armed, Slot};
 use dynomite_common::limits::{HEAD_BYTES, SEND_BUFFER_BYTES};
+use dynomite_common::permit::Permit;
 use mio::net::TcpStream;
 use socket2::SockRef;
 
@@ -371,6 +372,11 @@ impl Flow {
             (adopted.relay, adopted.handed_out) = (Some(Relay::rest(rest)), HandedOut::Part);
         }
         adopted.turns.turn(&view)
+    }
+
+    /// Call this before each `answered`, because a request that the daemon has answered may have changed the user.
+    pub fn set_permit(&self, permit: &Permit) {
+        self.slot_state().permit.set(permit);
     }
 
     /// All data read from the client is answered, and the replies are in the socket. The kernel may continue.

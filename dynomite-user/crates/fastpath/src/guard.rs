@@ -118,6 +118,8 @@ pub struct Guard {
     attached: Mutex<Vec<Attached>>,
     maps: Mutex<GuardMaps>,
     object: Ebpf,
+    /// The program of the object that this kernel has loaded.
+    name: &'static str,
 }
 
 struct GuardMaps {
@@ -146,8 +148,11 @@ impl Guard {
             .verifier_log_level(VerifierLogLevel::STATS)
             .load(OBJECT)
             .map_err(|error| not_read(&error))?;
-        let program: &mut Xdp = get(&mut object, program::GUARD)?;
-        program.load().map_err(|error| refused(program::GUARD, &error))?;
+        let mut load = |name| {
+            let program: &mut Xdp = get(&mut object, name)?;
+            program.load().map(|()| name).map_err(|error| refused(name, &error))
+        };
+        let name = load(program::GUARD_FRAGS).or_else(|_| load(program::GUARD))?;
         let maps = GuardMaps {
             published: Rules::default(),
             rules: take(&mut object, map::RULES)?,
@@ -155,9 +160,14 @@ impl Guard {
             counts: take(&mut object, map::GUARDED)?,
             past: BTreeMap::new(),
         };
-        let walked = walked(&object, program::GUARD);
+        let walked = walked(&object, name);
         let words = ProgramLog::of(&mut object);
-        Ok(Guard { walked, words, attached: Mutex::default(), maps: Mutex::new(maps), object })
+        Ok(Guard { walked, words, attached: Mutex::default(), maps: Mutex::new(maps), object, name })
+    }
+
+    /// Returns true if the program takes packets of several buffers, which jumbo frames are.
+    pub fn is_multi_buffer(&self) -> bool {
+        self.name == program::GUARD_FRAGS
     }
 
     /// Tests the program on this kernel with artificial packets. It changes the rules and members.
@@ -191,9 +201,12 @@ impl Guard {
         let linked = match place {
             Some(place) => self.link(index, place).map(|link| (place, link)),
             None => match self.link(index, XdpMode::Native) {
-                Err(NotAttached::Refused(..)) => {
-                    self.link(index, XdpMode::Generic).map(|link| (XdpMode::Generic, link))
-                }
+                Err(refusal @ NotAttached::Refused(..)) => self.link(index, XdpMode::Generic).map(|link| {
+                    let hint =
+                        if self.is_multi_buffer() { "" } else { "; jumbo frames need Linux 5.18 for native mode" };
+                    tracing::warn!("guard: generic mode turns GRO off for all traffic of {name} ({refusal}){hint}");
+                    (XdpMode::Generic, link)
+                }),
                 linked => linked.map(|link| (XdpMode::Native, link)),
             },
         };
@@ -294,7 +307,7 @@ impl Guard {
     }
 
     fn xdp(&self) -> io::Result<&Xdp> {
-        let program = self.object.program(program::GUARD).and_then(|program| program.try_into().ok());
+        let program = self.object.program(self.name).and_then(|program| program.try_into().ok());
         program.ok_or_else(|| io::Error::other("no program"))
     }
 

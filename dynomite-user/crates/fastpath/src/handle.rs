@@ -5,10 +5,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use dynomite_base::Moment;
-
-use super::busy::Concurrency;
-use super::choice::{LoadReport, ServedBy};
 use super::{AdoptError, FastPath, Flow, PendingSlots, RetiredSlot, lock};
 
 /// A worker's access to the fast path.
@@ -46,14 +42,6 @@ impl FastPathHandle {
         let before = std::mem::replace(&mut self.waiting, (average * 1e3) as i64);
         let change = self.waiting - before;
         (self.path.waiting.fetch_add(change, Ordering::Relaxed) + change) as f64 / 1e3
-    }
-
-    /// Reports what this worker has answered. Returns whether kernel or daemon answers from now on, or `None` if nothing is known of this load.
-    pub fn choose(&self, report: LoadReport, crowd: Concurrency, now: Moment) -> Option<ServedBy> {
-        let expected = if crowd >= Concurrency::Many { ServedBy::Daemon } else { ServedBy::Kernel };
-        let mut choice = lock(&self.path.choice);
-        choice.report(&LoadReport { worker: self.worker, ..report }, expected, now);
-        choice.way()
     }
 
     /// Starts a flow: connects to the datastore for one client. The connection starts with `greetings`, each of which

@@ -3,7 +3,7 @@
 //! length of a reply, the coordinator, configuration files.
 //!
 //! In reading order: `settings`, `load` (object → kernel), `handle` (a worker's part), `adoption` (one client's phases),
-//! `adoption_policy`, `busy`, `latency` and `choice` (which clients are adopted, and when the kernel is the faster way),
+//! `adoption_policy` and `busy` (which clients are adopted, and when the kernel is the faster way),
 //! `flow` (the system calls for it), `turn` (what the daemon may do with passed data), `relay` (long replies), `local`,
 //! `client_shortcut` and `hot` (clients on this kernel), `trust` (which parts are disabled, and for how long), `events`,
 //! `program_log`, `slots`, `descriptors`, `btf`, `sys`; and, independent of these, `guard`.
@@ -15,7 +15,6 @@ pub mod adoption;
 pub mod adoption_policy;
 mod btf;
 pub mod busy;
-pub mod choice;
 mod client_shortcut;
 mod cork;
 mod counts;
@@ -25,7 +24,6 @@ mod flow;
 pub mod guard;
 mod handle;
 pub mod hot;
-pub mod latency;
 mod load;
 mod local;
 mod object;
@@ -60,7 +58,6 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 pub use crate::object::LoadError;
 pub use adopt_error::AdoptError;
-use choice::Choice;
 pub use client_shortcut::ClientShortcut;
 use client_shortcut::local_route;
 pub use cork::{Corked, push};
@@ -75,7 +72,7 @@ use program_log::ProgramLog;
 pub use settings::{DatastoreProtocol, FastPathSettings, KernelRouting, OwnedKeys};
 pub use shortcut::Shortcut;
 use slots::Slots;
-pub use sys::{PausedReceive, idle_time};
+pub use sys::PausedReceive;
 use trust::Trust;
 pub use turn::{Turn, View};
 
@@ -111,8 +108,6 @@ pub struct FastPath {
     shortcut_on: AtomicBool,
     /// Clients of all workers that wait at the same time, on average, in thousandths.
     waiting: AtomicI64,
-    /// Whether the kernel or the daemon answers, for all workers: they share the datastore.
-    choice: Mutex<Choice>,
     /// The last time at which the datastore answered on any flow.
     answered_at: AtomicU64,
     /// Until this time, the kernel is reported as answering.
@@ -152,7 +147,6 @@ impl FastPath {
             pairs: Mutex::new(Slots::new(SHORTCUTS_MAX)),
             shortcut_on: AtomicBool::new(false),
             waiting: AtomicI64::new(0),
-            choice: Mutex::default(),
             answered_at: AtomicU64::new(0),
             serves_until: AtomicU64::new(0),
             route_trust: Mutex::default(),
@@ -221,11 +215,6 @@ impl FastPath {
     /// Adds a worker to `ProgramConfig::lagging`, or removes it. Requests that arrive after this call obey it.
     pub fn set_lagging(&self, is_lagging: bool) {
         self.loaded.config()[0].lagging.add(if is_lagging { 1 } else { u64::MAX });
-    }
-
-    /// Returns what was measured of both ways.
-    pub fn choice(&self) -> Choice {
-        lock(&self.choice).clone()
     }
 
     /// Returns how many clients of all workers wait for an answer at the same time, on average.

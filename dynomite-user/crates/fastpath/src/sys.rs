@@ -7,7 +7,6 @@ use std::mem::{MaybeUninit, size_of};
 use std::ops::Deref;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::ptr::{self, NonNull};
-use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use dynomite_common::abi::{ProgramConfig, Table};
@@ -328,14 +327,6 @@ fn get_option<T>(fd: RawFd, level: i32, name: i32) -> io::Result<T> {
 
 fn check(result: libc::c_int) -> io::Result<()> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
-}
-
-/// Returns the idle time of the machine. `None` if `/proc/uptime` is hidden.
-pub fn idle_time() -> Option<super::choice::IdleTime> {
-    // SAFETY: the call has no pointers and changes nothing.
-    static PROCESSORS: LazyLock<f64> = LazyLock::new(|| unsafe { libc::sysconf(libc::_SC_NPROCESSORS_ONLN) } as f64);
-    let seconds = std::fs::read_to_string("/proc/uptime").ok()?.split_whitespace().nth(1)?.parse().ok()?;
-    Some(super::choice::IdleTime { processors: *PROCESSORS, seconds })
 }
 
 #[cfg(test)]

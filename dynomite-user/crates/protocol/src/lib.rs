@@ -46,8 +46,6 @@ pub fn commands(protocol: Protocol) -> impl Iterator<Item = &'static commands::C
 
 /// All commands that the kernel may answer in any configuration, with the numbers by which it knows them.
 pub fn kernel_commands(protocol: Protocol) -> impl Iterator<Item = (u32, &'static commands::Command)> {
-    // The kernel checks no user, so it serves only those that may send all of these. RESTORE would keep out users without
-    // the category @dangerous, which are common.
     (0..).zip(
         commands(protocol)
             .filter(|command| (command.fast || command.fast_alone) && !command.has(commands::Flags::DANGEROUS)),

@@ -6,7 +6,6 @@ use std::array;
 use dynomite_base::stats::render::{Section, Sections};
 use dynomite_base::{Histogram, Stat, Stats};
 use dynomite_common::reason::{Answers, Reason, Tally};
-use dynomite_fastpath::choice::{LoadHistory, ServedBy};
 use dynomite_fastpath::{FastPath, probe};
 use dynomite_protocol::{Command, Kind, Protocol, kernel_commands};
 use serde_json::json;
@@ -103,31 +102,13 @@ fn rounded(number: f64) -> f64 {
 }
 
 impl Kernel {
-    /// The choice between kernel and daemon for the present load, and the measurements of each load.
     fn describe_choice(&self, path: &FastPath) -> serde_json::Value {
-        let (choice, now) = (path.choice(), self.clock.now());
-        let answered_by = if path.serves(now) { ServedBy::Kernel } else { ServedBy::Daemon }.name();
-        if let Some(busy_clients_max) = self.config.kernel.busy_clients_max {
-            return json!({ "by": "busy_clients_max", "busy_clients_max": busy_clients_max, "answered_by": answered_by });
-        }
-        let measured = choice.known().map(|(load, known)| {
-            let (least, most) = load.clients();
-            json!({
-                "clients_min": least,
-                "clients_max": most,
-                "replies": load.size(),
-                "chosen": known.way.name(),
-                "kernel_to_daemon": known.ratio().map(rounded),
-                "cpu_kernel_to_daemon": known.cpu_ratio().map(rounded),
-                "latency_kernel_to_daemon": known.latency_ratio().map(rounded),
-                "comparisons": known.comparisons,
-                "is_present": choice.load(now) == Some(load),
-            })
-        });
         json!({
-            "by": "measuring",
-            "answered_by": answered_by,
-            "measured": measured.collect::<Vec<_>>(),
+            "by": "busy_clients_max",
+            "busy_clients_max": self.config.kernel.busy_clients_max,
+            "answered_by": if path.serves(self.clock.now()) { "kernel" } else { "daemon" },
+            // Release fac568f has this field.
+            "measured": [],
         })
     }
 
@@ -212,29 +193,12 @@ impl Sections for Kernel {
             "1 if the kernel has answered a request in the last second",
             proven.path.serves(now).into(),
         );
-        if self.config.kernel.busy_clients_max.is_none() {
-            let choice = proven.path.choice();
-            let present = choice.load(now).and_then(|load| choice.known().find(|(known, _)| *known == load));
-            let percent = |ratio: fn(&LoadHistory) -> Option<f64>| {
-                present.and_then(|(_, known)| ratio(&known)).map_or(0, |ratio| (ratio * 100.0).round() as u64)
-            };
-            section.gauge(
-                "speed_percent",
-                "the kernel's throughput relative to the daemon's, at the present load; 0: not measured",
-                percent(LoadHistory::ratio),
-            );
-            section.gauge(
-                "cpu_percent",
-                "processor time of a request with the kernel relative to that with the daemon; 0: not measured",
-                percent(LoadHistory::cpu_ratio),
-            );
-            section.gauge(
-                "latency_percent",
-                "time that a request spends at the node with the kernel relative to that with the daemon; 0: not measured",
-                percent(LoadHistory::latency_ratio),
-            );
-            section.counter("comparisons", "comparisons of the kernel with the daemon", choice.comparisons());
+        // Release fac568f has these metrics, in which 0 means that nothing was measured.
+        const OBSOLETE: &str = "obsolete, and always 0";
+        for name in ["speed_percent", "cpu_percent", "latency_percent"] {
+            section.gauge(name, OBSOLETE, 0);
         }
+        section.counter("comparisons", OBSOLETE, 0);
         for (name, value, help) in proven.path.counts().all() {
             section.event(name, help, value);
         }

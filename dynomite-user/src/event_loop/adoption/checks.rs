@@ -1,10 +1,10 @@
 //! Checks of all flows of a worker: their counters, stalls, and the descriptors that they take.
 
-use dynomite_base::Stat;
+use std::time::Duration;
+
 use dynomite_fastpath::DescriptorLimit;
 use dynomite_fastpath::adoption::{AdoptionEvent, FlowCheck};
 use dynomite_fastpath::busy::Concurrency;
-use dynomite_fastpath::choice::KernelReplies;
 use dynomite_protocol::resp::session::Totals;
 use dynomite_proxy::connection::backpressure::WAITING_BYTES_MAX;
 use dynomite_proxy::coordinator::ClientId;
@@ -27,12 +27,12 @@ pub(in crate::event_loop) impl Worker {
     fn watch_flows(&mut self) {
         let Some(fast) = &mut self.fast_path else { return };
         let mut checked = Vec::with_capacity(fast.slots.len());
-        let mut in_kernel = KernelReplies::default();
+        let mut waited = Duration::ZERO;
         let mut datastore_replies = 0;
         for &index in fast.slots.values() {
             let Some(client) = self.io.clients.get_mut(index) else { continue };
             let skips_tcp = client.adoption.skips_tcp(fast.handle.path());
-            let ClientAdoption { state, flow: Some(flow), counted_in, .. } = &mut client.adoption else { continue };
+            let ClientAdoption { state, flow: Some(flow), .. } = &mut client.adoption else { continue };
             let view = flow.view();
             let answered = state.take_traffic(&view);
             checked.push((index, answered.replies == 0));
@@ -45,25 +45,14 @@ pub(in crate::event_loop) impl Worker {
                 (flow.last_command(), answered.replies),
                 self.io.now,
             );
-            if skips_tcp {
-                continue;
-            }
-            in_kernel.waited += state.waited(&view);
-            in_kernel.replies += answered.replies;
-            in_kernel.bytes += answered.bytes_out;
-            if let Some(measuring) = fast.measuring.as_mut().filter(|_| answered.replies > 0) {
-                measuring.count(counted_in);
+            if !skips_tcp {
+                waited += state.waited(&view);
             }
         }
-        let average = fast.handle.share_average(fast.busy.check(in_kernel.waited, self.io.now));
-        let before = fast.crowd();
+        let average = fast.handle.share_average(fast.busy.check(waited, self.io.now));
+        let before = fast.busy.crowd();
         fast.busy.judge(average, self.io.now);
-        if let Some(measuring) = &mut fast.measuring {
-            let all = (self.stats.get(Stat::client_replies), self.stats.get(Stat::client_bytes_out));
-            let report = measuring.report(in_kernel, all, dynomite_fastpath::idle_time(), self.io.now);
-            measuring.way = fast.handle.choose(report, fast.busy.crowd(), self.io.now);
-        }
-        if before < Concurrency::Many && fast.crowd() >= Concurrency::Many {
+        if before < Concurrency::Many && fast.busy.crowd() >= Concurrency::Many {
             fast.handle.path().counts().crowded();
         }
         if checked.iter().any(|(_, is_idle)| !is_idle) {

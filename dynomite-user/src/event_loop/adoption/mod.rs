@@ -13,21 +13,20 @@ pub(super) mod shortcuts;
 
 use std::collections::HashMap;
 use std::io;
-use std::net::UdpSocket;
 use std::os::fd::AsFd;
 
 use dynomite_base::Stat;
 use dynomite_fastpath::adoption::{Adoption, AdoptionContext, AdoptionEvent};
 use dynomite_fastpath::adoption_policy::ReadKind;
-use dynomite_fastpath::busy::{self, Busy, Concurrency};
-use dynomite_fastpath::choice::{Measuring, ServedBy};
-use dynomite_fastpath::{FastPathHandle, Flow, FlowProgress, ProtocolVersion, Turn, latency, push};
+use dynomite_fastpath::busy::{Busy, Concurrency};
+use dynomite_fastpath::{FastPathHandle, Flow, FlowProgress, ProtocolVersion, Turn, push};
 use dynomite_protocol::resp::encode;
 use dynomite_protocol::{Command, Routing, Stateful};
 use dynomite_proxy::connection::peer_server::Role;
 use dynomite_proxy::connection::read_state::SocketInput;
 use dynomite_proxy::coordinator::ClientId;
 use easy_ext::ext;
+use socket2::SockRef;
 
 use super::{READS_PER_WAKEUP, Worker};
 use crate::net::stream::Stream;
@@ -41,9 +40,6 @@ pub struct WorkerFastPath {
     slots: HashMap<u32, usize>,
     events: Vec<u32>,
     busy: Busy,
-    measuring: Option<Measuring>,
-    /// Only while measuring. Without it, the daemon's latency may be unknown.
-    _timestamps: Option<UdpSocket>,
     local: WorkerLocal,
     shortcuts: Shortcuts,
     /// This worker is counted in `FastPath::set_lagging`.
@@ -57,8 +53,8 @@ pub struct ClientAdoption {
     flow: Option<Box<Flow>>,
     /// True if it is counted in `WorkerFastPath::busy`.
     is_waiting: bool,
-    /// Is it counted in `Measuring::clients`? The number of the report, plus one.
-    counted_in: u32,
+    /// The maximum segment size of its connection, once that was needed.
+    segment_bytes: Option<u16>,
     locality: Locality,
     shortcut: ShortcutUse,
     /// See `Worker::output_must_wait`.
@@ -67,9 +63,9 @@ pub struct ClientAdoption {
 
 /// The kernel does not route larger requests: it parses only the first 512 bytes.
 const SMALL_BYTES: usize = 512;
+
 impl WorkerFastPath {
-    /// Without `busy_max`, measurements decide between kernel and daemon.
-    fn new(handle: FastPathHandle, busy_max: Option<usize>) -> WorkerFastPath {
+    fn new(handle: FastPathHandle, busy_max: usize) -> WorkerFastPath {
         WorkerFastPath {
             handle,
             slots: HashMap::new(),
@@ -77,17 +73,7 @@ impl WorkerFastPath {
             shortcuts: Shortcuts::default(),
             is_lagging: false,
             events: Vec::new(),
-            busy: Busy::new(busy_max.unwrap_or(busy::EXPECTED_MAX)),
-            measuring: busy_max.is_none().then(Measuring::default),
-            _timestamps: busy_max.is_none().then(latency::keep_timestamps_on).and_then(Result::ok),
-        }
-    }
-
-    fn crowd(&self) -> Concurrency {
-        match self.measuring.as_ref().and_then(|measuring| measuring.way) {
-            None => self.busy.crowd(),
-            Some(ServedBy::Kernel) => Concurrency::Few,
-            Some(ServedBy::Daemon) => Concurrency::ManyForLong,
+            busy: Busy::new(busy_max),
         }
     }
 
@@ -105,6 +91,11 @@ impl ClientAdoption {
     /// Are replies to be held until the flush, which is when the kernel is notified of them?
     pub fn has_flow(&self) -> bool {
         self.flow.is_some()
+    }
+
+    fn fits_in_segment(&mut self, bytes: usize, stream: &Stream) -> bool {
+        let ask = || SockRef::from(&stream.as_fd()).tcp_mss().map_or(0, |bytes| bytes as u16);
+        bytes <= SMALL_BYTES || bytes <= usize::from(*self.segment_bytes.get_or_insert_with(ask))
     }
 
     pub fn has_shortcut(&self) -> bool {
@@ -148,19 +139,6 @@ pub(super) impl Worker {
         }
     }
 
-    /// A client is about to be read.
-    fn sample_latency(&mut self, index: usize) {
-        let Some(measuring) = self.fast_path.as_mut().and_then(|fast| fast.measuring.as_mut()) else { return };
-        if measuring.sampler.is_due()
-            && let Some(client) = self.io.clients.get(index)
-            && matches!((&client.role, &client.stream), (Role::Client, Stream::Tcp(_)))
-            && !client.adoption.is_adopted()
-            && let Some(age) = latency::age_of_input(client.stream.as_fd())
-        {
-            measuring.sampler.begin(index, self.host.clock.now() - age);
-        }
-    }
-
     /// Passes an event to a client's adoption, and executes the resulting actions. Returns true if the kernel must be
     /// notified after everything is written.
     fn step(&mut self, index: usize, event: AdoptionEvent) -> bool {
@@ -176,7 +154,7 @@ pub(super) impl Worker {
         let is_plain = client.private.is_none() && matches!(client.stream, Stream::Tcp(_));
         let may_answer = fast.handle.path().is_open() && is_plain;
         let version = if may_answer { self.coordinator.kernel_may_answer(ClientId(index as u32)) } else { None };
-        let crowd = if client.adoption.skips_tcp(fast.handle.path()) { Concurrency::Few } else { fast.crowd() };
+        let crowd = if client.adoption.skips_tcp(fast.handle.path()) { Concurrency::Few } else { fast.busy.crowd() };
         Some(AdoptionContext {
             now: self.io.now,
             version: version.map(number),
@@ -215,25 +193,22 @@ pub(super) impl Worker {
         if is_waiting && !std::mem::replace(&mut client.adoption.is_waiting, true) {
             fast.busy.begin();
         }
-        if let Some(measuring) = &mut fast.measuring {
-            measuring.count(&mut client.adoption.counted_in);
-            if !is_waiting && client.outbox.is_empty() {
-                measuring.sampler.cancel(index);
-            }
-        }
         // In a ring most writes may belong to other nodes, so they are no reason to adopt a client.
         let topology = self.coordinator.topology();
         let adopts_writers = || topology.is_alone() && self.control.kernel_may_write(topology);
         let seen = match command {
-            Some(command) if requests == 1 && is_whole && bytes <= SMALL_BYTES => match command.routing {
-                // All others may change the state of the connection.
-                Routing::Node if !matches!(command.name, "ping" | "echo") => ReadKind::Unfit,
-                Routing::Stateful(_) => ReadKind::Unfit,
-                // The kernel knows the command and passed it to the daemon for another reason.
-                _ if client.adoption.is_adopted() => ReadKind::Other,
-                _ if command.fast || command.fast_alone && adopts_writers() => ReadKind::Routable,
-                _ => ReadKind::Other,
-            },
+            Some(command) if is_whole && client.adoption.fits_in_segment(bytes, &client.stream) => {
+                match command.routing {
+                    // All others may change the state of the connection.
+                    Routing::Node if !matches!(command.name, "ping" | "echo") => ReadKind::Unfit,
+                    Routing::Stateful(_) => ReadKind::Unfit,
+                    _ if requests > 1 => ReadKind::Pipeline,
+                    // The kernel has passed it to the daemon, or would.
+                    _ if client.adoption.is_adopted() || bytes > SMALL_BYTES => ReadKind::Other,
+                    _ if command.fast || command.fast_alone && adopts_writers() => ReadKind::Routable,
+                    _ => ReadKind::Other,
+                }
+            }
             _ => ReadKind::Unfit,
         };
         let sent = client.adoption.flow.as_ref().map_or(0, |flow| flow.view().sent);
@@ -251,9 +226,6 @@ pub(super) impl Worker {
         }
         if std::mem::take(&mut client.adoption.is_waiting) {
             fast.busy.end();
-        }
-        if let Some(measuring) = &mut fast.measuring {
-            measuring.sampler.end(index, || self.host.clock.now());
         }
     }
 
@@ -357,7 +329,10 @@ pub(super) impl Worker {
     /// All replies of an adopted client are in its socket, the last bytes not sent yet.
     fn confirm_replies(&mut self, index: usize) {
         let Some(client) = self.io.clients.get_mut(index) else { return };
-        if let Some(flow) = &mut client.adoption.flow {
+        if let Some(flow) = &mut client.adoption.flow
+            && let Some(permit) = self.coordinator.user_of(ClientId(index as u32)).and_then(|user| user.permit())
+        {
+            flow.set_permit(permit);
             flow.answered();
         }
         let _ = push(&client.stream);

@@ -199,7 +199,7 @@ impl Session {
 
     /// Returns true if the client may send every command that the kernel answers.
     pub fn suits_kernel(&self) -> bool {
-        self.is_authenticated && self.user.suits_kernel() && self.database.is_first() && self.tracking.is_none()
+        self.is_authenticated && self.user.permit().is_some() && self.database.is_first() && self.tracking.is_none()
     }
 
     /// Returns why the client may not send this request. Check every request before it is processed.

@@ -12,13 +12,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use dynomite_base::hex;
+use dynomite_common::permit::Permit;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 
+use crate::Database;
 use crate::commands::Command;
 use crate::request::Request;
 use crate::resp::glob::matches;
-use crate::{Database, Protocol, kernel_commands};
 pub use rules::Denied;
 use rules::Selector;
 
@@ -66,7 +67,7 @@ pub struct User {
     /// The first one has the rules outside of parentheses. A request is permitted if one of them permits it.
     selectors: Vec<Selector>,
     trusts_scripts: bool,
-    suits_kernel: bool,
+    permit: Option<Permit>,
     /// Its requests must be checked: it may not do everything, or was changed.
     is_limited: AtomicBool,
     /// It was changed or removed, so that its clients must log in again.
@@ -155,7 +156,7 @@ impl User {
             sanitizes: "",
             selectors: vec![Selector::default()],
             trusts_scripts: false,
-            suits_kernel: false,
+            permit: None,
             is_limited: AtomicBool::new(true),
             is_revoked: AtomicBool::new(false),
         }
@@ -167,7 +168,7 @@ impl User {
             needs_no_password: password.is_none(),
             passwords: password.iter().map(|password| hash(password.as_bytes())).collect(),
             selectors: vec![Selector::everything()],
-            suits_kernel: true,
+            permit: Some(Permit::default()),
             is_limited: AtomicBool::new(false),
             ..User::new(DEFAULT.to_owned())
         }
@@ -211,10 +212,7 @@ impl User {
         let mut known = BTreeSet::new();
         user.passwords.retain(|password| known.insert(*password));
         user.is_limited = AtomicBool::new(!user.selectors.iter().any(Selector::permits_everything));
-        let may_use = |selector: &Selector| {
-            kernel_commands(Protocol::Resp).all(|(_, command)| selector.permits_on_all_keys(command))
-        };
-        user.suits_kernel = user.selectors.iter().any(may_use);
+        user.permit = user.selectors.iter().find_map(Selector::permit_for_kernel);
         Ok(user)
     }
 
@@ -309,9 +307,9 @@ impl User {
         !self.is_limited() || !self.is_revoked() && self.selectors.iter().any(|selector| selector.may_read(key))
     }
 
-    /// Returns true if it may send every command that the kernel answers, with every key. The kernel checks no user.
-    pub fn suits_kernel(&self) -> bool {
-        self.suits_kernel && !self.is_revoked()
+    /// Returns the requests of this user that the kernel may answer.
+    pub fn permit(&self) -> Option<&Permit> {
+        self.permit.as_ref().filter(|_| !self.is_revoked())
     }
 
     /// Returns true if it may send this command with every key.

@@ -4,10 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
+use dynomite_common::permit::Permit;
+
 use crate::commands::{Command, Flags, Needs, Routing, Stateful, Topic};
 use crate::request::Request;
 use crate::resp::commands::{COMMANDS, CONTAINERS};
 use crate::resp::{glob, introspection, learned};
+use crate::{Kind, Protocol, kernel_commands};
 
 /// Why a request is denied.
 #[derive(Clone, Copy, Debug)]
@@ -60,6 +63,12 @@ struct KeyPattern {
     reads: bool,
     writes: bool,
     pattern: String,
+}
+
+impl KeyPattern {
+    fn prefix(&self) -> Option<&str> {
+        self.pattern.strip_suffix('*').filter(|prefix| !prefix.contains(['*', '?', '[', '\\']))
+    }
 }
 
 /// A bit for each row of the command table.
@@ -286,6 +295,15 @@ impl Selector {
 
     pub(crate) fn permits_on_all_keys(&self, command: &Command) -> bool {
         self.permits(command) && self.has_all_keys
+    }
+
+    /// Returns the part of these rules that the kernel can check: patterns of the form `prefix*`.
+    pub(crate) fn permit_for_kernel(&self) -> Option<Permit> {
+        let readable = || self.keys.iter().filter(|key| key.reads).filter_map(|key| Some((key.prefix()?, key.writes)));
+        let writes = readable().all(|(_, writes)| writes);
+        let is_permitted = |command: &Command| self.permits(command) && (writes || command.kind == Kind::Read);
+        let commands = kernel_commands(Protocol::Resp).filter(|(_, command)| is_permitted(command));
+        Permit::new(commands.map(|(number, _)| number), readable().map(|(prefix, _)| prefix.as_bytes()))
     }
 
     pub(crate) fn may_read(&self, key: &[u8]) -> bool {

@@ -174,11 +174,30 @@ fn a_dry_run_says_what_would_happen() {
 
 /// The kernel checks no user, so it serves only those that may send everything that it answers.
 #[test]
-fn users_of_the_kernel() {
-    let suits = |rules: &str| parse(&format!("user a {rules}")).get(b"a").expect("a").suits_kernel();
-    assert!(suits("on ~* +@all") && suits("on ~* &* +@all -@dangerous") && suits("on (~* +@all)"));
-    assert!(!suits("on ~a* +@all") && !suits("on %R~* +@all") && !suits("on ~* +@read") && !suits("on ~* +@all -get"));
-    assert!(Users::default().of_new_clients().suits_kernel());
+fn the_kernel_allows_no_more_than_the_rules() {
+    // The letters say which of GET a1, SET a1, GET b1 and SET b1 the kernel may answer.
+    let check = |rules: &str, expected: &str| {
+        let (users, slot) = (parse(&format!("user a on {rules}")), Permit::<dynomite_common::flow::Count>::default());
+        let has_permit = users.get(b"a").expect("a").permit().map(|permit| slot.set(permit)).is_some();
+        let letter = |(name, key): (&str, &[u8; 2])| {
+            let (number, _) =
+                crate::kernel_commands(crate::Protocol::Resp).find(|(_, row)| row.name == name).expect(name);
+            if has_permit && slot.allows(number, 2, |at| key[at % 2]) { 'y' } else { 'n' }
+        };
+        let requests = [("get", b"a1"), ("set", b"a1"), ("get", b"b1"), ("set", b"b1")];
+        assert_eq!(String::from_iter(requests.map(letter)), expected, "{rules}");
+    };
+    ["~* +@all", "~* &* +@all -@dangerous", "(~* +@all)", "~a* ~b* +@all"]
+        .iter()
+        .for_each(|rules| check(rules, "yyyy"));
+    ["%R~* +@all", "~* +@read", "~a* %R~b* +@all"].iter().for_each(|rules| check(rules, "ynyn"));
+    ["~a* +@all", "~a* %W~b* +@all", "~a* ~b?x* +@all"].iter().for_each(|rules| check(rules, "yynn"));
+    ["~a +@all", "~[b]x* +@all", "~*x* +@all", "~a\\* +@all", "~*", "+@all (~*)"]
+        .iter()
+        .for_each(|rules| check(rules, "nnnn"));
+    check("~* +@all -get", "nyny");
+    check("~a* +get (~b* +set)", "ynnn");
+    assert_eq!(Users::default().of_new_clients().permit(), Some(&Permit::default()));
 }
 
 #[test]
@@ -188,6 +207,6 @@ fn users_that_change_are_revoked() {
     let clients = ["a", "b", "c", "default"].map(|name| before.get(name.as_bytes()).expect(name).clone());
     after.succeed(&before);
     assert_eq!(clients.each_ref().map(|user| user.is_revoked()), [false, true, true, false]);
-    assert!(clients[1].is_limited() && !clients[1].suits_kernel());
+    assert!(clients[1].is_limited() && clients[1].permit().is_none());
     assert!(Arc::ptr_eq(after.get(b"a").expect("a"), &clients[0]));
 }

@@ -27,7 +27,7 @@ pub struct WorkerSettings {
     pub only_members: bool,
     /// If more clients than this send requests at the same time, the daemon answers requests that the kernel could
     /// answer.
-    pub busy_clients_max: Option<usize>,
+    pub busy_clients_max: usize,
     /// Connect to the datastore at the start, not at the first request.
     pub preconnect: bool,
     pub timeout: Duration,

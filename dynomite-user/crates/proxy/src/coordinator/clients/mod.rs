@@ -22,6 +22,7 @@ use std::sync::Arc;
 
 use dynomite_base::{Moment, Stat};
 use dynomite_protocol::memcache::QuietMode;
+use dynomite_protocol::resp::acl::User;
 use dynomite_protocol::resp::encode::Version;
 use dynomite_protocol::resp::resp3;
 use dynomite_protocol::resp::session::{Mute, Session, Totals};
@@ -218,8 +219,8 @@ impl Coordinator {
     }
 
     /// Returns the protocol version if the kernel may answer this client's simple reads of local keys. It may not if a
-    /// request needs several replicas or more than a datastore, or if the client's user may not send all that the kernel
-    /// answers.
+    /// request needs several replicas or more than a datastore, or if the client's user may send nothing that the kernel
+    /// can check.
     pub fn kernel_may_answer(&self, client: ClientId) -> Option<Version> {
         let state = self.clients.get(client.0 as usize)?.as_ref()?;
         let is_plain = state.requester == Requester::Client
@@ -228,6 +229,10 @@ impl Coordinator {
             && state.session.suits_kernel();
         let one_is_enough = self.topology.is_alone() || state.read_level == ConsistencyLevel::DcOne;
         (is_plain && one_is_enough).then(|| state.session.version())
+    }
+
+    pub fn user_of(&self, client: ClientId) -> Option<&User> {
+        Some(self.clients.get(client.0 as usize)?.as_ref()?.session.user())
     }
 
     /// The client sends nothing more. Its earlier requests are still handled.

@@ -1,0 +1,74 @@
+//! The kernel keeps answering the reads of a client whose other requests need the daemon.
+
+use std::fs;
+
+use dynomite_tests::resp::words;
+use dynomite_tests::{Client, Cluster, Random, Shape, Value, random};
+
+use crate::{FORCED, count, taken_in, verdicts};
+
+const REQUESTS: usize = 1000;
+const USERS: &str = "user default on nopass ~* +@all\nuser app on >p ~app:* +@all\nuser reader on >p ~* +@read\n";
+
+/// Sends what a client sends before the read with this number.
+type Other = fn(&mut Client, usize);
+
+fn write(client: &mut Client, number: usize, bytes: usize) {
+    if number.is_multiple_of(9) {
+        assert_eq!(client.call(["SET", "app:written", &"v".repeat(bytes)]), Value::ok());
+    }
+}
+
+fn pipeline(client: &mut Client, number: usize) {
+    if number.is_multiple_of(100) {
+        client.send(&words("GET app:none").repeat(16));
+        (0..16).for_each(|_| assert_eq!(client.reply(), Value::Null));
+    }
+}
+
+fn check(nodes: usize, rows: &[(&str, &str, Other)]) {
+    let (_alone, users) = (crate::alone(), tempfile::NamedTempFile::new().expect("a file"));
+    fs::write(&users, USERS).expect("written");
+    let shape = Shape::log(1, 2, nodes).line(&format!("acl_file: {}", users.path().display()));
+    let (Some(_), Some(mut cluster)) = (crate::cgroup(), Cluster::start(shape)) else { return };
+    cluster.members[0].node.settings.lines.push(FORCED.to_owned());
+    cluster.members[0].node.restart();
+    cluster.until_led();
+    let (node, mut random) = (&cluster.members[0].node, Random::from_seed(random::seed()));
+    let is_own = |key: &String| cluster.owners(key)[0] == 0;
+    for (traffic, user, other) in rows {
+        let keys: Vec<String> = (0..REQUESTS).map(|_| format!("app:{}", random.below(10_000))).collect();
+        let own: Vec<&String> = keys.iter().filter(|key| is_own(key)).collect();
+        let mut client = node.client();
+        assert_eq!(client.ask(&format!("AUTH {user} p")), Value::ok());
+        let read = String::from_utf8(words(&format!("GET {}", own[0]))).expect("text");
+        let mut client = taken_in(node, client, &read, "$-1\r\n");
+        let (before, adoptions) = (verdicts(node, "routed"), count(node, "flows_adopted"));
+        for (number, key) in keys.iter().enumerate() {
+            other(&mut client, number);
+            assert_eq!(client.ask(&format!("GET {key}")), Value::Null);
+        }
+        let percent = 100 * (verdicts(node, "routed") - before) / own.len() as u64;
+        println!("{traffic}: the kernel answered {percent} % of the reads of the node's keys");
+        assert!(percent >= 95, "{traffic}: {percent} %");
+        assert_eq!(count(node, "flows_adopted"), adoptions, "{traffic}");
+    }
+}
+
+#[test]
+fn other_requests_leave_a_flow_in_place() {
+    let rows: [(&str, &str, Other); 6] = [
+        ("writes of 100 B", "default", |client, number| write(client, number, 100)),
+        ("writes of 1 KB", "default", |client, number| write(client, number, 1024)),
+        ("pipelines", "default", pipeline),
+        ("PING before each request", "default", |client, _| assert_eq!(client.ask("PING").text(), "PONG")),
+        ("a user with ~app:*", "app", |client, number| write(client, number, 100)),
+        ("a user with +@read", "reader", |_, _| {}),
+    ];
+    check(1, &rows);
+}
+
+#[test]
+fn keys_of_other_nodes_leave_a_flow_in_place() {
+    check(3, &[("three nodes in a rack", "default", |client, number| write(client, number, 100))]);
+}
