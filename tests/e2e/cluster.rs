@@ -20,6 +20,7 @@ mod load;
 mod log;
 mod log_choice;
 mod log_rings;
+mod mixed_versions;
 mod one_rack;
 mod order;
 mod partitions;

@@ -1,6 +1,7 @@
 //! A cluster for tests: datacenters of racks of nodes, each with its own datastore.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 
 use dynomite_ring::HashKind;
 
@@ -98,15 +99,26 @@ impl Cluster {
 
     /// The same, with these nodes instead of those of the shape.
     pub fn start_at(shape: Shape, places: Vec<Placement>, lan: Option<&Lan>) -> Option<Cluster> {
+        Cluster::launch(shape, &places, lan, &[])
+    }
+
+    /// Starts a cluster whose first members have these programs as their datastores.
+    pub fn start_with_programs(shape: Shape, programs: &[PathBuf]) -> Option<Cluster> {
+        let places = places(&shape);
+        Cluster::launch(shape, &places, None, programs)
+    }
+
+    fn launch(shape: Shape, places: &[Placement], lan: Option<&Lan>, programs: &[PathBuf]) -> Option<Cluster> {
         let mut members = Vec::new();
         for (number, place) in places.iter().enumerate() {
             let machine = lan.map(|lan| lan.machines()[number].clone());
-            let datastore = match (shape.embedded, &machine) {
+            let mut datastore = match (shape.embedded, &machine) {
                 (true, _) => None,
                 (false, None) => Some(Datastore::start(shape.kind)?),
                 (false, Some((host, netns))) => Some(Datastore::start_at(shape.kind, &[], *host, Some(netns.clone()))?),
             };
-            let mut settings = settings(&shape, place, &places, datastore.as_ref());
+            datastore.iter_mut().zip(programs.get(number)).for_each(|(one, program)| one.restart_as(program.clone()));
+            let mut settings = settings(&shape, place, places, datastore.as_ref());
             settings.netns = machine.map(|(_, netns)| netns);
             // A single node serves only the keys that it owns, so all nodes are started before any is waited for.
             members.push(Member { place: place.clone(), node: Node::start_unchecked(settings), datastore });

@@ -158,6 +158,10 @@ fn replication(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
             };
             found.problem(address, "its replicas have no leader, so quorum levels fail", action);
         }
+        if log.keys_refused > 0 {
+            let finding = format!("its datastore refuses {} keys", log.keys_refused);
+            found.problem(address, finding, "read the node's log, and upgrade that datastore or delete the keys");
+        }
         if log.state.ends_with("FULL") {
             found.problem(address, "its log is full, so writes fail", "bring back the missing replicas");
         }

@@ -8,6 +8,7 @@ use anyhow::{Context as _, bail};
 use dynomite_base::{ConfiguredAddress, HostPort};
 use dynomite_log::Value;
 use dynomite_protocol::Database;
+use dynomite_protocol::resp::dump::{Format, readable_by};
 use dynomite_replication::Conversation;
 
 use crate::config::{Config, DatastoreTlsOptions};
@@ -91,6 +92,7 @@ pub fn scan(
 /// The cluster as the receiver of keys.
 pub struct Target {
     cluster: Conversation,
+    format: Option<Format>,
     batch_keys: usize,
     /// The source has PEXPIRETIME, as Redis 7.0 does. Otherwise a key lives longer by the time of its copy.
     has_deadlines: Option<bool>,
@@ -104,7 +106,8 @@ impl Target {
         let mut cluster = with_cluster(config)?;
         // At `dc_one` the copy could outrun the other replicas.
         cluster.ask(&["DYNO_CONFIG:CONN_CONSISTENCY", "dc_quorum"]).context("the node refuses dc_quorum")?;
-        Ok(Target { cluster, batch_keys: 8, has_deadlines: None, written: None })
+        let format = Format::of_hello(&cluster.send(&["HELLO"]).and_then(|()| cluster.receive_frame())?);
+        Ok(Target { cluster, format, batch_keys: 8, has_deadlines: None, written: None })
     }
 
     /// Lets the next keys be those of this database.
@@ -161,8 +164,8 @@ impl Target {
             bytes += dump.len();
             match (Value::of(&dump).text(), Value::of(&time).integer()) {
                 (Some(dump), Some(time @ (-1 | 1..))) => {
-                    let time = time.max(0).to_string();
-                    self.cluster.queue(&[&[b"RESTORE", &key[..], time.as_bytes(), dump], options].concat());
+                    let (time, dump) = (time.max(0).to_string(), readable_by(dump, self.format));
+                    self.cluster.queue(&[&[b"RESTORE", &key[..], time.as_bytes(), &dump], options].concat());
                     self.written.iter_mut().for_each(|written| _ = written.insert(written.hasher().hash_one(key)));
                 }
                 _ if self.written.as_mut().is_some_and(|written| written.remove(&written.hasher().hash_one(key))) => {

@@ -120,13 +120,20 @@ pub enum Failure {
     DatastoreLost,
     /// The call was not executed, because the replica does not serve its database.
     NoDatabase,
+    /// The call was not executed, because the datastore of the leader cannot hold one of its keys.
+    KeyRefused,
 }
 
 impl Failure {
     pub(crate) fn is_not_executed(self) -> bool {
         matches!(
             self,
-            Failure::NoReplica | Failure::NoLeader | Failure::LogFull | Failure::DiskFailed | Failure::NoDatabase
+            Failure::NoReplica
+                | Failure::NoLeader
+                | Failure::LogFull
+                | Failure::DiskFailed
+                | Failure::NoDatabase
+                | Failure::KeyRefused
         )
     }
 
@@ -145,6 +152,7 @@ impl Failure {
             Failure::Unconfirmed => "Dynomite: Failed to achieve Quorum (the request is not confirmed)",
             Failure::PeerLost => "Peer: Peer Node refused connection",
             Failure::DatastoreLost => "Storage: Datastore refused connection",
+            Failure::KeyRefused => "Dynomite: The leader's datastore refuses the value of a key; see that node's log",
             Failure::NoDatabase => {
                 "Dynomite: A replica does not serve this database; give all nodes the same `databases`"
             }

@@ -1,6 +1,6 @@
 //! The keys that may differ from those of the other replicas.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use dynomite_base::Moment;
@@ -42,6 +42,8 @@ pub struct Doubt {
 pub struct Doubts {
     keys: BTreeMap<Bytes, Doubt>,
     counts: [usize; 3],
+    /// The keys among them whose value the datastore has refused.
+    refused: BTreeSet<Bytes>,
 }
 
 impl Doubts {
@@ -72,6 +74,18 @@ impl Doubts {
 
     pub fn iter(&self) -> impl Iterator<Item = (&Bytes, &Doubt)> {
         self.keys.iter()
+    }
+
+    pub fn refused(&self) -> &BTreeSet<Bytes> {
+        &self.refused
+    }
+
+    #[inline]
+    pub fn set_refused(&mut self, key: &[u8], is_refused: bool) {
+        match is_refused {
+            true => self.refused.extend(self.keys.get_key_value(key).map(|(key, _)| key.clone())),
+            false => _ = self.refused.remove(key),
+        }
     }
 
     pub fn hurry(&mut self, key: &[u8]) {
@@ -132,6 +146,7 @@ impl Doubts {
     }
 
     pub fn remove(&mut self, key: &[u8]) -> Option<Doubt> {
+        self.refused.remove(key);
         self.keys.remove(key).inspect(|doubt| self.counts[doubt.trouble as usize] -= 1)
     }
 }

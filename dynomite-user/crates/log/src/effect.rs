@@ -1,7 +1,6 @@
 //! An effect: a deterministic command that reads and writes one key, with what the merge must know about it.
 //! Owns: the encoding of effects in an entry. `forms` derives them from requests.
 
-mod dump;
 pub mod fields;
 pub mod forms;
 mod reply;
@@ -12,7 +11,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use dynomite_protocol::Database;
 use dynomite_protocol::resp::arguments::Arguments;
-use dynomite_protocol::resp::encode;
+use dynomite_protocol::resp::{dump, encode, learned};
 use serde::{Deserialize, Serialize};
 
 pub use reply::{Value, integer};
@@ -139,6 +138,21 @@ impl Effect {
             None => encode::command(&[b"DEL", key], &mut command),
         }
         Effect { head, database, key: Bytes::copy_from_slice(name), command: command.into() }
+    }
+
+    /// Returns the command in a form that this node's datastore reads.
+    #[inline]
+    pub fn command_for_datastore(&self) -> Cow<'_, [u8]> {
+        if !self.command.starts_with(b"*5\r\n$7\r\nRESTORE\r\n") {
+            return self.command[..].into();
+        }
+        let (mut words, mut command): (Vec<&[u8]>, _) = (Arguments::of(&self.command).collect(), Vec::new());
+        let Some(Cow::Owned(dump)) = words.get(3).map(|dump| dump::readable_by(dump, learned::format())) else {
+            return self.command[..].into();
+        };
+        words[3] = &dump;
+        encode::command(&words, &mut command);
+        command.into()
     }
 
     pub fn has_key(&self) -> bool {

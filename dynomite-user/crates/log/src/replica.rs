@@ -463,6 +463,7 @@ impl Replica {
             has_foreign_keys: self.rebuild.is_foreign,
             unapplied: self.store.logged().beyond(&self.applied),
             keys_in_doubt: self.doubts.len(),
+            keys_refused: self.doubts.refused().len(),
             peers: cx.others().map(lag).collect(),
             ..Status::default()
         }

@@ -74,6 +74,7 @@ pub struct Status {
     /// Entries in the log that the datastore does not have yet.
     pub unapplied: u64,
     pub keys_in_doubt: usize,
+    pub keys_refused: usize,
     pub peers: Vec<PeerLag>,
     /// The other replicas of a shard could elect no leader without this node.
     pub is_needed: bool,
@@ -94,6 +95,7 @@ impl Status {
         self.has_foreign_keys |= shard.has_foreign_keys;
         self.unapplied += shard.unapplied;
         self.keys_in_doubt += shard.keys_in_doubt;
+        self.keys_refused += shard.keys_refused;
         for lag in shard.peers {
             match self.peers.iter_mut().find(|one| one.id == lag.id) {
                 Some(one) => (one.entries, one.age) = (one.entries + lag.entries, one.age.max(lag.age)),

@@ -109,9 +109,19 @@ impl LogStatus {
         let [state, leader, awaited] =
             ["state", "leader", "awaited"].map(|name| log[name].as_str().unwrap_or_default().to_owned());
         let state = if log["full"] == 1 { format!("{state}, but the log is FULL") } else { state };
-        let [bytes, conflicts, images, keys_copied] =
-            ["bytes", "conflicts", "images", "keys_copied"].map(|name| log[name].as_u64().unwrap_or(0));
-        Some(LogStatus { enabled: log["enabled"] == 1, state, leader, awaited, bytes, conflicts, images, keys_copied })
+        let [bytes, conflicts, images, keys_copied, keys_refused] =
+            ["bytes", "conflicts", "images", "keys_copied", "keys_refused"].map(|name| log[name].as_u64().unwrap_or(0));
+        Some(LogStatus {
+            enabled: log["enabled"] == 1,
+            state,
+            leader,
+            awaited,
+            bytes,
+            conflicts,
+            images,
+            keys_copied,
+            keys_refused,
+        })
     }
 }
 

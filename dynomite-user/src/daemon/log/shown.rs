@@ -80,9 +80,14 @@ impl Sections for ShownLog {
         );
         section.gauge("term", "the last term that this replica has granted", status.term);
         section.gauge("bytes", "the size of the entries that the log keeps", status.bytes as u64);
-        section.gauge("full", "1 while the log is at log_bytes_max, so that writes wait", status.is_full.into());
+        section.gauge(
+            "full",
+            "1 while the log is at log_bytes_max, so that writes fail after the timeout",
+            status.is_full.into(),
+        );
         section.gauge("unapplied_entries", "entries that the datastore does not have yet", status.unapplied);
         section.gauge("keys_in_doubt", "keys that wait for an image or a copy", status.keys_in_doubt as u64);
+        section.gauge("keys_refused", "keys whose value the datastore refuses", status.keys_refused as u64);
         let counts = &status.counts;
         for (name, help, count) in [
             ("batches", "transactions on the datastore", counts.batches),

@@ -41,6 +41,7 @@ pub enum Step {
     Effect {
         key: Bytes,
         is_concurrent: bool,
+        overwrites: bool,
     },
     /// The key has the value of an image, and afterwards this trouble.
     Restored {
@@ -178,9 +179,10 @@ impl Replica {
             } else if effect.head.kind == Kind::StreamAdd && setting.is_concurrent {
                 flight.batch.push_insertion(&effect.command);
             } else {
-                flight.batch.push(&effect.command);
+                flight.batch.push(&effect.command_for_datastore());
             }
-            flight.steps.push(Step::Effect { key: key.clone(), is_concurrent: setting.is_concurrent });
+            let overwrites = effect.head.kind == Kind::Overwrite && key != FUNCTIONS;
+            flight.steps.push(Step::Effect { key: key.clone(), is_concurrent: setting.is_concurrent, overwrites });
         }
         if sequence.iter().any(|merged| merged.differs) {
             flight.steps.push(Step::Raise(key.clone(), Trouble::Differs));
@@ -260,7 +262,7 @@ impl Replica {
             }
             sequence.retain(|_| Rule::ImageReplay.holds());
             let bare = flight.batch.select_for(&key);
-            flight.batch.push(&restore.command);
+            flight.batch.push(&restore.command_for_datastore());
             flight.steps.push(Step::Restored { key: key.clone(), trouble });
             if let Some(deadline) = deadline.map(|deadline| deadline.to_string()) {
                 let is_extended = is_extended(sequence.iter().flat_map(|merged| &merged.effects));
@@ -285,7 +287,17 @@ impl Replica {
                     let trouble = trouble.map(|trouble| if self.is_whole { trouble } else { Trouble::Tainted });
                     trouble.into_iter().for_each(|trouble| self.raise(key, trouble, cx));
                 }
-                Step::Effect { key, is_concurrent } => {
+                // No conflict makes an overwrite fail.
+                Step::Restored { key, .. } | Step::Effect { key, overwrites: true, .. } if is_error => {
+                    cx.counts.effects_failed += 1;
+                    self.copying.on_refused(key, reply, cx.now);
+                    self.raise(key, Trouble::Lacks, cx);
+                    self.doubts.set_refused(key, true);
+                }
+                Step::Effect { key, is_concurrent, overwrites } => {
+                    if *overwrites {
+                        self.doubts.set_refused(key, false);
+                    }
                     cx.waiters.touch(key);
                     // Another shard of this node may have changed the functions before.
                     if is_error && (*is_concurrent || !is_repeated_change(reply)) {
@@ -298,11 +310,6 @@ impl Replica {
                         cx.counts.effects_failed += u64::from(!is_conflict && (self.is_whole || is_refused));
                         self.raise(key, if is_conflict { Trouble::Differs } else { Trouble::Lacks }, cx);
                     }
-                }
-                Step::Restored { key, .. } if is_error => {
-                    cx.counts.effects_failed += 1;
-                    self.copying.on_refused(key, reply, cx.now);
-                    self.raise(key, Trouble::Lacks, cx);
                 }
                 Step::Restored { key, trouble } => {
                     cx.waiters.touch(key);

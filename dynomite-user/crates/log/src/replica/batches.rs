@@ -17,7 +17,7 @@ use crate::batch::{Batch, Frames, Progress};
 use crate::call::Failure;
 use crate::context::{Context, Event};
 use crate::doubts::Trouble;
-use crate::effect::Value;
+use crate::effect::{Effects, Kind, Value};
 use crate::entry::{Decision, Entry, Term};
 use crate::marker::{Executed, Marker};
 use crate::message::Message;
@@ -391,6 +391,10 @@ impl Replica {
         /// Longer replies are not repeated in a decision.
         const REPLIES_BYTES_MAX: usize = 16 << 10;
         cx.counts.entries_made += 1;
+        if !self.doubts.refused().is_empty() {
+            let overwritten = Effects::of(&effects).filter(|effect| effect.head.kind == Kind::Overwrite);
+            overwritten.for_each(|effect| self.doubts.set_refused(&effect.key, false));
+        }
         let (micros, shard, mut seen) = (cx.next_stamp(), cx.tokens.id(), flight.applied.clone());
         let Some(term) = flight.term else {
             let entry = Entry { origin: self.election.origin, number, micros, shard, seen, decision: None, effects };

@@ -49,6 +49,7 @@ pub struct Copying {
     images_at: Moment,
     forgets_at: Moment,
     refusal: Vec<u8>,
+    refuses_until: Moment,
 }
 
 /// The commands of a batch that read for another purpose than a call.
@@ -88,9 +89,13 @@ impl Copying {
         self.keys = (BYTES_WANTED * keys / bytes.max(1)).min(2 * self.keys_max()).clamp(1, KEYS_MAX);
     }
 
-    /// The datastore has refused an image.
+    /// The datastore has refused a value. Another replica may have it in another format.
     pub fn on_refused(&mut self, key: &[u8], error: &[u8], now: Moment) {
-        self.asks_at = now + ANSWER_TIMEOUT;
+        // Further refusals within the pause must not prolong it.
+        if self.refuses_until <= now {
+            self.refuses_until = now + ANSWER_TIMEOUT;
+            (self.asks_at, self.turn) = (now + ANSWER_TIMEOUT, self.turn + 1);
+        }
         if self.refusal != error {
             let (key, why) = (key[..key.len().min(200)].escape_ascii(), error[1..].trim_ascii_end().escape_ascii());
             tracing::warn!("the datastore refuses the copy of a key, first of \"{key}\": {why}");
@@ -258,8 +263,10 @@ impl Replica {
         while let Some(at) = self.copying.questions.iter().position(is_ready).filter(|_| self.is_whole) {
             match self.copying.questions.remove(at) {
                 Some((to, Message::Want { id, keys, .. }, _)) => {
-                    keys.iter().for_each(|key| push_image(key, &mut flight.batch, cx));
-                    flight.readings.push(Reading::Images { to, id, keys });
+                    self.eviction.without_touching(flight, |flight| {
+                        keys.iter().for_each(|key| push_image(key, &mut flight.batch, cx));
+                        flight.readings.push(Reading::Images { to, id, keys });
+                    });
                 }
                 Some((to, Message::Scan { id, cursor }, _)) => {
                     let scan = Scan::push(&cursor, STEP, cx.settings.databases, &mut flight.batch);

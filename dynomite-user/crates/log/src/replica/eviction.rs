@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dynomite_base::Moment;
+use dynomite_protocol::resp::dump::Format;
 use dynomite_protocol::resp::info_fields::{evicts, value_of};
+use dynomite_protocol::resp::learned;
 use dynomite_protocol::{Kind, Request, Routing, Stateful};
 
 use super::Replica;
@@ -49,6 +51,20 @@ pub enum Search {
 }
 
 impl Eviction {
+    /// The reads that `plan` adds leave the order of eviction as it is, if the datastore can do that.
+    pub fn without_touching(&self, flight: &mut Flight, plan: impl FnOnce(&mut Flight)) {
+        let is_useful = self.evicts && learned::format().is_some_and(|format| format.reads(Format::REDIS_7_2));
+        let switch = |flight: &mut Flight, word: &[u8]| {
+            if is_useful {
+                flight.batch.push_words(&[b"CLIENT", b"NO-TOUCH", word]);
+                flight.readings.push(Reading::Ignored);
+            }
+        };
+        switch(flight, b"ON");
+        plan(flight);
+        switch(flight, b"OFF");
+    }
+
     /// Reads the reply to INFO memory.
     pub fn read_policy(&mut self, reply: &[u8]) {
         let info = String::from_utf8_lossy(reply);

@@ -17,7 +17,7 @@ use super::batches::Flight;
 use super::eviction::Search;
 use super::observe::{Observed, plan_command};
 use crate::batch::{Batch, Frames, each_request};
-use crate::call::{Call, Failure, Level, Replies};
+use crate::call::{Call, Failure, Level, Replies, needs_leader};
 use crate::context::{Context, Event};
 use crate::doubts::Trouble;
 use crate::effect::forms::{Form, write_flush};
@@ -140,6 +140,10 @@ impl Replica {
                 continue;
             }
             let is_late = cx.now.since(job.since) > PATIENCE;
+            if job.term.is_some() && self.needs_refused_key(&job.call) && !self.lacks_keys_of(&job.call, cx) {
+                cx.events.push(Event::Done(job.task, Err(Failure::KeyRefused), Vector::default()));
+                continue;
+            }
             let is_ready = (flight.jobs.is_empty() || job.term == flight.term)
                 && flight.batch.count() - first < COMMANDS_MAX
                 && (flight.batch.bytes() < BYTES_MAX || flight.jobs.is_empty())
@@ -162,6 +166,16 @@ impl Replica {
             let running = self.plan_job(job, flight, cx);
             flight.jobs.push(running);
         }
+    }
+
+    /// Such a key would seem to be missing or old. A client can still delete it.
+    fn needs_refused_key(&self, call: &Call) -> bool {
+        let (refused, mut needs_any) = (self.doubts.refused(), false);
+        each_request(if refused.is_empty() { &[] } else { &call.frames }, |request| {
+            needs_any |= (Form::of(request) != Form::Delete || needs_leader(request))
+                && request.keys().any(|key| refused.contains(&*call.database().name(key)));
+        });
+        needs_any
     }
 
     fn lacks_keys_of(&self, call: &Call, cx: &Context) -> bool {

@@ -9,6 +9,7 @@ use std::sync::{Mutex, OnceLock};
 use dynomite_base::lock;
 
 use super::commands::{COMMANDS, CONTAINERS, find};
+use super::dump::Format;
 use super::elements::{integer, list, text};
 use super::facts::Facts;
 use super::options;
@@ -47,6 +48,11 @@ pub fn has_field_deadlines() -> bool {
     HAS_FIELD_DEADLINES.load(Ordering::Relaxed)
 }
 
+/// Returns the format of dumps that the present datastore reads.
+pub fn format() -> Option<Format> {
+    Format::of_hello(&lock(&HELLO))
+}
+
 /// Returns a value of the datastore's answer to HELLO, in RESP2.
 pub(super) fn hello(name: &str) -> Option<Vec<u8>> {
     Some(field(&lock(&HELLO), name).to_vec()).filter(|value| !value.is_empty())
@@ -72,7 +78,7 @@ pub fn learn(hello: &[u8], commands: &[u8]) -> usize {
     rows().count() - before
 }
 
-fn field<'a>(map: &'a [u8], name: &str) -> &'a [u8] {
+pub(super) fn field<'a>(map: &'a [u8], name: &str) -> &'a [u8] {
     list(map).chunks_exact(2).find(|pair| text(pair[0]) == name).map_or(&[], |pair| pair[1])
 }
 

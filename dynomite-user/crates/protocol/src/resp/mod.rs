@@ -4,6 +4,7 @@ pub mod acl;
 pub mod commands;
 pub mod cursor;
 pub mod decode;
+pub mod dump;
 pub(crate) mod elements;
 pub mod encode;
 pub mod errors;

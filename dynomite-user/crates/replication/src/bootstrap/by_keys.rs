@@ -1,25 +1,52 @@
 //! Fills a datastore that cannot become the replica of another one. The node takes writes meanwhile, in the state RESUMING.
 
+use std::io;
+
 use dynomite_base::Stat;
+use dynomite_protocol::resp::dump::Format;
+use dynomite_protocol::resp::info_fields::keyspace;
 use dynomite_ring::NodeState;
 use dynomite_state::{JobKind, MissingData};
 
+use super::Replication;
 use super::informed::call_informed_members;
+use super::snapshot::FillSource;
 use crate::conversation::Conversation;
 use crate::healing::absence::can_wait;
+use crate::healing::required_commands::is_denial;
 use crate::member_jobs::MemberJobs;
 use crate::runner::{JobError, PERIOD};
 
+/// Returns why the datastore must not replicate the source. It would delete all its keys before it reads the snapshot.
+pub(super) fn snapshot_obstacle(own: &mut Conversation, source: &mut FillSource) -> io::Result<Option<&'static str>> {
+    let (info, theirs) = (own.ask(&["INFO"])?, source.node.ask(&["INFO", "server"])?);
+    if Format::of_info(&theirs).is_some_and(|theirs| Format::of_info(&info).is_none_or(|own| !own.reads(theirs))) {
+        return Ok(Some("the datastore cannot read a snapshot of the source's version"));
+    }
+    // A replica has its source's databases.
+    if Replication::parse(&info).is_replica {
+        return Ok(None);
+    }
+    if keyspace(&info).any(|(number, _)| own.databases().of_datastore(number).is_none()) {
+        return Ok(Some("the datastore has keys in a database that this node does not serve"));
+    }
+    let reply = own.send(&["REPLICAOF", "NO", "ONE"]).and_then(|()| own.receive_frame())?;
+    Ok(is_denial(&reply).then_some("the datastore denies REPLICAOF"))
+}
+
 impl MemberJobs {
-    /// Copies a range that is divided among several nodes in every other rack: see `healing::rebuild`.
-    pub(super) fn fill_by_keys(&self, own: &mut Conversation) -> Result<(), JobError> {
+    /// Copies the range as a rebuild does: see `healing::rebuild`.
+    pub(super) fn fill_by_keys(&self, own: &mut Conversation, why: &str) -> Result<(), JobError> {
         let shared = self.cluster.shared();
         // A member that sends its writes to the previous owner would keep no hints for this node.
         call_informed_members(&*self.cluster)?;
         // A seed may have seemed to have the whole range.
-        own.ask(&["REPLICAOF", "NO", "ONE"]).map_err(|error| format!("this node's datastore: {error}"))?;
+        let mut ask = |words: &[&str]| own.ask(words).map_err(|error| format!("this node's datastore: {error}"));
+        if Replication::parse(&ask(&["INFO", "replication"])?).is_replica {
+            ask(&["REPLICAOF", "NO", "ONE"])?;
+        }
         self.credentials.reset(own);
-        tracing::info!("no node has the whole range of this one: its keys are copied one by one from another rack");
+        tracing::info!("{why}: the keys are copied one by one from another rack");
         shared.lack(MissingData::Keys);
         shared.node.set_state(NodeState::Resuming);
         shared.fetch_gained();

@@ -10,6 +10,7 @@ use dynomite_protocol::resp::info_fields::{keys_in, value_of};
 use dynomite_ring::{Node, NodeState, Place};
 use dynomite_state::JobKind;
 
+use super::by_keys::snapshot_obstacle;
 use super::lag;
 use crate::bootstrap::progress::FillProgress;
 use crate::bootstrap::{Replication, keeps_its_data, sources};
@@ -138,7 +139,7 @@ impl MemberJobs {
             return Err(JobError::Stopped(shared.node.state()));
         }
         if sources(&topology).is_empty() && self.cluster.can_fetch(&topology) {
-            return self.fill_by_keys(&mut own).map(|()| true);
+            return self.fill_by_keys(&mut own, "no node has the whole range of this one").map(|()| true);
         }
         let mut source = match self.source() {
             Ok(source) => source,
@@ -166,6 +167,12 @@ impl MemberJobs {
         let of_own = |error: io::Error| failed("this node's datastore", &error);
         if run_of(&own.ask(&["INFO", "server"]).map_err(of_own)?).as_ref() == Some(&source.run) {
             return Err(JobError::Retry(format!("{} has the same datastore as this node", source.name)));
+        }
+        if let Some(why) = snapshot_obstacle(&mut own, &mut source).map_err(|error| failed("a check", &error))? {
+            return match self.cluster.can_fetch(&topology) {
+                true => self.fill_by_keys(&mut own, why).map(|()| true),
+                false => Err(JobError::Fatal(format!("{why}, and a copy of single keys needs gossip, and no C node"))),
+            };
         }
         match shared.node.state() {
             NodeState::Joining => {}

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dynomite_base::{Moment, Stat};
+use dynomite_protocol::resp::dump::readable_by;
+use dynomite_protocol::resp::learned;
 use dynomite_protocol::{Database, Key};
 use dynomite_ring::{PeerId, Topology, snitch};
 use dynomite_state::{HintsCall, MissedAt, PauseCall, PauseStatus, PauseStep};
@@ -328,6 +330,7 @@ pub fn write(to: &mut Conversation, entries: &[KeyDump], is_c: bool) -> io::Resu
 }
 
 fn write_selected(to: &mut Conversation, entries: &[KeyDump], is_c: bool) -> io::Result<()> {
+    let format = learned::format();
     for KeyDump { key, dump, time_to_live, times, .. } in entries {
         if is_c {
             to.queue(&[b"DEL", key]);
@@ -335,7 +338,7 @@ fn write_selected(to: &mut Conversation, entries: &[KeyDump], is_c: bool) -> io:
         match dump {
             None if is_c => continue,
             Some(dump) if is_c => to.queue(&[b"RESTORE", key, time_to_live, dump]),
-            Some(dump) => to.queue(&[b"RESTORE", key, time_to_live, dump, b"REPLACE"]),
+            Some(dump) => to.queue(&[b"RESTORE", key, time_to_live, &readable_by(dump, format), b"REPLACE"]),
             None => to.queue(&[b"UNLINK", key]),
         }
         TIMES.iter().zip(times).for_each(|(set, time)| match time {

@@ -11,7 +11,7 @@ local function text(value)
   if type(value) ~= 'table' then
     value = type(value) == 'number' and string.format('%.17g', value) or value or ''
     work, bytes = work + 1 + #value / 64, bytes + #value
-    return #value .. ':' .. value
+    return #value .. ':' .. (#value > BYTES_MAX and string.sub(value, 1, max) .. string.sub(value, -max) or value)
   end
   local parts = {}
   for at, element in ipairs(value) do parts[at] = text(element) end
@@ -87,6 +87,8 @@ local function of(key, kind)
   end
   local content = length <= max and (is_ordered and ranges(key, kind, length) or scanned(key, kind))
   if content and bytes <= BYTES_MAX then return content end
+  -- Elements of several megabytes are not read a second time.
+  if is_ordered and bytes > 4 * BYTES_MAX then return length .. ':' .. bytes .. string.sub(content, 1, BYTES_MAX), true end
   content, bytes = tostring(length), 0
   for at = 0, is_ordered and 9 or -1 do
     if bytes <= BYTES_MAX then content = content .. range(key, kind, at, at) .. range(key, kind, -1 - at, -1 - at) end

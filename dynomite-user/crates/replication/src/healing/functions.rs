@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use dynomite_protocol::resp::dump::portable;
+
 use super::copy::string;
 use crate::environment::Environment;
 use crate::member_calls::CalledMember;
@@ -33,8 +35,7 @@ pub fn copy(environment: &dyn Environment, members: &mut [CalledMember], deletes
     }
     let Some(payload) = string(&most).map_err(text)? else { return Ok(()) };
     let policy: &[u8] = if deletes { b"FLUSH" } else { b"REPLACE" };
-    // An older version of Redis refuses the dump of a newer one. Keys are copied all the same.
-    match own.ask(&[&b"FUNCTION"[..], b"RESTORE", &payload, policy]) {
+    match own.ask(&[&b"FUNCTION"[..], b"RESTORE", &portable(&payload), policy]) {
         Ok(_) => tracing::info!("the functions of other nodes were copied, because this node had other ones"),
         Err(why) => tracing::warn!("this node may lack functions (FUNCTION LOAD) that others have: {why}"),
     }

@@ -1,0 +1,123 @@
+//! Makes the reply to DUMP readable for other versions of the datastore.
+//!
+//! A dump is a type, the value, the version of its writer, and a checksum. A datastore refuses every version above its own, and
+//! Valkey and Redis refuse each other's, although most types have had the same encoding since Redis 7.0.
+
+mod convert;
+mod rdb;
+
+use std::borrow::Cow;
+
+use super::elements::bulk;
+use super::info_fields::value_of;
+use super::learned::field;
+use convert::{convert, oldest_format};
+use rdb::crc64;
+
+/// A version of the RDB format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Format(u16);
+
+impl Format {
+    const REDIS_7_0: Format = Format(10);
+    /// Valkey descends from this version. Later types mean different things in the two.
+    pub const REDIS_7_2: Format = Format(11);
+    const REDIS_7_4: Format = Format(12);
+    const REDIS_8_6: Format = Format(13);
+    const REDIS_8_8: Format = Format(14);
+    const VALKEY_9: Format = Format(80);
+
+    /// Returns the latest known format that a datastore reads. `None`: it is older than Redis 7.0.
+    fn of(is_valkey: bool, version: &str) -> Option<Format> {
+        let mut numbers = version.split('.').map(|number| number.parse::<u32>().ok());
+        Some(match (is_valkey, numbers.next()??, numbers.next()??) {
+            (_, ..7, _) => return None,
+            (true, 9.., _) => Format::VALKEY_9,
+            (true, ..) | (_, 7, 2 | 3) => Format::REDIS_7_2,
+            (_, 7, ..2) => Format::REDIS_7_0,
+            (_, 7, _) | (_, 8, ..6) => Format::REDIS_7_4,
+            (_, 8, 6 | 7) => Format::REDIS_8_6,
+            _ => Format::REDIS_8_8,
+        })
+    }
+
+    /// Takes the reply to HELLO, in RESP2.
+    pub fn of_hello(reply: &[u8]) -> Option<Format> {
+        Format::of(bulk(field(reply, "server"))? == b"valkey", str::from_utf8(bulk(field(reply, "version"))?).ok()?)
+    }
+
+    /// Takes the reply to `INFO server`.
+    pub fn of_info(info: &str) -> Option<Format> {
+        let of_valkey = value_of(info, "valkey_version");
+        Format::of(of_valkey.is_some(), &of_valkey.or_else(|| value_of(info, "redis_version"))?)
+    }
+
+    fn is_valkey(self) -> bool {
+        self >= Format::VALKEY_9
+    }
+
+    pub fn reads(self, other: Format) -> bool {
+        other <= self && (other <= Format::REDIS_7_2 || other.is_valkey() == self.is_valkey())
+    }
+}
+
+/// Returns the dump with the oldest version that has its type.
+pub fn portable(dump: &[u8]) -> Cow<'_, [u8]> {
+    readable_by(dump, None)
+}
+
+/// The same, but a type that the reader does not know is converted if the value allows that. A damaged dump stays damaged.
+pub fn readable_by(dump: &[u8], reader: Option<Format>) -> Cow<'_, [u8]> {
+    let Some((value, [low, high, checksum @ ..])) = dump.split_last_chunk::<10>() else { return dump.into() };
+    let (writer, checksum) = (Format(u16::from_le_bytes([*low, *high])), u64::from_le_bytes(*checksum));
+    let oldest = oldest_format(value.first().copied().unwrap_or(0), writer);
+    if let Some(reader) = reader.filter(|reader| !reader.reads(oldest))
+        && let Some(mut converted) = convert(value, writer, reader)
+        && crc64(&dump[..value.len() + 2]) == checksum
+    {
+        converted.extend(oldest_format(converted[0], reader).0.to_le_bytes());
+        converted.extend(crc64(&converted).to_le_bytes());
+        return converted.into();
+    }
+    if oldest == writer {
+        return dump.into();
+    }
+    // The checksum is linear, so it changes by the checksum of the change.
+    let checksum = checksum ^ crc64(&(writer.0 ^ oldest.0).to_le_bytes());
+    [value, &oldest.0.to_le_bytes(), &checksum.to_le_bytes()].concat().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_dumps_of_valkey_and_redis_8_become_that_of_redis_7() {
+        let of_redis_7 = b"\x00\xc0\x01\n\x00&x\xe7\xb6\xd1\x01\x11\xfc";
+        for dump in [b"\x00\xc0\x01P\x00\xe9R.'OSv\x08", b"\x00\xc0\x01\x0e\x00T#?\xc9\x822\x05\x8d", of_redis_7] {
+            assert_eq!(*portable(dump), *of_redis_7);
+        }
+        assert_eq!(*portable(b"P\x00\x92\xb1\x95\xd1\x91-\xc5."), *b"\n\x00]\x9b\\@\x0f\x7f\xa2\xda");
+    }
+
+    #[test]
+    fn a_later_type_keeps_its_version() {
+        for dump in [&b"\x16value P\x00checksum"[..], b"short"] {
+            assert_eq!(*portable(dump), *dump);
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn a_damaged_dump_is_not_converted(
+            kind in 20_u8..28,
+            value in proptest::collection::vec(proptest::prop_oneof![0_u8..8, 0_u8..], 0..60),
+            version in proptest::sample::select(&[14_u8, 80][..]),
+        ) {
+            let dump = [&[kind], &value[..], &[version, 0], b"checksum"].concat();
+            for reader in [Format::REDIS_7_0, Format::REDIS_8_6, Format::VALKEY_9] {
+                assert_eq!(readable_by(&dump, Some(reader)), portable(&dump));
+            }
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! The numbers, strings and listpacks of the RDB format. A reader returns `None` for bytes that it does not understand.
+
+pub struct Reader<'a>(pub &'a [u8]);
+
+/// The first byte of a compressed string. The three before it begin integers.
+const COMPRESSED: u8 = 0xc3;
+
+impl<'a> Reader<'a> {
+    pub fn bytes(&mut self, count: u64) -> Option<&'a [u8]> {
+        self.0.split_off(..usize::try_from(count).ok()?)
+    }
+
+    fn byte(&mut self) -> Option<u64> {
+        self.0.split_off_first().map(|byte| u64::from(*byte))
+    }
+
+    /// Reads a little-endian integer of one to eight bytes.
+    pub fn integer(&mut self, bytes: u64) -> Option<i64> {
+        let high = self.bytes(bytes)?.iter().fold(0, |sum: u64, byte| sum >> 8 | u64::from(*byte) << 56);
+        Some(high as i64 >> (64 - 8 * bytes))
+    }
+
+    pub fn number(&mut self) -> Option<u64> {
+        let (high, more) = match self.byte()? {
+            first @ ..0x80 => (first & 0x3f, first >> 6),
+            0x80 => (0, 4),
+            0x81 => (0, 8),
+            _ => return None,
+        };
+        Some(self.bytes(more)?.iter().fold(high, |sum, byte| sum << 8 | u64::from(*byte)))
+    }
+
+    pub fn string(&mut self) -> Option<Vec<u8>> {
+        let form @ 0xc0..=COMPRESSED = *self.0.first()? else {
+            return self.number().and_then(|len| self.bytes(len)).map(<[u8]>::to_vec);
+        };
+        self.byte();
+        if form != COMPRESSED {
+            return self.integer(1 << (form & 3)).map(digits);
+        }
+        let (packed, len) = (self.number()?, self.number()?);
+        Reader(self.bytes(packed)?).expand().filter(|text| text.len() as u64 == len)
+    }
+
+    /// Decompresses LZF: runs of bytes, and references to earlier output.
+    fn expand(mut self) -> Option<Vec<u8>> {
+        let mut out = Vec::new();
+        while let Some(control) = self.byte() {
+            if control < 32 {
+                out.extend_from_slice(self.bytes(control + 1)?);
+                continue;
+            }
+            let len = 2 + (control >> 5) + if control >> 5 == 7 { self.byte()? } else { 0 };
+            let start = out.len().checked_sub(1 + ((control & 31) << 8 | self.byte()?) as usize)?;
+            (start..start + len as usize).for_each(|at| out.push(out[at]));
+        }
+        Some(out)
+    }
+
+    /// Returns the elements of a listpack, with integers as their digits.
+    pub fn listpack(&mut self) -> Option<Vec<Vec<u8>>> {
+        let whole = self.string()?;
+        let (mut rest, mut elements) = (Reader(whole.get(6..)?.strip_suffix(&[0xff])?), Vec::new());
+        while let before @ 1.. = rest.0.len() {
+            elements.push(rest.element()?);
+            // Each element ends with its own length, in bytes of seven bits.
+            let limits = [0, 128, (1 << 14) - 1, (1 << 21) - 1, (1 << 28) - 1];
+            rest.bytes(limits.iter().filter(|limit| before - rest.0.len() >= **limit).count() as u64)?;
+        }
+        Some(elements)
+    }
+
+    fn element(&mut self) -> Option<Vec<u8>> {
+        let len = match self.byte()? {
+            first @ ..0x80 => return Some(digits(first as i64)),
+            first @ 0x80..0xc0 => first & 0x3f,
+            first @ 0xc0..0xe0 => return Some(digits(((first << 8 | self.byte()?) << 51) as i64 >> 51)),
+            first @ 0xe0..0xf0 => (first & 0xf) << 8 | self.byte()?,
+            0xf0 => u64::from(self.integer(4)? as u32),
+            first @ 0xf1..=0xf4 => return self.integer([2, 3, 4, 8][first as usize - 0xf1]).map(digits),
+            _ => return None,
+        };
+        self.bytes(len).map(<[u8]>::to_vec)
+    }
+
+    /// Appends the bytes that `read` consumes.
+    pub fn copy<T>(&mut self, out: &mut Vec<u8>, read: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
+        let (before, result) = (self.0, read(self)?);
+        out.extend_from_slice(&before[..before.len() - self.0.len()]);
+        Some(result)
+    }
+
+    /// Reads a count, and so many items.
+    pub fn each<T>(&mut self, mut read: impl FnMut(&mut Self) -> Option<T>) -> Option<Vec<T>> {
+        (0..self.number()?).map(|_| read(self)).collect()
+    }
+}
+
+fn digits(number: i64) -> Vec<u8> {
+    number.to_string().into_bytes()
+}
+
+pub fn write_number(number: u64, out: &mut Vec<u8>) {
+    match number {
+        ..0x40 => out.push(number as u8),
+        _ => out.extend([0x81].into_iter().chain(number.to_be_bytes())),
+    }
+}
+
+pub fn write_string(text: &[u8], out: &mut Vec<u8>) {
+    write_number(text.len() as u64, out);
+    out.extend_from_slice(text);
+}
+
+/// Returns the CRC-64 of Redis.
+pub fn crc64(bytes: &[u8]) -> u64 {
+    const POLYNOMIAL: u64 = 0x95ac_9329_ac4b_c9b5;
+    let of_bit = |crc: u64, _| (crc >> 1) ^ ((crc & 1) * POLYNOMIAL);
+    bytes.iter().fold(0, |crc, byte| (0..8).fold(crc ^ u64::from(*byte), of_bit))
+}
