@@ -151,7 +151,9 @@ fn replication(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
     let logs = || reports.iter().filter_map(|(member, report)| Some((member, report.figures.log.as_ref()?)));
     for (member, log) in logs().filter(|(_, log)| log.enabled) {
         let address = &member.address();
-        if log.leader.is_empty() {
+        if log.state == dynomite_log::Status::DISK_FAILED {
+            found.problem(address, &log.state, "make room in hints_directory, or repair its disk");
+        } else if log.leader.is_empty() {
             let action = match log.awaited.as_str() {
                 "" => "wait for the election".to_owned(),
                 awaited => format!("start {awaited}, or remove them if they are gone for good"),
@@ -275,6 +277,14 @@ mod tests {
         });
         finds("PROBLEM  b:1: its replicas have no leader", |report| {
             report.figures.log = Some(api::LogStatus { enabled: true, ..api::LogStatus::default() });
+        });
+        finds("PROBLEM  b:1: the log's file cannot be written", |report| {
+            let state = dynomite_log::Status::DISK_FAILED.into();
+            report.figures.log = Some(api::LogStatus { enabled: true, state, ..api::LogStatus::default() });
+        });
+        finds("PROBLEM  b:1: its datastore refuses 2 keys", |report| {
+            let leader = "a:1".into();
+            report.figures.log = Some(api::LogStatus { enabled: true, leader, keys_refused: 2, ..Default::default() });
         });
         finds("WARNING  cluster: writes can be lost", |report| report.figures.log = Some(api::LogStatus::default()));
         finds("WARNING  cluster: the nodes have the versions", |report| report.figures.version = "2".into());

@@ -27,7 +27,7 @@ use dynomite_replication::commands::SETTLED;
 use dynomite_replication::ranges::takes_writes;
 use dynomite_replication::{ClusterEnvironment, MemberSettings};
 use dynomite_ring::{NODES_MAX, Node, PeerId, Place, Release, Token, Topology};
-use dynomite_state::{Change, Control, GossipInbox, MissingData, PeerStatus, ReceivedGossip};
+use dynomite_state::{Change, Control, GossipInbox, MissingData, PeerDirectory as _, PeerStatus, ReceivedGossip};
 use dynomite_tls::PeerTls;
 use tokio::sync::{Notify, mpsc};
 
@@ -270,6 +270,12 @@ impl Cluster {
                 tracing::warn!(
                     "a new node of the only rack has its range without the keys, which stay at their previous owner; `dynomite admin leave force` there gives it back"
                 );
+            }
+            // Workers would take a new member for NORMAL until its state is set, and count it toward a quorum.
+            for (id, node) in topology.nodes().skip(1).filter(|_| is_changed) {
+                if self.peer_registry.find(&node.host, node.port).is_none() {
+                    self.peer_registry.status_of(node).set_state(gossip.gaining.state(id, membership.record(id).state));
+                }
             }
             if is_changed && publish(&*self, &topology).await {
                 if gains {

@@ -241,3 +241,10 @@ fn memcached_pools_greet_too() {
     let mut datastore = cluster.members[1].datastore.as_ref().expect("it has one").client();
     assert_eq!(datastore.memcache("get k"), "VALUE k 0 2\r\nvw\r\nEND\r\n");
 }
+
+#[test]
+fn a_repair_from_a_c_node_is_refused() {
+    let Some(mixed) = start(one_worker(Shape::redis(1, 2, 1)), like_c) else { return };
+    let reply = mixed.node.post("/v1/repair?from=rack1");
+    assert!(reply.contains("that rack has a C node"), "{reply}");
+}

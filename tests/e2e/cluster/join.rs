@@ -523,6 +523,24 @@ fn a_second_rack_is_filled_without_a_failed_pause_or_quorum() {
 }
 
 #[test]
+fn the_nodes_of_a_second_rack_keep_only_their_own_keys() {
+    let Some(cluster) = Cluster::start(Shape::redis(1, 1, 1).line("enable_gossip: true")) else { return };
+    let mut source = cluster.datastores().remove(0);
+    source.ask("CONFIG SET repl-diskless-sync yes repl-diskless-sync-delay 100");
+    set_keys(&cluster, 200);
+    let start =
+        |token| newcomer(&cluster, Placement { rack: 1, token, ..cluster.members[0].place.clone() }, "workers: 1");
+    let Some(new) = [1 << 30, 2 << 30, u32::MAX].map(start).into_iter().collect::<Option<Vec<_>>>() else { return };
+    until("all know each other", || new.iter().all(|one| one.node.try_stat("peers_up") == Some(3)));
+    source.ask("CONFIG SET repl-diskless-sync-delay 0");
+    until("all are filled", || new.iter().all(|one| one.node.try_stat("fills") == Some(1) && is_normal(&one.node)));
+    let datastores = || new.iter().flat_map(|one| &one.datastore);
+    until("the rack has each key once", || {
+        datastores().filter_map(|one| one.client().ask("DBSIZE").integer()).sum::<i64>() == 200
+    });
+}
+
+#[test]
 fn memcached_is_warmed_by_reads() {
     let Some(cluster) = Cluster::start(Shape::memcached(1, 2, 1).line("enable_gossip: true")) else { return };
     let (mut datastores, joining) = (cluster.datastores(), &cluster.members[1].node);

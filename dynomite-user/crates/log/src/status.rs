@@ -84,6 +84,9 @@ pub struct Status {
 }
 
 impl Status {
+    /// The `obstacle` of a node whose disk is full or broken.
+    pub const DISK_FAILED: &str = "the log's file cannot be written";
+
     /// Adds the state of a shard that this node owns.
     pub(crate) fn add(&mut self, shard: Status) {
         self.leader = if self.shards == 0 { shard.leader } else { shard.leader.and(self.leader) };

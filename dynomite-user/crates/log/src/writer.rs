@@ -218,7 +218,7 @@ impl Writer {
         status.is_needed = self.replicas().any(|(replica, cx)| replica.is_needed(cx));
         status.is_drained = !self.cx.is_willing && !status.is_needed && self.is_drained();
         let missing = match (self.cx.is_open, self.partition.has_failed) {
-            (false, true) => Some("the log's file cannot be written"),
+            (false, true) => Some(Status::DISK_FAILED),
             (false, false) => Some("another process has the log"),
             _ if !self.partition.has_own_tokens || status.shards == 0 => Some("the log does not follow the ring yet"),
             _ => None,

@@ -35,7 +35,10 @@ impl MemberJobs {
     /// Returns a key that the datastore has from before it leaves its source until all members know that. If the node finds it at its
     /// start, it was stopped in this moment and has missed writes.
     pub(crate) fn unfinished(&self) -> String {
-        let Place { datacenter, rack, token } = self.place();
+        MemberJobs::unfinished_at(&self.place())
+    }
+
+    pub(crate) fn unfinished_at(Place { datacenter, rack, token }: &Place) -> String {
         format!("dyn_o_mite:joining:{datacenter}:{rack}:{}", token.0)
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dynomite_base::Stat;
-use dynomite_ring::NodeState;
+use dynomite_ring::{NodeState, Place};
 use dynomite_state::{PauseCall, PauseScope, PauseStatus, PauseStep};
 
 use super::informed::call_informed_members;
@@ -45,7 +45,9 @@ impl MemberJobs {
         while self.cluster.parked_writes() > 0 && self.cluster.elapsed(resumed) < RESUME_TIMEOUT {
             self.cluster.sleep(ROUND_PAUSE);
         }
-        let _ = own.ask(&["DEL", &self.unfinished()]);
+        // The stream has also brought the keys of other nodes that follow the same source.
+        let keys = topology.nodes().map(|(_, node)| MemberJobs::unfinished_at(&Place::of(node)));
+        let _ = own.ask(&["DEL".to_owned()].into_iter().chain(keys).collect::<Vec<_>>());
         let _ = source.node.ask(&["DEL", &self.unfinished()]);
         shared.node.set_state(NodeState::Normal);
         tracing::info!("writes were paused for {pause:?}");

@@ -77,6 +77,7 @@ impl MemberJobs {
                         self.cluster.elapsed(started)
                     );
                     if has_more {
+                        self.await_neighbours();
                         self.report_clean_up();
                     }
                     return true;

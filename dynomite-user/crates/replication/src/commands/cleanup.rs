@@ -64,7 +64,7 @@ impl MemberJobs {
                 self.cluster.sleep(HOLD_PAUSE);
                 continue;
             }
-            let others = self.complete_neighbours(&topology);
+            let others = self.neighbours_in(&[NodeState::Normal], &topology);
             let foreign: Vec<&[u8]> =
                 keys.iter().map(Vec::as_slice).filter(|key| self.is_of(key, &topology, &others)).collect();
             if !foreign.is_empty() {
@@ -88,15 +88,20 @@ impl MemberJobs {
         }
     }
 
-    /// Returns the other nodes of this rack that are read.
-    fn complete_neighbours(&self, topology: &Topology) -> BTreeSet<PeerId> {
-        let own = topology.own();
-        let neighbours =
-            topology.nodes().skip(1).filter(|(_, node)| (&node.datacenter, &node.rack) == (&own.datacenter, &own.rack));
-        let is_complete = |node: &Node| {
-            self.cluster.status(node).is_some_and(|peer| peer.is_up() && peer.state() == NodeState::Normal)
-        };
-        neighbours.filter(|(_, node)| is_complete(node)).map(|(id, _)| id).collect()
+    /// The nodes of a new rack are filled together, and a key stays until its owner is complete.
+    pub(crate) fn await_neighbours(&self) {
+        let filling = [NodeState::Joining, NodeState::WritesOnly, NodeState::Resuming];
+        let goes_on = || !self.is_cancelled() && !self.cluster.shared().node.is_draining();
+        while goes_on() && !self.neighbours_in(&filling, &self.cluster.topology()).is_empty() {
+            self.cluster.sleep(HOLD_PAUSE);
+        }
+    }
+
+    /// Returns the other nodes of this rack that are up, and in one of these states.
+    fn neighbours_in(&self, states: &[NodeState], topology: &Topology) -> BTreeSet<PeerId> {
+        let fits =
+            |node: &Node| self.cluster.status(node).is_some_and(|peer| peer.is_up() && states.contains(&peer.state()));
+        topology.own_rack().filter(|peer| *peer != PeerId::SELF && topology.node(*peer).is_some_and(fits)).collect()
     }
 
     /// Returns true if one of `others` owns the key in this rack.

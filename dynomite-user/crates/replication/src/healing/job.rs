@@ -1,5 +1,6 @@
 //! The healer's rounds as a job that operators see, and may start and cancel.
 
+use dynomite_ring::PeerId;
 use dynomite_state::{JobKind, MissingData};
 
 use super::healer::{ComparisonJob, Healer, Tasks};
@@ -9,14 +10,19 @@ use crate::runner::progress;
 
 /// Returns why an operator cannot have this comparison.
 pub fn check(cluster: &dyn ClusterEnvironment, job: &ComparisonJob) -> Result<(), &'static str> {
+    let topology = cluster.topology();
+    let is_c = |peer| peer != PeerId::SELF && topology.node(peer).is_some_and(|node| cluster.peer(node).is_c);
     match job {
         _ if !cluster.member_settings().has_redis => Err("only Redis datastores are compared"),
-        _ if cluster.topology().has_one_copy() => Err("there is no other replica"),
+        _ if topology.has_one_copy() => Err("there is no other replica"),
         ComparisonJob::All { is_dry: false, .. } if !cluster.shared().hints.are_kept() => {
             Err("a repair needs hints, and hints_bytes_max is 0")
         }
-        ComparisonJob::All { from: Some(rack), .. } if rack.nodes(&cluster.topology()).is_empty() => {
+        ComparisonJob::All { from: Some(rack), .. } if rack.nodes(&topology).is_empty() => {
             Err("there is no such rack: name it as RACK or DATACENTER:RACK")
+        }
+        ComparisonJob::All { from: Some(rack), .. } if rack.nodes(&topology).into_iter().any(is_c) => {
+            Err("that rack has a C node, and C nodes are not compared")
         }
         _ => Ok(()),
     }
