@@ -189,7 +189,7 @@ impl Worker {
             PollToken::Listener(index) => self.accept(index),
             PollToken::PeerListener(index) => self.accept_peers(index),
             token @ (PollToken::Client(_) | PollToken::Datastore(_) | PollToken::Peer(_)) => {
-                self.on_ready(token, readiness(event))
+                self.on_ready(token, readiness(event));
             }
             PollToken::Kernel(index) => self.on_flow(index),
         }
