@@ -60,6 +60,11 @@ impl Permit<Count> {
         changed.for_each(|(own, word)| own.set(*word));
     }
 
+    /// Denies every command until the next `set`. Any thread may call this.
+    pub fn withdraw(&self) {
+        self.denied.iter().for_each(|word| word.set(u64::MAX));
+    }
+
     /// `key` returns the byte at a position of the key, and anything behind its end.
     #[inline(always)]
     pub fn allows(&self, number: u32, key_len: u32, key: impl Fn(usize) -> u8) -> bool {

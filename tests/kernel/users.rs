@@ -75,3 +75,22 @@ fn a_flow_has_the_permissions_of_its_present_user() {
     assert_eq!(count(&node, "flows_released"), 0);
     assert_eq!(datastore.client().ask("DBSIZE"), Value::Integer(0));
 }
+
+#[test]
+fn no_request_is_served_by_rules_that_were_replaced() {
+    let (_alone, users) = (crate::alone(), tempfile::NamedTempFile::new().expect("a file"));
+    let allow = |keys| fs::write(&users, format!("user default on nopass ~* &* +@all\nuser app on >p ~{keys} +get\n"));
+    allow("x*").expect("written");
+    let Some((_datastore, node)) = node(&[&format!("acl_file: {}", users.path().display())]) else { return };
+    let mut operator = node.client();
+    let mut load = |keys| assert!(allow(keys).is_ok() && operator.ask("ACL LOAD") == Value::ok());
+    for _ in 0..20 {
+        load("k*");
+        let mut client = node.client();
+        assert_eq!(client.ask("AUTH app p"), Value::ok());
+        let mut client = taken_in(&node, client, GET, "$-1\r\n");
+        load("x*");
+        let reply = client.try_send(GET.as_bytes()).and_then(|()| client.try_reply());
+        assert!(reply.ok().is_none_or(|reply| reply.is_error()));
+    }
+}

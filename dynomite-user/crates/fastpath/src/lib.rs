@@ -50,6 +50,7 @@ use std::time::{Duration, Instant};
 use dynomite_base::{Moment, lock};
 use dynomite_common::abi::{Name, Table};
 use dynomite_common::event::Event;
+use dynomite_common::flow::Armed;
 pub use dynomite_common::limits::SHORTCUT_FRAME_BYTES_MAX;
 use dynomite_common::limits::{RANGES_MAX, SHORTCUTS_MAX};
 use dynomite_common::reason::{Answers, Reason, Tally};
@@ -215,6 +216,12 @@ impl FastPath {
     /// Adds a worker to `ProgramConfig::lagging`, or removes it. Requests that arrive after this call obey it.
     pub fn set_lagging(&self, is_lagging: bool) {
         self.loaded.config()[0].lagging.add(if is_lagging { 1 } else { u64::MAX });
+    }
+
+    /// The users have changed, so the daemon must judge the next request of each flow.
+    pub fn withdraw_permits(&self) {
+        let used = self.loaded.slots.iter().filter(|slot| slot.daemon.armed.get() != Armed::Off as u64);
+        used.for_each(|slot| slot.permit.withdraw());
     }
 
     /// Returns how many clients of all workers wait for an answer at the same time, on average.

@@ -167,8 +167,11 @@ impl Kernel {
         }
         let weak = Arc::downgrade(&kernel);
         // Runs in the thread that makes a change, before the change is acknowledged.
-        kernel.control.changes.listen(move |_| {
+        kernel.control.changes.listen(move |change| {
             if let Some(kernel) = weak.upgrade() {
+                if *change == dynomite_state::Change::Users {
+                    kernel.path().iter().for_each(|path| path.withdraw_permits());
+                }
                 kernel.publish(&mut kernel.state());
             }
         });

@@ -330,10 +330,12 @@ pub(super) impl Worker {
     fn confirm_replies(&mut self, index: usize) {
         let Some(client) = self.io.clients.get_mut(index) else { return };
         if let Some(flow) = &mut client.adoption.flow
-            && let Some(permit) = self.coordinator.user_of(ClientId(index as u32)).and_then(|user| user.permit())
+            && let Some(user) = self.coordinator.user_of(ClientId(index as u32))
+            && let Some(permit) = user.permit()
         {
             flow.set_permit(permit);
-            flow.answered();
+            // Another thread may have withdrawn that permit just before.
+            if user.is_revoked() { flow.shut() } else { flow.answered() }
         }
         let _ = push(&client.stream);
     }
