@@ -178,7 +178,11 @@ impl Target {
         }
         self.cluster.send_queued()?;
         for key in sent {
-            receive(&mut self.cluster).with_context(|| format!("the cluster does not take {}", shown(key)))?;
+            if let Err(error) = receive(&mut self.cluster) {
+                let is_of_format = error.to_string().contains("payload version");
+                let advice = if is_of_format { " until its datastores have the source's version" } else { "" };
+                anyhow::bail!("the cluster does not take {}{advice}: {error:#}", shown(key));
+            }
         }
         Ok(bytes)
     }

@@ -63,9 +63,9 @@ impl<'a> Reader<'a> {
         let (mut rest, mut elements) = (Reader(whole.get(6..)?.strip_suffix(&[0xff])?), Vec::new());
         while let before @ 1.. = rest.0.len() {
             elements.push(rest.element()?);
-            // Each element ends with its own length, in bytes of seven bits.
-            let limits = [0, 128, (1 << 14) - 1, (1 << 21) - 1, (1 << 28) - 1];
-            rest.bytes(limits.iter().filter(|limit| before - rest.0.len() >= **limit).count() as u64)?;
+            // Each element ends with its own length, in bytes of seven bits. Older versions put a zero before some lengths.
+            let groups = (before - rest.0.len()).ilog2() / 7 + 1;
+            rest.bytes(u64::from(groups) + u64::from(rest.0.first() == Some(&0)))?;
         }
         Some(elements)
     }
@@ -117,4 +117,21 @@ pub fn crc64(bytes: &[u8]) -> u64 {
     const POLYNOMIAL: u64 = 0x95ac_9329_ac4b_c9b5;
     let of_bit = |crc: u64, _| (crc >> 1) ^ ((crc & 1) * POLYNOMIAL);
     bytes.iter().fold(0, |crc, byte| (0..8).fold(crc ^ u64::from(*byte), of_bit))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_forms_of_the_length_16383_are_read() {
+        for length in [&[0x7f, 0xff][..], &[0, 0xff, 0xff]] {
+            let (long, mut string) = (vec![b'x'; 16_378], Vec::new());
+            write_string(
+                &[b"header\xf0", &16_378_u32.to_le_bytes()[..], &long, length, &[7, 1, 0xff]].concat(),
+                &mut string,
+            );
+            assert_eq!(Reader(&string).listpack(), Some(vec![long, b"7".to_vec()]));
+        }
+    }
 }
