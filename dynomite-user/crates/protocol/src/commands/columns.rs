@@ -31,7 +31,7 @@ bitflags::bitflags! {
         const STATELESS = 1 << 13;
         /// A client of another node may send the command on its dedicated connection.
         const DELEGATED = 1 << 14;
-        /// The ACL category is `@dangerous`. The kernel checks no user, so it never serves the command.
+        /// The ACL category is `@dangerous`. The kernel never serves the command.
         const DANGEROUS = 1 << 15;
         /// The replication depends on the options, which `resp::options` lists.
         const OPTIONS = 1 << 16;

@@ -172,7 +172,6 @@ fn a_dry_run_says_what_would_happen() {
     }
 }
 
-/// The kernel checks no user, so it serves only those that may send everything that it answers.
 #[test]
 fn the_kernel_allows_no_more_than_the_rules() {
     // The letters say which of GET a1, SET a1, GET b1 and SET b1 the kernel may answer.
