@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail};
 use dynomite_base::{ConfiguredAddress, HostPort};
 use dynomite_log::Value;
 use dynomite_protocol::Database;
-use dynomite_protocol::resp::dump::{Format, readable_by};
+use dynomite_protocol::resp::dump::{self, Format};
 use dynomite_replication::Conversation;
 
 use crate::config::{Config, DatastoreTlsOptions};
@@ -151,7 +151,7 @@ impl Target {
     fn copy_batch(&mut self, source: &mut Conversation, keys: &[Key]) -> anyhow::Result<usize> {
         let has_deadlines = *self.has_deadlines.get_or_insert_with(|| source.ask(&["PEXPIRETIME", ""]).is_ok());
         let (expiry, options): (&[u8], &[&[u8]]) =
-            if has_deadlines { (b"PEXPIRETIME", &[b"REPLACE", b"ABSTTL"]) } else { (b"PTTL", &[b"REPLACE"]) };
+            if has_deadlines { (b"PEXPIRETIME", &[b"ABSTTL"]) } else { (b"PTTL", &[]) };
         for key in keys {
             source.queue(&[b"DUMP", key]);
             source.queue(&[expiry, key]);
@@ -164,8 +164,9 @@ impl Target {
             bytes += dump.len();
             match (Value::of(&dump).text(), Value::of(&time).integer()) {
                 (Some(dump), Some(time @ (-1 | 1..))) => {
-                    let (time, dump) = (time.max(0).to_string(), readable_by(dump, self.format));
-                    self.cluster.queue(&[&[b"RESTORE", &key[..], time.as_bytes(), &dump], options].concat());
+                    let time = time.max(0).to_string();
+                    let expiry = [&[time.as_bytes()], options].concat();
+                    dump::replace(key, dump, &expiry, self.format, |words| self.cluster.queue(words));
                     self.written.iter_mut().for_each(|written| _ = written.insert(written.hasher().hash_one(key)));
                 }
                 _ if self.written.as_mut().is_some_and(|written| written.remove(&written.hasher().hash_one(key))) => {

@@ -19,6 +19,10 @@ fn fill(client: &mut Client, has_field_deadlines: bool) {
     let numbers = "0 127 128 -1 -4096 4095 -30000 8000000 -2000000000 9000000000000";
     let mut lines = vec![format!("SADD set a {numbers} {} {}", "x".repeat(63), "y".repeat(64))];
     lines.extend((1..=150).map(|id| format!("XADD stream {id}-1 field {}", "v".repeat(id))));
+    // The versions encode the lengths of these elements differently.
+    for long in [16_378, 2_097_146].map(|bytes| "z".repeat(bytes)) {
+        lines.extend([format!("XADD stream * f {long} g after"), format!("RPUSH list before {long} after")]);
+    }
     for group in ["first", "second"] {
         lines.push(format!("XGROUP CREATE stream {group} 0"));
         lines.extend(["a", "7"].map(|name| format!("XREADGROUP GROUP {group} {name} COUNT 3 STREAMS stream >")));
@@ -33,7 +37,14 @@ fn fill(client: &mut Client, has_field_deadlines: bool) {
 }
 
 fn content(client: &mut Client, has_field_deadlines: bool) -> Vec<Value> {
-    let common = ["SORT set ALPHA", "XRANGE stream - +", "XPENDING stream first", "XPENDING stream second"];
+    let common = [
+        "LRANGE list 0 -1",
+        "XREVRANGE stream + -",
+        "SORT set ALPHA",
+        "XRANGE stream - +",
+        "XPENDING stream first",
+        "XPENDING stream second",
+    ];
     let of_hash = |key| [format!("HMGET {key} a b c"), format!("HPEXPIRETIME {key} FIELDS 3 a b c")];
     let hashes = ["small", "large"].into_iter().filter(|_| has_field_deadlines).flat_map(of_hash);
     common.map(String::from).into_iter().chain(hashes).map(|line| client.ask(&line)).collect()
@@ -62,12 +73,12 @@ fn check_join(shape: fn(usize, usize, usize) -> Shape, pairs: &[(usize, usize)])
 
 #[test]
 fn the_log_copies_between_all_versions() {
-    check_join(Shape::log, &[(1, 0), (2, 0), (1, 2), (2, 1)]);
+    check_join(Shape::log, &[(1, 0), (2, 0), (1, 2), (2, 1), (0, 2)]);
 }
 
 #[test]
 fn a_plain_join_copies_keys_where_a_snapshot_would_fail_or_delete_too_much() {
-    check_join(Shape::redis, &[(1, 0), (1, 2), (0, 0)]);
+    check_join(Shape::redis, &[(1, 0), (1, 2), (0, 1), (0, 0)]);
 }
 
 #[test]

@@ -146,12 +146,9 @@ impl Effect {
         if !self.command.starts_with(b"*5\r\n$7\r\nRESTORE\r\n") {
             return self.command[..].into();
         }
-        let (mut words, mut command): (Vec<&[u8]>, _) = (Arguments::of(&self.command).collect(), Vec::new());
-        let Some(Cow::Owned(dump)) = words.get(3).map(|dump| dump::readable_by(dump, learned::format())) else {
-            return self.command[..].into();
-        };
-        words[3] = &dump;
-        encode::command(&words, &mut command);
+        let (words, mut command): (Vec<&[u8]>, _) = (Arguments::of(&self.command).collect(), Vec::new());
+        let [_, key, time, dump, b"REPLACE"] = words[..] else { return self.command[..].into() };
+        dump::replace(key, dump, &[time], learned::format(), |words| encode::command(words, &mut command));
         command.into()
     }
 

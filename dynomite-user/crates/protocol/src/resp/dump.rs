@@ -3,6 +3,7 @@
 //! A dump is a type, the value, the version of its writer, and a checksum. A datastore refuses every version above its own, and
 //! Valkey and Redis refuse each other's, although most types have had the same encoding since Redis 7.0.
 
+mod back_lengths;
 mod convert;
 mod rdb;
 
@@ -67,7 +68,7 @@ pub fn portable(dump: &[u8]) -> Cow<'_, [u8]> {
 }
 
 /// The same, but a type that the reader does not know is converted if the value allows that. A damaged dump stays damaged.
-pub fn readable_by(dump: &[u8], reader: Option<Format>) -> Cow<'_, [u8]> {
+fn readable_by(dump: &[u8], reader: Option<Format>) -> Cow<'_, [u8]> {
     let Some((value, [low, high, checksum @ ..])) = dump.split_last_chunk::<10>() else { return dump.into() };
     let (writer, checksum) = (Format(u16::from_le_bytes([*low, *high])), u64::from_le_bytes(*checksum));
     let oldest = oldest_format(value.first().copied().unwrap_or(0), writer);
@@ -85,6 +86,31 @@ pub fn readable_by(dump: &[u8], reader: Option<Format>) -> Cow<'_, [u8]> {
     // The checksum is linear, so it changes by the checksum of the change.
     let checksum = checksum ^ crc64(&(writer.0 ^ oldest.0).to_le_bytes());
     [value, &oldest.0.to_le_bytes(), &checksum.to_le_bytes()].concat().into()
+}
+
+/// Passes to `send` the command that replaces a key by a dump of any datastore. Its reply is that of RESTORE.
+/// `expiry` has the time to live, and ABSTTL if that is a deadline.
+pub fn replace<T>(
+    key: &[u8],
+    dump: &[u8],
+    expiry: &[&[u8]],
+    reader: Option<Format>,
+    send: impl FnOnce(&[&[u8]]) -> T,
+) -> T {
+    let (dump, (time, options)) = (readable_by(dump, reader), expiry.split_at(1));
+    match both_forms(&dump) {
+        None => send(&[&[b"RESTORE", key], time, &[&dump, b"REPLACE"], options].concat()),
+        Some([short, long]) => send(
+            &[&[b"EVAL", &include_bytes!("dump/restore.lua")[..], b"1", key], time, &[&short, &long], options].concat(),
+        ),
+    }
+}
+
+fn both_forms(dump: &[u8]) -> Option<[Vec<u8>; 2]> {
+    let (checked, checksum) = dump.split_last_chunk::<8>()?;
+    let mut forms = back_lengths::both_forms(checked).filter(|_| crc64(checked).to_le_bytes() == *checksum)?;
+    forms.iter_mut().for_each(|form| form.extend(crc64(form).to_le_bytes()));
+    Some(forms)
 }
 
 #[cfg(test)]
@@ -110,7 +136,7 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn a_damaged_dump_is_not_converted(
-            kind in 20_u8..28,
+            kind in 15_u8..28,
             value in proptest::collection::vec(proptest::prop_oneof![0_u8..8, 0_u8..], 0..60),
             version in proptest::sample::select(&[14_u8, 80][..]),
         ) {
@@ -118,6 +144,7 @@ mod tests {
             for reader in [Format::REDIS_7_0, Format::REDIS_8_6, Format::VALKEY_9] {
                 assert_eq!(readable_by(&dump, Some(reader)), portable(&dump));
             }
+            assert_eq!(both_forms(&dump), None);
         }
     }
 }

@@ -25,6 +25,7 @@ pub(crate) struct Learned {
 
 static ROWS: [OnceLock<Box<Learned>>; ROWS_MAX] = [const { OnceLock::new() }; ROWS_MAX];
 static HAS_FIELD_DEADLINES: AtomicBool = AtomicBool::new(false);
+static FORMAT: Mutex<Option<Format>> = Mutex::new(None);
 /// The lock also keeps two callers of `learn` apart.
 static HELLO: Mutex<Vec<u8>> = Mutex::new(Vec::new());
 
@@ -50,7 +51,7 @@ pub fn has_field_deadlines() -> bool {
 
 /// Returns the format of dumps that the present datastore reads.
 pub fn format() -> Option<Format> {
-    Format::of_hello(&lock(&HELLO))
+    *lock(&FORMAT)
 }
 
 /// Returns a value of the datastore's answer to HELLO, in RESP2.
@@ -62,6 +63,7 @@ pub(super) fn hello(name: &str) -> Option<Vec<u8>> {
 pub fn learn(hello: &[u8], commands: &[u8]) -> usize {
     let (mut known_hello, before) = (lock(&HELLO), rows().count());
     hello.clone_into(&mut known_hello);
+    *lock(&FORMAT) = Format::of_hello(hello);
     let mut has_field_deadlines = false;
     for entry in list(commands) {
         let (entry, count) = (list(entry), rows().count());

@@ -5,7 +5,7 @@
 
 use super::elements::{Elements, bulk, integer};
 use super::state::{EXEC, MULTI};
-use super::{encode, options, transaction};
+use super::{dump, encode, options, transaction};
 use crate::commands::{Replay, Routing, Stateful};
 use crate::request::Request;
 
@@ -57,7 +57,7 @@ pub(super) fn take<'a>(
         match (integer(deadline).map(|deadline| deadline.max(0).to_string()), bulk(dump)) {
             _ if before == (deadline, dump) => {}
             (Some(deadline), Some(dump)) => {
-                changed(&[b"RESTORE", key, deadline.as_bytes(), dump, b"REPLACE", b"ABSTTL"]);
+                dump::replace(key, dump, &[deadline.as_bytes(), b"ABSTTL"], None, &mut changed);
             }
             _ if deadline == b":-2\r\n" => changed(&[b"DEL", key]),
             _ => {}

@@ -4,7 +4,7 @@ use std::io;
 
 use dynomite_base::Stat;
 use dynomite_protocol::resp::dump::Format;
-use dynomite_protocol::resp::info_fields::keyspace;
+use dynomite_protocol::resp::info_fields::{keyspace, value_of};
 use dynomite_ring::NodeState;
 use dynomite_state::{JobKind, MissingData};
 
@@ -18,10 +18,20 @@ use crate::member_jobs::MemberJobs;
 use crate::runner::{JobError, PERIOD};
 
 /// Returns why the datastore must not replicate the source. It would delete all its keys before it reads the snapshot.
-pub(super) fn snapshot_obstacle(own: &mut Conversation, source: &mut FillSource) -> io::Result<Option<&'static str>> {
+/// `has_choice`: the node can copy single keys instead.
+pub(super) fn snapshot_obstacle(
+    own: &mut Conversation,
+    source: &mut FillSource,
+    has_choice: bool,
+) -> io::Result<Option<&'static str>> {
     let (info, theirs) = (own.ask(&["INFO"])?, source.node.ask(&["INFO", "server"])?);
     if Format::of_info(&theirs).is_some_and(|theirs| Format::of_info(&info).is_none_or(|own| !own.reads(theirs))) {
         return Ok(Some("the datastore cannot read a snapshot of the source's version"));
+    }
+    // Even patch releases may encode a listpack differently, and only single keys are converted.
+    let differs = |name| value_of(&info, name) != value_of(&theirs, name);
+    if has_choice && ["redis_version", "valkey_version"].into_iter().any(differs) {
+        return Ok(Some("the datastore has another version than the source"));
     }
     // A replica has its source's databases.
     if Replication::parse(&info).is_replica {

@@ -169,8 +169,11 @@ impl MemberJobs {
         if run_of(&own.ask(&["INFO", "server"]).map_err(of_own)?).as_ref() == Some(&source.run) {
             return Err(JobError::Retry(format!("{} has the same datastore as this node", source.name)));
         }
-        if let Some(why) = snapshot_obstacle(&mut own, &mut source).map_err(|error| failed("a check", &error))? {
-            return match self.cluster.can_fetch(&topology) {
+        let can_fetch = self.cluster.can_fetch(&topology);
+        if let Some(why) =
+            snapshot_obstacle(&mut own, &mut source, can_fetch).map_err(|error| failed("a check", &error))?
+        {
+            return match can_fetch {
                 true => self.fill_by_keys(&mut own, why).map(|()| true),
                 false => Err(JobError::Fatal(format!("{why}, and a copy of single keys needs gossip, and no C node"))),
             };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dynomite_base::{Moment, Stat};
-use dynomite_protocol::resp::dump::readable_by;
+use dynomite_protocol::resp::dump;
 use dynomite_protocol::resp::learned;
 use dynomite_protocol::{Database, Key};
 use dynomite_ring::{PeerId, Topology, snitch};
@@ -338,7 +338,7 @@ fn write_selected(to: &mut Conversation, entries: &[KeyDump], is_c: bool) -> io:
         match dump {
             None if is_c => continue,
             Some(dump) if is_c => to.queue(&[b"RESTORE", key, time_to_live, dump]),
-            Some(dump) => to.queue(&[b"RESTORE", key, time_to_live, &readable_by(dump, format), b"REPLACE"]),
+            Some(dump) => dump::replace(key, dump, &[time_to_live], format, |words| to.queue(words)),
             None => to.queue(&[b"UNLINK", key]),
         }
         TIMES.iter().zip(times).for_each(|(set, time)| match time {

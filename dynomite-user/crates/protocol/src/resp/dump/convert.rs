@@ -5,20 +5,20 @@ use super::rdb::{Reader, write_number, write_string};
 
 const SET: u8 = 2;
 const HASH: u8 = 4;
-const STREAM: u8 = 19;
-const SET_LISTPACK: u8 = 20;
+pub const STREAM: u8 = 19;
+pub const SET_LISTPACK: u8 = 20;
 /// Each further type of streams adds to the one before: the time of a consumer's last read, the records of `XADD … IDMP`, and
 /// the entries of XNACK.
-const STREAM_ACTIVE: u8 = 21;
-const STREAM_IDMP: u8 = 26;
-const STREAM_NACK: u8 = 27;
+pub const STREAM_ACTIVE: u8 = 21;
+pub const STREAM_IDMP: u8 = 26;
+pub const STREAM_NACK: u8 = 27;
 /// Hashes whose fields have deadlines.
 const VALKEY_HASH: u8 = 22;
 const REDIS_HASH: u8 = 24;
-const REDIS_HASH_LISTPACK: u8 = 25;
+pub const REDIS_HASH_LISTPACK: u8 = 25;
 
 const ID_BYTES: u64 = 16;
-const TIME_BYTES: u64 = 8;
+pub const TIME_BYTES: u64 = 8;
 
 /// The name, the value and the deadline.
 type Field = (Vec<u8>, Vec<u8>, Option<i64>);
@@ -58,7 +58,7 @@ fn stream(kind: u8, mut rest: Reader<'_>, reader: Format) -> Option<Vec<u8>> {
     let wanted = known.iter().find(|(format, _)| reader.reads(*format)).map_or(STREAM, |(_, kind)| *kind).min(kind);
     let mut out = vec![wanted];
     let groups = rest.copy(&mut out, |rest| {
-        rest.each(|node| node.string().and(node.string()).map(drop))?;
+        rest.each(|node| node.skip_string().and(node.skip_string()).map(drop))?;
         // The length, three ids, and the number of added entries.
         (0..8).try_for_each(|_| rest.number().map(drop))?;
         rest.number()

@@ -42,6 +42,16 @@ impl<'a> Reader<'a> {
         Reader(self.bytes(packed)?).expand().filter(|text| text.len() as u64 == len)
     }
 
+    /// Returns the length that the string has when it is decompressed.
+    pub fn skip_string(&mut self) -> Option<u64> {
+        let (stored, len) = match *self.0.first()? {
+            0xc0..COMPRESSED => return self.string().map(|digits| digits.len() as u64),
+            COMPRESSED => self.byte().and(self.number()).zip(self.number())?,
+            _ => self.number().map(|len| (len, len))?,
+        };
+        self.bytes(stored).map(|_| len)
+    }
+
     /// Decompresses LZF: runs of bytes, and references to earlier output.
     fn expand(mut self) -> Option<Vec<u8>> {
         let mut out = Vec::new();
@@ -59,15 +69,7 @@ impl<'a> Reader<'a> {
 
     /// Returns the elements of a listpack, with integers as their digits.
     pub fn listpack(&mut self) -> Option<Vec<Vec<u8>>> {
-        let whole = self.string()?;
-        let (mut rest, mut elements) = (Reader(whole.get(6..)?.strip_suffix(&[0xff])?), Vec::new());
-        while let before @ 1.. = rest.0.len() {
-            elements.push(rest.element()?);
-            // Each element ends with its own length, in bytes of seven bits. Older versions put a zero before some lengths.
-            let groups = (before - rest.0.len()).ilog2() / 7 + 1;
-            rest.bytes(u64::from(groups) + u64::from(rest.0.first() == Some(&0)))?;
-        }
-        Some(elements)
+        listpack_entries(&self.string()?)?.into_iter().map(|(element, _)| Reader(element).element()).collect()
     }
 
     fn element(&mut self) -> Option<Vec<u8>> {
@@ -96,6 +98,18 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// Returns each encoded element of a listpack, and the bytes of its length behind it.
+pub fn listpack_entries(listpack: &[u8]) -> Option<Vec<(&[u8], &[u8])>> {
+    let (mut rest, mut entries) = (Reader(listpack.get(6..)?.strip_suffix(&[0xff])?), Vec::new());
+    while let before @ [_, ..] = rest.0 {
+        rest.element()?;
+        let element = &before[..before.len() - rest.0.len()];
+        let groups = element.len().ilog2() / 7 + 1;
+        entries.push((element, rest.bytes(u64::from(groups) + u64::from(rest.0.first() == Some(&0)))?));
+    }
+    Some(entries)
+}
+
 fn digits(number: i64) -> Vec<u8> {
     number.to_string().into_bytes()
 }
@@ -114,9 +128,8 @@ pub fn write_string(text: &[u8], out: &mut Vec<u8>) {
 
 /// Returns the CRC-64 of Redis.
 pub fn crc64(bytes: &[u8]) -> u64 {
-    const POLYNOMIAL: u64 = 0x95ac_9329_ac4b_c9b5;
-    let of_bit = |crc: u64, _| (crc >> 1) ^ ((crc & 1) * POLYNOMIAL);
-    bytes.iter().fold(0, |crc, byte| (0..8).fold(crc ^ u64::from(*byte), of_bit))
+    static CRC: crc::Crc<u64> = crc::Crc::<u64>::new(&crc::CRC_64_REDIS);
+    CRC.checksum(bytes)
 }
 
 #[cfg(test)]
