@@ -13,23 +13,53 @@ const REPEATED: Exchange = (&["INCR n", "RPUSH list b"], ":2\r\n:2\r\n");
 /// The time of this wait is over before there is a next leader, but the list was never empty.
 const OVERDUE: Exchange = (&["BLPOP list 0.3"], "*2\r\n$4\r\nlist\r\n$1\r\na\r\n");
 
-/// The leader's datastore pauses before a client's requests, which get these replies. Then every other host loses its log and
-/// its data. Returns the values that each replica has in the end.
-fn values_after_losses(seed: u64, racks: usize, (requests, replies): Exchange) -> Vec<String> {
+fn replies_of(world: &World) -> String {
+    String::from_utf8(world.replies.iter().flat_map(|(_, bytes)| bytes.clone()).collect()).unwrap()
+}
+
+fn send(world: &mut World, entry: usize, lines: &[&str]) {
+    world.replies.clear();
+    world.send(entry, 0, &lines.iter().flat_map(|line| words(line)).collect::<Vec<u8>>());
+}
+
+/// Returns a cluster with two keys, its leader, and the node of its client.
+fn start(seed: u64, racks: usize) -> (World, usize, usize) {
     let mut world = World::new(fastrand::Rng::with_seed(seed), &[racks]);
     world.run(5000);
     let leader = world.leader().unwrap();
     let entry = (leader + seed as usize) % racks;
-    let send = |world: &mut World, lines: &[&str]| {
-        world.replies.clear();
-        world.send(entry, 0, &lines.iter().flat_map(|line| words(line)).collect::<Vec<u8>>());
-        world.run(2500);
-        String::from_utf8(world.replies.iter().flat_map(|(_, bytes)| bytes.clone()).collect()).unwrap()
-    };
-    let first = send(&mut world, &["DYNO_CONFIG:CONN_CONSISTENCY dc_quorum", "INCR n", "RPUSH list a"]);
-    assert_eq!(first, "+OK\r\n:1\r\n:1\r\n", "seed {seed}");
+    send(&mut world, entry, &["DYNO_CONFIG:CONN_CONSISTENCY dc_quorum", "INCR n", "RPUSH list a"]);
+    world.run(2500);
+    assert_eq!(replies_of(&world), "+OK\r\n:1\r\n:1\r\n", "seed {seed}");
+    (world, leader, entry)
+}
+
+/// The leader's datastore pauses before a client's requests, which get these replies.
+fn values_after_losses(seed: u64, racks: usize, (requests, replies): Exchange) -> Vec<String> {
+    let (mut world, leader, entry) = start(seed, racks);
     world.nodes[leader].datastore_paused_until = world.now + 3000;
-    assert_eq!(send(&mut world, requests), replies, "seed {seed}");
+    send(&mut world, entry, requests);
+    world.run(2500);
+    assert_eq!(replies_of(&world), replies, "seed {seed}");
+    values_of_survivor(world, leader, seed)
+}
+
+/// The same with two racks, but the other host is lost in the moment of the acknowledgement.
+fn values_after_acknowledgement(seed: u64) -> Vec<String> {
+    let (mut world, leader, entry) = start(seed, 2);
+    world.nodes[leader].datastore_paused_until = world.now + 2500;
+    send(&mut world, entry, REPEATED.0);
+    let end = world.now + 4000;
+    while world.replies.is_empty() && world.now < end {
+        world.step();
+    }
+    assert_eq!(replies_of(&world), REPEATED.1, "seed {seed}");
+    values_of_survivor(world, leader, seed)
+}
+
+/// Every host but the first leader loses its log and its data. Returns the values that each replica has in the end.
+fn values_of_survivor(mut world: World, leader: usize, seed: u64) -> Vec<String> {
+    let racks = world.nodes.len();
     let others = || (0..racks).filter(|at| *at != leader);
     for at in others() {
         world.kill(at, true);
@@ -57,8 +87,12 @@ fn a_void_write_does_not_count_if_only_its_leader_survives() {
     }
 }
 
+/// The keys that a script has not declared get no images either.
 #[test]
-fn without_the_images_it_counts() {
+fn without_the_images_the_acknowledgement_waits_for_the_copy() {
     WITHOUT.set(Some(Rule::Suspects));
-    assert_eq!(values_after_losses(0, 2, REPEATED), ["3 a b b"; 2]);
+    for seed in 0..4 {
+        assert_eq!(values_after_acknowledgement(seed), ["2 a b"; 2], "seed {seed}");
+    }
+    assert_eq!(values_after_losses(0, 2, (REPEATED.0, "")), ["3 a b b"; 2]);
 }

@@ -39,6 +39,9 @@ pub struct Call {
     pub is_resp3: bool,
     /// The client may cache the replies, so the replica must have every entry that the one of its rack has reported.
     pub is_cached: bool,
+    /// A replica may have executed the call in vain. It may now keep a datastore busy until its deadline, and only replicas
+    /// without void writes confirm it.
+    pub is_repeated: bool,
     /// Requests in RESP. A transaction runs from MULTI to EXEC, and has one reply.
     pub frames: Bytes,
     /// The guards from the replies to WATCH. With them, `frames` is one transaction.

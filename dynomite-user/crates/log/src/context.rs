@@ -95,7 +95,8 @@ pub struct ShardOutput {
     pub messages: Vec<(NodeId, Envelope)>,
     pub answers: Vec<(Caller, Outcome)>,
     /// Calls that were made for the shard before it was divided, and were not executed.
-    pub moved: Vec<Caller>,
+    /// Each has its `Call::is_repeated`.
+    pub moved: Vec<(Caller, bool)>,
 }
 
 /// The news of the replica for the router.
@@ -105,6 +106,8 @@ pub enum Event {
     Done(u64, Outcome, Vector),
     /// A task was not executed, and may be routed again.
     Returned(u64),
+    /// The same, but the datastore may have executed it.
+    Voided(u64),
     /// A committed decision contains the call with this id.
     Decided(u64, Option<Bytes>),
 }

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::context::{Context, Event};
 use crate::entry::{Entry, Term, Voter};
-use crate::message::{Message, Proposal};
+use crate::message::{Confirmation, Message, Proposal};
 use crate::position::{NodeId, Origin};
 use crate::record::Record;
 use crate::rules::Rule;
@@ -69,8 +69,10 @@ pub struct Election {
     leaderless_since: Option<Moment>,
     campaigns_at: Option<Moment>,
     early: VecDeque<(NodeId, Box<Proposal>)>,
-    /// The round and the number of the last confirmation in this term.
-    confirmed: (Term, u64, u64),
+    /// The last confirmation that was sent.
+    confirmed: Confirmation,
+    /// What the next one has to say, and its receiver.
+    accepted: (Confirmation, Option<NodeId>),
 }
 
 impl Election {
@@ -230,28 +232,33 @@ impl Election {
     /// Accepts the proposals for which the log has everything that they have seen. Returns true if the log has grown.
     pub fn accept_proposals(&mut self, store: &mut Store, cx: &mut Context) -> bool {
         let before = (self.base.stream, self.committed(store));
-        let mut confirmation = None;
         for (from, proposal) in std::mem::take(&mut self.early) {
             if proposal.term < self.granted && Rule::Fence.holds() {
                 continue;
             }
             let matched = self.accept(from, &proposal, store, cx);
-            if self.confirmed.0 != proposal.term {
-                self.confirmed = (proposal.term, 0, 0);
+            let (accepted, leader) = &mut self.accepted;
+            if accepted.term != proposal.term {
+                *accepted = Confirmation { term: proposal.term, ..Confirmation::default() };
             }
-            let confirmed = (proposal.term, self.confirmed.1.max(proposal.round), self.confirmed.2.max(matched));
-            if std::mem::replace(&mut self.confirmed, confirmed) != confirmed {
-                confirmation = Some(from);
-            }
-            if self.confirmed.2 < proposal.previous.0 + proposal.entries.len() as u64 && !proposal.entries.is_empty() {
+            (accepted.round, accepted.number) = (accepted.round.max(proposal.round), accepted.number.max(matched));
+            (accepted.origin, *leader) = (self.origin, Some(from));
+            if accepted.number < proposal.previous.0 + proposal.entries.len() as u64 && !proposal.entries.is_empty() {
                 self.early.push_back((from, proposal));
             }
         }
-        if let Some(leader) = confirmation {
-            let (term, round, number) = self.confirmed;
-            cx.send(leader, Message::Confirm { term, round, number, origin: self.origin });
-        }
         before != (self.base.stream, self.committed(store))
+    }
+
+    /// Tells the leader what this replica has accepted, if that is news.
+    pub fn confirm(&mut self, is_clean: bool, cx: &mut Context) {
+        let (accepted, Some(leader)) = &mut self.accepted else { return };
+        if is_clean {
+            accepted.clean = accepted.number;
+        }
+        if std::mem::replace(&mut self.confirmed, *accepted) != *accepted {
+            cx.send(*leader, Message::Confirm(*accepted));
+        }
     }
 
     /// Returns the number up to which this replica is known to have the leader's decisions.

@@ -49,12 +49,7 @@ pub(crate) enum Message {
         origin: Origin,
     },
     Propose(Box<Proposal>),
-    Confirm {
-        term: Term,
-        round: u64,
-        number: u64,
-        origin: Origin,
-    },
+    Confirm(Confirmation),
     HandOver {
         term: Term,
     },
@@ -72,9 +67,10 @@ pub(crate) enum Message {
         outcome: Outcome,
         applied: Vector,
     },
-    /// The call was not executed, and never will be.
+    /// The call has no effect that counts, and never will. `is_repeated` is that of `Call`.
     Bounce {
         id: u64,
+        is_repeated: bool,
     },
     Unblock {
         id: u64,
@@ -212,13 +208,24 @@ pub(crate) struct Proposal {
     pub entries: Vec<Arc<Entry>>,
 }
 
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Confirmation {
+    pub term: Term,
+    pub round: u64,
+    /// The last decision that the sender has logged.
+    pub number: u64,
+    pub origin: Origin,
+    /// The last one that it has logged while it needed no other replica to correct a void write.
+    pub clean: u64,
+}
+
 /// The role in which a node gets a call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Route {
     /// The sender has no replica that serves. The receiver acts as for a client of its own.
     Home,
     /// The receiver executes the call when it has applied `after`. At quorum levels it must lead this term.
-    Final { term: Term, after: Vector, is_patient: bool },
+    Final { term: Term, after: Vector },
 }
 
 /// Lets the receiver of a call recognise a repetition.

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `batches` | plans a batch, and handles its replies |
 //! | `apply`, `execute` | the parts of a batch: entries of other replicas, and calls |
-//! | `held` | replies that wait for a majority |
+//! | `held`, `void` | replies that wait for a majority, and decisions that never get one |
 //! | `streams`, `truncation` | receives entries, and drops them |
 //! | `copying`, `rebuild` | gets and gives the values of single keys, or of all |
 //! | `flush`, `retirement` | deletes the keys of the shard: for a client, and when other nodes own them |
@@ -25,6 +25,7 @@ mod recovery;
 mod retirement;
 mod streams;
 mod truncation;
+mod void;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -35,7 +36,6 @@ use dynomite_base::Moment;
 
 use crate::context::Context;
 use crate::doubts::{Doubts, Trouble};
-use crate::effect::Kind;
 use crate::election::Election;
 use crate::entry::{Entry, Voter};
 use crate::marker::{Executed, Lineage, Place};
@@ -44,7 +44,6 @@ use crate::merge::Window;
 use crate::message::{Content, Fitness, Message, ReplicaReport};
 use crate::position::{GENERATION, NodeId, Origin, Vector};
 use crate::record::{HEADER, Record, Segment, State};
-use crate::rules::Rule;
 use crate::status::{PeerLag, Status};
 use crate::store::Store;
 use batches::Flight;
@@ -119,6 +118,7 @@ pub struct Replica {
     last_batch_at: Moment,
     /// `Flight::written` of a decision that the datastore has not answered, until the next leader is told.
     unanswered: Vec<u8>,
+    suspects: Option<void::Suspects>,
     seal: Seal,
     /// A flush waits for a list of all keys, and the list that the last batch has made.
     needs_listing: bool,
@@ -153,9 +153,7 @@ impl Replica {
                 self.election.on_grant(Voter(from, origin), term, is_trial, &mut self.store, cx);
             }
             Message::Propose(proposal) => self.election.on_propose(from, proposal, cx),
-            Message::Confirm { term, round, number, origin } => {
-                self.election.on_confirm(Voter(from, origin), term, round, number);
-            }
+            Message::Confirm(confirmation) => self.election.on_confirm(from, confirmation),
             Message::Suspects { keys } => self.on_suspects(&keys, cx),
             Message::HandOver { term } => self.election.on_hand_over(term, &mut self.store, cx),
             _ => {}
@@ -186,6 +184,8 @@ impl Replica {
         for entry in std::mem::take(&mut self.election.void) {
             self.on_void(&entry, cx);
         }
+        let is_clean = self.is_clean();
+        self.election.confirm(is_clean, cx);
         self.release_held(cx);
         self.give_up_decisions(cx);
         self.continue_rebuild(cx);
@@ -206,33 +206,6 @@ impl Replica {
         self.fetch_missing(cx);
         self.truncate(cx);
         self.settle_unanswerable(cx);
-    }
-
-    /// A decision was replaced by that of a later leader. If this replica has executed it, its keys are wrong here.
-    fn on_void(&mut self, entry: &Entry, cx: &mut Context) {
-        let executed = self.executed.as_mut().filter(|executed| executed.includes(entry));
-        let is_own = executed.is_some() || entry.term().is_some_and(|term| term.1 == self.election.origin);
-        executed.into_iter().for_each(|executed| executed.number = entry.number - 1);
-        // Before the marker is read it is unknown what the datastore has.
-        if entry.effects.is_empty() || !is_own && self.session != 0 || !Rule::Void.holds() {
-            return;
-        }
-        cx.counts.decisions_void += 1;
-        self.taint(&entry.effects, cx);
-    }
-
-    fn taint(&mut self, effects: &Bytes, cx: &mut Context) {
-        self.window.clear();
-        if let Connection::Busy(flight) = &mut self.connection {
-            flight.is_overtaken = true;
-        }
-        for effect in crate::effect::Effects::of(effects) {
-            match effect.head.kind {
-                Kind::Flush => self.lose_wholeness("a flush of its datastore was not confirmed", cx),
-                Kind::Message | Kind::Image => {}
-                _ => self.raise(&effect.key, Trouble::Tainted, cx),
-            }
-        }
     }
 
     fn raise(&mut self, key: &[u8], trouble: Trouble, cx: &mut Context) {

@@ -74,7 +74,6 @@ struct Task {
     since: Moment,
     deadline: Moment,
     state: State,
-    is_repeated: bool,
     /// In the state `Sent`: the message, the node through which it went, and when.
     last_sent: Option<(Message, Option<NodeId>, Moment)>,
     blocking: Option<Blocking>,
@@ -180,17 +179,7 @@ impl Router {
         let blocking = wait.map(|wait| Blocking { until: wait.millis.map(until), ..Blocking::default() });
         let (deadline, state) = (until(call.timeout.into()), State::Waiting(Failure::NoReplica));
         self.last_task += 1;
-        let task = Task {
-            call: call.into(),
-            sender,
-            route,
-            since: cx.now,
-            deadline,
-            state,
-            is_repeated: false,
-            last_sent: None,
-            blocking,
-        };
+        let task = Task { call: call.into(), sender, route, since: cx.now, deadline, state, last_sent: None, blocking };
         self.tasks.insert(self.last_task, task);
         self.dispatch(self.last_task, replica.as_deref(), cx);
     }
@@ -233,11 +222,9 @@ impl Router {
             }
             Choice::Bounce => return self.bounce(number, cx),
             Choice::Execute(term) => {
-                let (after, tag, is_patient) = match (&task.route, task.sender) {
-                    (Some(Route::Final { after, is_patient, .. }), Sender::Node(_, id)) => {
-                        (after.clone(), Some(id), *is_patient)
-                    }
-                    _ => (Vector::default(), None, task.is_repeated),
+                let (after, tag) = match (&task.route, task.sender) {
+                    (Some(Route::Final { after, .. }), Sender::Node(_, id)) => (after.clone(), Some(id)),
+                    _ => (Vector::default(), None),
                 };
                 let (call, since, deadline) = (task.call.clone(), task.since, task.deadline);
                 self.jobs.push_back(Job {
@@ -248,14 +235,11 @@ impl Router {
                     after,
                     since,
                     deadline,
-                    is_patient,
                     search: Default::default(),
                 });
                 return task.state = State::Here;
             }
-            Choice::Final(to, term) => {
-                (to, Route::Final { term: term.unwrap_or_default(), after, is_patient: task.is_repeated }, term)
-            }
+            Choice::Final(to, term) => (to, Route::Final { term: term.unwrap_or_default(), after }, term),
             Choice::Home(to) => (to, Route::Home, None),
         };
         self.send(number, to, route, term.zip(replica.map(|replica| replica.skips)), cx);
@@ -288,10 +272,16 @@ impl Router {
             self.sent.remove(&id);
         }
         task.blocking.iter_mut().for_each(|blocking| blocking.step = None);
-        (task.is_repeated, self.has_waiting) = (true, true);
+        self.has_waiting = true;
         if let Some(Route::Final { .. }) = task.route {
             self.bounce(number, cx);
         }
+    }
+
+    /// The call may have been executed, and that does not count.
+    fn repeat_void(&mut self, number: u64, cx: &mut Context) {
+        self.tasks.get_mut(&number).into_iter().for_each(|task| Arc::make_mut(&mut task.call).is_repeated = true);
+        self.repeat(number, cx);
     }
 
     /// An attempt has ended.
@@ -404,6 +394,7 @@ impl Router {
                     self.on_outcome(number, outcome, applied, replica.as_deref_mut(), cx);
                 }
                 Event::Returned(number) => self.repeat(number, cx),
+                Event::Voided(number) => self.repeat_void(number, cx),
                 Event::Decided(id, frames) => match (self.sent.get(&id).copied(), frames, replica.as_deref_mut()) {
                     (Some(number), Some(frames), Some(replica)) => {
                         let stream = replica.election.base.stream;
@@ -499,7 +490,7 @@ impl Router {
                     let is_lost = cx.peers.heard_at(to).is_none_or(|at| cx.now.since(at) >= LOST_AFTER);
                     self.has_waiting |= !cx.peers.is_reachable(to, cx.now);
                     if decided.is_some_and(is_void) {
-                        self.repeat(number, cx);
+                        self.repeat_void(number, cx);
                         self.dispatch(number, replica.as_deref(), cx);
                     } else if is_late && !(is_home && task.blocking.is_some()) {
                         self.finish(number, Err(Failure::PeerLost), Vector::default(), cx);

@@ -183,7 +183,7 @@ impl Writer {
         self.send_to_datastore(Some(id), out.to_datastore);
         self.out.messages.append(&mut out.messages);
         out.answers.into_iter().for_each(|(caller, outcome)| self.on_answer(caller, Some(outcome)));
-        out.moved.into_iter().for_each(|caller| self.on_answer(caller, None));
+        out.moved.into_iter().for_each(|(caller, is_repeated)| self.on_moved(caller, is_repeated));
     }
 
     fn collect_all(&mut self) {

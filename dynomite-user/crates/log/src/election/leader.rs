@@ -8,8 +8,8 @@ use dynomite_base::Moment;
 
 use super::{Election, LEASE, Role};
 use crate::context::Context;
-use crate::entry::{Decision, Entry, Term, Voter};
-use crate::message::{Content, Fitness, Message, Proposal};
+use crate::entry::{Decision, Entry, Voter};
+use crate::message::{Confirmation, Content, Fitness, Message, Proposal};
 use crate::peers::REPORT_PERIOD;
 use crate::position::{NodeId, Origin};
 use crate::rules::Rule;
@@ -37,6 +37,7 @@ struct Follower {
     origin: Origin,
     round: u64,
     number: u64,
+    clean: u64,
     /// The last decision, commit and round that were sent.
     sent: (u64, u64, u64),
     /// The last decision that was sent before the previous heartbeat.
@@ -106,13 +107,23 @@ impl Election {
         matches!(&self.role, Role::Leader(own) if own.confirmed_round >= round || !Rule::ReadRound.holds())
     }
 
-    pub fn on_confirm(&mut self, voter: Voter, term: Term, round: u64, number: u64) {
+    /// Returns true if a majority has this decision, and none of them depends on another replica to correct a void write.
+    pub fn has_clean_majority(&self, number: u64, cx: &Context) -> bool {
+        let Role::Leader(own) = &self.role else { return false };
+        let is_clean = |voter: &&Voter| {
+            self.stands_for(**voter, cx) || own.follower_for(**voter).is_some_and(|(_, one)| one.clean >= number)
+        };
+        2 * self.voters().iter().filter(is_clean).count() > self.voters().len()
+    }
+
+    pub fn on_confirm(&mut self, from: NodeId, Confirmation { term, round, number, origin, clean }: Confirmation) {
         let (Role::Leader(own), true) = (&mut self.role, term == self.granted) else { return };
-        let follower = own.followers.entry(voter.0).or_default();
-        if follower.origin != voter.1 {
-            (follower.origin, follower.round, follower.number) = (voter.1, 0, 0);
+        let follower = own.followers.entry(from).or_default();
+        if follower.origin != origin {
+            (follower.origin, follower.round, follower.number, follower.clean) = (origin, 0, 0, 0);
         }
         (follower.round, follower.number) = (follower.round.max(round), follower.number.max(number));
+        follower.clean = follower.clean.max(clean);
     }
 
     /// Returns the greatest round and decision that a majority of the voters has.

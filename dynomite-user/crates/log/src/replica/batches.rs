@@ -10,7 +10,7 @@ use dynomite_protocol::Database;
 
 use super::apply::Step;
 use super::copying::Reading;
-use super::execute::{Job, Running, written_keys};
+use super::execute::{Job, Running};
 use super::retirement::Retirement;
 use super::{Connection, Replica, Seal};
 use crate::batch::{Batch, Frames, Progress};
@@ -23,7 +23,6 @@ use crate::marker::{Executed, Marker};
 use crate::message::Message;
 use crate::position::{NodeId, Vector};
 use crate::record::Record;
-use crate::rules::Rule;
 
 /// After this time without a reply the replica is unable, and a leader hands over. A call that is repeated after that may take
 /// until its deadline.
@@ -73,7 +72,7 @@ impl Flight {
     }
 
     fn return_jobs(&self, cx: &mut Context) {
-        cx.events.extend(self.jobs.iter().filter(|job| job.is_awaited).map(|job| Event::Returned(job.task())));
+        cx.events.extend(self.jobs.iter().filter(|job| job.is_awaited).map(|job| Event::Voided(job.task())));
     }
 
     /// The batch makes no entry. A decision that was never proposed is void, and its calls are repeated. But without another
@@ -82,7 +81,7 @@ impl Flight {
         let is_void = self.decides() && cx.has_other_copy();
         for job in self.jobs.iter().filter(|job| job.is_awaited) {
             cx.events.push(match is_void || !job.has_writes() {
-                true => Event::Returned(job.task()),
+                true => Event::Voided(job.task()),
                 false => Event::Done(job.task(), Err(failure), Vector::default()),
             });
         }
@@ -268,7 +267,7 @@ impl Replica {
                     return inbox.len();
                 };
                 let Some(flight) = self.take_flight(Connection::Idle) else { return used };
-                self.refusal = None;
+                (self.refusal, self.suspects) = (None, None);
                 self.complete(*flight, &replies, Value::of(found).text(), cx);
             }
         }
@@ -306,26 +305,8 @@ impl Replica {
         {
             for job in flight.jobs.iter_mut().filter(|job| job.is_awaited) {
                 job.is_awaited = false;
-                cx.events.push(Event::Returned(job.task()));
+                cx.events.push(Event::Voided(job.task()));
             }
-        }
-    }
-
-    /// The datastore may have a void decision, and cannot take copies now. Yet this replica goes on to confirm decisions, and
-    /// may outlive all others. So it asks the next leader for images, with which its own log corrects those keys.
-    pub(super) fn report_suspects(&mut self, cx: &mut Context) {
-        let written = match &mut self.connection {
-            Connection::Busy(flight) if flight.decides() && flight.is_overdue(cx.now) => &mut flight.written,
-            _ => &mut self.unanswered,
-        };
-        // The first byte is about the batch's scripts.
-        if written.len() > 1
-            && Rule::Suspects.holds()
-            && let Some(leader) = self.election.leader(cx).filter(|leader| *leader != cx.id)
-        {
-            let keys = written_keys(&written[1..]).flatten().map(Bytes::copy_from_slice).collect();
-            written.clear();
-            cx.send(leader, Message::Suspects { keys });
         }
     }
 
@@ -405,7 +386,10 @@ impl Replica {
         let is_awaited_everywhere = flight.jobs.iter().any(Running::is_awaited_everywhere);
         let call = |(job, replies): (&Running, &crate::call::Replies)| {
             let is_short = replies.frames.len() <= REPLIES_BYTES_MAX && replies.guards.is_empty();
-            Some((job.tag()?, (is_short && !job.is_awaited_everywhere()).then(|| replies.frames.clone())))
+            Some((
+                job.tag()?,
+                (is_short && !job.is_awaited_everywhere() && !job.is_repeated_write()).then(|| replies.frames.clone()),
+            ))
         };
         let calls = flight.jobs.iter().zip(answers).filter_map(call).collect();
         let decision = Some(Decision { term, voters: None, calls, is_awaited_everywhere });

@@ -44,8 +44,6 @@ pub struct Job {
     pub after: Vector,
     pub since: Moment,
     pub deadline: Moment,
-    /// It may keep the datastore busy until its deadline.
-    pub is_patient: bool,
     pub search: Search,
 }
 
@@ -108,6 +106,10 @@ impl Running {
         self.job.call.has_writes
     }
 
+    pub fn is_repeated_write(&self) -> bool {
+        self.job.call.is_repeated && self.has_writes()
+    }
+
     pub fn is_awaited_everywhere(&self) -> bool {
         self.job.call.level == Level::Everywhere && self.has_writes()
     }
@@ -159,7 +161,7 @@ impl Replica {
                 jobs.push_back(job);
                 continue;
             }
-            if job.is_patient {
+            if job.call.is_repeated {
                 flight.overdue_at = flight.overdue_at.max(job.deadline);
             }
             flight.term = job.term;

@@ -18,6 +18,7 @@ pub struct Held {
     /// For a read: a majority must confirm this round, or another leader may have decided something newer.
     round: Option<(Term, u64)>,
     is_awaited_everywhere: bool,
+    is_repeated_write: bool,
     deadline: Moment,
     release: Release,
 }
@@ -50,6 +51,7 @@ impl Replica {
                 decision: self.speculation(),
                 round,
                 is_awaited_everywhere: running.is_awaited_everywhere(),
+                is_repeated_write: running.is_repeated_write(),
                 deadline: running.job.deadline,
                 release: Release::Answer(running.task(), replies, reached.clone()),
             });
@@ -62,7 +64,14 @@ impl Replica {
             None => cx.send(to, message),
             decision => {
                 let release = Release::Message(to, message);
-                self.held.push_back(Held { decision, round: None, is_awaited_everywhere: false, deadline, release });
+                self.held.push_back(Held {
+                    decision,
+                    round: None,
+                    is_awaited_everywhere: false,
+                    is_repeated_write: false,
+                    deadline,
+                    release,
+                });
             }
         }
     }
@@ -100,7 +109,10 @@ impl Replica {
                 Some((_, round)) if fate == Fate::Committed && !self.election.has_confirmed(round) => fate = Fate::Open,
                 _ => {}
             }
-            let is_awaited = |decision| held.is_awaited_everywhere && !self.is_everywhere(decision, cx);
+            let is_awaited = |decision: Executed| {
+                held.is_awaited_everywhere && !self.is_everywhere(decision, cx)
+                    || held.is_repeated_write && !self.election.has_clean_majority(decision.number, cx)
+            };
             if fate == Fate::Committed && held.decision.is_some_and(is_awaited) {
                 fate = Fate::Open;
             }
@@ -109,7 +121,7 @@ impl Replica {
                     cx.events.push(Event::Done(task, Ok(replies), applied));
                 }
                 (Fate::Committed, Release::Message(to, message)) => cx.send(to, message),
-                (Fate::Void, Release::Answer(task, ..)) => cx.events.push(Event::Returned(task)),
+                (Fate::Void, Release::Answer(task, ..)) => cx.events.push(Event::Voided(task)),
                 (Fate::Open, release) if cx.now < held.deadline => self.held.push_back(Held { release, ..held }),
                 _ => {}
             }

@@ -20,7 +20,6 @@ use crate::record::{Record, Recovered, State};
 use crate::recorder;
 use crate::rules::Rule;
 
-/// The commands of `connect`. The last one may fail.
 /// The first commands of a connection, without the two for each served database.
 const QUESTIONS: usize = 8;
 
@@ -144,7 +143,7 @@ impl Replica {
         self.eviction.read_policy(memory);
         (self.connection, self.refusal, self.session) = (Connection::Idle, None, cx.random.u64(1..));
         self.checks_libraries = true;
-        self.unanswered.clear();
+        (self.unanswered, self.suspects) = (Vec::new(), None);
         self.listed = None;
         self.restart_deletion();
         self.window.clear();

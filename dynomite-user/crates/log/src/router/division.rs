@@ -38,8 +38,8 @@ impl Router {
             (Some(end), _) => self.finish(number, replies(end), Vector::default(), cx),
             (None, Sender::Node(..)) => self.bounce(number, cx),
             (None, Sender::Worker(caller)) => {
+                cx.out.moved.push((caller, task.call.is_repeated));
                 self.close(number, cx);
-                cx.out.moved.push(caller);
             }
         }
     }

@@ -68,9 +68,11 @@ impl Router {
                     self.on_outcome(*number, outcome, applied, replica, cx);
                 }
             }
-            Message::Bounce { id } => {
-                self.sent.get(&id).copied().into_iter().for_each(|number| self.repeat(number, cx));
-            }
+            Message::Bounce { id, is_repeated } => match self.sent.get(&id).copied() {
+                Some(number) if is_repeated => self.repeat_void(number, cx),
+                Some(number) => self.repeat(number, cx),
+                None => {}
+            },
             Message::Unblock { id, with_error } => {
                 for number in self.numbers(|task| task.sender == Sender::Node(from, id)) {
                     self.end_wait(number, if with_error { UNBLOCKED } else { NOTHING }, cx);
@@ -117,7 +119,7 @@ impl Router {
 
     pub(super) fn bounce(&mut self, number: u64, cx: &mut Context) {
         if let Some(task @ Task { sender: Sender::Node(node, id), .. }) = &self.close(number, cx) {
-            self.reply(task, (*node, *id), Message::Bounce { id: *id }, cx);
+            self.reply(task, (*node, *id), Message::Bounce { id: *id, is_repeated: task.call.is_repeated }, cx);
         }
     }
 

@@ -123,6 +123,11 @@ impl Writer {
         }
     }
 
+    pub(super) fn on_moved(&mut self, caller: Caller, is_repeated: bool) {
+        self.calls.divided.entry(caller).and_modify(|divided| divided.call.is_repeated |= is_repeated);
+        self.on_answer(caller, None);
+    }
+
     /// A shard has answered a call. `None`: it has not executed the call, which was made for tokens that it no longer has.
     pub(super) fn on_answer(&mut self, caller: Caller, mut outcome: Option<Outcome>) {
         if let Some(divided) = self.calls.divided.get_mut(&caller) {
