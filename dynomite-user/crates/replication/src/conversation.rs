@@ -129,6 +129,13 @@ impl Conversation {
         Ok(used.chain([Database::FIRST]).collect())
     }
 
+    /// Returns those of them that can be read. A node of an earlier release, or one that serves fewer, refuses the others.
+    pub(crate) fn readable_of(&mut self, served: Databases) -> io::Result<BTreeSet<Database>> {
+        let mut used = self.used_of(served)?;
+        used.retain(|database| database.is_first() || self.within(*database, |node| node.ask(&["DBSIZE"])).is_ok());
+        Ok(used)
+    }
+
     pub(crate) fn databases(&self) -> Databases {
         self.databases
     }

@@ -5,8 +5,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_protocol::Protocol;
 use dynomite_protocol::resp::info_fields::keys_in;
+use dynomite_protocol::{Databases, Protocol};
 use dynomite_ring::{Node, NodeState, PeerId};
 use dynomite_state::{Missed, UnknownCause};
 
@@ -53,7 +53,7 @@ impl MemberJobs {
         let jobs = self.clone();
         let look = move || {
             // A datastore that is not there yet is not read either.
-            let (is_unfinished, is_empty) = loop {
+            let (is_unfinished, is_empty, served) = loop {
                 match jobs.look_at_datastore() {
                     Ok(found) => break found,
                     Err(_) if jobs.cluster.shared().node.is_draining() => return,
@@ -67,7 +67,7 @@ impl MemberJobs {
             } else if !fills_empty || shared.node.state() != NodeState::Joining {
                 return;
             } else {
-                match if is_empty { jobs.find_keys() } else { KeyLocation::Nowhere } {
+                match if is_empty { jobs.find_keys(served) } else { KeyLocation::Nowhere } {
                     _ if shared.node.state() != NodeState::Joining => return,
                     KeyLocation::AtReplicas => {}
                     location @ (KeyLocation::Nowhere | KeyLocation::Unknown) => {
@@ -96,12 +96,12 @@ impl MemberJobs {
         let _ = self.cluster.spawn("fill", Box::new(look));
     }
 
-    /// Returns whether the datastore was being filled, and whether it is empty.
-    fn look_at_datastore(&self) -> io::Result<(bool, bool)> {
+    /// Returns whether the datastore was being filled, whether it is empty, and its served databases.
+    fn look_at_datastore(&self) -> io::Result<(bool, bool, Databases)> {
         let mut own = self.cluster.datastore()?;
         let is_replica = Replication::parse(&own.ask(&["INFO", "replication"])?).is_replica;
         let is_unfinished = is_replica || own.ask(&["EXISTS", &self.unfinished(), JOINING])? != "0";
-        Ok((is_unfinished, own.ask(&["DBSIZE"])? == "0"))
+        Ok((is_unfinished, own.ask(&["DBSIZE"])? == "0" && own.used_databases()?.len() == 1, own.databases()))
     }
 
     /// Has the datastore compared with the replicas if one that answers late has more keys. Clients may have written meanwhile, so it
@@ -140,7 +140,7 @@ impl MemberJobs {
     }
 
     /// Looks for nodes that have data. In a new cluster none has.
-    fn find_keys(&self) -> KeyLocation {
+    fn find_keys(&self, served: Databases) -> KeyLocation {
         while !self.cluster.shared().fence.knows_ring() && !self.cluster.shared().node.is_draining() {
             self.cluster.sleep(PERIOD / 10);
         }
@@ -158,7 +158,7 @@ impl MemberJobs {
                 Some(if node.is_c() {
                     keys_in(&node.ask(&["INFO", "keyspace"]).ok()?) == 0
                 } else {
-                    node.ask(&["DBSIZE"]).ok()? == "0"
+                    node.key_count()? == 0 && node.readable_of(served).ok()?.len() == 1
                 })
             };
             let answers: Vec<Option<bool>> = peers.into_iter().map(is_empty).collect();

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dynomite_base::{Moment, Stat};
+use dynomite_protocol::Database;
 use dynomite_protocol::Key;
 use dynomite_ring::{PeerId, Place, Topology};
 use dynomite_state::{JobKind, Missed, MissingData, UnknownCause};
@@ -113,7 +114,12 @@ impl HealingSession<'_> {
         let mut progress = RebuildProgress::begin(self.environment, JobKind::Compare, all);
         progress.copied += self.copy(&Vec::from_iter(hinted))?;
         for from in scanned {
-            self.compare_keys_of(from, &runs, &topology, pass, &mut progress)?;
+            // Plain replication writes only the first database. The others matter for a range that this node did not have.
+            let (served, is_new) = (self.own.databases(), from != PeerId::SELF && shared.lacks(MissingData::Keys));
+            let databases = if is_new { self.node(from)?.readable_of(served) } else { Ok([Database::FIRST].into()) };
+            for database in databases.map_err(|error| named(from, &error))? {
+                self.compare_keys_of((from, database), &runs, &topology, pass, &mut progress)?;
+            }
         }
         self.check_runs(&runs)?;
         self.hint_derived();
@@ -159,7 +165,7 @@ impl HealingSession<'_> {
     /// Reads the names of keys at `from`, and copies those that differ between this node and the sources.
     fn compare_keys_of(
         &mut self,
-        from: PeerId,
+        (from, database): (PeerId, Database),
         sources: &Runs,
         topology: &Topology,
         pass: Pass<'_>,
@@ -168,7 +174,8 @@ impl HealingSession<'_> {
         let (mut cursor, count) = (b"0".to_vec(), pass.step(self.round_trip));
         while self.may_go_on() {
             let step = self.begin_step();
-            let (next, keys) = self.node(from)?.scan(&cursor, &count).map_err(|error| named(from, &error))?;
+            let (next, keys) =
+                self.node(from)?.scan_in(database, &cursor, &count).map_err(|error| named(from, &error))?;
             self.check_runs(sources)?;
             progress.scanned += keys.len() as u64;
             let mut by_source: BTreeMap<PeerId, Vec<Key>> = BTreeMap::new();
@@ -230,11 +237,11 @@ impl HealingSession<'_> {
     }
 
     fn times_to_live(&mut self, peer: PeerId, keys: &[Key]) -> Result<Vec<i64>, String> {
-        if keys.is_empty() {
-            return Ok(Vec::new());
-        }
-        let commands: Vec<Vec<&[u8]>> = keys.iter().map(|key| vec![&b"PTTL"[..], key]).collect();
-        let frames = self.node(peer)?.ask_many(&commands).map_err(|error| named(peer, &error))?;
+        // The keys are from one step of a scan.
+        let Some((database, _)) = keys.first().map(|name| Database::of_name(name)) else { return Ok(Vec::new()) };
+        let commands: Vec<Vec<&[u8]>> = keys.iter().map(|key| vec![&b"PTTL"[..], Database::of_name(key).1]).collect();
+        let frames =
+            self.node(peer)?.within(database, |node| node.ask_many(&commands)).map_err(|error| named(peer, &error))?;
         let millis = |frame: &Vec<u8>| String::from_utf8(string(frame).ok()??).ok()?.parse().ok();
         frames.iter().map(millis).collect::<Option<_>>().ok_or_else(|| "a datastore refuses PTTL".to_owned())
     }
