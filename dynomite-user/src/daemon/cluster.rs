@@ -263,6 +263,7 @@ impl Cluster {
             if is_changed
                 && started.elapsed() > SETTLED
                 && topology.has_one_copy()
+                && !self.has_log()
                 && !self.control.fence.has_transfer()
                 && gossip.knowledge == RingKnowledge::Known
                 && topology.nodes().count() > self.shown().nodes().count()
@@ -512,6 +513,10 @@ impl Consumers for Cluster {
 }
 
 impl Observed for Cluster {
+    fn has_log(&self) -> bool {
+        self.control.replication.mode.is_log_required()
+    }
+
     fn is_up(&self, peer: &Node) -> bool {
         self.peer_registry.find(&peer.host, peer.port).is_some_and(|peer| peer.has_links())
     }

@@ -214,3 +214,18 @@ fn racks_that_shrink_to_one_node_keep_their_shards() {
     assert!(ask(&["EVAL", "return 1", "200"]).text().contains("belong to different shards"));
     assert_eq!((ask(&["DEL"]).integer(), until_placed(&cluster)), (Some(200), 0));
 }
+
+#[test]
+fn the_only_rack_grows_with_the_log() {
+    let shape =
+        Shape::redis(1, 1, 1).line("replication: log").line("enable_gossip: true").line("fill_empty_datastore: true");
+    let Some(mut cluster) = start_racks(at_quorum(shape), &[&[QUARTER]]) else { return };
+    fill(&cluster);
+    while_counting(&mut cluster, &[0], |cluster| {
+        let node = add(cluster, (0, 3 * QUARTER), Datastore::redis().unwrap());
+        until("it is ready", || node.get("/readyz").starts_with("OK"));
+    });
+    until_placed(&cluster);
+    let mut client = cluster.client(1);
+    (0..200).for_each(|key| assert_eq!(client.ask(&format!("GET k{key}")).text(), key.to_string()));
+}

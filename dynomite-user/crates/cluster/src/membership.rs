@@ -80,6 +80,10 @@ pub trait Observed {
     fn is_found(&self, host: &str) -> bool;
     /// Returns true if both names lead to the same host.
     fn is_same_host(&self, one: &str, other: &str) -> bool;
+    /// Returns true if the log copies the range of a new node, so that it needs no transfer.
+    fn has_log(&self) -> bool {
+        false
+    }
 }
 
 /// Why a claim is not followed. Nothing was changed.

@@ -83,7 +83,9 @@ impl Membership {
         self.note_opinions(&witness, &table);
         self.drop_provisional(&table, now, observed);
         table.retain_mut(|announced| {
-            if announced.is_complete && announced.state == NodeState::Init || self.divides_only_rack(announced) {
+            if announced.is_complete && announced.state == NodeState::Init
+                || self.divides_only_rack(announced, observed)
+            {
                 return false;
             }
             if announced.is_own || !self.is_claim(announced, observed) {
@@ -120,7 +122,7 @@ impl Membership {
         observed: &impl Observed,
     ) -> Vec<ClaimRefusal> {
         let confirms = |own: &Announcement| {
-            shares_place(node, &own.node) && own.state != NodeState::Left && !self.divides_only_rack(own)
+            shares_place(node, &own.node) && own.state != NodeState::Left && !self.divides_only_rack(own, observed)
         };
         if !table.first().is_none_or(confirms) {
             // It is not down, so the first table is not enough.
@@ -215,12 +217,13 @@ impl Membership {
     }
 
     /// Returns true for a new node that waits for keys which only its neighbours have. The range is theirs until it has them (`replication::range_transfer`).
-    fn divides_only_rack(&self, announced: &Announcement) -> bool {
+    fn divides_only_rack(&self, announced: &Announcement, observed: &impl Observed) -> bool {
         let (node, own) = (&announced.node, self.topology.own());
         announced.is_own
             && announced.is_complete
             && announced.state == NodeState::Joining
             && self.topology.has_one_copy()
+            && !observed.has_log()
             && is_in_rack_of(own, node)
             && !shares_place(own, node)
             && self.holder(node).is_none()
