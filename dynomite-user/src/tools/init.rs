@@ -196,6 +196,11 @@ fn node_files(
     }
     if plan.tls {
         let issued = authority::issue(&plan.name, &shared("ca.key")?, &node.host)?;
+        ensure!(
+            authority::has_issuer(&shared("ca.crt")?, &issued.certificate),
+            "the subject of ca.crt must be 'CN={}'",
+            authority::subject(&plan.name)
+        );
         files.extend([("ca.crt", shared("ca.crt")?), ("node.crt", issued.certificate), ("node.key", issued.key)]);
     }
     Ok(files.into_iter().map(|(name, text)| (Path::new(&node.host).join(name), text)).collect())

@@ -5,6 +5,8 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
 };
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 
 /// A certificate and its private key, in PEM format.
 pub struct KeyedCertificate {
@@ -28,8 +30,21 @@ fn params(names: Vec<String>, subject: &str, days: i64) -> Result<CertificatePar
     Ok(params)
 }
 
+pub fn subject(cluster: &str) -> String {
+    format!("Dynomite CA of {cluster}")
+}
+
+/// Returns true if one of these authorities has the name of a certificate's issuer. All are in PEM format.
+pub fn has_issuer(authorities: &str, certificate: &str) -> bool {
+    let Ok(certificate) = CertificateDer::from_pem_slice(certificate.as_bytes()) else { return false };
+    let Ok(certificate) = webpki::EndEntityCert::try_from(&certificate) else { return false };
+    CertificateDer::pem_slice_iter(authorities.as_bytes()).flatten().any(|authority| {
+        webpki::anchor_from_trusted_cert(&authority).is_ok_and(|anchor| *anchor.subject == *certificate.issuer())
+    })
+}
+
 fn authority_params(cluster: &str) -> Result<CertificateParams, rcgen::Error> {
-    let mut params = params(Vec::new(), &format!("Dynomite CA of {cluster}"), AUTHORITY_DAYS)?;
+    let mut params = params(Vec::new(), &subject(cluster), AUTHORITY_DAYS)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     Ok(params)
@@ -47,4 +62,17 @@ pub fn issue(cluster: &str, authority_key: &str, host: &str) -> Result<KeyedCert
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.use_authority_key_identifier_extension = true;
     Ok(KeyedCertificate { certificate: params.signed_by(&key, &issuer)?.pem(), key: key.serialize_pem() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_authority_with_another_name_is_no_issuer() {
+        let [own, other] = ["own", "other"].map(|cluster| create(cluster).unwrap());
+        let issued = issue("own", &own.key, "host").unwrap().certificate;
+        assert!(!has_issuer(&other.certificate, &issued));
+        assert!(has_issuer(&(other.certificate + &own.certificate), &issued));
+    }
 }
