@@ -420,7 +420,10 @@ impl Thread {
         if let Some(pipe) = self.datastore.as_mut().filter(|_| !is_lost) {
             let is_counted = !output.to_datastore.is_empty() && self.options.writes.begin(&output.to_datastore, false);
             self.tracked.extend(is_counted.then(|| self.writer.batches().0));
-            pipe.outbox.append(&mut output.to_datastore);
+            match pipe.outbox.is_empty() {
+                true => pipe.outbox = output.to_datastore,
+                false => pipe.outbox.append(&mut output.to_datastore),
+            }
             is_lost = pipe.flush().is_err();
         }
         if is_lost {

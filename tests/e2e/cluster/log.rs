@@ -413,3 +413,21 @@ fn of_two_tainted_values_that_one_stays_in_which_no_write_counts_twice() {
     let list = cluster.client(third).ask("LRANGE list 0 -1");
     assert_eq!(list.elements().iter().map(Value::text).collect::<Vec<_>>(), ["old", "repeated", "last"]);
 }
+
+#[test]
+fn a_repeated_script_is_acknowledged_when_the_first_leader_has_its_undeclared_keys() {
+    let Some((mut cluster, first)) = start(at_quorum(Shape::log(1, 2, 1)).line("timeout: 20000")) else { return };
+    let (mut client, mut datastores, next) = (cluster.client(first), cluster.datastores(), 1 - first);
+    // The script outlasts the patience of the first leader, and is quick at the next one.
+    datastores[first].ask("SET seconds 4");
+    let script = "local last = redis.call('TIME')[1] + (redis.call('GET', 'seconds') or 0) \
+                  while tonumber(redis.call('TIME')[1]) < last do end return redis.call('INCR', 'n')";
+    assert_eq!(client.call(["EVAL", script, "0"]), Value::Integer(1));
+    cluster.members[next].node.kill();
+    assert_eq!(datastores[next].ask("GET n").text(), "1");
+    cluster.members[next].datastore.as_mut().unwrap().restart();
+    cluster.members[next].node.launch();
+    until("the node answers", || cluster.members[next].node.try_stat("uptime").is_some());
+    cluster.until_led();
+    assert_eq!(client.ask("GET n").text(), "1");
+}

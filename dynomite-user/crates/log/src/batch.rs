@@ -14,6 +14,7 @@ use dynomite_protocol::resp::state::{EXEC, MULTI};
 use dynomite_protocol::resp::{encode, facts, transaction};
 use dynomite_protocol::{Database, Databases, Refusal, Request, Scanned};
 
+use crate::context::Names;
 use crate::recorder::APPLY;
 
 /// Passes each request to `act`, up to the first invalid one.
@@ -29,13 +30,7 @@ impl<'a> Iterator for Frames<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<&'a [u8]> {
-        let len = match self.0 {
-            [b'+', b'O', b'K', b'\r', b'\n', ..] => 5,
-            bytes => match ReplyScanner::default().scan(bytes) {
-                Scanned::Reply { len, .. } => len,
-                _ => return None,
-            },
-        };
+        let Scanned::Reply { len, .. } = ReplyScanner::default().scan(self.0) else { return None };
         let (frame, rest) = self.0.split_at(len);
         self.0 = rest;
         Some(frame)
@@ -106,10 +101,19 @@ impl Batch {
     }
 
     /// Adds the commands of `push` for the database of the writer's own keys, and a SELECT before and behind them.
-    pub fn in_own_database(&mut self, own: u32, push: impl FnOnce(&mut Batch)) {
-        self.push_words(&[b"SELECT", own.to_string().as_bytes()]);
+    pub fn in_own_database(&mut self, names: &Names, push: impl FnOnce(&mut Batch)) {
+        self.push(&names.select_own);
         push(self);
-        self.push(&self.databases.select(self.selected));
+        match self.selected.is_first() {
+            true => self.push(&names.select_first),
+            false => self.push(&self.databases.select(self.selected)),
+        }
+    }
+
+    /// Makes room for requests, for their keys in the marker, and for the rest of the marker.
+    pub fn reserve(&mut self, bytes: usize, requests: usize) {
+        self.commands.reserve(bytes + 32 * requests + 512);
+        self.requests.reserve(requests);
     }
 
     pub fn count(&self) -> usize {
@@ -181,6 +185,7 @@ impl Batch {
         if self.is_scripted {
             return write_script(&self.sent().map(|(_, command)| command).collect::<Vec<_>>(), out);
         }
+        out.reserve(MULTI.len() + self.commands.len() + EXEC.len());
         out.extend_from_slice(MULTI);
         match self.is_sent_as_pushed() {
             true => out.extend_from_slice(&self.commands),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dynomite_base::Moment;
+use dynomite_protocol::resp::encode;
 use dynomite_protocol::{Database, Databases};
 use dynomite_ring::{Partitioner, Token, TokenSet};
 
@@ -99,6 +100,23 @@ pub struct ShardOutput {
     pub moved: Vec<(Caller, bool)>,
 }
 
+/// The parts of the settings that every batch has, ready to be sent.
+pub struct Names {
+    pub positions: String,
+    pub recording: String,
+    pub select_own: Vec<u8>,
+    pub select_first: Vec<u8>,
+}
+
+impl Names {
+    fn of(settings: &Settings) -> Names {
+        let [positions, recording] = ["positions", "recording"].map(|name| settings.own_key(name));
+        let mut select_own = Vec::new();
+        encode::command(&["SELECT", &settings.own_database().to_string()], &mut select_own);
+        Names { positions, recording, select_own, select_first: settings.databases.select(Database::FIRST) }
+    }
+}
+
 /// The news of the replica for the router.
 #[derive(Clone, Debug)]
 pub enum Event {
@@ -130,6 +148,7 @@ pub struct Context {
     pub out: ShardOutput,
     pub events: Vec<Event>,
     pub counts: Counts,
+    pub names: Arc<Names>,
     pub recorder: Recorder,
     pub watches: Watches,
     pub waiters: Waiters,
@@ -160,6 +179,7 @@ pub struct Context {
 impl Context {
     pub fn new(settings: Settings, id: NodeId, seed: u64) -> Context {
         Context {
+            names: Names::of(&settings).into(),
             recorder: Recorder::new(&settings),
             watches: Watches::new(0),
             bytes_max: settings.bytes_max,

@@ -74,7 +74,7 @@ pub fn tokens_of_field(field: &[u8]) -> Option<TokenSet> {
 
 impl Marker {
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(&(VERSION, self)).expect("a marker can be serialized")
+        postcard::to_extend(&(VERSION, self), Vec::with_capacity(128)).expect("a marker can be serialized")
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Marker> {

@@ -74,6 +74,7 @@ pub struct Segment {
 impl Record {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();
+        out.reserve(if let Record::Entry(entry) | Record::Proposed(entry) = self { entry.bytes() } else { 128 });
         write_framed(self, out);
         let checksum = crc32fast::hash(&out[start..]);
         out.extend_from_slice(&checksum.to_le_bytes());

@@ -3,6 +3,7 @@
 mod clients;
 mod datastore;
 mod peers;
+mod series;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -39,12 +39,24 @@ const NEAREST: [u8; 64 * 8] = {
     nearest
 };
 
+/// The bucket of each small value. Most sizes and latencies are among them.
+const SMALL: [u8; 1024] = {
+    let (mut small, mut value) = ([0; 1024], 1);
+    while value < small.len() {
+        small[value] = small[value - 1] + (OFFSETS[small[value - 1] as usize + 1] <= value as u64) as u8;
+        value += 1;
+    }
+    small
+};
+
 /// Returns the last bucket whose offset is not above `value`. Zero belongs to the first bucket.
 #[inline]
 pub(crate) fn bucket_of(value: u64) -> usize {
-    let value = value.max(1);
+    if let Some(bucket) = SMALL.get(value as usize) {
+        return usize::from(*bucket);
+    }
     let bits = 63 - value.leading_zeros() as usize;
-    let fraction = if bits >= 3 { (value >> (bits - 3)) & 7 } else { (value << (3 - bits)) & 7 };
+    let fraction = (value >> (bits - 3)) & 7;
     let bucket = usize::from(NEAREST[bits * 8 + fraction as usize]);
     let next = (bucket + 1).min(BUCKETS - 1);
     if OFFSETS[next] <= value { next } else { bucket }
@@ -195,7 +207,7 @@ impl Buckets {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn record(&self, unit: Unit, value: u64, times: u32, epoch: u32) {
         if self.epoch.load(Ordering::Relaxed) != epoch {
             self.clear(epoch);

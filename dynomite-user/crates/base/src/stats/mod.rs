@@ -144,6 +144,10 @@ impl Stats {
         self.thresholds.are_reached(micros, bytes)
     }
 
+    pub fn has_traces(&self) -> bool {
+        self.thresholds.traced_one_in() > 0
+    }
+
     /// Begins the trace of a client's next request, if it is one of those that are traced.
     #[inline]
     pub fn trace_client(&self, epoch_micros: impl FnOnce() -> u64) -> Option<Traced> {

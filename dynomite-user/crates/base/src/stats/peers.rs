@@ -125,8 +125,8 @@ impl PeerStats {
         add(&self.missed[why as usize], 1);
     }
 
-    pub fn record_latency(&self, micros: u64) {
-        self.latency.record(Unit::Microseconds, micros, 1, self.epoch.load(Ordering::Relaxed));
+    pub fn record_latency(&self, micros: u64, times: u32) {
+        self.latency.record(Unit::Microseconds, micros, times, self.epoch.load(Ordering::Relaxed));
     }
 
     pub fn add(&self, stat: PeerStat, amount: u64) {

@@ -161,6 +161,12 @@ impl Form {
         )
     }
 
+    /// Returns true for the most common requests, whose effects need no other command: a read, and SET without an option.
+    #[inline]
+    pub fn is_unobserved(self, request: &Request<'_>) -> bool {
+        matches!((self, request.args), (Form::Nothing, _) | (Form::Set, 3))
+    }
+
     /// Returns true if the command may create its consumer, also when it delivers nothing.
     pub fn names_consumer(self) -> bool {
         matches!(self, Form::ReadGroup | Form::Claim | Form::AutoClaim)
@@ -377,7 +383,7 @@ fn write_deadline(head: Head, key: &[u8], deadline: i64, out: &mut Vec<u8>) {
 pub fn needs_leader(request: &Request<'_>) -> bool {
     match Form::of(request) {
         _ if facts_of(request.command).1 => true,
-        Form::Set => dynomite_protocol::resp::replay::is_needed(request),
+        Form::Set => request.args > 3 && dynomite_protocol::resp::replay::is_needed(request),
         Form::Nothing => request.command.runs_script() && request.command.kind == dynomite_protocol::Kind::Write,
         Form::Same(kind) | Form::FieldAdd(kind) => kind == Kind::Other,
         Form::SortedAdd => {

@@ -78,6 +78,7 @@ impl Replica {
                 if !cx.is_alone && has_flush() && !self.may_flush(flight, cx) {
                     break;
                 }
+                flight.batch.reserve(entry.effects.len(), 0);
                 self.plan_entry(&entry, flight, cx);
             }
             flight.applied.set(entry.origin, entry.number);

@@ -15,7 +15,7 @@ use super::retirement::Retirement;
 use super::{Connection, Replica, Seal};
 use crate::batch::{Batch, Frames, Progress};
 use crate::call::Failure;
-use crate::context::{Context, Event};
+use crate::context::{Context, Event, Names};
 use crate::doubts::Trouble;
 use crate::effect::{Effects, Kind, Value};
 use crate::entry::{Decision, Entry, Term};
@@ -211,14 +211,13 @@ impl Replica {
         let may_write = self.is_whole || self.rebuild.has_source() || self.is_deleting();
         let is_written = may_write
             && (self.marker.as_ref() != Some(&encoded) || self.refusal.is_some() || self.eviction.evicts_marker);
-        let key = |name: &str| cx.settings.own_key(name);
-        let (positions, place) = (key("positions"), &self.place);
+        let (Names { positions, recording, .. }, place) = (&*cx.names, &self.place);
         flight.batch.begin_marker();
-        flight.batch.in_own_database(cx.settings.own_database(), |batch| {
+        flight.batch.in_own_database(&cx.names, |batch| {
             batch.push_words(&[b"HGET", positions.as_bytes(), &self.found_at.field]);
             if flight.scripts.is_some() {
-                batch.push_words(&[b"LRANGE", key("recording").as_bytes(), b"1", b"-1"]);
-                batch.push_words(&[b"RENAME", key("recording").as_bytes(), key(&place.recorded).as_bytes()]);
+                batch.push_words(&[b"LRANGE", recording.as_bytes(), b"1", b"-1"]);
+                batch.push_words(&[b"RENAME", recording.as_bytes(), cx.settings.own_key(&place.recorded).as_bytes()]);
             }
             if flight.has_writes {
                 flight.written.insert(0, flight.scripts.map_or(b'0', |database| b'1' + database.number()));
@@ -327,7 +326,9 @@ impl Replica {
         for reading in std::mem::take(&mut flight.readings) {
             self.complete_reading(reading, &flight, &mut replies, cx);
         }
-        let mut effects = Vec::with_capacity(if flight.scripts.is_some() { 2 * all.len() } else { 0 });
+        let written =
+            flight.jobs.iter().filter(|job| job.has_writes()).map(|job| job.job.call.frames.len() + 8 * job.commands());
+        let mut effects = Vec::with_capacity(if flight.scripts.is_some() { 2 * all.len() } else { written.sum() });
         self.complete_images(&flight, &mut replies, &mut effects, cx);
         // The records of scripts stand behind the marker, and are needed before it.
         let commands: usize = flight.jobs.iter().map(Running::commands).sum();
@@ -345,6 +346,8 @@ impl Replica {
         if flight.is_last {
             self.retirement = Retirement::Deleted;
         }
+        // The log keeps the entry, and counts only its length.
+        effects.shrink_to_fit();
         let is_deposed = flight.decides() && flight.term != self.election.led_term();
         if is_deposed {
             self.taint(&effects.into(), cx);

@@ -58,11 +58,14 @@ pub struct Running {
 
 #[derive(Clone)]
 enum Planned {
+    /// The ranges are in the frames of the call.
     Command {
-        frame: Bytes,
+        frame: Range<usize>,
+        /// The datastore gets this frame instead.
+        rewritten: Option<Box<[u8]>>,
         command: &'static Command,
         args: u32,
-        key: Option<Bytes>,
+        key: Option<Range<usize>>,
         observed: Observed,
     },
     /// The reply of one command is passed on.
@@ -195,7 +198,11 @@ impl Replica {
 
     fn plan_job(&mut self, job: Job, flight: &mut Flight, cx: &mut Context) -> Running {
         let (call, start) = (job.call.clone(), flight.batch.count());
-        let mut requests = Vec::new();
+        // Growing these buffers step by step would cost as much as planning the requests.
+        let expected = 1 + call.frames.len().min(8192) / 64;
+        let mut requests = Vec::with_capacity(expected);
+        flight.batch.reserve(call.frames.len(), expected);
+        flight.written.reserve(if call.has_writes { 24 * expected } else { 0 });
         if !call.guards.iter().all(|guard| cx.watches.holds(guard, cx.now)) {
             return Running {
                 job,
@@ -275,16 +282,21 @@ impl Replica {
             _ if command.has(Flags::TRIMS) => _ = trimming::write_exact(request, &mut rewritten),
             _ => {}
         }
-        let frame = if rewritten.is_empty() { call.frames.slice_ref(request.frame) } else { rewritten.into() };
-        let (args, key) = (request.args, request.key.map(|key| call.frames.slice_ref(key)));
-        let args = if frame.len() == request.frame.len() { args } else { Arguments::of(&frame).count() as u32 };
-        let request = &Request { frame: &frame, args, ..*request };
+        let range_of = |part: &[u8]| {
+            let start = part.as_ptr().addr() - call.frames.as_ptr().addr();
+            start..start + part.len()
+        };
+        let (frame, key) = (range_of(request.frame), request.key.map(range_of));
+        let rewritten = (!rewritten.is_empty()).then(|| rewritten.into_boxed_slice());
+        let changed =
+            rewritten.as_deref().map(|frame| Request { frame, args: Arguments::of(frame).count() as u32, ..*request });
+        let request = changed.as_ref().unwrap_or(request);
         if form != Form::Nothing {
             request.keys().for_each(|key| encode::bulk(&call.database().name(key), &mut flight.written));
         }
         let is_resp3 = call.is_resp3 && command.has_own_types();
         let observed = plan_command(request, form, is_resp3, &mut flight.batch, cx);
-        Planned::Command { command, args, key, observed, frame: frame.clone() }
+        Planned::Command { command, args: request.args, key, observed, frame, rewritten }
     }
 
     /// Appends the effects of the jobs, and returns their replies. `records` are those of their scripts.
@@ -298,13 +310,14 @@ impl Replica {
     ) -> Vec<Replies> {
         let (mut answers, mut recorded) = (Vec::with_capacity(flight.jobs.len()), 0);
         for running in &flight.jobs {
-            let (mut out, mut guards, mut aborted) = (Vec::new(), Vec::new(), None);
-            let database = running.job.call.database();
+            let (mut out, mut guards, mut aborted) = (Vec::with_capacity(8 * running.requests.len()), Vec::new(), None);
+            let (database, frames) = (running.job.call.database(), &running.job.call.frames[..]);
             for planned in &running.requests {
                 let start = effects.len();
                 match planned {
-                    Planned::Command { frame, command, args, key, observed } => {
-                        let (key, protocol) = (key.as_deref(), Protocol::Resp);
+                    Planned::Command { frame, rewritten, command, args, key, observed } => {
+                        let frame = rewritten.as_deref().unwrap_or(&frames[frame.clone()]);
+                        let (key, protocol) = (key.clone().map(|key| &frames[key]), Protocol::Resp);
                         let request =
                             Request { frame, verbatim: true, command, args: *args, key, quiet: false, protocol };
                         out.extend_from_slice(self.complete_command(
@@ -463,8 +476,7 @@ fn plan_script(request: &Request<'_>, call: &Call, flight: &mut Flight, cx: &mut
 
 /// Adds three commands, of which the second one works on the list of records.
 fn in_own_database(before: &[&[u8]], after: &[&[u8]], batch: &mut Batch, cx: &Context) {
-    let list = cx.settings.own_key("recording");
-    batch.in_own_database(cx.settings.own_database(), |batch| {
-        batch.push_words(&[before, &[list.as_bytes()], after].concat());
+    batch.in_own_database(&cx.names, |batch| {
+        batch.push_words(&[before, &[cx.names.recording.as_bytes()], after].concat());
     });
 }

@@ -9,7 +9,7 @@ use crate::batch::{Batch, Frames};
 use crate::context::Context;
 use crate::doubts::Trouble;
 use crate::effect::forms::{After, Execution, Form, is_repeated_change, write_value};
-use crate::effect::{ABSENT, UNPROBED, Value, consumers, fields, integer};
+use crate::effect::{ABSENT, Head, Kind, UNPROBED, Value, consumers, fields, integer};
 
 /// Adds the two commands that read the deadline and the value of a key.
 pub fn push_dump(key: &[u8], batch: &mut Batch) {
@@ -27,6 +27,10 @@ pub struct Observed {
 
 #[inline]
 pub fn plan_command(request: &Request<'_>, form: Form, is_resp3: bool, batch: &mut Batch, cx: &Context) -> Observed {
+    if form.is_unobserved(request) && !is_resp3 {
+        batch.push(request.frame);
+        return Observed { form, is_resp3, has_fields: false };
+    }
     let (key, fields) = (request.key.unwrap_or_default(), fields::observed(form, request));
     let count_consumers =
         |batch: &mut Batch| request.keys().for_each(|key| batch.push_words(&[b"XINFO", b"GROUPS", key]));
@@ -80,6 +84,13 @@ impl Replica {
         effects: &mut Vec<u8>,
         cx: &mut Context,
     ) -> &'a [u8] {
+        if form.is_unobserved(request) && !is_resp3 {
+            let reply = replies.take_one();
+            if form == Form::Set && !reply.starts_with(b"-") {
+                Head::of(Kind::Overwrite).write(request.frame, effects);
+            }
+            return reply;
+        }
         if form == Form::Changes {
             return self.complete_changes((request, database), is_resp3, replies, effects, cx);
         }

@@ -45,6 +45,7 @@ impl<T> PeerClientCodec<T> {
 
     /// Appends the head of a request, `Execute` or `Forward`. The caller sends `payload_len` bytes after it.
     /// `same_datacenter`: the receiver is in our datacenter.
+    #[inline(always)]
     pub fn write_request(
         &mut self,
         message: Message,
@@ -59,6 +60,7 @@ impl<T> PeerClientCodec<T> {
 
     /// The same for one of our nodes, with data in the head.
     #[expect(clippy::too_many_arguments, reason = "they are the fields of the head")]
+    #[inline(always)]
     pub fn write_request_with(
         &mut self,
         data: &[u8],

@@ -55,6 +55,9 @@ pub fn write_head_with(
 fn write_number(number: u64, out: &mut Vec<u8>) {
     const EIGHT_DIGITS: u64 = 100_000_000;
     match number / EIGHT_DIGITS {
+        0 if (10..100).contains(&number) => {
+            out.extend_from_slice(&[number as u8 / 10, number as u8 % 10].map(|digit| b'0' + digit));
+        }
         0 => write_digits(number, 1, out),
         high @ ..EIGHT_DIGITS => {
             write_digits(high, 1, out);

@@ -45,8 +45,16 @@ enum FrameScan {
 
 impl Decoder {
     /// Decodes one request at the start of `inbox`. The inbox must start after the previous request.
-    #[inline]
+    #[inline(always)]
     pub fn decode<'a>(&'a mut self, inbox: &'a [u8], limits: &Limits) -> Decoded<'a> {
+        match (self.at == 0).then(|| with_one_key(inbox, limits)).flatten() {
+            Some(request) => Decoded::Request { consumed: request.frame.len(), request },
+            None => self.decode_any(inbox, limits),
+        }
+    }
+
+    #[inline(never)]
+    fn decode_any<'a>(&'a mut self, inbox: &'a [u8], limits: &Limits) -> Decoded<'a> {
         match inbox.first() {
             Some(b'*') => {}
             Some(_) => return self.line(inbox, limits),
@@ -137,6 +145,69 @@ impl Decoder {
             Err(inline::Unbalanced) => Decoded::Broken { error: errors::protocol("unbalanced quotes in request") },
         }
     }
+}
+
+/// Decodes the most common kind of request in one pass: a complete and valid one of up to five words, whose second word is its
+/// only key.
+#[inline(always)]
+pub fn with_one_key<'a>(inbox: &'a [u8], limits: &Limits) -> Option<Request<'a>> {
+    let [b'*', count @ b'2'..=b'5', b'\r', b'\n', rest @ ..] = inbox else { return None };
+    let (args, (name, rest)) = (u32::from(count - b'0'), split_word(rest)?);
+    let FirstWord::Row(command @ Command { keys: Keys::At(1), .. }) = lookup(name)? else { return None };
+    arity_matches(command, args).then_some(())?;
+    behind_name(inbox, rest, (command, args), limits)
+}
+
+/// The same, but faster if the request begins like an earlier result of `with_one_key`, as most of a pipeline do.
+#[inline(always)]
+pub fn with_one_key_like<'a>(earlier: &Request<'_>, inbox: &'a [u8], limits: &Limits) -> Option<Request<'a>> {
+    if let (Some(known), Some(next), name @ ..=6) =
+        (earlier.frame.first_chunk(), inbox.first_chunk(), earlier.command.name.len())
+    {
+        let head = b"*2\r\n$3\r\n\r\n".len() + name;
+        if (u128::from_le_bytes(*known) ^ u128::from_le_bytes(*next)) & u128::MAX >> (128 - 8 * head) == 0 {
+            return behind_name(inbox, &inbox[head..], (earlier.command, earlier.args), limits);
+        }
+    }
+    with_one_key(inbox, limits)
+}
+
+#[inline(always)]
+fn behind_name<'a>(
+    inbox: &'a [u8],
+    rest: &'a [u8],
+    (command, args): (&'static Command, u32),
+    limits: &Limits,
+) -> Option<Request<'a>> {
+    let (key, mut rest) = split_word(rest)?;
+    for _ in 2..args {
+        rest = split_word(rest)?.1;
+    }
+    let frame = &inbox[..inbox.len() - rest.len()];
+    let is_valid = args <= limits.arguments_max && frame.len() <= limits.request_bytes_max;
+    is_valid.then_some(Request {
+        frame,
+        command,
+        args,
+        key: Some(key),
+        quiet: false,
+        verbatim: true,
+        protocol: Protocol::Resp,
+    })
+}
+
+#[inline(always)]
+fn split_word(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (len, rest) = match bytes {
+        [b'$', digit @ b'0'..=b'9', b'\r', b'\n', rest @ ..] => (usize::from(digit - b'0'), rest),
+        [b'$', ..] => {
+            let ValueHead::Number { value: len @ 0..=ARGUMENT_BYTES_MAX, next } = number(bytes, 1) else { return None };
+            (len as usize, bytes.get(next..)?)
+        }
+        _ => return None,
+    };
+    let (word, [b'\r', b'\n', rest @ ..]) = rest.split_at_checked(len)? else { return None };
+    Some((word, rest))
 }
 
 /// Parses a complete canonical frame into a request.
@@ -491,6 +562,28 @@ mod tests {
         #[test]
         fn arbitrary_bytes_never_panic(input in prop::collection::vec(any::<u8>(), 0..200)) {
             rendered(&input, &[], &Limits::UNAUTHENTICATED);
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn the_short_ways_agree_with_the_general_one(
+            name in "GET|get|SET|INCRBY|HGETALL|MGET|OBJECT|X",
+            words in proptest::collection::vec("[a\r\n$]{0,12}", 0..6),
+            (at, byte) in (0_usize..80, proptest::sample::select(&b"0123$*\r\ne"[..])),
+        ) {
+            let (mut frame, limits) = (Vec::new(), Limits::UNAUTHENTICATED);
+            crate::resp::encode::command(&[vec![name], words].concat(), &mut frame);
+            let mut changed = frame.clone();
+            changed.get_mut(at).into_iter().for_each(|old| *old = byte);
+            let short = with_one_key(&changed, &limits);
+            if let Some(earlier) = with_one_key(&frame, &limits) {
+                assert_eq!(format!("{:?}", with_one_key_like(&earlier, &changed, &limits)), format!("{short:?}"));
+            }
+            if let Some(request) = short {
+                let expected = Decoded::Request { consumed: request.frame.len(), request };
+                assert_eq!(format!("{:?}", Decoder::default().decode_any(&changed, &limits)), format!("{expected:?}"));
+            }
         }
     }
 }

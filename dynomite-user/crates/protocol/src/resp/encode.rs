@@ -88,9 +88,16 @@ pub fn verbatim(text: &[u8], version: Version, out: &mut Vec<u8>) {
 }
 
 pub fn head(kind: u8, count: usize, out: &mut Vec<u8>) {
-    out.push(kind);
-    digits(count as u64, out);
-    out.extend_from_slice(b"\r\n");
+    let digit = |number: usize| b'0' + number as u8;
+    match count {
+        ..10 => out.extend_from_slice(&[kind, digit(count), b'\r', b'\n']),
+        10..100 => out.extend_from_slice(&[kind, digit(count / 10), digit(count % 10), b'\r', b'\n']),
+        _ => {
+            out.push(kind);
+            digits(count as u64, out);
+            out.extend_from_slice(b"\r\n");
+        }
+    }
 }
 
 fn digits(mut number: u64, out: &mut Vec<u8>) {

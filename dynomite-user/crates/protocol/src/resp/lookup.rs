@@ -23,7 +23,7 @@ pub(super) enum FirstWord {
     Container(usize),
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn lookup(name: &[u8]) -> Option<FirstWord> {
     let (slot, word) = place(name);
     let mut at = slot;

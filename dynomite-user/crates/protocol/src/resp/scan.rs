@@ -9,6 +9,7 @@ use crate::reply::Scanned;
 
 /// Maximum length of a bulk string: more than Redis stores, with room for replies of modules.
 const BULK_BYTES_MAX: i64 = i32::MAX as i64;
+const OK: &[u8] = b"+OK\r\n";
 /// Maximum number of elements in an array. Replies of Redis are much shorter; a larger number means that the position
 /// is lost.
 const ELEMENTS_MAX: i64 = u32::MAX as i64;
@@ -43,7 +44,7 @@ enum Element {
 
 impl ReplyScanner {
     /// Scans for one reply at the start of `inbox`. The inbox must start after the previous reply.
-    #[inline]
+    #[inline(always)]
     pub fn scan(&mut self, inbox: &[u8]) -> Scanned {
         // Most replies are one complete bulk string.
         if self.at == 0
@@ -53,7 +54,11 @@ impl ReplyScanner {
         {
             return Scanned::Reply { len: next + value as usize + 2, is_error: false };
         }
-        self.walk(inbox)
+        if (self.at, self.looked) == (0, 0) && inbox.starts_with(OK) {
+            Scanned::Reply { len: OK.len(), is_error: false }
+        } else {
+            self.walk(inbox)
+        }
     }
 
     fn walk(&mut self, inbox: &[u8]) -> Scanned {
@@ -64,6 +69,10 @@ impl ReplyScanner {
             return Scanned::Incomplete { need: self.at };
         }
         while self.left > 0 {
+            if self.entered && inbox[self.at..].starts_with(OK) {
+                (self.at, self.left, self.looked) = (self.at + OK.len(), self.left - 1, 0);
+                continue;
+            }
             let Some(&kind) = inbox.get(self.at) else { return Scanned::Incomplete { need: self.at + 1 } };
             // Two things are not elements of the array that contains them: an attribute, and a message. Redis 7.0 writes a
             // message into the reply of EXEC if the transaction publishes to a channel of its own client.

@@ -155,6 +155,7 @@ impl<T: Transport> Client<T> {
     }
 
     /// Queues data; see `Outbox::write_or_push`.
+    #[inline(always)]
     pub fn push(&mut self, bytes: &[u8], pool: &mut Pool) {
         let may_write = !self.waits_to_write() && !T::has_flow(&self.adoption) && !T::has_shortcut(&self.adoption);
         self.outbox.write_or_push(bytes, may_write.then_some(&mut self.stream), pool);

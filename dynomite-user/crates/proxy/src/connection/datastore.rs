@@ -222,6 +222,7 @@ impl<T: Transport> Datastore<T> {
         });
     }
 
+    #[inline(always)]
     pub fn send(
         &mut self,
         outgoing: Outgoing<'_>,
@@ -413,6 +414,7 @@ impl<T: Transport> Datastore<T> {
         self.queue.set_gauges([waiting, queued, asked, self.unanswered.saturating_sub(queued)], stats);
     }
 
+    #[inline(always)]
     fn push(&mut self, frame: &[u8], pool: &mut Pool) {
         if let Some(pairing) = &mut self.pairing {
             pairing.on_request(frame);

@@ -16,6 +16,7 @@ use super::silence::datastore_time_limit;
 use super::transport::{Readiness, ShortcutPath};
 use super::worker::{Host, Worker};
 use crate::coordinator::Effects as _;
+use crate::coordinator::clients::series_replies::Collected;
 
 impl<H: Host> Worker<H> {
     pub(super) fn on_datastore(&mut self, index: usize, event: Readiness) {
@@ -100,6 +101,7 @@ impl<H: Host> Worker<H> {
         let (mut sound, mut is_good) = (true, false);
         let bytes_max = self.settings.reply_bytes_max;
         let is_tracking = index == self.io.tracking();
+        let mut collected = Collected::default();
         while done < bytes.len() {
             let datastore = &mut self.io.datastores[index];
             match Datastore::<H>::scan(&mut scanner, &datastore.sent, &bytes[done..]) {
@@ -148,9 +150,12 @@ impl<H: Host> Worker<H> {
                                 true => reply_too_large(self.settings.protocol),
                                 false => Reply { frame, is_error },
                             };
-                            match speaks_resp3 {
-                                true => self.coordinator.on_resp3_reply(leg, reply, self.io.now, &mut self.io),
-                                false => self.coordinator.on_reply(leg, reply, self.io.now, &mut self.io),
+                            if speaks_resp3 {
+                                self.coordinator.expect_resp3(leg);
+                            }
+                            let received = Reply { frame: &bytes[done - len..done], is_error: reply.is_error };
+                            if !self.coordinator.collect(&mut collected, leg, received, self.io.now, &mut self.io) {
+                                self.coordinator.on_reply(leg, reply, self.io.now, &mut self.io);
                             }
                         }
                         None if is_error && !sent.may_fail => {
@@ -200,6 +205,8 @@ impl<H: Host> Worker<H> {
                 }
             }
         }
+        self.coordinator.deliver_collected(&mut collected, self.io.now, &mut self.io);
+        drop(collected);
         inbox.advance(done);
         let (mut is_news, mut over) = (false, None);
         if let Some(datastore) = self.io.datastores.get_mut(index) {

@@ -130,6 +130,8 @@ pub struct PeerLink<T: Transport> {
     pushed: u64,
     released: u64,
     queue: VecDeque<Queued>,
+    /// When the requests were sent whose round trips are in no histogram yet, and their number.
+    uncounted: (Moment, u32),
     /// Number of these requests whose bytes may be written.
     queue_released: usize,
     /// Number of requests queued and written on this connection so far.
@@ -197,6 +199,7 @@ impl<T: Transport> PeerLink<T> {
             pushed: 0,
             released: 0,
             queue: VecDeque::new(),
+            uncounted: Default::default(),
             queue_released: 0,
             numbers: 0,
             written: 0,
@@ -296,6 +299,29 @@ impl<T: Transport> PeerLink<T> {
             self.pushed += out.head.len() as u64;
             self.link.queue(out.head, out.pool);
         }
+    }
+
+    /// See `Peers::append`.
+    pub fn append<'a>(&mut self, frames: &mut impl Iterator<Item = Outgoing<'a>>, out: &mut SendContext<'_, T>) {
+        if self.closing.is_some() || !self.is_up() {
+            return;
+        }
+        let (first, mut total, at) = (self.numbers, 0, out.now);
+        out.head.clear();
+        for Outgoing { leg, frame, expect, .. } in frames {
+            let bytes = frame.len() as u32;
+            let sent = SentToPeer { leg: Some(leg), number: self.numbers, bytes, at };
+            self.codec.write_request(Message::Execute, self.is_near, frame.len(), expect, sent, out.head);
+            out.head.extend_from_slice(frame);
+            self.queue.push_back(Queued { end: self.pushed + out.head.len() as u64, bytes, at });
+            (self.numbers, total) = (self.numbers + 1, total + u64::from(bytes));
+        }
+        self.pushed += out.head.len() as u64;
+        self.link.queue(out.head, out.pool);
+        let (link_stats, count) = (self.link_stats(), self.numbers - first);
+        [PeerStat::requests, PeerStat::in_queue].into_iter().for_each(|stat| self.counts.add(stat, count));
+        [Stat::peer_requests, link_stats.waiting].into_iter().for_each(|stat| out.stats.add(stat, count));
+        [Stat::peer_request_bytes, link_stats.waiting_bytes].into_iter().for_each(|stat| out.stats.add(stat, total));
     }
 
     fn push(&mut self, message: Message, leg: Option<Leg>, frame: &[u8], expect: Expect, out: &mut SendContext<'_, T>) {
@@ -446,6 +472,7 @@ impl<T: Transport> PeerLink<T> {
     }
 
     /// Counts a request that was answered, or whose reply was skipped.
+    #[inline(always)]
     pub(crate) fn count_answered(&mut self, sent: SentToPeer, reply: Option<Reply<'_>>, now: Moment, stats: &Stats) {
         let link_stats = self.link_stats();
         self.counts.sub(PeerStat::out_queue, 1);
@@ -465,11 +492,20 @@ impl<T: Transport> PeerLink<T> {
             self.peer_status.set_datastore_away(!is_answer);
         }
         if let Some(reply) = reply {
-            let round_trip = now.micros_since(sent.at);
-            self.counts.record_latency(round_trip);
+            if self.uncounted.0 != sent.at {
+                self.count_round_trips(now, stats);
+            }
+            self.uncounted = (sent.at, self.uncounted.1 + 1);
             stats.bump(Stat::peer_responses);
             stats.add(Stat::peer_response_bytes, reply.frame.len() as u64);
-            stats.record(link_stats.round_trip, round_trip);
+        }
+    }
+
+    /// Call this after the replies of one read. Most of them have taken the same time.
+    pub(crate) fn count_round_trips(&mut self, now: Moment, stats: &Stats) {
+        if let (sent_at, replies @ 1..) = std::mem::take(&mut self.uncounted) {
+            self.counts.record_latency(now.micros_since(sent_at), replies);
+            stats.record_times(self.link_stats().round_trip, now.micros_since(sent_at), replies);
         }
     }
 

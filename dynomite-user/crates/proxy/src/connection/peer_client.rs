@@ -1,6 +1,7 @@
 //! Events of connections to peers: passes replies to the coordinator, and fails the outstanding requests of a lost
 //! connection.
 
+use std::collections::VecDeque;
 use std::fmt::Display;
 use std::io;
 
@@ -16,6 +17,7 @@ use super::peer::{HandshakeStage, PeerLink};
 use super::transport::{Readiness, Socket};
 use super::worker::{Host, Worker};
 use crate::coordinator::Effects as _;
+use crate::coordinator::clients::series_replies::Collected;
 
 /// The reply to the greeting is invalid in this node's protocol.
 const OTHER_PROTOCOL: &str = "it does not speak this node's protocol (its data_store differs, or it is not Dynomite)";
@@ -80,7 +82,7 @@ impl<H: Host> Worker<H> {
         let mut inbox: Inbox = std::mem::take(&mut link.link.inbox);
         let bytes = inbox.bytes();
         let (mut done, mut need, mut sound) = (0, 0, Ok(()));
-        let mut passed_over = Vec::new();
+        let (mut passed_over, mut collected) = (VecDeque::new(), Collected::default());
         while done < bytes.len() && sound.is_ok() {
             let link = &mut self.io.peers.links[index];
             if link.handshake == HandshakeStage::Refused {
@@ -88,7 +90,7 @@ impl<H: Host> Worker<H> {
                 break;
             }
             let mismatches = link.codec.mismatches();
-            let said = link.codec.decode(&bytes[done..], |sent| passed_over.push(sent));
+            let said = link.codec.decode(&bytes[done..], |sent| passed_over.push_back(sent));
             match said {
                 DecodedReply::Reply { value: sent, reply, .. } if !link.is_understood(&sent, reply) => {
                     sound = Err(OTHER_PROTOCOL);
@@ -109,7 +111,9 @@ impl<H: Host> Worker<H> {
                     let is_too_large = reply.frame.len() > self.settings.reply_bytes_max;
                     self.stats.add(Stat::reply_too_large, u64::from(is_too_large));
                     let reply = if is_too_large { reply_too_large(self.settings.protocol) } else { reply };
-                    if let Some(leg) = sent.leg {
+                    if let Some(leg) = sent.leg
+                        && !self.coordinator.collect(&mut collected, leg, reply, now, &mut self.io)
+                    {
                         self.stats.add(Stat::peer_late_replies, u64::from(!self.coordinator.awaits(leg)));
                         self.coordinator.on_reply(leg, reply, now, &mut self.io);
                     }
@@ -142,15 +146,18 @@ impl<H: Host> Worker<H> {
             }
             let link = &mut self.io.peers.links[index];
             self.stats.add(Stat::peer_mismatch_requests, link.codec.mismatches() - mismatches);
-            for sent in passed_over.drain(..) {
+            while let Some(sent) = passed_over.pop_front() {
                 self.io.peers.links[index].count_answered(sent, None, now, &self.stats);
                 if let Some(leg) = sent.leg {
                     self.coordinator.on_lost(leg, Fault::PeerLost, now, &mut self.io);
                 }
             }
         }
+        self.coordinator.deliver_collected(&mut collected, now, &mut self.io);
+        drop(collected);
         inbox.advance(done);
         if let Some(link) = self.io.peers.links.get_mut(index) {
+            link.count_round_trips(now, &self.stats);
             link.link.inbox = inbox;
             link.link.shrink();
             link.need = need;

@@ -314,6 +314,17 @@ impl<T: Transport> Peers<T> {
         }
     }
 
+    /// Queues reads behind one that `send` has just accepted. It leaves them in `frames` if the link is not ready for that.
+    pub fn append<'a>(
+        &mut self,
+        peer: PeerId,
+        lane: u32,
+        frames: &mut impl Iterator<Item = Outgoing<'a>>,
+        out: &mut SendContext<'_, T>,
+    ) {
+        self.link_of(peer, lane).into_iter().for_each(|index| self.links[index].append(frames, out));
+    }
+
     pub fn dialect(&self, peer: PeerId, lane: u32) -> Dialect {
         self.link_of(peer, lane).map_or(Dialect::Native, |index| self.links[index].dialect())
     }

@@ -425,6 +425,25 @@ impl<T: Transport> Effects for Io<T> {
         peers.send((peer, ask, lane), Outgoing { frame, ..outgoing }, &mut out)
     }
 
+    fn send_all<'a>(
+        &mut self,
+        to: PeerId,
+        lane: u32,
+        frames: &mut impl Iterator<Item = Outgoing<'a>>,
+    ) -> Result<(), (Leg, SendError)> {
+        // The connection that has accepted one frame takes the others at once, if they need nothing around them.
+        while let Some(first) = frames.next() {
+            self.send_one(to, lane, first)?;
+            if to == PeerId::SELF {
+                self.append_for_datastore(lane, first.expect, frames)?;
+            } else if first.leg.database().is_first() {
+                let (peers, mut out) = self.peers();
+                peers.append(to, lane, frames, &mut out);
+            }
+        }
+        Ok(())
+    }
+
     fn withdraw(&mut self, peer: PeerId, lane: u32) {
         let (peers, mut out) = self.peers();
         let lost = peers.withdraw(peer, lane, &mut out);
@@ -494,6 +513,17 @@ impl<T: Transport> Effects for Io<T> {
     fn drop_private(&mut self, client: ClientId) {
         // The coordinator no longer waits for these replies.
         let _ = self.close_private(client.0 as usize);
+    }
+
+    fn all_to_client(&mut self, client: ClientId, replies: &[&[u8]]) {
+        let (number, bytes) = (client.0 as usize, replies.iter().map(|reply| reply.len()).sum::<usize>());
+        let fits = |connection: &&mut Client<T>| connection.outbox.len() + bytes <= self.settings.client_output_max;
+        let Some(connection) = self.clients.get_mut(number).filter(fits) else {
+            return replies.iter().for_each(|reply| self.to_client(client, reply));
+        };
+        replies.iter().for_each(|reply| connection.push(reply, &mut self.pool));
+        self.stats.add(Stat::client_replies, replies.len() as u64);
+        self.mark_client(number);
     }
 
     fn to_client(&mut self, client: ClientId, reply: &[u8]) {

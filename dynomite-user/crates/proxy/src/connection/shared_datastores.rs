@@ -10,7 +10,7 @@ use dynomite_protocol::{Expect, Protocol};
 use super::lifecycle::LinkEnd;
 use super::perform::{HELLO_3, Io};
 use super::transport::Transport;
-use crate::coordinator::{Outgoing, SendError};
+use crate::coordinator::{Leg, Outgoing, SendError};
 
 const DISCARD: &[u8] = b"*1\r\n$7\r\nDISCARD\r\n";
 const HELLO_2: &[u8] = b"*2\r\n$5\r\nHELLO\r\n$1\r\n2\r\n";
@@ -129,6 +129,28 @@ impl<T: Transport> Io<T> {
         self.mark_datastore(index);
     }
 
+    /// Queues frames behind the client's last one, unless that connection speaks another version of RESP.
+    pub(super) fn append_for_datastore<'a>(
+        &mut self,
+        lane: u32,
+        expect: Expect,
+        frames: &mut impl Iterator<Item = Outgoing<'a>>,
+    ) -> Result<(), (Leg, SendError)> {
+        let Some(client) = self.clients.get_mut(lane as usize) else { return Ok(()) };
+        let index = client.last_datastore;
+        let has_version =
+            is_for_resp3(self.settings.datastore_connections, index) == (expect.version() == Version::Resp3);
+        let Some((_, last)) = client.last_frames.iter_mut().find(|(used, _)| *used == index && has_version) else {
+            return Ok(());
+        };
+        let datastore = &mut self.datastores[index];
+        frames.try_for_each(|outgoing| {
+            datastore.send(outgoing, self.now, &mut self.pool, &self.stats).map_err(|error| (outgoing.leg, error))?;
+            *last = datastore.frames;
+            Ok(())
+        })
+    }
+
     pub(super) fn send_to_datastore(&mut self, index: usize, outgoing: Outgoing<'_>) -> Result<(), SendError> {
         if self.refuses_transactions && outgoing.frame.starts_with(MULTI) {
             return Err(SendError::NoTransactions);
@@ -169,6 +191,7 @@ fn is_for_resp3(connections: usize, index: usize) -> bool {
 }
 
 /// Returns true if a request in RESP runs a script: EVAL, FCALL and their variants.
+#[inline(always)]
 pub fn runs_script(frame: &[u8]) -> bool {
     // Behind the number of arguments, which is short, and the length of the name.
     let name = match frame {

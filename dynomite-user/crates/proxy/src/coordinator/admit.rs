@@ -1,13 +1,36 @@
 //! The conditions under which a request waits, is refused, or belongs to the state of its connection, in the order in which they are checked.
 
 use dynomite_base::{Moment, Stat};
-use dynomite_protocol::{CommandFamily, Fault, Flags, Request, Routing};
+use dynomite_protocol::{CommandFamily, Fault, Flags, Protocol, Request, Routing};
 
-use crate::coordinator::clients::client_mut;
+use crate::coordinator::clients::{ClientState, client_mut};
 use crate::coordinator::dispatch::logged;
 use crate::coordinator::{Admission, ClientId, Coordinator, Effects, Requester};
 
 impl Coordinator {
+    /// Returns true if `admit` would let so many simple requests pass as far as their user may send them, and nothing in this
+    /// node needs to see them one by one. **A new condition in `admit` needs one here.**
+    pub(super) fn admits_series(&self, client: ClientId, state: &ClientState, requests: usize) -> bool {
+        let (settings, database) = (&self.settings, state.session.database());
+        let is_plain_client = state.requester == Requester::Client
+            && state.reply_queue.is_open()
+            && state.at_leader.is_empty()
+            && state.begun.is_idle()
+            && (database.is_first() || self.obstacle(client, database).is_none());
+        let is_observed = self.caches.is_used()
+            || !self.hot_cache.is_empty()
+            || self.control.replication.reads.is_wanted()
+            || self.stats.has_traces();
+        let may_divert =
+            self.has_pause() || self.control.fence.is_on() || settings.redirects || settings.route.deletes_own_keys;
+        is_plain_client
+            && !is_observed
+            && !may_divert
+            && settings.protocol == Protocol::Resp
+            && self.flight.local_datastore.takes_everything()
+            && self.flight.len() + requests <= settings.outstanding_max
+    }
+
     /// Returns `None` if the request goes on to `classify`.
     #[inline]
     pub(super) fn admit(
@@ -71,7 +94,7 @@ impl Coordinator {
             let text = format!("'{}' is for the node that a client is connected to", request.command.name);
             return Some(self.refuse(client, request, &text, effects));
         }
-        if self.flight.tickets.len() >= self.settings.outstanding_max {
+        if self.flight.len() >= self.settings.outstanding_max {
             self.stats.bump(Stat::client_shed);
             return Some(self.refuse(client, request, Fault::Busy.text(), effects));
         }

@@ -60,6 +60,24 @@ pub trait Effects {
     fn to_datastore(&mut self, lane: u32, outgoing: Outgoing<'_>) -> Result<(), SendError>;
     /// Queues a frame for a peer. Frames with the same `lane` keep their order.
     fn to_peer(&mut self, peer: PeerId, ask: Ask, lane: u32, outgoing: Outgoing<'_>) -> Result<(), SendError>;
+    /// Queues frames of one database and one `Expect` that run no script, for the datastore or a peer. It stops at the first
+    /// one that is not accepted.
+    fn send_all<'a>(
+        &mut self,
+        to: PeerId,
+        lane: u32,
+        frames: &mut impl Iterator<Item = Outgoing<'a>>,
+    ) -> Result<(), (Leg, SendError)> {
+        frames.try_for_each(|outgoing| self.send_one(to, lane, outgoing))
+    }
+    fn send_one(&mut self, to: PeerId, lane: u32, outgoing: Outgoing<'_>) -> Result<(), (Leg, SendError)> {
+        let sent = if to == PeerId::SELF {
+            self.to_datastore(lane, outgoing)
+        } else {
+            self.to_peer(to, Ask::Execute, lane, outgoing)
+        };
+        sent.map_err(|error| (outgoing.leg, error))
+    }
     /// The client is about to get an error saying that what was sent to a peer on this lane, and is not answered, has failed: nothing of it
     /// may reach the peer behind the error. `on_lost` follows for everything else that was asked on the same link.
     fn withdraw(&mut self, _peer: PeerId, _lane: u32) {}
@@ -83,6 +101,10 @@ pub trait Effects {
     fn drop_replica(&mut self, _client: ClientId) {}
     /// Sends one complete reply, the next in the client's order. An empty reply only keeps the order.
     fn to_client(&mut self, client: ClientId, reply: &[u8]);
+    /// The same for several replies to a client that is no peer.
+    fn all_to_client(&mut self, client: ClientId, replies: &[&[u8]]) {
+        replies.iter().for_each(|reply| self.to_client(client, reply));
+    }
     /// Sends a message that is not the reply to a request, to a subscribed client.
     fn push(&mut self, client: ClientId, frame: &[u8]) {
         self.to_client(client, frame);

@@ -23,7 +23,7 @@ use std::time::Duration;
 use dynomite_base::{Histogram, Moment, Stat, Stats};
 use dynomite_protocol::Databases;
 use dynomite_protocol::resp::repair::Sha;
-use dynomite_protocol::{Fault, Kind, Protocol, Reply, Request};
+use dynomite_protocol::{Fault, Kind, Protocol, Reply, Request, write_error};
 use dynomite_ring::{Partitioner, PeerId, Shards, Token, Topology};
 use dynomite_state::{Control, HotCache, PauseScope};
 
@@ -144,7 +144,7 @@ impl Coordinator {
 
     /// Requests that are under way; probes of replicas are not.
     pub fn in_flight(&self) -> usize {
-        self.flight.tickets.len() - self.flight.suspects.len()
+        self.flight.len() - self.flight.suspects.len()
     }
 
     #[inline]
@@ -255,6 +255,7 @@ impl Coordinator {
         match self.flight.tickets.get(ticket).map(|entry| &entry.work) {
             None | Some(Work::Fragments(_) | Work::Early(_) | Work::Logged) => self.stats.bump(Stat::late_replies),
             Some(Work::Single { .. }) => self.close(ticket, reply, now, effects),
+            Some(Work::Series { .. }) => self.answer_in_series(ticket, replica, reply, now, effects),
             Some(Work::Probe(peer)) => {
                 let peer = *peer;
                 self.on_probe_answered(ticket, peer, reply, now);
@@ -269,8 +270,8 @@ impl Coordinator {
         }
     }
 
-    /// Handles a reply that is already in RESP3, like its client. It needs no conversion.
-    pub(crate) fn on_resp3_reply(&mut self, leg: Leg, reply: Reply<'_>, now: Moment, effects: &mut impl Effects) {
+    /// The next reply is already in RESP3, like its client. It needs no conversion.
+    pub(crate) fn expect_resp3(&mut self, leg: Leg) {
         if let Some(entry) = self.flight.tickets.get_mut(Ticket::of_leg(leg).0) {
             if !matches!(entry.transform, ReplyTransform::Info { .. }) {
                 entry.transform = ReplyTransform::AsIs;
@@ -279,7 +280,6 @@ impl Coordinator {
                 shapes.clear();
             }
         }
-        self.on_reply(leg, reply, now, effects);
     }
 
     /// Handles a target that will not reply.
@@ -289,6 +289,12 @@ impl Coordinator {
             None | Some(Work::Fragments(_) | Work::Early(_) | Work::Logged) => {}
             Some(Work::Single { .. } | Work::Transaction(_) | Work::Unblocked(_) | Work::Private(_)) => {
                 self.fail(ticket, fault, now, effects);
+            }
+            Some(Work::Series { .. }) => {
+                let mut error = Vec::new();
+                write_error(self.settings.protocol, fault.text(), &mut error);
+                self.stats.bump(Stat::forward_error);
+                self.answer_in_series(ticket, replica, Reply { frame: &error, is_error: true }, now, effects);
             }
             Some(Work::Probe(peer)) => self.flight.suspects.lose_probe(*peer),
             Some(Work::Background(_)) => {
@@ -308,11 +314,13 @@ impl Coordinator {
         while let Some(ticket) = self.flight.tickets.expired(now) {
             let Some(entry) = self.flight.tickets.get_mut(ticket) else { return };
             match &mut entry.work {
-                Work::Single { .. } => {
+                Work::Single { .. } | Work::Series { .. } => {
+                    // A series stays expired until each of its requests has failed.
+                    let leg = ticket.leg(self.unanswered(ticket).next().unwrap_or(0));
                     if let Some(fault) =
                         self.with_flight(now, effects, |flight, cx| flight.on_single_deadline(ticket, cx))
                     {
-                        self.fail(ticket, fault, now, effects);
+                        self.on_lost(leg, fault, now, effects);
                     }
                 }
                 Work::Background(_) => {
@@ -352,6 +360,7 @@ impl Coordinator {
         self.flight.tickets.next_deadline().into_iter().chain(repairs).chain(clocks).chain(self.paused_until).min()
     }
 
+    #[inline]
     fn count(&self, request: &Request<'_>) {
         if request.protocol == Protocol::Resp {
             self.stats.bump(request.command.tally.stat());

@@ -181,10 +181,28 @@ impl<H: Host> Worker<H> {
             (self.stats.get(Stat::hot_key_hits), !client.lists.contains(WorkList::Flush));
         let mut done = 0;
         let requests_before = self.stats.get(Stat::client_requests);
-        let mut need = 0;
+        // An attempt at a series costs time, so a pipeline gets few that fail.
+        let (mut need, mut attempts) = (0, 2);
         while done < bytes.len() {
+            // The connection is being closed, so further requests are ignored.
+            if done > 0 && self.io.clients.get(index).is_none_or(|client| client.state.ignores_input()) {
+                done = bytes.len();
+                break;
+            }
             match decoder.decode(&bytes[done..], self.limits_of(id)) {
                 Decoded::Request { consumed, request } => {
+                    if attempts > 0 && done + consumed < bytes.len() {
+                        let (limits, now) = (&self.settings.limits, self.io.now);
+                        if let Some(series) =
+                            self.coordinator.on_pipeline(id, &bytes[done..], limits, now, &mut self.io)
+                        {
+                            self.stats.add(Stat::client_requests, series.requests as u64);
+                            (requests, command) = (requests + series.requests, Some(series.last));
+                            (done, may_defer) = (done + series.bytes, false);
+                            continue;
+                        }
+                        attempts -= 1;
+                    }
                     (requests, command) = (requests + 1, Some(request.command));
                     may_defer &= request.command.fast && matches!(request.command.routing, Routing::Normal);
                     self.io.trace = self.stats.trace_client(|| self.io.epoch_micros());
@@ -228,10 +246,6 @@ impl<H: Host> Worker<H> {
                     }
                     done = bytes.len();
                 }
-            }
-            // The connection is being closed, so further requests are ignored.
-            if self.io.clients.get(index).is_none_or(|client| client.state.ignores_input()) {
-                done = bytes.len();
             }
         }
         if let Some(client) = self.io.clients.get_mut(index) {

@@ -45,7 +45,7 @@ impl Coordinator {
 
     /// Returns the error reply if requests for a database cannot be executed now. A datastore that refuses SELECT would
     /// execute them in another database.
-    fn obstacle(&self, client: ClientId, database: Database) -> Option<String> {
+    pub(crate) fn obstacle(&self, client: ClientId, database: Database) -> Option<String> {
         if self.known_databases().is_none() {
             return Some(format!("ERR {}", Fault::DatastoreUnavailable.text()));
         }

@@ -15,6 +15,7 @@ pub(crate) mod peer_requests;
 pub(crate) mod private;
 pub(crate) mod reply_queue;
 pub(crate) mod request_info;
+pub(crate) mod series_replies;
 pub(crate) mod transactions;
 pub(crate) mod withdrawn;
 

@@ -33,7 +33,7 @@ impl Coordinator {
     ) {
         // The sender asks another rack to forward it.
         let cannot_route = origin == Origin::Forward && !self.control.fence.knows_ring();
-        if cannot_route || self.flight.tickets.len() >= self.settings.outstanding_max {
+        if cannot_route || self.flight.len() >= self.settings.outstanding_max {
             self.stats.bump(Stat::client_shed);
             return self.refuse_peer(client, Fault::Busy.text(), effects);
         }

@@ -3,7 +3,9 @@
 
 use std::collections::VecDeque;
 
+use dynomite_base::Stats;
 use dynomite_common::token::Token;
+use dynomite_protocol::Request;
 use dynomite_protocol::resp::session::Mute;
 
 use crate::coordinator::clients::request_info::RequestInfo;
@@ -15,6 +17,12 @@ use crate::coordinator::run::in_flight::Ticket;
 pub struct ReplyPosition {
     pub client: ClientId,
     number: u64,
+}
+
+impl ReplyPosition {
+    pub(crate) fn later(self, by: u8) -> ReplyPosition {
+        ReplyPosition { number: self.number + u64::from(by), ..self }
+    }
 }
 
 #[derive(Debug)]
@@ -62,6 +70,21 @@ impl ReplyQueue {
 
     pub fn is_closing(&self) -> bool {
         self.closing
+    }
+
+    /// Returns true if the next requests get their replies.
+    pub(crate) fn is_open(&self) -> bool {
+        !self.closing && self.mute == Mute::Nothing
+    }
+
+    /// Reserves a position for each request of a series, and returns the first one.
+    pub(crate) fn take_all(&mut self, client: ClientId, requests: &[(Request<'_>, Option<Token>)]) -> ReplyPosition {
+        let number = self.end();
+        self.slots.extend(requests.iter().map(|(request, token)| {
+            self.next.set(request, 0);
+            QueuedReply { token: *token, state: ReplyState::Waiting(None), info: self.next }
+        }));
+        ReplyPosition { client, number }
     }
 
     /// Reserves the next position. `ticket` will complete it.
@@ -122,6 +145,35 @@ impl ReplyQueue {
         {
             *slot = Some(ticket);
         }
+    }
+
+    pub(crate) fn set_tickets(&mut self, first: ReplyPosition, positions: impl Iterator<Item = u8>, ticket: Ticket) {
+        let start = (first.number - self.head) as usize;
+        for at in positions {
+            if let ReplyState::Waiting(slot) = &mut self.slots[start + usize::from(at)].state {
+                *slot = Some(ticket);
+            }
+        }
+    }
+
+    /// Returns true if the client gets this reply next, and no message waits for any reply.
+    pub(crate) fn is_next(&self, position: ReplyPosition) -> bool {
+        position.number == self.head && self.pushes.is_empty()
+    }
+
+    /// Sends and counts the next replies of a series. The reply behind them must be outstanding.
+    pub(crate) fn settle_run(
+        &mut self,
+        client: ClientId,
+        frames: &[&[u8]],
+        micros: u64,
+        stats: &Stats,
+        effects: &mut impl Effects,
+    ) {
+        RequestInfo::all_answered(self.slots.iter().map(|slot| &slot.info), frames, client, micros, stats, effects);
+        effects.all_to_client(client, frames);
+        self.slots.drain(..frames.len());
+        self.head += frames.len() as u64;
     }
 
     /// Delivers the reply at this position even if the client does not want replies. For confirmations of subscriptions.
@@ -189,6 +241,7 @@ impl ReplyQueue {
         self.slots.get_mut(usize::try_from(position.number.checked_sub(self.head)?).ok()?)
     }
 
+    #[inline(always)]
     fn pop(&mut self, client: ClientId, effects: &mut impl Effects) {
         self.slots.pop_front();
         self.head += 1;

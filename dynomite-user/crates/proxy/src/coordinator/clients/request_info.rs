@@ -113,7 +113,7 @@ impl Coordinator {
 
 impl RequestInfo {
     /// Counts the reply to a client's request, and ends the trace of any request that has one.
-    #[inline]
+    #[inline(always)]
     pub fn answered(
         &self,
         client: (ClientId, Requester),
@@ -127,15 +127,42 @@ impl RequestInfo {
             stats.end_trace(self.trace, command, effects.epoch_micros(), micros, kind_of_error(reply));
         }
         let (client, Requester::Client) = client else { return };
-        if let Some(command) = self.command {
-            stats.count_command(command.verb.0);
-        }
         match self.class() {
             LatencyClass::Read => stats.record(Histogram::latency_read, micros),
             LatencyClass::Write => stats.record(Histogram::latency_write, micros),
             LatencyClass::Blocking => stats.record(Histogram::latency_blocking, micros),
         }
-        let reply_bytes = reply.frame.len() as u64;
+        self.count_reply(reply.frame.len() as u64, client, micros, stats, effects);
+    }
+
+    /// The same for requests of a series, which have no traces and do not block.
+    pub fn all_answered<'a>(
+        requests: impl Iterator<Item = &'a RequestInfo>,
+        replies: &[&[u8]],
+        client: ClientId,
+        micros: u64,
+        stats: &Stats,
+        effects: &impl Effects,
+    ) {
+        let mut writes = 0;
+        for (reply, info) in replies.iter().zip(requests) {
+            writes += u32::from(info.command.is_some_and(|command| command.kind == Kind::Write));
+            info.count_reply(reply.len() as u64, client, micros, stats, effects);
+        }
+        for (histogram, times) in
+            [(Histogram::latency_read, replies.len() as u32 - writes), (Histogram::latency_write, writes)]
+        {
+            if times > 0 {
+                stats.record_times(histogram, micros, times);
+            }
+        }
+    }
+
+    #[inline(always)]
+    fn count_reply(&self, reply_bytes: u64, client: ClientId, micros: u64, stats: &Stats, effects: &impl Effects) {
+        if let Some(command) = self.command {
+            stats.count_command(command.verb.0);
+        }
         stats.record(Histogram::reply_size, reply_bytes);
         if stats.is_slow_or_large(micros, reply_bytes.max(self.bytes.into())) {
             log_slow(self, (micros, reply_bytes), client, stats, effects);

@@ -1,7 +1,7 @@
 //! Collects the requests of clients into calls for the log's writer.
 //! Owns: their order. A client has one call in progress for each shard, and its next requests form the next call meanwhile.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use dynomite_base::Moment;
 use dynomite_log::call::{Call, Caller, Submission};
@@ -33,11 +33,11 @@ pub(crate) struct Run {
 #[derive(Default)]
 pub(crate) struct Lanes {
     /// A lane exists while it has a call in progress, or is in `due`.
-    queued: HashMap<Lane, VecDeque<Run>>,
+    queued: BTreeMap<Lane, VecDeque<Run>>,
     /// The newest run of one lane. It is not in `queued`, so a pipeline needs no lookup.
     open: Option<(Lane, Run)>,
     due: Vec<Lane>,
-    in_progress: HashMap<u64, (Lane, Run)>,
+    in_progress: BTreeMap<u64, (Lane, Run)>,
     last_number: u64,
     others: Vec<Submission>,
 }
@@ -55,6 +55,11 @@ impl Lanes {
             self.open = queue.and_then(VecDeque::pop_back).map(|run| (lane, run));
         }
         &mut self.open.get_or_insert_with(|| (lane, new())).1
+    }
+
+    /// Returns the run that `run_for` has just returned.
+    pub fn newest(&mut self) -> Option<&mut Run> {
+        self.open.as_mut().map(|(_, run)| run)
     }
 
     fn close_open(&mut self) {

@@ -6,17 +6,12 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use dynomite_base::{Moment, Stat};
-use dynomite_log::call::{self, Call, Guard, Level, Outcome, Submission, Wait};
+use dynomite_log::call::{self, Call, Guard, Level, Submission, Wait};
 use dynomite_protocol::resp::encode::{self, Version};
-use dynomite_protocol::resp::scan::ReplyScanner;
 use dynomite_protocol::resp::state::Transaction;
-use dynomite_protocol::resp::{give_back, transaction};
-use dynomite_protocol::{
-    Across, Database, Flags, Keys, Kind, Merge, Protocol, Reply, Request, Routing, Scanned, ScriptUse, Stateful,
-    reply_too_large, split, write_error,
-};
+use dynomite_protocol::resp::transaction;
+use dynomite_protocol::{Across, Database, Flags, Keys, Kind, Merge, Request, Routing, ScriptUse, Stateful, split};
 use dynomite_ring::{ConsistencyLevel, Shards, Token, TokenSet};
 use dynomite_state::{DatastoreFault, Phase};
 
@@ -45,7 +40,7 @@ pub(crate) struct LoggedClient {
     pub is_blocked: bool,
     pub guards: Vec<Guard>,
     /// It waits for keys of several shards.
-    turns: Option<Box<Turns>>,
+    pub(super) turns: Option<Box<Turns>>,
 }
 
 /// A call that has no ticket yet, and the id of its client.
@@ -59,6 +54,12 @@ fn level_of(level: ConsistencyLevel, kind: Kind) -> Level {
         ConsistencyLevel::DcOne => Level::One,
         ConsistencyLevel::DcEachSafeQuorum if kind == Kind::Write => Level::Everywhere,
         _ => Level::Quorum,
+    }
+}
+
+impl ClientState {
+    pub(super) fn has_one_log_level(&self) -> bool {
+        level_of(self.read_level, Kind::Read) == level_of(self.write_level, Kind::Write)
     }
 }
 
@@ -93,8 +94,14 @@ pub(crate) fn exec_waits(state: &ClientState, request: &Request<'_>, epoch: u64)
 
 impl Coordinator {
     #[inline]
-    fn shards(&self) -> &Shards {
+    pub(super) fn shards(&self) -> &Shards {
         self.shards.get_or_init(|| Shards::of(&self.topology))
+    }
+
+    #[inline]
+    pub(super) fn shard_of(&self, key: &[u8]) -> u32 {
+        let shards = self.shards();
+        if shards.count() == 1 { 0 } else { shards.of_token(self.token(key)) }
     }
 
     /// Returns true for a write that goes to all shards in one call.
@@ -152,7 +159,7 @@ impl Coordinator {
         effects: &mut impl Effects,
     ) {
         let (command, shards) = (request.command, self.shards());
-        let shard_of = |key: &[u8]| if shards.count() == 1 { 0 } else { shards.of_token(self.token(key)) };
+        let shard_of = |key: &[u8]| self.shard_of(key);
         let shard = request.key.map_or_else(|| shards.first_own(), shard_of);
         if request.key.is_some() && request.has_many_keys() && request.keys().any(|key| shard_of(key) != shard) {
             if !split::is_splittable(command) {
@@ -254,6 +261,29 @@ impl Coordinator {
         run.call.scripts.extend(text);
         // A function must not run before its library has the recorder.
         run.is_closed = command.has(Flags::CHANGES_FUNCTIONS);
+    }
+
+    /// Adds simple requests of one level to one call.
+    pub(super) fn log_series<'a>(
+        &mut self,
+        client: ClientId,
+        shard: u32,
+        mut requests: impl Iterator<Item = &'a Request<'a>> + Clone,
+        ticket: Ticket,
+        now: Moment,
+    ) {
+        requests.next().into_iter().for_each(|first| self.log_request(client, shard, first, ticket, now));
+        let (Some(run), Some(state)) = (self.lanes.newest(), client_mut(&mut self.clients, client)) else { return };
+        let (count, bytes) =
+            requests.clone().fold((0, 0), |(count, bytes), request| (count + 1, bytes + request.frame.len()));
+        state.logged.outstanding += count;
+        run.tickets.extend(std::iter::repeat_n(ticket, count));
+        run.frames.reserve(bytes);
+        for request in requests {
+            run.frames.extend_from_slice(request.frame);
+            run.call.has_writes |= request.command.kind == Kind::Write;
+            run.call.needs_leader |= call::needs_leader(request);
+        }
     }
 
     /// Remembers the text of EVAL, and returns that of EVALSHA.
@@ -477,118 +507,5 @@ impl Coordinator {
         let mode = &self.control.replication.mode;
         mode.object(|| "another node has sent a plain write".to_owned(), now);
         mode.is_log_required()
-    }
-
-    /// The writer has answered a call.
-    pub fn on_call_answered(
-        &mut self,
-        number: u64,
-        outcome: Outcome,
-        reply_bytes_max: usize,
-        now: Moment,
-        effects: &mut impl Effects,
-    ) {
-        let Some((id, run)) = self.lanes.end(number) else { return };
-        if run.call.level != Level::One && run.call.wait.is_none() {
-            self.stats
-                .add(if outcome.is_ok() { Stat::quorum_agreed } else { Stat::quorum_lost }, run.tickets.len() as u64);
-        }
-        let mut error = Vec::new();
-        let replies = outcome.unwrap_or_else(|failure| {
-            self.stats.add(Stat::forward_error, run.tickets.len() as u64);
-            write_error(Protocol::Resp, failure.text(), &mut error);
-            call::Replies::default()
-        });
-        let mut state = client_mut(&mut self.clients, run.client).filter(|state| state.session.id() == id);
-        if let Some(state) = &mut state {
-            state.logged.outstanding -= run.tickets.len();
-            state.logged.is_blocked &= run.call.wait.is_none();
-            let is_watch = run.is_closed
-                && request_of(&run.call.frames)
-                    .is_some_and(|one| one.command.routing == Routing::Stateful(Stateful::Watch));
-            if is_watch && replies.guards.is_empty() {
-                state.begun.lose_watch();
-            }
-            state.logged.guards.extend(replies.guards);
-        }
-        let has_client = state.is_some();
-        let turns = state.filter(|_| run.call.wait.is_some()).and_then(|state| state.logged.turns.take());
-        let mut rest: &[u8] = &replies.frames;
-        for ticket in run.tickets.iter().copied() {
-            let reply = match ReplyScanner::default().scan(rest) {
-                Scanned::Reply { len, is_error } => {
-                    Reply { frame: rest.split_off(..len).unwrap_or_default(), is_error }
-                }
-                _ => Reply { frame: &error, is_error: true },
-            };
-            if run.call.wait.is_some() && reply.frame == call::ENDED {
-                self.take_back(ticket, turns.as_ref().map_or(&run.call.frames[..], |turns| &turns.whole), now, effects);
-                continue;
-            }
-            if let Some(turns) = turns.clone().filter(|turns| turns.go_on(reply.frame, now.since(run.started))) {
-                let whole = turns.whole.clone();
-                client_mut(&mut self.clients, run.client)
-                    .into_iter()
-                    .zip([turns])
-                    .for_each(|(state, turns)| state.logged.turns = Some(turns));
-                self.take_back(ticket, &whole, now, effects);
-                continue;
-            }
-            if run.call.wait.is_some() && !self.end_logged_wait(&run, has_client, ticket, reply, now, effects) {
-                continue;
-            }
-            let reply = if reply.frame.len() > reply_bytes_max { reply_too_large(Protocol::Resp) } else { reply };
-            match self.flight.tickets.get(ticket).map(|entry| &entry.work) {
-                Some(Work::Transaction(_)) => {
-                    self.publish_to_other_shards(&run.call.frames, &run, reply, now, effects);
-                    self.on_stateful_reply(ticket, reply, now, effects);
-                }
-                _ => self.close(ticket, reply, now, effects),
-            }
-        }
-    }
-
-    /// Returns false if the ticket is closed already.
-    fn end_logged_wait(
-        &mut self,
-        run: &Run,
-        has_client: bool,
-        ticket: Ticket,
-        reply: Reply<'_>,
-        now: Moment,
-        effects: &mut impl Effects,
-    ) -> bool {
-        if has_client {
-            return self.end_wait(run.client, ticket, &run.call.frames, reply, now, effects);
-        }
-        let mut undo = Vec::new();
-        if request_of(&run.call.frames).is_some_and(|request| give_back::write(&request, reply.frame, &mut undo)) {
-            self.stats.bump(Stat::elements_given_back);
-            request_of(&undo)
-                .into_iter()
-                .for_each(|request| self.log_unasked(&request, ticket.database(), run.call.level, now));
-        }
-        true
-    }
-
-    /// The replicas of a transaction's shard publish its messages when they apply it.
-    fn publish_to_other_shards(
-        &mut self,
-        frames: &Bytes,
-        run: &Run,
-        reply: Reply<'_>,
-        now: Moment,
-        effects: &mut impl Effects,
-    ) {
-        if self.shards().count() == 1 || !transaction::is_executed(reply.frame) {
-            return;
-        }
-        let token = run.tokens.ranges().first().map(|(first, _)| Token(*first));
-        let Some((.., peer)) = token.and_then(|token| self.topology.owners(token).next()) else { return };
-        transaction::each(frames, |request| {
-            if transaction::is_message(request) {
-                self.publish_elsewhere(run.client, request.frame, (peer, token), now, effects);
-            }
-        });
     }
 }

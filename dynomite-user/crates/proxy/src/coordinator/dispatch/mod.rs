@@ -4,9 +4,11 @@
 pub(crate) mod from_memory;
 pub(crate) mod lanes;
 pub(crate) mod leader;
+mod log_answers;
 pub(crate) mod logged;
 pub(crate) mod messages;
 pub(crate) mod resend;
+pub(crate) mod series;
 pub(crate) mod single;
 
 use dynomite_base::Moment;

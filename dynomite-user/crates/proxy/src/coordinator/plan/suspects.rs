@@ -159,7 +159,7 @@ impl Coordinator {
         let (ticket, number) = Ticket::of_leg(leg);
         let Some(entry) = self.flight.tickets.get(ticket) else { return };
         let peer = match &entry.work {
-            Work::Single { peer, .. } => Some(*peer),
+            Work::Single { peer, .. } | Work::Series { peer, .. } => Some(*peer),
             Work::FanOut(fan) => fan.unanswering(number, reply),
             _ => None,
         };

@@ -249,7 +249,9 @@ impl Flight {
 
     /// The only replica that was asked has not answered. Returns the error for the receiver.
     pub(crate) fn on_single_deadline(&mut self, ticket: Ticket, cx: &mut Context<'_, impl Effects>) -> Option<Fault> {
-        let Some(RequestState { work: Work::Single { peer, lane, .. }, kind, .. }) = self.tickets.get_mut(ticket)
+        let Some(RequestState {
+            work: Work::Single { peer, lane, .. } | Work::Series { peer, lane, .. }, kind, ..
+        }) = self.tickets.get_mut(ticket)
         else {
             return None;
         };

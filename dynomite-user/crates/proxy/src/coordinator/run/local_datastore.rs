@@ -73,6 +73,11 @@ impl LocalDatastore {
             || self.serves(Kind::Write) && self.control.replication.catches_up()
     }
 
+    /// Returns true if `ask` would pass on every request.
+    pub fn takes_everything(&self) -> bool {
+        [false, true].map(|is_write| self.access(is_write)) == [LocalAccess::Serve; 2] && self.parked.is_empty()
+    }
+
     pub fn is_parking(&self) -> bool {
         !self.parked.is_empty()
     }

@@ -32,6 +32,7 @@ use smallvec::SmallVec;
 use crate::coordinator::clients::private::Private;
 use crate::coordinator::clients::reply_queue::{BufferPool, ReplyPosition};
 use crate::coordinator::clients::{ClientState, client_mut};
+use crate::coordinator::dispatch::series::Positions;
 use crate::coordinator::effects::{Ask, Dialect, Effects, Outgoing, SendError};
 use crate::coordinator::plan::suspects::Suspects;
 use crate::coordinator::repair::{BackgroundTask, RepairState};
@@ -53,6 +54,8 @@ pub(crate) struct Flight {
     pub repair_state: RepairState,
     /// Number of `Work::Early`.
     pub early: usize,
+    /// The requests of series beyond one for each ticket.
+    pub without_tickets: usize,
 }
 
 /// The result of an event for the receiver of a request.
@@ -96,7 +99,7 @@ impl ReplyTo {
 }
 
 /// How the reply is converted before it is sent to the client.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReplyTransform {
     AsIs,
     Resp3(Shape),
@@ -125,6 +128,8 @@ pub(crate) enum Work {
         /// Those of a write's keys, for a pause of writes. Empty if they are not known.
         tokens: SmallVec<[Token; 4]>,
     },
+    /// Several requests for one target, or for the log's writer. `reply_to` is that of the first position.
+    Series { peer: PeerId, lane: u32, unanswered: Positions },
     /// The frame of a blocking command that is sent inside a transaction, so that it returns at once. There is one leg.
     Unblocked(Vec<u8>),
     /// Several targets, or one with standbys.
@@ -155,8 +160,13 @@ impl Flight {
             spare_fans: SpareFans::default(),
             repair_state: RepairState::default(),
             early: 0,
+            without_tickets: 0,
             lagging: Default::default(),
         }
+    }
+
+    pub fn len(&self) -> usize {
+        self.tickets.len() + self.without_tickets
     }
 
     /// Opens a ticket in the database of its receiver, and assigns it to the client's position in the reply queue.

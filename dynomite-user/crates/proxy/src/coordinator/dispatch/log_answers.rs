@@ -1,0 +1,149 @@
+//! Passes the answers of the log's writer to the requests of each call.
+
+use bytes::Bytes;
+use dynomite_base::{Moment, Stat};
+use dynomite_log::call::{self, Level, Outcome};
+use dynomite_protocol::resp::scan::ReplyScanner;
+use dynomite_protocol::resp::{give_back, transaction};
+use dynomite_protocol::{Protocol, Reply, Routing, Scanned, Stateful, reply_too_large, write_error};
+use dynomite_ring::Token;
+
+use crate::coordinator::Coordinator;
+use crate::coordinator::clients::client_mut;
+use crate::coordinator::clients::series_replies::Collected;
+use crate::coordinator::dispatch::lanes::Run;
+use crate::coordinator::effects::Effects;
+use crate::coordinator::run::in_flight::Ticket;
+use crate::coordinator::run::{Work, request_of};
+
+fn within(bytes_max: usize, reply: Reply<'_>) -> Reply<'_> {
+    if reply.frame.len() > bytes_max { reply_too_large(Protocol::Resp) } else { reply }
+}
+
+impl Coordinator {
+    /// The writer has answered a call.
+    pub fn on_call_answered(
+        &mut self,
+        number: u64,
+        outcome: Outcome,
+        reply_bytes_max: usize,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) {
+        let Some((id, run)) = self.lanes.end(number) else { return };
+        if run.call.level != Level::One && run.call.wait.is_none() {
+            self.stats
+                .add(if outcome.is_ok() { Stat::quorum_agreed } else { Stat::quorum_lost }, run.tickets.len() as u64);
+        }
+        let mut error = Vec::new();
+        let replies = outcome.unwrap_or_else(|failure| {
+            self.stats.add(Stat::forward_error, run.tickets.len() as u64);
+            write_error(Protocol::Resp, failure.text(), &mut error);
+            call::Replies::default()
+        });
+        let mut state = client_mut(&mut self.clients, run.client).filter(|state| state.session.id() == id);
+        if let Some(state) = &mut state {
+            state.logged.outstanding -= run.tickets.len();
+            state.logged.is_blocked &= run.call.wait.is_none();
+            let is_watch = run.is_closed
+                && request_of(&run.call.frames)
+                    .is_some_and(|one| one.command.routing == Routing::Stateful(Stateful::Watch));
+            if is_watch && replies.guards.is_empty() {
+                state.begun.lose_watch();
+            }
+            state.logged.guards.extend(replies.guards);
+        }
+        let has_client = state.is_some();
+        let turns = state.filter(|_| run.call.wait.is_some()).and_then(|state| state.logged.turns.take());
+        let mut rest: &[u8] = &replies.frames;
+        let mut next_reply = || match ReplyScanner::default().scan(rest) {
+            Scanned::Reply { len, is_error } => Reply { frame: rest.split_off(..len).unwrap_or_default(), is_error },
+            _ => Reply { frame: &error, is_error: true },
+        };
+        // The requests of a series repeat their ticket.
+        for ticket in run.tickets.chunk_by(Ticket::eq).map(|same| same[0]) {
+            if self.unanswered(ticket).len() > 0 {
+                let mut collected = Collected::default();
+                for at in self.unanswered(ticket) {
+                    let reply = within(reply_bytes_max, next_reply());
+                    if !self.collect(&mut collected, ticket.leg(at), reply, now, effects) {
+                        self.answer_in_series(ticket, at, reply, now, effects);
+                    }
+                }
+                self.deliver_collected(&mut collected, now, effects);
+                continue;
+            }
+            let reply = next_reply();
+            if run.call.wait.is_some() && reply.frame == call::ENDED {
+                self.take_back(ticket, turns.as_ref().map_or(&run.call.frames[..], |turns| &turns.whole), now, effects);
+                continue;
+            }
+            if let Some(turns) =
+                turns.as_ref().filter(|turns| turns.go_on(reply.frame, now.since(run.started))).cloned()
+            {
+                let whole = turns.whole.clone();
+                client_mut(&mut self.clients, run.client)
+                    .into_iter()
+                    .zip([turns])
+                    .for_each(|(state, turns)| state.logged.turns = Some(turns));
+                self.take_back(ticket, &whole, now, effects);
+                continue;
+            }
+            if run.call.wait.is_some() && !self.end_logged_wait(&run, has_client, ticket, reply, now, effects) {
+                continue;
+            }
+            let reply = within(reply_bytes_max, reply);
+            match self.flight.tickets.get(ticket).map(|entry| &entry.work) {
+                Some(Work::Transaction(_)) => {
+                    self.publish_to_other_shards(&run.call.frames, &run, reply, now, effects);
+                    self.on_stateful_reply(ticket, reply, now, effects);
+                }
+                _ => self.close(ticket, reply, now, effects),
+            }
+        }
+    }
+
+    /// Returns false if the ticket is closed already.
+    fn end_logged_wait(
+        &mut self,
+        run: &Run,
+        has_client: bool,
+        ticket: Ticket,
+        reply: Reply<'_>,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) -> bool {
+        if has_client {
+            return self.end_wait(run.client, ticket, &run.call.frames, reply, now, effects);
+        }
+        let mut undo = Vec::new();
+        if request_of(&run.call.frames).is_some_and(|request| give_back::write(&request, reply.frame, &mut undo)) {
+            self.stats.bump(Stat::elements_given_back);
+            request_of(&undo)
+                .into_iter()
+                .for_each(|request| self.log_unasked(&request, ticket.database(), run.call.level, now));
+        }
+        true
+    }
+
+    /// The replicas of a transaction's shard publish its messages when they apply it.
+    fn publish_to_other_shards(
+        &mut self,
+        frames: &Bytes,
+        run: &Run,
+        reply: Reply<'_>,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) {
+        if self.shards().count() == 1 || !transaction::is_executed(reply.frame) {
+            return;
+        }
+        let token = run.tokens.ranges().first().map(|(first, _)| Token(*first));
+        let Some((.., peer)) = token.and_then(|token| self.topology.owners(token).next()) else { return };
+        transaction::each(frames, |request| {
+            if transaction::is_message(request) {
+                self.publish_elsewhere(run.client, request.frame, (peer, token), now, effects);
+            }
+        });
+    }
+}
