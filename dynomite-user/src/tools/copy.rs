@@ -181,7 +181,11 @@ impl Target {
         for key in sent {
             if let Err(error) = receive(&mut self.cluster) {
                 let is_of_format = error.to_string().contains("payload version");
-                let advice = if is_of_format { " until its datastores have the source's version" } else { "" };
+                let advice = if is_of_format {
+                    " until its datastores have the source's version, or you use a node with the oldest one"
+                } else {
+                    ""
+                };
                 anyhow::bail!("the cluster does not take {}{advice}: {error:#}", shown(key));
             }
         }

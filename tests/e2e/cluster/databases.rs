@@ -219,15 +219,18 @@ fn a_database_that_the_datastore_or_the_user_lacks_gets_no_request() {
 }
 
 #[test]
-fn a_second_rack_copies_every_database_before_it_is_normal() {
+fn a_second_rack_copies_every_database_before_it_is_ready_also_after_a_kill() {
     let Some(cluster) = Cluster::start(Shape::redis(1, 1, 2).line("enable_gossip: true")) else { return };
     let mut client = cluster.client(0);
     client.ask("SELECT 3");
-    (0..50).for_each(|key| assert_eq!(client.ask(&format!("SET k{key} 1 EX 900")), Value::ok()));
+    (0..1000).for_each(|key| assert_eq!(client.ask(&format!("SET k{key} 1 EX 900")), Value::ok()));
     let place = dynomite_tests::cluster::Placement { rack: 1, ..cluster.members[0].place.clone() };
-    let Some(new) = super::join::newcomer(&cluster, place, "workers: 1") else { return };
-    until("it is ready", || new.node.try_stat("uptime").is_some() && new.node.get("/readyz").starts_with("OK"));
+    let Some(mut new) = super::join::newcomer(&cluster, place, "heal_keys_per_second: 500") else { return };
     let mut datastore = new.datastore.as_ref().unwrap().client();
     datastore.ask("SELECT 3");
-    assert_eq!(datastore.ask("DBSIZE"), Value::Integer(50));
+    until("the copy has begun", || datastore.ask("DBSIZE").integer() > Some(0));
+    new.node.kill();
+    new.node.launch();
+    until("it is ready", || new.node.try_stat("uptime").is_some() && new.node.get("/readyz").starts_with("OK"));
+    assert_eq!(datastore.ask("DBSIZE"), Value::Integer(1000));
 }

@@ -103,8 +103,14 @@ impl HealingSession<'_> {
         let (SourceRack { nodes: sources, hinted }, topology) = (rack, self.environment.topology());
         let runs = self.runs_of(sources.iter().copied())?;
         // This node's own keys come first, while they are few.
-        let scanned: Vec<PeerId> = deletes.then_some(PeerId::SELF).into_iter().chain(sources.iter().copied()).collect();
-        let size = |peer: &PeerId| self.node(*peer).ok()?.key_count();
+        let (mut scanned, served) =
+            (Vec::from_iter(deletes.then_some((PeerId::SELF, Database::FIRST))), self.own.databases());
+        // Plain replication writes only the first database, but the others have keys from a time with the log or with one rack.
+        for &source in &sources {
+            let databases = self.node(source)?.readable_of(served).map_err(|error| named(source, &error))?;
+            scanned.extend(databases.into_iter().map(|database| (source, database)));
+        }
+        let size = |&(peer, database)| self.node(peer).ok()?.within(database, |node| Ok(node.key_count())).ok()?;
         let all = scanned.iter().filter_map(size).sum();
         let shared = self.environment.shared();
         if all > 0 && (shared.lacks(MissingData::Keys) || shared.lacks(MissingData::Lost)) {
@@ -114,12 +120,7 @@ impl HealingSession<'_> {
         let mut progress = RebuildProgress::begin(self.environment, JobKind::Compare, all);
         progress.copied += self.copy(&Vec::from_iter(hinted))?;
         for from in scanned {
-            // Plain replication writes only the first database. The others matter for a range that this node did not have.
-            let (served, is_new) = (self.own.databases(), from != PeerId::SELF && shared.lacks(MissingData::Keys));
-            let databases = if is_new { self.node(from)?.readable_of(served) } else { Ok([Database::FIRST].into()) };
-            for database in databases.map_err(|error| named(from, &error))? {
-                self.compare_keys_of((from, database), &runs, &topology, pass, &mut progress)?;
-            }
+            self.compare_keys_of(from, &runs, &topology, pass, &mut progress)?;
         }
         self.check_runs(&runs)?;
         self.hint_derived();
