@@ -89,7 +89,7 @@ dyn_o_mite:
   # 0 to 1
   data_store: 0
 
-  # The datastore's password. The node says it to the datastore, and clients must say it to the node, unless acl_file has another one for the user default.
+  # The datastore's password. The node sends it to the datastore, and clients must send it to the node, unless acl_file has another one for the user default.
   # requirepass: secret
 
   # The same, in the only line of a file. requirepass: ${NAME} is the value of an environment variable.
@@ -178,7 +178,7 @@ dyn_o_mite:
   # Bytes, 0 to 1099511627776
   hints_bytes_max: 67108864
 
-  # A replica that is away for longer is compared with another one when it is back.
+  # A replica that is down for longer is compared with another one when it is back.
   # Milliseconds, 1 to 2147483647
   hints_age_max: 10800000
 
@@ -194,7 +194,7 @@ dyn_o_mite:
   # Milliseconds, 1 to 2147483647. Live
   timeout: 5000
 
-  # The longest pause between two attempts to reach a datastore that is away.
+  # The longest pause between two attempts to reach a datastore that is down.
   # Milliseconds, 1 to 2147483647
   server_retry_timeout: 10000
 
@@ -268,7 +268,7 @@ dyn_o_mite:
   # true or false. Live
   read_repairs_enabled: false
 
-  # Which other replicas are asked for a dc_one read when the owner in this rack is away.
+  # Which other replicas are asked for a dc_one read when the owner in this rack is down.
   # One of: off, racks, datacenters. Live
   read_failover: racks
 
@@ -471,7 +471,7 @@ dyn_o_mite:
     # cgroup: /sys/fs/cgroup
 
   # --- Accepted from older files, without effect
-  # stats_interval: figures are always current
+  # stats_interval: metrics are always current
   # dyn_read_timeout: timeout is what counts
   # dyn_write_timeout: timeout is what counts
   # dyn_port: dyn_listen has the port

@@ -126,6 +126,11 @@ fn the_metrics_reference_is_fresh() {
     let shape = Shape::embedded(1, 2, 1).line("legacy_metrics: false");
     let Some(cluster) = Cluster::start(shape) else { return };
     describe(&cluster.members[0].node.get("/metrics"), &mut rows);
+    let Some(cluster) = Cluster::start(Shape::log(1, 2, 1).line("legacy_metrics: false")) else { return };
+    cluster.until_led();
+    let mut of_log = BTreeMap::new();
+    describe(&cluster.members[0].node.get("/metrics"), &mut of_log);
+    rows.extend(of_log.into_iter().filter(|(name, _)| name.starts_with("dynomite_log_")));
     let page = format!(
         "# Metrics reference\n\n`cargo xtask docs` generates this page. [Monitoring](../monitoring.md) explains the use.\n\n\
          The fast path, hints and rare events at a peer add further metrics while they apply. `/metrics` describes them.\n\n\

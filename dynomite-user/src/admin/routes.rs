@@ -247,7 +247,7 @@ pub static ROUTES: &[HttpRoute] = &[
     change(
         "/v1/replace",
         &[required("node", "ADDRESS")],
-        "this node takes the tokens of a member of its rack that is away, and gets its keys from another rack",
+        "this node takes the tokens of a member of its rack that is down, and gets its keys from another rack",
         v1::replace,
     ),
     change(

@@ -110,7 +110,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 |config, value| config.protocol =
                     if value.number::<u64>() == 0 { Protocol::Resp } else { Protocol::Memcache };
             "requirepass" Secret, Absent("secret"),
-                "The datastore's password. The node says it to the datastore, and clients must say it to the node, unless acl_file has another one for the user default.",
+                "The datastore's password. The node sends it to the datastore, and clients must send it to the node, unless acl_file has another one for the user default.",
                 |config, value| config.requirepass = Some(value.text().to_owned());
             "requirepass_file" Path, Absent("/etc/dynomite/password"),
                 "The same, in the only line of a file. requirepass: ${NAME} is the value of an environment variable.",
@@ -172,7 +172,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "Memory for these hints. Beyond it replicas are compared with each other instead. 0: no hints.",
                 |config, value| config.hints_bytes_max = value.number();
             "hints_age_max" Millis(1, MAX), Is("10800000"),
-                "A replica that is away for longer is compared with another one when it is back.",
+                "A replica that is down for longer is compared with another one when it is back.",
                 |config, value| config.hints_age_max = value.millis();
             "heal_keys_per_second" Count(1, 10_000_000), Is("25000"),
                 "How many keys the node copies in a second when its datastore has missed writes.",
@@ -184,7 +184,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "How long the datastore may take to answer one request; peers get as long, and the way there and back.",
                 |config, value| config.timeout = value.millis();
             "server_retry_timeout" Millis(1, MAX), Is("10000"),
-                "The longest pause between two attempts to reach a datastore that is away.",
+                "The longest pause between two attempts to reach a datastore that is down.",
                 |config, value| config.server_retry_timeout = value.millis();
             "server_failure_limit" Count(1, MAX), Is("3"),
                 "Failures in a row after which the datastore is left alone for server_retry_timeout. One that cannot be connected is tried again within a second.",
@@ -257,7 +257,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "Repair replicas that a read found out of date. Needs both levels above dc_one, and Redis.",
                 |config, value| config.read_repairs_enabled = value.flag();
             "read_failover" Choice(ReadFailover::NAMES), Is("racks"), live read_failover,
-                "Which other replicas are asked for a dc_one read when the owner in this rack is away.",
+                "Which other replicas are asked for a dc_one read when the owner in this rack is down.",
                 |config, value| config.read_failover = choose(value.text(), ReadFailover::parse, ReadFailover::NAMES)?;
             "split_transactions" Flag, Is("false"), live split_transactions,
                 "Serve transactions whose keys have several owners. They are atomic only for each owner.",
@@ -385,7 +385,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
     (
         "Accepted from older files, without effect",
         rows! {
-            "stats_interval" Obsolete, Is("30000"), "figures are always current";
+            "stats_interval" Obsolete, Is("30000"), "metrics are always current";
             "dyn_read_timeout" Obsolete, Is("10000"), "timeout is what counts";
             "dyn_write_timeout" Obsolete, Is("10000"), "timeout is what counts";
             "dyn_port" Obsolete, Is("8101"), "dyn_listen has the port";
