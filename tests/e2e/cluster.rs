@@ -19,6 +19,7 @@ mod links;
 mod load;
 mod log;
 mod log_choice;
+mod log_convergence;
 mod log_rings;
 mod mixed_versions;
 mod one_rack;

@@ -37,6 +37,7 @@ pub const TESTS: &[Need] = &[
     need("chromium", "chromium"),
     need("openssl", "openssl"),
     need("curl", "curl"),
+    need("faketime", "faketime"),
 ];
 
 /// Programs that the benchmarks need.

@@ -57,7 +57,7 @@ pub trait Surroundings: Send {
     fn answer(&self, answers: Vec<(Caller, Outcome)>);
     /// When this returns, nothing reads a datastore that is not readable.
     fn set_readable(&mut self, is_readable: bool);
-    fn show(&self, status: Status);
+    fn show(&mut self, status: Status);
 }
 
 pub enum Command {

@@ -125,6 +125,8 @@ pub enum Failure {
     NoDatabase,
     /// The call was not executed, because the datastore of the leader cannot hold one of its keys.
     KeyRefused,
+    /// The call may have been executed, and the log's file cannot be written.
+    Unlogged,
 }
 
 impl Failure {
@@ -152,6 +154,9 @@ impl Failure {
             Failure::NoLeader => "Dynomite: Failed to achieve Quorum (the replicas of the key have no leader)",
             Failure::LogFull => "Dynomite: The replication log is full (log_bytes_max), so nothing is executed",
             Failure::DiskFailed => "Dynomite: The replication log cannot be written, so nothing is executed",
+            Failure::Unlogged => {
+                "Dynomite: The replication log cannot be written, and the request may still take effect"
+            }
             Failure::Unconfirmed => "Dynomite: Failed to achieve Quorum (the request is not confirmed)",
             Failure::PeerLost => "Peer: Peer Node refused connection",
             Failure::DatastoreLost => "Storage: Datastore refused connection",

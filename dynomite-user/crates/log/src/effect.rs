@@ -4,7 +4,7 @@
 pub mod fields;
 pub mod forms;
 mod reply;
-mod streams;
+pub mod streams;
 
 use std::borrow::Cow;
 

@@ -4,6 +4,7 @@
 //! it. It goes to the same process again when the way there changes, because `receipts` makes that harmless.
 
 mod choice;
+mod deadlines;
 mod division;
 mod receipts;
 mod remote;
@@ -24,7 +25,7 @@ use crate::call::{Call, Caller, Failure, Outcome, Replies};
 use crate::context::{Context, Event};
 use crate::effect::name_in;
 use crate::entry::Term;
-use crate::message::{Fitness, Message, Route, WaitStep};
+use crate::message::{Message, Route, WaitStep};
 use crate::position::{NodeId, Vector};
 use crate::replica::{Job, Replica};
 use choice::{Choice, choose};
@@ -35,8 +36,6 @@ pub use waits::ends_a_wait;
 pub const RETRY_PERIOD: Duration = Duration::from_millis(10);
 /// A reply waits so long for this node's datastore to apply the call's entry.
 const APPLY_TIME: Duration = Duration::from_secs(1);
-/// A call counts as lost when its receiver has not been heard for this long.
-const LOST_AFTER: Duration = Duration::from_secs(2);
 const NOTHING: &[u8] = b"*-1\r\n";
 const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
 
@@ -217,8 +216,7 @@ impl Router {
         let (to, route, term) = match choice {
             Choice::Wait(failure) => {
                 self.has_waiting = true;
-                return task.state =
-                    State::Waiting(self.failure.filter(|_| failure == Failure::NoReplica).unwrap_or(failure));
+                return task.state = State::Waiting(failure);
             }
             Choice::Bounce => return self.bounce(number, cx),
             Choice::Execute(term) => {
@@ -256,6 +254,13 @@ impl Router {
 
     fn finish(&mut self, number: u64, outcome: Outcome, applied: Vector, cx: &mut Context) {
         let Some(task) = self.close(number, cx) else { return };
+        // The client learns the cause that its operator can remove.
+        let outcome = outcome.map_err(|failure| match failure {
+            _ if self.failure != Some(Failure::DiskFailed) => failure,
+            Failure::NoReplica | Failure::NoLeader => Failure::DiskFailed,
+            Failure::Unconfirmed | Failure::PeerLost | Failure::DatastoreLost => Failure::Unlogged,
+            other => other,
+        });
         match task.sender {
             Sender::Worker(caller) => {
                 cx.counts.calls_failed += u64::from(outcome.is_err());
@@ -438,69 +443,6 @@ impl Router {
                 self.finish(number, Ok(replies), wanted, cx);
             } else {
                 self.applying.push(number);
-            }
-        }
-    }
-
-    fn retry(&mut self, mut replica: Option<&mut Replica>, cx: &mut Context) {
-        let own = replica.as_deref().map_or(Fitness::Unable, |replica| replica.fitness(cx));
-        let is_full = replica.as_deref().is_some_and(|replica| replica.is_full(cx));
-        // Jobs in the queue have not been executed, and another replica may be better now.
-        let is_stale = |job: &Job| own == Fitness::Unable || job.deadline <= cx.now;
-        let (stale, jobs) = self.jobs.drain(..).partition(is_stale);
-        self.jobs = jobs;
-        for job in Vec::from(stale) {
-            if let Some(task) = self.tasks.get_mut(&job.task) {
-                task.state = State::Waiting(if is_full { Failure::LogFull } else { Failure::NoReplica });
-            }
-        }
-        self.has_waiting = !self.jobs.is_empty();
-        for number in self.numbers(|_| true) {
-            let Some(task) = self.tasks.get(&number) else { continue };
-            let (is_late, until) =
-                (task.deadline <= cx.now, task.blocking.as_ref().and_then(|blocking| blocking.until));
-            let end = task.blocking.as_ref().and_then(|blocking| blocking.end(cx.now));
-            let gives_up = match task.blocking {
-                Some(_) => until.is_some_and(|until| until + Duration::from_millis(task.call.timeout.into()) <= cx.now),
-                None => is_late,
-            };
-            match task.state {
-                State::Parked | State::Waiting(_) if end.is_some() => self.end_wait(number, end.unwrap_or(NOTHING), cx),
-                State::Parked if own == Fitness::Unable => self.dispatch(number, replica.as_deref(), cx),
-                State::Parked => {
-                    self.has_waiting |= until.is_some_and(|until| until.since(cx.now) < Duration::from_millis(200));
-                }
-                State::Waiting(failure) if gives_up => {
-                    self.finish(number, Err(failure), Vector::default(), cx);
-                }
-                State::Waiting(_) => self.dispatch(number, replica.as_deref(), cx),
-                State::Here if is_late => {
-                    let failure = if task.call.level == crate::call::Level::One {
-                        Failure::DatastoreLost
-                    } else {
-                        Failure::Unconfirmed
-                    };
-                    // A blocking command that is tried again could take two elements.
-                    self.finish(number, Err(failure), Vector::default(), cx);
-                }
-                State::Sent { to, is_home, decided, .. } => {
-                    let is_void = |(term, skips): (Term, u64)| {
-                        replica.as_deref().is_some_and(|one| one.skips == skips && one.election.base.term > term)
-                    };
-                    let is_lost = cx.peers.heard_at(to).is_none_or(|at| cx.now.since(at) >= LOST_AFTER);
-                    self.has_waiting |= !cx.peers.is_reachable(to, cx.now);
-                    if decided.is_some_and(is_void) {
-                        self.repeat_void(number, cx);
-                        self.dispatch(number, replica.as_deref(), cx);
-                    } else if is_late && !(is_home && task.blocking.is_some()) {
-                        self.finish(number, Err(Failure::PeerLost), Vector::default(), cx);
-                    } else if is_lost || !task.call.has_writes && !cx.peers.is_reachable(to, cx.now) {
-                        self.on_lost(number, replica.as_deref_mut(), cx);
-                    } else {
-                        self.send_again(number, to, cx);
-                    }
-                }
-                State::Here | State::Applying(..) => {}
             }
         }
     }

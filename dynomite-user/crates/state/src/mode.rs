@@ -49,7 +49,7 @@ struct Choice {
     offer: Option<u64>,
     /// While the node enters the log: its generation, once all members are prepared.
     generation: Option<u64>,
-    /// While the node is plain: the number of the comparison that the change waits for, and of the last one that has ended.
+    /// The number of the last comparison that was asked for, and of the last one that has ended.
     comparisons: (u64, u64),
     /// While the node is plain: the change has waited long enough for a moment without hints.
     is_impatient: bool,
@@ -163,7 +163,7 @@ impl Mode {
         }
     }
 
-    /// Asks the healer to compare the replicas before the change to the log. Returns the number of that comparison.
+    /// Asks the healer to compare the replicas, as before the change to the log. Returns the number of that comparison.
     pub fn ask_for_comparison(&self) -> u64 {
         let comparisons = &mut lock(&self.choice).comparisons;
         comparisons.0 += 1;

@@ -136,7 +136,8 @@ impl HealerThread {
                 std::thread::sleep(PERIOD);
             }
             let (logs, phase) = (control.replication.mode.logs(), control.replication.mode.phase());
-            if let Some(number) = control.replication.mode.awaited_comparison().filter(|_| phase == Phase::Plain)
+            if let Some(number) =
+                control.replication.mode.awaited_comparison().filter(|_| matches!(phase, Phase::Plain | Phase::Log))
                 && rounds.make_equal(&*self.cluster, &self.tasks) == Ok(true)
             {
                 control.replication.mode.end_comparison(number);

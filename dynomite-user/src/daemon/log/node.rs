@@ -10,6 +10,7 @@ use dynomite_log::{NodeId, Remainder, Ring, Status};
 use dynomite_protocol::peer::{Message, encode};
 use dynomite_proxy::connection::peers::member;
 use dynomite_proxy::connection::perform::IoSettings;
+use dynomite_replication::Environment as _;
 use dynomite_ring::{NodeState, Topology};
 use dynomite_state::identity::address_of;
 use dynomite_state::{DatastoreFault, MissingData, Phase};
@@ -23,6 +24,9 @@ use crate::event_loop::ControlMessage;
 use crate::log_writer::Surroundings;
 use crate::net::stream::Stream;
 
+/// After a smaller step of the clock the other replicas soon expire the same keys.
+const CLOCK_STEP_MILLIS: u64 = 5000;
+
 pub struct NodeOfLog {
     cluster: Arc<Cluster>,
     /// The newest ring, which the workers may not use yet.
@@ -35,6 +39,8 @@ pub struct NodeOfLog {
     /// Until then the node keeps the state with which it has started.
     was_readable: bool,
     has_dialled: bool,
+    /// The wall time of the last status.
+    shown_at: u64,
     to_plain: Arc<ToPlain>,
 }
 
@@ -57,6 +63,7 @@ impl NodeOfLog {
             is_readable,
             was_readable: false,
             has_dialled: false,
+            shown_at: 0,
             to_plain,
         }
     }
@@ -180,7 +187,16 @@ impl Surroundings for NodeOfLog {
         }
     }
 
-    fn show(&self, status: Status) {
+    fn show(&mut self, status: Status) {
+        // The datastore has expired keys too early, and no entry says which.
+        let now = self.cluster.wall_millis();
+        if let step @ CLOCK_STEP_MILLIS.. = std::mem::replace(&mut self.shown_at, now).saturating_sub(now) {
+            tracing::warn!(
+                "the clock was set back by {} s: this node compares its keys with the other replicas",
+                step / 1000
+            );
+            self.cluster.control.replication.mode.ask_for_comparison();
+        }
         self.cluster.control.replication.mode.change_handover(|handover| {
             (handover.is_needed, handover.is_drained) = (status.is_needed, status.is_drained);
             handover.holds_shards = status.shards_held > 0;

@@ -1,5 +1,6 @@
 //! The effects of stream commands whose result depends on the datastore's clock.
 
+use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::replay::xadd_id;
 
 use super::forms::{Execution, Form, is_any};
@@ -8,6 +9,11 @@ use super::{Kind, Value};
 /// Returns the number of consumers in a reply to XINFO GROUPS.
 pub fn consumers(reply: &[u8]) -> i64 {
     Value::of(reply).list().iter().filter_map(|group| group.list().get(3)?.integer()).sum()
+}
+
+/// Returns true for an effect that delivers the next entries of a group, whichever those are.
+pub fn reads_next_entries(command: &[u8]) -> bool {
+    command.ends_with(b"\n>\r\n") && Arguments::of(command).next() == Some(b"XREADGROUP")
 }
 
 /// An idle time that no entry reaches.
@@ -69,6 +75,13 @@ pub fn write_effects(execution: &mut Execution<'_>, words: &[&[u8]], out: &mut V
                         7 + no_ack.len(),
                         &[&[b"XREADGROUP"], &options[group..group + 3], &no_ack, &rest],
                     );
+                }
+                // This changes nothing behind that read, and replaces it at a replica whose stream differs.
+                let new = ids_of(&Value::List(entries.iter().filter(|entry| !is_claimed(entry)).cloned().collect()));
+                if let (b">", Some(last)) = (id, new.last()) {
+                    let pending = if no_ack.is_empty() { [&new[..], &[b"FORCE"]].concat() } else { vec![*last] };
+                    let claim = [b"XCLAIM", *key, options[group + 1], options[group + 2], NEVER];
+                    write(Kind::Other, 1, &[&claim, &pending, &[b"JUSTID", b"LASTID", last]]);
                 }
             }
         }

@@ -15,6 +15,7 @@ use crate::batch::Frames;
 use crate::context::Context;
 use crate::doubts::Trouble;
 use crate::effect::forms::is_repeated_change;
+use crate::effect::streams::reads_next_entries;
 use crate::effect::{ABSENT, Effect, FUNCTIONS, Kind, UNPROBED, integer};
 use crate::entry::Entry;
 use crate::merge::{History, Merged, Setting, judge_probe};
@@ -172,6 +173,11 @@ impl Replica {
             if effect.head.probe != UNPROBED {
                 flight.batch.push_words(&[b"PEXPIRETIME", bare]);
                 flight.steps.push(Step::Probe { key: key.clone(), there: effect.head.probe, setting });
+            }
+            if setting.is_concurrent && reads_next_entries(&effect.command) {
+                // The next effect names the entries. Only the group's count of its reads may differ then.
+                flight.steps.push(Step::Raise(key.clone(), Trouble::Differs));
+                continue;
             }
             if effect.head.deadline.is_some() && is_extended(effects().skip(at + 1).map(|(effect, _)| effect)) {
                 let mut words: Vec<&[u8]> = Arguments::of(&effect.command).collect();

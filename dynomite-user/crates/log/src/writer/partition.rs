@@ -63,7 +63,7 @@ impl Writer {
         self.partition.has_failed = true;
         self.each(|shard| shard.router.on_disk_failed(&mut shard.cx));
         self.drop_replicas();
-        let failed = discarded.answers.into_iter().map(|(caller, _)| (caller, Err(Failure::DatastoreLost)));
+        let failed = discarded.answers.into_iter().map(|(caller, _)| (caller, Err(Failure::Unlogged)));
         self.out.answers.extend(failed);
     }
 

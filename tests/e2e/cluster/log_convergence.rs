@@ -1,0 +1,61 @@
+//! Differences that the effects of the log alone would not remove.
+
+use std::process::Command;
+
+use dynomite_tests::need::need;
+use dynomite_tests::{Cluster, Shape, Value, until};
+
+use super::log_choice::start;
+
+#[test]
+fn each_side_of_a_partition_keeps_exactly_its_pending_entries() {
+    let directory = tempfile::tempdir().unwrap();
+    let shape = Shape::log(2, 1, 1).line(&format!("hints_directory: {}", directory.path().display()));
+    let Some(mut cluster) = start(shape) else { return };
+    let ask = |cluster: &Cluster, at, line: &str| assert!(!cluster.client(at).ask(line).is_error(), "{line}");
+    ["own", "shared"].iter().for_each(|key| ask(&cluster, 0, &format!("XGROUP CREATE {key} g 0 MKSTREAM")));
+    (1..=3).for_each(|id| ask(&cluster, 0, &format!("XADD shared {id} f v")));
+    cluster.until_equal();
+    cluster.members[1].node.stop();
+    for at in [0, 1] {
+        ask(&cluster, at, "XADD own * f v");
+        ask(&cluster, at, &format!("XREADGROUP GROUP g c{at} COUNT 1 STREAMS own shared > >"));
+        if at == 0 {
+            cluster.members[0].node.stop();
+        }
+        let other = &mut cluster.members[1 - at].node;
+        other.launch();
+        until("the other side serves", || other.serves());
+    }
+    cluster.until_equal();
+    for mut datastore in cluster.datastores() {
+        let pending = ["own", "shared"].map(|key| datastore.ask(&format!("XPENDING {key} g - + 9")).elements().len());
+        assert_eq!(pending, [2, 1]);
+    }
+}
+
+#[test]
+fn keys_return_that_have_expired_while_the_clock_was_ahead() {
+    let Some(faketime) = need("faketime") else { return };
+    let Some(mut cluster) = start(Shape::log(1, 3, 1).line("compare_percent: 0")) else { return };
+    let library = Command::new(faketime).args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]).output().unwrap().stdout;
+    let clock = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&clock, "+1h").unwrap();
+    let variables = [
+        ("LD_PRELOAD", str::from_utf8(&library).unwrap().trim()),
+        ("FAKETIME_TIMESTAMP_FILE", clock.path().to_str().unwrap()),
+        ("FAKETIME_CACHE_DURATION", "1"),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+        ("FAKETIME_FORCE_MONOTONIC_FIX", "0"),
+    ];
+    let node = &mut cluster.members[2].node;
+    node.settings.variables.extend(variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    node.restart();
+    cluster.until_led();
+    assert_eq!(cluster.client(0).ask("SET lock holder EX 600"), Value::ok());
+    // Only the node has the wrong clock here, so the test deletes the key.
+    let mut datastore = cluster.datastores().remove(2);
+    until("the replica has had the key", || datastore.ask("DEL lock") == Value::Integer(1));
+    std::fs::write(&clock, "+0").unwrap();
+    until("the key is back", || datastore.ask("PTTL lock").integer() > Some(0));
+}
