@@ -39,3 +39,20 @@ fn several_workers_and_links() {
     let shape = shape.line("workers: 2").line("datastore_connections: 2");
     check(shape.line("local_peer_connections: 3").line("remote_peer_connections: 2"));
 }
+
+#[test]
+fn a_pipeline_that_exceeds_a_link_waits_instead_of_failing() {
+    const REQUESTS: usize = 18_000;
+    let Some(cluster) = Cluster::start(Shape::redis(1, 1, 2).line("timeout: 30000")) else { return };
+    let owner = cluster.owners("n")[0];
+    let (mut client, datastore) = (cluster.client(1 - owner), cluster.members[owner].datastore.as_ref().unwrap());
+    let (mut writer, node) = (client.writer(), &cluster.members[1 - owner].node);
+    datastore.pause();
+    std::thread::scope(|scope| {
+        scope.spawn(move || writer.send_cut(&dynomite_tests::resp::words("INCR n").repeat(REQUESTS), &[]).unwrap());
+        dynomite_tests::until("the link fills", || node.stat("peer_requests") >= 8_000);
+        assert!(client.is_silent(std::time::Duration::from_millis(500)));
+        datastore.resume();
+        (1..=REQUESTS).for_each(|count| assert_eq!(client.reply().integer(), Some(count as i64)));
+    });
+}

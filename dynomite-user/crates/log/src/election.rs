@@ -71,7 +71,7 @@ pub struct Election {
     early: VecDeque<(NodeId, Box<Proposal>)>,
     /// The last confirmation that was sent.
     confirmed: Confirmation,
-    /// What the next one has to say, and its receiver.
+    /// The next one, and its receiver.
     accepted: (Confirmation, Option<NodeId>),
 }
 

@@ -7,7 +7,18 @@ use crate::coordinator::clients::{ClientState, client_mut};
 use crate::coordinator::dispatch::logged;
 use crate::coordinator::{Admission, ClientId, Coordinator, Effects, Requester};
 
+/// With so many requests in progress a link to a peer may soon refuse further ones.
+const CROWDED: usize = 8_000;
+/// A client may have so many of them even then.
+const CROWDED_DEPTH: usize = 16;
+
 impl Coordinator {
+    /// Returns true if long pipelines must wait, because a full link would refuse a request that has no other replica.
+    #[inline]
+    fn is_crowded(&self) -> bool {
+        self.flight.len() >= CROWDED && self.topology.has_one_copy() && !self.topology.is_alone()
+    }
+
     /// Returns true if `admit` would let so many simple requests pass as far as their user may send them, and nothing in this
     /// node needs to see them one by one. **A new condition in `admit` needs one here.**
     pub(super) fn admits_series(&self, client: ClientId, state: &ClientState, requests: usize) -> bool {
@@ -26,6 +37,7 @@ impl Coordinator {
         is_plain_client
             && !is_observed
             && !may_divert
+            && !self.is_crowded()
             && settings.protocol == Protocol::Resp
             && self.flight.local_datastore.takes_everything()
             && self.flight.len() + requests <= settings.outstanding_max
@@ -93,6 +105,10 @@ impl Coordinator {
         if requester == Requester::Delegated && !request.command.has(Flags::DELEGATED) {
             let text = format!("'{}' is for the node that a client is connected to", request.command.name);
             return Some(self.refuse(client, request, &text, effects));
+        }
+        if self.is_crowded() && requester == Requester::Client && self.outstanding(client) >= CROWDED_DEPTH {
+            client_mut(&mut self.clients, client)?.phase.await_replies();
+            return Some(Admission::RetryLater);
         }
         if self.flight.len() >= self.settings.outstanding_max {
             self.stats.bump(Stat::client_shed);

@@ -5,8 +5,8 @@ use dynomite_protocol::Reply;
 use smallvec::SmallVec;
 
 use crate::coordinator::clients::client_mut;
-use crate::coordinator::dispatch::series::Positions;
 use crate::coordinator::run::in_flight::Ticket;
+use crate::coordinator::run::positions::Positions;
 use crate::coordinator::run::{ReplyTo, ReplyTransform, RequestState, Work};
 use crate::coordinator::{Coordinator, Effects, Leg};
 

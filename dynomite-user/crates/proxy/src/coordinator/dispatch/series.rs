@@ -13,54 +13,13 @@ use crate::coordinator::classify::Route;
 use crate::coordinator::clients::{client_mut, transform_of};
 use crate::coordinator::run::deadlines::timeout_for;
 use crate::coordinator::run::in_flight::{NO_DEADLINE, Ticket};
+use crate::coordinator::run::positions::Positions;
 use crate::coordinator::run::{ReplyTo, RequestState, Work, fault_of};
 use crate::coordinator::{ClientId, Coordinator, Effects, Outgoing};
 
 const REQUESTS_MAX: usize = u64::BITS as usize;
 /// The limits of queues are checked once for a series, so it is short.
 const BYTES_MAX: usize = 32 << 10;
-
-/// A set of requests, by their positions in their series.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Positions(u64);
-
-impl Positions {
-    pub fn len(self) -> usize {
-        self.0.count_ones() as usize
-    }
-
-    #[inline]
-    pub fn contains(self, at: u8) -> bool {
-        self.0.unbounded_shr(at.into()) & 1 == 1
-    }
-
-    /// Removes so many positions from `first` on, if they are the lowest ones and another one follows them directly.
-    pub fn remove_run(&mut self, first: u8, count: usize) -> bool {
-        let is_run = self.0.trailing_zeros() == u32::from(first) && (self.0 >> first).trailing_ones() as usize > count;
-        if is_run {
-            self.0 &= u64::MAX << (usize::from(first) + count);
-        }
-        is_run
-    }
-
-    #[inline]
-    pub fn remove(&mut self, at: u8) -> bool {
-        let found = self.0 & 1_u64.unbounded_shl(at.into());
-        self.0 ^= found;
-        found != 0
-    }
-}
-
-impl Iterator for Positions {
-    type Item = u8;
-
-    #[inline]
-    fn next(&mut self) -> Option<u8> {
-        let at = std::num::NonZero::new(self.0)?.trailing_zeros() as u8;
-        self.0 &= self.0 - 1;
-        Some(at)
-    }
-}
 
 /// The routes that need no state for a single request.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -117,11 +76,11 @@ impl Coordinator {
             && (version == Version::Resp2 || transform_of(&request, &state.session) == transform)
             && let Some((target, token)) = self.target_in_series(way, request.key.unwrap_or_default())
         {
-            let bit = 1 << requests.len();
+            let at = requests.len() as u8;
             match groups.iter_mut().find(|(known, _)| *known == target) {
-                Some((_, positions)) => positions.0 |= bit,
+                Some((_, positions)) => positions.insert(at),
                 None if way == Way::OnlyReplica && self.is_c(PeerId(target), client.0, effects) => break,
-                None => groups.push((target, Positions(bit))),
+                None => groups.push((target, Positions::of(at))),
             }
             rest = &rest[request.frame.len()..];
             requests.push((request, token));

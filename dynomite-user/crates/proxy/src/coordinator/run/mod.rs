@@ -13,6 +13,7 @@ pub(crate) mod local_datastore;
 pub(crate) mod missed;
 pub(crate) mod outcome;
 pub(crate) mod per_element;
+pub(crate) mod positions;
 pub(crate) mod repeat;
 
 use std::borrow::Cow;
@@ -32,7 +33,6 @@ use smallvec::SmallVec;
 use crate::coordinator::clients::private::Private;
 use crate::coordinator::clients::reply_queue::{BufferPool, ReplyPosition};
 use crate::coordinator::clients::{ClientState, client_mut};
-use crate::coordinator::dispatch::series::Positions;
 use crate::coordinator::effects::{Ask, Dialect, Effects, Outgoing, SendError};
 use crate::coordinator::plan::suspects::Suspects;
 use crate::coordinator::repair::{BackgroundTask, RepairState};
@@ -41,6 +41,7 @@ use crate::coordinator::run::fan_out::{BoxedFan, FanOut, SpareFans};
 use crate::coordinator::run::forwarders::Forwarders;
 use crate::coordinator::run::in_flight::{InFlight, Ticket};
 use crate::coordinator::run::local_datastore::LocalDatastore;
+use crate::coordinator::run::positions::Positions;
 use crate::coordinator::split::fragments::Fragments;
 
 /// The requests in progress of one worker.
