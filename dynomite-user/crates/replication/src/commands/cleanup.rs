@@ -33,7 +33,7 @@ impl MemberJobs {
     /// Looks at all keys once. Returns how many were deleted.
     fn clean_up_now(&self) -> Result<u64, String> {
         let mut own = self.cluster.datastore().map_err(|error| error.to_string())?;
-        // Plain replication between racks has not copied the keys of other databases to their new owners.
+        // A new owner of an earlier release has not copied the keys of other databases.
         let is_served = self.cluster.shared().mode.has_log() || self.cluster.topology().has_one_copy();
         let used = own.used_databases().map_err(|error| error.to_string())?;
         let mut served = used.into_iter().filter(|database| is_served || database.is_first());
