@@ -30,6 +30,8 @@ pub(super) struct Leadership {
     has_majority_at: Moment,
     handed_over_at: Option<Moment>,
     followers: BTreeMap<NodeId, Follower>,
+    /// The voters that this leader has removed, and that an owner is to replace.
+    vacancies: usize,
 }
 
 #[derive(Clone, Default)]
@@ -70,6 +72,7 @@ impl Election {
             has_majority_at: cx.now,
             handed_over_at: None,
             followers: BTreeMap::new(),
+            vacancies: 0,
         });
         self.propose_empty(voters, store, cx);
     }
@@ -241,9 +244,11 @@ impl Election {
             };
             2 * voters.iter().filter(|voter| *voter != gone).filter(answers).count() >= voters.len()
         };
+        // A replica that joins would enlarge the majority before it can serve, so its failure could stop the shard.
+        let has_room = own.vacancies > 0 || voters.len().is_multiple_of(2);
         let newcomer = |id: NodeId| {
             let has_decisions = id == cx.id || follower(id).is_some_and(|one| one.number >= one.due.max(own.opening));
-            let new = Voter(id, origin_of(id).filter(|_| has_decisions)?);
+            let new = Voter(id, origin_of(id).filter(|_| has_decisions && (has_room || has_keys(id)))?);
             voters.iter().all(|voter| voter.0 != new.0 && voter.1 != new.1).then_some(new)
         };
         match voters.iter().position(|voter| is_gone(voter) && may_go(voter)) {
@@ -251,6 +256,10 @@ impl Election {
             None => owners().find_map(newcomer).into_iter().for_each(|voter| voters.push(voter)),
         }
         if *voters != *self.voters() {
+            let seats = (self.voters().len() + own.vacancies).min(owners().count());
+            if let Role::Leader(own) = &mut self.role {
+                own.vacancies = seats.saturating_sub(voters.len());
+            }
             self.propose_empty(Some(voters.to_vec()), store, cx);
         }
     }

@@ -228,7 +228,7 @@ impl Replica {
         let is_old = |id: &NodeId| cx.peers.knows_absent_neighbour(*id) || *id == cx.id && cx.misses_neighbour;
         let awaits_holder = cx.others().any(|member| !member.is_owner && cx.peers.report(member.id, cx.now).is_none());
         let is_patient = is_new && (awaits_holder || cx.ring.rack().iter().any(is_old));
-        let has_waited = cx.now.since(self.rebuild.since) >= cx.settings.alone_time && !is_patient;
+        let has_waited = cx.now.since(self.rebuild.since) >= cx.settings.alone_time && !is_patient && cx.is_willing;
         // If all racks have new owners, the previous owner in this rack is the one that has the keys.
         let has_no_keys = |id: &NodeId| cx.members.is_replica(*id) || cx.peers.is_gone(*id);
         let is_witnessed = has_waited || cx.ring.rack().iter().all(has_no_keys) || !Rule::Witnesses.holds();

@@ -57,12 +57,35 @@ impl Replica {
             self.store.drop_to(&checkpoint.everywhere);
         }
         let oldest = self.store.waiting_since(self.store.floor());
-        if self.is_full(cx) && oldest.is_some_and(|since| cx.now.since(since) >= OVERFLOW_AFTER) {
-            self.overflow(cx);
+        if !self.is_full(cx) {
+            return;
+        }
+        if oldest.is_some_and(|since| cx.now.since(since) >= OVERFLOW_AFTER) {
+            self.overflow(&self.store.logged().clone(), cx);
+        } else if let Some(stable) = self.stable_without_absent(cx) {
+            self.overflow(&stable, cx);
         }
     }
 
-    fn overflow(&mut self, cx: &mut Context) {
+    /// If a replica is down and needs a rebuild already, returns the entries that no other replica needs.
+    fn stable_without_absent(&self, cx: &Context) -> Option<Vector> {
+        let (mut stable, mut has_absent) = (self.stored.clone(), false);
+        stable.meet(&self.applied);
+        self.copying.pending().for_each(|taken| stable.meet(taken));
+        for member in cx.others() {
+            let report = cx.peers.last_report(member.id);
+            if !cx.peers.is_reachable(member.id, cx.now)
+                && report.is_none_or(|one| !one.logged.includes(self.store.floor()))
+            {
+                has_absent = true;
+            } else {
+                stable.meet(&report.filter(|one| self.applied.includes(&one.applied))?.applied);
+            }
+        }
+        has_absent.then_some(stable)
+    }
+
+    fn overflow(&mut self, at_most: &Vector, cx: &mut Context) {
         let nothing = Vector::default();
         let applied_at = |id| match cx.peers.last_report(id) {
             _ if id == cx.id && self.is_whole => &self.applied,
@@ -78,7 +101,7 @@ impl Replica {
             if bytes < cx.bytes_max / 4 * 3 {
                 break;
             }
-            if has_majority && floor.includes(&entry.seen) {
+            if has_majority && entry.is_within(at_most) && floor.includes(&entry.seen) {
                 floor.set(entry.origin, entry.number);
                 bytes -= entry.bytes();
             }
