@@ -155,10 +155,6 @@ dyn_o_mite:
   # A node without saved state starts only when `dynomite admin check` passes at this host, or host:port of stats_listen. So new nodes join one at a time.
   # join_after: node2.example.com
 
-  # How fast a datastore is filled from a replica; 0: as fast as it goes. No effect with datastore_tls.
-  # Bytes, 0 to 1099511627776
-  fill_bytes_per_second: 0
-
   # How long a memcached that joins gets the items that clients read, before it is read itself.
   # 1 to 86400
   warm_seconds: 300
@@ -478,5 +474,6 @@ dyn_o_mite:
   # dyn_connections: local_peer_connections and remote_peer_connections are what counts
   # distribution: keys are distributed by token
   # server_connections: datastore_connections is what counts
+  # fill_bytes_per_second: heal_keys_per_second limits a join
   # recon_key_file: there is no reconciliation
   # recon_iv_file: there is no reconciliation

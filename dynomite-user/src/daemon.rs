@@ -33,7 +33,6 @@ pub(crate) mod state_file;
 mod stop;
 #[cfg(feature = "otlp")]
 mod traces;
-mod tunnel;
 mod turn;
 mod unix_socket;
 mod workers;

@@ -81,7 +81,6 @@ pub fn join(args: &Args) -> Result<()> {
         (0..4).map(|_| Datastore::redis()).collect::<Option<_>>().context("redis-server is needed")?;
     for mut client in datastores[..3].iter().map(Datastore::client) {
         // Otherwise Redis waits 5 seconds for more replicas.
-        client.ask("CONFIG SET repl-diskless-sync-delay 0");
         let script = "for n = ARGV[1], ARGV[1] + 9999 do redis.call('SET', 'key:' .. n, string.rep(redis.sha1hex(n), 3):sub(1, 100)) end";
         (0..keys).step_by(10_000).for_each(|first| _ = client.call(["EVAL", script, "0", &first.to_string()]));
     }
@@ -125,12 +124,12 @@ pub fn join(args: &Args) -> Result<()> {
         text += &format!("| {name} | {p50} µs | {p99} µs | {max} µs |\n");
         rows.push(json!({ "phase": name, "p50": p50, "p99": p99, "max": max }));
     }
-    let (rate, pause) = (keys as f64 / seconds, new.stat("write_pause_micros"));
+    let rate = keys as f64 / seconds;
     text += &format!(
-        "\n{keys} keys of 100 bytes in {seconds:.1} s from the start of the node: {rate:.0} keys a second. Writes were paused for {pause} µs. \
+        "\n{keys} keys of 100 bytes in {seconds:.1} s from the start of the node: {rate:.0} keys a second. \
          No request failed, and each of {counted} INCRs counts once.\n"
     );
-    let numbers = json!({ "phases": rows, "keys_per_second": rate, "pause_micros": pause });
+    let numbers = json!({ "phases": rows, "keys_per_second": rate });
     report::write("A node that replaces another one", &text, &numbers, &target().join("bench"), args.save.as_deref())
 }
 

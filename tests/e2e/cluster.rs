@@ -3,6 +3,7 @@
 mod absence;
 mod blocking;
 mod c_peers;
+mod c_rebuild;
 mod caching;
 mod counts;
 mod databases;

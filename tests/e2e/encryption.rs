@@ -84,7 +84,7 @@ fn a_cluster_with_tls() {
     }
 }
 
-/// The source has only a unix socket, so the copy goes through the nodes with TLS, and the new datastore logs in.
+/// The source has only a unix socket, and the copy goes through the nodes with TLS.
 #[test]
 fn a_datastore_is_filled_in_a_cluster_with_tls_and_a_password() {
     let certificates = Certificates::new();
@@ -92,7 +92,7 @@ fn a_datastore_is_filled_in_a_cluster_with_tls_and_a_password() {
     let shape = lines.iter().fold(Shape::redis(1, 2, 1), |shape, line| shape.line(line));
     let directory = tempfile::tempdir().expect("a directory");
     let socket = directory.path().join("redis").display().to_string();
-    let options = ["--requirepass", "secret", "--repl-diskless-sync-delay", "0", "--unixsocket", &socket];
+    let options = ["--requirepass", "secret", "--unixsocket", &socket];
     let places = places(&shape);
     let log_in = |mut client: Client| {
         assert_eq!(client.ask("AUTH secret"), Value::ok());
@@ -101,7 +101,7 @@ fn a_datastore_is_filled_in_a_cluster_with_tls_and_a_password() {
     let mut members = Vec::new();
     for place in &places {
         let is_first = members.is_empty();
-        let options = if is_first { &options[..] } else { &options[..4] };
+        let options = if is_first { &options[..] } else { &options[..2] };
         let Some(datastore) = Datastore::start_with(Kind::Redis, options) else { return };
         let mut settings = settings(&shape, place, &places, Some(&datastore)).line(&certificates.line(place));
         if is_first {
@@ -127,7 +127,6 @@ fn a_datastore_is_filled_in_a_cluster_with_tls_and_a_password() {
     until("it has joined", || members[1].node.stat("fills") == 1);
     assert_eq!((empty.ask("GET k").text(), client.ask("SET l v")), ("v".to_owned(), Value::ok()));
     until("it gets writes", || empty.ask("GET l").text() == "v");
-    assert_eq!(empty.ask("CONFIG GET masterauth").elements()[1].text(), "", "it is as it was before");
     assert!(members.iter().all(|member| !member.node.log().contains("secret")));
 }
 
@@ -437,4 +436,34 @@ fn a_cluster_with_the_encryption_of_c_nodes() {
     node.settings.lines.extend([line("other.pem"), "secure_server_option: all".to_owned()]);
     node.launch();
     until("the keys differ", || node.log().contains("its session key is encrypted with another pem_key_file"));
+}
+
+#[test]
+fn a_new_node_that_the_members_reject_is_not_ready_with_an_empty_datastore() {
+    let (trusted, foreign) = (Certificates::new(), Certificates::new());
+    let shape = Shape::log(2, 1, 1).line("secure_server_option: all");
+    let (places, Some(old_store), Some(new_store)) = (places(&shape), Datastore::redis(), Datastore::redis()) else {
+        return;
+    };
+    let start = |place: &Placement, datastore| {
+        Node::start_unchecked(
+            settings(&shape, place, &places, Some(datastore))
+                .line(&line(trusted.directory.path(), &place.host.0.to_string())),
+        )
+    };
+    let is_ready = |node: &Node| node.try_stat("uptime").is_some() && node.get("/readyz").starts_with("OK");
+    trusted.line(&places[0]);
+    let old = start(&places[0], &old_store);
+    until("a node whose peer is down begins a cluster", || is_ready(&old));
+    assert_eq!(old.client().ask("SET k v"), Value::ok());
+    let name = places[1].host.0.to_string();
+    trusted.write(&name, &foreign.authority.issue(&[&name]));
+    let new = start(&places[1], &new_store);
+    until("it has run for longer than a node waits alone", || {
+        assert!(!is_ready(&new), "{}", new.log());
+        new.try_stat("uptime") >= Some(5)
+    });
+    trusted.line(&places[1]);
+    until("it is ready", || is_ready(&new));
+    assert_eq!(new.client().ask("GET k").text(), "v");
 }

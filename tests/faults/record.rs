@@ -313,7 +313,9 @@ impl<'a> Recorder<'a> {
             }
             // In plain replication two replicas disagree during a write, and the third one is needed to decide.
             let lacks_third = text.contains("different ways; missing: ");
+            let has_left = !self.scenario.keeps(one.node) && text.contains("the node is no member of the ring");
             has_log.is_some()
+                && !has_left
                 && !lacks_third
                 && !is_previous
                 && !one.is_host_down

@@ -33,7 +33,7 @@ pub struct Ring {
 impl Ring {
     /// Returns the members of each rack.
     pub fn racks(&self) -> Vec<Vec<usize>> {
-        let racks: BTreeSet<_> = self.places.iter().map(|place| place.rack).collect();
+        let racks: BTreeSet<_> = self.members.iter().map(|host| self.places[*host].rack).collect();
         let members = |rack| self.members.iter().copied().filter(|host| self.places[*host].rack == rack).collect();
         racks.into_iter().map(members).collect()
     }

@@ -175,6 +175,9 @@ pub const SCENARIOS: &[Scenario] = &[
         Kill(Node(4)), Wait(1000), Start(Node(4)), Changed], ..UNEQUAL },
     Scenario { name: "replace-at-dc-one", level: One, workloads: PLAIN,
         steps: &[Writes(300), Destroy(3), Wait(1500), Replace(3), Changed, Writes(200)], ..UNEQUAL },
+    Scenario { name: "second-rack", racks: &[2], positions: &[&[0, 50], &[]], spares: &[(1, 25)], forbids_errors: true,
+        steps: &[Writes(300), Join(2), HasLog(true), Wait(700), Kill(Node(2)), Writes(100), Start(Node(2)), Changed],
+        ..GROWING },
 
     // Upgrades from the previous release, node by node.
     Scenario { name: "upgrade-by-restart", steps: ROLLING_RESTART, ..BASE },
@@ -182,6 +185,11 @@ pub const SCENARIOS: &[Scenario] = &[
         Install(0), Stop(Node(0)), Start(Node(0)), Writes(100), Install(2), Start(Node(2)), Ready, Writes(200),
         Install(1), Stop(Node(1)), Writes(50), Start(Node(1)), HasLog(true), Writes(200)], ..AT_ONE },
     Scenario { name: "upgrade-at-dc-one", steps: ROLLING_RESTART, ..AT_ONE },
+    // Writes meet the copies of their keys, which is harmless only under a write pause.
+    Scenario { name: "upgrade-busy-keys", keys: Shared, workloads: &[Sets, Counters], period_ms: 1, steps: &[Writes(200),
+        Install(0), Stop(Node(0)), Writes(200), Start(Node(0)), Ready,
+        Install(1), Stop(Node(1)), Writes(200), Start(Node(1)), Ready,
+        Install(2), Stop(Node(2)), Writes(200), Start(Node(2)), HasLog(true)], ..AT_ONE },
     Scenario { name: "upgrade-by-hot-restart", steps: &[Writes(200),
         Install(0), HotRestart(0), Ready, Wait(1500), Writes(200),
         Install(1), HotRestart(1), Ready, Wait(1500), Writes(200),
@@ -192,6 +200,13 @@ pub const SCENARIOS: &[Scenario] = &[
         Install(2), Stop(Node(2)), Writes(50), Start(Node(2)), Ready, Writes(200),
         Install(3), Stop(Node(3)), Writes(50), Start(Node(3)), Ready, Writes(200),
         Install(4), Stop(Node(4)), Writes(50), Start(Node(4)), HasLog(true), Writes(300)], ..UNEQUAL },
+    // A new node joins the old ones, and a node leaves after the upgrade.
+    Scenario { name: "upgrade-with-changes", positions: &[&[0], &[50], &[25]], spares: &[(0, 40)], options: &[],
+        steps: &[Writes(200), Install(3), Join(3), Ready, Writes(200),
+        Install(1), Stop(Node(1)), Writes(50), Start(Node(1)), Ready, Writes(200),
+        Install(2), Stop(Node(2)), Writes(50), Start(Node(2)), Ready, Writes(200),
+        Install(0), Stop(Node(0)), Writes(50), Start(Node(0)), HasLog(true), Changed,
+        Leave(0), Wait(300), Kill(Node(3)), Wait(500), Start(Node(3)), Changed], ..UNEQUAL },
 ];
 
 #[rustfmt::skip]

@@ -38,8 +38,6 @@ pub enum NetworkRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Target {
     Datastore,
-    /// The datastore of the member with this number.
-    DatastoreOf(usize),
     /// The peer port of the member with this number.
     Peer(usize),
 }

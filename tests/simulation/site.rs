@@ -1,17 +1,16 @@
 //! The environment of `dynomite_replication` in a simulated node: its connections, its clock, and what it knows of the members.
 
 use std::io;
-use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dynomite_base::{HostPort, Moment, Stat, Stats, lock};
+use dynomite_base::{HostPort, Moment, Stats, lock};
 use dynomite_cluster::{MemberReports, Observed, OperatorDecision};
 use dynomite_protocol::Protocol;
 use dynomite_replication::conversation::send_greeting;
 use dynomite_replication::{
-    ClusterEnvironment, Conversation, Environment, HealingSettings, MemberSettings, OwnMembership, Tunnel,
+    ClusterEnvironment, Conversation, Environment, HealingSettings, MemberSettings, OwnMembership,
 };
 use dynomite_ring::{HashKind, Node, NodeState, PeerId, Token, Topology};
 use dynomite_state::{Control, Handshake, LinkPurpose, PeerStatus, ReplicationState, Verifier};
@@ -181,33 +180,16 @@ impl ClusterEnvironment for Site {
         panic!("a node that may join has refused itself");
     }
 
-    fn has_called(&self, _: &PeerStatus) -> bool {
-        unreachable!("no simulated node is a C node")
-    }
-
     fn verifier(&self) -> &Verifier {
         &self.control.members.verifier
     }
 
-    fn parked_writes(&self) -> u64 {
-        self.stats[1].get(Stat::writes_parked)
-    }
-
-    fn addresses(&self, host: &str) -> Vec<IpAddr> {
-        host.parse().into_iter().collect()
-    }
-
-    fn datastore_at(&self, address: Option<HostPort>) -> io::Result<Conversation> {
-        self.datastore_of(address.map_or(Target::Datastore, |address| Target::DatastoreOf(member_at(&address.host))))
+    fn untracked_datastore(&self) -> io::Result<Conversation> {
+        self.datastore_of(Target::Datastore)
     }
 
     fn call(&self, node: &Node, is_near: bool) -> io::Result<Conversation> {
         self.call_all(vec![(node, is_near)]).remove(0)
-    }
-
-    /// Simulated datastores reach each other unless their nodes are cut off from each other, too.
-    fn tunnel(&self, _: &Node, _: u64) -> io::Result<Box<dyn Tunnel>> {
-        Err(io::ErrorKind::HostUnreachable.into())
     }
 
     fn spawn(&self, _: &str, work: Box<dyn FnOnce() + Send>) -> io::Result<()> {

@@ -111,7 +111,7 @@ impl Store {
 
     /// Executes a command of a connection: those between MULTI and EXEC all at once.
     fn execute(&mut self, conn: ConnId, words: &[&[u8]], now: Moment) -> Vec<u8> {
-        if let Some(reply) = self.replication.as_mut().and_then(|replication| replication.execute(conn, words, now)) {
+        if let Some(reply) = self.replication.as_mut().and_then(|replication| replication.execute(conn, words)) {
             return reply;
         }
         match (words[0].to_ascii_uppercase().as_slice(), self.begun.get_mut(&conn)) {

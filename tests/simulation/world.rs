@@ -394,7 +394,6 @@ impl World {
                 NetworkRequest::Dial(target) => {
                     let (to, port) = match target {
                         Target::Datastore => (number, Port::Datastore(number)),
-                        Target::DatastoreOf(to) => (to, Port::Datastore(to)),
                         Target::Peer(to) => (to, Port::Peers(to)),
                     };
                     let conn = self.network.dial(place(number), holder, place(to), port, self.now);

@@ -55,6 +55,10 @@ const UNSAFE_ALLOWED: &[&str] =
 /// Texts that no file may contain: absolute paths that exist only on one machine.
 const WORDS: &[&str] = &[concat!("/wo", "rk/"), concat!("/op", "t/"), concat!("/ro", "ot/"), concat!("/ho", "me/")];
 
+/// Plain replication gets fixes and no features, so its folders together may not exceed this number of lines.
+const FROZEN: ([&str; 2], usize) =
+    (["dynomite-user/crates/replication", "dynomite-user/crates/proxy/src/coordinator/plain"], 12_000);
+
 /// Split a file that is longer than this.
 const LINES_MAX: usize = 700;
 
@@ -63,10 +67,13 @@ const VAGUE: &[&str] = &["Who", "Whoever", "Whom", "Whose", "What", "Whatever", 
 
 pub fn run(_: Args) -> Result<()> {
     let mut problems = Vec::new();
-    let (mut count, mut documents) = (0, BTreeMap::new());
+    let (mut count, mut frozen, mut documents) = (0, 0, BTreeMap::new());
     for path in files()? {
         let Ok(text) = fs::read_to_string(shell::root().join(&path)) else { continue };
         count += 1;
+        if FROZEN.0.iter().any(|folder| path.starts_with(folder)) {
+            frozen += text.lines().count();
+        }
         words(&path, &text, &mut problems);
         if path.extension().is_some_and(|extension| extension == "rs") {
             source(&path, &text, &mut problems);
@@ -76,6 +83,9 @@ pub fn run(_: Args) -> Result<()> {
         } else if path.extension().is_some_and(|extension| extension == "md") {
             documents.insert(path, text);
         }
+    }
+    if frozen > FROZEN.1 {
+        problems.push(format!("{:?} are frozen, and have {frozen} lines instead of {}", FROZEN.0, FROZEN.1));
     }
     links::check(&documents, |path| shell::root().join(path).exists(), &mut problems);
     for problem in &problems {

@@ -79,7 +79,6 @@ pub struct Config {
     /// Port 0: that of `stats_listen`.
     pub join_after: Option<HostPort>,
     /// 0: no limit.
-    pub fill_bytes_per_second: u64,
     pub warm_time: Duration,
     pub replication: Replication,
     pub log_bytes_max: usize,
@@ -261,7 +260,6 @@ impl Config {
             prefer_unix_socket: false,
             fill_empty_datastore: false,
             join_after: None,
-            fill_bytes_per_second: 0,
             warm_time: Duration::ZERO,
             replication: Replication::Auto,
             log_bytes_max: 256 << 20,

@@ -153,9 +153,6 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "join_after" Text, Absent("node2.example.com"),
                 "A node without saved state starts only when `dynomite admin check` passes at this host, or host:port of stats_listen. So new nodes join one at a time.",
                 |config, value| config.join_after = Some(advertised(value.text())?);
-            "fill_bytes_per_second" Bytes(0, 1 << 40), Is("0"),
-                "How fast a datastore is filled from a replica; 0: as fast as it goes. No effect with datastore_tls.",
-                |config, value| config.fill_bytes_per_second = value.number();
             "warm_seconds" Count(1, 86_400), Is("300"),
                 "How long a memcached that joins gets the items that clients read, before it is read itself.",
                 |config, value| config.warm_time = Duration::from_secs(value.number());
@@ -392,6 +389,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "dyn_connections" Obsolete, Is("100"), "local_peer_connections and remote_peer_connections are what counts";
             "distribution" Obsolete, Is("vnode"), "keys are distributed by token";
             "server_connections" Obsolete, Is("1"), "datastore_connections is what counts";
+            "fill_bytes_per_second" Obsolete, Is("0"), "heal_keys_per_second limits a join";
             "recon_key_file" Obsolete, Is("conf/recon_key.pem"), "there is no reconciliation";
             "recon_iv_file" Obsolete, Is("conf/recon_iv.pem"), "there is no reconciliation";
         },

@@ -100,7 +100,9 @@ impl Follower {
         let mut switch = self.to_plain.may_return.then(|| Switch::new(&chooser, &self.to_plain))?;
         loop {
             switch.await_log(|| answer(cluster, prepared.refuse_commands()))?;
-            prepared = self.run_log(prepared, settings.alone_time, &chooser)?;
+            // A joining node knows that another rack has data, so it never begins a cluster.
+            let alone_time = if switch::enters_with_data(cluster) { settings.alone_time } else { Duration::MAX };
+            prepared = self.run_log(prepared, alone_time, &chooser)?;
         }
     }
 
@@ -125,7 +127,7 @@ impl Follower {
         };
         // `stop` must either find the writer, or prevent its start.
         let mut writer = Some(lock(&self.writer)).filter(|_| !control.node.is_draining())?;
-        let (is_switch, (sender, ended)) = (control.replication.mode.phase() == Phase::Entering, channel());
+        let (is_switch, (sender, ended)) = (switch::enters_with_data(cluster), channel());
         let node = NodeOfLog::new(self.io.clone(), self.shown.clone(), self.to_plain.clone());
         control.members.verifier.set_replicates(Replicates::Log(kind()));
         let choose = || control.replication.mode.choose_log(cluster.clock.now());

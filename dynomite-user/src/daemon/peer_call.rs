@@ -35,10 +35,6 @@ impl Callee {
         self.known.map_or_else(look_up, Ok)
     }
 
-    pub fn tls(&self) -> Option<&ToMember> {
-        self.tls.as_ref()
-    }
-
     /// Connects, and returns the connection with the result of `talk`, which begins the conversation. If that fails with TLS, and the
     /// node may be one without, it is repeated in plaintext. `patience`: for each read and write.
     pub fn call<R>(

@@ -335,7 +335,7 @@ fn take_over(
     }
 }
 
-/// Starts the healer, and a bootstrap if the datastore needs one.
+/// Starts the healer, and a join if the datastore needs one.
 pub fn start_replication(parts: &Components, node: &RunningNode) -> Arc<HealerThread> {
     node.jobs.listen();
     if node.log.as_ref().is_none_or(|log| !log.chooses) {

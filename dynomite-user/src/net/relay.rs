@@ -1,22 +1,21 @@
-//! Lets a datastore replicate another one through their nodes, where it cannot reach it: `replication::bootstrap` asks for that.
+//! Lets `dynomite backup`, or a joining node of an earlier release, replicate this node's datastore through the peer port.
 //! Owns: the bytes on their way, and which commands may pass. Each connection has a thread of its own, because copies are large and
 //! the workers have others to serve.
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use dynomite_base::{Address, Clock, Moment};
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::{Expect, Protocol, ReplyScanner, Scanned};
-use dynomite_tls::Connector;
 use mio::{Events, Interest, Poll, Token};
 
 use super::stream::Stream;
 
 /// Sent when this node has reached its datastore. All following bytes are exchanged by the two datastores.
 const READY: &[u8] = b"+OK\r\n";
-/// For connecting, and for the other node's `READY`.
+/// For connecting.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Datastores that may replicate that of this node through it at the same time.
 const RELAYS_MAX: usize = 4;
@@ -28,12 +27,9 @@ const COMMANDS: [&[u8]; 5] = [b"ping", b"auth", b"info", b"replconf", b"psync"];
 
 static RELAYS: AtomicUsize = AtomicUsize::new(0);
 
-/// Connects, with TLS if there is a connector. Blocks, as everything here.
-fn connect(address: &Address, tls: Option<&dyn Connector>) -> io::Result<Stream> {
+/// Blocks, as everything here.
+fn connect(address: &Address) -> io::Result<Stream> {
     let mut stream = Stream::dial(address, Some(TIMEOUT))?;
-    if let Some(tls) = tls {
-        stream = stream.connect_tls(tls.connect().map_err(io::Error::other)?);
-    }
     until(&mut stream, |stream| stream.establish().map(|is_done| is_done.then_some(())))?;
     Ok(stream)
 }
@@ -61,9 +57,9 @@ pub fn serve(mut peer: Stream, datastore: Address) {
     let serve = move || {
         let done = match is_allowed {
             false => Err(io::Error::other(format!("there are {RELAYS_MAX} of them already"))),
-            true => connect(&datastore, None).and_then(|datastore| {
+            true => connect(&datastore).and_then(|datastore| {
                 peer.write_all(READY)?;
-                relay([peer, datastore], Commands::default(), &AtomicU64::new(0))
+                relay([peer, datastore], Commands::default())
             }),
         };
         RELAYS.fetch_sub(1, Ordering::Relaxed);
@@ -78,39 +74,8 @@ pub fn serve(mut peer: Stream, datastore: Address) {
     }
 }
 
-/// Connects this node's datastore, which has opened `datastore`, with that of another node. `request`: the message that asks for it.
-/// `limit`: the bytes a second that the datastore gets; 0: as many as there are.
-pub fn ask(
-    datastore: Stream,
-    peer: &Address,
-    tls: Option<&dyn Connector>,
-    request: &[u8],
-    limit: &AtomicU64,
-) -> io::Result<()> {
-    let mut stream = match connect(peer, tls) {
-        Err(_) if tls.is_some_and(Connector::may_be_plain) => connect(peer, None)?,
-        connected => connected?,
-    };
-    stream.write_all(request)?;
-    let mut received = [0; READY.len()];
-    let mut count = 0;
-    until(&mut stream, |stream| {
-        while count < received.len() {
-            match stream.read(&mut received[count..])? {
-                0 => return Err(ErrorKind::UnexpectedEof.into()),
-                more => count += more,
-            }
-        }
-        Ok(Some(()))
-    })?;
-    if received != READY {
-        return Err(ErrorKind::InvalidData.into());
-    }
-    relay([datastore, stream], Commands::default(), limit)
-}
-
 /// Copies in both directions until one end closes. Data from the first one must be commands of a replica.
-fn relay(mut ends: [Stream; 2], mut commands: Commands, limit: &AtomicU64) -> io::Result<()> {
+fn relay(mut ends: [Stream; 2], mut commands: Commands) -> io::Result<()> {
     let (mut poll, mut events, mut buffer) = (Poll::new()?, Events::with_capacity(4), vec![0; BUFFER_BYTES]);
     for (number, end) in ends.iter_mut().enumerate() {
         poll.registry().register(end, Token(number), Interest::READABLE | Interest::WRITABLE)?;
@@ -133,11 +98,7 @@ fn relay(mut ends: [Stream; 2], mut commands: Commands, limit: &AtomicU64) -> io
                             is_moving = true;
                             match from {
                                 0 => commands.admit(&buffer[..count], bytes)?,
-                                _ => {
-                                    bytes.extend_from_slice(&buffer[..count]);
-                                    // The thread has nothing else to do.
-                                    std::thread::sleep(delay_after(count, limit.load(Ordering::Relaxed)));
-                                }
+                                _ => bytes.extend_from_slice(&buffer[..count]),
                             }
                         }
                         Err(error) if error.kind() == ErrorKind::WouldBlock => {}
@@ -159,12 +120,6 @@ fn relay(mut ends: [Stream; 2], mut commands: Commands, limit: &AtomicU64) -> io
         }
         poll.poll(&mut events, None)?;
     }
-}
-
-/// Returns how long so many bytes take at this rate. A limit that is changed counts within a second.
-fn delay_after(bytes: usize, per_second: u64) -> Duration {
-    let micros = (bytes as u64 * 1_000_000).checked_div(per_second).unwrap_or(0);
-    Duration::from_micros(micros).min(Duration::from_secs(1))
 }
 
 /// Lets only complete commands of a replica pass.
@@ -210,13 +165,6 @@ impl Commands {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_rate_limit_inserts_pauses() {
-        assert_eq!(delay_after(BUFFER_BYTES, 0), Duration::ZERO);
-        assert_eq!(delay_after(1000, 10_000), Duration::from_millis(100));
-        assert_eq!(delay_after(BUFFER_BYTES, 1), Duration::from_secs(1));
-    }
 
     #[test]
     fn only_commands_of_a_replica_pass() {

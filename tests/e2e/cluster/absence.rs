@@ -102,41 +102,6 @@ fn functions_that_were_loaded_meanwhile_are_there() {
     until("a restarted datastore has it", || restarted.ask("FCALL f 0") == Value::Integer(7));
 }
 
-/// Nothing is killed: the clients of two nodes only meet.
-#[test]
-fn transactions_of_two_nodes_leave_replicas_equal() {
-    let Some(cluster) = three_racks("write_consistency: dc_one") else { return };
-    const ROUNDS: usize = 150;
-    std::thread::scope(|scope| {
-        for member in 0..2 {
-            let mut client = cluster.client(member);
-            scope.spawn(move || {
-                for round in 0..ROUNDS {
-                    let lines =
-                        ["MULTI", &format!("RPUSH l{round} {member}"), &format!("SET s{round} {member}"), "EXEC"];
-                    let replies = lines.map(|line| client.ask(line));
-                    assert_eq!(replies[3].elements().len(), 2, "{replies:?}");
-                }
-            });
-        }
-    });
-    let mut datastores = cluster.datastores();
-    let mut differing = Vec::new();
-    until("the replicas are equal", || {
-        differing = (0..ROUNDS)
-            .filter(|round| {
-                let held = datastores.iter_mut().map(|datastore| {
-                    (datastore.ask(&format!("LRANGE l{round} 0 -1")), datastore.ask(&format!("GET s{round}")))
-                });
-                let held: Vec<_> = held.collect();
-                held.iter().any(|other| *other != held[0] || other.0.elements().len() != 2)
-            })
-            .collect();
-        differing.is_empty()
-    });
-    assert!((0..3).any(|member| cluster.members[member].node.stat("orders_in_doubt") > 0), "they have not met");
-}
-
 /// Nodes that wait for each other's data are not read for half a minute.
 #[test]
 fn a_new_cluster_has_lost_nothing() {

@@ -168,7 +168,7 @@ fn commands_that_the_datastore_denies_are_named_until_it_allows_them() {
     let mut status = std::process::Command::new(&node.settings.program);
     let status = status.args(["admin", "status", "-c"]).arg(node.write_configuration()).output().expect("it runs");
     let status = String::from_utf8_lossy(&status.stdout);
-    assert!(status.contains("denies INFO, RESTORE, REPLICAOF"), "{status}");
+    assert!(status.contains("denies INFO, RESTORE"), "{status}");
 
     assert_eq!(operator.ask(&format!("ACL SETUSER dynomite {}", documented_rules())), Value::ok());
     until("the node is ready", || is_ready(node));

@@ -458,34 +458,6 @@ fn no_datastore_of_a_new_cluster_is_taken_for_one_that_has_lost_its_data() {
     }
 }
 
-/// The only hints for the last node are at the first one, which is down when the last one computes other keys from them.
-#[test]
-fn keys_that_were_computed_from_missed_writes_are_copied() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let shape = Shape::redis(1, 3, 1).line(&format!("hints_directory: {}", directory.path().display()));
-    let Some(mut cluster) = Cluster::start(shape.line("compare_percent: 0")) else { return };
-    let mut datastores = cluster.datastores();
-    for datastore in &mut datastores {
-        datastore.ask("SET source old");
-    }
-    cluster.members[2].node.kill();
-    cluster.client(0).ask("SET source new");
-    until("there is a hint", || cluster.members[0].node.get("/v1/hints").contains("keys"));
-    cluster.members[0].node.stop();
-    cluster.members[2].node.restart();
-    let script = "redis.call('SET', KEYS[2], redis.call('GET', KEYS[1]))";
-    until("the last node computes from its old value", || {
-        cluster.client(1).ask("COPY source first REPLACE");
-        cluster.client(1).call(["EVAL", script, "2", "first", "second"]);
-        datastores[2].ask("GET second").text() == "old"
-    });
-    cluster.members[0].node.restart();
-    until("all replicas have the new value", || {
-        let is_new = |values: Value| values.elements().iter().all(|value| value.text() == "new");
-        datastores.iter_mut().all(|datastore| is_new(datastore.ask("MGET source first second")))
-    });
-}
-
 #[test]
 fn a_key_that_cannot_be_copied_is_named_and_does_not_block_others() {
     let Some(mut cluster) = Cluster::start(Shape::redis(1, 3, 1).line("compare_percent: 0")) else { return };

@@ -21,12 +21,20 @@ fn cluster(datacenters: usize, racks: usize, emptied: usize, level: &str) -> Opt
     }
     for mut datastore in cluster.datastores() {
         until("all have all", || datastore.ask("DBSIZE") == Value::Integer(2000));
-        // Redis waits for more replicas otherwise.
-        assert_eq!(datastore.ask("CONFIG SET repl-diskless-sync-delay 0"), Value::ok());
     }
     let member = &mut cluster.members[emptied];
     member.datastore.as_mut().expect("it has one").restart();
     until("it has found its empty datastore", || member.node.serves());
+    Some(cluster)
+}
+
+/// Racks of one node. The last one has lost its keys unnoticed, and needs seconds to copy them.
+fn slow_cluster(racks: usize) -> Option<Cluster> {
+    let cluster =
+        Cluster::start(Shape::redis(1, racks, 1).line("enable_gossip: true").line("heal_keys_per_second: 500"))?;
+    set_keys(&cluster, 2000);
+    cluster.until_equal();
+    assert_eq!(cluster.datastores()[racks - 1].ask("FLUSHALL"), Value::ok());
     Some(cluster)
 }
 
@@ -130,10 +138,9 @@ fn check_filling(cluster: &mut Cluster, emptied: usize) {
         let joining = &cluster.members[emptied].node;
         assert_eq!(joining.get("/join"), "OK\r\n");
         assert!(joining.get("/join").contains("being filled already"));
-        until("it is not read", || joining.get("/state/get_state") == "State: JOINING\n");
+        until("it is not read", || joining.get("/state/get_state") == "State: RESUMING\n");
         let has_joined = holds_within(Duration::from_secs(30), || is_normal(joining) && joining.stat("filling") == 0);
         assert!(has_joined, "{}", joining.log());
-        println!("writes were paused for {} µs", joining.stat("write_pause_micros"));
         assert_eq!(joining.stat("fills"), 1, "{}", joining.log());
     });
     assert_eq!(cluster.client(emptied).ask("GET old:7").text(), "7");
@@ -144,28 +151,15 @@ fn check_filling(cluster: &mut Cluster, emptied: usize) {
 /// The source dies, then the node that is being filled. Each time it goes on by itself.
 #[test]
 fn filling_goes_on_after_a_kill() {
-    let Some(mut cluster) = cluster(1, 3, 2, "dc_one") else { return };
-    for mut datastore in cluster.datastores().into_iter().take(2) {
-        // Copies begin after a second, so that there is time to kill a node.
-        assert_eq!(datastore.ask("CONFIG SET repl-diskless-sync-delay 1"), Value::ok());
-    }
+    let Some(mut cluster) = slow_cluster(3) else { return };
     under_load(&mut cluster, &[1], 2, |cluster| {
         let [first, _, joining] = &mut cluster.members[..] else { panic!("three members") };
         assert_eq!(joining.node.get("/join"), "OK\r\n");
-        let source = |node: &Node| {
-            let log = node.log();
-            let line = log.lines().rfind(|line| line.contains("the datastore is filled from that of"));
-            line.map(|line| line.contains(&format!(" of {}:", first.place.host.0)))
-        };
-        until("it has a source", || source(&joining.node).is_some());
-        assert_eq!(source(&joining.node), Some(true), "{}", joining.node.log());
+        until("it copies", || joining.node.stat("keys_healed") > 0);
         first.node.kill();
         first.datastore.as_mut().expect("it has one").kill();
-        let has_another = |node: &Node| {
-            let log = node.log();
-            log.matches("the datastore is filled from that of").count() > 1
-        };
-        until("it has another source", || has_another(&joining.node));
+        let copied = joining.node.stat("keys_healed");
+        until("it has another source", || joining.node.stat("keys_healed") > copied + 100);
         joining.node.kill();
         joining.node.launch();
         let has_joined = holds_within(Duration::from_secs(30), || {
@@ -209,9 +203,6 @@ fn a_rack_is_divided_while_clients_write() {
     for n in 0..2000 {
         assert_eq!(client.ask(&format!("SET old:{n} {n}")), Value::ok());
     }
-    for mut datastore in cluster.datastores() {
-        assert_eq!(datastore.ask("CONFIG SET repl-diskless-sync-delay 0"), Value::ok());
-    }
     under_load(&mut cluster, &[1], 1, |cluster| {
         let Some(datastore) = Datastore::redis() else { return };
         let first = &cluster.members[0].place;
@@ -249,8 +240,7 @@ fn a_datastore_is_filled_through_the_nodes() {
     let socket = directory.path().join("redis").display().to_string();
     let mut members = Vec::new();
     for place in &places {
-        let options =
-            if members.is_empty() { &["--unixsocket", &socket, "--repl-diskless-sync-delay", "0"][..] } else { &[] };
+        let options = if members.is_empty() { &["--unixsocket", &socket][..] } else { &[] };
         let Some(datastore) = Datastore::start_with(Kind::Redis, options) else { return };
         let mut settings = settings(&shape, place, &places, Some(&datastore));
         if members.is_empty() {
@@ -342,7 +332,6 @@ fn of_two_nodes_that_join_at_once_one_keeps_its_data() {
     let mut datastores = cluster.datastores();
     for datastore in &mut datastores {
         until("both have it", || datastore.ask("GET k").text() == "v");
-        assert_eq!(datastore.ask("CONFIG SET repl-diskless-sync-delay 0"), Value::ok());
     }
     thread::scope(|scope| {
         for member in &cluster.members {
@@ -359,14 +348,12 @@ fn of_two_nodes_that_join_at_once_one_keeps_its_data() {
 
 /// Its own datacenter has no data yet.
 #[test]
-fn a_new_datacenter_is_filled_from_another_one_at_a_bounded_rate() {
+fn a_new_datacenter_is_filled_from_another_one() {
     let shape = Shape::redis(1, 1, 1).line("enable_gossip: true").line("gos_interval: 1000");
     let Some(cluster) = Cluster::start(shape.clone()) else { return };
     let mut client = cluster.client(0);
-    // Redis compresses what it sends.
     let noise: Vec<u8> = (0..1_u64 << 20).map(|n| (n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8).collect();
     assert_eq!(client.call([&b"SET"[..], b"k", &noise]), Value::ok());
-    assert_eq!(cluster.datastores()[0].ask("CONFIG SET repl-diskless-sync-delay 0"), Value::ok());
     let Some(datastore) = Datastore::redis() else { return };
     let place = Placement { host: Host::fresh(), datacenter: 1, ..cluster.members[0].place.clone() };
     let shape = shape.line("fill_empty_datastore: true").line("fill_bytes_per_second: 1000000");
@@ -374,7 +361,7 @@ fn a_new_datacenter_is_filled_from_another_one_at_a_bounded_rate() {
     let node = Node::start_unchecked(settings(&shape, &place, &known, Some(&datastore)));
     let has_joined = holds_within(Duration::from_secs(30), || node.try_stat("fills") == Some(1) && is_normal(&node));
     assert!(has_joined, "{}", node.log());
-    assert!(node.log().contains(", 127.0.0.1:"), "the copy has passed through the nodes: {}", node.log());
+    assert!(node.log().contains("heal_keys_per_second limits a join"), "{}", node.log());
     assert_eq!(datastore.client().ask("STRLEN k"), Value::Integer(1 << 20));
 }
 
@@ -383,11 +370,11 @@ fn a_node_that_cannot_be_filled_serves_on() {
     let Some(cluster) = Cluster::start(Shape::redis(1, 2, 1).line("enable_gossip: true")) else { return };
     let joining = &cluster.members[1].node;
     assert_eq!(cluster.client(1).ask("SET k v"), Value::ok());
-    let mut source = cluster.datastores().remove(0);
-    assert_eq!(source.ask("CONFIG SET requirepass secret"), Value::ok());
+    cluster.members[0].node.get("/state/standby");
+    until("the state of the source is known", || joining.get("/cluster_describe").contains("STANDBY"));
     assert_eq!(joining.get("/join"), "OK\r\n");
     until("the reason is in the log", || joining.log().contains("the node stays as it is"));
-    assert!(joining.log().contains("neither from here nor through its node"), "{}", joining.log());
+    assert!(joining.log().contains("no replica can be the source"), "{}", joining.log());
     until_job(joining, "join", "failed");
     assert!(is_normal(joining) && cluster.client(1).ask("GET k").text() == "v");
 }
@@ -491,16 +478,19 @@ fn a_node_replaces_a_dead_neighbour_and_a_dead_node_is_removed() {
 
 #[test]
 fn a_node_with_the_tokens_of_a_dead_one_is_filled_by_replace() {
-    let Some(mut cluster) = Cluster::start(Shape::redis(1, 2, 1).line("enable_gossip: true")) else { return };
+    let Some(mut cluster) =
+        Cluster::start(Shape::redis(1, 2, 1).line("enable_gossip: true").line("heal_keys_per_second: 100"))
+    else {
+        return;
+    };
     set_keys(&cluster, 200);
-    assert_eq!(cluster.datastores()[0].ask("CONFIG SET repl-diskless-sync-delay 0"), Value::ok());
     cluster.members[1].node.kill();
     let ([seed, dead], Some(datastore)) = (&cluster.members[..], Datastore::redis()) else { return };
     until("it is down", || seed.node.stat("peers_down") == 1);
     let place = Placement { host: Host::fresh(), ..dead.place.clone() };
     let node = Node::start(settings(&cluster.shape, &place, &[place.clone(), seed.place.clone()], Some(&datastore)));
     until("it is accepted", || node.post(&format!("/v1/replace?node={}", dead.place.host.0)).contains("true"));
-    until("the other one knows its state", || seed.node.get("/cluster_describe").contains("JOINING"));
+    until("the other one knows its state", || seed.node.get("/cluster_describe").contains("RESUMING"));
     until_job(&node, "join", "done");
     assert_eq!(datastore.client().ask("DBSIZE"), Value::Integer(200));
 }
@@ -525,14 +515,11 @@ fn a_second_rack_is_filled_without_a_failed_pause_or_quorum() {
 #[test]
 fn the_nodes_of_a_second_rack_keep_only_their_own_keys() {
     let Some(cluster) = Cluster::start(Shape::redis(1, 1, 1).line("enable_gossip: true")) else { return };
-    let mut source = cluster.datastores().remove(0);
-    source.ask("CONFIG SET repl-diskless-sync yes repl-diskless-sync-delay 100");
     set_keys(&cluster, 200);
     let start =
         |token| newcomer(&cluster, Placement { rack: 1, token, ..cluster.members[0].place.clone() }, "workers: 1");
     let Some(new) = [1 << 30, 2 << 30, u32::MAX].map(start).into_iter().collect::<Option<Vec<_>>>() else { return };
     until("all know each other", || new.iter().all(|one| one.node.try_stat("peers_up") == Some(3)));
-    source.ask("CONFIG SET repl-diskless-sync-delay 0");
     until("all are filled", || new.iter().all(|one| one.node.try_stat("fills") == Some(1) && is_normal(&one.node)));
     let datastores = || new.iter().flat_map(|one| &one.datastore);
     until("the rack has each key once", || {
@@ -570,18 +557,17 @@ pub fn until_job(node: &Node, name: &str, state: &str) {
 
 #[test]
 fn a_join_is_cancelled_and_begun_again() {
-    let Some(cluster) = Cluster::start(Shape::redis(1, 2, 1).line("enable_gossip: true")) else { return };
+    let Some(cluster) = slow_cluster(2) else { return };
     let (node, mut datastores) = (&cluster.members[1].node, cluster.datastores());
-    assert_eq!(datastores[0].ask("CONFIG SET repl-diskless-sync yes"), Value::ok());
-    assert_eq!(datastores[0].ask("CONFIG SET repl-diskless-sync-delay 600"), Value::ok());
     assert!(node.post("/v1/join").contains("\"job\":1"));
-    until("it waits for the copy", || datastores[1].ask("INFO replication").text().contains("role:slave"));
+    until("it copies", || node.stat("keys_healed") > 0);
     node.post("/v1/jobs?action=cancel&job=1");
     until_job(node, "join", "cancelled");
-    assert!(datastores[1].ask("INFO replication").text().contains("role:master") && !is_normal(node));
-    assert_eq!(datastores[0].ask("CONFIG SET repl-diskless-sync-delay 0"), Value::ok());
-    assert!(node.post("/v1/join").contains("\"job\":2"));
+    until_job(node, "fetch", "cancelled");
+    assert_eq!(node.get("/state/get_state"), "State: STANDBY\n");
+    assert!(node.post("/v1/join").contains("\"job\":3"));
     until_job(node, "join", "done");
-    assert!(node.post("/v1/cleanup").contains("\"job\":3"));
+    assert_eq!(datastores[1].ask("DBSIZE"), Value::Integer(2000));
+    assert!(node.post("/v1/cleanup").contains("\"job\":5"));
     until_job(node, "cleanup", "done");
 }

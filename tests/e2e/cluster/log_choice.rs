@@ -143,7 +143,7 @@ fn clients_keep_waiting_and_counting_while_the_cluster_changes_to_the_log() {
 }
 
 #[test]
-fn a_cluster_changes_to_the_log_although_its_clients_leave_hints_all_the_time() {
+fn a_cluster_changes_to_the_log_while_transactions_of_two_nodes_share_keys() {
     let Some(mut cluster) = start_plain(Shape::log(1, 3, 1)) else { return };
     let is_over = AtomicBool::new(false);
     let count: i64 = std::thread::scope(|scope| {
@@ -155,9 +155,6 @@ fn a_cluster_changes_to_the_log_although_its_clients_leave_hints_all_the_time() 
             replies.inspect(|replies| assert!(!replies[4].is_error(), "{replies:?}")).count() as i64
         };
         let writers = [0, 1].map(|member| cluster.client(member)).map(|client| scope.spawn(move || write(client)));
-        until("the transactions leave hints", || {
-            cluster.members.iter().any(|one| !one.node.get("/v1/hints").contains("[]"))
-        });
         restart_as_auto(&mut cluster.members[2].node);
         cluster.until_led();
         drop(end);

@@ -59,3 +59,49 @@ fn keys_return_that_have_expired_while_the_clock_was_ahead() {
     std::fs::write(&clock, "+0").unwrap();
     until("the key is back", || datastore.ask("PTTL lock").integer() > Some(0));
 }
+
+#[test]
+fn transactions_of_two_nodes_leave_replicas_equal() {
+    let Some(cluster) = Cluster::start(Shape::log(1, 3, 1)) else { return };
+    const ROUNDS: usize = 150;
+    std::thread::scope(|scope| {
+        for member in 0..2 {
+            let mut client = cluster.client(member);
+            scope.spawn(move || {
+                for round in 0..ROUNDS {
+                    let lines =
+                        ["MULTI", &format!("RPUSH l{round} {member}"), &format!("SET s{round} {member}"), "EXEC"];
+                    let replies = lines.map(|line| client.ask(line));
+                    assert_eq!(replies[3].elements().len(), 2, "{replies:?}");
+                }
+            });
+        }
+    });
+    let mut datastores = cluster.datastores();
+    let mut differing = Vec::new();
+    until("the replicas are equal", || {
+        differing = (0..ROUNDS)
+            .filter(|round| {
+                let held = datastores.iter_mut().map(|datastore| {
+                    (datastore.ask(&format!("LRANGE l{round} 0 -1")), datastore.ask(&format!("GET s{round}")))
+                });
+                let held: Vec<_> = held.collect();
+                held.iter().any(|other| *other != held[0] || other.0.elements().len() != 2)
+            })
+            .collect();
+        differing.is_empty()
+    });
+}
+
+#[test]
+fn writers_wait_only_once_for_a_replica_that_the_log_cannot_hold() {
+    let Some(mut cluster) = Cluster::start(Shape::log(1, 3, 1).line("log_bytes_max: 1048576")) else { return };
+    cluster.until_led();
+    cluster.members[2].node.kill();
+    let (mut client, value, started) = (cluster.client(0), "v".repeat(100_000), std::time::Instant::now());
+    (0..200).for_each(|key| assert_eq!(client.call(["SET", &format!("k{}", key % 7), &value]), Value::ok()));
+    // Two seconds for each megabyte would be forty.
+    assert!(started.elapsed().as_secs() < 25, "{:?}", started.elapsed());
+    cluster.members[2].node.restart();
+    cluster.until_equal();
+}

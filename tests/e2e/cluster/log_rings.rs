@@ -229,3 +229,45 @@ fn the_only_rack_grows_with_the_log() {
     let mut client = cluster.client(1);
     (0..200).for_each(|key| assert_eq!(client.ask(&format!("GET k{key}")).text(), key.to_string()));
 }
+
+#[test]
+fn a_second_rack_joins_by_the_log_and_has_no_vote_until_it_has_its_range() {
+    let Some(mut cluster) =
+        Cluster::start(at_quorum(Shape::log(1, 1, 1)).line("enable_gossip: true").line("heal_keys_per_second: 400"))
+    else {
+        return;
+    };
+    cluster.shape = cluster.shape.clone().line("fill_empty_datastore: true");
+    super::join::set_keys(&cluster, 4000);
+    let (mut client, mut count) = (cluster.client(0), 0);
+    assert_eq!(client.ask("SELECT 3"), Value::ok());
+    let mut write = || {
+        count += 1;
+        for key in ["a", "b", "c", "d"] {
+            assert_eq!(client.ask(&format!("INCR {key}")), Value::Integer(count));
+        }
+    };
+    for token in [QUARTER, 3 * QUARTER] {
+        add(&mut cluster, (1, token), Datastore::redis().unwrap());
+    }
+    until("both copy", || {
+        write();
+        cluster.members[1..].iter().all(|new| new.node.try_stat("keys_copied") > Some(10))
+    });
+    cluster.members[2].node.kill();
+    write();
+    cluster.members[2].node.restart();
+    until("both are ready", || {
+        write();
+        cluster.members.iter().all(|member| member.node.get("/readyz").starts_with("OK"))
+    });
+    assert_eq!(until_placed(&cluster), 4000);
+    let new = &cluster.members[1].node;
+    assert_eq!((new.stat("keys_healed"), new.stat("keys_deleted")), (0, 0), "{}", new.log());
+    let mut reader = new.client();
+    let replies = ["DYNO_CONFIG:CONN_CONSISTENCY dc_one", "SELECT 3"].map(|line| reader.ask(line));
+    assert_eq!(replies, [Value::ok(), Value::ok()]);
+    until("the new rack has each write once", || {
+        reader.ask("MGET a b c d").elements().iter().all(|one| one.text() == count.to_string())
+    });
+}

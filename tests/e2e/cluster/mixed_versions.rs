@@ -59,7 +59,6 @@ fn check_join(shape: fn(usize, usize, usize) -> Shape, pairs: &[(usize, usize)])
         until("both are ready", || cluster.members.iter().all(|one| one.node.get("/readyz").starts_with("OK")));
         let (mut datastores, has_deadlines) = (cluster.datastores(), from > 0 && to > 0);
         fill(&mut datastores[0], has_deadlines);
-        // Between equal versions only the keys of another program rule out a snapshot.
         let mut foreign = cluster.datastores().remove(1);
         foreign.ask("SELECT 5");
         (from == to).then(|| foreign.ask("SET foreign 1"));
@@ -77,7 +76,7 @@ fn the_log_copies_between_all_versions() {
 }
 
 #[test]
-fn a_plain_join_copies_keys_where_a_snapshot_would_fail_or_delete_too_much() {
+fn a_plain_join_copies_between_versions_and_keeps_other_databases() {
     check_join(Shape::redis, &[(1, 0), (1, 2), (0, 1), (0, 0)]);
 }
 

@@ -229,20 +229,10 @@ impl World {
         Ok(())
     }
 
-    /// Lets gossip, the clients, and the datastores that follow a source act.
+    /// Lets gossip and the clients act.
     pub(super) fn follow_change(&mut self) {
         self.spread_at = self.now + TICK;
         self.gossip();
-        for number in 0..self.members.len() {
-            let source = self.members[number]
-                .store
-                .source()
-                .filter(|source| !self.network.is_cut(place(number), place(*source)));
-            if let Some([own, source]) = source.and_then(|source| self.members.get_disjoint_mut([number, source]).ok())
-            {
-                own.store.follow(&source.store, self.now);
-            }
-        }
         let (now, Some(change)) = (self.now, &mut self.change) else { return };
         for (number, client) in change.clients.iter_mut().enumerate().filter(|(_, client)| client.next_at <= now) {
             match client.conn {

@@ -4,6 +4,9 @@ use std::borrow::Cow;
 
 use crate::resp::encode;
 
+/// The error of a node for a peer's request in a database that it does not have.
+pub const NOT_SERVED: &str = "Dynomite: Another node does not serve this database";
+
 /// A database by the number that clients use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Database(u8);

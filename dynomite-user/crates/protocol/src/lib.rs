@@ -3,7 +3,7 @@
 pub mod c_peer;
 pub mod codec;
 pub mod commands;
-mod database;
+pub mod database;
 pub mod keys;
 pub mod memcache;
 mod merge;

@@ -17,7 +17,6 @@ use dynomite_protocol::Protocol;
 use dynomite_ring::{Node, NodeState, PeerId, tokens_of};
 use dynomite_state::JobKind;
 
-use crate::bootstrap::sources;
 use crate::healing::absence::can_wait;
 use crate::healing::rebuild;
 use crate::range_transfer::driver::TransferGoal;
@@ -62,10 +61,7 @@ impl MemberJobs {
             return Err("another rack of this datacenter must answer reads meanwhile, and no member may be C Dynomite"
                 .to_owned());
         }
-        if has_redis && sources(&topology).is_empty() && !self.cluster.can_fetch(&topology) {
-            return Err("no node of another rack has all of this node's range of tokens".to_owned());
-        }
-        self.spawn_fill("join", move |jobs| if has_redis { jobs.run() } else { jobs.warm() })
+        self.spawn_fill("join", move |jobs| if has_redis { jobs.join() } else { jobs.warm() })
     }
 
     /// Deletes the keys that other nodes of this rack own and have. Returns the id of the job at once.

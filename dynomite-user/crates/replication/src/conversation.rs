@@ -6,6 +6,7 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use dynomite_protocol::codec::question;
+use dynomite_protocol::database::NOT_SERVED;
 use dynomite_protocol::peer::decode::hello;
 use dynomite_protocol::peer::{DecodedReply, GossipScan, Message, MessageScan, PeerClientCodec, scan};
 use dynomite_protocol::resp::arguments::Arguments;
@@ -131,9 +132,15 @@ impl Conversation {
 
     /// Returns those of them that can be read. A node of an earlier release, or one that serves fewer, refuses the others.
     pub(crate) fn readable_of(&mut self, served: Databases) -> io::Result<BTreeSet<Database>> {
-        let mut used = self.used_of(served)?;
-        used.retain(|database| database.is_first() || self.within(*database, |node| node.ask(&["DBSIZE"])).is_ok());
-        Ok(used)
+        let mut readable = BTreeSet::from([Database::FIRST]);
+        for database in self.used_of(served)?.into_iter().filter(|database| !database.is_first()) {
+            match self.within(database, |node| node.ask(&["DBSIZE"])) {
+                Ok(_) => readable.extend([database]),
+                Err(error) if ["unknown command", NOT_SERVED].iter().any(|text| error.to_string().contains(text)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(readable)
     }
 
     pub(crate) fn databases(&self) -> Databases {
@@ -154,7 +161,11 @@ impl Conversation {
 
     /// Returns the number of keys in the datastore; `None`: it cannot be read.
     pub(crate) fn key_count(&mut self) -> Option<u64> {
-        self.ask(&["DBSIZE"]).ok()?.parse().ok()
+        // C nodes do not know DBSIZE. Ours refuse it while they lack data, unlike INFO.
+        match self.is_c() {
+            true => Some(info_fields::keys_in(&self.ask(&["INFO", "keyspace"]).ok()?)),
+            false => self.ask(&["DBSIZE"]).ok()?.parse().ok(),
+        }
     }
 
     /// Returns the next cursor and some keys.

@@ -1,7 +1,6 @@
 //! The environment of code that asks other nodes and copies keys between datastores: connections that block, a clock, the state of peers.
 //! The daemon has sockets and threads for that; the simulation has its own network and time.
 
-use core::net::IpAddr;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -51,6 +50,10 @@ pub trait Environment: Sync {
     fn rebuild_by_log(&self) -> bool {
         false
     }
+    /// Returns true while a C node may not have connected since this node's start. It drops its writes for this node until then.
+    fn awaits_c_nodes(&self) -> bool {
+        false
+    }
     fn now(&self) -> Moment;
     fn elapsed(&self, since: Moment) -> Duration {
         self.now().since(since)
@@ -83,13 +86,9 @@ pub struct MemberSettings {
     pub advertised: HostPort,
     /// Links within the rack are encrypted.
     pub secures_own_rack: bool,
-    pub gossip_interval: Duration,
     pub warm_time: Duration,
-    /// The password and the user that all datastores of the cluster have.
-    pub password: Option<String>,
-    pub user: Option<String>,
-    /// The limit for a snapshot; 0: there is none.
-    pub bytes_per_second: u64,
+    /// The configuration lets the node change to the log.
+    pub may_have_log: bool,
 }
 
 /// The results of gossip about this node.
@@ -107,12 +106,6 @@ pub struct OwnMembership {
     pub replaced: Option<Node>,
 }
 
-/// A port of this node that leads to the datastore of another node. It closes when it is dropped.
-pub trait Tunnel: Send {
-    fn address(&self) -> HostPort;
-    fn lift_limit(&self);
-}
-
 /// The further environment of a node that changes the members: gossip, threads, and connections to hosts that are no members.
 pub trait ClusterEnvironment: Environment + Send {
     fn member_settings(&self) -> &MemberSettings;
@@ -123,22 +116,15 @@ pub trait ClusterEnvironment: Environment + Send {
     fn announce(&self);
     /// Returns what the last table of each member has said.
     fn reports(&self) -> &Mutex<MemberReports>;
-    /// Ends the state JOINING of a node that has started and needs no bootstrap.
+    /// Ends the state JOINING of a node that has started and needs no keys.
     fn skip_fill(&self);
     /// Stops this node, because it cannot be a member.
     fn refuse(&self);
-    /// Returns true if this C node has connected, and so knows this node.
-    fn has_called(&self, peer: &PeerStatus) -> bool;
     fn verifier(&self) -> &Verifier;
-    /// Returns the number of writes that the workers keep until the node's state allows them.
-    fn parked_writes(&self) -> u64;
-    fn addresses(&self, host: &str) -> Vec<IpAddr>;
-    /// Connects to the datastore at this address, or to this node's. Writes on the connection do not invalidate hot keys.
-    fn datastore_at(&self, address: Option<HostPort>) -> io::Result<Conversation>;
+    /// Connects to this node's datastore. Writes on the connection do not invalidate hot keys.
+    fn untracked_datastore(&self) -> io::Result<Conversation>;
     /// Connects to the peer port of a node, which need not be a member. `is_near` is true within this datacenter.
     fn call(&self, node: &Node, is_near: bool) -> io::Result<Conversation>;
-    /// Opens a tunnel that passes at most this number of bytes a second; 0: no limit.
-    fn tunnel(&self, node: &Node, limit: u64) -> io::Result<Box<dyn Tunnel>>;
     fn spawn(&self, name: &str, work: Box<dyn FnOnce() + Send>) -> io::Result<()>;
 
     fn has_c_member(&self, topology: &Topology) -> bool {
@@ -149,6 +135,15 @@ pub trait ClusterEnvironment: Environment + Send {
     fn can_fetch(&self, topology: &Topology) -> bool {
         let MemberSettings { has_redis, lacks_gossip, .. } = *self.member_settings();
         has_redis && !lacks_gossip && !topology.has_one_copy() && !self.has_c_member(topology)
+    }
+
+    /// Returns true if one rack has all data, and the nodes of all others are JOINING.
+    fn gets_first_replicas(&self, topology: &Topology) -> bool {
+        let state = |peer| match peer {
+            PeerId::SELF => Some(self.shared().node.state()),
+            _ => Some(self.status(topology.node(peer)?)?.state()),
+        };
+        !topology.has_one_copy() && topology.has_one_copy_without(|peer| state(peer) == Some(NodeState::Joining))
     }
 
     /// Returns true if keys move between the nodes of the only rack: see `range_transfer`.

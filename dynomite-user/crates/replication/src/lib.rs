@@ -1,21 +1,21 @@
-//! Everything that copies data between nodes. The code blocks, and gets its connections and its time from an `Environment`, so
+//! Everything that copies data between nodes without the log. **This crate is frozen**: it gets fixes, and no features.
+//! The code blocks, and gets its connections and its time from an `Environment`, so
 //! the simulation runs the same code as the daemon.
 //!
 //! | data is copied | by | module |
 //! |---|---|---|
-//! | to a node that joins, from a replica | `REPLICAOF`, then a cutover under a write pause | `bootstrap` |
 //! | between the nodes of the only rack | `DUMP` and `RESTORE` behind a fence | `range_transfer` |
-//! | to a replica that has missed writes or differs | `DUMP` and `RESTORE` under a write pause, or memcached's items | `healing` |
+//! | to a replica that joins, has missed writes or differs | `DUMP` and `RESTORE` under a write pause, or memcached's items | `healing`, `join` |
 //!
 //! `commands` starts and refuses an operator's changes of the members. `runner` has the status, cancelling and retries of all jobs.
 //! `log_switch` ends plain replication.
 
-mod bootstrap;
 pub mod commands;
 pub mod conversation;
-mod credentials;
 mod environment;
+mod full_pause;
 pub mod healing;
+mod join;
 mod log_switch;
 mod member_calls;
 mod member_jobs;
@@ -25,5 +25,5 @@ pub mod ranges;
 pub mod runner;
 
 pub use conversation::{Conversation, Duplex};
-pub use environment::{ClusterEnvironment, Environment, HealingSettings, MemberSettings, OwnMembership, Tunnel};
+pub use environment::{ClusterEnvironment, Environment, HealingSettings, MemberSettings, OwnMembership};
 pub use member_jobs::MemberJobs;

@@ -85,23 +85,6 @@ pub(crate) fn list_hints(
     members.iter().zip(replies).map(parse).collect()
 }
 
-/// The datastore of the node for which writes are paused has everything now that the one at `source` has. If that one has missed writes
-/// itself, the hints stay.
-pub(crate) fn remove_hints(
-    environment: &dyn Environment,
-    pause: &PauseCall,
-    source: &Place,
-    members: &mut [CalledMember],
-) -> Result<(), String> {
-    let is_complete = environment.shared().hints.backlog(source).is_empty()
-        && list_hints(members, source, 0)?.iter().all(|(backlog, _)| backlog.is_empty());
-    if !is_complete {
-        return Ok(());
-    }
-    environment.shared().hints.remove_all(&pause.place);
-    tell(members, &pause.place, &HintsCall::RemoveAll { pause: pause.id }).map(drop)
-}
-
 /// Returns the limit for a pause in which keys are copied, if a question to all members takes `round_trip`. Such a pause has about nine
 /// questions.
 pub(crate) fn pause_limit(round_trip: Duration) -> Duration {

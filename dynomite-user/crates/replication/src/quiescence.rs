@@ -1,5 +1,6 @@
-//! Decides from the replies of all members when a write pause has no write in progress, and when it has failed. `bootstrap` says why two
-//! rounds are needed.
+//! Decides from the replies of all members when a write pause has no write in progress, and when it has failed.
+//! Two quiet rounds are needed. The first reply of a node may come before a write that another datacenter has sent it for
+//! distribution. All those writes are answered by the end of the first round, because their senders have none in progress.
 
 use std::time::Duration;
 

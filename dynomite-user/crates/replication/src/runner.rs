@@ -22,8 +22,6 @@ pub(crate) enum JobError {
     /// An operator has cancelled the job, or has set this state.
     #[error("the job was cancelled")]
     Stopped(NodeState),
-    #[error("the source is to be filled from this node at the same time")]
-    Mutual,
     /// Another attempt would fail, too.
     #[error("{0}")]
     Fatal(String),
@@ -65,11 +63,6 @@ impl Attempts {
         while environment.elapsed(started) < delay.mul_f64(factor) && !environment.shared().jobs.is_cancelled(kind) {
             environment.sleep(PERIOD);
         }
-    }
-
-    /// Makes the next delay the shortest one.
-    pub(crate) fn hurry(&mut self) {
-        self.failures = 0;
     }
 }
 

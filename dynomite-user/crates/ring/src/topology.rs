@@ -379,6 +379,13 @@ impl Topology {
         self.datacenters().iter().map(|datacenter| datacenter.racks.len()).sum::<usize>() == 1
     }
 
+    /// Returns true if one rack has no empty node, and all other racks have only empty ones.
+    pub fn has_one_copy_without(&self, is_empty: impl Fn(PeerId) -> bool) -> bool {
+        let racks = self.datacenters().iter().flat_map(|datacenter| &datacenter.racks);
+        let mut with_data = racks.filter(|rack| !rack.nodes.iter().copied().all(&is_empty));
+        with_data.next().is_some_and(|rack| !rack.nodes.iter().copied().any(&is_empty)) && with_data.next().is_none()
+    }
+
     /// The member with this address.
     pub fn find(&self, host: &str, port: u16) -> Option<PeerId> {
         self.nodes().find(|(_, node)| node.host == host && node.port == port).map(|(id, _)| id)

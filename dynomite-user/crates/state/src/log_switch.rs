@@ -3,30 +3,35 @@
 use dynomite_base::Moment;
 use dynomite_ring::NodeState;
 
-use crate::{LogCall, ReplicationState, Verifier};
+use crate::{LogCall, ReplicationState, Tolerance, Verifier};
 
-/// Under load, transactions and scripts leave new hints all the time. A node takes so many for each replica into the log, which
+/// An overloaded replica misses writes all the time. A node takes so many for each replica into the log, which
 /// then copies their keys.
 const HINTS_TAKEN_MAX: usize = 10_000;
 
 impl ReplicationState {
     fn has_too_many_hints(&self) -> bool {
-        let limit = if self.mode.is_impatient() { HINTS_TAKEN_MAX } else { 0 };
+        let limit = if self.mode.tolerance() == Tolerance::Few { HINTS_TAKEN_MAX } else { 0 };
         self.hints.any_backlog(|backlog| backlog.unknown_at != 0 || backlog.keys > limit)
     }
 
     /// Returns why the datastore may differ from its replicas, or why plain replication still has work to do.
     pub fn unfinished_work(&self) -> Option<String> {
+        let has_replicas = self.mode.tolerance() != Tolerance::Any;
+        let has_data = has_replicas || !self.mode.is_newcomer();
         let obstacles = [
             (self.node.is_stopping() || self.node.is_leaving(), "this node stops"),
             (self.node.predecessors.clients() > 0, "the previous process of this node still has clients"),
             (self.fence.is_on() || self.fence.has_transfer(), "the ring is changing"),
-            (self.node.state() != NodeState::Normal, "this node's state is not NORMAL"),
-            (self.datastore.fault().is_some(), "this node's datastore is not read"),
-            (self.jobs.unfinished().is_some(), "a job runs at this node"),
+            (has_data && self.node.state() != NodeState::Normal, "this node's state is not NORMAL"),
+            (has_data && self.datastore.fault().is_some(), "this node's datastore is not read"),
+            (has_data && self.jobs.unfinished().is_some(), "a job runs at this node"),
             (!self.hints.are_kept(), "hints_bytes_max is 0, so missed writes are unknown"),
-            (self.lacks_anything() || !self.is_confirmed(), "this node may have missed writes"),
-            (self.has_too_many_hints(), "this node has hints for a replica"),
+            (
+                has_data && self.lacks_anything() || has_replicas && !self.is_confirmed(),
+                "this node may have missed writes",
+            ),
+            (has_replicas && self.has_too_many_hints(), "this node has hints for a replica"),
         ];
         obstacles.into_iter().find(|(applies, _)| *applies).map(|(_, why)| why.to_owned())
     }

@@ -51,9 +51,21 @@ struct Choice {
     generation: Option<u64>,
     /// The number of the last comparison that was asked for, and of the last one that has ended.
     comparisons: (u64, u64),
-    /// While the node is plain: the change has waited long enough for a moment without hints.
-    is_impatient: bool,
+    tolerance: Tolerance,
+    /// The node joins with an empty datastore, which a log would fill.
+    is_newcomer: bool,
     handover: Handover,
+}
+
+/// The hints with which a plain node may enter the log.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum Tolerance {
+    #[default]
+    None,
+    /// The change has waited long enough for a moment without hints.
+    Few,
+    /// One rack has the only copy, and the log rebuilds all other replicas.
+    Any,
 }
 
 /// How far the log is with passing keys and writes of this node to others.
@@ -102,12 +114,20 @@ impl Mode {
         lock(&self.choice).is_log_required
     }
 
-    pub fn set_impatient(&self, is_impatient: bool) {
-        lock(&self.choice).is_impatient = is_impatient;
+    pub fn set_tolerance(&self, tolerance: Tolerance) {
+        lock(&self.choice).tolerance = tolerance;
     }
 
-    pub(crate) fn is_impatient(&self) -> bool {
-        lock(&self.choice).is_impatient
+    pub fn tolerance(&self) -> Tolerance {
+        lock(&self.choice).tolerance
+    }
+
+    pub fn set_newcomer(&self, is_newcomer: bool) {
+        lock(&self.choice).is_newcomer = is_newcomer;
+    }
+
+    pub(crate) fn is_newcomer(&self) -> bool {
+        lock(&self.choice).is_newcomer
     }
 
     pub fn handover(&self) -> Handover {

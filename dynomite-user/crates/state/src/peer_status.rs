@@ -58,6 +58,8 @@ pub struct PeerStatus {
     first_try: AtomicU8,
     /// Called when that attempt has succeeded or failed.
     on_first_try: Box<dyn Fn() + Send + Sync>,
+    /// The peer has accepted the last connection, which has ended before it became a link.
+    has_rejected: AtomicBool,
     /// Disabled by an operator.
     is_disabled: AtomicBool,
     /// How often a connection to the peer stopped answering.
@@ -123,6 +125,7 @@ impl PeerStatus {
             first_try: AtomicU8::new(FirstAttempt::NotPlanned as u8),
             on_first_try: Box::new(on_first_try),
             is_disabled: AtomicBool::new(false),
+            has_rejected: AtomicBool::new(false),
             stalls: AtomicU32::new(0),
             state: AtomicU8::new(NodeState::Normal as u8),
             is_datastore_away: AtomicBool::new(false),
@@ -198,6 +201,15 @@ impl PeerStatus {
             tracing::warn!("the peer at {} is unreachable: {why}; reconnecting", self.id());
         }
         self.tried();
+    }
+
+    pub fn set_rejected(&self, has_rejected: bool) {
+        self.has_rejected.store(has_rejected, Ordering::Relaxed);
+    }
+
+    /// Returns true if the peer runs and this node gets no link to it, as with a certificate that one of them does not trust.
+    pub fn rejects(&self) -> bool {
+        self.has_rejected.load(Ordering::Relaxed) && !self.has_links()
     }
 
     pub fn disable(&self, disabled: bool) {

@@ -11,7 +11,6 @@ use crate::calls::PauseCall;
 use crate::datastore_health::DatastoreHealth;
 use crate::fence::Fence;
 use crate::hints::Hints;
-use crate::hints::derived::DerivedKeys;
 use crate::hints::failed_keys::FailedKeys;
 use crate::jobs::Jobs;
 use crate::mode::Mode;
@@ -28,7 +27,6 @@ pub struct ReplicationState {
     pub jobs: Jobs,
     /// Keys of which other replicas have missed writes.
     pub hints: Hints,
-    pub derived_keys: DerivedKeys,
     pub failed_keys: FailedKeys,
     pub reads: Reads,
     pub write_pause: WritePause,
@@ -55,7 +53,6 @@ impl ReplicationState {
             datastore,
             jobs: Jobs::default(),
             hints: Hints::default(),
-            derived_keys: DerivedKeys::default(),
             failed_keys: FailedKeys::default(),
             reads: Reads::default(),
             write_pause: WritePause::default(),

@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use dynomite_base::lock;
 
 use crate::clocks::SharedClocks;
-use crate::contention::Contention;
 use crate::hot_cache::{self, Versions};
 use crate::lagging_writes::LaggingWrites;
 use crate::scripts::Texts;
@@ -14,7 +13,6 @@ use crate::scripts::Texts;
 pub struct RequestTables {
     /// The clocks of the datastores of all nodes.
     pub clocks: Arc<SharedClocks>,
-    pub contention: Contention,
     pub lagging_writes: Arc<LaggingWrites>,
     /// Scripts that C nodes may have to run.
     scripts: Mutex<Texts>,

@@ -1,5 +1,5 @@
-//! Pauses of writes in the whole cluster: of all writes, while a node that was filled begins to take writes itself (`replication::bootstrap` says
-//! why that is needed), or of the writes of some keys, while these are copied to a replica that has missed writes (`healing`).
+//! Pauses of writes in the whole cluster: of all writes, while a range or the way of replication changes,
+//! or of the writes of some keys, while these are copied to a replica that has missed writes (`healing`).
 //! Owns: this node's part, between the node that asks for the pause and the workers. Knows nothing of: connections, requests.
 //!
 //! The other node asks again and again. The reply says how many writes are still under way here, then whether this node knows that the other

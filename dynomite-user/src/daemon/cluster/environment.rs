@@ -2,17 +2,16 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
-use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dynomite_base::{Address, ConfiguredAddress, HostPort, Moment, Stat, Stats, epoch_millis, lock};
+use dynomite_base::{Address, Moment, Stats, epoch_millis, lock};
 use dynomite_cluster::{MemberReports, Observed as _, OperatorDecision, seeds};
 use dynomite_protocol::{Key, Protocol};
 use dynomite_proxy::connection::peers::member;
 use dynomite_replication::{
-    ClusterEnvironment, Conversation, Environment, HealingSettings, MemberSettings, OwnMembership, Tunnel,
+    ClusterEnvironment, Conversation, Environment, HealingSettings, MemberSettings, OwnMembership,
 };
 use dynomite_ring::{Node, NodeState, PeerId, Place, Token, Topology};
 use dynomite_state::identity::address_of;
@@ -21,15 +20,15 @@ use dynomite_tls::ToMember;
 
 use super::Cluster;
 use crate::admin::Ring;
-use crate::config::{Config, advertise};
+use crate::config::{Config, Replication, advertise};
 use crate::daemon::conversation;
 use crate::daemon::log::id_of;
 use crate::daemon::peer_call::Callee;
-use crate::daemon::tunnel::TcpTunnel;
 use crate::log_writer::Command;
 
 /// Nodes that are called at the same time.
 const CALLS_MAX: usize = 64;
+const C_CONNECT_TIME: Duration = Duration::from_secs(2);
 
 /// Asks a node a harmless question about hints. Release 091a0e6 does not know the command. `None`: the node did not answer.
 fn knows_hints(node: &mut Conversation) -> Option<bool> {
@@ -81,8 +80,7 @@ impl Environment for Cluster {
     }
 
     fn datastore(&self) -> io::Result<Conversation> {
-        let own = conversation::with_datastore(&self.config, &self.config.datastore.address)?;
-        Ok(own.counting(self.control.requests.versions()))
+        Ok(self.untracked_datastore()?.counting(self.control.requests.versions()))
     }
 
     fn nodes(&self, nodes: &[(PeerId, &Node)]) -> Vec<io::Result<Conversation>> {
@@ -126,6 +124,19 @@ impl Environment for Cluster {
         let (answer, answered) = std::sync::mpsc::channel();
         self.log.iter().zip([answer]).for_each(|(log, answer)| log.send(Command::Rebuild(answer)));
         answered.recv().unwrap_or(false)
+    }
+
+    fn awaits_c_nodes(&self) -> bool {
+        // A C node connects when its backoff has ended, or in the round after gossip has named this node.
+        let rounds = self.config.gossip_interval * if self.config.enable_gossip { 2 } else { 0 };
+        let has_called = |peer: &PeerStatus| {
+            let address = *lock(&peer.address);
+            address.is_some_and(|address| lock(&self.news.callers).contains(&address.ip()))
+        };
+        let topology = self.shown().clone();
+        let is_awaited = |(_, node)| self.status(node).is_some_and(|peer| peer.is_c() && !has_called(&peer));
+        self.elapsed(Moment(0)) < rounds.max(self.config.server_retry_timeout) + C_CONNECT_TIME
+            && topology.nodes().skip(1).any(is_awaited)
     }
 
     fn now(&self) -> Moment {
@@ -187,34 +198,16 @@ impl ClusterEnvironment for Cluster {
         self.news.is_refused.notify_one();
     }
 
-    fn has_called(&self, peer: &PeerStatus) -> bool {
-        let address = *lock(&peer.address);
-        address.is_some_and(|address| lock(&self.news.callers).contains(&address.ip()))
-    }
-
     fn verifier(&self) -> &Verifier {
         &self.control.members.verifier
     }
 
-    fn parked_writes(&self) -> u64 {
-        self.registry.total(Stat::writes_parked)
-    }
-
-    fn addresses(&self, host: &str) -> Vec<IpAddr> {
-        self.resolver.addresses(host)
-    }
-
-    fn datastore_at(&self, address: Option<HostPort>) -> io::Result<Conversation> {
-        let address = address.map(ConfiguredAddress::Tcp);
-        conversation::with_datastore(&self.config, address.as_ref().unwrap_or(&self.config.datastore.address))
+    fn untracked_datastore(&self) -> io::Result<Conversation> {
+        conversation::with_datastore(&self.config, &self.config.datastore.address)
     }
 
     fn call(&self, node: &Node, is_near: bool) -> io::Result<Conversation> {
         conversation::with_node(&self.callee(node.clone()), is_near)
-    }
-
-    fn tunnel(&self, node: &Node, limit: u64) -> io::Result<Box<dyn Tunnel>> {
-        Ok(Box::new(TcpTunnel::open(self.callee(node.clone()), &self.config.datastore.address, limit)?))
     }
 
     fn spawn(&self, name: &str, work: Box<dyn FnOnce() + Send>) -> io::Result<()> {
@@ -229,11 +222,7 @@ pub fn member_settings(config: &Config, is_embedded: bool) -> MemberSettings {
         is_embedded,
         advertised: advertise::address(config, &seeds::environment),
         secures_own_rack: config.secure.covers(true, true),
-        gossip_interval: config.gossip_interval,
         warm_time: config.warm_time,
-        password: config.requirepass.clone(),
-        user: config.datastore_user.clone(),
-        // The limit needs a tunnel, through which a datastore with TLS cannot replicate.
-        bytes_per_second: if config.has_datastore_tls() { 0 } else { config.fill_bytes_per_second },
+        may_have_log: config.replication == Replication::Auto && !config.read_repairs_enabled,
     }
 }

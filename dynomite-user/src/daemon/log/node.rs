@@ -19,6 +19,7 @@ use dynomite_tls::{Connector, ToMember, reason};
 use super::id_of;
 use super::plain::ToPlain;
 use super::shown::ShownLog;
+use super::switch::enters_with_data;
 use crate::daemon::cluster::Cluster;
 use crate::event_loop::ControlMessage;
 use crate::log_writer::Surroundings;
@@ -48,7 +49,7 @@ impl NodeOfLog {
     /// At the node's start the datastore is not read until the writer allows that. One that enters the log is current.
     pub fn new(io: IoSettings, shown: Arc<ShownLog>, to_plain: Arc<ToPlain>) -> NodeOfLog {
         let cluster = shown.cluster.clone();
-        let is_readable = cluster.control.replication.mode.phase() == Phase::Entering;
+        let is_readable = enters_with_data(&cluster);
         if !is_readable {
             cluster.control.datastore.report_datastore(None, Some(DatastoreFault::Log));
         }
@@ -101,7 +102,10 @@ impl Surroundings for NodeOfLog {
         let state = self.cluster.control.node.state();
         let is_starting = !self.was_readable && matches!(state, NodeState::Joining | NodeState::Resuming);
         let drains = self.cluster.control.replication.mode.handover().drains;
-        (state.is_complete() || is_starting) && !self.cluster.control.fence.is_excluded() && !drains
+        // A member that runs may have data, so a new node that it rejects must not begin a cluster.
+        let rejects = |(_, node)| self.cluster.status(node).is_some_and(|peer| peer.rejects());
+        let is_rejected = !self.was_readable && self.topology.nodes().skip(1).any(rejects);
+        (state.is_complete() || is_starting) && !self.cluster.control.fence.is_excluded() && !drains && !is_rejected
     }
 
     fn is_ending(&self, peer: Option<NodeId>) -> Option<bool> {
@@ -172,7 +176,7 @@ impl Surroundings for NodeOfLog {
     }
 
     fn set_readable(&mut self, is_readable: bool) {
-        let is_entering = self.cluster.control.replication.mode.phase() == Phase::Entering;
+        let is_entering = enters_with_data(&self.cluster);
         let is_readable = is_readable || is_entering;
         let fault = |is_readable: bool| (!is_readable).then_some(DatastoreFault::Log);
         if is_readable != self.is_readable {

@@ -7,11 +7,11 @@ use std::time::Duration;
 use dynomite_base::log::shown;
 use dynomite_base::{Moment, lock};
 use dynomite_log::first_marker;
-use dynomite_replication::{Conversation, Environment as _};
+use dynomite_replication::{ClusterEnvironment as _, Conversation, Environment as _};
 use dynomite_ring::fingerprint;
-use dynomite_ring::{Node, PeerId, Topology};
+use dynomite_ring::{Node, NodeState, PeerId, Topology};
 use dynomite_state::identity::address_of;
-use dynomite_state::{Phase, Replicates};
+use dynomite_state::{Phase, Replicates, Tolerance};
 
 use super::choice::{Chooser, ring_objection};
 use super::plain::ToPlain;
@@ -133,13 +133,20 @@ impl<'a> Switch<'a> {
             self.forget_comparison();
         }
         let (_, since) = *self.suits_since.get_or_insert((ring, cluster.now()));
-        cluster.shared().mode.set_impatient(cluster.elapsed(since) >= self.calm + HINTS_PATIENCE);
+        let tolerance = match cluster.gets_first_replicas(topology) {
+            true => Tolerance::Any,
+            false if cluster.elapsed(since) >= self.calm + HINTS_PATIENCE => Tolerance::Few,
+            false => Tolerance::None,
+        };
+        cluster.shared().mode.set_tolerance(tolerance);
         match cluster.shared().unfinished_work() {
             Some(why) => Err(why),
             None if cluster.elapsed(since) < self.calm => {
                 Err(format!("the cluster must suit the log for {} s", self.calm.as_secs()))
             }
-            None if self.compares(topology) => Err("this node compares the replicas first".to_owned()),
+            None if tolerance != Tolerance::Any && self.compares(topology) => {
+                Err("this node compares the replicas first".to_owned())
+            }
             None => Ok(ring),
         }
     }
@@ -159,12 +166,13 @@ impl<'a> Switch<'a> {
 
     fn cluster_objection(&mut self, topology: &Topology) -> Option<String> {
         let (cluster, of_ring) = (self.chooser.cluster, ring_objection(topology));
+        let admits_joining = cluster.gets_first_replicas(topology);
         let of_member = |(_, node): (_, &Node)| {
             let (peer, address) = (cluster.peer(node), address_of(node));
             let why = match cluster.control.members.verifier.replicates_at(&address) {
                 _ if !peer.has_links => "is not reachable",
                 None | Some(Replicates::Plain) => "has no log",
-                Some(_) if !peer.is_normal => "is not in the state NORMAL",
+                Some(_) if !peer.is_normal && !admits_joining => "is not in the state NORMAL",
                 Some(_) => return None,
             };
             Some(format!("{} {why}", shown(&address)))
@@ -204,7 +212,11 @@ impl<'a> Switch<'a> {
             return Err("the ring has changed".to_owned());
         }
         let [field, marker] = first_marker(&topology.owned_tokens(true)[&PeerId::SELF], generation);
-        let compares = is_first_replica(&topology);
+        let has_replicas = shared.mode.tolerance() != Tolerance::Any;
+        let compares = has_replicas && is_first_replica(&topology);
+        if !has_replicas {
+            shared.hints.places(cluster.wall_millis()).iter().for_each(|(place, _)| shared.hints.remove_all(place));
+        }
         let write = || {
             if let Some(files) = state_file::path(&cluster.config, "log").filter(|files| files.exists()) {
                 std::fs::remove_dir_all(files)?;
@@ -214,12 +226,21 @@ impl<'a> Switch<'a> {
             if compares {
                 datastore.ask(&["SET", &uncompared, "1"])?;
             }
-            datastore.ask(&[b"HSET", positions.as_bytes(), &field, &marker])
+            if enters_with_data(cluster) {
+                datastore.ask(&[b"HSET", positions.as_bytes(), &field, &marker])?;
+            }
+            io::Result::Ok(())
         };
-        let written = write().map(drop).map_err(|error| format!("the log cannot begin: {error}"));
+        let written = write().map_err(|error| format!("the log cannot begin: {error}"));
         self.refusal = written.clone().err().map(|why| (Some(why), cluster.now()));
         written
     }
+}
+
+/// Returns true while the datastore becomes the start of a log. That of a joining node is rebuilt instead.
+pub fn enters_with_data(cluster: &Cluster) -> bool {
+    let shared = cluster.shared();
+    shared.mode.phase() == Phase::Entering && shared.node.state() == NodeState::Normal
 }
 
 /// Connects to the database of the log's keys, and returns their names.

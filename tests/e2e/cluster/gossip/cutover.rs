@@ -68,7 +68,6 @@ impl Growing {
         fs::write(path("key"), &issued.key).expect("written");
         let tls = format!("peer_tls: {{certificate: {}, key: {}, ca: {}}}", path("crt"), path("key"), path("ca"));
         let datastore = Datastore::redis()?;
-        assert_eq!(datastore.client().ask("CONFIG SET repl-diskless-sync-delay 0"), Value::ok());
         let node =
             Node::start_unchecked(settings(&self.cluster.shape, &place, seeds, Some(&datastore)).line(&tls).line(line));
         self.cluster.members.push(Member { place, node, datastore: Some(datastore) });

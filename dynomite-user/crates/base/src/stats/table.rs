@@ -196,7 +196,7 @@ stats! {
         peer_untranslatable, Counter, "requests refused because the owner runs C Dynomite, which does not support them";
         state_refused, Counter, "requests refused because of the node's state (STANDBY, WRITES_ONLY, …)";
         writes_paused, Counter, "writes that waited while another node began to take writes";
-        write_pause_micros, Gauge, "how long writes were paused when this node began to take writes, in microseconds";
+        write_pause_micros, Gauge, "how long writes were paused when this node changed its range in the only rack, in microseconds";
         filling, Gauge, "1 while the datastore is being filled from a replica";
         fills, Counter, "times the datastore was filled from a replica";
         fill_failures, Counter, "times filling had to begin again";
@@ -204,7 +204,7 @@ stats! {
         fill_keys, Gauge, "keys that the datastore has while it is being filled";
         fill_keys_per_second, Gauge, "keys per second that the datastore receives while it is being filled";
         fill_seconds_left, Gauge, "estimated seconds until the datastore is filled; 0: unknown";
-        fill_bytes_received, Gauge, "bytes of the copy that the datastore has received";
+        fill_bytes_received, Gauge, "always 0; dynomite_fill_keys shows the progress of a join";
         keys_warmed, Counter, "items that clients have read and this node has copied to a memcached that joins";
         foreign_keys_deleted, Counter, "keys deleted from the datastore because another node of the rack owns them";
         healing, Gauge, "1 while keys of which this node has missed writes are copied from other replicas";

@@ -12,36 +12,34 @@ bitflags::bitflags! {
         const SECONDS = 1 << 2;
         /// The reply is a time in milliseconds, so replicas may differ by a second.
         const MILLISECONDS = 1 << 3;
-        /// Replicas differ after they got two such commands, or their effects, in different orders.
-        const ORDERED = 1 << 4;
         /// The command may trim a stream approximately, with `~`.
-        const TRIMS = 1 << 5;
-        const WRITES_ALL_KEYS = 1 << 6;
-        const CHANGES_FUNCTIONS = 1 << 7;
-        const PUBLISHES = 1 << 8;
+        const TRIMS = 1 << 4;
+        const WRITES_ALL_KEYS = 1 << 5;
+        const CHANGES_FUNCTIONS = 1 << 6;
+        const PUBLISHES = 1 << 7;
         /// A C peer takes this write for a read, and does not replicate it.
-        const READ_FOR_C = 1 << 9;
+        const READ_FOR_C = 1 << 8;
         /// Every client may send the command, whatever its permissions.
-        const ALWAYS_PERMITTED = 1 << 10;
+        const ALWAYS_PERMITTED = 1 << 9;
         /// The command ends or resets the session, so it is executed at once after MULTI, too.
-        const ENDS_SESSION = 1 << 11;
+        const ENDS_SESSION = 1 << 10;
         /// The command may change the protocol version, so all earlier requests are answered first.
-        const CHANGES_VERSION = 1 << 12;
+        const CHANGES_VERSION = 1 << 11;
         /// The node answers the command as a datastore would, so a transaction in a cluster may contain it.
-        const STATELESS = 1 << 13;
+        const STATELESS = 1 << 12;
         /// A client of another node may send the command on its dedicated connection.
-        const DELEGATED = 1 << 14;
+        const DELEGATED = 1 << 13;
         /// The ACL category is `@dangerous`. The kernel never serves the command.
-        const DANGEROUS = 1 << 15;
+        const DANGEROUS = 1 << 14;
         /// The replication depends on the options, which `resp::options` lists.
-        const OPTIONS = 1 << 16;
+        const OPTIONS = 1 << 15;
         /// The row is made from the datastore's description.
-        const LEARNED = 1 << 17;
+        const LEARNED = 1 << 16;
     }
 }
 
 /// Whether one replica of the key, the leader, decides a command, because replicas get the writes of different nodes in
-/// different orders: see `coordinator::dispatch::leader`.
+/// different orders: see `coordinator::plain::leader`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leader {
     Needless,

@@ -148,7 +148,7 @@ pub(super) const ROWS: &[Command] = &[
     read("lindex", 3, ONE).c(2, 2).fast().tally(CommandFamily::Lists),
     write("linsert", 5, ONE).c(4, 4).fast().answered_by_leader(),
     read("llen", 2, ONE).c(1, 1).fast(),
-    write("lmove", 5, TWO).led(Replay::MoveElement { has_ends: true }).with(Flags::ORDERED),
+    write("lmove", 5, TWO).led(Replay::MoveElement { has_ends: true }),
     write("lmpop", -4, Keys::Counted { count: 1 }).led(Replay::Pop(PopFrom::NamedEnd)),
     write("lpop", -2, ONE).c(1, 1).led(Replay::Pop(PopFrom::Head)),
     read("lpos", -3, ONE),
@@ -159,7 +159,7 @@ pub(super) const ROWS: &[Command] = &[
     write("lset", 4, ONE).c(3, 3).fast().tally(CommandFamily::Lists),
     write("ltrim", 4, ONE).c(3, 3).fast().tally(CommandFamily::Lists),
     write("rpop", -2, ONE).c(1, 1).led(Replay::Pop(PopFrom::Tail)),
-    write("rpoplpush", 3, TWO).c(2, 2).led(Replay::MoveElement { has_ends: false }).with(Flags::ORDERED),
+    write("rpoplpush", 3, TWO).c(2, 2).led(Replay::MoveElement { has_ends: false }),
     write("rpush", -3, ONE).c(1, ANY).fast().answered_by_leader(),
     write("rpushx", -3, ONE).c(2, 2).fast().led(Replay::Unconditional("RPUSH", ZERO)),
     // Sets
@@ -329,19 +329,11 @@ pub(super) const ROWS: &[Command] = &[
     local("wait", 3).routing(BLOCKING),
     local("waitaof", 4).routing(BLOCKING),
     // Scripts and functions
-    write("eval", -3, Keys::Counted { count: 2 })
-        .c(3, ANY)
-        .led(Replay::Script)
-        .script(ScriptUse::Text)
-        .with(Flags::ORDERED),
+    write("eval", -3, Keys::Counted { count: 2 }).c(3, ANY).led(Replay::Script).script(ScriptUse::Text),
     read("eval_ro", -3, Keys::Counted { count: 2 }).script(ScriptUse::Text),
-    write("evalsha", -3, Keys::Counted { count: 2 })
-        .c(3, ANY)
-        .led(Replay::Script)
-        .script(ScriptUse::Digest)
-        .with(Flags::ORDERED),
+    write("evalsha", -3, Keys::Counted { count: 2 }).c(3, ANY).led(Replay::Script).script(ScriptUse::Digest),
     read("evalsha_ro", -3, Keys::Counted { count: 2 }).script(ScriptUse::Digest),
-    write("fcall", -3, Keys::Counted { count: 2 }).led(Replay::Script).script(ScriptUse::Function).with(Flags::ORDERED),
+    write("fcall", -3, Keys::Counted { count: 2 }).led(Replay::Script).script(ScriptUse::Function),
     read("fcall_ro", -3, Keys::Counted { count: 2 }).script(ScriptUse::Function),
     write("function delete", 3, NONE).routing(ALL_NODES).with(Flags::CHANGES_FUNCTIONS),
     local("function dump", 2),
@@ -381,8 +373,7 @@ pub(super) const ROWS: &[Command] = &[
     stateful("unwatch", 1, NONE, Stateful::Unwatch),
     write(transaction::NAME, -3, Keys::Range { first: 3, but_last: 0, step: 1 })
         .needs(Needs::AnotherNode)
-        .led(Replay::Transaction)
-        .with(Flags::ORDERED),
+        .led(Replay::Transaction),
     // The connection
     node("auth", -2).with(Flags::ALWAYS_PERMITTED),
     node("client caching", 3),

@@ -112,7 +112,7 @@ impl<T: Transport> Link<T> {
     }
 
     /// Returns the socket once bytes may be written to it.
-    fn connected(&mut self) -> Option<&mut T::Stream> {
+    pub(crate) fn connected(&mut self) -> Option<&mut T::Stream> {
         self.stream.as_mut().filter(|_| self.life.is_connected())
     }
 

@@ -512,7 +512,8 @@ impl<T: Transport> PeerLink<T> {
     }
 
     /// Reports why there is no link.
-    pub(crate) fn report_failure(&self, why: &dyn Display, now: Moment) {
+    pub(crate) fn report_failure(&self, why: &dyn Display, is_rejection: bool, now: Moment) {
+        self.peer_status.set_rejected(is_rejection);
         self.peer_status.missed(why, now);
     }
 

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::fmt::Display;
 use std::io;
+use std::io::ErrorKind;
 
 use dynomite_base::Stat;
 use dynomite_protocol::peer::DecodedReply;
@@ -212,6 +213,7 @@ impl<H: Host> Worker<H> {
         let Some(link) = self.io.peers.links.get_mut(index) else { return };
         let is_refused = link.handshake == HandshakeStage::Refused;
         let reason = if is_refused { Some(&"its handshake is refused" as &dyn Display) } else { reason };
+        let is_rejection = !link.is_up() && !is_refused && link.link.connected().is_some();
         let end = if why == Stat::peer_eof { link.end_of_closed() } else { LinkEnd::Failed };
         let lost = link.lose(end, &self.io.peers.peer_registry, &self.io.registry, self.io.now, &self.stats);
         match (end, reason) {
@@ -219,7 +221,7 @@ impl<H: Host> Worker<H> {
                 let (peers, mut out) = self.io.peers();
                 peers.keep_connected(index, &mut out);
             }
-            (LinkEnd::Failed, Some(reason)) => link.report_failure(reason, self.io.now),
+            (LinkEnd::Failed, Some(reason)) => link.report_failure(reason, is_rejection, self.io.now),
             (LinkEnd::Failed, None) => {}
         }
         self.stats.bump(why);
@@ -267,7 +269,8 @@ impl<H: Host> Worker<H> {
                 self.lose_peer(index, Stat::peer_err, Some(&"it does not answer"));
             } else {
                 if let Some(error) = link.link.take_failure() {
-                    link.report_failure(&error, now);
+                    let is_of_tls = matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof);
+                    link.report_failure(&error, is_of_tls, now);
                 }
                 let (peers, mut out) = self.io.peers();
                 peers.keep_connected(index, &mut out);

@@ -27,7 +27,7 @@ impl Coordinator {
             && state.reply_queue.is_open()
             && state.at_leader.is_empty()
             && state.begun.is_idle()
-            && (database.is_first() || self.obstacle(client, database).is_none());
+            && (database.is_first() || self.obstacle(client, database, |_| false).is_none());
         let is_observed = self.caches.is_used()
             || !self.hot_cache.is_empty()
             || self.control.replication.reads.is_wanted()

@@ -1,5 +1,5 @@
 //! Handles requests from the plan to the reply. Pure: no sockets, no clock; effects go to an `Effects`.
-//! The steps are `admit` (with `clients`), `classify`, `dispatch` (with `split`), `plan`, `run` (with `repair`).
+//! The steps are `admit` (with `clients`), `classify`, `dispatch` (with `split`), `plan`, `run`. `plain` adds to them without the log.
 //! `on_request` shows the steps of a request, `on_reply` those of a reply.
 
 mod admit;
@@ -8,8 +8,8 @@ pub mod clients;
 mod context;
 mod dispatch;
 pub(crate) mod effects;
+mod plain;
 pub mod plan;
-mod repair;
 mod run;
 mod split;
 #[cfg(test)]
@@ -37,7 +37,7 @@ use clients::request_info::Sampler;
 use clients::{ClientState, client_mut};
 use dispatch::lanes::Lanes;
 pub use effects::{Ask, ClientId, Dialect, Effects, Leg, Outgoing, SendError};
-use plan::clocks::Clocks;
+use plain::clocks::Clocks;
 use plan::route::RouteSettings;
 use run::in_flight::Ticket;
 use run::local_datastore::LocalDatastore;

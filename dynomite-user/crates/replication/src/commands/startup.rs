@@ -5,15 +5,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_protocol::resp::info_fields::keys_in;
 use dynomite_protocol::{Databases, Protocol};
 use dynomite_ring::{Node, NodeState, PeerId};
 use dynomite_state::{Missed, UnknownCause};
 
-use crate::bootstrap::Replication;
 use crate::commands::ONE_RACK;
 use crate::environment::Environment;
 use crate::healing::pass::other_racks;
+use crate::join::{is_replica, marker_of};
 use crate::member_jobs::MemberJobs;
 use crate::range_transfer::driver::JOINING;
 use crate::range_transfer::member;
@@ -97,10 +96,9 @@ impl MemberJobs {
     }
 
     /// Returns whether the datastore was being filled, whether it is empty, and its served databases.
-    fn look_at_datastore(&self) -> io::Result<(bool, bool, Databases)> {
+    pub(crate) fn look_at_datastore(&self) -> io::Result<(bool, bool, Databases)> {
         let mut own = self.cluster.datastore()?;
-        let is_replica = Replication::parse(&own.ask(&["INFO", "replication"])?).is_replica;
-        let is_unfinished = is_replica || own.ask(&["EXISTS", &self.unfinished(), JOINING])? != "0";
+        let is_unfinished = is_replica(&mut own)? || own.ask(&["EXISTS", &marker_of(&self.place()), JOINING])? != "0";
         Ok((is_unfinished, own.ask(&["DBSIZE"])? == "0" && own.used_databases()?.len() == 1, own.databases()))
     }
 
@@ -154,12 +152,7 @@ impl MemberJobs {
             };
             let is_empty = |peer| {
                 let mut node = environment.node(peer, topology.node(peer)?).ok()?;
-                // C nodes do not know DBSIZE. Ours refuse it while they lack data, unlike INFO.
-                Some(if node.is_c() {
-                    keys_in(&node.ask(&["INFO", "keyspace"]).ok()?) == 0
-                } else {
-                    node.key_count()? == 0 && node.readable_of(served).ok()?.len() == 1
-                })
+                Some(node.key_count()? == 0 && node.readable_of(served).ok()?.len() == 1)
             };
             let answers: Vec<Option<bool>> = peers.into_iter().map(is_empty).collect();
             // A member that is away may have keys in this node's range. A transfer waits for it, and also works if there are none.

@@ -3,7 +3,7 @@
 //!
 //! # What happens without it
 //!
-//! Some commands are executed by one replica first, the leader, and the others get their effects (`coordinator::dispatch::leader`). If a node leads as
+//! Some commands are executed by one replica first, the leader, and the others get their effects (`coordinator::plain::leader`). If a node leads as
 //! soon as it answers, a queue hands out what was taken before. R is the leader of `q` whenever it answers:
 //!
 //! | | R | S | T |

@@ -53,6 +53,7 @@ pub struct Batch<'a> {
     environment: &'a dyn Environment,
     topology: Arc<Topology>,
     members: &'a mut [CalledMember],
+    c_sources: &'a mut [CalledMember],
     own: &'a mut Conversation,
     target: CopyTarget<'a>,
     pause: PauseCall,
@@ -75,7 +76,7 @@ impl<'a> Batch<'a> {
         pause: PauseCall,
         readable: Vec<PeerId>,
         doubtful: &'a [PeerId],
-        members: &'a mut [CalledMember],
+        [members, c_sources]: [&'a mut [CalledMember]; 2],
         own: &'a mut Conversation,
         target: CopyTarget<'a>,
     ) -> Batch<'a> {
@@ -83,6 +84,7 @@ impl<'a> Batch<'a> {
             environment,
             topology: environment.topology(),
             members,
+            c_sources,
             own,
             target,
             pause,
@@ -123,7 +125,7 @@ impl Batch<'_> {
         match &mut self.target {
             CopyTarget::Other(target, node) if *target == peer => Ok(node),
             _ if peer == PeerId::SELF => Ok(self.own),
-            _ => node_of(self.members, peer),
+            _ => node_of(self.members, peer).or(node_of(self.c_sources, peer)),
         }
     }
 }

@@ -20,6 +20,7 @@ use super::warming::Warmer;
 use super::{absence, functions, memcached, rebuild};
 use crate::conversation::Conversation;
 use crate::environment::Environment;
+use crate::join::marker_of;
 use crate::member_calls::{are_all, list_hints};
 use crate::runner::Attempts;
 
@@ -236,9 +237,6 @@ impl Healer {
         wanted.heals |= behind.iter().any(|(place, _)| *place == own);
         let has_all_links = || topology.nodes().skip(1).all(|(_, node)| environment.peer(node).has_links);
         wanted.heals |= !shared.is_confirmed() && has_all_links();
-        if !wanted.heals && has_all_links() {
-            shared.derived_keys.expire(environment.now());
-        }
         if wanted == PendingTasks::default() {
             return Ok(());
         }
@@ -470,8 +468,14 @@ fn heal(
     wanted: &PendingTasks,
     lacks_sources: &mut Option<Moment>,
 ) -> Result<(), String> {
+    let is_rebuild = wanted.repair == Some(ComparisonJob::Rebuild);
+    while is_rebuild && environment.awaits_c_nodes() && environment.shared().may_heal() {
+        environment.sleep(UNSURE_PAUSE);
+    }
     let mut session = HealingSession::open(environment)?;
-    if session.members.is_empty() {
+    if is_rebuild {
+        session.call_c_sources();
+    } else if session.members.is_empty() {
         environment.shared().set_confirmed(are_all(environment, &[]));
         return Ok(());
     }
@@ -481,7 +485,7 @@ fn heal(
     if keys >= MANY || keys > 0 && environment.shared().lacks_anything() {
         tracing::info!("{keys} keys were copied from other replicas, because this node had missed writes");
     }
-    compare_if_unknown(&mut session, tasks, wanted.repair == Some(ComparisonJob::Rebuild), lacks_sources)?;
+    compare_if_unknown(&mut session, tasks, is_rebuild, lacks_sources)?;
     session.check_complete()?;
     if are_all(environment, &session.members) {
         environment.shared().set_confirmed(true);
@@ -521,7 +525,10 @@ fn compare_if_unknown(
     }
     let has_missed = cause == Some(UnknownCause::MissedWrites);
     functions::copy(environment, &mut session.members, has_missed)?;
-    if is_asked && !session.has_enough_sources()? {
+    // A join replaces the previous data, however much they are.
+    let marker = marker_of(&place);
+    let joins = session.own.ask(&["EXISTS", &marker]).is_ok_and(|count| count == "1");
+    if is_asked && !joins && !session.has_enough_sources()? {
         return Err("other replicas have far fewer keys than this one: nothing is replaced".to_owned());
     }
     // Others answer reads meanwhile.
@@ -548,7 +555,7 @@ fn compare_if_unknown(
             let took = environment.now().since(started);
             tracing::info!("{keys} keys differed and were copied from another rack, in {took:?}");
             if is_asked && !session.skipped.is_empty() {
-                tracing::warn!("the rebuild has not copied {} keys: they are tried again", session.skipped.len());
+                tracing::warn!("the rebuild has not copied {} keys", session.skipped.len());
                 shared.jobs.end(JobKind::Compare, false, environment.wall_millis());
             } else if is_asked {
                 environment.stats().set(Stat::keys_divergent, 0);
@@ -569,7 +576,7 @@ fn compare_if_unknown(
         }
     }
     *lacks_sources = None;
-    let _ = session.own.ask(&["DEL", INCOMPLETE]);
+    let _ = session.own.ask(&["DEL", INCOMPLETE, &marker][..if is_asked { 3 } else { 2 }]);
     remove_unknown(session, &backlogs)
 }
 

@@ -24,7 +24,7 @@
 //! So writes of the keys that are being copied wait for some milliseconds (`state::write_pause`), at every node and on behalf of every
 //! client. Other keys are not affected.
 //!
-//! 1. R's node asks all members to pause writes of these keys, until none is under way: two rounds, for the reason that `bootstrap`
+//! 1. R's node asks all members to pause writes of these keys, until none is under way: two rounds, for the reason that `quiescence`
 //!    gives.
 //! 2. It asks all members which of these keys other replicas have missed as well, and chooses a source without such a hint.
 //! 3. It copies the keys.
@@ -39,7 +39,7 @@
 //! The hints of a member that is away are missing in step 2. A replica that has come back meanwhile looks complete although it may not be, so it
 //! is the last choice until it has asked all members (`ReplicationState::is_confirmed`).
 //!
-//! A write that R executes meanwhile may compute one key from another that it has not copied yet: see `derived`.
+//! A write that R executes meanwhile may compute one key from another that it has not copied yet. Only the comparison finds that.
 //!
 //! If every replica of a key has missed writes, or did not answer in time, the state that most of them have is taken. If there is none, it is that
 //! of the replica whose last missed write is the oldest, since it has got all later ones. Writes that were refused for lack of a quorum count last.
@@ -51,9 +51,10 @@
 //! In reading order: `healer` has a node's tasks, `session` copies keys, with `copy` for each batch, `pass` compares them, and `rebuild`
 //! copies all that differ. `warming` fills a memcached. C nodes and
 //! memcached cannot copy keys themselves: the node that has the hints does it for them. A C node does not pause writes either, so one that
-//! arrives through it in the same moment may be executed twice or not at all there.
+//! arrives through it in the same moment may be executed twice or not at all there. `among_c` checks the keys of a rebuild for that.
 
 pub mod absence;
+mod among_c;
 pub(crate) mod catch_up;
 pub mod compare;
 pub(crate) mod copy;

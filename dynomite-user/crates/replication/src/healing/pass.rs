@@ -326,7 +326,10 @@ impl HealingSession<'_> {
     }
 
     pub(super) fn node(&mut self, peer: PeerId) -> Result<&mut Conversation, String> {
-        if peer == PeerId::SELF { Ok(&mut self.own) } else { node_of(&mut self.members, peer) }
+        match peer {
+            PeerId::SELF => Ok(&mut self.own),
+            _ => node_of(&mut self.members, peer).or(node_of(&mut self.c_sources, peer)),
+        }
     }
 
     /// Returns how long this node's datastore has worked for comparisons since its start.
@@ -389,7 +392,8 @@ impl HealingSession<'_> {
 
     pub(super) fn have_enough(&mut self, sources: &BTreeSet<PeerId>) -> Result<bool, String> {
         let own = self.own.key_count().unwrap_or(0);
-        let members = self.members.iter_mut().filter(|member| sources.contains(&member.peer));
+        let members =
+            self.members.iter_mut().chain(&mut self.c_sources).filter(|member| sources.contains(&member.peer));
         let most = members.filter_map(|member| member.node.key_count()).sum::<u64>() * 2;
         Ok(own <= most || !self.owns_more_than(most)?)
     }

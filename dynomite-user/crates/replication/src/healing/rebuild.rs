@@ -12,6 +12,7 @@ use dynomite_protocol::Key;
 use dynomite_ring::{PeerId, Place, Topology};
 use dynomite_state::{JobKind, Missed, MissingData, UnknownCause};
 
+use super::absence::has_c;
 use super::compare::{differ, expires, is_compared, is_partial, shown};
 use super::copy::string;
 use super::pass::{Pass, in_order, named, other_racks};
@@ -123,7 +124,6 @@ impl HealingSession<'_> {
             self.compare_keys_of(from, &runs, &topology, pass, &mut progress)?;
         }
         self.check_runs(&runs)?;
-        self.hint_derived();
         Ok(Some(progress.copied).filter(|_| self.may_go_on() && self.postponed.is_empty()))
     }
 
@@ -226,6 +226,12 @@ impl HealingSession<'_> {
             merged.extend(differing.iter().take(MERGED_MAX - merged.len()).cloned());
         }
         stats.add(Stat::keys_differing, differing.len() as u64);
+        if has_c(self.environment) {
+            // The digest of a large key has its length and its ends, which show a lost write of most types.
+            differing.append(&mut partial);
+            let copied = self.copy(&differing)?;
+            return self.confirm_copies(source, differing).map(|()| copied);
+        }
         let mut copied = self.copy(&differing)?;
         for key in &partial {
             // It is probably equal, so it gets no hint, and does not keep the node from being read.
@@ -248,9 +254,10 @@ impl HealingSession<'_> {
     }
 }
 
-/// Shows how far the copy is, in the same figures as `bootstrap`.
+/// Shows how far the copy is.
 pub struct RebuildProgress<'a> {
     job: JobKind,
+    is_counted: bool,
     environment: &'a dyn Environment,
     started: Moment,
     logged: Moment,
@@ -262,10 +269,11 @@ pub struct RebuildProgress<'a> {
 
 impl RebuildProgress<'_> {
     pub fn begin(environment: &dyn Environment, job: JobKind, all: u64) -> RebuildProgress<'_> {
-        // The thread of any other job counts itself.
-        environment.stats().add(Stat::filling, (job == JobKind::Compare).into());
+        // The thread of a join or a transfer counts itself.
+        let is_counted = environment.stats().get(Stat::filling) == 0;
+        environment.stats().add(Stat::filling, is_counted.into());
         let now = environment.now();
-        RebuildProgress { job, environment, started: now, logged: now, all, scanned: 0, copied: 0 }
+        RebuildProgress { job, is_counted, environment, started: now, logged: now, all, scanned: 0, copied: 0 }
     }
 
     pub fn show(&mut self) {
@@ -288,6 +296,6 @@ impl RebuildProgress<'_> {
 
 impl Drop for RebuildProgress<'_> {
     fn drop(&mut self) {
-        self.environment.stats().sub(Stat::filling, (self.job == JobKind::Compare).into());
+        self.environment.stats().sub(Stat::filling, self.is_counted.into());
     }
 }

@@ -28,9 +28,7 @@ const REQUIRED: &[&str] = &[
 
 /// Commands of single features, with their names in an ACL.
 const OPTIONAL: &[(&str, &str)] = &[
-    ("REPLICAOF", "REPLICAOF NO ONE"),
     ("CONFIG|GET", "CONFIG GET k"),
-    ("CONFIG|SET", "CONFIG SET k v"),
     ("FUNCTION|DUMP", "FUNCTION DUMP"),
     ("FUNCTION|RESTORE", "FUNCTION RESTORE v"),
     ("CLIENT|ID", "CLIENT ID"),

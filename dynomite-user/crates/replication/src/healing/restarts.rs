@@ -16,7 +16,7 @@ pub fn uptime(datastore: &mut Conversation) -> io::Result<u64> {
 }
 
 /// Returns the text that a datastore chooses at each start. `None`: it has none.
-pub(super) fn run_id(datastore: &mut Conversation) -> io::Result<Option<String>> {
+pub(crate) fn run_id(datastore: &mut Conversation) -> io::Result<Option<String>> {
     Ok(value_of(&datastore.ask(&["INFO", "server"])?, "run_id"))
 }
 

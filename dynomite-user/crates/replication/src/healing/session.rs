@@ -32,12 +32,8 @@ const BUSY_PAUSE_MAX: Duration = Duration::from_millis(200);
 const FAILURES_MAX: usize = 3;
 /// The log names a key when it has failed so often.
 const FAILURES_REPORTED: u32 = 2;
-/// Healing ends after so many lists with all hints: under contention new ones come all the time.
+/// Healing ends after so many lists with all hints: a slow replica gets new ones all the time.
 const SHORT_LISTS_MAX: usize = 8;
-/// Keys that were computed from copied ones are looked for so often. With a busy pair of keys there are always new ones.
-const DERIVED_PASSES: usize = 2;
-/// They are also looked for whenever so many keys were copied.
-const COPIED_MAX: usize = 50_000;
 
 pub struct HealingSession<'a> {
     pub environment: &'a dyn Environment,
@@ -46,6 +42,8 @@ pub struct HealingSession<'a> {
     /// The replica, if it is a C node.
     c_node: Option<(PeerId, Conversation)>,
     pub members: Vec<CalledMember>,
+    /// C nodes that are read during a rebuild. They answer no question about hints or pauses.
+    pub(super) c_sources: Vec<CalledMember>,
     pub own: Conversation,
     /// Members from which keys can be copied although clients do not read them.
     unread_sources: Vec<PeerId>,
@@ -60,8 +58,6 @@ pub struct HealingSession<'a> {
     pub postponed: BTreeSet<Key>,
     /// Keys that cannot be copied even alone. They keep a hint.
     pub(super) skipped: BTreeSet<Key>,
-    /// The keys that were copied since `hint_derived`.
-    copied: BTreeSet<Key>,
     /// During a merge: the keys that were found to differ from an earlier rack.
     pub merged: Option<BTreeSet<Key>>,
 }
@@ -89,6 +85,7 @@ impl<'a> HealingSession<'a> {
             environment,
             place,
             c_node: None,
+            c_sources: Vec::new(),
             round_trip,
             unread_sources,
             doubtful,
@@ -98,7 +95,6 @@ impl<'a> HealingSession<'a> {
             next_at: environment.now(),
             postponed: BTreeSet::new(),
             skipped: BTreeSet::new(),
-            copied: BTreeSet::new(),
             merged: None,
         })
     }
@@ -108,20 +104,14 @@ impl<'a> HealingSession<'a> {
         HealingSession { place, c_node: Some((peer, node)), ..self }
     }
 
-    /// Copies keys until no member has hints for this node. Returns how many.
-    pub fn heal(&mut self) -> Result<usize, String> {
-        let mut copied = 0;
-        for pass in 0..=DERIVED_PASSES {
-            copied += self.copy_hinted().inspect_err(|_| _ = self.hint_derived())?;
-            if pass == DERIVED_PASSES || !self.hint_derived() {
-                break;
-            }
-        }
-        self.copied.clear();
-        Ok(copied)
+    /// Makes all other nodes the last choices as sources.
+    pub(super) fn prefer(&mut self, source: PeerId) {
+        self.doubtful =
+            self.environment.topology().nodes().map(|(peer, _)| peer).filter(|peer| *peer != source).collect();
     }
 
-    fn copy_hinted(&mut self) -> Result<usize, String> {
+    /// Copies keys until no member has hints for this node. Returns how many.
+    pub fn heal(&mut self) -> Result<usize, String> {
         let (mut copied, mut short_lists) = (0, 0);
         while short_lists < SHORT_LISTS_MAX {
             let mut keys = self.listed()?;
@@ -138,23 +128,6 @@ impl<'a> HealingSession<'a> {
             copied += self.copy(&keys)?;
         }
         Ok(copied)
-    }
-
-    /// Keeps hints for the keys that were computed from those that were copied (`derived`). Returns false if there are none.
-    pub(crate) fn hint_derived(&mut self) -> bool {
-        let copied = std::mem::take(&mut self.copied);
-        if copied.is_empty() {
-            return false;
-        }
-        let derived = self.environment.shared().derived_keys.take(&copied);
-        self.add_hints(derived.iter());
-        !derived.is_empty()
-    }
-
-    fn add_hints<'k>(&self, keys: impl Iterator<Item = &'k Key>) {
-        let place = Arc::new(self.place.clone());
-        let missed = keys.map(|key| (place.clone(), Missed::Key { key: key.clone(), is_certain: false }));
-        self.environment.shared().hints.add(missed, self.environment.wall_millis());
     }
 
     /// The error says which keys were not copied. Skipped keys count only while the node waits for them: they must not stop comparisons for ever.
@@ -176,6 +149,9 @@ impl<'a> HealingSession<'a> {
             doubtful: self.doubtful,
             ..
         } = HealingSession::open(self.environment)?;
+        if !self.c_sources.is_empty() {
+            self.call_c_sources();
+        }
         Ok(())
     }
 
@@ -187,7 +163,7 @@ impl<'a> HealingSession<'a> {
 
     /// Returns true if this node can be asked.
     pub fn reaches(&self, peer: PeerId) -> bool {
-        self.members.iter().any(|member| member.peer == peer)
+        self.members.iter().chain(&self.c_sources).any(|member| member.peer == peer)
     }
 
     /// Returns true if every other node can be asked.
@@ -242,7 +218,8 @@ impl<'a> HealingSession<'a> {
     }
 
     fn skip(&mut self, key: Key) {
-        self.add_hints([&key].into_iter());
+        let missed = (Arc::new(self.place.clone()), Missed::Key { key: key.clone(), is_certain: false });
+        self.environment.shared().hints.add([missed], self.environment.wall_millis());
         self.skipped.insert(key);
     }
 
@@ -263,7 +240,6 @@ impl<'a> HealingSession<'a> {
             match result {
                 Ok(Healed { copied: number, postponed, .. }) => {
                     self.postponed.extend(postponed);
-                    self.note_copied(some);
                     *copied += number;
                     self.environment.stats().add(Stat::keys_healed, number as u64);
                     self.size = if is_quick { self.size.max(some.len() * 2) } else { (self.size / 2).max(BATCH_SMALL) };
@@ -292,16 +268,6 @@ impl<'a> HealingSession<'a> {
         Ok(())
     }
 
-    fn note_copied(&mut self, keys: &[Key]) {
-        // A write that is logged later finds these keys complete.
-        if self.c_node.is_none() && !self.environment.shared().derived_keys.is_empty() {
-            self.copied.extend(keys.iter().cloned());
-        }
-        if self.copied.len() >= COPIED_MAX {
-            self.hint_derived();
-        }
-    }
-
     /// Waits as long as the limit of the rate requires after so many keys.
     fn pace(&mut self, keys: usize) {
         let (now, rate) = (self.environment.now(), f64::from(self.environment.settings().keys_per_second));
@@ -318,8 +284,13 @@ impl<'a> HealingSession<'a> {
 
     fn batch(&mut self, keys: &[Key]) -> Batch<'_> {
         let environment = self.environment;
-        let mut readable: Vec<_> =
-            self.members.iter().map(|member| member.peer).filter(|peer| self.is_source(*peer)).collect();
+        let mut readable: Vec<_> = self
+            .members
+            .iter()
+            .chain(&self.c_sources)
+            .map(|member| member.peer)
+            .filter(|peer| self.is_source(*peer))
+            .collect();
         let target = match &mut self.c_node {
             Some((peer, node)) => CopyTarget::Other(*peer, node),
             None => CopyTarget::Own,
@@ -332,7 +303,15 @@ impl<'a> HealingSession<'a> {
             scope,
             limit: pause_limit(self.round_trip),
         };
-        Batch::new(environment, pause, readable, &self.doubtful, &mut self.members, &mut self.own, target)
+        Batch::new(
+            environment,
+            pause,
+            readable,
+            &self.doubtful,
+            [&mut self.members, &mut self.c_sources],
+            &mut self.own,
+            target,
+        )
     }
 
     /// Returns some keys for which there are hints, here or at another node.

@@ -53,7 +53,7 @@ impl MemberJobs {
             let topology = cluster.topology();
             if matches!(goal, TransferGoal::Join) && !topology.has_one_copy() {
                 self.forget_join();
-                return self.run();
+                return self.join();
             }
             if !cluster.can_transfer(&topology) || topology.is_alone() && matches!(goal, TransferGoal::Leave) {
                 break;

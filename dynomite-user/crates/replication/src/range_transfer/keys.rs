@@ -10,10 +10,10 @@ use dynomite_state::transfer::CHANGES_MAX;
 use dynomite_state::{JobKind, TransferCall, TransferChanges};
 
 use super::member::{ask, ask_own};
-use crate::bootstrap::snapshot::run_of;
 use crate::healing::compare::is_compared;
 use crate::healing::copy::{CHUNK, read, write};
 use crate::healing::rebuild::RebuildProgress;
+use crate::healing::restarts::run_id;
 use crate::member_jobs::ROUND_PAUSE;
 use crate::range_transfer::driver::{TransferDriver, TransferGoal};
 use crate::runner::JobError;
@@ -123,7 +123,7 @@ impl KeyCopy {
     }
 
     fn ask_runs(&self, driver: &mut TransferDriver<'_>) -> Result<BTreeSet<Option<String>>, JobError> {
-        let run = |peer: &PeerId| driver.at(*peer, |node| Ok(run_of(&node.ask(&["INFO", "server"])?)));
+        let run = |peer: &PeerId| driver.at(*peer, run_id);
         self.sources.union(&self.targets).map(run).collect()
     }
 

@@ -53,7 +53,7 @@ pub fn listen(cluster: &Arc<dyn ClusterEnvironment>) {
 }
 
 fn track(cluster: &dyn ClusterEnvironment, id: u64, change: &RingChange) -> io::Result<()> {
-    let mut datastore = cluster.datastore_at(None)?;
+    let mut datastore = cluster.untracked_datastore()?;
     let client = datastore.ask(&["CLIENT", "ID"])?;
     datastore.ask(&["CLIENT", "TRACKING", "ON", "REDIRECT", &client, "BCAST"])?;
     datastore.ask(&["SUBSCRIBE", "__redis__:invalidate"])?;

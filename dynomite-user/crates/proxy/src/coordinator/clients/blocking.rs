@@ -1,6 +1,6 @@
 //! Blocking commands in a cluster (BLPOP and others).
 //!
-//! The replica that executes pops before the others (`dispatch::leader`) executes these as well. So all clients that wait for an
+//! The replica that executes pops before the others (`plain::leader`) executes these as well. So all clients that wait for an
 //! element of one list wait at one datastore, which serves them in their order, and no element is given to two of them.
 //! When one has got something, the other replicas get a command with the same effect.
 //!
@@ -23,8 +23,8 @@ use smallvec::SmallVec;
 use crate::coordinator::clients::private::Private;
 use crate::coordinator::clients::{ClientPhase, Requester, client_mut};
 use crate::coordinator::dispatch::RequestContext;
-use crate::coordinator::dispatch::leader::{LeaderRequest, led_mut};
 use crate::coordinator::effects::{ClientId, Effects, Outgoing};
+use crate::coordinator::plain::leader::{LeaderRequest, led_mut};
 use crate::coordinator::plan::route::{Origin, Plan, Target};
 use crate::coordinator::plan::suspects::Standing;
 use crate::coordinator::run::in_flight::{NO_DEADLINE, Ticket};

@@ -2,9 +2,11 @@
 //! Owns: when these are served. The ticket of a request carries its database to the connections.
 
 use dynomite_base::{Moment, Stat};
+use dynomite_protocol::database::NOT_SERVED;
 use dynomite_protocol::resp::encode;
 use dynomite_protocol::resp::head::canonical;
 use dynomite_protocol::{Database, Decoded, Decoder, Fault, Handler, Limits, Request, Routing, Stateful};
+use dynomite_ring::{NodeState, PeerId};
 
 use crate::coordinator::clients::client_mut;
 use crate::coordinator::plan::route::Origin;
@@ -45,11 +47,17 @@ impl Coordinator {
 
     /// Returns the error reply if requests for a database cannot be executed now. A datastore that refuses SELECT would
     /// execute them in another database.
-    pub(crate) fn obstacle(&self, client: ClientId, database: Database) -> Option<String> {
+    pub(crate) fn obstacle(
+        &self,
+        client: ClientId,
+        database: Database,
+        is_joining: impl Fn(PeerId) -> bool,
+    ) -> Option<String> {
         if self.known_databases().is_none() {
             return Some(format!("ERR {}", Fault::DatastoreUnavailable.text()));
         }
-        let is_replicated = self.has_log() || self.topology.has_one_copy();
+        let is_replicated =
+            self.has_log() || self.topology.has_one_copy() || self.topology.has_one_copy_without(is_joining);
         self.selectable(client, database.number().into())
             .err()
             .or_else(|| (!is_replicated).then(|| NEEDS_LOG.to_owned()))
@@ -82,7 +90,8 @@ impl Coordinator {
             Routing::Stateful(stateful) => !matches!(stateful, Stateful::Exec | Stateful::Watch | Stateful::Blocking),
             routing => routing == Routing::Node,
         };
-        let mut error = self.obstacle(client, self.database_of(client)).filter(|_| !needs_none)?;
+        let is_joining = |peer| self.state_of(peer, effects) == NodeState::Joining;
+        let mut error = self.obstacle(client, self.database_of(client), is_joining).filter(|_| !needs_none)?;
         let state = client_mut(&mut self.clients, client)?;
         match request.command.routing {
             Routing::Stateful(Stateful::Exec) => error.insert_str(0, "EXECABORT Transaction discarded because of: "),
@@ -119,8 +128,10 @@ impl Coordinator {
             _ => return self.refuse_peer(peer, "invalid arguments for 'dyno_select'", effects),
         };
         // The comparison of replicas also reads other databases while the cluster is plain.
-        if self.known_databases().is_none_or(|count| database.number() >= count) {
-            return self.refuse_peer(peer, "Dynomite: Another node does not serve this database", effects);
+        match self.known_databases() {
+            None => return self.refuse_peer(peer, Fault::DatastoreUnavailable.text(), effects),
+            Some(count) if database.number() >= count => return self.refuse_peer(peer, NOT_SERVED, effects),
+            Some(_) => {}
         }
         client_mut(&mut self.clients, peer).into_iter().for_each(|state| state.session.set_database(database));
         self.on_peer_request(peer, &request, origin, now, effects);

@@ -11,6 +11,10 @@ use crate::coordinator::{Admission, Coordinator};
 use crate::coordinator::dispatch::logged::changes_data;
 
 impl Coordinator {
+    pub(super) fn state_of(&self, peer: PeerId, effects: &impl Effects) -> NodeState {
+        if peer == PeerId::SELF { self.control.node.state() } else { effects.state_of(peer) }
+    }
+
     /// Lets a request wait, or refuses it. `None`: it goes on.
     #[cold]
     pub(crate) fn on_fence(
@@ -52,12 +56,11 @@ impl Coordinator {
 
     /// Returns true if one of two replicas is being filled. It does not count toward a quorum, so the other one is enough.
     pub(crate) fn fills_second_rack(&self, token: Token, kind: Kind, effects: &impl Effects) -> bool {
-        let is_filled =
-            |peer| match if peer == PeerId::SELF { self.control.node.state() } else { effects.state_of(peer) } {
-                NodeState::Joining | NodeState::WritesOnly => true,
-                NodeState::Resuming => kind == Kind::Read,
-                _ => false,
-            };
+        let is_filled = |peer| match self.state_of(peer, effects) {
+            NodeState::Joining | NodeState::WritesOnly => true,
+            NodeState::Resuming => kind == Kind::Read,
+            _ => false,
+        };
         self.topology.own_datacenter().racks.len() == 2 && snitch::near(&self.topology, token).any(is_filled)
     }
 
@@ -65,7 +68,7 @@ impl Coordinator {
     /// would get an error all the same, and repeat it.
     pub(crate) fn awaits_fill(&self, request: &Request<'_>, effects: &impl Effects) -> bool {
         let is_filled = |peer| {
-            let state = if peer == PeerId::SELF { self.control.node.state() } else { effects.state_of(peer) };
+            let state = self.state_of(peer, effects);
             matches!(state, NodeState::Joining | NodeState::WritesOnly)
         };
         request.command.kind == Kind::Write

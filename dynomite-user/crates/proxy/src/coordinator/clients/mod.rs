@@ -9,8 +9,6 @@ pub(crate) mod delivery;
 mod fenced;
 pub(crate) mod node_commands;
 pub(crate) mod operator_commands;
-pub(crate) mod paused;
-mod peer_calls;
 pub(crate) mod peer_requests;
 pub(crate) mod private;
 pub(crate) mod reply_queue;
@@ -33,9 +31,9 @@ use dynomite_ring::{ConsistencyLevel, PeerId, Token};
 use dynomite_state::Activity;
 
 use crate::coordinator::clients::reply_queue::ReplyQueue;
-use crate::coordinator::dispatch::leader::AtLeader;
 use crate::coordinator::dispatch::logged::LoggedClient;
 use crate::coordinator::effects::{ClientId, Effects};
+use crate::coordinator::plain::leader::AtLeader;
 use crate::coordinator::run::{ReplyTo, ReplyTransform};
 use crate::coordinator::{Admission, Coordinator};
 

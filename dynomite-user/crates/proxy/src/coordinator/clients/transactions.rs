@@ -1,6 +1,6 @@
 //! Transactions. The commands between MULTI and EXEC wait in the node, and are sent to the datastore in one piece.
 //!
-//! In a cluster one replica executes a transaction first, as it does with commands that choose something (`dispatch::leader`), and
+//! In a cluster one replica executes a transaction first, as it does with commands that choose something (`plain::leader`), and
 //! the client gets its replies. The others get one with the same effects (`protocol::resp::transaction`). So each of them
 //! executes all or nothing, and none does if the first one refuses.
 
@@ -17,8 +17,8 @@ use smallvec::SmallVec;
 use crate::coordinator::classify::unsplittable;
 use crate::coordinator::clients::client_mut;
 use crate::coordinator::clients::private::{Private, UNWATCH};
-use crate::coordinator::dispatch::leader::LeaderRequest;
 use crate::coordinator::effects::{Ask, ClientId, Effects, Outgoing};
+use crate::coordinator::plain::leader::LeaderRequest;
 use crate::coordinator::plan::route::{Origin, Plan, Target};
 use crate::coordinator::run::deadlines::CLASS_DATASTORE;
 use crate::coordinator::run::in_flight::{NO_DEADLINE, Ticket};
@@ -111,9 +111,6 @@ impl Coordinator {
         let Some(plan) = self.plan_transaction(client, &frame, effects) else { return Admission::Accepted };
         if is_watched {
             let Some(request) = request_of(&frame) else { return Admission::Accepted };
-            if at == PeerId::SELF {
-                self.note_order(client, &request, true, now, effects);
-            }
             let (frames, replies) = results::observed(&request).unwrap_or((frames, replies));
             let work = Private::Guarded { by: at, frame, shapes };
             let expect = Expect::Last { replies, version: Version::Resp2 };
@@ -304,12 +301,6 @@ impl Coordinator {
         let replies = transaction.replies();
         let expect = Expect::Last { replies, version };
         let (frames, shapes) = transaction.into_frames();
-        if !self.topology.is_alone()
-            && let Some(frame) = transaction::pack(&frames, replies)
-            && let Some(request) = request_of(&frame)
-        {
-            self.note_order(client, &request, true, now, effects);
-        }
         let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
         let shapes = if version == Version::Resp3 { shapes } else { Vec::new() };
         let work = if is_watched { Work::Private(Private::Transaction(shapes)) } else { Work::Transaction(shapes) };

@@ -10,8 +10,8 @@ use dynomite_protocol::resp::{encode, transaction};
 use dynomite_protocol::{Keys, Request};
 
 use crate::coordinator::clients::{ClientPhase, client_mut};
-use crate::coordinator::dispatch::leader::led_mut;
 use crate::coordinator::effects::{ClientId, Effects};
+use crate::coordinator::plain::leader::led_mut;
 use crate::coordinator::run::in_flight::Ticket;
 use crate::coordinator::run::{ReplyTo, request_of};
 use crate::coordinator::{Admission, Coordinator};

@@ -3,11 +3,9 @@
 
 pub(crate) mod from_memory;
 pub(crate) mod lanes;
-pub(crate) mod leader;
 mod log_answers;
 pub(crate) mod logged;
 pub(crate) mod messages;
-pub(crate) mod resend;
 pub(crate) mod series;
 pub(crate) mod single;
 
@@ -17,20 +15,20 @@ use dynomite_protocol::resp::results;
 use dynomite_protocol::resp::transaction;
 use dynomite_protocol::{Expect, Flags, Kind, Replay, Request, ScriptUse, Ttl};
 use dynomite_ring::{ConsistencyLevel, PeerId, Token};
-use dynomite_state::hints::derived::derives_keys;
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::clients::{client_mut, transform_of};
-use crate::coordinator::dispatch::leader::Executed;
 use crate::coordinator::dispatch::single::with_frame;
 use crate::coordinator::effects::{ClientId, Effects};
+use crate::coordinator::plain::leader::Executed;
+use crate::coordinator::plain::per_element;
+use crate::coordinator::plain::repair::{self, Repair, RepairEvent};
 use crate::coordinator::plan::route::{self, Origin, RouteQuery, Target};
 use crate::coordinator::plan::scripts;
 use crate::coordinator::plan::suspects::Standing;
-use crate::coordinator::repair::{self, Repair, RepairEvent};
 use crate::coordinator::run::fan_out::FanOut;
 use crate::coordinator::run::gather::{Comparison, Gather, Leaders};
-use crate::coordinator::run::{Delivery, ReplyTo, ReplyTransform, per_element, request_of};
+use crate::coordinator::run::{Delivery, ReplyTo, ReplyTransform, request_of};
 
 /// The context of a request: where its reply goes, and in which form.
 #[derive(Clone, Copy)]
@@ -133,7 +131,7 @@ impl Coordinator {
         self.dispatch(request, plan, repair, context, now, effects);
     }
 
-    fn has_c_target(&self, client: ClientId, plan: &route::Plan, effects: &impl Effects) -> bool {
+    pub(crate) fn has_c_target(&self, client: ClientId, plan: &route::Plan, effects: &impl Effects) -> bool {
         plan.targets.iter().any(|target| self.is_c(target.peer, client.0, effects))
     }
 
@@ -169,15 +167,6 @@ impl Coordinator {
         plan
     }
 
-    /// This node's datastore is about to execute a write.
-    #[inline]
-    fn note_derived_keys(&mut self, write: &Request<'_>, now: Moment) {
-        // The comparison of replicas reads many keys with a script.
-        if derives_keys(write) && !self.only_reads(write) {
-            self.control.replication.derived_keys.on_write(write, now);
-        }
-    }
-
     /// Opens a ticket and sends the request to the targets of the plan, in the form of `repair` if there is one.
     pub(crate) fn dispatch(
         &mut self,
@@ -194,9 +183,6 @@ impl Coordinator {
             && !(request.command.writes_by(ScriptUse::Text) && self.is_c(target.peer, context.lane, effects))
         {
             return self.ask_one(request, *target, context, self.expect_of(request, context.lane), now, effects);
-        }
-        if kind == Kind::Write && plan.targets.iter().any(|target| target.peer == PeerId::SELF) {
-            self.note_derived_keys(request, now);
         }
         // C nodes know RESP2 only, and equal replies must have equal bytes.
         let expect = match self.expect_of(request, context.lane) {

@@ -11,7 +11,7 @@ use crate::coordinator::Coordinator;
 use crate::coordinator::clients::{Requester, client_mut, transform_of};
 use crate::coordinator::dispatch::RequestContext;
 use crate::coordinator::effects::{ClientId, Dialect, Effects, Outgoing, SendError};
-use crate::coordinator::plan::compat::FrameForC;
+use crate::coordinator::plain::compat::FrameForC;
 use crate::coordinator::plan::route::Target;
 use crate::coordinator::run::deadlines::timeout_for;
 use crate::coordinator::run::{ReplyTo, RequestState, Work, dialect_of, fault_of, send};
@@ -85,10 +85,6 @@ impl Coordinator {
     ) {
         let RequestContext { reply_to, transform, lane, .. } = context;
         let kind = request.command.kind;
-        if target.peer == PeerId::SELF && kind == Kind::Write && !self.topology.has_one_copy() {
-            self.note_derived_keys(request, now);
-            self.note_order(ClientId(lane), request, false, now, effects);
-        }
         let (class, timeout) =
             timeout_for(&self.settings, &self.control, kind, target.datacenter != 0, target.peer != PeerId::SELF);
         let mut tokens = SmallVec::new();

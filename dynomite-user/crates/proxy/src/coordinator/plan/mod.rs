@@ -1,9 +1,5 @@
 //! Which nodes get a request: by key, consistency level and health, and in which form they understand it.
 
-pub(crate) mod clocks;
-pub(crate) mod compat;
-pub(crate) mod contention;
-pub(crate) mod exact;
 mod local_reads;
 pub mod route;
 pub(crate) mod scripts;

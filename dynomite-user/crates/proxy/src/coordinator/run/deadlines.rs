@@ -43,12 +43,13 @@ use smallvec::SmallVec;
 use crate::coordinator::CoordinatorSettings;
 use crate::coordinator::context::Context;
 use crate::coordinator::effects::Effects;
+use crate::coordinator::plain::missed;
 use crate::coordinator::plan::route::{Need, Plan, TargetRole};
 use crate::coordinator::plan::suspects::Standing;
 use crate::coordinator::run::fan_out::FanOut;
 use crate::coordinator::run::gather::Outcome;
 use crate::coordinator::run::in_flight::Ticket;
-use crate::coordinator::run::{Flight, RequestState, Step, Work, missed};
+use crate::coordinator::run::{Flight, RequestState, Step, Work};
 
 /// Deadline classes of `InFlight`: how long the farthest replica may take.
 pub(crate) const CLASS_DATASTORE: u8 = 0;

@@ -12,17 +12,17 @@ use smallvec::SmallVec;
 
 use crate::coordinator::context::Context;
 use crate::coordinator::effects::{Ask, Dialect, Effects, Leg, Outgoing, SendError};
-use crate::coordinator::plan::compat::FrameForC;
+use crate::coordinator::plain::compat::FrameForC;
+use crate::coordinator::plain::early::RemovalCheck;
+use crate::coordinator::plain::lagging::WriteLag;
+use crate::coordinator::plain::missed::{self, Applied};
+use crate::coordinator::plain::repair::{LoadedScripts, Repair, RepairEvent};
+use crate::coordinator::plain::repeat::Repeats;
 use crate::coordinator::plan::route::{self, TargetRole};
-use crate::coordinator::repair::{LoadedScripts, Repair, RepairEvent};
 use crate::coordinator::run::deadlines::Schedule;
-use crate::coordinator::run::early::RemovalCheck;
 use crate::coordinator::run::gather::{Gather, Outcome};
 use crate::coordinator::run::in_flight::Ticket;
-use crate::coordinator::run::lagging::WriteLag;
 use crate::coordinator::run::local_datastore::LocalDatastore;
-use crate::coordinator::run::missed::{self, Applied};
-use crate::coordinator::run::repeat::Repeats;
 use crate::coordinator::run::{self, Delivery, Flight, RequestState, Step, Work, dialect_of, fault_of};
 
 /// A request to several replicas.

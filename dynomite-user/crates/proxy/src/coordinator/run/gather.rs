@@ -27,8 +27,8 @@ use dynomite_protocol::{Fault, Protocol, Reply};
 use dynomite_ring::{ConsistencyLevel, PeerId, Topology};
 use smallvec::SmallVec;
 
+use crate::coordinator::plain::per_element;
 use crate::coordinator::plan::route::{Need, Plan, TargetRole};
-use crate::coordinator::run::per_element;
 pub use by_leader::Leaders;
 use count::VoteCount;
 

@@ -2,19 +2,13 @@
 //! Owns: the tickets, in `Flight`. Never calls the coordinator, which lends it a `Context` and delivers the `Step` that it returns.
 
 pub(crate) mod deadlines;
-pub(crate) mod early;
 pub(crate) mod explain;
 pub(crate) mod fan_out;
-mod forwarders;
 pub(crate) mod gather;
 pub(crate) mod in_flight;
-pub(crate) mod lagging;
 pub(crate) mod local_datastore;
-pub(crate) mod missed;
 pub(crate) mod outcome;
-pub(crate) mod per_element;
 pub(crate) mod positions;
-pub(crate) mod repeat;
 
 use std::borrow::Cow;
 
@@ -34,11 +28,12 @@ use crate::coordinator::clients::private::Private;
 use crate::coordinator::clients::reply_queue::{BufferPool, ReplyPosition};
 use crate::coordinator::clients::{ClientState, client_mut};
 use crate::coordinator::effects::{Ask, Dialect, Effects, Outgoing, SendError};
+use crate::coordinator::plain::early::EarlyReplay;
+use crate::coordinator::plain::forwarders::Forwarders;
+use crate::coordinator::plain::lagging;
+use crate::coordinator::plain::repair::{BackgroundTask, RepairState};
 use crate::coordinator::plan::suspects::Suspects;
-use crate::coordinator::repair::{BackgroundTask, RepairState};
-use crate::coordinator::run::early::EarlyReplay;
 use crate::coordinator::run::fan_out::{BoxedFan, FanOut, SpareFans};
-use crate::coordinator::run::forwarders::Forwarders;
 use crate::coordinator::run::in_flight::{InFlight, Ticket};
 use crate::coordinator::run::local_datastore::LocalDatastore;
 use crate::coordinator::run::positions::Positions;

@@ -6,9 +6,9 @@ use dynomite_protocol::{Fault, Kind, Reply};
 
 use crate::coordinator::context::Context;
 use crate::coordinator::effects::Effects;
+use crate::coordinator::plain::repair::RepairEvent;
 use crate::coordinator::plan::route::{self, TargetRole};
 use crate::coordinator::plan::suspects::Standing;
-use crate::coordinator::repair::RepairEvent;
 use crate::coordinator::run::fan_out::FanOut;
 use crate::coordinator::run::gather::{Outcome, WinningReply};
 use crate::coordinator::run::in_flight::Ticket;

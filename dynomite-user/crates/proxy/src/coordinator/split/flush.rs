@@ -13,11 +13,12 @@ use smallvec::SmallVec;
 use crate::coordinator::Coordinator;
 use crate::coordinator::clients::client_mut;
 use crate::coordinator::effects::{ClientId, Effects};
+use crate::coordinator::plain::missed;
 use crate::coordinator::plan::route::{self, Need};
 use crate::coordinator::plan::suspects::Standing;
 use crate::coordinator::run::gather::{Comparison, Gather, Outcome};
 use crate::coordinator::run::in_flight::{InFlight, Ticket};
-use crate::coordinator::run::{Delivery, RequestState, missed};
+use crate::coordinator::run::{Delivery, RequestState};
 use crate::coordinator::split::fragments::{Join, join_mut};
 
 pub(crate) struct Flush {

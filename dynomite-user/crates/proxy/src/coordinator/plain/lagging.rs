@@ -23,7 +23,7 @@ pub(crate) type WorkerLag = Arc<LaggingWrites>;
 
 impl Flight {
     /// Counts a write from its client's reply until this node's datastore has answered it or failed.
-    pub(super) fn track_lag<E>(&mut self, ticket: Ticket, cx: &Context<'_, E>) {
+    pub(crate) fn track_lag<E>(&mut self, ticket: Ticket, cx: &Context<'_, E>) {
         let Some(RequestState { work: Work::FanOut(fan), kind: Kind::Write, .. }) = self.tickets.get_mut(ticket) else {
             return;
         };

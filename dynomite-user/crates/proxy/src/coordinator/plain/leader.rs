@@ -25,12 +25,13 @@ use smallvec::SmallVec;
 use crate::coordinator::clients::client_mut;
 use crate::coordinator::dispatch::RequestContext;
 use crate::coordinator::effects::{ClientId, Effects};
+use crate::coordinator::plain::missed;
 use crate::coordinator::plan::route::{Need, Origin, Plan, Target, TargetRole};
 use crate::coordinator::plan::suspects::Standing;
 use crate::coordinator::run::fan_out::PriorExecution;
 use crate::coordinator::run::gather::Leaders;
 use crate::coordinator::run::in_flight::{InFlight, Ticket};
-use crate::coordinator::run::{RequestState, missed, request_of};
+use crate::coordinator::run::{RequestState, request_of};
 use crate::coordinator::split::fragments::{Join, join_mut};
 use crate::coordinator::{Coordinator, CoordinatorSettings};
 
@@ -134,7 +135,7 @@ impl Executed<'_> {
 
 impl Coordinator {
     /// Returns true if one replica must execute a client's request before the others.
-    pub(super) fn needs_leader(
+    pub(crate) fn needs_leader(
         &self,
         client: ClientId,
         request: &Request<'_>,
@@ -148,7 +149,7 @@ impl Coordinator {
     }
 
     /// Sends a request to the leader of the key with this token.
-    pub(super) fn on_led(
+    pub(crate) fn on_led(
         &mut self,
         client: ClientId,
         request: &Request<'_>,

@@ -14,7 +14,7 @@ use crate::coordinator::effects::{ClientId, Effects};
 const KEYS_MAX: usize = 10_000;
 
 impl Coordinator {
-    pub(super) fn on_peer_call(
+    pub(crate) fn on_peer_call(
         &mut self,
         client: ClientId,
         request: &Request<'_>,

@@ -1,4 +1,4 @@
-//! Sends a replayed command again to a replica that got it too early: see `run::early`.
+//! Sends a replayed command again to a replica that got it too early: see `plain::early`.
 
 use dynomite_base::{Moment, Stat};
 use dynomite_protocol::Reply;
@@ -7,9 +7,9 @@ use dynomite_ring::ConsistencyLevel;
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::effects::{ClientId, Effects};
+use crate::coordinator::plain::early::{DELAY, TRIES};
 use crate::coordinator::plan::route::Plan;
 use crate::coordinator::run::deadlines::CLASS_EARLY;
-use crate::coordinator::run::early::{DELAY, TRIES};
 use crate::coordinator::run::in_flight::{NO_DEADLINE, Ticket};
 use crate::coordinator::run::{RequestState, Work, request_of};
 

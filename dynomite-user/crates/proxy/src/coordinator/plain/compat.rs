@@ -11,8 +11,8 @@ use dynomite_ring::PeerId;
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::effects::{Dialect, Effects, SendError};
+use crate::coordinator::plain::repair::Repair;
 use crate::coordinator::plan::route::{self, Need, Plan, TargetRole};
-use crate::coordinator::repair::Repair;
 
 /// The form of a frame for C nodes. Computed when the first C node is asked, because most clusters have none.
 #[derive(Debug, Default)]

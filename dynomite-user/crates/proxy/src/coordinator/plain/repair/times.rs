@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use dynomite_protocol::Reply;
 
-use crate::coordinator::repair::Repair;
+use crate::coordinator::plain::repair::Repair;
 
 /// Assigns timestamps: milliseconds since 1970. Those of one key increase with each write, and are later than those
 /// seen from other nodes, whose clocks may be ahead of ours.

@@ -32,9 +32,9 @@ use crate::coordinator::effects::{Ask, Dialect};
 use crate::coordinator::plan::route;
 use crate::coordinator::run::fan_out::FanOut;
 use crate::coordinator::run::gather::{Gather, Outcome};
-pub(super) use compare::newest;
+pub(crate) use compare::newest;
 use compare::{Lagging, newest_of_all};
-pub(super) use hooks::RepairEvent;
+pub(crate) use hooks::RepairEvent;
 use times::{PendingWrites, Times};
 
 /// State of a request that is sent as a script; its `FanOut` has the rest.
@@ -66,7 +66,7 @@ struct ScriptCall {
 const TRIES_MAX: u8 = 4;
 
 /// A request that the node sends on its own account. No client waits for it.
-pub(super) struct BackgroundTask {
+pub(crate) struct BackgroundTask {
     script_call: ScriptCall,
     purpose: TaskPurpose,
     targets: SmallVec<[(PeerId, Ask); 4]>,
@@ -97,7 +97,7 @@ const BACKGROUND_TASKS_MAX: usize = 4096;
 const LATER_MAX: usize = 8192;
 
 #[derive(Default)]
-pub(super) struct RepairState {
+pub(crate) struct RepairState {
     pub known: LoadedScripts,
     times: Times,
     writing: PendingWrites,
