@@ -168,3 +168,17 @@ fn keys_whose_driver_is_lost_at_the_switch_are_refused_until_it_is_removed() {
     assert!(first.node.post(&format!("/v1/remove?node={driver}")).contains("true"));
     until("it is served", || client.ask(&format!("INCR {}", key_of(0))) == Value::Integer(1));
 }
+
+#[test]
+fn a_pipeline_that_begins_at_a_dead_owner_gets_the_replies_of_the_others() {
+    let Some(mut cluster) = Cluster::start(Shape::redis(1, 1, 2)) else { return };
+    let [own, lost] =
+        [0, 1].map(|owner| (0..99).map(|key| format!("k{key}")).find(|key| cluster.owners(key) == [owner]).unwrap());
+    cluster.members[1].node.kill();
+    let mut client = cluster.client(0);
+    until("the owner is down", || {
+        client.ask(&format!("GET {lost}")).is_error() && cluster.members[0].node.stat("peers_down") == 1
+    });
+    client.send(&[&lost, &own, &lost, &own].map(|key| dynomite_tests::resp::request(["INCR", key])).concat());
+    assert_eq!([(); 4].map(|()| client.reply().integer()), [None, Some(1), None, Some(2)]);
+}

@@ -148,9 +148,9 @@ impl ReplyQueue {
     }
 
     pub(crate) fn set_tickets(&mut self, first: ReplyPosition, positions: impl Iterator<Item = u8>, ticket: Ticket) {
-        let start = (first.number - self.head) as usize;
+        // The first requests are answered already if their owner is down.
         for at in positions {
-            if let ReplyState::Waiting(slot) = &mut self.slots[start + usize::from(at)].state {
+            if let ReplyState::Waiting(slot) = &mut self.slots[(first.later(at).number - self.head) as usize].state {
                 *slot = Some(ticket);
             }
         }
