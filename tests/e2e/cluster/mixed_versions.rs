@@ -6,7 +6,7 @@ use dynomite_tests::datastore::newer;
 use dynomite_tests::{Client, Cluster, Datastore, Shape, Value, until};
 
 /// Returns Redis 7.0, Redis 8 and Valkey.
-fn programs() -> Option<[PathBuf; 3]> {
+pub fn programs() -> Option<[PathBuf; 3]> {
     Some([Datastore::redis()?.program().to_owned(), newer("redis-server")?, newer("valkey-server")?])
 }
 

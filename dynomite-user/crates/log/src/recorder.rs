@@ -19,6 +19,7 @@ pub use records::write_effects;
 pub const APPLY: &str = include_str!("recorder/apply.lua");
 const BEGIN: &[u8] = b"--[[dynomite]] ";
 const END: &[u8] = b" --[[end of dynomite]] ";
+const SCRIPT_END: &[u8] = b"\nend)";
 /// If clients use more than this, they must load their scripts again.
 const TEXTS_BYTES_MAX: usize = 64 << 20;
 
@@ -31,6 +32,8 @@ pub struct Recorder {
     bytes: usize,
     /// The scripts that the datastore has got on this connection.
     pub loaded: HashSet<Sha>,
+    /// The scripts that need no `syntax_check`.
+    pub checked: HashSet<Sha>,
 }
 
 impl Recorder {
@@ -40,7 +43,6 @@ impl Recorder {
             let text = lines.filter(|line| !line.starts_with("--")).collect::<Vec<_>>().join(" ");
             let text = text
                 .replace("@OWN_DATABASE@", &settings.own_database().to_string())
-                .replace("@DATABASE@", &settings.databases.first.to_string())
                 .replace("@LIST@", &settings.own_key("recording"))
                 .replace("@FORMS@", &forms::all())
                 .replace("@OPTIONS@", &forms::syntaxes());
@@ -52,16 +54,17 @@ impl Recorder {
             texts: HashMap::new(),
             bytes: 0,
             loaded: HashSet::new(),
+            checked: HashSet::new(),
         }
     }
 
     pub fn wrap_script(&self, text: &[u8]) -> Vec<u8> {
-        wrap(text, &self.script_prefix)
+        wrap(text, &self.script_prefix, SCRIPT_END)
     }
 
     /// A library that has a prefix already gets the current one instead.
     pub fn wrap_library(&self, text: &[u8]) -> Vec<u8> {
-        wrap(&unwrap(text), &self.library_prefix)
+        wrap(&unwrap(text), &self.library_prefix, b"")
     }
 
     /// Keeps a text for EVALSHA. Returns its digest.
@@ -78,7 +81,7 @@ impl Recorder {
     }
 
     pub fn forget(&mut self) {
-        (self.texts, self.loaded, self.bytes) = Default::default();
+        (self.texts, self.loaded, self.checked, self.bytes) = Default::default();
     }
 
     /// Returns the text of a script and the digest of its wrapped form.
@@ -86,8 +89,18 @@ impl Recorder {
         self.texts.get(digest)
     }
 
-    /// Appends the reply of a script. An error names the digest that the client knows.
-    pub fn write_reply(&self, digest: &Sha, reply: &[u8], out: &mut Vec<u8>) {
+    /// Appends the reply of a script. An error names the digest that the client knows. `check` is the reply to its
+    /// `syntax_check`, if it had one.
+    pub fn on_reply(&mut self, digest: Option<Sha>, check: &[u8], reply: &[u8], out: &mut Vec<u8>) {
+        let Some(digest) = &digest.filter(|digest| self.texts.contains_key(digest)) else {
+            return out.extend_from_slice(reply);
+        };
+        match reply.first() {
+            // The datastore may have lost the script, or may never have got it.
+            Some(b'-') => self.loaded.remove(digest),
+            _ => self.checked.insert(*digest),
+        };
+        let reply = if is_syntax_error(reply) && is_syntax_error(check) { check } else { reply };
         let start = out.len();
         out.extend_from_slice(reply);
         if let (Some((_, wrapped)), [b'-', ..]) = (self.find(digest), reply)
@@ -102,15 +115,28 @@ fn find(text: &[u8], part: &[u8]) -> Option<usize> {
     text.windows(part.len()).position(|window| window == part)
 }
 
-fn wrap(text: &[u8], prefix: &[u8]) -> Vec<u8> {
+fn wrap(text: &[u8], prefix: &[u8], suffix: &[u8]) -> Vec<u8> {
+    let table = format!("local dyno_forms = {{{}}} ", forms::named_in(text));
+    surround(text, &[BEGIN, table.as_bytes(), prefix].concat(), suffix)
+}
+
+/// Returns a script that has the syntax errors of this one, and does nothing. Those of the wrapped script can name `SCRIPT_END`.
+pub fn syntax_check(text: &[u8]) -> Vec<u8> {
+    surround(text, b"do return end ", b"")
+}
+
+fn is_syntax_error(reply: &[u8]) -> bool {
+    reply.starts_with(b"-ERR Error compiling script")
+}
+
+fn surround(text: &[u8], prefix: &[u8], suffix: &[u8]) -> Vec<u8> {
     let start = match text.starts_with(b"#!") {
         true => find(text, b"\n").map(|end| end + 1),
         false => Some(0),
     };
     // The datastore refuses a text that ends within its `#!` line.
     let Some(start) = start else { return text.to_vec() };
-    let table = format!("local dyno_forms = {{{}}} ", forms::named_in(text));
-    [&text[..start], BEGIN, table.as_bytes(), prefix, &text[start..]].concat()
+    [&text[..start], prefix, &text[start..], suffix].concat()
 }
 
 fn unwrap(text: &[u8]) -> Vec<u8> {
@@ -158,6 +184,6 @@ mod tests {
         assert_eq!(unwrap(&wrapped), library);
         assert_eq!(recorder.wrap_library(&wrapped), wrapped);
         assert_eq!(recorder.wrap_script(b"#!lua"), b"#!lua");
-        assert!(recorder.wrap_script(b"return 1").ends_with(b"]] return 1"));
+        assert!(recorder.wrap_script(b"return 1").ends_with(b"]] return 1\nend)"));
     }
 }

@@ -1,27 +1,58 @@
 -- Executes a command of a client's script, and records a write with the observations that its form asks for.
 -- `records.rs` describes a record. `dyno_forms` holds the forms of the commands that the script's text names.
 -- The list exists only during a batch of the writer, so a script that is called past the node records nothing.
--- Its first element is the number of the script's database.
-local dyno_database
-local function dyno_record(record)
-  local call, type, count = redis.call, type, 1
-  record[1] = cmsgpack.pack(record)
-  for at = 5, #record do
-    if type(record[at]) == 'number' then
-      count = count + 1
-      record[count] = record[at]
+local dyno_records, dyno_count, dyno_elements
+-- Moves the records into the elements for the list.
+local function dyno_pack()
+  local type, records, elements = type, dyno_records, dyno_elements
+  local length = #elements + 1
+  elements[length] = cmsgpack.pack(records)
+  for number = 1, dyno_count do
+    local record = records[number]
+    for at = 5, #record do
+      if type(record[at]) == 'number' then
+        length = length + 1
+        elements[length] = record[at]
+      end
     end
   end
-  call('SELECT', '@OWN_DATABASE@')
+  dyno_records, dyno_count = {}, 0
+end
+local function dyno_record(record)
+  local reply = record[1]
+  local is_table = type(reply) == 'table'
+  dyno_count = dyno_count + 1
+  dyno_records[dyno_count] = record
+  if is_table and reply.ok then record[1], is_table = true, false end
+  -- The script may change a table that it gets as a reply.
+  if is_table or dyno_count == 256 then dyno_pack() end
+end
+-- Converts an error as the datastore does. The datastore would name the line of the recorder, which throws it again.
+local function dyno_locate(problem)
+  local _, own = pcall(error, '', 2)
+  local line, located = nil, {}
+  for level = 3, 12 do
+    local _, place = pcall(error, '', level)
+    line = line or place ~= own and tonumber(string.match(place, ':(%d+): $') or '')
+  end
+  for name, value in pairs(type(problem) == 'table' and problem or {err = 'ERR ' .. tostring(problem)}) do located[name] = value end
+  return setmetatable(located, {__newindex = function(_, name, value) rawset(located, name, name == 'line' and line or value) end})
+end
+-- Runs a script, and pushes its records at once, also after an error. The SELECT of a script ends with it.
+local function dyno_run(script)
+  dyno_records, dyno_count, dyno_elements = {}, 0, {}
+  local is_done, result = xpcall(script, dyno_locate)
+  if dyno_count > 0 then dyno_pack() end
+  local elements, count = dyno_elements, #dyno_elements
+  dyno_elements = nil
+  if count > 0 then redis.call('SELECT', '@OWN_DATABASE@') end
   -- `unpack` is limited to about 8000 values.
-  for at = 1, count, 4000 do call('RPUSHX', '@LIST@', unpack(record, at, count < at + 4000 and count or at + 3999)) end
-  dyno_database = dyno_database or call('LINDEX', '@LIST@', '0') or '@DATABASE@'
-  call('SELECT', dyno_database)
+  for at = 1, count, 4000 do redis.call('RPUSHX', '@LIST@', unpack(elements, at, count < at + 4000 and count or at + 3999)) end
+  if not is_done then error(result, 0) end
+  return result
 end
 -- Datastores cut a stream at different places for `~`, so the limit becomes exact.
 local function dyno_exact(...)
-  local _, _, first = ...
-  if first == '*' then return ... end
   local words, at = {...}, 3
   while type(words[at]) == 'string' and at < 8 and words[at] ~= '*' do
     local limit = words[at] == '~' and string.lower(words[at - 1])
@@ -112,7 +143,7 @@ local function dyno_changes(call, ...)
   for at, key in ipairs(keys) do
     local after = before[at] and read(key[1])
     if after and (after[1] ~= before[at][1] or after[2] ~= before[at][2]) then
-      dyno_record({{ok = 'OK'}, false, after, 'RESTORE', key[1], '0', ''})
+      dyno_record({true, false, after, 'RESTORE', key[1], '0', ''})
     end
   end
   return reply
@@ -140,7 +171,15 @@ local function dyno_call(call, name, ...)
     form = string.sub(forms, at + 1, at + 3)
     dyno_forms[name] = form
   end
-  if form == '1--' then return dyno_write(call, '1', '-', name, ...) end
+  local key, first = ...
+  -- Most writes have one key and no option.
+  local is_plain = form == '1--' or form == '1~2' and first == '*' or form == '1-2' and tonumber(first or '')
+  if is_plain and type(key) == 'string' then
+    local probe = redis.call('PEXPIRETIME', key)
+    local reply = call(name, ...)
+    if call == redis.call or type(reply) ~= 'table' or not reply.err then dyno_record({reply or false, probe, false, name, ...}) end
+    return reply
+  end
   local before, after, options = string.match(form, '(.)(.)(.)')
   if before == 'r' then return call(name, ...) end
   if before == 'x' then error({err = 'ERR Dynomite: a script cannot use ' .. name .. ' with replication: log'}) end

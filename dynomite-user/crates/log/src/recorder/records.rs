@@ -1,11 +1,11 @@
 //! Turns the records of a script's writes into effects.
 //!
-//! A record is an element of the list in the datastore, followed by one element for each word of the command that was a Lua
-//! number: versions of the datastore differ in the text that they make of a number. The element is a MessagePack array:
+//! An element of the list in the datastore is a MessagePack array of records. One element follows for each word of their commands
+//! that was a Lua number: versions of the datastore differ in the text that they make of a number. A record is an array:
 //!
 //! | position | value |
 //! |---|---|
-//! | 0 | the reply, as Lua has it |
+//! | 0 | the reply, as Lua has it, or true for a status |
 //! | 1 | the deadline of the first key before the command, an array of those of several words, or false |
 //! | 2 | false, or an array: the deadline and the dump after the command, and `Execution::numbers` |
 //! | from 3 | the words of the command |
@@ -23,31 +23,33 @@ use crate::effect::forms::{Execution, Form};
 pub fn write_effects(records: &[Value<'_>], out: &mut Vec<u8>) -> Vec<Vec<u8>> {
     let (mut unknown, mut frame, mut reply) = (Vec::new(), Vec::new(), Vec::new());
     let mut elements = records.iter().filter_map(Value::text);
-    while let Some(Ok(record)) = elements.next().map(|mut element| read_value_ref(&mut element)) {
-        let [answer, probes, later, words @ ..] = list(&record) else { break };
-        let words = words.iter().map(|word| text(word).or_else(|| elements.next()));
-        let Some(words) = words.collect::<Option<Vec<&[u8]>>>() else { break };
-        frame.clear();
-        encode::command(&words, &mut frame);
-        reply.clear();
-        write_reply(answer, &mut reply);
-        let probes = if integer(probes).is_some() { std::slice::from_ref(probes) } else { list(probes) };
-        let later = |at: usize| list(later).get(at).unwrap_or(&Packed::Nil);
-        let mut is_in_table = false;
-        each_request(&frame, |request| {
-            let probes = words[1..].iter().copied().zip(probes.iter().filter_map(integer)).collect();
-            let (form, deadline, dump) = (Form::of(request), integer(later(0)), text(later(1)));
-            let numbers = [2, 3].map(|at| list(later(at)).iter().filter_map(integer).collect());
-            is_in_table = true;
-            if !(Execution { request, form, reply: &reply, probes, deadline, dump, numbers }).write_effects(out) {
-                unknown.extend(request.keys().map(<[u8]>::to_vec));
+    while let Some(Ok(packed)) = elements.next().map(|mut element| read_value_ref(&mut element)) {
+        for record in list(&packed) {
+            let [answer, probes, later, words @ ..] = list(record) else { break };
+            let words = words.iter().map(|word| text(word).or_else(|| elements.next()));
+            let Some(words) = words.collect::<Option<Vec<&[u8]>>>() else { break };
+            frame.clear();
+            encode::command(&words, &mut frame);
+            reply.clear();
+            write_reply(answer, &mut reply);
+            let probes = if integer(probes).is_some() { std::slice::from_ref(probes) } else { list(probes) };
+            let later = |at: usize| list(later).get(at).unwrap_or(&Packed::Nil);
+            let mut is_in_table = false;
+            each_request(&frame, |request| {
+                let probes = words[1..].iter().copied().zip(probes.iter().filter_map(integer)).collect();
+                let (form, deadline, dump) = (Form::of(request), integer(later(0)), text(later(1)));
+                let numbers = [2, 3].map(|at| list(later(at)).iter().filter_map(integer).collect());
+                is_in_table = true;
+                if !(Execution { request, form, reply: &reply, probes, deadline, dump, numbers }).write_effects(out) {
+                    unknown.extend(request.keys().map(<[u8]>::to_vec));
+                }
+            });
+            if !is_in_table {
+                // The node has not learned the command, so its keys stand behind its name, or behind their number.
+                let count = words.get(1).and_then(|word| canonical(word)).and_then(|count| usize::try_from(count).ok());
+                let keys = words.iter().skip(1).take(count.map_or(1, |count| count.saturating_mul(2).max(2)));
+                unknown.extend(keys.map(|key| key.to_vec()));
             }
-        });
-        if !is_in_table {
-            // The node has not learned the command, so its keys stand behind its name, or behind their number.
-            let count = words.get(1).and_then(|word| canonical(word)).and_then(|count| usize::try_from(count).ok());
-            let keys = words.iter().skip(1).take(count.map_or(1, |count| count.saturating_mul(2).max(2)));
-            unknown.extend(keys.map(|key| key.to_vec()));
         }
     }
     unknown
@@ -58,6 +60,7 @@ fn write_reply(reply: &Packed<'_>, out: &mut Vec<u8>) {
     match reply {
         Packed::Integer(_) | Packed::F32(_) | Packed::F64(_) => encode::integer(integer(reply).unwrap_or(0), out),
         Packed::String(text) => encode::bulk(text.as_bytes(), out),
+        Packed::Boolean(true) => out.extend_from_slice(b"+OK\r\n"),
         Packed::Array(parts) => {
             encode::array_head(parts.len(), out);
             parts.iter().for_each(|part| write_reply(part, out));

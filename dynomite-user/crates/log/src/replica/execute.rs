@@ -214,9 +214,8 @@ impl Replica {
         flight.has_writes |= call.has_writes;
         flight.batch.select(call.database());
         if call.has_scripts && flight.scripts.replace(call.database()).is_none() {
-            // The first element is no record. It tells the recorder to which database it returns.
-            let number = cx.settings.databases.at_datastore(call.database()).to_string();
-            in_own_database(&[b"RPUSH"], &[number.as_bytes()], &mut flight.batch, cx);
+            // The first element is no record. It creates the list.
+            in_own_database(&[b"RPUSH"], &[b""], &mut flight.batch, cx);
             requests.push(Planned::Ignored(3));
         }
         let (mut first, mut transaction) = (flight.batch.count(), None);
@@ -331,12 +330,9 @@ impl Replica {
                     }
                     Planned::Passed => out.extend_from_slice(replies.take_one()),
                     Planned::Script { digest, skipped, is_resp3 } => {
-                        let reply = replies.nth(*skipped).unwrap_or_default();
-                        cx.recorder.write_reply(&digest.unwrap_or([0; 40]), reply, &mut out);
-                        if reply.starts_with(b"-") {
-                            // The datastore may have lost the script, or may never have got it.
-                            digest.iter().for_each(|digest| _ = cx.recorder.loaded.remove(digest));
-                        }
+                        let first = replies.take_one();
+                        let reply = replies.take(*skipped).last().unwrap_or(first);
+                        cx.recorder.on_reply(*digest, first, reply, &mut out);
                         let length = replies.nth(usize::from(*is_resp3) + 1).and_then(integer);
                         replies.next();
                         let end = length.map_or(recorded, |length| (length as usize).saturating_sub(1));
@@ -448,7 +444,13 @@ fn plan_script(request: &Request<'_>, call: &Call, flight: &mut Flight, cx: &mut
     let known = digest.and_then(|digest| cx.recorder.find(&digest)).cloned();
     let (batch, mut skipped) = (&mut flight.batch, usize::from(is_resp3));
     let wrapped = match (&known, digest) {
-        (Some((text, _)), _) if request.command.script == ScriptUse::Text => cx.recorder.wrap_script(text),
+        (Some((text, _)), Some(digest)) if request.command.script == ScriptUse::Text => {
+            if !cx.recorder.checked.contains(&digest) {
+                batch.push_words(&[words[0], &recorder::syntax_check(text), b"0"]);
+                skipped += 1;
+            }
+            cx.recorder.wrap_script(text)
+        }
         (Some((text, wrapped)), Some(digest)) => {
             if cx.recorder.loaded.insert(digest) {
                 batch.push_words(&[b"SCRIPT", b"LOAD", &cx.recorder.wrap_script(text)]);
