@@ -270,13 +270,18 @@ impl Client {
     }
 
     fn fill(&mut self) -> std::io::Result<()> {
-        let len = self.inbox.len();
-        self.inbox.resize(len + (len - self.start).clamp(1 << 16, 1 << 20), 0);
-        let read = match &mut self.edges {
-            Some(edges) => edges.read(&self.stream, &mut self.inbox[len..]),
-            None => self.stream.read(&mut self.inbox[len..]),
-        };
-        self.inbox.truncate(len + *read.as_ref().unwrap_or(&0));
+        thread_local! {
+            // An unoptimized `resize` of the inbox would take ten times as long as a request.
+            static BUFFER: std::cell::RefCell<Vec<u8>> = vec![0; 1 << 20].into();
+        }
+        let read = BUFFER.with_borrow_mut(|buffer| {
+            let buffer = &mut buffer[..(self.inbox.len() - self.start).clamp(1 << 16, 1 << 20)];
+            let read = match &mut self.edges {
+                Some(edges) => edges.read(&self.stream, buffer),
+                None => self.stream.read(buffer),
+            };
+            read.inspect(|count| self.inbox.extend_from_slice(&buffer[..*count]))
+        });
         match read? {
             0 => Err(ErrorKind::UnexpectedEof.into()),
             _ => Ok(()),
