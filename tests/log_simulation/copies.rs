@@ -79,3 +79,21 @@ fn rebuild_under_load(line: impl Fn(usize, usize) -> String) {
     world.run(2000);
     assert!(world.is_settled(true));
 }
+
+#[test]
+fn a_key_comes_from_the_replica_that_a_comparison_has_chosen() {
+    let (mut world, leader, follower) = start(0);
+    world.nodes.iter_mut().for_each(|node| node.dump_millis = 0);
+    let (source, millis) = (3 - leader - follower, world.wall_millis(0));
+    for (at, node) in world.nodes.iter_mut().enumerate() {
+        node.datastore.ask(&[b"SET", b"odd", at.to_string().as_bytes()], millis);
+    }
+    // The writer's periodic work comes before the question.
+    world.kill(source, true);
+    world.run(500);
+    writer(&mut world, follower).copy(NodeId(source as u64 + 1), &[b"odd"[..].into()]);
+    world.run(300);
+    world.start(source);
+    world.run(1500);
+    assert_eq!(world.nodes[follower].datastore.ask(&[b"GET", b"odd"], millis), [source.to_string()]);
+}

@@ -150,7 +150,8 @@ fn new_owners_wait_for_the_previous_ones_that_are_down() {
 fn the_previous_owner_keeps_its_keys_until_the_new_one_has_them() {
     let kept = |without| {
         WITHOUT.set(without);
-        let mut world = start(&[&[0], &[0], &[0]]);
+        // As a fifth voter the new owner needs no keys, so its vote does not keep the previous owner.
+        let mut world = start(&[&[0], &[0], &[0], &[0]]);
         fill(&mut world);
         world.nodes[1].is_datastore_up = false;
         world.join(0, vec![HALF]);

@@ -26,6 +26,8 @@ pub struct Doubt {
     pub since: Moment,
     /// The replicas that have no better value.
     pub lacking: SmallVec<[NodeId; 2]>,
+    /// Until this time only this replica is asked, because a comparison has chosen it.
+    source: Option<(NodeId, Moment)>,
     /// False for the keys of a rebuild, which starts again after a restart.
     pub is_recorded: bool,
     /// This replica has written the key meanwhile, in effects without a probe. So the key needs an image after its copy.
@@ -36,6 +38,13 @@ pub struct Doubt {
     pub is_urgent: bool,
     /// Since when no other replica is known to have a better value.
     pub unanswered_since: Option<Moment>,
+}
+
+impl Doubt {
+    /// Returns true if that replica may have a better value.
+    pub fn may_ask(&self, id: NodeId, now: Moment) -> bool {
+        !self.lacking.contains(&id) && self.source.is_none_or(|(source, until)| source == id || until <= now)
+    }
 }
 
 #[derive(Clone, Default)]
@@ -92,6 +101,10 @@ impl Doubts {
         self.keys.get_mut(key).into_iter().for_each(|doubt| doubt.is_urgent = true);
     }
 
+    pub fn set_source(&mut self, key: &[u8], source: NodeId, until: Moment) {
+        self.keys.get_mut(key).into_iter().for_each(|doubt| doubt.source = Some((source, until)));
+    }
+
     pub fn lacking_mut(&mut self, key: &[u8]) -> Option<&mut SmallVec<[NodeId; 2]>> {
         self.keys.get_mut(key).map(|doubt| &mut doubt.lacking)
     }
@@ -128,6 +141,7 @@ impl Doubts {
                 trouble,
                 since: now,
                 lacking: SmallVec::new(),
+                source: None,
                 is_recorded,
                 is_written: false,
                 is_spoiled: false,

@@ -294,6 +294,7 @@ mod tests {
         Stat::dnode_client_in_queue,
         Stat::dnode_client_in_queue_bytes,
         Stat::peer_ejects,
+        Stat::fill_bytes_received,
     ];
 
     /// Collects the sources outside this directory. Test modules are left out: reading a stat in a test does not count

@@ -30,6 +30,8 @@ const KEYS_MAX: usize = 500;
 const GIVE_WAY: Duration = Duration::from_secs(1);
 /// A question to another replica is given up after this time.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The source of a comparison is binding for longer than the comparison waits. After that it keeps its hint, and tries again.
+const SOURCE_TIME: Duration = Duration::from_secs(4);
 /// The dump of a large key may take so long.
 const DUMP_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -108,9 +110,7 @@ impl Replica {
     /// A comparison has found that another replica has the right value of this key.
     pub fn copy_from(&mut self, source: NodeId, key: &[u8], cx: &mut Context) {
         self.raise(key, Trouble::Lacks, cx);
-        if let Some(lacking) = self.doubts.lacking_mut(key) {
-            *lacking = cx.others().map(|member| member.id).filter(|id| *id != source).collect();
-        }
+        self.doubts.set_source(key, source, cx.now + SOURCE_TIME);
     }
 
     pub fn wants(&self, key: &[u8]) -> bool {
@@ -155,7 +155,7 @@ impl Replica {
             let wanted = self
                 .doubts
                 .iter()
-                .filter(|(_, doubt)| doubt.trouble != Trouble::Differs && !doubt.lacking.contains(&source));
+                .filter(|(_, doubt)| doubt.trouble != Trouble::Differs && doubt.may_ask(source, cx.now));
             let keys: Vec<Bytes> = wanted.map(|(key, _)| key.clone()).take(copying.keys_max()).collect();
             if !keys.is_empty() {
                 let id = cx.random.u64(..);
