@@ -80,7 +80,6 @@ pub fn join(args: &Args) -> Result<()> {
     let datastores: Vec<Datastore> =
         (0..4).map(|_| Datastore::redis()).collect::<Option<_>>().context("redis-server is needed")?;
     for mut client in datastores[..3].iter().map(Datastore::client) {
-        // Otherwise Redis waits 5 seconds for more replicas.
         let script = "for n = ARGV[1], ARGV[1] + 9999 do redis.call('SET', 'key:' .. n, string.rep(redis.sha1hex(n), 3):sub(1, 100)) end";
         (0..keys).step_by(10_000).for_each(|first| _ = client.call(["EVAL", script, "0", &first.to_string()]));
     }

@@ -463,6 +463,7 @@ fn a_new_node_that_the_members_reject_is_not_ready_with_an_empty_datastore() {
         assert!(!is_ready(&new), "{}", new.log());
         new.try_stat("uptime") >= Some(5)
     });
+    assert!(new.get("/info").contains("check peer_tls"));
     trusted.line(&places[1]);
     until("it is ready", || is_ready(&new));
     assert_eq!(new.client().ask("GET k").text(), "v");

@@ -271,3 +271,24 @@ fn a_second_rack_joins_by_the_log_and_has_no_vote_until_it_has_its_range() {
         reader.ask("MGET a b c d").elements().iter().all(|one| one.text() == count.to_string())
     });
 }
+
+#[test]
+fn a_single_node_gets_two_racks_at_once_while_clients_count_and_wait() {
+    let Some(mut cluster) = Cluster::start(at_quorum(Shape::log(1, 1, 1)).line("enable_gossip: true")) else { return };
+    cluster.shape = cluster.shape.clone().line("fill_empty_datastore: true");
+    let mut waiters = ["BLPOP q 0", "XREAD BLOCK 0 STREAMS s $"].map(|line| {
+        let mut waiter = cluster.client(0);
+        waiter.send(&words(line));
+        waiter
+    });
+    until("both wait", || cluster.datastores()[0].ask("INFO clients").text().contains("blocked_clients:2"));
+    while_counting(&mut cluster, &[0], |cluster| {
+        (1..3).for_each(|rack| _ = add(cluster, (rack, 0), Datastore::redis().unwrap()));
+        until("all have the log", || cluster.members.iter().all(|member| state(&member.node) == "ready"));
+    });
+    for (waiter, line) in waiters.iter_mut().zip(["RPUSH q job", "XADD s * f job"]) {
+        assert!(!cluster.client(1).ask(line).is_error());
+        assert!(format!("{:?}", waiter.reply()).contains("job"), "{line}");
+    }
+    assert_eq!(until_placed(&cluster), 33);
+}

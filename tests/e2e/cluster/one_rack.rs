@@ -127,7 +127,7 @@ fn the_ring_survives_a_restart_of_all_nodes_with_their_old_files() {
 }
 
 #[test]
-fn a_client_that_blocked_at_a_single_node_is_released_when_a_second_one_joins() {
+fn a_client_that_blocked_at_the_only_node_keeps_waiting() {
     let Some(cluster) = Cluster::start(Shape::redis(1, 1, 1).line("enable_gossip: true")) else { return };
     set_keys(&cluster, 10);
     let mut blocked = cluster.client(0);
@@ -137,7 +137,8 @@ fn a_client_that_blocked_at_a_single_node_is_released_when_a_second_one_joins() 
         return;
     };
     until("it has joined", || new.node.try_stat("fills") == Some(1));
-    assert!(blocked.reply().is_error());
+    assert_eq!(cluster.client(0).ask("RPUSH q job"), Value::Integer(1));
+    assert_eq!(blocked.reply().elements()[1].text(), "job");
 }
 
 /// Sends `dyno_transfer` as a driver does, and returns the reply.

@@ -22,7 +22,7 @@ use informed::call_informed_members;
 
 /// A ring that has not changed for so long has all nodes that were started together.
 const RING_SETTLED: Duration = Duration::from_secs(2);
-/// A second rack waits so long for the log.
+/// A second rack waits so long for the log while all members are up.
 const LOG_TIMEOUT: Duration = Duration::from_secs(15);
 /// If all replicas join for so long, the one with the most keys gives up its join.
 const ALL_JOIN_MAX: Duration = Duration::from_secs(2);
@@ -74,15 +74,23 @@ impl MemberJobs {
 
     /// Lets a cluster with one complete rack change to the log. Returns true when the log has copied the range.
     fn joins_by_log(&self) -> bool {
-        let (mode, verifier, started) = (&self.cluster.shared().mode, self.cluster.verifier(), self.cluster.now());
+        let (mode, verifier, mut since) = (&self.cluster.shared().mode, self.cluster.verifier(), self.cluster.now());
         let is_always_plain = |node: &Node| {
             let replicates = verifier.replicates_at(&address_of(node));
             self.cluster.peer(node).has_links && matches!(replicates, None | Some(Replicates::Plain))
         };
-        let is_possible = || {
+        let mut is_possible = || {
             let topology = self.cluster.topology();
-            self.cluster.elapsed(started) < LOG_TIMEOUT
-                && self.cluster.gets_first_replicas(&topology)
+            let status = |peer| self.cluster.status(topology.node(peer).filter(|_| peer != PeerId::SELF)?);
+            let is_down = |peer| status(peer).is_some_and(|status| !status.has_links());
+            if self.cluster.gets_first_replicas(&topology) && topology.nodes().any(|(peer, _)| is_down(peer)) {
+                since = self.cluster.now();
+            }
+            // The file may name further new nodes that have not started yet.
+            let may_be_new =
+                |peer| is_down(peer) || status(peer).is_none_or(|status| status.state() == NodeState::Joining);
+            self.cluster.elapsed(since) < LOG_TIMEOUT
+                && (self.cluster.gets_first_replicas(&topology) || topology.has_one_copy_without(may_be_new))
                 && !topology.nodes().skip(1).any(|(_, node)| is_always_plain(node))
         };
         if !self.cluster.member_settings().may_have_log || !matches!(self.look_at_datastore(), Ok((false, true, _))) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use dynomite_base::lock;
 use dynomite_base::stats::render::{Section, Sections};
 use dynomite_log::{NodeId, PeerLag, Status};
+use dynomite_replication::Environment as _;
 use dynomite_ring::{Node, Place};
 use dynomite_state::Phase;
 use dynomite_state::identity::address_of;
@@ -52,7 +53,16 @@ impl Sections for ShownLog {
             ),
             Phase::Entering => "the cluster changes to the log".to_owned(),
             Phase::Undecided => "the node does not know yet whether the cluster has the log".to_owned(),
-            Phase::Log | Phase::Ending => status.obstacle.clone().unwrap_or_else(|| "ready".to_owned()),
+            Phase::Log | Phase::Ending => {
+                let rejecting =
+                    nodes.iter().find(|(_, node)| self.cluster.status(node).is_some_and(|peer| peer.rejects()));
+                match (status.obstacle.clone(), rejecting) {
+                    (Some(why), Some((id, _))) => {
+                        format!("{why}; {} runs and has no link: check peer_tls and peer_allow", name(id))
+                    }
+                    (why, _) => why.unwrap_or_else(|| "ready".to_owned()),
+                }
+            }
         };
         section.text("state", "ready, or why the log is not used, or why the datastore is not read", state);
         section.gauge("enabled", "1 while the node replicates by log", mode.has_log().into());

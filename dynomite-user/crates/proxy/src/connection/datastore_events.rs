@@ -337,7 +337,9 @@ impl<H: Host> Worker<H> {
         for index in 0..self.io.datastores.capacity() {
             let Some(client) = self.io.datastores.get(index).and_then(|datastore| datastore.owner) else { continue };
             let Some(replica) = self.io.replica_of(index) else {
-                if self.coordinator.was_blocked_alone(client) {
+                if self.coordinator.was_blocked_alone(client)
+                    && !self.coordinator.withdraw_alone(client, self.io.now, &mut self.io)
+                {
                     self.lose_datastore(index, Stat::server_err);
                 }
                 continue;

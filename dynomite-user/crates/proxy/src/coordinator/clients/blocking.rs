@@ -141,7 +141,13 @@ impl Coordinator {
             .filter(|state| state.phase == ClientPhase::Blocked);
         let entry = state.and_then(|state| self.flight.tickets.get(state.reply_queue.next_ticket()?));
         let Some(Work::Private(Private::Blocking(frame))) = entry.map(|entry| &entry.work) else { return false };
-        !self.is_served_alone(client) && request_of(frame).is_some_and(|request| may_block(&request))
+        // XREAD may stay at any owner.
+        let stays = |request: &Request<'_>| {
+            let is_owned = |key| snitch::near(&self.topology, self.token(key)).any(|one| one == PeerId::SELF);
+            request.command.replay().is_none() && request.keys().all(is_owned)
+        };
+        !self.is_served_alone(client)
+            && request_of(frame).is_some_and(|request| may_block(&request) && !stays(&request))
     }
 
     /// A peer's connection serves one of its clients from now on.

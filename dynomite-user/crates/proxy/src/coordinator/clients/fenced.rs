@@ -54,14 +54,18 @@ impl Coordinator {
         (!is_exec).then(|| self.refuse(client, request, &format!("Dynomite: {why}"), effects))
     }
 
-    /// Returns true if one of two replicas is being filled. It does not count toward a quorum, so the other one is enough.
+    /// Returns true if all replicas but one are being filled. They do not count toward a quorum, so that one is enough.
     pub(crate) fn fills_second_rack(&self, token: Token, kind: Kind, effects: &impl Effects) -> bool {
         let is_filled = |peer| match self.state_of(peer, effects) {
             NodeState::Joining | NodeState::WritesOnly => true,
             NodeState::Resuming => kind == Kind::Read,
             _ => false,
         };
-        self.topology.own_datacenter().racks.len() == 2 && snitch::near(&self.topology, token).any(is_filled)
+        match self.topology.own_datacenter().racks.len() {
+            1 => false,
+            2 => snitch::near(&self.topology, token).any(is_filled),
+            _ => self.topology.has_one_copy_without(|peer| self.state_of(peer, effects) == NodeState::Joining),
+        }
     }
 
     /// Returns true for a write that only other datacenters would execute, because all replicas in this one are being filled. Its client

@@ -309,7 +309,7 @@ impl Coordinator {
     /// Lets the datastore unblock a client that sends nothing more. Returns false if it must learn of the end from its
     /// connection. Then an element that it has just given to the client may be lost.
     pub(crate) fn unblock_ended(&mut self, client: ClientId, now: Moment, effects: &mut impl Effects) -> bool {
-        let is_served_alone = self.is_served_alone(client);
+        let is_served_alone = self.is_served_alone(client) || self.was_blocked_alone(client);
         let blocked_at = client_mut(&mut self.clients, client).and_then(|state| match is_served_alone {
             true => state.datastore_id.map(|id| (PeerId::SELF, id)),
             false => state.replica_id,

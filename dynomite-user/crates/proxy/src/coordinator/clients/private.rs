@@ -288,6 +288,11 @@ impl Coordinator {
             Work::Private(Private::Blocking(frame)) => {
                 let frame = std::mem::take(frame);
                 if let ReplyTo::Client(position) = reply_to
+                    && self.is_withdrawn(position.client, reply.frame)
+                {
+                    return self.take_back(ticket, &frame, now, effects);
+                }
+                if let ReplyTo::Client(position) = reply_to
                     && !self.end_wait(position.client, ticket, &frame, reply, now, effects)
                 {
                     return;

@@ -1,4 +1,5 @@
-//! Clients that wait for an element or watch keys while the node changes between the log and plain replication.
+//! Clients that wait for an element or watch keys while the node changes between the log and plain replication, or gets its
+//! first peer.
 //!
 //! A waiting command is taken back, and is passed to the coordinator again with the rest of its time. A transaction whose keys
 //! were watched in the other mode fails, as if one of them had changed.
@@ -18,13 +19,17 @@ use crate::coordinator::{Admission, Coordinator};
 
 /// CLIENT UNBLOCK is repeated so often, because it may overtake the command that it ends.
 const UNBLOCK_PERIOD: Duration = Duration::from_millis(20);
+/// A datastore may deny that command.
+const UNBLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the position of a blocking command's time among its words, and the milliseconds of its unit.
 fn time_of(request: &Request<'_>) -> Option<(usize, f64)> {
     match request.command.keys {
         Keys::Streams => {
-            let block = request.arguments().skip(4).position(|word| word.eq_ignore_ascii_case(b"block"))?;
-            Some((4 + block + 1, 1.0))
+            // The names of a group and a consumer are no options.
+            let first = if request.command.replay().is_some() { 4 } else { 1 };
+            let block = request.arguments().skip(first).position(|word| word.eq_ignore_ascii_case(b"block"))?;
+            Some((first + block + 1, 1.0))
         }
         Keys::Counted { .. } => Some((1, 1000.0)),
         _ => Some((request.args as usize - 1, 1000.0)),
@@ -74,6 +79,22 @@ impl Coordinator {
         count
     }
 
+    /// Ends a wait that began while this node was the only one. Returns false if only closing its connection can do that.
+    pub(crate) fn withdraw_alone(&mut self, client: ClientId, now: Moment, effects: &mut impl Effects) -> bool {
+        let since = client_mut(&mut self.clients, client).and_then(|state| state.withdrawn_at).unwrap_or(now);
+        let is_asked = now.since(since) < UNBLOCK_TIMEOUT && self.unblock_ended(client, now, effects);
+        client_mut(&mut self.clients, client)
+            .into_iter()
+            .for_each(|state| state.withdrawn_at = is_asked.then_some(since));
+        is_asked
+    }
+
+    /// Returns true if this reply to a blocking command is the result of its withdrawal.
+    pub(crate) fn is_withdrawn(&mut self, client: ClientId, reply: &[u8]) -> bool {
+        let was_asked = client_mut(&mut self.clients, client).and_then(|state| state.withdrawn_at.take()).is_some();
+        was_asked && matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n") && !self.has_ended(client)
+    }
+
     /// The wait of this ticket was ended by the node and has taken nothing, so the client gets no reply yet.
     pub(crate) fn take_back(&mut self, ticket: Ticket, frame: &[u8], now: Moment, effects: &mut impl Effects) {
         let (Some(entry), Some(request)) = (self.flight.tickets.close(ticket), request_of(frame)) else { return };
@@ -117,6 +138,7 @@ mod tests {
         };
         for (line, rest) in [
             ("blpop a b 5", "blpop a b 3.5"),
+            ("xread block 2000 streams s 0", "xread block 500 streams s 0"),
             ("blpop a 0", "blpop a 0"),
             ("blmpop 1 1 a left", "blmpop 0.002 1 a left"),
             (

@@ -276,9 +276,7 @@ impl Coordinator {
         let mut reply = reply;
         if led.is_blocking {
             let (client, frame) = (led.client, self.buffers.copy_of(&led.frame));
-            let is_withdrawn =
-                client_mut(&mut self.clients, client).and_then(|state| state.withdrawn_at.take()).is_some();
-            if is_withdrawn && matches!(reply.frame, b"*-1\r\n" | b"$-1\r\n") && !self.has_ended(client) {
+            if self.is_withdrawn(client, reply.frame) {
                 return self.take_back(parent, &frame, now, effects);
             }
             if led_mut(&mut self.flight.tickets, parent).is_some_and(|led| led.is_transaction) {
