@@ -58,7 +58,8 @@ pub fn judge(members: &[MemberRow]) -> api::Check {
     balance(&reports, &mut found);
     let versions: BTreeSet<&str> = reports.iter().map(|(_, report)| report.figures.version.as_str()).collect();
     if versions.len() > 1 {
-        let versions = Vec::from_iter(versions).join(", ");
+        let versions =
+            versions.into_iter().map(|one| if one.is_empty() { "unknown" } else { one }).collect::<Vec<_>>().join(", ");
         found.warning("cluster", format!("the nodes have the versions {versions}"), "finish the upgrade");
     }
     found.0.sort_by_key(|finding| finding.level != "problem");

@@ -117,6 +117,7 @@ impl Follower {
                 greeting: self.io.greeting.clone(),
                 boot,
                 alone_time,
+                has_only_copy: switch::has_only_copy(cluster),
                 ..self.to_plain.settings.clone()
             },
             id: id_of(cluster.shown().own()),

@@ -292,3 +292,22 @@ fn a_single_node_gets_two_racks_at_once_while_clients_count_and_wait() {
     }
     assert_eq!(until_placed(&cluster), 33);
 }
+
+#[test]
+fn the_only_complete_replica_loses_its_log_and_repeats_no_decision() {
+    let shape = at_quorum(Shape::log(1, 1, 1)).line("enable_gossip: true").line("heal_keys_per_second: 400");
+    let Some(mut cluster) = Cluster::start(shape) else { return };
+    super::join::set_keys(&cluster, 1000);
+    cluster.shape = cluster.shape.clone().line("fill_empty_datastore: true");
+    let new = add(&mut cluster, (1, 0), Datastore::redis().unwrap());
+    until("it copies", || new.try_stat("keys_copied") > Some(10));
+    let (seed, old) = (format!("- {}", cluster.members[1].place.seed()), &mut cluster.members[0].node);
+    assert_eq!(old.client().ask("INCR n"), Value::Integer(1));
+    old.kill();
+    old.settings.lines.retain(|line| !line.starts_with("dyn_seeds"));
+    old.settings.lines.extend(["dyn_seeds:".to_owned(), seed]);
+    old.restart();
+    cluster.until_led();
+    assert_eq!(cluster.client(0).ask("INCR n"), Value::Integer(2));
+    assert_eq!(until_placed(&cluster), 1001);
+}

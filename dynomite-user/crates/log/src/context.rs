@@ -38,6 +38,8 @@ pub struct Settings {
     pub alone_time: Duration,
     /// The keys that datastores had before the log may become the data of a new cluster.
     pub adopts_keys: bool,
+    /// The log begins in a plain cluster in which only the rack of this node has data.
+    pub has_only_copy: bool,
     /// Identifies the boot of the host. Records that were not synced may be lost after another boot.
     pub boot: String,
 }
@@ -53,6 +55,7 @@ impl Default for Settings {
             retention: Duration::from_secs(3),
             alone_time: Duration::from_secs(2),
             adopts_keys: true,
+            has_only_copy: false,
             boot: String::new(),
         }
     }

@@ -49,10 +49,11 @@ pub struct Switch<'a> {
     failure: Option<(String, Moment, Duration)>,
 }
 
-/// Returns true if this node comes first among all.
-fn is_first(topology: &Topology) -> bool {
+/// Returns true if this node comes first among those with data.
+fn is_first(cluster: &Cluster, topology: &Topology) -> bool {
     let place = |node: &Node| (node.datacenter.clone(), node.rack.clone(), node.tokens.iter().min().copied());
-    topology.nodes().all(|(_, node)| place(topology.own()) <= place(node))
+    let mut with_data = topology.nodes().skip(1).filter(|(_, node)| cluster.peer(node).is_normal);
+    cluster.control.node.state() == NodeState::Normal && with_data.all(|(_, node)| place(topology.own()) <= place(node))
 }
 
 /// Returns true for the nodes of the first rack, which together have each key once.
@@ -111,7 +112,7 @@ impl<'a> Switch<'a> {
         let (cluster, topology) = (self.chooser.cluster, self.chooser.cluster.topology());
         let ready = self.examine(&topology);
         let waits = self.failure.as_ref().filter(|(_, next, _)| cluster.now() < *next).map(|(why, ..)| why.clone());
-        let drives = ready.is_ok() && waits.is_none() && is_first(&topology);
+        let drives = ready.is_ok() && waits.is_none() && is_first(cluster, &topology);
         cluster.shared().mode.set_offer(ready.and_then(|ready| waits.map_or(Ok(ready), Err)));
         if drives && let Err(why) = self.to_plain.jobs.switch_to_log() {
             tracing::debug!("the cluster does not change to the log yet: {why}");
@@ -243,6 +244,11 @@ pub fn enters_with_data(cluster: &Cluster) -> bool {
     shared.mode.phase() == Phase::Entering && shared.node.state() == NodeState::Normal
 }
 
+/// Returns true if, in addition, all other replicas join. The log then begins without them.
+pub fn has_only_copy(cluster: &Cluster) -> bool {
+    enters_with_data(cluster) && cluster.shared().mode.tolerance() == Tolerance::Any
+}
+
 /// Connects to the database of the log's keys, and returns their names.
 fn own_database(cluster: &Cluster) -> io::Result<(Conversation, [String; 2])> {
     let (mut datastore, settings) = (cluster.datastore()?, settings_of(&cluster.config));
@@ -257,7 +263,7 @@ pub fn await_leader(log: &ShownLog) {
     let is_ready = |status: &dynomite_log::Status| status.obstacle.is_none() && status.leader.is_some();
     let has_links = || cluster.topology().nodes().skip(1).all(|(_, node)| cluster.peer(node).has_links);
     while !is_ready(&lock(&log.status)) {
-        if cluster.elapsed(started) >= LEADER_TIMEOUT || !has_links() {
+        if cluster.elapsed(started) >= LEADER_TIMEOUT || !has_links() && !has_only_copy(cluster) {
             return cluster.shared().mode.object(|| "not all replicas have begun the log".to_owned(), cluster.now());
         }
         cluster.sleep(POLL);

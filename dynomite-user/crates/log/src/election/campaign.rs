@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Base, Election, Role};
 use crate::context::Context;
 use crate::entry::{Term, Voter};
-use crate::message::{Content, Message};
+use crate::message::Message;
 use crate::position::{GENERATION, NodeId, Origin};
 use crate::rules::Rule;
 use crate::store::Store;
@@ -81,16 +81,17 @@ impl Election {
             return;
         }
         campaign.grants.insert(voter.0, voter.1);
-        let mut granters: Vec<Voter> = campaign.grants.iter().map(|(id, origin)| Voter(*id, *origin)).collect();
+        let granters: Vec<Voter> = campaign.grants.iter().map(|(id, origin)| Voter(*id, *origin)).collect();
         let has_majority = 2 * self.voters().iter().filter(|voter| granters.iter().any(|one| voter.is(*one))).count()
             > self.voters().len();
         // The report of a replica names the holders that it knows, and so makes them a part of the group.
         let has_granted =
             |id| granters.iter().any(|voter| voter.0 == id) && (id == cx.id || cx.peers.last_report(id).is_some());
-        // After plain replication, a replica without the first marker is one that joins. It votes when it has the keys.
-        let follows_plain = store.logged().iter().map(|(origin, _)| origin).eq([GENERATION]);
-        let content = |id| cx.peers.last_report(id).filter(|_| follows_plain).map(|report| report.content);
-        let is_unanimous = cx.members.group().all(|id| has_granted(id) && content(id) != Some(Content::Unknown));
+        // The other replicas are new, and none of them can win without this one. They vote when they have the keys.
+        let is_founder = cx.settings.has_only_copy
+            && self.voters().is_empty()
+            && store.logged().iter().map(|(origin, _)| origin).eq([GENERATION]);
+        let is_unanimous = is_founder || cx.members.group().all(has_granted);
         if !has_majority && !is_unanimous {
             return;
         }
@@ -100,7 +101,6 @@ impl Election {
         if has_majority {
             return self.lead(None, store, cx);
         }
-        granters.retain(|voter| matches!(content(voter.0), None | Some(Content::Whole)));
         // No other replica can win without this one's grant, so its proposed decisions can no longer become void.
         self.commit_to(u64::MAX, store, cx);
         self.base = Base { stream: Origin(cx.random.u64(1..)), term: self.base.term, voters: Vec::new() };

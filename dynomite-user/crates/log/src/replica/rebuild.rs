@@ -12,7 +12,7 @@ use super::{Connection, Replica};
 use crate::context::Context;
 use crate::doubts::Trouble;
 use crate::effect::FUNCTIONS;
-use crate::marker::Marker;
+use crate::marker::{Executed, Marker};
 use crate::message::{Content, Message};
 use crate::position::{NodeId, Origin, Vector};
 use crate::rules::Rule;
@@ -253,7 +253,16 @@ impl Replica {
             );
             // An entry that no log has stands for these keys. So every other replica sees that it needs a rebuild.
             let mut floor = Vector::of(Origin(cx.random.u64(1..)), 1);
-            self.rebuild.found.iter().for_each(|marker| floor.join(&marker.applied));
+            if let Some(marker) = &self.rebuild.found {
+                // A former leader's datastore also has its last decisions, which other logs would deliver again.
+                let is_void =
+                    |last: Executed| self.store.get(last.stream, last.number).is_some_and(|one| !last.includes(one));
+                floor.join(&if marker.executed.is_some_and(is_void) {
+                    marker.applied.clone()
+                } else {
+                    marker.reached()
+                });
+            }
             if floor.get(self.election.origin) > self.store.logged().get(self.election.origin) {
                 self.renew_incarnation(cx);
             }

@@ -469,6 +469,11 @@ fn heal(
     lacks_sources: &mut Option<Moment>,
 ) -> Result<(), String> {
     let is_rebuild = wanted.repair == Some(ComparisonJob::Rebuild);
+    if is_rebuild && environment.awaits_c_nodes() {
+        tracing::info!(
+            "the copy waits for the C nodes to connect, for up to server_retry_timeout or two gossip rounds"
+        );
+    }
     while is_rebuild && environment.awaits_c_nodes() && environment.shared().may_heal() {
         environment.sleep(UNSURE_PAUSE);
     }
