@@ -480,8 +480,11 @@ fn a_key_that_cannot_be_copied_is_named_and_does_not_block_others() {
 }
 
 #[test]
-fn a_rebuild_that_leaves_a_key_out_has_failed() {
-    let Some(cluster) = Cluster::start(Shape::redis(1, 2, 1).line("compare_percent: 0")) else { return };
+fn a_rebuild_or_a_join_that_leaves_a_key_out_has_failed() {
+    let Some(cluster) = Cluster::start(Shape::redis(1, 2, 1).line("compare_percent: 0").line("enable_gossip: true"))
+    else {
+        return;
+    };
     let (node, mut datastores) = (&cluster.members[0].node, cluster.datastores());
     datastores[0].ask("CONFIG SET proto-max-bulk-len 1mb");
     datastores[1].ask("CONFIG SET rdbcompression no");
@@ -490,6 +493,9 @@ fn a_rebuild_that_leaves_a_key_out_has_failed() {
     node.post("/v1/rebuild");
     until("the rebuild has failed", || node.get("/v1/jobs").contains("\"failed\""));
     assert_eq!(datastores[0].ask("EXISTS small large"), Value::Integer(1));
+    node.post("/v1/join");
+    super::join::until_job(node, "join", "failed");
+    assert!(node.log().contains("this node may miss data"), "{}", node.log());
 }
 
 #[test]

@@ -311,3 +311,22 @@ fn the_only_complete_replica_loses_its_log_and_repeats_no_decision() {
     assert_eq!(cluster.client(0).ask("INCR n"), Value::Integer(2));
     assert_eq!(until_placed(&cluster), 1001);
 }
+
+#[test]
+fn a_node_of_the_second_rack_waits_for_its_only_source() {
+    let Some(mut cluster) = Cluster::start(Shape::log(1, 1, 2).line("enable_gossip: true")) else { return };
+    fill(&cluster);
+    cluster.shape = cluster.shape.clone().line("fill_empty_datastore: true");
+    cluster.members[1].node.kill();
+    for token in [0, 1].map(|old| cluster.members[old].place.token) {
+        add(&mut cluster, (1, token), Datastore::redis().unwrap());
+    }
+    until("it has run for longer than a node looks for keys", || {
+        let new = &cluster.members[3].node;
+        assert_eq!(new.get("/state/get_state"), "State: JOINING\n", "{}", new.log());
+        new.stat("uptime") >= 7
+    });
+    cluster.members[1].node.restart();
+    cluster.until_led();
+    assert_eq!(until_placed(&cluster), 200);
+}

@@ -10,7 +10,7 @@ use dynomite_base::Stat;
 use dynomite_protocol::resp::info_fields::{keys_in, value_of};
 use dynomite_ring::{Node, NodeState, PeerId, Place};
 use dynomite_state::identity::address_of;
-use dynomite_state::{JobKind, MissingData, Phase, Replicates};
+use dynomite_state::{JobKind, JobPhase, MissingData, Phase, Replicates};
 
 use crate::conversation::Conversation;
 use crate::environment::Environment;
@@ -79,6 +79,7 @@ impl MemberJobs {
             let replicates = verifier.replicates_at(&address_of(node));
             self.cluster.peer(node).has_links && matches!(replicates, None | Some(Replicates::Plain))
         };
+        let mut suited_at = since;
         let mut is_possible = || {
             let topology = self.cluster.topology();
             let status = |peer| self.cluster.status(topology.node(peer).filter(|_| peer != PeerId::SELF)?);
@@ -89,8 +90,12 @@ impl MemberJobs {
             // The file may name further new nodes that have not started yet.
             let may_be_new =
                 |peer| is_down(peer) || status(peer).is_none_or(|status| status.state() == NodeState::Joining);
+            if self.cluster.gets_first_replicas(&topology) || topology.has_one_copy_without(may_be_new) {
+                suited_at = self.cluster.now();
+            }
+            // The state of a node that starts is unknown for a moment.
             self.cluster.elapsed(since) < LOG_TIMEOUT
-                && (self.cluster.gets_first_replicas(&topology) || topology.has_one_copy_without(may_be_new))
+                && self.cluster.elapsed(suited_at) < RING_SETTLED
                 && !topology.nodes().skip(1).any(|(_, node)| is_always_plain(node))
         };
         if !self.cluster.member_settings().may_have_log || !matches!(self.look_at_datastore(), Ok((false, true, _))) {
@@ -168,7 +173,10 @@ impl MemberJobs {
             }
             self.cluster.sleep(PERIOD / 4);
         }
-        shared.node.state().is_complete() && !shared.lacks(MissingData::Keys)
+        // The healer's job fails if it leaves a key out.
+        let mut since_join = shared.jobs.all().into_iter().rev().take_while(|job| job.kind != JobKind::Fill);
+        let has_failed = since_join.any(|job| job.phase == JobPhase::Failed);
+        shared.node.state().is_complete() && !shared.lacks(MissingData::Keys) && !has_failed
     }
 
     /// Returns true if all other replicas wait for a source too, and this datastore has the most keys.

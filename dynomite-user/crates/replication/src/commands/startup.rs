@@ -171,6 +171,13 @@ impl MemberJobs {
                 false if knows_members && !answers.is_empty() && !answers.contains(&None) => {
                     return KeyLocation::Nowhere;
                 }
+                // The replica is down, and the other nodes of its rack show that the cluster has data.
+                false
+                    if self.cluster.gets_first_replicas(&topology)
+                        && topology.nodes().skip(1).any(|(peer, _)| is_empty(peer) == Some(false)) =>
+                {
+                    return KeyLocation::AtReplicas;
+                }
                 false if is_late => {
                     tracing::warn!(
                         "no replica of this datastore was found within {SOURCES_TIMEOUT:?}: it stays empty until one answers"
