@@ -194,7 +194,7 @@ fn replicated(args: &Args, title: &str, shape: &Shape) -> Result<()> {
     Ok(())
 }
 
-fn datastores(count: usize) -> Option<Vec<Datastore>> {
+pub fn datastores(count: usize) -> Option<Vec<Datastore>> {
     (0..count).map(|_| Datastore::redis()).collect()
 }
 
@@ -209,7 +209,7 @@ fn start(args: &Args, shape: &Shape, datastores: &[Datastore], places: &mut Vec<
 }
 
 /// Returns the settings of one of our nodes, with the program and the lines that the command line names.
-fn ours(args: &Args, mut settings: NodeOptions) -> NodeOptions {
+pub fn ours(args: &Args, mut settings: NodeOptions) -> NodeOptions {
     if let Some(program) = &args.dynomite {
         (settings.program, settings.has_default_replication) = (absolute(program), true);
     }
@@ -217,7 +217,7 @@ fn ours(args: &Args, mut settings: NodeOptions) -> NodeOptions {
 }
 
 /// Starts one cluster and returns its first node. `adjust` gets the number and the settings of each node.
-fn start_cluster(
+pub fn start_cluster(
     name: &'static str,
     shape: &Shape,
     datastores: &[Datastore],

@@ -2,6 +2,7 @@
 
 mod absence;
 mod backup;
+mod bullmq;
 mod cluster;
 mod distance;
 mod encryption;
@@ -53,6 +54,9 @@ pub struct Args {
     /// The daemon to measure; it is built if not given
     #[arg(long, value_name = "PATH", value_parser = program)]
     dynomite: Option<PathBuf>,
+    /// The daemon of an earlier release, which `bullmq` measures instead of plain replication
+    #[arg(long, value_name = "PATH", value_parser = program)]
+    release: Option<PathBuf>,
     /// Only a few short measurements, for a first impression during development
     #[arg(long)]
     quick: bool,
@@ -126,6 +130,8 @@ enum Benchmark {
     Instructions,
     /// Nodes that must ask other nodes: forwarding, and three racks
     Cluster,
+    /// The jobs of BullMQ in three racks, with the log and without it
+    Bullmq,
     /// The node with and without the fast path in the kernel
     Kernel,
     /// Clients on the node's own kernel, with and without the local route
@@ -158,11 +164,13 @@ fn main() -> Result<()> {
     let args = Args::parse();
     ensure!(args.part.is_empty() || matches!(args.what, Benchmark::Cluster), "only `cluster` takes --part");
     ensure!(args.keys.is_none() || matches!(args.what, Benchmark::Backup), "only `backup` takes --keys");
+    ensure!(args.release.is_none() || matches!(args.what, Benchmark::Bullmq), "only `bullmq` takes --release");
     match args.what {
         Benchmark::Node => node::run(&args),
         Benchmark::Proxies => proxies::run(&args),
         Benchmark::Instructions => instructions::run(&args),
         Benchmark::Cluster => cluster::run(&args),
+        Benchmark::Bullmq => bullmq::run(&args),
         Benchmark::Kernel => kernel::run(&args),
         Benchmark::Local => local::run(&args),
         Benchmark::Tools => tools::run(&args),

@@ -14,6 +14,9 @@ pub struct Args {
 
 pub fn run(args: Args) -> Result<()> {
     setup::bring(setup::BENCH)?;
+    if args.rest.first().is_some_and(|word| word == "bullmq") {
+        setup::bring_clients();
+    }
     let daemon = build::daemon("release")?;
     let mut command = shell::cargo();
     command.args(["run", "--quiet", "--profile", "quick", "--package", "dynomite-tests", "--bin", "bench", "--"]);
