@@ -22,6 +22,7 @@ mod operation;
 mod order;
 mod page;
 mod private;
+mod references;
 mod session;
 mod stateful;
 mod stats;

@@ -290,7 +290,7 @@ impl GuardMonitor {
             }
         };
         all("guard_packets", "packets to our ports", |count| count.tally.times);
-        all("guard_bytes", "bytes of the segments and replies with this verdict", |count| count.tally.bytes);
+        all("guard_bytes", "bytes of these packets", |count| count.tally.bytes);
     }
 
     fn verdict(&self, rejects: bool) -> &'static str {

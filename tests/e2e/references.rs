@@ -1,0 +1,106 @@
+//! Generates the pages of `docs/reference`, and checks that they are current.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::process::Command;
+
+use dynomite_base::stats::metrics::{MetricsFormat, metrics};
+use dynomite_base::stats::render::{NodeIdentity, ProcessStats};
+use dynomite_base::{Histogram, Registry, Stat};
+use dynomite_tests::need::skip;
+use dynomite_tests::node::dynomite;
+use dynomite_tests::{Client, Cluster, Datastore, Kind, Lan, Node, NodeOptions, Shape, until};
+
+use crate::manual::file;
+
+/// Compares a generated page with the file, after writing it if `cargo xtask docs` asks for that.
+#[track_caller]
+fn check_fresh(page: &str, text: &str) {
+    if std::env::var_os("DYNOMITE_DOCS").is_some_and(|wish| wish == "write") {
+        fs::write(file(page), text).expect(page);
+    }
+    assert!(fs::read_to_string(file(page)).expect(page) == text, "{page} is outdated: run `cargo xtask docs`\n{text}");
+}
+
+#[test]
+fn the_admin_reference_is_fresh() {
+    let commands = Command::new(dynomite()).arg("admin").output().expect("the daemon runs");
+    let commands = String::from_utf8_lossy(&[commands.stdout, commands.stderr].concat()).into_owned();
+    let routes = Node::start(NodeOptions::embedded(Kind::Redis)).get("/help");
+    assert!(commands.contains("leave <now|force>") && routes.contains("/v1/leave"), "{commands}\n{routes}");
+    let page = format!(
+        "# Admin reference\n\n`cargo xtask docs` generates this page. [Administration](../admin.md) explains the use.\n\n\
+         ## Commands\n\n```\n{}\n```\n\n## HTTP routes\n\n```\n{}\n```\n",
+        commands.trim(),
+        routes.trim()
+    );
+    check_fresh("docs/reference/admin.md", &page);
+}
+
+/// Returns a row with the type and the description of each metric in a scrape whose name has this prefix.
+fn describe(scrape: &str, prefix: &str) -> BTreeMap<String, String> {
+    let lines: Vec<&str> = scrape.lines().collect();
+    let row = |pair: &[&str]| {
+        let (name, help) = pair[0].strip_prefix("# HELP ")?.split_once(' ')?;
+        let (kind, help) = (pair[1].rsplit(' ').next()?, help.replace('|', "\\|"));
+        name.starts_with(prefix).then(|| (name.to_owned(), format!("| `{name}` | {kind} | {help} |\n")))
+    };
+    lines.windows(2).filter_map(row).collect()
+}
+
+/// Sends a request again and again until the node has all of these metrics. Returns that scrape.
+fn scrape_with(node: &Node, request: &str, names: &[&str]) -> String {
+    let (mut client, mut scrape) = (node.client(), String::new());
+    until("the node has the metrics", || {
+        (0..20).for_each(|_| _ = client.ask(request));
+        scrape = node.get("/metrics");
+        names.iter().all(|name| scrape.contains(&format!("# HELP dynomite_{name} ")))
+    });
+    scrape
+}
+
+/// Scrapes a node with the fast path, the local route and the guard. `None`: this machine cannot run them, which is reported.
+fn scrape_with_kernel() -> Option<String> {
+    let lan = Lan::new(2)?;
+    let (host, netns) = lan.machines()[0].clone();
+    let datastore = Datastore::start_at(Kind::Redis, &[], host, Some(netns))?;
+    let kernel = "kernel: {mode: auto, shortcut: true, local_clients: auto, interface: [eth0]}";
+    let node = Node::start(NodeOptions { host, ..NodeOptions::before(&datastore) }.line(kernel).line(CURRENT_NAMES));
+    if node.stat("route_on") == 0 {
+        skip("the fast path is not available");
+        return None;
+    }
+    // The guard sees only packets of other hosts.
+    lan.machines()[1].1.within(|| Client::connect(node.address()).ask("PING"));
+    Some(scrape_with(&node, "GET key", &["kernel_events_total", "kernel_verdicts_total", "kernel_guard_packets_total"]))
+}
+
+const CURRENT_NAMES: &str = "legacy_metrics: false";
+
+#[test]
+fn the_metrics_reference_is_fresh() {
+    // A metric of the tables appears with its first event.
+    let registry = Registry::new(1);
+    Stat::ALL.iter().for_each(|stat| registry.worker(0).bump(*stat));
+    Histogram::ALL.iter().for_each(|histogram| registry.worker(0).record(*histogram, 1));
+    let (identity, process) = (NodeIdentity::default(), ProcessStats::default());
+    let mut rows = describe(&metrics(&registry, &identity, &process, &[], MetricsFormat::Text, false), "");
+    // The other metrics exist only in a running node.
+    let Some(mut cluster) = Cluster::start(Shape::embedded(1, 2, 1).line(CURRENT_NAMES)) else { return };
+    rows.extend(describe(&cluster.members[0].node.get("/metrics"), ""));
+    cluster.members[1].node.kill();
+    let scrape = scrape_with(&cluster.members[0].node, "SET key value", &["hints_recorded_total", "hints_pending"]);
+    rows.extend(describe(&scrape, "dynomite_hints_"));
+    let Some(cluster) = Cluster::start(Shape::log(1, 2, 1).line(CURRENT_NAMES)) else { return };
+    cluster.until_led();
+    rows.extend(describe(&cluster.members[0].node.get("/metrics"), "dynomite_log_"));
+    let Some(scrape) = scrape_with_kernel() else { return };
+    rows.extend(describe(&scrape, "dynomite_kernel_"));
+    let page = format!(
+        "# Metrics reference\n\n`cargo xtask docs` generates this page. [Monitoring](../monitoring.md) explains the use.\n\n\
+         A few counters of rare events are not listed. `/metrics` describes each of them from its first event on.\n\n\
+         | metric | type | meaning |\n|---|---|---|\n{}",
+        rows.into_values().collect::<String>()
+    );
+    check_fresh("docs/reference/metrics.md", &page);
+}
