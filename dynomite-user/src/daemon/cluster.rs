@@ -275,7 +275,7 @@ impl Cluster {
             // Workers would take a new member for NORMAL until its state is set, and count it toward a quorum.
             for (id, node) in topology.nodes().skip(1).filter(|_| is_changed) {
                 if self.peer_registry.find(&node.host, node.port).is_none() {
-                    self.peer_registry.status_of(node).set_state(gossip.gaining.state(id, membership.record(id).state));
+                    self.peer_registry.status_of(node).set_state(gossip.gaining.state(id, membership.state_of(id)));
                 }
             }
             if is_changed && publish(&*self, &topology).await {
@@ -311,9 +311,8 @@ impl Cluster {
     fn set_peer_states<'m>(&self, membership: &'m Membership, gossip: &Gossip) -> Vec<(&'m Node, Arc<PeerStatus>)> {
         let set = |(id, node): (PeerId, &'m Node)| {
             let peer = self.peer_registry.find(&node.host, node.port)?;
-            let record = membership.record(id);
-            peer.set_state(gossip.gaining.state(id, record.state));
-            *lock(&peer.release) = record.release;
+            peer.set_state(gossip.gaining.state(id, membership.state_of(id)));
+            *lock(&peer.release) = membership.record(id).release;
             Some((node, peer))
         };
         membership.topology().nodes().skip(1).filter_map(set).collect()

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dynomite_ring::HashKind;
-use dynomite_tests::cluster::{Member, Placement};
+use dynomite_tests::cluster::{Member, Placement, settings};
 use dynomite_tests::peer::{EXECUTE, message};
 use dynomite_tests::resp::words;
-use dynomite_tests::{Client, Cluster, Datastore, Host, Shape, Value, until};
+use dynomite_tests::{Client, Cluster, Datastore, Host, Node, Shape, Value, until};
 
 use super::log_choice::{add, gossiping, start, state, while_counting};
 
@@ -328,5 +328,26 @@ fn a_node_of_the_second_rack_waits_for_its_only_source() {
     });
     cluster.members[1].node.restart();
     cluster.until_led();
+    assert_eq!(until_placed(&cluster), 200);
+}
+
+#[test]
+fn a_node_of_the_second_rack_has_no_vote_before_its_start() {
+    let Some(mut cluster) = Cluster::start(at_quorum(Shape::log(1, 1, 1)).line("enable_gossip: true")) else { return };
+    fill(&cluster);
+    let shape = cluster.shape.clone().line("fill_empty_datastore: true");
+    let new = [1, 2, 3].map(|part| Placement { host: Host::fresh(), datacenter: 0, rack: 1, token: part * QUARTER });
+    let all = [&[cluster.members[0].place.clone()], &new[..]].concat();
+    let start = |place: &Placement| {
+        let datastore = Datastore::redis();
+        let node = Node::start_unchecked(settings(&shape, place, &all, datastore.as_ref()));
+        Member { place: place.clone(), node, datastore }
+    };
+    cluster.members.extend(new[..2].iter().map(start));
+    let (old, mut client) = (&cluster.members[0].node, cluster.client(0));
+    until("the two new nodes have named the third one", || old.stat("peers_up") + old.stat("peers_down") == 3);
+    (0..200).for_each(|key| assert_eq!(client.ask(&format!("INCR k{key}")), Value::Integer(key + 1)));
+    cluster.members.push(start(&new[2]));
+    until("all have the log", || cluster.members.iter().all(|member| member.node.try_stat("ready") == Some(1)));
     assert_eq!(until_placed(&cluster), 200);
 }

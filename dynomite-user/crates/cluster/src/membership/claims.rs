@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use dynomite_ring::{NODES_MAX, Node, NodeState, Token};
+use dynomite_ring::{NODES_MAX, Node, NodeState, PeerId, Token};
 
 use super::{
     Announcement, ClaimRefusal, MemberOrigin, Membership, Observed, PeerRecord, address, entry, is_in_rack_of,
@@ -153,6 +153,18 @@ impl Membership {
         let members = self.topology.nodes().skip(1).map(|(_, member)| member);
         self.to_ask.extend(members.filter(|member| observed.can_be_asked(member)).take(WITNESSES_ASKED).cloned());
         self.review_claims(now, observed)
+    }
+
+    /// Returns the state by which workers route. The nodes of a new rack name each other, so one of them can be a member
+    /// before any node has heard it. It joins like the others, and must not count toward a quorum.
+    pub fn state_of(&self, peer: PeerId) -> NodeState {
+        let record = self.record(peer);
+        let is_hearsay = record.stamp == 0 && record.source == MemberOrigin::Gossip;
+        let Some(node) = self.topology.node(peer).filter(|_| is_hearsay) else { return record.state };
+        let rack = self.topology.nodes().filter(|(_, other)| is_in_rack_of(node, other));
+        let mut heard = rack.map(|(id, _)| self.record(id)).filter(|other| other.stamp != 0).peekable();
+        let is_new_rack = heard.peek().is_some() && heard.all(|other| other.state == NodeState::Joining);
+        if is_new_rack { NodeState::Joining } else { record.state }
     }
 
     /// Returns true while nodes of the first table have not been tried.
