@@ -3,12 +3,13 @@
 
 use std::ffi::OsString;
 use std::process::Command;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
 use crate::ebpf::{self, Fresh};
-use crate::{build, dependencies, lint, shell, test};
+use crate::{build, dependencies, kernels, lint, shell, test};
 
 #[derive(clap::Args)]
 pub struct Args {}
@@ -47,16 +48,18 @@ const APPS: &[&str] = &["apps", "bullmq", "celery-db1", "django-redis", "semapho
 /// The daemon that was just tested, as a package.
 const PACKAGES: &[&str] = &["dist", "--profile=dev", "--check", "--strict"];
 
-/// The commands that follow the checks of the sources. Each is a process of its own, because it must be built with the
-/// kernel object that was just built.
-const COMMANDS: &[&[&str]] = &[
-    &["test", "--all", "--strict"],
+/// The commands that follow the tests and leave the processors idle for much of their time.
+const WAITING: &[&[&str]] = &[
     APPS,
     &["fuzz", "--quick"],
     &["faults", "--sample"],
     &["faults", "--option", "replication=plain", "racing-writes", "no-fault"],
     &["upgrade"],
     PACKAGES,
+];
+
+/// The commands that need optimized programs.
+const OPTIMIZED: &[&[&str]] = &[
     &["sim", "--seeds", "45", "--commit-seeds", "15"],
     &["sim", "--changes", "--seeds", "40", "--commit-seeds", "10"],
     &["sim", "log", "--seeds", "300"],
@@ -89,9 +92,15 @@ pub fn run(_: Args) -> Result<()> {
     step(&mut done, "lint", || lint::run(lint::Args::default()).map(|()| String::new()));
     step(&mut done, "dependencies", dependencies::check);
     step(&mut done, "ebpf", || fresh_object(&mut variables));
-    for command in COMMANDS {
-        step(&mut done, command[0], || xtask(command, &variables));
-    }
+    let mut run_all = |commands: &[&[&'static str]]| {
+        commands.iter().for_each(|command| step(&mut done, command[0], || xtask(command, &variables)));
+    };
+    run_all(&[&["test", "--all", "--strict"]]);
+    thread::scope(|scope| {
+        scope.spawn(|| build_while_idle(&variables));
+        run_all(WAITING);
+    });
+    run_all(OPTIMIZED);
     step(&mut done, "no features", || without_features(variables));
     println!("\n== all");
     for (name, time, result) in &done {
@@ -130,6 +139,14 @@ fn fresh_object(variables: &mut Variables) -> Result<String> {
     Ok(words)
 }
 
+/// Builds the programs of `OPTIMIZED` with the CPU time that nothing else wants. Those commands build what is missing, and
+/// report any error.
+fn build_while_idle(variables: &Variables) {
+    let mut command = shell::program("chrt");
+    command.args(["--idle", "0"]).arg(shell::cargo().get_program()).args(kernels::BUILD).arg("--quiet");
+    let _ = shell::run(command.envs(variables.iter().cloned()));
+}
+
 /// Lints, builds and tries the daemon without its default features, as `cargo xtask run` builds it.
 fn without_features(mut variables: Variables) -> Result<String> {
     shell::run(build::demo_command("clippy", &[]).args(["--", "-D", "warnings"]))?;
@@ -143,6 +160,7 @@ fn seed_of_commit() -> Option<u64> {
     u64::from_str_radix(String::from_utf8(output.stdout).ok()?.get(..12)?, 16).ok()
 }
 
+/// Runs a command in a process of its own, because it must be built with the kernel object that was just built.
 fn xtask(words: &[&str], variables: &Variables) -> Result<String> {
     let mut command = Command::new(std::env::current_exe().context("a program knows its own path")?);
     shell::run(command.args(words).envs(variables.iter().cloned())).map(|()| String::new())
