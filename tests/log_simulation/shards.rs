@@ -5,28 +5,28 @@ use dynomite_tests::resp::words;
 
 use crate::world::World;
 
-const HALF: u32 = 1 << 31;
+pub const HALF: u32 = 1 << 31;
 
 /// Returns racks with these tokens, one for each node, and with a spare node.
-fn start(racks: &[&[u32]]) -> World {
+pub fn start(racks: &[&[u32]]) -> World {
     let mut rack = racks.iter().map(|tokens| tokens.iter().map(|token| vec![*token]).chain([Vec::new()]).collect());
     let mut world = World::with_tokens(fastrand::Rng::with_seed(1), &[racks.len()], |_| rack.next().unwrap());
     world.run(4000);
     world
 }
 
-fn ask(world: &mut World, at: usize, client: usize, lines: &str) -> String {
+pub fn ask(world: &mut World, at: usize, client: usize, lines: &str) -> String {
     world.send(at, client, &lines.split(';').flat_map(words).collect::<Vec<u8>>());
     world.run(500);
     replies(world, client)
 }
 
-fn replies(world: &mut World, client: usize) -> String {
+pub fn replies(world: &mut World, client: usize) -> String {
     let own = world.replies.extract_if(.., |(one, _)| *one == client);
     String::from_utf8(own.flat_map(|(_, bytes)| bytes).collect()).unwrap()
 }
 
-fn fill(world: &mut World) {
+pub fn fill(world: &mut World) {
     let pairs: Vec<String> = (0..40).map(|key| format!("k{key} {key}")).collect();
     assert_eq!(ask(world, 0, 0, &format!("MSET {}", pairs.join(" "))), "+OK\r\n");
 }

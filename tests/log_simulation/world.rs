@@ -155,6 +155,13 @@ impl World {
         node.files.retain(|_, _| keeps_synced);
     }
 
+    /// The files lose what was not synced, and nothing shows that: the host has not restarted.
+    #[cfg(test)]
+    pub fn cut_files(&mut self, at: usize) {
+        self.lose_files(at, true);
+        self.nodes[at].boot -= 1;
+    }
+
     /// Ends the connection to the datastore. Batches on their way may be executed all the same.
     pub fn disconnect(&mut self, at: usize) {
         let (millis, node) = (self.wall_millis(at), &mut self.nodes[at]);

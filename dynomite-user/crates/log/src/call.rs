@@ -14,6 +14,9 @@ pub use crate::effect::forms::needs_leader;
 /// The reply to a blocking command whose wait ends with the log. The command has taken nothing.
 pub const ENDED: &[u8] = b"-ERR Dynomite: the cluster has changed to plain replication; send the command again\r\n";
 
+/// Every call has passed its deadline after this time.
+pub(crate) const CALL_LIFETIME: Duration = Duration::from_secs(600);
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Level {
     #[default]

@@ -34,6 +34,8 @@ pub struct Doubt {
     pub is_written: bool,
     /// Effects were applied on top of the wrong value, so it may contain one write twice.
     pub is_spoiled: bool,
+    /// The key has expired here before an extension to this deadline, in milliseconds. 0 stands for no such extension.
+    pub extended_to: u64,
     /// Its image is due at once.
     pub is_urgent: bool,
     /// Since when no other replica is known to have a better value.
@@ -89,11 +91,23 @@ impl Doubts {
         &self.refused
     }
 
+    pub fn set_refused(&mut self, key: &[u8]) {
+        self.refused.extend(self.keys.get_key_value(key).map(|(key, _)| key.clone()));
+    }
+
+    /// Notes a new deadline of a key. `is_late`: its previous one has passed.
+    pub fn note_extension(&mut self, key: &[u8], deadline: u64, is_late: bool) {
+        if let Some(doubt) = self.keys.get_mut(key).filter(|doubt| is_late || doubt.extended_to != 0) {
+            doubt.extended_to = deadline;
+        }
+    }
+
+    /// The key has got a value that does not depend on its previous one.
     #[inline]
-    pub fn set_refused(&mut self, key: &[u8], is_refused: bool) {
-        match is_refused {
-            true => self.refused.extend(self.keys.get_key_value(key).map(|(key, _)| key.clone())),
-            false => _ = self.refused.remove(key),
+    pub fn note_overwrite(&mut self, key: &[u8]) {
+        if let Some(doubt) = self.keys.get_mut(key) {
+            doubt.extended_to = 0;
+            self.refused.remove(key);
         }
     }
 
@@ -145,6 +159,7 @@ impl Doubts {
                 is_recorded,
                 is_written: false,
                 is_spoiled: false,
+                extended_to: 0,
                 is_urgent: false,
                 unanswered_since: None,
             };

@@ -139,7 +139,9 @@ impl History {
         let class = class_of(kind);
         let conflicts = |other: usize| other != class as usize || class == Class::Other;
         let is_unordered = class != Class::Deadline && (1..7).any(|other| conflicts(other) && is_later(other));
-        merged.differs = is_unordered && Rule::Doubt.holds() || has_expired;
+        // A key loses its deadline with its last element, unless a concurrent effect has added another one before.
+        let may_inherit_deadline = effect.head.probe == ABSENT && self.deadline.is_some();
+        merged.differs = is_unordered && Rule::Doubt.holds() || has_expired || may_inherit_deadline;
         let Some(changes) = self.changes.as_ref().filter(|_| is_later(class as usize)) else {
             merged.effects.push(effect);
             return merged;
@@ -167,12 +169,16 @@ impl History {
     }
 }
 
+/// Returns true if a probe has found a deadline that may have passed at this time, by the clock of another datastore.
+pub fn may_have_expired(probe: i64, millis: u64) -> bool {
+    const SKEW_MILLIS: u64 = 1000;
+    u64::try_from(probe).is_ok_and(|deadline| deadline <= millis + SKEW_MILLIS)
+}
+
 /// Compares what this replica has found under a key with what the origin of an effect found.
 pub fn judge_probe(here: i64, there: i64, setting: Setting) -> Option<Trouble> {
-    /// A key whose deadline is at most this far behind an entry's stamp may have expired at the origin.
-    const SKEW_MILLIS: u64 = 1000;
     let has_deadlines = setting.has_deadlines || here >= 0 || there >= 0;
-    let has_expired_there = there == ABSENT && here >= 0 && here as u64 <= setting.millis + SKEW_MILLIS;
+    let has_expired_there = there == ABSENT && may_have_expired(here, setting.millis);
     if here.min(0) == there.min(0) || here == UNPROBED || !Rule::Probe.holds() {
         None
     } else if setting.is_concurrent && !has_deadlines {

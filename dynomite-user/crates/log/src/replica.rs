@@ -119,6 +119,8 @@ pub struct Replica {
     /// `Flight::written` of a decision that the datastore has not answered, until the next leader is told.
     unanswered: Vec<u8>,
     suspects: Option<void::Suspects>,
+    /// When a value that may contain a void write has last stayed, because no replica had a clean one.
+    kept_void_at: Option<Moment>,
     seal: Seal,
     /// A flush waits for a list of all keys, and the list that the last batch has made.
     needs_listing: bool,

@@ -230,9 +230,10 @@ impl Election {
         let mut voters: smallvec::SmallVec<[Voter; 8]> = self.voters().iter().map(with_new_id).collect();
         let owners = || cx.members.near().filter(|member| member.is_owner).map(|member| member.id);
         let has_keys = |id| id == cx.id || cx.peers.report(id, cx.now).is_some_and(|one| one.content == Content::Whole);
-        // A holder votes until an owner has taken its place, and while it may have to lead.
-        let is_spare =
-            |id| voters.len() > owners().count() && !cx.members.is_owner(id) && id != cx.id && owners().any(has_keys);
+        let copies = |id| cx.peers.last_report(id).is_some_and(|one| one.content != Content::Whole);
+        // A holder votes until a complete owner has taken its place, and while it may have to lead.
+        let has_successor = voters.len() > owners().count() && owners().any(has_keys) && !owners().any(copies);
+        let is_spare = |id| has_successor && !cx.members.is_owner(id) && id != cx.id;
         let is_gone = |voter: &Voter| {
             !cx.members.is_replica(voter.0) || is_spare(voter.0) || origin_of(voter.0).is_some_and(|one| one != voter.1)
         };

@@ -18,7 +18,7 @@ use crate::effect::forms::is_repeated_change;
 use crate::effect::streams::reads_next_entries;
 use crate::effect::{ABSENT, Effect, FUNCTIONS, Kind, UNPROBED, integer};
 use crate::entry::Entry;
-use crate::merge::{History, Merged, Setting, judge_probe};
+use crate::merge::{History, Merged, Setting, judge_probe, may_have_expired};
 use crate::position::Vector;
 use crate::rules::Rule;
 
@@ -38,6 +38,8 @@ pub enum Step {
         key: Bytes,
         there: i64,
         setting: Setting,
+        /// The deadline that the effect sets, if it changes nothing else.
+        extension: Option<u64>,
     },
     Effect {
         key: Bytes,
@@ -80,6 +82,7 @@ impl Replica {
                     break;
                 }
                 flight.batch.reserve(entry.effects.len(), 0);
+                flight.applies_decisions |= entry.origin == self.election.base.stream;
                 self.plan_entry(&entry, flight, cx);
             }
             flight.applied.set(entry.origin, entry.number);
@@ -166,13 +169,15 @@ impl Replica {
             if effect.head.kind == Kind::FieldProbe {
                 if learned::has_field_deadlines() {
                     flight.batch.push(&effect.command);
-                    flight.steps.push(Step::Probe { key: key.clone(), there: effect.head.probe, setting });
+                    let there = effect.head.probe;
+                    flight.steps.push(Step::Probe { key: key.clone(), there, setting, extension: None });
                 }
                 continue;
             }
             if effect.head.probe != UNPROBED {
                 flight.batch.push_words(&[b"PEXPIRETIME", bare]);
-                flight.steps.push(Step::Probe { key: key.clone(), there: effect.head.probe, setting });
+                let extension = (effect.head.kind == Kind::Deadline).then(|| effect.head.deadline.unwrap_or(u64::MAX));
+                flight.steps.push(Step::Probe { key: key.clone(), there: effect.head.probe, setting, extension });
             }
             if setting.is_concurrent && reads_next_entries(&effect.command) {
                 // The next effect names the entries. Only the group's count of its reads may differ then.
@@ -287,23 +292,26 @@ impl Replica {
             let is_error = matches!(reply, [b'-', ..] | [b'*', b'1', b'\r', b'\n', b'-', ..]);
             match step {
                 Step::Ignored => {}
-                Step::Probe { key, there, setting } => {
+                Step::Probe { key, there, setting, extension } => {
                     let reply = reply.strip_prefix(b"*1\r\n").unwrap_or(reply);
                     let trouble = judge_probe(integer(reply).unwrap_or(UNPROBED), *there, *setting);
                     // During a rebuild this replica's value is not as good as the origin's.
                     let trouble = trouble.map(|trouble| if self.is_whole { trouble } else { Trouble::Tainted });
                     trouble.into_iter().for_each(|trouble| self.raise(key, trouble, cx));
+                    if let Some(deadline) = *extension {
+                        self.doubts.note_extension(key, deadline, may_have_expired(*there, cx.wall_micros / 1000));
+                    }
                 }
                 // No conflict makes an overwrite fail.
                 Step::Restored { key, .. } | Step::Effect { key, overwrites: true, .. } if is_error => {
                     cx.counts.effects_failed += 1;
                     self.copying.on_refused(key, reply, cx.now);
                     self.raise(key, Trouble::Lacks, cx);
-                    self.doubts.set_refused(key, true);
+                    self.doubts.set_refused(key);
                 }
                 Step::Effect { key, is_concurrent, overwrites } => {
                     if *overwrites {
-                        self.doubts.set_refused(key, false);
+                        self.doubts.note_overwrite(key);
                     }
                     cx.waiters.touch(key);
                     // Another shard of this node may have changed the functions before.

@@ -43,6 +43,8 @@ pub struct Flight {
     pub jobs: Vec<Running>,
     /// The committed entries that the datastore has after the batch.
     pub applied: Vector,
+    /// The batch has decisions of an earlier leader. Only its replies show whether the datastore lacks their keys.
+    pub applies_decisions: bool,
     /// The term in which the leader decides the calls or images.
     pub term: Option<Term>,
     /// The number of the entry that the batch makes.
@@ -377,7 +379,7 @@ impl Replica {
         cx.counts.entries_made += 1;
         if !self.doubts.refused().is_empty() {
             let overwritten = Effects::of(&effects).filter(|effect| effect.head.kind == Kind::Overwrite);
-            overwritten.for_each(|effect| self.doubts.set_refused(&effect.key, false));
+            overwritten.for_each(|effect| self.doubts.note_overwrite(&effect.key));
         }
         let (micros, shard, mut seen) = (cx.next_stamp(), cx.tokens.id(), flight.applied.clone());
         let Some(term) = flight.term else {

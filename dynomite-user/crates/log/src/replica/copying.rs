@@ -243,6 +243,9 @@ impl Replica {
             }
         }
         for key in unanswerable {
+            if self.doubts.trouble(&key) == Some(Trouble::Tainted) {
+                self.kept_void_at = Some(cx.now);
+            }
             self.settle(&key, cx);
             self.raise(&key, Trouble::Differs, cx);
         }

@@ -19,7 +19,7 @@ use super::observe::{Observed, plan_command};
 use crate::batch::{Batch, Frames, each_request};
 use crate::call::{Call, Failure, Level, Replies, needs_leader};
 use crate::context::{Context, Event};
-use crate::doubts::Trouble;
+use crate::doubts::{Doubt, Trouble};
 use crate::effect::forms::{Form, write_flush};
 use crate::effect::{Effects, FUNCTIONS, Kind, Value, integer, move_into, name_in};
 use crate::entry::Term;
@@ -126,6 +126,7 @@ impl Replica {
         };
         self.election.is_established(&self.store)
             && flight.applied.get(self.election.base.stream) == self.election.committed(&self.store)
+            && !flight.applies_decisions
             && self.election.proposed.iter().all(is_executed)
             && self.doubts.count(Trouble::Tainted) == 0
     }
@@ -140,15 +141,11 @@ impl Replica {
                 cx.events.push(Event::Returned(job.task));
                 continue;
             }
-            if !cx.settings.databases.contains(job.call.database()) {
-                cx.events.push(Event::Done(job.task, Err(Failure::NoDatabase), Vector::default()));
+            if let Some(failure) = self.failure_of(&job, cx) {
+                cx.events.push(Event::Done(job.task, Err(failure), Vector::default()));
                 continue;
             }
             let is_late = cx.now.since(job.since) > PATIENCE;
-            if job.term.is_some() && self.needs_refused_key(&job.call) && !self.lacks_keys_of(&job.call, cx) {
-                cx.events.push(Event::Done(job.task, Err(Failure::KeyRefused), Vector::default()));
-                continue;
-            }
             let is_ready = (flight.jobs.is_empty() || job.term == flight.term)
                 && flight.batch.count() - first < COMMANDS_MAX
                 && (flight.batch.bytes() < BYTES_MAX || flight.jobs.is_empty())
@@ -173,6 +170,18 @@ impl Replica {
         }
     }
 
+    /// Returns why this replica must not execute a job.
+    fn failure_of(&self, job: &Job, cx: &Context) -> Option<Failure> {
+        if !cx.settings.databases.contains(job.call.database()) {
+            Some(Failure::NoDatabase)
+        } else if self.may_have_executed(&job.call, cx.now) {
+            Some(Failure::Unconfirmed)
+        } else {
+            let is_refused = job.term.is_some() && self.needs_refused_key(&job.call);
+            (is_refused && !self.lacks_keys_of(&job.call, cx)).then_some(Failure::KeyRefused)
+        }
+    }
+
     /// Such a key would seem to be missing or old. A client can still delete it.
     fn needs_refused_key(&self, call: &Call) -> bool {
         let (refused, mut needs_any) = (self.doubts.refused(), false);
@@ -184,11 +193,11 @@ impl Replica {
     }
 
     fn lacks_keys_of(&self, call: &Call, cx: &Context) -> bool {
-        let lacks = |key: &[u8]| {
-            self.doubts
-                .get(&call.database().name(key))
-                .is_some_and(|doubt| doubt.trouble != Trouble::Differs && cx.now.since(doubt.since) < PATIENCE)
+        let is_awaited = |doubt: &Doubt| {
+            let lives_elsewhere = cx.wall_micros / 1000 < doubt.extended_to;
+            doubt.trouble != Trouble::Differs && (cx.now.since(doubt.since) < PATIENCE || lives_elsewhere)
         };
+        let lacks = |key: &[u8]| self.doubts.get(&call.database().name(key)).is_some_and(is_awaited);
         let mut lacks_any = false;
         if self.doubts.wanted() > 0 {
             each_request(&call.frames, |request| lacks_any |= request.keys().any(lacks));

@@ -188,6 +188,7 @@ impl Replica {
             self.lose_wholeness("its datastore has lost data", cx);
         } else if !self.store.logged().includes(&before) {
             self.lose_wholeness("its datastore has writes that the log has lost", cx);
+            self.renew_incarnation(cx);
         } else if !before.includes(self.store.floor()) {
             self.lose_wholeness("its datastore has lost more writes than the log holds", cx);
         }

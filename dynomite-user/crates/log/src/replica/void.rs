@@ -4,9 +4,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use dynomite_base::Moment;
 
 use super::execute::written_keys;
 use super::{Connection, Replica};
+use crate::call::{CALL_LIFETIME, Call};
 use crate::context::Context;
 use crate::doubts::Trouble;
 use crate::effect::{Effects, Kind};
@@ -71,6 +73,11 @@ impl Replica {
             self.suspects = Some(Suspects { keys, searched: self.store.logged().clone(), has_more });
             written.clear();
         }
+    }
+
+    /// Returns true if the first attempt of a repeated write may count after all.
+    pub(super) fn may_have_executed(&self, call: &Call, now: Moment) -> bool {
+        call.is_repeated && call.has_writes && self.kept_void_at.is_some_and(|at| now.since(at) < CALL_LIFETIME)
     }
 
     /// Returns true if the datastore has no void write, or gets rid of it by this replica's own log. Otherwise a write that

@@ -2,16 +2,12 @@
 //! failed, and the call is still executed once.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use dynomite_base::Moment;
 
-use crate::call::Failure;
+use crate::call::{CALL_LIFETIME, Failure};
 use crate::message::{Message, Receipt};
 use crate::position::NodeId;
-
-/// A sender that was silent for this long is forgotten. Its calls have passed their deadlines, and its links are closed.
-const SILENCE_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Default)]
 struct Sender {
@@ -37,7 +33,7 @@ pub enum Arrival {
 impl Receipts {
     pub fn on_call(&mut self, from: NodeId, id: u64, receipt: Receipt, now: Moment) -> Arrival {
         if !self.senders.contains_key(&(from, receipt.sender)) {
-            self.senders.retain(|_, sender| now.since(sender.heard_at) < SILENCE_MAX);
+            self.senders.retain(|_, sender| now.since(sender.heard_at) < CALL_LIFETIME);
         }
         let sender = self.senders.entry((from, receipt.sender)).or_default();
         (sender.oldest, sender.heard_at) = (sender.oldest.max(receipt.oldest), now);
