@@ -11,7 +11,7 @@ use super::options::{self, OptionKind, OptionRow, Unset};
 use super::parse::variables::{self, LITERAL_TAG};
 use super::parse::{self, Scalar, YamlEntry, YamlNode};
 use super::problem::Problem;
-use super::{Config, GuardMode, HotKeysMode, LoadedConfig, Xdp, encryption, nodes, settings, users};
+use super::{Config, GuardMode, HotKeysMode, LoadedConfig, Replication, Xdp, encryption, nodes, settings, users};
 
 /// Options for which `null` is refused, because releases have read it as a text. Leaving one of these unset instead would
 /// remove a password or move the node to another place in the ring.
@@ -269,6 +269,10 @@ impl Checker {
         {
             let text = "directive \"fill_empty_datastore\" has no effect without Redis and \"enable_gossip: true\"";
             warnings.push(Problem::at(at, text.to_owned()));
+        }
+        if config.replication == Replication::Log {
+            let warn = |key| Some(Problem::at(line(key)?, format!("directive \"{key}\" has no effect with the log")));
+            warnings.extend(["hints_bytes_max", "hints_age_max", "compare_percent"].into_iter().filter_map(warn));
         }
         if let Some(advertise) = config.advertise.as_mut().filter(|advertise| advertise.port == 0) {
             advertise.port = config.dyn_listen.port;

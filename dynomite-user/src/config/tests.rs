@@ -448,6 +448,8 @@ fn warnings_name_what_has_no_effect() {
         "read_repairs_enabled: true",
         &["line 6: directive \"read_repairs_enabled\" has no effect below dc_quorum, for reads and for writes"],
     );
+    warned("replication: log\nhints_age_max: 1h", &["line 7: directive \"hints_age_max\" has no effect with the log"]);
+    warned("replication: auto\nhints_age_max: 1h", &[]);
     warned("enable_gossip: true\nfill_empty_datastore: true", &[]);
     warned(
         "fill_empty_datastore: true",
