@@ -26,7 +26,7 @@ use dynomite_proxy::connection::peers::member;
 use dynomite_replication::commands::SETTLED;
 use dynomite_replication::ranges::takes_writes;
 use dynomite_replication::{ClusterEnvironment, MemberSettings};
-use dynomite_ring::{NODES_MAX, Node, PeerId, Place, Release, Token, Topology};
+use dynomite_ring::{NODES_MAX, Node, NodeState, PeerId, Place, Release, Token, Topology};
 use dynomite_state::{Change, Control, GossipInbox, MissingData, PeerDirectory as _, PeerStatus, ReceivedGossip};
 use dynomite_tls::PeerTls;
 use tokio::sync::{Notify, mpsc};
@@ -241,6 +241,7 @@ impl Cluster {
             let is_changed = topology.epoch() != in_use;
             if is_changed {
                 self.dismiss_predecessors(&topology).await;
+                self.mark_departed(&topology);
             }
             let is_plain_change = is_changed && !self.keeps_log(&topology).await;
             let gaining = match is_plain_change && (is_settled || is_decided) && self.can_fetch(&topology) {
@@ -274,7 +275,7 @@ impl Cluster {
             }
             // Workers would take a new member for NORMAL until its state is set, and count it toward a quorum.
             for (id, node) in topology.nodes().skip(1).filter(|_| is_changed) {
-                if self.peer_registry.find(&node.host, node.port).is_none() {
+                if self.peer_registry.find(&node.host, node.port).is_none_or(|peer| peer.state() == NodeState::Left) {
                     self.peer_registry.status_of(node).set_state(gossip.gaining.state(id, membership.state_of(id)));
                 }
             }
@@ -305,6 +306,14 @@ impl Cluster {
                 self.end_discovery(&mut gossip, &membership, &first);
             }
         }
+    }
+
+    /// The log ends with the second rack, before the workers have the next ring. They must not wait for its votes meanwhile.
+    fn mark_departed(&self, next: &Topology) {
+        let shown = self.shown().clone();
+        let departed = shown.nodes().skip(1).filter(|(_, node)| next.find(&node.host, node.port).is_none());
+        let peers = departed.filter_map(|(_, node)| self.peer_registry.find(&node.host, node.port));
+        peers.filter(|_| next.has_one_copy()).for_each(|peer| peer.set_state(NodeState::Left));
     }
 
     /// Sets the states by which workers route. Returns the peers.

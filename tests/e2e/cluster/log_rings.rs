@@ -351,3 +351,13 @@ fn a_node_of_the_second_rack_has_no_vote_before_its_start() {
     until("all have the log", || cluster.members.iter().all(|member| member.node.try_stat("ready") == Some(1)));
     assert_eq!(until_placed(&cluster), 200);
 }
+
+#[test]
+fn the_second_rack_leaves_while_clients_count() {
+    let Some(mut cluster) = start(at_quorum(gossiping(2, 1))) else { return };
+    while_counting(&mut cluster, &[0, 0, 0], |cluster| {
+        let leaving = cluster.members.remove(1);
+        leaving.node.post("/v1/leave?when=now");
+        until("the rack has left", || cluster.members[0].node.log().contains("the cluster has 1 nodes now"));
+    });
+}

@@ -54,10 +54,11 @@ impl Coordinator {
         (!is_exec).then(|| self.refuse(client, request, &format!("Dynomite: {why}"), effects))
     }
 
-    /// Returns true if all replicas but one are being filled. They do not count toward a quorum, so that one is enough.
+    /// Returns true if all replicas but one are being filled, or have left. They do not count toward a quorum, so that one is enough.
     pub(crate) fn fills_second_rack(&self, token: Token, kind: Kind, effects: &impl Effects) -> bool {
         let is_filled = |peer| match self.state_of(peer, effects) {
             NodeState::Joining | NodeState::WritesOnly => true,
+            NodeState::Left => peer != PeerId::SELF,
             NodeState::Resuming => kind == Kind::Read,
             _ => false,
         };
