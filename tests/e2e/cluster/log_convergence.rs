@@ -3,23 +3,22 @@
 use std::process::Command;
 
 use dynomite_tests::need::need;
+use dynomite_tests::resp::request;
 use dynomite_tests::{Cluster, Shape, Value, until};
+use tempfile::TempDir;
 
 use super::log_choice::start;
 
-#[test]
-fn each_side_of_a_partition_keeps_exactly_its_pending_entries() {
-    let directory = tempfile::tempdir().unwrap();
-    let shape = Shape::log(2, 1, 1).line(&format!("hints_directory: {}", directory.path().display()));
-    let Some(mut cluster) = start(shape) else { return };
-    let ask = |cluster: &Cluster, at, line: &str| assert!(!cluster.client(at).ask(line).is_error(), "{line}");
-    ["own", "shared"].iter().for_each(|key| ask(&cluster, 0, &format!("XGROUP CREATE {key} g 0 MKSTREAM")));
-    (1..=3).for_each(|id| ask(&cluster, 0, &format!("XADD shared {id} f v")));
-    cluster.until_equal();
+/// Starts two datacenters of one node, whose logs are in this directory.
+fn two_datacenters(directory: &TempDir) -> Option<Cluster> {
+    start(Shape::log(2, 1, 1).line(&format!("hints_directory: {}", directory.path().display())))
+}
+
+/// Lets each of two nodes take writes while the other one is stopped, and waits until they are equal.
+fn write_in_turns(cluster: &mut Cluster, write: impl Fn(&Cluster, usize)) {
     cluster.members[1].node.stop();
     for at in [0, 1] {
-        ask(&cluster, at, "XADD own * f v");
-        ask(&cluster, at, &format!("XREADGROUP GROUP g c{at} COUNT 1 STREAMS own shared > >"));
+        write(cluster, at);
         if at == 0 {
             cluster.members[0].node.stop();
         }
@@ -28,10 +27,38 @@ fn each_side_of_a_partition_keeps_exactly_its_pending_entries() {
         until("the other side serves", || other.serves());
     }
     cluster.until_equal();
+}
+
+#[test]
+fn each_side_of_a_partition_keeps_exactly_its_pending_entries() {
+    let directory = tempfile::tempdir().unwrap();
+    let Some(mut cluster) = two_datacenters(&directory) else { return };
+    let ask = |cluster: &Cluster, at, line: &str| assert!(!cluster.client(at).ask(line).is_error(), "{line}");
+    ["own", "shared"].iter().for_each(|key| ask(&cluster, 0, &format!("XGROUP CREATE {key} g 0 MKSTREAM")));
+    (1..=3).for_each(|id| ask(&cluster, 0, &format!("XADD shared {id} f v")));
+    cluster.until_equal();
+    write_in_turns(&mut cluster, |cluster, at| {
+        ask(cluster, at, "XADD own * f v");
+        ask(cluster, at, &format!("XREADGROUP GROUP g c{at} COUNT 1 STREAMS own shared > >"));
+    });
     for mut datastore in cluster.datastores() {
         let pending = ["own", "shared"].map(|key| datastore.ask(&format!("XPENDING {key} g - + 9")).elements().len());
         assert_eq!(pending, [2, 1]);
     }
+}
+
+#[test]
+fn a_library_survives_an_earlier_flush_on_the_other_side() {
+    let directory = tempfile::tempdir().unwrap();
+    let Some(mut cluster) = two_datacenters(&directory) else { return };
+    let library = "#!lua name=l\nredis.register_function('f', function() return 7 end)";
+    write_in_turns(&mut cluster, |cluster, at| {
+        let change = [["FUNCTION", "FLUSH", "SYNC"], ["FUNCTION", "LOAD", library]][at];
+        assert!(!cluster.client(at).call(change).is_error());
+        assert_eq!(cluster.client(at).ask("INCR behind"), Value::Integer(1));
+    });
+    until("no key is in doubt", || cluster.members.iter().all(|member| member.node.stat("keys_in_doubt") == 0));
+    (0..2).for_each(|at| assert_eq!(cluster.client(at).ask("FCALL f 0"), Value::Integer(7), "node {at}"));
 }
 
 #[test]
@@ -104,4 +131,18 @@ fn writers_wait_only_once_for_a_replica_that_the_log_cannot_hold() {
     assert!(started.elapsed().as_secs() < 25, "{:?}", started.elapsed());
     cluster.members[2].node.restart();
     cluster.until_equal();
+}
+
+#[test]
+fn a_script_is_not_repeated_after_its_datastore_has_died() {
+    let shape = Shape::log(1, 3, 1).line("write_consistency: dc_quorum");
+    let Some(mut cluster) = start(shape) else { return };
+    let leader = cluster.until_led();
+    let (mut client, mut direct) = (cluster.client((leader + 1) % 3), cluster.datastores().swap_remove(leader));
+    assert_eq!(direct.ask("CONFIG SET busy-reply-threshold 1"), Value::ok());
+    client.send(&request(["EVAL", "redis.call('INCR', KEYS[1]) while true do end", "1", "n"]));
+    until("the script runs", || direct.ask("PING").is_error());
+    cluster.members[leader].datastore.as_mut().unwrap().kill();
+    assert!(client.reply().text().contains("Datastore refused connection"));
+    assert_eq!(client.ask("INCR n"), Value::Integer(1));
 }

@@ -185,9 +185,10 @@ impl Effect {
         Effect::new(self.head, self.database, command.into()).filter(|_| words.len() > 2)
     }
 
-    /// Returns the deadlines that the effect has found or sets.
+    /// Returns the deadlines that the effect has found or sets, also that of a field.
     pub fn deadlines(&self) -> impl Iterator<Item = u64> {
-        u64::try_from(self.head.probe).ok().into_iter().chain(self.head.deadline)
+        let of_field = (self.head.kind == Kind::Other).then(|| fields::deadline_in(&self.command)).flatten();
+        u64::try_from(self.head.probe).ok().into_iter().chain(self.head.deadline).chain(of_field)
     }
 }
 

@@ -151,6 +151,10 @@ impl History {
         let kept = effect.keeping(|element| !has_later(element, 0) || !Rule::Skip.holds());
         let Some(effect) = kept.filter(|_| class != Class::Deadline) else { return merged };
         merged.effects.push(effect.clone());
+        // A change of the functions overwrites a library or all of them, and has the same result when it is repeated.
+        if effect.key == FUNCTIONS {
+            merged.effects.extend(self.later(stamp, |later| Some(later.clone())));
+        }
         if matches!(kind, Kind::HashPut | Kind::HashDelete) && effect.elements().any(|field| has_later(field, 1)) {
             let is_overwritten = |field: &[u8]| effect.elements().any(|one| one == field);
             let redo = |later: &Effect| later.keeping(is_overwritten).filter(|_| later.head.kind == Kind::HashAdd);
@@ -260,5 +264,30 @@ impl Window {
         self.keys.clear();
         self.keys.shrink_to(1 << 16);
         (self.covered, self.flushed, self.effects) = Default::default();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::effect::Head;
+
+    fn extension(origin: u64, deadline: &str) -> (Entry, Effect) {
+        let mut effects = Vec::new();
+        let words = [&b"HPEXPIREAT"[..], b"key", deadline.as_bytes(), b"FIELDS", b"1", b"field"];
+        Head { probe: -1, ..Head::of(Kind::Other) }.write_words(&words, &mut effects);
+        let (seen, effects) = (Vector::default(), effects.into());
+        let entry =
+            Entry { origin: Origin(origin), number: 1, micros: origin, shard: 0, seen, decision: None, effects };
+        let effect = entry.effects().next().unwrap();
+        (entry, effect)
+    }
+
+    #[test]
+    fn a_later_extension_differs_if_a_concurrent_deadline_of_the_field_has_passed() {
+        let ((earlier, effect), (later, extended)) = (extension(2, "800"), extension(3, "800000"));
+        let mut history = History::default();
+        history.add(&earlier, &effect);
+        assert_eq!([799, 800].map(|now| history.merge(&later, extended.clone(), now).differs), [false, true]);
     }
 }

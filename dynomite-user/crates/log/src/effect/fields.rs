@@ -3,6 +3,7 @@
 //! Each datastore expires fields by itself, as it does keys. So an effect that depends on a field follows a probe of that field.
 
 use dynomite_protocol::Request;
+use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::head::canonical;
 use dynomite_protocol::resp::learned;
 use smallvec::SmallVec;
@@ -38,6 +39,13 @@ pub fn observed<'a>(form: Form, request: &Request<'a>) -> Fields<'a> {
 /// Passes the words of the command that reads the deadlines of these fields.
 pub fn with_reading(key: &[u8], fields: &[&[u8]], act: impl FnOnce(&[&[u8]])) {
     act(&[&[b"HPEXPIRETIME", key, b"FIELDS", fields.len().to_string().as_bytes()], fields].concat());
+}
+
+/// Returns the deadline that an effect gives a field.
+pub(super) fn deadline_in(command: &[u8]) -> Option<u64> {
+    let mut words = Arguments::of(command);
+    words.next().filter(|name| *name == b"HPEXPIREAT")?;
+    u64::try_from(canonical(words.nth(1)?)?).ok()
 }
 
 pub(super) fn write_probe(execution: &Execution<'_>, field: &[u8], found: i64, out: &mut Vec<u8>) {

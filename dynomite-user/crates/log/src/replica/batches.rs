@@ -82,7 +82,10 @@ impl Flight {
     fn abandon_jobs(&self, failure: Failure, cx: &mut Context) {
         let is_void = self.decides() && cx.has_other_copy();
         for job in self.jobs.iter().filter(|job| job.is_awaited) {
-            cx.events.push(match is_void || !job.has_writes() {
+            // A call that crashes one datastore would crash each one at which it is repeated.
+            let is_suspect =
+                failure == Failure::DatastoreLost && (job.job.call.has_scripts || job.job.call.is_repeated);
+            cx.events.push(match (is_void || !job.has_writes()) && !is_suspect {
                 true => Event::Voided(job.task()),
                 false => Event::Done(job.task(), Err(failure), Vector::default()),
             });

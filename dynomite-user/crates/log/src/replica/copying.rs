@@ -117,6 +117,17 @@ impl Replica {
         self.doubts.is_wanted(key)
     }
 
+    /// Returns true if a decision about this key must wait, because another replica may have a better value.
+    pub(super) fn awaits_copy(&self, key: &[u8], cx: &Context) -> bool {
+        let Some(doubt) = self.doubts.get(key).filter(|doubt| doubt.trouble != Trouble::Differs) else { return false };
+        let is_unanswered =
+            || cx.reachable().any(|(member, one)| one.content == Content::Whole && !doubt.lacking.contains(&member.id));
+        // A key that may only have been evicted is not recorded, and usually exists nowhere.
+        cx.now.since(doubt.since) < ANSWER_TIMEOUT
+            || cx.wall_micros / 1000 < doubt.extended_to
+            || doubt.is_recorded && !self.doubts.refused().contains(key) && is_unanswered()
+    }
+
     /// Asks one replica at a time for the keys that this one lacks.
     pub(super) fn ask_for_keys(&mut self, cx: &mut Context) {
         let copying = &mut self.copying;

@@ -19,7 +19,7 @@ use super::observe::{Observed, plan_command};
 use crate::batch::{Batch, Frames, each_request};
 use crate::call::{Call, Failure, Level, Replies, needs_leader};
 use crate::context::{Context, Event};
-use crate::doubts::{Doubt, Trouble};
+use crate::doubts::Trouble;
 use crate::effect::forms::{Form, write_flush};
 use crate::effect::{Effects, FUNCTIONS, Kind, Value, integer, move_into, name_in};
 use crate::entry::Term;
@@ -29,7 +29,7 @@ use crate::recorder;
 /// A batch takes no further call beyond these sizes.
 const COMMANDS_MAX: usize = 4096;
 const BYTES_MAX: usize = 8 << 20;
-/// A call waits so long for the entries that its client's node has applied, and a decision for a key that this replica lacks.
+/// A call waits so long for the entries that its client's node has applied.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// A call that this replica is to execute.
@@ -193,11 +193,7 @@ impl Replica {
     }
 
     fn lacks_keys_of(&self, call: &Call, cx: &Context) -> bool {
-        let is_awaited = |doubt: &Doubt| {
-            let lives_elsewhere = cx.wall_micros / 1000 < doubt.extended_to;
-            doubt.trouble != Trouble::Differs && (cx.now.since(doubt.since) < PATIENCE || lives_elsewhere)
-        };
-        let lacks = |key: &[u8]| self.doubts.get(&call.database().name(key)).is_some_and(is_awaited);
+        let lacks = |key: &[u8]| self.awaits_copy(&call.database().name(key), cx);
         let mut lacks_any = false;
         if self.doubts.wanted() > 0 {
             each_request(&call.frames, |request| lacks_any |= request.keys().any(lacks));

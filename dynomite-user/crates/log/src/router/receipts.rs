@@ -59,6 +59,11 @@ impl Receipts {
         }
     }
 
+    /// Returns the answers that a node may not have got.
+    pub fn answers(&self, to: NodeId) -> impl Iterator<Item = &Message> {
+        self.senders.range((to, 0)..=(to, u64::MAX)).flat_map(|(_, sender)| sender.answers.values().flatten())
+    }
+
     pub fn on_answer(&mut self, to: NodeId, id: u64, answer: &Message) {
         let senders = self.senders.range_mut((to, 0)..=(to, u64::MAX));
         senders.filter_map(|(_, sender)| sender.answers.get_mut(&id)).for_each(|kept| *kept = Some(answer.clone()));

@@ -159,6 +159,16 @@ impl Router {
         }
     }
 
+    /// Tells the other nodes that they may repeat the calls without an answer. So this must not overtake an answer: it takes no
+    /// relay, and follows a repetition of the answers that may have taken one.
+    pub fn say_goodbye(&self, cx: &mut Context) {
+        let linked = cx.peers.reporting().filter(|id| cx.peers.is_linked(*id) && self.is_quiet());
+        for id in linked.collect::<Vec<_>>() {
+            let messages = self.receipts.answers(id).cloned().chain([Message::Goodbye]);
+            messages.for_each(|message| cx.send_through(id, id, message));
+        }
+    }
+
     /// A process has ended without executing the calls that it has not answered. It cannot know that of its predecessor.
     fn on_goodbye(&mut self, node: NodeId, mut replica: Option<&mut Replica>, cx: &mut Context) {
         for number in self.sent_to(node) {

@@ -1,7 +1,7 @@
 //! Stops a writer, gives it another place in the ring, and gives up the log.
 
 use super::{Output, Writer};
-use crate::message::{Ending, Message};
+use crate::message::Ending;
 use crate::peers::Peers;
 use crate::position::NodeId;
 use crate::replica::{Left, Remainder};
@@ -29,11 +29,7 @@ impl Writer {
 
     /// Tells the other nodes that the links end. The caller then performs the output, closes all links, and calls `take_place`.
     pub fn say_goodbye(&mut self) {
-        self.each(|Shard { router, cx, .. }| {
-            for id in cx.peers.reporting().filter(|_| router.is_quiet()).collect::<Vec<_>>() {
-                cx.send(id, Message::Goodbye);
-            }
-        });
+        self.each(|Shard { router, cx, .. }| router.say_goodbye(cx));
     }
 
     /// Ends the replicas in order, and says goodbye.
