@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,8 +43,13 @@ pub fn node(config: &Config, seed: &Seed) -> Node {
 pub fn add_seeds(config: &mut Config, mut seeds: Vec<Seed>) {
     let known: BTreeSet<HostPort> = config.seeds.iter().map(Seed::address).collect();
     seeds.retain(|seed| !known.contains(&seed.address()));
-    let more = Config { seeds: [config.seeds.clone(), seeds].concat(), ..config.clone() };
-    if topology(&more).is_ok() {
+    let with = |seeds: &[Seed]| {
+        Some(Config { seeds: [&config.seeds, seeds].concat(), ..config.clone() }).filter(|more| topology(more).is_ok())
+    };
+    // Without any seed the node would take itself for the only rack, and so make the other nodes leave the log.
+    let without_wrong =
+        || with(&seeds.iter().filter(|seed| with(slice::from_ref(seed)).is_some()).cloned().collect::<Vec<_>>());
+    if let Some(more) = with(&seeds).or_else(without_wrong) {
         *config = more;
     }
 }

@@ -361,3 +361,25 @@ fn the_second_rack_leaves_while_clients_count() {
         until("the rack has left", || cluster.members[0].node.log().contains("the cluster has 1 nodes now"));
     });
 }
+
+#[test]
+fn a_replacement_whose_seed_file_has_its_old_token_keeps_the_cluster_on_the_log() {
+    let directory = tempfile::tempdir().unwrap();
+    let Some(mut cluster) = start(gossiping(3, 1)) else { return };
+    fill(&cluster);
+    let (path, mut places) =
+        (directory.path().join("seeds"), cluster.members.iter().map(|member| member.place.clone()));
+    let outdated = Placement { token: QUARTER, ..places.next().unwrap() };
+    std::fs::write(&path, places.chain([outdated]).map(|place| place.seed() + "\n").collect::<String>()).unwrap();
+    let Member { node, datastore, .. } = &mut cluster.members[0];
+    node.kill();
+    datastore.as_mut().unwrap().restart();
+    node.settings.lines.retain(|line| !line.starts_with("dyn_seeds") && !line.starts_with("- "));
+    node.settings
+        .lines
+        .extend(["dyn_seed_provider: file_provider".into(), format!("dyn_seed_file: {}", path.display())]);
+    node.restart();
+    cluster.until_led();
+    assert_eq!(until_placed(&cluster), 200);
+    assert_log_has_stayed(&cluster);
+}
