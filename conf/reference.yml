@@ -155,7 +155,7 @@ dyn_o_mite:
   # A node without saved state starts only when `dynomite admin check` passes at this host, or host:port of stats_listen. So new nodes join one at a time.
   # join_after: node2.example.com
 
-  # How long a memcached that joins gets the items that clients read, before it is read itself.
+  # How long a joining memcached gets copies of the items that clients read, before it serves reads.
   # 1 to 86400
   warm_seconds: 300
 
@@ -419,7 +419,7 @@ dyn_o_mite:
     # Bytes, 1 to 1048576
     value_max: 4kb
 
-    # A value is asked for again after this time at the latest. So old can it be if it was changed past this node and the datastore's report is late.
+    # The node reads a cached value again after this time. That limits how stale it is after a direct write to the datastore.
     # Milliseconds, 10 to 60000
     lease: 500ms
 

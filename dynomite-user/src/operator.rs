@@ -19,7 +19,7 @@ const ADMIN_TOKEN: &str = "DYNOMITE_ADMIN_TOKEN";
 
 /// Follows the list of commands, in the help and in the manual.
 pub const NOTES: &str = "--json prints the answer as JSON. With --wait, drain returns when the node has ended, and check when the cluster is healthy.\n\
-                         Exit codes: 0 done, 1 refused by the node or not healthy, 2 wrong command, argument or configuration, 3 no answer.";
+                         Exit codes: 0 done, 1 refused by the node, not healthy or unknown --option, 2 wrong command, argument or configuration, 3 no answer.";
 
 /// The node has refused the request, or could not execute it; or the cluster is not healthy.
 const REFUSED: u8 = 1;

@@ -101,7 +101,7 @@ fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
         (state, _) => found.problem(
             address,
             format!("its state is {state}"),
-            "follow `dynomite admin jobs` and the log of that node",
+            "follow `dynomite admin status` and the log lines of that node",
         ),
     }
     if let Some(lag) = member.lag.filter(|lag| *lag >= LAG_SECONDS) {

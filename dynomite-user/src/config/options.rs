@@ -154,7 +154,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "A node without saved state starts only when `dynomite admin check` passes at this host, or host:port of stats_listen. So new nodes join one at a time.",
                 |config, value| config.join_after = Some(advertised(value.text())?);
             "warm_seconds" Count(1, 86_400), Is("300"),
-                "How long a memcached that joins gets the items that clients read, before it is read itself.",
+                "How long a joining memcached gets copies of the items that clients read, before it serves reads.",
                 |config, value| config.warm_time = Duration::from_secs(value.number());
             "replication" Choice(Replication::NAMES), Is("auto"),
                 "log: replicas apply one log, so they converge and lose no acknowledged write. plain: a node sends each write to all replicas. auto: the log while the cluster has several racks and all nodes support it.",
@@ -408,7 +408,7 @@ pub const HOT_KEYS: &[OptionRow] = rows! {
         "Longer values are not kept.",
         |config, value| config.hot_keys.value_max = value.number();
     "lease" Millis(10, 60_000), Is("500ms"),
-        "A value is asked for again after this time at the latest. So old can it be if it was changed past this node and the datastore's report is late.",
+        "The node reads a cached value again after this time. That limits how stale it is after a direct write to the datastore.",
         |config, value| config.hot_keys.lease = value.millis();
 };
 

@@ -275,7 +275,7 @@ impl GuardMonitor {
         }
         for Interface { name, attached } in &*interfaces {
             let why = attached.as_ref().err().map(ToString::to_string);
-            section.text("guard_why", "why they are not", why.unwrap_or_default());
+            section.text("guard_why", "why packets of this interface are not inspected", why.unwrap_or_default());
             section.labelled("interface", name);
         }
         let Ok(guard) = &self.guard else { return };
@@ -290,7 +290,7 @@ impl GuardMonitor {
             }
         };
         all("guard_packets", "packets to our ports", |count| count.tally.times);
-        all("guard_bytes", "bytes of these packets", |count| count.tally.bytes);
+        all("guard_bytes", "bytes of the packets to our ports", |count| count.tally.bytes);
     }
 
     fn verdict(&self, rejects: bool) -> &'static str {

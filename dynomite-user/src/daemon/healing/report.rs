@@ -49,8 +49,8 @@ impl Sections for HealerThread {
         let counts = hints.counts();
         for (name, help, count) in [
             ("recorded", "keys of which a replica has missed a write", counts.recorded),
-            ("healed", "of these, keys that the replica has got since", counts.healed),
-            ("dropped", "of these, keys forgotten because of a limit: the replica is compared", counts.dropped),
+            ("healed", "keys with a hint that the replica has got since", counts.healed),
+            ("dropped", "hints that were dropped because of a limit: the replica is compared", counts.dropped),
         ] {
             section.counter(name, help, count);
             section.rare();

@@ -122,7 +122,11 @@ impl Sections for ShownLog {
             section.labelled("peer", name(&peer.id));
         }
         for peer in &status.peers {
-            section.gauge("lag_seconds", "the age of the oldest such entry", peer.age.as_secs());
+            section.gauge(
+                "lag_seconds",
+                "the age of the oldest entry that the replica has not applied",
+                peer.age.as_secs(),
+            );
             section.labelled("peer", name(&peer.id));
         }
         vec![section]

@@ -181,12 +181,12 @@ impl Exposition<'_> {
             (
                 "resident_memory_max_bytes",
                 MetricType::Gauge,
-                "the highest value so far",
+                "the highest resident memory so far",
                 process.memory_max_kb as f64 * 1024.0,
             ),
             ("virtual_memory_bytes", MetricType::Gauge, "address space", virtual_bytes as f64),
             ("open_fds", MetricType::Gauge, "open files and sockets", open_files as f64),
-            ("max_fds", MetricType::Gauge, "limit of these", files_max as f64),
+            ("max_fds", MetricType::Gauge, "the limit of open file descriptors", files_max as f64),
             ("start_time_seconds", MetricType::Gauge, "when it started, since 1970", started_at as f64),
         ] {
             let name = format!("process_{name}");

@@ -228,7 +228,7 @@ stats! {
         hot_key_bytes, Gauge, "memory for hot keys and their values";
         clients_redirected, Counter, "requests of Redis Cluster clients answered with MOVED";
         cache_invalidations, Counter, "messages that have told clients with CLIENT TRACKING to forget keys";
-        cache_reads_uncovered, Counter, "keys that such a client had to forget at once, because their owner reports no changes";
+        cache_reads_uncovered, Counter, "keys that a caching client had to forget at once, because their owner reports no changes";
         elements_given_back, Counter, "pops for clients that had disconnected while they were blocked, undone";
         replays_repeated, Counter, "pops sent to a replica again, because it had not yet received the element";
         reads_repeated, Counter, "times a safe read was asked again because its replicas differed";

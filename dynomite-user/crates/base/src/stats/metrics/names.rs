@@ -48,7 +48,7 @@ const CORE: &[Metric] = metrics! {
     "sent_bytes_total" "bytes written", "to":
         "client" client_bytes_out, "datastore" datastore_bytes_out, "peer" peer_bytes_out;
     "request_errors_total" "requests answered with an error of this node", "": "" forward_error;
-    "requests_refused_total" "of these, refused by a limit or a rule", "reason":
+    "requests_refused_total" "requests of clients that a limit or a rule has refused", "reason":
         "busy" client_shed, "datastore_busy" datastore_shed, "datastore_away" datastore_unreachable,
         "peer_busy" peer_shed, "unsupported" client_refused_commands, "c_peer" peer_untranslatable,
         "not_permitted" client_denied, "node_state" state_refused, "request_too_large" request_too_large,
@@ -63,7 +63,7 @@ const CORE: &[Metric] = metrics! {
     "datastore_disconnects_total" "datastore connections that ended", "reason":
         "closed" server_eof, "error" server_err, "timeout" server_timedout;
     "datastore_requests_total" "requests for the datastore", "kind": "read" read_requests, "write" write_requests;
-    "datastore_queue_requests" "of these, without a reply", "stage": "waiting" in_queue, "sent" out_queue;
+    "datastore_queue_requests" "requests for the datastore that have no reply yet", "stage": "waiting" in_queue, "sent" out_queue;
     "datastore_timeouts_total" "requests it did not answer within timeout", "": "" datastore_timeouts;
 };
 
@@ -82,7 +82,7 @@ const OF_CLUSTERS: &[Metric] = metrics! {
 const EVENTS: &[Metric] = metrics! {
     "hot_keys_total" "reads answered from memory, and loads and invalidations of their values", "event":
         "hit" hot_key_hits, "fill" hot_key_fills, "invalidation" hot_key_invalidations;
-    "hot_keys_bytes" "memory for them", "": "" hot_key_bytes;
+    "hot_keys_bytes" "memory of the cached hot keys", "": "" hot_key_bytes;
     "protocol_errors_total" "connections closed because of what the other end sent", "from":
         "client" client_protocol_errors, "datastore" datastore_protocol_errors, "peer" peer_protocol_errors;
     "dropped_requests_total" "requests whose client or datastore connection was lost before the reply", "from":

@@ -43,7 +43,7 @@ impl Coordinator {
                 "makes the datastore drop its data"
             };
             let text = format!(
-                "Dynomite: '{}' {effect}. It is served to clients of this machine while the node's state is STANDBY or \
+                "Dynomite: '{}' {effect}. It is served to loopback addresses while the node's state is STANDBY or \
                  WRITES_ONLY, and to others with allow_dangerous_commands",
                 request.command.name
             );
