@@ -148,16 +148,23 @@ fn new_owners_wait_for_the_previous_ones_that_are_down() {
 
 #[test]
 fn the_previous_owner_keeps_its_keys_until_the_new_one_has_them() {
-    let kept = |without| {
+    let kept = |without, reboots| {
         WITHOUT.set(without);
-        // As a fifth voter the new owner needs no keys, so its vote does not keep the previous owner.
         let mut world = start(&[&[0], &[0], &[0], &[0]]);
         fill(&mut world);
         world.nodes[1].is_datastore_up = false;
         world.join(0, vec![HALF]);
+        world.run(3000);
+        // The previous owner loses its vote in a reboot, so only the rule keeps its keys.
+        if reboots {
+            world.kill(0, true);
+            world.lose_files(0, true);
+            world.start(0);
+        }
         world.run(6000);
         let millis = world.wall_millis(0);
         world.nodes[0].datastore.content(millis).len()
     };
-    assert!(kept(None) == 40 && kept(Some(Rule::Successors)) < 40);
+    assert_eq!([false, true].map(|reboots| kept(None, reboots)), [40, 40]);
+    assert!(kept(Some(Rule::Successors), true) < 40);
 }
