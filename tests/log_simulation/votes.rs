@@ -43,6 +43,45 @@ fn such_a_lock_is_free_after_its_new_deadline() {
     assert_eq!(ask(&mut world, follower, follower, "SET lock second NX"), "+OK\r\n");
 }
 
+/// Returns true if the node's datastore has executed a PERSIST, and the node was killed before the reply.
+fn kill_after_persist(world: &mut World, at: usize) -> bool {
+    let (millis, node) = (world.wall_millis(at), &mut world.nodes[at]);
+    let batch = node.to_datastore.pop_front_if(|batch| batch.windows(7).any(|word| word == b"PERSIST"));
+    batch.map(|batch| node.datastore.execute(&batch, millis)).inspect(|_| world.kill(at, true)).is_some()
+}
+
+/// A list expires at some datastores before they get its PERSIST. `late`: the number of such followers.
+fn length_after_restarts(late: usize, loses_leader: bool, pause: u64) -> String {
+    let (mut world, leader, followers) = at_quorum();
+    assert_eq!(ask(&mut world, leader, leader, "RPUSH list a b c;PEXPIRE list 900"), ":3\r\n:1\r\n");
+    followers[..late].iter().for_each(|at| world.nodes[*at].datastore_paused_until = world.now + 700);
+    world.send(leader, leader, b"*2\r\n$7\r\nPERSIST\r\n$4\r\nlist\r\n");
+    let mut killed = vec![leader];
+    for _ in 0..200 {
+        world.step();
+        killed.extend(followers[late..].iter().filter(|at| kill_after_persist(&mut world, **at)));
+    }
+    assert_eq!((replies(&mut world, leader).as_str(), killed.len()), (":1\r\n", 3 - late));
+    world.kill(leader, true);
+    if loses_leader {
+        world.lose_files(leader, false);
+    }
+    world.run(pause);
+    killed.into_iter().for_each(|at| world.start(at));
+    world.run(8000);
+    ask(&mut world, followers[0], followers[0], "LLEN list")
+}
+
+#[test]
+fn a_list_that_only_the_restarted_leader_has_is_kept() {
+    (0..10).for_each(|step| assert_eq!(length_after_restarts(2, false, 2000 + 107 * step), ":3\r\n", "{step}"));
+}
+
+#[test]
+fn a_list_that_only_a_restarted_follower_has_is_kept() {
+    (0..10).for_each(|step| assert_eq!(length_after_restarts(1, true, 2000 + 107 * step), ":3\r\n", "{step}"));
+}
+
 #[test]
 fn a_replica_whose_datastore_is_ahead_of_its_log_loses_its_vote() {
     let (mut world, leader, [cut_off, damaged]) = at_quorum();

@@ -48,7 +48,7 @@ pub struct Node {
     boot: u64,
     is_connected: bool,
     /// Batches on their way to the datastore, and replies on their way back.
-    to_datastore: VecDeque<Vec<u8>>,
+    pub to_datastore: VecDeque<Vec<u8>>,
     from_datastore: Vec<u8>,
     pub has_news: bool,
     /// By the node at the other end.

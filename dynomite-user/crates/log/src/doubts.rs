@@ -9,15 +9,17 @@ use smallvec::SmallVec;
 
 use crate::position::NodeId;
 
-/// The reason why a key needs a copy, the least serious one first.
+/// The reason why a key needs a copy. The number says how serious it is, and files and messages hold the position in this list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Trouble {
     /// The value is one of several that are right. This replica logs an image, which all others take.
-    Differs,
+    Differs = 0,
     /// Another replica probably has a better value. This replica asks for it.
-    Lacks,
+    Lacks = 2,
     /// The value is wrong. This replica asks for another one, and makes no decision until it has it.
-    Tainted,
+    Tainted = 3,
+    /// The value is probably right, but the replies to its last effects were lost. This replica asks for a checked one.
+    Unchecked = 1,
 }
 
 #[derive(Clone, Debug)]
@@ -52,7 +54,7 @@ impl Doubt {
 #[derive(Clone, Default)]
 pub struct Doubts {
     keys: BTreeMap<Bytes, Doubt>,
-    counts: [usize; 3],
+    counts: [usize; 4],
     /// The keys among them whose value the datastore has refused.
     refused: BTreeSet<Bytes>,
 }

@@ -212,11 +212,12 @@ impl Replica {
             return;
         }
         // The replies to these effects were not checked.
-        let unchecked = self.store.beyond(&checked).filter(|entry| entry.is_within(&before) && entry.origin != origin);
+        let author = |entry: &Entry| entry.term().map_or(entry.origin, |term| term.1);
+        let unchecked = self.store.beyond(&checked).filter(|entry| entry.is_within(&before) && author(entry) != origin);
         let is_checked = |kind| matches!(kind, Kind::Overwrite | Kind::Flush | Kind::Message);
         let effects = unchecked.flat_map(|entry| entry.effects()).filter(|effect| !is_checked(effect.head.kind));
         for key in effects.map(|effect| effect.key).collect::<Vec<_>>() {
-            self.raise(&key, Trouble::Lacks, cx);
+            self.raise(&key, Trouble::Unchecked, cx);
         }
         if is_unlogged {
             let (number, micros, shard) = (applied.get(origin), cx.next_stamp(), cx.tokens.id());
