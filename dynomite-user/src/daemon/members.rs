@@ -38,8 +38,8 @@ pub fn node(config: &Config, seed: &Seed) -> Node {
     }
 }
 
-/// Adds the first list of a seed provider to the nodes of the file. If they contradict each other, `cluster::membership` will
-/// judge each of them once the node runs.
+/// Adds the first list of a seed provider to the nodes of the file, without the entries that contradict the file. If the rest
+/// contradict each other, `cluster::membership` will judge each of them once the node runs.
 pub fn add_seeds(config: &mut Config, mut seeds: Vec<Seed>) {
     let known: BTreeSet<HostPort> = config.seeds.iter().map(Seed::address).collect();
     seeds.retain(|seed| !known.contains(&seed.address()));
