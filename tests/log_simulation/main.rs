@@ -169,16 +169,16 @@ mod tests {
 
     /// A release must read what earlier ones have stored and sent.
     #[test]
-    fn files_of_version_2_and_messages_of_version_4_are_read() {
+    fn files_of_version_2_and_messages_of_version_5_are_read() {
         let mut recovered = Recovered::default();
         let logged = recovered.read(include_bytes!("../fuzz/seeds/log/file-2")).unwrap();
         assert!(!recovered.is_damaged() && logged != dynomite_log::Vector::default());
-        let (mut rest, mut again) = (&include_bytes!("../fuzz/seeds/log/messages-4")[..], Vec::new());
+        let (mut rest, mut again) = (&include_bytes!("../fuzz/seeds/log/messages-5")[..], Vec::new());
         while let Some((envelope, len)) = Envelope::decode(rest).unwrap() {
             envelope.encode(&mut again);
             rest = &rest[len..];
         }
-        assert_eq!(again, include_bytes!("../fuzz/seeds/log/messages-4"));
+        assert_eq!(again, include_bytes!("../fuzz/seeds/log/messages-5"));
     }
 
     /// An image that made no command, a gap behind a replica that was ready, a void write without another copy, the

@@ -36,7 +36,7 @@ pub struct Doubt {
     pub is_written: bool,
     /// Effects were applied on top of the wrong value, so it may contain one write twice.
     pub is_spoiled: bool,
-    /// The key has expired here before an extension to this deadline, in milliseconds. 0 stands for no such extension.
+    /// The key may have expired before an extension to this deadline, in milliseconds. 0 stands for no such extension.
     pub extended_to: u64,
     /// Its image is due at once.
     pub is_urgent: bool,
@@ -81,6 +81,10 @@ impl Doubts {
         self.get(key).map(|doubt| doubt.trouble)
     }
 
+    pub fn extended_to(&self, key: &[u8]) -> u64 {
+        self.get(key).map_or(0, |doubt| doubt.extended_to)
+    }
+
     pub fn is_wanted(&self, key: &[u8]) -> bool {
         self.trouble(key) > Some(Trouble::Differs)
     }
@@ -97,20 +101,18 @@ impl Doubts {
         self.refused.extend(self.keys.get_key_value(key).map(|(key, _)| key.clone()));
     }
 
-    /// Notes a new deadline of a key. `is_late`: its previous one has passed.
-    pub fn note_extension(&mut self, key: &[u8], deadline: u64, is_late: bool) {
-        if let Some(doubt) = self.keys.get_mut(key).filter(|doubt| is_late || doubt.extended_to != 0) {
-            doubt.extended_to = deadline;
-        }
+    /// Notes a new deadline of a key. `is_late`: its previous one has passed. Returns true if the doubt has changed.
+    pub fn note_extension(&mut self, key: &[u8], deadline: u64, is_late: bool) -> bool {
+        let doubt = self.keys.get_mut(key).filter(|doubt| is_late || doubt.extended_to != 0);
+        doubt.is_some_and(|doubt| std::mem::replace(&mut doubt.extended_to, deadline) != deadline)
     }
 
-    /// The key has got a value that does not depend on its previous one.
+    /// The key has got a value that does not depend on its previous one. Returns true if it had a late extension.
     #[inline]
-    pub fn note_overwrite(&mut self, key: &[u8]) {
-        if let Some(doubt) = self.keys.get_mut(key) {
-            doubt.extended_to = 0;
-            self.refused.remove(key);
-        }
+    pub fn note_overwrite(&mut self, key: &[u8]) -> bool {
+        let Some(doubt) = self.keys.get_mut(key) else { return false };
+        self.refused.remove(key);
+        std::mem::take(&mut doubt.extended_to) != 0
     }
 
     pub fn hurry(&mut self, key: &[u8]) {
@@ -169,6 +171,10 @@ impl Doubts {
             return true;
         };
         let is_news = doubt.trouble < trouble || is_recorded && !doubt.is_recorded;
+        if doubt.trouble < trouble {
+            // A value that was no better before may be better now.
+            doubt.lacking.clear();
+        }
         self.counts[doubt.trouble as usize] -= 1;
         doubt.trouble = doubt.trouble.max(trouble);
         doubt.is_recorded |= is_recorded;

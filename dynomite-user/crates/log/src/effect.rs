@@ -156,6 +156,11 @@ impl Effect {
         !matches!(self.head.kind, Kind::Flush | Kind::Message)
     }
 
+    /// Returns the deadline that the effect sets, if it changes nothing else. `u64::MAX` stands for none.
+    pub fn extension(&self) -> Option<u64> {
+        (self.head.kind == Kind::Deadline).then(|| self.head.deadline.unwrap_or(u64::MAX))
+    }
+
     /// Returns how many words an element takes behind the key, and which of them names it. `None`: it has no elements.
     fn layout(&self) -> Option<(usize, usize)> {
         match self.head.kind {

@@ -247,6 +247,8 @@ pub(crate) struct Image {
     pub deadline: Option<u64>,
     /// The sender's own trouble with the key.
     pub trouble: Option<Trouble>,
+    /// See `Doubt::extended_to`.
+    pub extended_to: u64,
 }
 
 const LENGTH_BYTES: usize = 4;

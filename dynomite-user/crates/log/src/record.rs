@@ -10,7 +10,7 @@ use bytes::Bytes;
 use dynomite_ring::TokenSet;
 use serde::{Deserialize, Serialize};
 
-use crate::doubts::Trouble;
+use crate::doubts::{Doubt, Trouble};
 use crate::election::Base;
 use crate::entry::{Entry, Term};
 use crate::marker::Lineage;
@@ -42,6 +42,8 @@ pub(crate) enum Record {
     Delivered(NodeId, Option<Vector>),
     /// The process has ended in order, and has synced all records before this one.
     Closed,
+    /// The `extended_to` of the doubt in the previous record.
+    Extended(Bytes, u64),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,6 +74,13 @@ pub struct Segment {
 }
 
 impl Record {
+    /// Returns what a file says about a doubt.
+    pub(crate) fn of_doubt(key: &[u8], doubt: &Doubt) -> impl Iterator<Item = Record> + use<> {
+        let key = Bytes::copy_from_slice(key);
+        let extended = (doubt.extended_to != 0).then(|| Record::Extended(key.clone(), doubt.extended_to));
+        std::iter::once(Record::Doubt(key, Some(doubt.trouble))).chain(extended)
+    }
+
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();
         out.reserve(if let Record::Entry(entry) | Record::Proposed(entry) = self { entry.bytes() } else { 128 });
@@ -96,7 +105,8 @@ pub struct Recovered {
     pub(crate) state: Option<State>,
     pub(crate) entries: Vec<Arc<Entry>>,
     pub(crate) proposed: VecDeque<Arc<Entry>>,
-    pub(crate) doubts: BTreeMap<Bytes, Trouble>,
+    /// The trouble and the `extended_to` of each doubt.
+    pub(crate) doubts: BTreeMap<Bytes, (Trouble, u64)>,
     pub(crate) applied: Vector,
     pub(crate) delivered: BTreeMap<NodeId, Option<Vector>>,
     pub(crate) is_closed: bool,
@@ -146,7 +156,8 @@ impl Recovered {
             Record::Proposed(entry) => self.proposed.push_back(entry),
             Record::Committed => self.entries.extend(self.proposed.pop_front()),
             Record::Truncated(len) => self.proposed.truncate(len as usize),
-            Record::Doubt(key, Some(trouble)) => _ = self.doubts.insert(key, trouble),
+            Record::Doubt(key, Some(trouble)) => _ = self.doubts.insert(key, (trouble, 0)),
+            Record::Extended(key, deadline) => _ = self.doubts.entry(key).and_modify(|doubt| doubt.1 = deadline),
             Record::Doubt(key, None) => _ = self.doubts.remove(&key),
             Record::Applied(applied) => self.applied = applied,
             Record::Delivered(id, applied) => _ = self.delivered.insert(id, applied),

@@ -208,12 +208,32 @@ impl Replica {
         self.fetch_missing(cx);
         self.truncate(cx);
         self.settle_unanswerable(cx);
+        self.forget_answers(cx);
     }
 
     fn raise(&mut self, key: &[u8], trouble: Trouble, cx: &mut Context) {
         self.eviction.missing.remove(key);
         if cx.holds(key) && self.doubts.raise(key, trouble, true, cx.now) {
-            cx.record(&Record::Doubt(Bytes::copy_from_slice(key), self.doubts.trouble(key)));
+            self.record_doubt(key, cx);
+        }
+    }
+
+    fn note_extension(&mut self, key: &[u8], deadline: u64, is_late: bool, cx: &mut Context) {
+        if self.doubts.note_extension(key, deadline, is_late) {
+            self.record_doubt(key, cx);
+        }
+    }
+
+    #[inline]
+    fn note_overwrite(&mut self, key: &[u8], cx: &mut Context) {
+        if self.doubts.note_overwrite(key) {
+            self.record_doubt(key, cx);
+        }
+    }
+
+    fn record_doubt(&self, key: &[u8], cx: &mut Context) {
+        if let Some(doubt) = self.doubts.get(key).filter(|doubt| doubt.is_recorded) {
+            Record::of_doubt(key, doubt).for_each(|record| cx.record(&record));
         }
     }
 
@@ -356,7 +376,7 @@ impl Replica {
         let mut start = HEADER.to_vec();
         let proposed = self.election.proposed.iter().cloned().map(Record::Proposed);
         let doubts = self.doubts.iter().filter(|(_, doubt)| doubt.is_recorded);
-        let doubts = doubts.map(|(key, doubt)| Record::Doubt(key.clone(), Some(doubt.trouble)));
+        let doubts = doubts.flat_map(|(key, doubt)| Record::of_doubt(key, doubt));
         let first = [Record::Begin, Record::State(Box::new(self.saved.clone())), Record::Applied(self.applied.clone())];
         let delivered = self.delivered.iter().map(|(id, logged)| Record::Delivered(*id, logged.clone()));
         let entries =

@@ -46,10 +46,11 @@ pub enum Step {
         is_concurrent: bool,
         overwrites: bool,
     },
-    /// The key has the value of an image, and afterwards this trouble.
+    /// The key has the value of an image, and afterwards the doubt of its sender.
     Restored {
         key: Bytes,
         trouble: Option<Trouble>,
+        extended_to: u64,
     },
     Raise(Bytes, Trouble),
     /// Keys are deleted by a flush, or because other nodes own them.
@@ -61,6 +62,7 @@ pub struct Copy {
     pub restore: Effect,
     pub deadline: Option<u64>,
     pub trouble: Option<Trouble>,
+    pub extended_to: u64,
 }
 
 type Applied = Vec<(Arc<Entry>, Effect)>;
@@ -109,7 +111,9 @@ impl Replica {
                 }
                 Kind::Flush => self.plan_flush(entry, &effect, &reached, flight, cx),
                 Kind::Image if is_unmergeable => flight.steps.push(Step::Raise(effect.key, Trouble::Differs)),
-                Kind::Image => copies.push(Copy { deadline: effect.head.deadline, restore: effect, trouble: None }),
+                Kind::Image => {
+                    copies.push(Copy { deadline: effect.head.deadline, restore: effect, trouble: None, extended_to: 0 })
+                }
                 kind => {
                     let key = effect.key.clone();
                     // The effect overwrites the key, or creates it. The probe shows if this datastore has it all the same.
@@ -176,7 +180,7 @@ impl Replica {
             }
             if effect.head.probe != UNPROBED {
                 flight.batch.push_words(&[b"PEXPIRETIME", bare]);
-                let extension = (effect.head.kind == Kind::Deadline).then(|| effect.head.deadline.unwrap_or(u64::MAX));
+                let extension = effect.extension();
                 flight.steps.push(Step::Probe { key: key.clone(), there: effect.head.probe, setting, extension });
             }
             if setting.is_concurrent && reads_next_entries(&effect.command) {
@@ -249,7 +253,7 @@ impl Replica {
         let mut common = taken.clone();
         missing.values().flatten().for_each(|(entry, _)| common.meet(&entry.seen));
         let contained = self.effects_by_key(&common, taken, &copies);
-        for Copy { restore, deadline, trouble } in copies {
+        for Copy { restore, deadline, trouble, extended_to } in copies {
             let (key, missing) = (restore.key.clone(), &missing[&restore.key]);
             let supersedes =
                 |other: &Entry| logged.is_none_or(|own| other.stamp() > own.stamp() && Rule::ImageOrder.holds());
@@ -275,7 +279,7 @@ impl Replica {
             sequence.retain(|_| Rule::ImageReplay.holds());
             let bare = flight.batch.select_for(&key);
             flight.batch.push(&restore.command_for_datastore());
-            flight.steps.push(Step::Restored { key: key.clone(), trouble });
+            flight.steps.push(Step::Restored { key: key.clone(), trouble, extended_to });
             if let Some(deadline) = deadline.map(|deadline| deadline.to_string()) {
                 let is_extended = is_extended(sequence.iter().flat_map(|merged| &merged.effects));
                 flight.batch.push_words(&[b"PEXPIREAT", bare, if is_extended { FAR } else { deadline.as_bytes() }]);
@@ -299,7 +303,7 @@ impl Replica {
                     let trouble = trouble.map(|trouble| if self.is_whole { trouble } else { Trouble::Tainted });
                     trouble.into_iter().for_each(|trouble| self.raise(key, trouble, cx));
                     if let Some(deadline) = *extension {
-                        self.doubts.note_extension(key, deadline, may_have_expired(*there, cx.wall_micros / 1000));
+                        self.note_extension(key, deadline, may_have_expired(*there, cx.wall_micros / 1000), cx);
                     }
                 }
                 // No conflict makes an overwrite fail.
@@ -311,7 +315,7 @@ impl Replica {
                 }
                 Step::Effect { key, is_concurrent, overwrites } => {
                     if *overwrites {
-                        self.doubts.note_overwrite(key);
+                        self.note_overwrite(key, cx);
                     }
                     cx.waiters.touch(key);
                     // Another shard of this node may have changed the functions before.
@@ -326,7 +330,7 @@ impl Replica {
                         self.raise(key, if is_conflict { Trouble::Differs } else { Trouble::Lacks }, cx);
                     }
                 }
-                Step::Restored { key, trouble } => {
+                Step::Restored { key, trouble, extended_to } => {
                     cx.waiters.touch(key);
                     let is_written = self.doubts.get(key).is_some_and(|doubt| doubt.is_written);
                     if !flight.is_overtaken {
@@ -336,6 +340,9 @@ impl Replica {
                         self.raise(key, Trouble::Differs, cx);
                     }
                     trouble.iter().for_each(|trouble| self.raise(key, *trouble, cx));
+                    if *extended_to != 0 {
+                        self.note_extension(key, *extended_to, true, cx);
+                    }
                 }
                 Step::Raise(key, trouble) => self.raise(key, *trouble, cx),
                 Step::Deleted if is_error => self.lose_wholeness("its datastore refuses a flush", cx),

@@ -382,7 +382,7 @@ impl Replica {
         cx.counts.entries_made += 1;
         if !self.doubts.refused().is_empty() {
             let overwritten = Effects::of(&effects).filter(|effect| effect.head.kind == Kind::Overwrite);
-            overwritten.for_each(|effect| self.doubts.note_overwrite(&effect.key));
+            overwritten.for_each(|effect| self.note_overwrite(&effect.key, cx));
         }
         let (micros, shard, mut seen) = (cx.next_stamp(), cx.tokens.id(), flight.applied.clone());
         let Some(term) = flight.term else {

@@ -206,7 +206,7 @@ impl Replica {
             return;
         }
         let mut copies = Vec::new();
-        for Image { key, dump, deadline, trouble } in images {
+        for Image { key, dump, deadline, trouble, extended_to } in images {
             match self.doubts.get(&key).filter(|doubt| doubt.trouble != Trouble::Differs) {
                 // The node has got another shard since it asked.
                 Some(_) if !cx.holds(&key) => self.settle(&key, cx),
@@ -223,7 +223,12 @@ impl Replica {
                     self.settle(&key, cx);
                     self.raise(&key, Trouble::Differs, cx);
                 }
-                Some(_) => copies.push(Copy { restore: Effect::restoring(&key, dump.as_deref()), deadline, trouble }),
+                Some(_) => copies.push(Copy {
+                    restore: Effect::restoring(&key, dump.as_deref()),
+                    deadline,
+                    trouble,
+                    extended_to,
+                }),
                 None => {}
             }
         }
@@ -260,8 +265,11 @@ impl Replica {
             self.settle(&key, cx);
             self.raise(&key, Trouble::Differs, cx);
         }
-        // A replica that had no better value may have got one since.
-        if self.copying.forgets_at <= cx.now && self.copying.asked.is_none() {
+    }
+
+    /// A replica that had no better value may have got one since.
+    pub(super) fn forget_answers(&mut self, cx: &Context) {
+        if self.doubts.wanted() > 0 && self.copying.forgets_at <= cx.now && self.copying.asked.is_none() {
             self.copying.forgets_at = cx.now + ANSWER_TIMEOUT;
             self.doubts.forget_answers();
         }
@@ -309,7 +317,8 @@ impl Replica {
                     let value = if cx.holds(&key) { value } else { Some((None, None)) };
                     let trouble = if value.is_some() { trouble } else { Some(Trouble::Tainted) };
                     let (dump, deadline) = value.filter(|_| trouble != Some(Trouble::Tainted)).unwrap_or_default();
-                    Image { key, dump: dump.map(Bytes::copy_from_slice), deadline, trouble }
+                    let extended_to = self.doubts.extended_to(&key);
+                    Image { key, dump: dump.map(Bytes::copy_from_slice), deadline, trouble, extended_to }
                 };
                 let images = keys.into_iter().map(image).collect();
                 if self.is_whole && !flight.is_overtaken {

@@ -15,6 +15,7 @@ use crate::effect::{Effects, FUNCTIONS, Kind, Value, integer, move_into};
 use crate::election::Election;
 use crate::entry::Entry;
 use crate::marker::{Executed, Lineage, Marker, Place};
+use crate::merge::may_have_expired;
 use crate::position::Origin;
 use crate::record::{Record, Recovered, State};
 use crate::recorder;
@@ -62,8 +63,9 @@ impl Replica {
             proposed.into_iter().zip(committed + 1..).take_while(is_next).map(|(entry, _)| entry).collect();
         replica.election.proposed.iter().for_each(|entry| cx.see(entry.micros));
         is_damaged |= replica.election.proposed.len() < count;
-        for (key, trouble) in &doubts {
+        for (key, (trouble, extended_to)) in &doubts {
             replica.doubts.raise(key, *trouble, true, cx.now);
+            replica.doubts.note_extension(key, *extended_to, true);
             // The files do not say whether the key was written.
             replica.doubts.note_write(key);
             replica.doubts.note_effect(key);
@@ -216,8 +218,12 @@ impl Replica {
         let unchecked = self.store.beyond(&checked).filter(|entry| entry.is_within(&before) && author(entry) != origin);
         let is_checked = |kind| matches!(kind, Kind::Overwrite | Kind::Flush | Kind::Message);
         let effects = unchecked.flat_map(|entry| entry.effects()).filter(|effect| !is_checked(effect.head.kind));
-        for key in effects.map(|effect| effect.key).collect::<Vec<_>>() {
-            self.raise(&key, Trouble::Unchecked, cx);
+        for effect in effects.collect::<Vec<_>>() {
+            self.raise(&effect.key, Trouble::Unchecked, cx);
+            if let Some(deadline) = effect.extension() {
+                let is_late = may_have_expired(effect.head.probe, cx.wall_micros / 1000);
+                self.note_extension(&effect.key, deadline, is_late, cx);
+            }
         }
         if is_unlogged {
             let (number, micros, shard) = (applied.get(origin), cx.next_stamp(), cx.tokens.id());
