@@ -7,6 +7,8 @@ mod clients;
 #[cfg(test)]
 mod copies;
 mod datastore;
+#[cfg(test)]
+mod extensions;
 mod faults;
 mod network;
 mod ring;

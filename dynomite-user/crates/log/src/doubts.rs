@@ -38,6 +38,8 @@ pub struct Doubt {
     pub is_spoiled: bool,
     /// The key may have expired before an extension to this deadline, in milliseconds. 0 stands for no such extension.
     pub extended_to: u64,
+    /// This datastore is known to lack the extension that another replica got too late.
+    pub is_examined: bool,
     /// Its image is due at once.
     pub is_urgent: bool,
     /// Since when no other replica is known to have a better value.
@@ -115,6 +117,10 @@ impl Doubts {
         std::mem::take(&mut doubt.extended_to) != 0
     }
 
+    pub fn set_examined(&mut self, key: &[u8]) {
+        self.keys.get_mut(key).into_iter().for_each(|doubt| doubt.is_examined = true);
+    }
+
     pub fn hurry(&mut self, key: &[u8]) {
         self.keys.get_mut(key).into_iter().for_each(|doubt| doubt.is_urgent = true);
     }
@@ -164,6 +170,7 @@ impl Doubts {
                 is_written: false,
                 is_spoiled: false,
                 extended_to: 0,
+                is_examined: false,
                 is_urgent: false,
                 unanswered_since: None,
             };

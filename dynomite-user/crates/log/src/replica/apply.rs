@@ -52,6 +52,11 @@ pub enum Step {
         trouble: Option<Trouble>,
         extended_to: u64,
     },
+    /// The source of a copy has got this extension too late. A tainted value that has it is the better one, and stays.
+    Survivor {
+        key: Bytes,
+        extended_to: u64,
+    },
     Raise(Bytes, Trouble),
     /// Keys are deleted by a flush, or because other nodes own them.
     Deleted,
@@ -289,6 +294,12 @@ impl Replica {
         }
     }
 
+    /// The key's value is the best one that is known after a late extension. It may be one with a void write.
+    fn inherit_extension(&mut self, key: &[u8], deadline: u64, cx: &mut Context) {
+        self.note_extension(key, deadline, true, cx);
+        self.kept_void_at = Some(cx.now);
+    }
+
     pub(super) fn complete_steps(&mut self, flight: &Flight, replies: &mut Frames<'_>, cx: &mut Context) {
         for step in &flight.steps {
             let reply = if let Step::Raise(..) = step { &[] } else { replies.take_one() };
@@ -341,7 +352,20 @@ impl Replica {
                     }
                     trouble.iter().for_each(|trouble| self.raise(key, *trouble, cx));
                     if *extended_to != 0 {
-                        self.note_extension(key, *extended_to, true, cx);
+                        self.inherit_extension(key, *extended_to, cx);
+                    }
+                }
+                Step::Survivor { key, extended_to } => {
+                    let has_extension = match (integer(reply), i64::try_from(*extended_to)) {
+                        (Some(here), Ok(deadline)) => here >= deadline,
+                        (here, _) => here == Some(-1),
+                    };
+                    if !has_extension {
+                        self.doubts.set_examined(key);
+                    } else if !flight.is_overtaken {
+                        self.settle(key, cx);
+                        self.raise(key, Trouble::Unchecked, cx);
+                        self.inherit_extension(key, *extended_to, cx);
                     }
                 }
                 Step::Raise(key, trouble) => self.raise(key, *trouble, cx),

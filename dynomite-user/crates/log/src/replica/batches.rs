@@ -380,7 +380,7 @@ impl Replica {
         /// Longer replies are not repeated in a decision.
         const REPLIES_BYTES_MAX: usize = 16 << 10;
         cx.counts.entries_made += 1;
-        if !self.doubts.refused().is_empty() {
+        if self.doubts.wanted() > 0 {
             let overwritten = Effects::of(&effects).filter(|effect| effect.head.kind == Kind::Overwrite);
             overwritten.for_each(|effect| self.note_overwrite(&effect.key, cx));
         }

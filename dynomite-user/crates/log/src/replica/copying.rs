@@ -8,7 +8,7 @@ use dynomite_base::Moment;
 use dynomite_protocol::resp::encode;
 
 use super::Replica;
-use super::apply::Copy;
+use super::apply::{Copy, Step};
 use super::batches::Flight;
 use super::observe::push_dump;
 use crate::batch::{Batch, Frames};
@@ -190,6 +190,8 @@ impl Replica {
                 self.doubts.lacking_mut(&image.key).filter(|lacking| !is_better && !lacking.contains(&from))
             {
                 lacking.push(from);
+                // The answers stay until every key has had its turn.
+                self.copying.forgets_at = cx.now + ANSWER_TIMEOUT;
             }
             is_better
         });
@@ -205,7 +207,7 @@ impl Replica {
         if !taken.includes(self.store.floor()) {
             return;
         }
-        let mut copies = Vec::new();
+        let (mut copies, mut has_survivors) = (Vec::new(), false);
         for Image { key, dump, deadline, trouble, extended_to } in images {
             match self.doubts.get(&key).filter(|doubt| doubt.trouble != Trouble::Differs) {
                 // The node has got another shard since it asked.
@@ -215,6 +217,13 @@ impl Replica {
                     if dump.is_none() && doubt.trouble == Trouble::Lacks && self.eviction.missing.contains(&key) =>
                 {
                     self.settle(&key, cx);
+                }
+                // This datastore may be the only one that got the extension in time.
+                Some(doubt) if doubt.trouble == Trouble::Tainted && !doubt.is_examined && extended_to != 0 => {
+                    let bare = flight.batch.select_for(&key);
+                    flight.batch.push_words(&[b"PEXPIRETIME", bare]);
+                    flight.steps.push(Step::Survivor { key, extended_to });
+                    has_survivors = true;
                 }
                 // The key was there before the log, and the other replica does not have it.
                 Some(doubt)
@@ -233,7 +242,7 @@ impl Replica {
             }
         }
         cx.counts.keys_copied += copies.len() as u64;
-        flight.has_copies = !copies.is_empty();
+        flight.has_copies = !copies.is_empty() || has_survivors;
         self.plan_restores(copies, &taken, None, flight, cx);
     }
 
@@ -245,9 +254,12 @@ impl Replica {
         }
         let is_partial =
             |id| cx.peers.report(id, cx.now).is_some_and(|report| matches!(report.content, Content::Partial { .. }));
-        let others: Vec<NodeId> = cx.others().map(|member| member.id).filter(|id| !is_partial(*id)).collect();
+        let all: Vec<NodeId> = cx.others().map(|member| member.id).collect();
+        let complete: Vec<NodeId> = all.iter().copied().filter(|id| !is_partial(*id)).collect();
         let (is_behind, mut unanswerable) = (self.streams.is_catching_up(), Vec::new());
         for (key, doubt) in self.doubts.iter_mut().filter(|(_, doubt)| doubt.trouble != Trouble::Differs) {
+            // A rebuild keeps a key that has expired too early elsewhere.
+            let others = if cx.wall_micros / 1000 < doubt.extended_to { &all } else { &complete };
             if !others.iter().all(|id| doubt.lacking.contains(id)) {
                 continue;
             }
@@ -297,7 +309,7 @@ impl Replica {
                 _ => {}
             }
         }
-        if let Some(cursor) = self.rebuild.own_cursor(self.doubts.wanted()).filter(|_| cx.may_scan) {
+        if let Some(cursor) = self.rebuild.own_cursor(self.doubts.count(Trouble::Tainted)).filter(|_| cx.may_scan) {
             flight.readings.push(Reading::OwnKeys(Scan::push(cursor, STEP, cx.settings.databases, &mut flight.batch)));
         }
     }

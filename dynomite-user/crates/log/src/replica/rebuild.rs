@@ -162,7 +162,7 @@ impl Replica {
             Stage::TheirKeys { source, .. } if !is_source(*source) => self.rebuild.restart(),
             Stage::TheirKeys { source, cursor, asked, .. } => {
                 let is_due = asked.is_none_or(|(_, at)| cx.now.since(at) >= ANSWER_TIMEOUT);
-                if is_due && cx.may_scan && self.doubts.wanted() < WAITING_MAX {
+                if is_due && cx.may_scan && self.doubts.count(Trouble::Tainted) < WAITING_MAX {
                     let id = cx.random.u64(..);
                     *asked = Some((id, cx.now));
                     cx.send(*source, Message::Scan { id, cursor: cursor.clone() });

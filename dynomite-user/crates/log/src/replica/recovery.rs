@@ -216,10 +216,14 @@ impl Replica {
         // The replies to these effects were not checked.
         let author = |entry: &Entry| entry.term().map_or(entry.origin, |term| term.1);
         let unchecked = self.store.beyond(&checked).filter(|entry| entry.is_within(&before) && author(entry) != origin);
-        let is_checked = |kind| matches!(kind, Kind::Overwrite | Kind::Flush | Kind::Message);
-        let effects = unchecked.flat_map(|entry| entry.effects()).filter(|effect| !is_checked(effect.head.kind));
-        for effect in effects.collect::<Vec<_>>() {
-            self.raise(&effect.key, Trouble::Unchecked, cx);
+        let mut unchecked: Vec<_> = unchecked.cloned().collect();
+        unchecked.sort_by_key(|entry| entry.stamp());
+        for effect in unchecked.iter().flat_map(|entry| entry.effects()) {
+            match effect.head.kind {
+                Kind::Flush | Kind::Message => {}
+                Kind::Overwrite => self.note_overwrite(&effect.key, cx),
+                _ => self.raise(&effect.key, Trouble::Unchecked, cx),
+            }
             if let Some(deadline) = effect.extension() {
                 let is_late = may_have_expired(effect.head.probe, cx.wall_micros / 1000);
                 self.note_extension(&effect.key, deadline, is_late, cx);
