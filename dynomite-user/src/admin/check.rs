@@ -37,6 +37,7 @@ pub fn judge(members: &[MemberRow]) -> api::Check {
     let mut found = Findings::default();
     let reports: Vec<(&MemberRow, &NodeReport)> =
         members.iter().filter_map(|member| Some((member, member.report.as_ref()?))).collect();
+    let in_doubt = reports.iter().filter_map(|(_, report)| Some(report.figures.log.as_ref()?.keys_in_doubt)).max();
     for member in members {
         let address = member.address();
         match &member.report {
@@ -44,7 +45,10 @@ pub fn judge(members: &[MemberRow]) -> api::Check {
             None if member.seen.as_deref() == Some("DOWN") => found.problem(
                 &address,
                 "the node is down",
-                format!("start it, or run `dynomite admin remove {address}` if it is gone for good"),
+                match in_doubt.unwrap_or(0) {
+                    0 => format!("start it, or run `dynomite admin remove {address}` if it is gone for good"),
+                    keys => format!("start it: other nodes lack {keys} keys, which its removal may lose"),
+                },
             ),
             None => found.problem(
                 &address,
@@ -260,6 +264,19 @@ mod tests {
         let text = lines(|member| change(member.report.as_mut().unwrap()));
         assert!(text.starts_with(line) && text.lines().count() == 2, "{text}");
         assert_eq!(text.contains("NOT healthy"), line.starts_with("PROBLEM"), "{text}");
+    }
+
+    #[test]
+    fn the_removal_of_a_node_is_suggested_only_while_no_key_waits_for_a_copy() {
+        let action = |keys_in_doubt| {
+            let mut report = NodeReport::default();
+            report.figures.log = Some(api::LogStatus { keys_in_doubt, ..Default::default() });
+            let down = MemberRow { seen: Some("DOWN".into()), ..MemberRow::default() };
+            let check = judge(&[down, MemberRow { report: Some(report), ..MemberRow::default() }]);
+            check.findings.into_iter().find(|one| one.finding == "the node is down").unwrap().action
+        };
+        assert!(action(0).contains("admin remove"));
+        assert_eq!(action(3), "start it: other nodes lack 3 keys, which its removal may lose");
     }
 
     #[test]

@@ -109,8 +109,9 @@ impl LogStatus {
         let [state, leader, awaited] =
             ["state", "leader", "awaited"].map(|name| log[name].as_str().unwrap_or_default().to_owned());
         let state = if log["full"] == 1 { format!("{state}, but the log is FULL") } else { state };
-        let [bytes, conflicts, images, keys_copied, keys_refused] =
-            ["bytes", "conflicts", "images", "keys_copied", "keys_refused"].map(|name| log[name].as_u64().unwrap_or(0));
+        let [bytes, conflicts, images, keys_copied, keys_refused, keys_in_doubt] =
+            ["bytes", "conflicts", "images", "keys_copied", "keys_refused", "keys_in_doubt"]
+                .map(|name| log[name].as_u64().unwrap_or(0));
         Some(LogStatus {
             enabled: log["enabled"] == 1,
             state,
@@ -121,6 +122,7 @@ impl LogStatus {
             images,
             keys_copied,
             keys_refused,
+            keys_in_doubt,
         })
     }
 }
