@@ -122,10 +122,11 @@ fn a_list_that_only_a_restarted_follower_has_is_kept() {
     (0..10).for_each(|step| assert_eq!(length_after_restarts(1, true, 2000 + 107 * step), ":3\r\n", "{step}"));
 }
 
-#[test]
-fn a_lock_survives_the_rebuild_of_its_only_replica() {
+/// The log overflows after this request, so the old leader is rebuilt at its return. Returns the lock's value.
+fn lock_after_overflow(line: &str) -> String {
     let (mut world, leader, follower) = extend_too_late(600_000);
     world.run(3000);
+    assert_eq!(ask(&mut world, follower, follower, line), "+OK\r\n");
     let line = format!("SET filler {}", "x".repeat(1 << 20));
     for _ in 0..world.bytes_max / (1 << 20) + 4 {
         assert_eq!(ask(&mut world, follower, follower, &line), "+OK\r\n");
@@ -133,24 +134,39 @@ fn a_lock_survives_the_rebuild_of_its_only_replica() {
     world.start(leader);
     world.run(8000);
     assert_eq!(world.nodes[leader].writer.as_ref().unwrap().status().counts.rebuilds, 1);
-    assert_eq!(ask(&mut world, follower, follower, "GET lock"), "$5\r\nfirst\r\n");
     assert!(world.is_settled(true));
+    ask(&mut world, follower, follower, "GET lock")
+}
+
+#[test]
+fn a_lock_survives_the_rebuild_of_its_only_replica_unless_it_was_flushed() {
+    assert_eq!(lock_after_overflow("SET other 1"), "$5\r\nfirst\r\n");
+    assert_eq!(lock_after_overflow("FLUSHALL"), "$-1\r\n");
 }
 
 #[test]
 fn a_list_survives_a_void_write_at_its_only_replica() {
+    for step in 0..6 {
+        assert_eq!(length_after_void_write("RPUSH list void", step), ":4\r\n", "{step}");
+        assert_eq!(length_after_void_write("PEXPIRE list 500000", step), ":3\r\n", "{step}");
+    }
+}
+
+/// `step` shifts the old leader's return against the timers. At odd steps the followers are slow to give it their values.
+fn length_after_void_write(line: &str, step: u64) -> String {
     let (mut world, leader, followers) = at_quorum();
     assert_eq!(ask(&mut world, leader, leader, "RPUSH list a b c;PEXPIRE list 900"), ":3\r\n:1\r\n");
     followers.iter().for_each(|at| world.nodes[*at].datastore_paused_until = world.now + 700);
     assert_eq!(ask(&mut world, leader, leader, "PERSIST list"), ":1\r\n");
     world.cuts.extend(followers.iter().flat_map(|at| [(leader, *at), (*at, leader)]));
-    assert_eq!(ask(&mut world, leader, leader, "RPUSH list void"), "");
-    world.run(8000);
+    assert_eq!(ask(&mut world, leader, leader, line), "");
+    world.run(8000 + 170 * step);
+    followers.iter().for_each(|at| world.nodes[*at].datastore_paused_until = world.now + step % 2 * 900);
     world.cuts.clear();
     world.run(8000);
     assert_eq!(world.nodes[leader].writer.as_ref().unwrap().status().counts.decisions_void, 1);
-    assert_eq!(ask(&mut world, followers[0], followers[0], "LLEN list"), ":4\r\n");
     assert!(world.is_settled(true));
+    ask(&mut world, followers[0], followers[0], "LLEN list")
 }
 
 #[test]

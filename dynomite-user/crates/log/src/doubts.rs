@@ -40,6 +40,8 @@ pub struct Doubt {
     pub extended_to: u64,
     /// This datastore is known to lack the extension that another replica got too late.
     pub is_examined: bool,
+    /// One of those in `lacking` has a tainted value, which may turn out to be the only one with the extension.
+    pub awaits_examination: bool,
     /// Its image is due at once.
     pub is_urgent: bool,
     /// Since when no other replica is known to have a better value.
@@ -129,8 +131,12 @@ impl Doubts {
         self.keys.get_mut(key).into_iter().for_each(|doubt| doubt.source = Some((source, until)));
     }
 
-    pub fn lacking_mut(&mut self, key: &[u8]) -> Option<&mut SmallVec<[NodeId; 2]>> {
-        self.keys.get_mut(key).map(|doubt| &mut doubt.lacking)
+    /// Notes that a replica has no better value, because of this trouble. Returns true if that is news.
+    pub fn note_lacking(&mut self, key: &[u8], id: NodeId, trouble: Option<Trouble>) -> bool {
+        let Some(doubt) = self.keys.get_mut(key).filter(|doubt| !doubt.lacking.contains(&id)) else { return false };
+        doubt.lacking.push(id);
+        doubt.awaits_examination |= trouble > Some(doubt.trouble) && trouble == Some(Trouble::Tainted);
+        true
     }
 
     /// Notes a write of this replica. Returns true if the key's value is known to be wrong.
@@ -154,7 +160,7 @@ impl Doubts {
     }
 
     pub fn forget_answers(&mut self) {
-        self.keys.values_mut().for_each(|doubt| doubt.lacking.clear());
+        self.keys.values_mut().for_each(|doubt| (doubt.lacking, doubt.awaits_examination) = Default::default());
     }
 
     /// Returns true if the trouble of the key has grown, or is not recorded yet.
@@ -171,6 +177,7 @@ impl Doubts {
                 is_spoiled: false,
                 extended_to: 0,
                 is_examined: false,
+                awaits_examination: false,
                 is_urgent: false,
                 unanswered_since: None,
             };

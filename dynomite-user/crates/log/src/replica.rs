@@ -7,6 +7,7 @@
 //! | `apply`, `execute` | the parts of a batch: entries of other replicas, and calls |
 //! | `held`, `void` | replies that wait for a majority, and decisions that never get one |
 //! | `streams`, `truncation` | receives entries, and drops them |
+//! | `doubting` | changes the doubts about keys, and records them |
 //! | `copying`, `rebuild` | gets and gives the values of single keys, or of all |
 //! | `flush`, `retirement` | deletes the keys of the shard: for a client, and when other nodes own them |
 //! | `recovery`, `ending` | finds the position of a datastore after a restart, and gives up the log |
@@ -14,6 +15,7 @@
 mod apply;
 mod batches;
 mod copying;
+mod doubting;
 mod ending;
 mod eviction;
 mod execute;
@@ -209,39 +211,6 @@ impl Replica {
         self.truncate(cx);
         self.settle_unanswerable(cx);
         self.forget_answers(cx);
-    }
-
-    fn raise(&mut self, key: &[u8], trouble: Trouble, cx: &mut Context) {
-        self.eviction.missing.remove(key);
-        if cx.holds(key) && self.doubts.raise(key, trouble, true, cx.now) {
-            self.record_doubt(key, cx);
-        }
-    }
-
-    fn note_extension(&mut self, key: &[u8], deadline: u64, is_late: bool, cx: &mut Context) {
-        if self.doubts.note_extension(key, deadline, is_late) {
-            self.record_doubt(key, cx);
-        }
-    }
-
-    #[inline]
-    fn note_overwrite(&mut self, key: &[u8], cx: &mut Context) {
-        if self.doubts.note_overwrite(key) {
-            self.record_doubt(key, cx);
-        }
-    }
-
-    fn record_doubt(&self, key: &[u8], cx: &mut Context) {
-        if let Some(doubt) = self.doubts.get(key).filter(|doubt| doubt.is_recorded) {
-            Record::of_doubt(key, doubt).for_each(|record| cx.record(&record));
-        }
-    }
-
-    fn settle(&mut self, key: &[u8], cx: &mut Context) {
-        self.eviction.missing.remove(key);
-        if self.doubts.remove(key).is_some_and(|doubt| doubt.is_recorded) {
-            cx.record(&Record::Doubt(Bytes::copy_from_slice(key), None));
-        }
     }
 
     /// Returns an entry of the log, or a proposed decision.

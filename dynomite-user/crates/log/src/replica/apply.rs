@@ -30,7 +30,7 @@ const MESSAGE_AGE_MAX: Duration = Duration::from_secs(10);
 /// A deadline that stands for one that a later effect replaces.
 const FAR: &[u8] = b"9000000000000";
 
-/// The use of the next reply. `Raise` has none.
+/// The use of the next reply. `Raise` and `Flushed` have none.
 #[derive(Clone)]
 pub enum Step {
     Ignored,
@@ -60,6 +60,7 @@ pub enum Step {
     Raise(Bytes, Trouble),
     /// Keys are deleted by a flush, or because other nodes own them.
     Deleted,
+    Flushed(Database),
 }
 
 /// The value of a key at another replica.
@@ -117,7 +118,8 @@ impl Replica {
                 Kind::Flush => self.plan_flush(entry, &effect, &reached, flight, cx),
                 Kind::Image if is_unmergeable => flight.steps.push(Step::Raise(effect.key, Trouble::Differs)),
                 Kind::Image => {
-                    copies.push(Copy { deadline: effect.head.deadline, restore: effect, trouble: None, extended_to: 0 })
+                    let deadline = effect.head.deadline;
+                    copies.push(Copy { deadline, restore: effect, trouble: None, extended_to: 0 });
                 }
                 kind => {
                     let key = effect.key.clone();
@@ -152,6 +154,7 @@ impl Replica {
         cx.watches.touch_database(flush.database);
         let commands = flight.push_flush(flush.database, &flush.command, cx);
         flight.steps.extend((0..commands).map(|_| Step::Deleted));
+        flight.steps.push(Step::Flushed(flush.database));
         let is_flushed = |effect: &Effect| effect.database == flush.database && effect.key != FUNCTIONS;
         let mut concurrent = self.effects_between(&entry.seen, reached, is_flushed);
         concurrent.retain(|(other, effect)| effect.has_key() && concerns(other, effect, cx));
@@ -302,7 +305,7 @@ impl Replica {
 
     pub(super) fn complete_steps(&mut self, flight: &Flight, replies: &mut Frames<'_>, cx: &mut Context) {
         for step in &flight.steps {
-            let reply = if let Step::Raise(..) = step { &[] } else { replies.take_one() };
+            let reply = if let Step::Raise(..) | Step::Flushed(_) = step { &[] } else { replies.take_one() };
             // The reply to an insertion is in an array.
             let is_error = matches!(reply, [b'-', ..] | [b'*', b'1', b'\r', b'\n', b'-', ..]);
             match step {
@@ -357,6 +360,8 @@ impl Replica {
                 }
                 Step::Survivor { key, extended_to } => {
                     let has_extension = match (integer(reply), i64::try_from(*extended_to)) {
+                        // A void write may have changed the deadline again. The doubts of a rebuild are not recorded.
+                        (Some(-1..), _) if self.doubts.get(key).is_some_and(|doubt| doubt.is_recorded) => true,
                         (Some(here), Ok(deadline)) => here >= deadline,
                         (here, _) => here == Some(-1),
                     };
@@ -370,6 +375,7 @@ impl Replica {
                 }
                 Step::Raise(key, trouble) => self.raise(key, *trouble, cx),
                 Step::Deleted if is_error => self.lose_wholeness("its datastore refuses a flush", cx),
+                Step::Flushed(database) => self.note_flush(*database, cx),
                 Step::Deleted => cx.waiters.touch_all(),
             }
         }

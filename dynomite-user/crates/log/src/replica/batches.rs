@@ -17,7 +17,7 @@ use crate::batch::{Batch, Frames, Progress};
 use crate::call::Failure;
 use crate::context::{Context, Event, Names};
 use crate::doubts::Trouble;
-use crate::effect::{Effects, Kind, Value};
+use crate::effect::{Effects, Value};
 use crate::entry::{Decision, Entry, Term};
 use crate::marker::{Executed, Marker};
 use crate::message::Message;
@@ -381,8 +381,7 @@ impl Replica {
         const REPLIES_BYTES_MAX: usize = 16 << 10;
         cx.counts.entries_made += 1;
         if self.doubts.wanted() > 0 {
-            let overwritten = Effects::of(&effects).filter(|effect| effect.head.kind == Kind::Overwrite);
-            overwritten.for_each(|effect| self.note_overwrite(&effect.key, cx));
+            Effects::of(&effects).for_each(|effect| self.note_replacement(&effect, cx));
         }
         let (micros, shard, mut seen) = (cx.next_stamp(), cx.tokens.id(), flight.applied.clone());
         let Some(term) = flight.term else {

@@ -186,10 +186,7 @@ impl Replica {
         self.copying.adapt(images.len(), images.iter().flat_map(|image| &image.dump).map(Bytes::len).sum());
         images.retain(|image| {
             let is_better = image.trouble < self.doubts.trouble(&image.key);
-            if let Some(lacking) =
-                self.doubts.lacking_mut(&image.key).filter(|lacking| !is_better && !lacking.contains(&from))
-            {
-                lacking.push(from);
+            if !is_better && self.doubts.note_lacking(&image.key, from, image.trouble) {
                 // The answers stay until every key has had its turn.
                 self.copying.forgets_at = cx.now + ANSWER_TIMEOUT;
             }
@@ -258,9 +255,10 @@ impl Replica {
         let complete: Vec<NodeId> = all.iter().copied().filter(|id| !is_partial(*id)).collect();
         let (is_behind, mut unanswerable) = (self.streams.is_catching_up(), Vec::new());
         for (key, doubt) in self.doubts.iter_mut().filter(|(_, doubt)| doubt.trouble != Trouble::Differs) {
-            // A rebuild keeps a key that has expired too early elsewhere.
-            let others = if cx.wall_micros / 1000 < doubt.extended_to { &all } else { &complete };
-            if !others.iter().all(|id| doubt.lacking.contains(id)) {
+            // A replica that is rebuilt or tainted keeps a key that has expired too early elsewhere.
+            let is_extended = cx.wall_micros / 1000 < doubt.extended_to;
+            let others = if is_extended { &all } else { &complete };
+            if is_extended && doubt.awaits_examination || !others.iter().all(|id| doubt.lacking.contains(id)) {
                 continue;
             }
             let gives_way = doubt.trouble == Trouble::Tainted && (doubt.is_spoiled || is_behind) && !others.is_empty();

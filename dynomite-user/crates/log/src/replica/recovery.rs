@@ -220,8 +220,8 @@ impl Replica {
         unchecked.sort_by_key(|entry| entry.stamp());
         for effect in unchecked.iter().flat_map(|entry| entry.effects()) {
             match effect.head.kind {
-                Kind::Flush | Kind::Message => {}
-                Kind::Overwrite => self.note_overwrite(&effect.key, cx),
+                Kind::Message => {}
+                Kind::Overwrite | Kind::Flush => self.note_replacement(&effect, cx),
                 _ => self.raise(&effect.key, Trouble::Unchecked, cx),
             }
             if let Some(deadline) = effect.extension() {
