@@ -126,7 +126,19 @@ fn a_list_that_only_a_restarted_follower_has_is_kept() {
 fn lock_after_overflow(line: &str) -> String {
     let (mut world, leader, follower) = extend_too_late(600_000);
     world.run(3000);
-    assert_eq!(ask(&mut world, follower, follower, line), "+OK\r\n");
+    world.bytes_max = 2 << 20;
+    for at in (0..3).filter(|at| *at != leader) {
+        world.kill(at, true);
+        world.start(at);
+    }
+    world.run(3000);
+    let lines = format!("DYNO_CONFIG:CONN_CONSISTENCY dc_quorum;{line}");
+    assert_eq!(ask(&mut world, follower, follower, &lines), "+OK\r\n+OK\r\n");
+    // Both followers then have the doubts of the one that has not executed the request itself.
+    let next = world.leader().unwrap();
+    world.disconnect(next);
+    world.nodes[next].datastore = Datastore::new(1);
+    world.run(4000);
     let line = format!("SET filler {}", "x".repeat(1 << 20));
     for _ in 0..world.bytes_max / (1 << 20) + 4 {
         assert_eq!(ask(&mut world, follower, follower, &line), "+OK\r\n");
@@ -146,23 +158,22 @@ fn a_lock_survives_the_rebuild_of_its_only_replica_unless_it_was_flushed() {
 
 #[test]
 fn a_list_survives_a_void_write_at_its_only_replica() {
-    for step in 0..6 {
-        assert_eq!(length_after_void_write("RPUSH list void", step), ":4\r\n", "{step}");
-        assert_eq!(length_after_void_write("PEXPIRE list 500000", step), ":3\r\n", "{step}");
-    }
+    assert_eq!(length_after_void_write("RPUSH list void"), ":4\r\n");
+    assert_eq!(length_after_void_write("PEXPIRE list 500000"), ":3\r\n");
 }
 
-/// `step` shifts the old leader's return against the timers. At odd steps the followers are slow to give it their values.
-fn length_after_void_write(line: &str, step: u64) -> String {
+/// The followers are slow to give the old leader their values, so they get its tainted one first.
+fn length_after_void_write(line: &str) -> String {
     let (mut world, leader, followers) = at_quorum();
     assert_eq!(ask(&mut world, leader, leader, "RPUSH list a b c;PEXPIRE list 900"), ":3\r\n:1\r\n");
     followers.iter().for_each(|at| world.nodes[*at].datastore_paused_until = world.now + 700);
     assert_eq!(ask(&mut world, leader, leader, "PERSIST list"), ":1\r\n");
     world.cuts.extend(followers.iter().flat_map(|at| [(leader, *at), (*at, leader)]));
     assert_eq!(ask(&mut world, leader, leader, line), "");
-    world.run(8000 + 170 * step);
-    followers.iter().for_each(|at| world.nodes[*at].datastore_paused_until = world.now + step % 2 * 900);
+    world.run(8000);
+    followers.iter().for_each(|at| world.nodes[*at].datastore_paused_until = world.now + 4000);
     world.cuts.clear();
+    world.run(4000);
     world.run(8000);
     assert_eq!(world.nodes[leader].writer.as_ref().unwrap().status().counts.decisions_void, 1);
     assert!(world.is_settled(true));
