@@ -45,6 +45,8 @@ pub struct Copying {
     answer: Option<(Vec<Image>, Vector, Moment)>,
     /// The time that is added to `ANSWER_TIMEOUT`, because answers have come too late.
     grace: Duration,
+    /// A `Want` has timed out since the last answer and the last withdrawal.
+    has_timed_out: bool,
     asks_at: Moment,
     turn: usize,
     keys: usize,
@@ -76,7 +78,7 @@ impl Copying {
     }
 
     pub fn forget_question(&mut self, to: NodeId) {
-        self.asked.take_if(|(_, asked, _)| *asked == to);
+        self.has_timed_out &= self.asked.take_if(|(_, asked, _)| *asked == to).is_none();
     }
 
     pub fn pending(&self) -> impl Iterator<Item = &Vector> {
@@ -144,7 +146,9 @@ impl Replica {
             let is_source = cx.peers.report(*to, cx.now).is_some_and(|report| report.content == Content::Whole);
             cx.now.since(*at) < limit && is_source
         };
-        copying.turn += usize::from(copying.asked.take_if(|asked| !is_pending(asked)).is_some());
+        if copying.asked.take_if(|asked| !is_pending(asked)).is_some() {
+            (copying.turn, copying.has_timed_out) = (copying.turn + 1, true);
+        }
         copying.answer.take_if(|(_, _, at)| cx.now.since(*at) >= ANSWER_TIMEOUT);
         if copying.asked.is_some()
             || copying.answer.is_some()
@@ -180,9 +184,13 @@ impl Replica {
 
     pub(super) fn on_images(&mut self, from: NodeId, id: u64, mut images: Vec<Image>, taken: Vector, cx: &mut Context) {
         if self.copying.asked.take_if(|(asked, ..)| *asked == id).is_none() {
-            self.copying.grace = (2 * self.copying.grace + ANSWER_TIMEOUT).min(DUMP_TIMEOUT);
+            // The answer to a withdrawn question does not show that its sender is slow.
+            if self.copying.has_timed_out {
+                self.copying.grace = (2 * self.copying.grace + ANSWER_TIMEOUT).min(DUMP_TIMEOUT);
+            }
             return;
         }
+        self.copying.has_timed_out = false;
         self.copying.adapt(images.len(), images.iter().flat_map(|image| &image.dump).map(Bytes::len).sum());
         images.retain(|image| {
             let is_better = image.trouble < self.doubts.trouble(&image.key);
@@ -279,7 +287,8 @@ impl Replica {
 
     /// A replica that had no better value may have got one since.
     pub(super) fn forget_answers(&mut self, cx: &Context) {
-        if self.doubts.wanted() > 0 && self.copying.forgets_at <= cx.now && self.copying.asked.is_none() {
+        let expects_answer = self.copying.asked.is_some() && !self.copying.has_timed_out;
+        if self.doubts.wanted() > 0 && self.copying.forgets_at <= cx.now && !expects_answer {
             self.copying.forgets_at = cx.now + ANSWER_TIMEOUT;
             self.doubts.forget_answers();
         }
