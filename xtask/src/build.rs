@@ -48,10 +48,9 @@ pub fn program(package: &str, name: &str, profile: &str) -> Result<PathBuf> {
     let mut command = shell::cargo();
     command.args(["build", "--bin", name, "--profile", profile]);
     match profile {
-        // Tests use these profiles, too. With one test selected, cargo chooses the same features of dependencies as for all tests, and
-        // nothing is compiled twice.
-        "dev" => command.args(["--workspace", "--test", "docs"]),
-        "sim" => command.args(["--workspace", "--test", "kernel"]),
+        // Tests use these profiles, too. `--examples` makes cargo choose the same features of dependencies as for tests, so nothing
+        // is compiled twice.
+        "dev" | "sim" => command.args(["--workspace", "--examples"]),
         _ => command.args(["--package", package]),
     };
     shell::run(&mut command)?;
