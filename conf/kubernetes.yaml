@@ -157,7 +157,7 @@ spec:
       - name: state
         emptyDir: {}
 ---
-# One node at a time may be away for maintenance: a quorum of three needs two.
+# One node at a time may be down for maintenance: a quorum of three needs two.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

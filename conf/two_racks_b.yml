@@ -14,7 +14,7 @@ dyn_o_mite:
   # Every other node: host, port, rack, datacenter, token.
   dyn_seeds:
   - 127.0.0.1:8101:rack1:dc1:0
-  # Both racks must agree: with one of them away there are only errors. dc_one answers as long as either is there. Writes go to
+  # Both racks must agree: with one of them down there are only errors. dc_one answers as long as either is there. Writes go to
   # both whatever the level.
   read_consistency: dc_safe_quorum
   write_consistency: dc_safe_quorum

@@ -85,7 +85,7 @@ groups:
       summary: "{{ $labels.instance }} has changed to plain replication"
       runbook_url: docs/monitoring.md#dynomitelogleft
   - alert: DynomiteOverloaded
-    # What a datastore that is away brings about is no overload.
+    # Requests that are refused because the datastore is down are no overload.
     expr: |
       sum by (instance, reason) (rate(dynomite_requests_refused_total{reason=~"busy|datastore_busy|peer_busy"}[5m])) > 0
         unless on (instance) min_over_time(dynomite_datastore_up[5m]) == 0

@@ -30,7 +30,7 @@ pub fn hint_gaining(cluster: &dyn ClusterEnvironment, gaining: &mut Gaining, top
     let status = |peer| cluster.status(topology.node(peer)?);
     let is_down = |peer| status(peer).is_some_and(|status| !status.has_links() || status.was_lost());
     for node in gaining.take_away(is_down, cluster.now()).into_iter().filter_map(|peer| topology.node(peer)) {
-        tracing::warn!("{}:{} is away and owns more keys now: it copies them when it is back", node.host, node.port);
+        tracing::warn!("{}:{} is down and owns more keys now: it copies them when it is back", node.host, node.port);
         let missed = (Arc::new(Place::of(node)), Missed::Unknown(UnknownCause::MissedWrites));
         cluster.shared().hints.add([missed], cluster.wall_millis());
     }

@@ -86,7 +86,7 @@ fn obstacle(cluster: &dyn ClusterEnvironment) -> Option<String> {
     let (own, racks) = (topology.own(), other_racks(&topology));
     let is_there = |peer: &PeerId| topology.node(*peer).and_then(state).is_some();
     if !racks.is_empty() && !racks.iter().any(|rack| rack.iter().all(is_there)) {
-        return Some("in every other rack a replica of its keys is away".to_owned());
+        return Some("in every other rack a replica of its keys is down".to_owned());
     }
     if cluster.shared().mode.handover().is_needed {
         return Some("a replica of its keys is down, and the others are no majority without this node".to_owned());
@@ -97,7 +97,7 @@ fn obstacle(cluster: &dyn ClusterEnvironment) -> Option<String> {
             Some(state) if !state.is_complete() => Some(format!("{name} is in the state {state}")),
             // Its rack would lack the range until it is back.
             None if (&node.datacenter, &node.rack) == (&own.datacenter, &own.rack) && cluster.can_fetch(&topology) => {
-                Some(format!("{name} of the same rack is away"))
+                Some(format!("{name} of the same rack is down"))
             }
             _ if cluster.shared().hints.backlog(&Place::of(node)).is_empty() => None,
             _ => Some(format!("{name} has missed writes")),

@@ -112,7 +112,7 @@ impl MemberJobs {
         let members = call_members(&**cluster)?;
         let is_away = |peer: PeerId| members.iter().all(|member| member.peer != peer);
         if let Some((_, node)) = topology.nodes().skip(1).find(|(peer, _)| is_away(*peer)) {
-            return Err(format!("{}:{} is away: start it, or `remove` it", node.host, node.port).into());
+            return Err(format!("{}:{} is down: start it, or `remove` it", node.host, node.port).into());
         }
         let tokens = &topology.own().tokens[..];
         let (old, new) = match goal {

@@ -113,7 +113,7 @@ fn watch(cluster: &dyn ClusterEnvironment, id: u64) -> Result<(), String> {
                 .change(|fence| fence.transfer.take_if(|now| now.id == id && now.fenced_since.is_some() == is_fenced));
         } else if is_fenced && !std::mem::replace(&mut is_reported, true) {
             tracing::error!(
-                "the transfer of keys for {}:{} was interrupted: they are not served until all nodes agree on their owner; start the node that is away, or `dynomite admin remove` it",
+                "the transfer of keys for {}:{} was interrupted: they are not served until all nodes agree on their owner; start the node that is down, or `dynomite admin remove` it",
                 driver.host,
                 driver.port
             );
