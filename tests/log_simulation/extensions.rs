@@ -122,6 +122,22 @@ fn a_list_that_only_a_restarted_follower_has_is_kept() {
     (0..10).for_each(|step| assert_eq!(length_after_restarts(1, true, 2000 + 107 * step), ":3\r\n", "{step}"));
 }
 
+#[test]
+fn a_leader_that_returns_without_its_log_repeats_no_write_of_such_a_key() {
+    for pause in [0, 500, 2000, 6000] {
+        let (mut world, leader, followers) = at_quorum();
+        assert_eq!(ask(&mut world, leader, leader, "RPUSH list a b c;PEXPIRE list 900"), ":3\r\n:1\r\n");
+        followers.iter().for_each(|at| world.nodes[*at].datastore_paused_until = world.now + 700);
+        assert_eq!(ask(&mut world, leader, leader, "PEXPIRE list 600000;RPUSH list d"), ":1\r\n:4\r\n");
+        world.kill(leader, true);
+        world.lose_files(leader, false);
+        world.run(pause);
+        world.start(leader);
+        world.run(10_000);
+        assert_eq!(ask(&mut world, followers[0], followers[0], "LLEN list"), ":4\r\n", "after {pause} ms");
+    }
+}
+
 /// The log overflows after this request, so the old leader is rebuilt at its return. Returns the lock's value.
 fn lock_after_overflow(line: &str) -> String {
     let (mut world, leader, follower) = extend_too_late(600_000);

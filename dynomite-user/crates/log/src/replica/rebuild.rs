@@ -198,13 +198,23 @@ impl Replica {
         let logged = self.store.logged();
         let mut whole = cx.reachable().filter(|(_, report)| report.content == Content::Whole).peekable();
         if whole.peek().is_some() {
-            let source =
-                whole.find(|(_, report)| report.applied.includes(self.store.floor()) && logged.includes(&report.floor));
+            let source = whole.find(|(_, report)| {
+                let mut shared = self.rebuild.found.as_ref().map(Marker::reached).unwrap_or_default();
+                shared.meet(&report.logged);
+                report.applied.includes(self.store.floor())
+                    && logged.includes(&report.floor)
+                    && logged.includes(&shared)
+            });
             let Some(source) = source.map(|(member, _)| member.id).filter(|_| cx.members.is_owner(cx.id)) else {
                 return;
             };
             drop(whole);
-
+            // A key may keep its value, so the datastore must get no entry twice.
+            let contained = self.entries_in_datastore();
+            if !self.applied.includes(&contained) && self.is_busy() {
+                return;
+            }
+            self.applied.join(&contained);
             cx.counts.rebuilds += 1;
             self.doubts.raise(FUNCTIONS, Trouble::Tainted, false, cx.now);
             self.rebuild.stage = Stage::TheirKeys { source, cursor: START, session: None, asked: None };
@@ -242,6 +252,19 @@ impl Replica {
             self.strangers = scores.iter().filter(|(score, _)| score.is_none()).map(|(_, id)| *id).collect();
             self.adopt_datastore(is_new, cx);
         }
+    }
+
+    /// Returns the entries of this log that the datastore had before the rebuild, perhaps from a log that is lost.
+    fn entries_in_datastore(&self) -> Vector {
+        let Some(Marker { applied, executed, .. }) = &self.rebuild.found else { return Vector::default() };
+        let mut contained = applied.clone();
+        contained.meet(self.store.logged());
+        if let Some(last) = executed {
+            let counts = |number: &u64| self.store.get(last.stream, *number).is_some_and(|one| last.includes(one));
+            let decided = (applied.get(last.stream) + 1..=last.number).rfind(counts);
+            decided.into_iter().for_each(|number| contained.raise(last.stream, number));
+        }
+        contained
     }
 
     /// No replica is complete, and none has better data. The others are rebuilt from this datastore.
