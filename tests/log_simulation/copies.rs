@@ -33,6 +33,31 @@ fn a_rebuild_waits_for_the_follower_and_spares_the_leader() {
 }
 
 #[test]
+fn a_rebuild_spares_a_leader_that_was_just_elected() {
+    for seed in 0..8 {
+        let mut world = World::new(fastrand::Rng::with_seed(seed), &[4]);
+        world.run(5000);
+        world.send(0, 0, &words("SET large 1"));
+        world.run(1000 + 13 * seed);
+        world.nodes.iter_mut().for_each(|node| node.dump_millis = 1);
+        let previous = world.leader().unwrap();
+        world.kill(previous, true);
+        let elected = (0..1000).find_map(|_| {
+            world.step();
+            let leader = world.leader()?;
+            let follower = (0..4).rfind(|at| ![previous, leader].contains(at))?;
+            let id = writer(&mut world, leader).id();
+            (writer(&mut world, follower).status().leader == Some(id)).then_some((leader, follower))
+        });
+        let (leader, follower) = elected.unwrap();
+        assert!(writer(&mut world, follower).rebuild());
+        world.run(3000);
+        assert_eq!(world.nodes[leader].dumps, 0, "seed {seed}");
+        assert!(world.nodes.iter().any(|node| node.dumps > 0), "seed {seed}");
+    }
+}
+
+#[test]
 fn a_replica_that_lacks_the_key_gets_it_in_the_end() {
     for seed in 0..4 {
         let (mut world, leader, follower) = start(seed);

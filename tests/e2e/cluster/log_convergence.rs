@@ -1,6 +1,7 @@
 //! Differences that the effects of the log alone would not remove.
 
 use std::process::Command;
+use std::time::Duration;
 
 use dynomite_tests::need::need;
 use dynomite_tests::resp::request;
@@ -145,4 +146,40 @@ fn a_script_is_not_repeated_after_its_datastore_has_died() {
     cluster.members[leader].datastore.as_mut().unwrap().kill();
     assert!(client.reply().text().contains("Datastore refused connection"));
     assert_eq!(client.ask("INCR n"), Value::Integer(1));
+}
+
+#[test]
+fn a_script_cannot_take_an_undeclared_lock_that_has_expired_too_early() {
+    let directory = tempfile::tempdir().unwrap();
+    let shape = Shape::log(1, 3, 1).line("read_consistency: dc_quorum").line("write_consistency: dc_quorum");
+    let Some(mut cluster) = start(shape.line(&format!("hints_directory: {}", directory.path().display()))) else {
+        return;
+    };
+    let leader = cluster.until_led();
+    let (mut holder, followers) = (cluster.client(leader), [1, 2].map(|step| (leader + step) % 3));
+    let library =
+        "#!lua name=l\nredis.register_function('f', function(_, all) return redis.call('GET', all[#all]) end)";
+    assert_eq!(holder.call(["FUNCTION", "LOAD", library]).text(), "l");
+    assert_eq!(holder.ask("SET lock first NX PX 3000"), Value::ok());
+    followers.iter().for_each(|at| cluster.members[*at].datastore.as_ref().unwrap().pause());
+    assert_eq!(holder.ask("PEXPIRE lock 600000"), Value::Integer(1));
+    cluster.members[leader].node.kill();
+    std::thread::sleep(Duration::from_millis(3100));
+    followers.iter().for_each(|at| cluster.members[*at].datastore.as_ref().unwrap().resume());
+    let mut rival = cluster.client(followers[0]);
+    until("the followers have a leader", || rival.ask("GET other") == Value::Null);
+
+    let take = "return redis.call('SET', ARGV[1], 'second', 'NX')";
+    let catching = "pcall(redis.pcall, 'GET', ARGV[1]) pcall(redis.call, 'SET', 'other', 1) return 'free'";
+    for words in [["EVAL", take, "0", "lock"], ["EVAL", catching, "0", "lock"], ["FCALL", "f", "0", "lock"]] {
+        let reply = rival.call(words);
+        assert!(reply.is_error() && reply.text().contains("script is stopped at a key"), "{words:?}: {reply:?}");
+    }
+    let harmless = "redis.call('APPEND', 'other', ARGV[1]) return #ARGV";
+    assert_eq!(rival.call(["EVAL", harmless, "0", "lock"]), Value::Integer(1));
+    assert_eq!(rival.ask("FCALL f 0 other").text(), "lock");
+
+    cluster.members[leader].node.launch();
+    until("the lock is back", || rival.ask("GET lock").text() == "first");
+    assert_eq!(rival.call(["EVAL", take, "0", "lock"]), Value::Null);
 }

@@ -17,6 +17,10 @@ use crate::effect::Value;
 pub use records::write_effects;
 
 pub const APPLY: &str = include_str!("recorder/apply.lua");
+/// A last argument of a script. The one before it has the keys that the script must not use, and the script gets neither.
+pub const FORBIDS: &str = "dyn_o_mite:forbidden keys";
+/// The error of a script that has tried to use one of them.
+const STOPPED: &str = "Dynomite: The script is stopped at a key that it has not declared, and that the leader lacks";
 const BEGIN: &[u8] = b"--[[dynomite]] ";
 const END: &[u8] = b" --[[end of dynomite]] ";
 const SCRIPT_END: &[u8] = b"\nend)";
@@ -39,11 +43,14 @@ pub struct Recorder {
 impl Recorder {
     pub fn new(settings: &Settings) -> Recorder {
         let prefix = |tail: &str| {
-            let lines = include_str!("recorder/record.lua").lines().chain(tail.lines()).map(str::trim);
+            let record = include_str!("recorder/record.lua").replace("@GENERAL@", include_str!("recorder/general.lua"));
+            let lines = record.lines().chain(tail.lines()).map(str::trim);
             let text = lines.filter(|line| !line.starts_with("--")).collect::<Vec<_>>().join(" ");
             let text = text
                 .replace("@OWN_DATABASE@", &settings.own_database().to_string())
                 .replace("@LIST@", &settings.own_key("recording"))
+                .replace("@FORBIDS@", FORBIDS)
+                .replace("@STOPPED@", STOPPED)
                 .replace("@FORMS@", &forms::all())
                 .replace("@OPTIONS@", &forms::syntaxes());
             [text.as_bytes(), END].concat()

@@ -3,11 +3,11 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `batches` | plans a batch, and handles its replies |
+//! | `batches`, `pace` | plans a batch, and handles its replies; chooses its time |
 //! | `apply`, `execute` | the parts of a batch: entries of other replicas, and calls |
 //! | `held`, `void` | replies that wait for a majority, and decisions that never get one |
 //! | `streams`, `truncation` | receives entries, and drops them |
-//! | `doubting` | changes the doubts about keys, and records them |
+//! | `doubting`, `lacking` | records the doubts about keys, and keeps decisions from those keys |
 //! | `copying`, `rebuild` | gets and gives the values of single keys, or of all |
 //! | `flush`, `retirement` | deletes the keys of the shard: for a client, and when other nodes own them |
 //! | `recovery`, `ending` | finds the position of a datastore after a restart, and gives up the log |
@@ -21,7 +21,9 @@ mod eviction;
 mod execute;
 mod flush;
 mod held;
+mod lacking;
 mod observe;
+mod pace;
 mod rebuild;
 mod recovery;
 mod retirement;
@@ -118,6 +120,7 @@ pub struct Replica {
     /// Why the datastore cannot be used, and since when that is known.
     refusal: Option<(String, Moment)>,
     last_batch_at: Moment,
+    steady_batches: u32,
     /// `Flight::written` of a decision that the datastore has not answered, until the next leader is told.
     unanswered: Vec<u8>,
     suspects: Option<void::Suspects>,

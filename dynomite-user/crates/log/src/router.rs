@@ -147,6 +147,11 @@ impl Router {
         self.has_waiting.then_some(self.retries_at)
     }
 
+    /// Returns true if a call waits for this node's datastore.
+    pub fn needs_batch(&self) -> bool {
+        !self.jobs.is_empty() || !self.applying.is_empty()
+    }
+
     /// Returns true if no call is in progress, apart from those that wait.
     pub fn is_quiet(&self) -> bool {
         let is_independent = |task: &Task| {
@@ -331,6 +336,12 @@ impl Router {
                     return waits::tell_sender(task, WaitStep::Parked, cx);
                 }
             }
+        }
+        if let (Sender::Node(node, id), Some(replica), Ok(_)) = (task.sender, &replica, &outcome)
+            && replica.election.delivers_reply((node, id), &applied, &replica.store, cx)
+        {
+            self.close(number, cx);
+            return self.receipts.on_answer(node, id, &Message::Answer { id, outcome, applied });
         }
         let replica =
             replica.filter(|_| cx.members.is_owner(cx.id) && !matches!(task.route, Some(Route::Final { .. })));

@@ -232,12 +232,15 @@ impl Shard {
             replica.advance(cx);
         }
         self.router.advance(self.replica.as_mut(), cx);
-        let mut is_urgent = false;
+        let (mut is_urgent, mut collects_until) = (false, None);
         if let Some(replica) = &mut self.replica {
             if cx.seals && self.router.is_quiet() {
                 replica.seal_if_due(cx);
             }
-            if !cx.out.closes_datastore {
+            if !self.router.needs_batch() && cx.waiters.is_empty() {
+                collects_until = replica.collects_until(cx.now);
+            }
+            if !cx.out.closes_datastore && collects_until.is_none() {
                 replica.send_batch(&mut self.router.jobs, cx);
             }
             replica.save(cx);
@@ -249,7 +252,7 @@ impl Shard {
             self.send_reports();
         }
         let is_busy = self.replica.as_ref().is_some_and(|replica| replica.is_unsettled(&self.cx));
-        let soon = is_busy.then_some(self.cx.now + BUSY_PERIOD);
+        let soon = collects_until.or(is_busy.then_some(self.cx.now + BUSY_PERIOD));
         self.wakes_at = self.router.wakes_at().into_iter().chain(soon).fold(self.reports_at, Moment::min);
     }
 

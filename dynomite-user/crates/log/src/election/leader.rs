@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::entry::{Decision, Entry, Voter};
 use crate::message::{Confirmation, Content, Fitness, Message, Proposal};
 use crate::peers::REPORT_PERIOD;
-use crate::position::{NodeId, Origin};
+use crate::position::{NodeId, Origin, Vector};
 use crate::rules::Rule;
 use crate::store::Store;
 
@@ -117,6 +117,19 @@ impl Election {
             self.stands_for(**voter, cx) || own.follower_for(**voter).is_some_and(|(_, one)| one.clean >= number)
         };
         2 * self.voters().iter().filter(is_clean).count() > self.voters().len()
+    }
+
+    /// Returns true if the last decision in `reached` has the reply to a call, and its sender commits that one on arrival.
+    pub fn delivers_reply(&self, (node, call): (NodeId, u64), reached: &Vector, store: &Store, cx: &Context) -> bool {
+        let (Role::Leader(own), number) = (&self.role, reached.get(self.base.stream)) else { return false };
+        let is_in_step = |one: &Follower| {
+            one.number + 1 >= number
+                && one.sent.0 >= number
+                && self.are_majority([Voter(cx.id, self.origin), Voter(node, one.origin)])
+        };
+        let decision = store.get(self.base.stream, number).and_then(|entry| entry.decision.as_ref());
+        own.followers.get(&node).is_some_and(is_in_step)
+            && decision.is_some_and(|one| one.calls.iter().any(|(id, replies)| *id == call && replies.is_some()))
     }
 
     pub fn on_confirm(&mut self, from: NodeId, Confirmation { term, round, number, origin, clean }: Confirmation) {

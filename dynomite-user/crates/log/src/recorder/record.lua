@@ -1,21 +1,23 @@
 -- Executes a command of a client's script, and records a write with the observations that its form asks for.
 -- `records.rs` describes a record. `dyno_forms` holds the forms of the commands that the script's text names.
 -- The list exists only during a batch of the writer, so a script that is called past the node records nothing.
-local dyno_records, dyno_count, dyno_elements
+local dyno_records, dyno_count, dyno_elements, dyno_built, dyno_forbidden, dyno_stop
 -- Moves the records into the elements for the list.
 local function dyno_pack()
   local type, records, elements = type, dyno_records, dyno_elements
-  local length = #elements + 1
-  elements[length] = cmsgpack.pack(records)
+  local first = #elements + 1
+  elements[first] = ''
   for number = 1, dyno_count do
     local record = records[number]
     for at = 5, #record do
-      if type(record[at]) == 'number' then
-        length = length + 1
-        elements[length] = record[at]
+      local word = record[at]
+      -- Every datastore writes a whole number as its digits, unless it is very large, has many zeros, or is -0.
+      if type(word) == 'number' and not (word % 1 == 0 and word * word < 1e30 and (word % 1e6 ~= 0 or 1 / word > 1)) then
+        elements[#elements + 1], record[at] = word, true
       end
     end
   end
+  elements[first] = cmsgpack.pack(records)
   dyno_records, dyno_count = {}, 0
 end
 local function dyno_record(record)
@@ -27,173 +29,57 @@ local function dyno_record(record)
   -- The script may change a table that it gets as a reply.
   if is_table or dyno_count == 256 then dyno_pack() end
 end
--- Converts an error as the datastore does. The datastore would name the line of the recorder, which throws it again.
-local function dyno_locate(problem)
-  local _, own = pcall(error, '', 2)
-  local line, located = nil, {}
-  for level = 3, 12 do
-    local _, place = pcall(error, '', level)
-    line = line or place ~= own and tonumber(string.match(place, ':(%d+): $') or '')
+-- A script makes all its functions anew at each call, so those of `general.lua` are made on demand.
+local function dyno_general()
+  if not dyno_built then
+@GENERAL@
   end
-  for name, value in pairs(type(problem) == 'table' and problem or {err = 'ERR ' .. tostring(problem)}) do located[name] = value end
-  return setmetatable(located, {__newindex = function(_, name, value) rawset(located, name, name == 'line' and line or value) end})
+  return dyno_built
 end
 -- Runs a script, and pushes its records at once, also after an error. The SELECT of a script ends with it.
-local function dyno_run(script)
-  dyno_records, dyno_count, dyno_elements = {}, 0, {}
-  local is_done, result = xpcall(script, dyno_locate)
+local function dyno_run(arguments, script)
+  dyno_records, dyno_count, dyno_elements, dyno_stop = {}, 0, {}, nil
+  dyno_forbidden = arguments[#arguments] == '@FORBIDS@' and table.remove(arguments) and table.remove(arguments)
+  local is_done, result = xpcall(script, function(problem) return dyno_general().locate(problem) end)
   if dyno_count > 0 then dyno_pack() end
   local elements, count = dyno_elements, #dyno_elements
   dyno_elements = nil
   if count > 0 then redis.call('SELECT', '@OWN_DATABASE@') end
   -- `unpack` is limited to about 8000 values.
   for at = 1, count, 4000 do redis.call('RPUSHX', '@LIST@', unpack(elements, at, count < at + 4000 and count or at + 3999)) end
+  if dyno_stop then return dyno_stop end
   if not is_done then error(result, 0) end
   return result
 end
--- Datastores cut a stream at different places for `~`, so the limit becomes exact.
-local function dyno_exact(...)
-  local words, at = {...}, 3
-  while type(words[at]) == 'string' and at < 8 and words[at] ~= '*' do
-    local limit = words[at] == '~' and string.lower(words[at - 1])
-    if limit == 'maxlen' or limit == 'minid' then
-      words[at] = '='
-      if words[at + 2] ~= '*' and string.lower(tostring(words[at + 2])) == 'limit' then
-        -- The datastore replies with the error.
-        if not string.find(tostring(words[at + 3]), '^%d+$') then return ... end
-        table.remove(words, at + 2)
-        table.remove(words, at + 2)
-      end
-      return unpack(words)
+-- Returns what a script gets for `redis.call` or `redis.pcall`. It leaves all but the most common forms to `general.lua`.
+local function dyno_recording(throws)
+  return function(...)
+    local ask, name, key, first, second, _, fourth = redis.call, ...
+    local call, form = throws and ask or redis.pcall, dyno_forms[name]
+    if dyno_forbidden then dyno_general().check(...) end
+    if form == 'r--' or name == nil then return call(...) end
+    local probe, reply, record
+    if type(key) ~= 'string' then
+      return dyno_general().call(call, ...)
+    elseif form == '1--' or form == '1~2' and first == '*' or form == '1-2' and tonumber(first or '')
+      or form == '1a-' and redis.REDIS_VERSION_NUM < 0x70400 and not redis.VALKEY_VERSION_NUM then
+      probe, reply = ask('PEXPIRETIME', key), call(...)
+    elseif first == 'MAXLEN' and second == '~' and (form == '1~2' and fourth == '*' or form == '1~-' and not fourth) then
+      probe, reply = ask('PEXPIRETIME', key), call(name, key, first, '=', select(5, ...))
+      record = {reply, probe, false, ...}
+      record[7] = '='
+    elseif form == '2--' and type(first) == 'string' then
+      probe, reply = {ask('PEXPIRETIME', key), ask('PEXPIRETIME', first)}, call(...)
+    elseif form == '0--' or form == '0t3' and not second then
+      probe, reply = false, call(...)
+    elseif form == '0t3' and (second == 'PX' or second == 'EX') and not fourth then
+      reply = call(...)
+      record = {reply, false, {ask('PEXPIRETIME', key)}, ...}
+    else
+      return dyno_general().call(call, ...)
     end
-    at = at + 1
-  end
-  return ...
-end
--- Returns the deadlines of the fields that `effect/fields.rs` observes.
-local function dyno_fields(after, words)
-  local fields = {words[3]}
-  local has_deadlines = redis.REDIS_VERSION_NUM >= 0x70400 or (redis.VALKEY_VERSION_NUM or 0) >= 0x90000
-  if after == 'f' then
-    local at, step = 3, string.lower(words[1]) == 'hsetex' and 2 or 1
-    while at < #words and string.lower(tostring(words[at])) ~= 'fields' do at = at + 1 end
-    for number = 1, math.min(tonumber(words[at + 1] or 0) or 0, #words) do
-      fields[number] = words[at + 2 + (number - 1) * step]
-    end
-  end
-  local reply = has_deadlines and #fields > 0 and redis.pcall('HPEXPIRETIME', words[2], 'FIELDS', #fields, unpack(fields))
-  return reply and not reply.err and reply or {}
-end
--- Returns `Execution::numbers`.
-local function dyno_numbers(after, words, probes)
-  if after ~= 'c' then return dyno_fields(after, words) end
-  local counts = {}
-  for at, probe in ipairs(probes) do
-    counts[at] = 0
-    local is_stream = probe >= -1 and redis.call('TYPE', words[at + 1]).ok == 'stream'
-    for _, group in ipairs(is_stream and redis.call('XINFO', 'GROUPS', words[at + 1]) or {}) do
-      counts[at] = counts[at] + (group.map and group.map.consumers or group[4])
-    end
-  end
-  return counts
-end
--- Returns the deadline of a key, or -3 for a word that cannot be one.
-local function dyno_probe(word)
-  local kind = type(word)
-  return (kind == 'string' or kind == 'number') and redis.call('PEXPIRETIME', word) or -3
-end
-local function dyno_write(call, before, after, ...)
-  local record = {false, false, false, ...}
-  local probes, key, words, numbers = before == '1' and dyno_probe(record[5]), nil, nil, nil
-  if before ~= '1' and before ~= '0' then
-    probes = {}
-    for at = 5, before == '*' and #record or math.min(#record, 6) do probes[at - 4] = dyno_probe(record[at]) end
-  end
-  if after == 's' then
-    for at = 6, #record - 1 do
-      local word = string.lower(tostring(record[at]))
-      if word == 'store' or word == 'storedist' then key = record[at + 1] end
-    end
-    if not key then return call(...) end
-  elseif after == 'a' or after == 'f' or after == 'c' then
-    words = {...}
-    numbers = dyno_numbers(after, words, before == '1' and {probes} or probes)
-  elseif after ~= '-' and after ~= '~' then
-    key = record[after == '2' and 6 or 5]
-  end
-  local reply = call(...)
-  if type(reply) == 'table' and reply.err then return reply end
-  if key then
-    record[3] = {redis.call('PEXPIRETIME', key), after ~= 't' and redis.call('DUMP', key) or false}
-  elseif words then
-    local later = after ~= 'a' and dyno_numbers(after, words, before == '1' and {probes} or probes)
-    record[3] = {false, false, numbers, later}
-  end
-  record[1], record[2] = reply or false, probes
-  dyno_record(record)
-  return reply
-end
--- Records each key that the command has changed, as if RESTORE had written it.
-local function dyno_changes(call, ...)
-  local keys, before = redis.pcall('COMMAND', 'GETKEYSANDFLAGS', ...), {}
-  if keys.err then return dyno_write(call, '1', '-', ...) end
-  local function read(key) return {redis.call('PEXPIRETIME', key), redis.call('DUMP', key) or false} end
-  for at, key in ipairs(keys) do before[at] = not (key[2][1] and key[2][1].ok == 'RO') and read(key[1]) end
-  local reply = call(...)
-  for at, key in ipairs(keys) do
-    local after = before[at] and read(key[1])
-    if after and (after[1] ~= before[at][1] or after[2] ~= before[at][2]) then
-      dyno_record({true, false, after, 'RESTORE', key[1], '0', ''})
-    end
-  end
-  return reply
-end
--- The same as `options::has_unknown`.
-local function dyno_has_unknown(at, name, ...)
-  local word, value = select(at, ...)
-  while type(word) == 'string' and string.find(word, '^%a') do
-    local options = '@OPTIONS@'
-    local _, found = string.find(options, string.lower(' ' .. name .. ':' .. word .. '='), 1, true)
-    local values = found and string.byte(options, found + 1) - 48
-    if not values or values == 9 then return not values and select('#', ...) > 2 end
-    at = at + 1 + values + (values == 1 and (value == '=' or value == '~') and 1 or 0)
-    word, value = select(at, ...)
-  end
-  return false
-end
-local function dyno_call(call, name, ...)
-  local form = dyno_forms[name]
-  if not form then
-    if type(name) ~= 'string' then return call(name, ...) end
-    local forms = '@FORMS@'
-    local _, at = string.find(forms, ' ' .. string.lower(name) .. '=', 1, true)
-    if not at then return dyno_changes(call, name, ...) end
-    form = string.sub(forms, at + 1, at + 3)
-    dyno_forms[name] = form
-  end
-  local key, first = ...
-  -- Most writes have one key and no option.
-  local is_plain = form == '1--' or form == '1~2' and first == '*' or form == '1-2' and tonumber(first or '')
-  if is_plain and type(key) == 'string' then
-    local probe = redis.call('PEXPIRETIME', key)
-    local reply = call(name, ...)
-    if call == redis.call or type(reply) ~= 'table' or not reply.err then dyno_record({reply or false, probe, false, name, ...}) end
+    if throws or type(reply) ~= 'table' or not reply.err then dyno_record(record or {reply or false, probe, false, ...}) end
     return reply
   end
-  local before, after, options = string.match(form, '(.)(.)(.)')
-  if before == 'r' then return call(name, ...) end
-  if before == 'x' then error({err = 'ERR Dynomite: a script cannot use ' .. name .. ' with replication: log'}) end
-  if options ~= '-' and dyno_has_unknown(string.byte(options) - 48, name, ...) then return dyno_changes(call, name, ...) end
-  if after == '~' then return dyno_write(call, before, after, dyno_exact(name, ...)) end
-  return dyno_write(call, before, after, name, ...)
 end
-local dyno_redis = {
-  call = function(...)
-    if dyno_forms[(...)] == 'r--' or ... == nil then return redis.call(...) end
-    return dyno_call(redis.call, ...)
-  end,
-  pcall = function(...)
-    if dyno_forms[(...)] == 'r--' or ... == nil then return redis.pcall(...) end
-    return dyno_call(redis.pcall, ...)
-  end
-}
+local dyno_redis = {call = dyno_recording(true), pcall = dyno_recording(false)}

@@ -1,7 +1,7 @@
 //! Turns the records of a script's writes into effects.
 //!
-//! An element of the list in the datastore is a MessagePack array of records. One element follows for each word of their commands
-//! that was a Lua number: versions of the datastore differ in the text that they make of a number. A record is an array:
+//! An element of the list in the datastore is a MessagePack array of records. Versions of the datastore differ in the text
+//! that they make of some Lua numbers, so such a word is `true` there, and follows as an element. A record is an array:
 //!
 //! | position | value |
 //! |---|---|
@@ -10,6 +10,7 @@
 //! | 2 | false, or an array: the deadline and the dump after the command, and `Execution::numbers` |
 //! | from 3 | the words of the command |
 
+use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::encode;
 use dynomite_protocol::resp::head::canonical;
 use rmpv::ValueRef as Packed;
@@ -26,17 +27,21 @@ pub fn write_effects(records: &[Value<'_>], out: &mut Vec<u8>) -> Vec<Vec<u8>> {
     while let Some(Ok(packed)) = elements.next().map(|mut element| read_value_ref(&mut element)) {
         for record in list(&packed) {
             let [answer, probes, later, words @ ..] = list(record) else { break };
-            let words = words.iter().map(|word| text(word).or_else(|| elements.next()));
-            let Some(words) = words.collect::<Option<Vec<&[u8]>>>() else { break };
             frame.clear();
-            encode::command(&words, &mut frame);
+            encode::array_head(words.len(), &mut frame);
+            for word in words {
+                match integer(word) {
+                    Some(number) => encode::bulk(number.to_string().as_bytes(), &mut frame),
+                    None => encode::bulk(text(word).or_else(|| elements.next()).unwrap_or_default(), &mut frame),
+                }
+            }
             reply.clear();
             write_reply(answer, &mut reply);
             let probes = if integer(probes).is_some() { std::slice::from_ref(probes) } else { list(probes) };
             let later = |at: usize| list(later).get(at).unwrap_or(&Packed::Nil);
             let mut is_in_table = false;
             each_request(&frame, |request| {
-                let probes = words[1..].iter().copied().zip(probes.iter().filter_map(integer)).collect();
+                let probes = request.arguments().skip(1).zip(probes.iter().filter_map(integer)).collect();
                 let (form, deadline, dump) = (Form::of(request), integer(later(0)), text(later(1)));
                 let numbers = [2, 3].map(|at| list(later(at)).iter().filter_map(integer).collect());
                 is_in_table = true;
@@ -46,6 +51,7 @@ pub fn write_effects(records: &[Value<'_>], out: &mut Vec<u8>) -> Vec<Vec<u8>> {
             });
             if !is_in_table {
                 // The node has not learned the command, so its keys stand behind its name, or behind their number.
+                let words: Vec<&[u8]> = Arguments::of(&frame).collect();
                 let count = words.get(1).and_then(|word| canonical(word)).and_then(|count| usize::try_from(count).ok());
                 let keys = words.iter().skip(1).take(count.map_or(1, |count| count.saturating_mul(2).max(2)));
                 unknown.extend(keys.map(|key| key.to_vec()));

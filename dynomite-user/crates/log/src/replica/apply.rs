@@ -186,7 +186,7 @@ impl Replica {
                 }
                 continue;
             }
-            if effect.head.probe != UNPROBED {
+            if self.needs_probe(effect, setting) {
                 flight.batch.push_words(&[b"PEXPIRETIME", bare]);
                 let extension = effect.extension();
                 flight.steps.push(Step::Probe { key: key.clone(), there: effect.head.probe, setting, extension });
@@ -212,6 +212,17 @@ impl Replica {
             flight.steps.push(Step::Raise(key.clone(), Trouble::Differs));
         }
         self.checks_libraries |= key == FUNCTIONS;
+    }
+
+    /// Without eviction, a key that has no deadline differs from the origin's only after a concurrent write or with a doubt.
+    fn needs_probe(&self, effect: &Effect, setting: Setting) -> bool {
+        let is_certain =
+            || self.is_whole && !self.eviction.may_have_evicted && !setting.is_concurrent && self.doubts.len() == 0;
+        match effect.head.probe {
+            UNPROBED => false,
+            -1 => effect.head.kind == Kind::Deadline || !is_certain(),
+            _ => true,
+        }
     }
 
     /// Returns the selected effects of the entries that `to` includes and `from` does not, in stamp order.

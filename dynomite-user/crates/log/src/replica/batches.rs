@@ -16,7 +16,6 @@ use super::{Connection, Replica, Seal};
 use crate::batch::{Batch, Frames, Progress};
 use crate::call::Failure;
 use crate::context::{Context, Event, Names};
-use crate::doubts::Trouble;
 use crate::effect::{Effects, Value};
 use crate::entry::{Decision, Entry, Term};
 use crate::marker::{Executed, Marker};
@@ -165,7 +164,7 @@ impl Replica {
         self.plan_marker(&mut flight, cx);
         flight.batch.send(&mut cx.out.to_datastore);
         cx.counts.batches += 1;
-        self.last_batch_at = cx.now;
+        self.note_batch(cx.now);
         self.connection = Connection::Busy(Box::new(flight));
     }
 
@@ -356,7 +355,6 @@ impl Replica {
         let is_deposed = flight.decides() && flight.term != self.election.led_term();
         if is_deposed {
             self.taint(&effects.into(), cx);
-            flight.imaged.iter().for_each(|key| self.raise(key, Trouble::Differs, cx));
             flight.abandon_jobs(Failure::Unconfirmed, cx);
         } else {
             if let Some(number) = flight.number {

@@ -119,22 +119,11 @@ impl Replica {
         self.doubts.is_wanted(key)
     }
 
-    /// Returns true if a decision about this key must wait, because another replica may have a better value.
-    pub(super) fn awaits_copy(&self, key: &[u8], cx: &Context) -> bool {
-        let Some(doubt) = self.doubts.get(key).filter(|doubt| doubt.trouble != Trouble::Differs) else { return false };
-        let is_unanswered =
-            || cx.reachable().any(|(member, one)| one.content == Content::Whole && !doubt.lacking.contains(&member.id));
-        // A key that may only have been evicted is not recorded, and usually exists nowhere.
-        cx.now.since(doubt.since) < ANSWER_TIMEOUT
-            || cx.wall_micros / 1000 < doubt.extended_to
-            || doubt.is_recorded && !self.doubts.refused().contains(key) && is_unanswered()
-    }
-
     /// Asks one replica at a time for the keys that this one lacks.
     pub(super) fn ask_for_keys(&mut self, cx: &mut Context) {
         let copying = &mut self.copying;
         if self.doubts.wanted() == 0 {
-            copying.grace = Duration::ZERO;
+            (copying.grace, copying.turn) = Default::default();
         }
         if self.doubts.wanted() == 0 || cx.now < copying.asks_at || !self.is_whole && !self.rebuild.has_source() {
             return;
@@ -158,8 +147,11 @@ impl Replica {
         }
         let sources = cx.reachable().filter(|(_, report)| report.content == Content::Whole);
         // The dump of a large key holds up its datastore, and at the leader that would stall the clients of all nodes.
-        let mut sources: Vec<_> = sources.collect();
-        sources.sort_by_key(|(member, report)| (member.datacenter != cx.members.datacenter, report.is_leader));
+        let (mut sources, leader): (Vec<_>, _) = (sources.collect(), self.election.leader(cx));
+        // A new leader's first proposal precedes its next report.
+        sources.sort_by_key(|(member, report)| {
+            (member.datacenter != cx.members.datacenter, report.is_leader || leader == Some(member.id))
+        });
         let mut sources: Vec<NodeId> = sources.into_iter().map(|(member, _)| member.id).collect();
         let turn = copying.turn % sources.len().max(1);
         sources.rotate_left(turn);

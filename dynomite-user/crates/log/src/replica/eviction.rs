@@ -32,6 +32,8 @@ const POLICY_PERIOD: Duration = Duration::from_secs(1);
 #[derive(Clone, Default)]
 pub struct Eviction {
     evicts: bool,
+    /// The datastore has had a policy that evicts, or does not tell its policy.
+    pub may_have_evicted: bool,
     /// The datastore also evicts keys without a deadline, such as the marker.
     pub evicts_marker: bool,
     /// The datastore does not deny INFO.
@@ -69,6 +71,7 @@ impl Eviction {
     pub fn read_policy(&mut self, reply: &[u8]) {
         let info = String::from_utf8_lossy(reply);
         (self.evicts, self.may_ask) = (evicts(&info), !reply.starts_with(b"-"));
+        self.may_have_evicted |= self.evicts || !self.may_ask;
         self.evicts_marker = value_of(&info, "maxmemory_policy").is_some_and(|policy| policy.starts_with("allkeys"));
     }
 }

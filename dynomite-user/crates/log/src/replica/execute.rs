@@ -16,8 +16,8 @@ use super::Replica;
 use super::batches::Flight;
 use super::eviction::Search;
 use super::observe::{Observed, plan_command};
-use crate::batch::{Batch, Frames, each_request};
-use crate::call::{Call, Failure, Level, Replies, needs_leader};
+use crate::batch::{Batch, Frames};
+use crate::call::{Call, Failure, Level, Replies};
 use crate::context::{Context, Event};
 use crate::doubts::Trouble;
 use crate::effect::forms::{Form, write_flush};
@@ -153,7 +153,7 @@ impl Replica {
                 && job.search == Search::Done
                 && !(is_full && job.call.has_writes)
                 && (is_late || flight.applied.includes(&job.after))
-                && (job.term.is_none() || may_decide && !self.lacks_keys_of(&job.call, cx))
+                && (job.term.is_none() || may_decide && !self.waits_for_keys(&job, cx))
                 && (!job.call.has_scripts || flight.scripts.is_none_or(|database| database == job.call.database()))
                 && !may_break_guards(flight, &job.call)
                 && (!job.call.has_flush || self.may_flush(flight, cx));
@@ -180,25 +180,6 @@ impl Replica {
             let is_refused = job.term.is_some() && self.needs_refused_key(&job.call);
             (is_refused && !self.lacks_keys_of(&job.call, cx)).then_some(Failure::KeyRefused)
         }
-    }
-
-    /// Such a key would seem to be missing or old. A client can still delete it.
-    fn needs_refused_key(&self, call: &Call) -> bool {
-        let (refused, mut needs_any) = (self.doubts.refused(), false);
-        each_request(if refused.is_empty() { &[] } else { &call.frames }, |request| {
-            needs_any |= (Form::of(request) != Form::Delete || needs_leader(request))
-                && request.keys().any(|key| refused.contains(&*call.database().name(key)));
-        });
-        needs_any
-    }
-
-    fn lacks_keys_of(&self, call: &Call, cx: &Context) -> bool {
-        let lacks = |key: &[u8]| self.awaits_copy(&call.database().name(key), cx);
-        let mut lacks_any = false;
-        if self.doubts.wanted() > 0 {
-            each_request(&call.frames, |request| lacks_any |= request.keys().any(lacks));
-        }
-        lacks_any
     }
 
     fn plan_job(&mut self, job: Job, flight: &mut Flight, cx: &mut Context) -> Running {
@@ -259,7 +240,8 @@ impl Replica {
         let (command, form) = (request.command, Form::of(request));
         if form == Form::Nothing {
             if command.runs_script() {
-                return plan_script(request, call, flight, cx);
+                let forbidden = if flight.decides() { self.forbidden_keys(call.database(), cx) } else { Vec::new() };
+                return plan_script(request, call, &forbidden, flight, cx);
             }
             if command.routing == Routing::Stateful(Stateful::Watch) {
                 request.keys().for_each(|key| flight.batch.push_words(&[b"PTTL", key]));
@@ -439,7 +421,7 @@ fn plan_flush(request: &Request<'_>, selected: Database, flight: &mut Flight, cx
     Planned::Flush(commands, databases)
 }
 
-fn plan_script(request: &Request<'_>, call: &Call, flight: &mut Flight, cx: &mut Context) -> Planned {
+fn plan_script(request: &Request<'_>, call: &Call, forbidden: &[u8], flight: &mut Flight, cx: &mut Context) -> Planned {
     let (mut words, is_resp3): (Vec<&[u8]>, _) = (request.arguments().collect(), call.is_resp3);
     let digest = match request.command.script {
         ScriptUse::Text => Some(cx.recorder.remember(words[1])),
@@ -468,6 +450,9 @@ fn plan_script(request: &Request<'_>, call: &Call, flight: &mut Flight, cx: &mut
         _ => words[1].to_vec(),
     };
     words[1] = &wrapped;
+    if !forbidden.is_empty() {
+        words.extend([forbidden, recorder::FORBIDS.as_bytes()]);
+    }
     if is_resp3 {
         batch.push_words(&[b"HELLO", b"3"]);
     }

@@ -46,6 +46,11 @@ impl Streams {
         self.catch_up.is_some() || self.gap_since.is_some()
     }
 
+    /// Returns true if readers or another datacenter wait for entries.
+    pub fn is_hurried(&self) -> bool {
+        self.is_catching_up() || !self.awaited.is_empty()
+    }
+
     pub fn is_fetching(&self) -> bool {
         self.fetch.is_some()
     }

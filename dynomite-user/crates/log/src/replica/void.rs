@@ -49,7 +49,9 @@ impl Replica {
         for effect in Effects::of(effects) {
             match effect.head.kind {
                 Kind::Flush => self.lose_wholeness("a flush of its datastore was not confirmed", cx),
-                Kind::Message | Kind::Image => {}
+                Kind::Message => {}
+                // The image has ended a doubt here, and no other replica gets it.
+                Kind::Image => self.raise(&effect.key, Trouble::Differs, cx),
                 _ => self.raise(&effect.key, Trouble::Tainted, cx),
             }
         }

@@ -1,0 +1,153 @@
+-- The part of the recorder that most scripts do not need: errors, every form of a write, and forbidden keys.
+-- Converts an error as the datastore does. The datastore would name the line of the recorder, which throws it again.
+local function dyno_locate(problem)
+  local _, own = pcall(error, '', 2)
+  local line, located = nil, {}
+  for level = 3, 14 do
+    local _, place = pcall(error, '', level)
+    line = line or place ~= own and tonumber(string.match(place, ':(%d+): $') or '')
+  end
+  for name, value in pairs(type(problem) == 'table' and problem or {err = 'ERR ' .. tostring(problem)}) do located[name] = value end
+  return setmetatable(located, {__newindex = function(_, name, value) rawset(located, name, name == 'line' and line or value) end})
+end
+-- Datastores cut a stream at different places for `~`, so the limit becomes exact.
+local function dyno_exact(...)
+  local words, at = {...}, 3
+  while type(words[at]) == 'string' and at < 8 and words[at] ~= '*' do
+    local limit = words[at] == '~' and string.lower(words[at - 1])
+    if limit == 'maxlen' or limit == 'minid' then
+      words[at] = '='
+      if words[at + 2] ~= '*' and string.lower(tostring(words[at + 2])) == 'limit' then
+        -- The datastore replies with the error.
+        if not string.find(tostring(words[at + 3]), '^%d+$') then return ... end
+        table.remove(words, at + 2)
+        table.remove(words, at + 2)
+      end
+      return unpack(words)
+    end
+    at = at + 1
+  end
+  return ...
+end
+-- Returns the deadlines of the fields that `effect/fields.rs` observes.
+local function dyno_fields(after, words)
+  local fields = {words[3]}
+  local has_deadlines = redis.REDIS_VERSION_NUM >= 0x70400 or (redis.VALKEY_VERSION_NUM or 0) >= 0x90000
+  if after == 'f' then
+    local at, step = 3, string.lower(words[1]) == 'hsetex' and 2 or 1
+    while at < #words and string.lower(tostring(words[at])) ~= 'fields' do at = at + 1 end
+    for number = 1, math.min(tonumber(words[at + 1] or 0) or 0, #words) do
+      fields[number] = words[at + 2 + (number - 1) * step]
+    end
+  end
+  local reply = has_deadlines and #fields > 0 and redis.pcall('HPEXPIRETIME', words[2], 'FIELDS', #fields, unpack(fields))
+  return reply and not reply.err and reply or {}
+end
+-- Returns `Execution::numbers`.
+local function dyno_numbers(after, words, probes)
+  if after ~= 'c' then return dyno_fields(after, words) end
+  local counts = {}
+  for at, probe in ipairs(probes) do
+    counts[at] = 0
+    local is_stream = probe >= -1 and redis.call('TYPE', words[at + 1]).ok == 'stream'
+    for _, group in ipairs(is_stream and redis.call('XINFO', 'GROUPS', words[at + 1]) or {}) do
+      counts[at] = counts[at] + (group.map and group.map.consumers or group[4])
+    end
+  end
+  return counts
+end
+-- Returns the deadline of a key, or -3 for a word that cannot be one.
+local function dyno_probe(word)
+  local kind = type(word)
+  return (kind == 'string' or kind == 'number') and redis.call('PEXPIRETIME', word) or -3
+end
+local function dyno_write(call, before, after, ...)
+  local record = {false, false, false, ...}
+  local probes, key, words, numbers = before == '1' and dyno_probe(record[5]), nil, nil, nil
+  if before ~= '1' and before ~= '0' then
+    probes = {}
+    for at = 5, before == '*' and #record or math.min(#record, 6) do probes[at - 4] = dyno_probe(record[at]) end
+  end
+  if after == 's' then
+    for at = 6, #record - 1 do
+      local word = string.lower(tostring(record[at]))
+      if word == 'store' or word == 'storedist' then key = record[at + 1] end
+    end
+    if not key then return call(...) end
+  elseif after == 'a' or after == 'f' or after == 'c' then
+    words = {...}
+    numbers = dyno_numbers(after, words, before == '1' and {probes} or probes)
+  elseif after ~= '-' and after ~= '~' then
+    key = record[after == '2' and 6 or 5]
+  end
+  local reply = call(...)
+  if type(reply) == 'table' and reply.err then return reply end
+  if key then
+    record[3] = {redis.call('PEXPIRETIME', key), after ~= 't' and redis.call('DUMP', key) or false}
+  elseif words then
+    local later = after ~= 'a' and dyno_numbers(after, words, before == '1' and {probes} or probes)
+    record[3] = {false, false, numbers, later}
+  end
+  record[1], record[2] = reply or false, probes
+  dyno_record(record)
+  return reply
+end
+-- Records each key that the command has changed, as if RESTORE had written it.
+local function dyno_changes(call, ...)
+  local keys, before = redis.pcall('COMMAND', 'GETKEYSANDFLAGS', ...), {}
+  if keys.err then return dyno_write(call, '1', '-', ...) end
+  local function read(key) return {redis.call('PEXPIRETIME', key), redis.call('DUMP', key) or false} end
+  for at, key in ipairs(keys) do before[at] = not (key[2][1] and key[2][1].ok == 'RO') and read(key[1]) end
+  local reply = call(...)
+  for at, key in ipairs(keys) do
+    local after = before[at] and read(key[1])
+    if after and (after[1] ~= before[at][1] or after[2] ~= before[at][2]) then
+      dyno_record({true, false, after, 'RESTORE', key[1], '0', ''})
+    end
+  end
+  return reply
+end
+-- The same as `options::has_unknown`.
+local function dyno_has_unknown(at, name, ...)
+  local word, value = select(at, ...)
+  while type(word) == 'string' and string.find(word, '^%a') do
+    local options = '@OPTIONS@'
+    local _, found = string.find(options, string.lower(' ' .. name .. ':' .. word .. '='), 1, true)
+    local values = found and string.byte(options, found + 1) - 48
+    if not values or values == 9 then return not values and select('#', ...) > 2 end
+    at = at + 1 + values + (values == 1 and (value == '=' or value == '~') and 1 or 0)
+    word, value = select(at, ...)
+  end
+  return false
+end
+local function dyno_call(call, name, ...)
+  local form = dyno_forms[name]
+  if not form then
+    if type(name) ~= 'string' then return call(name, ...) end
+    local forms = '@FORMS@'
+    local _, at = string.find(forms, ' ' .. string.lower(name) .. '=', 1, true)
+    if not at then return dyno_changes(call, name, ...) end
+    form = string.sub(forms, at + 1, at + 3)
+    dyno_forms[name] = form
+  end
+  local before, after, options = string.match(form, '(.)(.)(.)')
+  if before == 'r' then return call(name, ...) end
+  if before == 'x' then error({err = 'ERR Dynomite: a script cannot use ' .. name .. ' with replication: log'}) end
+  if options ~= '-' and dyno_has_unknown(string.byte(options) - 48, name, ...) then return dyno_changes(call, name, ...) end
+  if after == '~' then return dyno_write(call, before, after, dyno_exact(name, ...)) end
+  return dyno_write(call, before, after, name, ...)
+end
+local function dyno_forbids_any(words)
+  for _, word in ipairs(words) do
+    word = tostring(word)
+    if string.find(dyno_forbidden, '$' .. #word .. '\r\n' .. word .. '\r\n', 1, true) then return true end
+  end
+end
+-- A script that catches this error gets it again from each later command, and at its end.
+local function dyno_check(...)
+  if dyno_forbids_any({...}) and dyno_forbids_any(redis.pcall('COMMAND', 'GETKEYS', ...)) then
+    dyno_stop = {err = 'ERR @STOPPED@'}
+  end
+  if dyno_stop then error(dyno_stop) end
+end
+dyno_built = {locate = dyno_locate, call = dyno_call, check = dyno_check}
