@@ -51,6 +51,7 @@ fn the_effects_of_a_script_do_not_depend_on_how_lua_holds_its_values() {
     let before = copies();
     for script in [
         "redis.call('RPUSH', 'numbers', 0.1, 1e8, 2^53 + 2, -0, 1e300, 'x', 1 / 3)",
+        "redis.call('RPUSH', 'numbers', 0, -1, 1e5, -1e6, 1e15 - 1, 1e15 + 1, 1 - 2^40, 1 / 0, -1 / math.huge, 2^63)",
         "redis.call('INCRBY', 7, '9223372036854775806') redis.call('INCR', 7)",
         "local all = {} for at = 1, 7990 do all[at] = at / 7 end redis.call('RPUSH', 'long', 1, 2, 3, 4, 5, 6, unpack(all))",
         "redis.call('SET', '\\255\\0', '\\254\\r\\n') redis.call('sA' .. 'dD', 'set', 'a', 'b', 'c', '')",
@@ -65,6 +66,20 @@ fn the_effects_of_a_script_do_not_depend_on_how_lua_holds_its_values() {
     cluster.until_equal();
     assert_eq!((client.ask("LLEN long").integer(), client.ask("SCARD set").integer()), (Some(7996), Some(1)));
     assert_eq!(copies(), before);
+}
+
+#[test]
+fn a_script_is_known_until_a_valid_flush_and_again_after_a_load_at_any_worker() {
+    let Some((cluster, leader)) = start(Shape::log(1, 3, 1).line("workers: 4")) else { return };
+    let mut clients: Vec<_> = (0..8).map(|_| cluster.client((leader + 1) % 3)).collect();
+    for round in 0..16 {
+        let client = &mut clients[round % 8];
+        let call = format!("EVALSHA {} 0", client.call(["SCRIPT", "LOAD", "return redis.call('INCR', 'n')"]).text());
+        assert!(client.ask("SCRIPT FLUSH soon").is_error());
+        assert_eq!(client.ask(&call).integer(), Some(round as i64 + 1));
+        assert_eq!(clients[0].ask("SCRIPT FLUSH"), Value::ok());
+        assert!(clients[round % 8].ask(&call).text().starts_with("NOSCRIPT"));
+    }
 }
 
 /// The dump of a large key would stall the clients of all nodes there.

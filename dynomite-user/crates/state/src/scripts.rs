@@ -1,6 +1,6 @@
 //! The texts of clients' scripts, by their digests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dynomite_protocol::resp::encode;
@@ -12,20 +12,23 @@ const TEXTS_BYTES_MAX: usize = 16 << 20;
 #[derive(Debug, Default)]
 pub struct Texts {
     by_sha: BTreeMap<Sha, Arc<[u8]>>,
+    /// Most scripts come again and again, and this lookup is faster than their digest.
+    texts: BTreeSet<Arc<[u8]>>,
     bytes: usize,
 }
 
 impl Texts {
     pub fn insert(&mut self, text: &[u8]) {
-        let sha = sha(text);
-        if self.by_sha.contains_key(&sha) {
+        if self.texts.contains(text) {
             return;
         }
         if self.bytes + text.len() > TEXTS_BYTES_MAX {
             *self = Texts::default();
         }
         self.bytes += text.len();
-        self.by_sha.insert(sha, text.into());
+        let text: Arc<[u8]> = text.into();
+        self.by_sha.insert(sha(&text), text.clone());
+        self.texts.insert(text);
     }
 
     /// Returns the commands that load all scripts.

@@ -346,7 +346,7 @@ pub(super) const ROWS: &[Command] = &[
     local("function stats", 2).shape(resp3::FUNCTION_STATS),
     refused("script debug", 3, NO_DEBUG),
     read("script exists", -3, NONE).routing(EVERY_NODE).across(Across::Flags).c(1, 1),
-    write("script flush", -2, NONE).routing(ALL_NODES).c(0, 0).script(ScriptUse::Flush),
+    write("script flush", -2, NONE).routing(ALL_NODES).across(Across::Ok).c(0, 0).script(ScriptUse::Flush),
     local("script help", 2),
     write("script kill", 2, NONE).routing(EVERY_NODE).across(Across::Killed).urgent().c(0, 0),
     write("script load", 3, NONE).routing(ALL_NODES).c(1, 1).script(ScriptUse::Load),

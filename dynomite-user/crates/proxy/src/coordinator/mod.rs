@@ -16,7 +16,7 @@ mod split;
 mod testing;
 
 use std::cell::OnceCell;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -87,8 +87,6 @@ pub struct Coordinator {
     stats: Arc<Stats>,
     clients: Vec<Option<ClientState>>,
     flight: Flight,
-    /// Hash and length of the scripts that are in `RequestTables::scripts`.
-    scripts_seen: HashSet<(Token, usize)>,
     /// Whether scripts with these digests only read.
     digests_read: HashMap<Sha, bool>,
     clocks: Clocks,
@@ -134,7 +132,6 @@ impl Coordinator {
             paused_until: None,
             pause_version: 0,
             pause_scope: Default::default(),
-            scripts_seen: HashSet::new(),
             digests_read: HashMap::new(),
             buffers: BufferPool::default(),
             scratch: Vec::new(),

@@ -146,7 +146,8 @@ impl Coordinator {
             (true, 0) if !state.reply_queue.is_empty() => Some(Route::AfterReplies),
             (true, 1..) if state.logged.lanes != self.lanes_of(request) => Some(Route::AfterReplies),
             (true, _) => Some(Route::Logged),
-            (false, 0) => None,
+            // The leader must have forgotten its scripts before the client's next one.
+            (false, 0) => (command.script == ScriptUse::Flush).then_some(Route::EveryNode),
             (false, _) => Some(Route::AfterReplies),
         }
     }

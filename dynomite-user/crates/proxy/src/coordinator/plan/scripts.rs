@@ -7,7 +7,6 @@
 //!   (`c_peer::envelop`), never only a digest.
 
 use dynomite_base::{Moment, Stat};
-use dynomite_common::token::murmur3;
 use dynomite_protocol::resp::commands::find;
 use dynomite_protocol::resp::repair::Sha;
 use dynomite_protocol::resp::{encode, replay, script_text};
@@ -21,7 +20,7 @@ use crate::coordinator::effects::{ClientId, Effects};
 use crate::coordinator::plan::route::Origin;
 use crate::coordinator::run::request_of;
 
-/// Texts that a worker has seen. Beyond this number it forgets them.
+/// Digests that a worker has seen. Beyond this number it forgets them.
 const SEEN_MAX: usize = 4096;
 
 /// The error of Redis. Clients react to it with EVAL or SCRIPT LOAD.
@@ -106,19 +105,14 @@ impl Coordinator {
     }
 
     pub(crate) fn remember_script(&mut self, request: &Request<'_>) {
+        let is_mode = |word: &[u8]| word.eq_ignore_ascii_case(b"sync") || word.eq_ignore_ascii_case(b"async");
         match (request.command.script, request.argument(1), request.argument(2)) {
-            _ if request.command.kind == Kind::Read => {}
+            _ if request.command.kind == Kind::Read && !self.has_log() => {}
             (ScriptUse::Text, Some(text), _) | (ScriptUse::Load, _, Some(text)) => {
-                // Most scripts come again and again. This is much faster than their digest.
-                if self.scripts_seen.len() >= SEEN_MAX {
-                    self.scripts_seen.clear();
-                }
-                if self.scripts_seen.insert((murmur3(text), text.len())) {
-                    self.control.requests.scripts().insert(text);
-                }
+                self.control.requests.scripts().insert(text);
             }
-            (ScriptUse::Flush, ..) => {
-                self.scripts_seen.clear();
+            // The datastore refuses any other form.
+            (ScriptUse::Flush, _, mode) if request.args <= 3 && mode.is_none_or(is_mode) => {
                 *self.control.requests.scripts() = Texts::default();
                 if self.has_log() {
                     self.lanes.send(None, |_| dynomite_log::call::Submission::ForgetScripts);

@@ -106,6 +106,7 @@ impl Coordinator {
             self.refuse(client, request, Fault::DatastoreUnavailable.text(), effects);
             return;
         }
+        self.remember_script(request);
         let join = Join::Nodes(Merge::whole(request.command.across));
         let parent = self.open_fragments(client, request, join, targets.len(), now);
         for (number, target) in targets.into_iter().enumerate() {
