@@ -188,11 +188,10 @@ mod tests {
     /// An image that made no command, a gap behind a replica that was ready, a void write without another copy, the
     /// goodbye of a killed leader's successor, a follower's commit that its full disk has not taken, and a blocking command on a
     /// dead link beside which a relay works. Then a deadline that ends with the last element at only one replica, a repeated
-    /// write whose void attempt stays, a goodbye that overtakes an answer, a silent source beside one that has got the key, and an
-    /// image in a void decision.
+    /// write whose void attempt stays, a goodbye that overtakes an answer, and a silent source beside one that has got the key.
     #[test]
     fn the_seeds_of_rare_schedules_pass() {
-        for seed in [3957, 4683, 4615, 700_744, 2546, 8418, 885, 4929, 8609, 9044, 1_529_113] {
+        for seed in [3957, 4683, 4615, 700_744, 2546, 8418, 885, 4929, 8609, 9044] {
             assert_eq!(super::run(seed, &[], None), Ok(()), "seed {seed}");
         }
     }

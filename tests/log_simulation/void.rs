@@ -1,9 +1,10 @@
-//! Decisions that become void, because the leader's datastore has not answered them.
+//! Decisions that become void, because the leader is cut off or its datastore has not answered them.
 
 use dynomite_log::rules::{Rule, WITHOUT};
 use dynomite_tests::resp::words;
 
 use crate::datastore::Datastore;
+use crate::votes::at_quorum;
 use crate::world::World;
 
 type Exchange = (&'static [&'static str], &'static str);
@@ -95,4 +96,23 @@ fn without_the_images_the_acknowledgement_waits_for_the_copy() {
         assert_eq!(values_after_acknowledgement(seed), ["2 a b"; 2], "seed {seed}");
     }
     assert_eq!(values_after_losses(0, 2, (REPEATED.0, "")), ["3 a b b"; 2]);
+}
+
+#[test]
+fn an_image_in_a_void_decision_is_logged_again() {
+    let (mut world, leader, followers) = at_quorum();
+    // Only the leader notices that this key differs.
+    let millis = world.wall_millis(leader);
+    world.nodes[leader].datastore.ask(&[b"SET", b"n", b"5"], millis);
+    world.send(followers[0], 9, &words("INCR n"));
+    world.run(100);
+    world.cuts.extend(followers.iter().flat_map(|at| [(leader, *at), (*at, leader)]));
+    world.send(leader, leader, &words("INCR open"));
+    world.run(8000);
+    world.cuts.clear();
+    world.run(5000);
+    assert_eq!(world.nodes[leader].writer.as_ref().unwrap().status().counts.decisions_void, 2);
+    for node in &mut world.nodes {
+        assert_eq!(node.datastore.ask(&[b"GET", b"n"], millis), ["6"]);
+    }
 }
