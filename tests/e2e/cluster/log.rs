@@ -63,6 +63,8 @@ fn the_effects_of_a_script_do_not_depend_on_how_lua_holds_its_values() {
     }
     let refused = client.call(["EVAL", "redis.call('XADD', 's', 'MAXLEN', '~', 5, 'LIMIT', -1, '*', 'f', 1)", "0"]);
     assert!(refused.text().contains("LIMIT argument"), "{refused:?}");
+    let refused = client.call(["EVAL", "redis.call('COPY', 'set', 'db') redis.call('COPY', 'set', 'x', 'Db', 3)", "0"]);
+    assert!(refused.text().contains("cannot use COPY with DB") && client.ask("DEL db") == Value::Integer(1));
     cluster.until_equal();
     assert_eq!((client.ask("LLEN long").integer(), client.ask("SCARD set").integer()), (Some(7996), Some(1)));
     assert_eq!(copies(), before);

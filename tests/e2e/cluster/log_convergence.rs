@@ -49,6 +49,33 @@ fn each_side_of_a_partition_keeps_exactly_its_pending_entries() {
 }
 
 #[test]
+fn the_entries_of_two_sides_are_merged_with_little_work() {
+    let directory = tempfile::tempdir().unwrap();
+    let Some(mut cluster) = two_datacenters(&directory) else { return };
+    write_in_turns(&mut cluster, |cluster, at| {
+        let mut client = cluster.client(at);
+        for id in (1..=200).map(|number| 2 * number + at) {
+            for line in [format!("XADD all {id} f v"), format!("XADD capped MAXLEN 300 {id} f v")] {
+                assert_eq!(client.ask(&line).text(), format!("{id}-0"));
+            }
+        }
+        ["0-1", "7"].iter().for_each(|id| assert!(!client.ask(&format!("XADD taken {id} side {at}")).is_error()));
+    });
+    for mut datastore in cluster.datastores() {
+        for (key, first) in [("all", 2), ("capped", 102)] {
+            let entries = datastore.ask(&format!("XRANGE {key} - +"));
+            let ids: Vec<String> = entries.elements().iter().map(|entry| entry.elements()[0].text()).collect();
+            assert_eq!(ids, (first..=401).map(|id| format!("{id}-0")).collect::<Vec<_>>());
+        }
+        assert_eq!(datastore.ask("XLEN taken"), Value::Integer(4));
+        let stats = datastore.ask("INFO commandstats").text();
+        let calls = stats.split_once("cmdstat_xadd:calls=").unwrap().1.split(',').next().unwrap();
+        // One insertion for each entry would take 40 000.
+        assert!(calls.parse::<u32>().unwrap() < 5000, "{calls} XADDs");
+    }
+}
+
+#[test]
 fn a_library_survives_an_earlier_flush_on_the_other_side() {
     let directory = tempfile::tempdir().unwrap();
     let Some(mut cluster) = two_datacenters(&directory) else { return };
@@ -175,6 +202,10 @@ fn a_script_cannot_take_an_undeclared_lock_that_has_expired_too_early() {
         let reply = rival.call(words);
         assert!(reply.is_error() && reply.text().contains("script is stopped at a key"), "{words:?}: {reply:?}");
     }
+    assert_eq!(rival.ask("RPUSH ids ck"), Value::Integer(1));
+    let sorting = rival.call(["EVAL", "return redis.call('SORT', 'ids', 'ALPHA', 'GET', 'lo*')", "0"]);
+    assert!(sorting.is_error() && rival.ask("SORT ids ALPHA GET lo*").is_error(), "{sorting:?}");
+    assert_eq!(rival.ask("SORT ids ALPHA GET ba*"), Value::Array(vec![Value::Null]));
     let harmless = "redis.call('APPEND', 'other', ARGV[1]) return #ARGV";
     assert_eq!(rival.call(["EVAL", harmless, "0", "lock"]), Value::Integer(1));
     assert_eq!(rival.ask("FCALL f 0 other").text(), "lock");

@@ -3,6 +3,7 @@
 //! A refused command aborts the whole transaction. The batch is then sent again without it, and the refusal becomes its reply. A
 //! datastore that is out of memory refuses every transaction, so it gets the batch in a script that may exceed the limit.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -73,7 +74,7 @@ pub enum Progress<'a> {
     /// The datastore has executed nothing, and would refuse any batch with this error.
     Refused(String),
     /// One reply for each command.
-    Executed(std::borrow::Cow<'a, [u8]>),
+    Executed(Cow<'a, [u8]>),
     Broken,
 }
 
@@ -135,9 +136,15 @@ impl Batch {
         self.count += 1;
     }
 
-    /// Adds an XADD that may come behind entries with greater ids. Its reply is in an array.
-    pub fn push_insertion(&mut self, xadd: &[u8]) {
-        write_script(&[xadd], &mut self.commands);
+    /// Adds one command for XADDs of one stream that may come behind entries with greater ids. Its reply is in an array.
+    pub fn push_insertion<'a>(&mut self, key: &[u8], xadds: impl Iterator<Item = &'a [u8]>) {
+        let (mut words, mut command): (Vec<Cow<'_, [u8]>>, _) = (vec![b"INSERT".into(), key.into()], Vec::new());
+        for xadd in xadds {
+            words.push((Arguments::of(xadd).count() - 2).to_string().into_bytes().into());
+            words.extend(Arguments::of(xadd).skip(2).map(Cow::from));
+        }
+        encode::command(&words, &mut command);
+        write_script(&[&command], &mut self.commands);
         self.count += 1;
     }
 
@@ -277,7 +284,7 @@ fn write_script(commands: &[&[u8]], out: &mut Vec<u8>) {
     let (mut arguments, mut count) = (Vec::new(), 3);
     for command in commands {
         let mut words: Vec<&[u8]> = Arguments::of(command).collect();
-        // This is an insertion: the script's name, text, keys and one length precede the XADD.
+        // This is an insertion: the script's name, text, keys and one length precede the INSERT.
         if words.get(1) == Some(&APPLY.as_bytes()) {
             words.drain(..4);
         }

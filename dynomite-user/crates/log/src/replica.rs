@@ -4,7 +4,7 @@
 //! | file | job |
 //! |---|---|
 //! | `batches`, `pace` | plans a batch, and handles its replies; chooses its time |
-//! | `apply`, `execute` | the parts of a batch: entries of other replicas, and calls |
+//! | `apply`, `insertions`, `execute` | the parts of a batch: entries of other replicas, and calls |
 //! | `held`, `void` | replies that wait for a majority, and decisions that never get one |
 //! | `streams`, `truncation` | receives entries, and drops them |
 //! | `doubting`, `lacking` | records the doubts about keys, and keeps decisions from those keys |
@@ -21,6 +21,7 @@ mod eviction;
 mod execute;
 mod flush;
 mod held;
+mod insertions;
 mod lacking;
 mod observe;
 mod pace;

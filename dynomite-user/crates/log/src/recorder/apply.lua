@@ -1,38 +1,68 @@
 #!lua flags=allow-oom
 -- Executes commands, also when the datastore is out of memory. Returns their replies.
 -- ARGV: for each command the number of its words, and the words.
--- An XADD that comes behind later entries is put in its place. If its id is taken, or it is over 1000 places late, the entry is
--- appended under a new id. The reply is an error then, so that the stream is copied to the other replicas.
-local function insert(key, id, ...)
-  local later = redis.call('XRANGE', key, id, '+', 'COUNT', 1001)
-  if #later > 1000 or later[1] and later[1][1] == id then
-    redis.call('XADD', key, '*', ...)
-    return {err = 'ERR the entry has another id'}
-  end
+-- The command INSERT has a stream's key, and for each entry the number of its words, its id and its fields. It puts the entries
+-- in their places. One whose id is taken, or that is over 1000 places late, is appended under a new id. The reply is an error
+-- then, so that the stream is copied to the other replicas.
+local function rank(id)
+  local millis, number = string.match(id, '(%d+)-(%d+)')
+  return string.rep('0', 20 - #millis) .. millis .. string.rep('0', 20 - #number) .. number
+end
+local function sort(entries)
+  for _, entry in ipairs(entries) do entry.rank = entry.rank or rank(entry[1]) end
+  table.sort(entries, function(one, other) return one.rank < other.rank end)
+end
+-- Replaces the stream's last entries, which have these ids.
+local function rewrite(key, ids, entries)
   local about, list = {}, redis.call('XINFO', 'STREAM', key)
   for at = 1, #list, 2 do about[list[at]] = list[at + 1] end
-  for _, entry in ipairs(later) do redis.call('XDEL', key, entry[1]) end
-  local millis, number = string.match(id, '(%d+)-(%d+)')
-  local before = string.format('%s-%.0f', millis, number - 1)
-  if number == '0' then before = string.format('%.0f-18446744073709551615', millis - 1) end
-  redis.call('XSETID', key, about['last-generated-id'], 'MAXDELETEDID', '0-1')
-  redis.pcall('XSETID', key, before)
-  local reply = redis.pcall('XADD', key, id, ...)
-  for _, entry in ipairs(later) do redis.call('XADD', key, entry[1], unpack(entry[2])) end
-  redis.call('XSETID', key, about['last-generated-id'], 'ENTRIESADDED', about['entries-added'] + 1,
+  local last = about['last-generated-id']
+  if #ids > 0 then redis.call('XDEL', key, unpack(ids)) end
+  local top = redis.call('XREVRANGE', key, '+', '-', 'COUNT', 1)[1]
+  redis.call('XSETID', key, last, 'MAXDELETEDID', '0-1')
+  redis.call('XSETID', key, top and top[1] or '0-1')
+  sort(entries)
+  for _, entry in ipairs(entries) do redis.call('XADD', key, entry[1], unpack(entry[2])) end
+  if rank(last) < entries[#entries].rank then last = entries[#entries][1] end
+  redis.call('XSETID', key, last, 'ENTRIESADDED', string.format('%.0f', about['entries-added'] + #entries - #ids),
     'MAXDELETEDID', about['max-deleted-entry-id'])
-  if type(reply) == 'table' then redis.call('XADD', key, '*', ...) end
-  return reply
 end
-local function execute(name, ...)
-  local reply = redis.pcall(name, ...)
-  local is_late = name == 'XADD' and type(reply) == 'table' and string.find(reply.err, 'smaller', 1, true)
-  return is_late and insert(...) or reply
+local function insert(key, at, last)
+  local late = {}
+  while at <= last do
+    local entry = {ARGV[at + 1], {unpack(ARGV, at + 2, at + ARGV[at])}}
+    local reply = #late == 0 and redis.pcall('XADD', key, entry[1], unpack(entry[2]))
+    if type(reply) == 'table' and not string.find(reply.err, 'smaller', 1, true) then return reply end
+    if type(reply) ~= 'string' then late[#late + 1] = entry end
+    at = at + ARGV[at] + 1
+  end
+  if #late == 0 then return 0 end
+  sort(late)
+  local floor, ids, is_taken, merged, displaced = rank('0-1'), {}, {}, {}, {}
+  for place, entry in ipairs(redis.call('XREVRANGE', key, '+', late[1][1], 'COUNT', 1001)) do
+    -- `unpack` is limited to about 8000 values.
+    if place > 1000 or #entry[2] > 7000 or entry[1] == '0-1' then
+      floor = rank(entry[1])
+      break
+    end
+    ids[place], merged[place], is_taken[entry[1]] = entry[1], entry, true
+  end
+  for _, entry in ipairs(late) do
+    table.insert(entry.rank > floor and not is_taken[entry[1]] and merged or displaced, entry)
+    is_taken[entry[1]] = true
+  end
+  if #merged > #ids then rewrite(key, ids, merged) end
+  for _, entry in ipairs(displaced) do redis.call('XADD', key, '*', unpack(entry[2])) end
+  return #displaced == 0 and #late or {err = 'ERR the entry has another id'}
+end
+local function execute(first, last)
+  if ARGV[first] == 'INSERT' then return insert(ARGV[first + 1], first + 2, last) end
+  return redis.pcall(unpack(ARGV, first, last))
 end
 local replies, at = {}, 1
 while at <= #ARGV do
   local last = at + ARGV[at]
-  local is_done, reply = pcall(function() return execute(unpack(ARGV, at + 1, last)) end)
+  local is_done, reply = pcall(execute, at + 1, last)
   if not is_done then reply = {err = 'ERR the command cannot be executed in a script'} end
   replies[#replies + 1], at = reply, last + 1
 end

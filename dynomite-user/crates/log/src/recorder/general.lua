@@ -133,6 +133,11 @@ local function dyno_call(call, name, ...)
   local before, after, options = string.match(form, '(.)(.)(.)')
   if before == 'r' then return call(name, ...) end
   if before == 'x' then error({err = 'ERR Dynomite: a script cannot use ' .. name .. ' with replication: log'}) end
+  if after == '2' and string.lower(name) == 'copy' then
+    for _, word in ipairs({select(3, ...)}) do
+      if string.lower(tostring(word)) == 'db' then error({err = 'ERR Dynomite: a script cannot use COPY with DB with replication: log'}) end
+    end
+  end
   if options ~= '-' and dyno_has_unknown(string.byte(options) - 48, name, ...) then return dyno_changes(call, name, ...) end
   if after == '~' then return dyno_write(call, before, after, dyno_exact(name, ...)) end
   return dyno_write(call, before, after, name, ...)
@@ -143,9 +148,16 @@ local function dyno_forbids_any(words)
     if string.find(dyno_forbidden, '$' .. #word .. '\r\n' .. word .. '\r\n', 1, true) then return true end
   end
 end
+-- SORT also reads the keys that its patterns name.
+local function dyno_forbids_pattern(name, _, ...)
+  for _, word in ipairs(string.find(string.lower(tostring(name)), '^sort') and {...} or {}) do
+    local prefix = string.match(tostring(word), '^(.-)%*')
+    if prefix and string.find(dyno_forbidden, '\r\n' .. prefix, 1, true) then return true end
+  end
+end
 -- A script that catches this error gets it again from each later command, and at its end.
 local function dyno_check(...)
-  if dyno_forbids_any({...}) and dyno_forbids_any(redis.pcall('COMMAND', 'GETKEYS', ...)) then
+  if dyno_forbids_any({...}) and dyno_forbids_any(redis.pcall('COMMAND', 'GETKEYS', ...)) or dyno_forbids_pattern(...) then
     dyno_stop = {err = 'ERR @STOPPED@'}
   end
   if dyno_stop then error(dyno_stop) end

@@ -80,7 +80,7 @@ impl Replica {
             self.window.clear();
             self.window_cleared_at = cx.now;
         }
-        while flight.batch.count() < COMMANDS_MAX
+        while flight.batch.count() + flight.insertions.cost() < COMMANDS_MAX
             && flight.batch.bytes() < BYTES_MAX
             && let Some(entry) = self.store.next(&flight.applied).cloned()
         {
@@ -152,6 +152,7 @@ impl Replica {
             return;
         }
         cx.watches.touch_database(flush.database);
+        flight.push_insertions();
         let commands = flight.push_flush(flush.database, &flush.command, cx);
         flight.steps.extend((0..commands).map(|_| Step::Deleted));
         flight.steps.push(Step::Flushed(flush.database));
@@ -178,6 +179,10 @@ impl Replica {
         let effects =
             || sequence.iter().flat_map(|merged| merged.effects.iter().map(|effect| (effect, merged.setting)));
         for (at, (effect, setting)) in effects().enumerate() {
+            if setting.is_concurrent && flight.insertions.join(effect) {
+                continue;
+            }
+            flight.push_insertions_of(key);
             if effect.head.kind == Kind::FieldProbe {
                 if learned::has_field_deadlines() {
                     flight.batch.push(&effect.command);
@@ -201,7 +206,8 @@ impl Replica {
                 words.pop();
                 flight.batch.push_words(&[&words[..], &[FAR]].concat());
             } else if effect.head.kind == Kind::StreamAdd && setting.is_concurrent {
-                flight.batch.push_insertion(&effect.command);
+                flight.insertions.begin(effect);
+                continue;
             } else {
                 flight.batch.push(&effect.command_for_datastore());
             }
@@ -296,6 +302,7 @@ impl Replica {
                 history.add(entry, effect);
             }
             sequence.retain(|_| Rule::ImageReplay.holds());
+            flight.push_insertions_of(&key);
             let bare = flight.batch.select_for(&key);
             flight.batch.push(&restore.command_for_datastore());
             flight.steps.push(Step::Restored { key: key.clone(), trouble, extended_to });

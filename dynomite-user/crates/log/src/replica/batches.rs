@@ -11,6 +11,7 @@ use dynomite_protocol::Database;
 use super::apply::Step;
 use super::copying::Reading;
 use super::execute::{Job, Running};
+use super::insertions::Insertions;
 use super::retirement::Retirement;
 use super::{Connection, Replica, Seal};
 use crate::batch::{Batch, Frames, Progress};
@@ -36,6 +37,7 @@ const REFUSAL_PERIOD: Duration = Duration::from_millis(100);
 pub struct Flight {
     pub batch: Batch,
     pub steps: Vec<Step>,
+    pub insertions: Insertions,
     pub readings: Vec<Reading>,
     /// The keys of which this replica logs an image.
     pub imaged: Vec<Bytes>,
@@ -139,6 +141,7 @@ impl Replica {
         if self.is_whole || self.rebuild.has_source() {
             self.plan_entries(&mut flight, cx);
             self.plan_copies(&mut flight, cx);
+            flight.push_insertions();
         }
         self.plan_readings(&mut flight, cx);
         self.plan_search(&mut flight, jobs, cx);

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dynomite_protocol::Database;
 use dynomite_protocol::resp::encode;
+use dynomite_protocol::{Database, Request};
 
 use super::Replica;
 use super::copying::ANSWER_TIMEOUT;
@@ -46,9 +46,20 @@ impl Replica {
         let lacks = |key: &[u8]| self.awaits_copy(&call.database().name(key), cx);
         let mut lacks_any = false;
         if self.doubts.wanted() > 0 {
-            each_request(&call.frames, |request| lacks_any |= request.keys().any(lacks));
+            each_request(&call.frames, |request| {
+                lacks_any |= request.keys().any(lacks) || self.lacks_sorted_keys(request, call.database(), cx);
+            });
         }
         lacks_any
+    }
+
+    /// SORT also reads the keys that its patterns name.
+    fn lacks_sorted_keys(&self, request: &Request<'_>, database: Database, cx: &Context) -> bool {
+        let words = request.arguments().skip(2).take_while(|_| request.command.name.starts_with("sort"));
+        words.filter_map(|word| Some(&word[..word.iter().position(|byte| *byte == b'*')?])).any(|prefix| {
+            let mut keys = self.lacking_keys(cx).map(|(name, _)| Database::of_name(name));
+            keys.any(|(own, key)| own == database && key.starts_with(prefix))
+        })
     }
 
     /// Returns the keys that a script must not use. A key that may only have been evicted is not among them.
