@@ -120,6 +120,11 @@ local function dyno_has_unknown(at, name, ...)
   end
   return false
 end
+-- `redis.pcall` returns an error, and `redis.call` throws it.
+local function dyno_refuse(call, what)
+  local refusal = {err = 'ERR Dynomite: a script cannot use ' .. what .. ' with replication: log'}
+  return call == redis.pcall and refusal or error(refusal)
+end
 local function dyno_call(call, name, ...)
   local form = dyno_forms[name]
   if not form then
@@ -132,10 +137,10 @@ local function dyno_call(call, name, ...)
   end
   local before, after, options = string.match(form, '(.)(.)(.)')
   if before == 'r' then return call(name, ...) end
-  if before == 'x' then error({err = 'ERR Dynomite: a script cannot use ' .. name .. ' with replication: log'}) end
+  if before == 'x' then return dyno_refuse(call, name) end
   if after == '2' and string.lower(name) == 'copy' then
     for _, word in ipairs({select(3, ...)}) do
-      if string.lower(tostring(word)) == 'db' then error({err = 'ERR Dynomite: a script cannot use COPY with DB with replication: log'}) end
+      if string.lower(tostring(word)) == 'db' then return dyno_refuse(call, 'COPY with DB') end
     end
   end
   if options ~= '-' and dyno_has_unknown(string.byte(options) - 48, name, ...) then return dyno_changes(call, name, ...) end
