@@ -356,6 +356,7 @@ const STORIES: &str = "
 1: blpop l 0 / 2: set l x / 2: del l / 2: rpush l a
 1: set l x / 1: blpop l 0 / 1: blmove l m left left 0
 1: brpoplpush l m 0 / 2: lpush l a / 2: lrange m 0 -1
+1: rpush l a / 1: expire l 1000 / 1: lmove l l left right / 1: persist l
 1: blmove l m left right 0 / 2: blpop m 0 / 3: rpush l a / 3: exists l m
 1: set m x / 2: brpoplpush l m 0 / 1: lpush l a / 1: lrange l 0 -1
 1: blmpop 0 2 l m left count 2 / 2: rpush m a b c / 2: lrange m 0 -1

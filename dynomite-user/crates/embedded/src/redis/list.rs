@@ -269,10 +269,13 @@ fn shift(
         return Ok(false);
     }
     store.list(to)?;
-    let Some(element) = take(store, from, ends.0, 1)?.and_then(|mut taken| taken.pop()) else { return Ok(false) };
+    let Some(element) = store.list_mut(from)?.and_then(|list| ends.0.pop(list)) else { return Ok(false) };
     encode::bulk(&element, out);
     ends.1.push(store.list_or_new(to)?, element);
+    store.changed(from);
     store.changed(to);
+    // A list that gets its own last element keeps its deadline.
+    store.drop_if_empty(from);
     Ok(true)
 }
 
