@@ -158,6 +158,8 @@ pub struct Membership {
     records: BTreeMap<PeerId, PeerRecord>,
     /// Nodes that have left, and when they said so. Others may still remember them as members.
     left: Vec<(Node, u64)>,
+    /// Those of them that an operator has removed through this node, with the highest stamp that each may have announced.
+    removed: Vec<(Node, u64)>,
     /// The last list of seeds, and those of them that could not be followed yet.
     seeds: Vec<Node>,
     waiting: Vec<Node>,
@@ -176,6 +178,7 @@ impl Membership {
             topology,
             records: BTreeMap::new(),
             left: Vec::new(),
+            removed: Vec::new(),
             seeds: Vec::new(),
             waiting: Vec::new(),
             to_ask: Vec::new(),

@@ -80,6 +80,7 @@ impl Membership {
         if self.displace_in(&mut table, observed) {
             self.own_place.note_other_member(&self.topology.own().tokens);
         }
+        self.renew_removals(&table);
         self.note_opinions(&witness, &table);
         self.drop_provisional(&table, now, observed);
         table.retain_mut(|announced| {

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use dynomite_ring::{Node, NodeState, PeerId, Token};
 
-use super::{Announcement, CONFIGURED, ClaimRefusal, Membership, Observed, PeerRecord, shares_place};
+use super::{
+    Announcement, CONFIGURED, ClaimRefusal, Membership, Observed, PeerRecord, SKEW_MAX, address, shares_place,
+};
 
 pub enum OperatorDecision {
     /// This node has these tokens.
@@ -59,6 +61,20 @@ impl Membership {
         is_same
     }
 
+    /// Another node may have a later stamp of a removed member than this one had, if the member's clock was ahead. That
+    /// node would never accept the removal, so the removal gets a still later stamp.
+    pub(super) fn renew_removals(&mut self, table: &[Announcement]) {
+        self.removed.retain(|(node, _)| self.topology.find(&node.host, node.port).is_none());
+        for announced in table.iter().filter(|announced| announced.state == NodeState::Down) {
+            let is_meant = |node: &Node| address(node) == address(&announced.node);
+            if self.removed.iter().any(|(node, highest)| announced.stamp <= *highest && is_meant(node))
+                && let Some((_, stamp)) = self.left.iter_mut().find(|(node, _)| is_meant(node))
+            {
+                *stamp = (announced.stamp + 1).max(*stamp);
+            }
+        }
+    }
+
     pub fn decide(
         &mut self,
         decision: OperatorDecision,
@@ -73,6 +89,7 @@ impl Membership {
         if let Some(node) = gone {
             let last = self.topology.find(&node.host, node.port).map_or(0, |id| self.record(id).stamp);
             let (state, stamp) = (NodeState::Left, now.max(last) + 1);
+            self.removed.push((node.clone(), stamp + SKEW_MAX));
             let left = Announcement { node, is_complete: true, state, stamp, is_own: false, release: None };
             self.on_leaving_announced(left, now, observed);
         }

@@ -271,3 +271,19 @@ fn a_node_at_the_address_of_another_member_keeps_its_tokens_unless_it_has_no_sta
         assert_eq!(membership.unconfirmed().map(|node| node.host.as_str()).collect::<Vec<_>>(), unconfirmed);
     }
 }
+
+#[test]
+fn a_removal_prevails_over_a_stamp_from_a_clock_that_was_ahead() {
+    // A node that works, or whose stamp no clock explains, has joined again.
+    for (stamp, state, expected) in
+        [(105, NodeState::Down, 106), (105, NodeState::Normal, 101), (900, NodeState::Down, 101)]
+    {
+        let mut membership = check_gossip(&[("x=a/r:5@99!,NORMAL", &[], "127.0.0.2 x", 0)]);
+        let [node, witness] = seeds("x=a/r:5 127.0.0.2=a/s:1").try_into().unwrap();
+        membership.decide(OperatorDecision::Remove(node.clone()), 100, &Up(&[])).unwrap();
+        let announced = Announcement { node, release: None, is_complete: true, state, stamp, is_own: false };
+        membership.on_table(&witness, vec![announced], 101, &Up(&[]));
+        let entries = membership.entries(entry(membership.topology().own()), &Up(&[]));
+        assert_eq!(entries.iter().find(|entry| entry.state == NodeState::Left).unwrap().stamp, expected);
+    }
+}
