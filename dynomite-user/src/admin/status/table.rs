@@ -146,7 +146,7 @@ impl LogStatus {
         let leader = match (leader.as_str(), awaited.as_str()) {
             ("", "") => "NO LEADER".to_owned(),
             ("", _) => format!(
-                "NO LEADER without {awaited}: start them, or run `dynomite admin remove {}` if they are gone for good",
+                "NO LEADER without {awaited}: start or repair them, or run `dynomite admin remove {}` if they are gone for good",
                 awaited.replace(' ', "")
             ),
             _ => format!("leader {leader}"),
