@@ -4,6 +4,7 @@ use dynomite_log::rules::{Rule, WITHOUT};
 use dynomite_tests::resp::words;
 
 use crate::datastore::Datastore;
+use crate::shards::ask;
 use crate::votes::at_quorum;
 use crate::world::World;
 
@@ -114,5 +115,60 @@ fn an_image_in_a_void_decision_is_logged_again() {
     assert_eq!(world.nodes[leader].writer.as_ref().unwrap().status().counts.decisions_void, 2);
     for node in &mut world.nodes {
         assert_eq!(node.datastore.ask(&[b"GET", b"n"], millis), ["6"]);
+    }
+}
+
+/// Cuts off a leader, which then executes three decisions. Its files are not synced since.
+fn with_open_decisions() -> (World, usize, [usize; 2]) {
+    let (mut world, leader, followers) = at_quorum();
+    world.run(2001 - (world.now + 1000 - 100 * leader as u64) % 1000);
+    world.cuts.extend(followers.iter().flat_map(|at| [(leader, *at), (*at, leader)]));
+    for (client, key) in (10..).zip(["a", "b", "c"]) {
+        world.send(leader, client, &words("DYNO_CONFIG:CONN_CONSISTENCY dc_quorum"));
+        world.send(leader, client, &words(&format!("INCR {key}")));
+        world.run(10);
+    }
+    assert_eq!(void_keys(&mut world, leader), 3);
+    (world, leader, followers)
+}
+
+/// The same, and the others go on without that leader.
+fn with_void_decisions() -> (World, usize) {
+    let (mut world, leader, followers) = with_open_decisions();
+    world.run(8000);
+    (0..20).for_each(|_| assert_eq!(ask(&mut world, followers[0], followers[0], "SET other 1"), "+OK\r\n"));
+    assert_eq!(void_keys(&mut world, leader), 3);
+    (world, leader)
+}
+
+fn void_keys(world: &mut World, at: usize) -> usize {
+    let millis = world.wall_millis(at);
+    [b"a", b"b", b"c"].into_iter().filter(|key| world.nodes[at].datastore.ask(&[b"GET", *key], millis) == ["1"]).count()
+}
+
+#[test]
+fn void_writes_are_undone_wherever_a_full_disk_cuts_the_records() {
+    for room in (0..2000).step_by(100) {
+        let (mut world, leader) = with_void_decisions();
+        world.nodes[leader].disk_room = Some(room);
+        world.cuts.clear();
+        world.run(3000);
+        assert!(std::mem::take(&mut world.nodes[leader].is_disk_full), "{room} bytes");
+        world.run(5000);
+        assert_eq!(void_keys(&mut world, leader), 0, "{room} bytes");
+    }
+}
+
+#[test]
+fn a_new_incarnation_undoes_all_void_writes_of_the_previous_one() {
+    let (unsynced, leader, _) = with_open_decisions();
+    for (mut world, leader) in [with_void_decisions(), (unsynced, leader)] {
+        world.kill(leader, true);
+        world.lose_files(leader, true);
+        world.start(leader);
+        world.run(3000);
+        world.cuts.clear();
+        world.run(5000);
+        assert_eq!(void_keys(&mut world, leader), 0);
     }
 }

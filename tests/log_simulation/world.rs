@@ -40,6 +40,8 @@ pub struct Node {
     pub suspended: u64,
     /// The next write to the log fails.
     pub is_disk_full: bool,
+    /// The disk becomes full after so many more bytes of records.
+    pub disk_room: Option<usize>,
     pub is_stopping: bool,
     /// Its files are gone after the stop.
     pub forgets: bool,
@@ -280,11 +282,18 @@ impl World {
         let node = &mut self.nodes[at];
         let fails_at = (node.is_disk_full && !changes.is_empty()).then(|| self.random.usize(..changes.len()));
         for (number, (shard, change)) in changes.into_iter().enumerate() {
-            let (files, fails) = (node.files.entry(shard).or_default(), fails_at == Some(number));
+            let (files, mut fails) = (node.files.entry(shard).or_default(), fails_at == Some(number));
             match change {
-                FileChange::Append(records) => {
-                    let written = if fails { &records[..self.random.usize(..=records.len())] } else { &records };
-                    files.last_mut().into_iter().for_each(|File(bytes, ..)| bytes.extend_from_slice(written));
+                FileChange::Append(mut records) => {
+                    if fails {
+                        records.truncate(self.random.usize(..=records.len()));
+                    } else if let Some(room) = node.disk_room {
+                        node.disk_room = room.checked_sub(records.len());
+                        records.truncate(room);
+                        fails = node.disk_room.is_none();
+                        node.is_disk_full = fails;
+                    }
+                    files.last_mut().into_iter().for_each(|File(bytes, ..)| bytes.extend_from_slice(&records));
                 }
                 _ if fails => {}
                 FileChange::Begin(segment) => {

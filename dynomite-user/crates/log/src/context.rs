@@ -15,7 +15,7 @@ use crate::members::{Member, Members, Ring};
 use crate::message::{Content, Envelope, Message, ReplicaReport};
 use crate::peers::Peers;
 use crate::position::{NodeId, Vector};
-use crate::record::{Record, Segment};
+use crate::record::{Frame, Record, Segment};
 use crate::recorder::Recorder;
 use crate::router::waiters::Waiters;
 use crate::rules::Rule;
@@ -91,7 +91,7 @@ impl Settings {
 /// The part of `Output` that one shard has made.
 #[derive(Clone, Debug, Default)]
 pub struct ShardOutput {
-    pub records: Vec<u8>,
+    pub records: Frame,
     /// After these records a new file begins.
     pub segment: Option<Segment>,
     pub closes_datastore: bool,
@@ -243,7 +243,7 @@ impl Context {
     }
 
     pub fn record(&mut self, record: &Record) {
-        record.encode(&mut self.out.records);
+        self.out.records.push(record);
     }
 
     /// Sends a message if the node is heard. Returns false otherwise.

@@ -251,10 +251,10 @@ pub(crate) struct Image {
     pub extended_to: u64,
 }
 
-const LENGTH_BYTES: usize = 4;
+pub(crate) const LENGTH_BYTES: usize = 4;
 
-/// Appends a length of four bytes and the value.
-pub(crate) fn write_framed(value: &impl Serialize, out: &mut Vec<u8>) {
+/// Appends a value in the format of `postcard`.
+pub(crate) fn write_value(value: &impl Serialize, out: &mut Vec<u8>) {
     struct Append<'a>(&'a mut Vec<u8>);
     impl postcard::ser_flavors::Flavor for Append<'_> {
         type Output = ();
@@ -270,11 +270,13 @@ pub(crate) fn write_framed(value: &impl Serialize, out: &mut Vec<u8>) {
             Ok(())
         }
     }
-    let start = out.len() + LENGTH_BYTES;
-    out.extend_from_slice(&[0; LENGTH_BYTES]);
     postcard::serialize_with_flavor(value, Append(out)).expect("the types of the log can be serialized");
-    let len = u32::try_from(out.len() - start).unwrap_or(u32::MAX);
-    out[start - LENGTH_BYTES..start].copy_from_slice(&len.to_le_bytes());
+}
+
+/// Writes the length of the rest into the first bytes of a frame.
+pub(crate) fn set_length(frame: &mut [u8]) {
+    let (length, rest) = frame.split_at_mut(LENGTH_BYTES);
+    length.copy_from_slice(&u32::try_from(rest.len()).unwrap_or(u32::MAX).to_le_bytes());
 }
 
 /// Returns the bytes behind a length, and the rest. `None`: they are incomplete.
@@ -289,7 +291,10 @@ pub struct InvalidMessage;
 
 impl Envelope {
     pub fn encode(&self, out: &mut Vec<u8>) {
-        write_framed(self, out);
+        let start = out.len();
+        out.extend_from_slice(&[0; LENGTH_BYTES]);
+        write_value(self, out);
+        set_length(&mut out[start..]);
     }
 
     /// Returns the first message and its length. `None`: it is incomplete.

@@ -1,7 +1,8 @@
 //! The log of one shard on disk: files of records. A file begins with `HEADER` and with all state apart from the entries, so older files are
 //! needed only for their entries.
 //!
-//! A record is a length of four bytes, the record in the format of `postcard`, and the CRC-32 of both. Numbers are little-endian.
+//! A frame is a length of four bytes, records in the format of `postcard`, and the CRC-32 of both. Numbers are little-endian.
+//! The records of one step share a frame, so a write that a crash or a full disk cuts leaves all of them or none.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,11 +15,13 @@ use crate::doubts::{Doubt, Trouble};
 use crate::election::Base;
 use crate::entry::{Entry, Term};
 use crate::marker::Lineage;
-use crate::message::{split_framed, write_framed};
+use crate::message::{LENGTH_BYTES, set_length, split_framed, write_value};
 use crate::position::{NodeId, Origin, Vector};
 
 /// The last word is the version of the format.
-pub const HEADER: &[u8] = b"dynomite log 2\n";
+pub const HEADER: &[u8] = b"dynomite log 3\n";
+/// Version 2 has one record in each frame.
+const PREVIOUS_HEADER: &[u8] = b"dynomite log 2\n";
 const HEADER_START: &[u8] = b"dynomite log ";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,20 +84,48 @@ impl Record {
         std::iter::once(Record::Doubt(key, Some(doubt.trouble))).chain(extended)
     }
 
+    /// Appends a frame with this record alone.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        let start = out.len();
-        out.reserve(if let Record::Entry(entry) | Record::Proposed(entry) = self { entry.bytes() } else { 128 });
-        write_framed(self, out);
-        let checksum = crc32fast::hash(&out[start..]);
-        out.extend_from_slice(&checksum.to_le_bytes());
+        let mut frame = Frame::default();
+        frame.push(self);
+        out.extend(frame.finish().unwrap_or_default());
+    }
+}
+
+/// Records that a file gets together or not at all.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Frame(Vec<u8>);
+
+impl Frame {
+    pub fn bytes(&self) -> usize {
+        self.0.len()
     }
 
-    /// Returns the first record and the rest. `None`: the record is incomplete or damaged.
-    fn decode(bytes: &[u8]) -> Option<(Record, &[u8])> {
-        let (body, rest) = split_framed(bytes)?;
-        let (checksum, after) = rest.split_first_chunk()?;
-        let is_intact = crc32fast::hash(&bytes[..bytes.len() - rest.len()]) == u32::from_le_bytes(*checksum);
-        Some((postcard::from_bytes(Some(body).filter(|_| is_intact)?).ok()?, after))
+    pub fn push(&mut self, record: &Record) {
+        self.0.reserve(if let Record::Entry(entry) | Record::Proposed(entry) = record { entry.bytes() } else { 128 });
+        self.0.resize(self.0.len().max(LENGTH_BYTES), 0);
+        write_value(record, &mut self.0);
+    }
+
+    /// `None`: the frame has no record.
+    pub fn finish(self) -> Option<Vec<u8>> {
+        let mut bytes = Some(self.0).filter(|bytes| !bytes.is_empty())?;
+        set_length(&mut bytes);
+        bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+        Some(bytes)
+    }
+
+    /// Returns the records of the first frame, and the rest. `None`: the frame is incomplete or damaged.
+    fn decode(bytes: &[u8]) -> Option<(Vec<Record>, &[u8])> {
+        let (mut body, rest) = split_framed(bytes)?;
+        let expected = crc32fast::hash(&bytes[..bytes.len() - rest.len()]);
+        let (after, mut records) = (rest.strip_prefix(&expected.to_le_bytes())?, Vec::new());
+        while !body.is_empty() {
+            let (record, next) = postcard::take_from_bytes(body).ok()?;
+            records.push(record);
+            body = next;
+        }
+        Some((records, after))
     }
 }
 
@@ -121,16 +152,16 @@ pub struct NewerFormat;
 impl Recovered {
     /// Reads the next file. Returns the entries of all files so far.
     pub fn read(&mut self, file: &[u8]) -> Result<Vector, NewerFormat> {
-        let mut rest = match file.strip_prefix(HEADER) {
+        let mut rest = match file.strip_prefix(HEADER).or(file.strip_prefix(PREVIOUS_HEADER)) {
             Some(rest) => rest,
             None if file.starts_with(HEADER_START) && file.len() >= HEADER.len() => return Err(NewerFormat),
             None => file,
         };
-        while let Some((record, after)) = Record::decode(rest).filter(|_| rest.len() < file.len()) {
-            self.add(record);
+        while let Some((records, after)) = Frame::decode(rest).filter(|_| rest.len() < file.len()) {
+            records.into_iter().for_each(|record| self.add(record));
             rest = after;
         }
-        // A process that dies within a write leaves an incomplete record. It has sent nothing that depends on it.
+        // A process that dies within a write leaves an incomplete frame. It has sent nothing that depends on it.
         let is_cut = rest.len() < file.len() && split_framed(rest).is_none_or(|(_, after)| after.len() < 4);
         self.is_damaged |= !is_cut;
         let mut logged = Vector::default();
@@ -201,11 +232,30 @@ mod tests {
     }
 
     #[test]
+    fn a_cut_frame_leaves_none_of_its_records() {
+        let mut frame = Frame::default();
+        ["a", "b"].into_iter().for_each(|key| frame.push(&Record::Doubt(key.into(), Some(Trouble::Tainted))));
+        let file = [HEADER, &frame.finish().unwrap()].concat();
+        for len in HEADER.len()..=file.len() {
+            let mut recovered = Recovered::default();
+            recovered.read(&file[..len]).unwrap();
+            assert_eq!((recovered.doubts.len(), recovered.is_damaged), (if len < file.len() { 0 } else { 2 }, false));
+        }
+    }
+
+    #[test]
+    fn a_file_of_version_2_is_read() {
+        let mut recovered = Recovered::default();
+        recovered.read(b"dynomite log 2\n\x05\x00\x00\x00\x06\x01\x6b\x01\x01\x32\xe6\xfc\xb1").unwrap();
+        assert_eq!((recovered.doubts[&b"k"[..]].0, recovered.is_damaged), (Trouble::Lacks, false));
+    }
+
+    #[test]
     fn a_changed_record_is_damage_and_a_newer_format_is_refused() {
         let (mut file, mut recovered) = (file(), Recovered::default());
         file[HEADER.len() + 15] ^= 1;
         recovered.read(&file).unwrap();
         assert!(recovered.is_damaged && recovered.entries.is_empty());
-        assert_eq!(Recovered::default().read(b"dynomite log 3\nrecords"), Err(NewerFormat));
+        assert_eq!(Recovered::default().read(b"dynomite log 4\nrecords"), Err(NewerFormat));
     }
 }

@@ -166,6 +166,7 @@ impl Replica {
             Message::HandOver { term } => self.election.on_hand_over(term, &mut self.store, cx),
             _ => {}
         }
+        self.take_void(cx);
     }
 
     /// Accepts what has arrived, and does what the election needs.
@@ -189,9 +190,7 @@ impl Replica {
         }
         self.election.advance(&mut self.store, cx);
         self.election.hand_over(fitness, &self.store, cx);
-        for entry in std::mem::take(&mut self.election.void) {
-            self.on_void(&entry, cx);
-        }
+        self.take_void(cx);
         let is_clean = self.is_clean();
         self.election.confirm(is_clean, cx);
         self.release_held(cx);
@@ -320,7 +319,7 @@ impl Replica {
         {
             self.record_state(cx);
         }
-        self.segment_bytes += cx.out.records.len();
+        self.segment_bytes += cx.out.records.bytes();
         // A file begins with the doubts, which must stay a small part of it.
         if self.segment_bytes > cx.bytes_max / 16 + 256 * self.doubts.len() {
             self.begin_segment(false, cx);

@@ -175,9 +175,7 @@ impl Writer {
     fn collect(&mut self, id: u64) {
         let Some(shard) = self.shards.get_mut(&id) else { return };
         let mut out = std::mem::take(&mut shard.cx.out);
-        if !out.records.is_empty() {
-            self.out.files.push((id, FileChange::Append(out.records)));
-        }
+        self.out.files.extend(out.records.finish().map(|frame| (id, FileChange::Append(frame))));
         self.out.files.extend(out.segment.map(|segment| (id, FileChange::Begin(segment))));
         self.out.closes_datastore |= out.closes_datastore;
         self.send_to_datastore(Some(id), out.to_datastore);

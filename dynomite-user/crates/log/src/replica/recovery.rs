@@ -210,6 +210,13 @@ impl Replica {
         let mut earlier =
             executed.iter().flat_map(|last| (0..=last.number).rev().map(|number| Executed { number, ..*last }));
         self.executed = earlier.find(is_logged);
+        // The datastore names only the keys of its last decision, and an earlier incarnation may have lost the others.
+        if executed
+            .zip(self.executed)
+            .is_some_and(|(last, logged)| last.term.1 != origin && last.number > logged.number + 1)
+        {
+            self.lose_wholeness("its datastore has writes that the log has lost", cx);
+        }
         if !self.is_whole {
             return;
         }

@@ -28,8 +28,16 @@ pub struct Suspects {
 }
 
 impl Replica {
+    /// Call this in the step that has replaced decisions, so that the files get their doubts in the same frame.
+    pub(super) fn take_void(&mut self, cx: &mut Context) {
+        let mut void = std::mem::take(&mut self.election.void);
+        // Each one lowers `executed`, so the last one goes first.
+        void.sort_by_key(|entry| entry.number);
+        void.iter().rev().for_each(|entry| self.on_void(entry, cx));
+    }
+
     /// A decision was replaced by that of a later leader. If this replica has executed it, its keys are wrong here.
-    pub(super) fn on_void(&mut self, entry: &Entry, cx: &mut Context) {
+    fn on_void(&mut self, entry: &Entry, cx: &mut Context) {
         let executed = self.executed.as_mut().filter(|executed| executed.includes(entry));
         let is_own = executed.is_some() || entry.term().is_some_and(|term| term.1 == self.election.origin);
         executed.into_iter().for_each(|executed| executed.number = entry.number - 1);
