@@ -1,8 +1,8 @@
-//! The batches of a follower under a steady load.
+//! The batches of a replica under a steady load, and with a backlog.
 
 use dynomite_tests::resp::words;
 
-use crate::shards::replies;
+use crate::shards::{ask, replies};
 use crate::votes::at_quorum;
 use crate::world::World;
 
@@ -27,4 +27,32 @@ fn a_follower_that_collects_entries_applies_all_and_reads_its_own_writes() {
     world.run(100);
     assert!(own > 10, "{own} writes");
     assert_eq!(count(&mut world, idle, b"steady"), "1000");
+}
+
+#[test]
+fn decisions_do_not_wait_for_a_backlog_from_another_datacenter() {
+    let mut world = World::new(fastrand::Rng::with_seed(1), &[1, 1]);
+    world.bytes_max = 64 << 20;
+    for at in [0, 1] {
+        world.kill(at, true);
+        world.start(at);
+    }
+    world.run(4000);
+    assert_eq!(ask(&mut world, 0, 0, "DYNO_CONFIG:CONN_CONSISTENCY dc_quorum"), "+OK\r\n");
+    world.nodes[0].datastore_paused_until = world.now + 600;
+    let pairs: String = (0..2100).map(|key| format!(" {key} v")).collect();
+    for client in 10..70 {
+        world.send(1, client, &words(&format!("MSET{pairs}")));
+        world.run(10);
+    }
+    let mut acknowledged = 0;
+    world.send(0, 0, &words("INCR n"));
+    while world.nodes[0].writer.as_ref().unwrap().status().unapplied > 2 {
+        world.step();
+        if replies(&mut world, 0).starts_with(':') {
+            acknowledged += 1;
+            world.send(0, 0, &words("INCR n"));
+        }
+    }
+    assert!(acknowledged >= 5, "{acknowledged} writes");
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dynomite_tests::need::need;
 use dynomite_tests::resp::request;
-use dynomite_tests::{Cluster, Shape, Value, until};
+use dynomite_tests::{Client, Cluster, Shape, Value, until};
 use tempfile::TempDir;
 
 use super::log_choice::start;
@@ -48,6 +48,11 @@ fn each_side_of_a_partition_keeps_exactly_its_pending_entries() {
     }
 }
 
+fn count_xadds(datastore: &mut Client) -> u32 {
+    let stats = datastore.ask("INFO commandstats").text();
+    stats.split_once("cmdstat_xadd:calls=").unwrap().1.split(',').next().unwrap().parse().unwrap()
+}
+
 #[test]
 fn the_entries_of_two_sides_are_merged_with_little_work() {
     let directory = tempfile::tempdir().unwrap();
@@ -68,10 +73,49 @@ fn the_entries_of_two_sides_are_merged_with_little_work() {
             assert_eq!(ids, (first..=401).map(|id| format!("{id}-0")).collect::<Vec<_>>());
         }
         assert_eq!(datastore.ask("XLEN taken"), Value::Integer(4));
-        let stats = datastore.ask("INFO commandstats").text();
-        let calls = stats.split_once("cmdstat_xadd:calls=").unwrap().1.split(',').next().unwrap();
         // One insertion for each entry would take 40 000.
-        assert!(calls.parse::<u32>().unwrap() < 5000, "{calls} XADDs");
+        assert!(count_xadds(&mut datastore) < 5000);
+    }
+}
+
+#[test]
+fn a_trim_spares_the_later_entries_of_the_other_side() {
+    // Either side may be the one whose image counts.
+    for is_reversed in [false, true] {
+        let directory = tempfile::tempdir().unwrap();
+        let Some(mut cluster) = two_datacenters(&directory) else { return };
+        cluster.members.rotate_left(is_reversed.into());
+        write_in_turns(&mut cluster, |cluster, at| {
+            let mut client = cluster.client(at);
+            for (key, limit) in [("emptied", 0), ("capped", 2)] {
+                (1..=3).for_each(|id| assert!(!client.ask(&format!("XADD {key} {} f v", 3 * at + id)).is_error()));
+                assert!(at == 1 || client.ask(&format!("XTRIM {key} MAXLEN ~ {limit}")) == Value::Integer(3 - limit));
+            }
+        });
+        for mut datastore in cluster.datastores() {
+            assert_eq!(["XLEN emptied", "XLEN capped"].map(|line| datastore.ask(line)), [3, 5].map(Value::Integer));
+        }
+    }
+}
+
+#[test]
+fn reads_and_deletions_between_the_entries_of_two_sides_add_little_work() {
+    let directory = tempfile::tempdir().unwrap();
+    let Some(mut cluster) = two_datacenters(&directory) else { return };
+    assert!(!cluster.client(0).ask("XGROUP CREATE s g 0 MKSTREAM").is_error());
+    cluster.until_equal();
+    write_in_turns(&mut cluster, |cluster, at| {
+        let mut client = cluster.client(at);
+        for number in 1..=200 {
+            let id = 2 * number + at;
+            let lines = format!("XADD s {id} f v;XREADGROUP GROUP g c STREAMS s >;XACK s g {id};XDEL s {id}");
+            lines.split(';').take(2 + 2 * (number % 2)).for_each(|line| assert!(!client.ask(line).is_error()));
+        }
+    });
+    for mut datastore in cluster.datastores() {
+        assert_eq!(["XRANGE s - +", "XPENDING s g - + 999"].map(|line| datastore.ask(line).elements().len()), [200; 2]);
+        // One insertion for each entry would take 10 000.
+        assert!(count_xadds(&mut datastore) < 3000);
     }
 }
 

@@ -1,6 +1,8 @@
 //! The conflict rules: what a replica executes for an effect that is concurrent with effects that it has applied.
 //! Owns: the index of applied effects by key and element. It is built on demand, so entries without concurrency cost nothing.
 
+mod trims;
+
 use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
@@ -32,6 +34,7 @@ struct Changes {
     /// For each field or member the last stamps of an overwrite and of an increment.
     elements: HashMap<Bytes, [Stamp; 2]>,
     effects: Vec<(Stamp, Effect)>,
+    trims: trims::Trims,
 }
 
 /// Effects of one class commute, or one overwrites the other. A deadline commutes with everything, `Other` with nothing.
@@ -106,6 +109,7 @@ impl History {
                     let last = &mut stamps[usize::from(kind == Kind::HashAdd)];
                     *last = stamp.max(*last);
                 }
+                changes.trims.add(entry, effect);
                 changes.effects.push((stamp, effect.clone()));
             }
         }
@@ -142,6 +146,10 @@ impl History {
         // A key loses its deadline with its last element, unless a concurrent effect has added another one before.
         let may_inherit_deadline = effect.head.probe == ABSENT && self.deadline.is_some();
         merged.differs = is_unordered && Rule::Doubt.holds() || has_expired || may_inherit_deadline;
+        let effect = match self.changes.as_ref().filter(|_| is_later(Class::Stream as usize)) {
+            Some(changes) => changes.trims.spare_later(stamp, effect),
+            None => effect,
+        };
         let Some(changes) = self.changes.as_ref().filter(|_| is_later(class as usize)) else {
             merged.effects.push(effect);
             return merged;

@@ -79,7 +79,13 @@ impl Store {
         self.heads(vector).min_by_key(|stored| stored.order).map(|stored| &stored.entry)
     }
 
-    /// Returns all such entries.
+    /// The same, but an entry of these streams goes first if the vector includes what it has seen.
+    pub fn next_preferring(&self, vector: &Vector, origins: [Origin; 2]) -> Option<&Arc<Entry>> {
+        let overtakes = |entry: &Entry| origins.contains(&entry.origin) && vector.includes(&entry.seen);
+        self.heads(vector).min_by_key(|stored| (!overtakes(&stored.entry), stored.order)).map(|stored| &stored.entry)
+    }
+
+    /// Returns all entries that the vector does not include, in causal order.
     pub fn beyond(&self, vector: &Vector) -> impl Iterator<Item = &Arc<Entry>> + use<'_> {
         let mut vector = vector.clone();
         std::iter::from_fn(move || self.next(&vector).inspect(|entry| vector.set(entry.origin, entry.number)))

@@ -187,7 +187,7 @@ impl Form {
     }
 }
 
-pub(super) fn is_any(word: &[u8], names: &[&str]) -> bool {
+pub fn is_any(word: &[u8], names: &[&str]) -> bool {
     names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
 }
 

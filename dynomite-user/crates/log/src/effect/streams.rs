@@ -1,10 +1,11 @@
 //! The effects of stream commands whose result depends on the datastore's clock.
 
 use dynomite_protocol::resp::arguments::Arguments;
+use dynomite_protocol::resp::encode;
 use dynomite_protocol::resp::replay::xadd_id;
 
 use super::forms::{Execution, Form, is_any};
-use super::{Kind, Value};
+use super::{Effect, Kind, Value};
 
 /// Returns the number of consumers in a reply to XINFO GROUPS.
 pub fn consumers(reply: &[u8]) -> i64 {
@@ -14,6 +15,25 @@ pub fn consumers(reply: &[u8]) -> i64 {
 /// Returns true for an effect that delivers the next entries of a group, whichever those are.
 pub fn reads_next_entries(command: &[u8]) -> bool {
     command.ends_with(b"\n>\r\n") && Arguments::of(command).next() == Some(b"XREADGROUP")
+}
+
+/// Returns the limit of an XTRIM with MAXLEN.
+pub fn length_limit(command: &[u8]) -> Option<u64> {
+    let mut words = Arguments::of(command);
+    if !is_any(words.next()?, &["xtrim"]) || !is_any(words.nth(1)?, &["maxlen"]) {
+        return None;
+    }
+    str::from_utf8(words.find(|word| *word != b"=")?).ok()?.parse().ok()
+}
+
+/// Returns such a trim with another limit.
+pub fn with_length_limit(trim: &Effect, limit: u64) -> Effect {
+    let (mut command, limit) = (Vec::new(), limit.min(i64::MAX.unsigned_abs()).to_string());
+    let mut words: Vec<&[u8]> = Arguments::of(&trim.command).collect();
+    let at = 3 + usize::from(words[3] == b"=");
+    words[at] = limit.as_bytes();
+    encode::command(&words, &mut command);
+    Effect { command: command.into(), ..trim.clone() }
 }
 
 /// An idle time that no entry reaches.

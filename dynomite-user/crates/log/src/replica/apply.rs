@@ -80,9 +80,11 @@ impl Replica {
             self.window.clear();
             self.window_cleared_at = cx.now;
         }
+        // Clients wait for the entries of the leader, so those overtake a backlog from elsewhere.
+        let awaited = [self.election.base.stream, self.election.granted.1];
         while flight.batch.count() + flight.insertions.cost() < COMMANDS_MAX
             && flight.batch.bytes() < BYTES_MAX
-            && let Some(entry) = self.store.next(&flight.applied).cloned()
+            && let Some(entry) = self.store.next_preferring(&flight.applied, awaited).cloned()
         {
             if !entry.effects.is_empty() && !self.executed.is_some_and(|executed| executed.includes(&entry)) {
                 let has_flush = || entry.effects().any(|effect| effect.head.kind == Kind::Flush);
@@ -179,6 +181,11 @@ impl Replica {
         let effects =
             || sequence.iter().flat_map(|merged| merged.effects.iter().map(|effect| (effect, merged.setting)));
         for (at, (effect, setting)) in effects().enumerate() {
+            if setting.is_concurrent && reads_next_entries(&effect.command) {
+                // The next effect names the entries. Only the group's count of its reads may differ then.
+                flight.steps.push(Step::Raise(key.clone(), Trouble::Differs));
+                continue;
+            }
             if setting.is_concurrent && flight.insertions.join(effect) {
                 continue;
             }
@@ -195,11 +202,6 @@ impl Replica {
                 flight.batch.push_words(&[b"PEXPIRETIME", bare]);
                 let extension = effect.extension();
                 flight.steps.push(Step::Probe { key: key.clone(), there: effect.head.probe, setting, extension });
-            }
-            if setting.is_concurrent && reads_next_entries(&effect.command) {
-                // The next effect names the entries. Only the group's count of its reads may differ then.
-                flight.steps.push(Step::Raise(key.clone(), Trouble::Differs));
-                continue;
             }
             if effect.head.deadline.is_some() && is_extended(effects().skip(at + 1).map(|(effect, _)| effect)) {
                 let mut words: Vec<&[u8]> = Arguments::of(&effect.command).collect();

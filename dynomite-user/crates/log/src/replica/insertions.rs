@@ -7,6 +7,9 @@ use dynomite_protocol::resp::arguments::Arguments;
 
 use super::apply::Step;
 use super::batches::Flight;
+use crate::doubts::Trouble;
+use crate::effect::forms::is_any;
+use crate::effect::streams::length_limit;
 use crate::effect::{Effect, Kind};
 
 /// An insertion counts as so many commands toward the size of a batch.
@@ -16,15 +19,34 @@ const WORDS_MAX: usize = 7000;
 
 #[derive(Clone, Default)]
 pub struct Insertions {
-    /// The XADDs and XTRIMs of each stream that the batch does not have yet.
-    waiting: BTreeMap<Bytes, Vec<Effect>>,
+    waiting: BTreeMap<Bytes, Waiting>,
     /// The numbers of insertions, and of the further effects in them.
     count: usize,
     joined: usize,
 }
 
+/// The effects on one stream that the batch does not have yet.
+#[derive(Clone, Default)]
+struct Waiting {
+    /// The XADDs and XTRIMs.
+    run: Vec<Effect>,
+    /// Effects that name their entries, so that further XADDs may precede them.
+    behind: Vec<Effect>,
+    has_deletion: bool,
+}
+
+fn is_named(effect: &Effect, names: &[&str]) -> bool {
+    Arguments::of(&effect.command).next().is_some_and(|name| is_any(name, names))
+}
+
 fn is_trim(effect: &Effect) -> bool {
-    Arguments::of(&effect.command).next().is_some_and(|name| name.eq_ignore_ascii_case(b"XTRIM"))
+    is_named(effect, &["xtrim"])
+}
+
+/// Returns true if a trim removes all that an earlier one would.
+fn replaces(trim: &Effect, earlier: &Effect) -> bool {
+    let limits = length_limit(&trim.command).zip(length_limit(&earlier.command));
+    limits.map_or(trim.command == earlier.command, |(limit, earlier)| limit <= earlier)
 }
 
 fn is_small_entry(effect: &Effect) -> bool {
@@ -40,24 +62,30 @@ impl Insertions {
     /// Begins an insertion with this XADD.
     pub fn begin(&mut self, effect: &Effect) {
         self.count += 1;
-        self.waiting.insert(effect.key.clone(), vec![effect.clone()]);
+        self.waiting.insert(effect.key.clone(), Waiting { run: vec![effect.clone()], ..Waiting::default() });
     }
 
     /// Returns true if the effect has joined those that wait. Otherwise those must be pushed before it.
     #[inline]
     pub fn join(&mut self, effect: &Effect) -> bool {
-        let Some(waiting) = self.waiting.get_mut(&effect.key) else { return false };
-        match &waiting[..] {
-            // The same trim behind the next entry removes all that the earlier one would.
-            [.., trim, _] if is_trim(effect) && trim.command == effect.command => {
-                self.count -= usize::from(!is_trim(&waiting[waiting.len() - 1]));
-                waiting.remove(waiting.len() - 2);
+        let Some(Waiting { run, behind, has_deletion }) = self.waiting.get_mut(&effect.key) else { return false };
+        if is_small_entry(effect) {
+            self.count += usize::from(!run.last().is_some_and(is_small_entry));
+            run.push(effect.clone());
+        } else if is_trim(effect) && !*has_deletion {
+            if let [.., earlier, last] = &run[..]
+                && replaces(effect, earlier)
+            {
+                self.count -= usize::from(!is_trim(last));
+                run.remove(run.len() - 2);
             }
-            _ if is_trim(effect) => {}
-            [.., last] if is_small_entry(effect) => self.count += usize::from(!is_small_entry(last)),
-            _ => return false,
+            run.push(effect.clone());
+        } else if is_named(effect, &["xack", "xclaim", "xdel"]) {
+            *has_deletion |= is_named(effect, &["xdel"]);
+            behind.push(effect.clone());
+        } else {
+            return false;
         }
-        waiting.push(effect.clone());
         self.joined += 1;
         true
     }
@@ -67,12 +95,16 @@ impl Flight {
     /// Adds the commands for the waiting effects of a key.
     #[inline]
     pub fn push_insertions_of(&mut self, key: &Bytes) {
-        let Some(waiting) = self.insertions.waiting.remove(key) else { return };
+        let Some(Waiting { run, behind, .. }) = self.insertions.waiting.remove(key) else { return };
         let bare = self.batch.select_for(key);
-        for run in waiting.chunk_by(|one, next| is_small_entry(one) && is_small_entry(next)) {
-            match is_trim(&run[0]) {
-                true => self.batch.push(&run[0].command),
-                false => self.batch.push_insertion(bare, run.iter().map(|effect| &effect.command[..])),
+        if run.iter().any(is_trim) && !behind.is_empty() {
+            // A claim may miss an entry that a later trim has removed.
+            self.steps.push(Step::Raise(key.clone(), Trouble::Differs));
+        }
+        for part in run.chunk_by(|one, next| is_small_entry(one) && is_small_entry(next)).chain(behind.chunks(1)) {
+            match part[0].head.kind {
+                Kind::StreamAdd => self.batch.push_insertion(bare, part.iter().map(|effect| &effect.command[..])),
+                _ => self.batch.push(&part[0].command),
             }
             self.steps.push(Step::Effect { key: key.clone(), is_concurrent: true, overwrites: false });
         }
