@@ -56,3 +56,19 @@ fn decisions_do_not_wait_for_a_backlog_from_another_datacenter() {
     }
     assert!(acknowledged >= 5, "{acknowledged} writes");
 }
+
+#[test]
+fn a_slow_datastore_is_not_read_before_it_has_the_writes_that_other_replicas_took_for_it() {
+    let (mut world, _, [slow, _]) = at_quorum();
+    world.nodes[slow].datastore_paused_until = world.now + 3000;
+    world.run(2000);
+    assert_eq!(ask(&mut world, slow, 9, "SET own 1"), "+OK\r\n");
+    let is_readable = |world: &World| world.nodes[slow].writer.as_ref().unwrap().is_readable();
+    for _ in 0..1000 {
+        if !is_readable(&world) {
+            world.step();
+        }
+    }
+    let millis = world.wall_millis(slow);
+    assert!(is_readable(&world) && world.nodes[slow].datastore.ask(&[b"GET", b"own"], millis) == ["1"]);
+}

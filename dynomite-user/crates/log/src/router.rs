@@ -346,8 +346,7 @@ impl Router {
         let replica =
             replica.filter(|_| cx.members.is_owner(cx.id) && !matches!(task.route, Some(Route::Final { .. })));
         match (outcome, replica) {
-            (Ok(replies), Some(replica)) if matches!(before, State::Sent { .. }) && task.call.has_writes => {
-                replica.catch_up_with(&applied);
+            (Ok(replies), Some(_)) if matches!(before, State::Sent { .. }) && task.call.has_writes => {
                 (task.state, task.deadline) = (State::Applying(replies, applied), cx.now + APPLY_TIME);
                 self.applying.push(number);
             }
@@ -430,26 +429,25 @@ impl Router {
             self.retries_at = cx.now + RETRY_PERIOD;
             self.retry(replica.as_deref_mut(), cx);
         }
-        let replica = replica.as_deref();
         while !cx.waiters.woken.is_empty() {
             for number in std::mem::take(&mut cx.waiters.woken) {
                 match self.tasks.get_mut(&number) {
-                    Some(Task { state: State::Parked, .. }) => self.dispatch(number, replica, cx),
+                    Some(Task { state: State::Parked, .. }) => self.dispatch(number, replica.as_deref(), cx),
                     Some(Task { blocking: Some(blocking), .. }) => blocking.is_woken = true,
                     _ => {}
                 }
             }
         }
-        // A datastore that is not read needs no waiting.
-        let applied = replica
-            .filter(|replica| replica.is_readable(cx.now) && cx.members.is_replica(cx.id))
-            .map(|replica| &replica.applied);
+        let mut replica = replica.filter(|_| cx.members.is_replica(cx.id));
         for number in std::mem::take(&mut self.applying) {
             let Some(Task { state: State::Applying(replies, wanted), deadline, .. }) = self.tasks.get_mut(&number)
             else {
                 continue;
             };
-            if applied.is_none_or(|applied| applied.includes(wanted)) || *deadline <= cx.now {
+            let lacking = replica.as_deref_mut().filter(|replica| !replica.applied.includes(wanted));
+            // A datastore that is not read needs no waiting.
+            if lacking.as_ref().is_none_or(|replica| !replica.is_readable(cx.now)) || *deadline <= cx.now {
+                lacking.into_iter().for_each(|replica| replica.catch_up_with(wanted, cx.now));
                 let (replies, wanted) = (std::mem::take(replies), std::mem::take(wanted));
                 self.finish(number, Ok(replies), wanted, cx);
             } else {

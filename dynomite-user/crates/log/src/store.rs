@@ -79,9 +79,9 @@ impl Store {
         self.heads(vector).min_by_key(|stored| stored.order).map(|stored| &stored.entry)
     }
 
-    /// The same, but an entry of these streams goes first if the vector includes what it has seen.
-    pub fn next_preferring(&self, vector: &Vector, origins: [Origin; 2]) -> Option<&Arc<Entry>> {
-        let overtakes = |entry: &Entry| origins.contains(&entry.origin) && vector.includes(&entry.seen);
+    /// The same, but an entry of a preferred stream goes first if the vector includes what it has seen.
+    pub fn next_preferring(&self, vector: &Vector, prefers: impl Fn(Origin) -> bool) -> Option<&Arc<Entry>> {
+        let overtakes = |entry: &Entry| prefers(entry.origin) && vector.includes(&entry.seen);
         self.heads(vector).min_by_key(|stored| (!overtakes(&stored.entry), stored.order)).map(|stored| &stored.entry)
     }
 

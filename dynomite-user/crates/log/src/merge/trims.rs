@@ -1,4 +1,4 @@
-//! The rule for a late trim of a stream: it removes no entry with a later stamp.
+//! The rule for a late trim of a stream: entries with later stamps do not count toward its limit.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -80,11 +80,9 @@ impl Replica {
             self.window.clear();
             self.window_cleared_at = cx.now;
         }
-        // Clients wait for the entries of the leader, so those overtake a backlog from elsewhere.
-        let awaited = [self.election.base.stream, self.election.granted.1];
         while flight.batch.count() + flight.insertions.cost() < COMMANDS_MAX
             && flight.batch.bytes() < BYTES_MAX
-            && let Some(entry) = self.store.next_preferring(&flight.applied, awaited).cloned()
+            && let Some(entry) = self.next_entry(&flight.applied, cx).cloned()
         {
             if !entry.effects.is_empty() && !self.executed.is_some_and(|executed| executed.includes(&entry)) {
                 let has_flush = || entry.effects().any(|effect| effect.head.kind == Kind::Flush);
@@ -97,6 +95,13 @@ impl Replica {
             }
             flight.applied.set(entry.origin, entry.number);
         }
+    }
+
+    /// Clients wait for the entries of this datacenter, so those overtake a backlog from another one.
+    fn next_entry(&self, applied: &Vector, cx: &Context) -> Option<&Arc<Entry>> {
+        let near = || cx.members.group().filter_map(|id| cx.peers.last_report(id));
+        let is_near = |origin| origin == self.election.base.stream || near().any(|report| report.origin == origin);
+        if cx.ring.datacenters() > 1 { self.store.next_preferring(applied, is_near) } else { self.store.next(applied) }
     }
 
     fn plan_entry(&mut self, entry: &Arc<Entry>, flight: &mut Flight, cx: &mut Context) {

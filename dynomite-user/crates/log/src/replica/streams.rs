@@ -225,8 +225,8 @@ impl Replica {
     }
 
     /// A client of this node has got a reply that contains these entries. The datastore is not read before it has them.
-    pub fn catch_up_with(&mut self, entries: &Vector) {
-        if let Some((_, Some(target))) = &mut self.streams.catch_up {
+    pub fn catch_up_with(&mut self, entries: &Vector, now: Moment) {
+        if let (_, Some(target)) = self.streams.catch_up.get_or_insert((now, Some(Vector::default()))) {
             target.join(entries);
         }
     }
