@@ -82,3 +82,11 @@ impl Site {
         client
     }
 }
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        for (at, (node, _)) in self.running.iter().enumerate().filter(|_| std::thread::panicking()) {
+            eprintln!("node {at} said:\n{}", node.log());
+        }
+    }
+}

@@ -13,6 +13,8 @@ mod faults;
 mod network;
 #[cfg(test)]
 mod pace;
+#[cfg(test)]
+mod planned;
 mod ring;
 mod scale;
 #[cfg(test)]

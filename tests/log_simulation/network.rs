@@ -49,6 +49,13 @@ impl World {
             if is_cut || self.nodes[one].links.contains_key(&other) && self.nodes[other].links.contains_key(&one) {
                 continue;
             }
+            // The link of a node's previous id is not replaced, so its last messages arrive.
+            let is_ending = |at: usize, peer: usize| {
+                self.nodes[at].links.get(&peer).is_some_and(|end| end.is_ended && end.peer != self.id(peer))
+            };
+            if is_ending(one, other) || is_ending(other, one) {
+                continue;
+            }
             for (at, peer) in [(one, other), (other, one)] {
                 let Some(id) = self.nodes[peer].writer.as_ref().map(dynomite_log::Writer::id) else { continue };
                 let (end, node) =

@@ -75,6 +75,9 @@ impl Links {
         for index in silent.map(|(index, _)| index).collect::<Vec<_>>() {
             // This process may have been stopped itself.
             if !self.on_event(index, false, writer, now) {
+                if self.links.get(index).is_some_and(|link| link.peer.is_some()) {
+                    tracing::info!("a link of the log is closed: the other node has been silent for {SILENCE_MAX:?}");
+                }
                 self.close(index, writer);
             }
         }

@@ -75,6 +75,8 @@ struct Task {
     state: State,
     /// In the state `Sent`: the message, the node through which it went, and when.
     last_sent: Option<(Message, Option<NodeId>, Moment)>,
+    /// In that state: since when the call waits for a new link.
+    unlinked_at: Option<Moment>,
     blocking: Option<Blocking>,
 }
 
@@ -162,7 +164,7 @@ impl Router {
         self.tasks.values().all(is_independent)
     }
 
-    pub fn submit(&mut self, caller: Caller, call: Call, replica: Option<&mut Replica>, cx: &mut Context) {
+    pub fn submit(&mut self, caller: Caller, call: Call, replica: Option<&Replica>, cx: &mut Context) {
         self.open(Sender::Worker(caller), call, None, replica, cx);
     }
 
@@ -171,7 +173,7 @@ impl Router {
         sender: Sender,
         mut call: Call,
         route: Option<Route>,
-        replica: Option<&mut Replica>,
+        replica: Option<&Replica>,
         cx: &mut Context,
     ) {
         let texts = std::mem::take(&mut call.scripts);
@@ -183,9 +185,19 @@ impl Router {
         let blocking = wait.map(|wait| Blocking { until: wait.millis.map(until), ..Blocking::default() });
         let (deadline, state) = (until(call.timeout.into()), State::Waiting(Failure::NoReplica));
         self.last_task += 1;
-        let task = Task { call: call.into(), sender, route, since: cx.now, deadline, state, last_sent: None, blocking };
+        let task = Task {
+            call: call.into(),
+            sender,
+            route,
+            since: cx.now,
+            deadline,
+            state,
+            last_sent: None,
+            unlinked_at: None,
+            blocking,
+        };
         self.tasks.insert(self.last_task, task);
-        self.dispatch(self.last_task, replica.as_deref(), cx);
+        self.dispatch(self.last_task, replica, cx);
     }
 
     fn dispatch(&mut self, number: u64, replica: Option<&Replica>, cx: &mut Context) {
@@ -300,7 +312,7 @@ impl Router {
         number: u64,
         outcome: Outcome,
         applied: Vector,
-        replica: Option<&mut Replica>,
+        replica: Option<&Replica>,
         cx: &mut Context,
     ) {
         let Some(task) = self.tasks.get_mut(&number) else { return };
@@ -329,7 +341,7 @@ impl Router {
                     || blocking.is_woken
                     || task.call.shard != cx.tokens.id() =>
                 {
-                    return self.dispatch(number, replica.as_deref(), cx);
+                    return self.dispatch(number, replica, cx);
                 }
                 None => {
                     self.has_waiting |= blocking.until.is_some();
@@ -402,15 +414,15 @@ impl Router {
     }
 
     /// Handles the replica's events, and the calls whose time has come.
-    pub fn advance(&mut self, mut replica: Option<&mut Replica>, cx: &mut Context) {
+    pub fn advance(&mut self, replica: Option<&mut Replica>, cx: &mut Context) {
         for event in std::mem::take(&mut cx.events) {
             match event {
                 Event::Done(number, outcome, applied) => {
-                    self.on_outcome(number, outcome, applied, replica.as_deref_mut(), cx);
+                    self.on_outcome(number, outcome, applied, replica.as_deref(), cx);
                 }
                 Event::Returned(number) => self.repeat(number, cx),
                 Event::Voided(number) => self.repeat_void(number, cx),
-                Event::Decided(id, frames) => match (self.sent.get(&id).copied(), frames, replica.as_deref_mut()) {
+                Event::Decided(id, frames) => match (self.sent.get(&id).copied(), frames, replica.as_deref()) {
                     (Some(number), Some(frames), Some(replica)) => {
                         let stream = replica.election.base.stream;
                         let applied = Vector::of(stream, replica.store.logged().get(stream));
@@ -427,7 +439,7 @@ impl Router {
         }
         if self.retries_at <= cx.now {
             self.retries_at = cx.now + RETRY_PERIOD;
-            self.retry(replica.as_deref_mut(), cx);
+            self.retry(replica.as_deref(), cx);
         }
         while !cx.waiters.woken.is_empty() {
             for number in std::mem::take(&mut cx.waiters.woken) {

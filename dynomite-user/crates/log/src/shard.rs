@@ -106,7 +106,7 @@ impl Shard {
             (self.cx.asks_since, self.reports_at) = (self.cx.now, self.cx.now);
         }
         (call.shard, self.used_until) = (self.cx.tokens.id(), self.cx.now + USED_FOR);
-        self.router.submit(caller, call, self.replica.as_mut(), &mut self.cx);
+        self.router.submit(caller, call, self.replica.as_ref(), &mut self.cx);
     }
 
     fn is_used(&self) -> bool {
@@ -147,14 +147,14 @@ impl Shard {
     pub fn on_link_lost(&mut self, id: NodeId) {
         let cx = &mut self.cx;
         let was_direct = cx.peers.next_hop(id, cx.now).is_none_or(|hop| hop == id);
-        let has_other_way = !was_direct && cx.peers.is_reachable(id, cx.now);
-        if has_other_way {
+        let was_reachable = cx.peers.is_reachable(id, cx.now);
+        if was_reachable && !was_direct {
             cx.peers.unlink_only(id);
         } else {
             cx.peers.unlink(id, cx.ring.has(id));
             self.replica.iter_mut().for_each(|replica| replica.election.on_peer_gone(id));
         }
-        self.router.on_link_lost(id, has_other_way, self.replica.as_mut(), cx);
+        self.router.on_link_lost(id, was_reachable, self.replica.as_ref(), cx);
     }
 
     /// Handles a message that has come on the link to `through`.
@@ -169,14 +169,14 @@ impl Shard {
             Message::Report(report) => self.on_report(from, *report, was_reachable),
             Message::Goodbye => {
                 cx.peers.set_unable(from);
-                self.router.on_message(from, Message::Goodbye, self.replica.as_mut(), cx);
+                self.router.on_message(from, Message::Goodbye, self.replica.as_ref(), cx);
             }
             message @ (Message::Call { .. }
             | Message::Answer { .. }
             | Message::Bounce { .. }
             | Message::Wait { .. }
             | Message::Unblock { .. }) => {
-                self.router.on_message(from, message, self.replica.as_mut(), cx);
+                self.router.on_message(from, message, self.replica.as_ref(), cx);
             }
             message => {
                 if let Some(replica) = &mut self.replica {

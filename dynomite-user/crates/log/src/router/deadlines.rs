@@ -14,9 +14,9 @@ use crate::replica::{Job, Replica};
 const LOST_AFTER: Duration = Duration::from_secs(2);
 
 impl Router {
-    pub(super) fn retry(&mut self, mut replica: Option<&mut Replica>, cx: &mut Context) {
-        let own = replica.as_deref().map_or(Fitness::Unable, |replica| replica.fitness(cx));
-        let is_full = replica.as_deref().is_some_and(|replica| replica.is_full(cx));
+    pub(super) fn retry(&mut self, replica: Option<&Replica>, cx: &mut Context) {
+        let own = replica.map_or(Fitness::Unable, |replica| replica.fitness(cx));
+        let is_full = replica.is_some_and(|replica| replica.is_full(cx));
         // Jobs in the queue have not been executed, and another replica may be better now.
         let is_stale = |job: &Job| own == Fitness::Unable || job.deadline <= cx.now;
         let (stale, jobs) = self.jobs.drain(..).partition(is_stale);
@@ -38,14 +38,14 @@ impl Router {
             };
             match task.state {
                 State::Parked | State::Waiting(_) if end.is_some() => self.end_wait(number, end.unwrap_or(NOTHING), cx),
-                State::Parked if own == Fitness::Unable => self.dispatch(number, replica.as_deref(), cx),
+                State::Parked if own == Fitness::Unable => self.dispatch(number, replica, cx),
                 State::Parked => {
                     self.has_waiting |= until.is_some_and(|until| until.since(cx.now) < Duration::from_millis(200));
                 }
                 State::Waiting(failure) if gives_up => {
                     self.finish(number, Err(failure), Vector::default(), cx);
                 }
-                State::Waiting(_) => self.dispatch(number, replica.as_deref(), cx),
+                State::Waiting(_) => self.dispatch(number, replica, cx),
                 State::Here if is_late => {
                     let failure = if task.call.level == crate::call::Level::One {
                         Failure::DatastoreLost
@@ -57,17 +57,19 @@ impl Router {
                 }
                 State::Sent { to, is_home, decided, .. } => {
                     let is_void = |(term, skips): (Term, u64)| {
-                        replica.as_deref().is_some_and(|one| one.skips == skips && one.election.base.term > term)
+                        replica.is_some_and(|one| one.skips == skips && one.election.base.term > term)
                     };
                     let is_lost = cx.peers.heard_at(to).is_none_or(|at| cx.now.since(at) >= LOST_AFTER);
                     self.has_waiting |= !cx.peers.is_reachable(to, cx.now);
                     if decided.is_some_and(is_void) {
                         self.repeat_void(number, cx);
-                        self.dispatch(number, replica.as_deref(), cx);
+                        self.dispatch(number, replica, cx);
                     } else if is_late && !(is_home && task.blocking.is_some()) {
                         self.finish(number, Err(Failure::PeerLost), Vector::default(), cx);
+                    } else if task.unlinked_at.is_some() {
+                        self.await_link(number, replica, cx);
                     } else if is_lost || !task.call.has_writes && !cx.peers.is_reachable(to, cx.now) {
-                        self.on_lost(number, replica.as_deref_mut(), cx);
+                        self.on_lost(number, replica, cx);
                     } else {
                         self.send_again(number, to, cx);
                     }

@@ -16,6 +16,8 @@ const HOP_TIME: Duration = Duration::from_millis(50);
 /// A short call without an answer is repeated so often.
 const REPEAT_AFTER: Duration = Duration::from_millis(500);
 const SHORT_BYTES: usize = 16 << 10;
+/// A write whose link has broken waits so long for a new link to the same process.
+const RELINK_TIME: Duration = Duration::from_millis(200);
 
 impl Router {
     /// `decided` is that of `State::Sent`.
@@ -41,6 +43,7 @@ impl Router {
         self.calls_sent += 1;
         let (id, is_home) = (cx.process + self.calls_sent, route == Route::Home);
         task.state = State::Sent { to, process: cx.peers.process(to), id, is_home, decided };
+        task.unlinked_at = None;
         // A call that waits at another node has no deadline, and would keep all later answers there.
         let has_receipt = call.has_writes && !(is_home && call.wait.is_some());
         let is_awaited = |number: &u64| {
@@ -60,7 +63,7 @@ impl Router {
         cx.send(to, message);
     }
 
-    pub fn on_message(&mut self, from: NodeId, message: Message, replica: Option<&mut Replica>, cx: &mut Context) {
+    pub fn on_message(&mut self, from: NodeId, message: Message, replica: Option<&Replica>, cx: &mut Context) {
         match message {
             Message::Call { .. } => self.on_call(from, message, replica, cx),
             Message::Answer { id, outcome, applied } => {
@@ -78,7 +81,7 @@ impl Router {
                     self.end_wait(number, if with_error { UNBLOCKED } else { NOTHING }, cx);
                 }
             }
-            Message::Wait { id, step } => self.on_wait_step(from, id, step, replica.as_deref(), cx),
+            Message::Wait { id, step } => self.on_wait_step(from, id, step, replica, cx),
             Message::Goodbye => self.on_goodbye(from, replica, cx),
             _ => {}
         }
@@ -97,7 +100,7 @@ impl Router {
         }
     }
 
-    fn on_call(&mut self, from: NodeId, message: Message, replica: Option<&mut Replica>, cx: &mut Context) {
+    fn on_call(&mut self, from: NodeId, message: Message, replica: Option<&Replica>, cx: &mut Context) {
         let Message::Call { id, call, route, receipt } = message else { return };
         let arrival = match receipt {
             Some(receipt) if receipt.is_repetition && receipt.receiver != cx.process => return,
@@ -124,7 +127,7 @@ impl Router {
     }
 
     /// The receiver of a call will not answer. Its decision, if there is one, shows in the log.
-    pub(super) fn on_lost(&mut self, number: u64, replica: Option<&mut Replica>, cx: &mut Context) {
+    pub(super) fn on_lost(&mut self, number: u64, replica: Option<&Replica>, cx: &mut Context) {
         match self.tasks.get(&number) {
             Some(task) if !task.call.has_writes || task.is_parked_elsewhere() => self.repeat(number, cx),
             Some(Task { state: State::Sent { decided: Some(_), .. }, .. }) if replica.is_some() => {}
@@ -137,18 +140,35 @@ impl Router {
         self.sent.values().copied().filter(is_there).collect()
     }
 
-    /// With another way to the node, only the calls are lost that cannot be sent again.
-    pub fn on_link_lost(
-        &mut self,
-        node: NodeId,
-        has_other_way: bool,
-        mut replica: Option<&mut Replica>,
-        cx: &mut Context,
-    ) {
+    /// Sends a call again when its receiver has a new link, and gives it up if that takes too long.
+    pub(super) fn await_link(&mut self, number: u64, replica: Option<&Replica>, cx: &mut Context) {
+        let Some(task) = self.tasks.get_mut(&number) else { return };
+        let (State::Sent { to, process, .. }, Some(since)) = (&task.state, task.unlinked_at) else { return };
+        let is_back = cx.peers.is_reachable(*to, cx.now) && cx.peers.has_reported_since(*to, since);
+        let (to, is_same) = (*to, cx.peers.process(*to) == *process);
+        if is_back || cx.now.since(since) >= RELINK_TIME {
+            task.unlinked_at = None;
+            if is_back && is_same { self.send_again(number, to, cx) } else { self.on_lost(number, replica, cx) }
+        }
+    }
+
+    /// This node has another id. Other nodes would not recognize a repetition of its calls.
+    pub fn forget_repetitions(&mut self) {
+        self.tasks.values_mut().for_each(|task| (task.last_sent, task.unlinked_at) = (None, None));
+    }
+
+    /// If the node was heard until now, only the writes are lost that cannot be sent again.
+    pub fn on_link_lost(&mut self, node: NodeId, was_reachable: bool, replica: Option<&Replica>, cx: &mut Context) {
         self.scripts_sent.retain(|(to, _)| *to != node);
         for number in self.sent_to(node) {
-            if !has_other_way || self.tasks[&number].last_sent.is_none() {
-                self.on_lost(number, replica.as_deref_mut(), cx);
+            match self.tasks.get_mut(&number) {
+                Some(Task { last_sent: Some(_), .. }) if cx.peers.is_reachable(node, cx.now) => {}
+                Some(Task { last_sent: Some((_, hop, _)), unlinked_at, call, .. })
+                    if call.has_writes && (was_reachable || unlinked_at.is_some()) =>
+                {
+                    (*hop, *unlinked_at, self.has_waiting) = (None, unlinked_at.or(Some(cx.now)), true);
+                }
+                _ => self.on_lost(number, replica, cx),
             }
         }
         // Its clients wait elsewhere now, and must take nothing here.
@@ -170,11 +190,11 @@ impl Router {
     }
 
     /// A process has ended without executing the calls that it has not answered. It cannot know that of its predecessor.
-    fn on_goodbye(&mut self, node: NodeId, mut replica: Option<&mut Replica>, cx: &mut Context) {
+    fn on_goodbye(&mut self, node: NodeId, replica: Option<&Replica>, cx: &mut Context) {
         for number in self.sent_to(node) {
             match self.tasks[&number].state {
                 State::Sent { process, .. } if process == cx.peers.process(node) => self.repeat(number, cx),
-                _ => self.on_lost(number, replica.as_deref_mut(), cx),
+                _ => self.on_lost(number, replica, cx),
             }
         }
     }

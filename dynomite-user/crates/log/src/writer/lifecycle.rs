@@ -48,6 +48,7 @@ impl Writer {
         let id = id.unwrap_or_else(|| NodeId(self.cx.random.u64(..)));
         self.set_all(|cx| (cx.id, cx.peers, cx.is_closing) = (id, Peers::default(), false));
         self.each(|shard| shard.replica.iter_mut().for_each(|replica| replica.election.step_down("it has moved")));
+        self.each(|shard| shard.router.forget_repetitions());
         self.partition.is_due = true;
     }
 
