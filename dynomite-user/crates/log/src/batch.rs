@@ -16,6 +16,7 @@ use dynomite_protocol::resp::{encode, facts, transaction};
 use dynomite_protocol::{Database, Databases, Refusal, Request, Scanned};
 
 use crate::context::Names;
+use crate::effect::removals;
 use crate::recorder::APPLY;
 
 /// Passes each request to `act`, up to the first invalid one.
@@ -276,7 +277,9 @@ impl Batch {
 /// Returns true for a client's command that a datastore refuses when it is out of memory, or that no script can run.
 fn may_grow(command: &[u8]) -> bool {
     let row = Arguments::of(command).next().and_then(find);
-    row.is_none_or(|row| facts::flags(row).any(|flag| matches!(flag, "denyoom" | "noscript")))
+    // The removal works without this script, and frees memory.
+    let is_optional = Arguments::of(command).nth(1) == Some(removals::SCRIPT.as_bytes());
+    !is_optional && row.is_none_or(|row| facts::flags(row).any(|flag| matches!(flag, "denyoom" | "noscript")))
 }
 
 /// Appends the call of `apply.lua` that executes these commands.

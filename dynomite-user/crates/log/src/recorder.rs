@@ -13,7 +13,7 @@ use dynomite_protocol::resp::encode;
 use dynomite_protocol::resp::repair::{Sha, sha};
 
 use crate::context::Settings;
-use crate::effect::Value;
+use crate::effect::{Value, removals};
 pub use records::write_effects;
 
 pub const APPLY: &str = include_str!("recorder/apply.lua");
@@ -44,6 +44,7 @@ impl Recorder {
     pub fn new(settings: &Settings) -> Recorder {
         let prefix = |tail: &str| {
             let record = include_str!("recorder/record.lua").replace("@GENERAL@", include_str!("recorder/general.lua"));
+            let record = record.replace("@REMOVED@", removals::FUNCTION);
             let lines = record.lines().chain(tail.lines()).map(str::trim);
             let text = lines.filter(|line| !line.starts_with("--")).collect::<Vec<_>>().join(" ");
             let text = text

@@ -10,7 +10,7 @@ use dynomite_protocol::resp::options;
 use dynomite_protocol::{Command, Flags, Keys, PopFrom, Replay, Request};
 use smallvec::SmallVec;
 
-use super::{ABSENT, Effect, Head, Kind, UNPROBED, Value, fields, integer, streams};
+use super::{ABSENT, Effect, Head, Kind, UNPROBED, Value, fields, integer, removals, streams};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
@@ -32,6 +32,9 @@ pub enum Form {
     /// The command sets the deadlines of the fields behind FIELDS, or deletes those.
     Fields,
     Pop(PopFrom),
+    RemoveRange,
+    /// LREM. The reply has the number of removed elements.
+    RemoveValue,
     MoveMember,
     MoveElement,
     StreamAdd,
@@ -74,11 +77,13 @@ pub const FORMS: &[(Form, &str)] = &[
     (Form::SortedAdd, "zadd"),
     (Form::Same(Kind::SortedDelete), "zrem"),
     (Form::Same(Kind::Other),
-        "append incrbyfloat setrange bitfield setbit linsert lpush lpushx lrem lset ltrim rpush rpushx \
-         zincrby zremrangebylex zremrangebyrank zremrangebyscore xack xdel xgroup xsetid xtrim geoadd pfadd \
+        "append incrbyfloat setrange bitfield setbit linsert lpush lpushx lset rpush rpushx \
+         zincrby xack xdel xgroup xsetid xtrim geoadd pfadd \
          json.arrappend json.arrinsert json.arrpop json.arrtrim json.clear json.del json.forget json.merge \
          json.numincrby json.nummultby json.set json.strappend json.toggle \
          xackdel xdelex xnack ardel ardelrange arinsert armset arring arseek arset vadd vrem vsetattr"),
+    (Form::RemoveRange, "ltrim zremrangebylex zremrangebyrank zremrangebyscore"),
+    (Form::RemoveValue, "lrem"),
     (Form::MoveMember, "smove"),
     (Form::MoveElement, "lmove blmove rpoplpush brpoplpush"),
     (Form::StreamAdd, "xadd"),
@@ -202,6 +207,8 @@ pub struct Execution<'a> {
     pub dump: Option<&'a [u8]>,
     /// Numbers from before and after the command: the deadlines of `fields::observed`, or the consumers of each probed key.
     pub numbers: [Vec<i64>; 2],
+    /// The lists that `removals::FUNCTION` has returned before the command.
+    pub removed: Vec<Vec<&'a [u8]>>,
 }
 
 impl Execution<'_> {
@@ -279,6 +286,12 @@ impl Execution<'_> {
                 self.head(if has_options { Kind::Other } else { Kind::SortedPut }, key).write(self.request.frame, out);
             }
             Form::Pop(from) => self.write_pop(from, &words, out),
+            Form::RemoveRange => removals::write_effects(self, &words, out),
+            Form::RemoveValue if self.reply == b":0\r\n" => {}
+            Form::RemoveValue => {
+                let count = integer(self.reply)? * if words[2].starts_with(b"-") { -1 } else { 1 };
+                self.head(Kind::Other, key).write_words(&[b"LREM", key, count.to_string().as_bytes(), words[3]], out);
+            }
             Form::MoveMember if words[1] == words[2] => {}
             Form::MoveMember => {
                 self.head(Kind::SetMember, words[2]).write_words(&[b"SADD", words[2], words[3]], out);
@@ -346,7 +359,7 @@ impl Execution<'_> {
     }
 }
 
-fn list_end(is_head: bool) -> &'static [u8] {
+pub(super) fn list_end(is_head: bool) -> &'static [u8] {
     if is_head { b"1" } else { b"-1" }
 }
 

@@ -78,6 +78,7 @@ fn letters(command: &Command) -> [u8; 2] {
         Form::Result(1) => b'1',
         Form::Result(_) | Form::Rename => b'2',
         Form::Stored => b's',
+        Form::RemoveRange => b'r',
         Form::FieldAdd(_) => b'a',
         _ if form.names_consumer() => b'c',
         _ => b'-',

@@ -61,6 +61,7 @@ local function dyno_probe(word)
   local kind = type(word)
   return (kind == 'string' or kind == 'number') and redis.call('PEXPIRETIME', word) or -3
 end
+@REMOVED@
 local function dyno_write(call, before, after, ...)
   local record = {false, false, false, ...}
   local probes, key, words, numbers = before == '1' and dyno_probe(record[5]), nil, nil, nil
@@ -77,6 +78,8 @@ local function dyno_write(call, before, after, ...)
   elseif after == 'a' or after == 'f' or after == 'c' then
     words = {...}
     numbers = dyno_numbers(after, words, before == '1' and {probes} or probes)
+  elseif after == 'r' then
+    record[3] = {false, false, false, false, dyno_removed(...) or false}
   elseif after ~= '-' and after ~= '~' then
     key = record[after == '2' and 6 or 5]
   end

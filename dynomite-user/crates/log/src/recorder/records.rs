@@ -7,7 +7,7 @@
 //! |---|---|
 //! | 0 | the reply, as Lua has it, or true for a status |
 //! | 1 | the deadline of the first key before the command, an array of those of several words, or false |
-//! | 2 | false, or an array: the deadline and the dump after the command, and `Execution::numbers` |
+//! | 2 | false, or an array: the deadline and the dump after the command, `Execution::numbers` and `removed` |
 //! | from 3 | the words of the command |
 
 use dynomite_protocol::resp::arguments::Arguments;
@@ -44,8 +44,11 @@ pub fn write_effects(records: &[Value<'_>], out: &mut Vec<u8>) -> Vec<Vec<u8>> {
                 let probes = request.arguments().skip(1).zip(probes.iter().filter_map(integer)).collect();
                 let (form, deadline, dump) = (Form::of(request), integer(later(0)), text(later(1)));
                 let numbers = [2, 3].map(|at| list(later(at)).iter().filter_map(integer).collect());
+                let removed = list(later(4)).iter().map(|end| list(end).iter().filter_map(text).collect()).collect();
                 is_in_table = true;
-                if !(Execution { request, form, reply: &reply, probes, deadline, dump, numbers }).write_effects(out) {
+                if !(Execution { request, form, reply: &reply, probes, deadline, dump, numbers, removed })
+                    .write_effects(out)
+                {
                     unknown.extend(request.keys().map(<[u8]>::to_vec));
                 }
             });

@@ -9,7 +9,7 @@ use crate::batch::{Batch, Frames};
 use crate::context::Context;
 use crate::doubts::Trouble;
 use crate::effect::forms::{After, Execution, Form, is_repeated_change, write_value};
-use crate::effect::{ABSENT, Head, Kind, UNPROBED, Value, consumers, fields, integer};
+use crate::effect::{ABSENT, Head, Kind, UNPROBED, Value, consumers, fields, integer, removals};
 
 /// Adds the two commands that read the deadline and the value of a key.
 pub fn push_dump(key: &[u8], batch: &mut Batch) {
@@ -45,6 +45,10 @@ pub fn plan_command(request: &Request<'_>, form: Form, is_resp3: bool, batch: &m
     }
     if !fields.is_empty() {
         fields::with_reading(key, &fields, |words| batch.push_words(words));
+    }
+    if form == Form::RemoveRange {
+        let [name, from, to] = [0, 2, 3].map(|at| request.argument(at).unwrap_or_default());
+        batch.push_words(&[b"EVAL", removals::SCRIPT.as_bytes(), b"1", key, name, from, to]);
     }
     if form == Form::StreamAdd && cx.ring.datacenters() > 1 && replay::is_needed(request) {
         let mut append = Vec::new();
@@ -106,6 +110,10 @@ impl Replica {
             false => Vec::new(),
         };
         let before = take_numbers(replies, has_fields);
+        let removed = match form {
+            Form::RemoveRange => Value::of(replies.take_one()).list().iter().map(Value::texts).collect(),
+            _ => Vec::new(),
+        };
         let (reply, after) = (take_reply(replies, is_resp3), form.after(request));
         let numbers = [before, take_numbers(replies, has_fields && form == Form::Fields)];
         let deadline = if after == After::Nothing { None } else { integer(replies.take_one()) };
@@ -113,7 +121,9 @@ impl Replica {
         // Another shard of this node may have made the change, and the replicas of this one need it all the same.
         let is_done = form == Form::Functions && !cx.is_alone && is_repeated_change(reply);
         let logged = if is_done { b"+OK\r\n" } else { reply };
-        if !(Execution { request, form, reply: logged, probes, deadline, dump, numbers }).write_effects(effects) {
+        if !(Execution { request, form, reply: logged, probes, deadline, dump, numbers, removed })
+            .write_effects(effects)
+        {
             request.keys().for_each(|key| self.raise(&database.name(key), Trouble::Differs, cx));
         }
         reply
