@@ -141,7 +141,11 @@ impl Form {
 
     #[inline]
     pub fn of(request: &Request<'_>) -> Form {
-        if options::has_unknown(request) { Form::Changes } else { Form::of_command(request.command) }
+        match Form::of_command(request.command) {
+            _ if options::has_unknown(request) => Form::Changes,
+            Form::RemoveRange if removals::is_cap(request) => Form::Same(Kind::Other),
+            form => form,
+        }
     }
 
     /// Returns true if the effects depend on what the keys hold, so that the keys are probed before the command.
@@ -286,7 +290,7 @@ impl Execution<'_> {
                 self.head(if has_options { Kind::Other } else { Kind::SortedPut }, key).write(self.request.frame, out);
             }
             Form::Pop(from) => self.write_pop(from, &words, out),
-            Form::RemoveRange => removals::write_effects(self, &words, out),
+            Form::RemoveRange => removals::write_effects(self, &words, out)?,
             Form::RemoveValue if self.reply == b":0\r\n" => {}
             Form::RemoveValue => {
                 let count = integer(self.reply)? * if words[2].starts_with(b"-") { -1 } else { 1 };
