@@ -23,6 +23,7 @@ mod log_choice;
 mod log_convergence;
 mod log_removals;
 mod log_rings;
+mod log_stream_ids;
 mod mixed_versions;
 mod one_rack;
 mod order;

@@ -80,7 +80,7 @@ fn large_elements_are_removed_without_a_transfer() {
 }
 
 #[test]
-fn a_full_datastore_removes_a_range() {
+fn a_full_datastore_logs_the_elements_of_a_range() {
     let directory = tempfile::tempdir().unwrap();
     let Some(cluster) = two_datacenters(&directory) else { return };
     assert_eq!(cluster.client(0).ask("RPUSH l a b c"), Value::Integer(3));
@@ -91,4 +91,6 @@ fn a_full_datastore_removes_a_range() {
     for mut datastore in cluster.datastores() {
         until("the list is trimmed", || datastore.ask("LLEN l") == Value::Integer(1));
     }
+    let commands = cluster.datastores()[1].ask("INFO commandstats").text();
+    assert!(commands.contains("cmdstat_lrem:calls=2,") && !commands.contains("cmdstat_ltrim"), "{commands}");
 }

@@ -3,21 +3,22 @@
 //! A refused command aborts the whole transaction. The batch is then sent again without it, and the refusal becomes its reply. A
 //! datastore that is out of memory refuses every transaction, so it gets the batch in a script that may exceed the limit.
 
+mod script;
+mod sets;
+
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use dynomite_protocol::resp::arguments::Arguments;
-use dynomite_protocol::resp::commands::find;
 use dynomite_protocol::resp::head::{ValueHead, number};
 use dynomite_protocol::resp::scan::ReplyScanner;
 use dynomite_protocol::resp::state::{EXEC, MULTI};
-use dynomite_protocol::resp::{encode, facts, transaction};
+use dynomite_protocol::resp::{encode, transaction};
 use dynomite_protocol::{Database, Databases, Refusal, Request, Scanned};
 
 use crate::context::Names;
-use crate::effect::removals;
-use crate::recorder::APPLY;
+use sets::Sets;
 
 /// Passes each request to `act`, up to the first invalid one.
 pub fn each_request(frames: &[u8], act: impl FnMut(&Request<'_>)) {
@@ -60,6 +61,8 @@ pub struct Batch {
     /// The first command of the marker. Without the marker nothing is executed.
     marker: usize,
     refusals: BTreeMap<usize, Vec<u8>>,
+    /// Only the first attempt joins SETs, so that a refusal concerns one command.
+    sets: Sets,
     is_scripted: bool,
     scanner: ReplyScanner,
     /// The replies that have come so far, counting that to MULTI.
@@ -128,6 +131,7 @@ impl Batch {
 
     #[inline]
     pub fn push(&mut self, command: &[u8]) {
+        self.sets.record(self.count, self.commands.len(), command);
         self.commands.extend_from_slice(command);
         self.count += 1;
     }
@@ -137,16 +141,21 @@ impl Batch {
         self.count += 1;
     }
 
-    /// Adds one command for XADDs of one stream that may come behind entries with greater ids. Its reply is in an array.
+    /// Adds one command for XADDs of one stream that may come behind entries with greater ids.
     pub fn push_insertion<'a>(&mut self, key: &[u8], xadds: impl Iterator<Item = &'a [u8]>) {
-        let (mut words, mut command): (Vec<Cow<'_, [u8]>>, _) = (vec![b"INSERT".into(), key.into()], Vec::new());
+        let mut words: Vec<Cow<'_, [u8]>> = script::INSERT_HEAD.into_iter().chain([key]).map(Cow::from).collect();
         for xadd in xadds {
             words.push((Arguments::of(xadd).count() - 2).to_string().into_bytes().into());
             words.extend(Arguments::of(xadd).skip(2).map(Cow::from));
         }
-        encode::command(&words, &mut command);
-        write_script(&[&command], &mut self.commands);
+        encode::command(&words, &mut self.commands);
         self.count += 1;
+    }
+
+    /// Adds a command that returns the elements that this LTRIM or ZREMRANGEBY… is about to remove.
+    pub fn push_removed(&mut self, request: &Request<'_>) {
+        let words = [0, 1, 2, 3].map(|at| request.argument(at).unwrap_or_default());
+        self.push_words([script::REMOVED_HEAD, words].as_flattened());
     }
 
     /// The commands from this one on are one request of a client.
@@ -180,23 +189,26 @@ impl Batch {
     }
 
     fn count_sent(&self) -> usize {
-        self.count + self.selections.len() - self.refusals.len()
+        self.count + self.selections.len() - self.refusals.len() - self.sets.joined()
     }
 
-    /// Returns true if the datastore gets exactly the commands that were pushed.
+    /// Returns true if the datastore gets all commands that were pushed, and no others.
     fn is_sent_as_pushed(&self) -> bool {
         self.refusals.is_empty() && self.selections.is_empty()
     }
 
     pub fn send(&mut self, out: &mut Vec<u8>) {
         (self.received, self.errors) = (0, Vec::new());
+        if !self.is_sent_as_pushed() {
+            self.sets = Sets::default();
+        }
         if self.is_scripted {
-            return write_script(&self.sent().map(|(_, command)| command).collect::<Vec<_>>(), out);
+            return script::write(self.sent().map(|(_, command)| command), out);
         }
         out.reserve(MULTI.len() + self.commands.len() + EXEC.len());
         out.extend_from_slice(MULTI);
         match self.is_sent_as_pushed() {
-            true => out.extend_from_slice(&self.commands),
+            true => self.sets.write(&self.commands, out),
             false => self.sent().for_each(|(_, command)| out.extend_from_slice(command)),
         }
         out.extend_from_slice(EXEC);
@@ -232,6 +244,9 @@ impl Batch {
             if usize::try_from(value) != Ok(self.count_sent()) {
                 return Progress::Broken;
             }
+            if self.sets.joined() > 0 {
+                return Progress::Executed(self.sets.expand(&result[next..]).into());
+            }
             if self.is_sent_as_pushed() {
                 return Progress::Executed(result[next..].into());
             }
@@ -243,6 +258,9 @@ impl Batch {
                 replies.extend_from_slice(self.refusal(at).unwrap_or_else(|| executed.take_one()));
             }
             return Progress::Executed(replies.into());
+        }
+        if std::mem::take(&mut self.sets).joined() > 0 {
+            return Progress::Again;
         }
         // A refused change of the database stops the batch, as a refused marker does.
         let sent: Vec<usize> = self.sent().map(|(at, _)| at.unwrap_or(self.marker)).collect();
@@ -260,7 +278,7 @@ impl Batch {
         };
         self.is_scripted = true;
         let is_of_client = |at: usize| self.requests.iter().any(|request| request.contains(&at));
-        let growing = self.unrefused().filter(|(at, command)| may_grow(command) && is_of_client(*at));
+        let growing = self.unrefused().filter(|(at, command)| script::may_grow(command) && is_of_client(*at));
         let (growing, error): (Vec<usize>, _) = (growing.map(|(at, _)| at).collect(), [b"-", &error[at..]].concat());
         growing.into_iter().for_each(|at| self.refuse(at, &error));
         Progress::Again
@@ -272,32 +290,6 @@ impl Batch {
             self.refusals.entry(at).or_insert_with(|| error.to_vec());
         }
     }
-}
-
-/// Returns true for a client's command that a datastore refuses when it is out of memory, or that no script can run.
-fn may_grow(command: &[u8]) -> bool {
-    let row = Arguments::of(command).next().and_then(find);
-    // The removal works without this script, and frees memory.
-    let is_optional = Arguments::of(command).nth(1) == Some(removals::SCRIPT.as_bytes());
-    !is_optional && row.is_none_or(|row| facts::flags(row).any(|flag| matches!(flag, "denyoom" | "noscript")))
-}
-
-/// Appends the call of `apply.lua` that executes these commands.
-fn write_script(commands: &[&[u8]], out: &mut Vec<u8>) {
-    let (mut arguments, mut count) = (Vec::new(), 3);
-    for command in commands {
-        let mut words: Vec<&[u8]> = Arguments::of(command).collect();
-        // This is an insertion: the script's name, text, keys and one length precede the INSERT.
-        if words.get(1) == Some(&APPLY.as_bytes()) {
-            words.drain(..4);
-        }
-        encode::bulk(words.len().to_string().as_bytes(), &mut arguments);
-        words.iter().for_each(|word| encode::bulk(word, &mut arguments));
-        count += 1 + words.len();
-    }
-    encode::array_head(count, out);
-    [b"EVAL", APPLY.as_bytes(), b"0"].iter().for_each(|word| encode::bulk(word, out));
-    out.extend_from_slice(&arguments);
 }
 
 #[cfg(test)]
@@ -319,6 +311,34 @@ mod tests {
         Ok(String::from_utf8(out).unwrap())
     }
 
+    fn line(frame: &[u8]) -> String {
+        Arguments::of(frame).map(String::from_utf8_lossy).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn consecutive_sets_are_one_command_until_the_datastore_refuses_any() {
+        let lines = "SET a 1;INCR a;SET b 2;set c 3;SET b 4;SET d 5 GET;SET e 6;SET f 7;PING";
+        let mut batch = Batch::default();
+        for line in lines.split(';') {
+            let mut command = Vec::new();
+            encode::command(&line.split(' ').collect::<Vec<_>>(), &mut command);
+            batch.push(&command);
+        }
+        let send = |batch: &mut Batch| {
+            let mut out = Vec::new();
+            batch.send(&mut out);
+            Frames(&out).map(line).collect::<Vec<_>>().join(";")
+        };
+        let frames = |text: &str| text.replace(' ', "\r\n").replace("+Q", "+QUEUED").into_bytes();
+        assert_eq!(send(&mut batch), "MULTI;SET a 1;INCR a;MSET b 2 c 3 b 4;SET d 5 GET;MSET e 6 f 7;PING;EXEC");
+        let replies = frames("+OK +Q +Q +Q +Q +Q +Q *6 +OK :2 +OK $-1 -ERR +PONG ");
+        let expected = frames("+OK :2 +OK +OK +OK $-1 -ERR -ERR +PONG ");
+        assert!(matches!(batch.receive(&replies).1, Progress::Executed(replies) if replies == expected));
+        send(&mut batch);
+        assert!(matches!(batch.receive(&frames("+OK +Q +Q -NOPERM +Q +Q +Q -EXECABORT ")).1, Progress::Again));
+        assert_eq!(send(&mut batch), format!("MULTI;{lines};EXEC"));
+    }
+
     #[test]
     fn a_change_of_the_database_has_no_reply_and_is_never_left_out() {
         let (mut batch, mut out) = (Batch::new(Databases { first: 2, count: 2 }), Vec::new());
@@ -332,7 +352,6 @@ mod tests {
         batch.send(&mut Vec::new());
         batch.receive(b"+OK\r\n+QUEUED\r\n-NOPERM key\r\n+QUEUED\r\n+QUEUED\r\n-EXECABORT\r\n");
         batch.send(&mut out);
-        let line = |frame| Arguments::of(frame).map(String::from_utf8_lossy).collect::<Vec<_>>().join(" ");
         assert_eq!(Frames(&out).map(line).collect::<Vec<_>>(), ["MULTI", "SELECT 3", "INCR second", "PING", "EXEC"]);
         let executed = batch.receive(b"+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*3\r\n+OK\r\n:1\r\n+PONG\r\n").1;
         assert!(matches!(executed, Progress::Executed(replies) if *replies == *b"-NOPERM key\r\n:1\r\n+PONG\r\n"));

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use dynomite_protocol::Database;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::doubts::Trouble;
 use crate::effect::{ABSENT, Effect, FUNCTIONS, Kind, UNPROBED};
@@ -85,7 +85,7 @@ pub struct Merged {
 impl Merged {
     pub fn unopposed(entry: &Entry, effect: Effect) -> Merged {
         let setting = Setting { millis: entry.micros / 1000, ..Setting::default() };
-        Merged { effects: smallvec![effect], setting, differs: false }
+        Merged { effects: SmallVec::from_buf([effect]), setting, differs: false }
     }
 }
 
@@ -206,7 +206,8 @@ pub fn judge_probe(here: i64, there: i64, setting: Setting) -> Option<Trouble> {
 /// The histories of the keys of some applied entries. It may be cleared at any time.
 #[derive(Clone, Default)]
 pub struct Window {
-    keys: HashMap<Bytes, History>,
+    /// A short key is in the table itself, so a lookup does not read the entry that it came from.
+    keys: HashMap<SmallVec<[u8; 24]>, History>,
     /// The last flush of each database.
     flushed: [Stamp; Database::COUNT_MAX as usize],
     /// The first and the last entry of each stream that the histories contain.
@@ -243,7 +244,7 @@ impl Window {
                     self.flushed[usize::from(effect.database.number())] = self.flushed(&effect).max(entry.stamp());
                 }
                 Kind::Message => {}
-                _ => self.keys.entry(effect.key.clone()).or_default().add(entry, &effect),
+                _ => self.keys.entry(SmallVec::from_slice(&effect.key)).or_default().add(entry, &effect),
             }
         }
     }
@@ -256,7 +257,7 @@ impl Window {
     pub fn merge(&self, entry: &Entry, effect: Effect, now: u64) -> Merged {
         let flushed = self.flushed(&effect);
         let is_flushed = flushed > entry.stamp() && effect.key != FUNCTIONS;
-        let mut merged = match self.keys.get(&effect.key) {
+        let mut merged = match self.keys.get(&effect.key[..]) {
             Some(history) => history.merge(entry, effect, now),
             None => Merged::unopposed(entry, effect),
         };

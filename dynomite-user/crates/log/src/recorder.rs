@@ -16,10 +16,11 @@ use crate::context::Settings;
 use crate::effect::{Value, removals};
 pub use records::write_effects;
 
-pub const APPLY: &str = include_str!("recorder/apply.lua");
 /// A last argument of a script. The one before it has the keys that the script must not use, and the script gets neither.
 pub const FORBIDS: &str = "dyn_o_mite:forbidden keys";
-/// The error of a script that has tried to use one of them.
+/// Such an argument for the position of this datacenter and the number of datacenters, as in `0/2`. It precedes `FORBIDS`.
+pub const DATACENTER: &str = "dyn_o_mite:datacenter";
+/// The error of a script that has tried to use a forbidden key.
 const STOPPED: &str = "Dynomite: The script is stopped at a key that it has not declared, and that the leader lacks";
 const BEGIN: &[u8] = b"--[[dynomite]] ";
 const END: &[u8] = b" --[[end of dynomite]] ";
@@ -51,6 +52,7 @@ impl Recorder {
                 .replace("@OWN_DATABASE@", &settings.own_database().to_string())
                 .replace("@LIST@", &settings.own_key("recording"))
                 .replace("@FORBIDS@", FORBIDS)
+                .replace("@DATACENTER@", DATACENTER)
                 .replace("@STOPPED@", STOPPED)
                 .replace("@FORMS@", &forms::all())
                 .replace("@OPTIONS@", &forms::syntaxes());
@@ -163,6 +165,11 @@ pub fn libraries(reply: &[u8]) -> Vec<&[u8]> {
 /// Returns those of them that have the recorder, without it.
 pub fn bare_libraries(reply: &[u8]) -> Vec<Vec<u8>> {
     libraries(reply).into_iter().filter_map(|text| Some(unwrap(text)).filter(|bare| bare != text)).collect()
+}
+
+/// Returns true if one of them names XADD.
+pub fn names_xadd(reply: &[u8]) -> bool {
+    libraries(reply).into_iter().any(|text| find(&unwrap(text).to_ascii_lowercase(), b"xadd").is_some())
 }
 
 /// Appends a part of the reply to FUNCTION LIST, with the texts as the clients have loaded them.

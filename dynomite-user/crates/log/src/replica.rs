@@ -116,6 +116,8 @@ pub struct Replica {
     marker: Option<Vec<u8>>,
     stored: Vector,
     checks_libraries: bool,
+    /// Functions get `recorder::DATACENTER` only then, because one that is loaded past the node would see that argument.
+    functions_add_entries: bool,
     /// Libraries that must be loaded again with the recorder.
     bare_libraries: Vec<Vec<u8>>,
     /// Why the datastore cannot be used, and since when that is known.

@@ -5,10 +5,8 @@ use dynomite_protocol::Request;
 use super::forms::{Execution, is_any, list_end};
 use super::{Kind, integer};
 
-/// The Lua function that finds the elements, and a script that calls it.
+/// The Lua function that finds the elements.
 pub const FUNCTION: &str = include_str!("removed.lua");
-pub const SCRIPT: &str =
-    concat!(include_str!("removed.lua"), "return dyno_removed(ARGV[1], KEYS[1], ARGV[2], ARGV[3])");
 
 /// Returns true for an LTRIM that keeps the first or last elements. It is its own effect: two concurrent ones must not add up.
 pub fn is_cap(request: &Request<'_>) -> bool {

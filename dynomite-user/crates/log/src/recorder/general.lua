@@ -110,7 +110,7 @@ local function dyno_changes(call, ...)
   end
   return reply
 end
--- The same as `options::has_unknown`.
+-- The same as `options::has_unknown`. The second result is the position behind the options.
 local function dyno_has_unknown(at, name, ...)
   local word, value = select(at, ...)
   while type(word) == 'string' and string.find(word, '^%a') do
@@ -121,7 +121,22 @@ local function dyno_has_unknown(at, name, ...)
     at = at + 1 + values + (values == 1 and (value == '=' or value == '~') and 1 or 0)
     word, value = select(at, ...)
   end
-  return false
+  return false, at
+end
+-- Replaces the id `*` at this position of an XADD by one that no other datacenter gives, as `xadd_append.lua` does.
+local function dyno_with_id(at, ...)
+  local words, own, count = {...}, string.match(dyno_datacenter, '(%d+)/(%d+)')
+  if words[at] ~= '*' or type(words[2]) ~= 'string' then return ... end
+  local clock, about = redis.call('TIME'), redis.pcall('XINFO', 'STREAM', words[2])
+  local millis, number, last = clock[1] * 1000 + math.floor(clock[2] / 1000), 0, about.map and about.map['last-generated-id']
+  for field = 1, #about, 2 do
+    if about[field] == 'last-generated-id' then last = about[field + 1] end
+  end
+  local last_millis, last_number = string.match(last or '0-0', '(%d+)-(%d+)')
+  if tonumber(last_millis) >= millis then millis, number = last_millis, last_number + 1 end
+  if number > 1e13 then return ... end
+  words[at] = millis .. '-' .. number + (own - number) % count
+  return unpack(words)
 end
 -- `redis.pcall` returns an error, and `redis.call` throws it.
 local function dyno_refuse(call, what)
@@ -146,7 +161,13 @@ local function dyno_call(call, name, ...)
       if string.lower(tostring(word)) == 'db' then return dyno_refuse(call, 'COPY with DB') end
     end
   end
-  if options ~= '-' and dyno_has_unknown(string.byte(options) - 48, name, ...) then return dyno_changes(call, name, ...) end
+  if options ~= '-' then
+    local has_unknown, at = dyno_has_unknown(string.byte(options) - 48, name, ...)
+    if has_unknown then return dyno_changes(call, name, ...) end
+    if dyno_datacenter and at and form == '1~2' then
+      return dyno_write(call, before, after, dyno_exact(dyno_with_id(at + 1, name, ...)))
+    end
+  end
   if after == '~' then return dyno_write(call, before, after, dyno_exact(name, ...)) end
   return dyno_write(call, before, after, name, ...)
 end

@@ -1,7 +1,7 @@
 -- Executes a command of a client's script, and records a write with the observations that its form asks for.
 -- `records.rs` describes a record. `dyno_forms` holds the forms of the commands that the script's text names.
 -- The list exists only during a batch of the writer, so a script that is called past the node records nothing.
-local dyno_records, dyno_count, dyno_elements, dyno_built, dyno_forbidden, dyno_stop
+local dyno_records, dyno_count, dyno_elements, dyno_built, dyno_forbidden, dyno_datacenter, dyno_stop
 -- Moves the records into the elements for the list.
 local function dyno_pack()
   local type, records, elements = type, dyno_records, dyno_elements
@@ -40,6 +40,7 @@ end
 local function dyno_run(arguments, script)
   dyno_records, dyno_count, dyno_elements, dyno_stop = {}, 0, {}, nil
   dyno_forbidden = arguments[#arguments] == '@FORBIDS@' and table.remove(arguments) and table.remove(arguments)
+  dyno_datacenter = arguments[#arguments] == '@DATACENTER@' and table.remove(arguments) and table.remove(arguments)
   local is_done, result = xpcall(script, function(problem) return dyno_general().locate(problem) end)
   if dyno_count > 0 then dyno_pack() end
   local elements, count = dyno_elements, #dyno_elements
@@ -59,7 +60,7 @@ local function dyno_recording(throws)
     if dyno_forbidden then dyno_general().check(...) end
     if form == 'r--' or name == nil then return call(...) end
     local probe, reply, record
-    if type(key) ~= 'string' then
+    if type(key) ~= 'string' or dyno_datacenter and form == '1~2' then
       return dyno_general().call(call, ...)
     elseif form == '1--' or form == '1~2' and first == '*' or form == '1-2' and tonumber(first or '')
       or form == '1a-' and redis.REDIS_VERSION_NUM < 0x70400 and not redis.VALKEY_VERSION_NUM then

@@ -331,8 +331,7 @@ impl Replica {
     pub(super) fn complete_steps(&mut self, flight: &Flight, replies: &mut Frames<'_>, cx: &mut Context) {
         for step in &flight.steps {
             let reply = if let Step::Raise(..) | Step::Flushed(_) = step { &[] } else { replies.take_one() };
-            // The reply to an insertion is in an array.
-            let is_error = matches!(reply, [b'-', ..] | [b'*', b'1', b'\r', b'\n', b'-', ..]);
+            let is_error = reply.starts_with(b"-");
             match step {
                 Step::Ignored => {}
                 Step::Probe { key, there, setting, extension } => {

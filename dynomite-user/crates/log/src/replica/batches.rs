@@ -188,6 +188,7 @@ impl Replica {
 
     pub(super) fn on_libraries(&mut self, reply: &[u8], cx: &Context) {
         let texts = crate::recorder::libraries(reply).into_iter();
+        self.functions_add_entries = crate::recorder::names_xadd(reply);
         let rewrap = |text: &[u8]| Some(cx.recorder.wrap_library(text)).filter(|wrapped| wrapped != text);
         (self.bare_libraries, self.checks_libraries) = (texts.filter_map(rewrap).collect(), false);
     }

@@ -240,8 +240,8 @@ impl Replica {
         let (command, form) = (request.command, Form::of(request));
         if form == Form::Nothing {
             if command.runs_script() {
-                let forbidden = if flight.decides() { self.forbidden_keys(call.database(), cx) } else { Vec::new() };
-                return plan_script(request, call, &forbidden, flight, cx);
+                let hidden = self.recorder_arguments(command, call, flight, cx);
+                return plan_script(request, call, &hidden, flight, cx);
             }
             if command.routing == Routing::Stateful(Stateful::Watch) {
                 request.keys().for_each(|key| flight.batch.push_words(&[b"PTTL", key]));
@@ -283,6 +283,19 @@ impl Replica {
         let is_resp3 = call.is_resp3 && command.has_own_types();
         let observed = plan_command(request, form, is_resp3, &mut flight.batch, cx);
         Planned::Command { command, args: request.args, key, observed, frame, rewritten }
+    }
+
+    /// Returns the last arguments of a script, which only the recorder sees.
+    fn recorder_arguments(&self, command: &Command, call: &Call, flight: &Flight, cx: &Context) -> Vec<Vec<u8>> {
+        let (mut words, datacenters) = (Vec::new(), cx.ring.datacenters());
+        if datacenters > 1 && (command.script != ScriptUse::Function || self.functions_add_entries) {
+            words.extend([format!("{}/{datacenters}", cx.members.datacenter).into(), recorder::DATACENTER.into()]);
+        }
+        let forbidden = if flight.decides() { self.forbidden_keys(call.database(), cx) } else { Vec::new() };
+        if !forbidden.is_empty() {
+            words.extend([forbidden, recorder::FORBIDS.into()]);
+        }
+        words
     }
 
     /// Appends the effects of the jobs, and returns their replies. `records` are those of their scripts.
@@ -421,7 +434,13 @@ fn plan_flush(request: &Request<'_>, selected: Database, flight: &mut Flight, cx
     Planned::Flush(commands, databases)
 }
 
-fn plan_script(request: &Request<'_>, call: &Call, forbidden: &[u8], flight: &mut Flight, cx: &mut Context) -> Planned {
+fn plan_script(
+    request: &Request<'_>,
+    call: &Call,
+    hidden: &[Vec<u8>],
+    flight: &mut Flight,
+    cx: &mut Context,
+) -> Planned {
     let (mut words, is_resp3): (Vec<&[u8]>, _) = (request.arguments().collect(), call.is_resp3);
     let digest = match request.command.script {
         ScriptUse::Text => Some(cx.recorder.remember(words[1])),
@@ -450,8 +469,10 @@ fn plan_script(request: &Request<'_>, call: &Call, forbidden: &[u8], flight: &mu
         _ => words[1].to_vec(),
     };
     words[1] = &wrapped;
-    if !forbidden.is_empty() {
-        words.extend([forbidden, recorder::FORBIDS.as_bytes()]);
+    // The hidden arguments must not stand in for missing keys.
+    let keys = words.get(2).and_then(|keys| str::from_utf8(keys).ok()?.parse::<usize>().ok());
+    if keys.is_some_and(|keys| keys <= words.len() - 3) {
+        words.extend(hidden.iter().map(Vec::as_slice));
     }
     if is_resp3 {
         batch.push_words(&[b"HELLO", b"3"]);

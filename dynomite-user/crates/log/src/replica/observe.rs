@@ -9,7 +9,7 @@ use crate::batch::{Batch, Frames};
 use crate::context::Context;
 use crate::doubts::Trouble;
 use crate::effect::forms::{After, Execution, Form, is_repeated_change, write_value};
-use crate::effect::{ABSENT, Head, Kind, UNPROBED, Value, consumers, fields, integer, removals};
+use crate::effect::{ABSENT, Head, Kind, UNPROBED, Value, consumers, fields, integer};
 
 /// Adds the two commands that read the deadline and the value of a key.
 pub fn push_dump(key: &[u8], batch: &mut Batch) {
@@ -47,8 +47,7 @@ pub fn plan_command(request: &Request<'_>, form: Form, is_resp3: bool, batch: &m
         fields::with_reading(key, &fields, |words| batch.push_words(words));
     }
     if form == Form::RemoveRange {
-        let [name, from, to] = [0, 2, 3].map(|at| request.argument(at).unwrap_or_default());
-        batch.push_words(&[b"EVAL", removals::SCRIPT.as_bytes(), b"1", key, name, from, to]);
+        batch.push_removed(request);
     }
     if form == Form::StreamAdd && cx.ring.datacenters() > 1 && replay::is_needed(request) {
         let mut append = Vec::new();

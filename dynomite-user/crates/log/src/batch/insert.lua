@@ -1,6 +1,3 @@
-#!lua flags=allow-oom
--- Executes commands, also when the datastore is out of memory. Returns their replies.
--- ARGV: for each command the number of its words, and the words.
 -- The command INSERT has a stream's key, and for each entry the number of its words, its id and its fields. It puts the entries
 -- in their places. One whose id is taken, or that is over 1000 places late, is appended under a new id. The reply is an error
 -- then, so that the stream is copied to the other replicas.
@@ -55,15 +52,3 @@ local function insert(key, at, last)
   for _, entry in ipairs(displaced) do redis.call('XADD', key, '*', unpack(entry[2])) end
   return #displaced == 0 and #late or {err = 'ERR the entry has another id'}
 end
-local function execute(first, last)
-  if ARGV[first] == 'INSERT' then return insert(ARGV[first + 1], first + 2, last) end
-  return redis.pcall(unpack(ARGV, first, last))
-end
-local replies, at = {}, 1
-while at <= #ARGV do
-  local last = at + ARGV[at]
-  local is_done, reply = pcall(execute, at + 1, last)
-  if not is_done then reply = {err = 'ERR the command cannot be executed in a script'} end
-  replies[#replies + 1], at = reply, last + 1
-end
-return replies

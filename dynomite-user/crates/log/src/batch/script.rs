@@ -1,0 +1,49 @@
+//! The scripts of a batch. The writer has two commands of its own, INSERT and REMOVED. In a transaction each is a script. A
+//! script cannot call another one, so the script for a datastore that is out of memory knows both.
+
+use dynomite_protocol::resp::arguments::Arguments;
+use dynomite_protocol::resp::commands::find;
+use dynomite_protocol::resp::{encode, facts};
+
+const INSERT: &str = concat!(
+    "#!lua flags=allow-oom\n",
+    include_str!("attempt.lua"),
+    include_str!("insert.lua"),
+    "return attempt(insert, ARGV[2], 3, #ARGV)"
+);
+const REMOVED: &str = concat!(include_str!("../effect/removed.lua"), "return dyno_removed(unpack(ARGV, 2))");
+const APPLY: &str = concat!(
+    "#!lua flags=allow-oom\n",
+    include_str!("attempt.lua"),
+    include_str!("insert.lua"),
+    include_str!("../effect/removed.lua"),
+    include_str!("apply.lua")
+);
+
+/// The words that precede the arguments of each of those commands.
+pub const INSERT_HEAD: [&[u8]; 4] = [b"EVAL", INSERT.as_bytes(), b"0", b"INSERT"];
+pub const REMOVED_HEAD: [&[u8]; 4] = [b"EVAL", REMOVED.as_bytes(), b"0", b"REMOVED"];
+
+fn is_own(command: &[u8]) -> bool {
+    [INSERT_HEAD, REMOVED_HEAD].into_iter().any(|head| Arguments::of(command).take(head.len()).eq(head))
+}
+
+/// Returns true for a client's command that a datastore refuses when it is out of memory, or that no script can run.
+pub fn may_grow(command: &[u8]) -> bool {
+    let row = Arguments::of(command).next().and_then(find);
+    !is_own(command) && row.is_none_or(|row| facts::flags(row).any(|flag| matches!(flag, "denyoom" | "noscript")))
+}
+
+/// Appends one script that executes these commands, also when the datastore is out of memory.
+pub fn write<'a>(commands: impl Iterator<Item = &'a [u8]>, out: &mut Vec<u8>) {
+    let (mut arguments, mut count) = (Vec::new(), 3);
+    for command in commands {
+        let words: Vec<&[u8]> = Arguments::of(command).skip(if is_own(command) { 3 } else { 0 }).collect();
+        encode::bulk(words.len().to_string().as_bytes(), &mut arguments);
+        words.iter().for_each(|word| encode::bulk(word, &mut arguments));
+        count += 1 + words.len();
+    }
+    encode::array_head(count, out);
+    [b"EVAL", APPLY.as_bytes(), b"0"].iter().for_each(|word| encode::bulk(word, out));
+    out.extend_from_slice(&arguments);
+}
