@@ -21,6 +21,7 @@ mod load;
 mod log;
 mod log_choice;
 mod log_convergence;
+mod log_refusals;
 mod log_removals;
 mod log_rings;
 mod log_stream_ids;

@@ -1,4 +1,4 @@
-//! Entries that two datacenters add to one stream keep their ids.
+//! The ids of entries that two datacenters add to one stream.
 
 use dynomite_tests::Value;
 
@@ -27,6 +27,10 @@ fn scripts_of_two_datacenters_give_different_ids() {
             }
         }
         assert!(client.call(["EVAL", script, "1", "new", "*", "f", "v"]).text().ends_with(&format!("-{at}")));
+        for options in ["", "'MINID', '~', 5, 'LIMIT', 9,"] {
+            let with_nil = format!("return redis.call('XADD', KEYS[1], {options} '*', 'f', 'v', nil, nil)");
+            assert!(client.call(["EVAL", &with_nil, "1", "s"]).is_error());
+        }
         assert_eq!(client.call(["EVAL", "return #ARGV", "1", "s", "a"]), Value::Integer(1));
         assert!(client.call(["EVAL", "return #KEYS", "2", "s"]).is_error());
     });
@@ -37,12 +41,12 @@ fn scripts_of_two_datacenters_give_different_ids() {
 fn an_entry_that_is_too_large_for_a_script_stays() {
     let directory = tempfile::tempdir().unwrap();
     let Some(mut cluster) = two_datacenters(&directory) else { return };
-    let keys = ["first", "second"];
+    let keys = ["first", "second", "both"];
     write_in_turns(&mut cluster, |cluster, at| {
         for key in keys {
-            let fields = " f v".repeat(if key == keys[at] { 4500 } else { 1 });
+            let fields = " f v".repeat(if key == keys[1 - at] { 1 } else { 4500 });
             assert!(!cluster.client(at).ask(&format!("XADD {key} {}-1{fields}", at + 1)).is_error());
         }
     });
-    assert_eq!(keys.map(|key| cluster.client(0).ask(&format!("XLEN {key}"))), [2, 2].map(Value::Integer));
+    assert_eq!(keys.map(|key| cluster.client(0).ask(&format!("XLEN {key}"))), [2; 3].map(Value::Integer));
 }

@@ -272,12 +272,15 @@ impl Batch {
             errors.iter().for_each(|(at, error)| self.refuse(*at, error));
             return Progress::Again;
         };
-        let out_of_memory = error.windows(4).position(|word| word == b"OOM ").filter(|_| !self.is_scripted);
+        let is_of_client = |at: usize| self.requests.iter().any(|request| request.contains(&at));
+        // An effect that no script can execute waits for memory, because no other replica may be left to copy its key from.
+        let must_wait = || self.unrefused().any(|(at, command)| script::is_too_long(command) && !is_of_client(at));
+        let out_of_memory =
+            error.windows(4).position(|word| word == b"OOM ").filter(|_| !self.is_scripted && !must_wait());
         let Some(at) = out_of_memory else {
             return Progress::Refused(String::from_utf8_lossy(error[1..].trim_ascii_end()).into_owned());
         };
         self.is_scripted = true;
-        let is_of_client = |at: usize| self.requests.iter().any(|request| request.contains(&at));
         let growing = self.unrefused().filter(|(at, command)| script::may_grow(command) && is_of_client(*at));
         let (growing, error): (Vec<usize>, _) = (growing.map(|(at, _)| at).collect(), [b"-", &error[at..]].concat());
         growing.into_iter().for_each(|at| self.refuse(at, &error));

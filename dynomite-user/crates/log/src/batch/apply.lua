@@ -1,6 +1,19 @@
 -- Executes commands. Returns their replies.
 -- ARGV: for each command the number of its words, and the words.
+-- SPLIT precedes a long command and the number of words that each of its pieces repeats. A piece has whole pairs and triples.
+local function split(head, first, last)
+  local sum = 0
+  for start = first + head, last, 6000 do
+    local words = {unpack(ARGV, first, first + head - 1)}
+    for at = start, math.min(last, start + 5999) do words[#words + 1] = ARGV[at] end
+    local reply = redis.pcall(unpack(words))
+    if type(reply) == 'table' and reply.err then return reply end
+    sum = sum + (tonumber(reply) or 0)
+  end
+  return sum
+end
 local function execute(first, last)
+  if ARGV[first] == 'SPLIT' then return split(ARGV[first + 1], first + 2, last) end
   if ARGV[first] == 'INSERT' then return insert(ARGV[first + 1], first + 2, last) end
   if ARGV[first] == 'REMOVED' then return dyno_removed(unpack(ARGV, first + 1, last)) end
   return redis.pcall(unpack(ARGV, first, last))

@@ -5,6 +5,8 @@ use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::commands::find;
 use dynomite_protocol::resp::{encode, facts};
 
+use crate::effect::forms::is_any;
+
 const INSERT: &str = concat!(
     "#!lua flags=allow-oom\n",
     include_str!("attempt.lua"),
@@ -34,11 +36,36 @@ pub fn may_grow(command: &[u8]) -> bool {
     !is_own(command) && row.is_none_or(|row| facts::flags(row).any(|flag| matches!(flag, "denyoom" | "noscript")))
 }
 
+/// A script passes at most about 8000 words to a command.
+fn is_long(command: &[u8]) -> bool {
+    Arguments::of(command).nth(7900).is_some() && !is_own(command)
+}
+
+/// Returns the number of words before the elements of a command that has the same effect in pieces.
+fn head_of(command: &[u8]) -> Option<usize> {
+    let is_option = |word: &&[u8]| is_any(word, &["nx", "xx", "gt", "lt", "ch"]);
+    match Arguments::of(command).next().and_then(find)?.name {
+        "del" | "unlink" | "exists" | "touch" => Some(1),
+        "sadd" | "srem" | "hset" | "hmset" | "hdel" | "zrem" | "xdel" | "pfadd" => Some(2),
+        "lpush" | "rpush" | "lpushx" | "rpushx" => Some(2),
+        "zadd" | "geoadd" => Some(2 + Arguments::of(command).skip(2).take_while(is_option).count()),
+        "xack" => Some(3),
+        _ => None,
+    }
+}
+
+/// Returns true for a command that `write` can pass on neither whole nor in pieces.
+pub fn is_too_long(command: &[u8]) -> bool {
+    is_long(command) && head_of(command).is_none()
+}
+
 /// Appends one script that executes these commands, also when the datastore is out of memory.
 pub fn write<'a>(commands: impl Iterator<Item = &'a [u8]>, out: &mut Vec<u8>) {
     let (mut arguments, mut count) = (Vec::new(), 3);
     for command in commands {
-        let words: Vec<&[u8]> = Arguments::of(command).skip(if is_own(command) { 3 } else { 0 }).collect();
+        let head = head_of(command).filter(|_| is_long(command)).map(|head| head.to_string());
+        let mut words: Vec<&[u8]> = head.iter().flat_map(|head| [b"SPLIT", head.as_bytes()]).collect();
+        words.extend(Arguments::of(command).skip(if is_own(command) { 3 } else { 0 }));
         encode::bulk(words.len().to_string().as_bytes(), &mut arguments);
         words.iter().for_each(|word| encode::bulk(word, &mut arguments));
         count += 1 + words.len();

@@ -12,7 +12,7 @@ local function dyno_locate(problem)
 end
 -- Datastores cut a stream at different places for `~`, so the limit becomes exact.
 local function dyno_exact(...)
-  local words, at = {...}, 3
+  local words, count, at = {...}, select('#', ...), 3
   while type(words[at]) == 'string' and at < 8 and words[at] ~= '*' do
     local limit = words[at] == '~' and string.lower(words[at - 1])
     if limit == 'maxlen' or limit == 'minid' then
@@ -20,10 +20,10 @@ local function dyno_exact(...)
       if words[at + 2] ~= '*' and string.lower(tostring(words[at + 2])) == 'limit' then
         -- The datastore replies with the error.
         if not string.find(tostring(words[at + 3]), '^%d+$') then return ... end
-        table.remove(words, at + 2)
-        table.remove(words, at + 2)
+        count = count - 2
+        for place = at + 2, count do words[place] = words[place + 2] end
       end
-      return unpack(words)
+      return unpack(words, 1, count)
     end
     at = at + 1
   end
@@ -136,7 +136,7 @@ local function dyno_with_id(at, ...)
   if tonumber(last_millis) >= millis then millis, number = last_millis, last_number + 1 end
   if number > 1e13 then return ... end
   words[at] = millis .. '-' .. number + (own - number) % count
-  return unpack(words)
+  return unpack(words, 1, select('#', ...))
 end
 -- `redis.pcall` returns an error, and `redis.call` throws it.
 local function dyno_refuse(call, what)

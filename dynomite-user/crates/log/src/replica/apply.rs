@@ -213,7 +213,7 @@ impl Replica {
                 words.pop();
                 flight.batch.push_words(&[&words[..], &[FAR]].concat());
             } else if effect.head.kind == Kind::StreamAdd && setting.is_concurrent {
-                flight.insertions.begin(effect);
+                flight.begin_insertion(effect);
                 continue;
             } else {
                 flight.batch.push(&effect.command_for_datastore());
@@ -366,6 +366,9 @@ impl Replica {
                         // During a rebuild an effect may meet a value that is not replaced yet.
                         cx.counts.effects_failed += u64::from(!is_conflict && (self.is_whole || is_refused));
                         self.raise(key, if is_conflict { Trouble::Differs } else { Trouble::Lacks }, cx);
+                        if is_refused {
+                            self.doubts.set_refused(key);
+                        }
                     }
                 }
                 Step::Restored { key, trouble, extended_to } => {

@@ -14,7 +14,7 @@ use crate::effect::{Effect, Kind};
 
 /// An insertion counts as so many commands toward the size of a batch.
 const COMMANDS: usize = 512;
-/// An entry with more words may be too large for a script, and must not make other entries fail.
+/// An entry with more words may be too large for a script.
 const WORDS_MAX: usize = 7000;
 
 #[derive(Clone, Default)]
@@ -59,12 +59,6 @@ impl Insertions {
         COMMANDS * self.count + self.joined
     }
 
-    /// Begins an insertion with this XADD.
-    pub fn begin(&mut self, effect: &Effect) {
-        self.count += 1;
-        self.waiting.insert(effect.key.clone(), Waiting { run: vec![effect.clone()], ..Waiting::default() });
-    }
-
     /// Returns true if the effect has joined those that wait. Otherwise those must be pushed before it.
     #[inline]
     pub fn join(&mut self, effect: &Effect) -> bool {
@@ -92,6 +86,21 @@ impl Insertions {
 }
 
 impl Flight {
+    /// Begins an insertion with this XADD. An entry that no script can insert is appended under a new id.
+    pub fn begin_insertion(&mut self, effect: &Effect) {
+        let key = effect.key.clone();
+        if is_small_entry(effect) {
+            self.insertions.count += 1;
+            self.insertions.waiting.insert(key, Waiting { run: vec![effect.clone()], ..Waiting::default() });
+        } else {
+            let mut words: Vec<&[u8]> = Arguments::of(&effect.command).collect();
+            words[2] = b"*";
+            self.batch.push_words(&words);
+            self.steps.push(Step::Effect { key: key.clone(), is_concurrent: true, overwrites: false });
+            self.steps.push(Step::Raise(key, Trouble::Differs));
+        }
+    }
+
     /// Adds the commands for the waiting effects of a key.
     #[inline]
     pub fn push_insertions_of(&mut self, key: &Bytes) {
