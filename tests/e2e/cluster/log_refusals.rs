@@ -52,8 +52,9 @@ fn a_long_entry_of_a_stream_waits_for_memory() {
 
 #[test]
 fn a_leader_does_not_answer_for_a_key_whose_effect_its_datastore_has_refused() {
-    let Some(mut cluster) =
-        start(Shape::log(1, 3, 1).line("read_consistency: dc_quorum").line("write_consistency: dc_quorum"))
+    let directory = tempfile::tempdir().unwrap();
+    let shape = Shape::log(1, 3, 1).line(&format!("hints_directory: {}", directory.path().display()));
+    let Some(mut cluster) = start(shape.line("read_consistency: dc_quorum").line("write_consistency: dc_quorum"))
     else {
         return;
     };
@@ -61,12 +62,25 @@ fn a_leader_does_not_answer_for_a_key_whose_effect_its_datastore_has_refused() {
     let followers = [1, 2].map(|step| (leader + step) % 3);
     followers.iter().for_each(|at| configure(&cluster, *at, "ACL SETUSER default -sadd"));
     // The followers log the write, and apply it only when no copy can be had.
-    followers.iter().for_each(|at| cluster.members[*at].datastore.as_ref().unwrap().process().pause());
+    followers.iter().for_each(|at| cluster.members[*at].datastore.as_ref().unwrap().pause());
     assert_eq!(cluster.client(leader).ask("SADD s a"), Value::Integer(1));
     cluster.members[leader].node.kill();
-    followers.iter().for_each(|at| cluster.members[*at].datastore.as_ref().unwrap().process().resume());
-    let mut client = cluster.client(followers[0]);
-    until("another node leads", || client.ask("SET other 1") == Value::ok());
-    let reply = client.ask("SCARD s");
-    assert!(reply.is_error(), "{reply:?}");
+    followers.iter().for_each(|at| cluster.members[*at].datastore.as_ref().unwrap().resume());
+    let check = |cluster: &Cluster| {
+        let mut client = cluster.client(followers[0]);
+        until("another node leads", || client.ask("SET other 1") == Value::ok());
+        until("the leader names the reason", || {
+            let reply = client.ask("SCARD s");
+            assert!(reply.is_error(), "{reply:?}");
+            format!("{reply:?}").contains("datastore refuses")
+        });
+    };
+    check(&cluster);
+    for at in followers {
+        let node = &mut cluster.members[at].node;
+        until("the log names the key", || node.log().contains("\"s\": NOPERM"));
+        node.stop();
+        node.restart();
+    }
+    check(&cluster);
 }

@@ -383,3 +383,16 @@ fn a_replacement_whose_seed_file_has_its_old_token_keeps_the_cluster_on_the_log(
     assert_eq!(until_placed(&cluster), 200);
     assert_log_has_stayed(&cluster);
 }
+
+#[test]
+fn the_shards_of_a_node_share_its_rate_of_copies() {
+    let shape = Shape::log(1, 1, 4).line("enable_gossip: true").line("heal_keys_per_second: 200");
+    let Some(mut cluster) = Cluster::start(shape) else { return };
+    cluster.shape = cluster.shape.clone().line("fill_empty_datastore: true");
+    super::join::set_keys(&cluster, 1600);
+    add(&mut cluster, (1, u32::MAX), Datastore::redis().unwrap());
+    let started = std::time::Instant::now();
+    until("the keys are copied", || cluster.members[4].node.try_stat("keys_copied") >= Some(1600));
+    // Eight seconds, less the last batch of each shard.
+    assert!(started.elapsed().as_secs() >= 5, "{:?}", started.elapsed());
+}

@@ -171,6 +171,8 @@ pub struct Context {
     pub is_alone: bool,
     /// This replica's share of `Settings::bytes_max`.
     pub bytes_max: usize,
+    /// The number of this node's replicas that share `Settings::keys_per_second`.
+    pub copiers: u32,
     /// The replicas of a node are rebuilt one after the other, and it is this one's turn.
     pub may_scan: bool,
     /// Of the parts of a shard, this one publishes the messages in entries of the whole.
@@ -208,6 +210,7 @@ impl Context {
             misses_neighbour: false,
             is_outdated: false,
             is_alone: false,
+            copiers: 0,
             may_scan: false,
             publishes_inherited: true,
             asks_since: Moment(0),

@@ -111,12 +111,11 @@ impl Doubts {
         doubt.is_some_and(|doubt| std::mem::replace(&mut doubt.extended_to, deadline) != deadline)
     }
 
-    /// The key has got a value that does not depend on its previous one. Returns true if it had a late extension.
+    /// The key has got a value that does not depend on its previous one. Returns true if its doubt has changed.
     #[inline]
     pub fn note_overwrite(&mut self, key: &[u8]) -> bool {
         let Some(doubt) = self.keys.get_mut(key) else { return false };
-        self.refused.remove(key);
-        std::mem::take(&mut doubt.extended_to) != 0
+        self.refused.remove(key) | (std::mem::take(&mut doubt.extended_to) != 0)
     }
 
     pub fn set_examined(&mut self, key: &[u8]) {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use dynomite_ring::TokenSet;
 use serde::{Deserialize, Serialize};
 
-use crate::doubts::{Doubt, Trouble};
+use crate::doubts::{Doubt, Doubts, Trouble};
 use crate::election::Base;
 use crate::entry::{Entry, Term};
 use crate::marker::Lineage;
@@ -47,6 +47,8 @@ pub(crate) enum Record {
     Closed,
     /// The `extended_to` of the doubt in the previous record.
     Extended(Bytes, u64),
+    /// The datastore has refused a write of the key of that doubt.
+    Refused(Bytes),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,10 +80,11 @@ pub struct Segment {
 
 impl Record {
     /// Returns what a file says about a doubt.
-    pub(crate) fn of_doubt(key: &[u8], doubt: &Doubt) -> impl Iterator<Item = Record> + use<> {
+    pub(crate) fn of_doubt(key: &[u8], doubt: &Doubt, all: &Doubts) -> impl Iterator<Item = Record> + use<> {
         let key = Bytes::copy_from_slice(key);
         let extended = (doubt.extended_to != 0).then(|| Record::Extended(key.clone(), doubt.extended_to));
-        std::iter::once(Record::Doubt(key, Some(doubt.trouble))).chain(extended)
+        let refused = all.refused().get(&key).cloned().map(Record::Refused);
+        std::iter::once(Record::Doubt(key, Some(doubt.trouble))).chain(extended).chain(refused)
     }
 
     /// Appends a frame with this record alone.
@@ -136,8 +139,8 @@ pub struct Recovered {
     pub(crate) state: Option<State>,
     pub(crate) entries: Vec<Arc<Entry>>,
     pub(crate) proposed: VecDeque<Arc<Entry>>,
-    /// The trouble and the `extended_to` of each doubt.
-    pub(crate) doubts: BTreeMap<Bytes, (Trouble, u64)>,
+    /// The trouble and the `extended_to` of each doubt, and whether its key is refused.
+    pub(crate) doubts: BTreeMap<Bytes, (Trouble, u64, bool)>,
     pub(crate) applied: Vector,
     pub(crate) delivered: BTreeMap<NodeId, Option<Vector>>,
     pub(crate) is_closed: bool,
@@ -187,7 +190,8 @@ impl Recovered {
             Record::Proposed(entry) => self.proposed.push_back(entry),
             Record::Committed => self.entries.extend(self.proposed.pop_front()),
             Record::Truncated(len) => self.proposed.truncate(len as usize),
-            Record::Doubt(key, Some(trouble)) => _ = self.doubts.insert(key, (trouble, 0)),
+            Record::Doubt(key, Some(trouble)) => _ = self.doubts.insert(key, (trouble, 0, false)),
+            Record::Refused(key) => _ = self.doubts.entry(key).and_modify(|doubt| doubt.2 = true),
             Record::Extended(key, deadline) => _ = self.doubts.entry(key).and_modify(|doubt| doubt.1 = deadline),
             Record::Doubt(key, None) => _ = self.doubts.remove(&key),
             Record::Applied(applied) => self.applied = applied,

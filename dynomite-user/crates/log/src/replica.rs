@@ -350,7 +350,7 @@ impl Replica {
         let mut start = HEADER.to_vec();
         let proposed = self.election.proposed.iter().cloned().map(Record::Proposed);
         let doubts = self.doubts.iter().filter(|(_, doubt)| doubt.is_recorded);
-        let doubts = doubts.flat_map(|(key, doubt)| Record::of_doubt(key, doubt));
+        let doubts = doubts.flat_map(|(key, doubt)| Record::of_doubt(key, doubt, &self.doubts));
         let first = [Record::Begin, Record::State(Box::new(self.saved.clone())), Record::Applied(self.applied.clone())];
         let delivered = self.delivered.iter().map(|(id, logged)| Record::Delivered(*id, logged.clone()));
         let entries =

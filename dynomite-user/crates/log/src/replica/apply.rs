@@ -346,11 +346,10 @@ impl Replica {
                 }
                 // No conflict makes an overwrite fail.
                 Step::Restored { key, .. } | Step::Effect { key, overwrites: true, .. } if is_error => {
-                    cx.counts.effects_failed += 1;
-                    self.copying.on_refused(key, reply, cx.now);
-                    self.raise(key, Trouble::Lacks, cx);
-                    self.doubts.set_refused(key);
+                    self.copying.on_refused(cx.now);
+                    self.note_refusal(key, reply, cx);
                 }
+                Step::Effect { key, .. } if is_error && is_refusal(reply) => self.note_refusal(key, reply, cx),
                 Step::Effect { key, is_concurrent, overwrites } => {
                     if *overwrites {
                         self.note_overwrite(key, cx);
@@ -358,17 +357,10 @@ impl Replica {
                     cx.waiters.touch(key);
                     // Another shard of this node may have changed the functions before.
                     if is_error && (*is_concurrent || !is_repeated_change(reply)) {
-                        // Only a conflict makes this value as good as the origin's. Otherwise an image of it would lose the effect.
-                        let is_refused = Refusal::of(reply).is_some()
-                            || reply.starts_with(b"-ERR unknown command")
-                            || reply.starts_with(b"-ERR the command cannot");
-                        let is_conflict = *is_concurrent && !is_refused;
                         // During a rebuild an effect may meet a value that is not replaced yet.
-                        cx.counts.effects_failed += u64::from(!is_conflict && (self.is_whole || is_refused));
-                        self.raise(key, if is_conflict { Trouble::Differs } else { Trouble::Lacks }, cx);
-                        if is_refused {
-                            self.doubts.set_refused(key);
-                        }
+                        cx.counts.effects_failed += u64::from(!is_concurrent && self.is_whole);
+                        // Only a conflict makes this value as good as the origin's. Otherwise an image of it would lose the effect.
+                        self.raise(key, if *is_concurrent { Trouble::Differs } else { Trouble::Lacks }, cx);
                     }
                 }
                 Step::Restored { key, trouble, extended_to } => {
@@ -407,6 +399,13 @@ impl Replica {
             }
         }
     }
+}
+
+/// Returns true for an error that does not depend on the key's value.
+fn is_refusal(error: &[u8]) -> bool {
+    Refusal::of(error).is_some()
+        || error.starts_with(b"-ERR unknown command")
+        || error.starts_with(b"-ERR the command cannot")
 }
 
 /// Returns true if this replica applies an effect. An entry of a larger shard has effects for each of its parts.

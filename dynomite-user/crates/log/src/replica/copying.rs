@@ -94,16 +94,21 @@ impl Copying {
     }
 
     /// The datastore has refused a value. Another replica may have it in another format.
-    pub fn on_refused(&mut self, key: &[u8], error: &[u8], now: Moment) {
+    pub fn on_refused(&mut self, now: Moment) {
         // Further refusals within the pause must not prolong it.
         if self.refuses_until <= now {
             self.refuses_until = now + ANSWER_TIMEOUT;
             (self.asks_at, self.turn) = (now + ANSWER_TIMEOUT, self.turn + 1);
         }
-        if self.refusal != error {
-            let (key, why) = (key[..key.len().min(200)].escape_ascii(), error[1..].trim_ascii_end().escape_ascii());
-            tracing::warn!("the datastore refuses the copy of a key, first of \"{key}\": {why}");
-            self.refusal = error.to_vec();
+    }
+
+    pub fn report_refusal(&mut self, key: &[u8], error: &[u8]) {
+        // The error of an unknown command ends with its arguments.
+        let kind = error.split(|byte| *byte == b',').next().unwrap_or_default();
+        if self.refusal != kind {
+            let (key, why) = (key[..key.len().min(200)].escape_ascii(), kind[1..].trim_ascii_end().escape_ascii());
+            tracing::warn!("the datastore refuses the copy or a write of a key, first of \"{key}\": {why}");
+            self.refusal = kind.to_vec();
         }
     }
 }
@@ -117,6 +122,10 @@ impl Replica {
 
     pub fn wants(&self, key: &[u8]) -> bool {
         self.doubts.is_wanted(key)
+    }
+
+    pub fn wants_keys(&self) -> bool {
+        self.doubts.wanted() > 0
     }
 
     /// Asks one replica at a time for the keys that this one lacks.
@@ -158,17 +167,18 @@ impl Replica {
         // A replica whose datastore is down would not answer.
         sources.sort_by_key(|id| cx.peers.fitness(*id, cx.now) == Fitness::Unable);
         copying.asks_at = cx.now + IMAGE_PERIOD;
+        let rate = (cx.settings.keys_per_second / cx.copiers.max(1)).max(1);
+        let count = copying.keys_max().min(rate as usize);
         for source in sources {
             let wanted = self
                 .doubts
                 .iter()
                 .filter(|(_, doubt)| doubt.trouble != Trouble::Differs && doubt.may_ask(source, cx.now));
-            let keys: Vec<Bytes> = wanted.map(|(key, _)| key.clone()).take(copying.keys_max()).collect();
+            let keys: Vec<Bytes> = wanted.map(|(key, _)| key.clone()).take(count).collect();
             if !keys.is_empty() {
                 let id = cx.random.u64(..);
                 copying.asked = Some((id, source, cx.now));
-                copying.asks_at =
-                    cx.now + Duration::from_secs(1) * keys.len() as u32 / cx.settings.keys_per_second.max(1);
+                copying.asks_at = cx.now + Duration::from_secs(1) * keys.len() as u32 / rate;
                 return cx.send(source, Message::Want { id, keys, after: self.applied.clone() });
             }
         }

@@ -17,6 +17,17 @@ impl Replica {
         }
     }
 
+    /// The datastore has refused a write of another replica, so no decision may use the key until it is copied.
+    pub(super) fn note_refusal(&mut self, key: &[u8], error: &[u8], cx: &mut Context) {
+        cx.counts.effects_failed += 1;
+        self.copying.report_refusal(key, error);
+        self.raise(key, Trouble::Lacks, cx);
+        if !self.doubts.refused().contains(key) {
+            self.doubts.set_refused(key);
+            self.record_doubt(key, cx);
+        }
+    }
+
     pub(super) fn note_extension(&mut self, key: &[u8], deadline: u64, is_late: bool, cx: &mut Context) {
         if self.doubts.note_extension(key, deadline, is_late) {
             self.record_doubt(key, cx);
@@ -48,7 +59,7 @@ impl Replica {
 
     fn record_doubt(&self, key: &[u8], cx: &mut Context) {
         if let Some(doubt) = self.doubts.get(key).filter(|doubt| doubt.is_recorded) {
-            Record::of_doubt(key, doubt).for_each(|record| cx.record(&record));
+            Record::of_doubt(key, doubt, &self.doubts).for_each(|record| cx.record(&record));
         }
     }
 

@@ -63,9 +63,12 @@ impl Replica {
             proposed.into_iter().zip(committed + 1..).take_while(is_next).map(|(entry, _)| entry).collect();
         replica.election.proposed.iter().for_each(|entry| cx.see(entry.micros));
         is_damaged |= replica.election.proposed.len() < count;
-        for (key, (trouble, extended_to)) in &doubts {
+        for (key, (trouble, extended_to, is_refused)) in &doubts {
             replica.doubts.raise(key, *trouble, true, cx.now);
             replica.doubts.note_extension(key, *extended_to, true);
+            if *is_refused {
+                replica.doubts.set_refused(key);
+            }
             // The files do not say whether the key was written.
             replica.doubts.note_write(key);
             replica.doubts.note_effect(key);

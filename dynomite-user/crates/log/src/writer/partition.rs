@@ -190,11 +190,13 @@ impl Writer {
         // The first node of a new rack owns all tokens until the others appear, but it keeps those before its own ones.
         let order = |tokens: &TokenSet| (!ring.ends.iter().any(|end| tokens.contains(*end)), tokens.id());
         let first = self.replicas().filter(|(replica, _)| replica.is_scanning()).map(|(_, cx)| order(&cx.tokens)).min();
+        let copiers = self.replicas().filter(|(replica, _)| replica.wants_keys()).count() as u32;
         let (limit, is_settled) = (self.cx.bytes_max, ring.has(self.cx.id) && !self.partition.is_due);
         for Shard { replica, cx, .. } in self.shards.values_mut() {
             let Some(replica) = replica else { continue };
             cx.is_alone = count == 1 && is_settled && cx.tokens.includes(&ring.own);
             cx.bytes_max = (limit / count).max(limit.saturating_sub(bytes - replica.store.bytes()));
+            cx.copiers = copiers;
             cx.may_scan = count == 1 || first == Some(order(&cx.tokens));
         }
     }
