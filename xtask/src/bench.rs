@@ -18,7 +18,6 @@ pub fn run(args: Args) -> Result<()> {
         setup::bring_clients();
     }
     let daemon = build::daemon("release")?;
-    let mut command = shell::cargo();
-    command.args(["run", "--quiet", "--profile", "quick", "--package", "dynomite-tests", "--bin", "bench", "--"]);
+    let mut command = shell::program(&build::program("dynomite-tests", "bench", "quick")?.to_string_lossy());
     shell::run(command.env("DYNOMITE_BINARY", daemon).args(args.rest))
 }

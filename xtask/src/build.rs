@@ -48,9 +48,9 @@ pub fn program(package: &str, name: &str, profile: &str) -> Result<PathBuf> {
     let mut command = shell::cargo();
     command.args(["build", "--bin", name, "--profile", profile]);
     match profile {
-        // Tests use these profiles, too. `--examples` makes cargo choose the same features of dependencies as for tests, so nothing
+        // Tests use this profile, too. `--examples` makes cargo choose the same features of dependencies as for tests, so nothing
         // is compiled twice.
-        "dev" | "sim" => command.args(["--workspace", "--examples"]),
+        "dev" => command.args(["--workspace", "--examples"]),
         _ => command.args(["--package", package]),
     };
     shell::run(&mut command)?;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 
 use crate::ebpf::{self, Fresh};
-use crate::{build, dependencies, kernels, lint, shell, test};
+use crate::{build, dependencies, lint, shell, test};
 
 #[derive(clap::Args)]
 pub struct Args {}
@@ -56,17 +56,17 @@ const WAITING: &[&[&str]] = &[
     &["faults", "--option", "replication=plain", "racing-writes", "no-fault"],
     &["upgrade"],
     PACKAGES,
+    KERNELS,
 ];
 
-/// The commands that need optimized programs.
-const OPTIMIZED: &[&[&str]] = &[
+/// These commands run on virtual time, so they can use the CPU time that `WAITING` leaves.
+const SIMULATIONS: &[&[&str]] = &[
     &["sim", "--seeds", "45", "--commit-seeds", "15"],
     &["sim", "--changes", "--seeds", "40", "--commit-seeds", "10"],
     &["sim", "log", "--seeds", "300"],
     &["sim", "log", "--changes", "--seeds", "100"],
     &["sim", "log", "--databases", "--changes", "--seeds", "40"],
     &["sim", "log", "--planted", "--seeds", "2000"],
-    KERNELS,
 ];
 
 /// The tests that the daemon of `cargo xtask run` passes, too: it serves, has the fast path, and checks passwords.
@@ -92,16 +92,13 @@ pub fn run(_: Args) -> Result<()> {
     step(&mut done, "lint", || lint::run(lint::Args::default()).map(|()| String::new()));
     step(&mut done, "dependencies", dependencies::check);
     step(&mut done, "ebpf", || fresh_object(&mut variables));
-    let mut run_all = |commands: &[&[&'static str]]| {
-        commands.iter().for_each(|command| step(&mut done, command[0], || xtask(command, &variables)));
-    };
-    run_all(&[&["test", "--all", "--strict"]]);
+    step(&mut done, "test", || execute(&mut xtask(&["test", "--all", "--strict"], &variables)?));
     thread::scope(|scope| {
-        scope.spawn(|| build_while_idle(&variables));
-        run_all(WAITING);
+        let beside = scope.spawn(|| run_while_idle(&variables));
+        WAITING.iter().for_each(|words| step(&mut done, words[0], || execute(&mut xtask(words, &variables)?)));
+        done.extend(beside.join().expect("a step does not panic"));
     });
-    run_all(OPTIMIZED);
-    step(&mut done, "no features", || without_features(variables));
+    step(&mut done, "no features", || execute(xtask(DEMO_TESTS, &variables)?.env(test::BINARY, build::demo(&[])?)));
     println!("\n== all");
     for (name, time, result) in &done {
         let verdict = result.as_ref().map_or_else(|error| format!("FAILED: {error:#}"), |words| format!("ok{words}"));
@@ -139,19 +136,26 @@ fn fresh_object(variables: &mut Variables) -> Result<String> {
     Ok(words)
 }
 
-/// Builds the programs of `OPTIMIZED` with the CPU time that nothing else wants. Those commands build what is missing, and
-/// report any error.
-fn build_while_idle(variables: &Variables) {
-    let mut command = shell::program("chrt");
-    command.args(["--idle", "0"]).arg(shell::cargo().get_program()).args(kernels::BUILD).arg("--quiet");
-    let _ = shell::run(command.envs(variables.iter().cloned()));
+/// Lints and builds the daemon without its default features, as `cargo xtask run` builds it, and runs the simulations.
+fn run_while_idle(variables: &Variables) -> Vec<Done<'static>> {
+    let mut done = Vec::new();
+    step(&mut done, "demo lint", || {
+        execute_while_idle(build::demo_command("clippy", &[]).args(["--", "-D", "warnings"]))
+    });
+    step(&mut done, "demo build", || execute_while_idle(&build::demo_command("build", &[])));
+    SIMULATIONS.iter().for_each(|words| step(&mut done, words[0], || execute_while_idle(&xtask(words, variables)?)));
+    done
 }
 
-/// Lints, builds and tries the daemon without its default features, as `cargo xtask run` builds it.
-fn without_features(mut variables: Variables) -> Result<String> {
-    shell::run(build::demo_command("clippy", &[]).args(["--", "-D", "warnings"]))?;
-    variables.push((test::BINARY, build::demo(&[])?.into()));
-    xtask(DEMO_TESTS, &variables)
+fn execute(command: &mut Command) -> Result<String> {
+    shell::run(command).map(|()| String::new())
+}
+
+/// Runs a command with the CPU time that nothing else wants.
+fn execute_while_idle(command: &Command) -> Result<String> {
+    let mut idle = shell::program("chrt");
+    idle.args(["--idle", "0"]).arg(command.get_program()).args(command.get_args());
+    execute(idle.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?)))))
 }
 
 /// A second run on the same commit must not be a second try with other random input.
@@ -160,8 +164,9 @@ fn seed_of_commit() -> Option<u64> {
     u64::from_str_radix(String::from_utf8(output.stdout).ok()?.get(..12)?, 16).ok()
 }
 
-/// Runs a command in a process of its own, because it must be built with the kernel object that was just built.
-fn xtask(words: &[&str], variables: &Variables) -> Result<String> {
+/// A command gets a process of its own, because it must be built with the kernel object that was just built.
+fn xtask(words: &[&str], variables: &Variables) -> Result<Command> {
     let mut command = Command::new(std::env::current_exe().context("a program knows its own path")?);
-    shell::run(command.args(words).envs(variables.iter().cloned())).map(|()| String::new())
+    command.args(words).envs(variables.iter().cloned());
+    Ok(command)
 }

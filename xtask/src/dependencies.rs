@@ -53,9 +53,7 @@ fn tool(name: &str, version: &str) -> Result<PathBuf> {
         eprintln!("{error:#}");
     }
     if !program.exists() {
-        shell::run(
-            shell::cargo().args(["install", name, "--locked", "--debug", "--version", version, "--root"]).arg(&prefix),
-        )?;
+        shell::run(&mut shell::cargo_install(name, version, &prefix))?;
     }
     Ok(program)
 }

@@ -193,11 +193,8 @@ fn linker() -> Result<PathBuf> {
     if is_there.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains(LINKER_VERSION)) {
         return Ok(linker);
     }
-    let mut command = shell::cargo();
     // The compiler's LLVM does the work, so optimizing the linker itself would only cost time.
-    command.args(["install", "bpf-linker", "--locked", "--debug", "--force", "--version", LINKER_VERSION]);
-    command.arg("--root").arg(&tools);
-    shell::run(&mut command)?;
+    shell::run(&mut shell::cargo_install("bpf-linker", LINKER_VERSION, &tools))?;
     Ok(linker)
 }
 

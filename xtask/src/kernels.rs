@@ -51,9 +51,6 @@ pub const KERNELS: &[Kernel] = &[
 const MACHINES_MAX: usize = 4;
 const NEVER_ENDED: &str = "FAILED: never ended";
 
-/// Builds the daemon and the kernel tests, and with them the simulations. They are optimized, because emulation is slow.
-pub const BUILD: &[&str] = &["build", "--workspace", "--bin", "dynomite", "--test", "kernel", "--profile", "sim"];
-
 /// Programs needed to build the image and to run it.
 const NEEDS: &[setup::Need] = &[
     setup::Need { program: "qemu-system-x86_64", package: "qemu-system-x86" },
@@ -176,7 +173,7 @@ fn boot(vmlinuz: &Path, initrd: &Path, log: &Path, seconds: u64) -> Result<()> {
 /// twice.
 fn programs() -> Result<(PathBuf, PathBuf)> {
     let mut command = shell::cargo();
-    command.args(BUILD).args(["--message-format", "json"]);
+    command.args(["build", "--workspace", "--bin", "dynomite", "--test", "kernel", "--message-format", "json"]);
     let output = command.stderr(Stdio::inherit()).output()?;
     if !output.status.success() {
         bail!("the daemon or the kernel tests do not build");

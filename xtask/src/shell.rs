@@ -21,7 +21,18 @@ pub fn target() -> PathBuf {
 
 /// Returns the cargo that runs this program, with the repository as working directory.
 pub fn cargo() -> Command {
-    program(env::var("CARGO").as_deref().unwrap_or("cargo"))
+    let mut command = program(env::var("CARGO").as_deref().unwrap_or("cargo"));
+    // The compiler allocates with jemalloc, and takes a tenth less time with huge pages.
+    command.env("MALLOC_CONF", env::var("MALLOC_CONF").as_deref().unwrap_or("thp:always,metadata_thp:always"));
+    command
+}
+
+/// Returns the command that compiles a tool in the shortest time, and installs it in `bin` below `root`.
+pub fn cargo_install(name: &str, version: &str, root: &Path) -> Command {
+    let mut command = cargo();
+    command.args(["install", name, "--locked", "--debug", "--force", "--version", version, "--root"]).arg(root);
+    command.env("CARGO_PROFILE_DEV_DEBUG", "false");
+    command
 }
 
 /// Returns a command that runs in the top directory of the repository, without standard input.

@@ -119,8 +119,7 @@ fn cargo_deb() -> Result<PathBuf> {
         return Ok(program);
     }
     // It has little to do, and is built in half a minute without optimization.
-    let mut command = shell::cargo();
-    command.args(["install", "--locked", "--debug", "cargo-deb", "--version", CARGO_DEB, "--root"]).arg(tools());
+    let mut command = shell::cargo_install("cargo-deb", CARGO_DEB, &tools());
     shell::run(command.args(["--no-default-features", "--features", "debug-id"]))?;
     installed().context("cargo-deb is not there")
 }
