@@ -239,7 +239,7 @@ function showLoad({ at, history, gauges, counters }) {
     figure("Missed writes", orNone(missed, rate), Boolean(missed)),
     figure("Clients", short(gauges.clients)),
     figure("Memory", bytes(gauges.memory_bytes)),
-    figure("Processors", orNone(cpu, percent)),
+    figure("CPU", orNone(cpu, percent)),
   );
   chart(get("requests"), history.age_seconds, [
     { values: history.requests, name: "all", color: "var(--one)" },
