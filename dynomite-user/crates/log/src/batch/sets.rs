@@ -1,4 +1,4 @@
-//! Consecutive SETs without options reach the datastore as one MSET, which takes it about half the time.
+//! Consecutive SETs without options reach the datastore as one MSET, which spares it the queueing and the reply of each.
 
 use std::ops::Range;
 
