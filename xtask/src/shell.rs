@@ -22,7 +22,7 @@ pub fn target() -> PathBuf {
 /// Returns the cargo that runs this program, with the repository as working directory.
 pub fn cargo() -> Command {
     let mut command = program(env::var("CARGO").as_deref().unwrap_or("cargo"));
-    // The compiler allocates with jemalloc, and takes a tenth less time with huge pages.
+    // The compiler allocates with jemalloc, and takes up to a tenth less time with huge pages.
     command.env("MALLOC_CONF", env::var("MALLOC_CONF").as_deref().unwrap_or("thp:always,metadata_thp:always"));
     command
 }
