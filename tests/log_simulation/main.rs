@@ -2,6 +2,8 @@
 //!
 //! `world` has the nodes, `network` their links, `ring` their tokens, `faults` the schedule, and `clients` the requests with their checks. Each rule in `PLANTED`
 //! is left out once, and a seed that passes with the rule must then fail.
+//!
+//! The rules that `PLANTED` lacks have scripted tests in `shards` and `void`. The clients use no scripts or streams.
 
 mod clients;
 #[cfg(test)]

@@ -51,6 +51,7 @@ pub struct LogThread {
     pub chooses: bool,
 }
 
+/// Returns a hash of the node's datacenter, rack and lowest token.
 pub fn id_of(node: &Node) -> NodeId {
     let token = node.tokens.iter().min().map_or(0, |token| token.0);
     let digest = Sha256::digest(format!("{}\n{}\n{token}", node.datacenter, node.rack));

@@ -12,6 +12,7 @@ pub struct NodeId(pub u64);
 pub struct Origin(pub u64);
 
 /// A stream without entries. Its number says when the cluster has changed from plain replication to this log.
+/// A replica discards a log of an earlier generation, such as files that an earlier release has left.
 pub(crate) const GENERATION: Origin = Origin(1);
 
 /// The order of concurrent entries: a hybrid logical clock, and the origin to break ties.
@@ -19,6 +20,7 @@ pub(crate) const GENERATION: Origin = Origin(1);
 pub struct Stamp(pub u64, pub Origin);
 
 /// The number of the last entry of each stream, sorted by origin. A stream that is not listed is at 0.
+/// A vector never forgets a stream, so each incarnation adds about 12 bytes to every later entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vector(SmallVec<[(Origin, u64); 4]>);
 

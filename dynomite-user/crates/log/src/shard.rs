@@ -2,6 +2,9 @@
 //!
 //! The replicas of a shard are its owners in the ring, and the *holders*: nodes of the ring that have a replica all the same.
 //! A node stays a holder until it reports that its replica is gone. So the nodes need not agree on the ring.
+//!
+//! Each report lists the owners in its sender's ring and the holders that the sender has heard. Every listed node
+//! counts as a replica, so an election that needs all replicas includes the previous owners.
 
 use std::sync::Arc;
 use std::time::Duration;

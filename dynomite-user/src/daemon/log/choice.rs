@@ -1,4 +1,8 @@
 //! Chooses between the log and plain replication at the start, and then watches for a reason to leave the log.
+//!
+//! Each handshake says how a node replicates (`Replicates`). A node with the files or the marker of a log chooses the
+//! log. A node with an empty datastore does so unless a member is plain. A node with other keys starts plain, because
+//! its neighbours may have begun a log only since they are empty.
 
 use std::io;
 use std::time::Duration;

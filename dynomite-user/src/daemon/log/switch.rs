@@ -1,5 +1,9 @@
 //! Watches a plain node for the moment at which its cluster can change to the log, and prepares its datastore for that.
 //! `replication::log_switch` has the steps between the nodes.
+//!
+//! If one rack has the only copy and all other nodes are JOINING with empty datastores, the joining nodes write no
+//! marker. The log rebuilds their datastores, so hints do not matter and no comparison follows. Each node with data
+//! elects itself.
 
 use std::io;
 use std::time::Duration;

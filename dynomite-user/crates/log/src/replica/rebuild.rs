@@ -1,5 +1,8 @@
 //! Rebuilds a datastore that the log cannot bring up to date. The replica follows the log, and copies each key that another replica
 //! has, then each key that it had itself. No write waits for that, and no key is deleted before another replica has said so.
+//!
+//! The two scans copy most keys twice if the datastore was not empty. If no replica is complete, the replicas wait
+//! until all are up. The one with the newest marker, or else with the most keys, then becomes the source.
 
 use std::collections::HashSet;
 use std::time::Duration;

@@ -1,4 +1,15 @@
 //! Starts a replica from its files, and finds out on each new connection which entries the datastore has.
+//!
+//! | what the replica finds | what the replica does |
+//! |---|---|
+//! | the marker is behind the log | applies the entries again from there |
+//! | lost replies to the effects of other replicas | asks for those keys; keeps its values if all others lack them |
+//! | the marker is one own entry ahead | doubts the keys of that unlogged batch, whose names the datastore has |
+//! | no files, and a sealed marker | continues from the marker |
+//! | the marker is missing, too old, or older than a copied key | rebuilds the datastore |
+//! | the marker has several decisions that the log has lost | rebuilds the datastore |
+//! | a damaged record, or a marker further ahead | rebuilds the datastore, and becomes a new incarnation |
+//! | no files, or files of another boot that were not closed | becomes a new incarnation |
 
 use bytes::Bytes;
 use dynomite_protocol::Database;

@@ -1,5 +1,9 @@
 //! Decisions that this replica has executed as the leader, and that do not count. A datastore cannot undo them, so their keys
 //! need the values of another replica.
+//!
+//! A write that is repeated after a void attempt would count twice at a replica with a tainted key. So its
+//! acknowledgement needs a majority of *clean* replicas, which have no void write or have its images in their logs. If
+//! no replica had a clean value, the repeated write fails.
 
 use std::collections::BTreeSet;
 

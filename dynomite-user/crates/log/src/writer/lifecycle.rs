@@ -1,4 +1,9 @@
 //! Stops a writer, gives it another place in the ring, and gives up the log.
+//!
+//! Any node may begin to give up the log, and its linked nodes follow. Each node closes its fence, and stores the plain
+//! writes of faster nodes. A writer ends when the workers of all linked nodes are idle and the replicas have applied
+//! the same entries, or after two seconds. So entries precede plain writes, and a change of the ring takes effect only
+//! afterwards.
 
 use super::{Output, Writer};
 use crate::message::Ending;
