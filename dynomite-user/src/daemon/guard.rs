@@ -3,6 +3,9 @@
 //!
 //! In a restart the successor inherits the links, and puts its own program into them when it serves. So an interface
 //! always has a program, and a successor that fails has changed nothing.
+//!
+//! If `kernel.xdp` has changed, the successor cannot use the links. It then attaches its program within a second, and
+//! filters peers itself until then.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

@@ -1,6 +1,9 @@
 //! Decides which clients the kernel should serve: those that often send small reads of local keys, one at a time. For all
 //! others the daemon is cheaper, because it batches.
 //! Owns: the recent behaviour of one client. Pure: requests and the time are arguments.
+//!
+//! A client is adopted after sixteen routable requests. The client is released when the kernel serves fewer than one in
+//! nine of its requests, or when more than one in five are pipelines.
 
 use std::time::Duration;
 

@@ -1,6 +1,9 @@
 //! A client's own datastore connection, over which the kernel can answer: its slot, and the system calls for adoption and release. `turn`
 //! decides what is allowed when; the caller interprets the data.
 //! Dropping a flow undoes everything, at any stage.
+//!
+//! The daemon polls an adopted client only for its end, because the kernel wakes pollers even for redirected bytes. A
+//! ring buffer announces the requests that the kernel passes (`events`).
 
 mod local;
 

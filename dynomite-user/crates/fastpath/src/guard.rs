@@ -1,6 +1,9 @@
 //! The guard: a program on the configured network interfaces.
 //! Owns: the links, which end with the last process that has them, and the program's rules. Knows nothing of:
 //! topologies, host names.
+//!
+//! The program tracks no connections. It rejects a packet that hides its flags, in fragments or behind too many
+//! headers, unless a member has sent the packet.
 
 mod trials;
 

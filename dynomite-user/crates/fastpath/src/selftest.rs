@@ -1,6 +1,9 @@
 //! The self-test on this machine before the first client: all behaviour of clients and datastores that the kernel could
 //! handle wrongly, on artificial loopback connections.
 //! Owns: both ends of these connections. Knows nothing of: the real datastore.
+//!
+//! The tests take a quarter of a second, or up to 30 s on an overloaded host. They delay the start of the node only
+//! with `mode: required`, `shortcut` or `local_clients`.
 
 mod extended;
 mod local;

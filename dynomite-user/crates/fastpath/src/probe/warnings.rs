@@ -1,5 +1,10 @@
 //! Finds out whether a warning of the kernel would stop the machine. The fast path can cause one warning per boot, in
-//! `inet_sock_destruct`: see docs/internals/fast-path.md.
+//! `inet_sock_destruct`.
+//!
+//! The kernel warns when it frees a socket whose `sk_forward_alloc` is not zero. The likely cause is a race at the
+//! datastore's socket. The datastore's `write` returns the reply's bytes to that account after it has released the
+//! socket (`tcp_bpf_send_verdict`). A kernel worker charges the next request to the same account without the lock
+//! (`sk_psock_backlog`). Every sk_skb redirect uses that worker, and no socket option changes either step.
 
 use std::fs;
 
