@@ -9,6 +9,9 @@
 //!
 //! `commands` starts and refuses an operator's changes of the members. `runner` has the status, cancelling and retries of all jobs.
 //! `log_switch` ends plain replication.
+//!
+//! A rolling upgrade runs on this crate until its last node, and loses acknowledged writes without the write pause
+//! around a copy or without `healing::absence`. The scenarios `upgrade-busy-keys` and `upgrade-by-restart` show that.
 
 pub mod commands;
 pub mod conversation;

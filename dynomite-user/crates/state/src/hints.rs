@@ -3,6 +3,8 @@
 //!
 //! Beyond the limits a replica's keys are dropped, and only their hashes stay. The replica must then be compared to find the keys, but it is
 //! still known to be complete for all others. Without that, two sides of a long partition could not tell which of them wrote a key.
+//!
+//! Beyond the limit of the hashes, the majority decides every differing key, and deleted keys may return.
 
 pub(crate) mod failed_keys;
 pub mod hint_log;

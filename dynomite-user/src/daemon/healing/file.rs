@@ -1,5 +1,8 @@
 //! The file of the hints: they survive the end of this process.
 //! Owns: the file, and when it is written. A new record reaches the system within milliseconds and the disk within a second.
+//!
+//! If hints are lost, replicas that are down are rebuilt before they serve reads, and the others compare their keys at
+//! once. A deleted file looks like a first start, so that loss goes unnoticed.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};

@@ -1,4 +1,8 @@
 //! Notices that the datastore was restarted: it may have lost data, and must not be a source for others before it was compared.
+//!
+//! A restart changes the `run_id`. At its own start a node assumes a restart if its datastore is younger than
+//! `RECENT_SECONDS` and a replica's is older. If no replica is known to be complete, as after a power failure, each
+//! node gets every key that any replica has.
 
 use std::io;
 
