@@ -1,5 +1,7 @@
 //! Remembers the tokens that members have got by `move` or `replace`, so that no configuration and no seed list must be edited.
 //! Owns: the file. A line has a member's address, or `-` for this node, then its tokens, then each list that it had before.
+//!
+//! The node replaces former tokens wherever its configuration or a seed list has them, and believes all other tokens.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

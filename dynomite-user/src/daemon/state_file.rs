@@ -3,6 +3,8 @@
 //!
 //! A text file begins with `# <CRC-32 of the rest>` and ends with `# version <number>`. Older releases skip both lines
 //! or check the first one, so a node can be downgraded.
+//!
+//! A node reports a damaged `identity`, `members` or `ring` file, and asks its peers instead.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};

@@ -12,6 +12,12 @@
 //!
 //! A node of another cluster at the address of a member fits none of them: the caller's cluster has had a member
 //! there, and the callee knows other nodes.
+//!
+//! Without `cluster_name`, three mistakes look like a lost directory or a new cluster, and are accepted:
+//!
+//! - A node without an identity has a seed whose address now belongs to another cluster.
+//! - A node that has never met a peer has the address, rack and tokens of a member.
+//! - A seed list names a node of another cluster, at an address and a place that no member has.
 
 use std::fmt;
 
