@@ -2,6 +2,9 @@
 //!
 //! The list cannot go out of date unnoticed: a run fails if it shows an anomaly that is not listed, if a
 //! listed one has gone, and if it loses more writes than its cause explains.
+//!
+//! `--option replication=plain` reproduces these failures. Remove a row when its anomalies have gone. With the log and
+//! in upgrades, every anomaly fails the run.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,11 @@
-//! The fault suite: real nodes and real datastores under faults, with recorded client histories. See docs/internals/faults.md.
+//! The fault suite: real nodes and real datastores under faults, with recorded client histories.
 //!
 //! `suite` takes a row of `scenarios` or a `random` one, and `record` plays it in a `sandbox`. The result is a
 //! `history`, in which `check` finds anomalies. `known` says which of them are expected.
+//!
+//! `cargo xtask faults` and `cargo xtask upgrade` run the suite as root. A seed repeats the schedule, but not the
+//! timing of the processes. A run with anomalies leaves `history.jsonl`, configurations and logs in
+//! `target/faults/NAME`. The daemon of `--previous` must be fac568f or later.
 
 mod check;
 mod history;

@@ -1,4 +1,12 @@
 //! The output: a row of figures for each run, and examples of its anomalies.
+//!
+//! `acknowledged` counts the writes that succeeded, and `unknown` those with an error or a timeout. `Anomaly` defines
+//! the next columns. `stale`, `given twice` and `reordered` apply only to one datacenter at a quorum level, which is
+//! checked for linearizability.
+//!
+//! `stall` is the longest time in which a client got no successful reply while its own node and datastore ran.
+//! `settled` is the time from the end of the load until the replicas were equal. These times decide no verdict, because
+//! they depend on the machine.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
 //! The clients: each sends the requests of one workload to one node, one at a time, and records their outcomes.
+//!
+//! Each request has one key, so no workload needs a hash tag.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

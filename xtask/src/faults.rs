@@ -1,4 +1,4 @@
-//! `cargo xtask faults`: runs real clusters under faults, and checks what their clients saw. See docs/internals/faults.md.
+//! `cargo xtask faults`: runs real clusters under faults, and checks what their clients saw. See tests/faults.
 
 use std::path::PathBuf;
 use std::process::Command;
