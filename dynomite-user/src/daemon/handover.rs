@@ -4,6 +4,8 @@
 //!
 //! Over the same socket the new process asks the old one while that has clients (`message`): `predecessors` is the asking end, `replaced`
 //! the answering one. `parent` is what remains of a process that must not end before the node does.
+//!
+//! The new process is the *successor*. The *replaced* process may still have clients, and is its *predecessor*.
 
 mod message;
 pub mod parent;

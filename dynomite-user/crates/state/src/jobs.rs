@@ -18,7 +18,9 @@ const JOBS_MAX: usize = 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobKind {
     /// Keys are compared with other replicas and copied. It waits for the next round of the healer.
+    /// The job `fetch` copies the keys of a range that the node has gained.
     Compare,
+    /// The datastore gets all keys of its range, or a range moves within the only rack.
     Fill,
     Cleanup,
 }
