@@ -20,11 +20,6 @@
 //!
 //! A node that restarts has no fence. It serves no key until it has the table of a member without one (`gossip::discovery`). It also keeps
 //! the ring that it has saved, or else the place that the members remember, whatever its configuration says, because the keys are where that ring has them.
-//!
-//! **Limits.** Scripts are not copied, so EVALSHA returns NOSCRIPT. The switch is postponed until all streams of the
-//! range can be copied within one second. Blocked pops follow their keys, but a pop that is delayed by more than 50 ms
-//! during the switch can deliver an element twice. XREAD BLOCK waits at the old owner until its timeout. A failure
-//! during the switch leaves copies for `cleanup`, and a restarted driver needs its `move` or `leave` again.
 
 pub(crate) mod driver;
 mod keys;

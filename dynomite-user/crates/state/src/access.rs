@@ -1,6 +1,4 @@
 //! The access to a node's datastore, which depends on the state of the node.
-//!
-//! To *park* a request is to keep it in memory until the node's state allows it.
 
 use dynomite_ring::NodeState;
 

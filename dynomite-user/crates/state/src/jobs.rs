@@ -1,12 +1,5 @@
 //! Long tasks of a node: each has an id, says how far it is, and can be cancelled. One of each kind runs at a time.
 //! Knows nothing of: what they do. Their threads call `is_cancelled`, and report the end.
-//!
-//! | job | after cancelling |
-//! |---|---|
-//! | `join` | the node is in STANDBY; `join` starts again |
-//! | `join`, `move`, `leave` with one rack | the ring is unchanged, and a new node is LEFT |
-//! | `fetch`, the copy of a new range | the node serves no reads; `rebuild` continues the copy |
-//! | `repair`, `rebuild`, `cleanup` | finished keys stay as they are |
 
 use std::sync::Mutex;
 
