@@ -36,9 +36,12 @@ pub const OF_CLUSTER: [(&str, &str); 4] = [
     ("check", "whether the cluster is healthy: a line for each problem, with what to do about it"),
     (
         "rebalance",
-        "show the moves that make the ranges even; --apply makes them, and deletes the keys that nodes no longer own",
+        "plan even ranges (within 3 %) and equal tokens for racks of one size; --apply moves nodes and runs cleanup",
     ),
-    ("rolling-restart", "restart one node after the other, rack by rack, each when the cluster is healthy"),
+    (
+        "rolling-restart",
+        "restart one node at a time, rack by rack; stop if the cluster is not healthy again within five minutes",
+    ),
 ];
 
 /// Returns every command, in the order of the table.

@@ -163,14 +163,18 @@ pub static ROUTES: &[HttpRoute] = &[
         effect: Effect::Change,
         is_private: false,
         parameters: &[],
-        help: "another process takes over the listening sockets, with the program and the configuration that are there now",
+        help: "a new process takes over the sockets; the node must be NORMAL, without a job or paused clients",
         handler: Handler::Later(v1::restart),
     },
     read(IDENTITY_PATH, "what this node says of itself in a handshake with another node", v1::identity),
     read("/v1/ring", "every known node with its place, tokens and state", v1::ring),
     HttpRoute {
         parameters: &[required("key", "KEY")],
-        ..read("/v1/owners", "where a key is stored: its token, and its owner in every rack", v1::owners)
+        ..read(
+            "/v1/owners",
+            "a key's token and its owner in every rack; unlike `dynomite hash`, this follows ring changes",
+            v1::owners,
+        )
     },
     read("/v1/peers", "the links to the other nodes, and their request counters", v1::peers),
     change(
@@ -181,20 +185,24 @@ pub static ROUTES: &[HttpRoute] = &[
     ),
     private(read(
         "/v1/hot-keys",
-        "the keys that clients ask for most, from samples of the last seconds",
+        "the names of the keys that clients request most, from samples of the last seconds",
         monitoring::hot_keys,
     )),
     HttpRoute {
         parameters: &[optional("kind", "all|slow|large_request|large_reply")],
         is_private: true,
-        ..read("/v1/slow-log", "requests that took long or were large, the newest first", monitoring::slow_log)
+        ..read(
+            "/v1/slow-log",
+            "requests that took long or were large, the newest first, with key names but no values",
+            monitoring::slow_log,
+        )
     },
     private(read("/v1/overview", "the data shown by the page at /ui and by `dynomite top`", monitoring::overview)),
     read("/v1/state", "whether this node's datastore is read and written", v1::state),
     change(
         "/v1/state",
         &[required("state", "standby|writes_only|resuming|normal")],
-        "set the node's state",
+        "set the node's state until the next restart; this ends a join or a leave",
         v1::set_state,
     ),
     read("/v1/consistency", "the levels that new connections start with", v1::consistency),
@@ -212,7 +220,7 @@ pub static ROUTES: &[HttpRoute] = &[
     change(
         "/v1/log-level",
         &[required("level", "0-11")],
-        "0: almost nothing, 5: errors, warnings and notices, 11: everything",
+        "0: almost nothing, 5: errors, warnings and notices, 8: every connection, 11: everything (slow)",
         v1::set_log_level,
     ),
     read("/v1/kernel", "the fast path: which parts are on, and why others are off", v1::kernel),
@@ -256,7 +264,12 @@ pub static ROUTES: &[HttpRoute] = &[
         "remove an unreachable member, or several with commas between them; their neighbours get their ranges",
         v1::remove,
     ),
-    change("/v1/cleanup", &[], "delete the keys that other nodes of this rack own and have", v1::clean_up),
+    change(
+        "/v1/cleanup",
+        &[],
+        "delete the keys that other NORMAL nodes of this rack own and have; delete none while a link is refused",
+        v1::clean_up,
+    ),
     change(
         "/v1/leave",
         &[required("when", "now|force")],

@@ -67,7 +67,11 @@ impl Sections for HealerThread {
                 label(&mut section, place);
             }
         };
-        show("pending", "keys of which this replica has missed writes", &|backlog| backlog.keys as u64);
+        show(
+            "pending",
+            "keys of which this replica has missed writes, or log entries that it has lacked for a second",
+            &|backlog| backlog.keys as u64,
+        );
         show("bytes", "memory that these hints take", &|backlog| backlog.bytes as u64);
         show("oldest_seconds", "how long the replica has been behind", &|backlog| {
             now.saturating_sub(backlog.since) / 1000
