@@ -61,7 +61,8 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "Clients connect here: host:port, or the path of a unix socket.",
                 |config, value| config.listen = address(value.text())?;
             "tls_listen" HostPort, Absent("127.0.0.1:8104"),
-                "Clients that use TLS connect here. Needs client_tls.",
+                "Clients connect here with TLS 1.2 or 1.3, while listen still serves plaintext. This option needs \
+                 client_tls.",
                 |config, value| config.tls_listen = Some(host_port(value.text())?);
             "client_tls" Map(CLIENT_TLS), Absent(""),
                 "The certificate for tls_listen. Files that change are read again; clients stay connected.";
@@ -72,16 +73,21 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "HTTP: /info, /metrics, /help and the operator's switches. Without admin_token or stats_tls, any host that reaches it may use them.",
                 |config, value| config.stats_listen = host_port(value.text())?;
             "stats_names" Words, Absent("[node1.example.com]"), live stats_names,
-                "More names for stats_listen in URLs that change the node or show keys. Addresses, names without a dot and this host's own names always work.",
+                "More host names for URLs that change the node, or show key names or options. Checking the name keeps \
+                 web pages from using an operator's browser. Addresses, this host's names, names without a dot, and \
+                 names in .internal or .local always work. Scrapes and probes work with any name.",
                 |config, value| config.stats_names.push(value.text().to_owned());
             "admin_token" Secret, Absent("${ADMIN_TOKEN}"), live admin_token,
-                "Every request that changes something at stats_listen needs this token. ${NAME}: the value of an environment variable.",
+                "A request that changes the node at stats_listen must send this token, as `Authorization: Bearer \
+                 TOKEN`. Environment variables are expanded as in requirepass.",
                 |config, value| config.admin_token = Some(value.text().to_owned());
             "admin_token_file" Path, Absent("/etc/dynomite/admin_token"), live admin_token_file,
-                "The same, in the only line of a file. stats_token_file is another name for it.",
+                "A file of at most 64 KiB whose only line is admin_token. stats_token_file is another name for this \
+                 option.",
                 |config, value| config.admin_token_file = Some(value.text().into());
             "stats_tls" Map(STATS_TLS), Absent(""),
-                "stats_listen takes HTTPS, too. Changes then need it, and a certificate or admin_token. Files that change are read again.";
+                "stats_listen also serves HTTPS. Changes from other hosts then need HTTPS, and a client certificate or \
+                 admin_token. The node reads changed files again.";
             "stats_legacy" Choice(StatsLegacy::NAMES), Is("local"), live stats_legacy,
                 "C Dynomite's paths that change something, such as GET /state/standby: any: from every host, local: from this machine or with admin_token, off: not at all. Paths below /v1 are not affected.",
                 |config, value| config.stats_legacy = choose(value.text(), StatsLegacy::parse, StatsLegacy::NAMES)?;
@@ -110,16 +116,22 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 |config, value| config.protocol =
                     if value.number::<u64>() == 0 { Protocol::Resp } else { Protocol::Memcache };
             "requirepass" Secret, Absent("secret"),
-                "The datastore's password. The node sends it to the datastore, and clients must send it to the node, unless acl_file has another one for the user default.",
+                "The datastore's password. The node sends it to the datastore, and clients must send it to the node, \
+                 unless acl_file has another one for the user default. An environment variable is expanded only if the \
+                 value starts with ${ and ends with }, and has no tag !literal.",
                 |config, value| config.requirepass = Some(value.text().to_owned());
             "requirepass_file" Path, Absent("/etc/dynomite/password"),
-                "The same, in the only line of a file. requirepass: ${NAME} is the value of an environment variable.",
+                "A file of at most 64 KiB whose only line is requirepass.",
                 |config, value| config.requirepass_file = Some(value.text().into());
             "acl_file" Path, Absent("/etc/dynomite/users.acl"),
-                "Users of clients with their passwords and rights, as in the aclfile of Redis. ACL LOAD reads it again. See docs/security.md.",
+                "The users of this node's clients, as in Redis' ACL file: see docs/security.md. A # at the start of a \
+                 line or between spaces starts a comment. Valkey's alldbs, resetdbs and db= must allow database 0, and \
+                 a user may select the databases that all its selectors allow. ACL LOAD or a reload reads the file \
+                 again, and disconnects the clients of changed users. An invalid file changes nothing.",
                 |config, value| config.acl_file = Some(value.text().into());
             "acl_scripts" Flag, Is("false"),
-                "Users of acl_file with fewer than all rights may run scripts, too. The datastore runs these with all rights.",
+                "Users of acl_file with limited rights may also run scripts. They can then do everything, because the \
+                 datastore runs scripts with all rights.",
                 |config, value| config.acl_scripts = value.flag();
             "wrong_passwords_max" Count(0, MAX), Is("1000"), live wrong_passwords_max,
                 "Wrong passwords in a minute from one address. After them this address must wait. 0: no limit.",
@@ -280,16 +292,25 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "The pause between two rounds of gossip, and between two questions to dyn_seed_provider, at least a second. Changes are passed on at once.",
                 |config, value| config.gossip_interval = value.millis();
             "peer_allow" Choice(PeerAllow::NAMES), Is("any"),
-                "Which hosts may connect to dyn_listen without a certificate: any host, as with C Dynomite, or only the addresses of members. See docs/security.md.",
+                "Which hosts may connect to dyn_listen without a certificate: any host, as nodes behind NAT need, or \
+                 only the addresses of members. Prefer peer_tls, because addresses can be forged. If a member has a \
+                 loopback address, every user of that host counts as a member.",
                 |config, value| config.peer_allow = choose(value.text(), PeerAllow::parse, PeerAllow::NAMES)?;
             "secure_server_option" Choice(Secure::NAMES), Is("none"),
-                "Links that are encrypted: none, those to other racks and datacenters (rack), to other datacenters (datacenter), or all. The same on all nodes. With peer_tls they use TLS, else C Dynomite's encryption.",
+                "Links that are encrypted: none, those to other racks and datacenters (rack), to other datacenters \
+                 (datacenter), or all. The same on all nodes. With peer_tls they use TLS, else C Dynomite's \
+                 encryption. The other links accept plaintext from any host that has, or can forge, the address of \
+                 such a node.",
                 |config, value| config.secure = Secure::parse(value.text()).ok_or_else(|| ValueError::Whole(
                     "directive \"secure_server_option:\"must be one of 'none' 'rack' 'datacenter' 'all'".to_owned()))?;
             "peer_tls" Map(PEER_TLS), Absent(""),
-                "Certificates for links between nodes. Both ends show one. Files that change are read again; links stay.";
+                "Links between nodes use TLS 1.3, and both ends show a certificate that names a member. The node reads \
+                 changed files within a second, without closing links, and keeps the old ones if the new ones are \
+                 invalid or expired. `dynomite -t` warns 30 days before expiry.";
             "tls_migration" Choice(Migration::NAMES), Is("require"),
-                "require: no plaintext on links that use TLS. To switch a running cluster: prefer on one node after the other, then require. See docs/security.md.",
+                "require: links that use TLS refuse plaintext. prefer: the node connects with TLS if the peer has it. \
+                 accept: the node connects in plaintext. With prefer and accept, dyn_listen accepts plaintext from \
+                 anywhere. See docs/security.md.",
                 |config, value| config.tls_migration = choose(value.text(), Migration::parse, Migration::NAMES)?;
             "pem_key_file" Path, Absent("conf/dynomite.pem"),
                 "The RSA key of C Dynomite's encryption, the same on all nodes. Only used without peer_tls. See docs/migrating.md.",
@@ -418,10 +439,13 @@ pub const KERNEL: &[OptionRow] = rows! {
         "auto: the kernel answers what the probe proves, unless kernel.panic_on_warn is set. off: the daemon answers everything. required: do not start without.",
         |config, value| config.kernel.mode = choose(value.text(), KernelMode::parse, KernelMode::NAMES)?;
     "interface" Words, Absent("[eth0]"),
-        "Network interfaces whose packets to our ports are counted and guarded (XDP), whenever they are there. None: no guard.",
+        "The network interfaces at which the guard (XDP) filters packets to the node's ports, whatever kernel.mode is. \
+         If unset, the guard is off. It stays attached during a hot restart. While an interface is missing or has lost \
+         the guard, the node itself closes connections of non-members, and retries every second.",
         |config, value| interface(&mut config.kernel.interfaces, value.text())?;
     "xdp" Choice(Xdp::NAMES), Is("auto"),
-        "How the guard attaches. auto: native, else generic.",
+        "How the guard attaches. auto: in the driver (native) if possible, or else in generic mode, which turns GRO \
+         off for the interface.",
         |config, value| config.kernel.xdp = choose(value.text(), Xdp::parse, Xdp::NAMES)?;
     "guard" Choice(GuardMode::NAMES), Is("observe"),
         "observe: count what should not come in. enforce: drop it, and do not start if that is not possible. A node that joins must then be in the dyn_seeds of a member.",
@@ -455,7 +479,8 @@ pub const CLIENT_TLS: &[OptionRow] = rows! {
         "PEM: the key of that certificate, without a password.",
         |config, value| config.client_tls.key = Some(value.text().into());
     "ca" Path, Absent("/etc/dynomite/clients-ca.crt"),
-        "PEM: only clients with a certificate of this CA are served. Unset: clients need none.",
+        "PEM: only clients with a certificate of this CA are served. Unset: clients need none. A self-signed \
+         certificate works if this file contains it.",
         |config, value| config.client_tls.ca = Some(value.text().into());
 };
 
@@ -468,14 +493,15 @@ pub const STATS_TLS: &[OptionRow] = rows! {
         "PEM: the key of that certificate, without a password.",
         |config, value| config.stats_tls.key = Some(value.text().into());
     "ca" Path, Absent("/etc/dynomite/operators-ca.crt"),
-        "PEM: a client with a certificate of this CA may change the node. dynomite admin trusts nodes with one.",
+        "PEM: a client with a certificate of this CA may change the node. dynomite admin trusts nodes with one. A \
+         self-signed certificate works if this file contains it.",
         |config, value| config.stats_tls.ca = Some(value.text().into());
 };
 
 /// The options inside `datastore_tls:`.
 pub const DATASTORE_TLS: &[OptionRow] = rows! {
     "ca" Path, Absent("/etc/ssl/certs/ca-certificates.crt"),
-        "PEM: the CA of the datastore's certificate.",
+        "PEM: the CA of the datastore's certificate. A self-signed certificate works if this file contains it.",
         |config, value| config.datastore_tls.files.ca = Some(value.text().into());
     "server_name" Text, Absent("redis.example.com"),
         "The name that the datastore's certificate must have, also sent to it (SNI). Unset: the host in servers.",
@@ -491,7 +517,9 @@ pub const DATASTORE_TLS: &[OptionRow] = rows! {
 /// The options inside `peer_tls:`.
 pub const PEER_TLS: &[OptionRow] = rows! {
     "certificate" Path, Absent("/etc/dynomite/node.crt"),
-        "PEM: this node's certificate, then any between it and the CA. It has this node's host in dyn_seeds as a name, or the URI dynomite://datacenter/rack/token.",
+        "PEM: this node's certificate, then any intermediates. Its subject alternative name is this node's host as in \
+         dyn_seeds, or the URI dynomite://datacenter/rack/token. Extended key usages, if present, must include \
+         serverAuth and clientAuth.",
         |config, value| config.peer_tls.files.certificate = Some(value.text().into());
     "key" Path, Absent("/etc/dynomite/node.key"),
         "PEM: the key of that certificate, without a password.",
