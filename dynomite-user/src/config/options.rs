@@ -109,7 +109,8 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
         "Its datastore",
         rows! {
             "servers" Datastores, Required("127.0.0.1:22122:1"),
-                "The one datastore: host:port:weight [name] or /path:weight [name]. The weight has no meaning.",
+                "The one datastore: host:port:weight [name] or /path:weight [name]. The weight has no meaning. The \
+                 node resolves the host again whenever the datastore is unreachable.",
                 |config, value| config.datastore = datastore(value.text())?;
             "data_store" Count(0, 1), Is("0"),
                 "0: Redis (RESP). 1: memcached (text).",
@@ -137,7 +138,10 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "Wrong passwords in a minute from one address. After them this address must wait. 0: no limit.",
                 |config, value| config.wrong_passwords_max = value.number();
             "datastore_user" Text, Absent("dynomite"),
-                "The user of the datastore's ACL whose password is requirepass. Clients say the password alone.",
+                "The user of the datastore's ACL whose password is requirepass. Clients send only the password. \
+                 docs/datastore.md has the rules. The user needs FUNCTION DUMP and RESTORE to copy missed functions, \
+                 CLIENT ID and TRACKING for CLIENT UNBLOCK, hot keys and client-side caching, and TIME to compare \
+                 clocks.",
                 |config, value| config.datastore_user = Some(value.text().to_owned());
             "database" Count(0, 1 << 20), Is("0"),
                 "Redis: the number of the first database that is served. Clients know it as database 0.",
@@ -154,7 +158,9 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "Connections to the datastore, shared by all clients, of each worker.",
                 |config, value| config.datastore_connections = value.number();
             "prefer_unix_socket" Flag, Is("true"),
-                "If `servers` is a loopback address and that Redis has a unix socket, too, shared connections use the socket.",
+                "If `servers` is a loopback address, shared connections use the unix socket of that Redis (6.2 or \
+                 later), except with datastore_tls. Its unixsocket must be an absolute path that the node's user may \
+                 open (unixsocketperm). The node finds it with CONFIG GET.",
                 |config, value| config.prefer_unix_socket = value.flag();
             "preconnect" Flag, Is("true"),
                 "Connect to the datastore at the start, not at the first request.",
@@ -175,7 +181,9 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "The size of the log's entries that are kept for other replicas, in memory and on disk.",
                 |config, value| config.log_bytes_max = value.number();
             "hints_directory" Path, Absent("/var/lib/dynomite"),
-                "Where the node saves its log, or which replicas have missed writes of which keys. If unset, systemd's StateDirectory=, else they are in memory only.",
+                "Where the node saves its log or hints, the members, their tokens and the cluster identity. Hints are \
+                 saved within a second. If unset, the node uses systemd's StateDirectory=, or else only memory: a \
+                 stopping node then passes its hints to a peer, and a killed node loses them.",
                 |config, value| config.hints_directory = Some(directory(value.text())?);
             "hints_bytes_max" Bytes(0, 1 << 40), Is("67108864"),
                 "Memory for these hints. Beyond it replicas are compared with each other instead. 0: no hints.",
@@ -207,42 +215,56 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
         "Its place in the cluster",
         rows! {
             "datacenter" Text, Is("localdc"),
-                "Its datacenter's name.",
+                "The name of the node's datacenter. Use letters, digits, '-', '_' and '.'.",
                 |config, value| config.datacenter = value.text().to_owned();
             "rack" Text, Is("localrack"),
-                "Its rack's name. Every rack holds one full copy of the data.",
+                "The name of the node's rack. Use letters, digits, '-', '_' and '.'. Every rack holds one full copy of \
+                 the data.",
                 |config, value| config.rack = value.text().to_owned();
             "tokens" Tokens, Required("0"),
                 "Where its range of the ring ends: 0 to 4294967295. One, if the cluster has C nodes.",
                 |config, value| config.tokens.splice(..0, tokens_of(value.text())?);
             "dyn_seeds" Seeds, Absent("127.0.0.2:8101:rack1:dc1:1383429731"), live seeds,
-                "The other nodes: host:port:rack:datacenter:token [name].",
+                "The other nodes: host:port:rack:datacenter:token [name]. A node ignores its own entry, which must \
+                 match its rack and token.",
                 |config, value| config.seeds.push(seed(value.text())?);
             "dyn_seed_provider" Text, Is("simple_provider"),
-                "More nodes, looked up while the node runs: file_provider, dns_provider or florida_provider (HTTP); see docs/membership.md.",
+                "A source of further members: file_provider reads dyn_seed_file, and dns_provider and florida_provider \
+                 (HTTP) query a server every gos_interval. A failing provider changes nothing; `dynomite -t` tests it. \
+                 See docs/membership.md.",
                 |config, value| config.seed_provider = SeedProvider::parse(value.text());
             "dyn_seed_file" Path, Absent("/etc/dynomite/seeds"),
-                "For file_provider: entries as in dyn_seeds, one in a line. The file is read again when it changes.",
+                "The file of file_provider, of at most 1 MiB. It has entries as in dyn_seeds, separated by line ends, \
+                 spaces, commas, ';' or '|'. Commas also separate the tokens of one entry, and a # starts a comment. \
+                 One wrong entry invalidates the file. The node reads the file again when it changes.",
                 |config, value| config.seed_file = Some(value.text().into());
             "cluster_name" Text, Absent("orders"),
-                "Nodes with different names refuse each other. Without it, nodes with a hints_directory identify their cluster themselves.",
+                "Nodes with different names refuse each other. If both nodes have a name, it replaces the random \
+                 cluster identity, so you can add it node by node. To change a name, remove it from all nodes first. \
+                 To merge two clusters, give both the same name.",
                 |config, value| config.cluster_name = Some(value.text().to_owned());
             "advertise" Text, Absent("node1.example.com:8101"),
-                "Where other nodes reach this one: host or host:port. If unset, what the environment names (see env), else dyn_listen.",
+                "Where other nodes reach this one: host or host:port. If unset, what the environment names (see env), \
+                 else dyn_listen. A node that listens at 0.0.0.0 announces the address from which it reaches its \
+                 peers. With gossip, peers follow a node that returns at another address.",
                 |config, value| config.advertise = Some(advertised(value.text())?);
             "advertise_clients" Text, Absent("redis1.example.com:6379"),
                 "With hash: redis_cluster, where clients reach this node: host or host:port. If unset, the address of listen.",
                 |config, value| config.advertise_clients = Some(advertised(value.text())?);
             "hash" Choice(HASHES), Is("murmur"),
-                "How keys become tokens. The same on all nodes.",
+                "How keys become tokens. All nodes need the same hash, hash_tag and hash_prefixes. An existing cluster \
+                 cannot change them, because its keys would get other owners: restore a backup into a new cluster \
+                 instead.",
                 |config, value| config.partitioner.hash =
                     value.text().parse().map_err(|_| ValueError::of("is not a valid hash"))?;
             "hash_tag" Text, Absent("{}"),
-                "Two characters: of a key with both, only what lies between them is hashed. The same on all nodes.",
+                "Two characters: of a key with both, only what lies between them is hashed. The same on all nodes. An \
+                 existing cluster cannot change this option: see hash.",
                 |config, value| config.partitioner.tag = Some(value.text().parse()
                     .map_err(|_| ValueError::of("is not a valid hash tag string with two characters"))?);
             "hash_prefixes" Words, Absent("celery-taskset-meta-"),
-                "All keys that begin with one of these texts have the same owners, as if that text were their hash tag. The same on all nodes.",
+                "All keys that begin with one of these texts have the same owners, as if that text were their hash \
+                 tag. The same on all nodes. An existing cluster cannot change this option: see hash.",
                 |config, value| add_prefix(&mut config.partitioner.prefixes, value.text())?;
             "cluster_redirects" Flag, Is("false"),
                 "With hash: redis_cluster, clients get MOVED if another node of this rack owns their keys.",
