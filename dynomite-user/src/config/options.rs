@@ -147,7 +147,10 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "Redis: the number of the first database that is served. Clients know it as database 0.",
                 |config, value| config.database = value.number();
             "databases" Count(1, 15), Absent("1"),
-                "Redis: how many databases are served. Without it: 15, or 1 if database is not 0. The node leaves all others alone.",
+                "Redis: how many databases the node serves; it leaves the others alone. The default is 15, or 1 if \
+                 database is not 0. Give all nodes the same value. A key has the same owners in every database. With \
+                 the log, FLUSHALL empties only the served databases. After a SELECT out of range, requests fail until \
+                 the next SELECT, so that no pipeline writes into the wrong database.",
                 |config, value| config.databases = Some(value.number());
             "datastore_tls" Map(DATASTORE_TLS), Absent(""),
                 "Connections to the datastore use TLS. The fast path in the kernel is off then.";
@@ -249,7 +252,10 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                  peers. With gossip, peers follow a node that returns at another address.",
                 |config, value| config.advertise = Some(advertised(value.text())?);
             "advertise_clients" Text, Absent("redis1.example.com:6379"),
-                "With hash: redis_cluster, where clients reach this node: host or host:port. If unset, the address of listen.",
+                "With hash: redis_cluster, where clients reach this node: host or host:port. If unset, the address of \
+                 listen. Gossip distributes the address. Without gossip, and for TLS clients, all nodes must use the \
+                 same port. A TLS client is sent to the host of dyn_listen if listen is a loopback address, or if the \
+                 client has used that host.",
                 |config, value| config.advertise_clients = Some(advertised(value.text())?);
             "hash" Choice(HASHES), Is("murmur"),
                 "How keys become tokens. All nodes need the same hash, hash_tag and hash_prefixes. An existing cluster \
@@ -291,7 +297,11 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "Which other replicas are asked for a dc_one read when the owner in this rack is down.",
                 |config, value| config.read_failover = choose(value.text(), ReadFailover::parse, ReadFailover::NAMES)?;
             "split_transactions" Flag, Is("false"), live split_transactions,
-                "Serve transactions whose keys have several owners. They are atomic only for each owner.",
+                "Serve transactions whose keys have several owners. Only each owner's part is atomic, and EXEC returns \
+                 an error for each command of a failed part. MGET, MSET, DEL, EXISTS, TOUCH and UNLINK are divided; \
+                 any other command needs one owner. PUBLISH belongs to the part of the last key before it, and \
+                 messages of different parts arrive in any order. With the log, BLPOP, BRPOP, BZPOPMIN and BZPOPMAX \
+                 may also span owners: the node polls all but the first ten times a second.",
                 |config, value| config.split_transactions = value.flag();
         },
     ),
