@@ -429,7 +429,8 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
         "The fast path in the kernel",
         rows! {
             "kernel" Map(KERNEL), Absent(""),
-                "Requests that the kernel answers without the daemon. It may be left out: the daemon then answers everything.";
+                "The fast path serves simple requests in the kernel, without the daemon. If a self-test fails or \
+                 requests stall, the node turns it off and retries later. See docs/fast-path.md.";
         },
     ),
     (
@@ -452,7 +453,8 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
 /// The options inside `hot_keys:`.
 pub const HOT_KEYS: &[OptionRow] = rows! {
     "mode" Choice(HotKeysMode::NAMES), Is("off"),
-        "auto: before a Redis that reports changed keys (6.0). off: the datastore answers everything.",
+        "auto: the cache is on if the datastore has CLIENT TRACKING (Redis 6, not memcached) and read_repairs_enabled \
+         is false. off: the datastore serves every read.",
         |config, value| config.hot_keys.mode = choose(value.text(), HotKeysMode::parse, HotKeysMode::NAMES)?;
     "memory" Bytes(65_536, 1 << 40), Is("16mb"),
         "For the keys and values of all workers together.",
@@ -461,14 +463,17 @@ pub const HOT_KEYS: &[OptionRow] = rows! {
         "Longer values are not kept.",
         |config, value| config.hot_keys.value_max = value.number();
     "lease" Millis(10, 60_000), Is("500ms"),
-        "The node reads a cached value again after this time. That limits how stale it is after a direct write to the datastore.",
+        "The node reads a cached value again after this time. That limits how stale it is after a direct write to the \
+         datastore. These reads also keep Redis from evicting the key as unused.",
         |config, value| config.hot_keys.lease = value.millis();
 };
 
 /// The options inside `kernel:`.
 pub const KERNEL: &[OptionRow] = rows! {
     "mode" Choice(KernelMode::NAMES), Is("auto"),
-        "auto: the kernel answers what the probe proves, unless kernel.panic_on_warn is set. off: the daemon answers everything. required: do not start without.",
+        "auto: the fast path is on where the host supports it, unless the next kernel warning would cause a panic (the \
+         sysctls kernel.panic_on_warn and kernel.warn_limit). off: the daemon serves everything. required: the node \
+         does not start without the fast path, and only logs the risk of a panic.",
         |config, value| config.kernel.mode = choose(value.text(), KernelMode::parse, KernelMode::NAMES)?;
     "interface" Words, Absent("[eth0]"),
         "The network interfaces at which the guard (XDP) filters packets to the node's ports, whatever kernel.mode is. \
@@ -486,16 +491,22 @@ pub const KERNEL: &[OptionRow] = rows! {
         "New connections a second from one address, to listen and to stats_listen. Members may open more. 0: no limit.",
         |config, value| config.kernel.guard_syn_rate = value.number();
     "flows_max" Count(0, 65_536), Is("1024"),
-        "Clients that the kernel may answer at one time. Each takes one more descriptor, and connection of the datastore.",
+        "How many clients the kernel may serve at one time. Each takes one more file descriptor and datastore \
+         connection. The fast path uses at most 25 % of the node's descriptors and 50 % of the datastore's \
+         connections.",
         |config, value| config.kernel.flows_max = value.number();
     "busy_clients_max" Count(0, MAX), Is("8"),
         "With more clients than this that wait for an answer at the same time, the daemon answers all, except those on the local route.",
         |config, value| config.kernel.busy_clients_max = value.number();
     "shortcut" Flag, Is("false"),
-        "Shared connections to the datastore go past TCP, from socket to socket.",
+        "The daemon's shared connections to a local datastore bypass TCP. That speeds up some loads, but slows down \
+         large writes.",
         |config, value| config.kernel.shortcut = value.flag();
     "local_clients" Choice(LocalClients::NAMES), Is("off"),
-        "auto: clients on this machine reach the datastore and the node without TCP. This changes their sockets: see docs/local-route.md. ignore_fionread: also on kernels that break FIONREAD for them.",
+        "auto: clients on this host bypass TCP, which changes their sockets: see docs/local-route.md. On Linux 5.10 \
+         and 6.1 only requests bypass TCP, and on 7.3 replies do too, if the self-test passes. On 6.18.44 the route \
+         stays off, because a client that polls FIONREAD (Java's available()) would hang. ignore_fionread forces the \
+         route on, and works with redis-py, ioredis, Java NIO and redis-benchmark.",
         |config, value| config.kernel.local_clients = choose(value.text(), LocalClients::parse, LocalClients::NAMES)?;
     "cgroup" Path, Absent("/sys/fs/cgroup"),
         "A cgroup (version 2) that holds the datastore; for local_clients also the node and the clients. No socket outside it is changed. Found from the mount table when not given.",
