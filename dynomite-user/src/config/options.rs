@@ -155,7 +155,8 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "datastore_tls" Map(DATASTORE_TLS), Absent(""),
                 "Connections to the datastore use TLS. The fast path in the kernel is off then.";
             "allow_dangerous_commands" Flag, Is("false"), live allow_dangerous_commands,
-                "Any client may send REPLICAOF, which makes the datastore drop its data. false: see docs/repair.md.",
+                "Any client may send REPLICAOF, which empties the datastore. Otherwise the node accepts it only from a \
+                 loopback address, in the states STANDBY and WRITES_ONLY.",
                 |config, value| config.allow_dangerous_commands = value.flag();
             "datastore_connections" Count(1, 255), Is("1"),
                 "Connections to the datastore, shared by all clients, of each worker.",
@@ -189,16 +190,20 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                  stopping node then passes its hints to a peer, and a killed node loses them.",
                 |config, value| config.hints_directory = Some(directory(value.text())?);
             "hints_bytes_max" Bytes(0, 1 << 40), Is("67108864"),
-                "Memory for these hints. Beyond it replicas are compared with each other instead. 0: no hints.",
+                "The memory for hints, which name the keys whose writes a replica has missed. Beyond it, that replica \
+                 is rebuilt. 0: no hints.",
                 |config, value| config.hints_bytes_max = value.number();
             "hints_age_max" Millis(1, MAX), Is("10800000"),
-                "A replica that is down for longer is compared with another one when it is back.",
+                "A replica that is down for longer is rebuilt from another one when it returns.",
                 |config, value| config.hints_age_max = value.millis();
             "heal_keys_per_second" Count(1, 10_000_000), Is("25000"),
-                "How many keys the node copies in a second when its datastore has missed writes.",
+                "How many keys the node copies in a second when its datastore has missed writes. A higher rate \
+                 finishes sooner, but slows clients more.",
                 |config, value| config.heal_keys_per_second = value.number();
             "compare_percent" Count(0, 100), Is("2"),
-                "Every ten minutes the node compares its keys with another replica. How much of the datastores' time that may take. 0: never.",
+                "The share of the datastores' time for the comparison of replicas that runs every ten minutes. \
+                 `dynomite admin repair` takes a quarter. Only key names and digests cross the network. 0: no periodic \
+                 comparison.",
                 |config, value| config.compare_percent = value.number();
             "timeout" Millis(1, MAX), Is("5000"), live timeout,
                 "How long the datastore may take to answer one request; peers get as long, and the way there and back.",
@@ -291,7 +296,10 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "How many replicas must answer a write. All replicas get it, whatever the level.",
                 |config, value| config.write_consistency = level("write_consistency", value.text())?;
             "read_repairs_enabled" Flag, Is("false"), live read_repairs_enabled,
-                "Repair replicas that a read found out of date. Needs both levels above dc_one, and Redis.",
+                "The node stores a timestamp with each write. GET, HGET, SISMEMBER and ZSCORE read all racks, return \
+                 the newest value, and repair the other replicas. KEYS and SCAN show the keys that hold timestamps, \
+                 such as ._add-set. This option needs Redis and both levels above dc_one, and is unsafe for locks: see \
+                 docs/plain.md.",
                 |config, value| config.read_repairs_enabled = value.flag();
             "read_failover" Choice(ReadFailover::NAMES), Is("racks"), live read_failover,
                 "Which other replicas are asked for a dc_one read when the owner in this rack is down.",
