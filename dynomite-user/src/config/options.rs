@@ -514,7 +514,8 @@ pub const KERNEL: &[OptionRow] = rows! {
         "auto: clients on this host bypass TCP, which changes their sockets: see docs/local-route.md. On Linux 5.10 \
          and 6.1 only requests bypass TCP, and on 7.3 replies do too, if the self-test passes. On 6.18.44 the route \
          stays off, because a client that polls FIONREAD (Java's available()) would hang. ignore_fionread forces the \
-         route on, and works with redis-py, ioredis, Java NIO and redis-benchmark.",
+         route on, and works with redis-py, ioredis, Java NIO and redis-benchmark. The node tracks at most 16384 local \
+         connections.",
         |config, value| config.kernel.local_clients = choose(value.text(), LocalClients::parse, LocalClients::NAMES)?;
     "cgroup" Path, Absent("/sys/fs/cgroup"),
         "A cgroup (version 2) that holds the datastore; for local_clients also the node and the clients. No socket outside it is changed. Found from the mount table when not given.",
