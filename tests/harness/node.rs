@@ -280,16 +280,12 @@ impl Node {
         pid.ok_or(answer)
     }
 
-    /// Returns the processes that run with this node's configuration.
+    /// Returns the processes that run in this node's directory. A command line would not do: it is empty during `execve`.
     pub fn processes(&self) -> Vec<i32> {
-        let own = self.directory.path().to_string_lossy().into_owned();
+        let own = self.directory.path().canonicalize().expect("the directory exists");
         let pids = std::fs::read_dir("/proc").into_iter().flatten().flatten();
         let pids = pids.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-        let is_own = |pid: &i32| {
-            let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            String::from_utf8_lossy(&line).contains(&own)
-        };
-        pids.filter(is_own).collect()
+        pids.filter(|pid| std::fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|cwd| cwd == own)).collect()
     }
 
     /// Returns false after `kill` and `stop`.

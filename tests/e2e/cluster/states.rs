@@ -168,6 +168,8 @@ fn a_quorum_does_not_wait_for_a_node_that_stores_writes_or_stands_by() {
         let start = Instant::now();
         set_state("standby", "STANDBY");
         assert_eq!((client.ask("SET a 1"), client.ask("GET a").text()), (Value::ok(), "1".to_owned()));
+        // The quorum has replied while the write may still be on its way to the third replica.
+        until("the write is refused", || cluster.members[0].node.get("/v1/peers").contains("\"hints_pending\":1"));
         set_state("writes_only", "WRITES_ONLY");
         assert_eq!((client.ask("SET b 2"), client.ask("GET b").text()), (Value::ok(), "2".to_owned()));
         // Its own clients do not wait for its own datastore either.
