@@ -125,6 +125,12 @@ impl Datastore {
         self.restart();
     }
 
+    /// Restarts it with further options, without data.
+    pub fn restart_with(&mut self, options: &[&str]) {
+        self.options.extend(options.iter().map(ToString::to_string));
+        self.restart();
+    }
+
     /// Restarts it at the same address, without data.
     pub fn restart(&mut self) {
         self.kill();

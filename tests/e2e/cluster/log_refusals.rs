@@ -1,9 +1,12 @@
 //! Effects that a replica's datastore does not take as they are.
 
+use std::path::Path;
+
 use dynomite_tests::{Cluster, Shape, Value, until};
 
 use super::log_choice::start;
 use super::log_convergence::{two_datacenters, write_in_turns};
+use super::log_rings::at_quorum;
 
 fn configure(cluster: &Cluster, at: usize, line: &str) {
     assert_eq!(cluster.datastores()[at].ask(line), Value::ok());
@@ -50,22 +53,51 @@ fn a_long_entry_of_a_stream_waits_for_memory() {
     until("the entry is applied", || cluster.datastores()[1].ask("XLEN x") == Value::Integer(1));
 }
 
-#[test]
-fn a_leader_does_not_answer_for_a_key_whose_effect_its_datastore_has_refused() {
-    let directory = tempfile::tempdir().unwrap();
-    let shape = Shape::log(1, 3, 1).line(&format!("hints_directory: {}", directory.path().display()));
-    let Some(mut cluster) = start(shape.line("read_consistency: dc_quorum").line("write_consistency: dc_quorum"))
-    else {
-        return;
-    };
+/// Returns three racks whose killed leader has executed a SADD, that leader, and the followers, which `hinder` has changed before.
+fn after_a_lost_leader(directory: &Path, hinder: impl Fn(&mut Cluster, usize)) -> Option<(Cluster, usize, [usize; 2])> {
+    let mut cluster = start(at_quorum(Shape::log(1, 3, 1).line(&format!("hints_directory: {}", directory.display()))))?;
     let leader = cluster.until_led();
     let followers = [1, 2].map(|step| (leader + step) % 3);
-    followers.iter().for_each(|at| configure(&cluster, *at, "ACL SETUSER default -sadd"));
+    for at in followers {
+        hinder(&mut cluster, at);
+        assert_eq!(cluster.client(leader).ask("SET other 0"), Value::ok());
+        cluster.until_equal();
+        assert_eq!(cluster.until_led(), leader);
+    }
     // The followers log the write, and apply it only when no copy can be had.
     followers.iter().for_each(|at| cluster.members[*at].datastore.as_ref().unwrap().pause());
     assert_eq!(cluster.client(leader).ask("SADD s a"), Value::Integer(1));
     cluster.members[leader].node.kill();
     followers.iter().for_each(|at| cluster.members[*at].datastore.as_ref().unwrap().resume());
+    Some((cluster, leader, followers))
+}
+
+#[test]
+fn a_denied_effect_waits_for_its_permission_and_outlives_its_origin() {
+    let directory = tempfile::tempdir().unwrap();
+    let deny = |cluster: &mut Cluster, at| configure(cluster, at, "ACL SETUSER default -sadd");
+    let Some((mut cluster, leader, followers)) = after_a_lost_leader(directory.path(), deny) else { return };
+    for at in followers {
+        until("the node names the reason", || cluster.members[at].node.get("/info").contains("writes: NOPERM"));
+    }
+    let origin = &mut cluster.members[leader];
+    origin.datastore.as_mut().unwrap().restart();
+    origin.node.settings.lines.retain(|line| !line.starts_with("hints_directory"));
+    origin.node.launch();
+    assert!(cluster.client(followers[0]).ask("SCARD s").is_error());
+    followers.iter().for_each(|at| configure(&cluster, *at, "ACL SETUSER default +sadd"));
+    until("every replica has the write", || {
+        cluster.datastores().iter_mut().all(|datastore| datastore.ask("SCARD s") == Value::Integer(1))
+    });
+}
+
+#[test]
+fn a_leader_does_not_answer_for_a_key_whose_effect_its_datastore_does_not_know() {
+    let directory = tempfile::tempdir().unwrap();
+    let disable = |cluster: &mut Cluster, at: usize| {
+        cluster.members[at].datastore.as_mut().unwrap().restart_with(&["--rename-command", "SADD", ""]);
+    };
+    let Some((mut cluster, _, followers)) = after_a_lost_leader(directory.path(), disable) else { return };
     let check = |cluster: &Cluster| {
         let mut client = cluster.client(followers[0]);
         until("another node leads", || client.ask("SET other 1") == Value::ok());
@@ -78,7 +110,7 @@ fn a_leader_does_not_answer_for_a_key_whose_effect_its_datastore_has_refused() {
     check(&cluster);
     for at in followers {
         let node = &mut cluster.members[at].node;
-        until("the log names the key", || node.log().contains("\"s\": NOPERM"));
+        until("the log names the key", || node.log().contains("\"s\": ERR unknown command"));
         node.stop();
         node.restart();
     }

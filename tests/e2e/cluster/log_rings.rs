@@ -13,12 +13,12 @@ use super::log_choice::{add, gossiping, start, state, while_counting};
 
 const QUARTER: u32 = 1 << 30;
 
-fn at_quorum(shape: Shape) -> Shape {
+pub fn at_quorum(shape: Shape) -> Shape {
     shape.line("read_consistency: dc_quorum").line("write_consistency: dc_quorum")
 }
 
 /// Starts one node for each token of each rack.
-fn start_racks(shape: Shape, racks: &[&[u32]]) -> Option<Cluster> {
+pub fn start_racks(shape: Shape, racks: &[&[u32]]) -> Option<Cluster> {
     let place = |(rack, token): (usize, &u32)| Placement { host: Host::fresh(), datacenter: 0, rack, token: *token };
     let places = racks.iter().enumerate().flat_map(|(rack, tokens)| tokens.iter().map(move |token| (rack, token)));
     Cluster::start_at(shape, places.map(place).collect(), None).inspect(|cluster| _ = cluster.until_led())

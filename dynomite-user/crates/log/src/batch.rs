@@ -2,6 +2,9 @@
 //!
 //! A refused command aborts the whole transaction. The batch is then sent again without it, and the refusal becomes its reply. A
 //! datastore that is out of memory refuses every transaction, so it gets the batch in a script that may exceed the limit.
+//!
+//! A write of another replica is left out only if the datastore does not know its command. Otherwise the whole batch waits,
+//! because the log may have the last copy of that write.
 
 mod script;
 mod sets;
@@ -11,11 +14,12 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use dynomite_protocol::resp::arguments::Arguments;
+use dynomite_protocol::resp::commands::find;
 use dynomite_protocol::resp::head::{ValueHead, number};
 use dynomite_protocol::resp::scan::ReplyScanner;
 use dynomite_protocol::resp::state::{EXEC, MULTI};
 use dynomite_protocol::resp::{encode, transaction};
-use dynomite_protocol::{Database, Databases, Refusal, Request, Scanned};
+use dynomite_protocol::{Database, Databases, Flags, Refusal, Request, Scanned};
 
 use crate::context::Names;
 use sets::Sets;
@@ -56,6 +60,8 @@ pub struct Batch {
     selected: Database,
     /// The changes of the database, by the command that they precede. They are sent, but are not counted and have no reply.
     selections: BTreeMap<usize, Vec<u8>>,
+    /// The commands before this one apply the writes of other replicas.
+    effects_end: usize,
     /// The commands of each client's request. They are executed together or not at all.
     requests: Vec<Range<usize>>,
     /// The first command of the marker. Without the marker nothing is executed.
@@ -75,11 +81,17 @@ pub enum Progress<'a> {
     Incomplete,
     /// The datastore has executed nothing. `send` has another form of the batch.
     Again,
-    /// The datastore has executed nothing, and would refuse any batch with this error.
+    /// The datastore has executed nothing, and the batch must wait until this error ends.
     Refused(String),
     /// One reply for each command.
     Executed(Cow<'a, [u8]>),
     Broken,
+}
+
+impl Progress<'_> {
+    fn refused(error: &[u8]) -> Self {
+        Progress::Refused(String::from_utf8_lossy(error[1..].trim_ascii_end()).into_owned())
+    }
 }
 
 const QUEUED: &[u8] = b"+QUEUED\r\n";
@@ -158,6 +170,11 @@ impl Batch {
         self.push_words([script::REMOVED_HEAD, words].as_flattened());
     }
 
+    /// The commands so far apply the writes of other replicas.
+    pub fn end_effects(&mut self) {
+        self.effects_end = self.count;
+    }
+
     /// The commands from this one on are one request of a client.
     pub fn end_request(&mut self, first: usize) {
         self.requests.push(first..self.count);
@@ -178,6 +195,13 @@ impl Batch {
 
     fn unrefused(&self) -> impl Iterator<Item = (usize, &[u8])> {
         Frames(&self.commands).enumerate().filter(|(at, _)| !self.refusals.contains_key(at))
+    }
+
+    /// Returns the commands for the writes of other replicas. A published message is no write.
+    fn effects(&self) -> impl Iterator<Item = (usize, &[u8])> {
+        let is_message =
+            |command: &[u8]| Arguments::of(command).next().and_then(find).is_some_and(|row| row.has(Flags::PUBLISHES));
+        self.unrefused().take_while(|(at, _)| *at < self.effects_end).filter(move |(_, command)| !is_message(command))
     }
 
     /// Returns what the datastore gets. A change of the database has no position.
@@ -265,20 +289,22 @@ impl Batch {
         // A refused change of the database stops the batch, as a refused marker does.
         let sent: Vec<usize> = self.sent().map(|(at, _)| at.unwrap_or(self.marker)).collect();
         let errors: Vec<_> = self.errors.drain(..).map(|(at, error)| (sent[at], error)).collect();
+        let is_denial = |error: &[u8]| Refusal::of(error) == Some(Refusal::NotAuthenticated);
+        let denials: BTreeMap<_, _> = errors.iter().filter(|(_, error)| is_denial(error)).cloned().collect();
+        if let Some(error) = self.effects().find_map(|(at, _)| denials.get(&at)) {
+            return Progress::refused(error);
+        }
         // The datastore's state may change while it queues a batch, so that it refuses only a part for a reason that concerns all.
-        let is_of_state = |error: &[u8]| Refusal::of(error).is_some_and(|why| why != Refusal::NotAuthenticated);
+        let is_of_state = |error: &[u8]| Refusal::of(error).is_some() && !is_denial(error);
         let of_all = errors.iter().find(|(at, error)| *at >= self.marker || is_of_state(error));
         let Some(error) = of_all.map(|(_, error)| &error[..]).or(errors.is_empty().then_some(result)) else {
             errors.iter().for_each(|(at, error)| self.refuse(*at, error));
             return Progress::Again;
         };
         let is_of_client = |at: usize| self.requests.iter().any(|request| request.contains(&at));
-        // An effect that no script can execute waits for memory, because no other replica may be left to copy its key from.
-        let must_wait = || self.unrefused().any(|(at, command)| script::is_too_long(command) && !is_of_client(at));
-        let out_of_memory =
-            error.windows(4).position(|word| word == b"OOM ").filter(|_| !self.is_scripted && !must_wait());
-        let Some(at) = out_of_memory else {
-            return Progress::Refused(String::from_utf8_lossy(error[1..].trim_ascii_end()).into_owned());
+        let suits_script = || !self.is_scripted && !self.effects().any(|(_, command)| script::is_too_long(command));
+        let Some(at) = error.windows(4).position(|word| word == b"OOM ").filter(|_| suits_script()) else {
+            return Progress::refused(error);
         };
         self.is_scripted = true;
         let growing = self.unrefused().filter(|(at, command)| script::may_grow(command) && is_of_client(*at));
@@ -303,6 +329,7 @@ mod tests {
     fn after_refusal(error: &str) -> Result<String, String> {
         let (mut batch, mut out) = (Batch::default(), Vec::new());
         ["first", "second"].iter().for_each(|key| batch.push_words(&[b"INCR", key.as_bytes()]));
+        batch.end_effects();
         batch.begin_marker();
         batch.push_words(&[b"SET", b"marker", b"1"]);
         batch.send(&mut Vec::new());
@@ -361,13 +388,15 @@ mod tests {
     }
 
     #[test]
-    fn no_effect_is_left_out_for_a_state_that_has_passed() {
-        for error in ["MISCONF Errors writing to the AOF file", "BUSY script", "LOADING", "READONLY"] {
+    fn only_an_effect_with_an_unknown_command_is_left_out() {
+        for error in ["MISCONF Errors writing to the AOF file", "BUSY script", "LOADING", "READONLY", "NOPERM key"] {
             assert_eq!(after_refusal(error), Err(error.to_owned()));
         }
         assert!(
             after_refusal("OOM command not allowed").is_ok_and(|sent| sent.contains("EVAL") && sent.contains("first"))
         );
-        assert!(after_refusal("NOPERM key").is_ok_and(|sent| !sent.contains("first") && sent.contains("second")));
+        assert!(
+            after_refusal("ERR unknown command").is_ok_and(|sent| !sent.contains("first") && sent.contains("second"))
+        );
     }
 }

@@ -403,9 +403,8 @@ impl Replica {
 
 /// Returns true for an error that does not depend on the key's value.
 fn is_refusal(error: &[u8]) -> bool {
-    Refusal::of(error).is_some()
-        || error.starts_with(b"-ERR unknown command")
-        || error.starts_with(b"-ERR the command cannot")
+    let starts = ["-ERR unknown command", "-ERR the command cannot", "-ERR The user executing", "-ERR ACL failure"];
+    Refusal::of(error).is_some() || starts.iter().any(|start| error.starts_with(start.as_bytes()))
 }
 
 /// Returns true if this replica applies an effect. An entry of a larger shard has effects for each of its parts.

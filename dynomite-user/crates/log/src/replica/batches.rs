@@ -142,6 +142,7 @@ impl Replica {
             self.plan_entries(&mut flight, cx);
             self.plan_copies(&mut flight, cx);
             flight.push_insertions();
+            flight.batch.end_effects();
         }
         self.plan_readings(&mut flight, cx);
         self.plan_search(&mut flight, jobs, cx);
@@ -382,7 +383,7 @@ impl Replica {
         /// Longer replies are not repeated in a decision.
         const REPLIES_BYTES_MAX: usize = 16 << 10;
         cx.counts.entries_made += 1;
-        if self.doubts.wanted() > 0 {
+        if self.wants_keys() {
             Effects::of(&effects).for_each(|effect| self.note_replacement(&effect, cx));
         }
         let (micros, shard, mut seen) = (cx.next_stamp(), cx.tokens.id(), flight.applied.clone());

@@ -290,7 +290,7 @@ impl Replica {
     /// A replica that had no better value may have got one since.
     pub(super) fn forget_answers(&mut self, cx: &Context) {
         let expects_answer = self.copying.asked.is_some() && !self.copying.has_timed_out;
-        if self.doubts.wanted() > 0 && self.copying.forgets_at <= cx.now && !expects_answer {
+        if self.wants_keys() && self.copying.forgets_at <= cx.now && !expects_answer {
             self.copying.forgets_at = cx.now + ANSWER_TIMEOUT;
             self.doubts.forget_answers();
         }

@@ -49,7 +49,7 @@ impl Replica {
     pub(super) fn lacks_keys_of(&self, call: &Call, cx: &Context) -> bool {
         let lacks = |key: &[u8]| self.awaits_copy(&call.database().name(key), cx);
         let mut lacks_any = false;
-        if self.doubts.wanted() > 0 {
+        if self.wants_keys() {
             each_request(&call.frames, |request| {
                 lacks_any |= request.keys().any(lacks) || self.lacks_sorted_keys(request, call.database(), cx);
             });
@@ -68,7 +68,7 @@ impl Replica {
 
     /// Returns the keys that a script must not use. A key that may only have been evicted is not among them.
     fn lacking_keys<'a>(&'a self, cx: &'a Context) -> impl Iterator<Item = (&'a Bytes, &'a Doubt)> {
-        let doubts = self.doubts.iter().take_while(|_| self.doubts.wanted() > 0);
+        let doubts = self.doubts.iter().take_while(|_| self.wants_keys());
         doubts.filter(|(key, doubt)| {
             doubt.is_recorded && (self.doubts.refused().contains(*key) || self.awaits_copy(key, cx))
         })
