@@ -24,6 +24,7 @@ mod log_convergence;
 mod log_refusals;
 mod log_removals;
 mod log_rings;
+mod log_scans;
 mod log_stream_ids;
 mod mixed_versions;
 mod one_rack;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dynomite_protocol::Database;
-use dynomite_ring::TokenSet;
+use dynomite_ring::{PeerId, TokenSet};
 use serde::{Deserialize, Serialize};
 
 pub use crate::effect::forms::needs_leader;
@@ -55,6 +55,9 @@ pub struct Call {
     pub scripts: Vec<Arc<[u8]>>,
     /// `frames` is one blocking command.
     pub wait: Option<Wait>,
+    /// The call goes through this peer in each shard, and succeeds when that peer's datastore has all that the leader had.
+    #[serde(skip)]
+    pub barrier: Option<PeerId>,
     /// The time limit in milliseconds, unless the call waits.
     pub timeout: u32,
 }

@@ -22,6 +22,7 @@ pub struct Ring {
     /// The nodes with the tokens that they own, in the same order at every node.
     nodes: Vec<(Member, TokenSet)>,
     positions: BTreeMap<NodeId, usize>,
+    ids: BTreeMap<PeerId, NodeId>,
     datacenter: u32,
     datacenters: u32,
     rack: Vec<NodeId>,
@@ -50,6 +51,7 @@ impl Ring {
         let members = || nodes.iter().map(|(member, _)| member);
         Ring {
             positions: members().map(|member| member.id).zip(0..).collect(),
+            ids: topology.nodes().map(|(peer, node)| (peer, id_of(node))).collect(),
             datacenter: position(&own.datacenter),
             datacenters: members().map(|member| member.datacenter + 1).max().unwrap_or(1),
             rack: members().filter(|member| member.is_in_own_rack).map(|member| member.id).collect(),
@@ -61,6 +63,10 @@ impl Ring {
 
     pub(crate) fn has(&self, id: NodeId) -> bool {
         self.positions.contains_key(&id)
+    }
+
+    pub(crate) fn id_of(&self, peer: PeerId) -> Option<NodeId> {
+        self.ids.get(&peer).copied()
     }
 
     /// Returns the nodes of this node's rack, which includes this one.

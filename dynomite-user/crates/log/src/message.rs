@@ -226,6 +226,8 @@ pub(crate) enum Route {
     Home,
     /// The receiver executes the call when it has applied `after`. At quorum levels it must lead this term.
     Final { term: Term, after: Vector },
+    /// The receiver acts as for `Home`, and is the peer of `Call::barrier`.
+    Barrier,
 }
 
 /// Lets the receiver of a call recognise a repetition.

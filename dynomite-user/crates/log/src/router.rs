@@ -235,6 +235,7 @@ impl Router {
                 self.has_waiting = true;
                 return task.state = State::Waiting(failure);
             }
+            Choice::Refuse => return self.finish(number, Err(Failure::NoReplica), after, cx),
             Choice::Bounce => return self.bounce(number, cx),
             Choice::Execute(term) => {
                 let (after, tag) = match (&task.route, task.sender) {
@@ -255,6 +256,7 @@ impl Router {
                 return task.state = State::Here;
             }
             Choice::Final(to, term) => (to, Route::Final { term: term.unwrap_or_default(), after }, term),
+            Choice::Home(to) if task.call.barrier.is_some() => (to, Route::Barrier, None),
             Choice::Home(to) => (to, Route::Home, None),
         };
         self.send(number, to, route, term.zip(replica.map(|replica| replica.skips)), cx);
@@ -355,14 +357,17 @@ impl Router {
             self.close(number, cx);
             return self.receipts.on_answer(node, id, &Message::Answer { id, outcome, applied });
         }
-        let replica =
-            replica.filter(|_| cx.members.is_owner(cx.id) && !matches!(task.route, Some(Route::Final { .. })));
-        match (outcome, replica) {
-            (Ok(replies), Some(_)) if matches!(before, State::Sent { .. }) && task.call.has_writes => {
+        let awaits_datastore = !matches!(task.route, Some(Route::Final { .. }))
+            && match task.call.barrier {
+                Some(_) => !is_from_home,
+                None => task.call.has_writes && replica.is_some() && cx.members.is_owner(cx.id),
+            };
+        match outcome {
+            Ok(replies) if matches!(before, State::Sent { .. }) && awaits_datastore => {
                 (task.state, task.deadline) = (State::Applying(replies, applied), cx.now + APPLY_TIME);
                 self.applying.push(number);
             }
-            (outcome, _) => self.finish(number, outcome, applied, cx),
+            outcome => self.finish(number, outcome, applied, cx),
         }
     }
 
@@ -377,9 +382,9 @@ impl Router {
     /// Answers every call with an error.
     pub fn fail_all(&mut self, cx: &mut Context) {
         for number in self.numbers(|_| true) {
-            let outcome = match &mut self.tasks.get_mut(&number).map(|task| &mut task.state) {
-                Some(State::Applying(replies, _)) => Ok(std::mem::take(replies)),
-                Some(State::Waiting(failure)) => Err(*failure),
+            let outcome = match self.tasks.get_mut(&number).map(|task| (&mut task.state, task.call.barrier)) {
+                Some((State::Applying(replies, _), None)) => Ok(std::mem::take(replies)),
+                Some((State::Waiting(failure), _)) => Err(*failure),
                 _ => Err(Failure::Unconfirmed),
             };
             self.finish(number, outcome, Vector::default(), cx);
@@ -452,16 +457,19 @@ impl Router {
         }
         let mut replica = replica.filter(|_| cx.members.is_replica(cx.id));
         for number in std::mem::take(&mut self.applying) {
-            let Some(Task { state: State::Applying(replies, wanted), deadline, .. }) = self.tasks.get_mut(&number)
+            let Some(Task { state: State::Applying(replies, wanted), deadline, call, .. }) =
+                self.tasks.get_mut(&number)
             else {
                 continue;
             };
+            let is_current = |replica: &Replica| replica.applied.includes(wanted) && replica.is_readable(cx.now);
+            let fails = call.barrier.is_some() && !replica.as_deref().is_some_and(is_current);
             let lacking = replica.as_deref_mut().filter(|replica| !replica.applied.includes(wanted));
             // A datastore that is not read needs no waiting.
             if lacking.as_ref().is_none_or(|replica| !replica.is_readable(cx.now)) || *deadline <= cx.now {
                 lacking.into_iter().for_each(|replica| replica.catch_up_with(wanted, cx.now));
                 let (replies, wanted) = (std::mem::take(replies), std::mem::take(wanted));
-                self.finish(number, Ok(replies), wanted, cx);
+                self.finish(number, if fails { Err(Failure::NoReplica) } else { Ok(replies) }, wanted, cx);
             } else {
                 self.applying.push(number);
             }

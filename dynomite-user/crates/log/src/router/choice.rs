@@ -5,7 +5,6 @@ use std::time::Duration;
 use crate::call::{Call, Failure, Level};
 use crate::context::Context;
 use crate::entry::Term;
-use crate::members::Member;
 use crate::message::{Fitness, Route};
 use crate::peers::HEARD_FOR;
 use crate::position::NodeId;
@@ -24,6 +23,8 @@ pub enum Choice {
     Home(NodeId),
     /// The call waits, and fails in this way at its deadline.
     Wait(Failure),
+    /// The replica that a barrier names cannot serve, and another one can.
+    Refuse,
     /// The sender must choose again.
     Bounce,
 }
@@ -44,12 +45,20 @@ pub fn choose(call: &Call, route: Option<&Route>, replica: Option<&Replica>, cx:
     }
     let fitness = |id| if id == cx.id { own } else { cx.peers.fitness(id, cx.now) };
     let replicas = cx.members.near();
-    if own != Fitness::Fit && route.is_none() {
+    let is_new = replica.is_none() && cx.now.since(cx.asks_since) < HEARD_FOR;
+    // A node without a replica hears of the others only after its first question.
+    let may_answer = |id| is_new && cx.peers.is_linked(id) && !cx.peers.has_reported_since(id, cx.asks_since);
+    if let (Some(peer), None) = (call.barrier, route) {
+        let is_able = |id| fitness(id) != Fitness::Unable;
+        match cx.ring.id_of(peer) {
+            Some(id) if is_able(id) && id == cx.id => {}
+            Some(id) if is_able(id) => return Choice::Home(id),
+            id if !id.is_some_and(may_answer) && replicas.clone().any(|one| is_able(one.id)) => return Choice::Refuse,
+            _ => return Choice::Wait(Failure::NoReplica),
+        }
+    } else if own != Fitness::Fit && route.is_none() {
         // The client reads the replica of its own rack, so that one gets the time to answer a first question.
-        let is_awaited = |one: &Member| {
-            one.is_in_own_rack && cx.peers.is_linked(one.id) && !cx.peers.has_reported_since(one.id, cx.asks_since)
-        };
-        if replica.is_none() && cx.now.since(cx.asks_since) < HEARD_FOR && replicas.clone().any(is_awaited) {
+        if replicas.clone().any(|one| one.is_in_own_rack && may_answer(one.id)) {
             return Choice::Wait(Failure::NoReplica);
         }
         // Among equals the own rack comes first, then the order of the racks.

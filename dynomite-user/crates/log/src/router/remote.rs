@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use dynomite_ring::PeerId;
+
 use super::receipts::Arrival;
 use super::{NOTHING, Router, Sender, State, Task, UNBLOCKED, digests};
 use crate::call::{Call, Failure};
@@ -41,7 +43,7 @@ impl Router {
             .filter(|digest| cx.recorder.find(digest).is_some() && self.scripts_sent.insert((to, *digest)));
         call.scripts = unsent.filter_map(|digest| Some(cx.recorder.find(&digest)?.0.clone())).collect();
         self.calls_sent += 1;
-        let (id, is_home) = (cx.process + self.calls_sent, route == Route::Home);
+        let (id, is_home) = (cx.process + self.calls_sent, matches!(route, Route::Home | Route::Barrier));
         task.state = State::Sent { to, process: cx.peers.process(to), id, is_home, decided };
         task.unlinked_at = None;
         // A call that waits at another node has no deadline, and would keep all later answers there.
@@ -101,7 +103,8 @@ impl Router {
     }
 
     fn on_call(&mut self, from: NodeId, message: Message, replica: Option<&Replica>, cx: &mut Context) {
-        let Message::Call { id, call, route, receipt } = message else { return };
+        let Message::Call { id, mut call, route, receipt } = message else { return };
+        call.barrier = (route == Route::Barrier).then_some(PeerId::SELF);
         let arrival = match receipt {
             Some(receipt) if receipt.is_repetition && receipt.receiver != cx.process => return,
             // The first message may reach another process than its sender has expected. It is not repeated there.

@@ -36,7 +36,7 @@ pub fn scatter(call: Call, shards: usize, position: impl Fn(&[u8]) -> usize) -> 
         return (vec![(0, call)], None);
     }
     let mut used: Vec<usize> = call.guards.iter().map(|guard| position(guard.key())).collect();
-    let (mut is_atomic, mut has_no_place) = (call.wait.is_some(), false);
+    let (mut is_atomic, mut has_no_place) = (call.wait.is_some(), call.barrier.is_some());
     each_request(&call.frames, |request| {
         used.extend(request.keys().map(&position));
         is_atomic |= matches!(request.command.routing, Routing::Stateful(_));
@@ -59,7 +59,7 @@ pub fn scatter(call: Call, shards: usize, position: impl Fn(&[u8]) -> usize) -> 
     };
     each_request(&call.frames, |request| {
         let first = request.key.map_or(0, &position);
-        replies.push(if is_for_all(request) {
+        replies.push(if is_for_all(request) || call.barrier.is_some() {
             Reply::All((0..shards).map(|shard| add(shard, request.frame)).collect())
         } else if request.keys().all(|key| position(key) == first) && !is_keyless_write(request) {
             Reply::One(add(first, request.frame))

@@ -68,7 +68,7 @@ impl Coordinator {
             Routing::Stateful(_) => unreachable!("on_stateful takes or answers every such command"),
             Routing::Local => Route::Datastore,
             _ if self.topology.is_alone() => Route::Datastore,
-            Routing::EveryOwner if self.shows_own_keys(request) => Route::Datastore,
+            Routing::EveryOwner if self.shows_own_keys(request) && !self.reads_by_leader(state) => Route::Datastore,
             Routing::EveryOwner if request.command.kind == Kind::Read => Route::OwnerScan,
             Routing::EveryOwner => Route::Flush,
             Routing::EveryNode => Route::EveryNode,

@@ -12,7 +12,7 @@ use dynomite_protocol::resp::encode::{self, Version};
 use dynomite_protocol::resp::state::Transaction;
 use dynomite_protocol::resp::transaction;
 use dynomite_protocol::{Across, Database, Flags, Keys, Kind, Merge, Request, Routing, ScriptUse, Stateful, split};
-use dynomite_ring::{ConsistencyLevel, Shards, Token, TokenSet};
+use dynomite_ring::{ConsistencyLevel, PeerId, Shards, Token, TokenSet};
 use dynomite_state::{DatastoreFault, Phase};
 
 use crate::coordinator::classify::{Route, unsplittable};
@@ -473,6 +473,27 @@ impl Coordinator {
         (new.call.has_writes, new.call.needs_leader, new.call.database) = (true, true, database.number());
         new.tickets.push(self.open_logged(ReplyTo::Nobody, ReplyTransform::AsIs, Work::Logged, now));
         self.lanes.run_for((u64::MAX, tokens.id()), |_| false, || new);
+    }
+
+    /// Replies with PONG when the datastore of `owner` has every write that a quorum has acknowledged so far.
+    pub(in crate::coordinator) fn log_barrier(
+        &mut self,
+        client: ClientId,
+        owner: PeerId,
+        reply_to: ReplyTo,
+        now: Moment,
+    ) {
+        let tokens = self.topology.owned_tokens(true).remove(&owner).unwrap_or_else(|| self.tokens_of_shard(None));
+        let mut run = new_run(client, &tokens, Level::Quorum, self.datastore_timeout(), now);
+        (run.call.barrier, run.is_closed) = (Some(owner), true);
+        encode::command(&[b"PING"], &mut run.frames);
+        // The id is that of no session. A call of the client's own would let its next writes overtake the read.
+        let id = u64::MAX - 1 - u64::from(client.0);
+        self.submit(Prepared { id, run }, (reply_to, Work::Logged, ReplyTransform::AsIs), now);
+    }
+
+    pub(crate) fn reads_by_leader(&self, state: &ClientState) -> bool {
+        self.has_log() && state.read_level != ConsistencyLevel::DcOne
     }
 
     pub(crate) fn write_level_for_log(&self, client: ClientId) -> Level {

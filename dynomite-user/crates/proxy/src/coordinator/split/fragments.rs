@@ -10,6 +10,7 @@ use dynomite_ring::ConsistencyLevel;
 use smallvec::SmallVec;
 
 use crate::coordinator::Coordinator;
+use crate::coordinator::clients::peer_requests::PONG;
 use crate::coordinator::clients::{client_mut, transform_of};
 use crate::coordinator::dispatch::RequestContext;
 use crate::coordinator::effects::{ClientId, Effects};
@@ -167,6 +168,8 @@ impl Coordinator {
             Join::Led(_) => return self.on_led_part(parent, number, reply, now, effects),
             Join::Guarded(_) => return self.on_guarded_step(parent, reply, now, effects),
             Join::Slot(_) => return self.on_slot_part(parent, reply, now, effects),
+            // Only a barrier has this reply.
+            Join::OwnerScan(_) if reply.frame == PONG => return self.ask_share(parent, number, now, effects),
             Join::Merge(_) | Join::Nodes(_) | Join::Parts(_) | Join::OwnerScan(_) => {}
         }
         let first = if let Join::OwnerScan(scan) = &fragments.join { scan.first } else { 0 };

@@ -6,6 +6,8 @@
 //!   order, so a SCAN starts again with the first key of the share: some keys are returned twice, none is missed.
 //! - If the tokens differ, shares of two racks do not fit together, so everything starts again in another rack. A SCAN
 //!   does this a limited number of times: it would never end between racks that each lack an owner.
+//! - With the log and a quorum level, a barrier brings each owner up to date first. A SCAN needs one at the start of each
+//!   share, because it promises only the keys that exist all the time.
 
 use std::sync::Arc;
 
@@ -21,7 +23,7 @@ use crate::coordinator::effects::{ClientId, Effects};
 use crate::coordinator::plan::route;
 use crate::coordinator::plan::suspects::Standing;
 use crate::coordinator::run::in_flight::{InFlight, Ticket};
-use crate::coordinator::run::{RequestState, Work};
+use crate::coordinator::run::{ReplyTo, RequestState, Work};
 use crate::coordinator::split::fragments::{Join, join_mut};
 
 pub(crate) struct OwnerScan {
@@ -39,12 +41,15 @@ pub(crate) struct OwnerScan {
     command: &'static Command,
     args: u32,
     lane: u32,
+    needs_barriers: bool,
 }
 
 /// How the replies are joined.
 enum ScanMerge {
     All(Merge),
     Step(Cursor),
+    /// This node answers alone, for a client of Redis Cluster.
+    Own,
 }
 
 struct Share {
@@ -89,6 +94,7 @@ impl OwnerScan {
             command: request.command,
             args: request.args,
             lane,
+            needs_barriers: false,
         };
         match cursor {
             Some(cursor) if cursor.place > 0 => {
@@ -120,6 +126,7 @@ impl OwnerScan {
     fn begin(&mut self, place: Option<RackIndex>, before: Option<Cursor>) -> Result<(), &'static str> {
         let Some(place) = place else { return Err(WANDERING) };
         let shares = match &mut self.yields {
+            ScanMerge::Own => 0..1,
             ScanMerge::All(_) => 0..self.owners(place).len(),
             ScanMerge::Step(cursor) => {
                 *cursor = match before {
@@ -132,6 +139,10 @@ impl OwnerScan {
         self.first += self.shares.len() as u32;
         self.shares = shares.map(|owner| Share { place, owner, failed: SmallVec::new() }).collect();
         Ok(())
+    }
+
+    fn cursor(&self) -> Option<Cursor> {
+        if let ScanMerge::Step(cursor) = self.yields { Some(cursor) } else { None }
     }
 
     fn owners(&self, place: RackIndex) -> Vec<PeerId> {
@@ -148,7 +159,7 @@ impl OwnerScan {
     /// Returns the node that is asked for a fragment.
     fn target(&self, fragment: usize) -> Option<route::Target> {
         let Share { place, owner, .. } = self.shares.get(fragment)?;
-        let peer = self.owners(*place).get(*owner).copied()?;
+        let peer = if let ScanMerge::Own = self.yields { PeerId::SELF } else { *self.owners(*place).get(*owner)? };
         Some(route::Target::vote(peer, place.datacenter))
     }
 
@@ -169,11 +180,7 @@ impl OwnerScan {
             return ScanFailover::OtherOwner;
         }
         self.exhausted.extend(failed);
-        let before = match self.yields {
-            ScanMerge::Step(cursor) => Some(cursor),
-            ScanMerge::All(_) => None,
-        };
-        match self.preferred(Some(place), health).map(|place| self.begin(Some(place), before)) {
+        match self.preferred(Some(place), health).map(|place| self.begin(Some(place), self.cursor())) {
             Some(Ok(())) => ScanFailover::Restart,
             Some(Err(_)) | None => ScanFailover::Unavailable,
         }
@@ -189,6 +196,7 @@ impl OwnerScan {
                 let owners = self.owners(share.place).len().min(OWNERS_MAX);
                 cursor.reply(replies.first().copied().unwrap_or_default(), owners, out);
             }
+            (ScanMerge::Own, _) => out.extend_from_slice(replies.first().copied().unwrap_or_default()),
             (ScanMerge::Step(_), None) => {}
         }
     }
@@ -214,14 +222,27 @@ impl Coordinator {
         let Some(parent) = self.open_fragments(client, request, Join::OwnerScan(Box::new(scan)), count, now) else {
             return;
         };
-        (0..count as u32).for_each(|number| self.ask_share(parent, number, now, effects));
+        (0..count as u32).for_each(|number| self.begin_share(parent, number, now, effects));
     }
 
     fn plan_scan(&self, request: &Request<'_>, lane: u32, effects: &impl Effects) -> Result<OwnerScan, String> {
-        let cursor = (request.command.across == Across::Cursor).then(|| Cursor::read(request).unwrap_or(Cursor::START));
-        let racks = self.racks_to_scan(request, lane, effects)?;
+        let state = self.clients.get(lane as usize).and_then(Option::as_ref);
+        let (needs_barriers, is_own) =
+            (state.is_some_and(|state| self.reads_by_leader(state)), self.shows_own_keys(request));
+        let has_cursor = request.command.across == Across::Cursor && !is_own;
+        let cursor = has_cursor.then(|| Cursor::read(request).unwrap_or(Cursor::START));
+        let mut racks = self.racks_to_scan(request, lane, effects)?;
+        // The leaders of another datacenter may lack the writes of this one.
+        racks.retain(|place| place.datacenter == 0 || !needs_barriers);
         let health = |peer| self.answers(peer, Kind::Read, Standing::Slow, effects);
-        Ok(OwnerScan::new(&self.topology, racks, request, lane, cursor, &health)?)
+        racks.truncate(if is_own { 1 } else { usize::MAX });
+        let mut scan =
+            OwnerScan { needs_barriers, ..OwnerScan::new(&self.topology, racks, request, lane, cursor, &health)? };
+        if is_own {
+            scan.yields = ScanMerge::Own;
+            scan.shares.truncate(1);
+        }
+        Ok(scan)
     }
 
     /// Returns the racks that may be asked, nearest first.
@@ -247,7 +268,18 @@ impl Coordinator {
         }
     }
 
-    fn ask_share(&mut self, parent: Ticket, number: u32, now: Moment, effects: &mut impl Effects) {
+    fn begin_share(&mut self, parent: Ticket, number: u32, now: Moment, effects: &mut impl Effects) {
+        let has_log = self.has_log();
+        let Some(scan) = scan_mut(&mut self.flight.tickets, parent) else { return };
+        let needs_barrier = has_log && scan.needs_barriers && scan.cursor().is_none_or(|cursor| cursor.inner == 0);
+        let fragment = number.checked_sub(scan.first).filter(|_| needs_barrier);
+        match (fragment.and_then(|fragment| scan.target(fragment as usize)), ClientId(scan.lane)) {
+            (Some(owner), client) => self.log_barrier(client, owner.peer, ReplyTo::Fragment { parent, number }, now),
+            (None, _) => self.ask_share(parent, number, now, effects),
+        }
+    }
+
+    pub(super) fn ask_share(&mut self, parent: Ticket, number: u32, now: Moment, effects: &mut impl Effects) {
         let Some(scan) = scan_mut(&mut self.flight.tickets, parent) else { return };
         let Some(fragment) = number.checked_sub(scan.first) else { return };
         let Some(target) = scan.target(fragment as usize) else { return };
@@ -261,10 +293,7 @@ impl Coordinator {
             quiet: false,
             protocol: Protocol::Resp,
         };
-        let step = match scan.yields {
-            ScanMerge::Step(cursor) => Some(cursor),
-            ScanMerge::All(_) => None,
-        };
+        let step = scan.cursor();
         let context = self.fragment_context(Some(parent), number as usize, ClientId(lane), ConsistencyLevel::DcOne);
         let plan = route::Plan::of(target);
         let Some(cursor) = step else { return self.dispatch(&request, plan, None, context, now, effects) };
@@ -303,7 +332,7 @@ impl Coordinator {
             self.stats.bump(Stat::reads_failed_over);
             self.stats.add(Stat::reads_failed_over_dc, (target.datacenter != 0).into());
         }
-        numbers.for_each(|number| self.ask_share(parent, number, now, effects));
+        numbers.for_each(|number| self.begin_share(parent, number, now, effects));
     }
 
     fn fail_scan(
