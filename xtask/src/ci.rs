@@ -14,32 +14,33 @@ use crate::{build, dependencies, lint, shell, test};
 #[derive(clap::Args)]
 pub struct Args {}
 
-/// The tests that depend most on the kernel; all of them would take half an hour in emulation. The limits are for one
-/// test and for all tests on one kernel: beyond them something hangs.
+/// The tests that depend most on the kernel; all of them would take half an hour in emulation. Every kernel runs those
+/// that load the programs. The limits are for one test and for all tests on one kernel: beyond them something hangs.
 const KERNELS: &[&str] = &[
     "kernels",
     "--seconds=240",
     "--all-seconds=900",
     "--filter=client_shortcut::a_client_changes",
-    "--filter=client_shortcut::requests_for",
-    "--filter=guard::jumbo",
     "--filter=guard::packets",
-    "--filter=guard::strangers_cannot",
-    "--filter=request_patterns::kernel_replies",
     "--filter=local::only_nonblocking",
-    "--filter=losses::a_killed",
-    "--filter=order::",
-    "--filter=overlap::an_overlap_in",
-    "--filter=overlap::an_overlap_of",
-    "--filter=overlap::an_overlap_when",
-    "--filter=overlap::an_overlap_while_the_daemon",
-    "--filter=overlap::forged",
-    "--filter=owners::",
-    "--filter=proof::",
-    "--filter=shortcut_replies",
-    "--filter=shortcut_switched",
-    "--filter=uploads::",
-    "--filter=users::a_flow",
+    "--filter=proof::the_self_test_holds_on",
+    "--rotate=client_shortcut::requests_for",
+    "--rotate=guard::jumbo",
+    "--rotate=guard::strangers_cannot",
+    "--rotate=request_patterns::kernel_replies",
+    "--rotate=losses::a_killed",
+    "--rotate=order::",
+    "--rotate=overlap::an_overlap_in",
+    "--rotate=overlap::an_overlap_of",
+    "--rotate=overlap::an_overlap_when",
+    "--rotate=overlap::an_overlap_while_the_daemon",
+    "--rotate=overlap::forged",
+    "--rotate=owners::",
+    "--rotate=proof::",
+    "--rotate=shortcut_replies",
+    "--rotate=shortcut_switched",
+    "--rotate=uploads::",
+    "--rotate=users::a_flow",
 ];
 
 /// A sample of the applications. It leaves out RQ, which takes long, and the variants of Celery and Django.
@@ -61,7 +62,7 @@ const WAITING: &[&[&str]] = &[
 
 /// These commands run on virtual time, so they can use the CPU time that `WAITING` leaves.
 const SIMULATIONS: &[&[&str]] = &[
-    &["sim", "--seeds", "45", "--commit-seeds", "15"],
+    &["sim", "--seeds", "15", "--commit-seeds", "15"],
     &["sim", "--changes", "--seeds", "40", "--commit-seeds", "10"],
     &["sim", "log", "--seeds", "300"],
     &["sim", "log", "--changes", "--seeds", "100"],

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
-use crate::{children, setup, shell};
+use crate::{children, setup, shell, test};
 
 #[derive(clap::Args, Default)]
 pub struct Args {
@@ -24,6 +24,9 @@ pub struct Args {
     /// Only tests whose names contain one of these texts
     #[arg(long)]
     filter: Vec<String>,
+    /// Also these tests, each on one of the kernels; DYNOMITE_SEED chooses which
+    #[arg(long, value_name = "FILTER", requires = "filter")]
+    rotate: Vec<String>,
     /// Time limit of one test, in seconds
     #[arg(long, default_value_t = 240)]
     seconds: u64,
@@ -68,17 +71,16 @@ pub fn run(args: Args) -> Result<()> {
         bail!("required programs are missing (see above)");
     }
     let (daemon, tests) = programs()?;
-    let names = test_names(&tests, &args.filter)?;
-    let mut rows = Vec::new();
-    for kernel in KERNELS {
-        if !args.kernels.is_empty() && !args.kernels.iter().any(|name| name == kernel.name) {
-            continue;
-        }
-        let start = Instant::now();
+    let all = test_names(&tests)?;
+    let is_wanted = |kernel: &&Kernel| args.kernels.is_empty() || args.kernels.iter().any(|name| name == kernel.name);
+    let (kernels, mut rows): (Vec<_>, _) = (KERNELS.iter().filter(is_wanted).collect(), Vec::new());
+    let seed = test::given_seed()?.unwrap_or(0) as usize;
+    for (number, kernel) in kernels.iter().enumerate() {
+        let (start, names) = (Instant::now(), select(&all, &args, seed % kernels.len() + number, kernels.len())?);
         let result = one(kernel, &daemon, &tests, &names, &args);
-        rows.push((kernel.name, start.elapsed(), result));
+        rows.push(Row { kernel: kernel.name, names, time: start.elapsed(), result });
     }
-    let good = print(&names, &rows);
+    let good = print(&rows);
     if rows.is_empty() {
         bail!("no kernel of that name");
     }
@@ -86,6 +88,14 @@ pub fn run(args: Args) -> Result<()> {
         bail!("some tests failed");
     }
     Ok(())
+}
+
+/// The run of one kernel.
+struct Row {
+    kernel: &'static str,
+    names: Vec<String>,
+    time: Duration,
+    result: Result<Outcome>,
 }
 
 /// The result of each test, and the kernel's version.
@@ -189,26 +199,35 @@ fn programs() -> Result<(PathBuf, PathBuf)> {
     Ok((built("dynomite")?, built("kernel")?))
 }
 
-fn test_names(tests: &Path, filters: &[String]) -> Result<Vec<String>> {
+fn test_names(tests: &Path) -> Result<Vec<String>> {
     let output = Command::new(tests).args(["--list", "--format", "terse"]).output()?;
     let names = String::from_utf8(output.stdout)?;
-    let names: Vec<_> = names.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect();
-    let is_wanted = |name: &String| filters.is_empty() || filters.iter().any(|filter| name.contains(filter));
-    let mut names: Vec<_> = names.into_iter().filter(is_wanted).collect();
+    let mut names: Vec<_> = names.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect();
     // The test that cannot be undone runs last.
     names.sort_by_key(|name| name.contains("locked_down"));
-    if names.is_empty() {
-        bail!("no test of that name");
-    }
     Ok(names)
 }
 
+/// Returns the tests for one of `turns` consecutive turns.
+fn select(all: &[String], args: &Args, turn: usize, turns: usize) -> Result<Vec<String>> {
+    if let Some(filter) =
+        args.filter.iter().chain(&args.rotate).find(|text| !all.iter().any(|name| name.contains(*text)))
+    {
+        bail!("no test has {filter:?} in its name");
+    }
+    let matches = |filters: &[String], name: &str| filters.iter().any(|filter| name.contains(filter));
+    let is_common = |name: &str| args.filter.is_empty() || matches(&args.filter, name);
+    let rotated = all.iter().filter(|name| !is_common(name) && matches(&args.rotate, name));
+    let own: Vec<_> = rotated.skip(turn % turns).step_by(turns).collect();
+    Ok(all.iter().filter(|name| is_common(name) || own.contains(name)).cloned().collect())
+}
+
 /// Prints the table kernel × test. Returns true if everything passed.
-fn print(names: &[String], rows: &[(&str, Duration, Result<Outcome>)]) -> bool {
+fn print(rows: &[Row]) -> bool {
     let mut out = std::io::stdout().lock();
-    let width = names.iter().map(String::len).max().unwrap_or(0);
+    let width = rows.iter().flat_map(|row| &row.names).map(String::len).max().unwrap_or(0);
     let mut good = true;
-    for (kernel, time, result) in rows {
+    for Row { kernel, names, time, result } in rows {
         match result {
             Err(error) => {
                 good = false;
@@ -226,4 +245,19 @@ fn print(names: &[String], rows: &[(&str, Duration, Result<Outcome>)]) -> bool {
         }
     }
     good
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rotated_test_runs_on_exactly_one_kernel() {
+        let all = ["a", "b1", "b2", "b3", "b4", "c"].map(str::to_owned);
+        let mut args = Args { filter: vec!["a".into()], rotate: vec!["b".into()], ..Args::default() };
+        assert_eq!([1, 2, 3].map(|turn| select(&all, &args, turn, 3).unwrap().join(" ")), ["a b2", "a b3", "a b1 b4"]);
+        assert_eq!(select(&all, &Args::default(), 1, 3).unwrap(), all);
+        args.rotate.push("renamed".into());
+        assert!(select(&all, &args, 0, 3).is_err());
+    }
 }
