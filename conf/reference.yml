@@ -14,7 +14,8 @@ dyn_o_mite:
   # Clients connect here: host:port, or the path of a unix socket.
   listen: 127.0.0.1:8102
 
-  # Clients that use TLS connect here. Needs client_tls.
+  # Clients connect here with TLS 1.2 or 1.3, while listen still serves plaintext. This option needs
+  # client_tls.
   # tls_listen: 127.0.0.1:8104
 
   # The certificate for tls_listen. Files that change are read again; clients stay connected.
@@ -26,28 +27,34 @@ dyn_o_mite:
     # PEM: the key of that certificate, without a password.
     # key: /etc/dynomite/clients.key
 
-    # PEM: only clients with a certificate of this CA are served. Unset: clients need none.
+    # PEM: only clients with a certificate of this CA are served. Unset: clients need none. A self-signed
+    # certificate works if this file contains it.
     # ca: /etc/dynomite/clients-ca.crt
 
   # Peers connect here. Unless the environment names another, the host is also how the others know this node.
   dyn_listen: 127.0.0.1:8101
 
-  # HTTP: /info, /metrics, /help and the operator's switches. Without admin_token or stats_tls, any host that reaches it may use them.
+  # HTTP: /info, /metrics, /help and the operator's switches. Without admin_token or stats_tls, any host that
+  # reaches it may use them.
   stats_listen: 0.0.0.0:22222
 
-  # More names for stats_listen in URLs that change the node or show keys. Addresses, names without a dot and this host's own names always work.
+  # More host names for URLs that change the node, or show key names or options. Checking the name keeps web
+  # pages from using an operator's browser. Addresses, this host's names, names without a dot, and names in
+  # .internal or .local always work. Scrapes and probes work with any name.
   # Live
   # stats_names: [node1.example.com]
 
-  # Every request that changes something at stats_listen needs this token. ${NAME}: the value of an environment variable.
+  # A request that changes the node at stats_listen must send this token, as `Authorization: Bearer TOKEN`.
+  # Environment variables are expanded as in requirepass.
   # Live
   # admin_token: ${ADMIN_TOKEN}
 
-  # The same, in the only line of a file. stats_token_file is another name for it.
+  # A file of at most 64 KiB whose only line is admin_token. stats_token_file is another name for this option.
   # Live
   # admin_token_file: /etc/dynomite/admin_token
 
-  # stats_listen takes HTTPS, too. Changes then need it, and a certificate or admin_token. Files that change are read again.
+  # stats_listen also serves HTTPS. Changes from other hosts then need HTTPS, and a client certificate or
+  # admin_token. The node reads changed files again.
   stats_tls:
 
     # PEM: this node's certificate, then any between it and the CA.
@@ -56,10 +63,12 @@ dyn_o_mite:
     # PEM: the key of that certificate, without a password.
     # key: /etc/dynomite/node.key
 
-    # PEM: a client with a certificate of this CA may change the node. dynomite admin trusts nodes with one.
+    # PEM: a client with a certificate of this CA may change the node. dynomite admin trusts nodes with one. A
+    # self-signed certificate works if this file contains it.
     # ca: /etc/dynomite/operators-ca.crt
 
-  # C Dynomite's paths that change something, such as GET /state/standby: any: from every host, local: from this machine or with admin_token, off: not at all. Paths below /v1 are not affected.
+  # C Dynomite's paths that change something, such as GET /state/standby: any: from every host, local: from
+  # this machine or with admin_token, off: not at all. Paths below /v1 are not affected.
   # One of: any, local, off. Live
   stats_legacy: local
 
@@ -67,11 +76,13 @@ dyn_o_mite:
   # true or false. Live
   legacy_metrics: true
 
-  # How long a node serves on after it was asked to stop. /readyz answers 503 meanwhile, so that load balancers send clients elsewhere.
+  # How long a node serves on after it was asked to stop. /readyz answers 503 meanwhile, so that load
+  # balancers send clients elsewhere.
   # 0 to 3600. Live
   drain_seconds: 0
 
-  # After dynomite admin restart: how long the old process serves the clients that it has. New ones are the new process'.
+  # After dynomite admin restart: how long the old process serves the clients that it has. New ones are the
+  # new process'.
   # 0 to 86400. Live
   handover_seconds: 300
 
@@ -81,7 +92,8 @@ dyn_o_mite:
 
   # --- Its datastore
 
-  # The one datastore: host:port:weight [name] or /path:weight [name]. The weight has no meaning.
+  # The one datastore: host:port:weight [name] or /path:weight [name]. The weight has no meaning. The node
+  # resolves the host again whenever the datastore is unreachable.
   servers:
   - 127.0.0.1:22122:1
 
@@ -89,16 +101,22 @@ dyn_o_mite:
   # 0 to 1
   data_store: 0
 
-  # The datastore's password. The node sends it to the datastore, and clients must send it to the node, unless acl_file has another one for the user default.
+  # The datastore's password. The node sends it to the datastore, and clients must send it to the node, unless
+  # acl_file has another one for the user default. An environment variable is expanded only if the value
+  # starts with ${ and ends with }, and has no tag !literal.
   # requirepass: secret
 
-  # The same, in the only line of a file. requirepass: ${NAME} is the value of an environment variable.
+  # A file of at most 64 KiB whose only line is requirepass.
   # requirepass_file: /etc/dynomite/password
 
-  # Users of clients with their passwords and rights, as in the aclfile of Redis. ACL LOAD reads it again. See docs/security.md.
+  # The users of this node's clients, as in Redis' ACL file: see docs/security.md. A # at the start of a line
+  # or between spaces starts a comment. Valkey's alldbs, resetdbs and db= must allow database 0, and a user
+  # may select the databases that all its selectors allow. ACL LOAD or a reload reads the file again, and
+  # disconnects the clients of changed users. An invalid file changes nothing.
   # acl_file: /etc/dynomite/users.acl
 
-  # Users of acl_file with fewer than all rights may run scripts, too. The datastore runs these with all rights.
+  # Users of acl_file with limited rights may also run scripts. They can then do everything, because the
+  # datastore runs scripts with all rights.
   # true or false
   acl_scripts: false
 
@@ -106,21 +124,26 @@ dyn_o_mite:
   # 0 to 2147483647. Live
   wrong_passwords_max: 1000
 
-  # The user of the datastore's ACL whose password is requirepass. Clients say the password alone.
+  # The user of the datastore's ACL whose password is requirepass. Clients send only the password.
+  # docs/datastore.md has the rules. The user needs FUNCTION DUMP and RESTORE to copy missed functions, CLIENT
+  # ID and TRACKING for CLIENT UNBLOCK, hot keys and client-side caching, and TIME to compare clocks.
   # datastore_user: dynomite
 
   # Redis: the number of the first database that is served. Clients know it as database 0.
   # 0 to 1048576
   database: 0
 
-  # Redis: how many databases are served. Without it: 15, or 1 if database is not 0. The node leaves all others alone.
+  # Redis: how many databases the node serves; it leaves the others alone. The default is 15, or 1 if database
+  # is not 0. Give all nodes the same value. A key has the same owners in every database. With the log,
+  # FLUSHALL empties only the served databases. After a SELECT out of range, requests fail until the next
+  # SELECT, so that no pipeline writes into the wrong database.
   # 1 to 15
   # databases: 1
 
   # Connections to the datastore use TLS. The fast path in the kernel is off then.
   datastore_tls:
 
-    # PEM: the CA of the datastore's certificate.
+    # PEM: the CA of the datastore's certificate. A self-signed certificate works if this file contains it.
     # ca: /etc/ssl/certs/ca-certificates.crt
 
     # The name that the datastore's certificate must have, also sent to it (SNI). Unset: the host in servers.
@@ -132,7 +155,8 @@ dyn_o_mite:
     # PEM: the key of that certificate, without a password.
     # key: /etc/dynomite/datastore.key
 
-  # Any client may send REPLICAOF, which makes the datastore drop its data. false: see docs/repair.md.
+  # Any client may send REPLICAOF, which empties the datastore. Otherwise the node accepts it only from a
+  # loopback address, in the states STANDBY and WRITES_ONLY.
   # true or false. Live
   allow_dangerous_commands: false
 
@@ -140,7 +164,9 @@ dyn_o_mite:
   # 1 to 255
   datastore_connections: 1
 
-  # If `servers` is a loopback address and that Redis has a unix socket, too, shared connections use the socket.
+  # If `servers` is a loopback address, shared connections use the unix socket of that Redis (6.2 or later),
+  # except with datastore_tls. Its unixsocket must be an absolute path that the node's user may open
+  # (unixsocketperm). The node finds it with CONFIG GET.
   # true or false
   prefer_unix_socket: true
 
@@ -152,14 +178,16 @@ dyn_o_mite:
   # true or false
   fill_empty_datastore: false
 
-  # A node without saved state starts only when `dynomite admin check` passes at this host, or host:port of stats_listen. So new nodes join one at a time.
+  # A node without saved state starts only when `dynomite admin check` passes at this host, or host:port of
+  # stats_listen. So new nodes join one at a time.
   # join_after: node2.example.com
 
   # How long a joining memcached gets copies of the items that clients read, before it serves reads.
   # 1 to 86400
   warm_seconds: 300
 
-  # log: replicas apply one log, so they converge and lose no acknowledged write. plain: a node sends each write to all replicas. auto: the log while the cluster has several racks and all nodes support it.
+  # log: replicas apply one log, so they converge and lose no acknowledged write. plain: a node sends each
+  # write to all replicas. auto: the log while the cluster has several racks and all nodes support it.
   # One of: auto, plain, log
   replication: auto
 
@@ -167,22 +195,27 @@ dyn_o_mite:
   # Bytes, 1048576 to 1099511627776
   log_bytes_max: 268435456
 
-  # Where the node saves its log, or which replicas have missed writes of which keys. If unset, systemd's StateDirectory=, else they are in memory only.
+  # Where the node saves its log or hints, the members, their tokens and the cluster identity. Hints are saved
+  # within a second. If unset, the node uses systemd's StateDirectory=, or else only memory: a stopping node
+  # then passes its hints to a peer, and a killed node loses them.
   # hints_directory: /var/lib/dynomite
 
-  # Memory for these hints. Beyond it replicas are compared with each other instead. 0: no hints.
+  # The memory for hints, which name the keys whose writes a replica has missed. Beyond it, that replica is
+  # rebuilt. 0: no hints.
   # Bytes, 0 to 1099511627776
   hints_bytes_max: 67108864
 
-  # A replica that is down for longer is compared with another one when it is back.
+  # A replica that is down for longer is rebuilt from another one when it returns.
   # Milliseconds, 1 to 2147483647
   hints_age_max: 10800000
 
-  # How many keys the node copies in a second when its datastore has missed writes.
+  # How many keys the node copies in a second when its datastore has missed writes. A higher rate finishes
+  # sooner, but slows clients more.
   # 1 to 10000000
   heal_keys_per_second: 25000
 
-  # Every ten minutes the node compares its keys with another replica. How much of the datastores' time that may take. 0: never.
+  # The share of the datastores' time for the comparison of replicas that runs every ten minutes. `dynomite
+  # admin repair` takes a quarter. Only key names and digests cross the network. 0: no periodic comparison.
   # 0 to 100
   compare_percent: 2
 
@@ -194,7 +227,8 @@ dyn_o_mite:
   # Milliseconds, 1 to 2147483647
   server_retry_timeout: 10000
 
-  # Failures in a row after which the datastore is left alone for server_retry_timeout. One that cannot be connected is tried again within a second.
+  # Failures in a row after which the datastore is left alone for server_retry_timeout. One that cannot be
+  # connected is tried again within a second.
   # 1 to 2147483647
   server_failure_limit: 3
 
@@ -204,43 +238,59 @@ dyn_o_mite:
 
   # --- Its place in the cluster
 
-  # Its datacenter's name.
+  # The name of the node's datacenter. Use letters, digits, '-', '_' and '.'.
   datacenter: localdc
 
-  # Its rack's name. Every rack holds one full copy of the data.
+  # The name of the node's rack. Use letters, digits, '-', '_' and '.'. Every rack holds one full copy of the
+  # data.
   rack: localrack
 
   # Where its range of the ring ends: 0 to 4294967295. One, if the cluster has C nodes.
   tokens: 0
 
-  # The other nodes: host:port:rack:datacenter:token [name].
+  # The other nodes: host:port:rack:datacenter:token [name]. A node ignores its own entry, which must match
+  # its rack and token.
   # Live
   # dyn_seeds:
   # - 127.0.0.2:8101:rack1:dc1:1383429731
 
-  # More nodes, looked up while the node runs: file_provider, dns_provider or florida_provider (HTTP); see docs/membership.md.
+  # A source of further members: file_provider reads dyn_seed_file, and dns_provider and florida_provider
+  # (HTTP) query a server every gos_interval. A failing provider changes nothing; `dynomite -t` tests it. See
+  # docs/membership.md.
   dyn_seed_provider: simple_provider
 
-  # For file_provider: entries as in dyn_seeds, one in a line. The file is read again when it changes.
+  # The file of file_provider, of at most 1 MiB. It has entries as in dyn_seeds, separated by line ends,
+  # spaces, commas, ';' or '|'. Commas also separate the tokens of one entry, and a # starts a comment. One
+  # wrong entry invalidates the file. The node reads the file again when it changes.
   # dyn_seed_file: /etc/dynomite/seeds
 
-  # Nodes with different names refuse each other. Without it, nodes with a hints_directory identify their cluster themselves.
+  # Nodes with different names refuse each other. If both nodes have a name, it replaces the random cluster
+  # identity, so you can add it node by node. To change a name, remove it from all nodes first. To merge two
+  # clusters, give both the same name.
   # cluster_name: orders
 
-  # Where other nodes reach this one: host or host:port. If unset, what the environment names (see env), else dyn_listen.
+  # Where other nodes reach this one: host or host:port. If unset, what the environment names (see env), else
+  # dyn_listen. A node that listens at 0.0.0.0 announces the address from which it reaches its peers. With
+  # gossip, peers follow a node that returns at another address.
   # advertise: node1.example.com:8101
 
-  # With hash: redis_cluster, where clients reach this node: host or host:port. If unset, the address of listen.
+  # With hash: redis_cluster, where clients reach this node: host or host:port. If unset, the address of
+  # listen. Gossip distributes the address. Without gossip, and for TLS clients, all nodes must use the same
+  # port. A TLS client is sent to the host of dyn_listen if listen is a loopback address, or if the client has
+  # used that host.
   # advertise_clients: redis1.example.com:6379
 
-  # How keys become tokens. The same on all nodes.
+  # How keys become tokens. All nodes need the same hash, hash_tag and hash_prefixes. An existing cluster
+  # cannot change them, because its keys would get other owners: restore a backup into a new cluster instead.
   # One of: one_at_a_time, md5, crc16, crc32, crc32a, fnv1_64, fnv1a_64, fnv1_32, fnv1a_32, hsieh, murmur, jenkins, murmur3, redis_cluster
   hash: murmur
 
-  # Two characters: of a key with both, only what lies between them is hashed. The same on all nodes.
+  # Two characters: of a key with both, only what lies between them is hashed. The same on all nodes. An
+  # existing cluster cannot change this option: see hash.
   # hash_tag: "{}"
 
-  # All keys that begin with one of these texts have the same owners, as if that text were their hash tag. The same on all nodes.
+  # All keys that begin with one of these texts have the same owners, as if that text were their hash tag. The
+  # same on all nodes. An existing cluster cannot change this option: see hash.
   # hash_prefixes: celery-taskset-meta-
 
   # With hash: redis_cluster, clients get MOVED if another node of this rack owns their keys.
@@ -260,7 +310,10 @@ dyn_o_mite:
   # One of: dc_one, dc_quorum, dc_safe_quorum, dc_each_safe_quorum. Live
   write_consistency: dc_one
 
-  # Repair replicas that a read found out of date. Needs both levels above dc_one, and Redis.
+  # The node stores a timestamp with each write. GET, HGET, SISMEMBER and ZSCORE read all racks, return the
+  # newest value, and repair the other replicas. KEYS and SCAN show the keys that hold timestamps, such as
+  # ._add-set. This option needs Redis and both levels above dc_one, and is unsafe for locks: see
+  # docs/plain.md.
   # true or false. Live
   read_repairs_enabled: false
 
@@ -268,7 +321,11 @@ dyn_o_mite:
   # One of: off, racks, datacenters. Live
   read_failover: racks
 
-  # Serve transactions whose keys have several owners. They are atomic only for each owner.
+  # Serve transactions whose keys have several owners. Only each owner's part is atomic, and EXEC returns an
+  # error for each command of a failed part. MGET, MSET, DEL, EXISTS, TOUCH and UNLINK are divided; any other
+  # command needs one owner. PUBLISH belongs to the part of the last key before it, and messages of different
+  # parts arrive in any order. With the log, BLPOP, BRPOP, BZPOPMIN and BZPOPMAX may also span owners: the
+  # node polls all but the first ten times a second.
   # true or false. Live
   split_transactions: false
 
@@ -290,48 +347,63 @@ dyn_o_mite:
   # true or false
   enable_gossip: false
 
-  # The pause between two rounds of gossip, and between two questions to dyn_seed_provider, at least a second. Changes are passed on at once.
+  # The pause between two rounds of gossip, and between two questions to dyn_seed_provider, at least a second.
+  # Changes are passed on at once.
   # Milliseconds, 1 to 2147483647
   gos_interval: 30000
 
-  # Which hosts may connect to dyn_listen without a certificate: any host, as with C Dynomite, or only the addresses of members. See docs/security.md.
+  # Which hosts may connect to dyn_listen without a certificate: any host, as nodes behind NAT need, or only
+  # the addresses of members. Prefer peer_tls, because addresses can be forged. If a member has a loopback
+  # address, every user of that host counts as a member.
   # One of: any, members
   peer_allow: any
 
-  # Links that are encrypted: none, those to other racks and datacenters (rack), to other datacenters (datacenter), or all. The same on all nodes. With peer_tls they use TLS, else C Dynomite's encryption.
+  # Links that are encrypted: none, those to other racks and datacenters (rack), to other datacenters
+  # (datacenter), or all. The same on all nodes. With peer_tls they use TLS, else C Dynomite's encryption. The
+  # other links accept plaintext from any host that has, or can forge, the address of such a node.
   # One of: none, rack, datacenter, all
   secure_server_option: none
 
-  # Certificates for links between nodes. Both ends show one. Files that change are read again; links stay.
+  # Links between nodes use TLS 1.3, and both ends show a certificate that names a member. The node reads
+  # changed files within a second, without closing links, and keeps the old ones if the new ones are invalid
+  # or expired. `dynomite -t` warns 30 days before expiry.
   peer_tls:
 
-    # PEM: this node's certificate, then any between it and the CA. It has this node's host in dyn_seeds as a name, or the URI dynomite://datacenter/rack/token.
+    # PEM: this node's certificate, then any intermediates. Its subject alternative name is this node's host
+    # as in dyn_seeds, or the URI dynomite://datacenter/rack/token. Extended key usages, if present, must
+    # include serverAuth and clientAuth.
     # certificate: /etc/dynomite/node.crt
 
     # PEM: the key of that certificate, without a password.
     # key: /etc/dynomite/node.key
 
-    # PEM: the CA that signs the certificates of nodes, and of nothing else. While it is replaced: the old one and the new one.
+    # PEM: the CA that signs the certificates of nodes, and of nothing else. While it is replaced: the old one
+    # and the new one.
     # ca: /etc/dynomite/ca.crt
 
     # false: every certificate of the CA is that of a node, whatever names it has.
     # true or false
     verify_name: true
 
-  # require: no plaintext on links that use TLS. To switch a running cluster: prefer on one node after the other, then require. See docs/security.md.
+  # require: links that use TLS refuse plaintext. prefer: the node connects with TLS if the peer has it. accept:
+  # the node connects in plaintext. With prefer and accept, dyn_listen accepts plaintext from anywhere. See
+  # docs/security.md.
   # One of: accept, prefer, require
   tls_migration: require
 
-  # The RSA key of C Dynomite's encryption, the same on all nodes. Only used without peer_tls. See docs/migrating.md.
+  # The RSA key of C Dynomite's encryption, the same on all nodes. Only used without peer_tls. See
+  # docs/migrating.md.
   # pem_key_file: conf/dynomite.pem
 
   # --- Limits
 
-  # Clients connected at one time; more are closed at once. 0: no limit but that of open files, of which some are kept for others.
+  # Clients connected at one time; more are closed at once. 0: no limit but that of open files, of which some
+  # are kept for others.
   # 0 to 2147483647. Live
   client_connections: 0
 
-  # How long a client may take to its first valid request (with requirepass: to its password). 0: no limit, until others need its place.
+  # How long a client may take to its first valid request (with requirepass: to its password). 0: no limit,
+  # until others need its place.
   # Milliseconds, 0 to 2147483647. Live
   first_request_timeout: 0
 
@@ -395,7 +467,8 @@ dyn_o_mite:
 
   # --- Traces
 
-  # An OpenTelemetry collector that takes OTLP over HTTP. It gets the traces of some requests; the kernel's are not among them.
+  # An OpenTelemetry collector that takes OTLP over HTTP. It gets the traces of some requests; the kernel's
+  # are not among them.
   # trace_endpoint: http://127.0.0.1:4318
 
   # One of so many requests of clients is traced, through all nodes that it reaches.
@@ -404,10 +477,12 @@ dyn_o_mite:
 
   # --- Hot keys
 
-  # Reads of the keys that clients ask for most are answered from memory, without the datastore. See docs/hot-keys.md.
+  # Reads of the keys that clients ask for most are answered from memory, without the datastore. See
+  # docs/hot-keys.md.
   hot_keys:
 
-    # auto: before a Redis that reports changed keys (6.0). off: the datastore answers everything.
+    # auto: the cache is on if the datastore has CLIENT TRACKING (Redis 6, not memcached) and
+    # read_repairs_enabled is false. off: the datastore serves every read.
     # One of: auto, off
     mode: off
 
@@ -419,51 +494,70 @@ dyn_o_mite:
     # Bytes, 1 to 1048576
     value_max: 4kb
 
-    # The node reads a cached value again after this time. That limits how stale it is after a direct write to the datastore.
+    # The node reads a cached value again after this time. That limits how stale it is after a direct write to
+    # the datastore. These reads also keep Redis from evicting the key as unused.
     # Milliseconds, 10 to 60000
     lease: 500ms
 
   # --- The fast path in the kernel
 
-  # Requests that the kernel answers without the daemon. It may be left out: the daemon then answers everything.
+  # The fast path serves simple requests in the kernel, without the daemon. If a self-test fails or requests
+  # stall, the node turns it off and retries later. See docs/fast-path.md.
   kernel:
 
-    # auto: the kernel answers what the probe proves, unless kernel.panic_on_warn is set. off: the daemon answers everything. required: do not start without.
+    # auto: the fast path is on where the host supports it, unless the next kernel warning would cause a panic
+    # (the sysctls kernel.panic_on_warn and kernel.warn_limit). off: the daemon serves everything. required:
+    # the node does not start without the fast path, and only logs the risk of a panic.
     # One of: auto, off, required
     mode: auto
 
-    # Network interfaces whose packets to our ports are counted and guarded (XDP), whenever they are there. None: no guard.
+    # The network interfaces at which the guard (XDP) filters packets to the node's ports, whatever
+    # kernel.mode is. If unset, the guard is off. It stays attached during a hot restart. While an interface
+    # is missing or has lost the guard, the node itself closes connections of non-members, and retries every
+    # second.
     # interface: [eth0]
 
-    # How the guard attaches. auto: native, else generic.
+    # How the guard attaches. auto: in the driver (native) if possible, or else in generic mode, which turns
+    # GRO off for the interface.
     # One of: auto, native, generic, off
     xdp: auto
 
-    # observe: count what should not come in. enforce: drop it, and do not start if that is not possible. A node that joins must then be in the dyn_seeds of a member.
+    # observe: count what should not come in. enforce: drop it, and do not start if that is not possible. A
+    # node that joins must then be in the dyn_seeds of a member.
     # One of: observe, enforce
     guard: observe
 
-    # New connections a second from one address, to listen and to stats_listen. Members may open more. 0: no limit.
+    # New connections a second from one address, to listen and to stats_listen. Members may open more. 0: no
+    # limit.
     # 0 to 2147483647
     guard_syn_rate: 0
 
-    # Clients that the kernel may answer at one time. Each takes one more descriptor, and connection of the datastore.
+    # How many clients the kernel may serve at one time. Each takes one more file descriptor and datastore
+    # connection. The fast path uses at most 25 % of the node's descriptors and 50 % of the datastore's
+    # connections.
     # 0 to 65536
     flows_max: 1024
 
-    # With more clients than this that wait for an answer at the same time, the daemon answers all, except those on the local route.
+    # With more clients than this that wait for an answer at the same time, the daemon answers all, except
+    # those on the local route.
     # 0 to 2147483647
     busy_clients_max: 8
 
-    # Shared connections to the datastore go past TCP, from socket to socket.
+    # The daemon's shared connections to a local datastore bypass TCP. That speeds up some loads, but slows
+    # down large writes.
     # true or false
     shortcut: false
 
-    # auto: clients on this machine reach the datastore and the node without TCP. This changes their sockets: see docs/local-route.md. ignore_fionread: also on kernels that break FIONREAD for them.
+    # auto: clients on this host bypass TCP, which changes their sockets: see docs/local-route.md. On Linux
+    # 5.10 and 6.1 only requests bypass TCP, and on 7.3 replies do too, if the self-test passes. On 6.18.44
+    # the route stays off, because a client that polls FIONREAD (Java's available()) would hang.
+    # ignore_fionread forces the route on, and works with redis-py, ioredis, Java NIO and redis-benchmark. The
+    # node tracks at most 16384 local connections.
     # One of: auto, ignore_fionread, off
     local_clients: off
 
-    # A cgroup (version 2) that holds the datastore; for local_clients also the node and the clients. No socket outside it is changed. Found from the mount table when not given.
+    # A cgroup (version 2) that holds the datastore; for local_clients also the node and the clients. No
+    # socket outside it is changed. Found from the mount table when not given.
     # cgroup: /sys/fs/cgroup
 
   # --- Accepted from older files, without effect

@@ -71,7 +71,7 @@ fn options(reference: &str) -> Vec<String> {
         let next = lines.get(number + 1).map_or(String::new(), |next| plain(next));
         let Some((key, value)) = line.trim().trim_start_matches("# ").split_once(':') else { continue };
         // A comment that describes an option may begin with one of its values.
-        let is_sentence = line.trim().starts_with('#') && value.ends_with(['.', '…']);
+        let is_sentence = line.trim().starts_with('#') && (value.ends_with(['.', '…']) || lines[number - 1].is_empty());
         if is_sentence || !key.chars().all(|c| c.is_ascii_lowercase() || c == '_') {
             continue;
         }

@@ -33,7 +33,7 @@ fn key(out: &mut String, row: &OptionRow, indent: usize) {
         let _ = writeln!(out, "{blank}# {}: {}", row.name, row.help);
         return;
     }
-    let _ = writeln!(out, "\n{blank}# {}", row.help);
+    let _ = writeln!(out, "\n{}", comment(row.help, &blank));
     let live = row.live.map(|_| "Live".to_owned());
     let notes: Vec<String> = kind(row.kind).into_iter().chain(live).collect();
     if !notes.is_empty() {
@@ -53,6 +53,18 @@ fn key(out: &mut String, row: &OptionRow, indent: usize) {
         }
         _ => writeln!(out, "{blank}{mark}{}: {}", row.name, written(value)),
     };
+}
+
+/// Wraps a text into comment lines. A word with a colon begins no further line, where it would look like an unset option.
+fn comment(text: &str, blank: &str) -> String {
+    let mut lines = vec![format!("{blank}#")];
+    for word in text.split(' ') {
+        match lines.last_mut().filter(|line| line.len() + word.len() < 110 || word.contains(':')) {
+            Some(line) => *line += &format!(" {word}"),
+            None => lines.push(format!("{blank}# {word}")),
+        }
+    }
+    lines.join("\n")
 }
 
 /// Quotes a value if YAML needs it.
