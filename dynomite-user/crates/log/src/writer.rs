@@ -8,6 +8,13 @@
 //! | `lifecycle` | stops, moves, and gives up the log |
 //!
 //! The caller begins each wake-up with `set_time`, passes the events, calls `advance`, and performs the output.
+//!
+//! A change of the ring needs no agreement between the nodes:
+//!
+//! 1. Each node divides the shards that the new ring cuts, between any two batches (`writer/partition.rs`).
+//! 2. New owners and holders find each other through the reports (`shard.rs`), and the new owners copy the keys.
+//! 3. The leader makes a new owner a voter, and removes the holder when no owner copies any more.
+//! 4. The holder deletes its keys when the owners have its entries and complete datastores (`replica/retirement.rs`).
 
 mod calls;
 mod datastore;

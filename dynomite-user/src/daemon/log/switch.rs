@@ -1,6 +1,13 @@
 //! Watches a plain node for the moment at which its cluster can change to the log, and prepares its datastore for that.
 //! `replication::log_switch` has the steps between the nodes.
 //!
+//! 1. All nodes must have been up and NORMAL for two seconds, or longer after a log that has ended soon.
+//! 2. The nodes of the first rack compare the replicas, and repair the keys in which most agree.
+//! 3. The cluster waits briefly for a moment without hints, and otherwise takes a limited number into the log.
+//! 4. The first node pauses all writes, and checks with `DYNO_LOG` that every member is ready and has the same ring.
+//! 5. Each member writes the first marker, starts its writer, and holds its clients until the log has a leader.
+//! 6. A second comparison settles the remaining keys.
+//!
 //! If one rack has the only copy and all other nodes are JOINING with empty datastores, the joining nodes write no
 //! marker. The log rebuilds their datastores, so hints do not matter and no comparison follows. Each node with data
 //! elects itself.
