@@ -137,7 +137,13 @@ impl Lan {
         }
     }
 
-    /// Connects all machines again.
+    /// Lets the packets from one machine to another get lost for good.
+    pub fn drop_packets(&self, from: usize, to: usize) {
+        let ((_, sender), (Host(receiver), _)) = (&self.machines[from], &self.machines[to]);
+        sender.ip(&format!("neighbour replace {receiver} lladdr 02:00:00:00:00:01 dev eth0 nud permanent"));
+    }
+
+    /// Ends every `split`.
     pub fn heal(&self) {
         for machine in 0..self.machines.len() {
             self.switch.ip(&format!("link set {} master {}", port(machine), PARTS[0]));

@@ -48,6 +48,20 @@ fn a_rack_that_is_cut_off_is_not_missed_at_quorum_and_knows_that_it_is_alone() {
 }
 
 #[test]
+fn a_node_relays_the_log_for_a_neighbour_that_reaches_no_other_rack() {
+    let Some((lan, cluster)) = start(quorum(Shape::log(1, 3, 2))) else { return };
+    cluster.until_led();
+    for other in 2..6 {
+        lan.drop_packets(1, other);
+        lan.drop_packets(other, 1);
+    }
+    let key = (0..).map(|number| format!("key{number}")).find(|key| cluster.owners(key).contains(&1)).unwrap();
+    let mut client = cluster.client(0);
+    until("the write has a quorum", || client.ask(&format!("SET {key} v")) == Value::ok());
+    cluster.until_equal();
+}
+
+#[test]
 fn clients_in_a_minority_partition_get_errors_in_time() {
     let Some((lan, mut cluster)) = start(quorum(Shape::redis(1, 3, 1))) else { return };
     let load = under_load(&mut cluster, &[2], |cluster, load| {

@@ -1,7 +1,7 @@
 //! The reports of the other nodes, and the way on which a message reaches each of them.
 //!
-//! A message for a replica that is not heard goes through a third replica that hears it. So one dead link stops neither the
-//! entries, nor the leader, nor the calls.
+//! A message for a replica that is not heard goes through a third replica that hears it, or else through a node whose clients use
+//! the shard. So one dead link stops neither the entries, nor the leader, nor the calls.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -130,8 +130,12 @@ impl Peers {
         if self.hears_directly(to, now) {
             return Some(to);
         }
-        let relays = |(id, peer): &(&NodeId, &Peer)| peer.report.hears.contains(&to) && self.hears_directly(**id, now);
-        self.peers.iter().find(relays).map(|(id, _)| *id)
+        // A node without a replica reports only while its clients use the shard.
+        let is_current = |peer: &Peer| peer.report.replica.is_some() || is_recent(peer.reported, now);
+        let relays = |(id, peer): &(&NodeId, &Peer)| {
+            peer.report.hears.contains(&to) && is_current(peer) && self.hears_directly(**id, now)
+        };
+        self.peers.iter().filter(relays).min_by_key(|(_, peer)| peer.report.replica.is_none()).map(|(id, _)| *id)
     }
 
     pub fn fitness(&self, id: NodeId, now: Moment) -> Fitness {

@@ -292,7 +292,7 @@ impl Shard {
             is_gone,
             misses_neighbour: cx.misses_neighbour,
             members: cx.members.replicas().map(|member| member.id).filter(is_listed).collect(),
-            hears: heard.filter(|_| replica.is_some()).collect(),
+            hears: heard.filter(|_| cx.members.is_replica(to)).collect(),
             replica,
         }));
         if let Some(relay) = cx.peers.next_hop(to, cx.now).filter(|hop| *hop != to) {
