@@ -40,7 +40,12 @@ impl RingChange {
 
 /// Returns a number that is equal at nodes with the same ring, and not 0. `is_member`: this node has a range.
 pub fn fingerprint(topology: &Topology, is_member: bool) -> u64 {
-    let of_node = topology.nodes().skip(usize::from(!is_member)).map(|(_, node)| {
+    fingerprint_of(topology.nodes().skip(usize::from(!is_member)).map(|(_, node)| node))
+}
+
+/// Returns that number for a part of the ring.
+pub fn fingerprint_of<'a>(nodes: impl Iterator<Item = &'a crate::Node>) -> u64 {
+    let of_node = nodes.map(|node| {
         let tokens: BTreeSet<u32> = node.tokens.iter().map(|token| token.0).collect();
         let mut bytes = format!("{}${}$", node.datacenter, node.rack).into_bytes();
         bytes.extend(tokens.into_iter().flat_map(u32::to_le_bytes));

@@ -20,7 +20,7 @@ pub mod topology;
 
 pub use dynomite_common::token::Token;
 
-pub use change::{RingChange, fingerprint};
+pub use change::{RingChange, fingerprint, fingerprint_of};
 pub use consistency::ConsistencyLevel;
 pub use continuum::Continuum;
 pub use describe::describe;

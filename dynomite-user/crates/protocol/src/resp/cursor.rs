@@ -3,8 +3,10 @@
 //! owner's own cursor.
 //!
 //! The rack and the owner are in the low bits. The cursor of a datastore is below the size of its hash table, so the
-//! combined number stays in the range that clients support. A change of the topology during a scan does not invalidate
-//! the cursors of the other owners.
+//! combined number stays in the range that clients support.
+//!
+//! A *sealed* cursor names its rack by a hash of the rack's nodes and tokens, so it fits no rack after keys have moved.
+//! Earlier releases find an unknown owner in it, and restart the scan with a cursor that stays unsealed.
 
 use super::arguments::Arguments;
 use super::encode;
@@ -17,7 +19,9 @@ const RESTART_BITS: u32 = 2;
 const BITS: u32 = OWNER_BITS + PLACE_BITS + RESTART_BITS;
 
 /// Number of owners in one rack that a cursor can distinguish.
-pub const OWNERS_MAX: usize = 1 << OWNER_BITS;
+pub const OWNERS_MAX: usize = 1 << (OWNER_BITS - 1);
+/// The highest bit of the owner marks a sealed cursor.
+const SEALED: usize = OWNERS_MAX;
 
 /// The owner to ask next, and its cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,11 +50,25 @@ impl Cursor {
         let digits = text.bytes().all(|byte| byte.is_ascii_digit());
         let packed: u64 = text.parse().ok().filter(|_| digits)?;
         Some(Cursor {
-            owner: packed as usize % OWNERS_MAX,
+            owner: packed as usize % (1 << OWNER_BITS),
             place: (packed >> OWNER_BITS) as u8,
             restarts: (packed >> (OWNER_BITS + PLACE_BITS)) as u8 % (1 << RESTART_BITS),
             inner: packed >> BITS,
         })
+    }
+
+    fn sealed(self, seal: u32) -> Cursor {
+        Cursor { place: (seal >> OWNER_BITS) as u8, owner: self.owner ^ (seal as usize % OWNERS_MAX) ^ SEALED, ..self }
+    }
+
+    pub fn is_sealed(self) -> bool {
+        self.owner & SEALED != 0
+    }
+
+    /// Returns the owner of a sealed cursor, if it was made for the rack with this seal and so many owners.
+    pub fn owner_in(self, seal: u32, owners: usize) -> Option<usize> {
+        let opened = self.sealed(seal);
+        (opened.place == self.place && opened.owner < owners).then_some(opened.owner)
     }
 
     /// The number for the client. It is 0 only at the start and at the end.
@@ -73,13 +91,11 @@ impl Cursor {
 
     /// Appends this owner's reply with the next cursor: in the same owner, in the next of `owners`, or 0 at the end.
     /// Other replies, such as errors, are passed on unchanged.
-    pub fn reply(self, reply: &[u8], owners: usize, out: &mut Vec<u8>) {
+    pub fn reply(self, reply: &[u8], owners: usize, seal: Option<u32>, out: &mut Vec<u8>) {
         let Some((inner, rest)) = split_cursor(reply) else { return out.extend_from_slice(reply) };
-        let next = match inner {
-            0 if self.owner + 1 < owners.min(OWNERS_MAX) => Cursor { owner: self.owner + 1, inner: 0, ..self }.packed(),
-            0 => 0,
-            inner => Cursor { inner, ..self }.packed(),
-        };
+        let next = Cursor { owner: self.owner + usize::from(inner == 0), inner, ..self };
+        let is_end = next.owner >= owners.min(OWNERS_MAX);
+        let next = if is_end { 0 } else { seal.map_or(next, |seal| next.sealed(seal)).packed() };
         encode::array_head(2, out);
         encode::bulk(next.to_string().as_bytes(), out);
         out.extend_from_slice(rest);
@@ -134,7 +150,12 @@ mod tests {
             let next = pages.get(page + 1).map_or(0, |(cursor, _)| *cursor).to_string();
             let elements = format!("*1\r\n$1\r\n{}\r\n", pages[page].1);
             let mut reply = Vec::new();
-            at.reply(format!("*2\r\n${}\r\n{next}\r\n{elements}", next.len()).as_bytes(), owners.len(), &mut reply);
+            at.reply(
+                format!("*2\r\n${}\r\n{next}\r\n{elements}", next.len()).as_bytes(),
+                owners.len(),
+                None,
+                &mut reply,
+            );
             assert!(reply.ends_with(elements.as_bytes()));
             cursor = String::from_utf8(Arguments::of(&reply).next().unwrap().to_vec()).unwrap();
             seen += pages[page].1;
@@ -175,7 +196,7 @@ mod tests {
         }
         for reply in ["-ERR invalid cursor\r\n", "*0\r\n", "*-1\r\n", "*2\r\n:1\r\n*0\r\n", "$1\r\n0\r\n", ""] {
             let mut out = Vec::new();
-            Cursor { owner: 1, ..Cursor::START }.reply(reply.as_bytes(), 3, &mut out);
+            Cursor { owner: 1, ..Cursor::START }.reply(reply.as_bytes(), 3, None, &mut out);
             assert_eq!(out, reply.as_bytes());
         }
     }
