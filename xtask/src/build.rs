@@ -45,7 +45,7 @@ pub fn demo_command(verb: &str, features: &[&str]) -> Command {
 
 /// Builds a program of a package and returns its path.
 pub fn program(package: &str, name: &str, profile: &str) -> Result<PathBuf> {
-    let mut command = shell::cargo();
+    let mut command = if profile == "dev" { shell::dev_cargo() } else { shell::cargo() };
     command.args(["build", "--bin", name, "--profile", profile]);
     match profile {
         // Tests use this profile, too. `--examples` makes cargo choose the same features of dependencies as for tests, so nothing

@@ -9,7 +9,7 @@ pub struct Args {}
 
 pub fn run(_: Args) -> Result<()> {
     // Each generated file has a test that compares it, and that writes it when asked to.
-    let mut command = shell::cargo();
+    let mut command = shell::dev_cargo();
     command.args(["test", "--quiet", "--workspace", "--lib", "--test=e2e", "reference_is_fresh"]);
     // Otherwise the tests would build the daemon again, with other features of its dependencies.
     shell::run(command.env("DYNOMITE_DOCS", "write").env(test::BINARY, build::daemon("dev")?))

@@ -41,7 +41,7 @@ pub fn run(args: Args) -> Result<()> {
     }
     if args.quick {
         // With `--workspace`, cargo chooses the same features of dependencies as for the tests.
-        let mut command = shell::cargo();
+        let mut command = shell::dev_cargo();
         command.args(["test", "--quiet", "--workspace", "--bench", "fuzz_check", "--"]);
         return shell::run(command.arg(format!("--seconds={}", args.seconds.unwrap_or(3))).args(targets));
     }

@@ -182,7 +182,7 @@ fn boot(vmlinuz: &Path, initrd: &Path, log: &Path, seconds: u64) -> Result<()> {
 /// Builds the daemon and the kernel tests for the image. One cargo command, because two would build the common crates
 /// twice.
 fn programs() -> Result<(PathBuf, PathBuf)> {
-    let mut command = shell::cargo();
+    let mut command = shell::dev_cargo();
     command.args(["build", "--workspace", "--bin", "dynomite", "--test", "kernel", "--message-format", "json"]);
     let output = command.stderr(Stdio::inherit()).output()?;
     if !output.status.success() {

@@ -27,6 +27,13 @@ pub fn cargo() -> Command {
     command
 }
 
+/// The same for builds in the dev profile. They all have one wrapper, because cargo shares no crate between two.
+pub fn dev_cargo() -> Command {
+    let mut command = cargo();
+    command.env("RUSTC_WORKSPACE_WRAPPER", root().join(".cargo/rustc-wrapper"));
+    command
+}
+
 /// Returns the command that compiles a tool in the shortest time, and installs it in `bin` below `root`.
 pub fn cargo_install(name: &str, version: &str, root: &Path) -> Command {
     let mut command = cargo();

@@ -118,7 +118,7 @@ pub fn run(args: Args) -> Result<()> {
 
     let examples = match args.is_selective() {
         true => Ok(()),
-        false => shell::run(with_environment(shell::cargo()).args(["test", "--quiet", "--workspace", "--doc"])),
+        false => shell::run(with_environment(shell::dev_cargo()).args(["test", "--quiet", "--workspace", "--doc"])),
     };
     if !args.is_selective() && !args.all {
         println!("The kernel tests are a command of their own: cargo xtask test --test {LONG_SUITE}");

@@ -45,7 +45,7 @@ fn build(source: &Path) -> Result<PathBuf> {
     command.args(["build", "--locked", "--workspace", "--bin", "dynomite", "--test", "docs"]).current_dir(source);
     // Intermediate artifacts are shared, and programs are not.
     command.env("CARGO_BUILD_BUILD_DIR", shell::target()).env("CARGO_TARGET_DIR", source.join("target"));
-    // The crates of both trees would have the same file names. A wrapper renames only a workspace's own crates.
+    // The crates of both trees would have the same file names. Another wrapper renames only a workspace's own crates.
     command.env("RUSTC_WORKSPACE_WRAPPER", "env").env("CARGO_INCREMENTAL", "0");
     // A kernel object that was just built belongs to this tree.
     command.env_remove(crate::ebpf::OTHER_OBJECT);

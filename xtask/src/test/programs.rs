@@ -56,7 +56,7 @@ pub struct Built {
 /// whole workspace is always selected, because another selection changes the features of dependencies and compiles them
 /// again.
 pub fn build(names: &[String], libraries: bool) -> Result<Built> {
-    let mut command = shell::cargo();
+    let mut command = shell::dev_cargo();
     command.args(["build", "--workspace", "--bin", "dynomite", "--message-format", "json-render-diagnostics"]);
     if names.is_empty() || libraries {
         command.arg("--tests");
