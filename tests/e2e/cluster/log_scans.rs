@@ -50,6 +50,21 @@ fn another_rack_answers_for_a_replica_that_applies_nothing() {
 }
 
 #[test]
+fn keys_that_a_previous_owner_has_kept_are_not_listed() {
+    let Some(cluster) = start_racks(at_quorum(Shape::log(1, 2, 1)), &[&[0, 1 << 31], &[0]]) else { return };
+    let (mut client, mut datastores) = (cluster.client(0), cluster.datastores());
+    for line in (0..40).map(|key| format!("SET k{key} 1")) {
+        assert_eq!(
+            [client.ask(&line), datastores[0].ask(&line), datastores[1].ask(&line)],
+            [(); 3].map(|()| Value::ok())
+        );
+    }
+    assert_eq!([1, 2].map(|command| count(&mut client, command)), [Some(40); 2]);
+    (0..40).for_each(|key| assert_eq!(client.ask(&format!("DEL k{key}")), Value::Integer(1)));
+    assert_eq!([1, 2].map(|command| count(&mut client, command)), [Some(0); 2]);
+}
+
+#[test]
 fn a_minority_answers_only_at_dc_one() {
     let Some(lan) = Lan::new(3) else { return };
     let Some(cluster) = Cluster::start_on(at_quorum(Shape::log(1, 3, 1)).line("timeout: 500"), &lan) else { return };

@@ -11,6 +11,7 @@
 use super::arguments::Arguments;
 use super::encode;
 use super::head::{ValueHead, number};
+use crate::Across;
 use crate::request::Request;
 
 const OWNER_BITS: u32 = 12;
@@ -106,6 +107,15 @@ impl Cursor {
 pub fn scanned_keys(reply: &[u8]) -> Option<(&[u8], impl Iterator<Item = &[u8]>)> {
     let (_, rest) = split_cursor(reply)?;
     Some((Arguments::of(reply).next()?, Arguments::of(rest)))
+}
+
+/// Removes keys from a datastore's reply to KEYS or SCAN. Other replies stay unchanged.
+pub fn retain_keys(reply: &mut Vec<u8>, across: Across, keeps: impl Fn(&[u8]) -> bool) {
+    let list = if across == Across::Cursor { split_cursor(reply).map(|(_, rest)| rest) } else { Some(&reply[..]) };
+    let Some(list) = list.filter(|list| list.starts_with(b"*") && !Arguments::of(list).all(&keeps)) else { return };
+    let mut kept = reply[..reply.len() - list.len()].to_vec();
+    encode::command(&Arguments::of(list).filter(|key| keeps(key)).collect::<Vec<_>>(), &mut kept);
+    *reply = kept;
 }
 
 /// Splits a reply into the datastore's cursor and the rest.

@@ -179,6 +179,9 @@ impl Coordinator {
         }
         let Some(slot) = fragments.replies.get_mut(position as usize) else { return };
         *slot = self.buffers.copy_of(reply.frame);
+        if let Join::OwnerScan(scan) = &fragments.join {
+            scan.drop_foreign_keys(position as usize, slot, |key| self.settings.token(key));
+        }
         fragments.missing -= 1;
         if fragments.missing > 0 {
             return;

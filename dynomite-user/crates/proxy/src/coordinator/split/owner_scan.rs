@@ -13,9 +13,9 @@ use std::sync::Arc;
 
 use dynomite_base::{Moment, Stat};
 use dynomite_protocol::c_peer::{self, Translation};
-use dynomite_protocol::resp::cursor::{Cursor, OWNERS_MAX};
+use dynomite_protocol::resp::cursor::{Cursor, OWNERS_MAX, retain_keys};
 use dynomite_protocol::{Across, Command, Fault, Kind, Merge, Protocol, Reply, Request, write_error};
-use dynomite_ring::{ConsistencyLevel, PeerId, RackIndex, Topology, fingerprint_of};
+use dynomite_ring::{ConsistencyLevel, PeerId, RackIndex, Token, Topology, fingerprint_of};
 use smallvec::SmallVec;
 
 use crate::coordinator::Coordinator;
@@ -42,8 +42,6 @@ pub(crate) struct OwnerScan {
     args: u32,
     lane: u32,
     needs_barriers: bool,
-    /// False for a SCAN that an earlier release has begun.
-    seals: bool,
 }
 
 /// How the replies are joined.
@@ -79,7 +77,7 @@ impl OwnerScan {
         racks: Vec<RackIndex>,
         request: &Request<'_>,
         lane: u32,
-        cursor: Option<Cursor>,
+        yields: ScanMerge,
         health: &dyn Fn(PeerId) -> bool,
     ) -> Result<OwnerScan, &'static str> {
         let mut scan = OwnerScan {
@@ -88,20 +86,16 @@ impl OwnerScan {
             first: 0,
             shares: Vec::new(),
             exhausted: SmallVec::new(),
-            yields: match cursor {
-                Some(cursor) => ScanMerge::Step(cursor),
-                None => ScanMerge::All(Merge::whole(request.command.across)),
-            },
+            yields,
             frame: request.frame.into(),
             command: request.command,
             args: request.args,
             lane,
             needs_barriers: false,
-            seals: true,
         };
-        match cursor {
+        match scan.cursor() {
             Some(cursor) if cursor.place > 0 || cursor.is_sealed() => match scan.share_of(cursor) {
-                Some(share) => (scan.shares, scan.seals) = (vec![share], cursor.is_sealed()),
+                Some(share) => scan.shares = vec![share],
                 // The rack has other tokens, has left the cluster, or this node may not ask it.
                 None => scan.begin(scan.preferred(None, health), Some(cursor))?,
             },
@@ -200,20 +194,27 @@ impl OwnerScan {
         }
     }
 
+    /// Removes the keys of other owners from a fragment's reply. The previous owner of a range keeps them for a while,
+    /// and misses their deletions. Only a barrier shows that the new owner has them.
+    pub fn drop_foreign_keys(&self, fragment: usize, reply: &mut Vec<u8>, token: impl Fn(&[u8]) -> Token) {
+        let rack = self.shares.get(fragment).and_then(|share| self.topology.rack(share.place));
+        if let Some(rack) = rack.filter(|rack| self.needs_barriers && rack.nodes.len() > 1) {
+            let owner = self.target(fragment).map(|target| target.peer);
+            retain_keys(reply, self.command.across, |key| rack.continuum.owner(token(key)) == owner);
+        }
+    }
+
     /// Joins the replies of all fragments.
     pub fn join(&self, replies: &[&[u8]], out: &mut Vec<u8>) {
         match (&self.yields, self.shares.first()) {
             (ScanMerge::All(merge), _) => merge.merge(replies, out),
             (ScanMerge::Step(cursor), Some(share)) => {
+                // A SCAN that an earlier release has begun stays unsealed.
+                let seal = (cursor.is_sealed() || cursor.place == 0).then(|| self.seal(share.place));
                 let number = self.topology.places().iter().position(|place| *place == share.place).unwrap_or(0) + 1;
                 let cursor = Cursor { place: number as u8, owner: share.owner, ..*cursor };
                 let owners = self.owners(share.place).len().min(OWNERS_MAX);
-                cursor.reply(
-                    replies.first().copied().unwrap_or_default(),
-                    owners,
-                    self.seals.then(|| self.seal(share.place)),
-                    out,
-                );
+                cursor.reply(replies.first().copied().unwrap_or_default(), owners, seal, out);
             }
             (ScanMerge::Own, _) => out.extend_from_slice(replies.first().copied().unwrap_or_default()),
             (ScanMerge::Step(_), None) => {}
@@ -248,20 +249,17 @@ impl Coordinator {
         let state = self.clients.get(lane as usize).and_then(Option::as_ref);
         let (needs_barriers, is_own) =
             (state.is_some_and(|state| self.reads_by_leader(state)), self.shows_own_keys(request));
-        let has_cursor = request.command.across == Across::Cursor && !is_own;
-        let cursor = has_cursor.then(|| Cursor::read(request).unwrap_or(Cursor::START));
+        let yields = match request.command.across {
+            _ if is_own => ScanMerge::Own,
+            Across::Cursor => ScanMerge::Step(Cursor::read(request).unwrap_or(Cursor::START)),
+            across => ScanMerge::All(Merge::whole(across)),
+        };
         let mut racks = self.racks_to_scan(request, lane, effects)?;
         // The leaders of another datacenter may lack the writes of this one.
         racks.retain(|place| place.datacenter == 0 || !needs_barriers);
         let health = |peer| self.answers(peer, Kind::Read, Standing::Slow, effects);
         racks.truncate(if is_own { 1 } else { usize::MAX });
-        let mut scan =
-            OwnerScan { needs_barriers, ..OwnerScan::new(&self.topology, racks, request, lane, cursor, &health)? };
-        if is_own {
-            scan.yields = ScanMerge::Own;
-            scan.shares.truncate(1);
-        }
-        Ok(scan)
+        Ok(OwnerScan { needs_barriers, ..OwnerScan::new(&self.topology, racks, request, lane, yields, &health)? })
     }
 
     /// Returns the racks that may be asked, nearest first.
