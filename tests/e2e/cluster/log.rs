@@ -5,14 +5,12 @@ use std::time::Duration;
 use dynomite_tests::resp::words;
 use dynomite_tests::{Cluster, Shape, Value, until};
 
+use super::log_rings::at_quorum;
+
 fn start(shape: Shape) -> Option<(Cluster, usize)> {
     let cluster = Cluster::start(shape)?;
     let leader = cluster.until_led();
     Some((cluster, leader))
-}
-
-fn at_quorum(shape: Shape) -> Shape {
-    shape.line("read_consistency: dc_quorum").line("write_consistency: dc_quorum")
 }
 
 #[test]
@@ -319,9 +317,13 @@ fn beyond_its_limit_the_log_drops_entries_and_the_absent_replica_is_rebuilt() {
         assert_eq!(client.call(["SET", &key.to_string(), &"x".repeat(100_000)]), Value::ok());
     }
     until("entries are dropped", || (0..2).all(|member| cluster.members[member].node.stat("entries_overflowed") > 0));
+    (1..=20).for_each(|count| assert_eq!(client.ask("INCR n").integer(), Some(count)));
+    until("both sources have the counter", || cluster.members[1].node.client().ask("GET n").text() == "20");
     cluster.members[2].node.restart();
     cluster.until_equal();
-    assert_eq!((client.ask("DBSIZE").integer(), cluster.members[2].node.stat("rebuilds")), (Some(16), 1));
+    assert_eq!((client.ask("DBSIZE").integer(), cluster.members[2].node.stat("rebuilds")), (Some(17), 1));
+    let executed = cluster.members[2].datastore.as_ref().unwrap().client().ask("INFO commandstats").text();
+    assert!(executed.contains("cmdstat_restore") && !executed.contains("cmdstat_incr"), "{executed}");
 }
 
 #[test]

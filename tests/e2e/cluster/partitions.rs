@@ -14,7 +14,7 @@ fn start(shape: Shape) -> Option<(Lan, Cluster)> {
 }
 
 fn quorum(shape: Shape) -> Shape {
-    shape.line("read_consistency: dc_quorum").line("write_consistency: dc_quorum").line("timeout: 500")
+    super::log_rings::at_quorum(shape).line("timeout: 500")
 }
 
 /// Longer than any request may take: the timeout, the additional time for a peer, and the delays of a busy machine.

@@ -301,7 +301,8 @@ impl Replica {
         let reached = self.reached(&flight.applied);
         let is_ready = |(_, question, _): &(NodeId, Message, Moment)| match question {
             Message::Want { after, .. } => reached.includes(after),
-            _ => true,
+            // A datastore that has restarted lacks keys of the entries that this replica has reported.
+            _ => reached.includes(&self.streams.known),
         };
         while let Some(at) = self.copying.questions.iter().position(is_ready).filter(|_| self.is_whole) {
             match self.copying.questions.remove(at) {

@@ -1,6 +1,8 @@
 //! Rebuilds a datastore that the log cannot bring up to date. The replica follows the log, and copies each key that another replica
 //! has, then each key that it had itself. No write waits for that, and no key is deleted before another replica has said so.
 //!
+//! A long log is fetched but not executed, because the copies contain its writes.
+//!
 //! The two scans copy most keys twice if the datastore was not empty. If no replica is complete, the replicas wait
 //! until all are up. The one with the newest marker, or else with the most keys, then becomes the source.
 
@@ -23,6 +25,8 @@ use crate::scan::START;
 
 /// The next keys are listed when fewer than these wait for their copies.
 const WAITING_MAX: usize = 2000;
+/// A log counts as long above this fraction of its limit. A short one is executed, so that subscribers get its messages.
+const LONG_LOG_DIVISOR: usize = 16;
 /// A datastore with foreign keys is examined again so often.
 const FOREIGN_PERIOD: Duration = Duration::from_secs(1);
 const FOREIGN: &str =
@@ -37,6 +41,8 @@ pub struct Rebuild {
     /// The datastore has only markers of other shards, so the keys are theirs.
     pub is_newcomer: bool,
     since: Moment,
+    /// The entries that the first source had applied when it was found.
+    backlog: Option<Vector>,
     /// The keys that effects have written during the scans. Each is in doubt or has its right value, so the scans skip it.
     written: HashSet<Box<[u8]>>,
     /// The datastore has keys of an unknown origin, which the rebuild would delete.
@@ -47,9 +53,10 @@ pub struct Rebuild {
 enum Stage {
     #[default]
     WithoutSource,
-    /// `asked`: the id of the `Scan` that is not answered yet.
+    /// `asked`: the id of the `Scan` that is not answered yet. The source lists its keys when it has applied `after`.
     TheirKeys {
         source: NodeId,
+        after: Vector,
         cursor: Bytes,
         session: Option<u64>,
         asked: Option<(u64, Moment)>,
@@ -66,7 +73,7 @@ impl Rebuild {
     pub fn restart(&mut self) {
         // The datastore may have got keys meanwhile.
         self.keys += u64::from(self.has_source());
-        (self.stage, self.written) = Default::default();
+        (self.stage, self.backlog, self.written) = Default::default();
     }
 
     /// The log has dropped entries that the copied keys lack.
@@ -163,8 +170,9 @@ impl Replica {
         match &mut self.rebuild.stage {
             Stage::WithoutSource => self.find_source(cx),
             Stage::TheirKeys { source, .. } if !is_source(*source) => self.rebuild.restart(),
-            Stage::TheirKeys { source, cursor, asked, .. } => {
-                let is_due = asked.is_none_or(|(_, at)| cx.now.since(at) >= ANSWER_TIMEOUT);
+            Stage::TheirKeys { source, after, cursor, asked, .. } => {
+                let is_due = cx.peers.last_report(*source).is_some_and(|report| report.applied.includes(after))
+                    && asked.is_none_or(|(_, at)| cx.now.since(at) >= ANSWER_TIMEOUT);
                 if is_due && cx.may_scan && self.doubts.count(Trouble::Tainted) < WAITING_MAX {
                     let id = cx.random.u64(..);
                     *asked = Some((id, cx.now));
@@ -208,19 +216,11 @@ impl Replica {
                     && logged.includes(&report.floor)
                     && logged.includes(&shared)
             });
-            let Some(source) = source.map(|(member, _)| member.id).filter(|_| cx.members.is_owner(cx.id)) else {
-                return;
-            };
+            let source = source.map(|(member, report)| (member.id, report.applied.clone()));
             drop(whole);
-            // A key may keep its value, so the datastore must get no entry twice.
-            let contained = self.entries_in_datastore();
-            if !self.applied.includes(&contained) && self.is_busy() {
-                return;
+            if let Some((source, applied)) = source.filter(|_| cx.members.is_owner(cx.id)) {
+                self.begin_copies(source, applied, cx);
             }
-            self.applied.join(&contained);
-            cx.counts.rebuilds += 1;
-            self.doubts.raise(FUNCTIONS, Trouble::Tainted, false, cx.now);
-            self.rebuild.stage = Stage::TheirKeys { source, cursor: START, session: None, asked: None };
             return;
         }
         drop(whole);
@@ -255,6 +255,32 @@ impl Replica {
             self.strangers = scores.iter().filter(|(score, _)| score.is_none()).map(|(_, id)| *id).collect();
             self.adopt_datastore(is_new, cx);
         }
+    }
+
+    /// Begins the first scan as soon as the log is ready for it. The source has applied the entries of `copied`.
+    fn begin_copies(&mut self, source: NodeId, mut copied: Vector, cx: &mut Context) {
+        // A key may keep its value, so the datastore must get no entry twice.
+        let mut skipped = self.entries_in_datastore();
+        // Behind a gap no entry makes a value right. Keys from before the log need its deletions all the same.
+        if !skipped.includes(self.store.floor()) && !self.has_own_keys {
+            let backlog = self.rebuild.backlog.get_or_insert_with(|| copied.clone());
+            backlog.meet(&copied);
+            if !self.store.logged().includes(backlog) {
+                return;
+            }
+            if self.store.bytes() > cx.bytes_max / LONG_LOG_DIVISOR {
+                copied.meet(self.store.logged());
+                skipped.join(&copied);
+            }
+        }
+        if !self.applied.includes(&skipped) && self.is_busy() {
+            return;
+        }
+        self.applied.join(&skipped);
+        cx.counts.rebuilds += 1;
+        self.doubts.raise(FUNCTIONS, Trouble::Tainted, false, cx.now);
+        self.rebuild.stage =
+            Stage::TheirKeys { source, after: self.applied.clone(), cursor: START, session: None, asked: None };
     }
 
     /// Returns the entries of this log that the datastore had before the rebuild, perhaps from a log that is lost.
