@@ -62,6 +62,9 @@ const FROZEN: ([&str; 2], usize) =
 /// Split a file that is longer than this.
 const LINES_MAX: usize = 700;
 
+/// The width of the manual's pages. Code blocks and generated references may be wider.
+const COLUMNS_MAX: usize = 120;
+
 /// Words that a comment must not start with. Start with the thing or the verb: "A client that disconnects …", "Returns …".
 const VAGUE: &[&str] = &["Who", "Whoever", "Whom", "Whose", "What", "Whatever", "Nobody", "Somebody"];
 
@@ -81,6 +84,10 @@ pub fn run(_: Args) -> Result<()> {
                 problems.push(format!("{}: imports super::*: name what the file needs", path.display()));
             }
         } else if path.extension().is_some_and(|extension| extension == "md") {
+            problems.extend(
+                wide_lines(&path, &text)
+                    .map(|line| format!("{}:{line}: is wider than {COLUMNS_MAX} columns", path.display())),
+            );
             documents.insert(path, text);
         }
     }
@@ -96,6 +103,16 @@ pub fn run(_: Args) -> Result<()> {
     }
     println!("tidy: {count} files, no problems");
     Ok(())
+}
+
+/// Returns the numbers of the lines that exceed `COLUMNS_MAX`.
+fn wide_lines(path: &Path, text: &str) -> impl Iterator<Item = usize> {
+    let is_page = path == "README.md" || path.starts_with("docs") && !path.starts_with("docs/reference");
+    let mut is_code = false;
+    text.lines().zip(1..).filter_map(move |(line, number)| {
+        is_code ^= line.trim_start().starts_with("```");
+        (is_page && !is_code && line.chars().count() > COLUMNS_MAX).then_some(number)
+    })
 }
 
 /// Returns every file that is tracked by git or would be added, relative to the top directory.
@@ -170,6 +187,13 @@ fn has_unsafe(code: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn wide_lines_are_found_outside_of_code_blocks() {
+        let text = format!("{full}\n```\n{full}x\n```\n{full}x", full = "µ".repeat(COLUMNS_MAX));
+        assert_eq!(wide_lines(Path::new("docs/a.md"), &text).collect::<Vec<_>>(), [5]);
+        assert_eq!(wide_lines(Path::new("docs/reference/a.md"), &text).count(), 0);
+    }
 
     fn check(path: &str, text: &str, expected: &[&str]) {
         let mut problems = Vec::new();
