@@ -14,6 +14,8 @@ mod extensions;
 mod faults;
 mod network;
 #[cfg(test)]
+mod overflow;
+#[cfg(test)]
 mod pace;
 #[cfg(test)]
 mod planned;
@@ -167,7 +169,7 @@ fn main() -> ExitCode {
         false => (args.seeds, count_failures(seeds.clone(), passes)),
     };
     println!("log simulation: {} passed, {failures} failed", count - failures);
-    if failures == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if failures == 0 && count > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 #[cfg(test)]

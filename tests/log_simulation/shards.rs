@@ -31,7 +31,7 @@ pub fn fill(world: &mut World) {
     assert_eq!(ask(world, 0, 0, &format!("MSET {}", pairs.join(" "))), "+OK\r\n");
 }
 
-fn keys(world: &mut World) -> Vec<String> {
+pub fn keys(world: &mut World) -> Vec<String> {
     world.run(6000);
     assert!(world.is_settled(true));
     let millis = world.wall_millis(0);

@@ -96,6 +96,12 @@ impl Store {
         self.heads(vector).map(|stored| stored.at).min()
     }
 
+    /// Returns false if every dropped entry is known to have an earlier stamp than this one.
+    pub fn may_have_dropped_later(&self, entry: &Entry) -> bool {
+        let lies_between = |kept: &Entry| kept.seen.includes(&self.floor) && kept.stamp() <= entry.stamp();
+        !lies_between(entry) && !self.beyond(&self.floor).any(|kept| lies_between(kept))
+    }
+
     /// Drops the entries up to this vector. Those that the log does not have count as dropped, too.
     pub fn drop_to(&mut self, vector: &Vector) {
         for stream in self.streams.values_mut() {

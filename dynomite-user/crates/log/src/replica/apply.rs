@@ -86,7 +86,8 @@ impl Replica {
         {
             if !entry.effects.is_empty() && !self.executed.is_some_and(|executed| executed.includes(&entry)) {
                 let has_flush = || entry.effects().any(|effect| effect.head.kind == Kind::Flush);
-                if !cx.is_alone && has_flush() && !self.may_flush(flight, cx) {
+                let needs_keys = !cx.is_alone || !entry.seen.includes(self.store.floor());
+                if needs_keys && has_flush() && !self.knows_keys(flight) {
                     break;
                 }
                 flight.batch.reserve(entry.effects.len(), 0);
@@ -160,6 +161,9 @@ impl Replica {
         }
         cx.watches.touch_database(flush.database);
         flight.push_insertions();
+        if self.store.may_have_dropped_later(entry) {
+            return self.doubt_database(flush.database, flight, cx);
+        }
         let commands = flight.push_flush(flush.database, &flush.command, cx);
         flight.steps.extend((0..commands).map(|_| Step::Deleted));
         flight.steps.push(Step::Flushed(flush.database));

@@ -156,7 +156,7 @@ impl Replica {
                 && (job.term.is_none() || may_decide && !self.waits_for_keys(&job, cx))
                 && (!job.call.has_scripts || flight.scripts.is_none_or(|database| database == job.call.database()))
                 && !may_break_guards(flight, &job.call)
-                && (!job.call.has_flush || self.may_flush(flight, cx));
+                && (!job.call.has_flush || cx.is_alone || self.knows_keys(flight));
             if !is_ready {
                 jobs.push_back(job);
                 continue;

@@ -12,6 +12,7 @@ use super::batches::Flight;
 use super::copying::Reading;
 use super::execute::written_keys;
 use crate::context::Context;
+use crate::doubts::Trouble;
 use crate::effect::FUNCTIONS;
 use crate::scan::{START, Scan};
 
@@ -26,9 +27,7 @@ impl Flight {
             self.batch.push(flush);
             return 1;
         }
-        let mut keys = self.keys_to_flush(cx);
-        keys.retain(|key| Database::of_name(key).0 == database && key != FUNCTIONS);
-        self.push_unlinks(&keys)
+        self.push_unlinks(&self.keys_to_flush(database, cx))
     }
 
     /// Returns the number of commands.
@@ -41,24 +40,40 @@ impl Flight {
         self.batch.count() - first
     }
 
-    /// Returns the keys that the shard may have at this point of the batch.
-    fn keys_to_flush(&self, cx: &Context) -> Vec<Bytes> {
+    /// Returns the keys that the shard may have in a database at this point of the batch.
+    fn keys_to_flush(&self, database: Database, cx: &Context) -> Vec<Bytes> {
         let applied = self.steps.iter().filter_map(|step| match step {
             Step::Effect { key, .. } | Step::Restored { key, .. } => Some(key.clone()),
             _ => None,
         });
         let written = applied.chain(written_keys(&self.written).flatten().map(Bytes::copy_from_slice));
-        self.listed.iter().flatten().cloned().chain(written.filter(|key| cx.is_in_range(key))).collect()
+        let keys = self.listed.iter().flatten().cloned().chain(written.filter(|key| cx.is_in_range(key)));
+        keys.filter(|key| Database::of_name(key).0 == database && key != FUNCTIONS).collect()
     }
 }
 
 impl Replica {
-    /// Returns true if this batch can empty the shard. Otherwise a later one can.
-    pub(super) fn may_flush(&mut self, flight: &Flight, cx: &Context) -> bool {
+    /// Returns true if this batch knows the keys of the shard. Otherwise a later one does.
+    pub(super) fn knows_keys(&mut self, flight: &Flight) -> bool {
         // A script may have written keys that it has not declared.
-        let is_ready = cx.is_alone || flight.listed.is_some() && flight.scripts.is_none();
+        let is_ready = flight.listed.is_some() && flight.scripts.is_none();
         self.needs_listing |= !is_ready;
         is_ready
+    }
+
+    /// Replaces a flush that could delete later writes, which the log no longer has. Each key gets its value from a
+    /// replica that has merged the flush, and stays if there is none.
+    pub(super) fn doubt_database(&self, database: Database, flight: &mut Flight, cx: &mut Context) {
+        let keys = flight.keys_to_flush(database, cx);
+        if !keys.is_empty() {
+            tracing::warn!(
+                "a flush is older than writes that the log has dropped, so {} keys are copied instead",
+                keys.len()
+            );
+            cx.counts.conflicts += keys.len() as u64;
+        }
+        let trouble = if self.is_whole { Trouble::Lacks } else { Trouble::Tainted };
+        flight.steps.extend(keys.into_iter().map(|key| Step::Raise(key, trouble)));
     }
 
     /// Lists the keys if that is needed, and if the batch writes nothing behind its readings.
