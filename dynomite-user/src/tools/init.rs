@@ -227,9 +227,6 @@ fn report(plan: &Plan, known: usize, is_new: bool, directory: &Path) {
         false => String::new(),
     };
     let Some(last) = new.last() else { return say!("The seed files are rewritten.") };
-    if !is_new && new.iter().any(|node| plan.has_two_racks(node)) {
-        say!("With two racks, quorum levels fail while a node joins: set dc_one first (`dynomite admin consistency`).");
-    }
     say!("Start an empty datastore{password} and the node on each new host.");
     match new.iter().any(|node| plan.nodes[..known].iter().any(|old| old.shares_rack(node))) {
         true => say!("Then run `dynomite admin rebalance --apply` on {}.", plan.nodes[0].host),

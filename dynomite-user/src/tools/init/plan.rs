@@ -131,11 +131,6 @@ impl Plan {
         turns.scan(known, |start, turn| Some(std::mem::replace(start, *start + turn.len())..*start))
     }
 
-    /// Returns true if a quorum in the node's datacenter needs every rack, and there is more than one.
-    pub fn has_two_racks(&self, node: &PlannedNode) -> bool {
-        self.racks().keys().filter(|(datacenter, _)| *datacenter == node.datacenter).count() == 2
-    }
-
     /// Returns the seed file that names these nodes.
     pub fn seeds(nodes: &[PlannedNode]) -> String {
         nodes.iter().fold(String::new(), |mut text, node| {
