@@ -85,6 +85,7 @@ fn main() -> Result<ExitCode> {
         Options { canary: args.canary, is_planted: !args.without_bug, changes_members: args.changes, story: false };
     let is_small = |seed: &u64| args.nodes_max.is_none_or(|most| Scenario::of(*seed).nodes.len() <= most);
     let Results { passed, total, failures } = play(ranges.iter().cloned().flatten().filter(is_small), threads, options);
+    anyhow::ensure!(passed > 0 || !failures.is_empty(), "no seed was played");
     print!("{}", total.checks);
     println!(
         "seeds {ranges:?}: {passed} passed, {} failed; {} answers, {} errors, {} writes of registers acknowledged, \
