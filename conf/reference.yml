@@ -232,7 +232,7 @@ dyn_o_mite:
   # 1 to 2147483647
   server_failure_limit: 3
 
-  # Leave a failing datastore alone at all. false: try with every request.
+  # Suspend requests to a failing datastore. false: try with every request.
   # true or false
   auto_eject_hosts: true
 
@@ -245,7 +245,7 @@ dyn_o_mite:
   # data.
   rack: localrack
 
-  # Where its range of the ring ends: 0 to 4294967295. One, if the cluster has C nodes.
+  # Where the node's ranges end: 0 to 4294967295. A cluster with C nodes allows only one.
   tokens: 0
 
   # The other nodes: host:port:rack:datacenter:token [name]. A node ignores its own entry, which must match

@@ -273,7 +273,7 @@ pub static ROUTES: &[HttpRoute] = &[
     change(
         "/v1/leave",
         &[required("when", "now|force")],
-        "remove this node from the cluster; it may be stopped then. force: also if others of its rack miss its keys",
+        "remove this node from the cluster; stop it when it is LEFT. force: even if its rack then lacks its keys",
         v1::leave,
     ),
     legacy_read("/info", "every stat, as JSON; / is the same", actions::info),

@@ -215,7 +215,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "Failures in a row after which the datastore is left alone for server_retry_timeout. One that cannot be connected is tried again within a second.",
                 |config, value| config.server_failure_limit = value.number();
             "auto_eject_hosts" Flag, Is("true"),
-                "Leave a failing datastore alone at all. false: try with every request.",
+                "Suspend requests to a failing datastore. false: try with every request.",
                 |config, value| config.auto_eject_hosts = value.flag();
         },
     ),
@@ -230,7 +230,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                  the data.",
                 |config, value| config.rack = value.text().to_owned();
             "tokens" Tokens, Required("0"),
-                "Where its range of the ring ends: 0 to 4294967295. One, if the cluster has C nodes.",
+                "Where the node's ranges end: 0 to 4294967295. A cluster with C nodes allows only one.",
                 |config, value| config.tokens.splice(..0, tokens_of(value.text())?);
             "dyn_seeds" Seeds, Absent("127.0.0.2:8101:rack1:dc1:1383429731"), live seeds,
                 "The other nodes: host:port:rack:datacenter:token [name]. A node ignores its own entry, which must \
