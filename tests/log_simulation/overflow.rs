@@ -34,8 +34,8 @@ fn a_flush_deletes_no_later_write_that_all_logs_have_dropped() {
 }
 
 #[test]
-fn a_flush_is_merged_if_one_log_has_the_later_writes() {
-    assert_eq!(keys_after_flush([2, 64, 64], 0), ["early", "filler", "late"]);
+fn a_flush_is_undone_everywhere_if_one_log_has_dropped_later_writes() {
+    assert_eq!(keys_after_flush([2, 64, 64], 0), ["early", "filler", "late", "old"]);
 }
 
 #[test]

@@ -61,18 +61,15 @@ impl Replica {
         is_ready
     }
 
-    /// Replaces a flush that could delete later writes, which the log no longer has. Each key gets its value from a
-    /// replica that has merged the flush, and stays if there is none.
+    /// Replaces a flush that could delete later writes, which the log no longer has. The keys stay, and their images
+    /// undo the flush at the replicas that have executed it. No request waits for those images.
     pub(super) fn doubt_database(&self, database: Database, flight: &mut Flight, cx: &mut Context) {
         let keys = flight.keys_to_flush(database, cx);
         if !keys.is_empty() {
-            tracing::warn!(
-                "a flush is older than writes that the log has dropped, so {} keys are copied instead",
-                keys.len()
-            );
+            tracing::warn!("a flush is older than writes that the log has dropped, so {} keys stay", keys.len());
             cx.counts.conflicts += keys.len() as u64;
         }
-        let trouble = if self.is_whole { Trouble::Lacks } else { Trouble::Tainted };
+        let trouble = if self.is_whole { Trouble::Differs } else { Trouble::Tainted };
         flight.steps.extend(keys.into_iter().map(|key| Step::Raise(key, trouble)));
     }
 
