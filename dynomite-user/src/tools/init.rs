@@ -227,6 +227,9 @@ fn report(plan: &Plan, known: usize, is_new: bool, directory: &Path) {
         false => String::new(),
     };
     let Some(last) = new.last() else { return say!("The seed files are rewritten.") };
+    if plan.has_memcached() && !is_new {
+        return say!("On one new host at a time, start memcached and the node, and finish `dynomite admin join`.");
+    }
     say!("Start an empty datastore{password} and the node on each new host.");
     match new.iter().any(|node| plan.nodes[..known].iter().any(|old| old.shares_rack(node))) {
         true => say!("Then run `dynomite admin rebalance --apply` on {}.", plan.nodes[0].host),

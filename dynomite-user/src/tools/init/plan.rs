@@ -131,6 +131,10 @@ impl Plan {
         turns.scan(known, |start, turn| Some(std::mem::replace(start, *start + turn.len())..*start))
     }
 
+    pub fn has_memcached(&self) -> bool {
+        self.options.get("data_store").is_some_and(|kind| kind == "1")
+    }
+
     /// Returns the seed file that names these nodes.
     pub fn seeds(nodes: &[PlannedNode]) -> String {
         nodes.iter().fold(String::new(), |mut text, node| {
@@ -158,7 +162,7 @@ impl Plan {
             ("listen", format!("{host}:8102")),
             ("dyn_listen", format!("{host}:{PEER_PORT}")),
             ("stats_listen", format!("{host}:{STATS_PORT}")),
-            ("servers", format!("{datastore}:6379:1")),
+            ("servers", format!("{datastore}:{}:1", if self.has_memcached() { 11211 } else { 6379 })),
             ("read_consistency", "dc_quorum".to_owned()),
             ("write_consistency", "dc_quorum".to_owned()),
             ("enable_gossip", "true".to_owned()),
@@ -233,6 +237,14 @@ mod tests {
         assert_eq!((configs[1].kernel.flows_max, &configs[1].tokens), (7, &configs[3].tokens));
         let seeds = dynomite_cluster::seeds::list::parse(Plan::seeds(&plan.nodes).as_bytes()).unwrap();
         assert_eq!((seeds.seeds.len(), seeds.refused), (4, Vec::new()));
+    }
+
+    #[test]
+    fn memcached_gets_its_own_port() {
+        let mut plan = Plan { password: false, ..planned("d/r1=a").unwrap() };
+        plan.set("data_store=1").unwrap();
+        let text = plan.configuration(&plan.nodes[0], None, Path::new("/a"));
+        assert_eq!(config::check(&text).expect(&text).config.datastore.address.to_string(), "127.0.0.1:11211");
     }
 
     #[test]
