@@ -37,7 +37,7 @@ const fn local(port: u16) -> SocketAddr {
 /// The programs under test, and their settings.
 #[derive(clap::Args, Clone)]
 pub struct Programs {
-    /// The daemon under test
+    /// The daemon under test [default: that of this checkout]
     #[arg(long)]
     pub daemon: PathBuf,
     /// The daemon of the previous release, for the scenarios that upgrade

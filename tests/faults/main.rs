@@ -37,6 +37,7 @@ use clap::Parser;
 #[command(name = "faults", about = "Runs clusters under faults and checks what their clients saw")]
 enum Task {
     /// Run scenarios
+    #[command(override_usage = "cargo xtask faults [OPTIONS] [NAMES]...\n       cargo xtask faults check HISTORY")]
     Run(suite::Args),
     /// Check a saved history again, and print all of its anomalies
     Check { history: PathBuf },

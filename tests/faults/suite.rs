@@ -51,7 +51,7 @@ pub struct Args {
     /// The number of scenarios that run at the same time
     #[arg(long, default_value = "2")]
     jobs: std::num::NonZeroUsize,
-    /// The directory for the histories and logs of runs with anomalies
+    /// The directory for the histories and logs of runs with anomalies [default: target/faults]
     #[arg(long)]
     output: PathBuf,
     #[command(flatten)]
