@@ -53,6 +53,54 @@ fn a_long_entry_of_a_stream_waits_for_memory() {
     until("the entry is applied", || cluster.datastores()[1].ask("XLEN x") == Value::Integer(1));
 }
 
+/// Lets each side add entries between those of the other one, and starts both.
+fn interleave_entries(cluster: &mut Cluster, hinder: impl Fn(&Cluster, usize)) {
+    cluster.members[1].node.stop();
+    for at in [0, 1] {
+        until("this side serves", || cluster.members[at].node.serves());
+        for id in [1 + at, 3 + at] {
+            assert!(!cluster.client(at).ask(&format!("XADD x {id} f v")).is_error());
+        }
+        hinder(cluster, at);
+        if at == 0 {
+            cluster.members[0].node.stop();
+        }
+        cluster.members[1 - at].node.launch();
+    }
+}
+
+#[test]
+fn an_insertion_waits_for_the_permission_of_each_of_its_commands() {
+    for command in ["xsetid", "xdel", "xinfo", "xrevrange", "xadd"] {
+        let directory = tempfile::tempdir().unwrap();
+        let Some(mut cluster) = two_datacenters(&directory) else { return };
+        let deny = |cluster: &Cluster, at| configure(cluster, at, &format!("ACL SETUSER default -{command}"));
+        interleave_entries(&mut cluster, deny);
+        for member in &cluster.members {
+            until("the node names the reason", || member.node.log().contains("writes: NOPERM"));
+        }
+        (0..2).for_each(|at| configure(&cluster, at, "ACL SETUSER default +@all"));
+        cluster.until_equal();
+        assert_eq!(cluster.datastores()[0].ask("XLEN x"), Value::Integer(4), "{command}");
+    }
+}
+
+#[test]
+fn a_datastore_without_xsetid_keeps_its_entries_until_it_gets_a_copy() {
+    let directory = tempfile::tempdir().unwrap();
+    let Some(mut cluster) = two_datacenters(&directory) else { return };
+    cluster.members[1].datastore.as_mut().unwrap().restart_with(&["--rename-command", "XSETID", ""]);
+    assert_eq!(cluster.client(0).ask("SET other 0"), Value::ok());
+    cluster.until_equal();
+    cluster.until_led();
+    interleave_entries(&mut cluster, |cluster, at| configure(cluster, at, "ACL SETUSER default -restore"));
+    until("the insertion fails", || cluster.members[1].node.log().contains("\"x\": "));
+    assert_eq!(cluster.datastores()[1].ask("XLEN x"), Value::Integer(2));
+    (0..2).for_each(|at| configure(&cluster, at, "ACL SETUSER default +@all"));
+    cluster.until_equal();
+    assert_eq!(cluster.datastores()[1].ask("XLEN x"), Value::Integer(4));
+}
+
 /// Returns three racks whose killed leader has executed a SADD, that leader, and the followers, which `hinder` has changed before.
 fn after_a_lost_leader(directory: &Path, hinder: impl Fn(&mut Cluster, usize)) -> Option<(Cluster, usize, [usize; 2])> {
     let mut cluster = start(at_quorum(Shape::log(1, 3, 1).line(&format!("hints_directory: {}", directory.display()))))?;

@@ -153,8 +153,11 @@ impl Batch {
         self.count += 1;
     }
 
-    /// Adds one command for XADDs of one stream that may come behind entries with greater ids.
-    pub fn push_insertion<'a>(&mut self, key: &[u8], xadds: impl Iterator<Item = &'a [u8]>) {
+    /// Adds one command for XADDs of one stream that may come behind entries with greater ids. Returns the number of
+    /// commands before it, which only check its permissions.
+    pub fn push_insertion<'a>(&mut self, key: &[u8], xadds: impl Iterator<Item = &'a [u8]>) -> usize {
+        let checks = script::insert_checks(key);
+        checks.iter().for_each(|words| self.push_words(words));
         let mut words: Vec<Cow<'_, [u8]>> = script::INSERT_HEAD.into_iter().chain([key]).map(Cow::from).collect();
         for xadd in xadds {
             words.push((Arguments::of(xadd).count() - 2).to_string().into_bytes().into());
@@ -162,6 +165,7 @@ impl Batch {
         }
         encode::command(&words, &mut self.commands);
         self.count += 1;
+        checks.len()
     }
 
     /// Adds a command that returns the elements that this LTRIM or ZREMRANGEBY… is about to remove.

@@ -14,6 +14,8 @@ local function rewrite(key, ids, entries)
   local about, list = {}, redis.call('XINFO', 'STREAM', key)
   for at = 1, #list, 2 do about[list[at]] = list[at + 1] end
   local last = about['last-generated-id']
+  -- A datastore without XSETID must fail before it deletes anything.
+  redis.call('XSETID', key, last)
   if #ids > 0 then redis.call('XDEL', key, unpack(ids)) end
   local top = redis.call('XREVRANGE', key, '+', '-', 'COUNT', 1)[1]
   redis.call('XSETID', key, last, 'MAXDELETEDID', '0-1')

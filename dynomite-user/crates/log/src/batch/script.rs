@@ -26,6 +26,18 @@ const APPLY: &str = concat!(
 pub const INSERT_HEAD: [&[u8]; 4] = [b"EVAL", INSERT.as_bytes(), b"0", b"INSERT"];
 pub const REMOVED_HEAD: [&[u8]; 4] = [b"EVAL", REMOVED.as_bytes(), b"0", b"REMOVED"];
 
+/// Returns the commands of INSERT with arguments that change nothing. A denial of one of them stops the transaction before it
+/// begins, whereas a denial within the script would come after the marker is certain to advance.
+pub fn insert_checks(key: &[u8]) -> [Vec<&[u8]>; 5] {
+    [
+        vec![b"XADD", key, b"0-0", b"", b""],
+        vec![b"XDEL", key, b"0-0"],
+        vec![b"XINFO", b"STREAM", key],
+        vec![b"XREVRANGE", key, b"0-0", b"0-0"],
+        vec![b"XSETID", key, b"none"],
+    ]
+}
+
 fn is_own(command: &[u8]) -> bool {
     [INSERT_HEAD, REMOVED_HEAD].into_iter().any(|head| Arguments::of(command).take(head.len()).eq(head))
 }

@@ -112,7 +112,10 @@ impl Flight {
         }
         for part in run.chunk_by(|one, next| is_small_entry(one) && is_small_entry(next)).chain(behind.chunks(1)) {
             match part[0].head.kind {
-                Kind::StreamAdd => self.batch.push_insertion(bare, part.iter().map(|effect| &effect.command[..])),
+                Kind::StreamAdd => {
+                    let checks = self.batch.push_insertion(bare, part.iter().map(|effect| &effect.command[..]));
+                    self.steps.extend(std::iter::repeat_n(Step::Ignored, checks));
+                }
                 _ => self.batch.push(&part[0].command),
             }
             self.steps.push(Step::Effect { key: key.clone(), is_concurrent: true, overwrites: false });
