@@ -179,3 +179,17 @@ fn an_entry_that_is_there_is_not_added_twice() {
     let text = String::from_utf8(frame).expect("text").replace("$1\r\nx\r\n", "$1\r\nk\r\n");
     assert!(matches!(ask(&mut client, text.as_bytes()), Value::Error(text) if text.starts_with("WRONGTYPE")));
 }
+
+#[test]
+fn an_insertion_that_lacks_a_permission_deletes_no_entry() {
+    for command in ["xsetid", "xdel", "xinfo", "xrange", "xadd"] {
+        let Some(redis) = Datastore::redis() else { return };
+        let mut client = redis.client();
+        let frame = lead(&mut client, "xadd x * f late", 0).expect("an entry");
+        for line in ["del x", "xadd x 9000000000000-0 f later", &format!("acl setuser default -{command}")] {
+            assert!(!client.ask(line).is_error(), "{line}");
+        }
+        assert!(ask(&mut client, &frame).is_error(), "{command}");
+        assert_eq!(client.ask("xlen x"), Value::Integer(1), "{command}");
+    }
+}

@@ -23,6 +23,8 @@ for at = 1, #about, 2 do
   if about[at] == 'last-generated-id' then last = about[at + 1] end
 end
 for at, entry in ipairs(later) do ids[at] = entry[1] end
+-- A datastore without XSETID must fail before it deletes anything.
+redis.call('XSETID', key, last)
 if #ids > 0 then redis.call('XDEL', key, unpack(ids)) end
 -- Since Redis 7.2 the last id cannot be set below that of a deleted entry.
 redis.pcall('XSETID', key, last, 'MAXDELETEDID', '0-1')
