@@ -27,17 +27,22 @@ mod suite;
 mod table;
 mod workload;
 
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Result, ensure};
 use clap::Parser;
 
+const USAGE: &str = "cargo xtask faults [OPTIONS] [NAMES]...
+       cargo xtask upgrade [OPTIONS] [NAMES]...
+       cargo xtask faults check HISTORY";
+
 #[derive(Parser)]
 #[command(name = "faults", about = "Runs clusters under faults and checks what their clients saw")]
 enum Task {
     /// Run scenarios
-    #[command(override_usage = "cargo xtask faults [OPTIONS] [NAMES]...\n       cargo xtask faults check HISTORY")]
+    #[command(override_usage = USAGE)]
     Run(suite::Args),
     /// Check a saved history again, and print all of its anomalies
     Check { history: PathBuf },
@@ -62,11 +67,14 @@ fn main() -> ExitCode {
 
 fn check_saved(path: &Path) -> Result<()> {
     let report = check::check(&history::History::load(path)?);
-    for finding in &report.findings {
-        println!("{:?}: {}", finding.anomaly, finding.text);
-    }
     let verdict = if report.findings.is_empty() { "ok" } else { "FAILED" };
-    println!("{}\n{}", table::header(), table::row("saved", &report, None, verdict));
+    let findings = report.findings.iter().map(|finding| format!("{:?}: {}", finding.anomaly, finding.text));
+    let mut lines = findings.chain([table::header(), table::row("saved", &report, None, verdict)]);
+    match lines.try_for_each(|line| writeln!(io::stdout(), "{line}")) {
+        // The reader, such as `head`, has seen enough.
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
+        written => written?,
+    }
     ensure!(report.findings.is_empty(), "the history has anomalies");
     Ok(())
 }
