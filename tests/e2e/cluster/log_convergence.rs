@@ -15,18 +15,20 @@ pub fn two_datacenters(directory: &TempDir) -> Option<Cluster> {
     start(Shape::log(2, 1, 1).line(&format!("hints_directory: {}", directory.path().display())))
 }
 
-/// Lets each of two nodes take writes while the other one is stopped, and waits until they are equal.
-pub fn write_in_turns(cluster: &mut Cluster, write: impl Fn(&Cluster, usize)) {
+/// Lets each of two nodes take writes while the other one is stopped. The first one has just been started in the end.
+pub fn write_apart(cluster: &mut Cluster, write: impl Fn(&Cluster, usize)) {
     cluster.members[1].node.stop();
-    for at in [0, 1] {
-        write(cluster, at);
-        if at == 0 {
-            cluster.members[0].node.stop();
-        }
-        let other = &mut cluster.members[1 - at].node;
-        other.launch();
-        until("the other side serves", || other.serves());
-    }
+    write(cluster, 0);
+    cluster.members[0].node.stop();
+    cluster.members[1].node.restart();
+    write(cluster, 1);
+    cluster.members[0].node.launch();
+}
+
+/// The same, and waits until both nodes serve and are equal.
+pub fn write_in_turns(cluster: &mut Cluster, write: impl Fn(&Cluster, usize)) {
+    write_apart(cluster, write);
+    until("the first side serves", || cluster.members[0].node.serves());
     cluster.until_equal();
 }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use dynomite_tests::{Cluster, Shape, Value, until};
 
 use super::log_choice::start;
-use super::log_convergence::{two_datacenters, write_in_turns};
+use super::log_convergence::{two_datacenters, write_apart, write_in_turns};
 use super::log_rings::at_quorum;
 
 fn configure(cluster: &Cluster, at: usize, line: &str) {
@@ -55,18 +55,12 @@ fn a_long_entry_of_a_stream_waits_for_memory() {
 
 /// Lets each side add entries between those of the other one, and starts both.
 fn interleave_entries(cluster: &mut Cluster, hinder: impl Fn(&Cluster, usize)) {
-    cluster.members[1].node.stop();
-    for at in [0, 1] {
-        until("this side serves", || cluster.members[at].node.serves());
+    write_apart(cluster, |cluster, at| {
         for id in [1 + at, 3 + at] {
             assert!(!cluster.client(at).ask(&format!("XADD x {id} f v")).is_error());
         }
         hinder(cluster, at);
-        if at == 0 {
-            cluster.members[0].node.stop();
-        }
-        cluster.members[1 - at].node.launch();
-    }
+    });
 }
 
 #[test]

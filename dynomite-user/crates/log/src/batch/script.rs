@@ -86,3 +86,17 @@ pub fn write<'a>(commands: impl Iterator<Item = &'a [u8]>, out: &mut Vec<u8>) {
     [b"EVAL", APPLY.as_bytes(), b"0"].iter().for_each(|word| encode::bulk(word, out));
     out.extend_from_slice(&arguments);
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn the_checks_have_every_command_of_an_insertion() {
+        let called = include_str!("insert.lua").split("call('").skip(1).filter_map(|rest| rest.split('\'').next());
+        let checked: BTreeSet<&[u8]> = insert_checks(b"key").iter().map(|words| words[0]).collect();
+        assert_eq!(called.map(str::as_bytes).collect::<BTreeSet<_>>(), checked);
+    }
+}
