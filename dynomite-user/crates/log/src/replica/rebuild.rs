@@ -20,6 +20,7 @@ use crate::effect::FUNCTIONS;
 use crate::marker::{Executed, Marker};
 use crate::message::{Content, Message};
 use crate::position::{NodeId, Origin, Vector};
+use crate::record::Record;
 use crate::rules::Rule;
 use crate::scan::START;
 
@@ -244,7 +245,9 @@ impl Replica {
         let has_waited = cx.now.since(self.rebuild.since) >= cx.settings.alone_time && !is_patient && cx.is_willing;
         // If all racks have new owners, the previous owner in this rack is the one that has the keys.
         let has_no_keys = |id: &NodeId| cx.members.is_replica(*id) || cx.peers.is_gone(*id);
-        let is_witnessed = has_waited || cx.ring.rack().iter().all(has_no_keys) || !Rule::Witnesses.holds();
+        let is_unheard = |id: &NodeId| !has_no_keys(id) && Rule::Witnesses.holds();
+        let unheard: Vec<NodeId> = cx.ring.rack().iter().copied().filter(is_unheard).collect();
+        let is_witnessed = has_waited || unheard.is_empty();
         let is_source = match scores.iter().all(|(score, _)| score.is_some()) {
             true => {
                 is_witnessed && scores.iter().rev().max_by_key(|(score, _)| *score).is_some_and(|(_, id)| *id == cx.id)
@@ -253,8 +256,21 @@ impl Replica {
         };
         if is_source {
             self.strangers = scores.iter().filter(|(score, _)| score.is_none()).map(|(_, id)| *id).collect();
+            if is_new {
+                self.presume_holders(&unheard, cx);
+            }
             self.adopt_datastore(is_new, cx);
         }
+    }
+
+    /// These nodes count as holders until they report otherwise. So the shard elects no leader and drops no entry
+    /// without them, and the writes meanwhile are merged with their keys.
+    fn presume_holders(&mut self, nodes: &[NodeId], cx: &mut Context) {
+        for id in nodes {
+            self.delivered.insert(*id, None);
+            cx.record(&Record::Delivered(*id, None));
+        }
+        cx.members = cx.ring.with_holders(&cx.members, nodes);
     }
 
     /// Begins the first scan as soon as the log is ready for it. The source has applied the entries of `copied`.
