@@ -3,8 +3,8 @@
 use dynomite_log::rules::{Rule, WITHOUT};
 use dynomite_tests::resp::words;
 
-use crate::datastore::Datastore;
-use crate::shards::ask;
+use crate::datastore::{Datastore, texts};
+use crate::shards::{ask, fill, replies};
 use crate::votes::at_quorum;
 use crate::world::World;
 
@@ -171,4 +171,29 @@ fn a_new_incarnation_undoes_all_void_writes_of_the_previous_one() {
         world.run(5000);
         assert_eq!(void_keys(&mut world, leader), 0);
     }
+}
+
+/// Returns the cursor and the keys of a reply to SCAN.
+fn page(reply: &str) -> (String, Vec<String>) {
+    let mut texts = texts(reply.as_bytes());
+    assert!(reply.starts_with("*2"), "{reply}");
+    (texts.remove(0), texts)
+}
+
+#[test]
+fn a_scan_at_a_quorum_level_misses_no_key_that_a_void_write_has_deleted() {
+    let (mut world, leader, followers) = at_quorum();
+    fill(&mut world);
+    let (cursor, mut keys) = page(&ask(&mut world, leader, leader, "SCAN 0 COUNT 4"));
+    world.cuts.extend(followers.iter().flat_map(|at| [(leader, *at), (*at, leader)]));
+    let all: Vec<String> = (0..40).map(|key| format!("k{key}")).collect();
+    world.send(leader, leader, &words(&format!("DEL {}", all.join(" "))));
+    world.run(4000);
+    assert!(replies(&mut world, leader).starts_with("-ERR"));
+    assert_eq!(ask(&mut world, leader, leader, &format!("SCAN {cursor} COUNT 100")), "");
+    world.cuts.clear();
+    world.run(2000);
+    let (cursor, more) = page(&replies(&mut world, leader));
+    keys.extend(more);
+    assert_eq!((&cursor[..], all.iter().find(|key| !keys.contains(key))), ("0", None));
 }

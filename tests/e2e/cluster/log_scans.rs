@@ -50,6 +50,18 @@ fn another_rack_answers_for_a_replica_that_applies_nothing() {
 }
 
 #[test]
+fn a_read_that_keeps_its_owner_busy_is_not_repeated_in_another_rack() {
+    let Some(cluster) = start_racks(at_quorum(Shape::log(1, 3, 1)), &[&[0], &[0], &[0]]) else { return };
+    let follower = (cluster.until_led() + 1) % 3;
+    let mut client = cluster.client(follower);
+    (0..40).for_each(|key| assert_eq!(client.ask(&format!("SET k{key} 1")), Value::ok()));
+    let cursor = client.ask("SCAN 0 COUNT 1").elements()[0].text();
+    assert_eq!(cluster.datastores()[follower].ask("CLIENT PAUSE 1800"), Value::ok());
+    assert!(!client.ask(&format!("SCAN {cursor} COUNT 1")).is_error());
+    assert_eq!(cluster.members[follower].node.stat("reads_failed_over"), 0);
+}
+
+#[test]
 fn keys_that_a_previous_owner_has_kept_are_not_listed() {
     let Some(cluster) = start_racks(at_quorum(Shape::log(1, 2, 1)), &[&[0, 1 << 31], &[0]]) else { return };
     let (mut client, mut datastores) = (cluster.client(0), cluster.datastores());

@@ -55,9 +55,8 @@ pub struct Call {
     pub scripts: Vec<Arc<[u8]>>,
     /// `frames` is one blocking command.
     pub wait: Option<Wait>,
-    /// The call goes through this peer in each shard, and succeeds when that peer's datastore has all that the leader had.
     #[serde(skip)]
-    pub barrier: Option<PeerId>,
+    pub barrier: Option<Barrier>,
     /// The time limit in milliseconds, unless the call waits.
     pub timeout: u32,
 }
@@ -77,6 +76,19 @@ impl Call {
             None => self.timeout = self.timeout.saturating_sub(passed.as_millis() as u32),
         }
     }
+}
+
+/// A call that goes through one peer in each shard, and succeeds when that peer's datastore has all that the leader had.
+/// Its reply is the number of microseconds for which that datastore has had no void write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Barrier {
+    pub peer: PeerId,
+    /// The call waits for a reachable peer that cannot serve. Otherwise it fails at once if another replica can.
+    pub is_patient: bool,
+}
+
+impl Barrier {
+    pub(crate) const HERE: Barrier = Barrier { peer: PeerId::SELF, is_patient: false };
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -52,4 +52,4 @@ pub use status::{Counts, PeerLag, Status};
 pub use writer::{FileChange, Output, Writer};
 
 /// The version of the messages. Two nodes have a common log only if theirs are equal.
-pub const VERSION: u8 = 6;
+pub const VERSION: u8 = 7;

@@ -129,6 +129,8 @@ pub struct Replica {
     suspects: Option<void::Suspects>,
     /// When a value that may contain a void write has last stayed, because no replica had a clean one.
     kept_void_at: Option<Moment>,
+    /// Since when this process has known of no wrong value in the datastore.
+    untainted_since: Option<Moment>,
     seal: Seal,
     /// A flush waits for a list of all keys, and the list that the last batch has made.
     needs_listing: bool,
@@ -199,6 +201,7 @@ impl Replica {
         self.give_up_decisions(cx);
         self.continue_rebuild(cx);
         self.ask_for_keys(cx);
+        self.untainted_since = self.is_untainted().then(|| self.untainted_since.unwrap_or(cx.now));
     }
 
     /// The link to this node is new, or its datastore is back, so an earlier question or its answer may be lost.

@@ -3,6 +3,7 @@
 //! A call goes to another node only when it is certain that it was not executed: it has bounced, or a later term has begun without
 //! it. It goes to the same process again when the way there changes, because `receipts` makes that harmless.
 
+mod applying;
 mod choice;
 mod deadlines;
 mod division;
@@ -358,12 +359,13 @@ impl Router {
             return self.receipts.on_answer(node, id, &Message::Answer { id, outcome, applied });
         }
         let awaits_datastore = !matches!(task.route, Some(Route::Final { .. }))
-            && match task.call.barrier {
-                Some(_) => !is_from_home,
-                None => task.call.has_writes && replica.is_some() && cx.members.is_owner(cx.id),
+            && match (task.call.barrier, before) {
+                (Some(_), _) => !is_from_home,
+                (None, State::Sent { .. }) => task.call.has_writes && replica.is_some() && cx.members.is_owner(cx.id),
+                (None, _) => false,
             };
         match outcome {
-            Ok(replies) if matches!(before, State::Sent { .. }) && awaits_datastore => {
+            Ok(replies) if awaits_datastore => {
                 (task.state, task.deadline) = (State::Applying(replies, applied), cx.now + APPLY_TIME);
                 self.applying.push(number);
             }
@@ -455,24 +457,6 @@ impl Router {
                 }
             }
         }
-        let mut replica = replica.filter(|_| cx.members.is_replica(cx.id));
-        for number in std::mem::take(&mut self.applying) {
-            let Some(Task { state: State::Applying(replies, wanted), deadline, call, .. }) =
-                self.tasks.get_mut(&number)
-            else {
-                continue;
-            };
-            let is_current = |replica: &Replica| replica.applied.includes(wanted) && replica.is_readable(cx.now);
-            let fails = call.barrier.is_some() && !replica.as_deref().is_some_and(is_current);
-            let lacking = replica.as_deref_mut().filter(|replica| !replica.applied.includes(wanted));
-            // A datastore that is not read needs no waiting.
-            if lacking.as_ref().is_none_or(|replica| !replica.is_readable(cx.now)) || *deadline <= cx.now {
-                lacking.into_iter().for_each(|replica| replica.catch_up_with(wanted, cx.now));
-                let (replies, wanted) = (std::mem::take(replies), std::mem::take(wanted));
-                self.finish(number, if fails { Err(Failure::NoReplica) } else { Ok(replies) }, wanted, cx);
-            } else {
-                self.applying.push(number);
-            }
-        }
+        self.release_applied(replica.filter(|_| cx.members.is_replica(cx.id)), cx);
     }
 }

@@ -6,6 +6,7 @@
 //! no replica had a clean value, the repeated write fails.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 use dynomite_base::Moment;
@@ -107,6 +108,15 @@ impl Replica {
             (None, Connection::Busy(flight)) => !(flight.decides() && flight.has_writes),
             (None, _) => self.unanswered.is_empty() && self.session != 0,
         };
-        is_answered && self.is_whole && self.doubts.count(Trouble::Tainted) == 0
+        is_answered && self.is_untainted()
+    }
+
+    pub(super) fn is_untainted(&self) -> bool {
+        self.is_whole && self.doubts.count(Trouble::Tainted) == 0
+    }
+
+    /// A read within this time has seen no write that is known to be void.
+    pub fn untainted_for(&self, now: Moment) -> Duration {
+        self.untainted_since.map_or(Duration::ZERO, |since| now.since(since))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::call::{Call, Failure, Level};
+use crate::call::{Barrier, Call, Failure, Level};
 use crate::context::Context;
 use crate::entry::Term;
 use crate::message::{Fitness, Route};
@@ -48,12 +48,13 @@ pub fn choose(call: &Call, route: Option<&Route>, replica: Option<&Replica>, cx:
     let is_new = replica.is_none() && cx.now.since(cx.asks_since) < HEARD_FOR;
     // A node without a replica hears of the others only after its first question.
     let may_answer = |id| is_new && cx.peers.is_linked(id) && !cx.peers.has_reported_since(id, cx.asks_since);
-    if let (Some(peer), None) = (call.barrier, route) {
+    if let (Some(Barrier { peer, is_patient }), None) = (call.barrier, route) {
         let is_able = |id| fitness(id) != Fitness::Unable;
+        let is_awaited = |id| may_answer(id) || is_patient && (id == cx.id || cx.peers.is_reachable(id, cx.now));
         match cx.ring.id_of(peer) {
             Some(id) if is_able(id) && id == cx.id => {}
             Some(id) if is_able(id) => return Choice::Home(id),
-            id if !id.is_some_and(may_answer) && replicas.clone().any(|one| is_able(one.id)) => return Choice::Refuse,
+            id if !id.is_some_and(is_awaited) && replicas.clone().any(|one| is_able(one.id)) => return Choice::Refuse,
             _ => return Choice::Wait(Failure::NoReplica),
         }
     } else if own != Fitness::Fit && route.is_none() {

@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
-use dynomite_ring::PeerId;
-
 use super::receipts::Arrival;
 use super::{NOTHING, Router, Sender, State, Task, UNBLOCKED, digests};
-use crate::call::{Call, Failure};
+use crate::call::{Barrier, Call, Failure};
 use crate::context::Context;
 use crate::entry::Term;
 use crate::message::{Message, Receipt, Route};
@@ -104,7 +102,7 @@ impl Router {
 
     fn on_call(&mut self, from: NodeId, message: Message, replica: Option<&Replica>, cx: &mut Context) {
         let Message::Call { id, mut call, route, receipt } = message else { return };
-        call.barrier = (route == Route::Barrier).then_some(PeerId::SELF);
+        call.barrier = (route == Route::Barrier).then_some(Barrier::HERE);
         let arrival = match receipt {
             Some(receipt) if receipt.is_repetition && receipt.receiver != cx.process => return,
             // The first message may reach another process than its sender has expected. It is not repeated there.

@@ -63,7 +63,9 @@ impl Calls {
 impl Divided {
     /// Returns `None` if the call must be executed.
     fn outcome(&mut self) -> Option<Outcome> {
-        let is_unanimous = self.outcomes.iter().all(|outcome| matches!(outcome, Some(Ok(_))));
+        // The parts may give a barrier different replies.
+        let is_unanimous =
+            self.call.barrier.is_none() && self.outcomes.iter().all(|outcome| matches!(outcome, Some(Ok(_))));
         let mut outcomes = self.outcomes.drain(..).flatten().collect::<Vec<_>>();
         let is_end = |outcome: &Outcome| outcome.as_ref().is_ok_and(|replies| ends_a_wait(&replies.frames));
         let is_certain = |outcome: &Outcome| outcome.as_ref().is_err_and(|failure| failure.is_not_executed());

@@ -5,6 +5,7 @@ use dynomite_protocol::{Flags, Kind, Merge, Protocol, Request, Routing, split, w
 use crate::batch::{Frames, each_request};
 use crate::call::{Call, Outcome, Replies};
 use crate::effect::forms::is_repeated_change;
+use crate::effect::integer;
 
 const SEVERAL_SHARDS: &str =
     "Dynomite: Keys of this request belong to different shards; a hash_tag keeps them together";
@@ -100,7 +101,8 @@ impl Gather {
                 }
                 Reply::All(parts) => {
                     // A real error comes first. Shards that share a datastore find a change of the functions done already.
-                    let rank = |reply: &&[u8]| (is_repeated_change(reply), !reply.starts_with(b"-"));
+                    // The shortest time of a barrier counts.
+                    let rank = |reply: &&[u8]| (is_repeated_change(reply), !reply.starts_with(b"-"), integer(reply));
                     out.extend_from_slice(parts.into_iter().map(&mut next).min_by_key(rank).unwrap_or_default());
                 }
                 Reply::Refused => out.append(&mut error(SEVERAL_SHARDS)),

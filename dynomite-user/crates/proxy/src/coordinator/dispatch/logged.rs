@@ -9,12 +9,12 @@ mod waits;
 use std::time::Duration;
 
 use dynomite_base::{Moment, Stat};
-use dynomite_log::call::{self, Call, Guard, Level, Submission};
+use dynomite_log::call::{self, Barrier, Call, Guard, Level, Submission};
 use dynomite_protocol::resp::encode::{self, Version};
 use dynomite_protocol::resp::state::Transaction;
 use dynomite_protocol::resp::transaction;
 use dynomite_protocol::{Across, Database, Flags, Keys, Kind, Merge, Request, Routing, ScriptUse, Stateful, split};
-use dynomite_ring::{ConsistencyLevel, PeerId, Shards, Token, TokenSet};
+use dynomite_ring::{ConsistencyLevel, Shards, Token, TokenSet};
 use dynomite_state::{DatastoreFault, Phase};
 
 use crate::coordinator::Coordinator;
@@ -382,17 +382,18 @@ impl Coordinator {
         self.lanes.run_for((u64::MAX, tokens.id()), |_| false, || new);
     }
 
-    /// Replies with PONG when the datastore of `owner` has every write that a quorum has acknowledged so far.
+    /// Replies when the datastore of the barrier's peer has every write that a quorum has acknowledged so far.
     pub(in crate::coordinator) fn log_barrier(
         &mut self,
         client: ClientId,
-        owner: PeerId,
+        barrier: Barrier,
         reply_to: ReplyTo,
         now: Moment,
     ) {
-        let tokens = self.topology.owned_tokens(true).remove(&owner).unwrap_or_else(|| self.tokens_of_shard(None));
+        let tokens =
+            self.topology.owned_tokens(true).remove(&barrier.peer).unwrap_or_else(|| self.tokens_of_shard(None));
         let mut run = new_run(client, &tokens, Level::Quorum, self.datastore_timeout(), now);
-        (run.call.barrier, run.is_closed) = (Some(owner), true);
+        (run.call.barrier, run.is_closed) = (Some(barrier), true);
         encode::command(&[b"PING"], &mut run.frames);
         // The id is that of no session. A call of the client's own would let its next writes overtake the read.
         let id = u64::MAX - 1 - u64::from(client.0);

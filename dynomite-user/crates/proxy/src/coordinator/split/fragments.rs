@@ -10,7 +10,6 @@ use dynomite_ring::ConsistencyLevel;
 use smallvec::SmallVec;
 
 use crate::coordinator::Coordinator;
-use crate::coordinator::clients::peer_requests::PONG;
 use crate::coordinator::clients::{client_mut, transform_of};
 use crate::coordinator::dispatch::RequestContext;
 use crate::coordinator::effects::{ClientId, Effects};
@@ -47,11 +46,15 @@ pub(crate) enum Join {
 }
 
 /// Returns the state of the request that `parent` stands for, if it is still waiting for fragments.
-pub(crate) fn join_mut(in_flight: &mut InFlight<RequestState>, parent: Ticket) -> Option<&mut Join> {
+pub(super) fn fragments_mut(in_flight: &mut InFlight<RequestState>, parent: Ticket) -> Option<&mut Fragments> {
     match &mut in_flight.get_mut(parent)?.work {
-        Work::Fragments(fragments) => Some(&mut fragments.join),
+        Work::Fragments(fragments) => Some(fragments),
         _ => None,
     }
+}
+
+pub(crate) fn join_mut(in_flight: &mut InFlight<RequestState>, parent: Ticket) -> Option<&mut Join> {
+    fragments_mut(in_flight, parent).map(|fragments| &mut fragments.join)
 }
 
 impl Coordinator {
@@ -168,20 +171,17 @@ impl Coordinator {
             Join::Led(_) => return self.on_led_part(parent, number, reply, now, effects),
             Join::Guarded(_) => return self.on_guarded_step(parent, reply, now, effects),
             Join::Slot(_) => return self.on_slot_part(parent, reply, now, effects),
-            // Only a barrier has this reply.
-            Join::OwnerScan(_) if reply.frame == PONG => return self.ask_share(parent, number, now, effects),
-            Join::Merge(_) | Join::Nodes(_) | Join::Parts(_) | Join::OwnerScan(_) => {}
+            Join::OwnerScan(_) => return self.on_share_reply(parent, number, reply, now, effects),
+            Join::Merge(_) | Join::Nodes(_) | Join::Parts(_) => {}
         }
-        let first = if let Join::OwnerScan(scan) = &fragments.join { scan.first } else { 0 };
-        let Some(position) = number.checked_sub(first) else { return };
-        if let (Join::OwnerScan(_), Some(fault)) = (&fragments.join, Fault::of_reply(&reply)) {
-            return self.continue_scan(parent, number, (fault, reply), now, effects);
-        }
-        let Some(slot) = fragments.replies.get_mut(position as usize) else { return };
+        let Some(slot) = fragments.replies.get_mut(number as usize) else { return };
         *slot = self.buffers.copy_of(reply.frame);
-        if let Join::OwnerScan(scan) = &fragments.join {
-            scan.drop_foreign_keys(position as usize, slot, |key| self.settings.token(key));
-        }
+        self.count_fragment(parent, now, effects);
+    }
+
+    /// One more fragment has its final reply.
+    pub(super) fn count_fragment(&mut self, parent: Ticket, now: Moment, effects: &mut impl Effects) {
+        let Some(fragments) = fragments_mut(&mut self.flight.tickets, parent) else { return };
         fragments.missing -= 1;
         if fragments.missing > 0 {
             return;

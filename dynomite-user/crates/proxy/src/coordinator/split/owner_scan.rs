@@ -6,8 +6,10 @@
 //!   order, so a SCAN starts again with the first key of the share: some keys are returned twice, none is missed.
 //! - If the tokens differ, shares of two racks do not fit together, so everything starts again in another rack. A SCAN
 //!   does this a limited number of times: it would never end between racks that each lack an owner.
-//! - With the log and a quorum level, a barrier brings each owner up to date first. A SCAN needs one at the start of each
-//!   share, because it promises only the keys that exist all the time.
+//!
+//! `steps` has the requests for one share.
+
+mod steps;
 
 use std::sync::Arc;
 
@@ -15,23 +17,24 @@ use dynomite_base::{Moment, Stat};
 use dynomite_protocol::c_peer::{self, Translation};
 use dynomite_protocol::resp::cursor::{Cursor, OWNERS_MAX, retain_keys};
 use dynomite_protocol::{Across, Command, Fault, Kind, Merge, Protocol, Reply, Request, write_error};
-use dynomite_ring::{ConsistencyLevel, PeerId, RackIndex, Token, Topology, fingerprint_of};
+use dynomite_ring::{PeerId, RackIndex, Token, Topology, fingerprint_of};
 use smallvec::SmallVec;
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::effects::{ClientId, Effects};
 use crate::coordinator::plan::route;
 use crate::coordinator::plan::suspects::Standing;
+use crate::coordinator::run::RequestState;
 use crate::coordinator::run::in_flight::{InFlight, Ticket};
-use crate::coordinator::run::{ReplyTo, RequestState, Work};
-use crate::coordinator::split::fragments::{Join, join_mut};
+use crate::coordinator::split::fragments::{Join, fragments_mut, join_mut};
+use steps::Step;
 
 pub(crate) struct OwnerScan {
     topology: Arc<Topology>,
     /// Racks that may be asked, nearest first.
     racks: Vec<RackIndex>,
     /// The number of the first fragment. Those below it have failed.
-    pub first: u32,
+    first: u32,
     /// The node that is asked for each share.
     shares: Vec<Share>,
     /// Racks that cannot answer: an owner failed there, and so did every replacement.
@@ -57,6 +60,13 @@ struct Share {
     /// The owner's number in that rack.
     owner: usize,
     failed: SmallVec<[RackIndex; 4]>,
+    step: Step,
+}
+
+impl Share {
+    fn new(place: RackIndex, owner: usize) -> Share {
+        Share { place, owner, failed: SmallVec::new(), step: Step::Opening }
+    }
 }
 
 /// The next step after an owner has failed.
@@ -112,7 +122,7 @@ impl OwnerScan {
                 true => cursor.owner_in(self.seal(place), owners),
                 false => Some(cursor.owner).filter(|owner| *owner < owners && numbered == Some(place)),
             };
-            Some(Share { place, owner: owner?, failed: SmallVec::new() })
+            Some(Share::new(place, owner?))
         })
     }
 
@@ -145,7 +155,7 @@ impl OwnerScan {
             }
         };
         self.first += self.shares.len() as u32;
-        self.shares = shares.map(|owner| Share { place, owner, failed: SmallVec::new() }).collect();
+        self.shares = shares.map(|owner| Share::new(place, owner)).collect();
         Ok(())
     }
 
@@ -196,7 +206,7 @@ impl OwnerScan {
 
     /// Removes the keys of other owners from a fragment's reply. The previous owner of a range keeps them for a while,
     /// and misses their deletions. Only a barrier shows that the new owner has them.
-    pub fn drop_foreign_keys(&self, fragment: usize, reply: &mut Vec<u8>, token: impl Fn(&[u8]) -> Token) {
+    fn drop_foreign_keys(&self, fragment: usize, reply: &mut Vec<u8>, token: impl Fn(&[u8]) -> Token) {
         let rack = self.shares.get(fragment).and_then(|share| self.topology.rack(share.place));
         if let Some(rack) = rack.filter(|rack| self.needs_barriers && rack.nodes.len() > 1) {
             let owner = self.target(fragment).map(|target| target.peer);
@@ -285,43 +295,8 @@ impl Coordinator {
         }
     }
 
-    fn begin_share(&mut self, parent: Ticket, number: u32, now: Moment, effects: &mut impl Effects) {
-        let has_log = self.has_log();
-        let Some(scan) = scan_mut(&mut self.flight.tickets, parent) else { return };
-        let needs_barrier = has_log && scan.needs_barriers && scan.cursor().is_none_or(|cursor| cursor.inner == 0);
-        let fragment = number.checked_sub(scan.first).filter(|_| needs_barrier);
-        match (fragment.and_then(|fragment| scan.target(fragment as usize)), ClientId(scan.lane)) {
-            (Some(owner), client) => self.log_barrier(client, owner.peer, ReplyTo::Fragment { parent, number }, now),
-            (None, _) => self.ask_share(parent, number, now, effects),
-        }
-    }
-
-    pub(super) fn ask_share(&mut self, parent: Ticket, number: u32, now: Moment, effects: &mut impl Effects) {
-        let Some(scan) = scan_mut(&mut self.flight.tickets, parent) else { return };
-        let Some(fragment) = number.checked_sub(scan.first) else { return };
-        let Some(target) = scan.target(fragment as usize) else { return };
-        let (whole, lane) = (scan.frame.clone(), scan.lane);
-        let request = Request {
-            frame: &whole,
-            verbatim: true,
-            command: scan.command,
-            args: scan.args,
-            key: None,
-            quiet: false,
-            protocol: Protocol::Resp,
-        };
-        let step = scan.cursor();
-        let context = self.fragment_context(Some(parent), number as usize, ClientId(lane), ConsistencyLevel::DcOne);
-        let plan = route::Plan::of(target);
-        let Some(cursor) = step else { return self.dispatch(&request, plan, None, context, now, effects) };
-        let mut frame = self.buffers.empty();
-        cursor.frame(&request, &mut frame);
-        self.dispatch(&Request { frame: &frame, ..request }, plan, None, context, now, effects);
-        self.buffers.keep(frame);
-    }
-
     /// Handles a share that was not answered: another node is asked, or the request fails.
-    pub(crate) fn continue_scan(
+    fn continue_scan(
         &mut self,
         parent: Ticket,
         number: u32,
@@ -329,9 +304,7 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) {
-        let Some(RequestState { work: Work::Fragments(fragments), .. }) = self.flight.tickets.get_mut(parent) else {
-            return;
-        };
+        let Some(fragments) = fragments_mut(&mut self.flight.tickets, parent) else { return };
         let Join::OwnerScan(scan) = &mut fragments.join else { return };
         let (own, suspects) = (&self.flight.local_datastore, &self.flight.suspects);
         let is_prompt = |peer| suspects.standing(peer) < Standing::Stalled;
