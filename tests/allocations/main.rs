@@ -1,5 +1,6 @@
 //! A request on one key costs no allocation: a node runs in this process, and every allocation of the process is counted.
 
+use std::alloc::System;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
@@ -9,16 +10,21 @@ use dynomite_tests::resp::{request, words};
 use dynomite_tests::{Datastore, NodeOptions, node, until};
 use dynomite_user::config;
 use dynomite_user::daemon::{self, RunOptions};
+use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 
 #[global_allocator]
-static ALLOCATOR: dhat::Alloc = dhat::Alloc;
+static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 const REQUESTS: usize = 16_000;
+
+fn allocated() -> usize {
+    let stats = ALLOCATOR.stats();
+    stats.allocations + stats.reallocations
+}
 
 #[test]
 fn requests_on_one_key_cost_no_allocation() {
     let Some(datastore) = Datastore::redis() else { return };
-    let _profiler = dhat::Profiler::builder().testing().build();
     let settings = NodeOptions::before(&datastore).line("workers: 1");
     let address = settings.host.port(dynomite_tests::address::CLIENT_PORT);
     let loaded = config::check(&settings.yaml()).expect("valid");
@@ -36,12 +42,12 @@ fn requests_on_one_key_cost_no_allocation() {
     });
     until("the node serves", || node::serves(address, dynomite_tests::Kind::Redis));
 
-    let before = dhat::HeapStats::get().total_blocks;
+    let before = allocated();
     let value = "v".repeat(100);
-    assert!(dhat::HeapStats::get().total_blocks > before, "the counter counts");
+    assert!(allocated() > before, "the counter counts");
     // A client that comes costs something: so the node's allocations are counted too.
     drop(TcpStream::connect(address).expect("connects"));
-    until("the node allocated for a client", || dhat::HeapStats::get().total_blocks > before + 1);
+    until("the node allocated for a client", || allocated() > before + 1);
     let set = request([b"SET", b"key".as_slice(), value.as_bytes()]);
     for (name, request, reply) in [
         ("SET", set, b"+OK\r\n".to_vec()),
@@ -72,10 +78,10 @@ fn check(name: &str, address: std::net::SocketAddr, batch: &[u8], expected: &[u8
     // Periodic tasks allocate, too, but not in every part of the run.
     const PARTS: usize = 20;
     let allocations = (0..PARTS).map(|_| {
-        let before = dhat::HeapStats::get().total_blocks;
+        let before = allocated();
         run(times / PARTS);
-        dhat::HeapStats::get().total_blocks - before
+        allocated() - before
     });
-    let allocations: Vec<u64> = allocations.collect();
+    let allocations: Vec<usize> = allocations.collect();
     assert!(allocations.contains(&0), "{name}, {} bytes at a time: {allocations:?} allocations", batch.len());
 }

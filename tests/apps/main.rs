@@ -110,7 +110,7 @@ fn run(application: &Application, layout: Layout, args: &Args) -> Result<Outcome
 }
 
 fn command(application: &Application, args: &Args) -> Command {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("apps").join(application.script);
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join(application.script);
     let is_python = script.extension().is_some_and(|extension| extension == "py");
     let mut command = Command::new(if is_python { args.python.join("bin/python") } else { "node".into() });
     command.env("PYTHONPYCACHEPREFIX", args.python.join("cache")).env("NODE_PATH", args.node.join("node_modules"));

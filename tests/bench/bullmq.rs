@@ -43,7 +43,7 @@ impl Racks {
         let nodes: Vec<SocketAddr> = self.others.iter().map(Node::address).chain([self.first.address]).collect();
         let mut command = Command::new("node");
         command.env("NODE_PATH", tools().join("node/node_modules")).env("EVENTS_MS", "200");
-        command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("e2e/clients/bullmq.js")).arg(JOBS.to_string());
+        command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../e2e/clients/bullmq.js")).arg(JOBS.to_string());
         command.args([0, 1, 2, 1].map(|step| nodes[(round + step) % 3].to_string()));
         let cpu = CpuOf::now(&self.first);
         let output = command.output().context("node is needed")?;

@@ -17,7 +17,7 @@ pub struct Args {
 }
 
 pub fn run(args: Args) -> Result<()> {
-    let mut suite = Command::new(build::program("dynomite-tests", "apps", "dev")?);
+    let mut suite = Command::new(build::program("dynomite-apps", "apps", "dev")?);
     if !args.rest.iter().any(|word| ["--help", "-h"].contains(&word.as_str())) {
         ensure!(setup::bring(setup::APPS)?, "programs that the applications need are missing");
         // The installers mostly wait for the network.

@@ -18,6 +18,6 @@ pub fn run(args: Args) -> Result<()> {
         setup::bring_clients();
     }
     let daemon = build::daemon("release")?;
-    let mut command = shell::program(&build::program("dynomite-tests", "bench", "quick")?.to_string_lossy());
+    let mut command = shell::program(&build::program("dynomite-bench", "bench", "quick")?.to_string_lossy());
     shell::run(command.env("DYNOMITE_BINARY", daemon).args(args.rest))
 }

@@ -17,7 +17,7 @@ pub fn run(args: Args) -> Result<()> {
     let mut format = shell::cargo();
     format.args(["fmt", "--all"]);
     let mut clippy = shell::cargo();
-    clippy.args(["clippy", "--workspace", "--all-targets"]);
+    clippy.args(["clippy", "--workspace", "--all-targets", "--features=benches"]);
     if args.fix {
         clippy.args(["--fix", "--allow-dirty", "--allow-staged"]);
     } else {

@@ -19,5 +19,5 @@ pub fn run(args: Args) -> Result<()> {
         Some((first, rest)) if first == "log" => ("log-simulation", rest),
         _ => ("simulation", &args.rest[..]),
     };
-    shell::run(Command::new(build::program("dynomite-tests", program, "dev")?).args(rest))
+    shell::run(Command::new(build::program(&format!("dynomite-{program}"), program, "dev")?).args(rest))
 }

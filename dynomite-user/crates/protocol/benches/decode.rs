@@ -1,4 +1,4 @@
-//! Measures the decoders for requests and replies. `cargo bench -p dynomite-protocol --bench decode`
+//! Measures the decoders for requests and replies. `cargo bench -p dynomite-protocol --features benches`
 //! Goal: a pipeline of 16 GETs at 1 GB/s or more.
 
 use std::hint::black_box;

@@ -1,4 +1,5 @@
 //! Measures finding a key's owners, and changing a ring of a thousand nodes.
+//! `cargo bench -p dynomite-ring --features benches`
 
 use std::hint::black_box;
 
