@@ -3,7 +3,7 @@
 //! `world` has the nodes, `network` their links, `ring` their tokens, `faults` the schedule, and `clients` the requests with their checks. Each rule in `PLANTED`
 //! is left out once, and a seed that passes with the rule must then fail.
 //!
-//! The rules that `PLANTED` lacks have scripted tests in `shards` and `void`. The clients use no scripts or streams.
+//! The rules that `PLANTED` lacks have scripted tests in `shards`, `void` and `witnesses`. The clients use no scripts or streams.
 
 mod clients;
 #[cfg(test)]
@@ -27,6 +27,8 @@ mod shards;
 mod void;
 #[cfg(test)]
 mod votes;
+#[cfg(test)]
+mod witnesses;
 mod worker;
 mod world;
 

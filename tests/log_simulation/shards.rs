@@ -125,65 +125,6 @@ fn blocked_clients_keep_waiting_when_the_owner_in_their_rack_is_killed() {
     }
 }
 
-/// Returns the world, and whether new owners serve their range while all its previous owners are down.
-fn join_while_owners_are_down() -> (World, bool) {
-    let mut world = start(&[&[0, HALF], &[0, HALF]]);
-    fill(&mut world);
-    [1, 4].into_iter().for_each(|owner| world.kill(owner, true));
-    [0, 3].into_iter().for_each(|beside| world.join(beside, vec![HALF / 2]));
-    world.run(8000);
-    let serves = [2, 5].iter().any(|new| world.nodes[*new].writer.as_ref().unwrap().is_readable());
-    (world, serves)
-}
-
-#[test]
-fn new_owners_wait_for_the_previous_ones_that_are_down() {
-    let (mut world, serves) = join_while_owners_are_down();
-    assert!(!serves);
-    [1, 4].into_iter().for_each(|owner| world.start(owner));
-    assert_eq!(keys(&mut world).len(), 40);
-    WITHOUT.set(Some(Rule::Witnesses));
-    assert!(join_while_owners_are_down().1);
-}
-
-#[test]
-fn new_owners_that_reach_no_other_node_lose_no_write() {
-    let mut world = start(&[&[0], &[0], &[0]]);
-    fill(&mut world);
-    world.run(5000);
-    let (old, new) = ([0, 2, 4], [1, 3, 5]);
-    world.cuts.extend(old.into_iter().flat_map(|one| new.into_iter().flat_map(move |two| [(one, two), (two, one)])));
-    old.into_iter().for_each(|beside| world.join(beside, vec![HALF]));
-    world.run(5000);
-    let mut acknowledged = Vec::new();
-    for (client, level) in ["dc_one", "dc_quorum"].into_iter().enumerate() {
-        assert_eq!(ask(&mut world, 1, client, &format!("DYNO_CONFIG:CONN_CONSISTENCY {level}")), "+OK\r\n");
-        for key in (0..8).map(|key| format!("{level}-{key}")) {
-            world.send(1, client, &words(&format!("SET {key} 1")));
-            world.run(3500);
-            acknowledged.extend((replies(&mut world, client) == "+OK\r\n").then_some(key));
-        }
-    }
-    world.cuts.clear();
-    world.run(5000);
-    assert!(!acknowledged.is_empty() && acknowledged.iter().all(|key| key.starts_with("dc_one")), "{acknowledged:?}");
-    acknowledged.extend((0..40).map(|key| format!("k{key}")));
-    acknowledged.sort();
-    assert_eq!(keys(&mut world), acknowledged);
-}
-
-#[test]
-fn a_new_cluster_elects_its_leaders_when_a_late_node_has_started() {
-    for late in 1..4 {
-        let mut world = World::with_tokens(fastrand::Rng::with_seed(1), &[2], |_| vec![vec![0], vec![HALF]]);
-        world.kill(late, true);
-        world.run(5000);
-        fill(&mut world);
-        world.start(late);
-        assert_eq!(keys(&mut world).len(), 40, "node {late}");
-    }
-}
-
 #[test]
 fn the_previous_owner_keeps_its_keys_until_the_new_one_has_them() {
     let kept = |without, reboots| {

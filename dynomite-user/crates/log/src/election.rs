@@ -138,6 +138,10 @@ impl Election {
         self.leader.take_if(|(leader, _)| *leader == id);
     }
 
+    pub fn knows_a_term(&self) -> bool {
+        self.granted.0.max(self.highest) > 0
+    }
+
     pub fn on_granted_elsewhere(&mut self, term: Term) {
         self.highest = self.highest.max(term.0);
         if self.led_term().is_some_and(|own| own < term) {

@@ -96,11 +96,6 @@ impl Ring {
         let member = |at: usize| Member { is_owner: owners.contains(&self.nodes[at].0.id), ..self.nodes[at].0 };
         Members { datacenter: self.datacenter, all: positions.into_iter().map(member).collect() }
     }
-
-    pub(crate) fn with_holders(&self, members: &Members, holders: &[NodeId]) -> Members {
-        let owners: Vec<NodeId> = members.replicas().filter(|one| one.is_owner).map(|one| one.id).collect();
-        self.members(&owners, members.replicas().map(|one| one.id).chain(holders.iter().copied()))
-    }
 }
 
 /// The replicas of one shard.

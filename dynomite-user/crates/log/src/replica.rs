@@ -10,6 +10,7 @@
 //! | `doubting`, `lacking` | records the doubts about keys, and keeps decisions from those keys |
 //! | `copying`, `rebuild` | gets and gives the values of single keys, or of all |
 //! | `flush`, `retirement` | deletes the keys of the shard: for a client, and when other nodes own them |
+//! | `witnesses` | makes sure that a shard is new |
 //! | `recovery`, `ending` | finds the position of a datastore after a restart, and gives up the log |
 
 mod apply;
@@ -31,6 +32,7 @@ mod retirement;
 mod streams;
 mod truncation;
 mod void;
+mod witnesses;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -94,6 +96,8 @@ pub struct Replica {
     /// The datastore has every key, apart from those in `doubts`.
     is_whole: bool,
     has_own_keys: bool,
+    /// This log has begun at a sealed marker.
+    was_sealed: bool,
     /// The incarnations that were present when this datastore became the source of all.
     founders: Vec<Origin>,
     /// The replicas that were not heard when this one began a cluster, and never since. They may have data.
@@ -160,6 +164,7 @@ impl Replica {
             Message::Images { id, images, taken } => self.on_images(from, id, images, taken, cx),
             Message::Keys { id, keys, cursor, session } => self.on_keys(id, &keys, cursor, session, cx),
             _ if !is_in_group => {}
+            Message::Ask { .. } if self.awaits_witnesses(cx) => {}
             Message::Ask { .. } => self.election.on_ask(from, &message, &self.store, cx),
             Message::Grant { term, is_trial, origin } => {
                 self.election.on_grant(Voter(from, origin), term, is_trial, &mut self.store, cx);
@@ -186,7 +191,9 @@ impl Replica {
         if !cx.members.is_replica(cx.id) {
             self.election.step_down("it is no member");
         // New owners that have heard no complete replica may not know that the shard has voters.
-        } else if self.is_whole || !self.election.voters().is_empty() || cx.has_other_copy() {
+        } else if (self.is_whole || !self.election.voters().is_empty() || cx.has_other_copy())
+            && !self.awaits_witnesses(cx)
+        {
             self.election.campaign_if_due(fitness == Fitness::Fit, &mut self.store, cx);
         }
         if !matches!(&self.connection, Connection::Busy(flight) if flight.decides()) {
@@ -407,7 +414,8 @@ impl Replica {
         let has_own =
             |member: &Member| cx.peers.last_report(member.id).is_some_and(|report| report.logged.includes(&own));
         let is_shared = cx.others().any(has_own) || cx.others().next().is_none();
-        self.is_whole && self.doubts.len() == 0 && self.reached(&self.applied) == self.applied && is_shared
+        let is_final = self.doubts.len() == 0 && self.reached(&self.applied) == self.applied;
+        self.is_whole && is_final && is_shared && !self.awaits_witnesses(cx)
     }
 
     fn executed_or_logged(&self, origin: Origin) -> u64 {
@@ -430,7 +438,7 @@ impl Replica {
             obstacle: self.obstacle(cx.now).map(|(why, _)| why.to_owned()),
             leader: self.election.leader(cx),
             term: self.election.granted.0,
-            awaited: self.election.awaited(cx),
+            awaited: self.election.awaited(cx).into_iter().chain(self.awaited_witnesses(cx)).collect(),
             is_full: self.is_full(cx),
             has_foreign_keys: self.rebuild.is_foreign,
             unapplied: self.store.logged().beyond(&self.applied),

@@ -132,7 +132,7 @@ impl Shard {
         let is_replica = cx.members.is_replica(cx.id) || self.replica.is_some();
         let members = cx.others().filter(|member| is_replica || is_used && member.datacenter == cx.members.datacenter);
         let mut asked: Vec<NodeId> = members.map(|member| member.id).collect();
-        if self.replica.as_ref().is_some_and(|replica| replica.seeks_source(cx)) {
+        if self.replica.as_ref().is_some_and(|replica| replica.seeks_source(cx) || replica.awaits_witnesses(cx)) {
             asked.extend(cx.ring.rack().iter().filter(|id| **id != cx.id && !cx.members.is_replica(**id)));
         }
         asked

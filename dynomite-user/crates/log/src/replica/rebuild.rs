@@ -13,6 +13,7 @@ use bytes::Bytes;
 use dynomite_base::Moment;
 
 use super::copying::ANSWER_TIMEOUT;
+use super::witnesses::unheard_neighbours;
 use super::{Connection, Replica};
 use crate::context::Context;
 use crate::doubts::Trouble;
@@ -20,8 +21,6 @@ use crate::effect::FUNCTIONS;
 use crate::marker::{Executed, Marker};
 use crate::message::{Content, Message};
 use crate::position::{NodeId, Origin, Vector};
-use crate::record::Record;
-use crate::rules::Rule;
 use crate::scan::START;
 
 /// The next keys are listed when fewer than these wait for their copies.
@@ -83,6 +82,11 @@ impl Rebuild {
             tracing::warn!("the rebuild starts again, because the writes during a copy have exceeded log_bytes_max");
         }
         self.restart();
+    }
+
+    /// If no replica is complete, any datastore with a position is preferred to this one.
+    pub fn rank_last(&mut self) {
+        self.found.iter_mut().for_each(|marker| marker.is_whole = false);
     }
 
     /// Returns true for the first write of a key during the scans. A copy for each write would never end under load.
@@ -244,10 +248,7 @@ impl Replica {
         let is_patient = is_new && (awaits_holder || cx.ring.rack().iter().any(is_old));
         let has_waited = cx.now.since(self.rebuild.since) >= cx.settings.alone_time && !is_patient && cx.is_willing;
         // If all racks have new owners, the previous owner in this rack is the one that has the keys.
-        let has_no_keys = |id: &NodeId| cx.members.is_replica(*id) || cx.peers.is_gone(*id);
-        let is_unheard = |id: &NodeId| !has_no_keys(id) && Rule::Witnesses.holds();
-        let unheard: Vec<NodeId> = cx.ring.rack().iter().copied().filter(is_unheard).collect();
-        let is_witnessed = has_waited || unheard.is_empty();
+        let is_witnessed = has_waited || unheard_neighbours(cx).next().is_none();
         let is_source = match scores.iter().all(|(score, _)| score.is_some()) {
             true => {
                 is_witnessed && scores.iter().rev().max_by_key(|(score, _)| *score).is_some_and(|(_, id)| *id == cx.id)
@@ -256,21 +257,8 @@ impl Replica {
         };
         if is_source {
             self.strangers = scores.iter().filter(|(score, _)| score.is_none()).map(|(_, id)| *id).collect();
-            if is_new {
-                self.presume_holders(&unheard, cx);
-            }
             self.adopt_datastore(is_new, cx);
         }
-    }
-
-    /// These nodes count as holders until they report otherwise. So the shard elects no leader and drops no entry
-    /// without them, and the writes meanwhile are merged with their keys.
-    fn presume_holders(&mut self, nodes: &[NodeId], cx: &mut Context) {
-        for id in nodes {
-            self.delivered.insert(*id, None);
-            cx.record(&Record::Delivered(*id, None));
-        }
-        cx.members = cx.ring.with_holders(&cx.members, nodes);
     }
 
     /// Begins the first scan as soon as the log is ready for it. The source has applied the entries of `copied`.

@@ -171,7 +171,7 @@ impl Replica {
         if let Some(sealed) = marker.as_ref().filter(|marker| marker.is_sealed && self.may_adopt(marker)) {
             (self.lineage, self.is_whole, self.has_own_keys) = (sealed.lineage, true, false);
             self.skip_to(&sealed.applied, cx);
-            self.applied = sealed.applied.clone();
+            (self.applied, self.was_sealed) = (sealed.applied.clone(), true);
         }
         self.locate(marker.as_ref(), Value::of(written).text().unwrap_or_default(), Value::of(recorded).list(), cx);
         let keys = sizes.iter().copied().filter_map(integer).sum::<i64>() as u64;

@@ -179,6 +179,10 @@ impl Replica {
             Some(floor) => {
                 if cx.now.since(*self.streams.gap_since.get_or_insert(cx.now)) >= GAP_TIMEOUT || !self.is_whole {
                     self.lose_wholeness("the other replicas no longer have the entries that it lacks", cx);
+                    // Both sides may have a gap. This one has had no leader, and the other one may have quorum writes.
+                    if self.election.voters().is_empty() {
+                        self.rebuild.rank_last();
+                    }
                     // The keys that a rebuild has copied so far lack these entries, too.
                     self.rebuild.start_over();
                     self.skip_to(&floor, cx);

@@ -35,6 +35,9 @@ impl Replica {
         if !cx.members.is_replica(cx.id) {
             return;
         }
+        if self.awaits_witnesses(cx) {
+            return self.follow_floors(cx);
+        }
         let (mut everywhere, mut anywhere) = (self.stored.clone(), self.applied.clone());
         everywhere.meet(&self.applied);
         for member in cx.others().filter(|_| Rule::Stability.holds()) {
@@ -64,6 +67,15 @@ impl Replica {
             self.overflow(&self.store.logged().clone(), cx);
         } else if let Some(stable) = self.stable_without_absent(cx) {
             self.overflow(&stable, cx);
+        }
+    }
+
+    /// A replica with witnesses goes on to take writes, so at the limit this one drops the same entries.
+    fn follow_floors(&mut self, cx: &mut Context) {
+        if self.is_full(cx) {
+            let mut dropped = Vector::default();
+            cx.reachable().for_each(|(_, report)| dropped.join(&report.floor));
+            self.overflow(&dropped, cx);
         }
     }
 
