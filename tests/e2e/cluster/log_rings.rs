@@ -7,6 +7,7 @@ use dynomite_ring::HashKind;
 use dynomite_tests::cluster::{Member, Placement, settings};
 use dynomite_tests::peer::{EXECUTE, message};
 use dynomite_tests::resp::words;
+use dynomite_tests::until::holds_within;
 use dynomite_tests::{Client, Cluster, Datastore, Host, Node, Shape, Value, until};
 
 use super::log_choice::{add, gossiping, start, state, while_counting};
@@ -270,6 +271,21 @@ fn a_second_rack_joins_by_the_log_and_has_no_vote_until_it_has_its_range() {
     until("the new rack has each write once", || {
         reader.ask("MGET a b c d").elements().iter().all(|one| one.text() == count.to_string())
     });
+}
+
+#[test]
+fn a_smaller_second_rack_leaves_no_hint_at_nodes_that_have_started_empty() {
+    let shape = Shape::log(1, 1, 2).line("enable_gossip: true").line("fill_empty_datastore: true");
+    let Some(mut cluster) = Cluster::start(shape) else { return };
+    until("both are ready", || cluster.members.iter().all(|member| member.node.get("/readyz").starts_with("OK")));
+    fill(&cluster);
+    add(&mut cluster, (1, 0), Datastore::redis().unwrap());
+    until("all have the log", || cluster.members.iter().all(|member| state(&member.node) == "ready"));
+    assert_eq!(until_placed(&cluster), 200);
+    cluster.until_connected();
+    let is_hint = |line: &str| line.starts_with("dynomite_hints_unknown") && !line.ends_with(" 0");
+    let has_hint = || cluster.members.iter().any(|member| member.node.get("/metrics").lines().any(is_hint));
+    assert!(!holds_within(Duration::from_secs(1), has_hint));
 }
 
 #[test]

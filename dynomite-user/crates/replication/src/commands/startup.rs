@@ -109,6 +109,10 @@ impl MemberJobs {
         let mut answered = BTreeSet::new();
         while !shared.node.is_draining() {
             self.cluster.sleep(PERIOD);
+            // The log knows what the datastore lacks, and would never remove the hint.
+            if shared.mode.has_log() {
+                return;
+            }
             let topology = environment.topology();
             let has_more = |peer| {
                 let is_read = |node: &&Node| {
