@@ -41,15 +41,31 @@ fn write(world: &mut World, level: &str, prefix: &str) -> Vec<String> {
     (0..8).filter(|client| replies(world, *client) == "+OK\r\n+OK\r\n").map(key).collect()
 }
 
-/// The new owners take writes while they reach no older node, and restart without their logs in these groups.
-/// Returns the acknowledged keys that are missing in the end, among those from before and after the restarts.
-fn lost_while_apart(restarts: &[&[usize]], is_killed: bool) -> [usize; 2] {
-    let mut world = start(&[&[0], &[0], &[0]]);
+/// Returns a cluster with 40 keys, and with new owners of one range that reach no older node.
+fn apart() -> World {
+    let mut world = start(&[&[HALF + 1][..]; 3]);
     fill(&mut world);
     world.run(5000);
+    world.bytes_max = 1 << 20;
     world.cuts.extend(OLD.into_iter().flat_map(|old| NEW.into_iter().flat_map(move |new| [(old, new), (new, old)])));
-    OLD.into_iter().for_each(|beside| world.join(beside, vec![HALF]));
+    OLD.into_iter().for_each(|beside| world.join(beside, vec![1]));
     world.run(5000);
+    world
+}
+
+/// Lets the nodes meet, and returns the keys that stay. The older ones must be among them.
+fn keys_after_meeting(mut world: World) -> Vec<String> {
+    world.cuts.clear();
+    world.run(8000);
+    let kept = keys(&mut world);
+    assert_eq!(kept.iter().filter(|key| key.starts_with('k')).count(), 40);
+    kept
+}
+
+/// The new owners take writes, and restart without their logs in these groups. Returns how many acknowledged keys are
+/// missing in the end, among those from before and after the restarts.
+fn lost_while_apart(restarts: &[&[usize]], is_killed: bool) -> [usize; 2] {
+    let mut world = apart();
     let before = write(&mut world, "dc_one", "before");
     // These entries outnumber those of the older nodes.
     (0..20).for_each(|_| assert_eq!(ask(&mut world, NEW[1], 9, &format!("SET {} 1", before[0])), "+OK\r\n"));
@@ -67,10 +83,7 @@ fn lost_while_apart(restarts: &[&[usize]], is_killed: bool) -> [usize; 2] {
     }
     let after = write(&mut world, "dc_one", "after");
     assert!(!after.is_empty() && write(&mut world, "dc_quorum", "after").is_empty(), "{restarts:?}");
-    world.cuts.clear();
-    world.run(8000);
-    let kept = keys(&mut world);
-    assert_eq!(kept.iter().filter(|key| key.starts_with('k')).count(), 40, "{restarts:?}");
+    let kept = keys_after_meeting(world);
     [before, after].map(|written| written.iter().filter(|key| !kept.contains(key)).count())
 }
 
@@ -86,6 +99,22 @@ fn new_owners_that_reach_no_older_node_lose_no_write_while_one_of_them_has_its_l
 fn the_older_keys_prevail_if_all_new_owners_lose_their_logs() {
     for is_killed in [false, true] {
         assert_eq!(lost_while_apart(&[&NEW], is_killed)[1], 0, "killed: {is_killed}");
+    }
+}
+
+#[test]
+fn new_owners_with_full_logs_drop_no_entry_when_they_meet_the_older_nodes() {
+    for first_met in [&NEW[..], &NEW[..1], &NEW[2..]] {
+        let mut world = apart();
+        let written = write(&mut world, "dc_one", "early");
+        let filler = format!("SET {} {}", written[0], "x".repeat(300_000));
+        (0..4).for_each(|_| assert_eq!(ask(&mut world, NEW[1], 9, &filler), "+OK\r\n"));
+        world.run(3000);
+        assert!(world.nodes[NEW[1]].writer.as_ref().unwrap().status().is_full);
+        world.cuts.retain(|(from, to)| !first_met.contains(from) && !first_met.contains(to));
+        world.run(4000);
+        let kept = keys_after_meeting(world);
+        assert!(written.iter().all(|key| kept.contains(key)), "{first_met:?}: {written:?}");
     }
 }
 

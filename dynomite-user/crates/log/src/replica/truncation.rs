@@ -98,6 +98,10 @@ impl Replica {
     }
 
     fn overflow(&mut self, at_most: &Vector, cx: &mut Context) {
+        // A replica with a gap is about to be rebuilt itself, so its data will not replace the entries that it drops.
+        if self.is_whole && cx.reachable().any(|(_, report)| !self.store.logged().includes(&report.floor)) {
+            return;
+        }
         let nothing = Vector::default();
         let applied_at = |id| match cx.peers.last_report(id) {
             _ if id == cx.id && self.is_whole => &self.applied,
