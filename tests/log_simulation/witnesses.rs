@@ -41,7 +41,7 @@ fn write(world: &mut World, level: &str, prefix: &str) -> Vec<String> {
     (0..8).filter(|client| replies(world, *client) == "+OK\r\n+OK\r\n").map(key).collect()
 }
 
-/// Returns a cluster with 40 keys, and with new owners of one range that reach no older node.
+/// Returns a cluster with 40 keys, and with new owners of one range that no older node reaches or knows.
 fn apart() -> World {
     let mut world = start(&[&[HALF + 1][..]; 3]);
     fill(&mut world);
@@ -49,14 +49,22 @@ fn apart() -> World {
     world.bytes_max = 1 << 20;
     world.cuts.extend(OLD.into_iter().flat_map(|old| NEW.into_iter().flat_map(move |new| [(old, new), (new, old)])));
     OLD.into_iter().for_each(|beside| world.join(beside, vec![1]));
+    OLD.into_iter().for_each(|old| world.nodes[old].place.learns_at = Some(u64::MAX));
     world.run(5000);
     world
 }
 
+/// These new owners reach the older nodes, which add them to their rings a little later.
+fn meet(world: &mut World, new: &[usize]) {
+    world.cuts.retain(|(from, to)| !new.contains(from) && !new.contains(to));
+    OLD.into_iter().for_each(|old| world.nodes[old].place.learns_at = Some(world.now + 500));
+    world.run(4000);
+}
+
 /// Lets the nodes meet, and returns the keys that stay. The older ones must be among them.
 fn keys_after_meeting(mut world: World) -> Vec<String> {
-    world.cuts.clear();
-    world.run(8000);
+    meet(&mut world, &NEW);
+    world.run(4000);
     let kept = keys(&mut world);
     assert_eq!(kept.iter().filter(|key| key.starts_with('k')).count(), 40);
     kept
@@ -111,8 +119,7 @@ fn new_owners_with_full_logs_drop_no_entry_when_they_meet_the_older_nodes() {
         (0..4).for_each(|_| assert_eq!(ask(&mut world, NEW[1], 9, &filler), "+OK\r\n"));
         world.run(3000);
         assert!(world.nodes[NEW[1]].writer.as_ref().unwrap().status().is_full);
-        world.cuts.retain(|(from, to)| !first_met.contains(from) && !first_met.contains(to));
-        world.run(4000);
+        meet(&mut world, first_met);
         let kept = keys_after_meeting(world);
         assert!(written.iter().all(|key| kept.contains(key)), "{first_met:?}: {written:?}");
     }

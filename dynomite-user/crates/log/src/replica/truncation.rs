@@ -35,7 +35,7 @@ impl Replica {
         if !cx.members.is_replica(cx.id) {
             return;
         }
-        if self.awaits_witnesses(cx) {
+        if self.may_be_replaced(cx) {
             return self.follow_floors(cx);
         }
         let (mut everywhere, mut anywhere) = (self.stored.clone(), self.applied.clone());
@@ -70,7 +70,7 @@ impl Replica {
         }
     }
 
-    /// A replica with witnesses goes on to take writes, so at the limit this one drops the same entries.
+    /// Other replicas may go on to take writes, so at the limit this one drops the same entries.
     fn follow_floors(&mut self, cx: &mut Context) {
         if self.is_full(cx) {
             let mut dropped = Vector::default();
@@ -98,10 +98,6 @@ impl Replica {
     }
 
     fn overflow(&mut self, at_most: &Vector, cx: &mut Context) {
-        // A replica with a gap is about to be rebuilt itself, so its data will not replace the entries that it drops.
-        if self.is_whole && cx.reachable().any(|(_, report)| !self.store.logged().includes(&report.floor)) {
-            return;
-        }
         let nothing = Vector::default();
         let applied_at = |id| match cx.peers.last_report(id) {
             _ if id == cx.id && self.is_whole => &self.applied,

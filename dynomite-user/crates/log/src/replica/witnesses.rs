@@ -28,4 +28,11 @@ impl Replica {
     pub fn awaits_witnesses(&self, cx: &Context) -> bool {
         self.seems_new() && unheard_neighbours(cx).next().is_some()
     }
+
+    /// Returns true if the keys of a holder may yet replace this replica's. Its log is then the only source of its writes.
+    /// A replica learns the voters only when it has all decisions.
+    pub(super) fn may_be_replaced(&self, cx: &Context) -> bool {
+        let has_holder = || cx.others().any(|member| !member.is_owner);
+        self.awaits_witnesses(cx) || self.is_whole && self.election.voters().is_empty() && has_holder()
+    }
 }
