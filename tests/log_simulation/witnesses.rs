@@ -45,8 +45,10 @@ fn write(world: &mut World, level: &str, prefix: &str) -> Vec<String> {
 fn apart() -> World {
     let mut world = start(&[&[HALF + 1][..]; 3]);
     fill(&mut world);
-    world.run(5000);
     world.bytes_max = 1 << 20;
+    OLD.into_iter().for_each(|old| world.kill(old, true));
+    OLD.into_iter().for_each(|old| world.start(old));
+    world.run(5000);
     world.cuts.extend(OLD.into_iter().flat_map(|old| NEW.into_iter().flat_map(move |new| [(old, new), (new, old)])));
     OLD.into_iter().for_each(|beside| world.join(beside, vec![1]));
     OLD.into_iter().for_each(|old| world.nodes[old].place.learns_at = Some(u64::MAX));
@@ -57,7 +59,7 @@ fn apart() -> World {
 /// These new owners reach the older nodes, which add them to their rings a little later.
 fn meet(world: &mut World, new: &[usize]) {
     world.cuts.retain(|(from, to)| !new.contains(from) && !new.contains(to));
-    OLD.into_iter().for_each(|old| world.nodes[old].place.learns_at = Some(world.now + 500));
+    OLD.into_iter().for_each(|old| world.nodes[old].place.learns_at = Some(world.now + 300));
     world.run(4000);
 }
 
@@ -117,8 +119,11 @@ fn new_owners_with_full_logs_drop_no_entry_when_they_meet_the_older_nodes() {
         let written = write(&mut world, "dc_one", "early");
         let filler = format!("SET {} {}", written[0], "x".repeat(300_000));
         (0..4).for_each(|_| assert_eq!(ask(&mut world, NEW[1], 9, &filler), "+OK\r\n"));
-        world.run(3000);
         assert!(world.nodes[NEW[1]].writer.as_ref().unwrap().status().is_full);
+        // An older node fetches a full log, and applies it late.
+        assert_eq!(ask(&mut world, OLD[0], 9, "SET old 1"), "+OK\r\n");
+        world.run(1700);
+        OLD.into_iter().for_each(|old| world.nodes[old].datastore_paused_until = world.now + 900);
         meet(&mut world, first_met);
         let kept = keys_after_meeting(world);
         assert!(written.iter().all(|key| kept.contains(key)), "{first_met:?}: {written:?}");

@@ -99,9 +99,10 @@ impl Replica {
 
     fn overflow(&mut self, at_most: &Vector, cx: &mut Context) {
         let nothing = Vector::default();
+        // A replica that lacks dropped entries will be rebuilt, so its data replace no entry.
         let applied_at = |id| match cx.peers.last_report(id) {
             _ if id == cx.id && self.is_whole => &self.applied,
-            Some(report) if report.content == Content::Whole => &report.applied,
+            Some(one) if one.content == Content::Whole && one.logged.includes(self.store.floor()) => &one.applied,
             _ => &nothing,
         };
         let vectors: Vec<&Vector> = cx.members.replicas().map(|member| applied_at(member.id)).collect();

@@ -16,9 +16,13 @@ pub(super) fn unheard_neighbours(cx: &Context) -> impl Iterator<Item = NodeId> {
 }
 
 impl Replica {
-    /// An election, a sealed marker and a change from plain replication each show that the shard is not new.
+    /// A sealed marker and a change from plain replication each show that the keys are not those of a new shard.
+    fn has_past(&self) -> bool {
+        self.was_sealed || self.store.floor().get(GENERATION) > 0
+    }
+
     fn seems_new(&self) -> bool {
-        !self.election.knows_a_term() && !self.was_sealed && self.store.floor().get(GENERATION) == 0
+        !self.election.knows_a_term() && !self.has_past()
     }
 
     pub(super) fn awaited_witnesses<'a>(&self, cx: &'a Context) -> impl Iterator<Item = NodeId> + use<'a> {
@@ -33,6 +37,7 @@ impl Replica {
     /// A replica learns the voters only when it has all decisions.
     pub(super) fn may_be_replaced(&self, cx: &Context) -> bool {
         let has_holder = || cx.others().any(|member| !member.is_owner);
-        self.awaits_witnesses(cx) || self.is_whole && self.election.voters().is_empty() && has_holder()
+        let may_have_holder = || !self.has_past() && unheard_neighbours(cx).next().is_some();
+        self.election.voters().is_empty() && (has_holder() || may_have_holder())
     }
 }
