@@ -204,6 +204,12 @@ mod tests {
         }
     }
 
+    /// Only one of two new owners has heard the previous owner of its rack, because the other one's has lost its disk.
+    #[test]
+    fn new_owners_elect_no_leader_without_a_holder_that_one_of_them_knows() {
+        assert_eq!(super::run(super::FIRST_WITH_CHANGES + 5_200_078, &[], None), Ok(()));
+    }
+
     #[test]
     fn the_first_seeds_pass() {
         for seed in (0..3).chain([super::FIRST_WITH_CHANGES, super::WITH_DATABASES]) {

@@ -100,6 +100,10 @@ impl Peers {
         reachable.flat_map(|peer| peer.report.members.iter().copied())
     }
 
+    pub fn lists(&self, id: NodeId, replica: NodeId) -> bool {
+        self.peers.get(&id).is_some_and(|peer| peer.report.members.contains(&replica))
+    }
+
     /// Returns true if a node of this one's rack is down that may have keys of any shard.
     pub fn knows_absent_neighbour(&self, id: NodeId) -> bool {
         self.peers.get(&id).is_some_and(|peer| peer.report.misses_neighbour)

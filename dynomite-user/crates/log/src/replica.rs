@@ -164,7 +164,7 @@ impl Replica {
             Message::Images { id, images, taken } => self.on_images(from, id, images, taken, cx),
             Message::Keys { id, keys, cursor, session } => self.on_keys(id, &keys, cursor, session, cx),
             _ if !is_in_group => {}
-            Message::Ask { .. } if self.awaits_witnesses(cx) => {}
+            Message::Ask { .. } if !self.may_grant(from, cx) => {}
             Message::Ask { .. } => self.election.on_ask(from, &message, &self.store, cx),
             Message::Grant { term, is_trial, origin } => {
                 self.election.on_grant(Voter(from, origin), term, is_trial, &mut self.store, cx);

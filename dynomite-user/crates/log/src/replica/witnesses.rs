@@ -33,6 +33,13 @@ impl Replica {
         self.seems_new() && unheard_neighbours(cx).next().is_some()
     }
 
+    /// The grant of a replica without voters counts only in a unanimous election, so the candidate must know every holder.
+    /// Its own witness may have lost the shard with its disk.
+    pub(super) fn may_grant(&self, candidate: NodeId, cx: &Context) -> bool {
+        let knows_holders = || cx.members.near().all(|one| one.is_owner || cx.peers.lists(candidate, one.id));
+        !self.awaits_witnesses(cx) && (!self.election.voters().is_empty() || knows_holders())
+    }
+
     /// Returns true if the keys of a holder may yet replace this replica's. Its log is then the only source of its writes.
     /// A replica learns the voters only when it has all decisions.
     pub(super) fn may_be_replaced(&self, cx: &Context) -> bool {
