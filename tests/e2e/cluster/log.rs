@@ -321,6 +321,7 @@ fn beyond_its_limit_the_log_drops_entries_and_the_absent_replica_is_rebuilt() {
     until("both sources have the counter", || cluster.members[1].node.client().ask("GET n").text() == "20");
     cluster.members[2].node.restart();
     cluster.until_equal();
+    until("the rebuild is counted", || cluster.members[2].node.stat("rebuilds") > 0);
     assert_eq!((client.ask("DBSIZE").integer(), cluster.members[2].node.stat("rebuilds")), (Some(17), 1));
     let executed = cluster.members[2].datastore.as_ref().unwrap().client().ask("INFO commandstats").text();
     assert!(executed.contains("cmdstat_restore") && !executed.contains("cmdstat_incr"), "{executed}");

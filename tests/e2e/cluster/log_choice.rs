@@ -236,6 +236,8 @@ fn a_node_with_the_files_of_an_earlier_log_is_rebuilt_and_changes_no_other_repli
     cluster.members.push(away);
     cluster.until_equal();
     assert_eq!(cluster.datastores()[2].ask("MGET old k"), Value::Array(vec![Value::Null, Value::bulk("2")]));
+    // The writer publishes its counters periodically.
+    until("the rebuild is counted", || cluster.members[2].node.stat("rebuilds") > 0);
     assert_eq!(cluster.members.iter().map(|member| member.node.stat("rebuilds")).collect::<Vec<_>>()[1..], [0, 1]);
 }
 
