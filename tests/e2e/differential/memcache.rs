@@ -129,6 +129,13 @@ fn make(form: &str, random: &mut Random) -> Vec<u8> {
                 true
             }
     });
+    // An increment keeps an item stale only if memcached changes it in place, which depends on the timing of its other
+    // threads. So only odd keys become stale, and only even ones are counted.
+    let is_counted = ["incr", "decr", "ma "].iter().any(|name| form.starts_with(name));
+    let is_invalidated = words.iter().any(|word| word == b"I");
+    if let Some(key) = words.get_mut(1).filter(|key| key.starts_with(b"key") && (is_counted || is_invalidated)) {
+        key[3] = key[3] & !1 | u8::from(is_invalidated);
+    }
     [words.join(&b' '), b"\r\n".to_vec(), block].concat()
 }
 
