@@ -5,9 +5,12 @@ use dynomite_protocol::{Keys, Kind, Protocol, Routing, commands};
 use dynomite_tests::datastore::with_newer;
 use dynomite_tests::{Cluster, Shape};
 
-use super::{Words, answers_alike};
+use super::{Subject, Words, answers_alike};
 
 const ROUNDS: usize = 8;
+
+const CLUSTER: Subject =
+    Subject { includes: is_included, may_queue: has_first_key, as_executed: with_exact_limit, has_replicas: true };
 
 /// A cluster refuses these, or answers them in another way than one Redis.
 fn is_included(name: &str) -> bool {
@@ -47,7 +50,7 @@ fn check(level: &str, version: u8) {
         cluster.members.iter().map(|member| member.node.stat("keys_copied") + member.node.stat("images")).sum::<u64>()
     };
     let before = copies();
-    answers_alike(cluster.client(follower), version, ROUNDS, [is_included, has_first_key], with_exact_limit, |pair| {
+    answers_alike(cluster.client(follower), version, ROUNDS, CLUSTER, |pair| {
         cluster.until_equal();
         pair.start_over();
         let script = format!("redis.setresp({version}) redis.pcall(unpack(ARGV)) return 1");
@@ -86,4 +89,27 @@ fn every_write_has_the_same_effect_on_all_replicas_at_a_quorum_in_resp3() {
 #[test]
 fn every_write_has_the_same_effect_on_all_replicas_of_newer_datastores() {
     with_newer(|| [("dc_one", 2), ("dc_quorum", 3)].into_iter().for_each(|(level, version)| check(level, version)));
+}
+
+/// The cache of PFCOUNT differs between replicas. It must change no count, and no key that is computed from it.
+#[test]
+fn a_count_that_one_replica_has_cached_changes_no_result() {
+    let Some(cluster) = Cluster::start(Shape::log(1, 3, 1)) else { return };
+    let leader = cluster.until_led();
+    let (mut reader, mut writer) = (cluster.client((leader + 1) % 3), cluster.client((leader + 2) % 3));
+    let counts = |key: &str| [0, 1, 2].map(|node| cluster.client(node).call(["PFCOUNT", key]).integer());
+    writer.ask("PFADD p a b");
+    cluster.until_equal();
+    assert_eq!(reader.ask("PFCOUNT p").integer(), Some(2));
+    let strings = [leader, (leader + 1) % 3].map(|node| cluster.datastores()[node].ask("GET p"));
+    assert_ne!(strings[0], strings[1], "only the reader's replica has the cache");
+
+    for line in ["BITOP NOT inverse p", "COPY p copy", "PFADD copy c", "PFMERGE p copy", "PFADD p d"] {
+        assert!(!reader.ask(line).is_error(), "{line}");
+    }
+    cluster.until_equal();
+    assert_eq!((counts("copy"), counts("p")), ([Some(3); 3], [Some(4); 3]));
+    writer.ask("PFADD p e");
+    cluster.until_equal();
+    assert_eq!(counts("p"), [Some(5); 3]);
 }

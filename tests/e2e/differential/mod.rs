@@ -61,15 +61,28 @@ const START: &[&str] = &[
     "PFADD p# m0 m1",
 ];
 
+/// The documented differences between what is behind the node and one Redis.
+#[derive(Clone, Copy)]
+struct Subject {
+    /// The commands that are compared.
+    includes: fn(&str) -> bool,
+    /// The commands that the node serves between MULTI and EXEC.
+    may_queue: fn(&str) -> bool,
+    /// Changes a request for the direct Redis where the node is documented to execute another one.
+    as_executed: fn(&Words) -> Words,
+    /// Two requests for one key can go to different replicas.
+    has_replicas: bool,
+}
+
+const ONE_NODE: Subject =
+    Subject { includes: |_| true, may_queue: |_| true, as_executed: Words::clone, has_replicas: false };
+
 struct Pair {
     arguments: Arguments,
     random: Random,
     through: Client,
     direct: Client,
-    /// The commands that the node serves between MULTI and EXEC.
-    may_queue: fn(&str) -> bool,
-    /// Changes a request for the direct Redis where the node is documented to execute another one.
-    as_executed: fn(&Words) -> Words,
+    subject: Subject,
 }
 
 #[test]
@@ -97,23 +110,22 @@ fn reply_to_command(datastore: &Datastore) -> Vec<u8> {
 fn every_command_answers_alike(version: u8) {
     let Some(behind) = Datastore::redis() else { return };
     let node = Node::before(&behind);
-    answers_alike(node.client(), version, ROUNDS, [|_| true, |_| true], Words::clone, |_| ());
+    answers_alike(node.client(), version, ROUNDS, ONE_NODE, |_| ());
 }
 
-/// Compares the commands that `includes` accepts. `after_round` gets the generator of arguments.
+/// Compares the commands that the subject includes. `after_round` gets the generator of arguments.
 fn answers_alike(
     through: Client,
     version: u8,
     rounds: usize,
-    [includes, may_queue]: [fn(&str) -> bool; 2],
-    as_executed: fn(&Words) -> Words,
+    subject: Subject,
     mut after_round: impl FnMut(&mut Pair),
 ) {
     let Some(alone) = Datastore::redis() else { return };
     learned::learn(b"", &reply_to_command(&alone));
     let mut random = Random::from_seed(random::seed());
     let arguments = Arguments::ask(&mut alone.client());
-    let mut pair = Pair { arguments, through, direct: alone.client(), random: random.clone(), may_queue, as_executed };
+    let mut pair = Pair { arguments, through, direct: alone.client(), random: random.clone(), subject };
     if version == 3 {
         assert!(!pair.through.ask("HELLO 3").is_error());
         pair.direct.ask("HELLO 3");
@@ -122,7 +134,7 @@ fn answers_alike(
         commands(Protocol::Resp).filter(|row| is_compared(row.name, row.routing)).map(|row| row.name).collect();
     // COMMAND lists the learned ones in a random order, which the seed would not repeat.
     rows.sort_unstable();
-    rows.retain(|name| pair.arguments.knows(name) && includes(name));
+    rows.retain(|name| pair.arguments.knows(name) && (subject.includes)(name));
     assert!(rows.len() > 200, "only {} commands are compared", rows.len());
     let seldom = |routing| matches!(routing, Routing::Stateful(Stateful::Blocking));
     let mut seldom: Vec<_> = COMMANDS.iter().filter(|row| seldom(row.routing)).map(|row| row.name).collect();
@@ -166,7 +178,7 @@ impl Pair {
             // An error in the pairs of MSET is reported by Redis at EXEC and by the node at once. ZRANK has the arity of Redis 7.2.
             let transaction = self.random.one_in(60)
                 && !matches!(*name, "mset" | "msetnx" | "zrank" | "zrevrank")
-                && (self.may_queue)(name);
+                && (self.subject.may_queue)(name);
             if transaction {
                 requests.push(("multi".into(), vec![b"MULTI".to_vec()], Same::Exactly));
             }
@@ -180,6 +192,8 @@ impl Pair {
             let left = match *name {
                 "spop" | "zremrangebylex" | "zrangestore" => words.get(1),
                 "sort" | "sort store" => stored.and_then(|key| words.get(key)),
+                // PFCOUNT of one key caches its result in the key's string, at the replica that answers.
+                "pfcount" if self.subject.has_replicas && words.len() == 2 => words.get(1),
                 _ => None,
             };
             if let Some(key) = left.cloned() {
@@ -196,7 +210,7 @@ impl Pair {
         self.through.send_cut(&bytes, &sorted);
         for (name, words, how) in &requests {
             // No pipeline here: Valkey 9.1 stalls at a large argument behind a blocking command.
-            self.direct.send(&request((self.as_executed)(words)));
+            self.direct.send(&request((self.subject.as_executed)(words)));
             let shown: Vec<String> =
                 words.iter().map(|word| word[..word.len().min(60)].escape_ascii().to_string()).collect();
             let reply = |client: &mut Client, who: &str| {
