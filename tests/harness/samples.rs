@@ -225,8 +225,9 @@ pub const SAMPLES: &[Sample] = &[
     same("del", "del (@s)"),
     alike("dump", "dump @s"),
     same("exists", "exists (@s)"),
-    same("expire", "expire @s {1000|x} [{nx|xx|gt|lt|x}]"),
-    same("expireat", "expireat @s 4102444800"),
+    // Whether 1000 seconds end later than a previous 1000 seconds depends on the millisecond, so GT gets absolute times.
+    same("expire", "expire @s {1000|x} [{nx|xx|lt|x}]"),
+    same("expireat", "expireat @s {4102444800|4102444801} [{nx|xx|gt|lt}]"),
     alike("expiretime", "expiretime @s"),
     alike("keys", "keys {*|s:*|nothing*}"),
     same("object encoding", "object encoding @l"),
