@@ -1,11 +1,12 @@
 //! Clusters whose nodes talk TLS, and the connections that they refuse.
 
 use std::fs;
-use std::net::SocketAddr;
+use std::io::ErrorKind;
+use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::process::Command;
 
-use dynomite_tests::address::CLIENT_PORT;
+use dynomite_tests::address::{CLIENT_PORT, PEER_PORT};
 use dynomite_tests::certificates::{Authority, Issued};
 use dynomite_tests::cluster::{Member, Placement, places, settings};
 use dynomite_tests::{Client, Cluster, Datastore, Host, Kind, Node, NodeOptions, Shape, Value, need, until};
@@ -173,6 +174,42 @@ fn plaintext_is_refused_and_slow_handshakes_delay_no_client() {
     until("it is connected again", || node.stat("tls_handshakes") > before);
     check_replicas(&cluster, "other");
     drop(slow);
+}
+
+/// A node sends gossip in plaintext to a host that has connected, because that host may be a starting C node.
+#[test]
+fn a_node_that_requires_tls_sends_no_gossip_to_a_stranger() {
+    let certificates = Certificates::new();
+    for (migration, is_greeted) in [("prefer", true), ("require", false)] {
+        let lines = ["secure_server_option: all", "enable_gossip: true", "gos_interval: 200"];
+        let shape = lines.iter().fold(Shape::embedded(1, 2, 1), |shape, line| shape.line(line));
+        let shape = shape.line(&format!("tls_migration: {migration}"));
+        let cluster = start(shape, |settings, place| settings.line(&certificates.line(place)));
+        let (node, stranger) = (&cluster.members[0].node, Host::fresh());
+        let listener = TcpListener::bind(stranger.port(PEER_PORT)).expect("the port is free");
+        listener.set_nonblocking(true).expect("it is a socket");
+        let _connection = Client::connect_from(stranger.0, node.peer_address());
+        if is_greeted {
+            until("the node connects back", || listener.accept().is_ok());
+        } else {
+            let before = node.stat("gossip_exchanges");
+            until("three rounds of gossip have passed", || node.stat("gossip_exchanges") >= before + 3);
+            assert_eq!(listener.accept().err().map(|error| error.kind()), Some(ErrorKind::WouldBlock));
+        }
+    }
+}
+
+#[test]
+fn a_peer_that_was_down_and_returns_with_a_wrong_certificate_is_logged_again() {
+    let certificates = Certificates::new();
+    let shape = Shape::embedded(1, 2, 1).line("secure_server_option: all");
+    let mut cluster = start(shape, |settings, place| settings.line(&certificates.line(place)));
+    let [stays, returns] = &mut cluster.members[..] else { panic!("two members") };
+    returns.node.kill();
+    until("the outage is logged", || stays.node.log().contains("is unreachable"));
+    certificates.write(&returns.place.host.0.to_string(), &certificates.authority.issue(&["other.example"]));
+    returns.node.restart();
+    until("the new reason is logged", || stays.node.log().contains("is unreachable: the certificate is for"));
 }
 
 #[test]

@@ -28,8 +28,10 @@ pub(super) impl Worker {
             self.stats.bump(Stat::peer_connections_refused);
             return self.io.limited_log.no_descriptor(self.io.now);
         };
-        let Some(stream) = self.secure_peer(stream) else { return };
-        if let (Some(inbox), Some(ip)) = (&self.inbox, stream.peer_ip())
+        let may_be_plain = self.may_be_plain(&stream);
+        let Some(stream) = self.secure_peer(stream, may_be_plain) else { return };
+        // A C node has no TLS, and the gossip that greets it is in plaintext.
+        if let (Some(inbox), Some(ip), true) = (&self.inbox, stream.peer_ip(), may_be_plain)
             && !self.io.peers.peer_registry.at_address(ip).is_some_and(|peer| peer.is_ours())
         {
             inbox.put(ReceivedGossip { payload: Vec::new(), kind: GossipKind::Connected, sender: Some(ip) });
@@ -42,13 +44,19 @@ pub(super) impl Worker {
         self.stats.bump(Stat::dnode_client_connections);
     }
 
-    /// Starts TLS if this node has a certificate. Plaintext is only accepted from nodes whose links are not to be encrypted,
-    /// and from any host until the cluster is switched to TLS.
-    fn secure_peer(&self, stream: Stream) -> Option<Stream> {
-        let registry = &self.io.peers.peer_registry;
-        let is_allowed = !self.settings.only_members || stream.peer_ip().is_some_and(|ip| registry.may_be_member(ip));
+    /// Returns true if the connection is accepted without TLS. A node with a certificate accepts that only from nodes
+    /// whose links are not to be encrypted, and from any host until the cluster is switched to TLS.
+    fn may_be_plain(&self, stream: &Stream) -> bool {
+        let (registry, ip) = (&self.io.peers.peer_registry, stream.peer_ip());
+        let is_allowed = !self.settings.only_members || ip.is_some_and(|ip| registry.may_be_member(ip));
+        let is_exempt = || ip.is_some_and(|ip| registry.is_exempt_from_tls(ip));
+        is_allowed && self.io.peers.settings.tls.as_ref().is_none_or(|tls| tls.accepts_plaintext() || is_exempt())
+    }
+
+    /// Starts TLS if this node has a certificate.
+    fn secure_peer(&self, stream: Stream, may_be_plain: bool) -> Option<Stream> {
         let Some(tls) = &self.io.peers.settings.tls else {
-            if !is_allowed {
+            if !may_be_plain {
                 self.stats.bump(Stat::peer_strangers_refused);
                 let why = "its address does not belong to a member (peer_allow)";
                 self.io.limited_log.handshake_failed("node", &stream.peer_name(), &why, self.io.now);
@@ -57,10 +65,8 @@ pub(super) impl Worker {
                 Some(settings) => stream.accept_c_encryption(settings.clone()),
                 None => stream,
             };
-            return Some(stream).filter(|_| is_allowed);
+            return Some(stream).filter(|_| may_be_plain);
         };
-        let is_exempt = || stream.peer_ip().is_some_and(|address| registry.is_exempt_from_tls(address));
-        let may_be_plain = is_allowed && (tls.accepts_plaintext() || is_exempt());
         let started = stream.accept_tls(tls.server(), may_be_plain);
         started.inspect_err(|error| tracing::error!("a peer's connection cannot be encrypted: {error}")).ok()
     }

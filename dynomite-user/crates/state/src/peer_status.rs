@@ -197,7 +197,8 @@ impl PeerStatus {
         let _ = self.missed_at.compare_exchange(0, now.0, Ordering::Relaxed, Ordering::Relaxed);
         let is_starting =
             self.condition.is_unknown() && now < Moment(self.missed_at.load(Ordering::Relaxed)) + START_TIMEOUT;
-        if self.links_up.load(Ordering::Relaxed) == 0 && !is_starting && self.condition.is_due(LoggedFault::Away, now) {
+        let is_down = self.links_up.load(Ordering::Relaxed) == 0 && !is_starting;
+        if is_down && self.condition.is_due_for(LoggedFault::Away, why, now) {
             tracing::warn!("the peer at {} is unreachable: {why}; reconnecting", self.id());
         }
         self.tried();

@@ -3,10 +3,11 @@
 //! Owns: what was logged last. Knows nothing of: connections, requests.
 
 use std::fmt::Display;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
-use dynomite_base::{Address, Moment};
+use dynomite_base::{Address, Moment, lock};
 
 #[derive(Debug, Default)]
 pub struct RateLimitedLog {
@@ -133,14 +134,30 @@ pub struct Condition {
     said: AtomicU8,
     /// For each fault: the earliest time of the next message, in nanoseconds in the units of `Moment`.
     due_at: [AtomicU64; 2],
+    /// The last reason that `is_due_for` has let through.
+    reason: Mutex<String>,
 }
 
 impl Condition {
     /// Records a fault. Returns true if it should be logged.
     pub fn is_due(&self, fault: LoggedFault, now: Moment) -> bool {
         let said = self.said.load(Ordering::Relaxed);
-        let due_at = &self.due_at[fault as usize - LoggedFault::Away as usize];
-        said != fault as u8 && is_due(due_at, now) && {
+        said != fault as u8 && self.say(fault, now)
+    }
+
+    /// The same, but a fault that goes on for another reason is logged again after `INTERVAL`.
+    pub fn is_due_for(&self, fault: LoggedFault, why: &dyn Display, now: Moment) -> bool {
+        let (mut logged, why) = (lock(&self.reason), why.to_string());
+        let is_due = if *logged == why { self.is_due(fault, now) } else { self.say(fault, now) };
+        if is_due {
+            *logged = why;
+        }
+        is_due
+    }
+
+    /// Returns false if this fault was logged within `INTERVAL`.
+    fn say(&self, fault: LoggedFault, now: Moment) -> bool {
+        is_due(&self.due_at[fault as usize - LoggedFault::Away as usize], now) && {
             self.said.store(fault as u8, Ordering::Relaxed);
             true
         }
@@ -205,6 +222,16 @@ mod tests {
         assert!((0..100).all(|_| limit.again(start + INTERVAL / 2).is_none()));
         assert_eq!(limit.again(start + INTERVAL), Some(101));
         assert_eq!(limit.again(start + INTERVAL * 3), Some(1));
+    }
+
+    #[test]
+    fn a_new_reason_for_a_fault_is_logged_once() {
+        let (condition, start) = (Condition::default(), Moment(5));
+        let says = |why: &str, now| condition.is_due_for(LoggedFault::Away, &why, now);
+        assert!(says("reset", start) && !says("refused", start + INTERVAL / 2));
+        assert!(says("refused", start + INTERVAL) && !says("refused", start + INTERVAL * 5));
+        assert!(says("certificate", start + INTERVAL * 5) && condition.recovers());
+        assert!(says("certificate", start + INTERVAL * 6));
     }
 
     #[test]
