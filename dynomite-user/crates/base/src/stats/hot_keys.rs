@@ -49,7 +49,7 @@ pub struct HotKey {
 }
 
 impl HotKeys {
-    /// Counts the keys of one sampled request.
+    /// Counts the keys of one sampled request, each one once.
     pub fn count<'a>(&mut self, keys: impl Iterator<Item = &'a [u8]>, is_write: bool, epoch_micros: u64) {
         let age = epoch_micros.saturating_sub(self.now.began_at);
         if age >= WINDOW_MICROS {
@@ -60,7 +60,13 @@ impl HotKeys {
             }
         }
         self.now.requests += 1;
-        keys.take(KEYS_PER_REQUEST).for_each(|key| self.now.count(&key[..key.len().min(KEY_BYTES_MAX)], is_write));
+        let mut seen: [&[u8]; KEYS_PER_REQUEST] = Default::default();
+        for (at, key) in keys.take(KEYS_PER_REQUEST).enumerate() {
+            seen[at] = &key[..key.len().min(KEY_BYTES_MAX)];
+            if !seen[..at].contains(&seen[at]) {
+                self.now.count(seen[at], is_write);
+            }
+        }
     }
 }
 
@@ -168,8 +174,16 @@ mod tests {
     #[test]
     fn long_keys_and_many_keys_are_cut() {
         let mut keys = HotKeys::default();
-        let long = vec![b'x'; 1 << 20];
-        keys.count(std::iter::repeat_n(long.as_slice(), 100), false, SECOND);
-        assert_eq!((keys.now.keys[0].key.len(), keys.now.keys[0].count), (KEY_BYTES_MAX, KEYS_PER_REQUEST as u64));
+        let long: Vec<u8> = (0..=u8::MAX).cycle().take(1 << 20).collect();
+        keys.count((0..100).map(|at| &long[at..]), false, SECOND);
+        assert_eq!((keys.now.keys.len(), keys.now.keys[0].key.len()), (KEYS_PER_REQUEST, KEY_BYTES_MAX));
+    }
+
+    #[test]
+    fn a_key_that_a_request_repeats_counts_once() {
+        let mut keys = HotKeys::default();
+        keys.count([b"a", b"b", b"a"].into_iter().map(|key| &key[..]), true, SECOND);
+        let shares = top(&[&keys], 9, SECOND).into_iter().map(|key| (key.share, key.writes_per_second));
+        assert_eq!(shares.collect::<Vec<_>>(), [(1.0, SAMPLED as f64); 2]);
     }
 }
