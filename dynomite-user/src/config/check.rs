@@ -11,7 +11,9 @@ use super::options::{self, OptionKind, OptionRow, Unset};
 use super::parse::variables::{self, LITERAL_TAG};
 use super::parse::{self, Scalar, YamlEntry, YamlNode};
 use super::problem::Problem;
-use super::{Config, GuardMode, HotKeysMode, LoadedConfig, Replication, Xdp, encryption, nodes, settings, users};
+use super::{
+    Config, GuardMode, HotKeysMode, LoadedConfig, Replication, Xdp, encryption, nodes, secrets, settings, users,
+};
 
 /// Options for which `null` is refused, because releases have read it as a text. Leaving one of these unset instead would
 /// remove a password or move the node to another place in the ring.
@@ -331,6 +333,7 @@ impl Checker {
             problems.push(Problem { line: line("cluster_redirects"), text: text.to_owned() });
         }
         nodes::log(config, &line, &mut problems);
+        secrets::check(config, &line, &mut problems);
         users::check(config, &line, &mut problems);
         self.problems.append(&mut problems);
         self.warnings.append(&mut warnings);

@@ -4,11 +4,25 @@ use std::path::Path;
 
 use dynomite_base::text_file;
 
+use super::nodes::LineOf;
 use super::problem::Problem;
 use super::{Config, LoadedConfig};
 
 /// A longer file is not a password.
 const FILE_BYTES_MAX: usize = 64 << 10;
+
+/// Refuses a secret that has both a value and a file.
+pub fn check(config: &Config, line: LineOf<'_>, problems: &mut Vec<Problem>) {
+    for (key, value, file) in [
+        ("requirepass", &config.requirepass, &config.requirepass_file),
+        ("admin_token", &config.admin_token, &config.admin_token_file),
+    ] {
+        if value.is_some() && file.is_some() {
+            let text = format!("directive \"{key}_file\" excludes \"{key}\"");
+            problems.push(Problem { line: line(&format!("{key}_file")), text });
+        }
+    }
+}
 
 /// Replaces each file of a secret by the secret itself.
 pub fn look_up(loaded: &mut LoadedConfig, problems: &mut Vec<Problem>) {
@@ -29,13 +43,13 @@ impl Config {
     /// Reads the secrets that are in files. Returns keys with their errors.
     pub fn read_secrets(&mut self) -> Vec<(&'static str, String)> {
         let secrets = [
-            ("requirepass", "requirepass_file", &mut self.requirepass, &mut self.requirepass_file),
-            ("admin_token", "admin_token_file", &mut self.admin_token, &mut self.admin_token_file),
+            ("requirepass_file", &mut self.requirepass, &mut self.requirepass_file),
+            ("admin_token_file", &mut self.admin_token, &mut self.admin_token_file),
         ];
         let mut errors = Vec::new();
-        for (key, file_key, value, file) in secrets {
-            let Some(path) = file.take() else { continue };
-            match if value.is_some() { Err(format!("excludes \"{key}\"")) } else { from_file(&path) } {
+        for (file_key, value, file) in secrets {
+            let Some(path) = file.take().filter(|_| value.is_none()) else { continue };
+            match from_file(&path) {
                 Ok(secret) => *value = Some(secret),
                 Err(why) => errors.push((file_key, why)),
             }

@@ -52,6 +52,7 @@ fn init_keeps_what_it_has_written_and_writes_nothing_after_an_error() {
     for (arguments, error) in [
         ("d/r=a --set colour=red", "\"colour\" is unknown"),
         ("d/r=a --set tokens=1", "chooses this"),
+        ("d/r=a --password --set requirepass=abc", "\"requirepass_file\" excludes \"requirepass\""),
         ("--tls", "needs hosts"),
     ] {
         assert!(init(arguments, 1).contains(error) && !cluster.exists(), "{arguments}");
