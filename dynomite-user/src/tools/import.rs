@@ -40,7 +40,8 @@ pub struct Args {
 const POLL_PERIOD: Duration = Duration::from_millis(20);
 /// The import fails if the source answers nothing for so long.
 const SILENCE: Duration = Duration::from_secs(30);
-const INCOMPLETE: &str = "the import is incomplete, and can be repeated";
+const INCOMPLETE: &str =
+    "the import is incomplete, and a repeated one leaves the keys that were deleted meanwhile in the cluster";
 
 pub fn run(args: &Args, config: &Config) -> anyhow::Result<()> {
     let (client, address) = parse(args, config)?;

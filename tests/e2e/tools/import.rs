@@ -68,7 +68,7 @@ fn an_import_that_misses_writes_fails() {
         assert!(!source.client().ask(fault).is_error());
         import.signal(Signal::SIGTERM);
         assert_eq!(import.wait(TIMEOUT).and_then(|status| status.code()), Some(1), "{fault}");
-        assert!(import.log().contains(error) && import.log().contains("incomplete"), "{}", import.log());
+        assert!(import.log().contains(error) && import.log().contains("deleted meanwhile"), "{}", import.log());
     }
     source.client().ask("SET k v");
     assert_eq!(run(&file, &format!("{line} --once"), 0), "1 keys are imported.\n");
