@@ -174,12 +174,13 @@ dyn_o_mite:
   # true or false
   preconnect: true
 
-  # Fill a Redis that is empty at the start from a replica, before the node is read. Needs enable_gossip.
+  # Fill a Redis that is empty at the start from a replica, before the node serves reads. Needs enable_gossip.
   # true or false
   fill_empty_datastore: false
 
   # A node without saved state starts only when `dynomite admin check` passes at this host, or host:port of
-  # stats_listen. So new nodes join one at a time.
+  # stats_listen. So new nodes join one at a time. The check never passes if that host has this node in its
+  # dyn_seeds.
   # join_after: node2.example.com
 
   # How long a joining memcached gets copies of the items that clients read, before it serves reads.
@@ -297,7 +298,8 @@ dyn_o_mite:
   # true or false
   cluster_redirects: false
 
-  # aws: its public name and address are in EC2_PUBLIC_HOSTNAME, EC2_PUBLIC_IPV4; else in PUBLIC_HOSTNAME, …
+  # With aws, the node's public name and address are in the variables EC2_PUBLIC_HOSTNAME and EC2_PUBLIC_IPV4.
+  # With another value, the variables' names lack the prefix EC2_.
   env: aws
 
   # --- Consistency
@@ -347,7 +349,7 @@ dyn_o_mite:
   # true or false
   enable_gossip: false
 
-  # The pause between two rounds of gossip, and between two questions to dyn_seed_provider, at least a second.
+  # The pause between two rounds of gossip, and between two requests to dyn_seed_provider, at least a second.
   # Changes are passed on at once.
   # Milliseconds, 1 to 2147483647
   gos_interval: 30000

@@ -37,15 +37,22 @@ fn the_admin_reference_is_fresh() {
     check_fresh("docs/reference/admin.md", &page);
 }
 
-/// Returns a row with the type and the description of each metric in a scrape whose name has this prefix.
+/// Returns the names of the labels of a series, without that of a histogram's buckets.
+fn labels(series: &str) -> String {
+    let list = series.split_once('{').map_or("", |(_, list)| list);
+    let names = list.split("\",").filter_map(|pair| Some(pair.split_once("=\"")?.0));
+    names.filter(|name| *name != "le").collect::<Vec<_>>().join(", ")
+}
+
+/// Returns a row with the type, the labels and the description of each metric in a scrape whose name has this prefix.
 fn describe(scrape: &str, prefix: &str) -> BTreeMap<String, String> {
     let lines: Vec<&str> = scrape.lines().collect();
-    let row = |pair: &[&str]| {
-        let (name, help) = pair[0].strip_prefix("# HELP ")?.split_once(' ')?;
-        let (kind, help) = (pair[1].rsplit(' ').next()?, help.replace('|', "\\|"));
-        name.starts_with(prefix).then(|| (name.to_owned(), format!("| `{name}` | {kind} | {help} |\n")))
+    let row = |lines: &[&str]| {
+        let (name, help) = lines[0].strip_prefix("# HELP ")?.split_once(' ')?;
+        let (kind, labels, help) = (lines[1].rsplit(' ').next()?, labels(lines[2]), help.replace('|', "\\|"));
+        name.starts_with(prefix).then(|| (name.to_owned(), format!("| `{name}` | {kind} | {labels} | {help} |\n")))
     };
-    lines.windows(2).filter_map(row).collect()
+    lines.windows(3).filter_map(row).collect()
 }
 
 /// Sends a request again and again until the node has all of these metrics. Returns that scrape.
@@ -89,8 +96,12 @@ fn the_metrics_reference_is_fresh() {
     let Some(mut cluster) = Cluster::start(Shape::embedded(1, 2, 1).line(CURRENT_NAMES)) else { return };
     rows.extend(describe(&cluster.members[0].node.get("/metrics"), ""));
     cluster.members[1].node.kill();
-    let scrape = scrape_with(&cluster.members[0].node, "SET key value", &["hints_recorded_total", "hints_pending"]);
-    rows.extend(describe(&scrape, "dynomite_hints_"));
+    let names =
+        ["hints_recorded_total", "hints_pending", "client_commands_total", "peers_missed_writes_by_reason_total"];
+    let scrape = scrape_with(&cluster.members[0].node, "SET key value", &names);
+    for prefix in ["dynomite_hints_", "dynomite_client_commands_", "dynomite_peers_missed_writes_by_"] {
+        rows.extend(describe(&scrape, prefix));
+    }
     let Some(cluster) = Cluster::start(Shape::log(1, 2, 1).line(CURRENT_NAMES)) else { return };
     cluster.until_led();
     rows.extend(describe(&cluster.members[0].node.get("/metrics"), "dynomite_log_"));
@@ -99,7 +110,7 @@ fn the_metrics_reference_is_fresh() {
     let page = format!(
         "# Metrics reference\n\n`cargo xtask docs` generates this page. [Monitoring](../monitoring.md) explains the use.\n\n\
          A few counters of rare events are not listed. `/metrics` describes each of them from its first event on.\n\n\
-         | metric | type | meaning |\n|---|---|---|\n{}",
+         | metric | type | labels | meaning |\n|---|---|---|---|\n{}",
         rows.into_values().collect::<String>()
     );
     check_fresh("docs/reference/metrics.md", &page);

@@ -125,7 +125,7 @@ const fn legacy_change(
 const LEVELS: &str = "dc_one|dc_quorum|dc_safe_quorum|dc_each_safe_quorum";
 
 pub static ROUTES: &[HttpRoute] = &[
-    read("/v1/server", "this node: version, process, place, and readiness", v1::server),
+    read("/v1/server", "this node: version, process, datacenter, rack, tokens and readiness", v1::server),
     HttpRoute {
         path: "/v1/datastore",
         effect: Effect::Read,
@@ -166,8 +166,8 @@ pub static ROUTES: &[HttpRoute] = &[
         help: "a new process takes over the sockets; the node must be NORMAL, without a job or paused clients",
         handler: Handler::Later(v1::restart),
     },
-    read(IDENTITY_PATH, "what this node says of itself in a handshake with another node", v1::identity),
-    read("/v1/ring", "every known node with its place, tokens and state", v1::ring),
+    read(IDENTITY_PATH, "the identity that this node sends in a handshake", v1::identity),
+    read("/v1/ring", "every known node with its datacenter, rack, tokens and state", v1::ring),
     HttpRoute {
         parameters: &[required("key", "KEY")],
         ..read(
@@ -198,7 +198,7 @@ pub static ROUTES: &[HttpRoute] = &[
         )
     },
     private(read("/v1/overview", "the data shown by the page at /ui and by `dynomite top`", monitoring::overview)),
-    read("/v1/state", "whether this node's datastore is read and written", v1::state),
+    read("/v1/state", "whether this node's datastore serves reads and writes", v1::state),
     change(
         "/v1/state",
         &[required("state", "standby|writes_only|resuming|normal")],
@@ -241,7 +241,7 @@ pub static ROUTES: &[HttpRoute] = &[
     ),
     read(
         "/v1/jobs",
-        "long tasks (join, cleanup, repair, rebuild; fetch after move, replace and leave) and how far they are, the newest first",
+        "the progress of jobs, the newest first: join, cleanup, repair, rebuild, and fetch after a ring change",
         v1::jobs,
     ),
     change("/v1/jobs", &[required("action", "cancel"), required("job", "ID")], "cancel this job", v1::cancel_job),
@@ -283,7 +283,11 @@ pub static ROUTES: &[HttpRoute] = &[
     legacy_read("/ping", "OK while the process lives", actions::ping),
     legacy_read("/healthz", "OK while the process runs, for liveness probes", actions::ping),
     legacy_read("/readyz", "OK while clients should be sent here, else 503 and the reasons", actions::ready),
-    legacy_read("/cluster_describe", "every known node with its place, token and state, as JSON", actions::cluster),
+    legacy_read(
+        "/cluster_describe",
+        "every known node with its datacenter, rack, token and state, as JSON",
+        actions::cluster,
+    ),
     legacy_read(
         SEEDS_PATH,
         "every known node as in dyn_seeds, this one first: what florida_provider asks for",

@@ -170,10 +170,12 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "Connect to the datastore at the start, not at the first request.",
                 |config, value| config.preconnect = value.flag();
             "fill_empty_datastore" Flag, Is("false"),
-                "Fill a Redis that is empty at the start from a replica, before the node is read. Needs enable_gossip.",
+                "Fill a Redis that is empty at the start from a replica, before the node serves reads. Needs enable_gossip.",
                 |config, value| config.fill_empty_datastore = value.flag();
             "join_after" Text, Absent("node2.example.com"),
-                "A node without saved state starts only when `dynomite admin check` passes at this host, or host:port of stats_listen. So new nodes join one at a time.",
+                "A node without saved state starts only when `dynomite admin check` passes at this host, or \
+                 host:port of stats_listen. So new nodes join one at a time. The check never passes if that host has \
+                 this node in its dyn_seeds.",
                 |config, value| config.join_after = Some(advertised(value.text())?);
             "warm_seconds" Count(1, 86_400), Is("300"),
                 "How long a joining memcached gets copies of the items that clients read, before it serves reads.",
@@ -281,7 +283,8 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "With hash: redis_cluster, clients get MOVED if another node of this rack owns their keys.",
                 |config, value| config.cluster_redirects = value.flag();
             "env" Text, Is("aws"),
-                "aws: its public name and address are in EC2_PUBLIC_HOSTNAME, EC2_PUBLIC_IPV4; else in PUBLIC_HOSTNAME, …",
+                "With aws, the node's public name and address are in the variables EC2_PUBLIC_HOSTNAME and \
+                 EC2_PUBLIC_IPV4. With another value, the variables' names lack the prefix EC2_.",
                 |config, value| config.environment =
                     if value.text() == "aws" { Platform::Aws } else { Platform::Other };
         },
@@ -329,7 +332,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "Exchange the list of members with other nodes. dyn_seeds are then the first ones to ask.",
                 |config, value| config.enable_gossip = value.flag();
             "gos_interval" Millis(1, MAX), Is("30000"),
-                "The pause between two rounds of gossip, and between two questions to dyn_seed_provider, at least a second. Changes are passed on at once.",
+                "The pause between two rounds of gossip, and between two requests to dyn_seed_provider, at least a second. Changes are passed on at once.",
                 |config, value| config.gossip_interval = value.millis();
             "peer_allow" Choice(PeerAllow::NAMES), Is("any"),
                 "Which hosts may connect to dyn_listen without a certificate: any host, as nodes behind NAT need, or \

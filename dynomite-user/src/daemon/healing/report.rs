@@ -72,11 +72,11 @@ impl Sections for HealerThread {
             "keys of which this replica has missed writes, or log entries that it has lacked for a second",
             &|backlog| backlog.keys as u64,
         );
-        show("bytes", "memory that these hints take", &|backlog| backlog.bytes as u64);
+        show("bytes", "memory of the hints for this replica", &|backlog| backlog.bytes as u64);
         show("oldest_seconds", "how long the replica has been behind", &|backlog| {
             now.saturating_sub(backlog.since) / 1000
         });
-        show("unknown", "1 if it has missed writes of unknown keys as well", &|backlog| {
+        show("unknown", "1 if this replica has missed writes of unknown keys", &|backlog| {
             u64::from(backlog.unknown_at != 0)
         });
         let mut by_place = hints.counts_by_place();

@@ -64,7 +64,7 @@ impl Sections for ShownLog {
                 }
             }
         };
-        section.text("state", "ready, or why the log is not used, or why the datastore is not read", state);
+        section.text("state", "ready, or why the log is not used, or why the datastore serves no reads", state);
         section.gauge("enabled", "1 while the node replicates by log", mode.has_log().into());
         if !mode.has_log() {
             return vec![section];
@@ -85,7 +85,7 @@ impl Sections for ShownLog {
         section.gauge("shards", "the shards that this node owns", status.shards as u64);
         section.gauge(
             "shards_held",
-            "shards that it no longer owns, and has not deleted yet",
+            "shards that this node no longer owns, and has not deleted yet",
             status.shards_held as u64,
         );
         section.gauge("term", "the last term that this replica has granted", status.term);

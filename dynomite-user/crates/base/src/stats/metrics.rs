@@ -44,7 +44,7 @@ pub fn metrics(
 ) -> String {
     let text = String::with_capacity(32 * 1024);
     let mut out = Exposition { text, format, common_labels: Vec::new(), written: HashSet::new(), is_repeated: false };
-    out.head("dynomite_build_info", MetricType::Gauge, "the version and place of this node");
+    out.head("dynomite_build_info", MetricType::Gauge, "the version, datacenter and rack of this node");
     let place = [
         ("version", &identity.version),
         ("host", &identity.host_name),
@@ -176,7 +176,7 @@ impl Exposition<'_> {
         let ProcessStats { cpu_seconds, resident_bytes, virtual_bytes, open_files, files_max, .. } = *process;
         let started_at = process.epoch_secs.saturating_sub(process.uptime_secs);
         for (name, kind, help, value) in [
-            ("cpu_seconds_total", MetricType::Counter, "time on processors", cpu_seconds),
+            ("cpu_seconds_total", MetricType::Counter, "CPU time of the process", cpu_seconds),
             ("resident_memory_bytes", MetricType::Gauge, "memory in use", resident_bytes as f64),
             (
                 "resident_memory_max_bytes",
@@ -187,7 +187,12 @@ impl Exposition<'_> {
             ("virtual_memory_bytes", MetricType::Gauge, "address space", virtual_bytes as f64),
             ("open_fds", MetricType::Gauge, "open files and sockets", open_files as f64),
             ("max_fds", MetricType::Gauge, "the limit of open file descriptors", files_max as f64),
-            ("start_time_seconds", MetricType::Gauge, "when it started, since 1970", started_at as f64),
+            (
+                "start_time_seconds",
+                MetricType::Gauge,
+                "the start time of the process, in seconds since 1970",
+                started_at as f64,
+            ),
         ] {
             let name = format!("process_{name}");
             self.head(&name, kind, help);

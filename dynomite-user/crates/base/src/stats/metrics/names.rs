@@ -64,7 +64,7 @@ const CORE: &[Metric] = metrics! {
         "closed" server_eof, "error" server_err, "timeout" server_timedout;
     "datastore_requests_total" "requests for the datastore", "kind": "read" read_requests, "write" write_requests;
     "datastore_queue_requests" "requests for the datastore that have no reply yet", "stage": "waiting" in_queue, "sent" out_queue;
-    "datastore_timeouts_total" "requests it did not answer within timeout", "": "" datastore_timeouts;
+    "datastore_timeouts_total" "requests that the datastore did not answer within timeout", "": "" datastore_timeouts;
 };
 
 const OF_CLUSTERS: &[Metric] = metrics! {
@@ -99,7 +99,7 @@ const EVENTS: &[Metric] = metrics! {
         "received" gossip_received, "invalid" gossip_refused, "dropped" gossip_dropped;
     "gossip_exchanges_total" "times another node was asked for its members", "result":
         "begun" gossip_exchanges, "failed" gossip_failures;
-    "seed_requests_total" "questions to dyn_seed_provider", "result":
+    "seed_requests_total" "requests to dyn_seed_provider", "result":
         "answered" seed_answers, "failed" seed_failures;
     "fills_total" "times the datastore was filled from a replica", "result":
         "done" fills, "failed" fill_failures;
