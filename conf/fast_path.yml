@@ -1,5 +1,5 @@
-# One node whose kernel answers plain reads without the daemon. Needs Linux 5.10, CAP_BPF, CAP_NET_ADMIN and CAP_PERFMON,
-# and a datastore on this machine; `dynomite kernel-check` says what this machine can do.
+# One node whose kernel serves simple reads without the daemon. The node needs Linux 5.10, CAP_BPF, CAP_NET_ADMIN,
+# CAP_PERFMON and a datastore on this host. `dynomite kernel-check` shows what the host supports.
 dyn_o_mite:
   listen: 127.0.0.1:8102
   dyn_listen: 127.0.0.1:8101
@@ -10,15 +10,16 @@ dyn_o_mite:
   - 127.0.0.1:22122:1
   tokens: 0
   kernel:
-    # auto, the default: the kernel answers what the probe proves, and /kernel on the stats port says why not the rest.
+    # auto, the default: the fast path is on where the host supports it; `dynomite admin kernel` says why it is off.
     # off: the daemon answers everything.
-    # required: do not start without.
+    # required: the node does not start without the fast path.
     mode: auto
-    # Clients that the kernel may serve at one time; the daemon serves the others. Each takes one more descriptor (ulimit -n), and
-    # one more connection of the datastore (maxclients, memcached -c), at most a quarter of those and half of these.
+    # Clients that the kernel may serve at one time; the daemon serves the others. Each client takes one more file
+    # descriptor and one more datastore connection. These clients use at most a quarter of the descriptors (ulimit -n)
+    # and half of the datastore's connections (maxclients, memcached -c).
     flows_max: 1024
-    # Shared connections to the datastore go past TCP, too.
+    # Shared connections to the datastore bypass TCP, too.
     # shortcut: true
-    # Packets to our ports are counted on these; `guard: enforce` also drops what should not come in.
+    # The guard counts packets to the node's ports on these interfaces; `guard: enforce` also drops unwanted ones.
     # interface: [eth0]
     # guard: observe
