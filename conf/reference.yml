@@ -179,8 +179,8 @@ dyn_o_mite:
   fill_empty_datastore: false
 
   # A node without saved state starts only when `dynomite admin check` passes at this host, or host:port of
-  # stats_listen. So new nodes join one at a time. The check never passes if that host has this node in its
-  # dyn_seeds.
+  # stats_listen. So new nodes join one at a time. The check never passes if that host started with this node
+  # in its dyn_seeds.
   # join_after: node2.example.com
 
   # How long a joining memcached gets copies of the items that clients read, before it serves reads.

@@ -185,7 +185,7 @@ pub static ROUTES: &[HttpRoute] = &[
     ),
     private(read(
         "/v1/hot-keys",
-        "the names of the keys that clients request most, from samples of the last seconds",
+        "the keys that clients request most, from recent samples; requests that the kernel serves are not sampled",
         monitoring::hot_keys,
     )),
     HttpRoute {

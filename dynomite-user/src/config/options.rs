@@ -174,8 +174,8 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 |config, value| config.fill_empty_datastore = value.flag();
             "join_after" Text, Absent("node2.example.com"),
                 "A node without saved state starts only when `dynomite admin check` passes at this host, or \
-                 host:port of stats_listen. So new nodes join one at a time. The check never passes if that host has \
-                 this node in its dyn_seeds.",
+                 host:port of stats_listen. So new nodes join one at a time. The check never passes if that host started \
+                 with this node in its dyn_seeds.",
                 |config, value| config.join_after = Some(advertised(value.text())?);
             "warm_seconds" Count(1, 86_400), Is("300"),
                 "How long a joining memcached gets copies of the items that clients read, before it serves reads.",
