@@ -19,6 +19,7 @@ use dynomite_tests::address::{CLIENT_PORT, PEER_PORT, STATS_PORT};
 use dynomite_tests::need::skip;
 use dynomite_tests::until::{TIMEOUT, holds_within};
 use dynomite_tests::{Host, Kind, Netns, Node, NodeOptions, Random, random, until};
+use nix::errno::Errno;
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::sockopt::ReceiveTimeout;
 use nix::sys::socket::{
@@ -90,7 +91,11 @@ impl Cable {
             let eth0 = link_address();
             let raw = socket(AddressFamily::Packet, SockType::Raw, SockFlag::empty(), None).expect("a raw socket");
             for bytes in frames {
-                sendto(raw.as_raw_fd(), &bytes, &eth0, MsgFlags::empty()).expect("sent");
+                // A veth device with XDP queues 256 frames, and refuses more until the near end has taken some.
+                until("the cable has room", || match sendto(raw.as_raw_fd(), &bytes, &eth0, MsgFlags::empty()) {
+                    Err(Errno::ENOBUFS) => false,
+                    sent => sent.expect("sent") == bytes.len(),
+                });
             }
         });
     }
