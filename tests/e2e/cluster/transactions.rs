@@ -114,6 +114,11 @@ fn transactions_of_all_nodes_come_one_after_another() {
         let (cluster, members) = (&cluster, cluster.members.len());
         let elements: Vec<String> = (0..members * TIMES).map(|n| n.to_string()).collect();
         cluster.client(0).ask(&format!("RPUSH {{c}}l {}", elements.join(" ")));
+        // At dc_one the nearest replica acknowledges the push, and the leader of the pops may be another one.
+        let mut datastores = cluster.datastores();
+        for owner in cluster.owners("c") {
+            until("a replica has the list", || datastores[owner].ask("EXISTS {c}l") == Value::Integer(1));
+        }
         let taken = std::thread::scope(|scope| {
             let counters: Vec<_> =
                 (0..members).map(|member| scope.spawn(move || count_up(cluster, member, TIMES))).collect();
@@ -126,8 +131,7 @@ fn transactions_of_all_nodes_come_one_after_another() {
             counters.into_iter().for_each(|counter| _ = counter.join().expect("a client"));
             takers.into_iter().flat_map(|taker| taker.join().expect("a client")).collect::<BTreeSet<_>>()
         });
-        assert_eq!(taken.len(), members * TIMES, "an element was given twice");
-        let mut datastores = cluster.datastores();
+        assert_eq!(taken, elements.into_iter().collect(), "an element was given twice, or a pop found none");
         for owner in cluster.owners("c") {
             let mut state = || ["GET {c}n", "LLEN {c}l"].map(|line| datastores[owner].ask(line));
             let expected = [Value::bulk((members * TIMES).to_string()), Value::Integer(0)];
