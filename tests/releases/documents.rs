@@ -65,6 +65,10 @@ impl Scene {
         &self.members[0].node
     }
 
+    pub fn end_legacy_metrics(&self) {
+        assert_eq!(self.node().http("POST", "/v1/config?option=legacy_metrics&value=false", "").0, 200);
+    }
+
     /// Sends requests, which also make a hot key.
     pub fn load(&self) {
         let mut client = self.node().client();

@@ -3,11 +3,15 @@
 
 mod documents;
 mod facts;
+mod keys;
+mod log;
 mod probes;
 mod record;
 mod state;
+mod tools;
+mod tree;
 
-use std::fs;
+use std::{fs, thread};
 
 use dynomite_tests::until::holds_within;
 use dynomite_tests::{Kind, Node, NodeOptions, TIMEOUT, exposition};
@@ -32,13 +36,19 @@ fn probes_of(facts: &Facts) -> Vec<String> {
     probes
 }
 
-fn check_probes(fixture: &str, observe: impl Fn(&str, &[String]) -> Facts) {
-    for release in releases_with(fixture) {
-        println!("release {release}");
-        let recorded = Facts::load(&release, fixture);
-        let observed = observe(&release, &probes_of(&recorded));
+/// The probes mostly wait, so each release has a thread, which has its name.
+fn check_probes(fixture: &str, observe: impl Fn(&str, &[String]) -> Facts + Sync) {
+    let check = &|release: &str| {
+        let recorded = Facts::load(release, fixture);
+        let observed = observe(release, &probes_of(&recorded));
         recorded.assert_honoured(&observed);
-    }
+    };
+    thread::scope(|scope| {
+        for release in releases_with(fixture) {
+            let builder = thread::Builder::new().name(format!("release {release}"));
+            builder.spawn_scoped(scope, move || check(&release)).expect("a thread");
+        }
+    });
 }
 
 /// Counters that appear with their first event. A cluster with the log does not have these events.
@@ -53,10 +63,14 @@ const PLAIN_EVENTS: &[&str] = &[
 
 /// Observes the scene under load until every fact has been seen: some take a moment to appear.
 fn check_scene(scene: &Scene, release: &str, fixture: &str) {
+    // A cluster with the log must also honour the facts of a release that had only plain replication.
+    let of_log = format!("log_{fixture}");
+    let has_own_facts = scene.is_new && directory(release).join(&of_log).exists();
+    let fixture = if has_own_facts { &of_log } else { fixture };
     println!("release {release}, {fixture}");
     let (mut missing, mut observed) = (Facts::load(release, fixture), Facts::default());
     let paths = probes_of(&missing);
-    if scene.is_new {
+    if scene.is_new && !has_own_facts {
         missing.leave_out(PLAIN_EVENTS);
     }
     holds_within(TIMEOUT, || {
@@ -113,11 +127,12 @@ fn check_metrics(scene: &Scene) {
     releases.iter().for_each(|release| check_scene(scene, release, "metrics.txt"));
     exposition::samples(&scene.node().get("/metrics"));
     // The option takes away only what the first release had.
-    assert_eq!(scene.node().http("POST", "/v1/config?option=legacy_metrics&value=false", "").0, 200);
+    scene.end_legacy_metrics();
     let metrics = scene.node().get("/metrics");
     assert!(!metrics.contains("_microseconds") && metrics.matches("pool=").count() == 1, "{metrics}");
-    let later = releases.iter().filter(|release| *release != "091a0e6");
-    later.for_each(|release| check_scene(scene, release, "metrics.txt"));
+    // This release had no legacy metrics, and so no option for them.
+    check_scene(scene, "fac568f", "metrics.txt");
+    releases_with("lean_metrics.txt").iter().for_each(|release| check_scene(scene, release, "lean_metrics.txt"));
 }
 
 #[test]
@@ -127,6 +142,9 @@ fn fields_and_metrics_of_the_fast_path_are_served() {
         releases_with(fixture).iter().for_each(|release| check_scene(&scene, release, fixture));
     }
     exposition::samples(&scene.node().get("/metrics"));
+    scene.end_legacy_metrics();
+    let fixture = "kernel_lean_metrics.txt";
+    releases_with(fixture).iter().for_each(|release| check_scene(&scene, release, fixture));
 }
 
 #[test]
@@ -149,4 +167,39 @@ fn saved_members_are_known() {
 #[test]
 fn a_saved_ring_is_used() {
     releases_with("state").iter().for_each(|release| state::check_ring(release));
+}
+
+#[test]
+fn saved_moves_are_used() {
+    releases_with("state/moves-dc0-rack0-1000").iter().for_each(|release| state::check_moves(release));
+}
+
+#[test]
+fn a_saved_identity_is_kept() {
+    releases_with("state/identity-dc0-rack0").iter().for_each(|release| state::check_identity(release));
+}
+
+#[test]
+fn the_log_of_stopped_nodes_delivers_each_write_once() {
+    releases_with(log::STOPPED).iter().for_each(|release| log::check_stopped(release));
+}
+
+#[test]
+fn the_log_of_killed_nodes_ends_its_doubt_and_its_proposed_decision() {
+    releases_with(log::KILLED).iter().for_each(|release| log::check_killed(release));
+}
+
+#[test]
+fn a_backup_restores_every_key() {
+    releases_with(tools::BACKUP).iter().for_each(|release| tools::check_backup(release));
+}
+
+#[test]
+fn a_directory_of_init_starts_and_gets_a_node() {
+    releases_with(tools::INIT).iter().for_each(|release| tools::check_init(release));
+}
+
+#[test]
+fn the_authority_of_init_issues_a_certificate() {
+    releases_with(tools::INIT_WITH_TLS).iter().for_each(|release| tools::check_init_with_tls(release));
 }

@@ -9,7 +9,7 @@ use dynomite_tests::{Kind, Node, NodeOptions};
 use super::documents::Scene;
 use super::facts::{Facts, directory};
 use super::probes::{self, PEER, portable, run};
-use super::state;
+use super::{log, state, tools};
 
 /// Some metrics appear only after an event. A fact is recorded if so many runs all show it.
 const RUNS: usize = 3;
@@ -42,24 +42,28 @@ fn record_a_release() {
         reads.filter(is_document).filter(|path| !path.contains("kind=")).map(str::to_owned).collect();
     record_scene(release, "", || Scene::cluster(false), &paths);
     record_scene(release, "kernel_", Scene::kernel, &["/info".to_owned(), "/kernel".to_owned()]);
-    if reference.contains("hints_directory") {
-        state::record(release);
-    }
+    record_scene(release, "log_", || Scene::cluster(true), &paths);
+    state::record(release);
+    log::record(release);
+    tools::record(release);
 }
 
 fn record_scene(release: &str, prefix: &str, start: fn() -> Option<Scene>, paths: &[String]) {
     let observe = |_| {
         let scene = start().expect("recording needs Redis and root");
         (0..5).for_each(|_| scene.load());
-        [scene.fields(paths), scene.metrics()]
+        let (fields, metrics) = (scene.fields(paths), scene.metrics());
+        scene.end_legacy_metrics();
+        [fields, metrics, scene.metrics()]
     };
-    let common = |mut all: [Facts; 2], next: [Facts; 2]| {
+    let common = |mut all: [Facts; 3], next: [Facts; 3]| {
         all.iter_mut().zip(&next).for_each(|(all, next)| all.keep_honoured(next));
         all
     };
-    let [fields, metrics] = (0..RUNS).map(observe).reduce(common).expect("there are runs");
+    let [fields, metrics, lean_metrics] = (0..RUNS).map(observe).reduce(common).expect("there are runs");
     fields.save(release, &format!("{prefix}fields.txt"));
     metrics.save(release, &format!("{prefix}metrics.txt"));
+    lean_metrics.save(release, &format!("{prefix}lean_metrics.txt"));
 }
 
 /// Returns every option of `reference.yml` with its default or example, also those in comments.
@@ -76,7 +80,7 @@ fn options(reference: &str) -> Vec<String> {
             continue;
         }
         // A check must not ask a name server.
-        let hosts = ["node1.example.com", "redis1.example.com", "redis.example.com"];
+        let hosts = ["node1.example.com", "node2.example.com", "redis1.example.com", "redis.example.com"];
         let value = hosts.iter().fold(value.to_owned(), |value, host| value.replace(host, "localhost"));
         assert!(!value.contains("example.com"), "{key}: {value}");
         match (value.trim(), next.strip_prefix("- ")) {

@@ -17,7 +17,7 @@ use super::facts::directory;
 
 /// The keys of which the second rack has missed writes.
 const MISSED: [&[u8]; 3] = [b"plain", b"with a blank", b"\x00\xff\r\n"];
-/// The token to which the first node of the only rack has moved. Its configuration still has 1000.
+/// The token to which the first node has moved. Its configuration still has 1000.
 const MOVED: u32 = 1500;
 
 /// The files contain addresses, so they are fixed. `Host::fresh` never returns one of 127.1/16.
@@ -95,13 +95,28 @@ pub fn record(release: &str) {
     assert_eq!(node.stop(), Some(0));
     copy(state.path(), &samples, "hints-");
     copy(state.path(), &samples, "members-");
+    copy(state.path(), &samples, "identity-");
+    drop(nodes);
+
+    let mut nodes = cluster(&racks(), true);
+    move_node(&nodes[0].0);
+    until("a peer knows that", || peers(&nodes[1].0)[0][1] == json!([MOVED]));
+    for (node, _, state) in &mut nodes[..2] {
+        assert_eq!(node.stop(), Some(0));
+        copy(state.path(), &samples, "moves-");
+    }
 
     let mut nodes = cluster(&one_rack(), true);
     let (node, _, state) = &mut nodes[0];
-    node.post(&format!("/v1/move?tokens={MOVED}"));
+    move_node(node);
     until("it has moved", || json_of(node, "/v1/jobs")[0]["state"] == "done");
     assert_eq!(node.stop(), Some(0));
     copy(state.path(), &samples, "ring-");
+}
+
+/// A node refuses a move in its first seconds.
+fn move_node(node: &Node) {
+    until("the move begins", || node.http("POST", &format!("/v1/move?tokens={MOVED}"), "").0 < 300);
 }
 
 fn sample(release: &str, prefix: &str) -> TempDir {
@@ -147,4 +162,28 @@ pub fn check_ring(release: &str) {
         Node::start(options(&own, std::slice::from_ref(&seed), &datastore, state.path()).line("enable_gossip: true"));
     until("the saved ring is in use", || json_of(&node, "/v1/ring")[0]["tokens"] == json!([MOVED]));
     assert_eq!(peers(&node), [described(&seed), described(&third)], "{}", node.log());
+}
+
+/// With several racks, the node that has moved and its peer both correct the token of their configurations.
+pub fn check_moves(release: &str) {
+    let Some(datastore) = Datastore::redis() else { return };
+    let ([moved, peer, third], state) = (racks(), sample(release, "moves-"));
+    let start = |place: &Placement, seeds: &[Placement]| {
+        let own = Placement { host: Host::fresh(), ..place.clone() };
+        Node::start(options(&own, seeds, &datastore, state.path()).line("enable_gossip: true"))
+    };
+    let node = start(&moved, &[peer.clone(), third.clone()]);
+    assert_eq!(json_of(&node, "/v1/ring")[0]["tokens"], json!([MOVED]), "{}", node.log());
+    let node = start(&peer, &[moved.clone(), third.clone()]);
+    assert_eq!(peers(&node), [described(&Placement { token: MOVED, ..moved }), described(&third)], "{}", node.log());
+}
+
+/// No member runs, so the node can have the cluster's identity only from the file, whose second line it is.
+pub fn check_identity(release: &str) {
+    let Some(datastore) = Datastore::redis() else { return };
+    let (places, state) =
+        (racks().map(|place| Placement { host: Host::fresh(), ..place }), sample(release, "identity-"));
+    let text = fs::read_to_string(state.path().join("identity-dc0-rack0")).expect("the sample");
+    let node = Node::start(options(&places[0], &places, &datastore, state.path()));
+    assert_eq!(json_of(&node, "/v1/identity")["cluster_id"].as_str(), text.lines().nth(1), "{}", node.log());
 }
