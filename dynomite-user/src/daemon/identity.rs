@@ -7,12 +7,13 @@ use std::sync::Arc;
 
 use dynomite_base::{epoch_micros, epoch_millis};
 use dynomite_cluster::seeds::environment;
+use dynomite_log::Version;
 use dynomite_protocol::Protocol;
 use dynomite_state::{ClusterId, NodeProfile, Verifier};
 use tokio::sync::Notify;
 
 use super::state_file;
-use crate::config::{Config, advertise};
+use crate::config::{Config, Replication, advertise};
 
 const PREFIX: &str = "identity";
 
@@ -22,7 +23,7 @@ pub fn is_saved(config: &Config) -> bool {
 }
 
 /// Returns the verifier of a node that starts.
-pub fn load(config: &Config, has_seed_provider: bool, required_log: Option<String>) -> Arc<Verifier> {
+pub fn load(config: &Config, has_seed_provider: bool) -> Arc<Verifier> {
     let path = state_file::path_of_rack(config, PREFIX);
     let mut profile = NodeProfile {
         cluster_name: config.cluster_name.clone(),
@@ -33,7 +34,8 @@ pub fn load(config: &Config, has_seed_provider: bool, required_log: Option<Strin
         },
         hash_tag: config.partitioner.tag.iter().flat_map(|tag| [tag.open, tag.close]).map(char::from).collect(),
         data_store: if config.protocol == Protocol::Resp { "redis" } else { "memcached" }.to_owned(),
-        required_log,
+        is_log_required: config.replication == Replication::Log,
+        log_version_max: Version::NEWEST.number(),
         address: advertise::address(config, &environment).to_string(),
         started: epoch_micros(),
         gossips: config.enable_gossip,
@@ -51,6 +53,7 @@ pub fn load(config: &Config, has_seed_provider: bool, required_log: Option<Strin
     let new = || ClusterId::new((epoch_millis() / 1000) as u32, RandomState::new().hash_one(0) as u32);
     let verifier = Arc::new(Verifier::default());
     verifier.configure(profile, cluster_id.unwrap_or_else(new));
+    verifier.set_log_version(Version::OLDEST.number());
     verifier
 }
 

@@ -58,11 +58,6 @@ pub fn id_of(node: &Node) -> NodeId {
     NodeId(digest.iter().take(8).fold(0, |id, byte| id << 8 | u64::from(*byte)))
 }
 
-/// Returns the text by which the handshake shows that two nodes can have a common log.
-pub fn kind() -> String {
-    format!("messages of version {}", dynomite_log::VERSION)
-}
-
 pub fn settings_of(config: &Config) -> Settings {
     Settings {
         databases: config.served_databases(),
@@ -131,7 +126,7 @@ impl Follower {
         let mut writer = Some(lock(&self.writer)).filter(|_| !control.node.is_draining())?;
         let (is_switch, (sender, ended)) = (switch::enters_with_data(cluster), channel());
         let node = NodeOfLog::new(self.io.clone(), self.shown.clone(), self.to_plain.clone());
-        control.members.verifier.set_replicates(Replicates::Log(kind()));
+        control.members.verifier.set_replicates(Replicates::Log);
         let choose = || control.replication.mode.choose_log(cluster.clock.now());
         if !is_switch {
             choose();

@@ -60,8 +60,7 @@ pub fn find_seeds(config: &mut Config) -> anyhow::Result<Seeds> {
     let moves = Moves::restore(config);
     let of_file = config.seeds.len();
     let mut provider = advertise::seed_provider(config, &environment).map_err(anyhow::Error::msg)?;
-    let required_log = (config.replication == Replication::Log).then(super::log::kind);
-    let verifier = identity::load(config, provider.is_some(), required_log);
+    let verifier = identity::load(config, provider.is_some());
     if let Some(provider) = &mut provider {
         provider.verifier = Some(verifier.clone());
         match provider.start() {

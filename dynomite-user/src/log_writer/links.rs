@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use dynomite_base::Moment;
 use dynomite_log::message::Envelope;
-use dynomite_log::{NodeId, VERSION, Writer};
+use dynomite_log::{NodeId, Version, Writer};
 use mio::{Registry, Token};
 use slab::Slab;
 
@@ -17,8 +17,10 @@ use super::Surroundings;
 use super::pipe::Pipe;
 use crate::net::stream::Stream;
 
-/// The version of the messages follows in one byte.
+/// `VERSION` follows in one byte.
 const PREAMBLE: &[u8] = b"dynomite log";
+/// Every link begins with the oldest version. The writers then announce the newer ones that they read.
+const VERSION: u8 = Version::OLDEST.number();
 /// A link on which nothing comes for this long is closed, if the writer expects reports on it.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// An attempt to connect is given up sooner, because TCP would repeat its first packet ever more rarely.

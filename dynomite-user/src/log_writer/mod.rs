@@ -47,6 +47,8 @@ pub trait Surroundings: Send {
     fn is_willing(&self) -> bool;
     /// Returns true if another process serves for this node.
     fn is_replaced(&self) -> bool;
+    /// Returns true while a process that this one has replaced serves clients.
+    fn has_predecessor(&self) -> bool;
     /// Returns `Some` if the node gives up the log, with true once its workers make no more calls. `peer` has begun to do that.
     fn is_ending(&self, peer: Option<NodeId>) -> Option<bool>;
     /// The log has ended. `None`: this process had no replica.
@@ -326,6 +328,7 @@ impl Thread {
             self.open();
         }
         self.writer.set_willing(self.surroundings.is_willing());
+        self.writer.set_predecessor(self.surroundings.has_predecessor());
         // Until it has the claim, another process speaks for this node.
         if self.claim.is_some() || self.stage == Stage::Closed {
             self.links.maintain(&mut self.writer, &*self.surroundings, self.poll.registry(), self.now);

@@ -20,6 +20,7 @@ use crate::recorder::Recorder;
 use crate::router::waiters::Waiters;
 use crate::rules::Rule;
 use crate::status::Counts;
+use crate::version::Version;
 use crate::watches::Watches;
 
 #[derive(Clone, Debug)]
@@ -42,6 +43,8 @@ pub struct Settings {
     pub has_only_copy: bool,
     /// Identifies the boot of the host. Records that were not synced may be lost after another boot.
     pub boot: String,
+    /// The newest version that the writer reads. Only tests lower it.
+    pub version_max: Version,
 }
 
 impl Default for Settings {
@@ -57,6 +60,7 @@ impl Default for Settings {
             adopts_keys: true,
             has_only_copy: false,
             boot: String::new(),
+            version_max: Version::NEWEST,
         }
     }
 }
@@ -138,6 +142,8 @@ pub struct Context {
     pub settings: Arc<Settings>,
     pub id: NodeId,
     pub tokens: TokenSet,
+    /// The version that the cluster uses.
+    pub version: Version,
     /// A random number that identifies this process, from the moment at which it has begun to deal with these tokens.
     pub process: u64,
     pub ring: Arc<Ring>,
@@ -191,6 +197,7 @@ impl Context {
             settings: Arc::new(settings),
             id,
             tokens: TokenSet::default(),
+            version: Version::OLDEST,
             process: 0,
             ring: Arc::default(),
             members: Members::default(),
@@ -267,7 +274,7 @@ impl Context {
     }
 
     pub fn envelope(&self, to: NodeId, message: Message) -> Envelope {
-        Envelope { from: self.id, to, shard: self.tokens.id(), micros: self.clock, message }
+        Envelope { from: self.id, to, shard: self.tokens.id(), micros: self.clock, message, announcement: None }
     }
 
     /// Returns the other replicas of the shard.

@@ -14,7 +14,7 @@
 //! | `merge`, `doubts` | concurrent writes, and keys that need a copy |
 //! | `election` | the leader of a datacenter, and its decisions |
 //! | `shard`, `members`, `writer` | the replicas of one shard, and all shards of a node |
-//! | `message`, `peers`, `record` | the wire and the disk |
+//! | `message`, `peers`, `record`, `version` | the wire and the disk |
 
 mod batch;
 pub mod call;
@@ -38,6 +38,7 @@ mod scan;
 mod shard;
 mod status;
 mod store;
+mod version;
 mod watches;
 mod writer;
 
@@ -49,7 +50,5 @@ pub use position::{NodeId, Vector};
 pub use recorder::bare_libraries;
 pub use replica::{Left, Remainder};
 pub use status::{Counts, PeerLag, Status};
+pub use version::Version;
 pub use writer::{FileChange, Output, Writer};
-
-/// The version of the messages. Two nodes have a common log only if theirs are equal.
-pub const VERSION: u8 = 7;

@@ -26,6 +26,8 @@ pub struct Ring {
     datacenter: u32,
     datacenters: u32,
     rack: Vec<NodeId>,
+    racks: Vec<Vec<NodeId>>,
+    fingerprint: u64,
     pub(crate) own: TokenSet,
     /// The tokens of this node's configuration, at which its ranges end.
     pub(crate) ends: Vec<Token>,
@@ -41,6 +43,9 @@ impl Ring {
         let own_tokens = owned.get(&PeerId::SELF).cloned().unwrap_or_default();
         let mut nodes: Vec<(PeerId, &Node)> = topology.nodes().skip((!is_member).into()).collect();
         nodes.sort_by_key(|(_, node)| (&node.datacenter, &node.rack, &node.tokens));
+        let racks =
+            nodes.chunk_by(|(_, one), (_, next)| (&one.datacenter, &one.rack) == (&next.datacenter, &next.rack));
+        let racks = racks.map(|rack| rack.iter().map(|(_, node)| id_of(node)).collect()).collect();
         let member = |(peer, node): (PeerId, &Node)| {
             let is_in_own_rack = (&node.datacenter, &node.rack) == (&own.datacenter, &own.rack);
             let member =
@@ -55,6 +60,8 @@ impl Ring {
             datacenter: position(&own.datacenter),
             datacenters: members().map(|member| member.datacenter + 1).max().unwrap_or(1),
             rack: members().filter(|member| member.is_in_own_rack).map(|member| member.id).collect(),
+            racks,
+            fingerprint: members().fold(0, |sum: u64, member| sum.rotate_left(7).wrapping_add(member.id.0)),
             own: own_tokens,
             ends: own.tokens.clone(),
             nodes,
@@ -72,6 +79,16 @@ impl Ring {
     /// Returns the nodes of this node's rack, which includes this one.
     pub(crate) fn rack(&self) -> &[NodeId] {
         &self.rack
+    }
+
+    /// Returns the nodes of each rack in the cluster.
+    pub(crate) fn racks(&self) -> impl Iterator<Item = &[NodeId]> {
+        self.racks.iter().map(Vec::as_slice)
+    }
+
+    /// Returns a number that is the same at all nodes that know the same members.
+    pub(crate) fn fingerprint(&self) -> u64 {
+        self.fingerprint
     }
 
     pub(crate) fn datacenters(&self) -> u32 {

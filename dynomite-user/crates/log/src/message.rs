@@ -11,6 +11,7 @@ use crate::doubts::Trouble;
 use crate::election::Base;
 use crate::entry::{Entry, Term};
 use crate::position::{NodeId, Origin, Vector};
+use crate::version::Announcement;
 
 /// A message with the sender's hybrid logical clock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +23,9 @@ pub struct Envelope {
     pub(crate) shard: u64,
     pub(crate) micros: u64,
     pub(crate) message: Message,
+    /// It follows the message, where a release without versions ignores it. A relay does not pass it on.
+    #[serde(skip)]
+    pub(crate) announcement: Option<Announcement>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -296,13 +300,17 @@ impl Envelope {
         let start = out.len();
         out.extend_from_slice(&[0; LENGTH_BYTES]);
         write_value(self, out);
+        self.announcement.iter().for_each(|announcement| write_value(announcement, out));
         set_length(&mut out[start..]);
     }
 
     /// Returns the first message and its length. `None`: it is incomplete.
     pub fn decode(bytes: &[u8]) -> Result<Option<(Envelope, usize)>, InvalidMessage> {
         let Some((body, _)) = split_framed(bytes) else { return Ok(None) };
-        let envelope = postcard::from_bytes(body).map_err(|_| InvalidMessage)?;
+        let (mut envelope, rest): (Envelope, _) = postcard::take_from_bytes(body).map_err(|_| InvalidMessage)?;
+        if !rest.is_empty() {
+            envelope.announcement = Some(postcard::from_bytes(rest).map_err(|_| InvalidMessage)?);
+        }
         Ok(Some((envelope, LENGTH_BYTES + body.len())))
     }
 }

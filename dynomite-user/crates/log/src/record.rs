@@ -1,4 +1,4 @@
-//! The log of one shard on disk: files of records. A file begins with `HEADER` and with all state apart from the entries, so older files are
+//! The log of one shard on disk: files of records. A file begins with `header` and with all state apart from the entries, so older files are
 //! needed only for their entries.
 //!
 //! A frame is a length of four bytes, records in the format of `postcard`, and the CRC-32 of both. Numbers are little-endian.
@@ -17,12 +17,23 @@ use crate::entry::{Entry, Term};
 use crate::marker::Lineage;
 use crate::message::{LENGTH_BYTES, set_length, split_framed, write_value};
 use crate::position::{NodeId, Origin, Vector};
+use crate::version::Version;
 
-/// The last word is the version of the format.
-pub const HEADER: &[u8] = b"dynomite log 3\n";
-/// Version 2 has one record in each frame.
-const PREVIOUS_HEADER: &[u8] = b"dynomite log 2\n";
-const HEADER_START: &[u8] = b"dynomite log ";
+/// The number of the format follows. Format 2 has one record in each frame, and is read like format 3.
+const HEADER_START: &str = "dynomite log ";
+
+/// Returns the first line of a file.
+pub(crate) fn header(version: Version) -> Vec<u8> {
+    format!("{HEADER_START}{}\n", version.of_files()).into_bytes()
+}
+
+/// Returns the version of a file, and the bytes behind its first line. `None`: that line is incomplete or damaged.
+fn split_header(file: &[u8]) -> Result<Option<(Version, &[u8])>, NewerFormat> {
+    let Some(rest) = file.strip_prefix(HEADER_START.as_bytes()) else { return Ok(None) };
+    let Some(end) = rest.iter().position(|byte| *byte == b'\n') else { return Ok(None) };
+    let number = str::from_utf8(&rest[..end]).ok().and_then(|number| number.parse().ok());
+    Ok(Some((number.and_then(Version::with_files).ok_or(NewerFormat)?, &rest[end + 1..])))
+}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Record {
@@ -136,6 +147,8 @@ impl Frame {
 #[derive(Clone, Debug, Default)]
 pub struct Recovered {
     tokens: TokenSet,
+    /// The newest version among the files.
+    pub(crate) version: Version,
     pub(crate) state: Option<State>,
     pub(crate) entries: Vec<Arc<Entry>>,
     pub(crate) proposed: VecDeque<Arc<Entry>>,
@@ -155,11 +168,8 @@ pub struct NewerFormat;
 impl Recovered {
     /// Reads the next file. Returns the entries of all files so far.
     pub fn read(&mut self, file: &[u8]) -> Result<Vector, NewerFormat> {
-        let mut rest = match file.strip_prefix(HEADER).or(file.strip_prefix(PREVIOUS_HEADER)) {
-            Some(rest) => rest,
-            None if file.starts_with(HEADER_START) && file.len() >= HEADER.len() => return Err(NewerFormat),
-            None => file,
-        };
+        let (version, mut rest) = split_header(file)?.unwrap_or((Version::OLDEST, file));
+        self.version = self.version.max(version);
         while let Some((records, after)) = Frame::decode(rest).filter(|_| rest.len() < file.len()) {
             records.into_iter().for_each(|record| self.add(record));
             rest = after;
@@ -204,6 +214,8 @@ impl Recovered {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const HEADER: &[u8] = b"dynomite log 3\n";
 
     fn file() -> Vec<u8> {
         let mut file = HEADER.to_vec();
@@ -260,6 +272,7 @@ mod tests {
         file[HEADER.len() + 15] ^= 1;
         recovered.read(&file).unwrap();
         assert!(recovered.is_damaged && recovered.entries.is_empty());
-        assert_eq!(Recovered::default().read(b"dynomite log 4\nrecords"), Err(NewerFormat));
+        assert_eq!(Recovered::default().read(b"dynomite log 5\nrecords"), Err(NewerFormat));
+        assert_eq!([Version::OLDEST, Version::NEWEST].map(header), [HEADER, b"dynomite log 4\n"]);
     }
 }

@@ -50,7 +50,7 @@ use crate::members::Member;
 use crate::merge::Window;
 use crate::message::{Content, Fitness, Message, ReplicaReport};
 use crate::position::{GENERATION, NodeId, Origin, Vector};
-use crate::record::{HEADER, Record, Segment, State};
+use crate::record::{Record, Segment, State, header};
 use crate::status::{PeerLag, Status};
 use crate::store::Store;
 use batches::Flight;
@@ -353,11 +353,16 @@ impl Replica {
         self.begin_segment(true, cx);
     }
 
+    /// A file has the forms of one version, so that a release that cannot read them refuses it.
+    pub fn on_new_version(&mut self, cx: &mut Context) {
+        self.begin_segment(false, cx);
+    }
+
     /// The first file of a shard has all entries.
     fn begin_segment(&mut self, is_first: bool, cx: &mut Context) {
         self.saved.floor = self.store.floor().clone();
         self.saved = self.state(cx);
-        let mut start = HEADER.to_vec();
+        let mut start = header(cx.version);
         let proposed = self.election.proposed.iter().cloned().map(Record::Proposed);
         let doubts = self.doubts.iter().filter(|(_, doubt)| doubt.is_recorded);
         let doubts = doubts.flat_map(|(key, doubt)| Record::of_doubt(key, doubt, &self.doubts));

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::position::NodeId;
+use crate::version::Version;
 
 /// Totals since the start of the process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -80,6 +81,8 @@ pub struct Status {
     pub is_needed: bool,
     /// The node executes no calls, and other replicas have all its writes.
     pub is_drained: bool,
+    /// The version that the cluster uses.
+    pub version: Version,
     pub counts: Counts,
 }
 

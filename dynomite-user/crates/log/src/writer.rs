@@ -5,6 +5,7 @@
 //! | `partition` | creates, divides and forgets shards |
 //! | `calls`, `scatter` | passes each call to its shards, and joins their answers |
 //! | `links`, `datastore` | passes messages and replies to their shards |
+//! | `versions` | announces the version of the log's forms, and follows that of the cluster |
 //! | `lifecycle` | stops, moves, and gives up the log |
 //!
 //! The caller begins each wake-up with `set_time`, passes the events, calls `advance`, and performs the output.
@@ -22,6 +23,7 @@ mod lifecycle;
 mod links;
 mod partition;
 mod scatter;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,6 +40,7 @@ use crate::record::Segment;
 use crate::replica::Replica;
 use crate::shard::Shard;
 use crate::status::Status;
+use crate::version::Negotiation;
 
 /// The work that a writer leaves to its caller. **The files must be written before anything else is sent.**
 #[derive(Debug, Default)]
@@ -71,6 +74,7 @@ pub struct Writer {
     partition: partition::Partition,
     calls: calls::Calls,
     links: links::Links,
+    versions: Negotiation,
     datastore: datastore::Datastore,
     /// `Some`: the log ends. The flag is true once the workers make no more calls.
     ends: Option<bool>,
@@ -81,7 +85,8 @@ impl Writer {
     /// `seed` must differ for every process.
     pub fn new(settings: Settings, id: NodeId, seed: u64) -> Writer {
         let (shards, partition, calls, links, datastore, ends, out) = Default::default();
-        Writer { cx: Context::new(settings, id, seed), shards, partition, calls, links, datastore, ends, out }
+        let versions = Negotiation::new(settings.version_max);
+        Writer { cx: Context::new(settings, id, seed), shards, partition, calls, links, versions, datastore, ends, out }
     }
 
     pub fn id(&self) -> NodeId {
@@ -196,7 +201,7 @@ impl Writer {
     }
 
     fn take_output(&mut self) -> Output {
-        self.introduce_shards();
+        self.negotiate();
         std::mem::take(&mut self.out)
     }
 
@@ -214,7 +219,7 @@ impl Writer {
     }
 
     pub fn status(&self) -> Status {
-        let mut status = Status { counts: self.cx.counts.clone(), ..Status::default() };
+        let mut status = Status { counts: self.cx.counts.clone(), version: self.cx.version, ..Status::default() };
         self.shards.values().for_each(|shard| status.counts.add(&shard.cx.counts));
         self.read_replicas().for_each(|(replica, cx)| status.add(replica.describe(cx)));
         let is_held = |cx: &Context| self.cx.ring.has(cx.id) && !self.cx.ring.own.includes(&cx.tokens);

@@ -59,6 +59,7 @@ pub struct Verifier {
 struct VerifierState {
     profile: NodeProfile,
     replicates: Replicates,
+    log_version: u8,
     cluster_id: ClusterId,
     refusals: Refusals,
     /// By address: the members with which the last handshake for requests has succeeded.
@@ -68,6 +69,7 @@ struct VerifierState {
 struct VerifiedPeer {
     process: u64,
     replicates: Replicates,
+    log_version: u8,
     own_place: NodePlace,
     expects: Expectation,
 }
@@ -100,6 +102,7 @@ impl Handshake {
             let peer = VerifiedPeer {
                 process: process_of(&theirs),
                 replicates: theirs.replicates.clone(),
+                log_version: theirs.log_version,
                 own_place: own.place.clone(),
                 expects: Expectation { check: PlaceCheck::Rack, ..expects.clone() },
             };
@@ -142,6 +145,17 @@ impl Verifier {
 
     pub fn set_replicates(&self, replicates: Replicates) {
         self.state().replicates = replicates;
+    }
+
+    pub fn set_log_version(&self, version: u8) {
+        self.state().log_version = version;
+    }
+
+    /// Returns false if a member uses a newer version of the log than this release reads. The opposite case is for that member
+    /// to notice, because its last handshake may be that of a process from before its upgrade.
+    pub fn reads_log_of(&self, address: &str) -> bool {
+        let state = self.state();
+        state.verified.get(address).is_none_or(|peer| peer.log_version <= state.profile.log_version_max)
     }
 
     /// The cluster begins to change to the log, so it is unknown how each member replicates until its next handshake.
@@ -279,6 +293,7 @@ impl VerifierState {
         Hello {
             profile: self.profile.clone(),
             replicates: self.replicates.clone(),
+            log_version: self.log_version,
             place,
             cluster_id: self.cluster_id.clone(),
             members,

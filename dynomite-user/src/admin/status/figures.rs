@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use dynomite_log::Version;
 use serde_json::Value;
 
 use crate::admin::api::{Comparison, Healing, LogStatus};
@@ -112,7 +113,12 @@ impl LogStatus {
         let [bytes, conflicts, images, keys_copied, keys_refused, keys_in_doubt] =
             ["bytes", "conflicts", "images", "keys_copied", "keys_refused", "keys_in_doubt"]
                 .map(|name| log[name].as_u64().unwrap_or(0));
+        // The first release with the log shows no version.
+        let [version, version_max] =
+            ["version", "version_max"].map(|name| log[name].as_u64().unwrap_or(Version::OLDEST.number().into()));
         Some(LogStatus {
+            version,
+            version_max,
             enabled: log["enabled"] == 1,
             state,
             leader,

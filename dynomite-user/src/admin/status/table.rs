@@ -139,7 +139,7 @@ impl Healing {
 
 impl LogStatus {
     fn text(&self) -> String {
-        let LogStatus { enabled, state, leader, awaited, bytes, conflicts, images, .. } = self;
+        let LogStatus { enabled, state, leader, awaited, bytes, conflicts, images, version, version_max, .. } = self;
         if !enabled {
             return state.clone();
         }
@@ -151,7 +151,12 @@ impl LogStatus {
             ),
             _ => format!("leader {leader}"),
         };
-        format!("{state}; {leader}; {bytes} bytes, {conflicts} conflicts, {images} images")
+        let newer = if version_max > version {
+            format!(" ({version_max} when all members run and read it)")
+        } else {
+            String::new()
+        };
+        format!("{state}; {leader}; {bytes} bytes, {conflicts} conflicts, {images} images; version {version}{newer}")
     }
 }
 

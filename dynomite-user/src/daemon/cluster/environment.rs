@@ -110,7 +110,7 @@ impl Environment for Cluster {
 
     fn copy_by_log(&self, source: &Node, keys: &[&Key]) -> bool {
         let (topology, verifier) = (self.shown().clone(), &self.control.members.verifier);
-        let has_log = |node: &Node| matches!(verifier.replicates_at(&address_of(node)), Some(Replicates::Log(_)));
+        let has_log = |node: &Node| verifier.replicates_at(&address_of(node)) == Some(Replicates::Log);
         let is_common = self.control.replication.mode.phase() == Phase::Log
             && topology.nodes().skip(1).all(|(_, node)| has_log(node) || !self.peer(node).has_links);
         let Some(log) = self.log.as_ref().filter(|_| is_common) else { return false };

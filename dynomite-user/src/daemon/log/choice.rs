@@ -131,19 +131,19 @@ impl Chooser<'_> {
         }
     }
 
-    /// Objects if a member has no log, or one of another version. Returns true if a member has the log.
+    /// Objects if a member has no log, or one that this release cannot read. Returns true if a member has the log.
     fn look_at_members(&self, topology: &Topology) -> bool {
-        let (mut has_log, own) = (false, super::kind());
+        let (mut has_log, verifier) = (false, &self.cluster.control.members.verifier);
         for (_, node) in topology.nodes().skip(1).filter(|(_, node)| self.cluster.peer(node).has_links) {
             let address = address_of(node);
-            match self.cluster.control.members.verifier.replicates_at(&address) {
+            match verifier.replicates_at(&address) {
                 None | Some(Replicates::Plain | Replicates::PlainForNow) => {
                     self.object(format!("{} has no log", shown(&address)));
                 }
-                Some(Replicates::Log(theirs)) if own != theirs => {
-                    self.object(format!("{} has another version of the log", shown(&address)));
+                Some(Replicates::Log) if !verifier.reads_log_of(&address) => {
+                    self.object(format!("{} uses a newer version of the log", shown(&address)));
                 }
-                Some(Replicates::Log(_)) => has_log = true,
+                Some(Replicates::Log) => has_log = true,
                 Some(Replicates::Undecided) => {}
             }
         }

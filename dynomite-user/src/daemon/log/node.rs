@@ -6,7 +6,7 @@ use std::sync::Arc;
 use dynomite_base::log::shown;
 use dynomite_base::{Address, ConfiguredAddress, lock};
 use dynomite_log::call::{Caller, Outcome};
-use dynomite_log::{NodeId, Remainder, Ring, Status};
+use dynomite_log::{NodeId, Remainder, Ring, Status, Version};
 use dynomite_protocol::peer::{Message, encode};
 use dynomite_proxy::connection::peers::member;
 use dynomite_proxy::connection::perform::IoSettings;
@@ -121,6 +121,7 @@ impl Surroundings for NodeOfLog {
 
     fn on_end(&mut self, remainder: Option<Remainder>) {
         self.to_plain.announce();
+        self.cluster.control.members.verifier.set_log_version(Version::OLDEST.number());
         let nodes = lock(&self.shown.nodes).clone();
         for (id, keys) in remainder.iter().flat_map(|remainder| &remainder.missed) {
             let keys = keys.as_ref().map(|keys| keys.iter().map(|key| &key[..]));
@@ -137,6 +138,10 @@ impl Surroundings for NodeOfLog {
 
     fn is_replaced(&self) -> bool {
         self.cluster.control.node.is_replaced()
+    }
+
+    fn has_predecessor(&self) -> bool {
+        self.cluster.control.node.predecessors.clients() > 0
     }
 
     fn dial_node(&self, id: NodeId, attempt: u32) -> Option<(Stream, Vec<u8>)> {
@@ -205,6 +210,7 @@ impl Surroundings for NodeOfLog {
             (handover.is_needed, handover.is_drained) = (status.is_needed, status.is_drained);
             handover.holds_shards = status.shards_held > 0;
         });
+        self.cluster.control.members.verifier.set_log_version(status.version.number());
         *lock(&self.shown.status) = status;
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dynomite_base::lock;
 use dynomite_base::stats::render::{Section, Sections};
-use dynomite_log::{NodeId, PeerLag, Status};
+use dynomite_log::{NodeId, PeerLag, Status, Version};
 use dynomite_replication::Environment as _;
 use dynomite_ring::{Node, Place};
 use dynomite_state::Phase;
@@ -81,6 +81,12 @@ impl Sections for ShownLog {
             "has_leader",
             "1 while each shard of this node has a leader in this datacenter",
             status.leader.is_some().into(),
+        );
+        section.gauge("version", "the version of the log that the cluster uses", status.version.number().into());
+        section.gauge(
+            "version_max",
+            "the newest version of the log that this node reads",
+            Version::NEWEST.number().into(),
         );
         section.gauge("shards", "the shards that this node owns", status.shards as u64);
         section.gauge(

@@ -67,6 +67,7 @@ impl Writer {
     pub fn on_link(&mut self, id: NodeId) {
         self.links.links.insert(id, Link::default());
         self.links.met.insert(id);
+        self.versions.on_link(id);
         self.note_neighbours();
         self.each(|shard| shard.on_link(id));
     }
@@ -74,6 +75,7 @@ impl Writer {
     /// The link on which messages to this node were sent is lost.
     pub fn on_link_lost(&mut self, id: NodeId) {
         self.links.links.remove(&id);
+        self.versions.on_link_lost(id);
         self.links.deferred.retain(|(through, _)| *through != id);
         self.note_neighbours();
         self.each(|shard| shard.on_link_lost(id));
@@ -93,9 +95,14 @@ impl Writer {
 
     /// Handles a message that has come on the link to `through`.
     pub fn on_message(&mut self, through: NodeId, envelope: Envelope) {
+        if let Some(announcement) = envelope.announcement {
+            self.versions.on_announcement(through, announcement);
+            return self.follow_version();
+        }
         match envelope.message {
             Message::Shard(ranges) => self.links.learn(TokenSet::new(ranges)),
             Message::Ending(ending) => self.links.links.entry(through).or_default().ending = ending,
+            _ if !self.versions.understands(through) => {}
             _ if envelope.to == self.cx.id => self.deliver(through, envelope),
             _ if envelope.from == through && self.links.links.contains_key(&envelope.to) => {
                 self.out.messages.push((envelope.to, envelope));

@@ -35,6 +35,8 @@ impl Writer {
     pub fn open(&mut self, mut files: Vec<Recovered>) {
         files.retain(|one| !one.tokens().is_empty());
         files.sort_by_key(|one| one.tokens().size());
+        files.iter().for_each(|one| self.versions.adopt(one.version));
+        self.follow_version();
         for one in &files {
             self.divide_by(one.tokens());
             self.cover(one.tokens());

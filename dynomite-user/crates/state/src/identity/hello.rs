@@ -16,6 +16,8 @@ use super::cluster_id::{ClusterId, marks_of_text, marks_text};
 pub struct Hello {
     pub profile: NodeProfile,
     pub replicates: Replicates,
+    /// The version of the log that the node uses, or with which it would begin one.
+    pub log_version: u8,
     pub place: NodePlace,
     pub cluster_id: ClusterId,
     /// Some other members of its ring: the marks of their places and addresses.
@@ -33,8 +35,7 @@ pub enum Replicates {
     /// It is plain, and changes to the log when the cluster can have it.
     PlainForNow,
     Undecided,
-    /// With the fingerprint of its shards.
-    Log(String),
+    Log,
 }
 
 /// The part of a `Hello` that does not change while a process runs.
@@ -45,8 +46,10 @@ pub struct NodeProfile {
     pub hash: String,
     pub hash_tag: String,
     pub data_store: String,
-    /// With `replication: log`: the fingerprint of the shards. Such a node has links only to nodes with the same log.
-    pub required_log: Option<String>,
+    /// A node with `replication: log` has links only to nodes that can share its log.
+    pub is_log_required: bool,
+    /// The newest version of the log that the node reads.
+    pub log_version_max: u8,
     /// The advertised address.
     pub address: String,
     /// Since when the node has had this address, place and options, in microseconds since 1970. Without a directory
@@ -85,6 +88,8 @@ pub enum PlaceCheck {
 
 const CHECKS: [(&str, PlaceCheck); 3] =
     [("none", PlaceCheck::None), ("rack", PlaceCheck::Rack), ("tokens", PlaceCheck::Tokens)];
+/// The version in use follows this text. The first release with the log shares it only with nodes whose text equals its own.
+const LOG_TEXT: &str = "messages of version ";
 /// So many tokens are named in a log message.
 const TOKENS_SHOWN: usize = 4;
 
@@ -97,7 +102,8 @@ impl Hello {
     }
 
     pub fn payload(&self) -> String {
-        let Hello { profile, replicates, place, cluster_id, members, expects } = self;
+        let Hello { profile, replicates, log_version, place, cluster_id, members, expects } = self;
+        let log = format!("{LOG_TEXT}{log_version}");
         let expects = expects.as_ref().map(|Expectation { address, place, check }| {
             json!({ "address": address, "place": place.json(), "check": CHECKS[*check as usize].0 })
         });
@@ -105,14 +111,15 @@ impl Hello {
             Replicates::Plain => Value::Null,
             Replicates::PlainForNow => true.into(),
             Replicates::Undecided => "".into(),
-            Replicates::Log(shards) => shards.as_str().into(),
+            Replicates::Log => log.as_str().into(),
         };
         let value = json!({
             "cluster_name": profile.cluster_name,
             "hash": profile.hash,
             "hash_tag": profile.hash_tag,
             "data_store": profile.data_store,
-            "required_log": profile.required_log,
+            "required_log": profile.is_log_required.then_some(log),
+            "log_version_max": profile.log_version_max,
             "replicates": replicates,
             "address": profile.address,
             "started": profile.started,
@@ -136,13 +143,18 @@ impl Hello {
                 check: CHECKS.iter().find(|(name, _)| expects["check"] == *name)?.1,
             })
         };
+        let log = ["required_log", "replicates"].iter().find_map(|name| value[name].as_str()?.strip_prefix(LOG_TEXT));
+        let log_version = log.map_or(Some(0), |number| number.parse().ok())?;
+        let log_version_max = value["log_version_max"].as_u64().and_then(|number| number.try_into().ok());
         Some(Hello {
+            log_version,
             profile: NodeProfile {
                 cluster_name: text(&value["cluster_name"]),
                 hash: text(&value["hash"])?,
                 hash_tag: text(&value["hash_tag"])?,
                 data_store: text(&value["data_store"])?,
-                required_log: text(&value["required_log"]),
+                is_log_required: value["required_log"].is_string(),
+                log_version_max: log_version_max.unwrap_or(log_version),
                 address: text(&value["address"])?,
                 started: value["started"].as_u64()?,
                 gossips: value["gossips"].as_bool()?,
@@ -153,7 +165,7 @@ impl Hello {
                 None if value["replicates"] == true => Replicates::PlainForNow,
                 None => Replicates::Plain,
                 Some("") => Replicates::Undecided,
-                Some(shards) => Replicates::Log(shards.to_owned()),
+                Some(_) => Replicates::Log,
             },
             place: NodePlace::parse(&value["place"])?,
             cluster_id: ClusterId::parse(value["cluster_id"].as_str()?)?,

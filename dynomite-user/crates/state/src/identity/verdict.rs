@@ -73,14 +73,20 @@ pub(super) fn judge(caller: &Hello, expects: &Expectation, callee: &Hello) -> Re
     differs(MismatchKind::Option, "data_store", &ours.data_store, &theirs.data_store)?;
     differs(MismatchKind::Option, "hash", &ours.hash, &theirs.hash)?;
     differs(MismatchKind::Option, "hash_tag", &ours.hash_tag, &theirs.hash_tag)?;
-    let replication = |one: &Hello| match (&one.profile.required_log, &one.replicates) {
-        (Some(shards), _) | (None, Replicates::Log(shards)) => Some(format!("log with {shards}")),
-        (None, Replicates::Plain | Replicates::PlainForNow) => Some("plain".to_owned()),
-        (None, Replicates::Undecided) => None,
+    let replication = |one: &Hello| match (one.profile.is_log_required, &one.replicates) {
+        (true, _) | (false, Replicates::Log) => Some("log"),
+        (false, Replicates::Plain | Replicates::PlainForNow) => Some("plain"),
+        (false, Replicates::Undecided) => None,
     };
-    let is_required = ours.required_log.is_some() || theirs.required_log.is_some();
+    let is_required = ours.is_log_required || theirs.is_log_required;
     if let (true, Some(ours), Some(theirs)) = (is_required, replication(caller), replication(callee)) {
-        differs(MismatchKind::Option, "replication", &ours, &theirs)?;
+        differs(MismatchKind::Option, "replication", ours, theirs)?;
+        for ((user, at), (reader, other)) in [((caller, &from), (callee, &to)), ((callee, &to), (caller, &from))] {
+            if user.log_version > reader.profile.log_version_max {
+                let text = format!("the log of {at} has version {}, which {other} cannot read", user.log_version);
+                return refuse(MismatchKind::Option, format!("{text}: upgrade that node"));
+            }
+        }
     }
     let has_place = match expects.check {
         PlaceCheck::None => true,
