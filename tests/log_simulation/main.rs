@@ -9,9 +9,11 @@ mod clients;
 #[cfg(test)]
 mod copies;
 mod datastore;
+mod disk;
 #[cfg(test)]
 mod extensions;
 mod faults;
+mod host;
 mod network;
 #[cfg(test)]
 mod overflow;
@@ -23,6 +25,8 @@ mod ring;
 mod scale;
 #[cfg(test)]
 mod shards;
+#[cfg(test)]
+mod surroundings;
 #[cfg(test)]
 mod void;
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! The links between the writers.
+//! The links between the writers. A link keeps its order, and a cut only delays its messages.
+//! With a bandwidth, the messages wait at their sender, and arrive in pieces.
 
 use std::collections::VecDeque;
 
@@ -10,13 +11,28 @@ use crate::world::World;
 
 /// All times are milliseconds.
 const LINK_SILENCE: u64 = 2000;
+/// The daemon closes a link with more unsent bytes.
+const UNSENT_MAX: usize = 640 << 20;
+/// The kernel still sends so many bytes of a link that was closed in order.
+const SOCKET_BYTES: usize = 256 << 10;
+
+/// A message that has not left its sender completely. Its copies in several queues share their entries.
+struct Outgoing {
+    envelope: Envelope,
+    /// The bytes that are still to be sent, and their time on the way.
+    left: usize,
+    delay: u64,
+}
 
 /// One end of a link.
 pub struct End {
     /// The id with which the other end has begun the link.
     peer: NodeId,
-    /// The messages to this end, each with the time of its arrival.
+    /// The messages to this end, each with the time of its arrival. An empty one stands for a piece of the next message.
     queue: VecDeque<(u64, Vec<u8>)>,
+    /// The messages from this end that wait for the bandwidth, and their bytes.
+    outbox: VecDeque<Outgoing>,
+    unsent: usize,
     heard: u64,
     /// The other end has closed the link in a way that this one sees.
     is_ended: bool,
@@ -25,6 +41,8 @@ pub struct End {
 impl World {
     /// Closes the links of a process that has ended.
     pub fn close_links(&mut self, at: usize, is_noticed: bool) {
+        let peers: Vec<usize> = self.nodes[at].links.keys().copied().filter(|_| is_noticed).collect();
+        peers.into_iter().for_each(|peer| self.drain_link(at, peer, SOCKET_BYTES));
         for peer in std::mem::take(&mut self.nodes[at].links).into_keys() {
             self.nodes[peer].links.get_mut(&at).into_iter().for_each(|end| end.is_ended |= is_noticed);
         }
@@ -58,8 +76,8 @@ impl World {
             }
             for (at, peer) in [(one, other), (other, one)] {
                 let Some(id) = self.nodes[peer].writer.as_ref().map(dynomite_log::Writer::id) else { continue };
-                let (end, node) =
-                    (End { peer: id, queue: VecDeque::new(), heard: self.now, is_ended: false }, &mut self.nodes[at]);
+                let ((queue, outbox), node) = (Default::default(), &mut self.nodes[at]);
+                let end = End { peer: id, queue, outbox, unsent: 0, heard: self.now, is_ended: false };
                 let Some(writer) = &mut node.writer else { continue };
                 node.links.insert(peer, end).into_iter().for_each(|old| writer.on_link_lost(old.peer));
                 writer.on_link(id);
@@ -79,7 +97,9 @@ impl World {
                 && let Some((_, bytes)) = end.queue.pop_front()
             {
                 writer.on_bytes(end.peer);
-                writer.on_message(end.peer, Envelope::decode(&bytes).ok().flatten().expect("a whole message").0);
+                if !bytes.is_empty() {
+                    writer.on_message(end.peer, Envelope::decode(&bytes).ok().flatten().expect("a whole message").0);
+                }
                 (end.heard, node.has_news) = (now, true);
             }
             if expected.as_ref().is_some_and(|expected| !expected.contains(&end.peer)) {
@@ -90,11 +110,20 @@ impl World {
                 lost.push(*peer);
             }
         }
-        for peer in lost {
-            self.nodes[at].links.remove(&peer);
-            self.nodes[at].has_news = true;
-            self.nodes[peer].links.get_mut(&at).into_iter().for_each(|end| end.is_ended = true);
-        }
+        lost.into_iter().for_each(|peer| self.forget_link(at, peer));
+    }
+
+    /// The writer closes a link, and drops what it has not sent.
+    fn abort_link(&mut self, at: usize, peer: usize) {
+        let node = &mut self.nodes[at];
+        node.writer.iter_mut().zip(node.links.get(&peer)).for_each(|(writer, end)| writer.on_link_lost(end.peer));
+        self.forget_link(at, peer);
+    }
+
+    fn forget_link(&mut self, at: usize, peer: usize) {
+        self.nodes[at].links.remove(&peer);
+        self.nodes[at].has_news = true;
+        self.nodes[peer].links.get_mut(&at).into_iter().for_each(|end| end.is_ended = true);
     }
 
     pub fn transmit(&mut self, at: usize, messages: Vec<(NodeId, Envelope)>) {
@@ -104,15 +133,60 @@ impl World {
                 continue;
             }
             let distance = if self.nodes[at].place.datacenter == self.nodes[to].place.datacenter { 0 } else { 25 };
-            let (due, mut bytes) = (self.now + distance + self.random.u64(..=self.jitter), Vec::new());
-            envelope.encode(&mut bytes);
-            self.nodes[at].sent = (self.nodes[at].sent.0 + 1, self.nodes[at].sent.1 + bytes.len() as u64);
-            self.nodes[to]
-                .links
-                .get_mut(&at)
-                .into_iter()
-                .zip([bytes])
-                .for_each(|(end, bytes)| end.queue.push_back((due, bytes)));
+            let (delay, bytes, node) =
+                (distance + self.random.u64(..=self.jitter), encoded(&envelope), &mut self.nodes[at]);
+            let Some(end) = node.links.get_mut(&to) else { continue };
+            if end.unsent > UNSENT_MAX {
+                self.abort_link(at, to);
+                continue;
+            }
+            node.sent = (node.sent.0 + 1, node.sent.1 + bytes.len() as u64);
+            if node.bandwidth.is_none() && end.outbox.is_empty() {
+                self.deliver(at, to, delay, bytes);
+            } else {
+                end.unsent += bytes.len();
+                end.outbox.push_back(Outgoing { envelope, left: bytes.len(), delay });
+            }
         }
     }
+
+    fn deliver(&mut self, from: usize, to: usize, delay: u64, bytes: Vec<u8>) {
+        if let Some(end) = self.nodes[to].links.get_mut(&from) {
+            end.queue.push_back((self.now + delay, bytes));
+        }
+    }
+
+    /// Sends the bytes of one millisecond. As with TCP, the links share the bandwidth equally, and one that is cut takes none.
+    pub fn drain_links(&mut self, at: usize) {
+        let node = &self.nodes[at];
+        let is_active = |(to, end): &(&usize, &End)| end.unsent > 0 && !self.cuts.contains(&(at, **to));
+        let mut active: Vec<_> = node.links.iter().filter(is_active).map(|(to, end)| (end.unsent, *to)).collect();
+        let until = |millis: u64| node.bandwidth.map(|bandwidth| (bandwidth * millis / 1000) as usize);
+        let mut budget = until(self.now + 1).zip(until(self.now)).map_or(usize::MAX, |(next, now)| next - now);
+        // A link that needs less than its share leaves the rest to the others.
+        active.sort_unstable();
+        for (number, (unsent, to)) in active.iter().enumerate() {
+            let share = (budget / (active.len() - number)).min(*unsent);
+            budget -= share;
+            self.drain_link(at, *to, share);
+        }
+    }
+
+    fn drain_link(&mut self, at: usize, to: usize, mut bytes: usize) {
+        while bytes > 0
+            && let Some(end) = self.nodes[at].links.get_mut(&to)
+            && let Some(next) = end.outbox.front_mut()
+        {
+            let (part, delay) = (bytes.min(next.left), next.delay);
+            (bytes, next.left, end.unsent) = (bytes - part, next.left - part, end.unsent - part);
+            let whole = if next.left == 0 { end.outbox.pop_front() } else { None };
+            self.deliver(at, to, delay, whole.map(|whole| encoded(&whole.envelope)).unwrap_or_default());
+        }
+    }
+}
+
+fn encoded(envelope: &Envelope) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(256);
+    envelope.encode(&mut bytes);
+    bytes
 }

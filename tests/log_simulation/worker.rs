@@ -1,7 +1,7 @@
 //! The daemon's worker of one node, with its connections in memory. It has no link to another worker, so whatever its own
 //! datastore cannot answer goes through the writer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use dynomite_base::{Address, Moment};
@@ -13,13 +13,15 @@ use dynomite_ring::{ConsistencyLevel, NodeState, Topology};
 use dynomite_state::{Control, DatastoreFault};
 use dynomite_user::daemon::in_memory_settings;
 
-use crate::datastore::Datastore;
+use crate::datastore::{Datastore, Work};
 
 pub struct Worker {
     real: RealWorker<InMemory>,
     /// The connection of each client.
     clients: BTreeMap<usize, StreamId>,
     datastores: Vec<StreamId>,
+    /// The commands that wait for a busy datastore.
+    to_datastore: VecDeque<(StreamId, Vec<u8>)>,
     is_readable: bool,
     has_news: bool,
 }
@@ -33,7 +35,8 @@ impl Worker {
         let mut real =
             RealWorker::in_memory(in_memory_settings(&["timeout: 3000", "hash_tag: '{}'"]), topology.into(), control);
         real.begin_wakeup(now);
-        Worker { real, clients: BTreeMap::new(), datastores: Vec::new(), is_readable: false, has_news: true }
+        let (clients, datastores, to_datastore) = Default::default();
+        Worker { real, clients, datastores, to_datastore, is_readable: false, has_news: true }
     }
 
     pub fn send(&mut self, client: usize, bytes: &[u8], now: Moment) {
@@ -66,13 +69,23 @@ impl Worker {
         }
     }
 
-    /// Does what is due. Returns the calls for the writer, and appends the bytes for each client.
+    pub fn waits_for_datastore(&self) -> bool {
+        !self.to_datastore.is_empty()
+    }
+
+    /// Does what is due, and appends the bytes for each client. Returns the calls for the writer, and the datastore's work.
+    /// `datastore` comes with its time, and is `None` while it is busy.
     pub fn run(
         &mut self,
-        (datastore, millis): (&mut Datastore, u64),
+        mut datastore: Option<(&mut Datastore, u64)>,
         replies: &mut Vec<(usize, Vec<u8>)>,
         now: Moment,
-    ) -> Vec<Submission> {
+    ) -> (Vec<Submission>, Work) {
+        let mut work = Work::default();
+        if datastore.is_some() && self.waits_for_datastore() {
+            self.real.begin_wakeup(now);
+            work += self.ask(&mut datastore);
+        }
         while std::mem::take(&mut self.has_news) {
             self.real.begin_wakeup(now);
             for (stream, output) in self.real.outputs() {
@@ -85,13 +98,26 @@ impl Worker {
                         self.input(stream, Input::Connected);
                     }
                     (StreamOutput::Bytes(bytes), None) if self.datastores.contains(&stream) => {
-                        self.input(stream, Input::Bytes(&datastore.execute(&bytes, millis)));
+                        self.to_datastore.push_back((stream, bytes));
+                        work += self.ask(&mut datastore);
                     }
                     _ => {}
                 }
             }
         }
-        std::mem::take(&mut self.real.host.submissions)
+        (std::mem::take(&mut self.real.host.submissions), work)
+    }
+
+    fn ask(&mut self, datastore: &mut Option<(&mut Datastore, u64)>) -> Work {
+        let mut all = Work::default();
+        while let Some((datastore, millis)) = datastore
+            && let Some((stream, commands)) = self.to_datastore.pop_front()
+        {
+            let (replies, work) = datastore.serve(&commands, *millis);
+            self.input(stream, Input::Bytes(&replies));
+            all += work;
+        }
+        all
     }
 
     fn input(&mut self, stream: StreamId, input: Input<'_>) {

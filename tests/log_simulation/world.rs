@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use dynomite_base::Moment;
-use dynomite_log::record::Recovered;
-use dynomite_log::{FileChange, Output, Settings, Vector, Writer};
+use dynomite_log::{Output, Settings, Writer};
 use dynomite_protocol::Database;
 use dynomite_ring::{HashTag, Partitioner, PeerId};
 
-use crate::datastore::Datastore;
+use crate::datastore::{Datastore, Policy, Work};
+use crate::disk::Files;
 use crate::network::End;
 use crate::ring::Place;
 use crate::worker::Worker;
@@ -17,8 +17,12 @@ use crate::worker::Worker;
 /// All times are milliseconds.
 const EPOCH: u64 = 1_700_000_000_000;
 
-/// A file of the log: its bytes, how many of them are synced, and the entries up to its end.
-struct File(Vec<u8>, usize, Vector);
+/// The time that a datastore takes. With the default it answers at once.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Slowness {
+    pub micros_per_command: u64,
+    pub nanos_per_byte: u64,
+}
 
 #[derive(Default)]
 pub struct Node {
@@ -27,6 +31,12 @@ pub struct Node {
     pub worker: Option<Worker>,
     pub datastore: Datastore,
     pub is_datastore_up: bool,
+    /// The datastore's configuration, which outlives its process.
+    pub policy: Policy,
+    pub slowness: Slowness,
+    /// The work of all datastores that the node has had, and the time in microseconds at which they have done it.
+    pub work: Work,
+    works_until: u64,
     /// The states of the datastore at the last two seconds.
     pub saves: VecDeque<Datastore>,
     pub paused_until: u64,
@@ -35,6 +45,7 @@ pub struct Node {
     pub dump_millis: u64,
     pub dumps: u64,
     is_dumping: bool,
+    /// The error of its wall clock, which the datastore shares.
     pub skew: i64,
     /// The time for which its monotonic clock has stood still.
     pub suspended: u64,
@@ -45,19 +56,36 @@ pub struct Node {
     pub is_stopping: bool,
     /// Its files are gone after the stop.
     pub forgets: bool,
-    /// By shard.
-    files: BTreeMap<u64, Vec<File>>,
-    boot: u64,
+    /// It has no directory, so its log ends with its process.
+    pub is_memory_only: bool,
+    pub files: Files,
+    pub boot: u64,
     is_connected: bool,
     /// Batches on their way to the datastore, and replies on their way back.
     pub to_datastore: VecDeque<Vec<u8>>,
     from_datastore: Vec<u8>,
+    replies_at: u64,
     pub has_news: bool,
     /// By the node at the other end.
     pub links: BTreeMap<usize, End>,
+    /// The bytes a second that it can send on all links together. `None`: there is no limit.
+    pub bandwidth: Option<u64>,
     /// The messages and bytes that it has sent, and the time of its writer if that is measured.
     pub sent: (u64, u64),
     pub busy: Option<Duration>,
+}
+
+impl Node {
+    fn is_datastore_busy(&self, now: u64) -> bool {
+        self.works_until / 1000 > now
+    }
+
+    fn add_work(&mut self, work: Work, now: u64) {
+        let micros =
+            work.commands * self.slowness.micros_per_command + work.bytes * self.slowness.nanos_per_byte / 1000;
+        self.works_until = self.works_until.max(now * 1000) + micros;
+        self.work += work;
+    }
 }
 
 pub struct World {
@@ -149,26 +177,11 @@ impl World {
         self.close_links(at, is_noticed);
     }
 
-    /// The host loses what was not synced, or its whole disk.
-    pub fn lose_files(&mut self, at: usize, keeps_synced: bool) {
-        let node = &mut self.nodes[at];
-        node.boot += 1;
-        node.files.values_mut().flatten().for_each(|File(bytes, synced, _)| bytes.truncate(*synced));
-        node.files.retain(|_, _| keeps_synced);
-    }
-
-    /// The files lose what was not synced, and nothing shows that: the host has not restarted.
-    #[cfg(test)]
-    pub fn cut_files(&mut self, at: usize) {
-        self.lose_files(at, true);
-        self.nodes[at].boot -= 1;
-    }
-
     /// Ends the connection to the datastore. Batches on their way may be executed all the same.
     pub fn disconnect(&mut self, at: usize) {
         let (millis, node) = (self.wall_millis(at), &mut self.nodes[at]);
         for batch in node.to_datastore.drain(..).take_while(|_| self.random.bool()) {
-            node.datastore.execute(&batch, millis);
+            node.work += node.datastore.serve(&batch, millis).1;
         }
         node.from_datastore.clear();
         if std::mem::take(&mut node.is_connected) {
@@ -196,6 +209,7 @@ impl World {
             if self.nodes[at].paused_until <= self.now {
                 self.run_writer(at);
             }
+            self.drain_links(at);
         }
         if self.now.is_multiple_of(50) {
             self.connect_links();
@@ -204,51 +218,63 @@ impl World {
 
     fn run_datastore(&mut self, at: usize) {
         let (millis, node) = (self.wall_millis(at), &mut self.nodes[at]);
+        node.datastore.policy = node.policy;
+        node.datastore.set_clock(millis);
         if self.now % 1000 == 100 * at as u64 % 1000 {
-            node.files.values_mut().flatten().for_each(|File(bytes, synced, _)| *synced = bytes.len());
+            node.files.sync();
             node.saves.truncate(1);
-            node.saves.push_front(node.datastore.clone());
+            node.saves.push_front(node.datastore.save());
         }
         let has_dump = |batch: &Vec<u8>| batch.windows(8).any(|word| word == b"\r\nDUMP\r\n");
         if node.dump_millis > 0 && !node.is_dumping && node.to_datastore.front().is_some_and(has_dump) {
             (node.is_dumping, node.dumps) = (true, node.dumps + 1);
             node.datastore_paused_until = self.now + node.dump_millis;
         }
+        // Redis serves its connections in turn.
+        let is_turn_of_worker =
+            node.paused_until <= self.now && node.worker.as_ref().is_some_and(Worker::waits_for_datastore);
         if node.datastore_paused_until <= self.now
             && !node.to_datastore.is_empty()
+            && !node.is_datastore_busy(self.now)
+            && !is_turn_of_worker
             && self.random.u8(..3) > 0
             && let Some(batch) = node.to_datastore.pop_front()
         {
             node.is_dumping = false;
-            node.from_datastore.extend(node.datastore.execute(&batch, millis));
+            let (mut replies, work) = node.datastore.serve(&batch, millis);
+            node.add_work(work, self.now);
+            node.from_datastore.append(&mut replies);
+            node.replies_at = node.works_until / 1000;
         }
+    }
+
+    fn run_worker(&mut self, at: usize) {
+        let (moment, millis, node) = (self.moment(at), self.wall_millis(at), &mut self.nodes[at]);
+        let is_free = !node.is_datastore_busy(self.now);
+        let (Some(writer), Some(worker)) = (&mut node.writer, &mut node.worker) else { return };
+        let (submissions, work) =
+            worker.run(is_free.then_some((&mut node.datastore, millis)), &mut self.replies, moment);
+        node.has_news |= !submissions.is_empty();
+        submissions.into_iter().for_each(|submission| writer.submit(submission));
+        node.add_work(work, self.now);
     }
 
     fn run_writer(&mut self, at: usize) {
         let (now, moment, wall) = (self.now, self.moment(at), self.wall_millis(at) * 1000);
-        let node = &mut self.nodes[at];
-        let (Some(writer), Some(worker)) = (&mut node.writer, &mut node.worker) else { return };
+        let Some(writer) = &mut self.nodes[at].writer else { return };
         writer.set_time(moment, wall);
-        for submission in worker.run((&mut node.datastore, wall / 1000), &mut self.replies, moment) {
-            writer.submit(submission);
-            node.has_news = true;
-        }
-        if !writer.is_open() && !node.is_disk_full {
-            let read = |files: &mut Vec<File>| {
-                let mut recovered = Recovered::default();
-                files
-                    .iter_mut()
-                    .for_each(|File(bytes, _, logged)| *logged = recovered.read(bytes).expect("a known format"));
-                recovered
-            };
-            writer.open(node.files.values_mut().map(read).collect());
+        self.run_worker(at);
+        let node = &mut self.nodes[at];
+        let Some(writer) = &mut node.writer else { return };
+        if !writer.is_open() && (!node.is_disk_full || node.is_memory_only) {
+            writer.open(if node.is_memory_only { Vec::new() } else { node.files.read() });
             node.has_news = true;
         }
         let started = node.busy.map(|_| Instant::now());
         if !node.is_connected && node.is_datastore_up && writer.is_open() && now.is_multiple_of(20) {
             (node.is_connected, node.has_news) = (true, true);
             writer.on_datastore_connected();
-        } else if !node.from_datastore.is_empty() && self.random.u8(..3) > 0 {
+        } else if !node.from_datastore.is_empty() && node.replies_at <= now && self.random.u8(..3) > 0 {
             assert_eq!(writer.on_datastore(&node.from_datastore), node.from_datastore.len());
             (node.from_datastore, node.has_news) = (Vec::new(), true);
         }
@@ -275,43 +301,6 @@ impl World {
                 }
             }
         }
-    }
-
-    /// Returns false if the disk is full. Some changes may have been made then, and the next one in part.
-    fn write_files(&mut self, at: usize, changes: Vec<(u64, FileChange)>) -> bool {
-        let node = &mut self.nodes[at];
-        let fails_at = (node.is_disk_full && !changes.is_empty()).then(|| self.random.usize(..changes.len()));
-        for (number, (shard, change)) in changes.into_iter().enumerate() {
-            let (files, mut fails) = (node.files.entry(shard).or_default(), fails_at == Some(number));
-            match change {
-                FileChange::Append(mut records) => {
-                    if fails {
-                        records.truncate(self.random.usize(..=records.len()));
-                    } else if let Some(room) = node.disk_room {
-                        node.disk_room = room.checked_sub(records.len());
-                        records.truncate(room);
-                        fails = node.disk_room.is_none();
-                        node.is_disk_full = fails;
-                    }
-                    files.last_mut().into_iter().for_each(|File(bytes, ..)| bytes.extend_from_slice(&records));
-                }
-                _ if fails => {}
-                FileChange::Begin(segment) => {
-                    if let Some(File(bytes, synced, logged)) = files.last_mut() {
-                        (*synced, *logged) = (bytes.len(), segment.logged);
-                    }
-                    let needless = files.iter().take_while(|File(_, _, logged)| segment.floor.includes(logged)).count();
-                    files.drain(..needless);
-                    let synced = segment.start.len();
-                    files.push(File(segment.start, synced, Vector::default()));
-                }
-                FileChange::DeleteAll => files.clear(),
-            }
-            if fails {
-                return false;
-            }
-        }
-        true
     }
 
     pub fn perform(&mut self, at: usize, mut output: Output) {

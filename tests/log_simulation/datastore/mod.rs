@@ -1,0 +1,292 @@
+//! A Redis 7.0 in memory. It adds to the embedded one what the writer and the clients need:
+//!
+//! | file | job |
+//! |---|---|
+//! | this one | transactions, databases, refusals, and the count of the work |
+//! | `keyspace`, `streams` | one database, with dumps and streams |
+//! | `scripts`, `lua` | EVAL and its interpreter |
+//! | `inspect` | direct access for checks and faults |
+//! | `against_redis` | the comparison with a real Redis |
+
+#[cfg(test)]
+mod against_redis;
+mod inspect;
+mod keyspace;
+mod lua;
+mod scripts;
+mod streams;
+
+use std::collections::BTreeMap;
+use std::ops::AddAssign;
+use std::rc::Rc;
+use std::sync::OnceLock;
+
+use dynomite_protocol::resp::arguments::Arguments;
+use dynomite_protocol::resp::commands::find;
+use dynomite_protocol::resp::repair::Sha;
+use dynomite_protocol::resp::scan::ReplyScanner;
+use dynomite_protocol::resp::{encode, facts, transaction};
+use dynomite_protocol::{Request, Scanned};
+
+pub use inspect::texts;
+use keyspace::Keyspace;
+
+/// The key whose commands are logged.
+pub static TRACED: OnceLock<String> = OnceLock::new();
+
+/// The database of the writer's own keys.
+pub const OWN_DATABASE: u8 = 15;
+
+const OK: &[u8] = b"+OK\r\n";
+const NULL: &[u8] = b"$-1\r\n";
+const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+const DISK_FULL: &str = "MISCONF the disk is full";
+
+/// The text of an error reply.
+type Refused = std::borrow::Cow<'static, str>;
+
+/// Splits bytes into values.
+pub fn frames(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || match ReplyScanner::default().scan(bytes) {
+        Scanned::Reply { len, .. } => bytes.split_off(..len),
+        _ => None,
+    })
+}
+
+/// The keys that a datastore may evict.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Policy {
+    #[default]
+    NoEviction,
+    /// Those with a deadline.
+    #[allow(dead_code, reason = "a schedule may leave out a policy")]
+    Volatile,
+    AllKeys,
+}
+
+/// The work of a datastore. The commands of scripts count like all others.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Work {
+    pub commands: u64,
+    /// The bytes of the commands' words and of their replies.
+    pub bytes: u64,
+    /// The words that DUMP has written and RESTORE has read.
+    pub dumped: u64,
+}
+
+impl AddAssign for Work {
+    fn add_assign(&mut self, other: Work) {
+        self.commands += other.commands;
+        self.bytes += other.bytes;
+        self.dumped += other.dumped;
+    }
+}
+
+#[derive(Clone)]
+pub struct Datastore {
+    /// A save shares each database with the datastore until that uses it.
+    databases: Vec<Rc<Keyspace>>,
+    scripts: BTreeMap<Sha, Rc<scripts::Script>>,
+    /// The time of its clock.
+    millis: u64,
+    /// The source of `math.random`.
+    random: fastrand::Rng,
+    work: Work,
+    pub policy: Policy,
+    /// It refuses writes, as after a failure of its disk.
+    pub is_refusing: bool,
+    /// It is at its memory limit, and can evict nothing.
+    pub is_full: bool,
+}
+
+impl Default for Datastore {
+    fn default() -> Datastore {
+        Datastore::new(0)
+    }
+}
+
+/// Returns the name of a command in upper case. One that is too long for a command is cut.
+fn upper<'a>(name: &[u8], buffer: &'a mut [u8; 24]) -> &'a [u8] {
+    let len = name.len().min(buffer.len());
+    buffer[..len].copy_from_slice(&name[..len]);
+    buffer.make_ascii_uppercase();
+    &buffer[..len]
+}
+
+fn is(word: &[u8], name: &str) -> bool {
+    word.eq_ignore_ascii_case(name.as_bytes())
+}
+
+fn number<T: std::str::FromStr>(word: &[u8]) -> Result<T, Refused> {
+    let number = str::from_utf8(word).ok().and_then(|text| text.parse().ok());
+    number.ok_or("ERR value is not an integer or out of range".into())
+}
+
+/// Returns true if COMMAND INFO has this flag for a command.
+fn has_flag(name: &[u8], flag: &str) -> bool {
+    find(name).is_some_and(|row| facts::flags(row).any(|one| one == flag))
+}
+
+impl Datastore {
+    pub fn new(seed: u64) -> Datastore {
+        let empty = Rc::new(Keyspace::new(seed));
+        Datastore {
+            databases: vec![empty; 16],
+            random: fastrand::Rng::with_seed(seed),
+            ..Datastore::without_databases()
+        }
+    }
+
+    fn without_databases() -> Datastore {
+        let (databases, scripts, millis, work, policy, is_refusing, is_full) = Default::default();
+        Datastore {
+            databases,
+            scripts,
+            millis,
+            random: fastrand::Rng::with_seed(0),
+            work,
+            policy,
+            is_refusing,
+            is_full,
+        }
+    }
+
+    /// Returns the datastore as a restart would find it: with its keys, and without its scripts.
+    pub fn save(&self) -> Datastore {
+        Datastore { scripts: BTreeMap::new(), ..self.clone() }
+    }
+
+    /// Executes the bytes of one write to the connection, and returns the replies.
+    #[cfg(test)]
+    pub fn execute(&mut self, commands: &[u8], millis: u64) -> Vec<u8> {
+        self.serve(commands, millis).0
+    }
+
+    /// Executes the bytes of one write to the connection. Returns the replies, and the work for them. The clock stands still.
+    pub fn serve(&mut self, commands: &[u8], millis: u64) -> (Vec<u8>, Work) {
+        self.set_clock(millis);
+        self.work = Work::default();
+        let (mut out, mut selected, mut is_aborted) = (Vec::new(), 0, false);
+        let mut queued: Option<Vec<Vec<&[u8]>>> = None;
+        for words in frames(commands).map(|frame| Arguments::of(frame).collect::<Vec<_>>()) {
+            match (upper(words[0], &mut [0; 24]), &mut queued) {
+                (name @ (b"MULTI" | b"DISCARD"), _) => {
+                    (queued, is_aborted) = ((name == b"MULTI").then(Vec::new), false);
+                    out.extend_from_slice(OK);
+                }
+                (b"EXEC", _) if std::mem::take(&mut is_aborted) => {
+                    queued = None;
+                    encode::error("EXECABORT Transaction discarded because of previous errors.", &mut out);
+                }
+                (b"EXEC", _) => {
+                    let queued = queued.take().unwrap_or_default();
+                    encode::array_head(queued.len(), &mut out);
+                    queued.iter().for_each(|words| self.run(words, &mut selected, &mut out));
+                }
+                (name, queued) if self.is_full && (queued.is_some() || has_flag(name, "denyoom")) => {
+                    is_aborted = queued.is_some();
+                    encode::error(OUT_OF_MEMORY, &mut out);
+                }
+                (b"SET" | b"HSET", Some(_)) if self.is_refusing => {
+                    is_aborted = true;
+                    encode::error(DISK_FULL, &mut out);
+                }
+                (_, Some(queued)) => {
+                    queued.push(words);
+                    out.extend_from_slice(b"+QUEUED\r\n");
+                }
+                (_, None) => self.run(&words, &mut selected, &mut out),
+            }
+        }
+        (out, self.work)
+    }
+
+    /// A key whose deadline has passed stays away if the clock goes back later.
+    pub fn set_clock(&mut self, millis: u64) {
+        if millis < self.millis {
+            self.databases.iter_mut().for_each(|keyspace| Rc::make_mut(keyspace).set_clock_back(self.millis, millis));
+        }
+        self.millis = millis;
+    }
+
+    fn run(&mut self, words: &[&[u8]], selected: &mut usize, out: &mut Vec<u8>) {
+        let start = out.len();
+        if let Err(text) = self.dispatch(words, selected, out) {
+            out.truncate(start);
+            encode::error(&text, out);
+        }
+        self.work.commands += 1;
+        self.work.bytes += (words.iter().map(|word| word.len()).sum::<usize>() + out.len() - start) as u64;
+        if TRACED.get().is_some_and(|key| words.contains(&key.as_bytes())) && *selected != usize::from(OWN_DATABASE) {
+            let shown: Vec<String> = words.iter().map(|word| inspect::shorten(word)).collect();
+            tracing::info!("{} -> {}", shown.join(" ").escape_debug(), inspect::shorten(&out[start..]).escape_debug());
+        }
+    }
+
+    fn dispatch(&mut self, words: &[&[u8]], selected: &mut usize, out: &mut Vec<u8>) -> Result<(), Refused> {
+        let (millis, mut buffer) = (self.millis, [0; 24]);
+        match (upper(words[0], &mut buffer), &words[1..]) {
+            (b"SELECT", [database]) => {
+                let database = usize::try_from(number::<i64>(database)?).ok().filter(|at| *at < self.databases.len());
+                *selected = database.ok_or("ERR DB index is out of range")?;
+                out.extend_from_slice(OK);
+            }
+            (b"FLUSHALL", _) => {
+                self.flush(None);
+                out.extend_from_slice(OK);
+            }
+            (b"INFO", [section]) if is(section, "memory") => {
+                let (limit, policy) = match self.policy {
+                    Policy::NoEviction => (0, "noeviction"),
+                    Policy::Volatile => (1 << 30, "volatile-lru"),
+                    Policy::AllKeys => (1 << 30, "allkeys-lru"),
+                };
+                let info = format!("# Memory\r\nused_memory:0\r\nmaxmemory:{limit}\r\nmaxmemory_policy:{policy}\r\n");
+                encode::bulk(info.as_bytes(), out);
+            }
+            (b"COMMAND", [what, command @ ..]) if is(what, "getkeys") || is(what, "getkeysandflags") => {
+                write_keys(command, is(what, "getkeysandflags"), out)?;
+            }
+            (b"FUNCTION", [b"LIST", ..]) => encode::array_head(0, out),
+            (b"FUNCTION", [b"DUMP"]) => encode::bulk(b"none", out),
+            (b"FUNCTION", _) => out.extend_from_slice(OK),
+            (name @ (b"EVAL" | b"EVAL_RO" | b"EVALSHA" | b"EVALSHA_RO"), [script, count, rest @ ..]) => {
+                self.eval(name, script, count, rest, *selected, out)?;
+            }
+            (b"SCRIPT", [what, rest @ ..]) => self.script(what, rest, out)?,
+            // Several steps for a few keys.
+            (b"SCAN", [cursor, _, b"1000"]) => {
+                self.keyspace(*selected).run(b"SCAN", &[b"SCAN", cursor, b"COUNT", b"4"], millis, out)?;
+            }
+            (name, _) => self.work.dumped += self.keyspace(*selected).run(name, words, millis, out)?,
+        }
+        Ok(())
+    }
+
+    fn keyspace(&mut self, database: usize) -> &mut Keyspace {
+        Rc::make_mut(&mut self.databases[database])
+    }
+}
+
+/// Answers COMMAND GETKEYS from the table of commands, which other tests compare with a Redis.
+fn write_keys(command: &[&[u8]], with_flags: bool, out: &mut Vec<u8>) -> Result<(), Refused> {
+    let (mut frame, mut result) = (Vec::new(), Err("ERR Invalid command specified".into()));
+    encode::command(command, &mut frame);
+    transaction::each(&frame, |request: &Request<'_>| {
+        let count = request.keys().count();
+        result = if count > 0 { Ok(()) } else { Err("ERR The command has no key arguments".into()) };
+        encode::array_head(count, out);
+        for (at, key) in request.keys().enumerate() {
+            if with_flags {
+                let flags = facts::access(request.command, at);
+                encode::array_head(2, out);
+                encode::bulk(key, out);
+                encode::array_head(flags.clone().count(), out);
+                flags.for_each(|flag| encode::status(flag, out));
+            } else {
+                encode::bulk(key, out);
+            }
+        }
+    });
+    result
+}

@@ -1,0 +1,94 @@
+//! The files of the log, and what a full disk or a power failure leaves of them.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use dynomite_log::record::Recovered;
+use dynomite_log::{FileChange, Vector};
+
+use crate::world::World;
+
+/// A file of the log: its bytes, how many of them are synced, and the entries up to its end. A snapshot shares the bytes.
+#[derive(Clone)]
+struct File(Rc<Vec<u8>>, usize, Vector);
+
+/// The files of a node, by shard.
+#[derive(Clone, Default)]
+pub struct Files(BTreeMap<u64, Vec<File>>);
+
+impl Files {
+    pub fn sync(&mut self) {
+        self.0.values_mut().flatten().for_each(|File(bytes, synced, _)| *synced = bytes.len());
+    }
+
+    pub fn read(&mut self) -> Vec<Recovered> {
+        let read = |files: &mut Vec<File>| {
+            let mut recovered = Recovered::default();
+            files
+                .iter_mut()
+                .for_each(|File(bytes, _, logged)| *logged = recovered.read(bytes).expect("a known format"));
+            recovered
+        };
+        self.0.values_mut().map(read).collect()
+    }
+}
+
+impl World {
+    /// The host loses what was not synced, or its whole disk.
+    pub fn lose_files(&mut self, at: usize, keeps_synced: bool) {
+        let node = &mut self.nodes[at];
+        node.boot += 1;
+        node.files.0.values_mut().flatten().for_each(|File(bytes, synced, _)| Rc::make_mut(bytes).truncate(*synced));
+        node.files.0.retain(|_, _| keeps_synced);
+    }
+
+    /// The files lose what was not synced, and nothing shows that: the host has not restarted.
+    #[cfg(test)]
+    pub fn cut_files(&mut self, at: usize) {
+        self.lose_files(at, true);
+        self.nodes[at].boot -= 1;
+    }
+
+    /// Returns false if the disk is full. Some changes may have been made then, and the next one in part.
+    pub fn write_files(&mut self, at: usize, changes: Vec<(u64, FileChange)>) -> bool {
+        let node = &mut self.nodes[at];
+        if node.is_memory_only {
+            return true;
+        }
+        let fails_at = (node.is_disk_full && !changes.is_empty()).then(|| self.random.usize(..changes.len()));
+        for (number, (shard, change)) in changes.into_iter().enumerate() {
+            let (files, mut fails) = (node.files.0.entry(shard).or_default(), fails_at == Some(number));
+            match change {
+                FileChange::Append(mut records) => {
+                    if fails {
+                        records.truncate(self.random.usize(..=records.len()));
+                    } else if let Some(room) = node.disk_room {
+                        node.disk_room = room.checked_sub(records.len());
+                        records.truncate(room);
+                        fails = node.disk_room.is_none();
+                        node.is_disk_full = fails;
+                    }
+                    files
+                        .last_mut()
+                        .into_iter()
+                        .for_each(|File(bytes, ..)| Rc::make_mut(bytes).extend_from_slice(&records));
+                }
+                _ if fails => {}
+                FileChange::Begin(segment) => {
+                    if let Some(File(bytes, synced, logged)) = files.last_mut() {
+                        (*synced, *logged) = (bytes.len(), segment.logged);
+                    }
+                    let needless = files.iter().take_while(|File(_, _, logged)| segment.floor.includes(logged)).count();
+                    files.drain(..needless);
+                    let synced = segment.start.len();
+                    files.push(File(Rc::new(segment.start), synced, Vector::default()));
+                }
+                FileChange::DeleteAll => files.clear(),
+            }
+            if fails {
+                return false;
+            }
+        }
+        true
+    }
+}
