@@ -41,7 +41,7 @@ pub enum Workload {
     Locks,
     /// RPUSH of unique elements, and LPOP.
     Queues,
-    /// MSET of new keys before the load begins. No client has this workload.
+    /// MSET of new keys before the load begins, and the SET of `Step::LargeWrite`. No client has this workload.
     Idle,
 }
 
@@ -51,6 +51,8 @@ pub enum Promise {
     /// Replicas become equal, and each acknowledged write takes effect once.
     #[default]
     Convergent,
+    /// In addition, a read of a collection has every element whose addition was acknowledged before, in any datacenter.
+    Fresh,
     /// In addition, every reply is one that a single Redis could have given.
     Linearizable,
 }
@@ -133,6 +135,7 @@ pub enum Event {
     Crashed(String),
     Unavailable(String),
     Stray(String),
+    Interrupted(String),
 }
 
 #[derive(Debug, Default, PartialEq)]

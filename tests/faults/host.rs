@@ -1,7 +1,7 @@
 //! One host: a node and its Redis in a network namespace, with their configuration, program and clock.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
+use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpStream};
 use std::os::unix::fs::MetadataExt;
@@ -14,11 +14,12 @@ use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
+use crate::disk::StallableDisk;
 use crate::network::Namespace;
 use crate::process::{Process, wait_for};
 use crate::resp::Connection;
 use crate::ring::peer_address;
-use crate::scenario::Scenario;
+use crate::scenario::{Release, Scenario, Step};
 
 /// The addresses within a host's namespace.
 pub const NODE: SocketAddr = local(8102);
@@ -40,9 +41,12 @@ pub struct Programs {
     /// The daemon under test [default: that of this checkout]
     #[arg(long)]
     pub daemon: PathBuf,
-    /// The daemon of the previous release, for the scenarios that upgrade
+    /// The daemon of the previous release, for the scenarios that upgrade a cluster with the log
     #[arg(long)]
     pub previous: Option<PathBuf>,
+    /// The daemon of the last release without the log, for the scenarios that upgrade a plain cluster
+    #[arg(long)]
+    pub previous_plain: Option<PathBuf>,
     /// The datastore
     #[arg(long, default_value = "redis-server")]
     pub datastore: PathBuf,
@@ -52,8 +56,22 @@ pub struct Programs {
 }
 
 impl Programs {
-    pub fn previous(&self) -> Result<&Path> {
-        self.previous.as_deref().context("an upgrade needs --previous")
+    pub fn of(&self, release: Release) -> Result<&Path> {
+        match release {
+            Release::Previous => self.previous.as_deref().context("this upgrade needs --previous"),
+            Release::Plain => self.previous_plain.as_deref().context("this upgrade needs --previous-plain"),
+        }
+    }
+
+    /// Returns each daemon that was given, with the name of its option.
+    pub fn daemons(&self) -> impl Iterator<Item = (&'static str, &Path)> {
+        let earlier = [("previous", &self.previous), ("previous-plain", &self.previous_plain)];
+        let earlier = earlier.into_iter().filter_map(|(name, path)| Some((name, path.as_deref()?)));
+        [("daemon", self.daemon.as_path())].into_iter().chain(earlier)
+    }
+
+    pub fn has_earlier_release(&self) -> bool {
+        self.daemons().count() > 1
     }
 }
 
@@ -71,6 +89,10 @@ pub struct Host {
     pub namespace: Namespace,
     /// The schedule has stopped or paused one of the two processes. Clients note that in the history.
     pub is_down: Arc<AtomicBool>,
+    /// The node's disk, if the schedule stalls it.
+    pub stallable_disk: Option<StallableDisk>,
+    /// The daemon under test is at the node's path.
+    is_upgraded: bool,
     directory: PathBuf,
 }
 
@@ -103,13 +125,19 @@ impl Host {
                 command.env("FAKETIME_FORCE_MONOTONIC_FIX", "0");
             }
         }
-        let host = Host { node, datastore, namespace, is_down: Arc::default(), directory };
-        host.install(if scenario.is_upgrade() { programs.previous()? } else { &programs.daemon })?;
+        let is_stalled = scenario.schedule().contains(&Step::StallDisk(index));
+        let stallable_disk = is_stalled.then(|| StallableDisk::mount(&node.disk)).transpose()?;
+        let is_down = Arc::default();
+        let mut host = Host { node, datastore, namespace, is_down, stallable_disk, is_upgraded: false, directory };
+        host.install(programs, scenario.upgrades_from)?;
         Ok(host)
     }
 
-    /// Puts a program at the node's path, as a package manager does. A running node is not affected.
-    pub fn install(&self, program: &Path) -> Result<()> {
+    /// Puts an earlier release or the daemon under test at the node's path, as a package manager does. A running node is
+    /// not affected.
+    pub fn install(&mut self, programs: &Programs, release: Option<Release>) -> Result<()> {
+        let program = release.map_or(Ok(&*programs.daemon), |release| programs.of(release))?;
+        self.is_upgraded = release.is_none();
         let path = self.directory.join("dynomite");
         let _ = fs::remove_file(&path);
         let placed = fs::hard_link(program, &path).or_else(|_| fs::copy(program, &path).map(drop));
@@ -121,6 +149,10 @@ impl Host {
         let inode = |path: PathBuf| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
         let running = self.serving_process().and_then(|pid| inode(format!("/proc/{pid}/exe").into()));
         running.is_some() && running == inode(self.directory.join("dynomite"))
+    }
+
+    pub fn runs_upgraded_program(&self) -> bool {
+        self.is_upgraded && self.runs_installed_program()
     }
 
     /// Returns false if no new process takes over.
@@ -142,6 +174,33 @@ impl Host {
         self.datastore.kill();
         self.node.empty_disk()?;
         Ok(self.datastore.empty_disk()?)
+    }
+
+    /// Copies the node's state directory and the datastore's files.
+    pub fn save_snapshot(&self, has_aof: bool) -> Result<()> {
+        ensure!(!self.node.is_up(), "a snapshot needs a node that is stopped");
+        let saves = || self.connect_datastore().and_then(|mut datastore| datastore.query(&["SAVE"])).is_ok();
+        ensure!(has_aof || wait_for(saves), "the datastore does not save its keys");
+        self.node.save_disk()?;
+        self.datastore.save_disk()?;
+        // Until the snapshot is restored, a datastore without an append-only file still restarts empty.
+        if !has_aof {
+            self.datastore.empty_disk()?;
+        }
+        Ok(())
+    }
+
+    /// Kills both processes, and puts the files of the last snapshot on their disks.
+    pub fn restore_snapshot(&mut self) -> Result<()> {
+        self.is_down.store(true, Ordering::Relaxed);
+        self.node.restore_disk()?;
+        self.datastore.restore_disk()
+    }
+
+    pub fn open_log_directory(&self) -> Result<File> {
+        let mut entries = fs::read_dir(&self.node.disk)?.flatten();
+        let log = entries.find(|entry| entry.file_name().to_string_lossy().starts_with("log-"));
+        Ok(File::open(log.context("a node has no log on its disk")?.path())?)
     }
 
     fn serving_process(&self) -> Option<Pid> {
@@ -173,6 +232,11 @@ impl Host {
 
     pub fn is_ready(&self) -> bool {
         self.request("GET", "/readyz").is_ok_and(|reply| reply.starts_with("HTTP/1.1 200"))
+    }
+
+    /// A node that does not answer is neither ready nor unready.
+    pub fn is_unready(&self) -> bool {
+        self.request("GET", "/readyz").is_ok_and(|reply| reply.starts_with("HTTP/1.1 503"))
     }
 
     pub fn has_log(&self) -> Option<bool> {

@@ -1,14 +1,18 @@
-//! The scenarios that plain replication is known to fail, and the verdict on a run.
+//! The scenarios that the product is known to fail, and the verdict on a run.
 //!
 //! The list cannot go out of date unnoticed: a run fails if it shows an anomaly that is not listed, if a
 //! listed one has gone, and if it loses more writes than its cause explains.
 //!
-//! `--option replication=plain` reproduces these failures. Remove a row when its anomalies have gone. With the log and
-//! in upgrades, every anomaly fails the run.
+//! `--option replication=plain` reproduces the failures of plain replication. Remove a row when its anomalies have gone.
+//! In a scenario without a row, and so in every upgrade, every anomaly fails the run.
 
 use std::collections::BTreeSet;
 
-use crate::check::Anomaly::{self, Differing, Duplicated, GivenTwice, Invented, Lost, Reordered, Stale, Unavailable};
+use crate::check::Anomaly::{
+    self, Crashed, Differing, Duplicated, GivenTwice, Invented, Lost, Reordered, Stale, Unavailable,
+};
+use crate::random;
+use crate::scenario::Scenario;
 
 pub struct KnownFailure {
     pub scenario: &'static str,
@@ -25,7 +29,24 @@ const fn known(scenario: &'static str, always: &'static [Anomaly], sometimes: &'
     KnownFailure { scenario, always, sometimes, lost_percent_max: 5 }
 }
 
-pub const KNOWN_FAILURES: &[KnownFailure] = &[
+/// The name of the row for those random scenarios in which a restored host takes writes while it is cut off.
+pub const RANDOM_WITH_SNAPSHOT: &str = "random with a snapshot";
+
+pub const OF_THE_LOG: &[KnownFailure] = &[
+    // The leader sends each unconfirmed decision again every 100 ms. The copies of a large value fill the link, and
+    // heartbeats wait behind them.
+    known("large-value", &[Unavailable], &[]).losing(0),
+    // The log's writer waits for the disk. Its node stays ready, and neither answers writes nor passes them on.
+    known("disk-hangs", &[Unavailable], &[]).losing(0),
+    // Without files, the one datastore whose node has stopped in order counts, although the others have later writes.
+    known("all-restart-without-disk", &[Lost], &[Stale, GivenTwice]).losing(25),
+    // A restored replica numbers its new entries as those that it has forgotten, so the others take them for repeated.
+    known("snapshot-restored-cut", &[Lost], &[Differing]).losing(25),
+    // When that replica gets its forgotten entries back, its writer can also fail an assertion.
+    known(RANDOM_WITH_SNAPSHOT, &[], &[Lost, Differing, Crashed, Unavailable]).losing(15),
+];
+
+pub const OF_PLAIN_REPLICATION: &[KnownFailure] = &[
     // Writes carry no order, so replicas execute concurrent ones in different orders.
     known("racing-writes", &[Differing], &[]),
     known("racing-datacenters", &[Differing], &[]),
@@ -73,8 +94,10 @@ pub enum Verdict {
     LostMore(u64),
 }
 
-pub fn find(scenario: &str) -> Option<&'static KnownFailure> {
-    KNOWN_FAILURES.iter().find(|known| known.scenario == scenario)
+pub fn find(scenario: &Scenario, has_log: bool) -> Option<&'static KnownFailure> {
+    let has_own_row = has_log && scenario.name == random::NAME && scenario.writes_after_rollback();
+    let name = if has_own_row { RANDOM_WITH_SNAPSHOT } else { scenario.name };
+    if has_log { OF_THE_LOG } else { OF_PLAIN_REPLICATION }.iter().find(|known| known.scenario == name)
 }
 
 impl KnownFailure {

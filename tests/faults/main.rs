@@ -5,12 +5,13 @@
 //!
 //! `cargo xtask faults` and `cargo xtask upgrade` run the suite as root. A seed repeats the schedule, but not the
 //! timing of the processes. A run with anomalies leaves `history.jsonl`, configurations and logs in
-//! `target/faults/NAME`. The daemon of `--previous` must be fac568f or later. Both daemons must be the programs
-//! themselves, not scripts that start them.
+//! `target/faults/NAME`. The daemon of `--previous` is that of e4cfc3c5, and the one of `--previous-plain` that of
+//! fac568f. All daemons must be the programs themselves, not scripts that start them.
 //!
 //! The column `lost` counts the missing writes that were acknowledged, or that a linearizable reply has shown.
 
 mod check;
+mod disk;
 mod history;
 mod host;
 mod known;

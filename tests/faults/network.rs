@@ -1,8 +1,9 @@
 //! The hosts' network. Each host is a network namespace with a TUN device, and this program carries the packets between
-//! the devices. So it can drop or delay them for each direction of each link, without netem or firewall rules.
+//! the devices. So it can drop, delay or throttle them for each direction of each link, without netem or firewall rules.
 
 use std::fs::File;
 use std::net::Ipv4Addr;
+use std::num::NonZeroU64;
 use std::process::Command;
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
@@ -17,6 +18,9 @@ use crate::sandbox;
 const DEVICE: &str = "tun0";
 /// Large packets, because each one costs two system calls here.
 const MTU: usize = 16_000;
+/// A queue holds the packets of this time, and at least enough of them for TCP to recover from a loss without a timeout.
+const QUEUE_TIME: Duration = Duration::from_millis(50);
+const QUEUE_BYTES_MIN: usize = 4 * MTU;
 /// Where an IPv4 header has the destination's address.
 const DESTINATION: std::ops::Range<usize> = 16..20;
 
@@ -25,6 +29,28 @@ const DESTINATION: std::ops::Range<usize> = 16..20;
 pub struct Link {
     pub is_cut: bool,
     pub delay: Duration,
+    /// The megabits that the source can send in a second, to all hosts together.
+    pub bandwidth: Option<NonZeroU64>,
+}
+
+/// The queue of a host's interface while its bandwidth is limited.
+#[derive(Default)]
+struct SendQueue {
+    /// The time at which the last packet in the queue has left.
+    empty_at: Option<Instant>,
+}
+
+impl SendQueue {
+    /// Returns the time at which the packet has left. `None`: the queue is full, and drops the packet.
+    fn push(&mut self, bytes: usize, megabits: NonZeroU64, now: Instant) -> Option<Instant> {
+        let time_of = |bytes: usize| Duration::from_nanos(bytes as u64 * 8000 / megabits);
+        let start = self.empty_at.map_or(now, |at| at.max(now));
+        if start - now > QUEUE_TIME.max(time_of(QUEUE_BYTES_MIN)) {
+            return None;
+        }
+        self.empty_at = Some(start + time_of(bytes));
+        self.empty_at
+    }
 }
 
 #[derive(Clone)]
@@ -92,7 +118,7 @@ fn make_host(host: usize) -> Result<(Namespace, Arc<Iface>)> {
 /// Carries the packets that one host sends, for as long as the process lives.
 fn forward(source: usize, devices: &[Arc<Iface>], links: &Mutex<Vec<Vec<Link>>>) {
     let delay_lines: Vec<_> = devices.iter().cloned().map(delay_line).collect();
-    let mut buffer = vec![0; MTU];
+    let (mut buffer, mut queue) = (vec![0; MTU], SendQueue::default());
     loop {
         let length = devices[source].recv(&mut buffer).expect("the device stays open");
         let packet = &buffer[..length];
@@ -102,10 +128,12 @@ fn forward(source: usize, devices: &[Arc<Iface>], links: &Mutex<Vec<Vec<Link>>>)
         if link.is_cut {
             continue;
         }
-        if link.delay.is_zero() {
+        let now = Instant::now();
+        let Some(sent_at) = link.bandwidth.map_or(Some(now), |limit| queue.push(length, limit, now)) else { continue };
+        if sent_at + link.delay == now {
             devices[destination].send(packet).expect("the device is up");
         } else {
-            delay_lines[destination].send((Instant::now() + link.delay, packet.to_vec())).expect("the thread runs");
+            delay_lines[destination].send((sent_at + link.delay, packet.to_vec())).expect("the thread runs");
         }
     }
 }
@@ -124,4 +152,17 @@ fn delay_line(device: Arc<Iface>) -> mpsc::Sender<(Instant, Vec<u8>)> {
 
 fn on_new_thread<T: Send>(function: impl FnOnce() -> T + Send) -> T {
     thread::scope(|scope| scope.spawn(function).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn packets_leave_at_the_bandwidth_and_a_full_queue_drops_them() {
+        let (mut queue, start, megabits) = (SendQueue::default(), Instant::now(), NonZeroU64::new(80).unwrap());
+        let mut push =
+            |ms| Some((queue.push(200_000, megabits, start + Duration::from_millis(ms))? - start).as_millis());
+        assert_eq!([0, 0, 0, 0, 10, 500].map(&mut push), [Some(20), Some(40), Some(60), None, Some(80), Some(520)]);
+    }
 }

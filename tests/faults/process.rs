@@ -139,6 +139,28 @@ impl Process {
         }
     }
 
+    /// Returns all that the program has printed, in all its starts.
+    pub fn output(&self) -> io::Result<String> {
+        let bytes = if self.starts == 0 { Vec::new() } else { fs::read(&self.log)? };
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
+    }
+
+    /// Copies the disk. The program must not be writing.
+    pub fn save_disk(&self) -> Result<()> {
+        let copy = self.disk.with_extension("snapshot");
+        if copy.exists() {
+            fs::remove_dir_all(&copy)?;
+        }
+        copy_files(&self.disk, &copy)
+    }
+
+    /// Kills the program, and gives its disk the content of the last copy.
+    pub fn restore_disk(&mut self) -> Result<()> {
+        self.kill();
+        self.empty_disk()?;
+        copy_files(&self.disk.with_extension("snapshot"), &self.disk)
+    }
+
     pub fn empty_disk(&self) -> io::Result<()> {
         for entry in fs::read_dir(&self.disk)? {
             let path = entry?.path();
@@ -161,4 +183,9 @@ impl Process {
             _ => Ok(()),
         }
     }
+}
+
+/// The copies keep the times of the files, as in the snapshot of a volume.
+fn copy_files(from: &Path, to: &Path) -> Result<()> {
+    sandbox::run_tool(Command::new("cp").args(["--archive", "--no-target-directory"]).args([from, to]))
 }

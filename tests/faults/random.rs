@@ -2,7 +2,7 @@
 //!
 //! A schedule stays within what replication promises to survive, so that every anomaly is a fault of the product. Nodes
 //! keep their disks, and only one datastore ever loses its data or the end of its file. Only the host of that
-//! datastore is ever destroyed.
+//! datastore is ever destroyed, or restored from a snapshot.
 
 use fastrand::Rng;
 
@@ -39,6 +39,7 @@ enum Part {
     Process(Target),
     Cuts,
     Delays,
+    Bandwidth(usize),
     Clock(usize),
 }
 
@@ -47,7 +48,7 @@ pub fn scenario(seed: u64) -> Scenario {
     let mut scenario = Scenario {
         name: NAME,
         racks: pick(&mut random, CLUSTERS),
-        level: pick(&mut random, &[Level::One, Level::Quorum, Level::SafeQuorum]),
+        level: pick(&mut random, &[Level::One, Level::Quorum, Level::SafeQuorum, Level::EachSafeQuorum]),
         has_aof: random.bool(),
         workloads: ALL_WORKLOADS,
         keys: pick(&mut random, &[Keys::Shared, Keys::Shared, Keys::OneWriter]),
@@ -57,14 +58,19 @@ pub fn scenario(seed: u64) -> Scenario {
         Kind::Fixed => {
             let hosts = Vec::from_iter(scenario.ring().members);
             let fragile = pick(&mut random, &hosts);
-            faults(&mut random, &scenario, &hosts, fragile, SCHEDULE_MS)
+            // A restored host that is cut off cannot know of later writes, and may be the majority of its datacenter.
+            if random.u8(..3) == 0 && scenario.promise() != Promise::Fresh {
+                faults_with_snapshot(&mut random, &scenario, &hosts, fragile)
+            } else {
+                faults(&mut random, &scenario, &hosts, fragile, SCHEDULE_MS)
+            }
         }
         Kind::Changing => changes(&mut random, &mut scenario),
     };
     // Every workload has written before the first fault.
     scenario.steps = [vec![Step::Writes(200)], steps].concat().leak();
     scenario.in_scripts = random.u8(..4) == 0;
-    if scenario.promise() == Promise::Convergent {
+    if scenario.promise() != Promise::Linearizable {
         // Transactions do not exclude each other here, and with skewed clocks the earlier of two writes may win.
         let has_skew = scenario.steps.iter().any(|step| matches!(step, Step::Skew(..)));
         let is_promised = |workload: &Workload| match workload {
@@ -75,6 +81,17 @@ pub fn scenario(seed: u64) -> Scenario {
         scenario.workloads = ALL_WORKLOADS.iter().copied().filter(is_promised).collect::<Vec<_>>().leak();
     }
     scenario
+}
+
+/// Returns faults, between which the fragile host is copied and later restored. In most draws it then starts cut off.
+fn faults_with_snapshot(random: &mut Rng, scenario: &Scenario, hosts: &[usize], fragile: usize) -> Vec<Step> {
+    let (node, datastore) = (Target::Node(fragile), Target::Datastore(fragile));
+    let [before, between, after] = [(); 3].map(|()| faults(random, scenario, hosts, fragile, SCHEDULE_MS / 5));
+    let save =
+        vec![pick(random, &[Step::Stop(node), Step::Kill(node)]), Step::SaveSnapshot(fragile), Step::Start(node)];
+    let cut = pick(random, &[Step::Isolate(fragile), Step::Isolate(fragile), Step::Wait(0)]);
+    let restore = vec![Step::RestoreSnapshot(fragile), cut, Step::Start(datastore), Step::Start(node)];
+    [before, save, between, restore, vec![Step::Wait(random.u64(100..5000)), Step::Reconnect], after].concat()
 }
 
 /// Gives the scenario unequal racks and spares. Returns changes of the members, each followed by faults.
@@ -179,11 +196,13 @@ fn fault(random: &mut Rng, scenario: &Scenario, hosts: &[usize], fragile: usize)
         (Part::Process(restarted), Step::Stop(restarted), Step::Start(restarted)),
         (Part::Process(any), Step::Pause(any), Step::Resume(any)),
         (Part::Process(lossy), Step::FillDisk(lossy), Step::FreeDisk(lossy)),
+        (Part::Process(Target::Node(host)), Step::StallDisk(host), Step::ResumeDisk(host)),
         (Part::Cuts, Step::Cut(host, other), Step::Reconnect),
         (Part::Cuts, Step::CutOneWay(host, other), Step::Reconnect),
         (Part::Cuts, Step::Isolate(host), Step::Reconnect),
         (Part::Cuts, partition, Step::Reconnect),
         (Part::Delays, Step::Delay(host, random.u64(5..200)), Step::Delay(host, 0)),
+        (Part::Bandwidth(host), Step::Bandwidth(host, pick(random, &[1, 4, 20])), Step::Bandwidth(host, 0)),
         (Part::Clock(host), Step::Skew(host, pick(random, &[-3600, -5, 5, 3600])), Step::Skew(host, 0)),
     ];
     pick(random, &faults)
@@ -224,13 +243,25 @@ mod tests {
     }
 
     #[test]
+    fn some_seed_has_each_level_and_each_fault_of_a_disk_or_of_the_bandwidth() {
+        let all = format!("{:?}", (0..100).map(scenario).collect::<Vec<_>>());
+        for word in
+            [" One", " Quorum", " SafeQuorum", "EachSafeQuorum", "FillDisk", "StallDisk", "Restore", "Bandwidth"]
+        {
+            assert!(all.contains(word), "{word}");
+        }
+    }
+
+    #[test]
     fn at_most_one_datastore_loses_data() {
         for scenario in (0..500).map(scenario) {
             let losing = scenario.steps.iter().filter_map(|step| match step {
                 Step::Kill(Target::Datastore(host)) | Step::Stop(Target::Datastore(host)) if !scenario.has_aof => {
                     Some(host)
                 }
-                Step::FillDisk(Target::Datastore(host)) | Step::Destroy(host) => Some(host),
+                Step::FillDisk(Target::Datastore(host)) | Step::Destroy(host) | Step::RestoreSnapshot(host) => {
+                    Some(host)
+                }
                 _ => None,
             });
             assert!(losing.collect::<BTreeSet<_>>().len() <= 1, "{scenario:?}");

@@ -2,22 +2,26 @@
 //! the replicas to settle. It records what happens and judges nothing.
 
 mod changes;
+mod continuity;
 
 use std::io;
+use std::num::NonZeroU64;
 use std::path::Path;
+use std::sync::RwLockWriteGuard;
 use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::history::{Event, History, Micros, Operation, Outcome, Replica, Workload};
+use self::continuity::Baseline;
+use crate::history::{Event, History, Micros, Operation, Outcome, Promise, Replica, Workload};
 use crate::host::{Host, Programs};
 use crate::network::Network;
 use crate::process::{CONDITION_TIMEOUT, Process, wait_at_most, wait_for};
 use crate::ring::{self, Ring};
 use crate::sandbox;
-use crate::scenario::{Scenario, Step, Target};
+use crate::scenario::{Release, Scenario, Step, Target};
 use crate::workload::{self, Client, Load};
 
 /// The load goes on for this time after the faults were undone, so that it meets the recovery.
@@ -34,6 +38,8 @@ struct Recorder<'a> {
     ring: Ring,
     /// The host that was told to leave, and how often its node had started by then.
     leaving: Option<(usize, usize)>,
+    /// One for each host, if the schedule checks that the cluster keeps its log.
+    baselines: Vec<Baseline>,
     origin: Instant,
     history: History,
     performed: Vec<(Micros, Step)>,
@@ -86,9 +92,9 @@ impl<'a> Recorder<'a> {
         await_start(&mut hosts, ring.members.clone(), |host| host.connect_node().is_ok())?;
 
         let history = History { promise: scenario.promise(), ..History::default() };
-        let (origin, performed) = (Instant::now(), Vec::new());
+        let (origin, performed, baselines) = (Instant::now(), Vec::new(), Vec::new());
         let mut recorder =
-            Recorder { scenario, programs, network, hosts, ring, leaving: None, origin, history, performed };
+            Recorder { scenario, programs, network, hosts, ring, leaving: None, baselines, origin, history, performed };
         recorder.publish_host_states();
         if !scenario.is_cold_start {
             ensure!(wait_for(|| recorder.is_connected()), "the new cluster does not replicate");
@@ -98,6 +104,9 @@ impl<'a> Recorder<'a> {
             recorder.history.operations = written.context("the new cluster does not take the idle keys")?;
             let is_settled = || recorder.snapshot().is_ok_and(|snapshot| snapshot.is_settled());
             ensure!(wait_for(is_settled), "the new cluster does not replicate the idle keys");
+        }
+        if scenario.schedule().contains(&Step::KeptLog) {
+            recorder.baselines = recorder.hosts.iter().map(Baseline::of).collect::<Result<_>>()?;
         }
         recorder.origin = Instant::now();
         Ok(recorder)
@@ -147,6 +156,9 @@ impl<'a> Recorder<'a> {
         if let Step::Kill(target) | Step::Pause(target) = step {
             self.hosts[target.host()].is_down.store(true, Ordering::Relaxed);
         }
+        if let Step::Kill(Target::Node(host)) | Step::Stop(Target::Node(host)) | Step::HotRestart(host) = step {
+            self.count_last_rebuilds(host);
+        }
         let datacenters = self.scenario.datacenters();
         let is_remote = |from: usize, to: usize| datacenters[from] != datacenters[to];
         let touches = |host: usize| move |from: usize, to: usize| from == host || to == host;
@@ -169,6 +181,25 @@ impl<'a> Recorder<'a> {
                     host.has_log() == Some(wanted)
                 });
             }
+            Step::KeptLog => self.check_kept_log()?,
+            Step::LeftLog => self.check_left_log()?,
+            Step::KeptVersion => self.check_previous_version(),
+            Step::NewVersion => self.await_newest_version(),
+            Step::UnreadyWithin(host, ms) => {
+                if !wait_at_most(Duration::from_millis(ms), || self.hosts[host].is_unready()) {
+                    self.record(Event::Unavailable(format!("node {host} does not become unready in time")));
+                }
+            }
+            Step::TakesWrite(host) => {
+                if let Err(error) = self.hosts[host].connect_node().and_then(|mut it| it.query(&["SET", "probe", "1"]))
+                {
+                    self.record(Event::Unavailable(format!("node {host} takes no write: {error}")));
+                }
+            }
+            Step::LargeWrite(host, bytes) => {
+                let (mut node, value) = (self.hosts[host].connect_node()?, self.performed.len() as u64);
+                self.history.operations.push(workload::write_large_key(&mut node, host, (value, bytes), load));
+            }
             Step::Repeat(..) => unreachable!("a schedule is unrolled"),
             Step::Kill(target) => self.process(target).kill(),
             Step::Stop(target) => self.stop(target),
@@ -180,8 +211,8 @@ impl<'a> Recorder<'a> {
                     self.record(Event::Unavailable(format!("no new process takes over from node {host}")));
                 }
             }
-            Step::Install(host) => self.hosts[host].install(&self.programs.daemon)?,
-            Step::Downgrade(host) => self.hosts[host].install(self.programs.previous()?)?,
+            Step::Install(host) => self.hosts[host].install(self.programs, None)?,
+            Step::Downgrade(host) => self.hosts[host].install(self.programs, self.scenario.upgrades_from)?,
             Step::Replication(host, value) => self.hosts[host].set_option("replication", value)?,
             Step::ForgetScripts(host) => drop(self.hosts[host].connect_datastore()?.query(&["SCRIPT", "FLUSH"])?),
             Step::Join(host) | Step::Replace(host) => self.join(host)?,
@@ -197,12 +228,32 @@ impl<'a> Recorder<'a> {
             Step::Reconnect => self.network.change(|_, _| true, |link| link.is_cut = false),
             Step::Delay(host, ms) => self.delay(touches(host), ms),
             Step::DelayDatacenters(ms) => self.delay(is_remote, ms),
+            Step::Bandwidth(host, megabits) => {
+                self.network.change(|from, _| from == host, |link| link.bandwidth = NonZeroU64::new(megabits));
+            }
             Step::Skew(host, seconds) => self.hosts[host].skew(seconds)?,
             Step::FillDisk(target) => self.process(target).fill_disk()?,
             Step::FreeDisk(target) => self.process(target).free_disk()?,
+            Step::StallDisk(host) => self.hosts[host].stallable_disk.iter().for_each(|disk| disk.set_stalled(true)),
+            Step::ResumeDisk(host) => self.hosts[host].stallable_disk.iter().for_each(|disk| disk.set_stalled(false)),
+            Step::SaveSnapshot(host) => self.hosts[host].save_snapshot(self.scenario.has_aof)?,
+            Step::RestoreSnapshot(host) => {
+                let _pause = self.await_replication(load);
+                self.hosts[host].restore_snapshot()?;
+            }
         }
         self.publish_host_states();
         Ok(())
+    }
+
+    /// Call this before a host loses its disks, and keep the result until then. Without a quorum, an acknowledged write may
+    /// be at that host alone. So the clients wait until none is.
+    fn await_replication<'l>(&mut self, load: &'l Load) -> Option<RwLockWriteGuard<'l, ()>> {
+        let pause = (self.history.promise != Promise::Linearizable).then(|| load.pause());
+        if pause.is_some() && !wait_for(|| self.snapshot().is_ok_and(|snapshot| snapshot.is_settled())) {
+            self.record(Event::Unavailable("the replicas do not become equal while the clients wait".into()));
+        }
+        pause
     }
 
     fn stop(&mut self, target: Target) {
@@ -224,6 +275,7 @@ impl<'a> Recorder<'a> {
         self.record_crashes();
         self.record(Event::Step("all faults are undone".into()));
         self.network.change(|_, _| true, |link| *link = Default::default());
+        self.hosts.iter().flat_map(|host| &host.stallable_disk).for_each(|disk| disk.set_stalled(false));
         for target in self.targets() {
             let process = self.process(target);
             process.free_disk()?;
@@ -259,6 +311,7 @@ impl<'a> Recorder<'a> {
         self.await_nodes("takes no write in the end", CONDITION_TIMEOUT, |host| serves(host, "probe:end"));
         self.await_nodes("does not run its installed program", CONDITION_TIMEOUT, Host::runs_installed_program);
         self.record_crashes();
+        self.record_panics()?;
         ensure!(!self.history.replicas.is_empty(), "the datastores cannot be read: {:?}", self.snapshot().err());
         Ok(())
     }
@@ -296,13 +349,14 @@ impl<'a> Recorder<'a> {
     /// Records the errors that `Step::HasLog` or `Scenario::forbids_errors` forbids.
     fn record_errors(&mut self) {
         let is_forbidden = |one: &&Operation| {
-            let (mut has_log, mut is_previous) = (None, false);
+            let (mut has_log, mut is_plain_release) = (None, false);
             for (_, step) in self.performed.iter().take_while(|(at, _)| *at <= one.end) {
                 match *step {
                     Step::HasLog(wanted) => has_log = Some(wanted),
                     Step::Stop(_) => has_log = has_log.filter(|has_log| *has_log),
                     Step::Install(host) | Step::Downgrade(host) if host == one.node => {
-                        is_previous = *step == Step::Downgrade(host);
+                        is_plain_release =
+                            *step == Step::Downgrade(host) && self.scenario.upgrades_from == Some(Release::Plain);
                     }
                     _ => {}
                 }
@@ -317,7 +371,7 @@ impl<'a> Recorder<'a> {
             has_log.is_some()
                 && !has_left
                 && !lacks_third
-                && !is_previous
+                && !is_plain_release
                 && !one.is_host_down
                 && (text.contains("ERR ") || text.contains("EXECABORT"))
         };
@@ -332,6 +386,16 @@ impl<'a> Recorder<'a> {
                 self.record(Event::Crashed(format!("{target:?} ended by itself with {status}")));
             }
         }
+    }
+
+    /// A process may outlive the panic of one of its threads.
+    fn record_panics(&mut self) -> io::Result<()> {
+        for host in 0..self.hosts.len() {
+            for line in self.hosts[host].node.output()?.lines().filter(|line| line.contains("panicked at")) {
+                self.record(Event::Crashed(format!("node {host} says: {line}")));
+            }
+        }
+        Ok(())
     }
 
     fn record(&mut self, event: Event) {

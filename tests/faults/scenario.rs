@@ -30,6 +30,10 @@ pub struct Scenario {
     pub in_scripts: bool,
     /// No request may fail or time out at a host that is a member throughout, while its two processes run.
     pub forbids_errors: bool,
+    /// Only the log promises to pass, so plain replication runs the scenario only by its name.
+    pub needs_log: bool,
+    /// The nodes begin as this release, and not as the daemon under test.
+    pub upgrades_from: Option<Release>,
     /// The steps run under load. After the last one every fault is undone.
     pub steps: &'static [Step],
 }
@@ -39,6 +43,14 @@ pub enum Level {
     One,
     Quorum,
     SafeQuorum,
+    EachSafeQuorum,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Release {
+    /// The last release without the log.
+    Plain,
+    Previous,
 }
 
 /// The keys that a client writes. `Deletes` always has one writer for a key, and `Locks` always competes.
@@ -72,6 +84,20 @@ pub enum Step {
     /// Waits until every node has the log, or until none has. From this step on, a node of this release that runs must answer
     /// no request with an error. That ends when a node of a plain cluster stops.
     HasLog(bool),
+    /// No node has left the log or rebuilt its datastore since the load began.
+    KeptLog,
+    /// Waits until every node has deleted its log.
+    LeftLog,
+    /// Every upgraded node that runs still uses the log's version of the previous release.
+    KeptVersion,
+    /// Waits until every node uses the newest version that it reads, which is not that of the previous release.
+    NewVersion,
+    /// This node answers `/readyz` with 503 within so many milliseconds.
+    UnreadyWithin(usize, u64),
+    /// This node acknowledges a write, even if it is not ready.
+    TakesWrite(usize),
+    /// Sends one SET of so many bytes through this node, and waits for its reply.
+    LargeWrite(usize, usize),
     /// Runs these steps so many times.
     Repeat(usize, &'static [Step]),
 
@@ -85,9 +111,9 @@ pub enum Step {
     Resume(Target),
     /// SIGUSR2, after which a new process must take over.
     HotRestart(usize),
-    /// Replaces the node's program by the daemon under test. With such a step, nodes begin as the previous release.
+    /// Replaces the node's program by the daemon under test.
     Install(usize),
-    /// Replaces the node's program by the previous release.
+    /// Replaces the node's program by the release with which it has begun.
     Downgrade(usize),
     /// Sets `replication` in the node's file.
     Replication(usize, &'static str),
@@ -119,11 +145,20 @@ pub enum Step {
     /// Delays the packets from and to a host by so many milliseconds.
     Delay(usize, u64),
     DelayDatacenters(u64),
+    /// Lets a host send so many megabits a second, to all others together. 0 ends the limit.
+    Bandwidth(usize, u64),
 
     /// Sets the wall clock of a host so many seconds ahead.
     Skew(usize, i64),
     FillDisk(Target),
     FreeDisk(Target),
+    /// Every call to the file system of this node's `hints_directory` hangs.
+    StallDisk(usize),
+    ResumeDisk(usize),
+    /// Copies the state directory and the datastore's files of a host whose node is stopped.
+    SaveSnapshot(usize),
+    /// Kills both processes of a host, and puts that copy on its disks. No fault may be in force.
+    RestoreSnapshot(usize),
 }
 
 impl Level {
@@ -132,6 +167,7 @@ impl Level {
             Level::One => "dc_one",
             Level::Quorum => "dc_quorum",
             Level::SafeQuorum => "dc_safe_quorum",
+            Level::EachSafeQuorum => "dc_each_safe_quorum",
         }
     }
 }
@@ -162,7 +198,12 @@ impl Scenario {
 
     /// Returns the promise that follows from the cluster. A row cannot choose a weaker one.
     pub fn promise(&self) -> Promise {
-        if self.racks.len() == 1 && self.level != Level::One { Promise::Linearizable } else { Promise::Convergent }
+        match (self.level, self.racks.len()) {
+            (Level::One, _) => Promise::Convergent,
+            (_, 1) => Promise::Linearizable,
+            (Level::EachSafeQuorum, _) => Promise::Fresh,
+            _ => Promise::Convergent,
+        }
     }
 
     /// Returns the steps with every `Repeat` written out.
@@ -177,8 +218,12 @@ impl Scenario {
             Step::Cut(from, to) | Step::CutOneWay(from, to) => from == to || from.max(to) >= hosts,
             Step::CutDatacenters | Step::DelayDatacenters(_) => self.racks.len() < 2,
             Step::Isolate(host) | Step::Delay(host, _) | Step::Skew(host, _) => host >= hosts,
-            Step::HotRestart(host) | Step::Install(host) | Step::ForgetScripts(host) => host >= hosts,
-            Step::Downgrade(host) | Step::Replication(host, _) => host >= hosts,
+            Step::Install(host) | Step::Downgrade(host) => host >= hosts || self.upgrades_from.is_none(),
+            Step::HotRestart(host) | Step::ForgetScripts(host) | Step::Replication(host, _) => host >= hosts,
+            Step::Bandwidth(host, _) | Step::StallDisk(host) | Step::ResumeDisk(host) => host >= hosts,
+            Step::SaveSnapshot(host) | Step::RestoreSnapshot(host) => host >= hosts,
+            Step::UnreadyWithin(host, _) | Step::TakesWrite(host) | Step::LargeWrite(host, _) => host >= hosts,
+            Step::KeptLog | Step::LeftLog | Step::KeptVersion | Step::NewVersion => false,
             Step::Join(host) => !(hosts - self.spares.len()..hosts).contains(&host),
             Step::Move(host, _) | Step::Leave(host) | Step::Destroy(host) => host >= hosts,
             Step::Remove(host) | Step::Replace(host) => host >= hosts,
@@ -190,8 +235,10 @@ impl Scenario {
         })
     }
 
-    pub fn is_upgrade(&self) -> bool {
-        self.schedule().iter().any(|step| matches!(step, Step::Install(_)))
+    /// Returns true if a restored host starts while it is cut off, and may acknowledge writes without the others.
+    pub fn writes_after_rollback(&self) -> bool {
+        let is_cut_off = |steps: &[Step]| matches!(steps, [Step::RestoreSnapshot(_), Step::Isolate(_)]);
+        self.promise() != Promise::Linearizable && self.schedule().windows(2).any(is_cut_off)
     }
 
     pub fn changes_members(&self) -> bool {

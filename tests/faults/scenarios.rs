@@ -1,15 +1,18 @@
 //! The table of scenarios. A new one is a row here, and a row in `known` for as long as the product fails it.
 
+mod upgrades;
+
 use crate::history::Workload::{
     self, CachedScripts, Counters, Deletes, Hashes, Lists, Locks, Queues, Registers, Scripts, Sets, Streams, Watch,
 };
 use crate::scenario::Keys::{OneWriter, Racing, Shared};
-use crate::scenario::Level::{One, Quorum, SafeQuorum};
+use crate::scenario::Level::{EachSafeQuorum, One, Quorum, SafeQuorum};
 use crate::scenario::Scenario;
 use crate::scenario::Step::{
-    self, Changed, Cut, CutDatacenters, CutOneWay, Delay, DelayDatacenters, Destroy, Downgrade, FillDisk,
-    ForgetScripts, HasLog, HotRestart, Install, Isolate, Join, Kill, Leave, Move, Pause, Ready, ReadyWithin, Reconnect,
-    Remove, Repeat, Replace, Replication, Resume, Skew, Start, Stop, Wait, Writes,
+    self, Bandwidth, Changed, Cut, CutDatacenters, CutOneWay, Delay, DelayDatacenters, Destroy, FillDisk,
+    ForgetScripts, HasLog, HotRestart, Isolate, Join, Kill, LargeWrite, Leave, Move, Pause, Ready, ReadyWithin,
+    Reconnect, Remove, Repeat, Replace, Replication, RestoreSnapshot, Resume, ResumeDisk, SaveSnapshot, Skew,
+    StallDisk, Start, Stop, TakesWrite, UnreadyWithin, Wait, Writes,
 };
 use crate::scenario::Target::{Datastore, Node};
 
@@ -36,10 +39,14 @@ pub const BASE: Scenario = Scenario {
     is_cold_start: false,
     in_scripts: false,
     forbids_errors: false,
+    needs_log: false,
+    upgrades_from: None,
     steps: &[],
 };
 
 const AT_ONE: Scenario = Scenario { level: One, workloads: PLAIN, ..BASE };
+const LOG: Scenario = Scenario { needs_log: true, ..BASE };
+const LOG_AT_ONE: Scenario = Scenario { needs_log: true, ..AT_ONE };
 
 /// Three racks with the hosts 0, 1 and 2, 3 and 4. The copy of a range takes seconds, so that a fault can meet it.
 pub const UNEQUAL: Scenario = Scenario {
@@ -47,6 +54,7 @@ pub const UNEQUAL: Scenario = Scenario {
     options: &["heal_keys_per_second=1000"],
     idle_keys: 5000,
     period_ms: 200,
+    needs_log: true,
     ..BASE
 };
 /// The same racks, and host 5 that takes half of the range of host 0.
@@ -63,10 +71,18 @@ pub const SAMPLE: &[&str] = &[
     "no-fault-commuting",
     "unequal-racks-cut",
     "join-and-leave",
+    "each-quorum-cut",
+    "disk-stalls",
+    "narrow-links",
+    "snapshot-restored",
 ];
 
+pub fn all() -> impl Iterator<Item = Scenario> {
+    SCENARIOS.iter().chain(upgrades::SCENARIOS).copied()
+}
+
 #[rustfmt::skip]
-pub const SCENARIOS: &[Scenario] = &[
+const SCENARIOS: &[Scenario] = &[
     // No fault. A delay makes requests concurrent on any machine.
     Scenario { name: "no-fault", steps: &[Writes(600)], ..BASE },
     Scenario { name: "no-fault-locks", workloads: &[Locks], steps: &[Writes(30)], ..BASE },
@@ -105,6 +121,10 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario { name: "restarts-without-disk", options: &["hints_directory="],
         steps: &[Writes(200), Stop(Node(0)), Wait(600), Start(Node(0)), Ready, Writes(200),
             Stop(Node(1)), Wait(600), Start(Node(1)), Ready], ..AT_ONE },
+    // The only node that has stopped in order lacks writes that the datastores of the killed ones have.
+    Scenario { name: "all-restart-without-disk", level: Quorum, options: &["hints_directory="],
+        workloads: &[Sets, Counters, Deletes], period_ms: 50, steps: &[Writes(300), Stop(Node(2)), Writes(100),
+            Kill(Node(0)), Kill(Node(1)), Start(Node(2)), Start(Node(0)), Start(Node(1)), Ready, Writes(100)], ..LOG },
     Scenario { name: "hot-restarts",
         steps: &[Writes(200), HotRestart(0), Wait(1500), HotRestart(1), Wait(1500), HotRestart(2), Wait(1500)],
         ..BASE },
@@ -134,6 +154,14 @@ pub const SCENARIOS: &[Scenario] = &[
         steps: &[DelayDatacenters(20), Writes(300), Stop(Node(1)), Wait(1000), Start(Node(1)),
             ReadyWithin(15_000)], ..AT_ONE },
     Scenario { name: "slow-node", steps: &[Writes(200), Delay(0, 100), Wait(5000)], ..BASE },
+    Scenario { name: "each-quorum-cut", racks: &[3, 1], level: EachSafeQuorum, keys: Shared, workloads: PLAIN,
+        steps: &[DelayDatacenters(20), Writes(200), Cut(0, 3), Writes(200), Kill(Node(1)), Writes(200),
+            CutDatacenters, Wait(1500), Reconnect, Writes(100)], ..LOG },
+    Scenario { name: "narrow-links", keys: Shared, forbids_errors: true, steps: &[Writes(100),
+        Bandwidth(0, 10), Bandwidth(1, 10), Bandwidth(2, 10), Writes(300), LargeWrite(1, 20_000), Writes(300)], ..LOG },
+    // The value needs less than two seconds to reach both other replicas.
+    Scenario { name: "large-value", level: Quorum, workloads: &[Registers, Counters], forbids_errors: true, steps: &[Writes(50),
+        Bandwidth(0, 20), Bandwidth(1, 20), Bandwidth(2, 20), LargeWrite(0, 2_000_000), Wait(8000)], ..LOG },
 
     // Clocks and disks.
     Scenario { name: "clock-skew",
@@ -142,6 +170,14 @@ pub const SCENARIOS: &[Scenario] = &[
         steps: &[FillDisk(Node(0)), Stop(Node(2)), Writes(1200)], ..AT_ONE },
     Scenario { name: "datastore-disk-full", has_aof: true,
         steps: &[Writes(200), FillDisk(Datastore(0)), Wait(4000)], ..BASE },
+    Scenario { name: "disk-stalls", keys: Shared, steps: &[Writes(200), StallDisk(0), Wait(2500), ResumeDisk(0),
+        Writes(100), StallDisk(1), Wait(500), ResumeDisk(1), Ready, Writes(100)], ..LOG },
+    // The node has two seconds to notice its disk, and a slow machine gets two more.
+    Scenario { name: "disk-hangs", steps: &[Writes(200), StallDisk(0), UnreadyWithin(0, 4000), TakesWrite(0)], ..LOG },
+    Scenario { name: "snapshot-restored", keys: Shared,
+        steps: &[SNAPSHOT, Start(Datastore(0)), Start(Node(0)), Ready, Writes(200)], ..LOG },
+    Scenario { name: "snapshot-restored-cut", workloads: &[Sets, Counters, Lists],
+        steps: &[SNAPSHOT, Isolate(0), Start(Datastore(0)), Start(Node(0)), Wait(5000)], ..LOG_AT_ONE },
 
     // The way of replication changes.
     Scenario { name: "switch-and-back", period_ms: 20, steps: SWITCH_AND_BACK, ..BASE },
@@ -178,44 +214,12 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario { name: "second-rack", racks: &[2], positions: &[&[0, 50], &[]], spares: &[(1, 25)], forbids_errors: true,
         steps: &[Writes(300), Join(2), HasLog(true), Wait(700), Kill(Node(2)), Writes(100), Start(Node(2)), Changed],
         ..GROWING },
-
-    // Upgrades from the previous release, node by node.
-    Scenario { name: "upgrade-by-restart", steps: ROLLING_RESTART, ..BASE },
-    Scenario { name: "upgrade-with-hints", steps: &[Writes(200), Stop(Node(2)), Writes(200),
-        Install(0), Stop(Node(0)), Start(Node(0)), Writes(100), Install(2), Start(Node(2)), Ready, Writes(200),
-        Install(1), Stop(Node(1)), Writes(50), Start(Node(1)), HasLog(true), Writes(200)], ..AT_ONE },
-    Scenario { name: "upgrade-at-dc-one", steps: ROLLING_RESTART, ..AT_ONE },
-    // Writes meet the copies of their keys, which is harmless only under a write pause.
-    Scenario { name: "upgrade-busy-keys", keys: Shared, workloads: &[Sets, Counters], period_ms: 1, steps: &[Writes(200),
-        Install(0), Stop(Node(0)), Writes(200), Start(Node(0)), Ready,
-        Install(1), Stop(Node(1)), Writes(200), Start(Node(1)), Ready,
-        Install(2), Stop(Node(2)), Writes(200), Start(Node(2)), HasLog(true)], ..AT_ONE },
-    Scenario { name: "upgrade-by-hot-restart", steps: &[Writes(200),
-        Install(0), HotRestart(0), Ready, Wait(1500), Writes(200),
-        Install(1), HotRestart(1), Ready, Wait(1500), Writes(200),
-        Install(2), HotRestart(2), HasLog(true), Writes(200)], ..BASE },
-    Scenario { name: "upgrade-unequal-racks", options: &[], steps: &[Writes(200),
-        Install(0), Stop(Node(0)), Writes(50), Start(Node(0)), Ready, Writes(200),
-        Install(1), Stop(Node(1)), Writes(50), Start(Node(1)), Ready, Writes(200),
-        Install(2), Stop(Node(2)), Writes(50), Start(Node(2)), Ready, Writes(200),
-        Install(3), Stop(Node(3)), Writes(50), Start(Node(3)), Ready, Writes(200),
-        Install(4), Stop(Node(4)), Writes(50), Start(Node(4)), HasLog(true), Writes(300)], ..UNEQUAL },
-    // A new node joins the old ones, and a node leaves after the upgrade.
-    Scenario { name: "upgrade-with-changes", positions: &[&[0], &[50], &[25]], spares: &[(0, 40)], options: &[],
-        steps: &[Writes(200), Install(3), Join(3), Ready, Writes(200),
-        Install(1), Stop(Node(1)), Writes(50), Start(Node(1)), Ready, Writes(200),
-        Install(2), Stop(Node(2)), Writes(50), Start(Node(2)), Ready, Writes(200),
-        Install(0), Stop(Node(0)), Writes(50), Start(Node(0)), HasLog(true), Changed,
-        Leave(0), Wait(300), Kill(Node(3)), Wait(500), Start(Node(3)), Changed], ..UNEQUAL },
 ];
 
+/// Host 0 is copied, takes further writes, and is restored.
 #[rustfmt::skip]
-const ROLLING_RESTART: &[Step] = &[Writes(200),
-    Install(0), Stop(Node(0)), Writes(50), Start(Node(0)), Ready, Writes(300),
-    Install(1), Stop(Node(1)), Writes(50), Start(Node(1)), Ready, Writes(300),
-    Install(2), Stop(Node(2)), Writes(50), Start(Node(2)), HasLog(true), Writes(300),
-    Downgrade(1), Stop(Node(1)), Writes(50), Start(Node(1)), HasLog(false), Ready, Writes(300),
-    Install(1), Stop(Node(1)), Writes(50), Start(Node(1)), HasLog(true), Writes(200)];
+const SNAPSHOT: Step = Repeat(1, &[Writes(100), Stop(Node(0)), SaveSnapshot(0), Start(Node(0)), Ready, Writes(200),
+    RestoreSnapshot(0)]);
 
 #[rustfmt::skip]
 const SWITCH_AND_BACK: &[Step] = &[Delay(0, 20), Writes(200), Repeat(2, &[
@@ -228,21 +232,23 @@ mod tests {
 
     use super::*;
     use crate::history::Promise;
-    use crate::known::KNOWN_FAILURES;
+    use crate::known::{OF_PLAIN_REPLICATION, OF_THE_LOG, RANDOM_WITH_SNAPSHOT};
 
     #[test]
     fn names_are_unique_and_the_lists_name_only_scenarios() {
-        let mut names: BTreeSet<_> = SCENARIOS.iter().map(|scenario| scenario.name).collect();
-        assert_eq!(names.len(), SCENARIOS.len());
-        assert!(names.insert(crate::random::NAME));
-        for name in SAMPLE.iter().copied().chain(KNOWN_FAILURES.iter().map(|known| known.scenario)) {
+        let mut names: BTreeSet<_> = all().map(|scenario| scenario.name).collect();
+        assert_eq!(names.len(), all().count());
+        assert!(names.insert(crate::random::NAME) && names.insert(RANDOM_WITH_SNAPSHOT));
+        for name in
+            SAMPLE.iter().copied().chain(OF_THE_LOG.iter().chain(OF_PLAIN_REPLICATION).map(|known| known.scenario))
+        {
             assert!(names.contains(name), "{name}");
         }
     }
 
     #[test]
     fn every_step_has_its_host_and_link() {
-        for scenario in SCENARIOS.iter().copied().chain((0..100).map(crate::random::scenario)) {
+        for scenario in all().chain((0..100).map(crate::random::scenario)) {
             assert_eq!(scenario.void_step(), None, "{}", scenario.name);
         }
         for steps in [&[Cut(0, 3)], &[CutDatacenters], &[Kill(Node(7))]] {
@@ -252,7 +258,7 @@ mod tests {
 
     #[test]
     fn every_change_is_awaited_before_the_next_one_and_before_the_end() {
-        for scenario in SCENARIOS.iter().copied().chain((0..100).map(crate::random::scenario)) {
+        for scenario in all().chain((0..100).map(crate::random::scenario)) {
             let mut is_changing = false;
             for step in scenario.schedule() {
                 if matches!(step, Join(_) | Move(..) | Leave(_) | Remove(_) | Replace(_) | Changed) {
@@ -266,7 +272,7 @@ mod tests {
 
     #[test]
     fn watch_is_used_only_where_transactions_exclude_each_other() {
-        for scenario in SCENARIOS.iter().filter(|scenario| scenario.workloads.contains(&Watch)) {
+        for scenario in all().filter(|scenario| scenario.workloads.contains(&Watch)) {
             assert_eq!(scenario.promise(), Promise::Linearizable, "{}", scenario.name);
         }
     }

@@ -15,8 +15,8 @@ use crate::history::History;
 use crate::host::Programs;
 use crate::known::{self, Verdict};
 use crate::random::Kind;
-use crate::scenario::Scenario;
-use crate::scenarios::{SAMPLE, SCENARIOS};
+use crate::scenario::{Release, Scenario};
+use crate::scenarios::{self, SAMPLE};
 use crate::{random, record, sandbox, table};
 
 const PLAIN: &str = "replication=plain";
@@ -28,7 +28,7 @@ const QUIET_TIME_IF_KNOWN: Duration = Duration::from_secs(10);
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// The scenarios to run, or `random` for that of the seed [default: all; with --previous, all upgrades]
+    /// The scenarios to run, or `random` for that of the seed [default: all; with an earlier release, all upgrades from it]
     names: Vec<String>,
     /// Run the scenarios for CI
     #[arg(long, conflicts_with_all = ["names", "random"])]
@@ -70,7 +70,7 @@ pub fn run(args: Args) -> Result<()> {
         return Ok(());
     }
     ensure!(nix::unistd::geteuid().is_root(), "namespaces and mounts need root");
-    for program in [&args.programs.daemon].into_iter().chain(&args.programs.previous) {
+    for (_, program) in args.programs.daemons() {
         ensure!(program.is_file(), "{} is not a file", program.display());
     }
     let start = Instant::now();
@@ -104,13 +104,15 @@ fn is_plain(args: &Args) -> bool {
 }
 
 fn choose(args: &Args, seed: u64) -> Result<Vec<Scenario>> {
-    // The scenarios with racks of several hosts test the log, so plain replication runs them only by name.
-    let applies = |scenario: &Scenario| scenario.positions.is_empty() || !is_plain(args);
-    if args.sample && args.programs.previous.is_none() {
+    let applies = |scenario: &Scenario| !scenario.needs_log || !is_plain(args);
+    if args.sample && !args.programs.has_earlier_release() {
         SAMPLE.iter().map(|name| find(name, seed)).filter(|found| found.as_ref().map_or(true, applies)).collect()
     } else if args.names.is_empty() {
-        let is_chosen = |scenario: &Scenario| scenario.is_upgrade() == args.programs.previous.is_some();
-        Ok(SCENARIOS.iter().copied().filter(is_chosen).filter(applies).collect())
+        let is_chosen = |scenario: &Scenario| match scenario.upgrades_from {
+            Some(release) => args.programs.of(release).is_ok(),
+            None => !args.programs.has_earlier_release(),
+        };
+        Ok(scenarios::all().filter(is_chosen).filter(applies).collect())
     } else {
         // A scenario has one directory, so it runs once however often it is named.
         BTreeSet::from_iter(&args.names).into_iter().map(|name| find(name, seed)).collect()
@@ -118,8 +120,8 @@ fn choose(args: &Args, seed: u64) -> Result<Vec<Scenario>> {
 }
 
 fn find(name: &str, seed: u64) -> Result<Scenario> {
-    match SCENARIOS.iter().find(|scenario| scenario.name == name) {
-        Some(scenario) => Ok(*scenario),
+    match scenarios::all().find(|scenario| scenario.name == name) {
+        Some(scenario) => Ok(scenario),
         None if name == random::NAME => Ok(random::scenario(seed)),
         None => bail!("there is no scenario {name}; --list prints them"),
     }
@@ -127,10 +129,9 @@ fn find(name: &str, seed: u64) -> Result<Scenario> {
 
 /// Returns the options that a repetition of a run needs.
 fn repeated_options(args: &Args) -> String {
-    let Programs { daemon, previous, datastore, options } = &args.programs;
-    let paths = [("daemon", Some(daemon)), ("previous", previous.as_ref()), ("datastore", Some(datastore))];
-    let paths = paths.into_iter().filter_map(|(name, path)| Some(format!("--{name} {}", path?.display())));
-    let options = options.iter().map(|option| format!("--option '{option}'"));
+    let paths = args.programs.daemons().chain([("datastore", args.programs.datastore.as_path())]);
+    let paths = paths.map(|(name, path)| format!("--{name} {}", path.display()));
+    let options = args.programs.options.iter().map(|option| format!("--option '{option}'"));
     paths.chain(options).chain(args.strict.then(|| "--strict".into())).collect::<Vec<_>>().join(" ")
 }
 
@@ -139,9 +140,8 @@ fn run_one(args: &Args, scenario: &Scenario, seed: u64) -> Option<Verdict> {
     let start = Instant::now();
     let name = if scenario.name == random::NAME { format!("random-{seed}") } else { scenario.name.into() };
     let directory = args.output.join(&name);
-    // The known failures are those of plain replication, which a cluster of an earlier release keeps.
-    let has_log = args.programs.previous.is_none() && !is_plain(args);
-    let known = known::find(scenario.name).filter(|_| !args.strict && !has_log);
+    let has_log = scenario.upgrades_from != Some(Release::Plain) && !is_plain(args);
+    let known = known::find(scenario, has_log).filter(|_| !args.strict);
     // A write counts as lost only when the last replica has given it up, so a known loss needs the whole wait.
     let may_differ = known.is_some_and(|it| it.lists(Anomaly::Differing) && !it.always.contains(&Anomaly::Lost));
     let quiet_time = if may_differ || has_log { QUIET_TIME_IF_KNOWN } else { QUIET_TIME };
@@ -202,9 +202,8 @@ fn record_in_sandbox(
     let words = ["record", scenario.name, &seed.to_string(), &quiet_time.as_secs().to_string()].map(OsString::from);
     let mut arguments = words.to_vec();
     arguments.push(directory.canonicalize()?.into());
-    arguments.extend(["--daemon".into(), programs.daemon.canonicalize()?.into()]);
-    if let Some(previous) = &programs.previous {
-        arguments.extend(["--previous".into(), previous.canonicalize()?.into()]);
+    for (name, daemon) in programs.daemons() {
+        arguments.extend([format!("--{name}").into(), daemon.canonicalize()?.into()]);
     }
     // A name without a directory is searched in PATH.
     let is_name = programs.datastore.iter().count() == 1;

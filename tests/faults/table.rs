@@ -2,7 +2,7 @@
 //!
 //! `acknowledged` counts the writes that succeeded, and `unknown` those with an error or a timeout. `Anomaly` defines
 //! the next columns. `stale`, `given twice` and `reordered` apply only to one datacenter at a quorum level, which is
-//! checked for linearizability.
+//! checked for linearizability. `stale` also applies to several datacenters at `dc_each_safe_quorum`.
 //!
 //! `stall` is the longest time in which a client got no successful reply while its own node and datastore ran.
 //! `settled` is the time from the end of the load until the replicas were equal. These times decide no verdict, because

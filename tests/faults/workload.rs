@@ -268,6 +268,20 @@ pub fn write_idle_keys(node: &mut Connection, count: u64) -> io::Result<Vec<Oper
     Ok((0..count).map(write).collect())
 }
 
+/// Writes a new key whose value is a number behind so many zeros.
+pub fn write_large_key(
+    connection: &mut Connection,
+    node: usize,
+    (value, zeros): (u64, usize),
+    load: &Load,
+) -> Operation {
+    let (workload, now) = (Workload::Idle, || load.origin.elapsed().as_micros() as Micros);
+    let (key, start) = (format!("{}large-{value}", key_prefix(workload)), now());
+    let reply = connection.query(&["SET", &key, &("0".repeat(zeros) + &value.to_string())]);
+    let outcome = reply.map_or_else(|error| Outcome::Unknown(error.to_string()), |_| Outcome::Done(Vec::new()));
+    Operation { start, end: now(), node, workload, key, action: Action::Write(value), outcome, is_host_down: false }
+}
+
 /// Returns all keys of a workload that a datastore has.
 pub fn read_all(datastore: &mut Connection, workload: Workload) -> io::Result<Vec<(String, Content)>> {
     let keys = datastore.query(&["KEYS", &format!("{}*", key_prefix(workload))])?;

@@ -54,6 +54,7 @@ pub const FAULTS: &[Need] = &[
     need("ip", "iproute2"),
     need("unshare", "util-linux"),
     need("mount", "mount"),
+    need("bindfs", "bindfs"),
     need("faketime", "faketime"),
 ];
 

@@ -1,4 +1,4 @@
-//! `cargo xtask upgrade`: builds the previous release from the git history, and upgrades a cluster from it node by node
+//! `cargo xtask upgrade`: builds earlier releases from the git history, and upgrades clusters from them node by node
 //! under a checked load. The scenarios and the options are those of `faults`.
 
 use std::fs;
@@ -9,10 +9,13 @@ use anyhow::{Context, Result};
 use crate::{faults, shell};
 
 /// The commit of the previous release.
-const PREVIOUS: &str = "fac568f";
+const PREVIOUS: &str = "e4cfc3c5";
+/// The commit of the last release without the log.
+const PREVIOUS_PLAIN: &str = "fac568f";
 
 pub fn run(mut args: faults::Args) -> Result<()> {
     args.default_to("--previous", || release(PREVIOUS))?;
+    args.default_to("--previous-plain", || release(PREVIOUS_PLAIN))?;
     faults::run(args)
 }
 
@@ -32,7 +35,7 @@ fn export(commit: &str, source: &Path) -> Result<()> {
     fs::create_dir_all(source)?;
     let archive = source.join("source.tar");
     shell::run(shell::program("git").args(["archive", commit, "--output"]).arg(&archive)).with_context(|| {
-        format!("the history lacks {commit}: run `git fetch --unshallow`, or give --previous DAEMON")
+        format!("the history lacks {commit}: run `git fetch --unshallow`, or give its daemon (see --help)")
     })?;
     // With the times of the commit, cargo could take the artifacts of another release for up to date.
     shell::run(shell::program("tar").args(["--extract", "--touch", "--file"]).arg(&archive).current_dir(source))

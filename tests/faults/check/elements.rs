@@ -22,8 +22,7 @@ pub fn check(key: &KeyHistory) -> Vec<Finding> {
     // The time by which each element was certainly there. Under linearizability a read proves that, too.
     let acknowledged = additions.iter().filter(|(_, addition)| addition.is_acknowledged());
     let mut present_by: BTreeMap<u64, Micros> = acknowledged.map(|(element, add)| (*element, add.end)).collect();
-    let reads = || key.replies(Action::Read).filter(|_| key.is_linearizable);
-    for (read, values) in reads() {
+    for (read, values) in key.replies(Action::Read).filter(|_| key.is_linearizable) {
         for element in values.iter().filter(|element| additions.contains_key(element)) {
             present_by.entry(*element).and_modify(|at| *at = read.end.min(*at)).or_insert(read.end);
         }
@@ -34,7 +33,7 @@ pub fn check(key: &KeyHistory) -> Vec<Finding> {
 
     // A lost element is reported once, and not again for every read that lacks it.
     present_by.retain(|element, _| surviving.contains(element));
-    for (read, values) in reads() {
+    for (read, values) in key.replies(Action::Read).filter(|_| key.is_fresh) {
         let seen: BTreeSet<&u64> = values.iter().collect();
         if let Some((element, _)) = present_by.iter().find(|(element, at)| **at < read.start && !seen.contains(element))
         {
@@ -85,8 +84,16 @@ pub fn check_order(key: &KeyHistory) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use crate::check::Anomaly::{Differing, Duplicated, Invented, Lost, Reordered, Stale};
-    use crate::check::testing::check_cases;
-    use crate::history::Workload;
+    use crate::check::testing::{anomalies, check_cases, history};
+    use crate::history::{History, Promise, Workload};
+
+    #[test]
+    fn a_fresh_read_has_the_acknowledged_elements_and_may_lack_others() {
+        let found =
+            |operations| anomalies(&History { promise: Promise::Fresh, ..history(Workload::Sets, operations, "1|1") });
+        assert_eq!(found("0-1 add:1 =; 2-3 read ="), [Stale]);
+        assert_eq!(found("0-9 add:1 =; 2-3 read =1; 4-5 read ="), []);
+    }
 
     #[test]
     fn sets() {

@@ -35,10 +35,12 @@ pub enum Anomaly {
     Reordered,
     /// A value appeared that no client had written.
     Invented,
-    /// A process ended although the schedule did not end it, or did not stop cleanly.
+    /// A process ended although the schedule did not end it, did not stop cleanly, or had a panic.
     Crashed,
     /// A node did not serve although no fault was left, or all writes or all reads of a workload failed.
     Unavailable,
+    /// In an upgrade, a node left the log, rebuilt its datastore, or used a version that a member may not read.
+    Interrupted,
 }
 
 /// One or more anomalies of one kind, with a description for the person who looks for the cause.
@@ -79,6 +81,8 @@ struct KeyHistory<'a> {
     /// The key's values at each replica in the end.
     replicas: Vec<&'a [u64]>,
     is_linearizable: bool,
+    /// A read must show the writes that were acknowledged before it.
+    is_fresh: bool,
 }
 
 impl<'a> KeyHistory<'a> {
@@ -151,6 +155,7 @@ fn check_key(history: &History, key: &str, operations: Vec<&Operation>) -> Vec<F
         operations,
         replicas: contents.iter().map(|content| &content.values[..]).collect(),
         is_linearizable: history.promise == Promise::Linearizable,
+        is_fresh: history.promise != Promise::Convergent,
     };
     let mut findings = match workload {
         Workload::Sets | Workload::Hashes | Workload::Scripts | Workload::CachedScripts | Workload::FailingScripts => {
@@ -182,6 +187,7 @@ fn availability(history: &History) -> Vec<Finding> {
         Event::Crashed(text) => Some(Finding::one(Anomaly::Crashed, text.clone())),
         Event::Unavailable(text) => Some(Finding::one(Anomaly::Unavailable, text.clone())),
         Event::Stray(text) => Some(Finding::one(Anomaly::Stray, text.clone())),
+        Event::Interrupted(text) => Some(Finding::one(Anomaly::Interrupted, text.clone())),
     });
     let mut has_succeeded: BTreeMap<(Workload, &str), bool> = BTreeMap::new();
     for operation in &history.operations {
@@ -218,7 +224,7 @@ fn repeated(values: impl IntoIterator<Item = u64>) -> Vec<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::Anomaly::{Crashed, Differing, Invented, Stray, Unavailable};
+    use super::Anomaly::{Crashed, Differing, Interrupted, Invented, Stray, Unavailable};
     use super::testing::history;
     use super::*;
 
@@ -238,9 +244,9 @@ mod tests {
         history.events.push((0, Event::Step("Kill".into())));
         assert_eq!(anomalies(&history), []);
         history.events.extend([(1, Event::Crashed(String::new())), (2, Event::Unavailable(String::new()))]);
-        history.events.push((3, Event::Stray(String::new())));
+        history.events.extend([(3, Event::Stray(String::new())), (4, Event::Interrupted(String::new()))]);
         history.replicas[0].insert("other".into(), Content::default());
-        assert_eq!(anomalies(&history), [Stray, Invented, Crashed, Unavailable]);
+        assert_eq!(anomalies(&history), [Stray, Invented, Crashed, Unavailable, Interrupted]);
     }
 
     #[test]

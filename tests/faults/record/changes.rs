@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 
 use super::{Recorder, await_start, has_datastore};
-use crate::history::{Event, Promise};
+use crate::history::Event;
 use crate::host::Host;
 use crate::process::{CONDITION_TIMEOUT, wait_for};
 use crate::ring::{Position, peer_address};
@@ -41,11 +41,7 @@ impl Recorder<'_> {
 
     /// Ends both processes of a host, and empties its disks.
     pub(super) fn destroy(&mut self, host: usize, load: &Load) -> Result<()> {
-        // Without a quorum, an acknowledged write may be at this host alone. So the clients wait until none is.
-        let pause = (self.history.promise == Promise::Convergent).then(|| load.pause());
-        if pause.is_some() && !wait_for(|| self.snapshot().is_ok_and(|snapshot| snapshot.is_settled())) {
-            self.record(Event::Unavailable("the replicas do not become equal while the clients wait".into()));
-        }
+        let _pause = self.await_replication(load);
         self.hosts[host].destroy()
     }
 
