@@ -119,7 +119,9 @@ documents! {
     struct Finding { level: String, subject: String, finding: String, action: String }
     /// A node that has the log, or says in `state` why not. `leader` is empty while there is none; an election then needs the `awaited` replicas.
     struct LogStatus { enabled: bool, state: String, leader: String, awaited: String, bytes: u64, conflicts: u64, images: u64,
-        keys_copied: u64, keys_refused: u64, keys_in_doubt: u64, version: u64, version_max: u64 }
+        keys_copied: u64, keys_refused: u64, keys_in_doubt: u64, version: u64, version_max: u64,
+        /// The replicas whose writes cannot be merged with this node's.
+        diverged_from: String }
     /// A node's hints for others, and its last anti-entropy run if there was one.
     struct Healing { hints: u64, hint_bytes: u64, hints_dropped: u64, keys_healed: u64, comparison: Option<Comparison> }
     struct Comparison { age_seconds: u64, keys_differing: u64, keys_undecided: u64 }

@@ -158,6 +158,14 @@ fn replication(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
         let address = &member.address();
         if log.state == dynomite_log::Status::DISK_FAILED {
             found.problem(address, &log.state, "make room in hints_directory, or repair its disk");
+        } else if !log.diverged_from.is_empty() {
+            let finding = format!(
+                "its datastore and those of {} each have writes that the other side lacks, and they cannot be merged; nothing is deleted",
+                log.diverged_from
+            );
+            let action =
+                "run `dynomite admin resolve` at a node whose keys must stay; that replaces the keys of the other side";
+            found.problem(address, finding, action);
         } else if log.leader.is_empty() {
             let action = match log.awaited.as_str() {
                 "" => "wait for the election".to_owned(),

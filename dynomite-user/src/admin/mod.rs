@@ -64,6 +64,8 @@ pub trait Ring: Send + Sync {
 pub trait Heal: Send + Sync {
     /// Begins, and returns at once. The error gives the reason if that is impossible.
     fn repair(&self, repair: ComparisonJob) -> Result<(), String>;
+    /// Keeps this node's keys against those of diverged replicas. Returns false if there are none.
+    fn resolve(&self) -> bool;
     /// Returns a JSON object for each replica that has missed writes.
     fn hints(&self) -> Vec<serde_json::Value>;
 }

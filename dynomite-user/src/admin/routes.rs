@@ -247,6 +247,12 @@ pub static ROUTES: &[HttpRoute] = &[
     change("/v1/jobs", &[required("action", "cancel"), required("job", "ID")], "cancel this job", v1::cancel_job),
     change("/v1/rebuild", &[], "replace all of this node's keys that differ from other replicas", v1::rebuild),
     change(
+        "/v1/resolve",
+        &[],
+        "keep this node's keys, and replace those of the replicas that have diverged from it; see check",
+        v1::resolve,
+    ),
+    change(
         "/v1/move",
         &[required("tokens", "TOKENS")],
         "give this node other tokens; it and its neighbours copy the keys that they lack from other racks",

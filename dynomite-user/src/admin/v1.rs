@@ -316,6 +316,16 @@ pub fn rebuild(admin: &Admin, _: &HttpRequest) -> Handled {
     begin_repair(admin, "rebuild", ComparisonJob::Rebuild)
 }
 
+pub fn resolve(admin: &Admin, _: &HttpRequest) -> Handled {
+    if !admin.heal.as_ref().is_some_and(|heal| heal.resolve()) {
+        let why = "this node reaches no replica that has diverged from it, or not all members run this release yet; \
+                   `admin rebuild` at the other side's nodes decides, too";
+        return Err(AccessDenial::Impossible(why.to_owned()));
+    }
+    tracing::warn!("an operator has decided that this node's keys replace those of the replicas that have diverged");
+    done(json!({ "resolved": true }))
+}
+
 fn progress(admin: &Admin) -> JobProgress {
     let total = |stat| admin.registry.total(stat);
     JobProgress { compared: total(Stat::keys_compared), differing: total(Stat::keys_differing) }

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use dynomite_log::record::{Recovered, Segment};
 use dynomite_log::{FileChange, Vector};
 
+use super::original;
 use crate::private_files;
 
 const SYNC_PERIOD: Duration = Duration::from_secs(1);
@@ -24,6 +25,7 @@ pub struct Files {
     _lock: File,
     shards: BTreeMap<u64, ShardFiles>,
     syncer: Sender<SyncOrder>,
+    has_new_tag: bool,
 }
 
 #[derive(Default)]
@@ -111,12 +113,29 @@ impl Files {
             shards.insert(shard, files);
             contents.push(recovered);
         }
+        if original::is_copy(directory) {
+            tracing::warn!(
+                "the log in {} is a copy, and may be old: this node votes as a new replica",
+                directory.display()
+            );
+            contents.iter_mut().for_each(Recovered::mark_as_copy);
+        }
         let ((syncer, orders), synced) = (channel(), directory.to_owned());
         std::thread::Builder::new().name("log-sync".to_owned()).spawn(move || keep_synced(&synced, &orders))?;
-        Ok((Files { directory: directory.to_owned(), _lock: lock, shards, syncer }, contents))
+        Ok((Files { directory: directory.to_owned(), _lock: lock, shards, syncer, has_new_tag: false }, contents))
     }
 
-    pub fn change(&mut self, shard: u64, change: FileChange) -> io::Result<()> {
+    pub fn apply(&mut self, changes: Vec<(u64, FileChange)>) -> io::Result<()> {
+        let has_changes = !changes.is_empty();
+        changes.into_iter().try_for_each(|(shard, change)| self.change(shard, change))?;
+        // The first changes have the new incarnations, so the files need not be known as a copy any longer.
+        if has_changes && !std::mem::replace(&mut self.has_new_tag, true) {
+            original::tag(&self.directory)?;
+        }
+        Ok(())
+    }
+
+    fn change(&mut self, shard: u64, change: FileChange) -> io::Result<()> {
         match change {
             FileChange::Append(records) => {
                 let current = self.shards.get(&shard).and_then(|files| files.current.as_deref());

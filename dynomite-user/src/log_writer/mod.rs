@@ -3,6 +3,7 @@
 
 mod files;
 mod links;
+mod original;
 mod pipe;
 
 use std::collections::VecDeque;
@@ -17,8 +18,8 @@ use std::time::Duration;
 
 use dynomite_base::{Clock, Moment};
 use dynomite_log::call::{Caller, Failure, Outcome, Submission};
-use dynomite_log::{NodeId, Output, Remainder, Ring, Settings, Status, Writer};
-use dynomite_ring::Topology;
+use dynomite_log::{NodeId, Output, Remainder, Ring, Settings, Status, Vector, Writer};
+use dynomite_ring::{TokenSet, Topology};
 use dynomite_state::WriteTracker;
 use mio::{Events, Poll, Token, Waker};
 use tokio::sync::oneshot;
@@ -70,6 +71,8 @@ pub enum Command {
     Copy(NodeId, Vec<Key>, Sender<()>),
     /// Rebuild the datastore. The answer is false if no complete replica is reachable.
     Rebuild(Sender<bool>),
+    /// Keep this node's keys, and replace those of diverged replicas. The answer is false if there are none.
+    Resolve(Sender<bool>),
     /// The node uses this ring as soon as the sender is dropped.
     Ring(Arc<Topology>, oneshot::Sender<()>),
     /// The workers have ended.
@@ -95,6 +98,8 @@ impl Inbox {
 pub struct Prepared {
     poll: Poll,
     commands: Receiver<Command>,
+    /// The `Settings::parents` that the previous log of this process has left.
+    parents: Vec<(TokenSet, Vector)>,
 }
 
 pub struct Options {
@@ -111,7 +116,7 @@ pub struct Options {
 pub fn prepare() -> io::Result<(Prepared, Inbox)> {
     let (poll, (sender, commands)) = (Poll::new()?, channel());
     let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
-    Ok((Prepared { poll, commands }, Inbox { commands: sender, waker }))
+    Ok((Prepared { poll, commands, parents: Vec::new() }, Inbox { commands: sender, waker }))
 }
 
 impl Prepared {
@@ -122,7 +127,8 @@ impl Prepared {
         surroundings: Box<dyn Surroundings>,
         ended: Sender<Prepared>,
     ) -> io::Result<std::thread::JoinHandle<()>> {
-        let writer = Writer::new(options.settings.clone(), options.id, RandomState::new().hash_one(0));
+        let settings = Settings { parents: self.parents.clone(), ..options.settings.clone() };
+        let writer = Writer::new(settings, options.id, RandomState::new().hash_one(0));
         let run = move || {
             Thread::new(self, options, writer, surroundings).run().into_iter().for_each(|next| _ = ended.send(next));
         };
@@ -239,11 +245,6 @@ impl Thread {
                     .for_each(|index| _ = self.links.on_event(index, true, &mut self.writer, self.now));
             }
             self.take_commands();
-            if self.writer.drop_if_outdated() {
-                tracing::warn!("the cluster has begun a newer log without this node: its datastore is rebuilt");
-                self.delete_files();
-                self.lose_datastore();
-            }
             if maintains_at <= self.now {
                 maintains_at = self.now + MAINTENANCE;
                 self.maintain();
@@ -286,6 +287,7 @@ impl Thread {
                     self.surroundings.set_readable(self.writer.is_readable());
                     let _ = answer.send(has_begun);
                 }
+                Command::Resolve(answer) => _ = answer.send(self.writer.resolve()),
                 Command::Ring(next, waiter) => {
                     self.follow_ring(Some(next));
                     self.ring_waiters.push(waiter);
@@ -411,9 +413,7 @@ impl Thread {
     /// Returns true if the writer has got news meanwhile.
     fn perform(&mut self, mut output: Output) -> bool {
         if let Some(files) = &mut self.files
-            && let Err(error) = std::mem::take(&mut output.files)
-                .into_iter()
-                .try_for_each(|(shard, change)| files.change(shard, change))
+            && let Err(error) = files.apply(std::mem::take(&mut output.files))
         {
             self.fail(&error, output);
             return true;
@@ -462,7 +462,11 @@ impl Thread {
         if self.claim.take().is_some() {
             self.delete_files();
         }
-        (!self.is_stopping).then_some(Prepared { poll: self.poll, commands: self.commands })
+        (!self.is_stopping).then_some(Prepared {
+            poll: self.poll,
+            commands: self.commands,
+            parents: self.writer.histories(),
+        })
     }
 
     fn delete_files(&mut self) {

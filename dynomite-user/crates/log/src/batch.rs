@@ -21,7 +21,7 @@ use dynomite_protocol::resp::state::{EXEC, MULTI};
 use dynomite_protocol::resp::{encode, transaction};
 use dynomite_protocol::{Database, Databases, Flags, Refusal, Request, Scanned};
 
-use crate::context::Names;
+use crate::settings::Names;
 use sets::Sets;
 
 /// Passes each request to `act`, up to the first invalid one.

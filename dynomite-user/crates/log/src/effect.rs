@@ -157,6 +157,17 @@ impl Effect {
         !matches!(self.head.kind, Kind::Flush | Kind::Message)
     }
 
+    /// Returns true for an update that may create its key.
+    #[inline]
+    pub fn may_create(&self) -> bool {
+        use Kind::{Add, HashAdd, HashPut, Other, SetMember, SortedPut, StreamAdd};
+        matches!(self.head.kind, Add | HashPut | HashAdd | SetMember | SortedPut | StreamAdd | Other)
+    }
+
+    pub fn is_deletion(&self) -> bool {
+        self.command.starts_with(b"*2\r\n$3\r\nDEL\r\n")
+    }
+
     /// Returns the deadline that the effect sets, if it changes nothing else. `u64::MAX` stands for none.
     pub fn extension(&self) -> Option<u64> {
         (self.head.kind == Kind::Deadline).then(|| self.head.deadline.unwrap_or(u64::MAX))

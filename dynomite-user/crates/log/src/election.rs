@@ -1,4 +1,4 @@
-//! The leader of a shard in one datacenter, and the order of its decisions. The rules are those of Raft, with four differences:
+//! The leader of a shard in one datacenter, and the order of its decisions. The rules are those of Raft, with five differences:
 //!
 //! - Nothing is synced before a reply. A replica that may have lost records has a new incarnation, which is another voter. The
 //!   leader removes the old voter and then adds the new one.
@@ -6,8 +6,9 @@
 //!   no number is used twice. A new cluster begins in this way.
 //! - Only decisions that are not committed are proposed. Committed ones are entries like all others, and any replica passes them on.
 //! - A follower that is a majority together with the leader commits what it accepts, which saves its clients a round trip.
+//! - A vote names the entries of other datacenters for which clients have waited, and counts when the candidate has them.
 //!
-//! This file has the state and the follower; `campaign` and `leader` have the other roles.
+//! `docs/internals/log.md` has the safety argument. This file has the state and the follower; `campaign` and `leader` have the other roles.
 
 mod campaign;
 mod leader;
@@ -17,31 +18,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dynomite_base::Moment;
-use serde::{Deserialize, Serialize};
 
 use crate::context::{Context, Event};
-use crate::entry::{Entry, Term, Voter};
-use crate::message::{Confirmation, Message, Proposal};
-use crate::position::{NodeId, Origin};
+use crate::entry::{Base, Entry, Term, Voter};
+use crate::message::{Append, Appended, Message};
+use crate::position::{NodeId, Origin, Vector};
 use crate::record::Record;
-use crate::rules::Rule;
+use crate::rules::{Rule, invariant};
 use crate::store::Store;
+use crate::view::View;
 use campaign::Campaign;
 use leader::Leadership;
 
-/// A replica that has heard its leader within this time grants no term. No guarantee depends on it.
+/// A replica that has heard its leader within this time gives no vote. No guarantee depends on it.
 const LEASE: Duration = Duration::from_secs(1);
-/// The number of proposals that wait for earlier entries. The leader repeats those that are dropped.
+/// The number of appends that wait for earlier entries. The leader repeats those that are dropped.
 const EARLY_MAX: usize = 1024;
-
-/// The state after the last committed decision.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Base {
-    pub stream: Origin,
-    pub term: Term,
-    /// It is empty if the voters are unknown.
-    pub voters: Vec<Voter>,
-}
 
 #[derive(Clone, Default)]
 enum Role {
@@ -54,30 +46,90 @@ enum Role {
 #[derive(Clone, Default)]
 pub struct Election {
     /// This replica's incarnation.
-    pub origin: Origin,
-    pub granted: Term,
-    pub base: Base,
+    origin: Origin,
+    voted: Term,
+    base: Base,
     /// The decisions behind the last committed one.
-    pub proposed: VecDeque<Arc<Entry>>,
+    proposed: VecDeque<Arc<Entry>>,
     /// Proposed decisions that were replaced. The replica takes them.
-    pub void: Vec<Arc<Entry>>,
+    void: Vec<Arc<Entry>>,
+    /// The entries of other datacenters for which a client has waited until this one had them.
+    awaited: Vector,
     role: Role,
     /// The leader, and when it was last heard.
     leader: Option<(NodeId, Moment)>,
-    /// The highest number of a term that any replica has granted.
+    /// The highest number of a term in which any replica has voted.
     highest: u64,
     leaderless_since: Option<Moment>,
     campaigns_at: Option<Moment>,
-    early: VecDeque<(NodeId, Box<Proposal>)>,
-    /// The last confirmation that was sent.
-    confirmed: Confirmation,
+    early: VecDeque<(NodeId, Box<Append>)>,
+    /// The last acknowledgement that was sent.
+    confirmed: Appended,
     /// The next one, and its receiver.
-    accepted: (Confirmation, Option<NodeId>),
+    accepted: (Appended, Option<NodeId>),
 }
 
 impl Election {
-    pub fn new(origin: Origin, granted: Term, base: Base) -> Election {
-        Election { origin, granted, base, ..Election::default() }
+    pub fn new(origin: Origin, voted: Term, base: Base) -> Election {
+        Election { origin, voted, base, ..Election::default() }
+    }
+
+    pub fn origin(&self) -> Origin {
+        self.origin
+    }
+
+    /// Returns the last term in which this replica has voted, or whose leader it has heard.
+    pub fn voted(&self) -> Term {
+        self.voted
+    }
+
+    pub fn base(&self) -> &Base {
+        &self.base
+    }
+
+    pub fn proposed(&self) -> &VecDeque<Arc<Entry>> {
+        &self.proposed
+    }
+
+    /// Returns the proposed decisions that were replaced since the last call.
+    pub fn take_void(&mut self) -> Vec<Arc<Entry>> {
+        std::mem::take(&mut self.void)
+    }
+
+    /// From now on this replica is another voter.
+    pub fn renew(&mut self, origin: Origin) {
+        self.step_down("it has a new incarnation");
+        self.origin = origin;
+    }
+
+    fn enter_term(&mut self, term: Term) {
+        invariant!(term >= self.voted, "a replica never returns to an earlier term");
+        invariant!(
+            term == self.voted || self.led_term().is_none(),
+            "a leader steps down before it enters a later term"
+        );
+        self.voted = term;
+    }
+
+    /// Returns an entry of the log, or a proposed decision.
+    pub fn entry<'a>(&'a self, store: &'a Store, origin: Origin, number: u64) -> Option<&'a Arc<Entry>> {
+        store.get(origin, number).or_else(|| self.get_proposed(origin, number))
+    }
+
+    /// Returns true if the log could commit this entry behind the first `len` proposed decisions.
+    fn fits(&self, entry: &Entry, len: usize, store: &Store) -> bool {
+        let (stream, before) = (self.base.stream, self.committed(store).saturating_add(len as u64));
+        let is_logged = |(origin, number)| number <= if origin == stream { before } else { store.logged().get(origin) };
+        entry.origin == stream && before.checked_add(1) == Some(entry.number) && entry.seen.iter().all(is_logged)
+    }
+
+    /// Takes the proposed decisions of the files. Returns false if the log lacks what one of them needs.
+    pub fn recover_proposed(&mut self, proposed: VecDeque<Arc<Entry>>, store: &Store) -> bool {
+        proposed.into_iter().all(|entry| {
+            let fits = self.fits(&entry, self.proposed.len(), store);
+            self.proposed.extend(fits.then_some(entry));
+            fits
+        })
     }
 
     pub fn committed(&self, store: &Store) -> u64 {
@@ -109,22 +161,22 @@ impl Election {
         self.voters().len() <= 3 && self.voters() == self.base.voters && pair.iter().all(|voter| self.counts(*voter))
     }
 
-    pub fn get_proposed(&self, origin: Origin, number: u64) -> Option<&Arc<Entry>> {
+    fn get_proposed(&self, origin: Origin, number: u64) -> Option<&Arc<Entry>> {
         let first = self.proposed.front().filter(|first| first.origin == origin)?;
         self.proposed.get(usize::try_from(number.checked_sub(first.number)?).ok()?)
     }
 
     /// Returns the term that this replica leads.
     pub fn led_term(&self) -> Option<Term> {
-        matches!(self.role, Role::Leader(_)).then_some(self.granted)
+        matches!(self.role, Role::Leader(_)).then_some(self.voted)
     }
 
-    pub fn leader(&self, cx: &Context) -> Option<NodeId> {
+    pub fn leader(&self, view: &View) -> Option<NodeId> {
         match self.role {
-            Role::Leader(_) => Some(cx.id),
+            Role::Leader(_) => Some(view.id),
             _ => {
-                let heard = self.leader.filter(|(_, heard)| cx.now.since(*heard) < LEASE);
-                heard.map(|(leader, _)| leader).filter(|leader| cx.members.group().any(|id| id == *leader))
+                let heard = self.leader.filter(|(_, heard)| view.now.since(*heard) < LEASE);
+                heard.map(|(leader, _)| leader).filter(|leader| view.members.group().any(|id| id == *leader))
             }
         }
     }
@@ -139,13 +191,13 @@ impl Election {
     }
 
     pub fn knows_a_term(&self) -> bool {
-        self.granted.0.max(self.highest) > 0
+        self.voted.0.max(self.highest) > 0
     }
 
-    pub fn on_granted_elsewhere(&mut self, term: Term) {
+    pub fn on_vote_elsewhere(&mut self, term: Term) {
         self.highest = self.highest.max(term.0);
         if self.led_term().is_some_and(|own| own < term) {
-            self.step_down("another replica has granted a later term");
+            self.step_down("another replica has voted in a later term");
         }
     }
 
@@ -172,7 +224,11 @@ impl Election {
         }
     }
 
-    pub fn push(&mut self, entry: Arc<Entry>, cx: &mut Context) {
+    fn push(&mut self, entry: Arc<Entry>, store: &Store, cx: &mut Context) {
+        invariant!(
+            self.fits(&entry, self.proposed.len(), store),
+            "decisions follow each other, and what they have seen"
+        );
         cx.see(entry.micros);
         cx.record(&Record::Proposed(entry.clone()));
         self.proposed.push_back(entry);
@@ -199,11 +255,18 @@ impl Election {
 
     /// The files have this committed entry. The state that they have may be older.
     pub fn note_recovered(&mut self, entry: &Entry) {
+        self.note_awaited(entry);
         if let Some(decision) =
             entry.decision.as_ref().filter(|one| entry.origin == self.base.stream && one.term >= self.base.term)
         {
             self.base.term = decision.term;
             self.base.voters = decision.voters.clone().unwrap_or_else(|| self.base.voters.clone());
+        }
+    }
+
+    fn note_awaited(&mut self, entry: &Entry) {
+        if entry.origin != self.base.stream && entry.decision.as_ref().is_some_and(|one| one.is_awaited_everywhere) {
+            self.awaited.raise(entry.origin, entry.number);
         }
     }
 
@@ -217,92 +280,96 @@ impl Election {
             self.truncate(0, cx);
             self.note_committed(&entry, cx);
         }
+        self.note_awaited(&entry);
         cx.record(&Record::Entry(entry.clone()));
         store.append(entry, cx.now);
     }
 
-    pub fn on_propose(&mut self, from: NodeId, proposal: Box<Proposal>, cx: &mut Context) {
-        if proposal.term < self.granted && Rule::Fence.holds() {
+    pub fn on_append(&mut self, from: NodeId, append: Box<Append>, cx: &mut Context) {
+        if append.term < self.voted && Rule::Fence.holds() {
             return;
         }
         self.step_down("another replica leads a later term");
-        (self.granted, self.leader) = (self.granted.max(proposal.term), Some((from, cx.now)));
+        self.enter_term(self.voted.max(append.term));
+        self.leader = Some((from, cx.now));
         if self.early.len() == EARLY_MAX {
             self.early.pop_front();
         }
-        self.early.push_back((from, proposal));
+        self.early.push_back((from, append));
     }
 
-    /// Accepts the proposals for which the log has everything that they have seen. Returns true if the log has grown.
-    pub fn accept_proposals(&mut self, store: &mut Store, cx: &mut Context) -> bool {
+    /// Accepts the appends for which the log has everything that they have seen. Returns true if the log has grown.
+    pub fn accept_appends(&mut self, store: &mut Store, cx: &mut Context) -> bool {
         let before = (self.base.stream, self.committed(store));
-        for (from, proposal) in std::mem::take(&mut self.early) {
-            if proposal.term < self.granted && Rule::Fence.holds() {
+        for (from, append) in std::mem::take(&mut self.early) {
+            if append.term < self.voted && Rule::Fence.holds() {
                 continue;
             }
-            let matched = self.accept(from, &proposal, store, cx);
+            let matched = self.accept(from, &append, store, cx);
             let (accepted, leader) = &mut self.accepted;
-            if accepted.term != proposal.term {
-                *accepted = Confirmation { term: proposal.term, ..Confirmation::default() };
+            if accepted.term != append.term {
+                *accepted = Appended { term: append.term, ..Appended::default() };
             }
-            (accepted.round, accepted.number) = (accepted.round.max(proposal.round), accepted.number.max(matched));
+            (accepted.round, accepted.number) = (accepted.round.max(append.round), accepted.number.max(matched));
             (accepted.origin, *leader) = (self.origin, Some(from));
-            if accepted.number < proposal.previous.0 + proposal.entries.len() as u64 && !proposal.entries.is_empty() {
-                self.early.push_back((from, proposal));
+            if accepted.number < append.previous.0 + append.entries.len() as u64 && !append.entries.is_empty() {
+                self.early.push_back((from, append));
             }
         }
         before != (self.base.stream, self.committed(store))
     }
 
     /// Tells the leader what this replica has accepted, if that is news.
-    pub fn confirm(&mut self, is_clean: bool, cx: &mut Context) {
+    pub fn acknowledge(&mut self, is_clean: bool, cx: &mut Context) {
         let (accepted, Some(leader)) = &mut self.accepted else { return };
         if is_clean {
             accepted.clean = accepted.number;
         }
         if std::mem::replace(&mut self.confirmed, *accepted) != *accepted {
-            cx.send(*leader, Message::Confirm(*accepted));
+            cx.send(*leader, Message::Appended(*accepted));
         }
     }
 
     /// Returns the number up to which this replica is known to have the leader's decisions.
-    fn accept(&mut self, leader: NodeId, proposal: &Proposal, store: &mut Store, cx: &mut Context) -> u64 {
-        let stream = proposal.base.stream;
+    fn accept(&mut self, leader: NodeId, append: &Append, store: &mut Store, cx: &mut Context) -> u64 {
+        let stream = append.base.stream;
         let has_seen = |store: &Store, entry: &Entry| {
             entry.seen.iter().all(|(origin, number)| origin == stream || store.logged().get(origin) >= number)
         };
         if stream != self.base.stream {
             let logged = store.logged().get(stream);
             let is_opening = |entry: &Arc<Entry>| entry.number == 1 && has_seen(store, entry);
-            if logged != proposal.committed || logged == 0 && !proposal.entries.first().is_some_and(is_opening) {
+            if logged != append.committed || logged == 0 && !append.entries.first().is_some_and(is_opening) {
                 return 0;
             }
+            self.step_down("another replica leads another stream");
             self.truncate(0, cx);
-            self.base = proposal.base.clone();
+            self.base = append.base.clone();
         }
         let committed = self.committed(store);
         let term_at = |election: &Election, number| election.get_proposed(stream, number).and_then(|own| own.term());
-        let (previous, previous_term) = proposal.previous;
+        let (previous, previous_term) = append.previous;
         if previous > committed && term_at(self, previous) != Some(previous_term) {
             return committed;
         }
         let mut matched = previous.max(committed);
-        for entry in proposal.entries.iter().filter(|entry| entry.number > committed) {
+        for entry in append.entries.iter().filter(|entry| entry.number > committed) {
             if term_at(self, entry.number) != entry.term() {
-                if entry.number != matched + 1 || !has_seen(store, entry) {
+                let len = usize::try_from(matched - committed).unwrap_or(usize::MAX);
+                if len > self.proposed.len() || !self.fits(entry, len, store) {
                     break;
                 }
-                self.truncate((matched - committed) as usize, cx);
-                self.push(entry.clone(), cx);
+                self.truncate(len, cx);
+                self.push(entry.clone(), store, cx);
             }
             matched = entry.number;
         }
-        self.commit_to(proposal.committed.min(matched), store, cx);
-        if self.committed(store) == proposal.committed && self.base != proposal.base {
-            self.base = proposal.base.clone();
+        self.commit_to(append.committed.min(matched), store, cx);
+        if self.committed(store) == append.committed && self.base != append.base {
+            self.base = append.base.clone();
         }
-        if term_at(self, matched) == Some(proposal.term)
-            && self.are_majority([Voter(leader, proposal.term.1), Voter(cx.id, self.origin)])
+        if term_at(self, matched) == Some(append.term)
+            && self.are_majority([Voter(leader, append.term.1), Voter(cx.id, self.origin)])
         {
             self.commit_to(matched, store, cx);
         }

@@ -49,6 +49,15 @@ impl Voter {
     }
 }
 
+/// The state after the last committed decision.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Base {
+    pub stream: Origin,
+    pub term: Term,
+    /// It is empty if the voters are unknown.
+    pub voters: Vec<Voter>,
+}
+
 /// The memory of an entry apart from its effects, roughly.
 const OVERHEAD_BYTES: usize = 256;
 

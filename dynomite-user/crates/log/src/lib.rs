@@ -9,25 +9,30 @@
 //! | module | job |
 //! |---|---|
 //! | `position`, `entry`, `effect`, `store` | the log in memory |
-//! | `call`, `router` | a client's requests, and the replica that executes them |
+//! | `call`, `router`, `executed` | a client's requests, the replica that executes them, and their repetitions |
 //! | `replica`, `batch`, `scan`, `marker`, `recorder` | the transactions on this node's datastore |
-//! | `merge`, `doubts` | concurrent writes, and keys that need a copy |
+//! | `merge`, `dirty` | concurrent writes, and keys that need a copy |
+//! | `history`, `identity`, `phase` | whose data count, and what a datastore is good for |
 //! | `election` | the leader of a datacenter, and its decisions |
-//! | `shard`, `members`, `writer` | the replicas of one shard, and all shards of a node |
+//! | `shard`, `members`, `view`, `context`, `writer` | the replicas of one shard, and all shards of a node |
 //! | `message`, `peers`, `record`, `version` | the wire and the disk |
 
 mod batch;
 pub mod call;
 mod context;
-mod doubts;
+mod dirty;
 mod effect;
 mod election;
 mod entry;
+mod executed;
+mod history;
+mod identity;
 mod marker;
 mod members;
 mod merge;
 pub mod message;
 mod peers;
+mod phase;
 mod position;
 pub mod record;
 mod recorder;
@@ -35,20 +40,23 @@ mod replica;
 mod router;
 pub mod rules;
 mod scan;
+mod settings;
 mod shard;
 mod status;
 mod store;
 mod version;
+mod view;
+mod waiters;
 mod watches;
 mod writer;
 
-pub use context::Settings;
 pub use effect::{FUNCTIONS, Value};
 pub use marker::first_marker;
 pub use members::Ring;
 pub use position::{NodeId, Vector};
 pub use recorder::bare_libraries;
 pub use replica::{Left, Remainder};
+pub use settings::Settings;
 pub use status::{Counts, PeerLag, Status};
 pub use version::Version;
 pub use writer::{FileChange, Output, Writer};

@@ -4,7 +4,8 @@ use dynomite_ring::TokenSet;
 use serde::{Deserialize, Serialize};
 
 use crate::entry::{Entry, Term};
-use crate::position::{GENERATION, Origin, Vector};
+use crate::message::write_value;
+use crate::position::{GENERATION, NodeId, Origin, Vector};
 
 const VERSION: u8 = 1;
 
@@ -16,6 +17,23 @@ pub struct Marker {
     pub is_sealed: bool,
     pub applied: Vector,
     pub executed: Option<Executed>,
+    /// It follows the other fields, where the first release with the log ignores it.
+    #[serde(skip)]
+    pub author: Option<Author>,
+}
+
+/// The facts with which a datastore's last writes can be kept after the loss of their log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Author {
+    pub node: NodeId,
+    /// The stream of the node's own entries.
+    pub stream: Origin,
+    /// The last batch that has made an entry, and whose keys the datastore names, was a decision.
+    pub has_decided_last: bool,
+    /// Some keys are known to be wrong, and only the log says which.
+    pub has_wrong_keys: bool,
+    /// A rebuild is under way that keeps writes which no log has. `Marker::applied` includes them.
+    pub is_merging: bool,
 }
 
 /// The part of a datastore's history that a replay cannot repeat.
@@ -74,11 +92,15 @@ pub fn tokens_of_field(field: &[u8]) -> Option<TokenSet> {
 
 impl Marker {
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(&(VERSION, self), Vec::with_capacity(128)).expect("a marker can be serialized")
+        let mut bytes = Vec::with_capacity(160);
+        write_value(&(VERSION, self), &mut bytes);
+        self.author.iter().for_each(|author| write_value(author, &mut bytes));
+        bytes
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Marker> {
-        postcard::from_bytes(bytes.strip_prefix(&[VERSION])?).ok()
+        let (marker, rest) = postcard::take_from_bytes(bytes.strip_prefix(&[VERSION])?).ok()?;
+        Some(Marker { author: postcard::from_bytes(rest).ok(), ..marker })
     }
 
     /// Returns the vector with the decisions that were executed before their commit.

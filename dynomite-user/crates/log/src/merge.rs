@@ -1,17 +1,19 @@
 //! The conflict rules: what a replica executes for an effect that is concurrent with effects that it has applied.
 //! Owns: the index of applied effects by key and element. It is built on demand, so entries without concurrency cost nothing.
 
+mod life;
 mod trims;
 
 use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
+use dynomite_base::Moment;
 use dynomite_protocol::Database;
 use smallvec::SmallVec;
 
-use crate::doubts::Trouble;
 use crate::effect::{ABSENT, Effect, FUNCTIONS, Kind, UNPROBED};
 use crate::entry::Entry;
+use crate::message::Trouble;
 use crate::position::{Origin, Stamp, Vector};
 use crate::rules::Rule;
 
@@ -23,6 +25,7 @@ pub struct History {
     writers: SmallVec<[(Origin, u64); 1]>,
     /// The earliest deadline that an effect has found or set.
     deadline: Option<u64>,
+    lives: life::Lives,
     changes: Option<Box<Changes>>,
 }
 
@@ -80,12 +83,17 @@ pub struct Merged {
     pub setting: Setting,
     /// The result depends on the order of arrival.
     pub differs: bool,
+    /// The key has expired here too early.
+    pub lacks: bool,
+    /// The key gets this deadline afterwards, unless it has one.
+    pub ends_at: Option<u64>,
 }
 
 impl Merged {
     pub fn unopposed(entry: &Entry, effect: Effect) -> Merged {
         let setting = Setting { millis: entry.micros / 1000, ..Setting::default() };
-        Merged { effects: SmallVec::from_buf([effect]), setting, differs: false }
+        let ends_at = life::deadline_of(&effect);
+        Merged { effects: SmallVec::from_buf([effect]), setting, differs: false, lacks: false, ends_at }
     }
 }
 
@@ -97,6 +105,7 @@ impl History {
             None => self.writers.push((entry.origin, entry.number)),
         }
         self.deadline = self.deadline.into_iter().chain(effect.deadlines()).min();
+        self.lives.add(stamp, effect);
         match effect.head.kind {
             Kind::Overwrite | Kind::Flush => self.overwritten = self.overwritten.max(stamp),
             Kind::Image | Kind::FieldProbe => {}
@@ -124,7 +133,7 @@ impl History {
         }
         let setting =
             Setting { is_concurrent: true, has_deadlines: self.deadline.is_some(), millis: entry.micros / 1000 };
-        let mut merged = Merged { effects: SmallVec::new(), setting, differs: false };
+        let mut merged = Merged { effects: SmallVec::new(), setting, differs: false, lacks: false, ends_at: None };
         if self.overwritten > stamp && Rule::Skip.holds() {
             return merged;
         }
@@ -135,11 +144,20 @@ impl History {
             return merged;
         }
         if kind == Kind::Overwrite {
+            let mut later = self.later(stamp, |later| Some(later.clone()));
+            merged.differs = has_expired && !later.is_empty();
+            later.retain(|later| !(effect.is_deletion() && life::has_ended(later, now)));
+            // The overwrite's own deadline may have passed, and then the first of these updates creates the key.
+            merged.ends_at = effect.head.deadline.filter(|_| !later.is_empty() && life::continues_with(&later));
             merged.effects.push(effect);
-            merged.effects.extend(self.later(stamp, |later| Some(later.clone())));
-            merged.differs = has_expired && merged.effects.len() > 1;
+            merged.effects.extend(later);
             return merged;
         }
+        if self.lives.is_over(&effect, now) {
+            merged.differs = true;
+            return merged;
+        }
+        (merged.lacks, merged.ends_at) = (self.lives.has_missed(&effect), self.lives.deadline_for(stamp, &effect));
         let class = class_of(kind);
         let conflicts = |other: usize| other != class as usize || class == Class::Other;
         let is_unordered = class != Class::Deadline && (1..7).any(|other| conflicts(other) && is_later(other));
@@ -212,7 +230,8 @@ pub struct Window {
     flushed: [Stamp; Database::COUNT_MAX as usize],
     /// The first and the last entry of each stream that the histories contain.
     covered: BTreeMap<Origin, (u64, u64)>,
-    pub effects: usize,
+    effects: usize,
+    cleared_at: Moment,
 }
 
 impl Window {
@@ -262,11 +281,23 @@ impl Window {
             None => Merged::unopposed(entry, effect),
         };
         if is_flushed {
-            (merged.effects, merged.differs) = (SmallVec::new(), false);
+            (merged.effects, merged.differs, merged.lacks, merged.ends_at) = Default::default();
         }
         // A concurrent flush explains a key that is missing.
-        merged.setting.is_concurrent |= flushed != Stamp::default();
+        if flushed != Stamp::default() {
+            merged.setting.is_concurrent = true;
+            // As after a DEL, the key may be in a new life without a deadline.
+            merged.ends_at.take_if(|deadline| *deadline > now);
+        }
         merged
+    }
+
+    /// Forgets the histories from time to time. Building them again takes a small part of that time.
+    pub fn clear_if_old(&mut self, now: Moment) {
+        if now.since(self.cleared_at).as_micros() > 500_000.max(5 * self.effects as u128) {
+            self.clear();
+            self.cleared_at = now;
+        }
     }
 
     pub fn clear(&mut self) {

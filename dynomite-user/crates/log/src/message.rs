@@ -7,11 +7,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::call::{Call, Outcome};
-use crate::doubts::Trouble;
-use crate::election::Base;
-use crate::entry::{Entry, Term};
+use crate::entry::{Base, Entry, Term};
+use crate::history::Span;
 use crate::position::{NodeId, Origin, Vector};
-use crate::version::Announcement;
+use crate::version::{Announcement, Version};
 
 /// A message with the sender's hybrid logical clock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,20 +39,20 @@ pub(crate) enum Message {
         logged: Vector,
     },
 
-    /// A trial only asks whether the term would be granted. An urged candidate was chosen by the leader.
-    Ask {
+    /// A pre-vote only asks whether the candidate would get the vote. In a transfer the leader has chosen the candidate.
+    RequestVote {
         term: Term,
         position: (Term, u64),
-        is_trial: bool,
-        is_urged: bool,
+        is_pre_vote: bool,
+        is_transfer: bool,
     },
-    Grant {
+    Vote {
         term: Term,
-        is_trial: bool,
+        is_pre_vote: bool,
         origin: Origin,
     },
-    Propose(Box<Proposal>),
-    Confirm(Confirmation),
+    Append(Box<Append>),
+    Appended(Appended),
     HandOver {
         term: Term,
     },
@@ -120,6 +119,45 @@ pub(crate) enum Message {
         id: u64,
         step: WaitStep,
     },
+
+    /// Replaces `Report`.
+    FullReport(Box<Report>, History),
+    /// A vote that counts when the candidate has logged these entries.
+    VoteAfter {
+        term: Term,
+        origin: Origin,
+        entries: Vector,
+    },
+}
+
+impl Message {
+    /// Returns the first version that has this message.
+    pub fn since(&self) -> Version {
+        match self {
+            Message::FullReport(..) | Message::VoteAfter { .. } => Version::HISTORIES,
+            _ => Version::OLDEST,
+        }
+    }
+
+    /// Returns the form in which this version sends a report.
+    pub fn report(mut report: Report, version: Version) -> Message {
+        match report
+            .replica
+            .as_mut()
+            .filter(|_| version >= Version::HISTORIES)
+            .map(|one| std::mem::take(&mut one.history))
+        {
+            Some(history) => Message::FullReport(Box::new(report), history),
+            None => Message::Report(Box::new(report)),
+        }
+    }
+
+    /// Returns a report of any version as `Report`, and other messages as they are.
+    pub fn received(self) -> Message {
+        let Message::FullReport(mut report, history) = self else { return self };
+        report.replica.iter_mut().zip([history]).for_each(|(replica, history)| replica.history = history);
+        Message::Report(report)
+    }
 }
 
 /// A call that is `Parked` takes no element before its sender has said `Resume`. So the sender may wait elsewhere if that replica is lost.
@@ -179,11 +217,35 @@ pub(crate) struct ReplicaReport {
     pub logged: Vector,
     pub applied: Vector,
     pub floor: Vector,
-    pub granted: Term,
+    pub voted: Term,
     pub is_leader: bool,
     pub is_owner: bool,
     pub content: Content,
     pub founders: Vec<Origin>,
+    /// It is empty unless the report has come as `Message::FullReport`.
+    #[serde(skip)]
+    pub history: History,
+}
+
+impl ReplicaReport {
+    pub fn span(&self) -> Span<'_> {
+        Span { floor: &self.floor, logged: &self.logged }
+    }
+
+    /// Returns true if this replica has made the entries of that stream at `dc_one`.
+    pub fn writes_to(&self, stream: Origin) -> bool {
+        stream == self.origin || stream == self.history.stream
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct History {
+    /// The stream of the replica's own entries.
+    pub stream: Origin,
+    /// See `identity`.
+    pub parent: Vector,
+    /// The history of a datastore that is set aside.
+    pub set_aside: Option<Vector>,
 }
 
 /// The content of a replica's datastore.
@@ -201,7 +263,7 @@ pub(crate) enum Content {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Proposal {
+pub(crate) struct Append {
     pub term: Term,
     pub round: u64,
     /// The leader's last committed decision: its number, and the state after it.
@@ -213,7 +275,7 @@ pub(crate) struct Proposal {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Confirmation {
+pub(crate) struct Appended {
     pub term: Term,
     pub round: u64,
     /// The last decision that the sender has logged.
@@ -245,6 +307,19 @@ pub(crate) struct Receipt {
     pub oldest: u64,
 }
 
+/// The reason why a key needs a copy. The number says how serious it is, and files and messages hold the position in this list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Trouble {
+    /// The value is one of several that are right. This replica logs an image, which all others take.
+    Differs = 0,
+    /// Another replica probably has a better value. This replica asks for it.
+    Lacks = 2,
+    /// The value is wrong. This replica asks for another one, and makes no decision until it has it.
+    Tainted = 3,
+    /// The value is probably right, but the replies to its last effects were lost. This replica asks for a checked one.
+    Unchecked = 1,
+}
+
 /// The value of a key for one other replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Image {
@@ -253,7 +328,7 @@ pub(crate) struct Image {
     pub deadline: Option<u64>,
     /// The sender's own trouble with the key.
     pub trouble: Option<Trouble>,
-    /// See `Doubt::extended_to`.
+    /// The key may have expired at the sender before an extension to this deadline. 0 stands for no such extension.
     pub extended_to: u64,
 }
 

@@ -89,6 +89,10 @@ impl Peers {
         self.peers.get(&id).is_some_and(|peer| peer.reported >= Some(since))
     }
 
+    pub fn has_recent_report(&self, id: NodeId, now: Moment) -> bool {
+        self.peers.get(&id).is_some_and(|peer| is_recent(peer.reported, now))
+    }
+
     /// Returns the nodes that want this one's reports.
     pub fn asking(&self, now: Moment) -> impl Iterator<Item = NodeId> + '_ {
         self.peers.iter().filter(move |(_, peer)| peer.report.asks && is_recent(peer.reported, now)).map(|(id, _)| *id)

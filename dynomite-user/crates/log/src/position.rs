@@ -11,8 +11,13 @@ pub struct NodeId(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Origin(pub u64);
 
-/// A stream without entries. Its number says when the cluster has changed from plain replication to this log.
-/// A replica discards a log of an earlier generation, such as files that an earlier release has left.
+impl Origin {
+    pub(crate) fn random(random: &mut fastrand::Rng) -> Origin {
+        Origin(random.u64(1..))
+    }
+}
+
+/// A stream without entries. Its number names a log that has begun in a plain cluster, by the time of that change.
 pub(crate) const GENERATION: Origin = Origin(1);
 
 /// The order of concurrent entries: a hybrid logical clock, and the origin to break ties.
@@ -74,9 +79,8 @@ impl Vector {
         self.iter().map(|(origin, number)| number.saturating_sub(other.get(origin))).sum()
     }
 
-    /// Returns true if this floor is of a log that the cluster had before that of the other one.
-    pub(crate) fn is_outdated_by(&self, other: &Vector) -> bool {
-        !self.is_empty() && self.get(GENERATION) < other.get(GENERATION)
+    pub(crate) fn filtered(&self, keeps: impl Fn(Origin, u64) -> bool) -> Vector {
+        Vector(self.iter().filter(|(origin, number)| keeps(*origin, *number)).collect())
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -11,11 +11,9 @@ use bytes::Bytes;
 use dynomite_ring::TokenSet;
 use serde::{Deserialize, Serialize};
 
-use crate::doubts::{Doubt, Doubts, Trouble};
-use crate::election::Base;
-use crate::entry::{Entry, Term};
+use crate::entry::{Base, Entry, Term};
 use crate::marker::Lineage;
-use crate::message::{LENGTH_BYTES, set_length, split_framed, write_value};
+use crate::message::{LENGTH_BYTES, Trouble, set_length, split_framed, write_value};
 use crate::position::{NodeId, Origin, Vector};
 use crate::version::Version;
 
@@ -60,6 +58,8 @@ pub(crate) enum Record {
     Extended(Bytes, u64),
     /// The datastore has refused a write of the key of that doubt.
     Refused(Bytes),
+    /// The history that the log stands for without having its entries.
+    Parent(Vector),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,7 +74,7 @@ pub(crate) struct State {
     pub has_own_keys: bool,
     pub founders: Vec<Origin>,
     pub floor: Vector,
-    pub granted: Term,
+    pub voted: Term,
     pub base: Base,
 }
 
@@ -90,12 +90,9 @@ pub struct Segment {
 }
 
 impl Record {
-    /// Returns what a file says about a doubt.
-    pub(crate) fn of_doubt(key: &[u8], doubt: &Doubt, all: &Doubts) -> impl Iterator<Item = Record> + use<> {
-        let key = Bytes::copy_from_slice(key);
-        let extended = (doubt.extended_to != 0).then(|| Record::Extended(key.clone(), doubt.extended_to));
-        let refused = all.refused().get(&key).cloned().map(Record::Refused);
-        std::iter::once(Record::Doubt(key, Some(doubt.trouble))).chain(extended).chain(refused)
+    /// Returns the first version whose files have this record.
+    pub(crate) fn since(&self) -> Version {
+        if let Record::Parent(_) = self { Version::HISTORIES } else { Version::OLDEST }
     }
 
     /// Appends a frame with this record alone.
@@ -143,6 +140,14 @@ impl Frame {
     }
 }
 
+/// A dirty key as the files have it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RecordedKey {
+    pub trouble: Trouble,
+    pub extended_to: u64,
+    pub is_refused: bool,
+}
+
 /// The content of the files of a shard.
 #[derive(Clone, Debug, Default)]
 pub struct Recovered {
@@ -152,11 +157,12 @@ pub struct Recovered {
     pub(crate) state: Option<State>,
     pub(crate) entries: Vec<Arc<Entry>>,
     pub(crate) proposed: VecDeque<Arc<Entry>>,
-    /// The trouble and the `extended_to` of each doubt, and whether its key is refused.
-    pub(crate) doubts: BTreeMap<Bytes, (Trouble, u64, bool)>,
+    pub(crate) doubts: BTreeMap<Bytes, RecordedKey>,
+    pub(crate) parent: Vector,
     pub(crate) applied: Vector,
     pub(crate) delivered: BTreeMap<NodeId, Option<Vector>>,
     pub(crate) is_closed: bool,
+    pub(crate) is_copy: bool,
     /// A record before the end is unreadable, so the records behind it are lost.
     pub(crate) is_damaged: bool,
 }
@@ -191,6 +197,11 @@ impl Recovered {
         self.is_damaged
     }
 
+    /// The files were restored from a copy, so the replica may have voted and logged more than they say.
+    pub fn mark_as_copy(&mut self) {
+        self.is_copy = true;
+    }
+
     fn add(&mut self, record: Record) {
         self.is_closed = record == Record::Closed;
         match record {
@@ -200,12 +211,17 @@ impl Recovered {
             Record::Proposed(entry) => self.proposed.push_back(entry),
             Record::Committed => self.entries.extend(self.proposed.pop_front()),
             Record::Truncated(len) => self.proposed.truncate(len as usize),
-            Record::Doubt(key, Some(trouble)) => _ = self.doubts.insert(key, (trouble, 0, false)),
-            Record::Refused(key) => _ = self.doubts.entry(key).and_modify(|doubt| doubt.2 = true),
-            Record::Extended(key, deadline) => _ = self.doubts.entry(key).and_modify(|doubt| doubt.1 = deadline),
+            Record::Doubt(key, Some(trouble)) => {
+                self.doubts.insert(key, RecordedKey { trouble, extended_to: 0, is_refused: false });
+            }
+            Record::Refused(key) => _ = self.doubts.entry(key).and_modify(|doubt| doubt.is_refused = true),
+            Record::Extended(key, deadline) => {
+                self.doubts.entry(key).and_modify(|doubt| doubt.extended_to = deadline);
+            }
             Record::Doubt(key, None) => _ = self.doubts.remove(&key),
             Record::Applied(applied) => self.applied = applied,
             Record::Delivered(id, applied) => _ = self.delivered.insert(id, applied),
+            Record::Parent(parent) => self.parent = parent,
             Record::Closed => {}
         }
     }
@@ -263,7 +279,7 @@ mod tests {
     fn a_file_of_version_2_is_read() {
         let mut recovered = Recovered::default();
         recovered.read(b"dynomite log 2\n\x05\x00\x00\x00\x06\x01\x6b\x01\x01\x32\xe6\xfc\xb1").unwrap();
-        assert_eq!((recovered.doubts[&b"k"[..]].0, recovered.is_damaged), (Trouble::Lacks, false));
+        assert_eq!((recovered.doubts[&b"k"[..]].trouble, recovered.is_damaged), (Trouble::Lacks, false));
     }
 
     #[test]

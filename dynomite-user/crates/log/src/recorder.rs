@@ -12,8 +12,8 @@ use std::sync::Arc;
 use dynomite_protocol::resp::encode;
 use dynomite_protocol::resp::repair::{Sha, sha};
 
-use crate::context::Settings;
 use crate::effect::{Value, removals};
+use crate::settings::Settings;
 pub use records::write_effects;
 
 /// A last argument of a script. The one before it has the keys that the script must not use, and the script gets neither.

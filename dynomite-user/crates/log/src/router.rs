@@ -1,15 +1,13 @@
 //! Follows each call from its arrival to its answer: to this node's replica, to the leader, or to the replica of another node.
 //!
 //! A call goes to another node only when it is certain that it was not executed: it has bounced, or a later term has begun without
-//! it. It goes to the same process again when the way there changes, because `receipts` makes that harmless.
+//! it. It goes to the same process again when the way there changes, because `ExecutedCalls` makes that harmless.
 
 mod applying;
 mod choice;
 mod deadlines;
 mod division;
-mod receipts;
 mod remote;
-pub mod waiters;
 mod waits;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -30,7 +28,6 @@ use crate::message::{Message, Route, WaitStep};
 use crate::position::{NodeId, Vector};
 use crate::replica::{Job, Replica};
 use choice::{Choice, choose};
-use receipts::Receipts;
 pub use waits::ends_a_wait;
 
 /// Calls that wait are routed again so often.
@@ -52,7 +49,7 @@ enum State {
     Waiting(Failure),
     /// In the queue of jobs, in a batch, or held for a majority.
     Here,
-    /// `decided`: the term in which the receiver is to decide it, and `Replica::skips` at that time.
+    /// `decided`: the term in which the receiver is to decide it, and `Store::skips` at that time.
     Sent {
         to: NodeId,
         process: u64,
@@ -112,7 +109,6 @@ pub struct Router {
     sent: BTreeMap<u64, u64>,
     applying: Vec<u64>,
     calls_sent: u64,
-    receipts: Receipts,
     pub jobs: VecDeque<Job>,
     /// The scripts that other nodes have got on their present links.
     scripts_sent: BTreeSet<(NodeId, Sha)>,
@@ -213,9 +209,7 @@ impl Router {
         let mut after = Vector::default();
         if let (Choice::Execute(_) | Choice::Final(..), Some(replica)) = (choice, replica) {
             // The leader must have this node's earlier writes, and whatever has woken a blocking command.
-            let own = replica.election.origin;
-            after =
-                if task.call.is_cached { replica.applied.clone() } else { Vector::of(own, replica.applied.get(own)) };
+            after = if task.call.is_cached { replica.applied().clone() } else { replica.own_applied() };
             if let Some(blocking) = &mut task.blocking {
                 if blocking.keys.is_empty() {
                     each_request(&task.call.frames, |request| {
@@ -227,7 +221,7 @@ impl Router {
                         cx.waiters.add(number, kind, &blocking.keys);
                     });
                 }
-                (blocking.is_woken, after, task.since) = (false, replica.applied.clone(), cx.now);
+                (blocking.is_woken, after, task.since) = (false, replica.applied().clone(), cx.now);
                 task.deadline = cx.now + Duration::from_millis(task.call.timeout.into());
             }
         }
@@ -260,7 +254,7 @@ impl Router {
             Choice::Home(to) if task.call.barrier.is_some() => (to, Route::Barrier, None),
             Choice::Home(to) => (to, Route::Home, None),
         };
-        self.send(number, to, route, term.zip(replica.map(|replica| replica.skips)), cx);
+        self.send(number, to, route, term.zip(replica.map(|replica| replica.store().skips())), cx);
     }
 
     fn close(&mut self, number: u64, cx: &mut Context) -> Option<Task> {
@@ -353,10 +347,10 @@ impl Router {
             }
         }
         if let (Sender::Node(node, id), Some(replica), Ok(_)) = (task.sender, &replica, &outcome)
-            && replica.election.delivers_reply((node, id), &applied, &replica.store, cx)
+            && replica.election().delivers_reply((node, id), &applied, replica.store(), cx)
         {
             self.close(number, cx);
-            return self.receipts.on_answer(node, id, &Message::Answer { id, outcome, applied });
+            return cx.calls.on_answer(node, id, &Message::Answer { id, outcome, applied });
         }
         let awaits_datastore = !matches!(task.route, Some(Route::Final { .. }))
             && match (task.call.barrier, before) {
@@ -410,7 +404,7 @@ impl Router {
     /// The last records are lost. A commit among them has counted this replica, so the replies that are kept here are not certain.
     pub fn on_disk_failed(&mut self, cx: &mut Context) {
         self.failure = Some(Failure::DiskFailed);
-        self.receipts.retract();
+        cx.calls.retract();
         for number in std::mem::take(&mut self.applying) {
             self.finish(number, Err(Failure::Unconfirmed), Vector::default(), cx);
         }
@@ -431,8 +425,8 @@ impl Router {
                 Event::Voided(number) => self.repeat_void(number, cx),
                 Event::Decided(id, frames) => match (self.sent.get(&id).copied(), frames, replica.as_deref()) {
                     (Some(number), Some(frames), Some(replica)) => {
-                        let stream = replica.election.base.stream;
-                        let applied = Vector::of(stream, replica.store.logged().get(stream));
+                        let stream = replica.election().base().stream;
+                        let applied = Vector::of(stream, replica.store().logged().get(stream));
                         self.on_outcome(number, Ok(Replies { frames, guards: Vec::new() }), applied, Some(replica), cx);
                     }
                     (Some(number), ..) => {

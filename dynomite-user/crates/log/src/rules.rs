@@ -1,4 +1,5 @@
 //! The rules of the design that the simulation can leave out, one at a time. Its checks must notice each absence.
+//! Owns: the assertion of invariants, which hold only while no rule is left out.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
@@ -48,6 +49,16 @@ pub enum Rule {
     Inherited,
     /// A new replica begins an empty shard only when the other nodes of its rack have none of its keys.
     Witnesses,
+    /// A replica's keys are replaced only from a source whose history includes its own.
+    History,
+    /// A process continues the stream of an earlier one only if no replica has a later entry of it.
+    FreshStream,
+    /// A leader has the entries of other datacenters for which a client has waited, as far as its voters have them.
+    Awaited,
+    /// A call waits for the earlier writes of its client's node, however long that takes.
+    After,
+    /// An update never creates a key again whose deadline has passed.
+    Life,
 }
 
 #[cfg(feature = "testing")]
@@ -65,3 +76,19 @@ impl Rule {
         true
     }
 }
+
+#[inline(always)]
+pub(crate) fn all_hold() -> bool {
+    #[cfg(feature = "testing")]
+    return WITHOUT.get().is_none();
+    #[cfg(not(feature = "testing"))]
+    true
+}
+
+/// Asserts an invariant of `docs/internals/log.md`, also in a release build. No message and no file may be able to break it.
+macro_rules! invariant {
+    ($condition:expr, $text:literal) => {
+        assert!($condition || !$crate::rules::all_hold(), concat!("broken invariant of the log: ", $text))
+    };
+}
+pub(crate) use invariant;

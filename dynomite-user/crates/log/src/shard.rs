@@ -56,7 +56,7 @@ impl Shard {
     }
 
     pub fn set_ring(&mut self, ring: Arc<Ring>) {
-        (self.owners, self.cx.ring) = (ring.owners(&self.cx.tokens), ring);
+        (self.owners, self.cx.view.ring) = (ring.owners(&self.cx.tokens), ring);
         self.find_members();
     }
 
@@ -66,7 +66,7 @@ impl Shard {
         let holders = known.chain(cx.peers.listed(cx.now)).filter(|id| *id != cx.id && !cx.peers.is_gone(*id));
         let members = cx.ring.members(&self.owners, holders.chain(self.replica.as_ref().map(|_| cx.id)));
         if members != cx.members {
-            (cx.members, self.reports_at) = (members, cx.now);
+            (cx.view.members, self.reports_at) = (members, cx.now);
         }
     }
 
@@ -93,9 +93,9 @@ impl Shard {
     pub fn part(&self, tokens: TokenSet, is_first: bool) -> Shard {
         let mut part = self.clone();
         let cx = &mut part.cx;
-        cx.tokens = tokens;
+        (cx.view.tokens, cx.view.is_alone) = (tokens, false);
         if !is_first {
-            (cx.random, cx.counts, cx.publishes_inherited) = (cx.random.fork(), Counts::default(), false);
+            (cx.random, cx.counts, cx.view.publishes_inherited) = (cx.random.fork(), Counts::default(), false);
         }
         part.router.on_divided(cx);
         part.replica.iter_mut().for_each(|replica| replica.on_divided(cx));
@@ -106,7 +106,7 @@ impl Shard {
 
     pub fn submit(&mut self, caller: Caller, mut call: Call) {
         if self.replica.is_none() && self.used_until <= self.cx.now {
-            (self.cx.asks_since, self.reports_at) = (self.cx.now, self.cx.now);
+            (self.cx.view.asks_since, self.reports_at) = (self.cx.now, self.cx.now);
         }
         (call.shard, self.used_until) = (self.cx.tokens.id(), self.cx.now + USED_FOR);
         self.router.submit(caller, call, self.replica.as_ref(), &mut self.cx);
@@ -123,7 +123,9 @@ impl Shard {
     }
 
     fn is_gone(&self) -> bool {
-        self.replica.as_ref().map_or(self.cx.is_open && !self.cx.members.is_owner(self.cx.id), Replica::is_deleting)
+        self.replica
+            .as_ref()
+            .map_or(self.cx.is_open && !self.cx.members.is_owner(self.cx.id), |one| one.phase().is_deleting())
     }
 
     /// Returns the nodes whose reports this one needs.
@@ -139,7 +141,7 @@ impl Shard {
     }
 
     pub fn on_link(&mut self, id: NodeId) {
-        self.cx.peers.link(id);
+        self.cx.view.peers.link(id);
         self.replica.iter_mut().for_each(|replica| replica.repeat_questions(id));
         if self.asked().contains(&id) {
             self.send_report(id, true);
@@ -152,10 +154,10 @@ impl Shard {
         let was_direct = cx.peers.next_hop(id, cx.now).is_none_or(|hop| hop == id);
         let was_reachable = cx.peers.is_reachable(id, cx.now);
         if was_reachable && !was_direct {
-            cx.peers.unlink_only(id);
+            cx.view.peers.unlink_only(id);
         } else {
-            cx.peers.unlink(id, cx.ring.has(id));
-            self.replica.iter_mut().for_each(|replica| replica.election.on_peer_gone(id));
+            cx.view.peers.unlink(id, cx.view.ring.has(id));
+            self.replica.iter_mut().for_each(|replica| replica.on_peer_gone(id));
         }
         self.router.on_link_lost(id, was_reachable, self.replica.as_ref(), cx);
     }
@@ -163,15 +165,15 @@ impl Shard {
     /// Handles a message that has come on the link to `through`.
     pub fn on_message(&mut self, through: NodeId, envelope: Envelope) {
         let (cx, from) = (&mut self.cx, envelope.from);
-        cx.peers.hear(through, true, cx.now);
+        cx.view.peers.hear(through, true, cx.view.now);
         let was_reachable = cx.peers.report(from, cx.now).is_some();
-        cx.peers.hear(from, false, cx.now);
+        cx.view.peers.hear(from, false, cx.view.now);
         cx.see(envelope.micros);
-        match envelope.message {
+        match envelope.message.received() {
             Message::Report(report) if cx.peers.has_newer_report(from, &report) => {}
             Message::Report(report) => self.on_report(from, *report, was_reachable),
             Message::Goodbye => {
-                cx.peers.set_unable(from);
+                cx.view.peers.set_unable(from);
                 self.router.on_message(from, Message::Goodbye, self.replica.as_ref(), cx);
             }
             message @ (Message::Call { .. }
@@ -191,16 +193,10 @@ impl Shard {
 
     fn on_report(&mut self, from: NodeId, mut report: Report, was_reachable: bool) {
         let cx = &mut self.cx;
-        if let (Some(own), Some(theirs)) = (&self.replica, &report.replica) {
-            let is_outdated = own.store.floor().is_outdated_by(&theirs.floor);
-            if is_outdated || theirs.floor.is_outdated_by(own.store.floor()) {
-                cx.is_outdated |= is_outdated;
-                (report.replica, report.fitness) = (None, Fitness::Unable);
-            }
-        }
+        self.replica.iter_mut().for_each(|replica| replica.screen(from, &mut report, cx));
         let begins_to_ask = report.asks && cx.peers.asking(cx.now).all(|id| id != from);
         let (fitness, is_gone) = (report.fitness, report.is_gone);
-        let (before, has_same_members) = cx.peers.set_report(from, report, cx.now);
+        let (before, has_same_members) = cx.view.peers.set_report(from, report, cx.view.now);
         if fitness != before.fitness {
             self.router.hurry(cx.now);
         }
@@ -284,7 +280,7 @@ impl Shard {
                 *id == cx.id || cx.members.is_owner(*id) || own.known_replicas().any(|one| one == *id)
             })
         };
-        let report = Message::Report(Box::new(Report {
+        let report = Report {
             process: cx.process,
             number: self.reports,
             asks,
@@ -294,7 +290,8 @@ impl Shard {
             members: cx.members.replicas().map(|member| member.id).filter(is_listed).collect(),
             hears: heard.filter(|_| cx.members.is_replica(to)).collect(),
             replica,
-        }));
+        };
+        let report = Message::report(report, cx.version);
         if let Some(relay) = cx.peers.next_hop(to, cx.now).filter(|hop| *hop != to) {
             cx.send_through(relay, to, report.clone());
         }

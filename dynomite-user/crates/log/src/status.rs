@@ -72,6 +72,8 @@ pub struct Status {
     pub is_full: bool,
     /// The datastore has keys that are not from the log, and the writer leaves it alone.
     pub has_foreign_keys: bool,
+    /// The replicas whose writes cannot be merged with this node's. An operator must say whose keys stay.
+    pub diverged_from: Vec<NodeId>,
     /// Entries in the log that the datastore does not have yet.
     pub unapplied: u64,
     pub keys_in_doubt: usize,
@@ -96,7 +98,9 @@ impl Status {
         self.shards += 1;
         self.obstacle = self.obstacle.take().or(shard.obstacle);
         self.term = self.term.max(shard.term);
-        self.awaited.extend(shard.awaited.into_iter().filter(|id| !self.awaited.contains(id)).collect::<Vec<_>>());
+        for (all, ids) in [(&mut self.awaited, shard.awaited), (&mut self.diverged_from, shard.diverged_from)] {
+            all.extend(ids.into_iter().filter(|id| !all.contains(id)).collect::<Vec<_>>());
+        }
         self.is_full |= shard.is_full;
         self.has_foreign_keys |= shard.has_foreign_keys;
         self.unapplied += shard.unapplied;

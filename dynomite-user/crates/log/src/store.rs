@@ -7,7 +7,7 @@ use dynomite_base::Moment;
 
 use crate::entry::Entry;
 use crate::position::{Origin, Vector};
-use crate::rules::Rule;
+use crate::rules::{Rule, invariant};
 
 #[derive(Clone)]
 struct Stored {
@@ -25,6 +25,7 @@ pub struct Store {
     logged: Vector,
     appended: u64,
     bytes: usize,
+    skips: u64,
 }
 
 impl Store {
@@ -40,6 +41,11 @@ impl Store {
         self.bytes
     }
 
+    /// Returns how often the log has skipped entries that it never had.
+    pub fn skips(&self) -> u64 {
+        self.skips
+    }
+
     /// Returns true if the entry is the next one of its stream, and the log has what it has seen.
     pub fn accepts(&self, entry: &Entry) -> bool {
         entry.number == self.logged.get(entry.origin) + 1
@@ -47,7 +53,7 @@ impl Store {
     }
 
     pub fn append(&mut self, entry: Arc<Entry>, now: Moment) {
-        debug_assert!(self.accepts(&entry));
+        invariant!(self.accepts(&entry), "a log has no gap, and has everything that its entries have seen");
         self.logged.set(entry.origin, entry.number);
         self.bytes += entry.bytes();
         self.appended += 1;
@@ -102,8 +108,19 @@ impl Store {
         !lies_between(entry) && !self.beyond(&self.floor).any(|kept| lies_between(kept))
     }
 
-    /// Drops the entries up to this vector. Those that the log does not have count as dropped, too.
+    /// Drops the entries up to this vector, all of which the log has had.
     pub fn drop_to(&mut self, vector: &Vector) {
+        invariant!(self.logged.includes(vector), "only a skip passes entries that the log never had");
+        self.raise_floor(vector);
+    }
+
+    /// Goes on behind this vector. The entries that the log does not have count as dropped, too.
+    pub fn skip_to(&mut self, vector: &Vector) {
+        self.skips += 1;
+        self.raise_floor(vector);
+    }
+
+    fn raise_floor(&mut self, vector: &Vector) {
         for stream in self.streams.values_mut() {
             let dropped = stream.partition_point(|stored| stored.entry.is_within(vector));
             self.bytes -= stream.drain(..dropped).map(|stored| stored.entry.bytes()).sum::<usize>();
@@ -111,5 +128,6 @@ impl Store {
         self.streams.retain(|_, stream| !stream.is_empty());
         self.floor.join(vector);
         self.logged.join(vector);
+        invariant!(self.streams.is_empty() == (self.bytes == 0), "the size of a log is that of its entries");
     }
 }

@@ -32,15 +32,17 @@ use dynomite_base::Moment;
 use smallvec::SmallVec;
 
 use crate::call::{Caller, Outcome};
-use crate::context::{Context, Settings};
+use crate::context::Context;
 use crate::members::Ring;
 use crate::message::Envelope;
 use crate::position::NodeId;
 use crate::record::Segment;
 use crate::replica::Replica;
+use crate::settings::Settings;
 use crate::shard::Shard;
 use crate::status::Status;
 use crate::version::Negotiation;
+use crate::view::View;
 
 /// The work that a writer leaves to its caller. **The files must be written before anything else is sent.**
 #[derive(Debug, Default)]
@@ -95,13 +97,13 @@ impl Writer {
 
     pub fn set_time(&mut self, now: Moment, wall_micros: u64) {
         for cx in self.shards.values_mut().map(|shard| &mut shard.cx).chain([&mut self.cx]) {
-            (cx.now, cx.wall_micros) = (now, wall_micros);
+            (cx.view.now, cx.view.wall_micros) = (now, wall_micros);
         }
     }
 
     /// After this call `is_readable` is false until the datastore has the keys of all tokens that the ring gives this node.
     pub fn set_ring(&mut self, ring: Ring) {
-        self.cx.ring = Arc::new(ring);
+        self.cx.view.ring = Arc::new(ring);
         self.partition.is_due = true;
         self.note_neighbours();
         self.repartition();
@@ -110,14 +112,14 @@ impl Writer {
     /// A node that is not willing hands over the lead, and passes its calls to other replicas.
     pub fn set_willing(&mut self, is_willing: bool) {
         if self.cx.is_willing != (is_willing && !self.cx.is_closing) {
-            self.set_all(|cx| cx.is_willing = is_willing && !cx.is_closing);
+            self.set_all(|view| view.is_willing = is_willing && !view.is_closing);
         }
     }
 
     /// Changes the state of the node in every shard.
-    fn set_all(&mut self, change: impl Fn(&mut Context)) {
-        change(&mut self.cx);
-        self.each(|shard| change(&mut shard.cx));
+    fn set_all(&mut self, change: impl Fn(&mut View)) {
+        change(&mut self.cx.view);
+        self.each(|shard| change(&mut shard.cx.view));
     }
 
     /// Passes an event to every shard.
@@ -150,12 +152,19 @@ impl Writer {
 
     /// Replaces all keys by those of other replicas. Returns false if a shard has no complete one that is reachable.
     pub fn rebuild(&mut self) -> bool {
-        let has_sources = self.cx.is_open && self.read_replicas().all(|(_, cx)| Replica::has_source(cx));
+        let has_sources = self.cx.is_open && self.read_replicas().all(|(_, cx)| cx.sources().next().is_some());
         self.each(|Shard { replica, cx, .. }| {
             let is_meant = has_sources && cx.members.is_owner(cx.id);
             replica.iter_mut().filter(|_| is_meant).for_each(|replica| replica.order_rebuild(cx));
         });
         has_sources
+    }
+
+    /// Lets this node's keys stay, and those of replicas that have diverged from it be replaced. Returns false if there are none.
+    pub fn resolve(&mut self) -> bool {
+        let mut has_any = false;
+        self.each(|Shard { replica, cx, .. }| has_any |= replica.as_mut().is_some_and(|one| one.order_to_prevail(cx)));
+        has_any
     }
 
     /// Replaces these keys by those of another replica.
@@ -215,7 +224,7 @@ impl Writer {
         let mut replicas = self.read_replicas().peekable();
         self.partition.has_own_tokens
             && replicas.peek().is_some()
-            && replicas.all(|(replica, cx)| replica.is_readable(cx.now))
+            && replicas.all(|(replica, cx)| replica.is_readable(cx))
     }
 
     pub fn status(&self) -> Status {
@@ -224,7 +233,7 @@ impl Writer {
         self.read_replicas().for_each(|(replica, cx)| status.add(replica.describe(cx)));
         let is_held = |cx: &Context| self.cx.ring.has(cx.id) && !self.cx.ring.own.includes(&cx.tokens);
         status.shards_held = self.replicas().filter(|(_, cx)| is_held(cx)).count();
-        status.bytes = self.replicas().map(|(replica, _)| replica.store.bytes()).sum();
+        status.bytes = self.replicas().map(|(replica, _)| replica.store().bytes()).sum();
         status.is_needed = self.replicas().any(|(replica, cx)| replica.is_needed(cx));
         status.is_drained = !self.cx.is_willing && !status.is_needed && self.is_drained();
         let missing = match (self.cx.is_open, self.partition.has_failed) {

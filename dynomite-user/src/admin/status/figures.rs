@@ -107,8 +107,8 @@ impl Healing {
 impl LogStatus {
     fn of(info: &Value) -> Option<LogStatus> {
         let log = info.get("log")?;
-        let [state, leader, awaited] =
-            ["state", "leader", "awaited"].map(|name| log[name].as_str().unwrap_or_default().to_owned());
+        let [state, leader, awaited, diverged_from] = ["state", "leader", "awaited", "diverged_from"]
+            .map(|name| log[name].as_str().unwrap_or_default().to_owned());
         let state = if log["full"] == 1 { format!("{state}, but the log is FULL") } else { state };
         let [bytes, conflicts, images, keys_copied, keys_refused, keys_in_doubt] =
             ["bytes", "conflicts", "images", "keys_copied", "keys_refused", "keys_in_doubt"]
@@ -119,6 +119,7 @@ impl LogStatus {
         Some(LogStatus {
             version,
             version_max,
+            diverged_from,
             enabled: log["enabled"] == 1,
             state,
             leader,

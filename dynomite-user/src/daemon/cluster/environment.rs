@@ -3,6 +3,7 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::sync::atomic::Ordering;
+use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -121,9 +122,7 @@ impl Environment for Cluster {
     }
 
     fn rebuild_by_log(&self) -> bool {
-        let (answer, answered) = std::sync::mpsc::channel();
-        self.log.iter().zip([answer]).for_each(|(log, answer)| log.send(Command::Rebuild(answer)));
-        answered.recv().unwrap_or(false)
+        self.ask_log(Command::Rebuild)
     }
 
     fn awaits_c_nodes(&self) -> bool {
@@ -224,5 +223,15 @@ pub fn member_settings(config: &Config, is_embedded: bool) -> MemberSettings {
         secures_own_rack: config.secure.covers(true, true),
         warm_time: config.warm_time,
         may_have_log: config.replication == Replication::Auto && !config.read_repairs_enabled,
+    }
+}
+
+impl Cluster {
+    /// Gives the log's writer an order. Returns false if the writer refuses it, or the node has no log.
+    pub fn ask_log(&self, order: impl FnOnce(Sender<bool>) -> Command) -> bool {
+        let Some(log) = self.log.as_ref().filter(|_| self.control.replication.mode.has_log()) else { return false };
+        let (answer, answered) = std::sync::mpsc::channel();
+        log.send(order(answer));
+        answered.recv().unwrap_or(false)
     }
 }

@@ -17,6 +17,7 @@ use super::cluster::Cluster;
 use super::log::ShownLog;
 use super::log::switch::compare_once;
 use crate::admin::{ComparisonJob, Heal};
+use crate::log_writer::Command;
 
 /// How often it looks whether it reaches the other nodes.
 const LINKS_PERIOD: Duration = Duration::from_millis(100);
@@ -38,6 +39,10 @@ impl Heal for HealerThread {
         job::check(&*self.cluster, &repair)?;
         self.want(|wanted| wanted.repair = Some(repair));
         Ok(())
+    }
+
+    fn resolve(&self) -> bool {
+        self.cluster.ask_log(Command::Resolve)
     }
 
     fn hints(&self) -> Vec<serde_json::Value> {

@@ -76,6 +76,17 @@ impl Sections for ShownLog {
         );
         let awaited: Vec<String> = status.awaited.iter().map(name).collect();
         section.text("awaited", "without a leader: the replicas that are not reached", awaited.join(", "));
+        let diverged: Vec<String> = status.diverged_from.iter().map(name).collect();
+        section.text(
+            "diverged_from",
+            "the replicas whose writes cannot be merged with this node's",
+            diverged.join(", "),
+        );
+        section.gauge(
+            "diverged",
+            "1 until an operator has said whose keys stay: see admin check",
+            (!diverged.is_empty()).into(),
+        );
         section.gauge("ready", "1 while the datastore is complete and current", status.obstacle.is_none().into());
         section.gauge(
             "has_leader",

@@ -62,6 +62,9 @@ pub(super) fn write_effects(execution: &mut Execution<'_>, key: &[u8], out: &mut
         return None;
     }
     let puts = step == 2 && integer(execution.reply) == Some(1);
+    // Redis 8.8 gives a new deadline to a field that has expired, unless it has deleted that field already. Only an image of
+    // the key brings the field back at the other replicas.
+    let has_revived = !puts && before.iter().zip(&after).any(|(old, new)| *old == ABSENT && *new != ABSENT);
     let changes = || words.chunks(step).zip(before.iter().zip(&after)).filter(|(_, (old, new))| puts || old != new);
     for (field, (old, _)) in changes().filter(|(_, (_, new))| !puts && **new != ABSENT) {
         write_probe(execution, field[0], *old, out);
@@ -79,5 +82,5 @@ pub(super) fn write_effects(execution: &mut Execution<'_>, key: &[u8], out: &mut
         };
         execution.head(kind, key).write_words(words, out);
     }
-    Some(())
+    (!has_revived).then_some(())
 }

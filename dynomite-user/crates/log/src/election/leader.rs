@@ -9,11 +9,12 @@ use dynomite_base::Moment;
 use super::{Election, LEASE, Role};
 use crate::context::Context;
 use crate::entry::{Decision, Entry, Voter};
-use crate::message::{Confirmation, Content, Fitness, Message, Proposal};
+use crate::message::{Append, Appended, Content, Fitness, Message};
 use crate::peers::REPORT_PERIOD;
 use crate::position::{NodeId, Origin, Vector};
-use crate::rules::Rule;
+use crate::rules::{Rule, invariant};
 use crate::store::Store;
+use crate::view::View;
 
 /// A leader that could serve again gives its successor this long to win.
 const HAND_OVER_TIME: Duration = Duration::from_millis(300);
@@ -22,7 +23,7 @@ const HAND_OVER_TIME: Duration = Duration::from_millis(300);
 pub(super) struct Leadership {
     /// The number of the term's first decision.
     opening: u64,
-    /// A majority that confirms a round shows that this replica still led when the round began.
+    /// The read index: a majority that acknowledges a round shows that this replica still led when the round began.
     round: u64,
     confirmed_round: u64,
     needs_round: bool,
@@ -56,12 +57,17 @@ impl Leadership {
 
 impl Election {
     /// Returns true if the leader counts as this voter. It has all decisions, so it may stand for its earlier incarnation.
-    fn stands_for(&self, voter: Voter, cx: &Context) -> bool {
-        voter.1 == self.origin || voter.0 == cx.id && self.voters().iter().all(|one| one.1 != self.origin)
+    fn stands_for(&self, voter: Voter, view: &View) -> bool {
+        voter.1 == self.origin || voter.0 == view.id && self.voters().iter().all(|one| one.1 != self.origin)
     }
 
     pub(super) fn lead(&mut self, voters: Option<Vec<Voter>>, store: &Store, cx: &mut Context) {
-        tracing::info!("this node leads its shard in term {}", self.granted.0);
+        invariant!(
+            matches!(self.role, Role::Candidate(_)) && self.voted.1 == self.origin,
+            "a leader has won its own term"
+        );
+        invariant!(voters.is_none() || self.position(store).1 == 0, "a unanimous election begins a new stream");
+        tracing::info!("this node leads its shard in term {}", self.voted.0);
         cx.counts.terms_won += 1;
         self.role = Role::Leader(Leadership {
             opening: self.position(store).1 + 1,
@@ -81,7 +87,7 @@ impl Election {
         let (origin, number) = (self.base.stream, self.position(store).1 + 1);
         let mut seen = store.logged().clone();
         seen.set(origin, number - 1);
-        let decision = Some(Decision { term: self.granted, voters, ..Decision::default() });
+        let decision = Some(Decision { term: self.voted, voters, ..Decision::default() });
         let entry = Entry {
             origin,
             number,
@@ -91,7 +97,15 @@ impl Election {
             decision,
             effects: Bytes::new(),
         };
-        self.push(entry.into(), cx);
+        self.propose(entry, store, cx);
+    }
+
+    pub fn propose(&mut self, entry: Entry, store: &Store, cx: &mut Context) {
+        invariant!(
+            entry.term().is_some() && entry.term() == self.led_term(),
+            "only the leader of a term proposes in it"
+        );
+        self.push(entry.into(), store, cx);
     }
 
     /// Returns true if the leader has committed the decisions of all earlier terms, and is not about to hand over.
@@ -111,30 +125,30 @@ impl Election {
     }
 
     /// Returns true if a majority has this decision, and none of them depends on another replica to correct a void write.
-    pub fn has_clean_majority(&self, number: u64, cx: &Context) -> bool {
+    pub fn has_clean_majority(&self, number: u64, view: &View) -> bool {
         let Role::Leader(own) = &self.role else { return false };
         let is_clean = |voter: &&Voter| {
-            self.stands_for(**voter, cx) || own.follower_for(**voter).is_some_and(|(_, one)| one.clean >= number)
+            self.stands_for(**voter, view) || own.follower_for(**voter).is_some_and(|(_, one)| one.clean >= number)
         };
         2 * self.voters().iter().filter(is_clean).count() > self.voters().len()
     }
 
     /// Returns true if the last decision in `reached` has the reply to a call, and its sender commits that one on arrival.
-    pub fn delivers_reply(&self, (node, call): (NodeId, u64), reached: &Vector, store: &Store, cx: &Context) -> bool {
+    pub fn delivers_reply(&self, (node, call): (NodeId, u64), reached: &Vector, store: &Store, view: &View) -> bool {
         let (Role::Leader(own), number) = (&self.role, reached.get(self.base.stream)) else { return false };
         let is_in_step = |one: &Follower| {
             one.number + 1 >= number
                 && one.sent.0 >= number
-                && self.are_majority([Voter(cx.id, self.origin), Voter(node, one.origin)])
+                && self.are_majority([Voter(view.id, self.origin), Voter(node, one.origin)])
         };
         let decision = store.get(self.base.stream, number).and_then(|entry| entry.decision.as_ref());
         own.followers.get(&node).is_some_and(is_in_step)
             && decision.is_some_and(|one| one.calls.iter().any(|(id, replies)| *id == call && replies.is_some()))
     }
 
-    pub fn on_confirm(&mut self, from: NodeId, Confirmation { term, round, number, origin, clean }: Confirmation) {
-        let (Role::Leader(own), true) = (&mut self.role, term == self.granted) else { return };
-        let follower = own.followers.entry(from).or_default();
+    pub fn on_appended(&mut self, from: NodeId, Appended { term, round, number, origin, clean }: Appended) {
+        let (Role::Leader(own), true) = (&mut self.role, term == self.voted) else { return };
+        let (round, follower) = (round.min(own.round), own.followers.entry(from).or_default());
         if follower.origin != origin {
             (follower.origin, follower.round, follower.number, follower.clean) = (origin, 0, 0, 0);
         }
@@ -143,9 +157,9 @@ impl Election {
     }
 
     /// Returns the greatest round and decision that a majority of the voters has.
-    fn of_majority(&self, own: &Leadership, store: &Store, cx: &Context) -> (u64, u64) {
+    fn of_majority(&self, own: &Leadership, store: &Store, view: &View) -> (u64, u64) {
         let reached = |voter: &Voter| match own.follower_for(*voter) {
-            _ if self.stands_for(*voter, cx) => (own.round, self.position(store).1),
+            _ if self.stands_for(*voter, view) => (own.round, self.position(store).1),
             Some((_, follower)) => (follower.round, follower.number),
             None => (0, 0),
         };
@@ -170,15 +184,19 @@ impl Election {
         let Role::Leader(own) = &self.role else { return };
         let ((round, number), opening) = (self.of_majority(own, store, cx), own.opening);
         // With a single voter a decision is committed at once, and the followers must get it before.
-        self.send_proposals(is_heartbeat, store, cx);
+        self.send_appends(is_heartbeat, store, cx);
         if number >= opening && number > self.committed(store) {
             let is_far = |member: &&crate::members::Member| member.datacenter != cx.members.datacenter;
             let far: Vec<NodeId> = cx.others().filter(is_far).map(|member| member.id).collect();
             let entries: Vec<_> = self.proposed.iter().take_while(|entry| entry.number <= number).cloned().collect();
+            invariant!(
+                entries.last().is_none_or(|last| last.term() == self.led_term()),
+                "a leader counts replicas only for a decision of its own term"
+            );
             self.commit_to(number, store, cx);
             far.into_iter()
                 .for_each(|id| _ = cx.send_if_heard(id, Message::Entries { entries: entries.clone(), more: None }));
-            self.send_proposals(false, store, cx);
+            self.send_appends(false, store, cx);
         }
         let Role::Leader(own) = &mut self.role else { return };
         if round > own.confirmed_round {
@@ -189,7 +207,7 @@ impl Election {
         }
     }
 
-    fn send_proposals(&mut self, is_heartbeat: bool, store: &Store, cx: &mut Context) {
+    fn send_appends(&mut self, is_heartbeat: bool, store: &Store, cx: &mut Context) {
         let (committed, last, own_id) = (self.committed(store), self.position(store).1, cx.id);
         let Role::Leader(own) = &self.role else { return };
         let commits_itself = |id| {
@@ -214,15 +232,15 @@ impl Election {
             let previous = previous.clamp(committed, last);
             let skipped = (previous - committed) as usize;
             let before = skipped.checked_sub(1).and_then(|at| self.proposed[at].term());
-            let proposal = Proposal {
-                term: self.granted,
+            let append = Append {
+                term: self.voted,
                 round: own.round,
                 committed,
                 base: self.base.clone(),
                 previous: (previous, before.unwrap_or(self.base.term)),
                 entries: self.proposed.range(skipped..).cloned().collect(),
             };
-            if cx.send_if_heard(id, Message::Propose(Box::new(proposal))) {
+            if cx.send_if_heard(id, Message::Append(Box::new(append))) {
                 follower.sent = (last, committed, own.round);
             }
         }
@@ -270,6 +288,7 @@ impl Election {
             None => owners().find_map(newcomer).into_iter().for_each(|voter| voters.push(voter)),
         }
         if *voters != *self.voters() {
+            invariant!(voters.len().abs_diff(self.voters().len()) <= 1, "the voters change one at a time");
             let seats = (self.voters().len() + own.vacancies).min(owners().count());
             if let Role::Leader(own) = &mut self.role {
                 own.vacancies = seats.saturating_sub(voters.len());
@@ -294,6 +313,6 @@ impl Election {
         if let Role::Leader(own) = &mut self.role {
             own.handed_over_at = successor.map(|_| cx.now);
         }
-        successor.into_iter().for_each(|id| cx.send(id, Message::HandOver { term: self.granted }));
+        successor.into_iter().for_each(|id| cx.send(id, Message::HandOver { term: self.voted }));
     }
 }

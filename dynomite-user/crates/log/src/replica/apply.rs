@@ -10,17 +10,19 @@ use dynomite_protocol::resp::learned;
 use dynomite_protocol::{Database, Refusal};
 
 use super::Replica;
-use super::batches::Flight;
+use super::copying::dump_of;
+use super::flight::Flight;
 use crate::batch::Frames;
 use crate::context::Context;
-use crate::doubts::Trouble;
 use crate::effect::forms::is_repeated_change;
 use crate::effect::streams::reads_next_entries;
 use crate::effect::{ABSENT, Effect, FUNCTIONS, Kind, UNPROBED, integer};
 use crate::entry::Entry;
 use crate::merge::{History, Merged, Setting, judge_probe, may_have_expired};
+use crate::message::{Image, Trouble};
 use crate::position::Vector;
 use crate::rules::Rule;
+use crate::view::View;
 
 /// A batch takes no further entry beyond these sizes, so that it holds up the datastore only briefly.
 const COMMANDS_MAX: usize = 4096;
@@ -57,6 +59,8 @@ pub enum Step {
         key: Bytes,
         extended_to: u64,
     },
+    /// The datastore may have a newer value than this one of the source. The step has two replies: the deadline and the dump.
+    Compared(Image),
     Raise(Bytes, Trouble),
     /// Keys are deleted by a flush, or because other nodes own them.
     Deleted,
@@ -75,23 +79,19 @@ type Applied = Vec<(Arc<Entry>, Effect)>;
 
 impl Replica {
     pub(super) fn plan_entries(&mut self, flight: &mut Flight, cx: &mut Context) {
-        // Building the index again takes a small part of the time.
-        if cx.now.since(self.window_cleared_at).as_micros() > 500_000.max(5 * self.window.effects as u128) {
-            self.window.clear();
-            self.window_cleared_at = cx.now;
-        }
+        self.window.clear_if_old(cx.now);
         while flight.batch.count() + flight.insertions.cost() < COMMANDS_MAX
             && flight.batch.bytes() < BYTES_MAX
             && let Some(entry) = self.next_entry(&flight.applied, cx).cloned()
         {
-            if !entry.effects.is_empty() && !self.executed.is_some_and(|executed| executed.includes(&entry)) {
+            if !entry.effects.is_empty() && !self.speculation.includes(&entry) && !self.identity.has_executed(&entry) {
                 let has_flush = || entry.effects().any(|effect| effect.head.kind == Kind::Flush);
                 let needs_keys = !cx.is_alone || !entry.seen.includes(self.store.floor());
                 if needs_keys && has_flush() && !self.knows_keys(flight) {
                     break;
                 }
                 flight.batch.reserve(entry.effects.len(), 0);
-                flight.applies_decisions |= entry.origin == self.election.base.stream;
+                flight.applies_decisions |= entry.origin == self.election.base().stream;
                 self.plan_entry(&entry, flight, cx);
             }
             flight.applied.set(entry.origin, entry.number);
@@ -99,16 +99,20 @@ impl Replica {
     }
 
     /// Clients wait for the entries of this datacenter, so those overtake a backlog from another one.
-    fn next_entry(&self, applied: &Vector, cx: &Context) -> Option<&Arc<Entry>> {
-        let near = || cx.members.group().filter_map(|id| cx.peers.last_report(id));
-        let is_near = |origin| origin == self.election.base.stream || near().any(|report| report.origin == origin);
-        if cx.ring.datacenters() > 1 { self.store.next_preferring(applied, is_near) } else { self.store.next(applied) }
+    fn next_entry(&self, applied: &Vector, view: &View) -> Option<&Arc<Entry>> {
+        let near = || view.members.group().filter_map(|id| view.peers.last_report(id));
+        let is_near = |origin| origin == self.election.base().stream || near().any(|report| report.writes_to(origin));
+        if view.ring.datacenters() > 1 {
+            self.store.next_preferring(applied, is_near)
+        } else {
+            self.store.next(applied)
+        }
     }
 
     fn plan_entry(&mut self, entry: &Arc<Entry>, flight: &mut Flight, cx: &mut Context) {
         let reached = self.reached(&flight.applied);
         let Replica { window, store, election, .. } = self;
-        let get = |origin, number| Replica::entry(store, election, origin, number).map(|entry| &**entry);
+        let get = |origin, number| election.entry(store, origin, number).map(|entry| &**entry);
         let is_concurrent = window.cover(&entry.seen, &reached, get);
         // Entries that are concurrent with this one were dropped.
         let is_unmergeable = !entry.seen.includes(self.store.floor());
@@ -134,15 +138,17 @@ impl Replica {
                     // The effect overwrites the key, or creates it. The probe shows if this datastore has it all the same.
                     let is_creation = effect.head.probe == ABSENT && kind != Kind::FieldProbe;
                     let is_complete = !is_concurrent && !is_unmergeable && (kind == Kind::Overwrite || is_creation);
-                    let merged = match is_concurrent {
+                    let mut merged = match is_concurrent {
                         true => self.window.merge(entry, effect, cx.wall_micros / 1000),
                         false => Merged::unopposed(entry, effect),
                     };
+                    // A dropped entry may have removed the deadline.
+                    merged.ends_at.take_if(|_| is_unmergeable);
                     cx.counts.conflicts += u64::from(merged.setting.is_concurrent);
                     self.plan_merged(&key, &[merged], flight, cx);
-                    if self.rebuild.note_write(&key) && !is_complete && cx.holds(&key) {
+                    if self.is_first_write_in_scan(&key) && !is_complete && cx.holds(&key) {
                         // The effect may have met a value that the rebuild has not replaced yet.
-                        self.doubts.raise(&key, Trouble::Tainted, false, cx.now);
+                        self.dirty.mark_for_rebuild(&key, cx.now);
                     } else if is_unmergeable {
                         flight.steps.push(Step::Raise(key, Trouble::Lacks));
                     }
@@ -176,7 +182,7 @@ impl Replica {
                 flight.steps.push(Step::Raise(key, Trouble::Differs));
             } else if other.stamp() > entry.stamp() {
                 let mut merged = Merged::unopposed(&other, effect);
-                merged.setting.is_concurrent = true;
+                (merged.setting.is_concurrent, merged.ends_at) = (true, None);
                 self.plan_merged(&key, &[merged], flight, cx);
             }
         }
@@ -185,56 +191,80 @@ impl Replica {
     /// Adds the commands for a sequence of effects on one key.
     fn plan_merged(&mut self, key: &Bytes, sequence: &[Merged], flight: &mut Flight, cx: &mut Context) {
         cx.watches.touch(key);
-        self.doubts.note_effect(key);
+        self.dirty.on_effect(key);
+        if sequence.iter().any(|merged| merged.lacks) {
+            flight.steps.push(Step::Raise(key.clone(), Trouble::Lacks));
+        }
         let bare = flight.batch.select_for(key);
-        let effects =
-            || sequence.iter().flat_map(|merged| merged.effects.iter().map(|effect| (effect, merged.setting)));
-        for (at, (effect, setting)) in effects().enumerate() {
-            if setting.is_concurrent && reads_next_entries(&effect.command) {
-                // The next effect names the entries. Only the group's count of its reads may differ then.
-                flight.steps.push(Step::Raise(key.clone(), Trouble::Differs));
-                continue;
+        for (number, Merged { effects, setting, ends_at, .. }) in sequence.iter().enumerate() {
+            let behind =
+                |at: usize| effects[at..].iter().chain(sequence[number + 1..].iter().flat_map(|one| &one.effects));
+            for (at, effect) in effects.iter().enumerate() {
+                let keeps_alive = effect.head.deadline.is_some() && is_extended(behind(at + 1));
+                self.plan_effect((key, bare), effect, *setting, keeps_alive, flight);
             }
-            if setting.is_concurrent && flight.insertions.join(effect) {
-                continue;
+            if let Some(deadline) = ends_at.filter(|_| !effects.is_empty() && !is_extended(behind(effects.len()))) {
+                flight.end_life(key, deadline);
             }
-            flight.push_insertions_of(key);
-            if effect.head.kind == Kind::FieldProbe {
-                if learned::has_field_deadlines() {
-                    flight.batch.push(&effect.command);
-                    let there = effect.head.probe;
-                    flight.steps.push(Step::Probe { key: key.clone(), there, setting, extension: None });
-                }
-                continue;
-            }
-            if self.needs_probe(effect, setting) {
-                flight.batch.push_words(&[b"PEXPIRETIME", bare]);
-                let extension = effect.extension();
-                flight.steps.push(Step::Probe { key: key.clone(), there: effect.head.probe, setting, extension });
-            }
-            if effect.head.deadline.is_some() && is_extended(effects().skip(at + 1).map(|(effect, _)| effect)) {
-                let mut words: Vec<&[u8]> = Arguments::of(&effect.command).collect();
-                words.pop();
-                flight.batch.push_words(&[&words[..], &[FAR]].concat());
-            } else if effect.head.kind == Kind::StreamAdd && setting.is_concurrent {
-                flight.begin_insertion(effect);
-                continue;
-            } else {
-                flight.batch.push(&effect.command_for_datastore());
-            }
-            let overwrites = effect.head.kind == Kind::Overwrite && key != FUNCTIONS;
-            flight.steps.push(Step::Effect { key: key.clone(), is_concurrent: setting.is_concurrent, overwrites });
         }
         if sequence.iter().any(|merged| merged.differs) {
             flight.steps.push(Step::Raise(key.clone(), Trouble::Differs));
         }
-        self.checks_libraries |= key == FUNCTIONS;
+        if key == FUNCTIONS {
+            self.libraries.invalidate();
+        }
     }
 
-    /// Without eviction, a key that has no deadline differs from the origin's only after a concurrent write or with a doubt.
+    /// `bare` is the key without its database. `keeps_alive`: a later effect replaces the deadline that this one sets.
+    fn plan_effect(
+        &self,
+        (key, bare): (&Bytes, &[u8]),
+        effect: &Effect,
+        setting: Setting,
+        keeps_alive: bool,
+        flight: &mut Flight,
+    ) {
+        if setting.is_concurrent && reads_next_entries(&effect.command) {
+            // The next effect names the entries. Only the group's count of its reads may differ then.
+            return flight.steps.push(Step::Raise(key.clone(), Trouble::Differs));
+        }
+        if setting.is_concurrent && flight.insertions.join(effect) {
+            return;
+        }
+        flight.push_insertions_of(key);
+        if effect.head.kind == Kind::FieldProbe {
+            if learned::has_field_deadlines() {
+                flight.batch.push(&effect.command);
+                flight.steps.push(Step::Probe { key: key.clone(), there: effect.head.probe, setting, extension: None });
+            }
+            return;
+        }
+        if self.needs_probe(effect, setting) {
+            flight.batch.push_words(&[b"PEXPIRETIME", bare]);
+            let extension = effect.extension();
+            flight.steps.push(Step::Probe { key: key.clone(), there: effect.head.probe, setting, extension });
+        }
+        if keeps_alive {
+            let mut words: Vec<&[u8]> = Arguments::of(&effect.command).collect();
+            words.pop();
+            flight.batch.push_words(&[&words[..], &[FAR]].concat());
+        } else if effect.head.kind == Kind::StreamAdd && setting.is_concurrent {
+            return flight.begin_insertion(effect);
+        } else {
+            flight.batch.push(&effect.command_for_datastore());
+        }
+        let overwrites = effect.head.kind == Kind::Overwrite && key != FUNCTIONS;
+        flight.steps.push(Step::Effect { key: key.clone(), is_concurrent: setting.is_concurrent, overwrites });
+    }
+
+    /// Without eviction, a key that has no deadline differs from the origin's only after a concurrent write or with a dirty.
     fn needs_probe(&self, effect: &Effect, setting: Setting) -> bool {
-        let is_certain =
-            || self.is_whole && !self.eviction.may_have_evicted && !setting.is_concurrent && self.doubts.len() == 0;
+        let is_certain = || {
+            self.phase.is_whole()
+                && !self.eviction.may_have_evicted()
+                && !setting.is_concurrent
+                && self.dirty.is_empty()
+        };
         match effect.head.probe {
             UNPROBED => false,
             -1 => effect.head.kind == Kind::Deadline || !is_certain(),
@@ -247,7 +277,7 @@ impl Replica {
         let mut found = Vec::new();
         for (origin, last) in to.iter() {
             let numbers = from.get(origin).max(self.store.floor().get(origin)) + 1..=last;
-            for entry in numbers.filter_map(|number| Replica::entry(&self.store, &self.election, origin, number)) {
+            for entry in numbers.filter_map(|number| self.entry(origin, number)) {
                 found.extend(entry.effects().filter(&selects).map(|effect| (entry.clone(), effect)));
             }
         }
@@ -301,7 +331,7 @@ impl Replica {
                 let has_passed = |probe: i64| u64::try_from(probe).is_ok_and(|deadline| deadline <= own.micros / 1000);
                 missing.iter().any(|(_, effect)| effect.head.kind == Kind::Deadline && has_passed(effect.head.probe))
             };
-            if logged.is_some_and(is_suspect) && !self.doubts.is_wanted(&key) {
+            if logged.is_some_and(is_suspect) && !self.dirty.is_wanted(&key) {
                 flight.steps.push(Step::Raise(key, Trouble::Differs));
                 continue;
             }
@@ -328,8 +358,16 @@ impl Replica {
 
     /// The key's value is the best one that is known after a late extension. It may be one with a void write.
     fn inherit_extension(&mut self, key: &[u8], deadline: u64, cx: &mut Context) {
-        self.note_extension(key, deadline, true, cx);
-        self.kept_void_at = Some(cx.now);
+        self.dirty.on_extension(key, deadline, true, &mut cx.out.records);
+        cx.calls.on_void_kept(cx.now);
+    }
+
+    /// The datastore has refused a write of another replica, so no decision may use the key until it is copied.
+    fn note_refusal(&mut self, key: &[u8], error: &[u8], cx: &mut Context) {
+        cx.counts.effects_failed += 1;
+        self.copying.report_refusal(key, error);
+        self.mark_dirty(key, Trouble::Lacks, cx);
+        self.dirty.mark_as_refused(key, &mut cx.out.records);
     }
 
     pub(super) fn complete_steps(&mut self, flight: &Flight, replies: &mut Frames<'_>, cx: &mut Context) {
@@ -342,10 +380,15 @@ impl Replica {
                     let reply = reply.strip_prefix(b"*1\r\n").unwrap_or(reply);
                     let trouble = judge_probe(integer(reply).unwrap_or(UNPROBED), *there, *setting);
                     // During a rebuild this replica's value is not as good as the origin's.
-                    let trouble = trouble.map(|trouble| if self.is_whole { trouble } else { Trouble::Tainted });
-                    trouble.into_iter().for_each(|trouble| self.raise(key, trouble, cx));
+                    let trouble = trouble.map(|trouble| if self.phase.is_whole() { trouble } else { Trouble::Tainted });
+                    trouble.into_iter().for_each(|trouble| self.mark_dirty(key, trouble, cx));
                     if let Some(deadline) = *extension {
-                        self.note_extension(key, deadline, may_have_expired(*there, cx.wall_micros / 1000), cx);
+                        self.dirty.on_extension(
+                            key,
+                            deadline,
+                            may_have_expired(*there, cx.wall_micros / 1000),
+                            &mut cx.out.records,
+                        );
                     }
                 }
                 // No conflict makes an overwrite fail.
@@ -356,27 +399,27 @@ impl Replica {
                 Step::Effect { key, .. } if is_error && is_refusal(reply) => self.note_refusal(key, reply, cx),
                 Step::Effect { key, is_concurrent, overwrites } => {
                     if *overwrites {
-                        self.note_overwrite(key, cx);
+                        self.dirty.on_overwrite(key, &mut cx.out.records);
                     }
                     cx.waiters.touch(key);
                     // Another shard of this node may have changed the functions before.
                     if is_error && (*is_concurrent || !is_repeated_change(reply)) {
                         // During a rebuild an effect may meet a value that is not replaced yet.
-                        cx.counts.effects_failed += u64::from(!is_concurrent && self.is_whole);
+                        cx.counts.effects_failed += u64::from(!is_concurrent && self.phase.is_whole());
                         // Only a conflict makes this value as good as the origin's. Otherwise an image of it would lose the effect.
-                        self.raise(key, if *is_concurrent { Trouble::Differs } else { Trouble::Lacks }, cx);
+                        self.mark_dirty(key, if *is_concurrent { Trouble::Differs } else { Trouble::Lacks }, cx);
                     }
                 }
                 Step::Restored { key, trouble, extended_to } => {
                     cx.waiters.touch(key);
-                    let is_written = self.doubts.get(key).is_some_and(|doubt| doubt.is_written);
+                    let is_written = self.dirty.get(key).is_some_and(|dirty| dirty.is_written());
                     if !flight.is_overtaken {
-                        self.settle(key, cx);
+                        self.dirty.clear(key, &mut cx.out.records);
                     }
                     if is_written {
-                        self.raise(key, Trouble::Differs, cx);
+                        self.mark_dirty(key, Trouble::Differs, cx);
                     }
-                    trouble.iter().for_each(|trouble| self.raise(key, *trouble, cx));
+                    trouble.iter().for_each(|trouble| self.mark_dirty(key, *trouble, cx));
                     if *extended_to != 0 {
                         self.inherit_extension(key, *extended_to, cx);
                     }
@@ -384,21 +427,27 @@ impl Replica {
                 Step::Survivor { key, extended_to } => {
                     let has_extension = match (integer(reply), i64::try_from(*extended_to)) {
                         // A void write may have changed the deadline again. The doubts of a rebuild are not recorded.
-                        (Some(-1..), _) if self.doubts.get(key).is_some_and(|doubt| doubt.is_recorded) => true,
+                        (Some(-1..), _) if self.dirty.get(key).is_some_and(|dirty| dirty.is_recorded()) => true,
                         (Some(here), Ok(deadline)) => here >= deadline,
                         (here, _) => here == Some(-1),
                     };
                     if !has_extension {
-                        self.doubts.set_examined(key);
+                        self.dirty.set_examined(key);
                     } else if !flight.is_overtaken {
-                        self.settle(key, cx);
-                        self.raise(key, Trouble::Unchecked, cx);
+                        self.dirty.clear(key, &mut cx.out.records);
+                        self.mark_dirty(key, Trouble::Unchecked, cx);
                         self.inherit_extension(key, *extended_to, cx);
                     }
                 }
-                Step::Raise(key, trouble) => self.raise(key, *trouble, cx),
+                Step::Compared(theirs) => {
+                    let own = dump_of(&theirs.key, reply, replies.take_one());
+                    if !flight.is_overtaken {
+                        self.on_compared(theirs, own, cx);
+                    }
+                }
+                Step::Raise(key, trouble) => self.mark_dirty(key, *trouble, cx),
                 Step::Deleted if is_error => self.lose_wholeness("its datastore refuses a flush", cx),
-                Step::Flushed(database) => self.note_flush(*database, cx),
+                Step::Flushed(database) => self.dirty.on_flush(*database, &mut cx.out.records),
                 Step::Deleted => cx.waiters.touch_all(),
             }
         }
@@ -413,20 +462,20 @@ fn is_refusal(error: &[u8]) -> bool {
 
 /// Returns true if this replica applies an effect. An entry of a larger shard has effects for each of its parts.
 #[inline]
-fn concerns(entry: &Entry, effect: &Effect, cx: &Context) -> bool {
-    let is_own = entry.shard == cx.tokens.id();
+fn concerns(entry: &Entry, effect: &Effect, view: &View) -> bool {
+    let is_own = entry.shard == view.tokens.id();
     match effect.head.kind {
         // The client's node sends a message to all nodes that are no owners.
-        Kind::Message => cx.members.is_owner(cx.id) && (is_own || cx.publishes_inherited),
+        Kind::Message => view.members.is_owner(view.id) && (is_own || view.publishes_inherited),
         Kind::Flush => true,
-        _ => is_own || effect.key == FUNCTIONS || cx.is_in_range(&effect.key) || !Rule::Inherited.holds(),
+        _ => is_own || effect.key == FUNCTIONS || view.is_in_range(&effect.key) || !Rule::Inherited.holds(),
     }
 }
 
 /// A database beyond this node's `databases` may belong to another program. The functions belong to all databases.
 #[inline]
-fn is_served(effect: &Effect, cx: &Context) -> bool {
-    cx.settings.databases.contains(effect.database) || effect.has_key() && effect.key == FUNCTIONS
+fn is_served(effect: &Effect, view: &View) -> bool {
+    view.settings.databases.contains(effect.database) || effect.has_key() && effect.key == FUNCTIONS
 }
 
 /// Returns true if one of the next effects changes the deadline of a key that was alive at their origins. The key must not expire

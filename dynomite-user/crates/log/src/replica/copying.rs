@@ -9,15 +9,16 @@ use dynomite_protocol::resp::encode;
 
 use super::Replica;
 use super::apply::{Copy, Step};
-use super::batches::Flight;
+use super::flight::Flight;
 use super::observe::push_dump;
 use crate::batch::{Batch, Frames};
 use crate::context::Context;
-use crate::doubts::Trouble;
+use crate::dirty::ANSWER_TIMEOUT;
 use crate::effect::{Effect, FUNCTIONS, Head, Kind, Value, integer, move_into};
-use crate::message::{Content, Fitness, Image, Message};
+use crate::message::{Content, Fitness, Image, Message, Trouble};
 use crate::position::{NodeId, Vector};
 use crate::scan::{START, STEP, Scan};
+use crate::view::View;
 
 /// A replica logs an image this long after its doubt, and a turn later for each replica before it. Usually only one does.
 const IMAGE_DELAY: Duration = Duration::from_millis(150);
@@ -27,9 +28,6 @@ const IMAGE_PERIOD: Duration = Duration::from_millis(20);
 /// The number of keys in one batch adapts, so that their values have about this size.
 const BYTES_WANTED: usize = 2 << 20;
 const KEYS_MAX: usize = 500;
-const GIVE_WAY: Duration = Duration::from_secs(1);
-/// A question to another replica is given up after this time.
-pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The source of a comparison is binding for longer than the comparison waits. After that it keeps its hint, and tries again.
 const SOURCE_TIME: Duration = Duration::from_secs(4);
 /// The dump of a large key may take so long.
@@ -116,30 +114,30 @@ impl Copying {
 impl Replica {
     /// A comparison has found that another replica has the right value of this key.
     pub fn copy_from(&mut self, source: NodeId, key: &[u8], cx: &mut Context) {
-        self.raise(key, Trouble::Lacks, cx);
-        self.doubts.set_source(key, source, cx.now + SOURCE_TIME);
+        self.mark_dirty(key, Trouble::Lacks, cx);
+        self.dirty.set_source(key, source, cx.now + SOURCE_TIME);
     }
 
     pub fn wants(&self, key: &[u8]) -> bool {
-        self.doubts.is_wanted(key)
+        self.dirty.is_wanted(key)
     }
 
     pub fn wants_keys(&self) -> bool {
-        self.doubts.wanted() > 0
+        self.dirty.wants_any()
     }
 
     /// Asks one replica at a time for the keys that this one lacks.
     pub(super) fn ask_for_keys(&mut self, cx: &mut Context) {
         let copying = &mut self.copying;
-        if self.doubts.wanted() == 0 {
+        if !self.dirty.wants_any() {
             (copying.grace, copying.turn) = Default::default();
         }
-        if self.doubts.wanted() == 0 || cx.now < copying.asks_at || !self.is_whole && !self.rebuild.has_source() {
+        if !self.dirty.wants_any() || cx.now < copying.asks_at || !self.phase.follows_log() {
             return;
         }
         let is_pending = |(_, to, at): &(u64, NodeId, Moment)| {
             // A source that dumps a large key reports that it is unable. A rebuild has time, and spares the next source.
-            let may_dump = !self.is_whole && cx.peers.fitness(*to, cx.now) == Fitness::Unable;
+            let may_dump = !self.phase.is_whole() && cx.peers.fitness(*to, cx.now) == Fitness::Unable;
             let limit = if may_dump { DUMP_TIMEOUT } else { ANSWER_TIMEOUT + copying.grace };
             let is_source = cx.peers.report(*to, cx.now).is_some_and(|report| report.content == Content::Whole);
             cx.now.since(*at) < limit && is_source
@@ -150,13 +148,12 @@ impl Replica {
         copying.answer.take_if(|(_, _, at)| cx.now.since(*at) >= ANSWER_TIMEOUT);
         if copying.asked.is_some()
             || copying.answer.is_some()
-            || matches!(&self.connection, super::Connection::Busy(flight) if flight.has_copies)
+            || self.session.flight().is_some_and(|flight| flight.has_copies)
         {
             return;
         }
-        let sources = cx.reachable().filter(|(_, report)| report.content == Content::Whole);
         // The dump of a large key holds up its datastore, and at the leader that would stall the clients of all nodes.
-        let (mut sources, leader): (Vec<_>, _) = (sources.collect(), self.election.leader(cx));
+        let (mut sources, leader): (Vec<_>, _) = (cx.sources().collect(), self.election.leader(cx));
         // A new leader's first proposal precedes its next report.
         sources.sort_by_key(|(member, report)| {
             (member.datacenter != cx.members.datacenter, report.is_leader || leader == Some(member.id))
@@ -170,10 +167,7 @@ impl Replica {
         let rate = (cx.settings.keys_per_second / cx.copiers.max(1)).max(1);
         let count = copying.keys_max().min(rate as usize);
         for source in sources {
-            let wanted = self
-                .doubts
-                .iter()
-                .filter(|(_, doubt)| doubt.trouble != Trouble::Differs && doubt.may_ask(source, cx.now));
+            let wanted = self.dirty.iter().filter(|(_, dirty)| dirty.may_ask(source, cx.now));
             let keys: Vec<Bytes> = wanted.map(|(key, _)| key.clone()).take(count).collect();
             if !keys.is_empty() {
                 let id = cx.random.u64(..);
@@ -195,8 +189,8 @@ impl Replica {
         self.copying.has_timed_out = false;
         self.copying.adapt(images.len(), images.iter().flat_map(|image| &image.dump).map(Bytes::len).sum());
         images.retain(|image| {
-            let is_better = image.trouble < self.doubts.trouble(&image.key);
-            if !is_better && self.doubts.note_lacking(&image.key, from, image.trouble) {
+            let is_better = image.trouble < self.dirty.trouble(&image.key);
+            if !is_better && self.dirty.on_no_better_value(&image.key, from, image.trouble) {
                 // The answers stay until every key has had its turn.
                 self.copying.forgets_at = cx.now + ANSWER_TIMEOUT;
             }
@@ -216,28 +210,34 @@ impl Replica {
         }
         let (mut copies, mut has_survivors) = (Vec::new(), false);
         for Image { key, dump, deadline, trouble, extended_to } in images {
-            match self.doubts.get(&key).filter(|doubt| doubt.trouble != Trouble::Differs) {
+            match self.dirty.get(&key).filter(|dirty| dirty.is_wanted()) {
                 // The node has got another shard since it asked.
-                Some(_) if !cx.holds(&key) => self.settle(&key, cx),
+                Some(_) if !cx.holds(&key) => self.dirty.clear(&key, &mut cx.out.records),
                 // The key was not evicted: it does not exist.
-                Some(doubt)
-                    if dump.is_none() && doubt.trouble == Trouble::Lacks && self.eviction.missing.contains(&key) =>
-                {
-                    self.settle(&key, cx);
+                Some(dirty) if dump.is_none() && dirty.may_be_evicted() => {
+                    self.dirty.clear(&key, &mut cx.out.records);
+                }
+                Some(dirty) if self.identity.may_have_newer(&key) && !dirty.is_examined() => {
+                    push_image(&key, &mut flight.batch, cx);
+                    flight.steps.push(Step::Compared(Image { key, dump, deadline, trouble, extended_to }));
+                    has_survivors = true;
                 }
                 // This datastore may be the only one that got the extension in time.
-                Some(doubt) if doubt.trouble == Trouble::Tainted && !doubt.is_examined && extended_to != 0 => {
+                Some(dirty) if dirty.trouble() == Trouble::Tainted && !dirty.is_examined() && extended_to != 0 => {
                     let bare = flight.batch.select_for(&key);
                     flight.batch.push_words(&[b"PEXPIRETIME", bare]);
                     flight.steps.push(Step::Survivor { key, extended_to });
                     has_survivors = true;
                 }
                 // The key was there before the log, and the other replica does not have it.
-                Some(doubt)
-                    if self.has_own_keys && dump.is_none() && self.rebuild.checks_own_keys() && !doubt.is_recorded =>
+                Some(dirty)
+                    if self.identity.has_own_keys()
+                        && dump.is_none()
+                        && self.checks_own_keys()
+                        && !dirty.is_recorded() =>
                 {
-                    self.settle(&key, cx);
-                    self.raise(&key, Trouble::Differs, cx);
+                    self.dirty.clear(&key, &mut cx.out.records);
+                    self.mark_dirty(&key, Trouble::Differs, cx);
                 }
                 Some(_) => copies.push(Copy {
                     restore: Effect::restoring(&key, dump.as_deref()),
@@ -253,46 +253,41 @@ impl Replica {
         self.plan_restores(copies, &taken, None, flight, cx);
     }
 
-    /// If no replica has a better value for a key, this one's value is as good as any. A value in which the void write
-    /// is the last one is better than a spoiled one, so a replica with a spoiled one lets the others go first.
+    /// Keeps the datastore's value of a key that an unlogged write may have changed, if it differs from the source's.
+    pub(super) fn on_compared(&mut self, theirs: &Image, own: Option<Dump<'_>>, cx: &mut Context) {
+        // A key that is missing here may only have expired too early, or have been evicted.
+        let may_be_lost = theirs.dump.is_some() && (theirs.deadline.is_some() || self.eviction.may_have_evicted());
+        match own.filter(|(dump, _)| dump.is_some() || !may_be_lost) {
+            Some(own) => {
+                self.dirty.clear(&theirs.key, &mut cx.out.records);
+                if own != (theirs.dump.as_deref(), theirs.deadline) {
+                    self.mark_dirty(&theirs.key, Trouble::Differs, cx);
+                }
+            }
+            None => self.dirty.set_examined(&theirs.key),
+        }
+    }
+
+    /// If no replica has a better value for a key, this one's value is as good as any.
     pub(super) fn settle_unanswerable(&mut self, cx: &mut Context) {
-        if self.doubts.wanted() == 0 || !self.is_whole {
+        if !self.dirty.wants_any() || !self.phase.is_whole() {
             return;
         }
-        let is_partial =
-            |id| cx.peers.report(id, cx.now).is_some_and(|report| matches!(report.content, Content::Partial { .. }));
-        let all: Vec<NodeId> = cx.others().map(|member| member.id).collect();
-        let complete: Vec<NodeId> = all.iter().copied().filter(|id| !is_partial(*id)).collect();
-        let (is_behind, mut unanswerable) = (self.streams.is_catching_up(), Vec::new());
-        for (key, doubt) in self.doubts.iter_mut().filter(|(_, doubt)| doubt.trouble != Trouble::Differs) {
-            // A replica that is rebuilt or tainted keeps a key that has expired too early elsewhere.
-            let is_extended = cx.wall_micros / 1000 < doubt.extended_to;
-            let others = if is_extended { &all } else { &complete };
-            if is_extended && doubt.awaits_examination || !others.iter().all(|id| doubt.lacking.contains(id)) {
-                continue;
+        for key in self.dirty.without_better_value(self.streams.is_catching_up(), cx) {
+            if self.dirty.trouble(&key) == Some(Trouble::Tainted) {
+                cx.calls.on_void_kept(cx.now);
             }
-            let gives_way = doubt.trouble == Trouble::Tainted && (doubt.is_spoiled || is_behind) && !others.is_empty();
-            if gives_way && cx.now.since(*doubt.unanswered_since.get_or_insert(cx.now)) < GIVE_WAY {
-                doubt.lacking.clear();
-            } else {
-                unanswerable.push(key.clone());
-            }
-        }
-        for key in unanswerable {
-            if self.doubts.trouble(&key) == Some(Trouble::Tainted) {
-                self.kept_void_at = Some(cx.now);
-            }
-            self.settle(&key, cx);
-            self.raise(&key, Trouble::Differs, cx);
+            self.dirty.clear(&key, &mut cx.out.records);
+            self.mark_dirty(&key, Trouble::Differs, cx);
         }
     }
 
     /// A replica that had no better value may have got one since.
-    pub(super) fn forget_answers(&mut self, cx: &Context) {
+    pub(super) fn forget_answers(&mut self, view: &View) {
         let expects_answer = self.copying.asked.is_some() && !self.copying.has_timed_out;
-        if self.wants_keys() && self.copying.forgets_at <= cx.now && !expects_answer {
-            self.copying.forgets_at = cx.now + ANSWER_TIMEOUT;
-            self.doubts.forget_answers();
+        if self.wants_keys() && self.copying.forgets_at <= view.now && !expects_answer {
+            self.copying.forgets_at = view.now + ANSWER_TIMEOUT;
+            self.dirty.forget_answers();
         }
     }
 
@@ -302,9 +297,9 @@ impl Replica {
         let is_ready = |(_, question, _): &(NodeId, Message, Moment)| match question {
             Message::Want { after, .. } => reached.includes(after),
             // A datastore that has restarted lacks keys of the entries that this replica has reported.
-            _ => reached.includes(&self.streams.known),
+            _ => reached.includes(self.streams.known()),
         };
-        while let Some(at) = self.copying.questions.iter().position(is_ready).filter(|_| self.is_whole) {
+        while let Some(at) = self.copying.questions.iter().position(is_ready).filter(|_| self.phase.is_whole()) {
             match self.copying.questions.remove(at) {
                 Some((to, Message::Want { id, keys, .. }, _)) => {
                     self.eviction.without_touching(flight, |flight| {
@@ -319,7 +314,7 @@ impl Replica {
                 _ => {}
             }
         }
-        if let Some(cursor) = self.rebuild.own_cursor(self.doubts.count(Trouble::Tainted)).filter(|_| cx.may_scan) {
+        if let Some(cursor) = self.own_cursor().filter(|_| cx.may_scan) {
             flight.readings.push(Reading::OwnKeys(Scan::push(cursor, STEP, cx.settings.databases, &mut flight.batch)));
         }
     }
@@ -334,16 +329,16 @@ impl Replica {
         match reading {
             Reading::Images { to, id, keys } => {
                 let image = |key: Bytes| {
-                    let (value, trouble) = (read_dump(&key, replies), self.doubts.trouble(&key));
+                    let (value, trouble) = (read_dump(&key, replies), self.dirty.trouble(&key));
                     // The key belongs to another shard of this node.
                     let value = if cx.holds(&key) { value } else { Some((None, None)) };
                     let trouble = if value.is_some() { trouble } else { Some(Trouble::Tainted) };
                     let (dump, deadline) = value.filter(|_| trouble != Some(Trouble::Tainted)).unwrap_or_default();
-                    let extended_to = self.doubts.extended_to(&key);
+                    let extended_to = self.dirty.extended_to(&key);
                     Image { key, dump: dump.map(Bytes::copy_from_slice), deadline, trouble, extended_to }
                 };
                 let images = keys.into_iter().map(image).collect();
-                if self.is_whole && !flight.is_overtaken {
+                if self.phase.is_whole() && !flight.is_overtaken {
                     let taken = self.reached(&flight.applied);
                     self.send_when_committed(to, Message::Images { id, images, taken }, cx.now + ANSWER_TIMEOUT, cx);
                 }
@@ -353,10 +348,10 @@ impl Replica {
                 keys.retain(|key| cx.holds(key));
                 // The datastore may lack these keys, although they exist.
                 if cursor == START {
-                    let wanted = self.doubts.iter().filter(|(_, doubt)| doubt.trouble != Trouble::Differs);
+                    let wanted = self.dirty.iter().filter(|(_, dirty)| dirty.is_wanted());
                     keys.extend(wanted.map(|(key, _)| key.clone()));
                 }
-                cx.send(to, Message::Keys { id, keys, cursor, session: self.session });
+                cx.send(to, Message::Keys { id, keys, cursor, session: self.session.id() });
             }
             Reading::OwnKeys(scan) => {
                 if let Some((cursor, keys)) = scan.read(replies) {
@@ -368,13 +363,10 @@ impl Replica {
                     self.on_doomed_keys(keys, cursor, cx);
                 }
             }
-            Reading::Listing(scan) => {
-                self.listed = scan.read(replies).map(|(_, keys)| keys);
-                self.listed.iter_mut().for_each(|keys| keys.retain(|key| cx.is_in_range(key)));
-            }
+            Reading::Listing(scan) => self.listing.set(scan.read(replies).map(|(_, keys)| keys), cx),
             Reading::Touched(keys) => self.on_touched(keys, replies, cx),
             Reading::Policy => self.eviction.read_policy(replies.take_one()),
-            Reading::Libraries => self.on_libraries(replies.take_one(), cx),
+            Reading::Libraries => self.libraries.on_list(replies.take_one(), &cx.recorder),
             Reading::Ignored => _ = replies.next(),
         }
     }
@@ -382,15 +374,15 @@ impl Replica {
     /// The previous leader cannot tell whether its datastore has void writes of these keys.
     pub(super) fn on_suspects(&mut self, keys: &[Bytes], cx: &mut Context) {
         for key in keys {
-            self.raise(key, Trouble::Differs, cx);
-            self.doubts.hurry(key);
+            self.mark_dirty(key, Trouble::Differs, cx);
+            self.dirty.set_urgent(key);
         }
         self.copying.images_at = cx.now;
     }
 
     /// Returns true if the batch makes an entry of images.
     pub(super) fn plan_images(&mut self, flight: &mut Flight, cx: &mut Context) -> bool {
-        if self.doubts.count(Trouble::Differs) == 0 || cx.now < self.copying.images_at {
+        if self.dirty.count(Trouble::Differs) == 0 || cx.now < self.copying.images_at {
             return false;
         }
         self.copying.images_at = cx.now + IMAGE_PERIOD;
@@ -401,8 +393,8 @@ impl Replica {
             return false;
         }
         let delay = IMAGE_DELAY + IMAGE_TURN * cx.rank();
-        let due = self.doubts.iter().filter(|(_, doubt)| {
-            doubt.trouble == Trouble::Differs && (doubt.is_urgent || cx.now.since(doubt.since) >= delay)
+        let due = self.dirty.iter().filter(|(_, dirty)| {
+            dirty.trouble() == Trouble::Differs && (dirty.is_urgent() || cx.now.since(dirty.since()) >= delay)
         });
         flight.imaged = due.map(|(key, _)| key.clone()).take(self.copying.keys_max()).collect();
         if flight.imaged.is_empty() {
@@ -424,17 +416,17 @@ impl Replica {
         cx: &mut Context,
     ) {
         for key in &flight.imaged {
-            let value = read_dump(key, replies).filter(|_| self.doubts.trouble(key) == Some(Trouble::Differs));
+            let value = read_dump(key, replies).filter(|_| self.dirty.trouble(key) == Some(Trouble::Differs));
             let Some((dump, deadline)) = value else { continue };
             let (restore, start) = (Effect::restoring(key, dump), effects.len());
             Head { kind: Kind::Image, deadline, ..restore.head }.write(&restore.command, effects);
             move_into(restore.database, effects, start);
             cx.counts.images_logged += 1;
             // Further urgent images precede the calls, too.
-            if self.doubts.get(key).is_some_and(|doubt| doubt.is_urgent) {
+            if self.dirty.get(key).is_some_and(|dirty| dirty.is_urgent()) {
                 self.copying.images_at = cx.now;
             }
-            self.settle(key, cx);
+            self.dirty.clear(key, &mut cx.out.records);
         }
         if !flight.imaged.is_empty() {
             self.copying.adapt(flight.imaged.len(), effects.len());
@@ -443,19 +435,26 @@ impl Replica {
 }
 
 /// Adds the two commands that read the deadline and the value of a key, or of the functions.
-fn push_image(key: &[u8], batch: &mut Batch, cx: &Context) {
+fn push_image(key: &[u8], batch: &mut Batch, view: &View) {
     if key == FUNCTIONS {
         batch.push_words(&[b"PEXPIRETIME", key]);
         batch.push_words(&[b"FUNCTION", b"DUMP"]);
     } else {
         // The datastore may lack a database that this node does not serve.
-        push_dump(if cx.holds(key) { batch.select_for(key) } else { key }, batch);
+        push_dump(if view.holds(key) { batch.select_for(key) } else { key }, batch);
     }
 }
 
+/// The value of a key, and its deadline.
+pub type Dump<'a> = (Option<&'a [u8]>, Option<u64>);
+
+fn read_dump<'a>(key: &[u8], replies: &mut Frames<'a>) -> Option<Dump<'a>> {
+    dump_of(key, replies.take_one(), replies.take_one())
+}
+
 /// Reads the replies to `push_image`. `None`: the datastore has refused one.
-fn read_dump<'a>(key: &[u8], replies: &mut Frames<'a>) -> Option<(Option<&'a [u8]>, Option<u64>)> {
-    let (deadline, dump) = (integer(replies.take_one()), Value::of(replies.take_one()));
+pub fn dump_of<'a>(key: &[u8], deadline: &[u8], dump: &'a [u8]) -> Option<Dump<'a>> {
+    let (deadline, dump) = (integer(deadline), Value::of(dump));
     let deadline = u64::try_from(deadline?).ok().filter(|_| key != FUNCTIONS);
     (!matches!(dump, Value::Line(_))).then(|| (dump.text(), deadline))
 }

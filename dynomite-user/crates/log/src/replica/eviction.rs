@@ -15,16 +15,14 @@ use dynomite_protocol::resp::learned;
 use dynomite_protocol::{Kind, Request, Routing, Stateful};
 
 use super::Replica;
-use super::batches::Flight;
 use super::copying::Reading;
 use super::execute::Job;
+use super::flight::Flight;
 use crate::batch::{Frames, each_request};
 use crate::call::needs_leader;
-use crate::context::Context;
-use crate::doubts::Trouble;
 use crate::effect::forms::Form;
 use crate::effect::{integer, name_in};
-use crate::message::Content;
+use crate::view::View;
 
 /// An operator may change the policy at any time.
 const POLICY_PERIOD: Duration = Duration::from_secs(1);
@@ -33,14 +31,12 @@ const POLICY_PERIOD: Duration = Duration::from_secs(1);
 pub struct Eviction {
     evicts: bool,
     /// The datastore has had a policy that evicts, or does not tell its policy.
-    pub may_have_evicted: bool,
+    may_have_evicted: bool,
     /// The datastore also evicts keys without a deadline, such as the marker.
-    pub evicts_marker: bool,
+    evicts_marker: bool,
     /// The datastore does not deny INFO.
     may_ask: bool,
     asked_at: Moment,
-    /// The keys that are in doubt only because they may have been evicted.
-    pub missing: BTreeSet<Bytes>,
 }
 
 /// How far the search for a job's evicted keys is.
@@ -53,6 +49,14 @@ pub enum Search {
 }
 
 impl Eviction {
+    pub fn may_have_evicted(&self) -> bool {
+        self.may_have_evicted
+    }
+
+    pub fn evicts_marker(&self) -> bool {
+        self.evicts_marker
+    }
+
     /// The reads that `plan` adds leave the order of eviction as it is, if the datastore can do that.
     pub fn without_touching(&self, flight: &mut Flight, plan: impl FnOnce(&mut Flight)) {
         let is_useful = self.evicts && learned::format().is_some_and(|format| format.reads(Format::REDIS_7_2));
@@ -90,20 +94,17 @@ fn needs_value(request: &Request<'_>) -> bool {
 
 impl Replica {
     /// Adds a question for the policy to a batch that is sent anyway.
-    pub(super) fn plan_policy(&mut self, flight: &mut Flight, is_sent: bool, cx: &Context) {
-        if is_sent && self.eviction.may_ask && cx.now.since(self.eviction.asked_at) >= POLICY_PERIOD {
-            self.eviction.asked_at = cx.now;
+    pub(super) fn plan_policy(&mut self, flight: &mut Flight, is_sent: bool, view: &View) {
+        if is_sent && self.eviction.may_ask && view.now.since(self.eviction.asked_at) >= POLICY_PERIOD {
+            self.eviction.asked_at = view.now;
             flight.batch.push_words(&[b"INFO", b"memory"]);
             flight.readings.push(Reading::Policy);
         }
     }
 
     /// Adds the commands that find the missing keys of new decisions. These jobs wait for a later batch.
-    pub(super) fn plan_search(&mut self, flight: &mut Flight, jobs: &mut VecDeque<Job>, cx: &Context) {
-        let has_source = || {
-            cx.reachable()
-                .any(|(member, report)| member.datacenter == cx.members.datacenter && report.content == Content::Whole)
-        };
+    pub(super) fn plan_search(&mut self, flight: &mut Flight, jobs: &mut VecDeque<Job>, view: &View) {
+        let has_source = || view.sources().any(|(member, _)| member.datacenter == view.members.datacenter);
         let (searches, mut keys) = (self.eviction.evicts && has_source(), BTreeSet::new());
         for job in jobs.iter_mut().filter(|job| job.search != Search::Done) {
             // A blocking command tries again whenever a key is copied, and most of its keys are missing.
@@ -125,11 +126,10 @@ impl Replica {
         flight.readings.extend((!keys.is_empty()).then_some(Reading::Touched(keys)));
     }
 
-    pub(super) fn on_touched(&mut self, keys: BTreeSet<Bytes>, replies: &mut Frames<'_>, cx: &Context) {
+    pub(super) fn on_touched(&mut self, keys: BTreeSet<Bytes>, replies: &mut Frames<'_>, view: &View) {
         for key in keys {
-            if integer(replies.take_one()) == Some(0) && self.doubts.get(&key).is_none() && cx.holds(&key) {
-                self.doubts.raise(&key, Trouble::Lacks, false, cx.now);
-                self.eviction.missing.insert(key);
+            if integer(replies.take_one()) == Some(0) && view.holds(&key) {
+                self.dirty.mark_as_evicted(&key, view.now);
             }
         }
     }

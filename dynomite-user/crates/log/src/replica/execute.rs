@@ -13,24 +13,24 @@ use dynomite_protocol::resp::{encode, transaction, trimming};
 use dynomite_protocol::{Command, Database, Flags, Protocol, Request, Routing, ScriptUse, Stateful};
 
 use super::Replica;
-use super::batches::Flight;
 use super::eviction::Search;
+use super::flight::Flight;
 use super::observe::{Observed, plan_command};
 use crate::batch::{Batch, Frames};
 use crate::call::{Call, Failure, Level, Replies};
 use crate::context::{Context, Event};
-use crate::doubts::Trouble;
 use crate::effect::forms::{Form, write_flush};
 use crate::effect::{Effects, FUNCTIONS, Kind, Value, integer, move_into, name_in};
 use crate::entry::Term;
+use crate::message::Trouble;
 use crate::position::Vector;
 use crate::recorder;
+use crate::rules::Rule;
+use crate::view::View;
 
 /// A batch takes no further call beyond these sizes.
 const COMMANDS_MAX: usize = 4096;
 const BYTES_MAX: usize = 8 << 20;
-/// A call waits so long for the entries that its client's node has applied.
-const PATIENCE: Duration = Duration::from_secs(2);
 
 /// A call that this replica is to execute.
 #[derive(Clone)]
@@ -121,14 +121,13 @@ impl Running {
 impl Replica {
     /// Returns true if the datastore has all decisions, so that the leader may execute the next one.
     pub(super) fn may_decide(&self, flight: &Flight) -> bool {
-        let is_executed = |entry: &Arc<crate::entry::Entry>| {
-            entry.effects.is_empty() || self.executed.is_some_and(|executed| executed.includes(entry))
-        };
+        let is_executed =
+            |entry: &Arc<crate::entry::Entry>| entry.effects.is_empty() || self.speculation.includes(entry);
         self.election.is_established(&self.store)
-            && flight.applied.get(self.election.base.stream) == self.election.committed(&self.store)
+            && flight.applied.get(self.election.base().stream) == self.election.committed(&self.store)
             && !flight.applies_decisions
-            && self.election.proposed.iter().all(is_executed)
-            && self.doubts.count(Trouble::Tainted) == 0
+            && self.election.proposed().iter().all(is_executed)
+            && !self.dirty.has_tainted()
     }
 
     /// A batch makes at most one entry, so it takes either decisions or plain calls.
@@ -145,14 +144,13 @@ impl Replica {
                 cx.events.push(Event::Done(job.task, Err(failure), Vector::default()));
                 continue;
             }
-            let is_late = cx.now.since(job.since) > PATIENCE;
             let is_ready = (flight.jobs.is_empty() || job.term == flight.term)
                 && flight.batch.count() - first < COMMANDS_MAX
                 && (flight.batch.bytes() < BYTES_MAX || flight.jobs.is_empty())
-                && !self.checks_libraries
+                && !self.libraries.is_unchecked()
                 && job.search == Search::Done
                 && !(is_full && job.call.has_writes)
-                && (is_late || flight.applied.includes(&job.after))
+                && (flight.applied.includes(&job.after) || !Rule::After.holds())
                 && (job.term.is_none() || may_decide && !self.waits_for_keys(&job, cx))
                 && (!job.call.has_scripts || flight.scripts.is_none_or(|database| database == job.call.database()))
                 && !may_break_guards(flight, &job.call)
@@ -174,7 +172,7 @@ impl Replica {
     fn failure_of(&self, job: &Job, cx: &Context) -> Option<Failure> {
         if !cx.settings.databases.contains(job.call.database()) {
             Some(Failure::NoDatabase)
-        } else if self.may_have_executed(&job.call, cx.now) {
+        } else if !cx.calls.may_repeat(&job.call, cx.now) {
             Some(Failure::Unconfirmed)
         } else {
             let is_refused = job.term.is_some() && self.needs_refused_key(&job.call);
@@ -263,7 +261,7 @@ impl Replica {
                     encode::command(&[&words[..], &[library]].concat(), &mut rewritten);
                 }
                 encode::bulk(FUNCTIONS, &mut flight.written);
-                self.checks_libraries = true;
+                self.libraries.invalidate();
             }
             _ if command.has(Flags::TRIMS) => _ = trimming::write_exact(request, &mut rewritten),
             _ => {}
@@ -286,12 +284,12 @@ impl Replica {
     }
 
     /// Returns the last arguments of a script, which only the recorder sees.
-    fn recorder_arguments(&self, command: &Command, call: &Call, flight: &Flight, cx: &Context) -> Vec<Vec<u8>> {
-        let (mut words, datacenters) = (Vec::new(), cx.ring.datacenters());
-        if datacenters > 1 && (command.script != ScriptUse::Function || self.functions_add_entries) {
-            words.extend([format!("{}/{datacenters}", cx.members.datacenter).into(), recorder::DATACENTER.into()]);
+    fn recorder_arguments(&self, command: &Command, call: &Call, flight: &Flight, view: &View) -> Vec<Vec<u8>> {
+        let (mut words, datacenters) = (Vec::new(), view.ring.datacenters());
+        if datacenters > 1 && (command.script != ScriptUse::Function || self.libraries.may_add_entries()) {
+            words.extend([format!("{}/{datacenters}", view.members.datacenter).into(), recorder::DATACENTER.into()]);
         }
-        let forbidden = if flight.decides() { self.forbidden_keys(call.database(), cx) } else { Vec::new() };
+        let forbidden = if flight.decides() { self.forbidden_keys(call.database(), view) } else { Vec::new() };
         if !forbidden.is_empty() {
             words.extend([forbidden, recorder::FORBIDS.into()]);
         }
@@ -340,7 +338,7 @@ impl Replica {
                         recorded += own.len();
                         for key in recorder::write_effects(own, effects) {
                             cx.watches.touch(&database.name(&key));
-                            self.raise(&database.name(&key), Trouble::Differs, cx);
+                            self.mark_dirty(&database.name(&key), Trouble::Differs, cx);
                         }
                         move_into(database, effects, start);
                     }
@@ -420,15 +418,15 @@ fn may_break_guards(flight: &Flight, call: &Call) -> bool {
 }
 
 /// FLUSHALL empties only the databases that the node serves.
-fn plan_flush(request: &Request<'_>, selected: Database, flight: &mut Flight, cx: &Context) -> Planned {
+fn plan_flush(request: &Request<'_>, selected: Database, flight: &mut Flight, view: &View) -> Planned {
     let is_mode = |word: &[u8]| [&b"sync"[..], b"async"].iter().any(|mode| word.eq_ignore_ascii_case(mode));
     if request.args > 2 || !request.arguments().skip(1).all(is_mode) {
         return Planned::Known(b"-ERR syntax error\r\n");
     }
     let is_flushed = |database: &Database| request.command.name == "flushall" || *database == selected;
-    let (databases, mut flush): (Vec<_>, _) = (cx.settings.databases.iter().filter(is_flushed).collect(), Vec::new());
+    let (databases, mut flush): (Vec<_>, _) = (view.settings.databases.iter().filter(is_flushed).collect(), Vec::new());
     encode::command(&[&b"FLUSHDB"[..]].into_iter().chain(request.argument(1)).collect::<Vec<_>>(), &mut flush);
-    let commands = databases.iter().map(|database| flight.push_flush(*database, &flush, cx)).sum();
+    let commands = databases.iter().map(|database| flight.push_flush(*database, &flush, view)).sum();
     flight.batch.select(selected);
     flight.written.extend_from_slice(b"$-1\r\n");
     Planned::Flush(commands, databases)

@@ -3,13 +3,15 @@
 use dynomite_base::Moment;
 
 use super::Replica;
-use super::batches::Flight;
+use super::flight::Flight;
 use crate::call::Replies;
 use crate::context::{Context, Event};
 use crate::entry::Term;
 use crate::marker::Executed;
-use crate::message::Message;
+use crate::message::{Message, ReplicaReport};
 use crate::position::{NodeId, Vector};
+use crate::rules::{Rule, invariant};
+use crate::view::View;
 
 #[derive(Clone)]
 pub struct Held {
@@ -48,7 +50,7 @@ impl Replica {
         let reached = self.reached(&self.applied);
         for (running, replies) in flight.jobs.iter().zip(answers) {
             self.held.push_back(Held {
-                decision: self.speculation(),
+                decision: self.open_decision(),
                 round,
                 is_awaited_everywhere: running.is_awaited_everywhere(),
                 is_repeated_write: running.is_repeated_write(),
@@ -60,7 +62,7 @@ impl Replica {
 
     /// Sends a message with values of the datastore, as soon as they contain no open decision.
     pub(super) fn send_when_committed(&mut self, to: NodeId, message: Message, deadline: Moment, cx: &mut Context) {
-        match self.speculation() {
+        match self.open_decision() {
             None => cx.send(to, message),
             decision => {
                 let release = Release::Message(to, message);
@@ -77,7 +79,7 @@ impl Replica {
     }
 
     fn fate(&self, Executed { stream, term, number }: Executed) -> Fate {
-        let base = &self.election.base;
+        let base = self.election.base();
         match self.store.get(stream, number) {
             Some(entry) if entry.term() == Some(term) => Fate::Committed,
             Some(_) => Fate::Void,
@@ -89,15 +91,20 @@ impl Replica {
     }
 
     /// Returns true if a majority of every other datacenter has logged the decision, and its leader has applied it.
-    fn is_everywhere(&self, decision: Executed, cx: &Context) -> bool {
+    fn is_everywhere(&self, decision: Executed, view: &View) -> bool {
         let has_it = |datacenter| {
-            let members = cx.members.replicas().filter(move |member| member.datacenter == datacenter);
-            let reports = members.clone().filter_map(|member| cx.peers.last_report(member.id));
+            let members = view.members.replicas().filter(move |member| member.datacenter == datacenter);
+            let reports = members.clone().filter_map(|member| view.peers.last_report(member.id));
             let has = |vector: &Vector| vector.get(decision.stream) >= decision.number;
-            2 * reports.clone().filter(|report| has(&report.logged)).count() > members.count()
-                && reports.clone().any(|report| report.is_leader && has(&report.applied))
+            // A replica that has voted in a later term has not told that candidate about the decision.
+            let has_majority = |leader: &ReplicaReport| {
+                let counts =
+                    |one: &&ReplicaReport| has(&one.logged) && (one.voted <= leader.voted || !Rule::Awaited.holds());
+                2 * reports.clone().filter(counts).count() > members.clone().count()
+            };
+            reports.clone().any(|report| report.is_leader && has(&report.applied) && has_majority(report))
         };
-        cx.others().map(|member| member.datacenter).filter(|other| *other != cx.members.datacenter).all(has_it)
+        view.others().map(|member| member.datacenter).filter(|other| *other != view.members.datacenter).all(has_it)
     }
 
     pub(super) fn release_held(&mut self, cx: &mut Context) {
@@ -118,6 +125,7 @@ impl Replica {
             }
             match (fate, held.release) {
                 (Fate::Committed, Release::Answer(task, replies, applied)) => {
+                    invariant!(self.store.logged().includes(&applied), "a reply contains only committed entries");
                     cx.events.push(Event::Done(task, Ok(replies), applied));
                 }
                 (Fate::Committed, Release::Message(to, message)) => cx.send(to, message),

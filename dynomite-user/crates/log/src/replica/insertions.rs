@@ -6,11 +6,11 @@ use bytes::Bytes;
 use dynomite_protocol::resp::arguments::Arguments;
 
 use super::apply::Step;
-use super::batches::Flight;
-use crate::doubts::Trouble;
+use super::flight::Flight;
 use crate::effect::forms::is_any;
 use crate::effect::streams::length_limit;
-use crate::effect::{Effect, Kind};
+use crate::effect::{ABSENT, Effect, Kind};
+use crate::message::Trouble;
 
 /// An insertion counts as so many commands toward the size of a batch.
 const COMMANDS: usize = 512;
@@ -33,6 +33,8 @@ struct Waiting {
     /// Effects that name their entries, so that further XADDs may precede them.
     behind: Vec<Effect>,
     has_deletion: bool,
+    /// The deadline for `Flight::end_life`.
+    ends_at: Option<u64>,
 }
 
 fn is_named(effect: &Effect, names: &[&str]) -> bool {
@@ -62,7 +64,13 @@ impl Insertions {
     /// Returns true if the effect has joined those that wait. Otherwise those must be pushed before it.
     #[inline]
     pub fn join(&mut self, effect: &Effect) -> bool {
-        let Some(Waiting { run, behind, has_deletion }) = self.waiting.get_mut(&effect.key) else { return false };
+        let Some(Waiting { run, behind, has_deletion, ends_at }) = self.waiting.get_mut(&effect.key) else {
+            return false;
+        };
+        // An entry that begins a new life must not end with the previous one.
+        if effect.head.probe == ABSENT && ends_at.is_some() {
+            return false;
+        }
         if is_small_entry(effect) {
             self.count += usize::from(!run.last().is_some_and(is_small_entry));
             run.push(effect.clone());
@@ -104,7 +112,7 @@ impl Flight {
     /// Adds the commands for the waiting effects of a key.
     #[inline]
     pub fn push_insertions_of(&mut self, key: &Bytes) {
-        let Some(Waiting { run, behind, .. }) = self.insertions.waiting.remove(key) else { return };
+        let Some(Waiting { run, behind, ends_at, .. }) = self.insertions.waiting.remove(key) else { return };
         let bare = self.batch.select_for(key);
         if run.iter().any(is_trim) && !behind.is_empty() {
             // A claim may miss an entry that a later trim has removed.
@@ -120,6 +128,17 @@ impl Flight {
             }
             self.steps.push(Step::Effect { key: key.clone(), is_concurrent: true, overwrites: false });
         }
+        ends_at.into_iter().for_each(|deadline| self.end_life(key, deadline));
+    }
+
+    /// Gives a key this deadline behind its effects so far, unless it has one.
+    pub fn end_life(&mut self, key: &Bytes, deadline: u64) {
+        if let Some(waiting) = self.insertions.waiting.get_mut(key) {
+            return waiting.ends_at = Some(deadline);
+        }
+        let bare = self.batch.select_for(key);
+        self.batch.push_words(&[b"PEXPIREAT", bare, deadline.to_string().as_bytes(), b"NX"]);
+        self.steps.push(Step::Ignored);
     }
 
     pub fn push_insertions(&mut self) {

@@ -7,9 +7,10 @@ use smallvec::SmallVec;
 use super::Replica;
 use crate::batch::{Batch, Frames};
 use crate::context::Context;
-use crate::doubts::Trouble;
 use crate::effect::forms::{After, Execution, Form, is_repeated_change, write_value};
 use crate::effect::{ABSENT, Head, Kind, UNPROBED, Value, consumers, fields, integer};
+use crate::message::Trouble;
+use crate::view::View;
 
 /// Adds the two commands that read the deadline and the value of a key.
 pub fn push_dump(key: &[u8], batch: &mut Batch) {
@@ -26,7 +27,7 @@ pub struct Observed {
 }
 
 #[inline]
-pub fn plan_command(request: &Request<'_>, form: Form, is_resp3: bool, batch: &mut Batch, cx: &Context) -> Observed {
+pub fn plan_command(request: &Request<'_>, form: Form, is_resp3: bool, batch: &mut Batch, view: &View) -> Observed {
     if form.is_unobserved(request) && !is_resp3 {
         batch.push(request.frame);
         return Observed { form, is_resp3, has_fields: false };
@@ -49,9 +50,9 @@ pub fn plan_command(request: &Request<'_>, form: Form, is_resp3: bool, batch: &m
     if form == Form::RemoveRange {
         batch.push_removed(request);
     }
-    if form == Form::StreamAdd && cx.ring.datacenters() > 1 && replay::is_needed(request) {
+    if form == Form::StreamAdd && view.ring.datacenters() > 1 && replay::is_needed(request) {
         let mut append = Vec::new();
-        replay::first(request, cx.members.datacenter as usize, cx.ring.datacenters() as usize, &mut append);
+        replay::first(request, view.members.datacenter as usize, view.ring.datacenters() as usize, &mut append);
         batch.push(&append);
     } else if is_resp3 {
         batch.push_words(&[b"HELLO", b"3"]);
@@ -100,7 +101,7 @@ impl Replica {
         let mut probes = SmallVec::new();
         for key in form.probes().then(|| request.keys()).into_iter().flatten() {
             // A value that is known to be wrong must not make other replicas doubt theirs.
-            let probe = integer(replies.take_one()).filter(|_| !self.doubts.note_write(&database.name(key)));
+            let probe = integer(replies.take_one()).filter(|_| !self.dirty.on_own_write(&database.name(key)));
             probes.push((key, probe.unwrap_or(UNPROBED)));
         }
         let take_numbers = |replies: &mut Frames<'_>, has_fields: bool| match has_fields {
@@ -123,7 +124,7 @@ impl Replica {
         if !(Execution { request, form, reply: logged, probes, deadline, dump, numbers, removed })
             .write_effects(effects)
         {
-            request.keys().for_each(|key| self.raise(&database.name(key), Trouble::Differs, cx));
+            request.keys().for_each(|key| self.mark_dirty(&database.name(key), Trouble::Differs, cx));
         }
         reply
     }
@@ -148,7 +149,7 @@ impl Replica {
                 (Some(deadline), dump) if dump.is_some() || deadline == ABSENT => {
                     write_value(key, deadline, dump, effects);
                 }
-                _ => self.raise(&database.name(key), Trouble::Differs, cx),
+                _ => self.mark_dirty(&database.name(key), Trouble::Differs, cx),
             }
         }
         reply

@@ -12,16 +12,29 @@ const PERIOD: Duration = Duration::from_millis(2);
 const BATCHES: u32 = 32;
 const PAUSE: Duration = Duration::from_millis(8);
 
-impl Replica {
-    pub(super) fn note_batch(&mut self, now: Moment) {
+#[derive(Clone, Default)]
+pub struct Pace {
+    last_batch_at: Moment,
+    steady_batches: u32,
+}
+
+impl Pace {
+    pub fn on_batch(&mut self, now: Moment) {
         let is_steady = now.since(std::mem::replace(&mut self.last_batch_at, now)) < PAUSE;
         self.steady_batches = if is_steady { BATCHES.min(self.steady_batches + 1) } else { 0 };
     }
 
+    pub fn idle_for(&self, now: Moment) -> Duration {
+        now.since(self.last_batch_at)
+    }
+}
+
+impl Replica {
     /// Returns until when the next batch waits, unless a call needs it.
     pub fn collects_until(&self, now: Moment) -> Option<Moment> {
-        let is_routine = self.is_whole && self.doubts.len() == 0 && !self.streams.is_hurried();
-        let until = Some(self.last_batch_at + PERIOD).filter(|until| now < *until && self.steady_batches == BATCHES);
+        let is_routine = self.phase.is_whole() && self.dirty.is_empty() && !self.streams.is_hurried();
+        let Pace { last_batch_at, steady_batches } = self.pace;
+        let until = Some(last_batch_at + PERIOD).filter(|until| now < *until && steady_batches == BATCHES);
         until.filter(|_| is_routine && !self.is_busy() && self.store.next(&self.reached(&self.applied)).is_some())
     }
 }

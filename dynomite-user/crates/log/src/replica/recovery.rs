@@ -9,28 +9,37 @@
 //! | the marker is missing, too old, or older than a copied key | rebuilds the datastore |
 //! | the marker has several decisions that the log has lost | rebuilds the datastore |
 //! | a damaged record, or a marker further ahead | rebuilds the datastore, and becomes a new incarnation |
-//! | no files, or files of another boot that were not closed | becomes a new incarnation |
+//! | no files, restored files, or files of another boot that were not closed | becomes a new incarnation |
+//!
+//! `source` decides which keys a rebuild may replace.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use dynomite_protocol::Database;
 use dynomite_protocol::resp::encode;
 use dynomite_ring::TokenSet;
 
+use super::Replica;
+use super::delivery::Delivery;
 use super::execute::written_keys;
-use super::rebuild::Rebuild;
-use super::{Connection, Replica};
 use crate::batch::Frames;
 use crate::context::Context;
-use crate::doubts::Trouble;
+use crate::dirty::DirtyKeys;
 use crate::effect::{Effects, FUNCTIONS, Kind, Value, integer, move_into};
 use crate::election::Election;
 use crate::entry::Entry;
-use crate::marker::{Executed, Lineage, Marker, Place};
+use crate::history;
+use crate::identity::{Identity, OwnStream};
+use crate::marker::{Author, Executed, Marker, Place};
 use crate::merge::may_have_expired;
-use crate::position::Origin;
-use crate::record::{Record, Recovered, State};
+use crate::message::Trouble;
+use crate::phase::{Phase, Stage, Survey};
+use crate::position::Vector;
+use crate::record::{Recovered, State};
 use crate::recorder;
 use crate::rules::Rule;
+use crate::view::View;
 
 /// The first commands of a connection, without the two for each served database.
 const QUESTIONS: usize = 8;
@@ -38,24 +47,48 @@ const QUESTIONS: usize = 8;
 impl Replica {
     pub fn open(recovered: Recovered, cx: &mut Context) -> Replica {
         let is_first = *recovered.tokens() != cx.tokens;
-        let Recovered { state, entries, proposed, mut doubts, applied, delivered, is_closed, mut is_damaged, .. } =
+        let Recovered { state, entries, proposed, doubts, applied, delivered, mut parent, mut is_damaged, .. } =
             recovered;
-        doubts.retain(|key, _| !is_first || key == FUNCTIONS || cx.is_in_range(key));
-        let is_new = state.is_none();
-        let lineage = Lineage { log: cx.random.u64(..), copies: 0 };
-        let state = state.unwrap_or(State { lineage, has_own_keys: true, ..State::default() });
-        let mut replica = Replica {
-            election: Election::new(state.origin, state.granted, state.base.clone()),
-            applied,
-            delivered,
-            place: Place::of(&cx.tokens),
-            lineage: state.lineage,
-            is_whole: state.is_whole,
-            has_own_keys: state.has_own_keys,
-            founders: state.founders.clone(),
-            ..Replica::default()
+        let log = cx.random.u64(..);
+        let identity = match &state {
+            Some(state) => Identity::recover(state, parent),
+            None => {
+                let parents = cx.settings.parents.iter().filter(|(tokens, _)| tokens.overlaps(&cx.tokens));
+                parents.for_each(|(_, history)| parent.join(history));
+                Identity::new(log, parent)
+            }
         };
-        replica.store.drop_to(&state.floor);
+        let is_complete = |state: &State| !recovered.is_copy && (recovered.is_closed || state.boot == cx.settings.boot);
+        let (is_new, is_complete) = (state.is_none(), state.as_ref().is_some_and(is_complete));
+        let State { origin, voted, base, floor, is_whole, .. } = state.unwrap_or_default();
+        let is_own = |key: &Bytes| !is_first || key == FUNCTIONS || cx.is_in_range(key);
+        let mut replica = Replica {
+            identity,
+            rivals: Default::default(),
+            stream: OwnStream::default(),
+            phase: Phase::new(is_whole),
+            dirty: DirtyKeys::recover(doubts.into_iter().filter(|(key, _)| is_own(key)), cx.now),
+            store: Default::default(),
+            election: Election::new(origin, voted, base),
+            streams: Default::default(),
+            delivery: Delivery::recover(delivered),
+            checkpoints: Default::default(),
+            files: Default::default(),
+            applied,
+            speculation: Default::default(),
+            held: Default::default(),
+            window: Default::default(),
+            session: Default::default(),
+            markers: Default::default(),
+            pace: Default::default(),
+            libraries: Default::default(),
+            listing: Default::default(),
+            copying: Default::default(),
+            eviction: Default::default(),
+            retirement: Default::default(),
+        };
+        replica.markers.set_tokens(&cx.tokens);
+        replica.store.skip_to(&floor);
         for entry in entries {
             cx.see(entry.micros);
             if replica.store.accepts(&entry) {
@@ -66,57 +99,27 @@ impl Replica {
                 is_damaged |= !entry.is_within(replica.store.logged());
             }
         }
-        let (stream, committed) = (replica.election.base.stream, replica.election.committed(&replica.store));
-        let is_next =
-            |(entry, number): &(std::sync::Arc<Entry>, u64)| (entry.origin, entry.number) == (stream, *number);
-        let count = proposed.len();
-        replica.election.proposed =
-            proposed.into_iter().zip(committed + 1..).take_while(is_next).map(|(entry, _)| entry).collect();
-        replica.election.proposed.iter().for_each(|entry| cx.see(entry.micros));
-        is_damaged |= replica.election.proposed.len() < count;
-        for (key, (trouble, extended_to, is_refused)) in &doubts {
-            replica.doubts.raise(key, *trouble, true, cx.now);
-            replica.doubts.note_extension(key, *extended_to, true);
-            if *is_refused {
-                replica.doubts.set_refused(key);
-            }
-            // The files do not say whether the key was written.
-            replica.doubts.note_write(key);
-            replica.doubts.note_effect(key);
-        }
+        is_damaged |= !replica.election.recover_proposed(proposed, &replica.store);
+        replica.election.proposed().iter().for_each(|entry| cx.see(entry.micros));
         replica.applied.meet(replica.store.logged());
         replica.applied.join(replica.store.floor());
-        replica.streams.known = replica.store.logged().clone();
+        replica.streams.add_known(replica.store.logged());
+        replica.stream = OwnStream::inherit(origin, replica.store.logged().get(origin));
         if is_damaged {
             replica.lose_wholeness("a file of its log is damaged", cx);
         }
-        if is_new || (is_damaged || !is_closed && state.boot != cx.settings.boot) && Rule::Incarnation.holds() {
-            replica.election.origin = Origin(cx.random.u64(1..));
+        if is_new || (is_damaged || !is_complete) && Rule::Incarnation.holds() {
+            replica.renew_incarnation(cx);
         }
-        replica.begin_segment(is_first, cx);
+        replica.begin_file(is_first, cx);
         replica
-    }
-
-    /// From now on this replica is another origin and another voter.
-    pub(super) fn renew_incarnation(&mut self, cx: &mut Context) {
-        self.election.step_down("it has a new incarnation");
-        self.election.origin = Origin(cx.random.u64(1..));
-        if matches!(self.connection, Connection::Busy(_)) {
-            cx.out.closes_datastore = true;
-        }
-    }
-
-    pub fn close(&mut self, is_synced: bool, cx: &mut Context) {
-        self.save(cx);
-        if is_synced && cx.out.segment.is_none() {
-            cx.record(&Record::Closed);
-        }
     }
 
     /// Begins to use the connection. The last marker of this shard is that of `marked`. `has_markers`: any shard has one.
     pub fn connect(&mut self, marked: &TokenSet, has_markers: bool, cx: &mut Context) {
-        (self.connection, self.found_at, self.has_markers) = (Connection::Greeting, Place::of(marked), has_markers);
-        let (settings, Place { field, written, recorded }) = (&cx.settings, &self.found_at);
+        self.session.begin_greeting();
+        let (settings, Place { field, written, recorded }) =
+            (&cx.view.settings, self.markers.begin_reading(marked, has_markers));
         let own = settings.own_database().to_string();
         let [positions, recorded] = ["positions", recorded].map(|name| settings.own_key(name));
         let questions: [&[&[u8]]; QUESTIONS] = [
@@ -138,9 +141,9 @@ impl Replica {
     }
 
     /// `need` says what the datastore lacks.
-    pub fn refuse_connection(&mut self, need: &str, error: &[u8], cx: &Context) {
+    pub fn refuse_connection(&mut self, need: &str, error: &[u8], view: &View) {
         let error = error[1..].trim_ascii_end().escape_ascii();
-        self.refuse(format!("the datastore refuses the log's connection{need}: {error}"), cx);
+        self.session.refuse(format!("the datastore refuses the log's connection{need}: {error}"), view.now);
     }
 
     pub(super) fn on_greeting(&mut self, inbox: &[u8], cx: &mut Context) -> usize {
@@ -155,52 +158,60 @@ impl Replica {
         let Some(&[_, _, _, position, written, recorded, _, memory, ref sizes @ ..]) = replies.get(..count) else {
             return 0;
         };
-        self.marker = Value::of(position).text().map(<[u8]>::to_vec);
+        let is_first_answer = !self.session.has_answered();
+        self.markers.on_read(Value::of(position).text());
         self.eviction.read_policy(memory);
-        (self.connection, self.refusal, self.session) = (Connection::Idle, None, cx.random.u64(1..));
-        self.checks_libraries = true;
-        (self.unanswered, self.suspects) = (Vec::new(), None);
-        self.listed = None;
-        self.restart_deletion();
+        self.session.on_greeted(cx.random.u64(1..));
+        self.libraries.invalidate();
+        self.listing.take();
         self.window.clear();
         cx.recorder.loaded.clear();
         cx.watches.touch_all();
         cx.waiters.touch_all();
-        self.streams.known.join(&self.applied);
-        let marker = self.marker.as_deref().and_then(Marker::decode);
-        if let Some(sealed) = marker.as_ref().filter(|marker| marker.is_sealed && self.may_adopt(marker)) {
-            (self.lineage, self.is_whole, self.has_own_keys) = (sealed.lineage, true, false);
+        self.streams.add_known(&self.applied);
+        let marker = self.markers.last().cloned();
+        let sealed = marker.as_ref().filter(|marker| marker.is_sealed && self.may_continue_from(marker));
+        if let Some(sealed) = sealed {
+            self.identity.continue_from(sealed);
             self.skip_to(&sealed.applied, cx);
-            (self.applied, self.was_sealed) = (sealed.applied.clone(), true);
+            self.phase.enter(Stage::Whole);
+            self.applied = sealed.applied.clone();
         }
-        self.locate(marker.as_ref(), Value::of(written).text().unwrap_or_default(), Value::of(recorded).list(), cx);
-        let keys = sizes.iter().copied().filter_map(integer).sum::<i64>() as u64;
-        self.has_own_keys &= marker.as_ref().is_none_or(|marker| marker.lineage.log == self.lineage.log) && keys > 0;
-        let is_newcomer = marker.is_none() && self.has_markers;
-        self.has_own_keys &= !is_newcomer;
-        self.rebuild = Rebuild::new(marker, keys, cx.now);
-        self.rebuild.is_newcomer = is_newcomer;
+        // Only the marker names the stream of the previous process. A replica that has lost state needs a new one.
+        let author = marker.as_ref().filter(|one| self.identity.has_written(one)).and_then(|marker| marker.author);
+        let may_inherit = is_first_answer && (sealed.is_some() || self.stream.is_inherited());
+        if let Some(Author { stream, .. }) = author.filter(|author| may_inherit && author.node == cx.id) {
+            self.stream = OwnStream::inherit(stream, self.streams.known().get(stream).max(self.applied.get(stream)));
+        }
+        let last_keys = last_batch(Value::of(written).text().unwrap_or_default(), Value::of(recorded).list());
+        self.locate(marker.as_ref(), last_keys.as_ref(), cx);
+        let keys = sizes.iter().copied().filter_map(integer).fold(0, i64::saturating_add) as u64;
+        let is_newcomer = self.markers.has_only_others();
+        self.identity.on_survey(marker.as_ref(), keys > 0 && !is_newcomer);
+        // A replay onto keys that have only lost their marker would repeat writes.
+        let unmarked = if marker.is_none() && keys > 0 { self.streams.known().clone() } else { Vector::default() };
+        self.phase.set_survey(Survey { marker, last_keys, keys, is_newcomer, unmarked, since: cx.now });
         self.streams.begin_catch_up(cx.now);
         replies.iter().map(|reply| reply.len()).sum()
     }
 
     /// Returns true if this log is new, and has dropped nothing that the datastore lacks.
-    fn may_adopt(&self, marker: &Marker) -> bool {
-        let is_new = !self.is_whole && self.lineage.copies == 0 && self.lineage.log != marker.lineage.log;
-        is_new && marker.applied.includes(self.store.floor())
+    fn may_continue_from(&self, marker: &Marker) -> bool {
+        let is_new = self.phase.is_without_source() && self.identity.is_unused() && !self.identity.has_written(marker);
+        is_new && history::includes(&marker.applied, self.store.floor())
     }
 
-    /// Sets the position from the marker. `written` and `recorded` name the keys of the last batch that made an entry.
-    fn locate(&mut self, marker: Option<&Marker>, written: &[u8], recorded: &[Value<'_>], cx: &mut Context) {
+    /// Sets the position from the marker. `last_keys` are those of `last_batch`.
+    fn locate(&mut self, marker: Option<&Marker>, last_keys: Option<&BTreeSet<Bytes>>, cx: &mut Context) {
         let nothing = Marker::default();
-        let Marker { lineage, applied, executed, .. } = marker.unwrap_or(&nothing);
-        let (origin, checked) = (self.election.origin, self.applied.clone());
+        let found @ Marker { applied, executed, .. } = marker.unwrap_or(&nothing);
+        let (origin, stream, checked) = (self.election.origin(), self.stream.origin(), self.applied.clone());
         let mut before = applied.clone();
-        let is_unlogged = applied.get(origin) == self.store.logged().get(origin) + 1;
+        let is_unlogged = applied.get(stream) == self.store.logged().get(stream) + 1;
         if is_unlogged {
-            before.set(origin, applied.get(origin) - 1);
+            before.set(stream, applied.get(stream) - 1);
         }
-        if lineage.log != self.lineage.log || lineage.copies < self.lineage.copies {
+        if !self.identity.can_replay_from(found) {
             self.lose_wholeness("its datastore has lost data", cx);
         } else if !self.store.logged().includes(&before) {
             self.lose_wholeness("its datastore has writes that the log has lost", cx);
@@ -208,77 +219,77 @@ impl Replica {
         } else if !before.includes(self.store.floor()) {
             self.lose_wholeness("its datastore has lost more writes than the log holds", cx);
         }
-        if lineage.log == self.lineage.log {
-            self.lineage.copies = self.lineage.copies.max(lineage.copies);
-        }
-        if Rule::Marker.holds() || !self.is_whole {
+        if Rule::Marker.holds() || !self.phase.is_whole() {
             self.applied = before.clone();
         }
         self.applied.meet(self.store.logged());
         self.applied.join(self.store.floor());
-        self.stored = self.applied.clone();
+        self.markers.on_located(&self.applied);
         let is_logged = |last: &Executed| {
-            let entry = Replica::entry(&self.store, &self.election, last.stream, last.number);
+            let entry = self.entry(last.stream, last.number);
             last.number <= self.applied.get(last.stream) || entry.is_some_and(|entry| last.includes(entry))
         };
         let mut earlier =
             executed.iter().flat_map(|last| (0..=last.number).rev().map(|number| Executed { number, ..*last }));
-        self.executed = earlier.find(is_logged);
+        let logged = earlier.find(is_logged);
+        self.speculation.on_located(logged);
         // The datastore names only the keys of its last decision, and an earlier incarnation may have lost the others.
-        if executed
-            .zip(self.executed)
-            .is_some_and(|(last, logged)| last.term.1 != origin && last.number > logged.number + 1)
-        {
+        if executed.zip(logged).is_some_and(|(last, logged)| last.term.1 != origin && last.number > logged.number + 1) {
             self.lose_wholeness("its datastore has writes that the log has lost", cx);
         }
-        if !self.is_whole {
+        if !self.phase.is_whole() {
             return;
         }
         // The replies to these effects were not checked.
-        let author = |entry: &Entry| entry.term().map_or(entry.origin, |term| term.1);
-        let unchecked = self.store.beyond(&checked).filter(|entry| entry.is_within(&before) && author(entry) != origin);
+        let is_own = |entry: &Entry| entry.term().map_or(entry.origin == stream, |term| term.1 == origin);
+        let unchecked = self.store.beyond(&checked).filter(|entry| entry.is_within(&before) && !is_own(entry));
         let mut unchecked: Vec<_> = unchecked.cloned().collect();
         unchecked.sort_by_key(|entry| entry.stamp());
         for effect in unchecked.iter().flat_map(|entry| entry.effects()) {
             match effect.head.kind {
                 Kind::Message => {}
-                Kind::Overwrite | Kind::Flush => self.note_replacement(&effect, cx),
-                _ => self.raise(&effect.key, Trouble::Unchecked, cx),
+                Kind::Overwrite | Kind::Flush => self.dirty.on_replacement(&effect, &mut cx.out.records),
+                _ => self.mark_dirty(&effect.key, Trouble::Unchecked, cx),
             }
             if let Some(deadline) = effect.extension() {
                 let is_late = may_have_expired(effect.head.probe, cx.wall_micros / 1000);
-                self.note_extension(&effect.key, deadline, is_late, cx);
+                self.dirty.on_extension(&effect.key, deadline, is_late, &mut cx.out.records);
             }
         }
         if is_unlogged {
-            let (number, micros, shard) = (applied.get(origin), cx.next_stamp(), cx.tokens.id());
+            let (number, micros, shard) = (applied.get(stream), cx.next_stamp(), cx.tokens.id());
             // The entry follows all own ones, which the datastore has.
-            self.append_own(
-                Entry { origin, number, micros, shard, seen: before, decision: None, effects: Bytes::new() },
-                cx,
-            );
-            self.doubt_last_batch(Trouble::Differs, written, recorded, cx);
+            let entry =
+                Entry { origin: stream, number, micros, shard, seen: before, decision: None, effects: Bytes::new() };
+            self.stream.on_recovered(number);
+            self.append_own(entry, cx);
+            self.mark_last_batch(Trouble::Differs, last_keys, cx);
         }
-        if self.executed != *executed {
-            self.doubt_last_batch(Trouble::Tainted, written, recorded, cx);
+        if logged != *executed {
+            self.mark_last_batch(Trouble::Tainted, last_keys, cx);
         }
     }
 
     /// The datastore has executed a batch whose effects are in no log.
-    fn doubt_last_batch(&mut self, trouble: Trouble, written: &[u8], recorded: &[Value<'_>], cx: &mut Context) {
-        let Some((scripts, written)) = written.split_first().filter(|_| Rule::LostReply.holds()) else { return };
-        let (scripts, mut effects) = (scripts.checked_sub(b'1').and_then(Database::new), Vec::new());
-        let unknown = recorder::write_effects(if scripts.is_some() { recorded } else { &[] }, &mut effects);
-        let database = scripts.unwrap_or_default();
-        let unknown: Vec<_> = unknown.iter().map(|key| database.name(key)).collect();
-        move_into(database, &mut effects, 0);
-        let effects: Vec<_> = Effects::of(&effects.into()).filter(|effect| effect.head.kind != Kind::Message).collect();
-        let of_scripts = effects.iter().map(|effect| effect.has_key().then_some(&effect.key[..]));
-        for key in written_keys(written).chain(unknown.iter().map(|key| Some(&key[..]))).chain(of_scripts) {
-            match key {
-                Some(key) => self.raise(key, trouble, cx),
-                None => self.lose_wholeness("a flush of its datastore was not logged", cx),
-            }
+    fn mark_last_batch(&mut self, trouble: Trouble, keys: Option<&BTreeSet<Bytes>>, cx: &mut Context) {
+        match keys {
+            _ if !Rule::LostReply.holds() => {}
+            Some(keys) => keys.iter().for_each(|key| self.mark_dirty(key, trouble, cx)),
+            None => self.lose_wholeness("a flush of its datastore was not logged", cx),
         }
     }
+}
+
+/// Returns the keys of the last batch that made an entry, from what the datastore keeps of it. `None`: it had a flush.
+fn last_batch(written: &[u8], recorded: &[Value<'_>]) -> Option<BTreeSet<Bytes>> {
+    let Some((scripts, written)) = written.split_first() else { return Some(BTreeSet::new()) };
+    let (scripts, mut effects) = (scripts.checked_sub(b'1').and_then(Database::new), Vec::new());
+    let unknown = recorder::write_effects(if scripts.is_some() { recorded } else { &[] }, &mut effects);
+    let database = scripts.unwrap_or_default();
+    move_into(database, &mut effects, 0);
+    let effects = effects.into();
+    let of_scripts = Effects::of(&effects).filter(|effect| effect.head.kind != Kind::Message);
+    let declared = written_keys(written).map(|key| key.map(Bytes::copy_from_slice));
+    let unknown = unknown.iter().map(|key| Some(Bytes::copy_from_slice(&database.name(key))));
+    declared.chain(unknown).chain(of_scripts.map(|effect| effect.has_key().then_some(effect.key))).collect()
 }

@@ -10,8 +10,9 @@ use dynomite_base::Moment;
 use super::Replica;
 use crate::context::Context;
 use crate::entry::Entry;
-use crate::message::{Message, ReplicaReport};
+use crate::message::{Content, Message, ReplicaReport};
 use crate::position::{NodeId, Origin, Vector};
+use crate::view::View;
 
 /// The limit of the entries that wait for earlier ones. Those that are dropped are fetched later.
 const EARLY_BYTES_MAX: usize = 64 << 20;
@@ -36,12 +37,20 @@ pub struct Streams {
     catch_up: Option<(Moment, Option<Vector>)>,
     is_cut_off: bool,
     /// The entries that the log had at the start, or that the datastore has had before.
-    pub known: Vector,
+    known: Vector,
     /// A client of another datacenter waits for this replica's report on these entries.
     awaited: Vector,
 }
 
 impl Streams {
+    pub fn known(&self) -> &Vector {
+        &self.known
+    }
+
+    pub fn add_known(&mut self, entries: &Vector) {
+        self.known.join(entries);
+    }
+
     pub fn is_catching_up(&self) -> bool {
         self.catch_up.is_some() || self.gap_since.is_some()
     }
@@ -90,11 +99,24 @@ impl Replica {
 
     fn accept(&mut self, entry: Arc<Entry>, cx: &mut Context) {
         cx.counts.entries_received += 1;
+        if entry.origin == self.stream.origin() {
+            self.check_own_stream(&Vector::of(entry.origin, entry.number), cx);
+        }
         cx.see(entry.micros);
         if entry.decision.as_ref().is_some_and(|decision| decision.is_awaited_everywhere) {
             self.streams.awaited.raise(entry.origin, entry.number);
         }
         self.election.append_received(entry, &mut self.store, cx);
+    }
+
+    /// A replica that has forgotten entries of its own was restored from a snapshot, and may have forgotten its votes, too.
+    fn check_own_stream(&mut self, logged: &Vector, cx: &mut Context) {
+        if self.stream.is_behind(logged) {
+            tracing::warn!(
+                "this node's log is older than what the other replicas have of it, so it votes as a new replica"
+            );
+            self.renew_incarnation(cx);
+        }
     }
 
     /// Accepts the entries that have waited for earlier ones. Returns true if there were any.
@@ -145,15 +167,21 @@ impl Replica {
 
     /// A replica has sent a report. `before` is its previous one, unless it was not heard for a while.
     pub fn on_report(&mut self, from: NodeId, before: Option<&ReplicaReport>, cx: &mut Context) {
-        let Some(report) = cx.peers.last_report(from) else { return };
+        let Some(report) = cx.view.peers.last_report(from) else { return };
         if cx.members.group().any(|id| id == from) {
-            self.election.on_granted_elsewhere(report.granted);
+            self.election.on_vote_elsewhere(report.voted);
         }
         // The newest entries are probably on their way.
         if !self.store.logged().includes(&before.unwrap_or(report).logged) && !self.streams.ahead.contains(&from) {
             self.streams.ahead.push(from);
         }
-        self.note_delivered(from, cx);
+        if report.content != Content::Unknown {
+            self.identity.on_heard(from);
+            self.delivery.on_report(from, report, &mut cx.out.records);
+        }
+        if self.stream.is_inherited() {
+            self.check_own_stream(&report.logged.clone(), cx);
+        }
         self.fetch_missing(cx);
     }
 
@@ -170,21 +198,24 @@ impl Replica {
         let can_supply = |report: &ReplicaReport| logged.includes(&report.floor) && !logged.includes(&report.logged);
         let source = cx.reachable().find(|(member, report)| ahead.contains(&member.id) && can_supply(report));
         let source = source.map(|(member, _)| member.id);
-        let gap =
-            cx.reachable().find(|(_, report)| !logged.includes(&report.floor)).map(|(_, report)| report.floor.clone());
+        // A report may be older than this log's floor. The next one then shows whether its sender is a rival.
+        let is_ahead =
+            |report: &ReplicaReport| !logged.includes(&report.floor) && report.logged.includes(self.store.floor());
+        let gap = cx.reachable().find(|(_, report)| is_ahead(report)).map(|(_, report)| report.floor.clone());
         let has_supply = cx
             .reachable()
             .any(|(_, report)| gap.as_ref().is_some_and(|gap| report.logged.includes(gap)) && can_supply(report));
         match gap.filter(|_| !has_supply) {
             Some(floor) => {
-                if cx.now.since(*self.streams.gap_since.get_or_insert(cx.now)) >= GAP_TIMEOUT || !self.is_whole {
+                if cx.now.since(*self.streams.gap_since.get_or_insert(cx.now)) >= GAP_TIMEOUT || !self.phase.is_whole()
+                {
                     self.lose_wholeness("the other replicas no longer have the entries that it lacks", cx);
-                    // Both sides may have a gap. This one has had no leader, and the other one may have quorum writes.
+                    // This side has had no leader, and the other one may have quorum writes.
                     if self.election.voters().is_empty() {
-                        self.rebuild.rank_last();
+                        self.phase.rank_last();
                     }
                     // The keys that a rebuild has copied so far lack these entries, too.
-                    self.rebuild.start_over();
+                    self.start_rebuild_over();
                     self.skip_to(&floor, cx);
                     return;
                 }
@@ -196,30 +227,28 @@ impl Replica {
 
     /// Lets the log go on behind entries that it never had.
     pub(super) fn skip_to(&mut self, floor: &Vector, cx: &mut Context) {
-        let number = floor.get(self.election.base.stream);
+        let number = floor.get(self.election.base().stream);
         let forgets = number > self.election.committed(&self.store) && self.election.skip_to(number, &self.store, cx);
-        if forgets {
+        if forgets || floor.get(self.stream.origin()) > self.store.logged().get(self.stream.origin()) {
             self.renew_incarnation(cx);
         }
-        self.store.drop_to(floor);
+        self.store.skip_to(floor);
         self.window.clear();
-        self.skips += 1;
         self.streams.gap_since = None;
-        self.saved.floor = self.store.floor().clone();
-        self.record_state(cx);
+        self.record_state(self.store.floor().clone(), cx);
     }
 
     /// A replica that has returned is read when it has what the others of its datacenter had at its return.
-    fn follow_catch_up(&mut self, cx: &Context) {
-        let near = || cx.members.group().filter(|id| *id != cx.id).map(|id| cx.peers.report(id, cx.now));
+    fn follow_catch_up(&mut self, view: &View) {
+        let near = || view.members.group().filter(|id| *id != view.id).map(|id| view.peers.report(id, view.now));
         let is_cut_off = near().next().is_some() && near().all(|report| report.is_none());
         if std::mem::replace(&mut self.streams.is_cut_off, is_cut_off) && !is_cut_off {
-            self.streams.begin_catch_up(cx.now);
+            self.streams.begin_catch_up(view.now);
         }
         let Some((since, target)) = &mut self.streams.catch_up else { return };
         let mut available = self.store.logged().clone();
         near().flatten().for_each(|report| available.join(&report.logged));
-        if target.is_some() || near().all(|report| report.is_some()) || cx.now.since(*since) >= REPORTS_TIMEOUT {
+        if target.is_some() || near().all(|report| report.is_some()) || view.now.since(*since) >= REPORTS_TIMEOUT {
             let target = target.get_or_insert_with(|| available.clone());
             target.meet(&available);
             if self.applied.includes(target) {

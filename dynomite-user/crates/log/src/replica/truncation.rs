@@ -11,7 +11,8 @@ use super::Replica;
 use crate::context::Context;
 use crate::message::Content;
 use crate::position::Vector;
-use crate::rules::Rule;
+use crate::rules::{Rule, invariant};
+use crate::view::View;
 
 /// Until its oldest entry is so old, a full log only slows its writers down.
 const OVERFLOW_AFTER: Duration = Duration::from_secs(2);
@@ -27,8 +28,8 @@ pub struct Checkpoint {
 }
 
 impl Replica {
-    pub fn is_full(&self, cx: &Context) -> bool {
-        self.store.bytes() > cx.bytes_max
+    pub fn is_full(&self, view: &View) -> bool {
+        self.store.bytes() > view.bytes_max
     }
 
     pub(super) fn truncate(&mut self, cx: &mut Context) {
@@ -38,7 +39,7 @@ impl Replica {
         if self.may_be_replaced(cx) {
             return self.follow_floors(cx);
         }
-        let (mut everywhere, mut anywhere) = (self.stored.clone(), self.applied.clone());
+        let (mut everywhere, mut anywhere) = (self.markers.stored().clone(), self.applied.clone());
         everywhere.meet(&self.applied);
         for member in cx.others().filter(|_| Rule::Stability.holds()) {
             let applied = cx.peers.last_report(member.id).map(|report| report.applied.clone()).unwrap_or_default();
@@ -57,6 +58,10 @@ impl Replica {
             && let Some(mut checkpoint) = self.checkpoints.drain(..=at).next_back()
         {
             checkpoint.everywhere.meet(&everywhere);
+            invariant!(
+                self.markers.stored().includes(&checkpoint.everywhere),
+                "a stable entry is dropped only after the marker has it"
+            );
             self.store.drop_to(&checkpoint.everywhere);
         }
         let oldest = self.store.waiting_since(self.store.floor());
@@ -80,13 +85,13 @@ impl Replica {
     }
 
     /// If a replica is down and needs a rebuild already, returns the entries that no other replica needs.
-    fn stable_without_absent(&self, cx: &Context) -> Option<Vector> {
-        let (mut stable, mut has_absent) = (self.stored.clone(), false);
+    fn stable_without_absent(&self, view: &View) -> Option<Vector> {
+        let (mut stable, mut has_absent) = (self.markers.stored().clone(), false);
         stable.meet(&self.applied);
         self.copying.pending().for_each(|taken| stable.meet(taken));
-        for member in cx.others() {
-            let report = cx.peers.last_report(member.id);
-            if !cx.peers.is_reachable(member.id, cx.now)
+        for member in view.others() {
+            let report = view.peers.last_report(member.id);
+            if !view.peers.is_reachable(member.id, view.now)
                 && report.is_none_or(|one| !one.logged.includes(self.store.floor()))
             {
                 has_absent = true;
@@ -101,7 +106,7 @@ impl Replica {
         let nothing = Vector::default();
         // A replica that lacks dropped entries will be rebuilt, so its data replace no entry.
         let applied_at = |id| match cx.peers.last_report(id) {
-            _ if id == cx.id && self.is_whole => &self.applied,
+            _ if id == cx.id && self.phase.is_whole() => &self.applied,
             Some(one) if one.content == Content::Whole && one.logged.includes(self.store.floor()) => &one.applied,
             _ => &nothing,
         };
@@ -122,7 +127,7 @@ impl Replica {
         cx.counts.entries_overflowed += floor.beyond(self.store.floor());
         if !self.applied.includes(&floor) {
             self.lose_wholeness("its datastore has missed more than the log holds", cx);
-            self.rebuild.start_over();
+            self.start_rebuild_over();
         }
         self.store.drop_to(&floor);
     }

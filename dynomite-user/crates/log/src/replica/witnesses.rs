@@ -5,46 +5,58 @@
 //! those entries can be merged with the keys of a holder. The rule needs no record, so it also holds after a loss of the log.
 
 use super::Replica;
-use crate::context::Context;
 use crate::position::{GENERATION, NodeId};
 use crate::rules::Rule;
+use crate::view::View;
 
 /// Returns the nodes of this rack that may have a replica of which this node knows nothing.
-pub(super) fn unheard_neighbours(cx: &Context) -> impl Iterator<Item = NodeId> {
-    let is_unheard = |id: &NodeId| !cx.members.is_replica(*id) && !cx.peers.is_gone(*id) && Rule::Witnesses.holds();
-    cx.ring.rack().iter().copied().filter(is_unheard)
+pub(super) fn unheard_neighbours(view: &View) -> impl Iterator<Item = NodeId> {
+    let is_unheard = |id: &NodeId| !view.members.is_replica(*id) && !view.peers.is_gone(*id) && Rule::Witnesses.holds();
+    view.ring.rack().iter().copied().filter(is_unheard)
 }
 
 impl Replica {
     /// A sealed marker and a change from plain replication each show that the keys are not those of a new shard.
     fn has_past(&self) -> bool {
-        self.was_sealed || self.store.floor().get(GENERATION) > 0
+        self.identity.began_at_sealed_marker() || self.store.floor().get(GENERATION) > 0
     }
 
     fn seems_new(&self) -> bool {
         !self.election.knows_a_term() && !self.has_past()
     }
 
-    pub(super) fn awaited_witnesses<'a>(&self, cx: &'a Context) -> impl Iterator<Item = NodeId> + use<'a> {
-        self.seems_new().then(|| unheard_neighbours(cx)).into_iter().flatten()
+    pub(super) fn awaited_witnesses<'a>(&self, view: &'a View) -> impl Iterator<Item = NodeId> + use<'a> {
+        self.seems_new().then(|| unheard_neighbours(view)).into_iter().flatten()
     }
 
-    pub fn awaits_witnesses(&self, cx: &Context) -> bool {
-        self.seems_new() && unheard_neighbours(cx).next().is_some()
+    pub fn awaits_witnesses(&self, view: &View) -> bool {
+        self.seems_new() && unheard_neighbours(view).next().is_some()
     }
 
-    /// The grant of a replica without voters counts only in a unanimous election, so the candidate must know every holder.
+    /// The vote of a replica without voters counts only in a unanimous election, so the candidate must know every holder.
     /// Its own witness may have lost the shard with its disk.
-    pub(super) fn may_grant(&self, candidate: NodeId, cx: &Context) -> bool {
-        let knows_holders = || cx.members.near().all(|one| one.is_owner || cx.peers.lists(candidate, one.id));
-        !self.awaits_witnesses(cx) && (!self.election.voters().is_empty() || knows_holders())
+    pub(super) fn may_vote_for(&self, candidate: NodeId, view: &View) -> bool {
+        let knows_holders = || view.members.near().all(|one| one.is_owner || view.peers.lists(candidate, one.id));
+        // The positions of two logs say nothing about decisions that one of them has skipped.
+        let has_dropped = view.peers.last_report(candidate).is_none_or(|one| one.logged.includes(self.store.floor()));
+        !self.awaits_witnesses(view)
+            && !self.withholds_vote(view)
+            && (has_dropped || !Rule::History.holds())
+            && (!self.election.voters().is_empty() || knows_holders())
+    }
+
+    /// New owners that have heard no complete replica may not know that the shard has voters.
+    pub(super) fn may_stand(&self, view: &View) -> bool {
+        (self.phase.is_whole() || !self.election.voters().is_empty() || view.has_other_copy())
+            && !self.awaits_witnesses(view)
+            && !self.withholds_vote(view)
     }
 
     /// Returns true if the keys of a holder may yet replace this replica's. Its log is then the only source of its writes.
     /// A replica learns the voters only when it has all decisions.
-    pub(super) fn may_be_replaced(&self, cx: &Context) -> bool {
-        let has_holder = || cx.others().any(|member| !member.is_owner);
-        let may_have_holder = || !self.has_past() && unheard_neighbours(cx).next().is_some();
+    pub(super) fn may_be_replaced(&self, view: &View) -> bool {
+        let has_holder = || view.others().any(|member| !member.is_owner);
+        let may_have_holder = || !self.has_past() && unheard_neighbours(view).next().is_some();
         self.election.voters().is_empty() && (has_holder() || may_have_holder())
     }
 }

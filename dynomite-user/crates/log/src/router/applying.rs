@@ -7,6 +7,7 @@ use crate::call::{Failure, Outcome, Replies};
 use crate::context::Context;
 use crate::position::Vector;
 use crate::replica::Replica;
+use crate::view::View;
 
 impl Router {
     /// Answers the calls whose entries are applied, or whose time is over.
@@ -20,7 +21,7 @@ impl Router {
             let is_pending = |replica: &Replica| match call.barrier {
                 Some(_) => !is_current(replica, wanted, cx),
                 // A datastore that is not read needs no waiting.
-                None => !replica.applied.includes(wanted) && replica.is_readable(cx.now),
+                None => !replica.applied().includes(wanted) && replica.is_readable(cx),
             };
             if cx.now < *deadline && replica.as_deref().is_some_and(is_pending) {
                 self.applying.push(number);
@@ -31,20 +32,20 @@ impl Router {
                 None => Ok(std::mem::take(replies)),
             };
             let wanted = std::mem::take(wanted);
-            let lacking = replica.as_deref_mut().filter(|replica| !replica.applied.includes(&wanted));
+            let lacking = replica.as_deref_mut().filter(|replica| !replica.applied().includes(&wanted));
             lacking.into_iter().for_each(|replica| replica.catch_up_with(&wanted, cx.now));
             self.finish(number, outcome, wanted, cx);
         }
     }
 }
 
-fn is_current(replica: &Replica, wanted: &Vector, cx: &Context) -> bool {
-    replica.applied.includes(wanted) && replica.is_readable(cx.now)
+fn is_current(replica: &Replica, wanted: &Vector, view: &View) -> bool {
+    replica.applied().includes(wanted) && replica.is_readable(view)
 }
 
-fn barrier_outcome(replica: Option<&Replica>, wanted: &Vector, cx: &Context) -> Outcome {
-    let replica = replica.filter(|replica| is_current(replica, wanted, cx)).ok_or(Failure::NoReplica)?;
+fn barrier_outcome(replica: Option<&Replica>, wanted: &Vector, view: &View) -> Outcome {
+    let replica = replica.filter(|replica| is_current(replica, wanted, view)).ok_or(Failure::NoReplica)?;
     let mut frames = Vec::new();
-    encode::integer(replica.untainted_for(cx.now).as_micros() as i64, &mut frames);
+    encode::integer(replica.untainted_for(view.now).as_micros() as i64, &mut frames);
     Ok(Replies { frames: frames.into(), guards: Vec::new() })
 }

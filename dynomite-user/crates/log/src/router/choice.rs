@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use crate::call::{Barrier, Call, Failure, Level};
-use crate::context::Context;
 use crate::entry::Term;
 use crate::message::{Fitness, Route};
 use crate::peers::HEARD_FOR;
 use crate::position::NodeId;
 use crate::replica::Replica;
+use crate::view::View;
 
 /// At `Level::One` a call waits so long for a leader. Then the first replica that is reachable executes it.
 const ELECTION_TIME: Duration = Duration::from_millis(800);
@@ -30,29 +30,31 @@ pub enum Choice {
 }
 
 /// `route` is `None` for a call of this node's workers.
-pub fn choose(call: &Call, route: Option<&Route>, replica: Option<&Replica>, cx: &Context) -> Choice {
-    let own = replica.map_or(Fitness::Unable, |replica| replica.fitness(cx));
+pub fn choose(call: &Call, route: Option<&Route>, replica: Option<&Replica>, view: &View) -> Choice {
+    let own = replica.map_or(Fitness::Unable, |replica| replica.fitness(view));
     let is_decision = call.level != Level::One;
     if let Some(Route::Final { term, .. }) = route {
         return match replica.filter(|_| own != Fitness::Unable) {
-            Some(replica) if is_decision && replica.election.led_term() == Some(*term) => Choice::Execute(Some(*term)),
+            Some(replica) if is_decision && replica.election().led_term() == Some(*term) => {
+                Choice::Execute(Some(*term))
+            }
             Some(_) if !is_decision => Choice::Execute(None),
             _ => Choice::Bounce,
         };
     }
-    if cx.is_closing && route.is_none() {
+    if view.is_closing && route.is_none() {
         return Choice::Wait(Failure::NoReplica);
     }
-    let fitness = |id| if id == cx.id { own } else { cx.peers.fitness(id, cx.now) };
-    let replicas = cx.members.near();
-    let is_new = replica.is_none() && cx.now.since(cx.asks_since) < HEARD_FOR;
+    let fitness = |id| if id == view.id { own } else { view.peers.fitness(id, view.now) };
+    let replicas = view.members.near();
+    let is_new = replica.is_none() && view.now.since(view.asks_since) < HEARD_FOR;
     // A node without a replica hears of the others only after its first question.
-    let may_answer = |id| is_new && cx.peers.is_linked(id) && !cx.peers.has_reported_since(id, cx.asks_since);
+    let may_answer = |id| is_new && view.peers.is_linked(id) && !view.peers.has_reported_since(id, view.asks_since);
     if let (Some(Barrier { peer, is_patient }), None) = (call.barrier, route) {
         let is_able = |id| fitness(id) != Fitness::Unable;
-        let is_awaited = |id| may_answer(id) || is_patient && (id == cx.id || cx.peers.is_reachable(id, cx.now));
-        match cx.ring.id_of(peer) {
-            Some(id) if is_able(id) && id == cx.id => {}
+        let is_awaited = |id| may_answer(id) || is_patient && (id == view.id || view.peers.is_reachable(id, view.now));
+        match view.ring.id_of(peer) {
+            Some(id) if is_able(id) && id == view.id => {}
             Some(id) if is_able(id) => return Choice::Home(id),
             id if !id.is_some_and(is_awaited) && replicas.clone().any(|one| is_able(one.id)) => return Choice::Refuse,
             _ => return Choice::Wait(Failure::NoReplica),
@@ -72,10 +74,12 @@ pub fn choose(call: &Call, route: Option<&Route>, replica: Option<&Replica>, cx:
         match best.filter(|best| fitness(best.id) != Fitness::Unable) {
             None => return Choice::Wait(Failure::NoReplica),
             // Such a call is not repeated, so only the end of its link may lose it.
-            Some(best) if best.id != cx.id && call.wait.is_some() && !cx.peers.hears_directly(best.id, cx.now) => {
+            Some(best)
+                if best.id != view.id && call.wait.is_some() && !view.peers.hears_directly(best.id, view.now) =>
+            {
                 return Choice::Wait(Failure::NoReplica);
             }
-            Some(best) if best.id != cx.id => return Choice::Home(best.id),
+            Some(best) if best.id != view.id => return Choice::Home(best.id),
             Some(_) => {}
         }
     }
@@ -83,16 +87,19 @@ pub fn choose(call: &Call, route: Option<&Route>, replica: Option<&Replica>, cx:
     if !is_decision && !call.needs_leader {
         return Choice::Execute(None);
     }
-    let term = is_decision.then_some(replica.election.granted);
-    let at = |id| if id == cx.id { Choice::Execute(term) } else { Choice::Final(id, term) };
-    let leader = replica.election.leader(cx);
+    let term = is_decision.then_some(replica.election().voted());
+    let at = |id| if id == view.id { Choice::Execute(term) } else { Choice::Final(id, term) };
+    let leader = replica.election().leader(view);
     if let Some(leader) = leader.filter(|leader| fitness(*leader) != Fitness::Unable) {
         return at(leader);
     }
-    let reachable = replicas.clone().filter(|one| one.id == cx.id || cx.peers.is_reachable(one.id, cx.now)).count();
+    let reachable =
+        replicas.clone().filter(|one| one.id == view.id || view.peers.is_reachable(one.id, view.now)).count();
     let is_hopeless = 2 * reachable <= replicas.clone().count() && leader.is_none();
     let first = replicas.map(|one| one.id).find(|id| fitness(*id) != Fitness::Unable);
-    match first.filter(|_| !is_decision && (is_hopeless || replica.election.leaderless_for(cx.now) >= ELECTION_TIME)) {
+    match first
+        .filter(|_| !is_decision && (is_hopeless || replica.election().leaderless_for(view.now) >= ELECTION_TIME))
+    {
         Some(first) => at(first),
         None => Choice::Wait(Failure::NoLeader),
     }

@@ -57,7 +57,7 @@ impl Router {
                 }
                 State::Sent { to, is_home, decided, .. } => {
                     let is_void = |(term, skips): (Term, u64)| {
-                        replica.is_some_and(|one| one.skips == skips && one.election.base.term > term)
+                        replica.is_some_and(|one| one.store().skips() == skips && one.election().base().term > term)
                     };
                     let is_lost = cx.peers.heard_at(to).is_none_or(|at| cx.now.since(at) >= LOST_AFTER);
                     self.has_waiting |= !cx.peers.is_reachable(to, cx.now);

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::receipts::Arrival;
 use super::{NOTHING, Router, Sender, State, Task, UNBLOCKED, digests};
 use crate::call::{Barrier, Call, Failure};
 use crate::context::Context;
 use crate::entry::Term;
+use crate::executed::Arrival;
 use crate::message::{Message, Receipt, Route};
 use crate::position::{NodeId, Vector};
 use crate::replica::Replica;
@@ -106,7 +106,7 @@ impl Router {
         let arrival = match receipt {
             Some(receipt) if receipt.is_repetition && receipt.receiver != cx.process => return,
             // The first message may reach another process than its sender has expected. It is not repeated there.
-            Some(receipt) => self.receipts.on_call(from, id, receipt, cx.now),
+            Some(receipt) => cx.calls.on_call(from, id, receipt, cx.view.now),
             None => Arrival::First,
         };
         match arrival {
@@ -116,7 +116,7 @@ impl Router {
     }
 
     pub(super) fn reply(&mut self, task: &Task, (to, id): (NodeId, u64), answer: Message, cx: &mut Context) {
-        self.receipts.on_answer(to, id, &answer);
+        cx.calls.on_answer(to, id, &answer);
         // A call that has waited here is not repeated, and a relay might lose its answer.
         if task.blocking.is_some() { cx.send_through(to, to, answer) } else { cx.send(to, answer) }
     }
@@ -185,8 +185,8 @@ impl Router {
     pub fn say_goodbye(&self, cx: &mut Context) {
         let linked = cx.peers.reporting().filter(|id| cx.peers.is_linked(*id) && self.is_quiet());
         for id in linked.collect::<Vec<_>>() {
-            let messages = self.receipts.answers(id).cloned().chain([Message::Goodbye]);
-            messages.for_each(|message| cx.send_through(id, id, message));
+            let messages: Vec<Message> = cx.calls.answers(id).cloned().chain([Message::Goodbye]).collect();
+            messages.into_iter().for_each(|message| cx.send_through(id, id, message));
         }
     }
 

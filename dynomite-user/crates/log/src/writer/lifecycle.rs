@@ -5,17 +5,19 @@
 //! the same entries, or after two seconds. So entries precede plain writes, and a change of the ring takes effect only
 //! afterwards.
 
+use dynomite_ring::TokenSet;
+
 use super::{Output, Writer};
 use crate::message::Ending;
 use crate::peers::Peers;
-use crate::position::NodeId;
-use crate::replica::{Left, Remainder};
+use crate::position::{NodeId, Vector};
+use crate::replica::{Left, Remainder, Replica};
 use crate::shard::Shard;
 
 impl Writer {
     /// Takes no more calls, and hands over the lead. `stops`: the replicas end afterwards.
     pub fn begin_to_close(&mut self, stops: bool) {
-        self.set_all(|cx| (cx.is_closing, cx.is_willing, cx.seals) = (true, false, stops));
+        self.set_all(|view| (view.is_closing, view.is_willing, view.seals) = (true, false, stops));
         if !stops {
             self.each(|shard| shard.router.recall_waits(&mut shard.cx));
         }
@@ -51,8 +53,8 @@ impl Writer {
     /// taken this one's place.
     pub fn take_place(&mut self, id: Option<NodeId>) {
         let id = id.unwrap_or_else(|| NodeId(self.cx.random.u64(..)));
-        self.set_all(|cx| (cx.id, cx.peers, cx.is_closing) = (id, Peers::default(), false));
-        self.each(|shard| shard.replica.iter_mut().for_each(|replica| replica.election.step_down("it has moved")));
+        self.set_all(|view| (view.id, view.peers, view.is_closing) = (id, Peers::default(), false));
+        self.each(|shard| shard.replica.iter_mut().for_each(Replica::on_moved));
         self.each(|shard| shard.router.forget_repetitions());
         self.partition.is_due = true;
     }
@@ -96,6 +98,11 @@ impl Writer {
         }
         let remainder = self.cx.is_open.then(|| self.remainder());
         (self.take_output(), remainder)
+    }
+
+    /// Returns the `Settings::parents` of the next log.
+    pub fn histories(&self) -> Vec<(TokenSet, Vector)> {
+        self.replicas().filter_map(|(replica, cx)| Some((cx.tokens.clone(), replica.history()?))).collect()
     }
 
     fn remainder(&self) -> Remainder {

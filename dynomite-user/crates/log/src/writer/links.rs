@@ -85,12 +85,12 @@ impl Writer {
         let is_missed =
             |id: &NodeId| *id != self.cx.id && self.links.met.contains(id) && !self.links.links.contains_key(id);
         let misses_neighbour = self.cx.ring.rack().iter().any(is_missed);
-        self.set_all(|cx| cx.misses_neighbour = misses_neighbour);
+        self.set_all(|view| view.misses_neighbour = misses_neighbour);
     }
 
     /// Bytes have come on the link to this node. A long message holds up those of all shards.
     pub fn on_bytes(&mut self, from: NodeId) {
-        self.shards.values_mut().for_each(|shard| shard.cx.peers.hear_bytes(from, shard.cx.now));
+        self.shards.values_mut().for_each(|shard| shard.cx.view.peers.hear_bytes(from, shard.cx.view.now));
     }
 
     /// Handles a message that has come on the link to `through`.

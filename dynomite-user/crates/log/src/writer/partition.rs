@@ -11,6 +11,7 @@ use dynomite_ring::TokenSet;
 use super::{FileChange, Output, Writer};
 use crate::call::Failure;
 use crate::peers::REPORT_PERIOD;
+use crate::phase::Stage;
 use crate::record::Recovered;
 use crate::replica::Replica;
 use crate::shard::Shard;
@@ -41,7 +42,7 @@ impl Writer {
             self.divide_by(one.tokens());
             self.cover(one.tokens());
         }
-        self.set_all(|cx| cx.is_open = true);
+        self.set_all(|view| view.is_open = true);
         // A process may have ended while it divided a shard. The files of a part are newer than those of the whole.
         self.each(|shard| {
             let own = files.iter().find(|one| one.tokens().includes(shard.tokens()));
@@ -69,19 +70,12 @@ impl Writer {
         self.out.answers.extend(failed);
     }
 
-    /// Ends the replicas if the cluster has begun a newer log without this node. If this returns true, the caller deletes the
-    /// files, closes the datastore's connection, and opens an empty log.
-    pub fn drop_if_outdated(&mut self) -> bool {
-        let is_outdated = self.shards.values().any(|shard| shard.cx.is_outdated);
-        if is_outdated {
-            self.drop_replicas();
-        }
-        is_outdated
-    }
-
     pub(super) fn drop_replicas(&mut self) {
-        self.set_all(|cx| (cx.is_open, cx.is_outdated, cx.out.records, cx.out.segment) = Default::default());
-        self.each(|shard| _ = shard.drop_replica());
+        self.set_all(|view| view.is_open = false);
+        self.each(|shard| {
+            (shard.cx.out.records, shard.cx.out.segment) = Default::default();
+            shard.drop_replica();
+        });
         self.out.files.clear();
         self.partition.has_own_tokens = false;
     }
@@ -154,7 +148,7 @@ impl Writer {
                 None => {
                     let mut shard = Shard::new(self.cx.for_shard(tokens));
                     shard.router.failure = self.partition.has_failed.then_some(Failure::DiskFailed);
-                    self.links.ids().for_each(|id| shard.cx.peers.link(id));
+                    self.links.ids().for_each(|id| shard.cx.view.peers.link(id));
                     self.insert(shard);
                 }
             }
@@ -168,10 +162,18 @@ impl Writer {
         self.shards.insert(shard.tokens().id(), shard);
     }
 
-    /// Drops a replica that has deleted its keys, and a shard that no longer concerns this node.
+    /// Drops a replica that has deleted its keys or needs a new log, and a shard that no longer concerns this node.
     pub(super) fn forget_if_done(&mut self, id: u64) {
         let Some(shard) = self.shards.get_mut(&id) else { return };
-        if shard.replica.as_ref().is_some_and(Replica::is_deleted) {
+        let needs_new_log = shard.replica.as_ref().is_some_and(|replica| replica.needs_new_log(&shard.cx));
+        if needs_new_log {
+            tracing::warn!(
+                "this node's log cannot merge with that of the other replicas, so it follows theirs from now on"
+            );
+        }
+        if needs_new_log
+            || shard.replica.as_ref().is_some_and(|replica| matches!(replica.phase().stage(), Stage::Deleted))
+        {
             shard.drop_replica();
             shard.wakes_at = Moment(0);
             self.out.files.push((id, FileChange::DeleteAll));
@@ -188,18 +190,19 @@ impl Writer {
     pub(super) fn share(&mut self) {
         self.partition.shares_at = self.cx.now + REPORT_PERIOD;
         let (count, ring) = (self.replicas().count(), &self.cx.ring);
-        let bytes: usize = self.replicas().map(|(replica, _)| replica.store.bytes()).sum();
+        let bytes: usize = self.replicas().map(|(replica, _)| replica.store().bytes()).sum();
         // The first node of a new rack owns all tokens until the others appear, but it keeps those before its own ones.
         let order = |tokens: &TokenSet| (!ring.ends.iter().any(|end| tokens.contains(*end)), tokens.id());
-        let first = self.replicas().filter(|(replica, _)| replica.is_scanning()).map(|(_, cx)| order(&cx.tokens)).min();
+        let first =
+            self.replicas().filter(|(replica, _)| replica.phase().is_scanning()).map(|(_, cx)| order(&cx.tokens)).min();
         let copiers = self.replicas().filter(|(replica, _)| replica.wants_keys()).count() as u32;
         let (limit, is_settled) = (self.cx.bytes_max, ring.has(self.cx.id) && !self.partition.is_due);
         for Shard { replica, cx, .. } in self.shards.values_mut() {
             let Some(replica) = replica else { continue };
-            cx.is_alone = count == 1 && is_settled && cx.tokens.includes(&ring.own);
-            cx.bytes_max = (limit / count).max(limit.saturating_sub(bytes - replica.store.bytes()));
-            cx.copiers = copiers;
-            cx.may_scan = count == 1 || first == Some(order(&cx.tokens));
+            cx.view.is_alone = count == 1 && is_settled && cx.tokens.includes(&ring.own);
+            cx.view.bytes_max = (limit / count).max(limit.saturating_sub(bytes - replica.store().bytes()));
+            cx.view.copiers = copiers;
+            cx.view.may_scan = count == 1 || first == Some(order(&cx.tokens));
         }
     }
 }

@@ -16,7 +16,7 @@ impl Writer {
         if version > self.cx.version {
             tracing::info!("the log uses version {}", version.number());
             self.collect_all();
-            self.set_all(|cx| cx.version = version);
+            self.set_all(|view| view.version = version);
             self.each(|Shard { replica, cx, .. }| replica.iter_mut().for_each(|replica| replica.on_new_version(cx)));
             self.collect_all();
         }

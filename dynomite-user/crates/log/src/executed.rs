@@ -1,11 +1,16 @@
-//! The calls of other nodes that this process has got, and their answers. With them a sender may repeat a call whose link has
-//! failed, and the call is still executed once.
+//! Answers whether a call may have been executed before, so that no write counts twice.
+//!
+//! | a call comes again, because | the answer is in |
+//! |---|---|
+//! | the way to this process has changed | its receipt here, with the reply if there is one |
+//! | its leader has died | the committed decisions, which name their calls; the sender reads those |
+//! | its first attempt has become void | `may_repeat`: the attempt counts after all if its value had to stay |
 
 use std::collections::BTreeMap;
 
 use dynomite_base::Moment;
 
-use crate::call::{CALL_LIFETIME, Failure};
+use crate::call::{CALL_LIFETIME, Call, Failure};
 use crate::message::{Message, Receipt};
 use crate::position::NodeId;
 
@@ -19,9 +24,11 @@ struct Sender {
 }
 
 #[derive(Clone, Default)]
-pub struct Receipts {
+pub struct ExecutedCalls {
     /// By node and process.
     senders: BTreeMap<(NodeId, u64), Sender>,
+    /// When a value that may contain a void write has last stayed, because no replica had a clean one.
+    kept_void_at: Option<Moment>,
 }
 
 pub enum Arrival {
@@ -30,7 +37,7 @@ pub enum Arrival {
     Repeated(Option<Message>),
 }
 
-impl Receipts {
+impl ExecutedCalls {
     pub fn on_call(&mut self, from: NodeId, id: u64, receipt: Receipt, now: Moment) -> Arrival {
         if !self.senders.contains_key(&(from, receipt.sender)) {
             self.senders.retain(|_, sender| now.since(sender.heard_at) < CALL_LIFETIME);
@@ -67,5 +74,15 @@ impl Receipts {
     pub fn on_answer(&mut self, to: NodeId, id: u64, answer: &Message) {
         let senders = self.senders.range_mut((to, 0)..=(to, u64::MAX));
         senders.filter_map(|(_, sender)| sender.answers.get_mut(&id)).for_each(|kept| *kept = Some(answer.clone()));
+    }
+
+    /// The datastore keeps a value that may contain the write of a void attempt.
+    pub fn on_void_kept(&mut self, now: Moment) {
+        self.kept_void_at = Some(now);
+    }
+
+    /// Returns false if the first attempt of a repeated write may count after all.
+    pub fn may_repeat(&self, call: &Call, now: Moment) -> bool {
+        !(call.is_repeated && call.has_writes && self.kept_void_at.is_some_and(|at| now.since(at) < CALL_LIFETIME))
     }
 }

@@ -1,0 +1,371 @@
+//! The keys that may differ from those of the other replicas, and so need a copy. Operators know them as keys in doubt.
+//! Owns: the table, and its records. Every change that must outlast the process is recorded in the step that makes it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dynomite_base::Moment;
+use dynomite_protocol::Database;
+use smallvec::SmallVec;
+
+use crate::effect::{Effect, Kind};
+use crate::message::{Content, Trouble};
+use crate::position::NodeId;
+use crate::record::{Frame, Record, RecordedKey};
+use crate::rules::invariant;
+use crate::view::View;
+
+/// A request for copies is given up after this time.
+pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// A replica whose value may contain a write twice lets the other replicas log their values first, for so long.
+const GIVE_WAY: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Debug)]
+pub struct DirtyKey {
+    trouble: Trouble,
+    since: Moment,
+    /// The replicas that have no better value.
+    lacking: SmallVec<[NodeId; 2]>,
+    /// Until this time only this replica is asked, because a comparison has chosen it.
+    source: Option<(NodeId, Moment)>,
+    /// False for the keys of a rebuild, which starts again after a restart, and for keys that may only have been evicted.
+    is_recorded: bool,
+    /// This replica has written the key meanwhile, in effects without a probe. So the key needs an image after its copy.
+    is_written: bool,
+    /// Effects were applied on top of the wrong value, so it may contain one write twice.
+    is_spoiled: bool,
+    /// The key may have expired before an extension to this deadline, in milliseconds. 0 stands for no such extension.
+    extended_to: u64,
+    /// The datastore's value is known to be no better than that of another replica.
+    is_examined: bool,
+    /// One of those in `lacking` has a tainted value, which may turn out to be the only one with the extension.
+    awaits_examination: bool,
+    /// Its image is due at once.
+    is_urgent: bool,
+    /// Since when no other replica is known to have a better value.
+    unanswered_since: Option<Moment>,
+}
+
+impl DirtyKey {
+    pub fn trouble(&self) -> Trouble {
+        self.trouble
+    }
+
+    pub fn since(&self) -> Moment {
+        self.since
+    }
+
+    pub fn is_recorded(&self) -> bool {
+        self.is_recorded
+    }
+
+    pub fn is_written(&self) -> bool {
+        self.is_written
+    }
+
+    pub fn is_examined(&self) -> bool {
+        self.is_examined
+    }
+
+    pub fn is_urgent(&self) -> bool {
+        self.is_urgent
+    }
+
+    /// Returns true if the key is in the table only because the datastore may have evicted it.
+    pub fn may_be_evicted(&self) -> bool {
+        self.trouble == Trouble::Lacks && !self.is_recorded
+    }
+
+    /// Returns true if another replica is asked for the key.
+    pub fn is_wanted(&self) -> bool {
+        self.trouble != Trouble::Differs
+    }
+
+    /// Returns true if that replica may have a better value.
+    pub fn may_ask(&self, id: NodeId, now: Moment) -> bool {
+        let is_chosen = self.source.is_none_or(|(source, until)| source == id || until <= now);
+        self.is_wanted() && !self.lacking.contains(&id) && is_chosen
+    }
+}
+
+#[derive(Clone, Default)]
+pub struct DirtyKeys {
+    keys: BTreeMap<Bytes, DirtyKey>,
+    counts: [usize; 4],
+    /// The keys among them whose value the datastore has refused.
+    refused: BTreeSet<Bytes>,
+}
+
+/// Questions.
+impl DirtyKeys {
+    pub fn len(&self) -> usize {
+        self.keys.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    pub fn count(&self, trouble: Trouble) -> usize {
+        self.counts[trouble as usize]
+    }
+
+    /// Returns true if the datastore has a value that is known to be wrong.
+    pub fn has_tainted(&self) -> bool {
+        self.count(Trouble::Tainted) > 0
+    }
+
+    /// Returns true if another replica is asked for any key.
+    pub fn wants_any(&self) -> bool {
+        self.len() > self.count(Trouble::Differs)
+    }
+
+    pub fn get(&self, key: &[u8]) -> Option<&DirtyKey> {
+        self.keys.get(key)
+    }
+
+    pub fn trouble(&self, key: &[u8]) -> Option<Trouble> {
+        self.get(key).map(|dirty| dirty.trouble)
+    }
+
+    pub fn extended_to(&self, key: &[u8]) -> u64 {
+        self.get(key).map_or(0, |dirty| dirty.extended_to)
+    }
+
+    pub fn is_wanted(&self, key: &[u8]) -> bool {
+        self.get(key).is_some_and(DirtyKey::is_wanted)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&Bytes, &DirtyKey)> {
+        self.keys.iter()
+    }
+
+    pub fn refused(&self) -> &BTreeSet<Bytes> {
+        &self.refused
+    }
+
+    /// Returns true if a decision about this key must wait, because another replica may have a better value.
+    pub fn awaits_copy(&self, key: &[u8], view: &View) -> bool {
+        let Some(dirty) = self.get(key).filter(|dirty| dirty.is_wanted()) else { return false };
+        let is_unanswered = || {
+            view.reachable().any(|(member, one)| one.content == Content::Whole && !dirty.lacking.contains(&member.id))
+        };
+        // A key that may only have been evicted usually exists nowhere.
+        view.now.since(dirty.since) < ANSWER_TIMEOUT
+            || view.wall_micros / 1000 < dirty.extended_to
+            || dirty.is_recorded && !self.refused.contains(key) && is_unanswered()
+    }
+
+    /// Returns the records with which a new file begins.
+    pub fn records(&self) -> impl Iterator<Item = Record> {
+        self.keys.keys().flat_map(|key| self.records_of(key))
+    }
+
+    fn records_of(&self, key: &[u8]) -> impl Iterator<Item = Record> {
+        self.keys.get_key_value(key).filter(|(_, dirty)| dirty.is_recorded).into_iter().flat_map(|(key, dirty)| {
+            let extended = (dirty.extended_to != 0).then(|| Record::Extended(key.clone(), dirty.extended_to));
+            let refused = self.refused.get(key).cloned().map(Record::Refused);
+            std::iter::once(Record::Doubt(key.clone(), Some(dirty.trouble))).chain(extended).chain(refused)
+        })
+    }
+}
+
+/// Keys enter and leave the table.
+impl DirtyKeys {
+    pub fn recover(recorded: impl Iterator<Item = (Bytes, RecordedKey)>, now: Moment) -> DirtyKeys {
+        let mut table = DirtyKeys::default();
+        for (key, RecordedKey { trouble, extended_to, is_refused }) in recorded {
+            table.raise(&key, trouble, true, now);
+            table.change(&key, |dirty| dirty.extended_to = extended_to);
+            // The files do not say whether the key was written.
+            table.on_own_write(&key);
+            table.on_effect(&key);
+            table.refused.extend(is_refused.then_some(key));
+        }
+        table
+    }
+
+    pub fn mark(&mut self, key: &[u8], trouble: Trouble, now: Moment, records: &mut Frame) {
+        if self.raise(key, trouble, true, now) {
+            self.record(key, records);
+        }
+    }
+
+    pub fn mark_for_rebuild(&mut self, key: &[u8], now: Moment) {
+        self.raise(key, Trouble::Tainted, false, now);
+    }
+
+    pub fn mark_as_evicted(&mut self, key: &[u8], now: Moment) {
+        if !self.keys.contains_key(key) {
+            self.raise(key, Trouble::Lacks, false, now);
+        }
+    }
+
+    /// The datastore has refused a write of a key in the table, so no decision may use the key until it is copied.
+    pub fn mark_as_refused(&mut self, key: &[u8], records: &mut Frame) {
+        if self.keys.get_key_value(key).is_some_and(|(key, _)| self.refused.insert(key.clone())) {
+            self.record(key, records);
+        }
+    }
+
+    pub fn clear(&mut self, key: &[u8], records: &mut Frame) {
+        let Some((key, dirty)) = self.keys.remove_entry(key) else { return };
+        self.refused.remove(&key);
+        self.counts[dirty.trouble as usize] -= 1;
+        invariant!(self.counts.iter().sum::<usize>() == self.keys.len(), "each dirty key is counted once");
+        if dirty.is_recorded {
+            records.push(&Record::Doubt(key, None));
+        }
+    }
+
+    pub fn clear_unless(&mut self, stays: impl Fn(&[u8]) -> bool, records: &mut Frame) {
+        let keys: Vec<Bytes> = self.keys.keys().filter(|key| !stays(key)).cloned().collect();
+        keys.iter().for_each(|key| self.clear(key, records));
+    }
+
+    /// Returns true if the trouble of the key has grown, or is not recorded yet.
+    fn raise(&mut self, key: &[u8], trouble: Trouble, is_recorded: bool, now: Moment) -> bool {
+        let Some(dirty) = self.keys.get_mut(key) else {
+            self.counts[trouble as usize] += 1;
+            let dirty = DirtyKey {
+                trouble,
+                since: now,
+                lacking: SmallVec::new(),
+                source: None,
+                is_recorded,
+                is_written: false,
+                is_spoiled: false,
+                extended_to: 0,
+                is_examined: false,
+                awaits_examination: false,
+                is_urgent: false,
+                unanswered_since: None,
+            };
+            self.keys.insert(Bytes::copy_from_slice(key), dirty);
+            return true;
+        };
+        let is_news = dirty.trouble < trouble || is_recorded && !dirty.is_recorded;
+        if dirty.trouble < trouble {
+            // A value that was no better before may be better now.
+            dirty.lacking.clear();
+        }
+        self.counts[dirty.trouble as usize] -= 1;
+        dirty.trouble = dirty.trouble.max(trouble);
+        dirty.is_recorded |= is_recorded;
+        self.counts[dirty.trouble as usize] += 1;
+        is_news
+    }
+
+    fn change(&mut self, key: &[u8], change: impl FnOnce(&mut DirtyKey)) {
+        if let Some(dirty) = self.keys.get_mut(key) {
+            change(dirty);
+        }
+    }
+
+    fn record(&self, key: &[u8], records: &mut Frame) {
+        self.records_of(key).for_each(|record| records.push(&record));
+    }
+}
+
+/// Writes reach keys in the table.
+impl DirtyKeys {
+    /// The key has a new deadline. `is_late`: its previous one has passed.
+    pub fn on_extension(&mut self, key: &[u8], deadline: u64, is_late: bool, records: &mut Frame) {
+        let dirty = self.keys.get_mut(key).filter(|dirty| is_late || dirty.extended_to != 0);
+        if dirty.is_some_and(|dirty| std::mem::replace(&mut dirty.extended_to, deadline) != deadline) {
+            self.record(key, records);
+        }
+    }
+
+    /// The key has got a value that does not depend on its previous one.
+    #[inline]
+    pub fn on_overwrite(&mut self, key: &[u8], records: &mut Frame) {
+        let Some(dirty) = self.keys.get_mut(key) else { return };
+        if self.refused.remove(key) | (std::mem::take(&mut dirty.extended_to) != 0) {
+            self.record(key, records);
+        }
+    }
+
+    /// No earlier extension counts for a key of this database.
+    pub fn on_flush(&mut self, database: Database, records: &mut Frame) {
+        let extended = self.iter().filter(|(_, dirty)| dirty.extended_to != 0).map(|(key, _)| key.clone());
+        let flushed: Vec<Bytes> = extended.filter(|key| Database::of_name(key).0 == database).collect();
+        flushed.iter().for_each(|key| self.on_overwrite(key, records));
+    }
+
+    /// Takes note of an executed effect if it is an overwrite or a flush.
+    pub fn on_replacement(&mut self, effect: &Effect, records: &mut Frame) {
+        match effect.head.kind {
+            Kind::Overwrite => self.on_overwrite(&effect.key, records),
+            Kind::Flush => self.on_flush(effect.database, records),
+            _ => {}
+        }
+    }
+
+    /// Returns true if the value that this replica has written to is known to be wrong.
+    pub fn on_own_write(&mut self, key: &[u8]) -> bool {
+        self.keys.get_mut(key).filter(|dirty| dirty.is_wanted()).map(|dirty| dirty.is_written = true).is_some()
+    }
+
+    /// The datastore gets an effect of another replica.
+    #[inline]
+    pub fn on_effect(&mut self, key: &[u8]) {
+        if self.has_tainted() {
+            self.change(key, |dirty| dirty.is_spoiled |= dirty.trouble == Trouble::Tainted);
+        }
+    }
+}
+
+/// The search for a better value.
+impl DirtyKeys {
+    pub fn set_examined(&mut self, key: &[u8]) {
+        self.change(key, |dirty| dirty.is_examined = true);
+    }
+
+    pub fn set_urgent(&mut self, key: &[u8]) {
+        self.change(key, |dirty| dirty.is_urgent = true);
+    }
+
+    pub fn set_source(&mut self, key: &[u8], source: NodeId, until: Moment) {
+        self.change(key, |dirty| dirty.source = Some((source, until)));
+    }
+
+    /// A replica has no better value, because of this trouble. Returns true if that is news.
+    pub fn on_no_better_value(&mut self, key: &[u8], id: NodeId, trouble: Option<Trouble>) -> bool {
+        let Some(dirty) = self.keys.get_mut(key).filter(|dirty| !dirty.lacking.contains(&id)) else { return false };
+        dirty.lacking.push(id);
+        dirty.awaits_examination |= trouble > Some(dirty.trouble) && trouble == Some(Trouble::Tainted);
+        true
+    }
+
+    pub fn forget_answers(&mut self) {
+        self.keys.values_mut().for_each(|dirty| (dirty.lacking, dirty.awaits_examination) = Default::default());
+    }
+
+    /// Returns the keys for which no replica has a better value, so that this one's is as good as any. A value in which the
+    /// void write is the last one is better than a spoiled one, so a replica with a spoiled one lets the others go first.
+    pub fn without_better_value(&mut self, is_behind: bool, view: &View) -> Vec<Bytes> {
+        let is_partial = |id| {
+            view.peers.report(id, view.now).is_some_and(|report| matches!(report.content, Content::Partial { .. }))
+        };
+        let all: Vec<NodeId> = view.others().map(|member| member.id).collect();
+        let complete: Vec<NodeId> = all.iter().copied().filter(|id| !is_partial(*id)).collect();
+        let mut found = Vec::new();
+        for (key, dirty) in self.keys.iter_mut().filter(|(_, dirty)| dirty.is_wanted()) {
+            // A replica that is rebuilt or tainted keeps a key that has expired too early elsewhere.
+            let is_extended = view.wall_micros / 1000 < dirty.extended_to;
+            let others = if is_extended { &all } else { &complete };
+            if is_extended && dirty.awaits_examination || !others.iter().all(|id| dirty.lacking.contains(id)) {
+                continue;
+            }
+            let gives_way = dirty.trouble == Trouble::Tainted && (dirty.is_spoiled || is_behind) && !others.is_empty();
+            if gives_way && view.now.since(*dirty.unanswered_since.get_or_insert(view.now)) < GIVE_WAY {
+                dirty.lacking.clear();
+            } else {
+                found.push(key.clone());
+            }
+        }
+        found
+    }
+}

@@ -1,0 +1,82 @@
+//! Records the state of a replica, and begins its files.
+
+use super::Replica;
+use crate::context::Context;
+use crate::position::Vector;
+use crate::record::{Record, Segment, State, header};
+use crate::view::View;
+
+#[derive(Clone, Default)]
+pub struct Files {
+    /// The last `Record::State`.
+    saved: State,
+    /// The bytes that were recorded since the current file began.
+    bytes: usize,
+}
+
+impl Replica {
+    /// Files keep their entries behind `floor`, which may be lower than that of the store.
+    fn state(&self, floor: Vector, view: &View) -> State {
+        State {
+            ranges: view.tokens.ranges().to_vec(),
+            origin: self.election.origin(),
+            boot: view.settings.boot.clone(),
+            lineage: self.identity.lineage(),
+            is_whole: self.phase.is_whole(),
+            has_own_keys: self.identity.has_own_keys(),
+            founders: self.identity.founders().to_vec(),
+            floor,
+            voted: self.election.voted(),
+            base: self.election.base().clone(),
+        }
+    }
+
+    /// Records the state if it has changed, and begins a new file if the current one is long.
+    pub fn save(&mut self, cx: &mut Context) {
+        let State { origin, lineage, is_whole, has_own_keys, voted, base, floor, .. } = &self.files.saved;
+        let (election, identity) = (&self.election, &self.identity);
+        if (*origin, *voted, base) != (election.origin(), election.voted(), election.base())
+            || (*lineage, *has_own_keys, *is_whole)
+                != (identity.lineage(), identity.has_own_keys(), self.phase.is_whole())
+        {
+            self.record_state(floor.clone(), cx);
+        }
+        self.files.bytes += cx.out.records.bytes();
+        // A file begins with the dirty keys, which must stay a small part of it.
+        if self.files.bytes > cx.bytes_max / 16 + 256 * self.dirty.len() {
+            self.begin_file(false, cx);
+        }
+    }
+
+    pub(super) fn record_state(&mut self, floor: Vector, cx: &mut Context) {
+        self.files.saved = self.state(floor, cx);
+        cx.record(&Record::State(Box::new(self.files.saved.clone())));
+    }
+
+    /// A file has the forms of one version, so that a release that cannot read them refuses it.
+    pub fn on_new_version(&mut self, cx: &mut Context) {
+        self.begin_file(false, cx);
+    }
+
+    /// The first file of a shard has all entries.
+    pub(super) fn begin_file(&mut self, is_first: bool, cx: &mut Context) {
+        let floor = self.store.floor().clone();
+        self.files = Files { saved: self.state(floor.clone(), cx), bytes: 0 };
+        let first =
+            [Record::Begin, Record::State(Box::new(self.files.saved.clone())), Record::Applied(self.applied.clone())];
+        let parent = Some(Record::Parent(self.identity.parent().clone())).filter(|record| record.since() <= cx.version);
+        let entries = is_first.then(|| self.store.beyond(&floor)).into_iter().flatten().cloned().map(Record::Entry);
+        let proposed = self.election.proposed().iter().cloned().map(Record::Proposed);
+        let records = first.into_iter().chain(parent).chain(self.delivery.records()).chain(entries).chain(proposed);
+        let mut start = header(cx.version);
+        records.chain(self.dirty.records()).for_each(|record| record.encode(&mut start));
+        cx.out.segment = Some(Segment { start, logged: self.store.logged().clone(), floor });
+    }
+
+    pub fn close(&mut self, is_synced: bool, cx: &mut Context) {
+        self.save(cx);
+        if is_synced && cx.out.segment.is_none() {
+            cx.record(&Record::Closed);
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! A batch with everything that its replies need.
+
+use bytes::Bytes;
+use dynomite_base::Moment;
+use dynomite_protocol::Database;
+
+use super::apply::Step;
+use super::copying::Reading;
+use super::execute::Running;
+use super::insertions::Insertions;
+use crate::batch::Batch;
+use crate::call::Failure;
+use crate::context::{Context, Event};
+use crate::entry::Term;
+use crate::marker::Marker;
+use crate::position::{Origin, Vector};
+
+/// A batch that is being planned or executed.
+#[derive(Clone, Default)]
+pub struct Flight {
+    pub batch: Batch,
+    pub steps: Vec<Step>,
+    pub insertions: Insertions,
+    pub readings: Vec<Reading>,
+    /// The keys of which this replica logs an image.
+    pub imaged: Vec<Bytes>,
+    pub jobs: Vec<Running>,
+    /// The committed entries that the datastore has after the batch.
+    pub applied: Vector,
+    /// The batch has decisions of an earlier leader. Only its replies show whether the datastore lacks their keys.
+    pub applies_decisions: bool,
+    /// The term in which the leader decides the calls or images.
+    pub term: Option<Term>,
+    /// The stream and the number of the entry that the batch makes.
+    pub entry: Option<(Origin, u64)>,
+    /// The keys that this entry may write, in RESP.
+    pub written: Vec<u8>,
+    pub has_writes: bool,
+    /// The database of the batch's scripts, if it has any.
+    pub scripts: Option<Database>,
+    pub has_copies: bool,
+    /// A decision has become void meanwhile, so copied keys may be wrong again.
+    pub is_overtaken: bool,
+    /// The keys that the shard has before the batch, if a flush has asked for them.
+    pub listed: Option<Vec<Bytes>>,
+    /// The batch deletes the last keys of a replica that retires, and empties its marker.
+    pub is_last: bool,
+    /// The new marker, and its bytes. `None`: it is only read.
+    pub marker: Option<(Marker, Vec<u8>)>,
+    pub sent_at: Moment,
+    pub overdue_at: Moment,
+}
+
+impl Flight {
+    pub fn decides(&self) -> bool {
+        self.term.is_some()
+    }
+
+    pub fn return_jobs(&self, cx: &mut Context) {
+        cx.events.extend(self.jobs.iter().filter(|job| job.is_awaited).map(|job| Event::Voided(job.task())));
+    }
+
+    /// The batch makes no entry. A decision that was never proposed is void, and its calls are repeated. But without another
+    /// copy of its keys their values may stay, and a repeated write would count twice.
+    pub fn abandon_jobs(&self, failure: Failure, cx: &mut Context) {
+        let is_void = self.decides() && cx.has_other_copy();
+        for job in self.jobs.iter().filter(|job| job.is_awaited) {
+            // A call that crashes one datastore would crash each one at which it is repeated.
+            let is_suspect =
+                failure == Failure::DatastoreLost && (job.job.call.has_scripts || job.job.call.is_repeated);
+            cx.events.push(match (is_void || !job.has_writes()) && !is_suspect {
+                true => Event::Voided(job.task()),
+                false => Event::Done(job.task(), Err(failure), Vector::default()),
+            });
+        }
+    }
+
+    /// The replies do not match the commands. The calls are not repeated, because they would break the next replica, too.
+    pub fn fail_jobs(&mut self, cx: &mut Context) {
+        tracing::warn!("the datastore has answered a command with more than one reply");
+        for job in self.jobs.iter_mut().filter(|job| job.is_awaited) {
+            job.is_awaited = false;
+            cx.events.push(Event::Done(job.task(), Err(Failure::DatastoreLost), Vector::default()));
+        }
+    }
+
+    pub fn is_overdue(&self, now: Moment) -> bool {
+        self.overdue_at <= now
+    }
+}

@@ -1,0 +1,146 @@
+//! The marker that a replica's datastore has, and the one that each batch writes.
+
+use dynomite_ring::TokenSet;
+
+use super::Replica;
+use super::flight::Flight;
+use crate::context::Context;
+use crate::marker::{Author, Executed, Marker, Place};
+use crate::phase::Stop;
+use crate::position::{Origin, Vector};
+use crate::rules::invariant;
+use crate::settings::Names;
+
+#[derive(Clone, Default)]
+pub struct Markers {
+    /// The names for this shard's marker, and those under which the datastore has the last one. They differ for the part of a
+    /// shard that has not written a marker yet.
+    place: Place,
+    found_at: Place,
+    /// The datastore has a marker of any shard.
+    has_any: bool,
+    /// The marker in the datastore, as bytes and decoded.
+    bytes: Option<Vec<u8>>,
+    last: Option<Marker>,
+    /// The entries that the datastore is known to keep across its restart.
+    stored: Vector,
+}
+
+impl Markers {
+    pub fn set_tokens(&mut self, tokens: &TokenSet) {
+        self.place = Place::of(tokens);
+    }
+
+    /// The last marker of this shard is that of `marked`. Returns its names.
+    pub fn begin_reading(&mut self, marked: &TokenSet, has_any: bool) -> &Place {
+        (self.found_at, self.has_any) = (Place::of(marked), has_any);
+        &self.found_at
+    }
+
+    pub fn on_read(&mut self, bytes: Option<&[u8]>) {
+        (self.bytes, self.last) = (bytes.map(<[u8]>::to_vec), bytes.and_then(Marker::decode));
+    }
+
+    /// A replay begins behind these entries.
+    pub fn on_located(&mut self, applied: &Vector) {
+        self.stored = applied.clone();
+    }
+
+    pub fn on_written(&mut self, marker: Marker, bytes: Vec<u8>) {
+        (self.stored, self.has_any) = (marker.applied.clone(), true);
+        (self.last, self.bytes) = (Some(marker), Some(bytes));
+        if self.found_at != self.place {
+            self.found_at = self.place.clone();
+        }
+    }
+
+    pub fn last(&self) -> Option<&Marker> {
+        self.last.as_ref()
+    }
+
+    pub fn stored(&self) -> &Vector {
+        &self.stored
+    }
+
+    /// Returns true if the datastore has only markers of other shards.
+    pub fn has_only_others(&self) -> bool {
+        self.last.is_none() && self.has_any
+    }
+
+    /// Returns true if a batch has found the marker that this replica has last seen.
+    pub fn is_expected(&self, found: Option<&[u8]>) -> bool {
+        found == self.bytes.as_deref()
+    }
+}
+
+impl Replica {
+    /// Gives the entry of a batch its stream and its number, and returns the marker behind the batch.
+    fn next_marker(&mut self, flight: &mut Flight, cx: &mut Context) -> Marker {
+        let (mut applied, mut executed) = (flight.applied.clone(), self.speculation.executed());
+        let before = self.markers.last().and_then(|marker| marker.author);
+        let mut has_decided_last = before.is_some_and(|author| author.has_decided_last);
+        if flight.has_writes {
+            invariant!(self.phase.is_whole(), "only a complete datastore makes entries");
+            has_decided_last = flight.decides();
+            flight.entry = Some(match flight.term {
+                Some(term) => {
+                    let (stream, number) = (self.election.base().stream, self.election.position(&self.store).1 + 1);
+                    executed = Some(Executed { stream, term, number });
+                    (stream, number)
+                }
+                None => {
+                    let stream = self.stream.for_next_entry(&cx.view, || Origin::random(&mut cx.random));
+                    applied.set(stream, self.store.logged().get(stream) + 1);
+                    (stream, applied.get(stream))
+                }
+            });
+        }
+        let unlogged = self.identity.unlogged().filter(|_| self.phase.is_rebuilding());
+        unlogged.iter().for_each(|unlogged| applied.join(&unlogged.entries));
+        let mut lineage = self.identity.lineage();
+        lineage.copies += u64::from(flight.has_copies);
+        let author = Author {
+            node: cx.id,
+            stream: self.stream.origin(),
+            has_decided_last,
+            has_wrong_keys: self.phase.is_whole() && (self.dirty.has_tainted() || !self.dirty.refused().is_empty()),
+            is_merging: unlogged.is_some(),
+        };
+        let (is_whole, is_sealed) = (self.phase.is_whole(), self.phase.stop() == Stop::Sealed);
+        invariant!(!is_sealed || is_whole && self.dirty.is_empty(), "a sealed marker says all about its datastore");
+        Marker { lineage, is_whole, is_sealed, applied, executed, author: Some(author) }
+    }
+
+    pub(super) fn plan_marker(&mut self, flight: &mut Flight, cx: &mut Context) {
+        let marker = self.next_marker(flight, cx);
+        let encoded = if flight.is_last { Vec::new() } else { marker.encode() };
+        // Until a rebuild has a source, the marker says how good the datastore's data are.
+        let is_written = !self.phase.is_without_source()
+            && (!self.markers.is_expected(Some(&encoded))
+                || self.session.is_refused()
+                || self.eviction.evicts_marker());
+        let (Names { positions, recording, .. }, Markers { place, found_at, .. }) = (&*cx.names, &self.markers);
+        flight.batch.begin_marker();
+        flight.batch.in_own_database(&cx.names, |batch| {
+            batch.push_words(&[b"HGET", positions.as_bytes(), &found_at.field]);
+            if flight.scripts.is_some() {
+                batch.push_words(&[b"LRANGE", recording.as_bytes(), b"1", b"-1"]);
+                batch.push_words(&[b"RENAME", recording.as_bytes(), cx.settings.own_key(&place.recorded).as_bytes()]);
+            }
+            if flight.has_writes {
+                flight.written.insert(0, flight.scripts.map_or(b'0', |database| b'1' + database.number()));
+                batch.push_words(&[
+                    b"HSET",
+                    positions.as_bytes(),
+                    &place.field,
+                    &encoded,
+                    &place.written,
+                    &flight.written,
+                ]);
+            } else if is_written {
+                batch.push_words(&[b"HSET", positions.as_bytes(), &place.field, &encoded]);
+            }
+        });
+        flight.marker = (is_written || flight.has_writes).then_some((marker, encoded));
+    }
+}

@@ -1,0 +1,150 @@
+//! Says how well a replica can serve, and when it may stop. `obstacle` is the only place that decides the former.
+
+use std::time::Duration;
+
+use super::Replica;
+use crate::members::Member;
+use crate::message::{Content, Fitness, History, ReplicaReport};
+use crate::phase::{DIVERGED, Stage, Stop};
+use crate::position::{GENERATION, Origin, Vector};
+use crate::status::{PeerLag, Status};
+use crate::view::View;
+
+/// A leader hands over if another replica has applied an entry that its own datastore has lacked for so long.
+const LAG_MAX: Duration = Duration::from_secs(1);
+
+impl Replica {
+    /// Returns why the datastore must not be read, and whether it can execute calls all the same.
+    fn obstacle(&self, view: &View) -> Option<(&str, Fitness)> {
+        let is_outvoted = || self.is_outvoted(view).then_some(DIVERGED);
+        if let Some(why) = self.session.obstacle(view.now).or(self.phase.obstacle()).or_else(is_outvoted) {
+            Some((why, Fitness::Unable))
+        } else if self.dirty.has_tainted() {
+            Some(("keys are being copied from another replica", Fitness::Behind))
+        } else {
+            self.streams.is_catching_up().then_some(("the datastore is catching up", Fitness::Behind))
+        }
+    }
+
+    pub fn is_readable(&self, view: &View) -> bool {
+        self.obstacle(view).is_none()
+    }
+
+    pub fn fitness(&self, view: &View) -> Fitness {
+        let best = match view.members.replicas().find(|member| member.id == view.id).filter(|_| view.is_willing) {
+            Some(Member { is_owner: true, .. }) => Fitness::Fit,
+            Some(_) => Fitness::Behind,
+            None => Fitness::Unable,
+        };
+        self.obstacle(view).map_or(best, |(_, fitness)| fitness.min(best))
+    }
+
+    /// Returns true if calls that follow a write of their client would get on faster at another replica.
+    pub(super) fn lags(&self, view: &View) -> bool {
+        let oldest = self.store.next(&self.applied).filter(|entry| self.store.age_of(entry, view.now) >= LAG_MAX);
+        let mut near = view.members.group().filter_map(|id| view.peers.report(id, view.now));
+        oldest.is_some_and(|entry| {
+            near.any(|report| entry.is_within(&report.applied) && report.applied.includes(&self.applied))
+        })
+    }
+
+    /// Returns true while timers may have something to do between two reports.
+    pub fn is_unsettled(&self, view: &View) -> bool {
+        self.election.leader(view).is_none() || !self.dirty.is_empty() || self.fitness(view) != Fitness::Fit
+    }
+
+    pub fn report(&self, view: &View) -> ReplicaReport {
+        let set_aside = if let Stage::SetAside(history) = self.phase.stage() { Some(history.clone()) } else { None };
+        let is_known = self.phase.is_whole() || self.session.is_established();
+        ReplicaReport {
+            origin: self.election.origin(),
+            logged: self.store.logged().clone(),
+            applied: self.applied.clone(),
+            floor: self.store.floor().clone(),
+            voted: self.election.voted(),
+            is_leader: self.election.led_term().is_some(),
+            is_owner: view.members.is_owner(view.id),
+            content: if is_known { self.phase.content() } else { Content::Unknown },
+            founders: self.identity.founders().to_vec(),
+            history: History { stream: self.stream.origin(), parent: self.identity.parent().clone(), set_aside },
+        }
+    }
+
+    pub fn describe(&self, view: &View) -> Status {
+        let lag = |member: &Member| {
+            let mut applied =
+                view.peers.last_report(member.id).map(|report| report.applied.clone()).unwrap_or_default();
+            applied.raise(GENERATION, self.store.floor().get(GENERATION));
+            PeerLag {
+                id: member.id,
+                is_reachable: view.peers.is_reachable(member.id, view.now),
+                entries: self.store.logged().beyond(&applied),
+                age: self.store.waiting_since(&applied).map_or(Duration::ZERO, |since| view.now.since(since)),
+            }
+        };
+        Status {
+            obstacle: self.obstacle(view).map(|(why, _)| why.to_owned()),
+            leader: self.election.leader(view),
+            term: self.election.voted().0,
+            awaited: self.election.awaited(view).into_iter().chain(self.awaited_witnesses(view)).collect(),
+            is_full: self.is_full(view),
+            has_foreign_keys: matches!(self.phase.stage(), Stage::Foreign),
+            diverged_from: self.diverged_from(view),
+            unapplied: self.store.logged().beyond(&self.applied),
+            keys_in_doubt: self.dirty.len(),
+            keys_refused: self.dirty.refused().len(),
+            peers: view.others().map(lag).collect(),
+            ..Status::default()
+        }
+    }
+
+    /// Returns the entries of this replica's own stream that the log has.
+    pub(super) fn own_entries(&self) -> Vector {
+        Vector::of(self.stream.origin(), self.store.logged().get(self.stream.origin()))
+    }
+
+    /// Returns true if a stop would now disturb no other node: this one does not lead, and the others have its entries.
+    pub fn may_stop(&self, view: &View) -> bool {
+        let has_successor = view.members.group().any(|id| view.peers.fitness(id, view.now) == Fitness::Fit);
+        let (mut own, stream): (_, Origin) = (self.own_entries(), self.election.base().stream);
+        if let Some(executed) = self.speculation.executed() {
+            let last = if executed.stream == stream { executed.number } else { u64::MAX };
+            own.raise(stream, last.min(self.store.logged().get(stream)));
+        }
+        let is_needed = self.election.led_term().is_some() && has_successor || self.session.flight().is_some();
+        !is_needed && view.reachable().all(|(_, report)| report.logged.includes(&own))
+    }
+
+    /// Returns true if the shard would lose nothing with this replica.
+    pub fn is_drained(&self, view: &View) -> bool {
+        let has_own = |report: &ReplicaReport| report.logged.includes(&self.own_entries());
+        self.phase.is_deleting()
+            || self.may_stop(view) && self.held.is_empty() && view.sources().any(|(_, report)| has_own(report))
+    }
+
+    /// Call this while the node closes and has no call in progress.
+    pub fn seal_if_due(&mut self, view: &View) {
+        if self.phase.stop() == Stop::Running && self.may_stop(view) {
+            self.phase.advance_stop(Stop::Sealing);
+        }
+    }
+
+    pub fn is_sealed(&self) -> bool {
+        match self.phase.stop() {
+            _ if self.session.flight().is_some() => false,
+            Stop::Running => false,
+            Stop::Sealing => !self.session.is_established() || self.session.is_refused(),
+            Stop::Sealed => true,
+        }
+    }
+
+    /// Returns true if the marker says all about the datastore, and another replica has this one's entries.
+    pub(super) fn may_seal(&self, view: &View) -> bool {
+        let has_own = |member: &Member| {
+            view.peers.last_report(member.id).is_some_and(|report| report.logged.includes(&self.own_entries()))
+        };
+        let is_shared = view.others().any(has_own) || view.others().next().is_none();
+        let is_final = self.dirty.is_empty() && self.reached(&self.applied) == self.applied;
+        self.phase.is_whole() && is_final && is_shared && !self.awaits_witnesses(view)
+    }
+}

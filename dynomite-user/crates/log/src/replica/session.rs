@@ -1,0 +1,122 @@
+//! A replica's use of the datastore's connection. One batch is in progress at a time.
+
+use std::time::Duration;
+
+use dynomite_base::Moment;
+
+use super::flight::Flight;
+use crate::rules::invariant;
+
+/// A datastore that refuses batches is tried so often.
+const REFUSAL_PERIOD: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Default)]
+enum Connection {
+    #[default]
+    Down,
+    /// The replies to the first commands are awaited.
+    Greeting,
+    Idle,
+    Busy(Box<Flight>),
+}
+
+#[derive(Clone, Default)]
+pub struct Session {
+    connection: Connection,
+    /// Identifies the connection. It is 0 until the datastore has answered for the first time.
+    id: u64,
+    /// Why the datastore cannot be used, and since when that is known.
+    refusal: Option<(String, Moment)>,
+}
+
+impl Session {
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
+    /// Returns true once this process has read the datastore's marker.
+    pub fn has_answered(&self) -> bool {
+        self.id != 0
+    }
+
+    pub fn is_down(&self) -> bool {
+        matches!(self.connection, Connection::Down)
+    }
+
+    pub fn is_greeting(&self) -> bool {
+        matches!(self.connection, Connection::Greeting)
+    }
+
+    pub fn is_established(&self) -> bool {
+        matches!(self.connection, Connection::Idle | Connection::Busy(_))
+    }
+
+    pub fn is_idle(&self) -> bool {
+        matches!(self.connection, Connection::Idle)
+    }
+
+    pub fn may_send(&self, now: Moment) -> bool {
+        self.is_idle() && self.refusal.as_ref().is_none_or(|(_, at)| now.since(*at) >= REFUSAL_PERIOD)
+    }
+
+    pub fn is_refused(&self) -> bool {
+        self.refusal.is_some()
+    }
+
+    pub fn flight(&self) -> Option<&Flight> {
+        if let Connection::Busy(flight) = &self.connection { Some(flight) } else { None }
+    }
+
+    pub fn flight_mut(&mut self) -> Option<&mut Flight> {
+        if let Connection::Busy(flight) = &mut self.connection { Some(flight) } else { None }
+    }
+
+    /// Returns why the datastore can execute nothing.
+    pub fn obstacle(&self, now: Moment) -> Option<&str> {
+        match (&self.connection, &self.refusal) {
+            (_, Some((why, _))) => Some(why),
+            (Connection::Down | Connection::Greeting, _) => Some("the log has no connection to the datastore"),
+            (Connection::Busy(flight), _) if flight.is_overdue(now) => Some("the datastore does not answer the log"),
+            _ => None,
+        }
+    }
+
+    pub fn begin_greeting(&mut self) {
+        invariant!(self.is_down(), "a replica greets a connection once");
+        self.connection = Connection::Greeting;
+    }
+
+    pub fn on_greeted(&mut self, id: u64) {
+        invariant!(self.is_greeting() && id != 0, "a connection is used only after its marker was read");
+        (self.connection, self.id, self.refusal) = (Connection::Idle, id, None);
+    }
+
+    pub fn send(&mut self, flight: Flight) {
+        invariant!(self.is_idle(), "one batch is in progress at a time");
+        self.connection = Connection::Busy(Box::new(flight));
+    }
+
+    /// The datastore has answered the batch.
+    pub fn finish(&mut self) -> Box<Flight> {
+        match std::mem::replace(&mut self.connection, Connection::Idle) {
+            Connection::Busy(flight) => flight,
+            _ => unreachable!("only a batch in progress has replies"),
+        }
+    }
+
+    /// Returns the batch that was in progress.
+    pub fn lose(&mut self) -> Option<Box<Flight>> {
+        if let Connection::Busy(flight) = std::mem::take(&mut self.connection) { Some(flight) } else { None }
+    }
+
+    pub fn refuse(&mut self, why: String, now: Moment) {
+        if self.refusal.as_ref().is_none_or(|(before, _)| *before != why) {
+            tracing::warn!("{why}");
+        }
+        self.refusal = Some((why, now));
+    }
+
+    pub fn end_refusal(&mut self) {
+        self.refusal = None;
+    }
+}

@@ -1,0 +1,297 @@
+//! Finds the source for a datastore that needs keys, by the rule of `identity`. The datastore itself may turn out to be the source.
+//!
+//! If no replica is complete, the replicas wait until all are up. The one with the most entries, or else with the most keys, then
+//! becomes the source. A history that includes all others has the most entries.
+
+use std::time::Duration;
+
+use super::Replica;
+use super::witnesses::unheard_neighbours;
+use crate::context::Context;
+use crate::history;
+use crate::identity::Unlogged;
+use crate::marker::{Executed, Marker};
+use crate::message::{Content, ReplicaReport};
+use crate::phase::Stage;
+use crate::position::{GENERATION, NodeId, Origin, Vector};
+use crate::record::Record;
+use crate::rules::{Rule, invariant};
+use crate::version::Version;
+use crate::view::View;
+
+/// A datastore with foreign keys is examined again so often.
+const FOREIGN_PERIOD: Duration = Duration::from_secs(1);
+/// Entries count as lost when no reachable log has got them within this time.
+const SUPPLY_TIME: Duration = Duration::from_secs(1);
+
+/// How the history of the datastore relates to that of the complete replicas.
+enum Verdict {
+    Included,
+    /// The datastore has its own last writes in addition, and the log has everything else.
+    Mergeable(Unlogged),
+    /// The datastore has other writes in addition, and the log has everything else.
+    Ahead,
+    /// The datastore has this history, and lacks entries that the log has dropped or has wrong keys.
+    Diverged(Vector),
+}
+
+/// The fate of the decisions that a leader's datastore has executed before their commit.
+#[derive(PartialEq, Eq)]
+enum Uncommitted {
+    InLog,
+    /// They are void, or the other voters will decide that.
+    MayBeVoid,
+    /// They may have been acknowledged, and the logs that had them are lost.
+    Lost,
+}
+
+fn score(content: Content) -> Option<(u64, u64)> {
+    if let Content::Partial { entries, keys } = content { Some((entries, keys)) } else { None }
+}
+
+impl Replica {
+    pub(super) fn find_source(&mut self, cx: &mut Context) {
+        let is_founder = cx.reachable().any(|(_, report)| report.founders.contains(&self.election.origin()));
+        let has_sources = cx.sources().next().is_some();
+        let (is_late, has_marker) = (!is_founder && has_sources, self.phase.survey().marker.is_some());
+        // With a marker the keys are those of a rebuild.
+        if is_late && has_marker {
+            self.identity.disown_keys();
+        }
+        if self.identity.has_own_keys() && !has_marker && (is_late || !cx.settings.adopts_keys) {
+            self.phase.enter(Stage::Foreign);
+            cx.out.closes_datastore |= cx.now.since(self.phase.survey().since) >= FOREIGN_PERIOD;
+        } else if has_sources {
+            self.compare_with_sources(cx);
+        } else {
+            self.go_on_seeking(false, cx);
+            self.begin_if_best(cx);
+        }
+    }
+
+    /// Returns for how long the datastore has been ahead of all logs.
+    fn go_on_seeking(&mut self, is_ahead: bool, view: &View) -> Duration {
+        if self.phase.seeking_mut().is_none() {
+            self.phase.enter(Stage::seeking());
+        }
+        let Some(seeking) = self.phase.seeking_mut() else { return Duration::ZERO };
+        seeking.is_ahead_since = seeking.is_ahead_since.or(Some(view.now)).filter(|_| is_ahead);
+        seeking.is_ahead_since.map_or(Duration::ZERO, |since| view.now.since(since))
+    }
+
+    fn compare_with_sources(&mut self, cx: &mut Context) {
+        let (logged, mut available) = (self.store.logged(), Vector::default());
+        cx.reachable().for_each(|(_, report)| available.join(&report.logged));
+        available.meet(&self.phase.survey().marker.as_ref().map(Marker::reached).unwrap_or_default());
+        // The comparison needs a log that has everything of the datastore's history that any other log has.
+        let is_usable = |report: &ReplicaReport| {
+            report.applied.includes(self.store.floor()) && logged.includes(&report.floor) && logged.includes(&available)
+        };
+        let source =
+            cx.sources().find(|(_, report)| is_usable(report)).map(|(one, report)| (one.id, report.applied.clone()));
+        let Some((source, applied)) = source else {
+            if !matches!(self.phase.stage(), Stage::Seeking(_) | Stage::SetAside(_)) {
+                self.phase.enter(Stage::seeking());
+            }
+            return;
+        };
+        let unlogged = match self.judge(cx) {
+            Verdict::Included => None,
+            Verdict::Mergeable(unlogged) => Some(unlogged),
+            Verdict::Ahead => {
+                if self.go_on_seeking(true, cx) >= SUPPLY_TIME && self.is_furthest_ahead(cx) && !self.is_busy() {
+                    tracing::warn!("this datastore has writes that no other replica has, so they are rebuilt from it");
+                    self.become_source(Vector::default(), Vec::new(), cx);
+                }
+                return;
+            }
+            Verdict::Diverged(history) => return self.set_aside(history, cx),
+        };
+        self.go_on_seeking(false, cx);
+        if cx.members.is_owner(cx.id) {
+            self.begin_rebuild(source, applied, unlogged, cx);
+        }
+    }
+
+    fn set_aside(&mut self, history: Vector, view: &View) {
+        if !matches!(self.phase.stage(), Stage::SetAside(_)) {
+            if self.go_on_seeking(true, view) < SUPPLY_TIME {
+                return;
+            }
+            tracing::error!(
+                "this datastore and the other replicas each have writes that the other side lacks, and they cannot be merged; \
+                 the datastore stays as it is until you run `dynomite admin resolve` at a node whose keys must stay"
+            );
+        }
+        self.phase.enter(Stage::SetAside(history));
+    }
+
+    fn judge(&self, view: &View) -> Verdict {
+        let Some(marker) = self.phase.claim().filter(|_| Rule::History.holds()) else { return Verdict::Included };
+        let uncommitted = marker.executed.map_or(Uncommitted::InLog, |last| self.fate_of(last, marker, view));
+        let own = if uncommitted == Uncommitted::Lost { marker.reached() } else { marker.applied.clone() };
+        let mut lost = history::beyond(&own, self.store.logged());
+        view.sources()
+            .for_each(|(_, report)| lost = lost.filtered(|origin, last| report.history.parent.get(origin) < last));
+        if lost.is_empty() {
+            return Verdict::Included;
+        }
+        let author = marker.author.filter(|author| author.node == view.id);
+        // The only replica of a datacenter is the author of its decisions, too.
+        let decisions = marker.executed.map(|last| last.stream).filter(|_| view.members.group().count() == 1);
+        let is_own =
+            |origin| author.is_some_and(|one| one.is_merging || one.stream == origin || decisions == Some(origin));
+        let are_own = lost.iter().all(|(origin, _)| is_own(origin) && origin != GENERATION);
+        let is_last_batch = |origin| author.is_some_and(|one| one.has_decided_last == (decisions == Some(origin)));
+        let is_one_batch =
+            are_own && lost.beyond(self.store.logged()) == 1 && lost.iter().all(|(one, _)| is_last_batch(one));
+        let keys = self.phase.survey().last_keys.clone().filter(|_| is_one_batch);
+        let is_sound = uncommitted != Uncommitted::MayBeVoid && !marker.author.is_some_and(|one| one.has_wrong_keys);
+        let has_gap = !history::includes(&own, self.store.floor());
+        match () {
+            // A process sends an entry before it replies, so this one was lost with its process before any client learned of it,
+            // unless the node was cut off.
+            () if has_gap && is_one_batch => Verdict::Included,
+            () if has_gap || !is_sound && keys.is_none() => Verdict::Diverged(marker.reached()),
+            () if are_own => Verdict::Mergeable(Unlogged { entries: lost, keys }),
+            () => Verdict::Ahead,
+        }
+    }
+
+    fn fate_of(&self, last: Executed, marker: &Marker, view: &View) -> Uncommitted {
+        let (logged, entry) = (self.store.logged().get(last.stream), |number| self.entry(last.stream, number));
+        // Any majority that has acknowledged a decision has a member among half of the replicas.
+        let remembers = |id: &NodeId| view.peers.report(*id, view.now).is_some_and(|one| one.voted >= last.term);
+        let can_decide = 2 * view.members.group().filter(remembers).count() >= view.members.group().count();
+        if last.number <= marker.applied.get(last.stream) || entry(last.number).is_some_and(|one| last.includes(one)) {
+            Uncommitted::InLog
+        } else if can_decide || last.number <= logged || entry(logged).is_some_and(|one| one.term() > Some(last.term)) {
+            Uncommitted::MayBeVoid
+        } else {
+            Uncommitted::Lost
+        }
+    }
+
+    /// Returns true while a leader that is elected with this replica's vote might lack decisions that its datastore has.
+    pub(super) fn withholds_vote(&self, view: &View) -> bool {
+        let is_ahead = || view.sources().next().is_some() && !matches!(self.judge(view), Verdict::Included);
+        matches!(self.phase.stage(), Stage::Seeking(_))
+            && !self.election.is_voter()
+            && (!self.session.has_answered() || is_ahead())
+    }
+
+    /// Returns true if all replicas are heard, and no other one that needs a source has more entries.
+    fn is_furthest_ahead(&self, view: &View) -> bool {
+        let content = |id| match view.peers.report(id, view.now) {
+            _ if id == view.id => self.phase.content(),
+            Some(report) if report.history.set_aside.is_some() => Content::Whole,
+            report => report.map_or(Content::Unknown, |report| report.content),
+        };
+        let all: Vec<_> = view.members.replicas().map(|member| (content(member.id), member.id)).collect();
+        all.iter().all(|(content, _)| *content != Content::Unknown)
+            && all.iter().rev().max_by_key(|(content, _)| score(*content)).is_some_and(|(_, id)| *id == view.id)
+    }
+
+    /// No replica is complete. This one begins a cluster, or becomes the source because no other one has better data.
+    fn begin_if_best(&mut self, cx: &mut Context) {
+        if !cx.members.is_replica(cx.id) || self.is_busy() {
+            return;
+        }
+        let score_of = |id| match id == cx.id {
+            true => score(self.phase.content()),
+            false => cx.peers.report(id, cx.now).and_then(|report| score(report.content)),
+        };
+        let scores: Vec<_> = cx.members.replicas().map(|member| (score_of(member.id), member.id)).collect();
+        let is_new =
+            self.store.floor().is_empty() && scores.iter().all(|(score, _)| score.is_none_or(|score| score == (0, 0)));
+        let is_first_heard = scores.iter().find(|(score, _)| score.is_some()).is_some_and(|(_, id)| *id == cx.id);
+        // A node that is not heard counts as new after a while, unless it is known to have had the log.
+        let is_old = |id: &NodeId| cx.peers.knows_absent_neighbour(*id) || *id == cx.id && cx.misses_neighbour;
+        let awaits_holder = cx.others().any(|member| !member.is_owner && cx.peers.report(member.id, cx.now).is_none());
+        let is_patient = is_new && (awaits_holder || cx.ring.rack().iter().any(is_old));
+        let has_waited =
+            cx.now.since(self.phase.survey().since) >= cx.settings.alone_time && !is_patient && cx.is_willing;
+        // If all racks have new owners, the previous owner in this rack is the one that has the keys.
+        let is_witnessed = has_waited || unheard_neighbours(cx).next().is_none();
+        let is_source = match scores.iter().all(|(score, _)| score.is_some()) {
+            true => {
+                is_witnessed && scores.iter().rev().max_by_key(|(score, _)| *score).is_some_and(|(_, id)| *id == cx.id)
+            }
+            false => is_new && is_first_heard && self.store.logged().is_empty() && has_waited,
+        };
+        let unheard = scores.iter().filter(|(score, _)| score.is_none()).map(|(_, id)| *id).collect();
+        if is_source && is_new {
+            self.found(unheard, cx);
+        } else if is_source {
+            let keys = self.phase.survey().keys;
+            tracing::warn!("no replica is complete, so the others are rebuilt from the {keys} keys of this datastore");
+            self.become_source(Vector::default(), unheard, cx);
+        }
+    }
+
+    /// Lets the log go on from the datastore as it is. The datastore also stands for the entries of `given_up`.
+    fn become_source(&mut self, given_up: Vector, unheard: Vec<NodeId>, cx: &mut Context) {
+        invariant!(self.phase.is_without_source(), "a datastore that is being rebuilt is no source");
+        let survey = self.phase.survey();
+        let mut floor = survey.unmarked.clone();
+        if let Some(marker) = &survey.marker {
+            // A former leader's datastore also has its last decisions, which other logs would deliver again.
+            let is_void =
+                |last: Executed| self.store.get(last.stream, last.number).is_some_and(|one| !last.includes(one));
+            floor.join(&if marker.executed.is_some_and(is_void) { marker.applied.clone() } else { marker.reached() });
+        }
+        if self.store.floor().get(GENERATION) > 0 {
+            floor.set(GENERATION, 0);
+        }
+        floor.join(&given_up);
+        // An entry that no log has stands for these keys. So every other replica sees that it needs a rebuild.
+        floor.set(Origin::random(&mut cx.random), 1);
+        self.skip_to(&floor, cx);
+        self.applied.join(&floor);
+        self.identity.set_unlogged(None);
+        cx.calls.on_void_kept(cx.now);
+        self.found(unheard, cx);
+    }
+
+    fn found(&mut self, unheard: Vec<NodeId>, cx: &mut Context) {
+        self.identity.found(cx.reachable().map(|(_, report)| report.origin).collect(), unheard);
+        self.dirty.clear_unless(|_| false, &mut cx.out.records);
+        self.become_whole(cx);
+    }
+
+    /// Returns true if the log of another side prevails over this one.
+    pub(super) fn is_outvoted(&self, view: &View) -> bool {
+        self.rivals.prevail(self.phase.is_whole(), &self.applied, view)
+    }
+
+    /// Returns true if this replica must give up its log, and its datastore has all that the log can give it.
+    pub fn needs_new_log(&self, view: &View) -> bool {
+        let is_current = !self.phase.is_whole() || self.applied == *self.store.logged();
+        self.is_outvoted(view) && self.session.is_idle() && is_current && !self.phase.is_deleting()
+    }
+
+    /// Returns the replicas of another side, if this replica is set aside or no side has prevailed yet.
+    pub(super) fn diverged_from(&self, view: &View) -> Vec<NodeId> {
+        let is_set_aside = matches!(self.phase.stage(), Stage::SetAside(_));
+        let sources = view.sources().filter(|_| is_set_aside).map(|(member, _)| member.id);
+        sources.chain(self.rivals.lasting(view).map(|(id, _)| id)).collect()
+    }
+
+    /// An operator wants this replica's keys to stay, and those of diverged replicas replaced. Returns false if there are none.
+    pub fn order_to_prevail(&mut self, cx: &mut Context) -> bool {
+        let set_aside = cx.reachable().filter_map(|(_, report)| report.history.set_aside.as_ref());
+        let mut given_up = Vector::default();
+        set_aside.chain(self.rivals.lasting(cx).map(|(_, report)| &report.logged)).for_each(|one| given_up.join(one));
+        let is_set_aside = matches!(self.phase.stage(), Stage::SetAside(_));
+        let supersedes =
+            !given_up.is_empty() && cx.version >= Version::HISTORIES && (is_set_aside || self.phase.is_whole());
+        if supersedes {
+            self.identity.supersede(&given_up);
+            cx.record(&Record::Parent(self.identity.parent().clone()));
+        }
+        if is_set_aside {
+            self.become_source(self.store.logged().clone(), Vec::new(), cx);
+        }
+        is_set_aside || supersedes
+    }
+}

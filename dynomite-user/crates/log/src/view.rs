@@ -1,0 +1,96 @@
+//! The facts that a replica reads and never changes: the time, the ring, the other nodes, and its share of this node.
+//! Only the shard and the writer set them.
+
+use std::sync::Arc;
+
+use dynomite_base::Moment;
+use dynomite_protocol::Database;
+use dynomite_ring::TokenSet;
+
+use crate::effect::FUNCTIONS;
+use crate::members::{Member, Members, Ring};
+use crate::message::{Content, ReplicaReport};
+use crate::peers::Peers;
+use crate::position::NodeId;
+use crate::settings::Settings;
+use crate::version::Version;
+
+#[derive(Clone, Default)]
+pub struct View {
+    pub settings: Arc<Settings>,
+    pub id: NodeId,
+    pub tokens: TokenSet,
+    /// The version that the cluster uses.
+    pub version: Version,
+    /// A random number that identifies this process, from the moment at which it has begun to deal with these tokens.
+    pub process: u64,
+    pub ring: Arc<Ring>,
+    pub members: Members,
+    pub peers: Peers,
+    pub now: Moment,
+    pub wall_micros: u64,
+    /// False while the node stops, or its state forbids it to serve.
+    pub is_willing: bool,
+    /// The links are about to be closed, so new calls of this node wait.
+    pub is_closing: bool,
+    /// The replica ends after that.
+    pub seals: bool,
+    /// This process has the files of the log.
+    pub is_open: bool,
+    /// A node of this rack has had a link to this one, and has none now.
+    pub misses_neighbour: bool,
+    /// The node has no other replica. Then every key of the datastore belongs to this one, whatever its token is.
+    pub is_alone: bool,
+    /// This replica's share of `Settings::bytes_max`.
+    pub bytes_max: usize,
+    /// The number of this node's replicas that share `Settings::keys_per_second`.
+    pub copiers: u32,
+    /// The replicas of a node are rebuilt one after the other, and it is this one's turn.
+    pub may_scan: bool,
+    /// Of the parts of a shard, this one publishes the messages in entries of the whole.
+    pub publishes_inherited: bool,
+    /// Since when a node without a replica asks for reports.
+    pub asks_since: Moment,
+}
+
+impl View {
+    #[inline]
+    pub fn is_in_range(&self, key: &[u8]) -> bool {
+        self.tokens.contains(self.settings.token(Database::of_name(key).1))
+    }
+
+    /// Returns true if this replica is responsible for a key of its datastore. A script may write a key of any token.
+    pub fn holds(&self, key: &[u8]) -> bool {
+        (self.is_alone || key == FUNCTIONS || self.is_in_range(key))
+            && self.settings.databases.contains(Database::of_name(key).0)
+    }
+
+    /// Returns the other replicas of the shard.
+    pub fn others(&self) -> impl Iterator<Item = &Member> + Clone {
+        self.members.replicas().filter(|member| member.id != self.id)
+    }
+
+    /// Returns the other replicas that are reachable with their reports, those of this datacenter first.
+    pub fn reachable(&self) -> impl Iterator<Item = (&Member, &ReplicaReport)> {
+        let is_near = |member: &&Member| member.datacenter == self.members.datacenter;
+        let others = self.others().filter(is_near).chain(self.others().filter(move |member| !is_near(member)));
+        others.filter_map(|member| Some((member, self.peers.report(member.id, self.now)?)))
+    }
+
+    /// Returns those of them whose datastores are complete.
+    pub fn sources(&self) -> impl Iterator<Item = (&Member, &ReplicaReport)> {
+        self.reachable().filter(|(_, report)| report.content == Content::Whole)
+    }
+
+    /// Returns true if another replica runs and was complete at its last report. That report may be old after a pause of this node.
+    pub fn has_other_copy(&self) -> bool {
+        let runs = |id| self.peers.is_linked(id) || self.peers.is_reachable(id, self.now);
+        let is_whole = |id| self.peers.last_report(id).is_some_and(|report| report.content == Content::Whole);
+        self.others().any(|member| runs(member.id) && is_whole(member.id))
+    }
+
+    /// Returns this node's position among the replicas, by which they take turns.
+    pub fn rank(&self) -> u32 {
+        self.members.replicas().position(|member| member.id == self.id).unwrap_or_default() as u32
+    }
+}
