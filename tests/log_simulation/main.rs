@@ -7,13 +7,19 @@
 
 mod clients;
 #[cfg(test)]
+mod conditions;
+#[cfg(test)]
 mod copies;
 mod datastore;
 mod disk;
 #[cfg(test)]
 mod extensions;
 mod faults;
+#[cfg(test)]
+mod histories;
 mod host;
+#[cfg(test)]
+mod lives;
 mod network;
 #[cfg(test)]
 mod overflow;
@@ -27,6 +33,8 @@ mod scale;
 mod shards;
 #[cfg(test)]
 mod surroundings;
+#[cfg(test)]
+mod versions;
 #[cfg(test)]
 mod void;
 #[cfg(test)]

@@ -34,6 +34,8 @@ fn two_racks_keep_their_majority_when_a_joining_node_dies_during_its_copy() {
     for beside in [0, 2] {
         let mut world = start(&[&[0], &[0]]);
         fill(&mut world);
+        // The log drops the writes, so the keys need a copy.
+        world.run(4000);
         world.nodes.iter_mut().for_each(|node| node.dump_millis = 900);
         world.join(beside, vec![HALF]);
         world.run(1500);

@@ -3,6 +3,7 @@
 use dynomite_log::rules::{Rule, WITHOUT};
 use dynomite_tests::resp::words;
 
+use crate::histories::{QUORUM, status};
 use crate::shards::{HALF, ask, fill, keys, replies, start};
 use crate::world::World;
 
@@ -72,9 +73,9 @@ fn keys_after_meeting(mut world: World) -> Vec<String> {
     kept
 }
 
-/// The new owners take writes, and restart without their logs in these groups. Returns how many acknowledged keys are
-/// missing in the end, among those from before and after the restarts.
-fn lost_while_apart(restarts: &[&[usize]], is_killed: bool) -> [usize; 2] {
+/// The new owners take writes, and restart without their logs in these groups. Returns the acknowledged keys from before and
+/// after the restarts.
+fn restart_while_apart(restarts: &[&[usize]], is_killed: bool) -> (World, Vec<String>) {
     let mut world = apart();
     let before = write(&mut world, "dc_one", "before");
     // These entries outnumber those of the older nodes.
@@ -93,22 +94,36 @@ fn lost_while_apart(restarts: &[&[usize]], is_killed: bool) -> [usize; 2] {
     }
     let after = write(&mut world, "dc_one", "after");
     assert!(!after.is_empty() && write(&mut world, "dc_quorum", "after").is_empty(), "{restarts:?}");
-    let kept = keys_after_meeting(world);
-    [before, after].map(|written| written.iter().filter(|key| !kept.contains(key)).count())
+    (world, [before, after].concat())
 }
 
 #[test]
 fn new_owners_that_reach_no_older_node_lose_no_write_while_one_of_them_has_its_log() {
     let schedules: [&[&[usize]]; 5] = [&[], &[&[1]], &[&[3]], &[&[1, 5]], &[&[1], &[3], &[5]]];
     for (restarts, is_killed) in schedules.into_iter().flat_map(|restarts| [(restarts, false), (restarts, true)]) {
-        assert_eq!(lost_while_apart(restarts, is_killed), [0, 0], "{restarts:?}, killed: {is_killed}");
+        let (world, written) = restart_while_apart(restarts, is_killed);
+        let kept = keys_after_meeting(world);
+        assert!(written.iter().all(|key| kept.contains(key)), "{restarts:?}, killed: {is_killed}");
     }
 }
 
 #[test]
-fn the_older_keys_prevail_if_all_new_owners_lose_their_logs() {
+fn the_older_keys_serve_and_none_is_deleted_if_all_new_owners_lose_their_logs() {
     for is_killed in [false, true] {
-        assert_eq!(lost_while_apart(&[&NEW], is_killed)[1], 0, "killed: {is_killed}");
+        let (mut world, written) = restart_while_apart(&[&NEW], is_killed);
+        meet(&mut world, &NEW);
+        world.run(4000);
+        for at in NEW {
+            let millis = world.wall_millis(at);
+            let kept = world.nodes[at].datastore.keys(millis);
+            assert!(written.iter().all(|key| kept.contains(key)) && !status(&world, at).diverged_from.is_empty());
+        }
+        let old: Vec<String> = (0..40).map(|key| format!("k{key}")).collect();
+        let reads = format!("{QUORUM};EXISTS {}", old.join(" "));
+        assert_eq!(ask(&mut world, NEW[0], 20, &reads), "+OK\r\n:40\r\n", "killed: {is_killed}");
+        assert!(world.nodes[OLD[0]].writer.as_mut().unwrap().resolve());
+        world.run(4000);
+        assert_eq!(keys(&mut world).len(), 40);
     }
 }
 

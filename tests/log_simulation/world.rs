@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use dynomite_base::Moment;
-use dynomite_log::{Output, Settings, Writer};
+use dynomite_log::{Output, Settings, Version, Writer};
 use dynomite_protocol::Database;
 use dynomite_ring::{HashTag, Partitioner, PeerId};
 
@@ -58,6 +58,8 @@ pub struct Node {
     pub forgets: bool,
     /// It has no directory, so its log ends with its process.
     pub is_memory_only: bool,
+    /// `Some`: its release reads no newer version of the log.
+    pub version_max: Option<Version>,
     pub files: Files,
     pub boot: u64,
     is_connected: bool,
@@ -160,6 +162,7 @@ impl World {
             return;
         }
         let settings = Settings { bytes_max: self.bytes_max, boot: self.nodes[at].boot.to_string(), ..settings() };
+        let settings = Settings { version_max: self.nodes[at].version_max.unwrap_or(Version::NEWEST), ..settings };
         let mut writer = Writer::new(settings, self.id(at), self.random.u64(..));
         writer.set_time(self.moment(at), self.wall_millis(at) * 1000);
         let (worker, node) = (Worker::new(self.topology(at), self.moment(at)), &mut self.nodes[at]);

@@ -16,7 +16,7 @@ use super::original;
 use crate::private_files;
 
 const SYNC_PERIOD: Duration = Duration::from_secs(1);
-/// A log is opened only if so much can be written.
+/// A log is opened only if so much can be written and synced.
 const ROOM_BYTES: usize = 256 << 10;
 
 pub struct Files {
@@ -25,6 +25,7 @@ pub struct Files {
     _lock: File,
     shards: BTreeMap<u64, ShardFiles>,
     syncer: Sender<SyncOrder>,
+    sync_failure: Receiver<io::Error>,
     has_new_tag: bool,
 }
 
@@ -55,21 +56,25 @@ fn numbers_in(directory: &Path, parse: impl Fn(&str) -> Option<u64>) -> io::Resu
     Ok(numbers)
 }
 
-/// Runs until the sender is dropped. A failure shows in the next write, or as a missing tail after the next boot.
+/// Runs until the sender is dropped. The first failure goes to `failed`, and ends the thread: after it the kernel may have
+/// dropped records that a later sync would not report.
+fn keep_synced(directory: &Path, orders: &Receiver<SyncOrder>, failed: &Sender<io::Error>) {
+    if let Err(error) = sync_until_closed(directory, orders) {
+        original::forget(directory);
+        let _ = failed.send(io::Error::new(error.kind(), format!("a file cannot be synced: {error}")));
+    }
+}
+
 #[expect(clippy::disallowed_methods, reason = "the period of the syncs is real time")]
-fn keep_synced(directory: &Path, orders: &Receiver<SyncOrder>) {
+fn sync_until_closed(directory: &Path, orders: &Receiver<SyncOrder>) -> io::Result<()> {
     let (mut current, mut synced_at) = (BTreeMap::<u64, Arc<File>>::new(), Instant::now());
+    // The directory of a shard may have been deleted since the order.
+    let sync = |path: &Path| File::open(path).ok().map_or(Ok(false), |file| file.sync_all().map(|()| true));
     loop {
         match orders.recv_timeout(SYNC_PERIOD.saturating_sub(synced_at.elapsed())) {
             Ok(SyncOrder(shard, Some(file), needless)) => {
-                current.insert(shard, file.clone()).into_iter().for_each(|before| _ = before.sync_data());
-                let sync = |path: &Path| File::open(path)?.sync_all();
-                if file
-                    .sync_data()
-                    .and_then(|()| sync(&directory_of(directory, shard)))
-                    .and_then(|()| sync(directory))
-                    .is_ok()
-                {
+                current.insert(shard, file.clone()).into_iter().chain([file]).try_for_each(|file| file.sync_data())?;
+                if sync(&directory_of(directory, shard))? && sync(directory)? {
                     needless.iter().for_each(|path| _ = fs::remove_file(path));
                 }
             }
@@ -78,11 +83,11 @@ fn keep_synced(directory: &Path, orders: &Receiver<SyncOrder>) {
                 needless.iter().for_each(|path| _ = fs::remove_dir_all(path));
             }
             Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => return current.values().for_each(|file| _ = file.sync_data()),
+            Err(RecvTimeoutError::Disconnected) => return current.values().try_for_each(|file| file.sync_data()),
         }
         if synced_at.elapsed() >= SYNC_PERIOD {
             synced_at = Instant::now();
-            current.values().for_each(|file| _ = file.sync_data());
+            current.values().try_for_each(|file| file.sync_data())?;
         }
     }
 }
@@ -97,8 +102,8 @@ impl Files {
         for shard in numbers_in(directory, |name| u64::from_str_radix(name.strip_suffix(".deleted")?, 16).ok())? {
             let _ = fs::remove_dir_all(directory_of(directory, shard).with_extension("deleted"));
         }
-        let room =
-            private_files::create(directory.join("new")).and_then(|mut file| file.write_all(&vec![0; ROOM_BYTES]));
+        let room = private_files::create(directory.join("new"))
+            .and_then(|mut file| file.write_all(&vec![0; ROOM_BYTES]).and_then(|()| file.sync_data()));
         fs::remove_file(directory.join("new")).and(room)?;
         let (mut shards, mut contents) = (BTreeMap::new(), Vec::new());
         for shard in numbers_in(directory, |name| u64::from_str_radix(name, 16).ok().filter(|_| name.len() == 16))? {
@@ -115,17 +120,23 @@ impl Files {
         }
         if original::is_copy(directory) {
             tracing::warn!(
-                "the log in {} is a copy, and may be old: this node votes as a new replica",
+                "the log in {} is a copy or was not synced, and may lack records: this node votes as a new replica",
                 directory.display()
             );
             contents.iter_mut().for_each(Recovered::mark_as_copy);
         }
-        let ((syncer, orders), synced) = (channel(), directory.to_owned());
-        std::thread::Builder::new().name("log-sync".to_owned()).spawn(move || keep_synced(&synced, &orders))?;
-        Ok((Files { directory: directory.to_owned(), _lock: lock, shards, syncer, has_new_tag: false }, contents))
+        let ((syncer, orders), (failed, sync_failure), synced) = (channel(), channel(), directory.to_owned());
+        std::thread::Builder::new()
+            .name("log-sync".to_owned())
+            .spawn(move || keep_synced(&synced, &orders, &failed))?;
+        Ok((
+            Files { directory: directory.to_owned(), _lock: lock, shards, syncer, sync_failure, has_new_tag: false },
+            contents,
+        ))
     }
 
     pub fn apply(&mut self, changes: Vec<(u64, FileChange)>) -> io::Result<()> {
+        self.sync_failure.try_recv().ok().map_or(Ok(()), Err)?;
         let has_changes = !changes.is_empty();
         changes.into_iter().try_for_each(|(shard, change)| self.change(shard, change))?;
         // The first changes have the new incarnations, so the files need not be known as a copy any longer.
@@ -160,7 +171,7 @@ impl Files {
         files.number += 1;
         let needless = files.older.iter().take_while(|(_, logged)| segment.floor.includes(logged)).count();
         let needless = files.older.drain(..needless).map(|(number, _)| path_of(&self.directory, shard, number));
-        // The thread ends only when this value is dropped.
+        // A thread that has ended has left its error.
         let _ = self.syncer.send(SyncOrder(shard, Some(file), needless.collect()));
         Ok(())
     }

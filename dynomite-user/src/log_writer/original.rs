@@ -22,6 +22,11 @@ pub fn is_copy(directory: &Path) -> bool {
     fs::metadata(&path).is_ok_and(|file| fs::read(&path).ok() != Some(describe(&file).into_bytes()))
 }
 
+/// The directory may lack records, so it counts as a copy.
+pub fn forget(directory: &Path) {
+    let _ = private_files::create(directory.join(TAG));
+}
+
 pub fn tag(directory: &Path) -> io::Result<()> {
     let new = directory.join(TAG).with_extension("new");
     let _ = fs::remove_file(&new);
@@ -45,6 +50,9 @@ mod tests {
         assert_eq!([is_copy(first.path()), is_copy(copy.path())], [false, true]);
         tag(first.path()).unwrap();
         assert!(!is_copy(first.path()));
+        forget(first.path());
+        assert!(is_copy(first.path()));
+        tag(first.path()).unwrap();
         fs::copy(copy.path().join(TAG), first.path().join(TAG)).unwrap();
         assert!(is_copy(first.path()));
     }

@@ -44,8 +44,8 @@ pub enum Event {
     Returned(u64),
     /// The same, but the datastore may have executed it.
     Voided(u64),
-    /// A committed decision contains the call with this id.
-    Decided(u64, Option<Bytes>),
+    /// A committed decision contains the call with this id. The vector includes that decision.
+    Decided(u64, Option<Bytes>, Vector),
 }
 
 #[derive(Clone)]

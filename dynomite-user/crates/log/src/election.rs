@@ -239,18 +239,17 @@ impl Election {
             && let Some(entry) = self.proposed.pop_front()
         {
             cx.record(&Record::Committed);
-            self.note_committed(&entry, cx);
-            store.append(entry, cx.now);
+            self.note_committed(&entry);
+            log_committed(entry, store, cx);
         }
     }
 
-    fn note_committed(&mut self, entry: &Entry, cx: &mut Context) {
+    fn note_committed(&mut self, entry: &Entry) {
         let Some(decision) = &entry.decision else { return };
         self.base.term = decision.term;
         if let Some(voters) = &decision.voters {
             self.base.voters = voters.clone();
         }
-        cx.events.extend(decision.calls.iter().map(|(id, replies)| Event::Decided(*id, replies.clone())));
     }
 
     /// The files have this committed entry. The state that they have may be older.
@@ -278,11 +277,11 @@ impl Election {
             }
             self.step_down("another leader has committed a decision");
             self.truncate(0, cx);
-            self.note_committed(&entry, cx);
+            self.note_committed(&entry);
         }
         self.note_awaited(&entry);
         cx.record(&Record::Entry(entry.clone()));
-        store.append(entry, cx.now);
+        log_committed(entry, store, cx);
     }
 
     pub fn on_append(&mut self, from: NodeId, append: Box<Append>, cx: &mut Context) {
@@ -375,4 +374,13 @@ impl Election {
         }
         matched
     }
+}
+
+/// A call that a decision names was executed, also if this replica does not follow that stream yet.
+fn log_committed(entry: Arc<Entry>, store: &mut Store, cx: &mut Context) {
+    let calls = entry.decision.iter().flat_map(|decision| &decision.calls);
+    cx.events.extend(
+        calls.map(|(id, replies)| Event::Decided(*id, replies.clone(), Vector::of(entry.origin, entry.number))),
+    );
+    store.append(entry, cx.now);
 }

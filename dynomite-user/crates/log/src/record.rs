@@ -126,6 +126,16 @@ impl Frame {
         Some(bytes)
     }
 
+    /// Returns true if a whole frame ends these bytes. Then a frame before it that seems incomplete has a damaged length.
+    fn ends(bytes: &[u8]) -> bool {
+        /// A value may hold any bytes, and each candidate costs a checksum.
+        const CANDIDATES_MAX: usize = 64;
+        let has_length =
+            |tail: &&[u8]| split_framed(tail).is_some_and(|(body, rest)| !body.is_empty() && rest.len() == 4);
+        let tails = (0..bytes.len()).rev().map(|at| &bytes[at..]);
+        tails.filter(has_length).take(CANDIDATES_MAX).any(|tail| Frame::decode(tail).is_some())
+    }
+
     /// Returns the records of the first frame, and the rest. `None`: the frame is incomplete or damaged.
     fn decode(bytes: &[u8]) -> Option<(Vec<Record>, &[u8])> {
         let (mut body, rest) = split_framed(bytes)?;
@@ -182,7 +192,7 @@ impl Recovered {
         }
         // A process that dies within a write leaves an incomplete frame. It has sent nothing that depends on it.
         let is_cut = rest.len() < file.len() && split_framed(rest).is_none_or(|(_, after)| after.len() < 4);
-        self.is_damaged |= !is_cut;
+        self.is_damaged |= !is_cut || Frame::ends(rest);
         let mut logged = Vector::default();
         self.entries.iter().for_each(|entry| logged.raise(entry.origin, entry.number));
         Ok(logged)
@@ -273,6 +283,14 @@ mod tests {
             recovered.read(&file[..len]).unwrap();
             assert_eq!((recovered.doubts.len(), recovered.is_damaged), (if len < file.len() { 0 } else { 2 }, false));
         }
+    }
+
+    #[test]
+    fn a_damaged_length_before_the_last_frame_is_no_cut() {
+        let (mut file, mut recovered) = (file(), Recovered::default());
+        file[HEADER.len() + 2] = 1;
+        recovered.read(&file).unwrap();
+        assert!(recovered.is_damaged);
     }
 
     #[test]

@@ -423,19 +423,25 @@ impl Router {
                 }
                 Event::Returned(number) => self.repeat(number, cx),
                 Event::Voided(number) => self.repeat_void(number, cx),
-                Event::Decided(id, frames) => match (self.sent.get(&id).copied(), frames, replica.as_deref()) {
-                    (Some(number), Some(frames), Some(replica)) => {
-                        let stream = replica.election().base().stream;
-                        let applied = Vector::of(stream, replica.store().logged().get(stream));
-                        self.on_outcome(number, Ok(Replies { frames, guards: Vec::new() }), applied, Some(replica), cx);
-                    }
-                    (Some(number), ..) => {
-                        if let Some(Task { state: State::Sent { decided, .. }, .. }) = self.tasks.get_mut(&number) {
-                            *decided = None;
+                Event::Decided(id, frames, applied) => {
+                    match (self.sent.get(&id).copied(), frames, replica.as_deref()) {
+                        (Some(number), Some(frames), Some(replica)) => {
+                            self.on_outcome(
+                                number,
+                                Ok(Replies { frames, guards: Vec::new() }),
+                                applied,
+                                Some(replica),
+                                cx,
+                            );
                         }
+                        (Some(number), ..) => {
+                            if let Some(Task { state: State::Sent { decided, .. }, .. }) = self.tasks.get_mut(&number) {
+                                *decided = None;
+                            }
+                        }
+                        _ => {}
                     }
-                    _ => {}
-                },
+                }
             }
         }
         if self.retries_at <= cx.now {

@@ -3,6 +3,7 @@
 //! Rivals treat each other as unreachable, so each side goes on as in a partition. A replica of the smaller side then gives up
 //! its log and follows that of the majority. Its datastore stays as it is until the majority's history includes it.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use dynomite_base::Moment;
 
 use crate::history::{self, Span};
 use crate::message::{Content, Fitness, ReplicaReport, Report};
-use crate::position::{NodeId, Vector};
+use crate::position::NodeId;
 use crate::view::View;
 
 /// A third replica may have the entries of both sides. It gets this time to be heard.
@@ -20,6 +21,29 @@ const BRIDGE_TIME: Duration = Duration::from_secs(1);
 pub struct Rivals {
     /// The last report of each rival, and since when it is one.
     reports: BTreeMap<NodeId, (ReplicaReport, Moment)>,
+}
+
+/// The stronger side prevails. The fields are compared in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Strength {
+    has_whole: bool,
+    replicas: usize,
+    has_leader: bool,
+    first: Reverse<Option<usize>>,
+}
+
+impl Strength {
+    /// `report_of` returns the report of each replica on the side.
+    fn of<'a>(view: &View, report_of: impl Fn(NodeId) -> Option<&'a ReplicaReport>) -> Strength {
+        let reports: Vec<Option<&ReplicaReport>> = view.members.replicas().map(|one| report_of(one.id)).collect();
+        let side = || reports.iter().flatten();
+        Strength {
+            has_whole: side().any(|one| !matches!(one.content, Content::Partial { .. })),
+            replicas: side().count(),
+            has_leader: side().any(|one| one.is_leader),
+            first: Reverse(reports.iter().position(Option::is_some)),
+        }
+    }
 }
 
 impl Rivals {
@@ -44,29 +68,22 @@ impl Rivals {
         self.reports.iter().filter(move |(id, (_, since))| lasts(**id, *since)).map(|(id, (report, _))| (*id, report))
     }
 
-    /// Returns true if another side prevails. A side with a complete datastore prevails over one without. Then the number of
-    /// replicas decides, and then the first one. A replica that is not heard counts for this side.
-    pub fn prevail(&self, is_whole: bool, applied: &Vector, view: &View) -> bool {
+    /// Returns true if another side prevails over that of the replica with this report.
+    pub fn prevail(&self, own: impl FnOnce() -> ReplicaReport, view: &View) -> bool {
         let rivals = self.lasting(view);
-        let strength = |is_on_side: &dyn Fn(NodeId) -> Option<bool>| {
-            let side = view.members.replicas().enumerate().filter_map(|(rank, one)| Some((rank, is_on_side(one.id)?)));
-            let side: Vec<(usize, bool)> = side.collect();
-            (side.iter().any(|(_, is_whole)| *is_whole), side.len(), std::cmp::Reverse(side.first().copied()))
-        };
+        let Some(own) = rivals.clone().next().map(|_| own()) else { return false };
         let rival = |id| rivals.clone().find(|(one, _)| *one == id).map(|(_, report)| report);
-        let is_on_this_side = |id| match view.peers.report(id, view.now) {
-            _ if id == view.id => Some(is_whole),
-            _ if rival(id).is_some() => None,
-            report => Some(report.is_none_or(|report| !matches!(report.content, Content::Partial { .. }))),
-        };
+        // A replica that is not heard counts for this side, and may be complete.
+        let unheard = ReplicaReport::default();
+        let this_side = Strength::of(view, |id| match id == view.id {
+            true => Some(&own),
+            false => rival(id).is_none().then(|| view.peers.report(id, view.now).unwrap_or(&unheard)),
+        });
         let prevails = |(_, one): (NodeId, &ReplicaReport)| {
-            let is_on_that_side = |id| {
-                rival(id)
-                    .filter(|other| one.span().can_merge_with(other.span()))
-                    .map(|other| other.content == Content::Whole)
-            };
-            let supersedes = one.content == Content::Whole && history::includes(&one.history.parent, applied);
-            supersedes || strength(&is_on_that_side) > strength(&is_on_this_side)
+            let supersedes = one.content == Content::Whole && history::includes(&one.history.parent, &own.applied);
+            supersedes
+                || Strength::of(view, |id| rival(id).filter(|other| one.span().can_merge_with(other.span())))
+                    > this_side
         };
         rivals.clone().any(prevails)
     }

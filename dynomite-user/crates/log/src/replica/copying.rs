@@ -16,6 +16,7 @@ use crate::context::Context;
 use crate::dirty::ANSWER_TIMEOUT;
 use crate::effect::{Effect, FUNCTIONS, Head, Kind, Value, integer, move_into};
 use crate::message::{Content, Fitness, Image, Message, Trouble};
+use crate::peers::HEARD_FOR;
 use crate::position::{NodeId, Vector};
 use crate::scan::{START, STEP, Scan};
 use crate::view::View;
@@ -45,6 +46,8 @@ pub struct Copying {
     grace: Duration,
     /// A `Want` has timed out since the last answer and the last withdrawal.
     has_timed_out: bool,
+    /// The last replica that has answered, and when. Its next report may still be on its way.
+    answered: Option<(NodeId, Moment)>,
     asks_at: Moment,
     turn: usize,
     keys: usize,
@@ -162,7 +165,8 @@ impl Replica {
         let turn = copying.turn % sources.len().max(1);
         sources.rotate_left(turn);
         // A replica whose datastore is down would not answer.
-        sources.sort_by_key(|id| cx.peers.fitness(*id, cx.now) == Fitness::Unable);
+        let has_answered = |id| copying.answered.is_some_and(|(last, at)| last == id && cx.now.since(at) < HEARD_FOR);
+        sources.sort_by_key(|id| cx.peers.fitness(*id, cx.now) == Fitness::Unable && !has_answered(*id));
         copying.asks_at = cx.now + IMAGE_PERIOD;
         let rate = (cx.settings.keys_per_second / cx.copiers.max(1)).max(1);
         let count = copying.keys_max().min(rate as usize);
@@ -186,7 +190,7 @@ impl Replica {
             }
             return;
         }
-        self.copying.has_timed_out = false;
+        (self.copying.has_timed_out, self.copying.answered) = (false, Some((from, cx.now)));
         self.copying.adapt(images.len(), images.iter().flat_map(|image| &image.dump).map(Bytes::len).sum());
         images.retain(|image| {
             let is_better = image.trouble < self.dirty.trouble(&image.key);

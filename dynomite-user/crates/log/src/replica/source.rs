@@ -261,7 +261,7 @@ impl Replica {
 
     /// Returns true if the log of another side prevails over this one.
     pub(super) fn is_outvoted(&self, view: &View) -> bool {
-        self.rivals.prevail(self.phase.is_whole(), &self.applied, view)
+        self.rivals.prevail(|| self.report(view), view)
     }
 
     /// Returns true if this replica must give up its log, and its datastore has all that the log can give it.

@@ -209,9 +209,10 @@ impl Replica {
             Some(floor) => {
                 if cx.now.since(*self.streams.gap_since.get_or_insert(cx.now)) >= GAP_TIMEOUT || !self.phase.is_whole()
                 {
+                    // A side that has had no leader keeps all its entries, and the other one may have quorum writes.
+                    let is_replaceable = self.phase.is_whole() && self.election.voters().is_empty();
                     self.lose_wholeness("the other replicas no longer have the entries that it lacks", cx);
-                    // This side has had no leader, and the other one may have quorum writes.
-                    if self.election.voters().is_empty() {
+                    if is_replaceable {
                         self.phase.rank_last();
                     }
                     // The keys that a rebuild has copied so far lack these entries, too.

@@ -1,0 +1,69 @@
+//! An update belongs to the life of the key that it found.
+
+use dynomite_log::rules::Rule;
+use dynomite_protocol::resp::encode;
+
+use crate::histories::{cluster, isolate, values, with_and_without};
+use crate::shards::{ask, keys};
+use crate::world::World;
+
+const LIMITER: &str =
+    "local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('PEXPIRE', KEYS[1], 200) end return n";
+
+/// Clients at these nodes count on 20 keys for four seconds. Returns the keys that never expire.
+fn immortal_counters(racks: &[usize], nodes: [usize; 2]) -> usize {
+    let mut world = World::new(fastrand::Rng::with_seed(1), racks);
+    world.run(4000);
+    for _ in 0..400 {
+        for at in nodes {
+            let (key, mut request) = (format!("user{}", world.random.u8(..20)), Vec::new());
+            encode::command(&["EVAL", LIMITER, "1", &key], &mut request);
+            world.send(at, at, &request);
+        }
+        world.run(10);
+    }
+    keys(&mut world).len()
+}
+
+#[test]
+fn every_counter_of_a_rate_limiter_expires() {
+    let [right, wrong] = with_and_without(Rule::Life, || immortal_counters(&[3, 3], [1, 4]));
+    assert!(right == 0 && wrong > 0, "{right} {wrong}");
+    assert_eq!(immortal_counters(&[3], [0, 1]), 0);
+}
+
+/// A key lives for two seconds. Node 2 is cut off and writes it in that time, and node 0 writes after its deadline.
+fn after_partition(first: &str, early: &str, late: &str) -> World {
+    let mut world = cluster(&[3], false);
+    ask(&mut world, 0, 0, &format!("{first};PEXPIRE k 2000"));
+    isolate(&mut world, 2);
+    world.run(900);
+    assert!(!ask(&mut world, 2, 2, early).starts_with('-'), "{early}");
+    world.run(500);
+    assert!(!ask(&mut world, 0, 0, late).starts_with('-'), "{late}");
+    world.cuts.clear();
+    world
+}
+
+#[test]
+fn a_late_update_of_any_type_creates_no_key() {
+    for line in
+        ["INCR k", "HSET k f 1", "HINCRBY k f 1", "SADD k m", "ZADD k 1 m", "RPUSH k e", "APPEND k x", "XADD k * f v"]
+    {
+        assert_eq!(keys(&mut after_partition(line, line, "PING")), [""; 0], "{line}");
+    }
+}
+
+#[test]
+fn a_late_update_does_not_change_the_next_life() {
+    let mut world = after_partition("SET k 1", "INCRBY k 10", "INCRBY k 100");
+    assert_eq!((keys(&mut world).len(), values(&mut world, "k")), (1, vec!["100".to_owned(); 3]));
+}
+
+#[test]
+fn a_key_that_is_created_again_during_an_extension_keeps_its_older_content() {
+    for late in ["INCRBY k 100", "INCRBY k 100;PEXPIRE k 500000"] {
+        let mut world = after_partition("SET k 1", "INCRBY k 10;PEXPIRE k 600000", late);
+        assert_eq!((keys(&mut world).len(), values(&mut world, "k")), (1, vec!["111".to_owned(); 3]), "{late}");
+    }
+}

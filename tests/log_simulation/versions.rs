@@ -1,0 +1,57 @@
+//! Rolling upgrades from the oldest version of the log's forms to the newest one.
+
+use dynomite_log::Version;
+
+use crate::histories::{QUORUM, status, values};
+use crate::shards::{ask, keys};
+use crate::world::World;
+
+fn restart(world: &mut World, at: usize, version_max: Version) {
+    world.kill(at, true);
+    world.nodes[at].version_max = Some(version_max);
+    world.start(at);
+    world.run(3000);
+}
+
+fn versions(world: &World) -> Vec<u8> {
+    (0..world.nodes.len()).map(|at| status(world, at).version.number()).collect()
+}
+
+#[test]
+fn the_version_rises_after_the_last_upgrade_and_stays() {
+    let mut world = World::new(fastrand::Rng::with_seed(1), &[3, 1]);
+    for at in 0..4 {
+        world.nodes[at].version_max = Some(Version::OLDEST);
+        world.kill(at, true);
+        world.start(at);
+    }
+    world.run(4000);
+    let rebuilds = |world: &World, at| status(world, at).counts.rebuilds;
+    let (old, new) = (Version::OLDEST, Version::NEWEST);
+    let steps = [(0, new), (1, new), (0, old), (2, new), (0, new), (3, new)];
+    for (number, (at, version_max)) in steps.into_iter().enumerate() {
+        assert_eq!(versions(&world), [7; 4]);
+        restart(&mut world, at, version_max);
+        assert_eq!(ask(&mut world, at, at, &format!("{QUORUM};INCR n")), format!("+OK\r\n:{}\r\n", number + 1));
+        assert_eq!(rebuilds(&world, at), 0);
+    }
+    assert_eq!(versions(&world), [8; 4]);
+    (0..4).for_each(|at| world.kill(at, true));
+    world.start(0);
+    world.run(100);
+    assert_eq!(status(&world, 0).version, new);
+    (1..4).for_each(|at| world.start(at));
+    assert_eq!((keys(&mut world), values(&mut world, "n")), (vec!["n".to_owned()], vec!["6".to_owned(); 4]));
+}
+
+#[test]
+fn a_node_that_cannot_read_the_version_in_use_gets_no_entry() {
+    let mut world = crate::histories::cluster(&[3], true);
+    assert_eq!(versions(&world), [8; 3]);
+    restart(&mut world, 2, Version::OLDEST);
+    assert_eq!(ask(&mut world, 0, 0, &format!("{QUORUM};INCR n")), "+OK\r\n:1\r\n");
+    world.run(2000);
+    assert!(status(&world, 2).obstacle.is_some() && values(&mut world, "n") == ["1", "1", ""]);
+    restart(&mut world, 2, Version::NEWEST);
+    assert_eq!(keys(&mut world), ["n"]);
+}
