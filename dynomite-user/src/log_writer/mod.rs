@@ -11,6 +11,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -132,6 +133,8 @@ impl Prepared {
         let run = move || {
             Thread::new(self, options, writer, surroundings).run().into_iter().for_each(|next| _ = ended.send(next));
         };
+        // A node whose writer has broken an invariant must not go on to serve reads, also in a build that unwinds.
+        let run = move || catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| std::process::abort());
         std::thread::Builder::new().name("log".to_owned()).spawn(run)
     }
 

@@ -17,7 +17,7 @@ use crate::context::Context;
 use crate::members::Ring;
 use crate::message::{Envelope, Fitness, Message, Report};
 use crate::peers::REPORT_PERIOD;
-use crate::position::NodeId;
+use crate::position::{NodeId, Vector};
 use crate::record::Recovered;
 use crate::replica::Replica;
 use crate::router::Router;
@@ -75,6 +75,14 @@ impl Shard {
         self.replica = Some(Replica::open(recovered, &mut self.cx));
         self.router.failure = None;
         self.find_members();
+    }
+
+    /// Begins a new log behind this floor, so that the replica cannot follow its previous side again.
+    pub fn replace_log(&mut self, floor: &Vector) {
+        self.drop_replica();
+        self.open(Recovered::default());
+        self.replica.iter_mut().for_each(|replica| replica.begin_at(floor, &mut self.cx));
+        self.wakes_at = Moment(0);
     }
 
     /// The replica ends as if the process had died. Returns false if there was none.
@@ -169,7 +177,7 @@ impl Shard {
         let was_reachable = cx.peers.report(from, cx.now).is_some();
         cx.view.peers.hear(from, false, cx.view.now);
         cx.see(envelope.micros);
-        match envelope.message.received() {
+        match envelope.message {
             Message::Report(report) if cx.peers.has_newer_report(from, &report) => {}
             Message::Report(report) => self.on_report(from, *report, was_reachable),
             Message::Goodbye => {

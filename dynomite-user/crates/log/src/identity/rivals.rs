@@ -68,10 +68,10 @@ impl Rivals {
         self.reports.iter().filter(move |(id, (_, since))| lasts(**id, *since)).map(|(id, (report, _))| (*id, report))
     }
 
-    /// Returns true if another side prevails over that of the replica with this report.
-    pub fn prevail(&self, own: impl FnOnce() -> ReplicaReport, view: &View) -> bool {
+    /// Returns the report of a rival whose side prevails over that of the replica with the report `own`.
+    pub fn winner<'a>(&'a self, own: impl FnOnce() -> ReplicaReport, view: &'a View) -> Option<&'a ReplicaReport> {
         let rivals = self.lasting(view);
-        let Some(own) = rivals.clone().next().map(|_| own()) else { return false };
+        let own = rivals.clone().next().map(|_| own())?;
         let rival = |id| rivals.clone().find(|(one, _)| *one == id).map(|(_, report)| report);
         // A replica that is not heard counts for this side, and may be complete.
         let unheard = ReplicaReport::default();
@@ -79,12 +79,12 @@ impl Rivals {
             true => Some(&own),
             false => rival(id).is_none().then(|| view.peers.report(id, view.now).unwrap_or(&unheard)),
         });
-        let prevails = |(_, one): (NodeId, &ReplicaReport)| {
+        let prevails = |one: &&ReplicaReport| {
             let supersedes = one.content == Content::Whole && history::includes(&one.history.parent, &own.applied);
             supersedes
                 || Strength::of(view, |id| rival(id).filter(|other| one.span().can_merge_with(other.span())))
                     > this_side
         };
-        rivals.clone().any(prevails)
+        rivals.clone().map(|(_, report)| report).find(prevails)
     }
 }

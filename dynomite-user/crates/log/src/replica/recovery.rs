@@ -115,6 +115,12 @@ impl Replica {
         replica
     }
 
+    /// Lets a new log begin behind these entries.
+    pub fn begin_at(&mut self, floor: &Vector, cx: &mut Context) {
+        self.store.skip_to(floor);
+        self.begin_file(true, cx);
+    }
+
     /// Begins to use the connection. The last marker of this shard is that of `marked`. `has_markers`: any shard has one.
     pub fn connect(&mut self, marked: &TokenSet, has_markers: bool, cx: &mut Context) {
         self.session.begin_greeting();

@@ -261,13 +261,14 @@ impl Replica {
 
     /// Returns true if the log of another side prevails over this one.
     pub(super) fn is_outvoted(&self, view: &View) -> bool {
-        self.rivals.prevail(|| self.report(view), view)
+        self.rivals.winner(|| self.report(view), view).is_some()
     }
 
-    /// Returns true if this replica must give up its log, and its datastore has all that the log can give it.
-    pub fn needs_new_log(&self, view: &View) -> bool {
+    /// Returns the floor of the log that must replace this one, once the datastore has all that this one can give it.
+    pub fn next_log(&self, view: &View) -> Option<Vector> {
+        let winner = self.rivals.winner(|| self.report(view), view)?;
         let is_current = !self.phase.is_whole() || self.applied == *self.store.logged();
-        self.is_outvoted(view) && self.session.is_idle() && is_current && !self.phase.is_deleting()
+        (self.session.is_idle() && is_current && !self.phase.is_deleting()).then(|| winner.floor.clone())
     }
 
     /// Returns the replicas of another side, if this replica is set aside or no side has prevailed yet.

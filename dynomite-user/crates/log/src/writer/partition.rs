@@ -162,18 +162,17 @@ impl Writer {
         self.shards.insert(shard.tokens().id(), shard);
     }
 
-    /// Drops a replica that has deleted its keys or needs a new log, and a shard that no longer concerns this node.
+    /// Drops a replica that has deleted its keys, and a shard that no longer concerns this node. Replaces a log that has lost.
     pub(super) fn forget_if_done(&mut self, id: u64) {
         let Some(shard) = self.shards.get_mut(&id) else { return };
-        let needs_new_log = shard.replica.as_ref().is_some_and(|replica| replica.needs_new_log(&shard.cx));
-        if needs_new_log {
+        if let Some(floor) = shard.replica.as_ref().and_then(|replica| replica.next_log(&shard.cx)) {
             tracing::warn!(
                 "this node's log cannot merge with that of the other replicas, so it follows theirs from now on"
             );
-        }
-        if needs_new_log
-            || shard.replica.as_ref().is_some_and(|replica| matches!(replica.phase().stage(), Stage::Deleted))
-        {
+            shard.replace_log(&floor);
+            self.out.files.push((id, FileChange::DeleteAll));
+            self.collect(id);
+        } else if shard.replica.as_ref().is_some_and(|replica| matches!(replica.phase().stage(), Stage::Deleted)) {
             shard.drop_replica();
             shard.wakes_at = Moment(0);
             self.out.files.push((id, FileChange::DeleteAll));
