@@ -11,7 +11,7 @@ use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::Scope;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use dynomite_common::abi::{KernelHash, TokenRange};
 use dynomite_common::token::{self, Token};
@@ -169,7 +169,7 @@ fn keys_of_other_nodes_are_theirs_when_clients_interrupt_each_other() {
                 for asker in &mut askers {
                     asker.ask();
                     // Packets that arrive at the same time are processed at once, and interrupt nothing.
-                    (0..random.below(64)).for_each(|_| std::hint::spin_loop());
+                    crate::busy_wait(Duration::from_nanos(random.below(4_000) as u64));
                 }
                 for asker in &mut askers {
                     taken += u32::from(asker.is_routed());

@@ -36,6 +36,7 @@ mod without;
 use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use dynomite_fastpath::probe;
 use dynomite_tests::need::skip;
@@ -64,6 +65,13 @@ fn cgroup() -> Option<PathBuf> {
 fn alone() -> MutexGuard<'static, ()> {
     static ONE: Mutex<()> = Mutex::new(());
     ONE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Waits for a time that is too short to sleep. A count of `spin_loop` calls is no measure of time: on each call qemu
+/// switches to the other processor, and a busy one runs for 4 ms.
+fn busy_wait(time: Duration) {
+    let end = Instant::now() + time;
+    while Instant::now() < end {}
 }
 
 /// Does not start without the fast path, which is used however many clients there are.
