@@ -9,12 +9,12 @@ use dynomite_tests::netns::Netns;
 use dynomite_tests::resp::request;
 use dynomite_tests::{Client, Datastore, Host, Kind, Node, NodeOptions, SetOnDrop, Value, until};
 
-use crate::{FORCED, Served, adopted, count, node, node_before, verdicts};
+use crate::{FORCED, Served, adopted, count, node, node_before, real_or_emulated, verdicts};
 
 /// Other replicas confirm a write before the local datastore has read it, because many other writes are queued there.
 #[test]
 fn a_client_reads_its_own_writes_whatever_our_datastore_has_to_do() {
-    const ROUNDS: usize = 50;
+    let rounds = real_or_emulated(50, 5);
     let _alone = crate::alone();
     let shape = Shape::redis(1, 3, 1)
         .line(FORCED)
@@ -28,7 +28,7 @@ fn a_client_reads_its_own_writes_whatever_our_datastore_has_to_do() {
     let mut client = adopted(&member.node);
     let routed = verdicts(&member.node, "routed");
     let much: Vec<u8> = (0..2000).flat_map(|_| request(["SET", "other", &"x".repeat(100)])).collect();
-    for round in 0..ROUNDS {
+    for round in 0..rounds {
         datastore.pause();
         others.send(&much);
         (0..2000).for_each(|_| assert_eq!(others.reply(), Value::ok()));
@@ -40,8 +40,8 @@ fn a_client_reads_its_own_writes_whatever_our_datastore_has_to_do() {
         (0..10).for_each(|_| assert_eq!(client.ask("GET mine"), Value::bulk(&value)));
     }
     let routed = verdicts(&member.node, "routed") - routed;
-    println!("{routed} of {} reads were routed", 11 * ROUNDS);
-    assert!(routed > 5 * ROUNDS as u64, "the kernel answered {routed} requests");
+    println!("{routed} of {} reads were routed", 11 * rounds);
+    assert!(routed > 5 * rounds, "the kernel answered {routed} requests");
 }
 
 /// Sends enough requests for a client to be adopted, if this is possible.
@@ -106,7 +106,7 @@ fn a_client_does_not_wait_for_a_memcached_that_does_not_accept() {
 #[test]
 fn a_datastore_that_stops_in_the_middle_of_a_long_reply_costs_the_connection_after_the_timeout() {
     let _alone = crate::alone();
-    let Some((datastore, node)) = node(&["timeout: 500"]) else { return };
+    let Some((datastore, node)) = node(&[real_or_emulated("timeout: 500", "timeout: 3000")]) else { return };
     let value = vec![b'v'; 64 << 20];
     datastore.client().call([&b"SET"[..], b"big", &value]);
     let mut client = adopted(&node);
@@ -126,7 +126,7 @@ fn a_datastore_that_stops_in_the_middle_of_a_long_reply_costs_the_connection_aft
 #[test]
 fn a_client_may_take_its_time_with_a_long_reply() {
     let _alone = crate::alone();
-    let Some((datastore, node)) = node(&["timeout: 300"]) else { return };
+    let Some((datastore, node)) = node(&[real_or_emulated("timeout: 300", "timeout: 1000")]) else { return };
     let value = vec![b'v'; 32 << 20];
     datastore.client().call([&b"SET"[..], b"big", &value]);
     let mut client = adopted(&node);
@@ -166,7 +166,6 @@ fn waiting_writes_do_not_disable_the_fast_path() {
 #[test]
 fn clients_are_adopted_and_released_with_hardly_a_lost_segment() {
     const CLIENTS: usize = 8;
-    const ROUNDS: usize = 150;
     const ADOPTIONS_FOR_A_LOSS: i64 = 100;
     let _alone = crate::alone();
     let (Some(_), Some(netns)) = (crate::cgroup(), Netns::new()) else { return };
@@ -177,7 +176,7 @@ fn clients_are_adopted_and_released_with_hardly_a_lost_segment() {
     // Segments that TCP resent, and those among them that had already arrived: TCP resends early on a busy machine.
     let lost = || counter(&netns, "snmp", "RetransSegs") - counter(&netns, "netstat", "TCPDSACKRecv");
     let (is_over, asked) = (AtomicBool::new(false), AtomicU64::new(0));
-    for _ in 0..ROUNDS {
+    for _ in 0..real_or_emulated(150, 25) {
         is_over.store(false, Ordering::Relaxed);
         let mut clients: Vec<Client> = (0..CLIENTS).map(|_| node.client()).collect();
         let adopted = count(&node, "flows_adopted");

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use dynomite_tests::need::{need, skip};
 use dynomite_tests::netns::Lan;
 use dynomite_tests::resp::words;
-use dynomite_tests::until::holds_within;
+use dynomite_tests::until::{holds_within, until_above};
 use dynomite_tests::{Client, Datastore, Kind, Node, NodeOptions, Random, SetOnDrop, Value, random, until};
 
 use crate::{Served, count, verdicts};
@@ -145,19 +145,18 @@ fn no_reply_overtakes_a_local_one() {
     let _alone = crate::alone();
     let Some((_datastore, node)) = node_with_local_replies(&[]) else { return };
     let mut random = Random::from_seed(random::seed());
-    until("many local replies were followed by one of the daemon", || {
+    until_above("many local replies were followed by one of the daemon", 500, || {
         // A client is released for seconds when the daemon reads two of its requests at once, so each round has a new one.
         let mut client = Client::connect_nonblocking(node.address());
         ask_until(&node, &mut client, "GET nothing", "local_replied");
         for _ in 0..50 {
             (0..5).for_each(|_| assert_eq!(client.ask("GET nothing"), Value::Null));
             client.send(&words("GET nothing"));
-            let at = Instant::now() + Duration::from_micros(random.below(60) as u64);
-            while Instant::now() < at {}
+            crate::busy_wait(Duration::from_micros(random.below(60) as u64));
             client.send(&words("PING"));
             assert_eq!(client.bytes(12), b"$-1\r\n+PONG\r\n");
         }
-        verdicts(&node, "local_confirmed") > 500
+        verdicts(&node, "local_confirmed")
     });
 }
 

@@ -67,6 +67,12 @@ fn alone() -> MutexGuard<'static, ()> {
     ONE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Chooses an amount of work or a timeout. The machines of `cargo xtask kernels` pass requests between processes about a
+/// hundred times more slowly than real ones, and the timers of a few idle nodes take all their time.
+fn real_or_emulated<T>(real: T, emulated: T) -> T {
+    if std::env::var_os("DYNOMITE_PATIENCE").is_some() { emulated } else { real }
+}
+
 /// Waits for a time that is too short to sleep. A count of `spin_loop` calls is no measure of time: on each call qemu
 /// switches to the other processor, and a busy one runs for 4 ms.
 fn busy_wait(time: Duration) {

@@ -126,7 +126,7 @@ fn replies_are_whole_where_memory_is_short() {
     }
     let node = Node::start(settings);
     narrow.allow(LIMIT_BYTES).expect("a limit");
-    let end = Instant::now() + random::seconds(8);
+    let end = Instant::now() + random::seconds(crate::real_or_emulated(8, 16));
     let replies: u64 = std::thread::scope(|scope| {
         let clients: Vec<_> = (0..CLIENTS)
             .map(|number| {

@@ -81,11 +81,13 @@ fn the_kernel_reads_what_its_client_has_written_through_the_log() {
     let mut client = adopted_by(node, "*2\r\n$3\r\nGET\r\n$1\r\nk\r\n", "$-1\r\n");
     let routed = verdicts(node, "routed");
     // The leader executes APPEND, and this node's datastore gets it afterwards.
-    for length in 1..=200 {
+    let rounds = crate::real_or_emulated(200, 40);
+    for length in 1..=rounds {
         assert_eq!(client.ask("APPEND k x").integer(), Some(length));
         (0..5).for_each(|_| assert_eq!(client.ask("GET k").text().len(), length as usize));
     }
-    assert!(verdicts(node, "routed") > routed + 500, "{} of 1000 reads", verdicts(node, "routed") - routed);
+    let (routed, reads) = (verdicts(node, "routed") - routed, 5 * rounds as u64);
+    assert!(routed > reads / 2, "{routed} of {reads} reads");
     cluster.until_equal();
 }
 

@@ -3,11 +3,10 @@
 use std::fs;
 
 use dynomite_tests::resp::words;
-use dynomite_tests::{Client, Cluster, Random, Shape, Value, random};
+use dynomite_tests::{Client, Cluster, Random, Shape, Value, random, until};
 
-use crate::{FORCED, count, taken_in, verdicts};
+use crate::{FORCED, count, real_or_emulated, taken_in, verdicts};
 
-const REQUESTS: usize = 1000;
 const USERS: &str = "user default on nopass ~* +@all\nuser app on >p ~app:* +@all\nuser reader on >p ~* +@read\n";
 
 /// Sends what a client sends before the read with this number.
@@ -26,18 +25,21 @@ fn pipeline(client: &mut Client, number: usize) {
     }
 }
 
-fn check(nodes: usize, rows: &[(&str, &str, Other)]) {
+/// `kernel`: the line that enables the fast path of the first node.
+fn check(shape: Shape, kernel: &str, rows: &[(&str, &str, Other)]) {
     let (_alone, users) = (crate::alone(), tempfile::NamedTempFile::new().expect("a file"));
     fs::write(&users, USERS).expect("written");
-    let shape = Shape::log(1, 2, nodes).line(&format!("acl_file: {}", users.path().display()));
+    let shape = shape.line(&format!("acl_file: {}", users.path().display()));
     let (Some(_), Some(mut cluster)) = (crate::cgroup(), Cluster::start(shape)) else { return };
-    cluster.members[0].node.settings.lines.push(FORCED.to_owned());
+    cluster.members[0].node.settings.lines.push(kernel.to_owned());
     cluster.members[0].node.restart();
     cluster.until_led();
+    until("the fast path is on", || cluster.members[0].node.try_stat("route_on") == Some(1));
     let (node, mut random) = (&cluster.members[0].node, Random::from_seed(random::seed()));
     let is_own = |key: &String| cluster.owners(key)[0] == 0;
     for (traffic, user, other) in rows {
-        let keys: Vec<String> = (0..REQUESTS).map(|_| format!("app:{}", random.below(10_000))).collect();
+        let keys: Vec<String> =
+            (0..real_or_emulated(1000, 300)).map(|_| format!("app:{}", random.below(10_000))).collect();
         let own: Vec<&String> = keys.iter().filter(|key| is_own(key)).collect();
         let mut client = node.client();
         assert_eq!(client.ask(&format!("AUTH {user} p")), Value::ok());
@@ -65,10 +67,13 @@ fn other_requests_leave_a_flow_in_place() {
         ("a user with ~app:*", "app", |client, number| write(client, number, 100)),
         ("a user with +@read", "reader", |_, _| {}),
     ];
-    check(1, &rows);
+    check(Shape::log(1, 2, 1), FORCED, &rows);
 }
 
 #[test]
 fn keys_of_other_nodes_leave_a_flow_in_place() {
-    check(3, &[("three nodes in a rack", "default", |client, number| write(client, number, 100))]);
+    // With `replication: log` in one rack, `mode: required` refuses the start.
+    let small = (Shape::redis(1, 1, 2).line("replication: log"), "kernel: {mode: auto, busy_clients_max: 1000000}");
+    let (shape, kernel) = real_or_emulated((Shape::log(1, 2, 3), FORCED), small);
+    check(shape, kernel, &[("several nodes in a rack", "default", |client, number| write(client, number, 100))]);
 }

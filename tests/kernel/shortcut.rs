@@ -222,7 +222,8 @@ fn shortcut_and_a_datastore_killed_and_started_again_under_load() {
 #[test]
 fn shortcut_is_given_up_when_its_connections_stand_still() {
     let _alone = crate::alone();
-    let Some((datastore, node)) = node(&["workers: 1", "timeout: 100", "server_retry_timeout: 50"]) else { return };
+    let timeout = crate::real_or_emulated("timeout: 100", "timeout: 500");
+    let Some((datastore, node)) = node(&["workers: 1", timeout, "server_retry_timeout: 50"]) else { return };
     let mut client = node.client();
     let ask = |client: &mut Client| {
         client.send(&request(["GET", "nothing"]).repeat(2));
