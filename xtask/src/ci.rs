@@ -14,9 +14,10 @@ use crate::{build, dependencies, lint, shell, test};
 #[derive(clap::Args)]
 pub struct Args {}
 
-/// The tests that depend most on the kernel; all of them would take half an hour in emulation. Every kernel runs those
-/// that load the programs. The limits are for one test and for all tests on one kernel: beyond them something hangs.
-const KERNELS: &[&str] = &[
+/// All kernel tests would take half an hour on each kernel in emulation. So every kernel runs those that load the
+/// programs, and a few of the others in turn. The limits are for one test and for all tests on one kernel: beyond them
+/// something hangs.
+pub const KERNELS: &[&str] = &[
     "kernels",
     "--seconds=240",
     "--all-seconds=900",
@@ -24,23 +25,7 @@ const KERNELS: &[&str] = &[
     "--filter=guard::packets",
     "--filter=local::only_nonblocking",
     "--filter=proof::the_self_test_holds_on",
-    "--rotate=client_shortcut::requests_for",
-    "--rotate=guard::jumbo",
-    "--rotate=guard::strangers_cannot",
-    "--rotate=request_patterns::kernel_replies",
-    "--rotate=losses::a_killed",
-    "--rotate=order::",
-    "--rotate=overlap::an_overlap_in",
-    "--rotate=overlap::an_overlap_of",
-    "--rotate=overlap::an_overlap_when",
-    "--rotate=overlap::an_overlap_while_the_daemon",
-    "--rotate=overlap::forged",
-    "--rotate=owners::",
-    "--rotate=proof::",
-    "--rotate=shortcut_replies",
-    "--rotate=shortcut_switched",
-    "--rotate=uploads::",
-    "--rotate=users::a_flow",
+    "--rotate=6",
 ];
 
 /// A sample of the applications. It leaves out RQ, which takes long, and the variants of Celery and Django.

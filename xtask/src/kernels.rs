@@ -3,6 +3,7 @@
 
 mod image;
 mod packages;
+mod selection;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -24,9 +25,9 @@ pub struct Args {
     /// Only tests whose names contain one of these texts
     #[arg(long)]
     filter: Vec<String>,
-    /// Also these tests, each on one of the kernels; DYNOMITE_SEED chooses which
-    #[arg(long, value_name = "FILTER", requires = "filter")]
-    rotate: Vec<String>,
+    /// Also at most this many of the other tests on each kernel; DYNOMITE_SEED chooses which
+    #[arg(long, value_name = "COUNT", requires = "filter")]
+    rotate: Option<NonZeroUsize>,
     /// Time limit of one test, in seconds
     #[arg(long, default_value_t = 240)]
     seconds: u64,
@@ -42,13 +43,23 @@ pub struct Kernel {
     pub package: &'static str,
     /// The release of the distribution that contains it, if it is not the one of this machine.
     pub release: Option<&'static str>,
+    /// A part of the reason that tests give when they are skipped for a feature that this kernel lacks. Every other skip
+    /// is a failure.
+    pub lacks: &'static str,
 }
 
 pub const KERNELS: &[Kernel] = &[
-    Kernel { name: "5.10", package: "linux-image-5.10.0-", release: Some("bullseye") },
-    Kernel { name: "6.1", package: "linux-image-6.1.0-", release: None },
-    Kernel { name: "6.12", package: "linux-image-6.12.", release: None },
+    Kernel { name: "5.10", package: "linux-image-5.10.0-", release: Some("bullseye"), lacks: "that needs Linux 5.15" },
+    Kernel { name: "6.1", package: "linux-image-6.1.0-", release: None, lacks: "FIONREAD does not count replies" },
+    Kernel { name: "6.12", package: "linux-image-6.12.", release: None, lacks: "no cgroup of version 1" },
 ];
+
+impl Kernel {
+    /// Returns true if a test with this verdict has passed, or needs a feature that this kernel lacks.
+    fn accepts(&self, verdict: &str) -> bool {
+        verdict.starts_with("ok (") || verdict.starts_with("SKIPPED ") && verdict.contains(self.lacks)
+    }
+}
 
 /// Each machine has 2 GB of memory.
 const MACHINES_MAX: usize = 4;
@@ -60,6 +71,7 @@ const NEEDS: &[setup::Need] = &[
     setup::Need { program: "busybox", package: "busybox-static" },
     setup::Need { program: "redis-server", package: "redis-server" },
     setup::Need { program: "memcached", package: "memcached" },
+    setup::Need { program: "python3", package: "python3" },
     setup::Need { program: "strip", package: "binutils" },
     setup::Need { program: "ip", package: "iproute2" },
     setup::Need { program: "dpkg", package: "dpkg" },
@@ -72,13 +84,12 @@ pub fn run(args: Args) -> Result<()> {
     }
     let (daemon, tests) = programs()?;
     let all = test_names(&tests)?;
-    let is_wanted = |kernel: &&Kernel| args.kernels.is_empty() || args.kernels.iter().any(|name| name == kernel.name);
-    let (kernels, mut rows): (Vec<_>, _) = (KERNELS.iter().filter(is_wanted).collect(), Vec::new());
-    let seed = test::given_seed()?.unwrap_or(0) as usize;
-    for (number, kernel) in kernels.iter().enumerate() {
-        let (start, names) = (Instant::now(), select(&all, &args, seed % kernels.len() + number, kernels.len())?);
+    let is_wanted = |kernel: &Kernel| args.kernels.is_empty() || args.kernels.iter().any(|name| name == kernel.name);
+    let (seed, mut rows) = (test::given_seed()?.unwrap_or(0), Vec::new());
+    for (number, kernel) in KERNELS.iter().enumerate().filter(|(_, kernel)| is_wanted(kernel)) {
+        let (start, names) = (Instant::now(), selection::select(&all, &args, seed, number)?);
         let result = one(kernel, &daemon, &tests, &names, &args);
-        rows.push(Row { kernel: kernel.name, names, time: start.elapsed(), result });
+        rows.push(Row { kernel, names, time: start.elapsed(), result });
     }
     let good = print(&rows);
     if rows.is_empty() {
@@ -92,7 +103,7 @@ pub fn run(args: Args) -> Result<()> {
 
 /// The run of one kernel.
 struct Row {
-    kernel: &'static str,
+    kernel: &'static Kernel,
     names: Vec<String>,
     time: Duration,
     result: Result<Outcome>,
@@ -142,7 +153,7 @@ fn read_console(kernel: &Kernel, log: &Path, outcome: &mut Outcome) -> Result<()
             outcome.release = release.trim().to_owned();
         } else if let Some((name, verdict)) = line.strip_prefix("RESULT ").and_then(|line| line.trim().split_once(' '))
         {
-            if !verdict.starts_with("ok (") {
+            if !kernel.accepts(verdict) {
                 outcome.complaints += &format!("\n{name} on {}: {verdict}\n{said}", kernel.name);
             }
             match name {
@@ -172,7 +183,8 @@ fn boot(vmlinuz: &Path, initrd: &Path, log: &Path, seconds: u64) -> Result<()> {
     command.args(["-accel", "tcg,thread=single", "-cpu", "max", "-smp", "2", "-m", "2048", "-no-reboot"]);
     command.args(["-display", "none", "-monitor", "none", "-serial"]).arg(format!("file:{}", log.display()));
     command.arg("-kernel").arg(vmlinuz).arg("-initrd").arg(initrd);
-    command.args(["-append", "console=ttyS0 quiet panic=-1 mitigations=off", "-nic", "none"]);
+    // On a busy host the timer misses its ticks during the check at boot, and the kernel takes it for broken.
+    command.args(["-append", "console=ttyS0 quiet panic=-1 mitigations=off no_timer_check", "-nic", "none"]);
     eprintln!("$ qemu-system-x86_64 … {}, see {}", vmlinuz.display(), log.display());
     // If the machine stops too early, tests are missing in its output, and that is reported.
     children::tied(&command).stdin(Stdio::null()).status().context("qemu")?;
@@ -208,20 +220,6 @@ fn test_names(tests: &Path) -> Result<Vec<String>> {
     Ok(names)
 }
 
-/// Returns the tests for one of `turns` consecutive turns.
-fn select(all: &[String], args: &Args, turn: usize, turns: usize) -> Result<Vec<String>> {
-    if let Some(filter) =
-        args.filter.iter().chain(&args.rotate).find(|text| !all.iter().any(|name| name.contains(*text)))
-    {
-        bail!("no test has {filter:?} in its name");
-    }
-    let matches = |filters: &[String], name: &str| filters.iter().any(|filter| name.contains(filter));
-    let is_common = |name: &str| args.filter.is_empty() || matches(&args.filter, name);
-    let rotated = all.iter().filter(|name| !is_common(name) && matches(&args.rotate, name));
-    let own: Vec<_> = rotated.skip(turn % turns).step_by(turns).collect();
-    Ok(all.iter().filter(|name| is_common(name) || own.contains(name)).cloned().collect())
-}
-
 /// Prints the table kernel × test. Returns true if everything passed.
 fn print(rows: &[Row]) -> bool {
     let mut out = std::io::stdout().lock();
@@ -231,14 +229,14 @@ fn print(rows: &[Row]) -> bool {
         match result {
             Err(error) => {
                 good = false;
-                let _ = writeln!(out, "\n{kernel}  FAILED: {error:#}");
+                let _ = writeln!(out, "\n{}  FAILED: {error:#}", kernel.name);
             }
             Ok(outcome) => {
                 let _ = write!(out, "{}", outcome.complaints);
-                let _ = writeln!(out, "\n{kernel}  ({}, {:.0} s)", outcome.release, time.as_secs_f64());
+                let _ = writeln!(out, "\n{}  ({}, {:.0} s)", kernel.name, outcome.release, time.as_secs_f64());
                 for name in names.iter().map(String::as_str).chain([image::LOG]) {
                     let verdict = outcome.verdicts.get(name).map_or(NEVER_ENDED, String::as_str);
-                    good &= verdict.starts_with("ok");
+                    good &= kernel.accepts(verdict);
                     let _ = writeln!(out, "  {name:width$}  {verdict}");
                 }
             }
@@ -252,12 +250,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rotated_test_runs_on_exactly_one_kernel() {
-        let all = ["a", "b1", "b2", "b3", "b4", "c"].map(str::to_owned);
-        let mut args = Args { filter: vec!["a".into()], rotate: vec!["b".into()], ..Args::default() };
-        assert_eq!([1, 2, 3].map(|turn| select(&all, &args, turn, 3).unwrap().join(" ")), ["a b2", "a b3", "a b1 b4"]);
-        assert_eq!(select(&all, &Args::default(), 1, 3).unwrap(), all);
-        args.rotate.push("renamed".into());
-        assert!(select(&all, &args, 0, 3).is_err());
+    fn a_skip_passes_only_on_the_kernel_that_lacks_the_feature() {
+        for (verdict, kernels) in [
+            ("ok (4 s)", vec!["5.10", "6.1", "6.12"]),
+            ("SKIPPED memory::a: no cgroup of version 1 limits memory here", vec!["6.12"]),
+            ("SKIPPED local::a: python3 is not on PATH", vec![]),
+            ("FAILED (101, 4 s)", vec![]),
+            (NEVER_ENDED, vec![]),
+        ] {
+            let accepting = KERNELS.iter().filter(|kernel| kernel.accepts(verdict));
+            assert_eq!(accepting.map(|kernel| kernel.name).collect::<Vec<_>>(), kernels, "{verdict}");
+        }
     }
 }

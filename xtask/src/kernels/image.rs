@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use super::packages::Files;
 use crate::shell;
@@ -19,6 +19,11 @@ pub const LOG: &str = "kernel_log";
 
 /// Programs of this machine that the tests run.
 const PROGRAMS: &[&str] = &["redis-server", "memcached", "ip", "setpriv", "unshare", "nsenter", "prlimit"];
+
+/// Prints the file of the interpreter, then those of the modules that a Python client with sockets needs.
+const PYTHON_FILES: &str = "import encodings.idna, os, select, socket, sys
+files = (getattr(module, '__file__', None) for module in list(sys.modules.values()))
+print(sys.executable, *filter(None, files), sep='\\n')";
 
 pub fn write(to: &Path, files: &Files, daemon: &Path, tests: &Path, names: &[String], seconds: u64) -> Result<()> {
     let scratch = tempfile_beside(to);
@@ -34,6 +39,7 @@ pub fn write(to: &Path, files: &Files, daemon: &Path, tests: &Path, names: &[Str
             image.program(&format!("bin/{name}"), &program)?;
         }
     }
+    add_python(&mut image)?;
     let mut modules = Vec::new();
     for name in MODULES {
         for module in module_and_needs(&files.modules, name)? {
@@ -52,6 +58,24 @@ pub fn write(to: &Path, files: &Files, daemon: &Path, tests: &Path, names: &[Str
     Ok(())
 }
 
+/// Adds Python without the rest of its library, which is larger than everything else in the image.
+fn add_python(image: &mut Image) -> Result<()> {
+    let output = shell::program("python3").args(["-I", "-S", "-c", PYTHON_FILES]).output().context("python3")?;
+    ensure!(output.status.success(), "python3: {}", String::from_utf8_lossy(&output.stderr));
+    let files = String::from_utf8(output.stdout)?;
+    let mut files = files.lines();
+    image.program("bin/python3", Path::new(files.next().context("python3 names its own file")?))?;
+    for file in files.map(Path::new) {
+        let at = file.to_string_lossy();
+        if file.extension().is_some_and(|extension| extension == "so") {
+            image.program(&at, file)?;
+        } else {
+            image.file(&at, file, 0o644)?;
+        }
+    }
+    Ok(())
+}
+
 /// The init script: mounts the usual file systems, runs each test separately, prints its result, and stops the machine.
 fn init(modules: &[String], names: &[String], seconds: u64) -> String {
     let mut script = String::from(
@@ -61,6 +85,7 @@ fn init(modules: &[String], names: &[String], seconds: u64) -> String {
          mount -t proc proc /proc; mount -t sysfs sysfs /sys; mount -t devtmpfs dev /dev\n\
          mkdir -p /dev/shm /sys/fs/cgroup; mount -t tmpfs tmp /tmp; mount -t tmpfs shm /dev/shm\n\
          mount -t securityfs security /sys/kernel/security; mount -t cgroup2 cgroup2 /sys/fs/cgroup; ip link set lo up; ulimit -n 65536\n\
+         mkdir /run/memory; mount -t cgroup -o memory memory /run/memory || echo 'no memory controller of version 1'\n\
          dmesg -n 3; echo \"KERNEL $(uname -r)\"\n",
     );
     for module in modules {
