@@ -14,6 +14,11 @@ pub enum Fault {
         has_disk: bool,
         until: Moment,
     },
+    /// A node's process is stopped, as by SIGSTOP. Its datastore goes on.
+    Pause {
+        node: usize,
+        until: Moment,
+    },
     /// These nodes are cut off from all others.
     Partition {
         nodes: Vec<usize>,
@@ -72,6 +77,7 @@ impl Fault {
     pub fn until(&self) -> Option<Moment> {
         match self {
             Fault::Crash { until, .. }
+            | Fault::Pause { until, .. }
             | Fault::Partition { until, .. }
             | Fault::Cut { until, .. }
             | Fault::Delay { until, .. }
@@ -85,6 +91,7 @@ impl Fault {
 
     pub fn postponed(mut self, by: Duration) -> Fault {
         if let Fault::Crash { until, .. }
+        | Fault::Pause { until, .. }
         | Fault::Partition { until, .. }
         | Fault::Cut { until, .. }
         | Fault::Delay { until, .. }
@@ -103,7 +110,7 @@ impl Fault {
     /// Returns true if the fault affects the requests that node `one` sends to the datastore of node `other`.
     pub fn troubles(&self, one: usize, other: usize) -> bool {
         match self {
-            Fault::Crash { node, .. } => [one, other].contains(node),
+            Fault::Crash { node, .. } | Fault::Pause { node, .. } => [one, other].contains(node),
             Fault::DatastoreSlow { node, .. }
             | Fault::DatastoreHangs { node, .. }
             | Fault::DatastoreDies { node, .. } => *node == other,

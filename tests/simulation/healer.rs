@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use dynomite_base::{Moment, Stat, lock};
+use dynomite_mode::{Comparisons, ModeEnvironment as _};
 use dynomite_replication::Environment as _;
 use dynomite_replication::healing::absence;
 use dynomite_replication::healing::healer::{self, ComparisonJob, PERIOD};
@@ -33,7 +34,8 @@ impl Healer {
         });
         let (mut threads, own) = (Threads::new(site.exchange.clone(), now), (site.clone(), failure.clone()));
         // As in the daemon, the links to other nodes come first.
-        threads.start(Box::new(move || run(&own.0, &own.1)), now + PERIOD * 2);
+        let at = if site.log.is_some() { now + PERIOD / 100 } else { now + PERIOD * 2 };
+        threads.start(Box::new(move || run(&own.0, &own.1)), at);
         Healer { life, site, threads, failure }
     }
 
@@ -64,17 +66,22 @@ impl Healer {
 }
 
 fn run(site: &Site, failure: &Mutex<String>) {
-    while !site.control.fence.knows_ring() {
+    while !site.control.fence.knows_ring() || site.log.is_some() && !site.has_tried_links() {
         site.sleep(PERIOD / 100);
     }
     let (mut healer, tasks, mut was_cut_off) = (healer::Healer::new(site.now()), &site.exchange.tasks, false);
+    let mut comparisons = Comparisons::default();
     loop {
         site.exchange.call(Call::Rest(PERIOD));
         let is_cut_off = absence::is_cut_off(site);
         tasks.lock().is_back |= std::mem::replace(&mut was_cut_off, is_cut_off) && !is_cut_off;
+        while site.shared().mode.is_changing() {
+            site.sleep(PERIOD / 200);
+        }
         if let Err(why) = healer.round(site, tasks) {
             *lock(failure) = why;
             site.sleep(PERIOD);
         }
+        comparisons.run(site, &mut healer, tasks);
     }
 }

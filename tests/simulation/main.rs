@@ -9,13 +9,16 @@ mod history;
 mod network;
 mod node;
 mod oracle;
+mod planted;
 mod seeds;
 mod site;
 mod store;
+mod story;
 mod threads;
 mod updates;
 mod workload;
 mod world;
+mod writer;
 
 use std::cell::Cell;
 use std::process::ExitCode;
@@ -25,7 +28,7 @@ use std::time::Instant;
 use anyhow::Result;
 use clap::Parser;
 
-use world::{Failure, Options, Scenario, Summary};
+use world::{Failure, ModeCounts, Options, Scenario, Summary};
 
 #[derive(Parser)]
 #[command(name = "cargo xtask sim", about = "Plays simulated clusters, one a seed")]
@@ -48,7 +51,13 @@ struct Args {
     /// Let a node join, move or leave in each run
     #[arg(long, conflicts_with_all = ["canary", "nodes_max"])]
     changes: bool,
-    /// Print the history of each key that fails a check
+    /// Let the cluster choose, enter and leave the log in each run
+    #[arg(long, conflicts_with_all = ["canary", "nodes_max", "changes"])]
+    modes: bool,
+    /// Leave out each rule for changing the mode in turn, and require that one of the seeds fails
+    #[arg(long, requires = "modes", conflicts_with = "commit_seeds")]
+    planted: bool,
+    /// Print the history of each key that fails a check; with --modes, the orders, faults and modes of the run
     #[arg(long)]
     history: bool,
     /// Print all events of the first run that fails, by running it again
@@ -81,12 +90,26 @@ fn main() -> Result<ExitCode> {
     std::panic::set_hook(Box::new(|panic| eprintln!("seed {} fails: {panic}", SEED.get())));
     let started = Instant::now();
     let threads = args.threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
-    let options =
-        Options { canary: args.canary, is_planted: !args.without_bug, changes_members: args.changes, story: false };
+    let options = Options {
+        canary: args.canary,
+        is_planted: !args.without_bug,
+        changes_members: args.changes,
+        changes_mode: args.modes,
+        ..Options::default()
+    };
+    if args.planted {
+        return planted::run(&ranges[0], options).map(|()| ExitCode::SUCCESS);
+    }
     let is_small = |seed: &u64| args.nodes_max.is_none_or(|most| Scenario::of(*seed).nodes.len() <= most);
     let Results { passed, total, failures } = play(ranges.iter().cloned().flatten().filter(is_small), threads, options);
     anyhow::ensure!(passed > 0 || !failures.is_empty(), "no seed was played");
-    print!("{}", total.checks);
+    match total.modes {
+        ModeCounts { entered, left, faults, keys_checked, keys_excused } if args.modes => println!(
+            "nodes have entered the log {entered} times and left it {left} times, with {faults} faults; \
+             {keys_checked} keys checked, {keys_excused} of them excused"
+        ),
+        _ => print!("{}", total.checks),
+    }
     println!(
         "seeds {ranges:?}: {passed} passed, {} failed; {} answers, {} errors, {} writes of registers acknowledged, \
          {} reads from memory, {} events, {:.1} s",
@@ -103,10 +126,12 @@ fn main() -> Result<ExitCode> {
     }
     let Some((seed, _)) = failures.first() else { return Ok(ExitCode::SUCCESS) };
     if args.story {
+        story::listen();
         let told = world::run(*seed, Options { story: true, ..options }).err();
         told.into_iter().flat_map(|failure| failure.story).for_each(|line| println!("{line}"));
     } else if args.canary.is_none() {
-        let kind = if args.changes { " --changes" } else { "" };
+        let kinds = [(args.changes, " --changes"), (args.modes, " --modes")];
+        let kind: String = kinds.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
         println!(
             "to play the first failure again: cargo xtask sim{kind} --from {seed} --seeds 1 --history (or --story)"
         );

@@ -121,6 +121,8 @@ pub struct Network {
     random: Random,
     conns: Vec<Conn>,
     paths: BTreeMap<(MachineId, MachineId), Path>,
+    /// The machines whose node is paused, each with the arrivals that wait for it.
+    paused: BTreeMap<MachineId, Vec<Due>>,
     queue: BinaryHeap<Scheduled>,
     order: u64,
     /// Minimum delay in one direction.
@@ -133,6 +135,7 @@ impl Network {
             random: Random::from_seed(seed),
             conns: Vec::new(),
             paths: BTreeMap::new(),
+            paused: BTreeMap::new(),
             queue: BinaryHeap::new(),
             order: 0,
             latency: Box::new(latency),
@@ -267,6 +270,17 @@ impl Network {
         }
     }
 
+    /// Delays everything for the node of this machine until `resume`.
+    pub fn pause(&mut self, machine: MachineId) {
+        self.paused.entry(machine).or_default();
+    }
+
+    pub fn resume(&mut self, machine: MachineId, now: Moment) {
+        for due in self.paused.remove(&machine).unwrap_or_default() {
+            self.schedule((machine, machine), due, now);
+        }
+    }
+
     /// Adds a delay to one direction.
     pub fn slow(&mut self, from: MachineId, to: MachineId, by: Duration) {
         self.paths.entry((from, to)).or_default().slow = by;
@@ -286,6 +300,12 @@ impl Network {
             let pair = (conn.ends[1 - side].place, conn.ends[side].place);
             if let Some(path) = self.paths.get_mut(&pair).filter(|path| path.cuts > 0) {
                 path.held.push_back(due);
+                continue;
+            }
+            if let (Some(held), Some(Holder::Node(..) | Holder::Healer(..))) =
+                (self.paused.get_mut(&pair.1), conn.ends[side].holder)
+            {
+                held.push(due);
                 continue;
             }
             let Some(notice) = conn.queues[side].pop_front() else { continue };

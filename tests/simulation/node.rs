@@ -20,6 +20,8 @@ use dynomite_user::daemon::in_memory_settings;
 
 use crate::canaries::Canary;
 use crate::network::{ConnId, Notice, Port};
+use crate::threads::Exchange;
+use crate::writer::{Command, Disk, Inbox, WriterThread};
 
 /// The time of day at which virtual time begins.
 const EPOCH_MICROS: u64 = 1_700_000_000_000_000;
@@ -71,8 +73,12 @@ pub struct Node {
     pub ring: Arc<Ring>,
     streams: BTreeMap<ConnId, StreamId>,
     conns: BTreeMap<StreamId, ConnId>,
-    /// Streams that wait for `dialled`.
+    /// Streams that wait for `dialled`. The dials of the writer follow them.
     dialling: VecDeque<StreamId>,
+    /// `None`: the node cannot have the log.
+    pub writer: Option<WriterThread>,
+    /// The link to its threads.
+    pub exchange: Arc<Exchange>,
     /// Error of its clock in microseconds.
     skew: i64,
     next_tick: Moment,
@@ -138,6 +144,8 @@ impl Node {
             streams,
             conns,
             dialling,
+            writer: None,
+            exchange: Arc::default(),
             skew,
             next_tick: now,
             is_changed,
@@ -146,13 +154,22 @@ impl Node {
         }
     }
 
+    /// Lets the node have the log. Returns the inbox of the writer's thread.
+    pub fn add_writer(&mut self, disk: Arc<Mutex<Disk>>) -> Inbox {
+        // The writer decides when the datastore is read.
+        let flag = self.is_changed.clone();
+        self.control.changes.listen(move |change| _ = flag.fetch_or(*change == Change::Datastore, Ordering::Relaxed));
+        self.writer.insert(WriterThread::new(disk)).inbox.clone()
+    }
+
     pub fn hot_key_hits(&self) -> u64 {
         self.worker.io.stats.get(Stat::hot_key_hits)
     }
 
     /// Returns the time at which `wake` must be called.
     pub fn wakes_at(&self) -> Moment {
-        self.worker.wakes_at().map_or(self.next_tick, |at| at.min(self.next_tick))
+        let of_writer = self.writer.as_ref().map(WriterThread::wakes_at);
+        self.worker.wakes_at().into_iter().chain(of_writer).fold(self.next_tick, Moment::min)
     }
 
     pub fn wake(&mut self, now: Moment) -> Vec<NetworkRequest> {
@@ -166,8 +183,10 @@ impl Node {
 
     /// The connection for the oldest `NetworkRequest::Dial` is being established.
     pub fn dialled(&mut self, conn: ConnId) {
-        let stream = self.dialling.pop_front().expect("it has dialled");
-        self.pair(stream, conn);
+        match self.dialling.pop_front() {
+            Some(stream) => self.pair(stream, conn),
+            None => self.writer.as_mut().expect("it has dialled").dialled(conn),
+        }
     }
 
     pub fn accept(&mut self, conn: ConnId, port: Port, now: Moment) {
@@ -182,7 +201,11 @@ impl Node {
     }
 
     pub fn on_notice(&mut self, conn: ConnId, notice: Notice, now: Moment) -> Vec<NetworkRequest> {
-        let Some(&stream) = self.streams.get(&conn) else { return Vec::new() };
+        let Some(&stream) = self.streams.get(&conn) else {
+            let Some(writer) = &mut self.writer else { return Vec::new() };
+            writer.on_notice(conn, notice, now, epoch_micros(now, self.skew));
+            return self.look(now);
+        };
         self.begin(now);
         let token = self.worker.io.registry.token_of(stream);
         if let (Some(PollToken::Peer(link)), Notice::Bytes(bytes), Some(canary)) = (token, &notice, self.canary) {
@@ -227,10 +250,24 @@ impl Node {
 
     fn begin(&mut self, now: Moment) {
         self.worker.io.registry.set_epoch_micros(epoch_micros(now, self.skew));
+        self.exchange.set_now(now);
         self.worker.begin_wakeup(now);
     }
 
+    /// Lets the worker and the writer run until neither has anything for the other.
     fn finish(&mut self) -> Vec<NetworkRequest> {
+        let (now, mut wishes) = (self.worker.io.now, self.finish_worker());
+        while let Some(writer) = self.writer.as_mut().filter(|writer| writer.wakes_at() <= now) {
+            for (caller, outcome) in writer.wake(now, epoch_micros(now, self.skew)) {
+                self.worker.coordinator.on_call_answered(caller.number, outcome, usize::MAX, now, &mut self.worker.io);
+            }
+            wishes.extend(self.finish_worker());
+        }
+        wishes.extend(self.writer.iter_mut().flat_map(WriterThread::take_requests));
+        wishes
+    }
+
+    fn finish_worker(&mut self) -> Vec<NetworkRequest> {
         if self.is_changed.swap(false, Ordering::Relaxed) {
             self.worker.on_state();
         }
@@ -243,7 +280,18 @@ impl Node {
             let missed = io.missed.take(coordinator.topology()).into_iter().map(|(_, missed)| (own.clone(), missed));
             self.control.replication.hints.add(missed, epoch_micros(io.now, self.skew) / 1000);
         }
-        self.worker.outputs().into_iter().filter_map(|(stream, output)| self.wish(stream, output)).collect()
+        let outputs = self.worker.outputs();
+        let InMemory { submissions, log_links } = std::mem::take(&mut self.worker.host);
+        if let Some(writer) = &self.writer {
+            for conn in log_links.iter().filter_map(|stream| self.conns.remove(stream)) {
+                self.streams.remove(&conn);
+                writer.send(Command::Link(conn));
+            }
+            if !submissions.is_empty() {
+                writer.send(Command::Submit(submissions));
+            }
+        }
+        outputs.into_iter().filter_map(|(stream, output)| self.wish(stream, output)).collect()
     }
 
     fn wish(&mut self, stream: StreamId, output: StreamOutput) -> Option<NetworkRequest> {
@@ -282,6 +330,7 @@ impl Node {
     /// Lets the worker route by another ring, as `ControlMessage::Topology` does in the daemon.
     pub fn set_topology(&mut self, topology: Arc<Topology>, now: Moment) {
         self.begin(now);
+        self.writer.iter().for_each(|writer| writer.send(Command::Ring(topology.clone())));
         let gone = self.worker.io.peers.set_topology(&topology, &self.worker.stats);
         self.worker.coordinator.set_topology(topology.clone());
         self.worker.drop_peer_links(gone, true);
@@ -310,6 +359,11 @@ impl Node {
             (io.clients.iter().filter(|(_, client)| client.state.is_held()).count(), "held clients"),
         ];
         counts.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}")).collect()
+    }
+
+    /// Returns true if no request is in progress.
+    pub fn is_idle(&self) -> bool {
+        self.worker.coordinator.in_flight() == 0
     }
 
     /// Sets its clock.

@@ -1,5 +1,7 @@
 //! The environment of `dynomite_replication` in a simulated node: its connections, its clock, and what it knows of the members.
 
+mod log;
+
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -7,7 +9,8 @@ use std::time::Duration;
 
 use dynomite_base::{HostPort, Moment, Stats, lock};
 use dynomite_cluster::{MemberReports, Observed, OperatorDecision};
-use dynomite_protocol::Protocol;
+use dynomite_mode::{ModeEnvironment as _, has_common_log, id_of};
+use dynomite_protocol::{Key, Protocol};
 use dynomite_replication::conversation::send_greeting;
 use dynomite_replication::{
     ClusterEnvironment, Conversation, Environment, HealingSettings, MemberSettings, OwnMembership,
@@ -15,8 +18,10 @@ use dynomite_replication::{
 use dynomite_ring::{HashKind, Node, NodeState, PeerId, Token, Topology};
 use dynomite_state::{Control, Handshake, LinkPurpose, PeerStatus, ReplicationState, Verifier};
 
+pub use self::log::{LogAccess, Writers};
 use crate::node::{self, Ring, Target, epoch_micros, member_at};
 use crate::threads::{Call, Exchange, Stream};
+use crate::writer::Command;
 
 pub struct Site {
     pub exchange: Arc<Exchange>,
@@ -35,6 +40,8 @@ pub struct Site {
     reports: Mutex<MemberReports>,
     /// The node wants to exchange tables with all members at once.
     pub has_news: AtomicBool,
+    /// `None`: the run has no log.
+    pub log: Option<LogAccess>,
 }
 
 impl Site {
@@ -42,7 +49,7 @@ impl Site {
         let own = node.ring.topology().own().clone();
         let advertised = HostPort { host: own.host, port: own.port };
         Site {
-            exchange: Arc::default(),
+            exchange: node.exchange.clone(),
             control: node.control.clone(),
             ring: node.ring.clone(),
             hash,
@@ -55,11 +62,13 @@ impl Site {
             decisions: Mutex::default(),
             reports: Mutex::default(),
             has_news: AtomicBool::new(false),
+            log: None,
         }
     }
 
     fn datastore_of(&self, target: Target) -> io::Result<Conversation> {
-        Ok(Conversation::of_datastore(Box::new(self.exchange.dial(vec![target]).remove(0)?), Protocol::Resp))
+        let own = Conversation::of_datastore(Box::new(self.exchange.dial(vec![target]).remove(0)?), Protocol::Resp);
+        Ok(if self.log.is_some() { own.serving(self.log_settings().databases) } else { own })
     }
 
     /// Connects to these nodes at the same time. The flag is true within this datacenter.
@@ -123,6 +132,15 @@ impl Environment for Site {
     fn nodes(&self, nodes: &[(PeerId, &Node)]) -> Vec<io::Result<Conversation>> {
         let topology = self.topology();
         self.call_all(nodes.iter().map(|(id, node)| (*node, topology.is_near(*id))).collect())
+    }
+
+    fn copy_by_log(&self, source: &Node, keys: &[&Key]) -> bool {
+        let copy = |reply| Command::Copy(id_of(source), keys.iter().copied().cloned().collect(), reply);
+        has_common_log(self) && self.ask_writer(copy, Duration::from_secs(2))
+    }
+
+    fn rebuild_by_log(&self) -> bool {
+        self.shared().mode.has_log() && self.ask_writer(Command::Rebuild, Duration::MAX)
     }
 
     fn now(&self) -> Moment {

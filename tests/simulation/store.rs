@@ -3,6 +3,7 @@
 //! Owns: the data, and the speed of execution.
 
 mod copying;
+mod databases;
 mod replication;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -13,6 +14,7 @@ use dynomite_embedded::redis::{Store as Data, scripts};
 use dynomite_tests::random::Random;
 use dynomite_tests::resp::Value;
 
+use self::databases::Databases;
 use self::replication::Replication;
 use crate::network::ConnId;
 use crate::oracle::name_and_version;
@@ -44,6 +46,8 @@ pub struct Store {
     written: BTreeMap<String, Vec<(Moment, u64)>>,
     /// Only runs that change the members need it.
     replication: Option<Replication>,
+    /// Only runs with the log need them.
+    databases: Option<Databases>,
 }
 
 impl Store {
@@ -60,6 +64,7 @@ impl Store {
             begun: BTreeMap::new(),
             written: BTreeMap::new(),
             replication: None,
+            databases: None,
         }
     }
 
@@ -129,7 +134,7 @@ impl Store {
                 let commands = self.begun.remove(&conn).unwrap_or_default();
                 let mut reply = format!("*{}\r\n", commands.len()).into_bytes();
                 for command in commands {
-                    reply.extend(self.ask(&command.iter().map(Vec::as_slice).collect::<Vec<_>>(), now));
+                    reply.extend(self.ask_selected(conn, &command.iter().map(Vec::as_slice).collect::<Vec<_>>(), now));
                 }
                 reply
             }
@@ -137,7 +142,7 @@ impl Store {
                 commands.push(words.iter().map(|word| word.to_vec()).collect());
                 b"+QUEUED\r\n".to_vec()
             }
-            (_, None) => self.ask(words, now),
+            (_, None) => self.ask_selected(conn, words, now),
         }
     }
 

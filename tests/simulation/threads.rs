@@ -27,7 +27,11 @@ pub enum Call {
     Sleep(Duration),
     /// The healer waits until it has a task, or for this time.
     Rest(Duration),
+    /// Waits until the condition holds, or for this time.
+    Await(Condition, Duration),
 }
+
+type Condition = Box<dyn Fn() -> bool + Send>;
 
 pub enum Answer {
     Done,
@@ -56,6 +60,11 @@ impl Exchange {
         Moment(self.now.load(Ordering::Relaxed))
     }
 
+    /// Sets the time for code that uses the environment outside of a coroutine.
+    pub fn set_now(&self, now: Moment) {
+        self.now.store(now.0, Ordering::Relaxed);
+    }
+
     /// Suspends the coroutine that calls it.
     pub fn call(&self, call: Call) -> Answer {
         #[expect(deprecated, reason = "the other way needs a reference to the coroutine, which a stream cannot keep")]
@@ -79,6 +88,7 @@ impl Exchange {
 enum Waits {
     Until(Moment),
     ForTask(Moment),
+    For(Condition, Moment),
     /// Each connection, and whether it was established once that is known.
     ToConnect(Vec<(ConnId, Option<bool>)>, Moment),
     ToRead(ConnId, Moment),
@@ -100,7 +110,7 @@ pub struct Threads {
 
 impl Threads {
     pub fn new(exchange: Arc<Exchange>, now: Moment) -> Threads {
-        exchange.now.store(now.0, Ordering::Relaxed);
+        exchange.set_now(now);
         Threads { exchange, threads: Vec::new(), current: 0, inboxes: BTreeMap::new() }
     }
 
@@ -124,6 +134,8 @@ impl Threads {
     fn due(&self, thread: &Thread) -> Moment {
         match thread.waits {
             Waits::ForTask(_) if *self.exchange.tasks.lock() != PendingTasks::default() => Moment(0),
+            Waits::For(ref holds, _) if holds() => Moment(0),
+            Waits::For(_, at) => at,
             Waits::Until(at) | Waits::ForTask(at) | Waits::ToConnect(_, at) | Waits::ToRead(_, at) => at,
         }
     }
@@ -144,7 +156,7 @@ impl Threads {
 
     fn end_wait(&mut self, at: usize, now: Moment) -> Vec<NetworkRequest> {
         let answer = match &self.threads[at].waits {
-            Waits::Until(_) | Waits::ForTask(_) => Answer::Done,
+            Waits::Until(_) | Waits::ForTask(_) | Waits::For(..) => Answer::Done,
             Waits::ToConnect(dialled, _) => {
                 Answer::Connected(dialled.iter().map(|(conn, is_up)| (*is_up)?.then_some(*conn)).collect())
             }
@@ -187,7 +199,7 @@ impl Threads {
 
     /// Lets a coroutine run until it waits again, or ends.
     fn go_on(&mut self, at: usize, mut answer: Answer, now: Moment) -> Vec<NetworkRequest> {
-        self.exchange.now.store(now.0, Ordering::Relaxed);
+        self.exchange.set_now(now);
         self.current = at;
         let mut wishes = Vec::new();
         loop {
@@ -213,6 +225,7 @@ impl Threads {
                 }
                 Some(Call::Sleep(time)) => Waits::Until(now + time),
                 Some(Call::Rest(time)) => Waits::ForTask(now + time),
+                Some(Call::Await(condition, time)) => Waits::For(condition, now + time),
                 Some(Call::Dial(targets)) => {
                     let until = if targets.is_empty() { now } else { now + TIMEOUT };
                     wishes.extend(targets.into_iter().map(NetworkRequest::Dial));

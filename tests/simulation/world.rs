@@ -5,6 +5,7 @@ mod build;
 mod change;
 mod end;
 mod gossip;
+mod modes;
 mod trouble;
 
 use std::collections::VecDeque;
@@ -16,10 +17,11 @@ use dynomite_proxy::coordinator::CoordinatorSettings;
 use dynomite_replication::healing::absence::others_serve;
 use dynomite_ring::{Node as RingNode, NodeState, Topology};
 use dynomite_state::hints::hint_log;
-use dynomite_state::{HintLimits, MissingData};
+use dynomite_state::{HintLimits, MissingData, Rule, rules};
 use dynomite_tests::random::Random;
 
 pub use self::build::{Scenario, ring_node};
+pub use self::modes::ModeCounts;
 use crate::canaries::Canary;
 use crate::faults::Fault;
 use crate::healer::Healer;
@@ -41,6 +43,7 @@ pub struct Summary {
     /// Reads that the last process of a node has answered from memory.
     pub hot_key_hits: u64,
     pub events: u64,
+    pub modes: ModeCounts,
 }
 
 impl Summary {
@@ -51,6 +54,7 @@ impl Summary {
         self.checks.add(&run.checks);
         self.hot_key_hits += run.hot_key_hits;
         self.events += run.events;
+        self.modes.add(run.modes);
     }
 }
 
@@ -70,6 +74,10 @@ pub struct Options {
     pub is_planted: bool,
     /// A node joins, moves or leaves.
     pub changes_members: bool,
+    /// The cluster enters and leaves the log.
+    pub changes_mode: bool,
+    /// The nodes leave out this rule.
+    pub without: Option<Rule>,
     /// Records all events.
     pub story: bool,
 }
@@ -89,6 +97,7 @@ struct Member {
     due: Moment,
     /// Error of its clock in microseconds, apart from faults.
     skew: i64,
+    is_paused: bool,
 }
 
 struct World {
@@ -115,6 +124,8 @@ struct World {
     hint_limits: HintLimits,
     /// The run changes the members, and has gossip and clients of its own for that.
     change: Option<change::MemberChange>,
+    /// The run changes the mode, and has clients of its own for that.
+    modes: Option<modes::Modes>,
     events: u64,
     story: Option<Vec<String>>,
 }
@@ -146,7 +157,12 @@ const EVENTS_MAX: u64 = 5_000_000;
 
 pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
     let mut world = World::build(seed, options);
-    let ending = if options.changes_members { world.play_change() } else { world.play() };
+    rules::WITHOUT.set(options.without);
+    let ending = match options {
+        Options { changes_members: true, .. } => world.play_change(),
+        Options { changes_mode: true, .. } => world.play_modes(),
+        _ => world.play(),
+    };
     let Oracle { answers, errors, acknowledged, history, ledger, .. } = world.oracle;
     let reasons: Vec<String> = ledger.violations.iter().map(ToString::to_string).chain(ending.err()).collect();
     if reasons.is_empty() {
@@ -158,9 +174,10 @@ pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
             checks: ledger.counts,
             hot_key_hits,
             events: world.events,
+            modes: world.modes.map(|modes| modes.counts).unwrap_or_default(),
         });
     }
-    let mut story = world.story.unwrap_or_default();
+    let mut story = world.story.or(world.modes.map(|modes| modes.history)).unwrap_or_default();
     story.extend(ledger.violations.iter().flat_map(|violation| history.describe(&violation.key)));
     // The nodes' own reports help to find the cause. They never change the verdict.
     for (number, member) in world.members.iter().enumerate() {
@@ -223,6 +240,9 @@ impl World {
                 return Err("the limit of events was reached: an endless loop?".to_owned());
             }
             self.step()?;
+            if self.modes.is_some() {
+                self.observe_modes()?;
+            }
         }
         self.now = end;
         Ok(())
@@ -262,7 +282,7 @@ impl World {
                 self.members[number].look_ahead();
                 return Ok(());
             }
-            if let Some(node) = &mut member.node
+            if let Some(node) = member.node.as_mut().filter(|_| !member.is_paused)
                 && node.wakes_at() <= self.now
             {
                 let wishes = node.wake(self.now);
@@ -270,7 +290,7 @@ impl World {
                 self.grant(Holder::Node(number, self.members[number].life), wishes);
                 return Ok(());
             }
-            if let Some(healer) = &mut member.healer
+            if let Some(healer) = member.healer.as_mut().filter(|_| !member.is_paused)
                 && healer.wakes_at() <= self.now
             {
                 let wishes = healer.threads.wake(self.now);
@@ -332,6 +352,7 @@ impl World {
                 Ok(())
             }
             Some(Holder::Client(number)) if self.change.is_some() => self.on_counting_client(number, conn, notice),
+            Some(Holder::Client(number)) if self.modes.is_some() => self.on_writing_client(number, conn, notice),
             Some(Holder::Client(number)) => self.on_client(number, conn, notice),
             Some(Holder::Stranger) | None => Ok(()),
         }
@@ -377,6 +398,9 @@ impl World {
     /// Does what a node or its healer wants.
     fn grant(&mut self, holder: Holder, wishes: Vec<NetworkRequest>) {
         let (Holder::Node(number, _) | Holder::Healer(number, _)) = holder else { return };
+        if self.story.is_some() {
+            crate::story::take_lines().into_iter().for_each(|line| self.tell(|_| format!("node {number} logs {line}")));
+        }
         for wish in wishes {
             match wish {
                 NetworkRequest::Send(conn, bytes) => {
@@ -422,17 +446,20 @@ impl World {
         let member = &mut self.members[number];
         member.life += 1;
         let (life, skew, settings) = (member.life, member.skew, self.settings.clone());
-        let node =
+        let mut node =
             Node::start(life, skew, topology.clone(), settings, self.levels, (&member.hints, self.canary), self.now);
         node.control.replication.hints.set_limits(self.hint_limits);
         member.hints = [hint_log::MAGIC, &node.control.replication.hints.snapshot()].concat();
         if life > 1 && heals && others_serve(&topology, |_| true) {
             node.control.replication.lack(MissingData::Writes);
         }
-        let site = Site::new(&node, self.settings.partitioner.hash, self.levels.repairs, (seed, skew));
+        let mut site = Site::new(&node, self.settings.partitioner.hash, self.levels.repairs, (seed, skew));
+        site.log = self.prepare_mode(number, &mut node);
+        let member = &mut self.members[number];
         member.healer = heals.then(|| Healer::start(life, site, self.now));
         member.node = Some(node);
         self.start_gossip(number);
+        self.start_mode(number);
         self.members[number].look_ahead();
     }
 
@@ -545,7 +572,8 @@ impl Member {
     fn look_ahead(&mut self) {
         let node = self.node.as_ref().map(Node::wakes_at);
         let healer = self.healer.as_ref().map(Healer::wakes_at);
-        self.due = node.into_iter().chain(healer).chain(self.store.next_at()).min().unwrap_or(Moment(u64::MAX));
+        let own = node.into_iter().chain(healer).filter(|_| !self.is_paused);
+        self.due = own.chain(self.store.next_at()).min().unwrap_or(Moment(u64::MAX));
     }
 }
 

@@ -25,6 +25,7 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
     ("dynomite-user/crates/cluster/src/membership", IO),
     ("dynomite-user/crates/embedded", IO),
     ("dynomite-user/crates/log", IO),
+    ("dynomite-user/crates/mode", IO),
     ("dynomite-user/crates/protocol", IO),
     ("dynomite-user/crates/proxy", IO),
     ("dynomite-user/crates/replication", IO),

@@ -1,36 +1,29 @@
-//! Chooses how the node replicates, and runs the log's writer while that is the choice.
+//! Gives `dynomite_mode`, which decides how the node replicates, its thread, the log's files and the writer's thread.
 
-mod choice;
 mod node;
-mod plain;
 mod shown;
 pub mod staleness;
-pub mod switch;
 
-use std::sync::mpsc::channel;
+use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
+use std::{fs, io};
 
 use anyhow::Context as _;
 use dynomite_base::lock;
-use dynomite_log::{NodeId, Settings};
+use dynomite_log::Settings;
+use dynomite_mode::{Follower, LogView, ModeEnvironment, NodeOfLog, WriterThread};
 use dynomite_proxy::connection::perform::IoSettings;
 use dynomite_replication::MemberJobs;
-use dynomite_ring::Node;
-use dynomite_state::{Phase, Replicates, WriteTracker};
-use sha2::{Digest as _, Sha256};
+use dynomite_state::{Phase, WriteTracker};
 
 use super::cluster::Cluster;
 use super::state_file;
 use crate::config::{Config, Replication};
 use crate::log_writer::{Command, Options, Prepared};
-use choice::Chooser;
-pub use choice::ring_objection;
-use node::{NodeOfLog, answer};
-use plain::ToPlain;
+use node::{ConnectedNode, answer};
 pub use shown::ShownLog;
-use switch::Switch;
 
 /// The inputs of `LogThread::start` from the stages of the start.
 pub struct LogStart {
@@ -51,108 +44,106 @@ pub struct LogThread {
     pub chooses: bool,
 }
 
-/// Returns a hash of the node's datacenter, rack and lowest token.
-pub fn id_of(node: &Node) -> NodeId {
-    let token = node.tokens.iter().min().map_or(0, |token| token.0);
-    let digest = Sha256::digest(format!("{}\n{}\n{token}", node.datacenter, node.rack));
-    NodeId(digest.iter().take(8).fold(0, |id, byte| id << 8 | u64::from(*byte)))
+pub fn has_files(config: &Config) -> bool {
+    state_file::path(config, "log").is_some_and(|path| path.exists())
 }
 
-pub fn settings_of(config: &Config) -> Settings {
-    Settings {
-        databases: config.served_databases(),
-        partitioner: config.partitioner.clone(),
-        bytes_max: config.log_bytes_max,
-        keys_per_second: config.heal_keys_per_second,
-        adopts_keys: config.replication == Replication::Log,
-        ..Settings::default()
+impl ModeEnvironment for Cluster {
+    fn log_settings(&self) -> Settings {
+        let config = &self.config;
+        Settings {
+            databases: config.served_databases(),
+            partitioner: config.partitioner.clone(),
+            bytes_max: config.log_bytes_max,
+            keys_per_second: config.heal_keys_per_second,
+            adopts_keys: config.replication == Replication::Log,
+            ..Settings::default()
+        }
+    }
+
+    fn workers(&self) -> usize {
+        self.workers.len()
+    }
+
+    fn repairs_reads(&self) -> bool {
+        self.control.switches.repairs_reads()
+    }
+
+    fn has_tried_links(&self) -> bool {
+        self.peer_registry.is_settled()
+    }
+
+    fn await_entering(&self, time: Duration) {
+        self.control.replication.mode.await_entering(time);
+    }
+
+    fn has_log_files(&self) -> bool {
+        has_files(&self.config)
+    }
+
+    fn try_log_files(&self) -> io::Result<()> {
+        let missing = state_file::path(&self.config, "log").filter(|files| !files.is_dir());
+        missing.map_or(Ok(()), |files| fs::create_dir(&files).and_then(|()| fs::remove_dir(&files)))
+    }
+
+    fn delete_log_files(&self) -> io::Result<()> {
+        state_file::path(&self.config, "log").filter(|files| files.exists()).map_or(Ok(()), fs::remove_dir_all)
     }
 }
 
-/// The thread that follows the mode.
-struct Follower {
-    shown: Arc<ShownLog>,
-    to_plain: Arc<ToPlain>,
+struct Writers {
+    cluster: Arc<Cluster>,
     io: IoSettings,
-    writer: Arc<Mutex<Option<JoinHandle<()>>>>,
+    /// `None` while a writer runs.
+    prepared: Option<Prepared>,
+    ended: Option<Receiver<Prepared>>,
+    thread: Arc<Mutex<Option<JoinHandle<()>>>>,
 }
 
-impl Follower {
-    /// Returns when the node stops, or can never change its mode again.
-    fn run(&self, mut prepared: Prepared) -> Option<()> {
-        let (cluster, settings) = (&*self.shown.cluster, &self.to_plain.settings);
-        let (chooser, mode) = (Chooser { cluster, settings }, &cluster.control.replication.mode);
-        if mode.phase() == Phase::Undecided {
-            let started = cluster.clock.now();
-            match chooser.choose() {
-                true => {
-                    // The wait for other members need not be repeated.
-                    let alone_time = settings.alone_time.saturating_sub(chooser.alone_since(started));
-                    prepared = self.run_log(prepared, alone_time, &chooser)?;
-                }
-                false => mode.objection().into_iter().for_each(|_| self.to_plain.begin(None)),
-            }
-        }
-        let mut switch = self.to_plain.may_return.then(|| Switch::new(&chooser, &self.to_plain))?;
-        loop {
-            switch.await_log(|| answer(cluster, prepared.refuse_commands()))?;
-            // A joining node knows that another rack has data, so it never begins a cluster.
-            let alone_time = if switch::enters_with_data(cluster) { settings.alone_time } else { Duration::MAX };
-            prepared = self.run_log(prepared, alone_time, &chooser)?;
-        }
-    }
-
-    /// Returns when the log has ended. `None`: the node stops.
-    fn run_log(&self, prepared: Prepared, alone_time: Duration, chooser: &Chooser<'_>) -> Option<Prepared> {
-        let (cluster, control) = (&self.shown.cluster, &self.shown.cluster.control);
+impl WriterThread for Writers {
+    fn start(&mut self, settings: Settings, begin: impl FnOnce() -> NodeOfLog) -> Option<()> {
+        let (cluster, control) = (&self.cluster, &self.cluster.control);
         // Without it every start counts as one after a power failure.
-        let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")
+        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id")
             .unwrap_or_else(|_| format!("{:?}", std::time::SystemTime::now()));
+        // `stop` must either find the writer, or prevent its start.
+        let mut thread = Some(lock(&self.thread)).filter(|_| !control.node.is_draining())?;
+        let (prepared, node, (sender, ended)) = (self.prepared.take()?, begin(), channel());
         let options = Options {
-            settings: Settings {
-                greeting: self.io.greeting.clone(),
-                boot,
-                alone_time,
-                has_only_copy: switch::has_only_copy(cluster),
-                ..self.to_plain.settings.clone()
-            },
-            id: id_of(cluster.shown().own()),
+            settings: Settings { greeting: self.io.greeting.clone(), boot, ..settings },
+            id: node.id(),
             directory: state_file::path(&cluster.config, "log"),
             name: format!("dynomite-log-{:08x}", crc32fast::hash(cluster.config.dyn_listen.to_string().as_bytes())),
             clock: cluster.clock,
             writes: WriteTracker::new(control.requests.versions()),
         };
-        // `stop` must either find the writer, or prevent its start.
-        let mut writer = Some(lock(&self.writer)).filter(|_| !control.node.is_draining())?;
-        let (is_switch, (sender, ended)) = (switch::enters_with_data(cluster), channel());
-        let node = NodeOfLog::new(self.io.clone(), self.shown.clone(), self.to_plain.clone());
-        control.members.verifier.set_replicates(Replicates::Log);
-        let choose = || control.replication.mode.choose_log(cluster.clock.now());
-        if !is_switch {
-            choose();
-        }
-        *writer = Some(prepared.start(options, Box::new(node), sender).expect("the thread of the log can be started"));
-        if is_switch {
-            switch::await_leader(&self.shown);
-            choose();
-        }
-        drop(writer);
-        chooser.watch(&self.shown);
-        ended.recv().ok()
+        let node = Box::new(ConnectedNode::new(cluster.clone(), node, self.io.clone()));
+        *thread = Some(prepared.start(options, node, sender).expect("the thread of the log can be started"));
+        self.ended = Some(ended);
+        Some(())
+    }
+
+    fn await_end(&mut self) -> Option<()> {
+        self.prepared = Some(self.ended.take()?.recv().ok()?);
+        Some(())
+    }
+
+    fn refuse_calls(&mut self) {
+        self.prepared.iter().for_each(|prepared| answer(&self.cluster, prepared.refuse_commands()));
     }
 }
 
 impl LogThread {
     pub fn start(cluster: Arc<Cluster>, start: LogStart) -> anyhow::Result<LogThread> {
         let LogStart { prepared, io, jobs, fills, may_return } = start;
-        let chooses = cluster.control.replication.mode.phase() == Phase::Undecided;
-        let shown = Arc::new(ShownLog { cluster: cluster.clone(), status: Mutex::default(), nodes: Mutex::default() });
-        let to_plain = Arc::new(ToPlain { settings: settings_of(&cluster.config), cluster, jobs, fills, may_return });
-        let log = LogThread { writer: Arc::default(), shown: shown.clone(), chooses };
-        let follower = Follower { shown, to_plain, io, writer: log.writer.clone() };
+        let (chooses, view) = (cluster.control.replication.mode.phase() == Phase::Undecided, LogView::default());
+        let shown = ShownLog { cluster: cluster.clone(), status: view.status.clone(), nodes: view.nodes.clone() };
+        let log = LogThread { writer: Arc::default(), shown: Arc::new(shown), chooses };
+        let follower = Follower::new(cluster.clone(), jobs, view, fills, may_return);
+        let mut writers = Writers { cluster, io, prepared: Some(prepared), ended: None, thread: log.writer.clone() };
         std::thread::Builder::new()
             .name("log-choice".to_owned())
-            .spawn(move || follower.run(prepared))
+            .spawn(move || follower.run(&mut writers))
             .context("cannot start the thread of the log")?;
         Ok(log)
     }

@@ -1,7 +1,6 @@
 //! The stages in which a node starts. `daemon::run` calls them in order.
 
 use crate::daemon::change_reports;
-use dynomite_ring::Topology;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -10,11 +9,12 @@ use anyhow::{Context as _, anyhow, bail};
 use dynomite_base::{Clock, Registry, Stat, always};
 use dynomite_cluster::seeds::{TIMEOUT_FIRST, environment};
 use dynomite_cluster::{MemberList, PeerRegistry, Provider, Resolver};
+use dynomite_mode::{Configured, Start};
 use dynomite_protocol::Protocol;
 use dynomite_replication::MemberJobs;
 use dynomite_replication::healing::absence::others_serve;
 use dynomite_ring::NodeState;
-use dynomite_state::{Control, DatastoreFault, GossipInbox, MissingData, Replicates, Setting, Verifier, fence};
+use dynomite_state::{Control, DatastoreFault, GossipInbox, MissingData, Setting, Verifier, fence};
 use tokio::sync::oneshot;
 
 use super::cluster::{Cluster, SeedLists, member_settings};
@@ -29,9 +29,7 @@ use super::moves::Moves;
 use super::notify::Notifier;
 use super::signals::{ProcessRequest, ProcessRequests};
 use super::workers::Workers;
-use super::{
-    Components, RunOptions, datastore_commands, handover, hot_keys, identity, kernel, members, state_file, workers_of,
-};
+use super::{Components, RunOptions, datastore_commands, handover, hot_keys, identity, kernel, members, workers_of};
 use crate::config::{Config, Replication, advertise};
 use crate::log_writer;
 
@@ -97,21 +95,15 @@ fn may_switch(config: &Config, options: &RunOptions) -> bool {
         && options.admin_operation == 0
 }
 
-/// Returns false if the node has no log, and the configuration or the ring at the start rule out one.
-fn may_have_log(config: &Config, options: &RunOptions, seeds: &Seeds, topology: &Topology) -> anyhow::Result<bool> {
-    let has_files = || state_file::path(config, "log").is_some_and(|path| path.exists());
+fn configured_mode(config: &Config, options: &RunOptions) -> anyhow::Result<Configured> {
     Ok(match config.replication {
-        // The writer delivers the last entries.
-        Replication::Plain => has_files() && config.protocol == Protocol::Resp && !options.embedded_datastore,
+        Replication::Plain if config.protocol == Protocol::Resp && !options.embedded_datastore => Configured::Plain,
         Replication::Log if options.embedded_datastore => {
             bail!("replication: log needs Redis or Valkey, not the embedded datastore")
         }
-        Replication::Log => true,
-        Replication::Auto => {
-            // Its seeds may know further racks.
-            let may_learn = seeds.provider.is_some() || config.enable_gossip && !topology.is_alone();
-            may_switch(config, options) && (!topology.has_one_copy() || may_learn || has_files())
-        }
+        Replication::Log => Configured::Log,
+        Replication::Auto if may_switch(config, options) => Configured::Auto,
+        Replication::Plain | Replication::Auto => Configured::Never,
     })
 }
 
@@ -150,19 +142,14 @@ pub fn create_components(
         hint_file.keep().context("hints_directory")?;
     }
     let clock = Clock::start();
-    if may_have_log(&config, &options, seeds, &topology)? {
-        control.replication.mode.begin_to_choose(config.replication == Replication::Log, clock.now());
-        seeds.verifier.set_replicates(Replicates::Undecided);
-        let objections = [
-            (config.replication == Replication::Plain, "this node has replication: plain"),
-            (is_log_stale, "an earlier release has run this node since it had the log"),
-        ];
-        for (_, why) in objections.into_iter().filter(|(applies, _)| *applies) {
-            control.replication.mode.object(|| why.to_owned(), clock.now());
-        }
-    } else if may_switch(&config, &options) {
-        seeds.verifier.set_replicates(Replicates::PlainForNow);
-    }
+    let start = Start {
+        configured: configured_mode(&config, &options)?,
+        has_seed_provider: seeds.provider.is_some(),
+        gossips: config.enable_gossip,
+        has_log_files: super::log::has_files(&config),
+        is_log_stale,
+    };
+    start.begin(&control.replication.mode, &seeds.verifier, &topology, clock.now());
     if config.enable_gossip && options.admin_operation == 0 {
         control.fence.change(|fence| fence.unknown_since = Some(clock.now()));
     }

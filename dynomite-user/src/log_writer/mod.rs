@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use dynomite_base::{Clock, Moment};
 use dynomite_log::call::{Caller, Failure, Outcome, Submission};
-use dynomite_log::{NodeId, Output, Remainder, Ring, Settings, Status, Vector, Writer};
+use dynomite_log::{EndTimer, EndsLog, NodeId, Output, Remainder, Ring, Settings, Status, Vector, Writer};
 use dynomite_ring::{TokenSet, Topology};
 use dynomite_state::WriteTracker;
 use mio::{Events, Poll, Token, Waker};
@@ -181,8 +181,7 @@ struct Thread {
     ring_waiters: Vec<oneshot::Sender<()>>,
     /// The keys of the last `Command::Copy`, and who waits for them.
     copying: Option<(Vec<Key>, Sender<()>)>,
-    /// The log is given up when it may be, or at this time.
-    ends_at: Option<Moment>,
+    end_timer: EndTimer,
     is_stopping: bool,
     now: Moment,
 }
@@ -207,7 +206,7 @@ impl Thread {
             moves: None,
             ring_waiters: Vec::new(),
             copying: None,
-            ends_at: None,
+            end_timer: EndTimer::default(),
             is_stopping: false,
             now: Moment(0),
         }
@@ -252,10 +251,7 @@ impl Thread {
                 maintains_at = self.now + MAINTENANCE;
                 self.maintain();
             }
-            if let Some(is_idle) = self.surroundings.is_ending(self.writer.ending_peer()) {
-                self.writer.prepare_to_end(is_idle);
-                self.ends_at.get_or_insert(self.now + CLOSE_TIMEOUT);
-            }
+            self.end_timer.follow(&mut self.writer, |peer| self.surroundings.is_ending(peer));
             let output = self.writer.advance();
             has_more = self.perform(output) || self.move_if_due() || self.close_if_due();
             if self.moves.is_none() && !self.ring_waiters.is_empty() {
@@ -265,7 +261,7 @@ impl Thread {
             if let Some((_, done)) = self.copying.take_if(|(keys, _)| !self.writer.wants_any(keys)) {
                 let _ = done.send(());
             }
-            if self.ends_at.is_some_and(|at| at <= self.now || self.writer.may_end()) {
+            if self.end_timer.is_due(&self.writer) {
                 return self.end();
             }
             has_more |= self.datastore.as_ref().is_some_and(|pipe| pipe.is_readable && pipe.is_established);
@@ -456,15 +452,7 @@ impl Thread {
     }
 
     fn end(mut self) -> Option<Prepared> {
-        let (output, remainder) = self.writer.end();
-        self.links.send(output.messages, &mut self.writer, self.now);
-        self.surroundings.answer(output.answers);
-        self.lose_datastore();
-        self.links.close_all(&mut self.writer);
-        self.surroundings.on_end(remainder);
-        if self.claim.take().is_some() {
-            self.delete_files();
-        }
+        self.end_log();
         (!self.is_stopping).then_some(Prepared {
             poll: self.poll,
             commands: self.commands,
@@ -503,5 +491,28 @@ impl Thread {
             _ => return false,
         }
         true
+    }
+}
+
+impl EndsLog for Thread {
+    fn writer(&mut self) -> &mut Writer {
+        &mut self.writer
+    }
+
+    fn disconnect(&mut self, last: Output) {
+        self.links.send(last.messages, &mut self.writer, self.now);
+        self.surroundings.answer(last.answers);
+        self.lose_datastore();
+        self.links.close_all(&mut self.writer);
+    }
+
+    fn hand_over(&mut self, remainder: Option<Remainder>) {
+        self.surroundings.on_end(remainder);
+    }
+
+    fn delete_own_files(&mut self) {
+        if self.claim.take().is_some() {
+            self.delete_files();
+        }
     }
 }

@@ -21,7 +21,9 @@ pub fn execute(data: &mut Data, words: &[&[u8]], millis: u64, wrote: &mut Vec<Ve
             restore(data, key, lives, dump, millis, wrote);
             Some(b"+OK\r\n".to_vec())
         }
-        (b"EVAL", [_, text, _, keys @ .., _, has_times]) if *text == compare::SCRIPT.as_bytes() => {
+        (name @ (b"EVAL" | b"EVAL_RO"), [_, text, _, keys @ .., _, has_times])
+            if *text == compare::command(&[], "0", false, name == b"EVAL_RO")[1] =>
+        {
             let mut reply = format!("*{}\r\n", keys.len()).into_bytes();
             for key in keys {
                 reply.extend(bulk(digest(data, key, *has_times == b"1", millis).as_bytes()));

@@ -11,6 +11,7 @@ use dynomite_state::HintLimits;
 use dynomite_tests::random::Random;
 
 use super::change::MemberChange;
+use super::modes::Modes;
 use super::{LOAD, MOVE_PAUSE, Member, Options, Phase, TIMEOUT, World};
 use crate::faults::{self, Fault};
 use crate::history::History;
@@ -87,11 +88,14 @@ impl World {
     pub(super) fn build(seed: u64, options: Options) -> World {
         let mut random = Random::from_seed(seed);
         let change = options.changes_members.then(|| MemberChange::random(&mut random));
-        let Scenario { nodes, levels, habits, clients, faults, hint_bytes_max } = match (options.canary, &change) {
-            (_, Some(change)) => change.scenario(&mut random),
-            (Some(canary), _) => canary.scenario(&mut random),
-            _ => Scenario::random(seed, &mut random),
-        };
+        let (modes, scenario) = options.changes_mode.then(|| Modes::random(&mut random)).unzip();
+        let Scenario { nodes, levels, habits, clients, faults, hint_bytes_max } =
+            match (options.canary, &change, scenario) {
+                (.., Some(scenario)) => scenario,
+                (_, Some(change), _) => change.scenario(&mut random),
+                (Some(canary), ..) => canary.scenario(&mut random),
+                _ => Scenario::random(seed, &mut random),
+            };
         let mut datacenters: Vec<String> = Vec::new();
         let mut racks: Vec<(String, String)> = Vec::new();
         let mut members = Vec::new();
@@ -116,9 +120,14 @@ impl World {
                 hints: Vec::new(),
                 spec,
                 stand,
-                store: if change.is_some() { Store::replicating(members.len()) } else { Store::new() },
+                store: match (&change, &modes) {
+                    (Some(_), _) => Store::replicating(members.len()),
+                    (_, Some(_)) => Store::with_databases(members.len()),
+                    _ => Store::new(),
+                },
                 due: Moment(0),
                 skew,
+                is_paused: false,
             });
         }
         let stands: Vec<_> = members.iter().map(|member| member.stand).collect();
@@ -170,6 +179,7 @@ impl World {
             spread_at: Moment(0),
             hint_limits: HintLimits { bytes_max: hint_bytes_max, ..HintLimits::default() },
             change,
+            modes,
             events: 0,
             story: options.story.then(Vec::new),
         }

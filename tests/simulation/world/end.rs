@@ -196,7 +196,14 @@ impl World {
         if self.change.is_some() {
             return self.follow_change();
         }
+        if self.modes.is_some() {
+            return self.follow_modes();
+        }
         self.spread_at = now + STEP;
+        self.share_states();
+    }
+
+    pub(super) fn share_states(&mut self) {
         let state = |member: &Member| member.node.as_ref().map(|node| node.control.node.state());
         self.states = self.members.iter().map(state).collect();
         for number in 0..self.members.len() {

@@ -19,6 +19,10 @@ impl World {
                     self.members[*node].hints = b"lost".to_vec();
                 }
             }
+            Fault::Pause { node, .. } => {
+                self.members[*node].is_paused = true;
+                self.network.pause(place(*node));
+            }
             Fault::Partition { nodes, .. } => {
                 for (one, other) in self.across(nodes) {
                     self.network.cut(one, other);
@@ -73,6 +77,11 @@ impl World {
                 if self.members[node].node.is_none() {
                     self.start(node);
                 }
+            }
+            Fault::Pause { node, .. } => {
+                self.members[node].is_paused = false;
+                self.network.resume(place(node), self.now);
+                self.members[node].look_ahead();
             }
             Fault::Partition { nodes, .. } => {
                 for (one, other) in self.across(&nodes) {

@@ -59,4 +59,4 @@ pub use replica::{Left, Remainder};
 pub use settings::Settings;
 pub use status::{Counts, PeerLag, Status};
 pub use version::Version;
-pub use writer::{FileChange, Output, Writer};
+pub use writer::{EndTimer, EndsLog, FileChange, Output, Writer};

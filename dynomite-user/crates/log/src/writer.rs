@@ -7,6 +7,7 @@
 //! | `links`, `datastore` | passes messages and replies to their shards |
 //! | `versions` | announces the version of the log's forms, and follows that of the cluster |
 //! | `lifecycle` | stops, moves, and gives up the log |
+//! | `lifecycle`, `ending` | stops, moves, and gives up the log |
 //!
 //! The caller begins each wake-up with `set_time`, passes the events, calls `advance`, and performs the output.
 //!
@@ -19,6 +20,7 @@
 
 mod calls;
 mod datastore;
+mod ending;
 mod lifecycle;
 mod links;
 mod partition;
@@ -43,6 +45,7 @@ use crate::shard::Shard;
 use crate::status::Status;
 use crate::version::Negotiation;
 use crate::view::View;
+pub use ending::{EndTimer, EndsLog};
 
 /// The work that a writer leaves to its caller. **The files must be written before anything else is sent.**
 #[derive(Debug, Default)]

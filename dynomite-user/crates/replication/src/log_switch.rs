@@ -5,7 +5,7 @@
 //! again. So a failure at any step loses nothing that plain replication would have kept.
 
 use dynomite_ring::fingerprint;
-use dynomite_state::{LogCall, PauseCall, PauseStep};
+use dynomite_state::{LogCall, PauseCall, PauseStep, Rule};
 
 use crate::conversation::Conversation;
 use crate::member_calls::{CalledMember, are_all, ask_all, call_members, pause};
@@ -20,8 +20,11 @@ impl MemberJobs {
         }
         let paused = &self.new_pause(&mut members)?;
         self.take_step(LogCall::Ask(ring), paused, &mut members)?;
-        let done = self
-            .await_quiet(paused, &mut members)
+        let quiet = match Rule::Quiet.holds() {
+            true => self.await_quiet(paused, &mut members),
+            false => pause(&*self.cluster, paused, PauseStep::Wait, &mut members).map(drop),
+        };
+        let done = quiet
             .and_then(|()| self.take_step(LogCall::Prepare(ring), paused, &mut members))
             .and_then(|()| self.take_step(LogCall::Begin(self.cluster.wall_millis() * 1000), paused, &mut members));
         if done.is_err() {

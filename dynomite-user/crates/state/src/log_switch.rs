@@ -1,4 +1,4 @@
-//! This node's part in a change to the log. `replication::log_switch` drives the change, and `daemon::log` starts the writer.
+//! This node's part in a change to the log. `replication::log_switch` drives the change, and `dynomite_mode` starts the writer.
 
 use dynomite_base::Moment;
 use dynomite_ring::NodeState;

@@ -1,4 +1,4 @@
-//! Whether this node replicates by log or in the plain way. `daemon::log` decides that.
+//! Whether this node replicates by log or in the plain way. `dynomite_mode` decides that.
 //! Owns: the phases. Clients wait at the fence in all but `Plain` and `Log`.
 //!
 //! ```text

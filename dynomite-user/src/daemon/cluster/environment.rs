@@ -9,21 +9,20 @@ use std::time::Duration;
 
 use dynomite_base::{Address, Moment, Stats, epoch_millis, lock};
 use dynomite_cluster::{MemberReports, Observed as _, OperatorDecision, seeds};
+use dynomite_mode::{has_common_log, id_of};
 use dynomite_protocol::{Key, Protocol};
 use dynomite_proxy::connection::peers::member;
 use dynomite_replication::{
     ClusterEnvironment, Conversation, Environment, HealingSettings, MemberSettings, OwnMembership,
 };
 use dynomite_ring::{Node, NodeState, PeerId, Place, Token, Topology};
-use dynomite_state::identity::address_of;
-use dynomite_state::{Handshake, HintsCall, LinkPurpose, PeerStatus, Phase, Replicates, ReplicationState, Verifier};
+use dynomite_state::{Handshake, HintsCall, LinkPurpose, PeerStatus, ReplicationState, Verifier};
 use dynomite_tls::ToMember;
 
 use super::Cluster;
 use crate::admin::Ring;
 use crate::config::{Config, Replication, advertise};
 use crate::daemon::conversation;
-use crate::daemon::log::id_of;
 use crate::daemon::peer_call::Callee;
 use crate::log_writer::Command;
 
@@ -110,11 +109,7 @@ impl Environment for Cluster {
     }
 
     fn copy_by_log(&self, source: &Node, keys: &[&Key]) -> bool {
-        let (topology, verifier) = (self.shown().clone(), &self.control.members.verifier);
-        let has_log = |node: &Node| verifier.replicates_at(&address_of(node)) == Some(Replicates::Log);
-        let is_common = self.control.replication.mode.phase() == Phase::Log
-            && topology.nodes().skip(1).all(|(_, node)| has_log(node) || !self.peer(node).has_links);
-        let Some(log) = self.log.as_ref().filter(|_| is_common) else { return false };
+        let Some(log) = self.log.as_ref().filter(|_| has_common_log(self)) else { return false };
         // The hints go when this returns, and other replicas then take this one for a source.
         let (done, copied) = std::sync::mpsc::channel();
         log.send(Command::Copy(id_of(source), keys.iter().copied().cloned().collect(), done));

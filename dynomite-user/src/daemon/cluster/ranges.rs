@@ -13,7 +13,6 @@ use dynomite_state::{MissingData, Phase};
 
 use super::{Cluster, epoch_seconds};
 use crate::daemon::cluster::gossip::Gossip;
-use crate::daemon::log;
 use crate::daemon::ring_file::{self, RingRole};
 use crate::log_writer::Command;
 
@@ -34,9 +33,7 @@ impl Cluster {
     /// Returns true if the log serves the next ring, too, and has got it. Otherwise the log has ended when this returns.
     pub(super) async fn keeps_log(&self, next: &Arc<Topology>) -> bool {
         let mode = &self.control.replication.mode;
-        if mode.has_log() {
-            log::ring_objection(next).into_iter().for_each(|why| mode.object(|| why.to_owned(), self.clock.now()));
-        }
+        dynomite_mode::on_next_ring(self, next);
         // The datastore must not be read for new tokens before the writer has their keys.
         if let Some(log) = self.log.as_ref().filter(|_| mode.phase() == Phase::Log) {
             let (done, mut is_done) = tokio::sync::oneshot::channel();

@@ -8,14 +8,14 @@ mod report;
 use std::sync::{Arc, Condvar, PoisonError};
 use std::time::{Duration, Instant};
 
+use dynomite_mode::Comparisons;
 use dynomite_replication::healing::healer::{self, PERIOD, PendingTasks, Tasks};
 use dynomite_replication::healing::{absence, job, required_commands};
 use dynomite_replication::{ClusterEnvironment as _, Environment as _, runner};
-use dynomite_state::{Change, Phase};
+use dynomite_state::Change;
 
 use super::cluster::Cluster;
 use super::log::ShownLog;
-use super::log::switch::compare_once;
 use crate::admin::{ComparisonJob, Heal};
 use crate::log_writer::Command;
 
@@ -130,7 +130,7 @@ impl HealerThread {
             std::thread::sleep(LINKS_PERIOD / 10);
         }
         let mut rounds = healer::Healer::new(self.cluster.clock.now());
-        let (mut was_cut_off, mut checked_at, mut compared_logs) = (false, None, 0);
+        let (mut was_cut_off, mut checked_at, mut comparisons) = (false, None, Comparisons::default());
         while !control.node.is_leaving() {
             self.wait(&mut was_cut_off);
             while control.replication.mode.is_changing() && !control.node.is_leaving() {
@@ -140,20 +140,7 @@ impl HealerThread {
             if rounds.round_of_job(&*self.cluster, &self.tasks).is_err() {
                 std::thread::sleep(PERIOD);
             }
-            let (logs, phase) = (control.replication.mode.logs(), control.replication.mode.phase());
-            if let Some(number) =
-                control.replication.mode.awaited_comparison().filter(|_| matches!(phase, Phase::Plain | Phase::Log))
-                && rounds.make_equal(&*self.cluster, &self.tasks) == Ok(true)
-            {
-                control.replication.mode.end_comparison(number);
-            }
-            if phase == Phase::Log && compared_logs < logs {
-                match compare_once(&self.cluster, || rounds.make_equal(&*self.cluster, &self.tasks)) {
-                    Ok(true) => compared_logs = logs,
-                    Ok(false) => {}
-                    Err(why) => tracing::debug!("the replicas are not compared yet: {why}"),
-                }
-            }
+            comparisons.run(&*self.cluster, &mut rounds, &self.tasks);
         }
     }
 }

@@ -12,13 +12,12 @@ use dynomite_ring::{Node, Place};
 use dynomite_state::Phase;
 use dynomite_state::identity::address_of;
 
-use super::id_of;
 use crate::daemon::cluster::Cluster;
 
 pub struct ShownLog {
     pub cluster: Arc<Cluster>,
-    pub status: Mutex<Status>,
-    pub nodes: Mutex<BTreeMap<NodeId, Node>>,
+    pub status: Arc<Mutex<Status>>,
+    pub nodes: Arc<Mutex<BTreeMap<NodeId, Node>>>,
 }
 
 impl ShownLog {
@@ -28,11 +27,6 @@ impl ShownLog {
         let has_log = self.cluster.control.replication.mode.has_log();
         peers.retain(|peer| has_log && peer.entries > 0 && (!peer.is_reachable || peer.age >= Duration::from_secs(1)));
         peers.into_iter().filter_map(|peer| Some((Place::of(nodes.get(&peer.id)?), peer))).collect()
-    }
-
-    /// Returns true for a replica that the writer does not hear.
-    pub fn misses(&self, node: &Node) -> bool {
-        lock(&self.status).peers.iter().any(|peer| peer.id == id_of(node) && !peer.is_reachable)
     }
 }
 

@@ -26,6 +26,8 @@ use crate::coordinator::{ClientId, Requester};
 pub struct InMemory {
     /// The calls for the log's writer. The test takes them.
     pub submissions: Vec<Submission>,
+    /// The connections for the log's writer. The test takes them over, and ignores their `StreamOutput::Close`.
+    pub log_links: Vec<StreamId>,
 }
 
 /// Identifies a connection of one worker. It is never used again.
@@ -205,6 +207,10 @@ impl Host for InMemory {
     type Listeners = ();
     type FastPath = ();
     type Unconfirmed = ();
+
+    fn serve_log(worker: &mut Worker<InMemory>, stream: MemoryStream) {
+        worker.host.log_links.push(stream.id);
+    }
 
     fn submit(worker: &mut Worker<InMemory>, submissions: Vec<Submission>) {
         worker.host.submissions.extend(submissions);

@@ -301,7 +301,9 @@ impl Healer {
     /// and after it all others. Returns false if that must be done again.
     pub fn make_equal(&mut self, environment: &dyn Environment, tasks: &Tasks) -> Result<bool, String> {
         let topology = environment.topology();
-        let is_read = |peer| topology.node(peer).is_some_and(|node| environment.peer(node).is_normal);
+        // The pass leaves out a replica that is unreachable, and so the keys that only it has.
+        let view = |peer| topology.node(peer).map(|node| environment.peer(node));
+        let is_read = |peer| view(peer).is_some_and(|view| view.has_links && view.is_normal);
         let are_read = || {
             other_racks(&topology).into_iter().flatten().all(is_read) && environment.shared().datastore.is_readable()
         };

@@ -18,17 +18,16 @@ use std::time::Duration;
 use dynomite_base::log::shown;
 use dynomite_base::{Moment, lock};
 use dynomite_log::first_marker;
-use dynomite_replication::{ClusterEnvironment as _, Conversation, Environment as _};
+use dynomite_replication::Conversation;
 use dynomite_ring::fingerprint;
 use dynomite_ring::{Node, NodeState, PeerId, Topology};
 use dynomite_state::identity::address_of;
-use dynomite_state::{Phase, Replicates, Tolerance};
+use dynomite_state::{Phase, Replicates, Rule, Tolerance};
 
-use super::choice::{Chooser, ring_objection};
-use super::plain::ToPlain;
-use super::{ShownLog, settings_of};
-use crate::daemon::cluster::Cluster;
-use crate::daemon::state_file;
+use crate::choice::{Chooser, ring_objection};
+use crate::environment::ModeEnvironment;
+use crate::plain::ToPlain;
+use crate::view::LogView;
 
 const PERIOD: Duration = Duration::from_millis(250);
 const POLL: Duration = Duration::from_millis(2);
@@ -61,10 +60,11 @@ pub struct Switch<'a> {
 }
 
 /// Returns true if this node comes first among those with data.
-fn is_first(cluster: &Cluster, topology: &Topology) -> bool {
+fn is_first(cluster: &dyn ModeEnvironment, topology: &Topology) -> bool {
     let place = |node: &Node| (node.datacenter.clone(), node.rack.clone(), node.tokens.iter().min().copied());
     let mut with_data = topology.nodes().skip(1).filter(|(_, node)| cluster.peer(node).is_normal);
-    cluster.control.node.state() == NodeState::Normal && with_data.all(|(_, node)| place(topology.own()) <= place(node))
+    cluster.shared().node.state() == NodeState::Normal
+        && with_data.all(|(_, node)| place(topology.own()) <= place(node))
 }
 
 /// Returns true for the nodes of the first rack, which together have each key once.
@@ -88,17 +88,17 @@ impl<'a> Switch<'a> {
     }
 
     /// Returns when the writer must start. `None`: the node stops. `while_plain` is called in each period.
-    pub fn await_log(&mut self, while_plain: impl Fn()) -> Option<()> {
+    pub fn await_log(&mut self, mut while_plain: impl FnMut()) -> Option<()> {
         let (cluster, mode) = (self.chooser.cluster, &self.chooser.cluster.shared().mode);
         let has_ended_soon = self.began_at.is_some_and(|at| cluster.elapsed(at) < SOON);
         self.calm = if has_ended_soon { CALM_MAX.min(2 * self.calm) } else { CALM_MIN };
         (self.suits_since, self.refusal, self.failure) = (None, None, None);
-        while !cluster.control.node.is_draining() {
+        while !cluster.shared().node.is_draining() {
             match mode.phase() {
                 Phase::Plain => {
                     while_plain();
                     self.offer();
-                    mode.await_entering(PERIOD);
+                    cluster.await_entering(PERIOD);
                 }
                 Phase::Entering => match self.enter() {
                     Ok(()) => {
@@ -181,7 +181,7 @@ impl<'a> Switch<'a> {
         let admits_joining = cluster.gets_first_replicas(topology);
         let of_member = |(_, node): (_, &Node)| {
             let (peer, address) = (cluster.peer(node), address_of(node));
-            let why = match cluster.control.members.verifier.replicates_at(&address) {
+            let why = match cluster.verifier().replicates_at(&address) {
                 _ if !peer.has_links => "is not reachable",
                 None | Some(Replicates::Plain) => "has no log",
                 Some(_) if !peer.is_normal && !admits_joining => "is not in the state NORMAL",
@@ -189,7 +189,7 @@ impl<'a> Switch<'a> {
             };
             Some(format!("{} {why}", shown(&address)))
         };
-        let repairs = || cluster.control.switches.repairs_reads().then(|| "this node repairs reads".to_owned());
+        let repairs = || cluster.repairs_reads().then(|| "this node repairs reads".to_owned());
         let of_members = || topology.nodes().skip(1).find_map(of_member);
         let of_others = of_members().or_else(repairs);
         let is_urgent = of_others.is_none();
@@ -203,9 +203,7 @@ impl<'a> Switch<'a> {
         });
         if self.refusal.is_none() {
             let Ok(refusal) = self.chooser.refusal() else { return Some("the datastore does not answer".to_owned()) };
-            let files = state_file::path(&cluster.config, "log").filter(|files| !files.is_dir());
-            let error =
-                files.and_then(|files| std::fs::create_dir(&files).and_then(|()| std::fs::remove_dir(&files)).err());
+            let error = cluster.try_log_files().err();
             let of_files = error.map(|error| format!("the log's directory cannot be created: {error}"));
             self.refusal = Some((refusal.or(of_files), cluster.now()));
         }
@@ -225,14 +223,12 @@ impl<'a> Switch<'a> {
         }
         let [field, marker] = first_marker(&topology.owned_tokens(true)[&PeerId::SELF], generation);
         let has_replicas = shared.mode.tolerance() != Tolerance::Any;
-        let compares = has_replicas && is_first_replica(&topology);
+        let compares = has_replicas && is_first_replica(&topology) && Rule::Comparison.holds();
         if !has_replicas {
             shared.hints.places(cluster.wall_millis()).iter().for_each(|(place, _)| shared.hints.remove_all(place));
         }
         let write = || {
-            if let Some(files) = state_file::path(&cluster.config, "log").filter(|files| files.exists()) {
-                std::fs::remove_dir_all(files)?;
-            }
+            cluster.delete_log_files()?;
             let (mut datastore, [positions, uncompared]) = own_database(cluster)?;
             datastore.ask(&["DEL", &positions])?;
             if compares {
@@ -250,46 +246,34 @@ impl<'a> Switch<'a> {
 }
 
 /// Returns true while the datastore becomes the start of a log. That of a joining node is rebuilt instead.
-pub fn enters_with_data(cluster: &Cluster) -> bool {
+pub fn enters_with_data(cluster: &dyn ModeEnvironment) -> bool {
     let shared = cluster.shared();
     shared.mode.phase() == Phase::Entering && shared.node.state() == NodeState::Normal
 }
 
 /// Returns true if, in addition, all other replicas join. The log then begins without them.
-pub fn has_only_copy(cluster: &Cluster) -> bool {
+pub fn has_only_copy(cluster: &dyn ModeEnvironment) -> bool {
     enters_with_data(cluster) && cluster.shared().mode.tolerance() == Tolerance::Any
 }
 
 /// Connects to the database of the log's keys, and returns their names.
-fn own_database(cluster: &Cluster) -> io::Result<(Conversation, [String; 2])> {
-    let (mut datastore, settings) = (cluster.datastore()?, settings_of(&cluster.config));
+pub fn own_database(cluster: &dyn ModeEnvironment) -> io::Result<(Conversation, [String; 2])> {
+    let (mut datastore, settings) = (cluster.datastore()?, cluster.log_settings());
     datastore.ask(&["SELECT", &settings.own_database().to_string()])?;
     Ok((datastore, settings.own_keys()))
 }
 
 /// Returns when requests need not wait for the new writer. A new log elects its first leader only with all replicas, so the log
 /// ends again if a member has failed during the change.
-pub fn await_leader(log: &ShownLog) {
-    let (cluster, started) = (&log.cluster, log.cluster.now());
+pub fn await_leader(cluster: &dyn ModeEnvironment, view: &LogView) {
+    let started = cluster.now();
     let is_ready = |status: &dynomite_log::Status| status.obstacle.is_none() && status.leader.is_some();
     let has_links = || cluster.topology().nodes().skip(1).all(|(_, node)| cluster.peer(node).has_links);
-    while !is_ready(&lock(&log.status)) {
+    while !is_ready(&lock(&view.status)) {
         if cluster.elapsed(started) >= LEADER_TIMEOUT || !has_links() && !has_only_copy(cluster) {
             return cluster.shared().mode.object(|| "not all replicas have begun the log".to_owned(), cluster.now());
         }
         cluster.sleep(POLL);
     }
     tracing::info!("the cluster has changed from plain replication to the log");
-}
-
-/// Calls `compare` if this node must still compare the replicas after a change to the log. Returns true if nothing is left to do.
-pub fn compare_once(cluster: &Cluster, compare: impl FnOnce() -> Result<bool, String>) -> Result<bool, String> {
-    let ask = |command: &str| {
-        let (mut datastore, [_, uncompared]) = own_database(cluster)?;
-        datastore.ask(&[command, &uncompared])
-    };
-    let ask = |command| ask(command).map_err(|error: io::Error| error.to_string());
-    let logs = cluster.shared().mode.logs();
-    let is_same_log = || cluster.shared().mode.logs() == logs && cluster.shared().mode.phase() == Phase::Log;
-    Ok(ask("EXISTS")? == "0" || compare()? && is_same_log() && ask("DEL").is_ok())
 }

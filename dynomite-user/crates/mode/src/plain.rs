@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dynomite_log::{FUNCTIONS, Left, Remainder, Settings, Value, bare_libraries};
+use dynomite_replication::MemberJobs;
 use dynomite_replication::healing::{absence, restarts};
-use dynomite_replication::{Environment as _, MemberJobs};
 use dynomite_ring::{Node, Place};
 use dynomite_state::hints::written::FUNCTIONS_HINT;
-use dynomite_state::{Missed, MissingData, Replicates, UnknownCause};
+use dynomite_state::{Missed, MissingData, Replicates, Rule, UnknownCause};
 
-use crate::daemon::cluster::Cluster;
+use crate::environment::ModeEnvironment;
 
 const RETRY: Duration = Duration::from_secs(1);
 
 pub struct ToPlain {
-    pub cluster: Arc<Cluster>,
+    pub cluster: Arc<dyn ModeEnvironment>,
     pub jobs: Arc<MemberJobs>,
     pub settings: Settings,
     /// An empty datastore is filled.
@@ -29,11 +29,14 @@ impl ToPlain {
     /// Makes handshakes say that this node is plain.
     pub fn announce(&self) {
         let replicates = if self.may_return { Replicates::PlainForNow } else { Replicates::Plain };
-        self.cluster.control.members.verifier.set_replicates(replicates);
+        self.cluster.verifier().set_replicates(replicates);
     }
 
     /// Keeps hints for the keys that a replica may lack. `None` stands for any key.
     pub fn add_hints<'a>(&self, node: &Node, keys: Option<impl Iterator<Item = &'a [u8]>>) {
+        if !Rule::Remainder.holds() {
+            return;
+        }
         let (hints, place, now) = (&self.cluster.shared().hints, Arc::new(Place::of(node)), self.cluster.wall_millis());
         let Some(keys) = keys else { return hints.add([(place, Missed::Unknown(UnknownCause::MissedWrites))], now) };
         let key = |key: &[u8]| if key == FUNCTIONS { FUNCTIONS_HINT.into() } else { key.into() };
@@ -53,7 +56,7 @@ impl ToPlain {
     /// Lets clients and the healer go on. `ended` is what the replica of this process has left.
     pub fn begin(&self, ended: Option<&Remainder>) {
         let had_log = ended.is_some();
-        let (cluster, mode) = (&self.cluster, &self.cluster.shared().mode);
+        let (cluster, mode) = (&*self.cluster, &self.cluster.shared().mode);
         self.announce();
         let why = mode.objection().unwrap_or_default();
         match had_log {
@@ -61,12 +64,12 @@ impl ToPlain {
             false => tracing::info!("this node uses plain replication, because {why}"),
         }
         if ended.is_some_and(|ended| ended.is_cut_off)
-            && let Err(why) = absence::notice(&**cluster)
+            && let Err(why) = absence::notice(cluster)
         {
             tracing::debug!("it is not known whether this node has missed writes: {why}");
         }
         if ended.is_some_and(|ended| ended.datastore == Left::Whole)
-            && let Err(error) = restarts::take_over_from_log(&**cluster)
+            && let Err(error) = restarts::take_over_from_log(cluster)
         {
             tracing::debug!("the healer checks the datastore as after a start: {error}");
         }
@@ -75,7 +78,7 @@ impl ToPlain {
         mode.choose_plain();
         self.jobs.examine_datastore(self.fills);
         // A marker that stayed would make a later start choose the log.
-        while !is_clean && !cluster.control.node.is_leaving() && self.remove_traces().is_err() {
+        while !is_clean && !cluster.shared().node.is_leaving() && self.remove_traces().is_err() {
             cluster.sleep(RETRY);
         }
     }

@@ -10,15 +10,14 @@ use std::time::Duration;
 use dynomite_base::log::shown;
 use dynomite_base::{Moment, lock};
 use dynomite_log::Settings;
+use dynomite_replication::Conversation;
 use dynomite_replication::healing::required_commands::is_denial;
-use dynomite_replication::{Conversation, Environment as _};
 use dynomite_ring::{Node, Topology};
 use dynomite_state::identity::address_of;
 use dynomite_state::{Phase, Replicates};
 
-use super::shown::ShownLog;
-use crate::daemon::cluster::Cluster;
-use crate::daemon::state_file;
+use crate::environment::ModeEnvironment;
+use crate::view::LogView;
 
 const PERIOD: Duration = Duration::from_millis(5);
 /// The datastore, and members that have not chosen yet, are asked so often.
@@ -37,6 +36,21 @@ pub fn ring_objection(topology: &Topology) -> Option<&'static str> {
     topology.has_one_copy().then_some("the cluster has one rack")
 }
 
+/// Ends the log if it cannot serve the ring that the node is about to use.
+pub fn on_next_ring(cluster: &dyn ModeEnvironment, next: &Topology) {
+    let mode = &cluster.shared().mode;
+    if let Some(why) = ring_objection(next).filter(|_| mode.has_log()) {
+        mode.object(|| why.to_owned(), cluster.now());
+    }
+}
+
+/// Returns true if this node has the log, and so has every member that it reaches.
+pub fn has_common_log(cluster: &dyn ModeEnvironment) -> bool {
+    let has_log = |node: &Node| cluster.verifier().replicates_at(&address_of(node)) == Some(Replicates::Log);
+    cluster.shared().mode.phase() == Phase::Log
+        && cluster.topology().nodes().skip(1).all(|(_, node)| has_log(node) || !cluster.peer(node).has_links)
+}
+
 enum Content {
     /// The datastore has the position of a log.
     Logged,
@@ -46,13 +60,13 @@ enum Content {
 }
 
 pub struct Chooser<'a> {
-    pub cluster: &'a Cluster,
+    pub cluster: &'a dyn ModeEnvironment,
     pub settings: &'a Settings,
 }
 
 impl Chooser<'_> {
     fn object(&self, why: impl Into<String>) {
-        self.cluster.control.replication.mode.object(|| why.into(), self.cluster.clock.now());
+        self.cluster.shared().mode.object(|| why.into(), self.cluster.now());
     }
 
     fn has_links(&self) -> bool {
@@ -66,14 +80,14 @@ impl Chooser<'_> {
 
     /// Returns true if the writer must run, if only to deliver its last entries.
     pub fn choose(&self) -> bool {
-        let (cluster, mode) = (self.cluster, &self.cluster.control.replication.mode);
-        let has_files = state_file::path(&cluster.config, "log").is_some_and(|path| path.exists());
-        let has_provider = cluster.control.members.verifier.profile().has_seed_provider;
+        let (cluster, mode) = (self.cluster, &self.cluster.shared().mode);
+        let has_files = cluster.has_log_files();
+        let has_provider = cluster.verifier().profile().has_seed_provider;
         let (started, mut asks_at, mut content) = (cluster.now(), cluster.now(), None);
-        while !cluster.control.node.is_draining() {
-            let (knows_ring, topology) = (cluster.control.fence.knows_ring(), cluster.topology());
+        while !cluster.shared().node.is_draining() {
+            let (knows_ring, topology) = (cluster.shared().fence.knows_ring(), cluster.topology());
             let (waited, has_member_with_log) = (cluster.elapsed(started), self.look_at_members(&topology));
-            let is_settled = cluster.peer_registry.is_settled() || waited >= LINKS_TIMEOUT;
+            let is_settled = cluster.has_tried_links() || waited >= LINKS_TIMEOUT;
             if mode.objection().is_some() && !has_files {
                 return false;
             }
@@ -115,13 +129,13 @@ impl Chooser<'_> {
     }
 
     /// Returns when the log begins to end, or the node stops.
-    pub fn watch(&self, shown: &ShownLog) {
-        let (cluster, mode) = (self.cluster, &self.cluster.control.replication.mode);
-        let goes_on = |_: &u64| mode.phase() == Phase::Log && !cluster.control.node.is_draining();
+    pub fn watch(&self, view: &LogView) {
+        let (cluster, mode) = (self.cluster, &self.cluster.shared().mode);
+        let goes_on = |_: &u64| mode.phase() == Phase::Log && !cluster.shared().node.is_draining();
         for round in (0_u64..).take_while(goes_on).take_while(|_| !mode.is_log_required()) {
             // A replica that workers reach and the writer does not may have left the log.
-            self.ask_members(|node| round % 5 == 4 && shown.misses(node));
-            if lock(&shown.status).has_foreign_keys {
+            self.ask_members(|node| round % 5 == 4 && view.misses(node));
+            if lock(&view.status).has_foreign_keys {
                 self.object(HAD_KEYS);
             }
             let topology = cluster.topology();
@@ -133,7 +147,7 @@ impl Chooser<'_> {
 
     /// Objects if a member has no log, or one that this release cannot read. Returns true if a member has the log.
     fn look_at_members(&self, topology: &Topology) -> bool {
-        let (mut has_log, verifier) = (false, &self.cluster.control.members.verifier);
+        let (mut has_log, verifier) = (false, self.cluster.verifier());
         for (_, node) in topology.nodes().skip(1).filter(|(_, node)| self.cluster.peer(node).has_links) {
             let address = address_of(node);
             match verifier.replicates_at(&address) {
@@ -152,7 +166,7 @@ impl Chooser<'_> {
 
     /// Repeats the handshake with the members that had not chosen in the last one, and with those that `selects` names.
     fn ask_members(&self, selects: impl Fn(&Node) -> bool) {
-        let (topology, verifier) = (self.cluster.topology(), &self.cluster.control.members.verifier);
+        let (topology, verifier) = (self.cluster.topology(), self.cluster.verifier());
         let is_open = |node: &Node| verifier.replicates_at(&address_of(node)) == Some(Replicates::Undecided);
         let is_asked = |node: &Node| self.cluster.peer(node).has_links && (is_open(node) || selects(node));
         self.cluster.nodes(&topology.nodes().skip(1).filter(|(_, node)| is_asked(node)).collect::<Vec<_>>());

@@ -1,0 +1,47 @@
+//! The comparisons of the replicas before and after a change to the log. The healer's thread runs them.
+
+use std::io;
+
+use dynomite_replication::healing::healer::{Healer, Tasks};
+use dynomite_state::Phase;
+
+use crate::environment::ModeEnvironment;
+use crate::switch::own_database;
+
+#[derive(Default)]
+pub struct Comparisons {
+    /// The last log of this process after whose beginning nothing is left to compare.
+    compared_logs: u64,
+}
+
+impl Comparisons {
+    /// Runs those that are due. Call it after each round of the healer.
+    pub fn run(&mut self, cluster: &dyn ModeEnvironment, healer: &mut Healer, tasks: &Tasks) {
+        let mode = &cluster.shared().mode;
+        let (logs, phase) = (mode.logs(), mode.phase());
+        if let Some(number) = mode.awaited_comparison().filter(|_| matches!(phase, Phase::Plain | Phase::Log))
+            && healer.make_equal(cluster, tasks) == Ok(true)
+        {
+            mode.end_comparison(number);
+        }
+        if phase == Phase::Log && self.compared_logs < logs {
+            match compare_once(cluster, || healer.make_equal(cluster, tasks)) {
+                Ok(true) => self.compared_logs = logs,
+                Ok(false) => {}
+                Err(why) => tracing::debug!("the replicas are not compared yet: {why}"),
+            }
+        }
+    }
+}
+
+/// Calls `compare` if this node must still compare the replicas after a change to the log. Returns true if nothing is left to do.
+fn compare_once(cluster: &dyn ModeEnvironment, compare: impl FnOnce() -> Result<bool, String>) -> Result<bool, String> {
+    let ask = |command: &str| {
+        let (mut datastore, [_, uncompared]) = own_database(cluster)?;
+        datastore.ask(&[command, &uncompared])
+    };
+    let ask = |command| ask(command).map_err(|error: io::Error| error.to_string());
+    let logs = cluster.shared().mode.logs();
+    let is_same_log = || cluster.shared().mode.logs() == logs && cluster.shared().mode.phase() == Phase::Log;
+    Ok(ask("EXISTS")? == "0" || compare()? && is_same_log() && ask("DEL").is_ok())
+}

@@ -1,0 +1,35 @@
+//! The interfaces through which the daemon and the simulation provide files, waiting and the writer's thread.
+
+use std::io;
+use std::time::Duration;
+
+use dynomite_log::Settings;
+use dynomite_replication::ClusterEnvironment;
+
+use crate::node::NodeOfLog;
+
+pub trait ModeEnvironment: ClusterEnvironment {
+    /// Returns the settings of the log that follow from the configuration.
+    fn log_settings(&self) -> Settings;
+    fn workers(&self) -> usize;
+    fn repairs_reads(&self) -> bool;
+    /// Returns true if the first attempt to reach each member has ended.
+    fn has_tried_links(&self) -> bool;
+    /// Waits for at most this time while the node is plain.
+    fn await_entering(&self, time: Duration);
+    /// Returns true if the log's directory exists.
+    fn has_log_files(&self) -> bool;
+    /// Fails if the log's directory cannot be created.
+    fn try_log_files(&self) -> io::Result<()>;
+    fn delete_log_files(&self) -> io::Result<()>;
+}
+
+/// The thread that runs one writer after the other. Calls of the workers wait while it has none.
+pub trait WriterThread {
+    /// Starts a writer for the node that `begin` returns. `None`: the node stops, and `begin` was not called.
+    fn start(&mut self, settings: Settings, begin: impl FnOnce() -> NodeOfLog) -> Option<()>;
+    /// Returns when the log of that writer has ended. `None`: the node stops.
+    fn await_end(&mut self) -> Option<()>;
+    /// Fails the waiting calls. They come only from workers that were not idle in time at the end of a log.
+    fn refuse_calls(&mut self);
+}

@@ -1,0 +1,59 @@
+//! Decides before the workers start whether the node is plain, or must choose.
+
+use dynomite_base::Moment;
+use dynomite_ring::Topology;
+use dynomite_state::{Mode, Replicates, Verifier};
+
+/// The mode that the configuration asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Configured {
+    Auto,
+    Log,
+    Plain,
+    /// The datastore or another option rules out the log, so the node does not even end one.
+    Never,
+}
+
+/// The facts that a node knows before it has connections.
+#[derive(Clone, Copy, Debug)]
+pub struct Start {
+    pub configured: Configured,
+    pub has_seed_provider: bool,
+    pub gossips: bool,
+    pub has_log_files: bool,
+    /// An earlier release has run the node since the log was last open.
+    pub is_log_stale: bool,
+}
+
+impl Start {
+    /// Makes the mode `Phase::Undecided`, unless the configuration or the ring at the start rule out the log.
+    pub fn begin(self, mode: &Mode, verifier: &Verifier, topology: &Topology, now: Moment) {
+        if self.may_have_log(topology) {
+            mode.begin_to_choose(self.configured == Configured::Log, now);
+            verifier.set_replicates(Replicates::Undecided);
+            let objections = [
+                (self.configured == Configured::Plain, "this node has replication: plain"),
+                (self.is_log_stale, "an earlier release has run this node since it had the log"),
+            ];
+            for (_, why) in objections.into_iter().filter(|(applies, _)| *applies) {
+                mode.object(|| why.to_owned(), now);
+            }
+        } else if self.configured == Configured::Auto {
+            verifier.set_replicates(Replicates::PlainForNow);
+        }
+    }
+
+    fn may_have_log(self, topology: &Topology) -> bool {
+        match self.configured {
+            Configured::Never => false,
+            // The writer delivers the last entries.
+            Configured::Plain => self.has_log_files,
+            Configured::Log => true,
+            Configured::Auto => {
+                // Its seeds may know further racks.
+                let may_learn = self.has_seed_provider || self.gossips && !topology.is_alone();
+                !topology.has_one_copy() || may_learn || self.has_log_files
+            }
+        }
+    }
+}

@@ -1,0 +1,26 @@
+//! The rules for entering and leaving the log that the simulation can leave out, one at a time. Its checks must notice each absence.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rule {
+    /// The log begins only when no plain write is in progress.
+    Quiet,
+    /// The replicas are compared after the change to the log.
+    Comparison,
+    /// The writes that the log has not delivered at its end become hints.
+    Remainder,
+}
+
+#[cfg(feature = "testing")]
+thread_local! {
+    /// The rule that the nodes of this thread leave out.
+    pub static WITHOUT: std::cell::Cell<Option<Rule>> = const { std::cell::Cell::new(None) };
+}
+
+impl Rule {
+    pub fn holds(self) -> bool {
+        #[cfg(feature = "testing")]
+        return WITHOUT.get() != Some(self);
+        #[cfg(not(feature = "testing"))]
+        true
+    }
+}

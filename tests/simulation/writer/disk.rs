@@ -1,0 +1,50 @@
+//! The log's directory of a simulated host. A process that is killed loses nothing that it has written.
+
+use std::collections::BTreeMap;
+
+use dynomite_log::FileChange;
+use dynomite_log::record::Recovered;
+
+pub struct Disk {
+    /// The node has `hints_directory`.
+    pub is_kept: bool,
+    /// An earlier release has run the node since the log was last open.
+    pub is_stale: bool,
+    /// The files of each shard. `None`: the directory does not exist.
+    shards: Option<BTreeMap<u64, Vec<Vec<u8>>>>,
+}
+
+impl Disk {
+    pub fn new(is_kept: bool) -> Disk {
+        Disk { is_kept, is_stale: false, shards: None }
+    }
+
+    pub fn has_files(&self) -> bool {
+        self.shards.is_some()
+    }
+
+    pub fn delete(&mut self) {
+        *self = Disk::new(self.is_kept);
+    }
+
+    pub(super) fn open(&mut self) -> Vec<Recovered> {
+        let read = |files: &Vec<Vec<u8>>| {
+            let mut recovered = Recovered::default();
+            files.iter().for_each(|file| _ = recovered.read(file).expect("a known format"));
+            recovered
+        };
+        if self.is_kept { self.shards.get_or_insert_default().values().map(read).collect() } else { Vec::new() }
+    }
+
+    pub(super) fn change(&mut self, shard: u64, change: FileChange) {
+        let Some(shards) = &mut self.shards else { return };
+        match change {
+            FileChange::Append(records) => {
+                let current = shards.get_mut(&shard).and_then(|files| files.last_mut());
+                current.into_iter().for_each(|file| file.extend_from_slice(&records));
+            }
+            FileChange::Begin(segment) => shards.entry(shard).or_default().push(segment.start),
+            FileChange::DeleteAll => _ = shards.remove(&shard),
+        }
+    }
+}
